@@ -103,6 +103,13 @@ fn render_part(summary: &KeySummary, offset: u64, reply: &Reply) -> ValuePart {
             pairs.iter().flat_map(|(member, score)| [member, score]).map(format_item).collect(),
             next_offset,
         ),
+        // `HSCAN` returns a small hash whole, so its parts begin at offsets.
+        ("hash", _, [cursor, found])
+            if format_item(cursor) == "0" && items(found).len() > 2 * ROWS_PER_PAGE =>
+        {
+            let cells = items(found).iter().skip(2 * offset as usize).take(2 * ROWS_PER_PAGE);
+            (&["field", "value"], cells.map(format_item).collect(), next_offset)
+        }
         ("hash" | "set", _, [cursor, found]) => {
             let columns: &[&str] =
                 if summary.type_name == "hash" { &["field", "value"] } else { &["member"] };

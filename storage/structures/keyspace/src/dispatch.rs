@@ -1,6 +1,6 @@
 //! The commands that a script can call: those of the [table](crate::command_table), and those that a session otherwise answers itself.
 
-use crate::arguments::{is_keyword, parse_integer};
+use crate::arguments::is_keyword;
 use crate::channels::{self, sharded_topic};
 use crate::command_events::run_with_events;
 use crate::command_table::CommandEffect::{Reads, Writes};
@@ -156,7 +156,6 @@ fn ping(_: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
 
 /// Selects a database until the script ends.
 fn select_in_script(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    parse_integer(&arguments[0])?;
     view.db = parse_db_index(&arguments[0])?;
     Ok(Reply::OK)
 }

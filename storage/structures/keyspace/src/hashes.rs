@@ -1,6 +1,8 @@
 //! Hash commands.
 
-use crate::arguments::{is_keyword, parse_integer};
+pub(crate) mod field_order;
+
+use crate::arguments::{is_keyword, parse_float, parse_integer};
 use crate::error::{CommandError, CommandResult, collect_all, reject_command, syntax_error};
 use crate::head::CollectionType;
 use crate::member_key::{NAMES, encode_member_key, read_members, remove_member, store_name};
@@ -43,6 +45,7 @@ pub(crate) fn set_field(
         None => store_name(view, of, &place, name)?,
     }
     of.meta.count += u64::from(before.is_none());
+    of.meta.note_field_write(&place, before.is_none(), name.len().max(value.len()));
     let stored = view.store_value(of, value.clone())?;
     view.put_item(of, NAMES, &place, stored);
     Ok(before.is_none())
@@ -187,6 +190,9 @@ pub(crate) fn hincrby(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRes
 }
 
 pub(crate) fn hincrbyfloat(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    if parse_float(&arguments[2])?.is_infinite() {
+        return reject_command("ERR value is NaN or Infinity");
+    }
     let mut hash = view.open_or_create(&arguments[0], CollectionType::Hash)?;
     let before = get_field(view, Some(&hash), &arguments[1])?;
     let text = Bytes::from(add_float(before.as_ref(), &arguments[2], "ERR hash value is not a float")?);

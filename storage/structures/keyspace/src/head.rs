@@ -1,10 +1,12 @@
 //! A key's head record: a string, or a collection's metadata. The layout is stored on disk and must never change.
 //!
 //! A letter gives the type. If it is upper case, eight bytes follow with the key's expiry in ms of cluster time. Then come a
-//! string's bytes, or eight-byte numbers: the collection's id, its item count, and type-specific fields.
+//! string's bytes, or eight-byte numbers: the collection's id, its item count, type-specific fields, and a small hash's
+//! [order](crate::hashes::field_order).
 //!
 //! The head of a long key begins with `k`, four bytes of length and the key, before all that.
 
+use crate::hashes::field_order::{FIELD_ORDER_MARK, FieldOrder};
 use crate::key_layout::{decode_head_key, is_redis_head};
 use bytes::Bytes;
 use client::ClusterTime;
@@ -62,6 +64,7 @@ pub(crate) struct CollectionMeta {
     pub(crate) count: u64,
     /// Type-specific fields.
     pub(crate) extra: Vec<u64>,
+    pub(crate) field_order: Option<FieldOrder>,
 }
 
 /// The section of a list's items.
@@ -129,8 +132,12 @@ impl KeyHeadRecord {
         }
         match &self.value {
             StringOrCollection::Text(text) => bytes.extend_from_slice(text),
-            StringOrCollection::Collection(CollectionMeta { id, count, extra: more, .. }) => {
-                let numbers = [id, count].into_iter().chain(more);
+            StringOrCollection::Collection(CollectionMeta {
+                id, count, extra: more, field_order, ..
+            }) => {
+                let order = field_order.as_ref().map(FieldOrder::encode).unwrap_or_default();
+                bytes.reserve_exact(value_bytes + 8 * order.len());
+                let numbers = [id, count].into_iter().chain(more).chain(&order);
                 numbers.for_each(|number| bytes.extend_from_slice(&number.to_be_bytes()));
             }
         }
@@ -169,21 +176,22 @@ impl KeyHeadRecord {
         let (numbers, []) = bytes[from..].as_chunks::<8>() else { return None };
         let mut numbers = numbers.iter().map(|number| u64::from_be_bytes(*number));
         let (id, count) = (numbers.next()?, numbers.next()?);
-        Some(Self {
-            expires_at_ms: until,
-            value: StringOrCollection::Collection(CollectionMeta {
-                kind: *kind,
-                id,
-                count,
-                extra: numbers.collect(),
-            }),
-        })
+        let mut extra = numbers.collect();
+        let field_order =
+            if *kind == CollectionType::Hash { FieldOrder::split_off(&mut extra) } else { None };
+        let meta = CollectionMeta { kind: *kind, id, count, extra, field_order };
+        Some(Self { expires_at_ms: until, value: StringOrCollection::Collection(meta) })
     }
 }
 
-/// Whether these bytes begin like the head of a hash, and are long enough for its extra fields. It is cheaper than decoding them.
+/// Whether these bytes begin like the head of a hash, and have a first deadline. It is cheaper than decoding them.
 pub(crate) fn may_have_field_deadlines(head: &[u8]) -> bool {
-    matches!(split_long_key(head).map_or(head, |(_, rest)| rest), [b'h' | b'H', numbers @ ..] if numbers.len() >= 32)
+    let first_extra = match split_long_key(head).map_or(head, |(_, rest)| rest) {
+        [b'h', numbers @ ..] => numbers.as_chunks().0.get(2),
+        [b'H', numbers @ ..] => numbers.as_chunks().0.get(3),
+        _ => None,
+    };
+    first_extra.is_some_and(|number| u64::from_be_bytes(*number) != FIELD_ORDER_MARK)
 }
 
 /// Splits the head of a long key into that key and the rest; `None` for any other head.
@@ -209,7 +217,8 @@ mod tests {
             expires_at_ms: until,
             value: StringOrCollection::Text(Bytes::from_static(b"abc")),
         };
-        let list = CollectionMeta { kind: CollectionType::List, id: 1, count: 2, extra: vec![3] };
+        let list =
+            CollectionMeta { kind: CollectionType::List, id: 1, count: 2, extra: vec![3], field_order: None };
         for (head, bytes) in [
             (text(0), &b"sabc"[..]),
             (text(258), b"S\0\0\0\0\0\0\x01\x02abc"),
@@ -221,7 +230,13 @@ mod tests {
             assert_eq!(&head.encode()[..], bytes);
             assert_eq!(KeyHeadRecord::decode(&Bytes::from_static(bytes)), Some(head));
         }
-        let meta = CollectionMeta { kind: CollectionType::PagedString, id: 1, count: 2, extra: vec![3] };
+        let meta = CollectionMeta {
+            kind: CollectionType::PagedString,
+            id: 1,
+            count: 2,
+            extra: vec![3],
+            field_order: None,
+        };
         let paged = KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Collection(meta) };
         let bytes = paged.encode_with_key(Some(b"key"));
         assert_eq!(&bytes[..], b"k\0\0\0\x03keyp\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03");

@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 pub(crate) const OBJECT: &[(&str, &str)] = &[
     ("ENCODING <key>", "The encoding that Redis would use for the value."),
-    ("IDLETIME <key>", "Always 0."),
     ("REFCOUNT <key>", "Always 1."),
 ];
 

@@ -4,7 +4,7 @@ use crate::arguments::{is_keyword, parse_integer};
 use crate::deadline;
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error, unknown_subcommand_error};
 use crate::eviction_policy::EvictionOrder;
-use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
+use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::help::{self, help_reply, is_help_request};
 use crate::limits::DATABASES;
 use crate::reply::Reply;
@@ -196,8 +196,7 @@ pub(crate) fn renamenx(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRe
 
 /// Parses a database number.
 pub fn parse_db_index(argument: &[u8]) -> Result<u16, CommandError> {
-    let database = parse_integer(argument).or_else(|_| reject_command("ERR invalid DB index"))?;
-    match u16::try_from(database) {
+    match u16::try_from(parse_integer(argument)?) {
         Ok(database) if database < DATABASES => Ok(database),
         _ => reject_command("ERR DB index is out of range"),
     }
@@ -268,7 +267,11 @@ pub(crate) fn object(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
             Ok(head.map_or(Reply::Nothing, |head| Reply::bulk_from_text(object_encoding(&head))))
         }
         () if is_keyword(word, "REFCOUNT") => Ok(head.map_or(Reply::Nothing, |_| Reply::Integer(1))),
-        () if is_keyword(word, "IDLETIME") => Ok(head.map_or(Reply::Nothing, |_| Reply::Integer(0))),
+        () if is_keyword(word, "IDLETIME") => head.map_or(Ok(Reply::Nothing), |_| {
+            reject_command(
+                "ERR OBJECT IDLETIME is not supported, because a key does not store when it was read",
+            )
+        }),
         () if is_keyword(word, "FREQ") => reject_command(
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
              switching between policies at runtime LRU and LFU data will take some time to adjust.",
@@ -283,6 +286,9 @@ fn object_encoding(head: &KeyHeadRecord) -> &'static str {
         StringOrCollection::Text(text) if parse_integer(text).is_ok() => "int",
         StringOrCollection::Text(text) if text.len() <= 44 => "embstr",
         StringOrCollection::Text(_) => "raw",
+        StringOrCollection::Collection(CollectionMeta { field_order: Some(order), .. }) => {
+            if order.is_compact() { "listpack" } else { "hashtable" }
+        }
         StringOrCollection::Collection(many) => match (many.kind, many.count) {
             (CollectionType::List, ..=128)
             | (CollectionType::Hash | CollectionType::Set | CollectionType::Sorted, ..=128) => "listpack",

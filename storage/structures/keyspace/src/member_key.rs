@@ -75,13 +75,17 @@ pub(crate) fn load_names(
     }))
 }
 
-/// The first `count` members in the order of their keys, each with what its item holds.
+/// The first `count` members in the order of their keys, each with what its item holds. Those of a small hash are then
+/// put in [its order](crate::hashes::field_order).
 pub(crate) fn read_members(
     view: &mut TxnView<'_>,
     of: &CollectionHandle,
     count: usize,
 ) -> Result<Vec<(Bytes, Bytes)>, CommandError> {
-    let members = view.first_items(of, NAMES, &[], count)?;
+    let mut members = view.first_items(of, NAMES, &[], count)?;
+    if let Some(order) = &of.meta.field_order {
+        order.sort(&mut members);
+    }
     load_names(view, of, members)
 }
 

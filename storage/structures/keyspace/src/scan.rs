@@ -5,8 +5,9 @@
 
 use crate::arguments::{is_keyword, parse_integer};
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
+use crate::hashes::field_order::FieldOrder;
 use crate::limits::check_length;
-use crate::member_key::{NAMES, load_names};
+use crate::member_key::{NAMES, load_names, read_members};
 use crate::reply::Reply;
 use crate::view::{CollectionHandle, ScanDirection, TxnView};
 use bytes::Bytes;
@@ -69,7 +70,7 @@ impl ScanRequest {
         Reply::Array(vec![Reply::bulk_from_text(next.to_string()), Reply::Array(found)])
     }
 
-    /// Scans one page of a collection.
+    /// Scans one page of a collection. As in Redis, a compact hash is one page, whatever the cursor and the count.
     pub(crate) fn scan_collection(
         &self,
         view: &mut TxnView<'_>,
@@ -79,6 +80,26 @@ impl ScanRequest {
         let (Some(of), Ok(from)) = (of, u32::try_from(self.cursor)) else {
             return Ok(Self::page_reply(0, Vec::new()));
         };
+        let (mut found, next) = match of.meta.field_order.as_ref().is_some_and(FieldOrder::is_compact) {
+            true => (read_members(view, of, usize::MAX)?, 0),
+            false => self.read_page(view, of, from)?,
+        };
+        found.retain(|(name, _)| self.matches_pattern(name));
+        if !self.has_flag {
+            view.load_values(of, found.iter_mut().map(|(_, stored)| stored))?;
+        }
+        let mut replies = Vec::new();
+        found.into_iter().for_each(|(name, value)| emit(name, value, &mut replies));
+        Ok(Self::page_reply(next, replies))
+    }
+
+    /// The members from the hash `from` on, and the next cursor.
+    fn read_page(
+        &self,
+        view: &mut TxnView<'_>,
+        of: &CollectionHandle,
+        from: u32,
+    ) -> Result<(Vec<(Bytes, Bytes)>, u64), CommandError> {
         let mut found = view.first_items(of, NAMES, &from.to_be_bytes(), self.count.saturating_add(1))?;
         let order = |place: &[u8]| place.first_chunk::<4>().map_or(0, |order| u32::from_be_bytes(*order));
         let mut next = 0;
@@ -96,12 +117,6 @@ impl ScanRequest {
             }
             next = beyond.map_or(0, u64::from);
         }
-        let (mut found, mut replies) = (load_names(view, of, found)?, Vec::new());
-        found.retain(|(name, _)| self.matches_pattern(name));
-        if !self.has_flag {
-            view.load_values(of, found.iter_mut().map(|(_, stored)| stored))?;
-        }
-        found.into_iter().for_each(|(name, value)| emit(name, value, &mut replies));
-        Ok(Self::page_reply(next, replies))
+        Ok((load_names(view, of, found)?, next))
     }
 }

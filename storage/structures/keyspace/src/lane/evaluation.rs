@@ -405,7 +405,13 @@ mod tests {
     #[test]
     fn large_pops_leave_the_batch() {
         for (count, is_slow) in [(100, false), (100_000, true)] {
-            let list = CollectionMeta { kind: CollectionType::List, id: 1, count, extra: vec![1 << 63] };
+            let list = CollectionMeta {
+                kind: CollectionType::List,
+                id: 1,
+                count,
+                extra: vec![1 << 63],
+                field_order: None,
+            };
             let bytes =
                 KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Collection(list) }.encode();
             let mut known = ReadCache::default();

@@ -3,6 +3,7 @@
 use super::{CollectionHandle, TxnView, item_key_prefix};
 use crate::error::{CommandError, WRONG_TYPE, reject_command};
 use crate::gc_marker::{GRACE_MS, STANDING_DUE_MS, encode_marker, expiry_marker_key};
+use crate::hashes::field_order::FieldOrder;
 use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::key_layout::key_in_head;
 use crate::read_cache::StoreKey;
@@ -67,7 +68,9 @@ impl TxnView<'_> {
             CollectionType::PagedString => vec![0],
             _ => Vec::new(),
         };
-        let begun = CollectionHandle::new(key, at, 0, CollectionMeta { kind, id, count: 0, extra: more });
+        let field_order = (kind == CollectionType::Hash && self.has_large_layouts).then(FieldOrder::default);
+        let meta = CollectionMeta { kind, id, count: 0, extra: more, field_order };
+        let begun = CollectionHandle::new(key, at, 0, meta);
         self.created.insert((self.db, begun.base.clone()));
         Ok(begun)
     }
