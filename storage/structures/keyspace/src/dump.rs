@@ -4,10 +4,11 @@ mod groups;
 
 use crate::arguments::{is_keyword, parse_integer};
 use crate::deadline::deadline_from_client_time;
-use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
+use crate::error::{CommandError, CommandResult, collect_all, reject_command, syntax_error};
 use crate::head::CollectionType;
 use crate::keys::type_name;
 use crate::limits::check_length;
+use crate::member_key::encode_member_key;
 use crate::rdb::{RdbField, RdbReader, RdbStream, RdbValue, decode_value, encode_value};
 use crate::reply::Reply;
 use crate::streams::{StreamId, decode_fields, read_entries};
@@ -28,7 +29,10 @@ fn read_value(view: &mut TxnView<'_>, key: &Bytes) -> Result<Option<RdbValue>, C
         Some("list") => Some(RdbValue::List(lists::read_list_slice(view, key, false, (0, usize::MAX))?)),
         Some("set") => Some(RdbValue::Set(Vec::from_iter(sets::read_all_members(view, key)?))),
         Some("zset") => Some(RdbValue::SortedSet(read_range(view, key, &ZRangeQuery::ALL)?)),
-        Some("hash") => read_hash(view, key)?,
+        Some("hash") => view
+            .open_collection(key, CollectionType::Hash)?
+            .map(|hash| read_hash(view, key, &hash))
+            .transpose()?,
         Some("stream") => view
             .open_collection(key, CollectionType::Stream)?
             .map(|stream| read_stream(view, stream))
@@ -37,22 +41,16 @@ fn read_value(view: &mut TxnView<'_>, key: &Bytes) -> Result<Option<RdbValue>, C
     })
 }
 
-/// `None` if all fields have expired.
-fn read_hash(view: &mut TxnView<'_>, key: &Bytes) -> Result<Option<RdbValue>, CommandError> {
-    let fields = hashes::read_all_fields(view, key)?;
-    if fields.is_empty() {
-        return Ok(None);
-    }
-    let mut arguments = vec![key.clone(), "FIELDS".into(), fields.len().to_string().into()];
-    arguments.extend(fields.iter().map(|(name, _)| name.clone()));
-    let Reply::Array(times) = hash_expiry::hpexpiretime(view, &arguments)? else {
-        unreachable!("HPEXPIRETIME replies with an array")
-    };
-    let fields = fields.into_iter().zip(times).map(|((name, value), time)| {
-        let expires_unix_ms = if let Reply::Integer(ms) = time { u64::try_from(ms).ok() } else { None };
-        RdbField { name, value, expires_unix_ms }
+fn read_hash(view: &mut TxnView<'_>, key: &Bytes, hash: &CollectionHandle) -> Result<RdbValue, CommandError> {
+    let fields = hashes::read_all_fields(view, key)?.into_iter().map(|(name, value)| {
+        let deadline_ms = match hash.meta.extra.is_empty() {
+            true => 0,
+            false => view.read_field_deadline(hash, &encode_member_key(&name))?,
+        };
+        let expires_unix_ms = (deadline_ms != 0).then(|| view.time().to_wall_ms(deadline_ms));
+        Ok(RdbField { name, value, expires_unix_ms })
     });
-    Ok(Some(RdbValue::Hash(fields.collect())))
+    collect_all(fields).map(RdbValue::Hash)
 }
 
 fn read_stream(view: &mut TxnView<'_>, mut stream: CollectionHandle) -> Result<RdbValue, CommandError> {
@@ -129,7 +127,7 @@ struct RestoreOptions {
 }
 
 impl RestoreOptions {
-    /// `IDLETIME` and `FREQ` are checked, but no key stores its use: a restored one counts as just written.
+    /// `IDLETIME` and `FREQ` are checked, but no key stores its use, and `OBJECT` refuses to report it.
     fn parse(options: &[Bytes]) -> Result<Self, CommandError> {
         let (mut parsed, mut options, mut has_usage) = (Self::default(), options.iter(), false);
         while let Some(option) = options.next() {
