@@ -197,9 +197,25 @@ pub(crate) fn load_consumers(
     Ok(own.map(|(place, bytes)| (Bytes::copy_from_slice(&place[prefix.len()..]), read(&bytes))).collect())
 }
 
-/// The minimum interval between updates of a consumer's seen time by empty reads, in ms. Without it, blocked readers would
-/// wake themselves and others endlessly.
-const SEEN_MS: u64 = 1_000;
+/// What a consumer's command has come to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ConsumerActivity {
+    Received,
+    FoundNothing,
+    /// It has found nothing, and may block.
+    Waits,
+}
+
+/// The resolution of the seen time after an empty read, in ms. Each update is a commit, which also wakes the stream's blocked readers.
+/// Idle workers repeat their blocking reads forever, so those are coarser.
+const POLL_SEEN_STEP_MS: u64 = 10;
+const WAIT_SEEN_STEP_MS: u64 = 1_000;
+
+impl ConsumerActivity {
+    fn for_entries(count: usize) -> Self {
+        if count > 0 { Self::Received } else { Self::FoundNothing }
+    }
+}
 
 /// Updates a consumer's timestamps; returns whether anything must be saved.
 fn touch_consumer(
@@ -207,12 +223,14 @@ fn touch_consumer(
     stream: &CollectionHandle,
     group: &[u8],
     consumer: &Bytes,
-    is_given: bool,
+    activity: ConsumerActivity,
 ) -> Result<bool, CommandError> {
     let place = group_item_key(group, check_name_length(consumer)?);
     let before = view.read_item(stream, CONSUMERS, &place)?;
     let seen_ms = before.as_ref().map_or(0, |bytes| decode_u64_at(bytes, 0));
-    if !is_given && !view.time().has_passed(seen_ms.saturating_add(SEEN_MS)) {
+    let is_given = activity == ConsumerActivity::Received;
+    let step_ms = if activity == ConsumerActivity::Waits { WAIT_SEEN_STEP_MS } else { POLL_SEEN_STEP_MS };
+    if !is_given && !view.time().has_passed(seen_ms.saturating_add(step_ms)) {
         return Ok(false);
     }
     let active_ms = if is_given {
@@ -354,7 +372,11 @@ fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> Co
             if is_retry && new.is_empty() {
                 continue;
             }
-            let is_changed = touch_consumer(view, &stream, name, consumer, !new.is_empty())?;
+            let activity = match (new.len(), read.block_ms) {
+                (0, Some(_)) => ConsumerActivity::Waits,
+                (count, _) => ConsumerActivity::for_entries(count),
+            };
+            let is_changed = touch_consumer(view, &stream, name, consumer, activity)?;
             if let Some((last, _)) = new.last() {
                 let last = StreamId::from_key(last);
                 group.read = match last == stream.last_id() {
@@ -408,7 +430,9 @@ fn redeliver_pending(
     let is_own = |pending: &PendingEntry| pending.consumer == *consumer;
     let own = load_pending_matching(view, (stream, name), (from, StreamId::LAST), count, is_own)?;
     let entries = collect_all(own.iter().map(|(id, _)| view.read_value(stream, ENTRIES, &id.to_key())))?;
-    if touch_consumer(view, stream, name, consumer, false)? || entries.iter().any(Option::is_some) {
+    if touch_consumer(view, stream, name, consumer, ConsumerActivity::FoundNothing)?
+        || entries.iter().any(Option::is_some)
+    {
         view.save_head(stream);
     }
     collect_all(own.into_iter().zip(entries).map(|((id, before), entry)| {
@@ -581,7 +605,7 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
             replies.push(claimed_reply(view, &stream, id, (!ids_alone).then_some(bytes)));
         }
     }
-    touch_consumer(view, &stream, name, consumer, !replies.is_empty())?;
+    touch_consumer(view, &stream, name, consumer, ConsumerActivity::for_entries(replies.len()))?;
     view.save_head(&stream);
     Ok(Reply::Array(collect_all(replies)?))
 }
@@ -641,7 +665,8 @@ pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
             None => gone.push(id.to_reply()),
         }
     }
-    if touch_consumer(view, &stream, name, consumer, !replies.is_empty())? || !gone.is_empty() {
+    let activity = ConsumerActivity::for_entries(replies.len());
+    if touch_consumer(view, &stream, name, consumer, activity)? || !gone.is_empty() {
         view.save_head(&stream);
     }
     Ok(Reply::Array(vec![next.to_reply(), Reply::Array(collect_all(replies)?), Reply::Array(gone)]))
@@ -649,4 +674,26 @@ pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
 
 pub(crate) fn integer_reply(ms: u64) -> Reply {
     Reply::Integer(i64::try_from(ms).unwrap_or(i64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::fake_store::{FakeStore, new_unit, split_command};
+    use client::ClusterTime;
+
+    /// An empty read records its time, but idle workers that block write at most once a second.
+    #[test]
+    fn empty_reads_count_as_seen() {
+        let mut store = FakeStore::default();
+        store.run_command_line("xgroup create x g $ mkstream");
+        store.run_command_line("xgroup createconsumer x g c");
+        for (elapsed_ms, option, writes) in
+            [(9, "count 1", false), (10, "count 1", true), (999, "block 5", false), (1_000, "block 5", true)]
+        {
+            let read = new_unit(&[split_command(&format!("xreadgroup group g c {option} streams x >"))]);
+            let time = ClusterTime::from_exact_ms(1_000 + elapsed_ms);
+            let changes = store.execute_prepared(&read, |view| view.set_time(time)).viewed.changes;
+            assert_eq!(!changes.is_empty(), writes, "{option} after {elapsed_ms} ms");
+        }
+    }
 }
