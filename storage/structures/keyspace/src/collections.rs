@@ -3,10 +3,10 @@
 use crate::command_table::{find_command, matches_arity};
 use crate::engine::CommandEngine;
 use crate::key_layout::KeyLayout;
-use crate::reply::Reply;
+use crate::reply::{Reply, Resp3Scalar};
 use crate::unit::ValidatedCommand;
 use crate::waiters::KeyWaitQueue;
-use crate::watch_condition::WatchCondition;
+use crate::watch_condition::{WatchCondition, WatchConditions};
 use bytes::Bytes;
 use client::{Code, WritePrecondition};
 use service_host::{Host, Problem, Task, with_state};
@@ -99,11 +99,23 @@ impl InProcessRedisClient {
     pub async fn ask(&self, words: Vec<Bytes>) -> Reply {
         let command = Self::parse_command(words);
         if command.is_read_only() {
-            return self.engine.call_memory().scope(self.engine.execute_read(&command)).await;
+            let mut reply = self.engine.call_memory().scope(self.engine.execute_read(&command)).await;
+            Resp3Scalar::replace_all(&mut reply);
+            return reply;
         }
-        let replies =
-            self.engine.call_memory().scope(self.engine.execute_writes(vec![command], Vec::new())).await;
+        let replies = self.execute_writes(vec![command], Vec::new()).await;
         replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Nothing)
+    }
+
+    async fn execute_writes(
+        &self,
+        commands: Vec<ValidatedCommand>,
+        watched: WatchConditions,
+    ) -> Option<Vec<Reply>> {
+        let mut replies =
+            self.engine.call_memory().scope(self.engine.execute_writes(commands, watched)).await?;
+        replies.iter_mut().for_each(Resp3Scalar::replace_all);
+        Some(replies)
     }
 
     /// Executes commands atomically; does nothing and returns `None` if the key `unless` exists.
@@ -112,12 +124,7 @@ impl InProcessRedisClient {
     /// As [`call`](Self::call).
     pub async fn together(&self, commands: Vec<Vec<Bytes>>, unless: Option<&[u8]>) -> Option<Vec<Reply>> {
         let watched = unless.map(|key| ((0, KeyLayout::Verbatim.head_key(key)), ABSENT));
-        self.engine
-            .call_memory()
-            .scope(self.engine.execute_writes(
-                commands.into_iter().map(Self::parse_command).collect(),
-                watched.into_iter().collect(),
-            ))
+        self.execute_writes(commands.into_iter().map(Self::parse_command).collect(), Vec::from_iter(watched))
             .await
     }
 
@@ -134,12 +141,7 @@ impl InProcessRedisClient {
     ) -> Option<Vec<Reply>> {
         let mut watched = vec![((0, fence.to_vec()), WatchCondition::Stored(unchanged))];
         watched.extend(unless.map(|key| ((0, KeyLayout::Verbatim.head_key(key)), ABSENT)));
-        self.engine
-            .call_memory()
-            .scope(
-                self.engine.execute_writes(commands.into_iter().map(Self::parse_command).collect(), watched),
-            )
-            .await
+        self.execute_writes(commands.into_iter().map(Self::parse_command).collect(), watched).await
     }
 
     /// Lists the keys that match a pattern, in no order.

@@ -7,7 +7,7 @@ mod shape;
 use crate::arguments::is_keyword;
 use crate::error::{CommandError, CommandResult, collect_all, reject_command, syntax_error};
 use crate::head::CollectionType;
-use crate::reply::Reply;
+use crate::reply::{Reply, Resp3Scalar};
 use crate::sorted_sets::zadd;
 use crate::view::{CollectionHandle, ScanDirection, TxnView};
 use crate::zset_layout::{
@@ -180,7 +180,7 @@ fn read_area(
 }
 
 fn position_reply(point: GeoPoint) -> Reply {
-    Reply::Array(vec![Reply::Double(point.longitude), Reply::Double(point.latitude)])
+    Reply::Array([point.longitude, point.latitude].map(Resp3Scalar::long_double).into())
 }
 
 fn distance_reply(distance: f64) -> Reply {

@@ -1,5 +1,9 @@
 //! Replies and their encoding in both versions of [RESP](https://redis.io/docs/latest/develop/reference/protocol-spec/).
 
+mod resp3_scalar;
+
+pub(crate) use resp3_scalar::Resp3Scalar;
+
 use bytes::Bytes;
 use std::borrow::Cow;
 
@@ -105,7 +109,10 @@ impl Reply {
             Self::NoArray => out.extend_from_slice(b"*-1\r\n"),
             Self::Array(all) => write_aggregate(out, b'*', all, is_modern),
             Self::Set(all) => write_aggregate(out, if is_modern { b'~' } else { b'*' }, all, is_modern),
-            Self::Push(all) => write_aggregate(out, if is_modern { b'>' } else { b'*' }, all, is_modern),
+            Self::Push(all) => match Resp3Scalar::from_push(all) {
+                Some(scalar) => scalar.encode(is_modern, out),
+                None => write_aggregate(out, if is_modern { b'>' } else { b'*' }, all, is_modern),
+            },
             Self::Map(pairs) | Self::Named(pairs) if is_modern => {
                 write_header(out, b'%', pairs.len());
                 write_flat_pairs(out, pairs, is_modern);
@@ -245,9 +252,23 @@ mod tests {
             (Reply::Set(vec![Reply::Nothing]), "*1 $-1 ", "~1 _ "),
             (Reply::Push(vec![]), "*0 ", ">0 "),
             (Reply::Text("hi".into()), "$2 hi ", "=6 txt:hi "),
+            (Resp3Scalar::boolean(false), ":0 ", "#f "),
+            (Resp3Scalar::big_number("12"), "$2 12 ", "(12 "),
+            (Resp3Scalar::long_double(-0.1), "$20 -0.10000000000000001 ", ",-0.10000000000000001 "),
+            (Resp3Scalar::long_double(180.0), "$3 180 ", ",180 "),
+            (Resp3Scalar::verbatim(b"md", b"hi"), "$2 hi ", "=6 md :hi "),
         ] {
             assert_eq!(written(&reply), (old.to_owned(), new.to_owned()));
         }
+    }
+
+    /// Callers in the process get only the released kinds of replies.
+    #[test]
+    fn resp3_scalars_can_be_replaced() {
+        let nest = |inner| Reply::Map(vec![(Reply::OK, Reply::Array(vec![inner]))]);
+        let mut reply = nest(Resp3Scalar::boolean(true));
+        Resp3Scalar::replace_all(&mut reply);
+        assert_eq!(reply, nest(Reply::Integer(1)));
     }
 
     #[test]

@@ -4,7 +4,8 @@ use crate::error::{CommandError, reject_command};
 
 pub(super) const NO_WRITES: &str = "no-writes";
 
-/// The flags of scripts and functions. Only the first has an effect: the others concern Redis' memory limit, replicas and slots.
+/// The flags of scripts and functions. Only the first has an effect. The last three have none on a primary outside of cluster mode,
+/// which every node is to its clients. With or without `allow-oom`, a script that would exceed a quota fails with `OOM`.
 pub(super) const FLAGS: [&str; 5] =
     [NO_WRITES, "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 

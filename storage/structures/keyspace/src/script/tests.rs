@@ -4,6 +4,7 @@ use super::*;
 use crate::command_table::find_command;
 use crate::key_layout::{decode_head_key, encode_head_key, parse_hash_prefix};
 use crate::read_cache::{ReadCache, ReadRequest};
+use crate::reply::Resp3Scalar;
 use crate::script_context::{FetchedKeyListing, MissingScriptInput, ScriptContext};
 use crate::unit::{ValidatedCommand, execute_command};
 use client::ClusterTime;
@@ -107,7 +108,10 @@ fn format_reply(reply: &Reply) -> String {
             }
             format!("\"{text}\"")
         }
-        Reply::Array(all) | Reply::Set(all) | Reply::Push(all) => list(all.iter().collect()),
+        Reply::Array(all) | Reply::Set(all) => list(all.iter().collect()),
+        Reply::Push(items) => {
+            format_reply(&Resp3Scalar::from_push(items).expect("no script pushes").into_resp2())
+        }
         Reply::Map(pairs) | Reply::Named(pairs) | Reply::Pairs(pairs) => {
             list(pairs.iter().flat_map(|(key, value)| [key, value]).collect())
         }
