@@ -132,6 +132,7 @@ pub static COMMANDS: &[CommandSpec] = &[
     command_spec("incr", 2, Writes, ONE, strings::incr),
     command_spec("incrby", 3, Writes, ONE, strings::incrby),
     command_spec("incrbyfloat", 3, Writes, ONE, strings::incrbyfloat),
+    command_spec("lcs", -3, Reads, TWO, strings::lcs),
     command_spec("lindex", 3, Reads, ONE, lists::lindex),
     command_spec("linsert", 5, Writes, ONE, lists::linsert),
     command_spec("llen", 2, Reads, ONE, lists::llen),

@@ -1,5 +1,9 @@
 //! String and counter commands.
 
+mod lcs;
+
+pub(crate) use lcs::lcs;
+
 use crate::arguments::{is_keyword, parse_float, parse_integer};
 use crate::deadline;
 use crate::decimal::add_decimals;
