@@ -31,7 +31,7 @@ pub(crate) use library::{FunctionMetadata, parse_library_identifier};
 use crate::arguments::parse_integer;
 use crate::error::{CommandError, CommandResult, reject_command};
 use crate::reply::Reply;
-use crate::script_context::MESSAGE_BYTES_MAX;
+use crate::script_context::{MESSAGE_BYTES_MAX, TOO_SLOW};
 use crate::view::TxnView;
 use api::RedisCallBridge;
 use bytes::Bytes;
@@ -76,7 +76,7 @@ pub(crate) fn list_library_functions(
     view: &mut TxnView<'_>,
     code: &[u8],
 ) -> Result<Vec<FunctionMetadata>, CommandError> {
-    run_metered(view, |view, meter| {
+    let listed = run_metered(view, |view, meter| {
         let (lua, bridge) = (sandbox::new_lua_state()?, RedisCallBridge::new(view, meter));
         lua.set_app_data(LuaChunkKind::Library);
         lua.scope(|scope| {
@@ -86,6 +86,12 @@ pub(crate) fn list_library_functions(
             lua.remove_global_hook();
             library.map(LoadedLibrary::into_metadata)
         })
+    });
+    listed.map_err(|error| match error {
+        CommandError::LimitExceeded(why) if why == TOO_SLOW => CommandError::LimitExceeded(
+            "ERR FUNCTION LOAD timeout: the library's top level takes too long".into(),
+        ),
+        error => error,
     })
 }
 

@@ -1,6 +1,6 @@
 //! Set commands.
 
-use crate::arguments::is_keyword;
+use crate::arguments::{is_keyword, parse_integer};
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::hashes::{parse_sample_count, remove_members};
 use crate::head::CollectionType;
@@ -12,6 +12,9 @@ use crate::scan::ScanRequest;
 use crate::view::{CollectionHandle, TxnView};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Redis' default `set-max-intset-entries`.
+const SORTED_INTEGERS_MAX: usize = 512;
 
 pub(crate) fn read_all_members(view: &mut TxnView<'_>, key: &[u8]) -> Result<BTreeSet<Bytes>, CommandError> {
     let Some(set) = view.open_collection(key, CollectionType::Set)? else { return Ok(BTreeSet::new()) };
@@ -70,7 +73,15 @@ pub(crate) fn scard(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
 }
 
 pub(crate) fn smembers(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(Reply::Set(read_all_members(view, &arguments[0])?.into_iter().map(Reply::Bulk).collect()))
+    Ok(members_reply(Vec::from_iter(read_all_members(view, &arguments[0])?)))
+}
+
+/// Sorts a few integers by value, as Redis does.
+fn members_reply(mut members: Vec<Bytes>) -> Reply {
+    if members.len() <= SORTED_INTEGERS_MAX && members.iter().all(|member| parse_integer(member).is_ok()) {
+        members.sort_by_cached_key(|member| parse_integer(member).ok());
+    }
+    Reply::Set(members.into_iter().map(Reply::Bulk).collect())
 }
 
 fn membership_replies(
@@ -177,7 +188,7 @@ fn combine_sets(
 }
 
 fn combine_and_reply(view: &mut TxnView<'_>, keys: &[Bytes], of: SetOperation) -> CommandResult {
-    Ok(Reply::Set(combine_sets(view, keys, of)?.into_iter().map(Reply::Bulk).collect()))
+    combine_sets(view, keys, of).map(members_reply)
 }
 
 fn combine_and_store(view: &mut TxnView<'_>, arguments: &[Bytes], of: SetOperation) -> CommandResult {
@@ -223,6 +234,9 @@ pub(crate) fn parse_limit(options: &[Bytes]) -> Result<usize, CommandError> {
 }
 
 pub(crate) fn sintercard(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    if parse_count(&arguments[0]).is_ok_and(|count| count >= arguments.len()) {
+        return reject_command("ERR Number of keys can't be greater than number of args");
+    }
     let (keys, options) = split_numkeys(arguments)?;
     let limit = parse_limit(options)?;
     Ok(Reply::integer_from_count(combine_sets(view, keys, SetOperation::Inter)?.len().min(limit)))

@@ -1,6 +1,6 @@
 //! Sorted set commands.
 
-use crate::arguments::{is_keyword, parse_float};
+use crate::arguments::{is_keyword, parse_float, parse_integer};
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::hashes::random_members;
 use crate::head::CollectionType;
@@ -354,7 +354,21 @@ fn combine_sets(
     Ok((all, has_scores))
 }
 
+/// Rejects a number of keys below one. `suffix` ends the command's name.
+fn check_input_count(count: &[u8], of: SetOperation, suffix: &str) -> Result<(), CommandError> {
+    let name = match of {
+        SetOperation::Inter => "zinter",
+        SetOperation::Union => "zunion",
+        SetOperation::Diff => "zdiff",
+    };
+    match parse_integer(count)? {
+        1.. => Ok(()),
+        _ => reject_command(format!("ERR at least 1 input key is needed for '{name}{suffix}' command")),
+    }
+}
+
 fn combine_and_reply(view: &mut TxnView<'_>, arguments: &[Bytes], of: SetOperation) -> CommandResult {
+    check_input_count(&arguments[0], of, "")?;
     let (all, has_scores) = combine_sets(view, arguments, of)?;
     Ok(if has_scores {
         reply_with_scores(all)
@@ -364,6 +378,7 @@ fn combine_and_reply(view: &mut TxnView<'_>, arguments: &[Bytes], of: SetOperati
 }
 
 fn combine_and_store(view: &mut TxnView<'_>, arguments: &[Bytes], of: SetOperation) -> CommandResult {
+    check_input_count(&arguments[1], of, "store")?;
     let (all, false) = combine_sets(view, &arguments[1..], of)? else { return syntax_error() };
     replace_sorted_set(view, &arguments[0], all)
 }
@@ -393,6 +408,7 @@ pub(crate) fn zdiffstore(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
 }
 
 pub(crate) fn zintercard(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    check_input_count(&arguments[0], SetOperation::Inter, "card")?;
     let (keys, options) = split_numkeys(arguments)?;
     let limit = parse_limit(options)?;
     let (all, _) = combine_sets(view, &arguments[..=keys.len()], SetOperation::Inter)?;

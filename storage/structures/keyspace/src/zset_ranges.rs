@@ -241,13 +241,7 @@ fn parse_zrange_arguments(
             () => rest.push(option.clone()),
         }
     }
-    let (low, high) = if is_backwards && by.is_some() { (to, from) } else { (from, to) };
-    let mut range = ZRangeQuery::new(match by {
-        Some(true) => parse_score_range(low, high)?,
-        Some(false) => parse_lex_range(low, high)?,
-        None => RangeSelector::Rank(parse_integer(from)?, parse_integer(to)?),
-    });
-    range.is_backwards = is_backwards;
+    let mut range = ZRangeQuery { is_backwards, ..ZRangeQuery::ALL };
     let has_scores = parse_range_options(&rest, &mut range, may_have_scores)?;
     if by.is_none() && range.limit != usize::MAX {
         return reject_command(
@@ -257,6 +251,12 @@ fn parse_zrange_arguments(
     if by == Some(false) && has_scores {
         return reject_command("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
     }
+    let (low, high) = if is_backwards { (to, from) } else { (from, to) };
+    range.by = match by {
+        Some(true) => parse_score_range(low, high)?,
+        Some(false) => parse_lex_range(low, high)?,
+        None => RangeSelector::Rank(parse_integer(from)?, parse_integer(to)?),
+    };
     Ok((range, has_scores))
 }
 
