@@ -7,7 +7,8 @@ use crate::commit::{Backoff, Stored};
 use crate::metadata::check_length;
 use crate::record::{ObjectRecord, UploadIndexRecord, UploadRecord, UploadState};
 use crate::{
-    ATTRIBUTE_BYTES_MAX, Error, NewUpload, OBJECT_BYTES_MAX, Objects, Upload, UploadId, UploadKind, keys,
+    ATTRIBUTE_BYTES_MAX, Bucket, Error, NewUpload, OBJECT_BYTES_MAX, Objects, Upload, UploadId, UploadKind,
+    keys,
 };
 use client::{ClusterTime, Transaction, WritePrecondition};
 use sha2::{Digest, Sha256};
@@ -23,12 +24,13 @@ impl Objects {
         check_request(&request)?;
         if request.defers_bucket {
             self.chunks.check_supported()?;
-        } else if !request.is_partial {
-            self.bucket(request.path.bucket()).await?;
         }
-        let mut backoff = Backoff::new(self);
+        let (bucket, mut backoff) = (self.bucket_of_upload(&request).await?, Backoff::new(self));
         loop {
             let time = self.client.time().await?;
+            if let Some(bucket) = &bucket {
+                self.note_clock_setback(bucket, time).await?;
+            }
             let record = new_record(&request, new_id(&request, time, self.random()), time);
             let Upload { id, kind, created_ms, .. } = record.upload;
             let key = keys::upload(id);
@@ -54,6 +56,17 @@ impl Objects {
                 return Ok(record.into_upload(time));
             }
             backoff.wait().await?;
+        }
+    }
+
+    /// The bucket whose rules apply to a new upload, if it has one yet.
+    async fn bucket_of_upload(&self, request: &NewUpload) -> Result<Option<Bucket>, Error> {
+        if request.is_partial {
+            return Ok(None);
+        }
+        match self.bucket(request.path.bucket()).await {
+            Err(Error::NoSuchBucket) if request.defers_bucket => Ok(None),
+            found => found.map(Some),
         }
     }
 
