@@ -9,7 +9,8 @@ use crate::{SimulatedCluster, run, wait};
 use client::{Client, ClusterTime, ClusterTimeSource};
 use futures_util::future::BoxFuture;
 use service_objects::{
-    Condition, CountUrgency, Error, Expiration, LifecycleRule, Objects, UploadKind, Versioning,
+    Condition, CountUrgency, Error, Expiration, ExpiryProgress, LifecycleRule, NewUpload, Objects,
+    UploadKind, Versioning,
 };
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -27,10 +28,18 @@ async fn set_rule(objects: &Objects, change: impl FnOnce(&mut LifecycleRule)) {
     objects.set_lifecycle("bucket", vec![rule], NonZeroU64::new(DAY_S * 1_000).unwrap()).await.unwrap();
 }
 
+/// A whole pass, in one turn.
 async fn expire(objects: &Objects) -> Result<u64, Error> {
-    let expired = AtomicU64::new(0);
-    objects.apply_lifecycle("bucket", &expired).await?;
+    let (expired, turn) = (AtomicU64::new(0), Duration::from_secs(3_600));
+    assert!(objects.apply_lifecycle("bucket", ExpiryProgress::default(), turn, &expired).await?.is_none());
     Ok(expired.into_inner())
+}
+
+/// The shortest turn; returns how much it has expired.
+async fn take_turn(objects: &Objects, progress: &mut Option<ExpiryProgress>) -> u64 {
+    let (expired, earlier) = (AtomicU64::new(0), progress.take().unwrap());
+    *progress = objects.apply_lifecycle("bucket", earlier, Duration::ZERO, &expired).await.unwrap();
+    expired.into_inner()
 }
 
 /// Stores a file that stays, and a file and an upload that are due.
@@ -104,9 +113,9 @@ async fn nothing_expires_during_a_restore() {
     assert_eq!(expire(&objects).await, Ok(2));
 }
 
-/// A file that a restore has brought back above its delete marker keeps its blobs.
+/// A readable file keeps its blobs, even if its history has a delete marker above it.
 #[tokio::test(start_paused = true)]
-async fn a_restored_file_does_not_expire_as_noncurrent() {
+async fn a_readable_file_does_not_expire_as_noncurrent() {
     let cluster = &start(1).await;
     let (objects, client) = (cluster.objects(1), cluster.client(1).space(service_objects::SPACE));
     objects.set_versioning("bucket", Versioning::Enabled).await.unwrap();
@@ -137,13 +146,16 @@ impl ClusterTimeSource for LaterClock {
     }
 }
 
+fn with_later_clock(cluster: &SimulatedCluster) -> Objects {
+    let client = cluster.client(2);
+    Objects::new(client.with_time_source(Arc::new(LaterClock(client.clone()))), cluster.chunks(2))
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_clock_that_is_behind_between_two_passes_ages_nothing() {
     for deletes in [false, true] {
         let cluster = &start(1).await;
-        let (behind, client) = (cluster.objects(1), cluster.client(2));
-        let objects =
-            Objects::new(client.with_time_source(Arc::new(LaterClock(client.clone()))), cluster.chunks(2));
+        let (behind, objects) = (cluster.objects(1), with_later_clock(cluster));
         objects.set_versioning("bucket", Versioning::Enabled).await.unwrap();
         set_rule(&objects, |_| {}).await;
         put(&objects, "tmp/a", b"old", &Condition::NONE).await.unwrap();
@@ -155,6 +167,21 @@ async fn a_clock_that_is_behind_between_two_passes_ages_nothing() {
         assert_eq!(expire(&objects).await, Ok(0));
         wait(DAY_S + 1).await;
         assert_eq!(expire(&objects).await, Ok(2));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_is_behind_between_two_passes_aborts_no_upload() {
+    for defers_bucket in [false, true] {
+        let cluster = &start(1).await;
+        let objects = with_later_clock(cluster);
+        set_rule(&objects, |_| {}).await;
+        let mut request = NewUpload::new(path("tmp/a"), UploadKind::Offset);
+        request.defers_bucket = defers_bucket;
+        cluster.objects(1).create_upload(request).await.unwrap();
+        assert_eq!(expire(&objects).await, Ok(0));
+        wait(DAY_S + 1).await;
+        assert_eq!(expire(&objects).await, Ok(1));
     }
 }
 
@@ -178,4 +205,38 @@ async fn a_history_expires_step_by_step() {
     }
     assert_eq!(objects.get(&path("tmp/a")).await.err(), Some(Error::NoSuchKey));
     check_nothing_remains(cluster).await;
+}
+
+/// A backlog never holds the node beyond its turn, not even within one history. The turns together do what one pass does.
+#[tokio::test(start_paused = true)]
+async fn a_pass_continues_where_its_turn_ended() {
+    let cluster = &start(1).await;
+    let objects = fill(cluster).await;
+    objects.set_versioning("bucket", Versioning::Enabled).await.unwrap();
+    for name in ["tmp/c"; 6].into_iter().chain(["tmp/d"]) {
+        put(&objects, name, b"version", &Condition::NONE).await.unwrap();
+    }
+    set_rule(&objects, |rule| rule.noncurrent_versions_kept = Some(2)).await;
+    wait(DAY_S + 1).await;
+    let (mut progress, mut counts) = (Some(ExpiryProgress::default()), Vec::new());
+    while progress.is_some() {
+        counts.push(take_turn(&objects, &mut progress).await);
+        assert!(counts.len() < 30, "the pass does not advance: {counts:?}");
+    }
+    // An upload, three files, and four of the six versions.
+    assert_eq!((counts.iter().max(), counts.iter().sum()), (Some(&1), 8));
+    assert_eq!(expire(&objects).await, Ok(0));
+}
+
+/// Rules that are replaced between two turns apply from the start.
+#[tokio::test(start_paused = true)]
+async fn new_rules_begin_a_new_pass() {
+    let cluster = &start(1).await;
+    let (objects, mut progress) = (fill(cluster).await, Some(ExpiryProgress::default()));
+    while take_turn(&objects, &mut progress).await == 0 || objects.get(&path("tmp/a")).await.is_ok() {}
+    set_rule(&objects, |rule| rule.filter.prefix = None).await;
+    while progress.is_some() {
+        take_turn(&objects, &mut progress).await;
+    }
+    assert_eq!(objects.get(&path("kept")).await.err(), Some(Error::NoSuchKey));
 }

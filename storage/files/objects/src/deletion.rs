@@ -3,7 +3,7 @@
 use crate::commit::{Backoff, Stored};
 use crate::history::{StoredVersion, effective_versioning, put_marker};
 use crate::record::{HistoryHead, ObjectRecord};
-use crate::{Bucket, Condition, Error, ObjectPath, Objects, VersionId, Versioning, keys};
+use crate::{Bucket, Condition, Error, ObjectPath, Objects, VersionId, keys};
 use client::Transaction;
 use futures_util::future::{join, try_join};
 
@@ -81,16 +81,12 @@ impl Objects {
                 Err(Error::NoSuchBucket) if current.is_some() => None,
                 found => Some(found?),
             };
-            let versioning = bucket.as_ref().and_then(Bucket::versioning);
             match &current {
                 Some(current) => condition.check(Some(&current.record.info))?,
-                None if marks_absent && versioning.is_some() => {}
+                None if marks_absent && bucket.as_ref().and_then(Bucket::versioning).is_some() => {}
                 None => return Ok(DeletionOutcome::NotFound),
             }
-            let (transaction, marker) = self.begin_deletion(versioning, path, current.as_ref()).await?;
-            if let (Some(bucket), Some(_)) = (&bucket, marker) {
-                self.note_clock_setback(bucket, self.client.time().await?).await?;
-            }
+            let (transaction, marker) = self.begin_deletion(bucket.as_ref(), path, current.as_ref()).await?;
             if transaction.commit().await?.held {
                 if current.is_none() {
                     self.keep_bucket_or_undo_put(path).await?;
@@ -104,14 +100,18 @@ impl Objects {
     /// The transaction that deletes `current` if it is unchanged, and the marker that it adds.
     pub(crate) async fn begin_deletion(
         &self,
-        versioning: Option<Versioning>,
+        bucket: Option<&Bucket>,
         path: &ObjectPath,
         current: Option<&Stored<ObjectRecord>>,
     ) -> Result<(Transaction, Option<VersionId>), Error> {
-        let Some(versioning) = effective_versioning(versioning, current) else {
+        let Some(versioning) = effective_versioning(bucket.and_then(Bucket::versioning), current) else {
             return Ok((self.begin_release(path, current).await?.delete(keys::object(path)), None));
         };
-        let now_ms = self.client.time().await?.agreed_unix_ms();
+        let time = self.client.time().await?;
+        if let Some(bucket) = bucket {
+            self.note_clock_setback(bucket, time).await?;
+        }
+        let now_ms = time.agreed_unix_ms();
         let (mut transaction, position) =
             Box::pin(self.begin_version(versioning, path, current, now_ms)).await?;
         // A full node admits whatever deletes a key, and must not admit one marker after another.

@@ -1,9 +1,9 @@
 //! Decides when a node applies each bucket's lifecycle rules.
 //!
 //! Every node does so on its own, because electing one would write keys in clusters that have no files. Random pauses spread the
-//! nodes' passes over the day.
+//! nodes' passes over the day. Each round gives every bucket that is due one turn, so a backlog delays the others by one turn.
 
-use crate::{Bucket, Error, Objects};
+use crate::{Bucket, Error, ExpiryProgress, Objects};
 use common::backoff::Backoff;
 use proto::Code;
 use service_host::prometheus_client::metrics::counter::Counter;
@@ -23,6 +23,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The least time between rounds, however often rules are set.
 const ROUND_PAUSE: Duration = Duration::from_millis(300);
 
+/// How long one bucket's pass runs before the next bucket's. Each round also scans the list of buckets.
+const TURN: Duration = Duration::from_secs(5);
+
 #[derive(Default)]
 struct RuleChanges(Notify);
 
@@ -39,6 +42,14 @@ struct RulesId {
     set_ms: u64,
     day_ms: u64,
 }
+
+/// The next turn of a bucket's rules.
+struct NextTurn {
+    due_at: Instant,
+    progress: ExpiryProgress,
+}
+
+type Schedule = BTreeMap<RulesId, NextTurn>;
 
 impl Objects {
     /// The task that applies lifecycle rules.
@@ -67,16 +78,17 @@ impl Objects {
 
     async fn run_expiry(&self, changes: &RuleChanges, metrics: &ExpiryMetrics) -> Infallible {
         let new_backoff = || Backoff::new(Duration::from_secs(1), POLL_INTERVAL);
-        let (mut next_passes, mut backoff, mut delay) = (BTreeMap::new(), new_backoff(), POLL_INTERVAL);
+        let (mut schedule, mut backoff, mut delay) = (Schedule::new(), new_backoff(), POLL_INTERVAL);
         loop {
-            let next_round = next_passes.values().copied().fold(Instant::now() + delay, Instant::min);
+            let next_round =
+                schedule.values().map(|turn| turn.due_at).fold(Instant::now() + delay, Instant::min);
             tokio::select! {
                 biased;
                 () = changes.0.notified() => {}
                 () = sleep_until(next_round) => {}
             }
             sleep(ROUND_PAUSE).await;
-            if self.run_round(&mut next_passes, metrics).await {
+            if self.run_round(&mut schedule, metrics).await {
                 (backoff, delay) = (new_backoff(), POLL_INTERVAL);
             } else {
                 delay = backoff.next_delay();
@@ -84,33 +96,34 @@ impl Objects {
         }
     }
 
-    /// Runs the passes that are due; returns whether all have reached their end.
-    async fn run_round(&self, next_passes: &mut BTreeMap<RulesId, Instant>, metrics: &ExpiryMetrics) -> bool {
-        next_passes.retain(|_, next| *next > Instant::now());
-        let mut all_rules = match self.find_rules().await {
+    /// Runs the turns that are due; returns whether all have succeeded. A pass that fails starts again.
+    async fn run_round(&self, schedule: &mut Schedule, metrics: &ExpiryMetrics) -> bool {
+        let all_rules = match self.find_rules().await {
             Ok(all_rules) => all_rules,
             Err(Error::Store(proto::Error { code: Code::UnknownSpace, .. })) => Vec::new(),
             Err(error) => {
                 metrics.failures.inc();
                 tracing::warn!(%error, "cannot read the lifecycle rules; retrying");
+                // Turns that stayed due would cut the backoff short.
+                schedule.retain(|_, turn| turn.due_at > Instant::now());
                 return false;
             }
         };
-        next_passes.retain(|rules, _| all_rules.binary_search(rules).is_ok());
-        all_rules.retain(|rules| !next_passes.contains_key(rules));
-        let mut is_complete = true;
+        let (mut earlier, mut has_succeeded) = (std::mem::take(schedule), true);
         for rules in all_rules {
-            if self.run_pass(&rules.bucket, metrics).await {
-                let pause = Duration::from_millis(rules.day_ms / PAUSES_PER_DAY_MAX);
-                next_passes.insert(rules, Instant::now() + pause.mul_f64(1.0 + self.random::<f64>()));
-            } else {
-                is_complete = false;
-            }
+            let next = match earlier.remove(&rules) {
+                Some(turn) if turn.due_at > Instant::now() => Some(turn),
+                due => {
+                    self.run_turn(&rules, due.map(|turn| turn.progress).unwrap_or_default(), metrics).await
+                }
+            };
+            has_succeeded &= next.is_some();
+            schedule.extend(next.map(|next| (rules, next)));
         }
-        is_complete
+        has_succeeded
     }
 
-    /// In order; none during a restore, of which this node's map may not know yet.
+    /// None during a restore, of which this node's map may not know yet.
     async fn find_rules(&self) -> Result<Vec<RulesId>, Error> {
         let select = |bucket: Bucket| {
             // The pass reports rules that cannot be read.
@@ -129,21 +142,32 @@ impl Objects {
         }
     }
 
-    /// Returns whether the pass reached its end.
-    async fn run_pass(&self, bucket: &str, metrics: &ExpiryMetrics) -> bool {
-        let expired_before = metrics.expired.get();
-        let result = self.apply_lifecycle(bucket, metrics.expired.inner()).await;
+    /// Returns the turn after this one; `None` if this one has failed.
+    async fn run_turn(
+        &self,
+        rules: &RulesId,
+        progress: ExpiryProgress,
+        metrics: &ExpiryMetrics,
+    ) -> Option<NextTurn> {
+        let (bucket, expired_before) = (rules.bucket.as_str(), metrics.expired.get());
+        let result = self.apply_lifecycle(bucket, progress, TURN, metrics.expired.inner()).await;
         let expired = metrics.expired.get() - expired_before;
         if expired > 0 {
             tracing::info!(bucket, expired, "lifecycle rules have expired objects, versions or uploads");
         }
-        match &result {
-            Ok(()) | Err(Error::NoSuchBucket | Error::Store(proto::Error { code: Code::Contended, .. })) => {}
+        match result {
+            Ok(Some(progress)) => Some(NextTurn { due_at: Instant::now(), progress }),
+            Ok(None) => {
+                let pause = Duration::from_millis(rules.day_ms / PAUSES_PER_DAY_MAX);
+                let due_at = Instant::now() + pause.mul_f64(1.0 + self.random::<f64>());
+                Some(NextTurn { due_at, progress: ExpiryProgress::default() })
+            }
+            Err(Error::NoSuchBucket | Error::Store(proto::Error { code: Code::Contended, .. })) => None,
             Err(error) => {
                 metrics.failures.inc();
                 tracing::warn!(bucket, %error, "cannot apply the lifecycle rules; retrying");
+                None
             }
         }
-        result.is_ok()
     }
 }

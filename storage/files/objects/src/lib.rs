@@ -16,7 +16,7 @@
 //! |---|---|---|
 //! | buckets | `create_bucket`, `ensure_bucket`, `bucket`, `list_buckets`, `set_bucket_attribute`, `delete_bucket` | `bucket.rs` |
 //! | staging | `stage`, `stage_stream` | `staging.rs` |
-//! | writes | `put`, `put_bytes`, `copy`, `set_attributes`, `set_version_attributes` | `write.rs` |
+//! | writes | `put`, `put_bytes`, `with_bucket_creation`, `copy`, `set_attributes`, `set_version_attributes` | `write.rs` |
 //! | deletions | `delete`, `delete_version` | `deletion.rs` |
 //! | versions | `set_versioning`, `get_version`, `list_versions`, `undelete`, `revert` | `history.rs`, `version*.rs` |
 //! | reads | `get`, `download`, `read`, `read_all` | `read.rs` |
@@ -88,6 +88,7 @@ pub use data_kind::FileData;
 pub use deletion::DeletionOutcome;
 pub use digest::Hashes;
 pub use error::Error;
+pub use expiry::ExpiryProgress;
 pub use lifecycle::{Expiration, Lifecycle, LifecycleFilter, LifecycleRule};
 pub use listing::{ListRequest, ListedObject, ListedUpload, Listing};
 pub use metadata::{Attributes, Condition, ETag, ETagMatch, ObjectInfo};
@@ -151,6 +152,7 @@ pub struct Objects {
     chunks: Chunks,
     caller: Caller,
     holder: Option<BudgetHolder>,
+    creates_buckets: bool,
     /// Shared by the handles of one host.
     meters: Arc<usage::UsageMeters>,
     /// Only in a simulation.
@@ -169,6 +171,7 @@ impl Objects {
             chunks,
             caller: Caller::Anybody,
             holder: None,
+            creates_buckets: false,
             meters,
             seeded: None,
         }
