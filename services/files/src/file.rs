@@ -79,11 +79,9 @@ pub(crate) async fn put(
     let attributes = attributes(&path, header_text(&headers, &CONTENT_TYPE)?);
     attributes.check()?;
     let digests = [stated_digest(&headers, REPR_DIGEST)?, stated_digest(&headers, CONTENT_DIGEST)?];
-    let (current, has_seen_bucket) = match objects.get(&path).await {
-        // A file outlives its bucket if the bucket's group was given up.
-        Ok(object) => (Some(object.info), false),
-        Err(Error::NoSuchKey) => (None, true),
-        Err(Error::NoSuchBucket) => (None, false),
+    let current = match objects.get(&path).await {
+        Ok(object) => Some(object.info),
+        Err(Error::NoSuchKey | Error::NoSuchBucket) => None,
         Err(error) => return Err(error.into()),
     };
     let condition = write_condition(&headers, current.as_ref())?;
@@ -96,10 +94,7 @@ pub(crate) async fn put(
         return Err(Problem::bad_request("the URL ends with a slash: add the file's name"));
     }
     let staged = body.stage(&objects, &path, &digests).await?;
-    if !has_seen_bucket {
-        objects.ensure_bucket(path.bucket()).await?;
-    }
-    let object = match objects.put(&path, staged, attributes, &condition).await {
+    let object = match objects.with_bucket_creation().put(&path, staged, attributes, &condition).await {
         Err(Error::NoSuchKey) => Err(Error::PreconditionFailed),
         written => written,
     }?;

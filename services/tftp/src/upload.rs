@@ -33,8 +33,11 @@ pub(crate) async fn receive_file(
         return Err(TransferError::refused(ErrorCode::IllegalOperation, "file size differs from tsize"));
     }
     let staged = writer.finish().await?;
-    objects.ensure_bucket(path.bucket()).await?;
-    objects.put(path, staged, Attributes::default(), &Condition::default()).await?;
+    objects
+        .clone()
+        .with_bucket_creation()
+        .put(path, staged, Attributes::default(), &Condition::default())
+        .await?;
     receiver.on_committed();
     Ok(receiver)
 }

@@ -176,3 +176,16 @@ fn put_races_with_bucket_deletion() {
     }
     assert_eq!(outcomes, all, "the seeds miss an order of events");
 }
+
+/// Concurrent first puts create their bucket once, but only through a handle that may.
+#[test]
+fn puts_race_to_create_their_bucket() {
+    for_seeds(0..4, async |cluster| {
+        cluster.objects(1).delete_bucket("bucket").await.unwrap();
+        let refusal = put(&cluster.objects(1), "a", b"new", &Condition::NONE).await.err();
+        assert_eq!(refusal, Some(Error::NoSuchBucket));
+        let [one, other] = [1, 2].map(|node| cluster.objects(node).with_bucket_creation());
+        let puts = (put(&one, "a", b"new", &Condition::NONE), put(&other, "b", b"new", &Condition::NONE));
+        tokio::try_join!(puts.0, puts.1).unwrap();
+    });
+}

@@ -17,6 +17,12 @@ use futures_util::{TryFutureExt, stream};
 use proto::Code;
 
 impl Objects {
+    /// This handle, whose [`put`](Self::put) creates a missing bucket.
+    #[must_use]
+    pub fn with_bucket_creation(self) -> Self {
+        Self { creates_buckets: true, ..self }
+    }
+
     /// Gives staged bytes their name, replacing any object there. If the [caller](Self::with_caller) may not, the call fails,
     /// unless that object is equal already.
     ///
@@ -52,6 +58,10 @@ impl Objects {
                     Err(denial) if denial.is_forbidden() => {
                         record = self.load_if_equal(path, &record).await?.ok_or(denial)?;
                         break;
+                    }
+                    Err(Error::NoSuchBucket) if self.creates_buckets => {
+                        Box::pin(self.ensure_bucket(path.bucket())).await?;
+                        (None, None)
                     }
                     begun => begun?,
                 };
