@@ -1,6 +1,6 @@
 //! `CLIENT REPLY`, `CLIENT UNBLOCK`, `COMMAND INFO`, `HELP` and `SENTINEL`. tests/clients/sentinel has the failovers.
 
-use crate::support::{RedisConnection, one_node, start_redis};
+use crate::support::{ClusterExt, RedisConnection, one_node, start_redis, until};
 
 /// `SKIP` omits exactly one reply, even in a batch, and `OFF` omits errors too. The commands still run.
 #[tokio::test(flavor = "multi_thread")]
@@ -27,6 +27,31 @@ async fn a_blocked_client_can_be_released() {
         admin.call_until(&format!("CLIENT UNBLOCK {id} {reason}"), ":1").await;
         assert_eq!(worker.reply().await, reply);
     }
+}
+
+/// `PFCOUNT` caches its count and keeps the TTL, but also answers where nothing may be written.
+#[tokio::test(flavor = "multi_thread")]
+async fn pfcount_caches_its_count_if_it_may() {
+    let (cluster, ports) = start_redis(one_node()).await;
+    let mut redis = RedisConnection::open(&ports.address(0)).await;
+    let is_stale = "GETBIT visitors 120";
+    assert_eq!(redis.call("PFADD visitors a b").await, ":1");
+    assert_eq!(redis.call("EXPIRE visitors 9000").await, ":1");
+    assert_eq!(redis.call("EVAL_RO return(redis.call('pfcount','visitors')) 0").await, ":2");
+    for setting in ["--access read-only", "--access full --bytes-max 1"] {
+        cluster.flotilla(0, &format!("space set redis {setting}")).await;
+        assert_eq!(redis.call("PFCOUNT visitors").await, ":2", "{setting}");
+    }
+    cluster.flotilla(0, "space set redis --bytes-max none").await;
+    redis.call_until("PFADD visitors c", ":1").await;
+    assert_eq!(redis.call(is_stale).await, ":1");
+    until("the count is cached", || async {
+        let mut redis = RedisConnection::open(&ports.address(0)).await;
+        assert_eq!(redis.call("PFCOUNT visitors").await, ":3");
+        redis.call(is_stale).await == ":0"
+    })
+    .await;
+    assert!(redis.integer("TTL visitors").await > 0);
 }
 
 /// Each `HELP` that an error recommends exists, and a single node is its own Sentinel master.

@@ -2,12 +2,13 @@
 
 mod sketch;
 
-pub(crate) use sketch::HyperLogLog;
+pub(crate) use sketch::{HyperLogLog, has_stale_count};
 
 use crate::error::{CommandError, CommandResult, collect_all};
 use crate::reply::Reply;
 use crate::view::TxnView;
 use bytes::Bytes;
+use sketch::with_cached_count;
 use std::collections::BTreeSet;
 
 /// Each key costs a pass over all registers, however short its string is.
@@ -28,7 +29,17 @@ pub(crate) fn pfadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
 }
 
 pub(crate) fn pfcount(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(Reply::Integer(read_union(view, arguments)?.estimate()))
+    Ok(Reply::Integer(read_union(view, arguments)?.count()))
+}
+
+/// Makes the count in a key's value valid. The engine runs it after a `PFCOUNT` that had to compute the count.
+pub(crate) fn cache_count(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    if let Some((string, expires_at_ms)) = view.read_string(&arguments[0])?
+        && has_stale_count(&string)
+    {
+        view.put_string(&arguments[0], with_cached_count(&string)?, expires_at_ms)?;
+    }
+    Ok(Reply::OK)
 }
 
 pub(crate) fn pfmerge(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -38,15 +49,17 @@ pub(crate) fn pfmerge(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRes
     Ok(Reply::OK)
 }
 
+/// The union has the header of the first key.
 fn read_union(view: &mut TxnView<'_>, keys: &[Bytes]) -> Result<HyperLogLog, CommandError> {
     if keys.len() > MERGED_KEYS_MAX {
         return Err(CommandError::LimitExceeded(
             format!("ERR at most {MERGED_KEYS_MAX} keys can be merged").into(),
         ));
     }
-    let mut union = HyperLogLog::default();
-    let strings = collect_all(BTreeSet::from_iter(keys).into_iter().map(|key| view.read_string(key)))?;
-    for (string, _) in strings.into_iter().flatten() {
+    let first = view.read_string(&keys[0]);
+    let others = collect_all(BTreeSet::from_iter(&keys[1..]).into_iter().map(|key| view.read_string(key)));
+    let mut union = first?.map(|(string, _)| HyperLogLog::decode(&string)).transpose()?.unwrap_or_default();
+    for (string, _) in others?.into_iter().flatten() {
         union.merge(&HyperLogLog::decode(&string)?);
     }
     Ok(union)

@@ -4,6 +4,7 @@
 //! sparse one has runs: `00xxxxxx` and `01xxxxxx xxxxxxxx` of zeros, and `1vvvvvxx` of a value. All fields are one too small.
 
 use crate::error::{CommandError, reject_command};
+use std::ops::Range;
 
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;
@@ -16,8 +17,9 @@ const RANK_BITS: usize = 50;
 const SPARSE_BYTES_MAX: usize = 3_000;
 const SPARSE_VALUE_MAX: u8 = 32;
 
-/// The header after the encoding. The last bit marks the cached count as stale: reads never write here, so none is kept.
-const HEADER_TAIL: [u8; 11] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x80];
+/// The header ends with the cached count, little-endian. Its highest bit marks it as stale.
+const COUNT_BYTES: Range<usize> = 8..16;
+const STALE: u64 = 1 << 63;
 
 const NOT_A_SKETCH: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
 const CORRUPT: &str = "INVALIDOBJ Corrupted HLL object detected";
@@ -28,25 +30,28 @@ pub(crate) struct HyperLogLog {
     /// The dense encoding and a spare byte, so that each register lies within two bytes.
     packed: Vec<u8>,
     is_dense: bool,
+    /// As in the header. A stale count stays there, as it does in Redis.
+    cached_count: u64,
 }
 
 impl Default for HyperLogLog {
     fn default() -> Self {
-        Self { packed: vec![0; DENSE_BYTES + 1], is_dense: false }
+        Self { packed: vec![0; DENSE_BYTES + 1], is_dense: false, cached_count: STALE }
     }
 }
 
 impl HyperLogLog {
     pub(crate) fn decode(string: &[u8]) -> Result<Self, CommandError> {
-        match string.split_first_chunk::<16>() {
+        let sketch = match string.split_first_chunk::<16>() {
             Some(([b'H', b'Y', b'L', b'L', 0, ..], dense)) if dense.len() == DENSE_BYTES => {
-                Ok(Self { packed: [dense, &[0]].concat(), is_dense: true })
+                Self { packed: [dense, &[0]].concat(), is_dense: true, cached_count: STALE }
             }
             Some(([b'H', b'Y', b'L', b'L', 1, ..], runs)) => {
-                Self::from_runs(runs).map_or_else(|| reject_command(CORRUPT), Ok)
+                Self::from_runs(runs).map_or_else(|| reject_command(CORRUPT), Ok)?
             }
-            _ => reject_command(NOT_A_SKETCH),
-        }
+            _ => return reject_command(NOT_A_SKETCH),
+        };
+        Ok(Self { cached_count: read_cached_count(string).unwrap_or(STALE), ..sketch })
     }
 
     fn from_runs(runs: &[u8]) -> Option<Self> {
@@ -68,10 +73,12 @@ impl HyperLogLog {
         (start == REGISTERS).then_some(sketch)
     }
 
+    /// The count is marked as stale.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let runs = if self.is_dense { None } else { self.to_runs() };
         let body = runs.as_deref().unwrap_or(&self.packed[..DENSE_BYTES]);
-        [b"HYLL", &[u8::from(runs.is_some())][..], &HEADER_TAIL, body].concat()
+        let count = (self.cached_count | STALE).to_le_bytes();
+        [b"HYLL", &[u8::from(runs.is_some()), 0, 0, 0][..], &count, body].concat()
     }
 
     /// `None` if the sketch has outgrown the sparse encoding.
@@ -104,6 +111,11 @@ impl HyperLogLog {
         }
     }
 
+    /// The cached count if it is valid, or else the estimate.
+    pub(super) fn count(&self) -> i64 {
+        i64::try_from(self.cached_count).unwrap_or_else(|_| self.estimate())
+    }
+
     /// The improved raw estimate of Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
     pub(crate) fn estimate(&self) -> i64 {
         let (mut histogram, size) = ([0.0; 64], REGISTERS as f64);
@@ -129,8 +141,23 @@ impl HyperLogLog {
         let [low, high] = (u16::from(before ^ before.max(value)) << shift).to_le_bytes();
         self.packed[byte] ^= low;
         self.packed[byte + 1] ^= high;
+        self.cached_count |= if before < value { STALE } else { 0 };
         before < value
     }
+}
+
+pub(crate) fn has_stale_count(string: &[u8]) -> bool {
+    read_cached_count(string).is_some_and(|count| count & STALE != 0)
+}
+
+/// The string with a valid count. The other bytes stay as they are, although they may not be the shortest encoding.
+pub(super) fn with_cached_count(string: &[u8]) -> Result<Vec<u8>, CommandError> {
+    let count = HyperLogLog::decode(string)?.count().to_le_bytes();
+    Ok([&string[..COUNT_BYTES.start], &count, &string[COUNT_BYTES.end..]].concat())
+}
+
+fn read_cached_count(string: &[u8]) -> Option<u64> {
+    Some(u64::from_le_bytes(string.get(COUNT_BYTES)?.try_into().ok()?))
 }
 
 /// Further terms of Ertl's series are below the precision of `f64`.
