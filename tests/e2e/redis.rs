@@ -7,6 +7,7 @@ mod redis_large_data;
 mod redis_limits;
 mod redis_outages;
 mod redis_ranges;
+mod redis_redelivery;
 mod redis_scripts;
 mod redis_server_commands;
 mod redis_slow_log;

@@ -134,7 +134,7 @@ pub use maud::Markup;
 pub use metrics::{BatchCounts, OperationMetrics, OperationName};
 pub use pause::{PausedError, WallClock};
 pub use playground::{Action, NodeState, Playground, PlaygroundNode};
-pub use private_topics::{CHAT_TOPIC_PREFIX, is_private_topic};
+pub use private_topics::{CHAT_TOPIC_PREFIX, PEER_TOPIC_PREFIX, is_private_topic};
 pub use prometheus_client;
 pub use proto::{NodeId, PROGRAM_HEADER, Right};
 pub use rejection::client_rejection;

@@ -3,10 +3,10 @@
 use crate::message::{TaggedPartReader, encode_part};
 use bytes::Bytes;
 use common::pattern::matches;
-use service_host::CHAT_TOPIC_PREFIX;
+use service_host::{CHAT_TOPIC_PREFIX, PEER_TOPIC_PREFIX};
 
-/// Prefixes of internal topics: the chat's, reply inboxes, and the channels of Redis' `SSUBSCRIBE`.
-const INTERNAL_PREFIXES: [&[u8]; 3] = [CHAT_TOPIC_PREFIX, b"_inbox.", b"\0sharded\0"];
+/// Prefixes of internal topics: the chat's, the nodes' own, reply inboxes, and the channels of Redis' `SSUBSCRIBE`.
+const INTERNAL_PREFIXES: [&[u8]; 4] = [CHAT_TOPIC_PREFIX, PEER_TOPIC_PREFIX, b"_inbox.", b"\0sharded\0"];
 
 /// Whether a topic is internal to a service. A pattern matches such a topic only if it has the same prefix.
 pub fn is_internal_topic(topic: &[u8]) -> bool {

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use service_host::Right::{Read, Write};
 use service_host::{Caller, JsonBody, PermissionTarget, Problem, Routes};
-use service_keyspace::{KeySummary, Reply};
+use service_keyspace::{DeliveryState, KeySummary, ReceiptId, Reply};
 use std::sync::Arc;
 
 #[derive(Deserialize, JsonSchema)]
@@ -26,6 +26,14 @@ struct ActivityQuery {
 #[serde(deny_unknown_fields)]
 struct KeyUsageQuery {
     hashes: Vec<u64>,
+}
+
+/// Receipts of pops, whose items another node may return to their lists.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct DeliveryQuery {
+    /// Their ids, each of 32 hexadecimal digits.
+    receipts: Vec<String>,
 }
 
 /// The key to delete.
@@ -49,6 +57,14 @@ pub(crate) fn routes(node: &Arc<RedisNodeState>) -> Routes {
             get_activity,
             "getActivity",
             "This node's clients, command rate and slow commands",
+        )
+        .serve_while_cut_off()
+        .route(
+            "POST /deliveries",
+            Write,
+            query_deliveries,
+            "queryDeliveries",
+            "Between nodes: which popped items reached a client",
         )
         .serve_while_cut_off()
         .route("POST /delete-key", Write, delete_key, "deleteKey", "Delete a Redis key of any type")
@@ -84,6 +100,15 @@ async fn query_key_usage(
     JsonBody(query): JsonBody<KeyUsageQuery>,
 ) -> Json<Vec<Option<[u64; 2]>>> {
     Json(node.engine.key_usage(&query.hashes))
+}
+
+async fn query_deliveries(
+    Extension(node): Extension<Arc<RedisNodeState>>,
+    JsonBody(query): JsonBody<DeliveryQuery>,
+) -> Result<Json<Vec<DeliveryState>>, Problem> {
+    let ids: Option<Vec<_>> = query.receipts.iter().map(|id| ReceiptId::parse(id.as_bytes())).collect();
+    let ids = ids.ok_or_else(|| Problem::bad_request("a receipt's id must be 32 hexadecimal digits"))?;
+    Ok(Json(node.engine.delivery_states(&ids)))
 }
 
 async fn reload_settings(Extension(node): Extension<Arc<RedisNodeState>>) -> Result<NoContent, Problem> {

@@ -5,7 +5,7 @@ use crate::node::RedisNodeState;
 use bytes::Bytes;
 use client::AuditPrincipal;
 use service_host::{ConnectionAuth, TopicScope};
-use service_keyspace::{CommandSpec, KeyLayout, Reply, ValidatedCommand, execute_blocking};
+use service_keyspace::{CommandSpec, KeyLayout, PendingDelivery, Reply, ValidatedCommand, execute_blocking};
 use std::sync::Arc;
 
 /// A connection's credentials, database and protocol version.
@@ -63,19 +63,31 @@ impl ConnectionContext {
     }
 
     /// Executes a blocking command, and shows the client as blocked while it waits.
-    pub(crate) async fn execute_blocking(&self, command: ValidatedCommand, timeout_ms: u64) -> Reply {
+    pub(crate) async fn execute_blocking(
+        &self,
+        command: ValidatedCommand,
+        timeout_ms: u64,
+    ) -> (Reply, Option<PendingDelivery>) {
         let (client, engine) = (&self.registered.client, &self.node.engine);
         let set_blocked = |is_blocked| client.lock_attributes().is_blocked = is_blocked;
         let unblocked = client.unblocked.notified();
-        let reply =
-            execute_blocking(engine, command, timeout_ms, unblocked, || self.audit_principal(), set_blocked)
-                .await;
+        let redelivers = self.node.redelivers();
+        let (reply, delivery) = execute_blocking(
+            engine,
+            command,
+            timeout_ms,
+            redelivers,
+            unblocked,
+            || self.audit_principal(),
+            set_blocked,
+        )
+        .await;
         // An item that was popped meanwhile must reach the client.
         match (client.lock_attributes().unblock_reply.take(), reply) {
             (Some(UnblockReply::Error), Reply::NoArray) => {
-                Reply::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into())
+                (Reply::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into()), None)
             }
-            (_, reply) => reply,
+            (_, reply) => (reply, delivery),
         }
     }
 

@@ -25,6 +25,7 @@ mod memory;
 mod multi;
 mod node;
 mod pages;
+mod redelivery;
 mod redis_cli;
 mod request;
 mod script_endpoint;
@@ -85,7 +86,7 @@ impl Service for RedisService {
     }
 
     fn custom_settings(&self) -> Vec<CustomSetting> {
-        vec![sentinel::settings::ADVERTISE, sentinel::settings::MASTER_NAME]
+        vec![sentinel::settings::ADVERTISE, sentinel::settings::MASTER_NAME, redelivery::REDELIVERY]
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
@@ -105,17 +106,18 @@ impl Service for RedisService {
     fn parts(&self, host: &Host) -> Parts {
         let node = Arc::new(RedisNodeState::new(host));
         script_endpoint::register(&node);
-        let [writes, sweep, caches] = node.engine.endpoint_tasks();
+        let tasks = node.engine.endpoint_tasks();
         let parts = Parts::new()
             .routes(node.sentinel.add_route(api::routes(&node)))
             .task(node.sentinel.task())
             .task(node.dataset_stats_task())
+            .task(node.delivery_notice_task())
             .page(pages::endpoint_page())
             .page(pages::keys_page(&node));
         let listener = Listener::tcp("redis", Right::Write, move |_, connection| {
             listener::serve_connection(node.clone(), connection)
         })
         .asking_itself();
-        parts.listener(listener).task(writes).task(sweep).task(caches)
+        tasks.into_iter().fold(parts.listener(listener), Parts::task)
     }
 }

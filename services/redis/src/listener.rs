@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use service_bus::BufferMemory;
 use service_host::{Connection, Failure};
-use service_keyspace::Reply;
+use service_keyspace::{Reply, ValidatedCommand};
 use std::collections::VecDeque;
 use std::io;
 use std::pin::pin;
@@ -150,22 +150,33 @@ impl RedisConnection {
                 ConnectionNextStep::InsertMessages(offset) => self.insert_messages(offset).await?,
                 ConnectionNextStep::Close => return Ok(false),
                 ConnectionNextStep::Block(command, ms) => {
-                    self.flush().await?;
-                    let (name, Self { socket, session, reader, commands, out, client }) =
-                        (command.spec.name, &mut *self);
-                    let waiting_bytes =
-                        commands.iter().chain([&command.words]).flatten().map(Bytes::len).sum();
-                    let reply = tokio::select! {
-                        reply = Box::pin(session.caller.execute_blocking(command, ms)) => reply,
-                        // A client that has disconnected must not consume an item.
-                        gone = wait_for_disconnect(socket, reader, &mut session.memory.input, waiting_bytes) => return gone.map(|()| false),
-                        () = client.kill.notified() => return Ok(false),
-                    };
-                    session.write_reply(&reply, out);
-                    session.record_reply(name, out, None);
+                    if !Box::pin(self.execute_blocking(command, ms)).await? {
+                        return Ok(false);
+                    }
                 }
             }
         }
+    }
+
+    /// Executes a command that waits for data. Returns whether the connection stays open.
+    async fn execute_blocking(&mut self, command: ValidatedCommand, timeout_ms: u64) -> io::Result<bool> {
+        self.flush().await?;
+        let (name, Self { socket, session, reader, commands, out, client }) = (command.spec.name, &mut *self);
+        let waiting_bytes = commands.iter().chain([&command.words]).flatten().map(Bytes::len).sum();
+        let (reply, delivery) = tokio::select! {
+            biased;
+            // First, because a client that has disconnected must not consume an item.
+            gone = wait_for_disconnect(socket, reader, &mut session.memory.input, waiting_bytes) => return gone.map(|()| false),
+            outcome = session.caller.execute_blocking(command, timeout_ms) => outcome,
+            () = client.kill.notified() => return Ok(false),
+        };
+        session.write_reply(&reply, out);
+        session.record_reply(name, out, None);
+        if let Some(delivery) = delivery {
+            self.flush().await?;
+            delivery.confirm();
+        }
+        Ok(true)
     }
 
     /// Sends the messages that are queued now, between the replies before `offset` and the others.

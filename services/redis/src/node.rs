@@ -3,6 +3,7 @@
 use crate::clients::ClientRegistry;
 use crate::command_rate::CommandRate;
 use crate::dataset_stats::DatasetStatsCache;
+use crate::redelivery::{REDELIVERY, RedeliveryMode};
 use crate::sentinel::monitor::Sentinel;
 use crate::slow_log::SlowLog;
 use client::Client;
@@ -26,6 +27,7 @@ pub(crate) struct RedisNodeState {
     pub(crate) slow_log: SlowLog,
     pub(crate) dataset_stats: DatasetStatsCache,
     pub(crate) sentinel: Arc<Sentinel>,
+    pub(crate) redelivery: RedeliveryMode,
     /// Channels are topics on the node's bus.
     pub(crate) bus: Arc<Bus>,
     pub(crate) started_at: Instant,
@@ -42,6 +44,7 @@ impl RedisNodeState {
             slow_log: SlowLog::default(),
             dataset_stats: DatasetStatsCache::default(),
             sentinel: Arc::new(Sentinel::new(host)),
+            redelivery: host.custom_setting(&REDELIVERY),
             bus: Bus::of(host),
             started_at: Instant::now(),
         }

@@ -66,6 +66,11 @@ impl Sentinel {
             .serve_while_cut_off()
     }
 
+    /// Whether a client has asked this node or another for the master.
+    pub(crate) fn is_in_use(&self) -> bool {
+        *self.last_query.borrow() > 0
+    }
+
     /// Waits until the master has proved alive or is replaced. A client that asks has often just lost its connection.
     pub(super) async fn confirm_master(&self) {
         self.last_query.send_modify(|last| *last += 1);
@@ -113,7 +118,7 @@ impl Sentinel {
     }
 
     fn answer_probe(&self) -> SentinelStatus {
-        if *self.last_query.borrow() == 0 {
+        if !self.is_in_use() {
             self.last_query.send_modify(|last| *last += 1);
         }
         let address = self.serving_address();

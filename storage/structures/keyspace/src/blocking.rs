@@ -11,6 +11,7 @@ use crate::engine::CommandEngine;
 use crate::error::{CommandError, CommandResult, reject_command};
 use crate::head::{CollectionType, StringOrCollection};
 use crate::key_layout::encode_head_key;
+use crate::receipts::{PendingDelivery, ReceiptId, pop_with_receipt};
 use crate::reply::Reply;
 use crate::store::cluster_error_reply;
 use crate::streams::{XReadRequest, resolve_last_ids};
@@ -21,6 +22,7 @@ use bytes::Bytes;
 use client::AuditPrincipal;
 use futures_util::future::select_all;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -57,14 +59,17 @@ static RESUME: CommandSpec = CommandSpec {
 
 /// Executes a command once it has data, or times out after `timeout_ms` or at `unblocked`; 0 waits forever. Each attempt
 /// writes as the current `principal`, and `set_blocked` reports whether the command is waiting.
+///
+/// If it `redelivers`, a pop from a list may come with a delivery, which the caller confirms once it has sent the reply.
 pub async fn execute_blocking(
-    engine: &CommandEngine,
+    engine: &Arc<CommandEngine>,
     command: ValidatedCommand,
     timeout_ms: u64,
+    redelivers: bool,
     unblocked: impl Future<Output = ()>,
     principal: impl Fn() -> Option<AuditPrincipal>,
     set_blocked: impl Fn(bool),
-) -> Reply {
+) -> (Reply, Option<PendingDelivery>) {
     let deadline = (timeout_ms > 0).then(|| Instant::now() + Duration::from_millis(timeout_ms));
     let mut expiry = pin!(async {
         match deadline {
@@ -74,14 +79,14 @@ pub async fn execute_blocking(
     });
     let command = match resolve_stream_ids(engine, command).await {
         Ok(command) => command,
-        Err(error) => return error,
+        Err(error) => return (error, None),
     };
     let keys = source_keys(command.spec, command.arguments());
     let mut legacy_keys = Vec::new();
     for key in &keys {
         match engine.find_legacy_head(command.db, key).await {
             Ok(found) => legacy_keys.extend(found.map(|(at, _)| engine.waiting.register_key(at))),
-            Err(error) => return cluster_error_reply(&error),
+            Err(error) => return (cluster_error_reply(&error), None),
         }
     }
     let keys: Vec<_> =
@@ -92,34 +97,50 @@ pub async fn execute_blocking(
         "xread" => WaitTicket::join(Vec::new(), None),
         "xreadgroup" => match XReadRequest::parse_xread_arguments("xreadgroup", command.arguments()) {
             Ok(read) => WaitTicket::join(lines, read.group.map(|(group, _)| group)),
-            Err(error) => return error.into_reply(),
+            Err(error) => return (error.into_reply(), None),
         },
         _ => WaitTicket::join(lines, None),
     };
     let takes_items = source_collection_type(command.spec) != CollectionType::Stream;
     let (mut is_new, mut has_expired) = (true, false);
     let mut changes: Vec<_> = keys.iter().chain(&legacy_keys).map(|key| key.subscribe_changes()).collect();
-    let reply = loop {
+    let mut keeps_receipt = redelivers && matches!(command.spec.name, "blpop" | "brpop" | "blmpop");
+    let outcome = loop {
         changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
         // A client must not time out while its keys have items.
         let reserved =
             if takes_items && !has_expired { ticket.reserved_items().collect() } else { Vec::new() };
-        let attempt = match std::mem::take(&mut is_new) {
-            true if reserved.iter().all(|count| *count == 0) => command.clone(),
-            true => wrap_command(&ARRIVE, &command, &reserved),
-            false => wrap_command(&RESUME, &command, &reserved),
+        let delivery = keeps_receipt.then(|| PendingDelivery::begin(engine));
+        let receipt = delivery.as_ref().map(PendingDelivery::id);
+        let attempt = match is_new {
+            true => first_attempt(&command, &reserved, receipt),
+            false => wrap_command(&RESUME, &command, &reserved, receipt),
         };
         // The timeout does not interrupt this: the item that it pops would be lost.
-        let mut replies =
-            AuditPrincipal::run_as_principal(principal(), engine.execute_writes(vec![attempt], Vec::new()))
-                .await
-                .unwrap_or_default();
-        match replies.pop() {
-            Some(Reply::Nothing | Reply::NoArray) | None if has_expired => break Reply::NoArray,
-            Some(Reply::Nothing | Reply::NoArray) | None => ticket.mark_starved(),
-            Some(reply) if reply == DEFERRED => {}
-            Some(reply) => break reply,
+        let replies =
+            AuditPrincipal::run_as_principal(principal(), engine.execute_writes(vec![attempt], Vec::new()));
+        let result = replies.await.and_then(|mut replies| replies.pop()).unwrap_or(Reply::NoArray);
+        let (reply, delivery) = match delivery {
+            Some(delivery) => delivery.complete(command.db, result),
+            None => (result, None),
+        };
+        if let Some(delivery) = &delivery
+            && delivery.was_returned().await
+        {
+            continue;
         }
+        match reply {
+            // A full space or node has no room for a receipt, and pops are what empties it.
+            Reply::Error(why) if keeps_receipt && (why.starts_with("OOM") || why.starts_with("ERR")) => {
+                keeps_receipt = false;
+                continue;
+            }
+            Reply::Nothing | Reply::NoArray if has_expired => break (Reply::NoArray, None),
+            Reply::Nothing | Reply::NoArray => ticket.mark_starved(),
+            reply if reply == DEFERRED => {}
+            reply => break (reply, delivery),
+        }
+        is_new = false;
         set_blocked(true);
         let changed = changes.iter_mut().map(|changes| Box::pin(changes.changed()));
         tokio::select! {
@@ -130,7 +151,7 @@ pub async fn execute_blocking(
     };
     drop(ticket);
     set_blocked(false);
-    reply
+    outcome
 }
 
 /// A command's blocking timeout in ms, 0 for none; `None` if it does not block.
@@ -173,14 +194,29 @@ async fn resolve_stream_ids(
     }
 }
 
-/// Wraps `command` as the arguments of `entry`, followed by one word with each key's number of reserved items.
+/// The command that a client runs on arrival.
+pub(crate) fn first_attempt(
+    command: &ValidatedCommand,
+    reserved: &[u64],
+    receipt: Option<ReceiptId>,
+) -> ValidatedCommand {
+    match receipt.is_none() && reserved.iter().all(|count| *count == 0) {
+        true => command.clone(),
+        false => wrap_command(&ARRIVE, command, reserved, receipt),
+    }
+}
+
+/// Wraps `command` as the arguments of `entry`, followed by one word with each key's number of reserved items, and one with the receipt's id.
 fn wrap_command(
     entry: &'static CommandSpec,
     command: &ValidatedCommand,
     reserved: &[u64],
+    receipt: Option<ReceiptId>,
 ) -> ValidatedCommand {
     let reserved = reserved.iter().flat_map(|count| count.to_be_bytes()).collect();
-    let words = [&[Bytes::from_static(entry.name.as_bytes())], &command.words[..], &[reserved]].concat();
+    let receipt = receipt.map(|id| id.to_string().into()).unwrap_or_default();
+    let words =
+        [&[Bytes::from_static(entry.name.as_bytes())], &command.words[..], &[reserved, receipt]].concat();
     ValidatedCommand { spec: entry, words, channels: command.channels.clone(), ..*command }
 }
 
@@ -226,23 +262,45 @@ fn usable_key_indexes(
     Ok(Some(usable))
 }
 
-fn unwrap_command(command: &[Bytes]) -> (&'static CommandSpec, &[Bytes], &[[u8; 8]]) {
-    let [name, arguments @ .., reserved] = command else { unreachable!("the command was wrapped") };
-    (find_command(name).expect("only known commands block"), arguments, reserved.as_chunks().0)
+/// What [`wrap_command`] has encoded.
+struct WrappedCommand<'a> {
+    entry: &'static CommandSpec,
+    arguments: &'a [Bytes],
+    reserved: &'a [[u8; 8]],
+    receipt: Option<ReceiptId>,
+}
+
+impl<'a> WrappedCommand<'a> {
+    fn decode(words: &'a [Bytes]) -> Self {
+        let [name, arguments @ .., reserved, receipt] = words else {
+            unreachable!("the command was wrapped")
+        };
+        let entry = find_command(name).expect("only known commands block");
+        Self { entry, arguments, reserved: reserved.as_chunks().0, receipt: ReceiptId::parse(receipt) }
+    }
+
+    /// Runs it with these arguments; it will take from `source`.
+    fn run(&self, view: &mut TxnView<'_>, arguments: &[Bytes], source: Option<&Bytes>) -> CommandResult {
+        match self.receipt.zip(source) {
+            Some((id, list)) => pop_with_receipt(view, (self.entry, arguments), list, id),
+            None => run_with_events(view, self.entry, arguments),
+        }
+    }
 }
 
 /// Runs a command on all of its keys, unless it would take an earlier client's item.
 fn try_new_command(view: &mut TxnView<'_>, command: &[Bytes]) -> CommandResult {
-    let (entry, arguments, reserved) = unwrap_command(command);
-    match usable_key_indexes(view, entry, &source_keys(entry, arguments), reserved)? {
-        Some(_) => run_with_events(view, entry, arguments),
+    let command @ WrappedCommand { entry, arguments, reserved, .. } = WrappedCommand::decode(command);
+    let keys = source_keys(entry, arguments);
+    match usable_key_indexes(view, entry, &keys, reserved)? {
+        Some(usable) => command.run(view, arguments, usable.first().map(|index| keys[*index])),
         None => Ok(DEFERRED),
     }
 }
 
 /// Runs a command on those of its keys that have the right type.
 fn retry_blocked_command(view: &mut TxnView<'_>, command: &[Bytes]) -> CommandResult {
-    let (entry, arguments, reserved) = unwrap_command(command);
+    let command @ WrappedCommand { entry, arguments, reserved, .. } = WrappedCommand::decode(command);
     if entry.name == "xreadgroup" {
         return retry_xreadgroup(view, arguments);
     }
@@ -265,5 +323,5 @@ fn retry_blocked_command(view: &mut TxnView<'_>, command: &[Bytes]) -> CommandRe
         }
         _ => [&select(0), &arguments[keys.len()..]].concat(),
     };
-    run_with_events(view, entry, &narrowed)
+    command.run(view, &narrowed, Some(keys[usable[0]]))
 }

@@ -6,6 +6,7 @@ use crate::events::EventFlags;
 use crate::eviction::Evictor;
 use crate::eviction_policy::EvictionPolicy;
 use crate::quota::{DatabaseUsage, read_usage};
+use crate::receipts::{run_recovery, settle_delivered};
 use client::Error;
 use futures_util::future::join_all;
 use service_host::{Failure, Host, Task, with_state};
@@ -14,17 +15,24 @@ use std::sync::atomic::Ordering::Relaxed;
 
 impl CommandEngine {
     /// The tasks that the endpoint must run.
-    pub fn endpoint_tasks(self: &Arc<Self>) -> [Task; 3] {
+    pub fn endpoint_tasks(self: &Arc<Self>) -> [Task; 4] {
         self.awaits_settings.store(true, Relaxed);
         let sweep = with_state(self, async |engine, host| {
             tokio::select! {
                 biased;
                 failed = engine.run_sweep(&host) => failed,
                 never = run_deadline_scans(&engine, &host) => match never {},
+                never = run_recovery(&engine, &host) => match never {},
             }
         });
         let caches = with_state(self, async |engine, host| engine.maintain_caches(&host).await);
-        [self.writer_task(), Task::on_one_node("sweep", sweep), Task::on_every_node("caches", caches)]
+        let receipts = with_state(self, async |engine, host| match settle_delivered(&engine, &host).await {});
+        [
+            self.writer_task(),
+            Task::on_one_node("sweep", sweep),
+            Task::on_every_node("caches", caches),
+            Task::on_every_node("receipts", receipts),
+        ]
     }
 
     async fn maintain_caches(&self, host: &Host) -> Result<(), Failure> {

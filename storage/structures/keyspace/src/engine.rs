@@ -27,6 +27,7 @@ use crate::outage::{OutageDetector, UNAVAILABLE_TIMEOUT};
 use crate::placeholder::Placeholder;
 use crate::quota::StoredSize;
 use crate::read_cache::{ReadCache, ReadRequest, StoreKey};
+use crate::receipts::ReceiptLedger;
 use crate::reply::{REPLY_BYTES_MAX, Reply, total_reply_bytes};
 use crate::script_host::SharedScriptState;
 use crate::size::KEYS_MAX;
@@ -65,6 +66,7 @@ pub struct CommandEngine {
     pub(crate) waiting: KeyWakeupHub,
     pub(crate) memory: RequestMemory,
     pub(crate) monitor: Arc<KeyMonitor>,
+    pub(crate) receipts: ReceiptLedger,
     /// By database.
     pub(crate) eviction_queues: Vec<EvictionQueue>,
     /// Whether the engine has settings, and has not tried to read them yet.
@@ -114,6 +116,7 @@ impl CommandEngine {
         let publisher = Box::new(move |channel, payload| scripts.publish(channel, payload));
         Self {
             monitor: Arc::new(KeyMonitor::new(host, publisher)),
+            receipts: ReceiptLedger::new(rand::random()),
             eviction_queues: (0..databases).map(|_| EvictionQueue::new()).collect(),
             awaits_settings: AtomicBool::new(false),
             last_full_sweep: Mutex::new(Instant::now()),

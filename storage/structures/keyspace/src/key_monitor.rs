@@ -44,6 +44,10 @@ impl KeyMonitor {
         self.settings.get().events.for_each_message(event, &self.publisher);
     }
 
+    pub(crate) fn publish_message(&self, topic: Bytes, payload: Bytes) {
+        (self.publisher)(topic, payload);
+    }
+
     /// Reports an expired head that the caller's own conditional write has removed, so that no other node reports it.
     pub(crate) fn publish_expiry(&self, db: u16, place: &[u8], head: &Bytes) {
         if let Some((key, _)) = decode_head_record(place, head) {

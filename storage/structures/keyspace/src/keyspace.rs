@@ -7,6 +7,7 @@ use crate::key_layout::{ORDER_BITS, format_hash_prefix, is_redis_head, parse_has
 use crate::keys::type_name;
 use crate::placeholder::Placeholder;
 use crate::read_cache::{cached_bytes, prefix_end};
+use crate::receipts::RECEIPT_PREFIX;
 use crate::reply::Reply;
 use crate::scan::ScanRequest;
 use crate::script_context::FetchedKeyListing;
@@ -263,7 +264,7 @@ impl FlushFilter {
     fn removes(&mut self, record: &Record) -> bool {
         match (record.key.first(), split_item_key(&record.key)) {
             (Some(b'x'), _) => true,
-            (None | Some(BEYOND..), _) => false,
+            (None | Some(BEYOND..), _) => record.key.starts_with(RECEIPT_PREFIX),
             (_, Some((place, id, _))) if self.removed_id != Some(id) => {
                 if self.spared.last().is_none_or(|last| (&last.0[..], last.1) != (place, id)) {
                     self.spared.push((place.to_vec(), id));

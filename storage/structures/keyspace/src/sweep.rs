@@ -266,7 +266,7 @@ pub(crate) async fn remove_items(keys: &Client, place: &[u8], id: u64, prefix: &
     Ok(())
 }
 
-async fn delete_keys(keys: &Client, names: &[Bytes]) -> Result<(), Error> {
+pub(crate) async fn delete_keys(keys: &Client, names: &[Bytes]) -> Result<(), Error> {
     let removal = names.iter().fold(keys.transaction(), |removal, name| removal.delete(name));
     removal.commit().await.map(drop)
 }

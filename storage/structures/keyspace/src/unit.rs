@@ -30,7 +30,7 @@ pub(crate) const BATCHED_SCRIPT_TIME_MAX: Duration = Duration::from_millis(25);
 /// A unit that is this old is not tried again, whatever has held it up.
 const UNIT_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// The name of the internal command that runs a blocking command, given as all its arguments but the last, in its client's turn.
+/// The name of the internal command that runs a blocking command, given as all its arguments but the last two, in its client's turn.
 pub(crate) const RESUME_NAME: &str = "resume";
 
 /// A validated command and its database.
@@ -240,7 +240,7 @@ impl ValidatedCommand {
     pub(crate) fn named_heads(&self) -> impl Iterator<Item = StoreKey> {
         let resumed = (self.spec.name == RESUME_NAME).then(|| find_command(&self.words[1])).flatten();
         let keys = match resumed {
-            Some(spec) => spec.key_arguments(&self.words[2..self.words.len() - 1]),
+            Some(spec) => spec.key_arguments(&self.words[2..self.words.len() - 2]),
             None => self.spec.key_arguments(self.arguments()),
         };
         keys.into_iter().map(|key| (self.db, self.layout.head_key(key)))

@@ -1,0 +1,155 @@
+//! Removes receipts: each node deletes those that it has delivered, and one node decides about those that stay.
+
+use super::ORPHAN_AGE_MIN;
+use super::ledger::{DeliveryState, ReceiptId};
+use super::record::{RECEIPT_PREFIX, RETURN_ITEMS, id_of_key};
+use crate::engine::CommandEngine;
+use crate::footprint::group_of_key;
+use crate::peers::post_to_peers;
+use crate::reply::Reply;
+use crate::store::within;
+use crate::sweep::delete_keys;
+use crate::unit::ValidatedCommand;
+use bytes::Bytes;
+use client::{Client, Code, Error, Range};
+use futures_util::future::join_all;
+use service_host::Host;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Deliveries within this time share a deletion. If all nodes crash together, they are repeated.
+const SETTLE_DELAY: Duration = Duration::from_millis(20);
+
+/// How long one group may delay the deletions in the others, and the pause after a failure.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The most receipts in one deletion or one query.
+const BATCH_RECEIPTS_MAX: usize = 500;
+
+/// One pass examines about this many receipts of a database.
+const SCANNED_RECEIPTS_MAX: usize = 50_000;
+
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Keys of receipts.
+type ReceiptKeys = BTreeMap<ReceiptId, Bytes>;
+
+/// Deletes the receipts that this node has delivered. It goes on during the grace period of a shutdown.
+pub(crate) async fn settle_delivered(engine: &CommandEngine, host: &Host) -> Infallible {
+    let databases = engine.maintenance_clients(host);
+    loop {
+        engine.receipts.wait_for_delivered().await;
+        sleep(SETTLE_DELAY).await;
+        let (cluster, mut by_group) = (engine.store.cluster(), BTreeMap::<_, Vec<_>>::new());
+        for (id, (db, key)) in engine.receipts.delivered() {
+            by_group.entry((db, group_of_key(&cluster, &key))).or_default().push((id, Bytes::from(key)));
+        }
+        let mut deletions = Vec::new();
+        for ((db, _), receipts) in &by_group {
+            for batch in receipts.chunks(BATCH_RECEIPTS_MAX) {
+                deletions.push(delete_delivered(engine, &databases[usize::from(*db)], batch));
+            }
+        }
+        if let Some(error) = join_all(deletions).await.into_iter().find_map(Result::err) {
+            tracing::debug!(%error, "cannot delete the receipts of delivered items yet");
+            sleep(SETTLE_TIMEOUT).await;
+        }
+    }
+}
+
+async fn delete_delivered(
+    engine: &CommandEngine,
+    keys: &Client,
+    receipts: &[(ReceiptId, Bytes)],
+) -> Result<(), Error> {
+    let (ids, names): (Vec<_>, Vec<_>) = receipts.iter().cloned().unzip();
+    match within(SETTLE_TIMEOUT, delete_keys(keys, &names)).await {
+        Ok(()) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => engine.receipts.forget_deleted(ids),
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+/// Resolves the receipts that two consecutive passes find. One node at a time runs it; a second would do no harm.
+pub(crate) async fn run_recovery(engine: &CommandEngine, host: &Host) -> Infallible {
+    let databases = engine.maintenance_clients(host);
+    let mut earlier = vec![ReceiptKeys::new(); databases.len()];
+    loop {
+        for ((db, keys), earlier) in (0..).zip(&databases).zip(&mut earlier) {
+            match recover_database(engine, host, (db, keys), earlier).await {
+                Ok(()) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {}
+                Err(error) => tracing::debug!(%error, db, "cannot look for undelivered items"),
+            }
+        }
+        sleep(ORPHAN_AGE_MIN).await;
+    }
+}
+
+async fn recover_database(
+    engine: &CommandEngine,
+    host: &Host,
+    (db, keys): (u16, &Client),
+    earlier: &mut ReceiptKeys,
+) -> Result<(), Error> {
+    let found = list_receipts(keys).await?;
+    let previous = std::mem::replace(earlier, found);
+    // The last pop is undone first, which restores the list's order.
+    let orphans = Vec::from_iter(previous.into_iter().rev().filter(|(id, _)| earlier.contains_key(id)));
+    for batch in orphans.chunks(BATCH_RECEIPTS_MAX) {
+        let states = query_states(engine, host, &Vec::from_iter(batch.iter().map(|(id, _)| *id))).await;
+        let keys_in = |wanted| {
+            let receipts = batch.iter().zip(&states).filter(|(_, state)| **state == wanted);
+            Vec::from_iter(receipts.map(|((_, key), _)| key.clone()))
+        };
+        let (delivered, undelivered) = (keys_in(DeliveryState::Delivered), keys_in(DeliveryState::Unknown));
+        if !delivered.is_empty() {
+            delete_keys(keys, &delivered).await?;
+        }
+        return_items(engine, db, undelivered).await;
+    }
+    Ok(())
+}
+
+async fn list_receipts(keys: &Client) -> Result<ReceiptKeys, Error> {
+    let (mut pages, mut found) = (keys.scan(Range::prefix(RECEIPT_PREFIX)), ReceiptKeys::new());
+    while found.len() < SCANNED_RECEIPTS_MAX
+        && let Some(page) = pages.next_page().await?
+    {
+        // Copied, so that the page's values are freed.
+        let receipt = |key: &Bytes| Some((id_of_key(key)?, Bytes::copy_from_slice(key)));
+        found.extend(page.records.iter().filter_map(|record| receipt(&record.key)));
+    }
+    Ok(found)
+}
+
+/// What this node and those that answer know together.
+async fn query_states(engine: &CommandEngine, host: &Host, ids: &[ReceiptId]) -> Vec<DeliveryState> {
+    let query = serde_json::json!({ "receipts": Vec::from_iter(ids.iter().map(ToString::to_string)) });
+    let responses = post_to_peers(host, "deliveries", query.to_string().into(), PEER_TIMEOUT).await;
+    let mut states = engine.receipts.states(ids);
+    for reported in responses.iter().filter_map(|body| serde_json::from_slice::<Vec<_>>(body).ok()) {
+        states.iter_mut().zip(reported).for_each(|(state, reported)| *state = (*state).max(reported));
+    }
+    states
+}
+
+async fn return_items(engine: &CommandEngine, db: u16, receipts: Vec<Bytes>) {
+    let mut returned = 0;
+    for key in receipts {
+        let command = ValidatedCommand::internal(&RETURN_ITEMS, db, key);
+        match engine.execute_writes(vec![command], Vec::new()).await.and_then(|mut replies| replies.pop()) {
+            Some(Reply::Integer(count)) => returned += count,
+            Some(Reply::Error(error)) => tracing::debug!(%error, db, "cannot return an undelivered item yet"),
+            _ => tracing::info!(db, "an undelivered Redis item is dropped, because its list was overwritten"),
+        }
+    }
+    if returned > 0 {
+        tracing::info!(
+            db,
+            items = returned,
+            "popped Redis items reached no client, and are back in their lists"
+        );
+    }
+}
