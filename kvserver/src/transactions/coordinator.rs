@@ -453,21 +453,30 @@ impl TransactionExecution {
         (TransactionResult { held, results }, self.plan_actions(guards, actions))
     }
 
-    /// Refuses changes that would take a space beyond its limits.
+    /// Refuses changes that would take a space beyond its limits. The deletion of a key that is in `seen` makes room for the others.
     pub(super) async fn check_quota(&self, changes: &[PlannedWrite], seen: &ReadSet) -> Result<(), Error> {
         let router = &self.shards.router;
-        let mut adds = BTreeMap::new();
+        let mut usage = BTreeMap::<SpaceId, (SpaceUsage, SpaceUsage)>::new();
         for (place, value, _) in changes.iter().filter(|(place, ..)| self.has_space_limits(place)) {
-            let Some(value) = value else { continue };
+            let size = |length: usize| SpaceUsage { keys: 1, bytes: (place.key.len() + length) as u64 };
+            let (before, after) = usage.entry(place.space).or_default();
             // A key in a space that has gained limits meanwhile was not read, and counts as new.
-            let found = seen.get(place).and_then(Option::as_ref);
-            let before = found.map(|found| place.key.len() + found.value.len());
-            let more = (place.key.len() + value.len()).saturating_sub(before.unwrap_or(0));
-            let added = SpaceUsage { keys: u64::from(before.is_none()), bytes: more as u64 };
-            *adds.entry(place.space).or_insert_with(SpaceUsage::default) += added;
+            if let Some(found) = seen.get(place).and_then(Option::as_ref) {
+                *before += size(found.value.len());
+            }
+            if let Some(value) = value {
+                *after += size(value.len());
+            }
         }
         let held = |space| router.spaces.cached_usage_by_space().get(&space).copied().unwrap_or_default();
-        for (space, adds) in adds {
+        for (space, (before, after)) in usage {
+            let adds = SpaceUsage {
+                keys: after.keys.saturating_sub(before.keys),
+                bytes: after.bytes.saturating_sub(before.bytes),
+            };
+            if adds == SpaceUsage::default() {
+                continue;
+            }
             let Some(rules) = router.space_rules(space)? else { continue };
             if rules.is_nearly_full(held(space)) {
                 let map = router.routes.cluster_map()?;

@@ -1,6 +1,7 @@
 //! Spaces, by the binary's own commands on a cluster of processes.
 
 use crate::support::{ClusterExt, RunExt};
+use client::{Version, WritePrecondition};
 use tests::{Cluster, Shape};
 
 /// A space is created, filled, copied into another, shown, closed and removed; the same keys in `default` are others.
@@ -19,6 +20,10 @@ async fn spaces_from_the_command_line() {
     ask(0, "kv put other value --space billing").await;
     let full = ask(1, "kv put third value --space billing").await;
     assert!(full.contains("the space is full"), "{full}");
+    // A transaction may use the room of a key that it checks and deletes.
+    let billing = cluster.connect().await.space("billing");
+    let rename = billing.transaction().when("other", WritePrecondition::Version(Version(1))).delete("other");
+    assert!(rename.put("renamed", "value").commit().await.expect("the space does not grow").held);
     ask(0, "space add copy").await;
     ask(0, "kv export billing.jsonl --space billing").await;
     ask(0, "kv import billing.jsonl --space copy").await;
