@@ -140,6 +140,16 @@ impl Scan {
         self
     }
 
+    /// As [`allow_partial`](Self::allow_partial), and does not wait for `shards`, whose groups the caller knows to be down.
+    #[must_use]
+    pub fn skip_shards(self, shards: &ShardSet) -> Self {
+        let mut scan = self.allow_partial();
+        if let Some(partial) = &mut scan.partial {
+            partial.missing = partial.missing.iter().chain(shards.iter()).collect();
+        }
+        scan
+    }
+
     /// The shards that any page so far has left out.
     pub fn missing_shards(&self) -> ShardSet {
         self.partial.as_ref().map(|partial| partial.missing.clone()).unwrap_or_default()
