@@ -2,7 +2,8 @@
 
 python redis_migration.py BINARY PORT SERVER
 
-SERVER is the program of Redis 5 or later, or of Valkey. The test uses databases 12 and 13 at flotilla's PORT.
+SERVER is the program of Redis 5 or later, or of Valkey. The test uses databases 12 and 13 at flotilla's PORT. For
+TLS and failures it starts a node of its own.
 """
 
 import json
@@ -11,9 +12,11 @@ import random
 import socket
 import subprocess
 import sys
+import threading
+from contextlib import suppress
 
 import redis
-from harness import Sandbox
+from harness import TIMEOUT_S, Cluster, Sandbox, free_port, is_listening, wait_for
 
 PASSWORD = "the source's password"
 DAY_MS = 86_400_000
@@ -98,6 +101,8 @@ def check_import(run_import, source, target, values):
     for key, value in values.items():
         assert read(target, key) == value, key
     assert (target.pfadd("visitors", *range(5_000)), target.pfcount("visitors")) == (0, source.pfcount("visitors"))
+    # Both sides have stored the count in the value.
+    values[b"visitors"] = read(source, b"visitors")
     assert "database 12 has keys" in run_import(status=1).stderr
 
     source.sadd("odd set", *range(1_500), os.urandom(600_000))
@@ -129,6 +134,90 @@ def check_way_back(source, target, values):
             assert read(server, key) == value, (server, key)
 
 
+def relay(port, after_bytes, interrupt):
+    """Returns a port that leads to `port`. Once `after_bytes` have passed in one direction, it holds them for `interrupt`."""
+    listener, pending = socket.create_server(("127.0.0.1", 0)), [interrupt]
+
+    def copy(sender, receiver):
+        passed = 0
+        with suppress(OSError):
+            while data := sender.recv(4_096):
+                passed += len(data)
+                if passed > after_bytes and pending:
+                    pending.pop()()
+                receiver.sendall(data)
+        with suppress(OSError):
+            receiver.shutdown(socket.SHUT_RDWR)
+
+    def accept():
+        while True:
+            caller = listener.accept()[0]
+            try:
+                called = socket.create_connection(("127.0.0.1", port))
+            except OSError:
+                caller.close()
+                continue
+            for ends in [(caller, called), (called, caller)]:
+                threading.Thread(target=copy, args=ends, daemon=True).start()
+
+    threading.Thread(target=accept, daemon=True).start()
+    return listener.getsockname()[1]
+
+
+def check_tls_and_failures(binary, program):
+    with Cluster(binary, {name: free_port() for name in ["http", "peer", "redis"]}, size=1) as cluster:
+        subprocess.run([cluster.binary, "cert", cluster.folder / "certs", "n=127.0.0.1"], capture_output=True, check=True)
+        authority, certificate, key = (str(cluster.folder / f"certs/{name}.pem") for name in ["authority", "n", "n-key"])
+        tls = ["tls.mode=accept", f"tls.authority={authority}", f"tls.certificate={certificate}", f"tls.key={key}"]
+        cluster.start_test_nodes(tls, tokens="required")
+        source_port, target_port = free_port(), cluster.port_of("redis")
+        tls = ["--tls-port", str(source_port), "--tls-cert-file", certificate, "--tls-key-file", key]
+        server = cluster.start(program, "--port", "0", *tls, "--tls-auth-clients", "no", "--save", "")
+        cluster.wait_until("both sides listen", lambda: is_listening(source_port) and is_listening(target_port))
+        source = redis.Redis("127.0.0.1", source_port, ssl=True, ssl_ca_certs=authority)
+        target = redis.Redis("127.0.0.1", target_port, password=cluster.token_file.read_text().strip())
+
+        def run_import(pattern, ports=(source_port, target_port), trusted=("--source-ca-file", "--ca-file"), status=0):
+            urls = [f"rediss://127.0.0.1:{port}" for port in ports]
+            command = [binary, "redis", "import", urls[0], "--to", urls[1], "--replace", "--match", pattern]
+            command += ["--token-file", cluster.token_file, "--timeout", f"{TIMEOUT_S}s"]
+            command += [word for flag in trusted for word in (flag, authority)]
+            ran = subprocess.run(command, capture_output=True, text=True, check=False)
+            assert ran.returncode == status, ran
+            return ran
+
+        def assert_copied(pattern):
+            for name in source.keys(pattern):
+                assert read(target, name) == read(source, name), name
+
+        for flag, side in {"--ca-file": "source", "--source-ca-file": "target"}.items():
+            errors = run_import("*", trusted=[flag], status=1).stderr
+            assert f"the {side} at" in errors and "certificate" in errors, errors
+
+        # The node dies among the steps of one key, and within a pipeline of many.
+        items = [random.randbytes(10_000) for _ in range(60)]
+        source.rpush("large", *items)
+        source.mset({f"small {index}": item for index, item in enumerate(items)})
+        for pattern in ["large", "small *"]:
+            first_pid = cluster.nodes[1].pid
+            run_import(pattern, (source_port, relay(target_port, 400_000, cluster.nodes[1].restart)))
+            assert cluster.nodes[1].pid != first_pid
+            assert_copied(pattern)
+
+        def outlive_key():
+            wait_for("the key expires", lambda: not source.exists("brief"))
+
+        source.rpush("brief", *items * 2)
+        source.pexpire("brief", 1_500)
+        run_import("brief", (source_port, relay(target_port, 400_000, outlive_key)))
+        wait_for("the copy expires", lambda: not target.exists("brief"))
+
+        # More than the sockets' buffers hold.
+        source.set("huge", random.randbytes(32 << 20))
+        errors = run_import("huge", (relay(source_port, 100_000, server.stop), target_port), status=1).stderr
+        assert "the source at" in errors and "repeat it with --replace" in errors, errors
+
+
 def main(binary, port, program):
     with Sandbox() as sandbox:
         path = f"{sandbox.folder}/redis.sock"
@@ -151,6 +240,7 @@ def main(binary, port, program):
         check_import(run_import, source, target, values)
         check_way_back(source, target, values)
         target.flushdb()
+    check_tls_and_failures(binary, program)
     print(f"redis: {len(values)} keys moved from {program} and back")
 
 

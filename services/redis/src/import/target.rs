@@ -17,6 +17,9 @@ const PIPELINE_COMMANDS: usize = 256;
 /// A larger payload is decoded here and written in steps, so that its size does not depend on a node's memory for requests.
 const RESTORE_BYTES_MAX: usize = 64 << 10;
 
+/// The least TTL of a key while it is written in steps, in ms. If it expired among them, the later ones would create it anew.
+const STEP_TTL_MS_MIN: u64 = 3_600_000;
+
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct ImportTarget {
@@ -130,7 +133,7 @@ impl ImportTarget {
     }
 }
 
-/// Returns why the key is incomplete, if it is. The first item gets the TTL, so that an interrupted import's key expires too.
+/// Returns why the key is incomplete, if it is. The first item gets a TTL, so that an interrupted import's key expires too.
 fn rebuild_key(
     connection: &mut Connection,
     key: &DumpedKey,
@@ -145,14 +148,20 @@ fn rebuild_key(
         {
             return Ok(Some(refusal));
         }
-        if let Some(ms) = key.remaining_ms() {
-            cmd("PEXPIRE").arg((&key.name[..], ms)).exec(connection)?;
-        }
+        set_ttl(connection, key, STEP_TTL_MS_MIN)?;
     }
-    let Some((length_command, expected)) = expected_length(commands) else { return Ok(None) };
-    let length = cmd(length_command).arg(&key.name[..]).query(connection)?;
-    Ok((!expected.contains(&length))
-        .then(|| "it expired, or was evicted or changed, while it was written".into()))
+    if let Some((length_command, expected)) = expected_length(commands)
+        && !expected.contains(&cmd(length_command).arg(&key.name[..]).query(connection)?)
+    {
+        return Ok(Some("it was evicted or changed while it was written".into()));
+    }
+    set_ttl(connection, key, 0).map(|()| None)
+}
+
+/// Gives a key what is left of its TTL, if it has one, but at least `ms_min`.
+fn set_ttl(connection: &mut Connection, key: &DumpedKey, ms_min: u64) -> RedisResult<()> {
+    key.remaining_ms()
+        .map_or(Ok(()), |ms| cmd("PEXPIRE").arg((&key.name[..], ms.max(ms_min))).exec(connection))
 }
 
 /// The command that counts the items which `commands` leave, and its possible replies. `None` for a string, which takes one step.
