@@ -24,6 +24,17 @@ const CASES: [[&str; 3]; 9] = [
 /// Short data, and level 3's longest keys and members with a value that level 4 would store in parts.
 const PADDINGS: [[usize; 3]; 2] = [[1, 1, 1], [999, 1_999, 70_000]];
 
+/// The features of level 4, with their replies at that level.
+const NEW_FEATURES: [(&str, &str); 7] = [
+    ("CONFIG SET maxmemory-policy allkeys-lru", "+OK"),
+    ("CONFIG SET notify-keyspace-events Ex", "+OK"),
+    ("HEXPIRE kh 9000 FIELDS 1 a", ":1"),
+    ("HGETEX kh EX 9000 FIELDS 1 a", "1"),
+    ("HSETEX kh EX 9000 FIELDS 1 a 1", ":1"),
+    (r#"EVAL "return redis.call('hpexpire', 'kh', 9e6, 'fields', 1, 'a')" 0"#, ":1"),
+    (r##"FUNCTION LOAD "#!lua name=new\nredis.register_function('f', function() end)""##, "new"),
+];
+
 fn pad(text: &str, [key, member, value]: [usize; 3]) -> String {
     text.replace('@', &"k".repeat(key)).replace('~', &"m".repeat(member)).replace('%', &"v".repeat(value))
 }
@@ -68,7 +79,8 @@ async fn check_long_key_of_level_2(
     expect(redis, &[("DEL @", ":1"), ("KEYS @", "")]).await;
 }
 
-/// Keys of every type from level 3, and long keys from level 2, are the same before and after the upgrade is finished.
+/// Keys of every type from level 3, and long keys from level 2, are the same before and after the upgrade is finished. Until
+/// then, the new features are refused with an error that says what to do.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_earlier_releases_opens_unchanged() {
     let mut cluster = Cluster::prepare(&one_node().with_fast_elections());
@@ -82,11 +94,23 @@ async fn data_of_earlier_releases_opens_unchanged() {
 
     // The longest key that level 2 could store, under the highest `limits.key_bytes_max`.
     let key = "n".repeat(16_376);
-    let refusal = redis.call(&format!("SET {key} v")).await;
-    assert!(refusal.contains("upgrade finish"), "{refusal}");
+    for command in NEW_FEATURES.map(|(command, _)| command).into_iter().chain([&*format!("SET {key} v")]) {
+        let refusal = redis.call(command).await;
+        assert!(refusal.starts_with("-ERR") && refusal.contains("upgrade finish"), "{command}: {refusal}");
+    }
+    for (read, unchanged) in [
+        ("CONFIG GET maxmemory-policy", "maxmemory-policy noeviction"),
+        ("HTTL kh FIELDS 1 a", ":-1"),
+        ("FUNCTION LIST", ""),
+    ] {
+        assert_eq!(redis.call(read).await, unchanged, "{read}");
+    }
     cluster.flotilla(0, "upgrade finish").await;
     redis.call_until(&format!("SET {key} v"), "+OK").await;
     assert_eq!(redis.call(&format!("GETDEL {key}")).await, "v");
+    for (command, reply) in NEW_FEATURES {
+        assert_eq!(redis.call(command).await, reply, "{command}");
+    }
     check_cases(redis).await;
     check_long_key_of_level_2(&cluster, redis, other).await;
 }
