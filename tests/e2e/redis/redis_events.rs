@@ -1,6 +1,6 @@
 //! Keyspace notifications, and the expiry of hash fields.
 
-use crate::support::{RedisConnection, one_node, start_redis};
+use crate::support::{ClusterExt, RedisConnection, one_node, start_redis};
 use std::collections::BTreeSet;
 use tests::{Shape, rounds};
 
@@ -29,7 +29,7 @@ async fn drain_events(redis: &mut RedisConnection, subscriber: &mut RedisConnect
 /// Commands reply and notify as recorded from Redis and Valkey, and what is undone has no event.
 #[tokio::test]
 async fn commands_cause_the_events_of_redis() {
-    let (_cluster, ports) = start_redis(one_node()).await;
+    let (cluster, ports) = start_redis(one_node()).await;
     let mut redis = RedisConnection::open(&ports.address(0)).await;
     let mut subscriber = subscribe(&ports.address(0)).await;
     for line in include_str!("redis_events.txt").lines().filter(|line| !line.starts_with('#')) {
@@ -53,6 +53,28 @@ async fn commands_cause_the_events_of_redis() {
     assert_eq!(redis.call(&format!("EVAL \"{script}\" 0 {}", rounds(5_000, 1_100))).await, "$-1");
     redis.call_until("HLEN many", ":1").await;
     assert_eq!(redis.call("HGETALL many").await, "kept 1");
+
+    // A read-only space keeps its expired fields, and reads do not see them. A slow machine may remove them in time.
+    let list_fields = r#"EVAL_RO "return redis.call('hkeys', 'many')" 0"#;
+    assert_eq!(redis.call(list_fields).await, "kept");
+    for count in [600, 5] {
+        let fields = String::from_iter((0..count).map(|number| format!(" {number} v")));
+        assert_eq!(redis.call(&format!("HSETEX many PX 1500 FIELDS {count}{fields}")).await, ":1");
+        cluster.flotilla(0, "space set redis --access read-only").await;
+        redis.call_until("HLEN many", ":1").await;
+        for (command, reply) in [
+            (list_fields, "kept"),
+            ("MULTI", "+OK"),
+            ("HGET many 1", "+QUEUED"),
+            ("HGETALL many", "+QUEUED"),
+            ("EXEC", "$-1 kept 1"),
+        ] {
+            assert_eq!(redis.call(command).await, reply, "{command}");
+        }
+        assert!(redis.call("HDEL many kept").await.contains("read-only"));
+        cluster.flotilla(0, "space set redis --access full").await;
+        redis.call_until("HSET many kept 1", ":0").await;
+    }
 }
 
 /// Each expiry is reported once, whether nobody reads the key or all nodes do, and also after the node that wrote it has died.

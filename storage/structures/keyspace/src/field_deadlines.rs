@@ -16,6 +16,8 @@ use bytes::Bytes;
 const BY_DEADLINE: u8 = b'd';
 const BY_FIELD: u8 = b'e';
 
+const TIME_BYTES: usize = 8;
+
 /// Leaves room to shift any deadline in both directions.
 const INITIAL_BIAS: u64 = 1 << 62;
 
@@ -23,7 +25,7 @@ const INITIAL_BIAS: u64 = 1 << 62;
 const PURGED_FIELDS_MAX: usize = 500;
 const PURGED_BYTES_MAX: usize = 128 << 10;
 
-fn encode_time(hash: &CollectionHandle, deadline_ms: u64) -> [u8; 8] {
+fn encode_time(hash: &CollectionHandle, deadline_ms: u64) -> [u8; TIME_BYTES] {
     deadline_ms.saturating_add(bias(hash)).to_be_bytes()
 }
 
@@ -94,6 +96,7 @@ impl TxnView<'_> {
         self.set_field_deadline(hash, place, 0)?;
         let Some(stored) = stored? else { return Ok(false) };
         remove_member(self, hash, place)?;
+        hash.meta.note_field_removal(place);
         self.release_value(hash, &stored);
         // Items that were read after their head has changed can be more; such a view is never committed.
         hash.meta.count = hash.meta.count.saturating_sub(1);
@@ -112,27 +115,31 @@ impl TxnView<'_> {
         Ok(())
     }
 
-    /// The keys of the first expired fields, and whether there are more. Each store key has a prefix of `prefix_bytes`.
+    /// The keys of the first `count` expired fields.
+    pub(crate) fn expired_fields(
+        &mut self,
+        hash: &CollectionHandle,
+        count: usize,
+    ) -> Result<Vec<Vec<u8>>, CommandError> {
+        let end = encode_time(hash, self.time().earliest_ms() + 1);
+        let due =
+            self.items_in_range(hash, BY_DEADLINE, (&[], Some(&end)), count, ScanDirection::Ascending)?;
+        Ok(due.iter().map(|(entry, _)| entry.get(TIME_BYTES..).unwrap_or_default().to_vec()).collect())
+    }
+
+    /// As many expired fields as one command removes, and whether there are more. Each store key has a prefix of `prefix_bytes`.
     pub(crate) fn find_expired_fields(
         &mut self,
         hash: &CollectionHandle,
         prefix_bytes: usize,
     ) -> Result<(Vec<Vec<u8>>, bool), CommandError> {
-        let end = encode_time(hash, self.time().earliest_ms() + 1);
-        let due = self.items_in_range(
-            hash,
-            BY_DEADLINE,
-            (&[], Some(&end)),
-            PURGED_FIELDS_MAX + 1,
-            ScanDirection::Ascending,
-        )?;
-        let mut bytes = 0;
-        let fitting = due.iter().take(PURGED_FIELDS_MAX).take_while(|(entry, _)| {
-            bytes += prefix_bytes + entry.len();
+        let due = self.expired_fields(hash, PURGED_FIELDS_MAX + 1)?;
+        let (due_count, mut bytes) = (due.len(), 0);
+        let places = Vec::from_iter(due.into_iter().take(PURGED_FIELDS_MAX).take_while(|place| {
+            bytes += prefix_bytes + TIME_BYTES + place.len();
             bytes <= PURGED_BYTES_MAX
-        });
-        let places: Vec<_> = fitting.map(|(entry, _)| entry.get(8..).unwrap_or_default().to_vec()).collect();
-        let has_more = places.len() < due.len();
+        }));
+        let has_more = places.len() < due_count;
         Ok((places, has_more))
     }
 

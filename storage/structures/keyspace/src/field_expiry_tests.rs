@@ -6,6 +6,7 @@ use crate::field_deadlines::shift_field_deadlines;
 use crate::head::{KeyHeadRecord, StringOrCollection};
 use crate::key_layout::encode_head_key;
 use crate::reply::Reply;
+use crate::view::TxnView;
 use client::ClusterTime;
 use std::sync::Arc;
 
@@ -34,6 +35,28 @@ fn expired_fields_leave_nothing() {
     let last = run_at(&store, 3_000, "hdel h b");
     assert_eq!(Vec::from_iter(last.viewed.events.iter().map(|event| event.name)), ["hexpired", "del"]);
     assert_eq!((store.commit_execution(last), store.0.len()), (Reply::Integer(0), 0));
+}
+
+/// A view that hides expired fields replies as if they were removed, however many they are, and changes nothing.
+#[test]
+fn hidden_fields_are_absent() {
+    let mut store = FakeStore::default();
+    let fields = Vec::from_iter((0..1_200).map(|number| format!("{number} v"))).join(" ");
+    for key in ["h", "gone"] {
+        store.run_command_line(&format!("hsetex {key} pxat 2000 fields 1200 {fields}"));
+    }
+    store.run_command_line("hsetex h pxat 9000 fields 1 kept v");
+    let mut purged = FakeStore::default();
+    purged.run_command_line("hsetex h pxat 9000 fields 1 kept v");
+    let reads = "hlen h,hget h 7,hgetall h,hrandfield h,hscan h 0,httl h fields 2 7 kept,dump h,exists gone";
+    let mut unit = new_unit(&Vec::from_iter(reads.split(',').map(split_command)));
+    let at_deadline = |view: &mut TxnView<'_>| view.set_time(ClusterTime::from_exact_ms(2_000));
+    let expected = purged.execute_prepared(&unit, at_deadline).replies;
+    let refusal = Reply::Error("ERR the space is read-only".into());
+    assert!(unit.retry_without_removals(&refusal) && !unit.retry_without_removals(&refusal));
+    let hidden = store.execute_prepared(&unit, at_deadline);
+    assert_eq!((hidden.replies, hidden.viewed.changes.len()), (expected, 0));
+    assert!(!new_unit(&["hlen h", "hdel h 7"].map(split_command)).retry_without_removals(&refusal));
 }
 
 /// The layout is stable, and the head alone moves all deadlines, in either direction.

@@ -12,6 +12,7 @@ use crate::outage::STALL_TIME;
 use crate::quota::StoredSize;
 use crate::read_cache::StoreKey;
 use crate::reply::{REPLY_BYTES_MAX, Reply};
+use crate::size::TOO_LARGE;
 use crate::view::TxnView;
 use crate::watch_condition::WatchConditions;
 use bytes::Bytes;
@@ -67,6 +68,8 @@ pub struct AtomicCommandBatch {
     pub(crate) meter: MemoryMeter,
     /// The hashes whose expired fields must be removed before the next attempt, by database and key.
     pub(crate) field_backlog: BTreeSet<(u16, Bytes)>,
+    /// Whether it leaves expired keys and fields in place, because the store has refused to remove them. Only if it never writes.
+    pub(crate) hides_expired: bool,
     /// What it adds to each database that evicts, if a quota has refused the last attempt.
     pub(crate) refused_growth: BTreeMap<u16, StoredSize>,
     pub(crate) eviction_rounds: u32,
@@ -107,6 +110,7 @@ impl AtomicCommandBatch {
             is_pipeline: false,
             meter: MemoryMeter::for_write(),
             field_backlog: BTreeSet::new(),
+            hides_expired: false,
             refused_growth: BTreeMap::new(),
             eviction_rounds: 0,
         }
@@ -119,6 +123,19 @@ impl AtomicCommandBatch {
 
     pub(crate) fn has_script(&self) -> bool {
         self.requests.iter().any(|request| request.spec.runs_lua())
+    }
+
+    /// Prepares another attempt if the unit only reads and `error` is the store's refusal of a commit, which can only have removed
+    /// expired data. Returns whether it did.
+    pub(crate) fn retry_without_removals(&mut self, error: &Reply) -> bool {
+        let is_refusal = *error != TOO_LARGE
+            && matches!(error, Reply::Error(why) if why.starts_with("ERR") || why.starts_with("OOM"));
+        let only_reads = |request: &ValidatedCommand| {
+            request.is_read_only() || matches!(request.spec.name, "eval_ro" | "fcall_ro")
+        };
+        is_refusal
+            && self.requests.iter().all(only_reads)
+            && !std::mem::replace(&mut self.hides_expired, true)
     }
 
     pub(crate) fn is_overdue(&self) -> bool {
@@ -149,8 +166,11 @@ impl AtomicWriteRequest {
         drop(self.reply_sender.send(LaneOutcome::Returned(Box::new((self.commands, stall)))));
     }
 
-    /// Answers each command with `error`.
-    pub(crate) fn fail_all_commands(self, error: Reply) {
+    /// Answers each command with `error`, unless the unit [can do without](AtomicCommandBatch::retry_without_removals) what has failed.
+    pub(crate) fn fail_all_commands(mut self, error: Reply) {
+        if self.commands.retry_without_removals(&error) {
+            return self.return_to_caller(None);
+        }
         let replies = vec![error; self.commands.requests.len()];
         self.send_replies(Some(replies), None);
     }
@@ -167,7 +187,9 @@ pub(crate) fn execute_unit(view: &mut TxnView<'_>, unit: &AtomicCommandBatch) ->
         return None;
     }
     let (changes, output) = (view.work_counters().changes, view.script.output_savepoint());
-    Some(execute_within_limits(view, unit).unwrap_or_else(|error| {
+    let execute = |view: &mut TxnView<'_>| execute_within_limits(view, unit);
+    let replies = if unit.hides_expired { view.hiding_expired(execute) } else { execute(view) };
+    Some(replies.unwrap_or_else(|error| {
         view.roll_back_to(changes);
         view.script.roll_back(output);
         vec![error.into_reply(); unit.requests.len()]

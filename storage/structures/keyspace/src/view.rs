@@ -7,7 +7,8 @@
 //! Every change to a collection rewrites its head. So an unchanged head implies unchanged items.
 //!
 //! No reply says that a key has expired until its head is deleted, on condition that it is unchanged. A renewal since the
-//! read prevents that deletion, and a node whose clock lags cannot bring the key back.
+//! read prevents that deletion, and a node whose clock lags cannot bring the key back. The exception is a space that refuses the
+//! deletion, and so any renewal too.
 
 mod event_log;
 mod field_expiry;
@@ -423,6 +424,9 @@ impl<'a> TxnView<'a> {
         if let Some(change) = self.changes.get(at) {
             return Ok(change.value.clone());
         }
+        if self.field_expiry.is_hidden(at.0, &at.1) {
+            return Ok(None);
+        }
         match self.cache.cached_value(at) {
             Some(found) => Ok(found.map(|value| value.bytes.clone())),
             None => {
@@ -446,12 +450,16 @@ impl<'a> TxnView<'a> {
             Some(_) if Placeholder::decode(&bytes).is_some() => Ok(None),
             Some(head) if head.expires_at_ms != 0 && !head.is_live(self.time()) => {
                 if is_stored
+                    && self.field_expiry.hidden.is_none()
                     && self.expired.insert(at.clone())
                     && let Some((key, _)) = decode_head_record(&at.1, &bytes)
                 {
                     self.notify(EventClass::Expired, "expired", at.0, &key)?;
                 }
                 Ok(None)
+            }
+            Some(head) if self.field_expiry.hidden.is_some() && self.has_expired_fields(&head) => {
+                self.hide_expired_fields(at, head)
             }
             Some(head) if self.has_expired_fields(&head) => match self.purge_hash(at, &bytes) {
                 // An incomplete hash keeps its fields, and can still be deleted.

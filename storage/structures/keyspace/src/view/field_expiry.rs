@@ -1,15 +1,17 @@
 //! Removes a hash's [expired fields](crate::field_deadlines) when its head is read, so that no command sees them or counts them.
 //!
 //! If they are too many for one commit, the view reports a backlog instead. The engine then removes them in portions, and runs the
-//! unit again.
+//! unit again. If the store refuses the removal, a unit that only reads runs once more, in a view that hides the fields.
 
-use super::{CollectionHandle, TxnView};
+use super::item_ranges::KnownEmptyRanges;
+use super::{CollectionHandle, ITEM_OVERHEAD_BYTES, TxnView};
 use crate::error::CommandError;
 use crate::events::EventClass;
 use crate::head::{KeyHeadRecord, StringOrCollection, decode_head_record};
+use crate::member_key::NAMES;
 use crate::read_cache::StoreKey;
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub(super) struct FieldExpiryState {
@@ -19,9 +21,61 @@ pub(super) struct FieldExpiryState {
     backlog: BTreeSet<(u16, Bytes)>,
     /// Whether expired fields may remain.
     pub(super) is_partial: bool,
+    /// `Some` while the view hides expired keys and fields, and does not remove them.
+    pub(super) hidden: Option<HiddenFields>,
+}
+
+/// The expired fields that the current unit has met.
+#[derive(Default)]
+pub(super) struct HiddenFields {
+    /// By head.
+    counts: BTreeMap<StoreKey, u64>,
+    /// Their store keys, by database.
+    items: BTreeMap<u16, BTreeSet<Vec<u8>>>,
+}
+
+impl FieldExpiryState {
+    pub(super) fn is_hidden(&self, db: u16, key: &[u8]) -> bool {
+        self.hidden.as_ref().and_then(|hidden| hidden.items.get(&db)).is_some_and(|items| items.contains(key))
+    }
 }
 
 impl TxnView<'_> {
+    /// Runs `read` without removing what has expired. It must not write: it sees counts that are not the stored ones.
+    pub(crate) fn hiding_expired<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> T {
+        self.field_expiry.hidden = Some(HiddenFields::default());
+        let result = read(self);
+        // Ranges that looked empty may hold hidden fields.
+        (self.field_expiry.hidden, self.gaps) = (None, KnownEmptyRanges::default());
+        result
+    }
+
+    /// Returns what remains of a live head without its expired fields.
+    pub(super) fn hide_expired_fields(
+        &mut self,
+        at: &StoreKey,
+        KeyHeadRecord { expires_at_ms, value }: KeyHeadRecord,
+    ) -> Result<Option<KeyHeadRecord>, CommandError> {
+        let StringOrCollection::Collection(meta) = value else { unreachable!("only a hash has fields") };
+        let mut hash = CollectionHandle::new(&[], at.clone(), expires_at_ms, meta);
+        let count = match self.field_expiry.hidden.as_ref().and_then(|hidden| hidden.counts.get(at)) {
+            Some(count) => *count,
+            None => {
+                let places = self.expired_fields(&hash, usize::MAX)?;
+                let bytes = places.iter().map(|place| hash.base.len() + place.len() + ITEM_OVERHEAD_BYTES);
+                self.effects_memory.add(bytes.sum())?;
+                let hidden = self.field_expiry.hidden.as_mut().expect("the view hides expired fields");
+                let keys = places.iter().map(|place| hash.item_key(NAMES, place).1);
+                hidden.items.entry(at.0).or_default().extend(keys);
+                *hidden.counts.entry(at.clone()).or_insert(places.len() as u64)
+            }
+        };
+        hash.meta.count = hash.meta.count.saturating_sub(count);
+        let has_fields = hash.meta.count > 0;
+        Ok(has_fields
+            .then_some(KeyHeadRecord { expires_at_ms, value: StringOrCollection::Collection(hash.meta) }))
+    }
+
     /// Returns the head that is left of the live head `stored`.
     pub(super) fn purge_hash(
         &mut self,

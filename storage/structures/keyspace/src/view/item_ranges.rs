@@ -227,7 +227,8 @@ impl TxnView<'_> {
             (Some(gap), ScanDirection::Descending) if gap.1 >= to => (from, to.min(gap.0).max(from)),
             _ => (from, to),
         };
-        let stored = self.cache.iter_range(db, low, high);
+        let stored =
+            self.cache.iter_range(db, low, high).filter(|(key, _)| !self.field_expiry.is_hidden(db, key));
         let changes = self.changes.range((db, low.to_vec())..(db, high.to_vec()));
         let changes = changes.map(|((_, key), change)| (&key[..], change.value.as_ref()));
         let (mut found, mut first_key) = (Vec::new(), None);
