@@ -7,7 +7,7 @@ use axum::extract::Query;
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
 use service_host::{Caller, JsonBody, PermissionTarget, Problem, Routes};
 use service_keyspace::{DeliveryState, KeySummary, ReceiptId, Reply};
@@ -34,6 +34,14 @@ struct KeyUsageQuery {
 struct DeliveryQuery {
     /// Their ids, each of 32 hexadecimal digits.
     receipts: Vec<String>,
+}
+
+/// A node's copy of what `CONFIG SET` has stored.
+#[derive(Serialize, JsonSchema)]
+struct KnownSettings {
+    /// The copy with the highest is the newest.
+    revision: u64,
+    record: String,
 }
 
 /// The key to delete.
@@ -76,6 +84,13 @@ pub(crate) fn routes(node: &Arc<RedisNodeState>) -> Routes {
             "Between nodes: how keys were used",
         )
         .route(
+            "POST /known-settings",
+            Write,
+            query_known_settings,
+            "queryKnownSettings",
+            "Between nodes: the settings while their group is down",
+        )
+        .route(
             "POST /reload-settings",
             Write,
             reload_settings,
@@ -109,6 +124,15 @@ async fn query_deliveries(
     let ids: Option<Vec<_>> = query.receipts.iter().map(|id| ReceiptId::parse(id.as_bytes())).collect();
     let ids = ids.ok_or_else(|| Problem::bad_request("a receipt's id must be 32 hexadecimal digits"))?;
     Ok(Json(node.engine.delivery_states(&ids)))
+}
+
+async fn query_known_settings(
+    Extension(node): Extension<Arc<RedisNodeState>>,
+) -> Result<Json<KnownSettings>, Problem> {
+    let known = node.engine.known_settings();
+    let (revision, record) =
+        known.ok_or_else(|| Problem::not_found("this node has not learned the settings yet"))?;
+    Ok(Json(KnownSettings { revision, record }))
 }
 
 async fn reload_settings(Extension(node): Extension<Arc<RedisNodeState>>) -> Result<NoContent, Problem> {

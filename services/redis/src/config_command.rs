@@ -48,6 +48,7 @@ pub(crate) async fn execute(caller: &ConnectionContext, arguments: &[Bytes]) -> 
                 )
             {
                 tracing::debug!("cannot read the Redis settings; CONFIG GET reports the node's copy");
+                node.engine.wait_for_settings().await.or_else(|error| reject_command(error_text(&error)))?;
             }
             let mut shared = vec![
                 (EVENTS, node.engine.event_flags().to_string()),

@@ -1,7 +1,9 @@
 //! Databases at their quotas.
 
+use crate::redis::redis_transactions::{key_in_group, topology};
 use crate::support::{ClusterExt, RedisConnection, one_node, start_redis};
-use tests::Shape;
+use tests::{Shape, eventually};
+use tokio::net::TcpStream;
 
 async fn open_database(address: &str, db: u16) -> RedisConnection {
     let mut redis = RedisConnection::open(address).await;
@@ -78,4 +80,43 @@ async fn use_at_any_node_protects_a_key() {
         assert_eq!(survived, 40, "{policy}");
     }
     assert!(writer.integer("DBSIZE").await < 30);
+}
+
+/// While the group of the settings has no quorum, the keys of other groups are evicted, with events, even by a node that has
+/// started since.
+#[tokio::test(flavor = "multi_thread")]
+async fn eviction_outlives_a_group() {
+    let (mut cluster, ports) = start_redis(Shape { nodes: 5, groups: 5, ..Shape::default() }).await;
+    cluster.flotilla(0, "space create redis.1 --keys-max 10").await;
+    let topology = topology(&cluster).await;
+    let lost = topology.group(topology.group_of(topology.shard_of("settings"))).expect("a group");
+    let pairs = [[0, 1], [0, 2], [1, 2]].map(|pair| pair.map(|index| lost.replicas[index]));
+    let survivor = |victims: [_; 2]| {
+        let mut groups = topology.groups.iter();
+        Some((victims, groups.find(|group| !victims.iter().all(|node| group.replicas.contains(node)))?))
+    };
+    let (victims, healthy) = pairs.into_iter().find_map(survivor).expect("groups on other nodes");
+    let node = healthy.replicas.iter().find(|node| !victims.contains(node)).expect("a majority").0;
+    let (address, tag) = (ports.address(node as u16 - 1), key_in_group(&topology, healthy.id.0));
+    let mut redis = open_database(&address, 1).await;
+    redis.call_until("CONFIG SET maxmemory-policy allkeys-lru notify-keyspace-events Ee", "+OK").await;
+    for index in 0..5 {
+        let mut other = open_database(&ports.address(index), 1).await;
+        other.call_until("CONFIG GET maxmemory-policy", "maxmemory-policy allkeys-lru").await;
+    }
+    // The lanes need the space of database 0, whose creation needs the controller.
+    redis.call_until(&format!("SET {tag} v"), "+OK").await;
+
+    for victim in victims {
+        cluster.node(victim.0).kill().await;
+    }
+    cluster.node(node).kill().await;
+    cluster.node(node).start();
+    eventually("the node listens", async || TcpStream::connect(&address).await.ok()).await;
+    let (mut redis, mut subscriber) = (open_database(&address, 1).await, open_database(&address, 1).await);
+    subscriber.call("SUBSCRIBE __keyevent@1__:evicted").await;
+    for number in 0..12 {
+        redis.call_until(&format!("HSET {{{tag}}}{number} f v"), ":1").await;
+    }
+    assert!(subscriber.reply().await.contains(&tag));
 }

@@ -132,7 +132,7 @@ pub(crate) async fn run_deadline_scans(engine: &CommandEngine, host: &Host) -> I
     let mut changes = engine.monitor.settings.subscribe();
     let mut backfill = BackfillProgress::default();
     loop {
-        let events = changes.borrow_and_update().events;
+        let events = changes.borrow_and_update().settings.events;
         let is_needed = events.selects(EventClass::Expired) || events.selects(EventClass::Hash);
         if is_needed && let Err(error) = scan_deadlines(engine, host, &mut backfill).await {
             tracing::warn!(%error, "cannot scan Redis keys for deadlines; expiry events may be late");

@@ -16,8 +16,9 @@ use std::sync::atomic::Ordering::Relaxed;
 impl CommandEngine {
     /// The tasks that the endpoint must run.
     pub fn endpoint_tasks(self: &Arc<Self>) -> [Task; 4] {
-        self.awaits_settings.store(true, Relaxed);
+        self.monitor.settings.mark_unknown();
         let sweep = with_state(self, async |engine, host| {
+            engine.wait_for_settings().await?;
             tokio::select! {
                 biased;
                 failed = engine.run_sweep(&host) => failed,
@@ -45,7 +46,7 @@ impl CommandEngine {
         tokio::select! {
             biased;
             () = host.stopping() => Ok(()),
-            never = self.monitor.settings.follow() => match never {},
+            never = self.monitor.settings.follow(host) => match never {},
             _ = join_all(evictors) => Err("the eviction queues have closed".into()),
             never = run_timers(self, host) => match never {},
         }
@@ -89,6 +90,19 @@ impl CommandEngine {
     /// Those of the client.
     pub async fn reload_settings(&self) -> Result<(), Error> {
         self.monitor.settings.reload().await
+    }
+
+    /// Waits until this node has a copy of the settings.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if neither their group nor another node has answered since the node started.
+    pub async fn wait_for_settings(&self) -> Result<(), Error> {
+        self.monitor.settings.wait_until_known().await
+    }
+
+    /// The revision and the record of that copy. The endpoint serves this as `POST /known-settings`.
+    pub fn known_settings(&self) -> Option<(u64, String)> {
+        self.monitor.settings.export()
     }
 
     /// The idle time in ms and the recent uses of each key that this node knows. The endpoint serves this as `POST /key-usage`.

@@ -10,6 +10,7 @@
 //!
 //! Reads and a single plain `SET` bypass the lanes. Pipelined `SET`s need one: separate writes could take effect out of order.
 
+mod count_cache;
 mod obstacles;
 
 use crate::budget::{MemoryCharge, MemoryMeter, ReplyMemory};
@@ -31,7 +32,7 @@ use crate::receipts::ReceiptLedger;
 use crate::reply::{REPLY_BYTES_MAX, Reply, total_reply_bytes};
 use crate::script_host::SharedScriptState;
 use crate::size::KEYS_MAX;
-use crate::store::{RedisStore, cluster_error_reply, unanswered_error, within};
+use crate::store::{RedisStore, cluster_error_reply, unanswered_error};
 use crate::sweep::run_sweep;
 use crate::unit::{
     AtomicCommandBatch, AtomicWriteRequest, BATCHED_SCRIPT_TIME_MAX, LaneOutcome, UnitReplies,
@@ -56,9 +57,6 @@ const READ_ATTEMPTS_MAX: usize = 3;
 /// How often a unit's batch may stall although the unit's own probes succeed. Its read timeout doubles each time.
 const STALLS_MAX: u32 = 5;
 
-/// How long a node's first writes wait for the settings, whose group may be down.
-const SETTINGS_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// Executes a node's commands against the store.
 #[derive(Debug)]
 pub struct CommandEngine {
@@ -69,8 +67,6 @@ pub struct CommandEngine {
     pub(crate) receipts: ReceiptLedger,
     /// By database.
     pub(crate) eviction_queues: Vec<EvictionQueue>,
-    /// Whether the engine has settings, and has not tried to read them yet.
-    pub(crate) awaits_settings: AtomicBool,
     last_full_sweep: Mutex<Instant>,
     router: LaneRouter,
     new_lanes: Mutex<mpsc::UnboundedReceiver<NewLane>>,
@@ -118,7 +114,6 @@ impl CommandEngine {
             monitor: Arc::new(KeyMonitor::new(host, publisher)),
             receipts: ReceiptLedger::new(rand::random()),
             eviction_queues: (0..databases).map(|_| EvictionQueue::new()).collect(),
-            awaits_settings: AtomicBool::new(false),
             last_full_sweep: Mutex::new(Instant::now()),
             waiting: KeyWakeupHub::new(host, &store),
             store,
@@ -148,12 +143,6 @@ impl CommandEngine {
     /// flight; the lane itself discards what it computed before a pause.
     pub(crate) fn writer_task(self: &Arc<Self>) -> Task {
         let run = with_state(self, async |engine, host| {
-            if engine.awaits_settings.load(Ordering::Relaxed)
-                && let Err(error) = within(SETTINGS_TIMEOUT, engine.monitor.settings.reload()).await
-            {
-                tracing::warn!(%error, "reading the Redis settings was slow or failed; no keyspace events or eviction here until it succeeds");
-            }
-            engine.awaits_settings.store(false, Ordering::Release);
             let context =
                 LaneContext::new(host, engine.store.clone(), engine.outage.clone(), engine.monitor.clone());
             run_lanes(Arc::new(context), &engine.router, &mut *engine.new_lanes.lock().await).await
@@ -174,7 +163,7 @@ impl CommandEngine {
 
     /// Whether a plain `SET` may bypass the lanes, which derive the events.
     pub(crate) fn may_bypass_lanes(&self) -> bool {
-        !self.awaits_settings.load(Ordering::Acquire) && !self.monitor.settings.get().events.is_enabled()
+        self.monitor.settings.is_known() && !self.monitor.settings.get().events.is_enabled()
     }
 
     /// Executes commands atomically and returns their replies.
@@ -217,6 +206,7 @@ impl CommandEngine {
         has_departed: Option<Arc<AtomicBool>>,
         mut commands: AtomicCommandBatch,
     ) -> Result<UnitReplies, Error> {
+        self.monitor.settings.wait_until_known().await?;
         let (count, mut stalls) = (commands.requests.len(), 0);
         let principal = AuditPrincipal::current()
             .filter(|caller| self.store.space_names().any(|space| caller.is_audited_in(space)));
@@ -416,13 +406,14 @@ impl CommandEngine {
             "xpending" | "xinfo" => Some(self.store.database_client(command.db).time().await?),
             _ => None,
         };
-        let (mut may_remove, mut unconfirmed) = (true, None);
+        let mut may_remove = true;
         for attempt in 0..READ_ATTEMPTS_MAX {
             let mut known = self.read_ahead(command, meter, attempt > 0).await?;
             let (reply, ViewChangesAndReads { heads, expired, has_expired_fields, events, .. }) =
                 self.execute_read_only(command, &mut known, &mut time).await?;
             meter.check()?;
             if may_remove && !expired.is_empty() {
+                self.monitor.settings.wait_until_known().await?;
                 match self.store.remove_expired(&expired, &known, &self.monitor).await {
                     // In a read-only space, nothing renews a key.
                     Err(Error::Rejected { .. }) => may_remove = false,
@@ -431,29 +422,23 @@ impl CommandEngine {
             } else if self.store.is_snapshot(&heads, &known, heads.len() > 1).await? {
                 if has_expired_fields {
                     // Only a lane can remove them.
-                    unconfirmed = Some(reply);
                     break;
                 }
                 let misses = events.into_iter().filter(|event| event.class == EventClass::KeyMiss);
                 misses.for_each(|event| self.monitor.publish(event));
+                if count_cache::has_missed_count(command, &reply, &known) {
+                    Box::pin(self.store_count(command)).await;
+                }
                 return Ok(reply);
             }
         }
-        let unconfirmed_memory = meter.new_charge();
-        unconfirmed_memory.add(unconfirmed.as_ref().map_or(0, Reply::approximate_bytes))?;
         meter.release_unused();
         let unit = AtomicCommandBatch {
             meter: MemoryMeter::for_read(),
             ..AtomicCommandBatch::new(vec![command.clone()], Vec::new())
         };
         let replies = self.execute_in_lane(None, unit).await?;
-        Ok(match (replies.and_then(|mut replies| replies.pop()), unconfirmed) {
-            // A store that refuses the removal also refuses to renew the fields.
-            (Some(Reply::Error(why)), Some(reply)) if why.starts_with("ERR") || why.starts_with("OOM") => {
-                reply
-            }
-            (reply, _) => reply.unwrap_or(Reply::Nothing),
-        })
+        Ok(replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Nothing))
     }
 
     /// Reads the heads of a command's keys: with their first items, or atomically if the command needs nothing else.

@@ -5,20 +5,21 @@
 //! ```
 //! Keys are stored in the order of their hashes, so consecutive ones are a random sample. A round deletes a head on condition that
 //! it is unchanged since the sample. It works in one space, and its task is dropped after a pause, so it never acts on an old policy.
+//! While a group has no quorum, it takes the keys of the others.
 
 use crate::events::{EventClass, KeyEvent};
 use crate::eviction_policy::{EvictionOrder, EvictionPolicy};
 use crate::gc_marker::{encode_marker, expiry_marker_key};
-use crate::head_scan::{ScannedHead, scan_heads};
+use crate::head_scan::{ScannedHead, scan_available_heads};
 use crate::key_layout::{ORDER_BITS, format_hash_prefix};
 use crate::key_monitor::KeyMonitor;
 use crate::key_usage::usage_hash;
 use crate::peers::post_to_peers;
 use crate::quota::{StoredSize, read_usage};
-use crate::sweep::{process_due_markers, remove_items, unchanged_precondition};
+use crate::sweep::{item_range, process_due_markers, remove_items, unchanged_precondition};
 use client::{Client, Error, WritePrecondition};
 use futures_util::future::join_all;
-use service_host::Host;
+use service_host::{CLOCK_KEY, Host};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -90,6 +91,16 @@ struct EvictionCandidate {
     uses: u64,
 }
 
+/// The outcome of deleting a victim's head.
+enum HeadDeletion {
+    /// `marker` is the key of the marker for its items.
+    Done {
+        marker: Option<Vec<u8>>,
+    },
+    AlreadyGone,
+    Changed,
+}
+
 impl EvictionQueue {
     pub(crate) fn new() -> Self {
         let (sender, receiver) = mpsc::channel(WAITING_WRITES_MAX);
@@ -127,11 +138,16 @@ impl Evictor<'_> {
 
     /// Returns the size up to which writes should be tried again.
     async fn run_round(&self, mut needs: Vec<StoredSize>, cursor: &mut Vec<u8>) -> Result<StoredSize, Error> {
+        // Without the time, no marker is due and no key counts as expired.
+        let time =
+            timeout(PEER_TIMEOUT, self.keys.unless_group_is_down(CLOCK_KEY, self.host.cluster_time())).await;
+        let now_ms = if let Ok(Ok(Ok(time))) = time { time.earliest_ms() } else { 0 };
         // Garbage goes before keys.
-        if let Ok(collected) =
-            timeout(ROUND_TIME, process_due_markers(&self.keys, self.db, self.monitor)).await
+        if now_ms != 0
+            && let Ok(Err(error)) =
+                timeout(ROUND_TIME, process_due_markers(&self.keys, self.db, self.monitor)).await
         {
-            collected?;
+            tracing::debug!(space = self.space, %error, "cannot collect garbage before evicting keys");
         }
         let usage = read_usage(&self.keys, &[self.space]).await?.remove(0);
         let quota = usage.quota();
@@ -143,9 +159,6 @@ impl Evictor<'_> {
             return Ok(quota);
         }
         let (required, target) = (usage.excess_with(&[need]), usage.excess_with(&[need, headroom]));
-        // Without the time, no key counts as expired.
-        let time = timeout(PEER_TIMEOUT, self.host.cluster_time()).await;
-        let now_ms = if let Ok(Ok(time)) = time { time.earliest_ms() } else { 0 };
         let (began, mut freed) = (Instant::now(), StoredSize::default());
         loop {
             let victims = self.select_victims(target.saturating_sub(freed), cursor, now_ms).await?;
@@ -157,8 +170,15 @@ impl Evictor<'_> {
             for victim in victims {
                 evictions.push(self.evict(victim, &collections, now_ms));
             }
-            for size in join_all(evictions).await {
-                freed += size?;
+            let mut failure = None;
+            for evicted in join_all(evictions).await {
+                match evicted {
+                    Ok(size) => freed += size,
+                    Err(error) => failure = Some(error),
+                }
+            }
+            if let Some(error) = failure.filter(|_| freed.is_zero()) {
+                return Err(error);
             }
             let time_max = if freed.covers(required) { HEADROOM_TIME } else { ROUND_TIME };
             if freed.covers(target) || began.elapsed() > time_max {
@@ -180,7 +200,7 @@ impl Evictor<'_> {
             self.add_usage(&mut sample).await;
         }
         // The node's copy may be out of date.
-        let (settings, _) = self.monitor.settings.read().await?;
+        let settings = self.monitor.settings.latest(self.host).await?;
         Ok(worst_candidates(sample, settings.policy(self.db), target, now_ms))
     }
 
@@ -193,7 +213,7 @@ impl Evictor<'_> {
         let (began, start, mut has_wrapped) = (Instant::now(), cursor.clone(), false);
         let (mut sample, mut total, mut name_bytes) = (BTreeMap::new(), StoredSize::default(), 0);
         loop {
-            let heads = scan_heads(&self.keys, cursor).await?;
+            let heads = scan_available_heads(&self.keys, cursor).await?;
             for candidate in
                 heads.into_iter().map(EvictionCandidate::from).filter(|found| found.is_eligible(policy))
             {
@@ -233,7 +253,7 @@ impl Evictor<'_> {
         }
     }
 
-    /// Returns what is freed. If no marker fits and the node dies here, the sweep's full scan finds the items.
+    /// Returns what is freed.
     async fn evict(
         &self,
         victim: EvictionCandidate,
@@ -241,16 +261,13 @@ impl Evictor<'_> {
         now_ms: u64,
     ) -> Result<StoredSize, Error> {
         let _permit = collections.acquire_many(victim.collection_id.is_some().into()).await;
-        let marker = self.delete_with_marker(&victim, now_ms).await?;
-        if marker.is_none() {
-            match self.keys.delete_if(&victim.place, victim.unchanged).await {
-                Ok(_) => {}
+        let marker =
+            match self.keys.unless_group_is_down(&victim.place, self.delete_head(&victim, now_ms)).await?? {
+                HeadDeletion::Done { marker } => marker,
                 // Nodes that evict at the same time choose the same keys.
-                Err(Error::NotFound) => return Ok(victim.size),
-                Err(Error::VersionMismatch { .. }) => return Ok(StoredSize::default()),
-                Err(error) => return Err(error),
-            }
-        }
+                HeadDeletion::AlreadyGone => return Ok(victim.size),
+                HeadDeletion::Changed => return Ok(StoredSize::default()),
+            };
         let (class, name) = if victim.has_expired(now_ms) {
             (EventClass::Expired, "expired")
         } else {
@@ -269,20 +286,33 @@ impl Evictor<'_> {
         Ok(size)
     }
 
-    /// Replaces a collection's head with a due marker, and returns that marker's key; `None` if this has changed nothing.
-    async fn delete_with_marker(
-        &self,
-        victim: &EvictionCandidate,
-        now_ms: u64,
-    ) -> Result<Option<Vec<u8>>, Error> {
-        let Some(id) = victim.collection_id else { return Ok(None) };
-        let (marker, value) = encode_marker(&victim.place, id, now_ms);
-        let removal = self.keys.transaction().when(&victim.place, victim.unchanged).delete(&victim.place);
-        match removal.put(&marker, value).commit().await {
-            // A quota counts the marker, but not what the same transaction deletes.
-            Err(Error::Rejected { .. }) => Ok(None),
-            outcome => Ok(outcome?.held.then_some(marker)),
+    /// Deletes a head unless it has changed. If it has items, the same transaction writes a due marker, so that a crash orphans none.
+    async fn delete_head(&self, victim: &EvictionCandidate, now_ms: u64) -> Result<HeadDeletion, Error> {
+        let EvictionCandidate { place, unchanged, .. } = victim;
+        let first_item = match victim.collection_id {
+            Some(id) => self.keys.scan(item_range(place, id, &[])).collect(1).await?.pop(),
+            None => None,
+        };
+        let Some((id, item)) = victim.collection_id.zip(first_item) else {
+            return match self.keys.delete_if(place, *unchanged).await {
+                Ok(_) => Ok(HeadDeletion::Done { marker: None }),
+                Err(Error::NotFound) => Ok(HeadDeletion::AlreadyGone),
+                Err(Error::VersionMismatch { .. }) => Ok(HeadDeletion::Changed),
+                Err(error) => Err(error),
+            };
+        };
+        // A head and any item are larger than their marker, so no quota refuses this.
+        let (marker, value) = encode_marker(place, id, now_ms);
+        let removal =
+            self.keys.transaction().when(place, *unchanged).when(&item.key, unchanged_precondition(&item));
+        if removal.delete(place).delete(&item.key).put(&marker, value).commit().await?.held {
+            return Ok(HeadDeletion::Done { marker: Some(marker) });
         }
+        Ok(if self.keys.get(place).await?.is_some() {
+            HeadDeletion::Changed
+        } else {
+            HeadDeletion::AlreadyGone
+        })
     }
 }
 

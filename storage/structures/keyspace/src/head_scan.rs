@@ -1,11 +1,12 @@
 //! Reads the stored heads of a database for maintenance, including those that have expired.
 
+use crate::available_scan::scan_available;
 use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection, decode_head_record};
 use crate::key_layout::split_item_key;
 use crate::overflow_ref::{PARTS, value_length};
 use crate::placeholder::Placeholder;
 use crate::quota::StoredSize;
-use client::{Client, Code, Error, Range, Record};
+use client::{Client, Code, Error, Page, Range, Record};
 
 /// The assumed size of an item's name and value, if a page ends before the first.
 const ITEM_BYTES_DEFAULT: u64 = 64;
@@ -21,7 +22,21 @@ pub(crate) struct ScannedHead {
 
 /// Reads a page from `cursor` on, and advances that. The cursor is empty before the first page and after the last.
 pub(crate) async fn scan_heads(keys: &Client, cursor: &mut Vec<u8>) -> Result<Vec<ScannedHead>, Error> {
-    let page = match keys.scan(Range { start: cursor.clone().into(), ..Range::default() }).next_page().await {
+    let page = keys.scan(Range { start: cursor.clone().into(), ..Range::default() }).next_page().await;
+    decode_page(page, cursor)
+}
+
+/// As [`scan_heads`], without the groups that are down.
+pub(crate) async fn scan_available_heads(
+    keys: &Client,
+    cursor: &mut Vec<u8>,
+) -> Result<Vec<ScannedHead>, Error> {
+    let page = scan_available(keys, Range { start: cursor.clone().into(), ..Range::default() }).await;
+    decode_page(page.map(|(page, _)| page), cursor)
+}
+
+fn decode_page(page: Result<Option<Page>, Error>, cursor: &mut Vec<u8>) -> Result<Vec<ScannedHead>, Error> {
+    let page = match page {
         Err(Error::Rejected { code: Code::UnknownSpace, .. }) => None,
         page => page?,
     };

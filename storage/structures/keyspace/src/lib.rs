@@ -13,6 +13,7 @@
 
 mod active_expiry;
 mod arguments;
+mod available_scan;
 mod bitfield;
 mod bitmaps;
 mod blocking;

@@ -89,6 +89,11 @@ pub(crate) async fn read_usage(client: &Client, names: &[&str]) -> Result<Vec<Da
     Ok(names.iter().map(find).collect())
 }
 
+/// Whether a node's copy of the map has this space.
+pub(crate) async fn is_listed_space(client: &Client, name: &str) -> Result<bool, Error> {
+    Ok(read_usage(client, &[name]).await?.iter().any(|space| space.name == name))
+}
+
 /// Whether a quota has refused a write. A full node or disk has the same code, and is no reason to evict.
 pub(crate) fn is_quota_refusal(error: &Error) -> bool {
     matches!(error, Error::Rejected { code: Code::InsufficientStorage, message } if message.contains("the space is full"))

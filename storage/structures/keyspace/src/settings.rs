@@ -1,12 +1,14 @@
 //! The settings that `CONFIG SET` changes for the whole cluster.
 //!
 //! They are one JSON record in a space of their own, so that they can change while a database is at its quota. The space exists
-//! from the first change on.
+//! from the first change on. A node writes nothing until it knows them; while their group is down, it copies them from other nodes.
 
 use crate::events::{EventClass, EventFlags};
 use crate::eviction_policy::EvictionPolicy;
 use crate::limits::DATABASES;
+use crate::outage::UNAVAILABLE_TIMEOUT;
 use crate::peers::post_to_peers;
+use crate::quota::is_listed_space;
 use bytes::Bytes;
 use client::{Client, Code, Error, Value, WatchTarget, WritePrecondition};
 use proto::FormatLevel;
@@ -15,9 +17,10 @@ use service_host::Host;
 use service_recipes::bad_request;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::future::pending;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// What follows the service's name in the name of the space.
 pub(crate) const SETTINGS_SPACE_SUFFIX: &str = ".settings";
@@ -28,6 +31,15 @@ const UPDATE_ATTEMPTS_MAX: u32 = 32;
 
 /// How long a change waits for the other nodes to read it. A slower node learns of it from its watch.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a starting node waits for the settings' group before each time that it asks the other nodes, and how long for those.
+const GROUP_TIMEOUT: Duration = Duration::from_secs(1);
+const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// It warns once it has asked so often in vain.
+const PEER_ROUNDS_BEFORE_WARNING: u64 = 10;
+
+const UNKNOWN: &str = "neither the group of the Redis settings nor another node has told this node the settings; `flotilla doctor` shows what is down";
 
 /// While `expired` events are on, the store keeps a head this long after its deadline, in ms. It would remove it without an event.
 const EXPIRY_GRACE_MS: u64 = 3_600_000;
@@ -48,13 +60,29 @@ struct SettingsRecord {
     needs_backfill: bool,
 }
 
-/// A node's copy of the settings.
+/// The settings as a node knows them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SettingsCopy {
+    pub(crate) settings: KeyspaceSettings,
+    /// That of their record; 0 if there is none, and `None` until the node has learned them.
+    revision: Option<u64>,
+}
+
+/// The response of `POST /known-settings`.
+#[derive(Deserialize)]
+struct PeerSettings {
+    revision: u64,
+    record: String,
+}
+
+/// Keeps a node's copy of the settings.
 #[derive(Debug)]
 pub(crate) struct SettingsStore {
+    space: String,
     /// Does not create the space.
     reader: Client,
     writer: Client,
-    current: watch::Sender<KeyspaceSettings>,
+    current: watch::Sender<SettingsCopy>,
     /// Keeps an older read from replacing a newer one.
     reloading: Mutex<()>,
 }
@@ -73,14 +101,14 @@ impl KeyspaceSettings {
         (self.events, self.needs_backfill) = (events, events.selects(EventClass::Expired) && !had_grace);
     }
 
-    fn encode(&self) -> Vec<u8> {
+    fn encode(&self) -> String {
         let policies = self.policies.iter().enumerate().filter(|(_, policy)| policy.evicts());
         let record = SettingsRecord {
             events: self.events.to_string(),
             policies: policies.map(|(db, policy)| (db, policy.name().to_owned())).collect(),
             needs_backfill: self.needs_backfill,
         };
-        serde_json::to_vec(&record).expect("strings and numbers encode")
+        serde_json::to_string(&record).expect("strings and numbers encode")
     }
 
     /// What is unreadable has its default, which evicts nothing.
@@ -98,41 +126,105 @@ impl KeyspaceSettings {
     }
 }
 
+impl SettingsCopy {
+    fn of_record(found: Option<&Value>) -> Self {
+        let settings = found.map(|found| KeyspaceSettings::decode(&found.bytes)).unwrap_or_default();
+        Self { settings, revision: Some(found.map_or(0, |found| found.revision.0)) }
+    }
+}
+
 impl SettingsStore {
+    /// It has the defaults, which is all that the keyspace of another service than the Redis endpoint needs.
     pub(crate) fn new(host: &Host) -> Self {
         let space = [host.name(), SETTINGS_SPACE_SUFFIX].concat();
         Self {
             reader: host.client().space(&space),
             writer: host.space().space(&space),
-            current: watch::Sender::default(),
+            space,
+            current: watch::Sender::new(SettingsCopy::of_record(None)),
             reloading: Mutex::default(),
         }
     }
 
-    pub(crate) fn get(&self) -> KeyspaceSettings {
-        *self.current.borrow()
+    /// Makes writes wait until [`follow`](Self::follow) has learned the cluster's settings.
+    pub(crate) fn mark_unknown(&self) {
+        self.current.send_modify(|copy| copy.revision = None);
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<KeyspaceSettings> {
+    pub(crate) fn is_known(&self) -> bool {
+        self.current.borrow().revision.is_some()
+    }
+
+    /// Call it before a change that may cause an event or need an eviction.
+    pub(crate) async fn wait_until_known(&self) -> Result<(), Error> {
+        match self.is_known() || Box::pin(self.is_known_within(UNAVAILABLE_TIMEOUT)).await {
+            true => Ok(()),
+            false => Err(Error::Unavailable { attempts: 1, last: UNKNOWN.to_owned() }),
+        }
+    }
+
+    async fn is_known_within(&self, limit: Duration) -> bool {
+        timeout(limit, self.subscribe().wait_for(|copy| copy.revision.is_some())).await.is_ok()
+    }
+
+    pub(crate) fn get(&self) -> KeyspaceSettings {
+        self.current.borrow().settings
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<SettingsCopy> {
         self.current.subscribe()
+    }
+
+    /// The revision and the record of the node's copy, if it has one.
+    pub(crate) fn export(&self) -> Option<(u64, String)> {
+        let copy = *self.current.borrow();
+        Some((copy.revision?, copy.settings.encode()))
     }
 
     /// The cluster's settings, and the condition that they are unchanged.
     pub(crate) async fn read(&self) -> Result<(KeyspaceSettings, WritePrecondition), Error> {
-        let found = match self.reader.get(KEY).await {
-            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => None,
-            found => found?,
-        };
-        let settings = found.as_ref().map(|found| KeyspaceSettings::decode(&found.bytes));
-        Ok((settings.unwrap_or_default(), Value::unchanged(found.as_ref())))
+        let found = self.read_record().await?;
+        Ok((SettingsCopy::of_record(found.as_ref()).settings, Value::unchanged(found.as_ref())))
+    }
+
+    async fn read_record(&self) -> Result<Option<Value>, Error> {
+        match self.reader.get(KEY).await {
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(None),
+            found => found,
+        }
+    }
+
+    /// The cluster's settings; while their group is down, the newest copy at any node that answers.
+    pub(crate) async fn latest(&self, host: &Host) -> Result<KeyspaceSettings, Error> {
+        if let Ok(read) = self.reader.unless_group_is_down(KEY, self.read()).await {
+            return Ok(read?.0);
+        }
+        self.copy_from_peers(host).await;
+        Ok(self.get())
     }
 
     /// Updates the node's copy.
     pub(crate) async fn reload(&self) -> Result<(), Error> {
         let _turn = self.reloading.lock().await;
-        let (settings, _) = self.read().await?;
-        self.current.send_if_modified(|current| std::mem::replace(current, settings) != settings);
+        let copy = SettingsCopy::of_record(self.read_record().await?.as_ref());
+        self.current.send_if_modified(|current| std::mem::replace(current, copy) != copy);
         Ok(())
+    }
+
+    async fn copy_from_peers(&self, host: &Host) {
+        let responses = post_to_peers(host, "known-settings", Bytes::new(), PEER_TIMEOUT).await;
+        for PeerSettings { revision, record } in
+            responses.iter().filter_map(|body| serde_json::from_slice(body).ok())
+        {
+            let settings = KeyspaceSettings::decode(record.as_bytes());
+            self.adopt_if_newer(SettingsCopy { settings, revision: Some(revision) });
+        }
+    }
+
+    fn adopt_if_newer(&self, copy: SettingsCopy) {
+        self.current.send_if_modified(|current| {
+            current.revision < copy.revision && std::mem::replace(current, copy) != copy
+        });
     }
 
     /// Stores the settings; returns whether the condition held.
@@ -170,8 +262,34 @@ impl SettingsStore {
         Err(Error::Rejected { code: Code::Overloaded, message })
     }
 
-    /// Keeps the node's copy up to date. It watches one key, and so depends on one group.
-    pub(crate) async fn follow(&self) -> Infallible {
+    /// Keeps the node's copy up to date.
+    pub(crate) async fn follow(&self, host: &Host) -> Infallible {
+        tokio::select! {
+            biased;
+            never = self.watch_record() => never,
+            never = self.learn_during_outage(host) => never,
+        }
+    }
+
+    /// Gets the first copy if the record cannot be read.
+    async fn learn_during_outage(&self, host: &Host) -> Infallible {
+        let mut rounds = 0;
+        while !self.is_known_within(GROUP_TIMEOUT).await {
+            if rounds == PEER_ROUNDS_BEFORE_WARNING {
+                tracing::warn!(space = self.space, "this node refuses Redis writes: {UNKNOWN}");
+            }
+            self.copy_from_peers(host).await;
+            // Only the controller can confirm that the space does not exist, and it may be what is down.
+            if !self.is_known() && is_listed_space(host.client(), &self.space).await == Ok(false) {
+                self.adopt_if_newer(SettingsCopy::of_record(None));
+            }
+            rounds += 1;
+        }
+        pending().await
+    }
+
+    /// It watches one key, and so depends on one group.
+    async fn watch_record(&self) -> Infallible {
         loop {
             let Err(error) = self.watch_until_failure().await;
             if matches!(error, Error::Rejected { code: Code::UnknownSpace, .. })
@@ -194,9 +312,9 @@ impl SettingsStore {
     }
 }
 
-/// A node of an earlier release would ignore the settings.
+/// A node of an earlier release would ignore the settings. Only a simulated host lacks chunk storage, and it has no such peers.
 fn check_format_level(host: &Host) -> Result<(), Error> {
-    match host.chunks().and_then(|chunks| chunks.format_level()) {
+    match host.chunks().map_or(Ok(FormatLevel::LATEST), |chunks| chunks.format_level()) {
         Ok(level) if level >= FormatLevel::CLUSTER_SETTINGS => Ok(()),
         Ok(_) => Err(bad_request("this setting cannot change until `flotilla upgrade finish`".to_owned())),
         Err(error) => Err(Error::Unavailable { attempts: 1, last: error.to_string() }),
@@ -214,7 +332,10 @@ mod tests {
         settings.set_events(EventFlags::parse(b"Ex").unwrap());
         settings.policies[3] = EvictionPolicy::parse(b"allkeys-lru").unwrap();
         let bytes = br#"{"events":"xE","policies":{"3":"allkeys-lru"},"needs_backfill":true}"#;
-        assert_eq!((settings.encode(), KeyspaceSettings::decode(bytes)), (bytes.to_vec(), settings));
+        assert_eq!(
+            (settings.encode().into_bytes(), KeyspaceSettings::decode(bytes)),
+            (bytes.to_vec(), settings)
+        );
         for bad in [&b"?"[..], br#"{"policies":{"0":"allkeys-new","99":"allkeys-lru"}}"#] {
             assert_eq!(KeyspaceSettings::decode(bad), KeyspaceSettings::default());
         }

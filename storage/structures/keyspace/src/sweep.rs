@@ -13,6 +13,7 @@
 //! unchanged, which makes a late `PERSIST` or `EXPIRE` fail. And it claims a marker first, which makes the late commit of a
 //! [written-ahead](crate::lane) collection fail.
 
+use crate::available_scan::scan_available;
 use crate::gc_marker::{MARKERS, STANDING_DUE_MS, decode_marker, encode_marker, marked_value};
 use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection, may_have_field_deadlines};
 use crate::key_layout::{is_redis_head, split_item_key};
@@ -86,10 +87,13 @@ pub(crate) async fn run_sweep(
     }
 }
 
-/// Processes the markers that are due. Returns false if one changed meanwhile, leaving some for the next pass.
+/// Processes the markers that are due. Returns false if some are left for the next pass: one has changed, or a group is down.
 pub(crate) async fn process_due_markers(keys: &Client, db: u16, monitor: &KeyMonitor) -> Result<bool, Error> {
-    let mut markers = keys.scan(Range::prefix(MARKERS));
-    while let Some(page) = markers.next_page().await? {
+    let (mut next, mut is_complete) = (Some(Range::prefix(MARKERS)), true);
+    while let Some(range) = next.take() {
+        let (Some(page), missing) = Box::pin(scan_available(keys, range)).await? else { break };
+        is_complete &= missing.is_empty();
+        next = page.cursor.map(|last| Range { after: Some(last), ..Range::prefix(MARKERS) });
         let markers: Vec<_> =
             page.records.iter().filter_map(|record| Some((record, decode_marker(record)?))).collect();
         if markers.first().is_some_and(|(_, (due_ms, ..))| *due_ms == STANDING_DUE_MS) {
@@ -120,7 +124,7 @@ pub(crate) async fn process_due_markers(keys: &Client, db: u16, monitor: &KeyMon
             break;
         }
     }
-    Ok(true)
+    Ok(is_complete)
 }
 
 /// Continues the round through the standing markers, and makes those due whose strings are gone.
@@ -252,11 +256,14 @@ async fn remove_popped(keys: &Client, place: &[u8], id: u64, mut until: Vec<u8>)
     }
 }
 
-/// Removes those items of a collection whose section and name begin with `prefix`.
+/// Those items of a collection whose section and name begin with `prefix`.
+pub(crate) fn item_range(place: &[u8], id: u64, prefix: &[u8]) -> Range {
+    Range { page_bytes: 1 << 20, ..Range::prefix([place, &[0], &id.to_be_bytes(), prefix].concat()) }
+}
+
+/// Removes the items of an [`item_range`].
 pub(crate) async fn remove_items(keys: &Client, place: &[u8], id: u64, prefix: &[u8]) -> Result<(), Error> {
-    let range =
-        Range { page_bytes: 1 << 20, ..Range::prefix([place, &[0], &id.to_be_bytes(), prefix].concat()) };
-    let mut items = keys.scan(range);
+    let mut items = keys.scan(item_range(place, id, prefix));
     while let Some(page) = items.next_page().await? {
         let names: Vec<Bytes> = page.records.into_iter().map(|record| record.key).collect();
         for names in names.chunks(DELETE_BATCH_KEYS) {

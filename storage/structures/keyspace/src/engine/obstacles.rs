@@ -29,7 +29,9 @@ impl CommandEngine {
             while !unit.is_overdue() {
                 match self.purge_portion(db, key.clone()).await? {
                     Some(Reply::Integer(1)) => {}
-                    error @ Some(Reply::Error(_)) => return Ok(error),
+                    Some(error @ Reply::Error(_)) => {
+                        return Ok((!unit.retry_without_removals(&error)).then_some(error));
+                    }
                     _ => break,
                 }
             }
@@ -67,6 +69,7 @@ impl CommandEngine {
                 Err(error) if is_quota_refusal(&error) && rounds < EVICTION_ROUNDS_MAX => error,
                 written => return written,
             };
+            self.monitor.settings.wait_until_known().await?;
             let queue = &self.eviction_queues[usize::from(db)];
             if !(self.monitor.settings.get().policy(db).evicts()
                 && Box::pin(queue.make_room(need, rounds)).await)
