@@ -1,9 +1,10 @@
 //! Appends that share a partition's queue.
 
 use super::nodes::LogNodes;
+use crate::wait;
 use client::Transaction;
 use proto::Code;
-use service_partitions::{Error, Record, RecordBatch};
+use service_partitions::{Error, Record, RecordBatch, SPACE, TOPIC_KEY_PREFIX};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -32,4 +33,23 @@ async fn known_topics_outlast_their_records_group() {
     assert_eq!(log.partition("topic", 0).await.unwrap().topic.id, partition.topic.id);
     log.append(&partition, RecordBatch::encode(&[Record::default()])).await.unwrap();
     assert!(log.fresh_topic("topic").await.is_err());
+}
+
+/// An unknown topic id costs a scan only after a topic was created, or after ten seconds. A record that is written as a restore
+/// writes it shows whether the node has scanned.
+#[tokio::test(start_paused = true)]
+async fn unknown_topic_ids_share_one_scan() {
+    let nodes = LogNodes::new(0);
+    let is_found = async |id: u64| nodes.log(2).topics_by_id(&[id]).await.unwrap()[0].is_some();
+    assert!(!is_found(7).await);
+    assert!(is_found(nodes.create("created", &[]).await.topic.id).await);
+    let restore = nodes.cluster.client(1).space(SPACE).transaction();
+    restore
+        .put(format!("{TOPIC_KEY_PREFIX}restored"), r#"{"id":8,"partitions":1,"config":{}}"#)
+        .commit()
+        .await
+        .unwrap();
+    assert!(!is_found(8).await);
+    wait(10).await;
+    assert!(is_found(8).await);
 }

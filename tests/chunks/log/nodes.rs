@@ -36,10 +36,11 @@ impl LogNodes {
         self.engine(node)
     }
 
-    /// Creates a topic with one partition.
+    /// Creates a topic with one partition. Its retention counts from the append, because the tests' timestamps are serial numbers.
     pub(super) async fn create(&self, name: &str, settings: &[(&str, &str)]) -> Partition {
-        let config = settings
+        let config = [("retention.basis", "append")]
             .iter()
+            .chain(settings)
             .fold(TopicConfig::default(), |config, (name, value)| config.with(name, value).unwrap());
         Partition::new(self.log(1).create_topic(name, 1, config).await.unwrap(), 0).unwrap()
     }
@@ -68,7 +69,8 @@ impl LogNodes {
             self.log(1).delete_topic(&topic.name).await.unwrap();
         }
         NODES.into_iter().for_each(|node| self.start_maintenance(node));
-        let expires = |key: &str| key.starts_with("deleted/") || key.starts_with("producer-id/");
+        let expires =
+            |key: &str| ["created/", "deleted/", "producer-id/"].iter().any(|start| key.starts_with(start));
         let is_purged = async || self.cluster.keys(SPACE).iter().all(|(key, _)| expires(key));
         self.cluster.wait_until("the topics are purged", is_purged).await;
         self.cluster.check_no_blob_remains().await;

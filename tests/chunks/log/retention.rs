@@ -4,6 +4,7 @@ use super::consumers::{ConsumerKind, read_all};
 use super::history::PartitionHistory;
 use super::nodes::LogNodes;
 use crate::run;
+use service_partitions::{Partition, Record, RecordBatch, SPACE, TOPIC_KEY_PREFIX};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -48,6 +49,59 @@ async fn retention_by_age_is_never_early_and_not_very_late() {
     assert_eq!((nodes.count_keys(&history.partition, "entry").0, nodes.cluster.settle().await), (0, 0));
     assert_eq!(append(&nodes, &history, 10).await, 160);
     finish(nodes, history).await;
+}
+
+/// Records expire by their timestamps, though not within five minutes of their append, and not behind a younger one. A topic of
+/// format level 3 counts from the append unless its settings say otherwise.
+#[tokio::test(start_paused = true)]
+async fn retention_counts_from_timestamps() {
+    const MINUTE_MS: i64 = 60_000;
+    let nodes = LogNodes::new(0);
+    let (log, client) = (nodes.log(1), nodes.cluster.client(1).space(SPACE));
+    let now_ms = client.time().await.unwrap().agreed_unix_ms().cast_signed();
+    let aged = |minutes: i64| now_ms - minutes * MINUTE_MS;
+    let mut partitions = Vec::new();
+    // The last column is the minute in which the records expire.
+    for (basis, is_old_topic, timestamps, minute) in [
+        ("auto", false, [aged(900), aged(900)], 5),
+        ("auto", false, [aged(12), aged(900)], 8),
+        ("auto", false, [-1, aged(900)], 20),
+        ("auto", false, [aged(-900), aged(900)], 20),
+        ("append", false, [aged(900), aged(900)], 20),
+        ("auto", true, [aged(900), aged(900)], 20),
+        ("timestamp", true, [aged(900), aged(900)], 5),
+    ] {
+        let name = partitions.len().to_string();
+        let partition = nodes.create(&name, &[("retention.ms", "1200000"), ("retention.basis", basis)]).await;
+        if is_old_topic {
+            let config = format!(r#"{{"retention.ms":"1200000","retention.basis":"{basis}"}}"#);
+            let record = format!(r#"{{"id":{},"partitions":1,"config":{config}}}"#, partition.topic.id);
+            client.transaction().put(format!("{TOPIC_KEY_PREFIX}{name}"), record).commit().await.unwrap();
+        }
+        // Together they are sealed into one segment.
+        for timestamp_ms in timestamps {
+            let record = Record { value: Some(vec![0; 130 << 10].into()), timestamp_ms, ..Record::default() };
+            log.append(&partition, RecordBatch::encode(&[record])).await.unwrap();
+        }
+        partitions.push((partition, minute));
+    }
+    let start_offset = async |partition: &Partition| {
+        log.maintain(partition).await.unwrap();
+        log.bounds(partition).await.unwrap().start_offset
+    };
+    sleep(Duration::from_secs(30)).await;
+    for minute in 0..=20 {
+        for (partition, expiry_minute) in &partitions {
+            let expected = if minute < *expiry_minute { 0 } else { 2 };
+            assert_eq!(
+                start_offset(partition).await,
+                expected,
+                "topic {} in minute {minute}",
+                partition.topic.name
+            );
+        }
+        sleep(Duration::from_secs(60)).await;
+    }
 }
 
 /// At least `retention.bytes` stay, and at most one segment more.

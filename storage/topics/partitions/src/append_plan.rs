@@ -1,7 +1,7 @@
 //! Decides, without I/O, which requests of a group enter the log, at which offsets, and which keys that changes.
 
 use crate::append_request::{AppendPayload, Appended};
-use crate::entry::{Entry, EntryHeader, LARGE_ENTRY_BYTES};
+use crate::entry::{Backdating, Entry, EntryHeader, LARGE_ENTRY_BYTES};
 use crate::error::Error;
 use crate::keys;
 use crate::producer::{
@@ -54,6 +54,8 @@ pub(crate) struct AppendPlan<'a> {
     pub(crate) head: PartitionHead,
     header: EntryHeader,
     inline: BytesMut,
+    /// The least of the batches so far; 0 from the start if the cluster's format lacks it.
+    backdating: Backdating,
     /// Where the next request's batch is in the blob.
     blob_position: usize,
     /// New values with their TTLs; `None` deletes the key.
@@ -67,6 +69,7 @@ impl<'a> AppendPlan<'a> {
         (head, known): (&PartitionHead, &'a KnownValues),
         time: ClusterTime,
         blob: Option<Blob>,
+        may_backdate: bool,
     ) -> Self {
         let head = PartitionHead::clone(head);
         let appended_ms = head.appended_ms.max(time.latest_ms());
@@ -85,6 +88,7 @@ impl<'a> AppendPlan<'a> {
             head,
             header,
             inline: BytesMut::new(),
+            backdating: Backdating { ms: if may_backdate { u64::MAX } else { 0 } },
             blob_position: 0,
             writes: BTreeMap::new(),
         }
@@ -114,7 +118,8 @@ impl<'a> AppendPlan<'a> {
         transaction: Transaction,
     ) -> (Transaction, PartitionHead, KnownValues) {
         self.header.end_offset = self.head.end_offset;
-        let mut entry = Entry { header: self.header, inline: self.inline.freeze(), ..Entry::default() };
+        let (inline, backdating) = (self.inline.freeze(), self.backdating);
+        let mut entry = Entry { header: self.header, inline, backdating, ..Entry::default() };
         entry.header.is_sealed = entry.header.blob.is_some() && entry.bytes() >= LARGE_ENTRY_BYTES;
         self.head.appended_bytes += entry.bytes();
         self.head.appended_unsealed_bytes += entry.unsealed_bytes();
@@ -259,6 +264,7 @@ impl<'a> AppendPlan<'a> {
             self.header.index_batch(batch, base_offset, self.inline.len());
             batch.write_at(base_offset, &mut self.inline);
         }
+        self.backdating = self.backdating.min(Backdating::of_batch(batch, self.time.agreed_unix_ms()));
         self.head.end_offset += batch.offset_count();
         Appended { base_offset, is_duplicate: false }
     }

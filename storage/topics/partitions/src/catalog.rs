@@ -7,6 +7,7 @@ use crate::producer::PRODUCER_TTL;
 use crate::state::{PartitionHead, PartitionTail};
 use crate::store::{LogStore, decode};
 use crate::topic::{PARTITIONS_MAX, Partition, Topic, check_name_length};
+use crate::topic_ids::record_creation;
 use client::{Transaction, Value, WritePrecondition};
 use serde::{Deserialize, Serialize};
 use service_recipes::{missing_space_as_empty, scan_prefix, to_json};
@@ -31,18 +32,35 @@ struct TopicRecord {
     is_reserved: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_group_index: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    defaults_to_timestamp_retention: bool,
 }
 
 pub(crate) fn encode_topic(topic: &Topic) -> String {
-    let Topic { id, partitions, config, owner, is_reserved, has_group_index, .. } = topic.clone();
-    to_json(&TopicRecord { id, partitions, config, owner, is_reserved, has_group_index })
+    to_json(&TopicRecord {
+        id: topic.id,
+        partitions: topic.partitions,
+        config: topic.config.clone(),
+        owner: topic.owner.clone(),
+        is_reserved: topic.is_reserved,
+        has_group_index: topic.has_group_index,
+        defaults_to_timestamp_retention: topic.defaults_to_timestamp_retention,
+    })
 }
 
 pub(crate) fn decode_topic(name: &str, value: &[u8]) -> Result<Arc<Topic>, Error> {
-    let TopicRecord { id, partitions, config, owner, is_reserved, has_group_index } =
-        serde_json::from_slice(value)
-            .map_err(|error| Error::unreadable(keys::topic(name).as_bytes(), error))?;
-    Ok(Arc::new(Topic { name: name.to_owned(), id, partitions, config, owner, is_reserved, has_group_index }))
+    let record: TopicRecord = serde_json::from_slice(value)
+        .map_err(|error| Error::unreadable(keys::topic(name).as_bytes(), error))?;
+    Ok(Arc::new(Topic {
+        name: name.to_owned(),
+        id: record.id,
+        partitions: record.partitions,
+        config: record.config,
+        owner: record.owner,
+        is_reserved: record.is_reserved,
+        has_group_index: record.has_group_index,
+        defaults_to_timestamp_retention: record.defaults_to_timestamp_retention,
+    }))
 }
 
 pub(crate) fn decode_listed_topic(record: &client::Record) -> Result<Arc<Topic>, Error> {
@@ -127,12 +145,15 @@ pub(crate) async fn create_topic(store: &LogStore, wanted: Topic) -> Result<Arc<
     check_name_length(&wanted.name)?;
     check_partition_count(wanted.partitions)?;
     let has_group_index = store.has_group_charges()?;
-    let topic = Arc::new(Topic { id: (store.random() >> 11).max(1), has_group_index, ..wanted });
+    let (id, defaults_to_timestamp_retention) =
+        ((store.random() >> 11).max(1), store.has_backdated_entries()?);
+    let topic = Arc::new(Topic { id, has_group_index, defaults_to_timestamp_retention, ..wanted });
     let name = &topic.name;
     let key = keys::topic(name);
     let transaction = create_partitions(store, &topic, topic.all_partitions().collect())
         .await?
         .when(&key, WritePrecondition::Absent);
+    let transaction = record_creation(store, transaction, id)?;
     let held = transaction.put(&key, encode_topic(&topic)).commit().await?.held;
     store.topic_cache.lock().remove(name);
     if held { Ok(topic) } else { Err(Error::TopicExists(name.to_owned())) }

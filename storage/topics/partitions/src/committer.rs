@@ -101,7 +101,9 @@ impl AppendCommitter {
             };
             let known = self.read_keys(&base, payloads).await?;
             let (time, blob) = (self.store.client.time().await?, staged.as_ref().map(StagedBlob::blob));
-            let mut plan = AppendPlan::new(&self.partition, (&base, &known), time, blob);
+            // While the node does not know the format level, records count from their append, which only keeps them longer.
+            let may_backdate = self.store.has_backdated_entries().unwrap_or(false);
+            let mut plan = AppendPlan::new(&self.partition, (&base, &known), time, blob, may_backdate);
             let results: Vec<_> = payloads.iter().map(|payload| plan.add(payload)).collect();
             if plan.is_empty() {
                 // No commit would confirm that the cached head, which these results rest on, is current.

@@ -86,6 +86,12 @@ impl TopicConfig {
         self.value::<i64>("retention.ms").try_into().ok()
     }
 
+    /// Whether that time counts from a record's timestamp and not from its append; `None` leaves it to the topic.
+    pub(crate) fn retains_by_timestamp(&self) -> Option<bool> {
+        let basis: String = self.value("retention.basis");
+        (basis != "auto").then(|| basis == "timestamp")
+    }
+
     /// How much of each partition is kept if the topic [deletes](Self::deletes); `None` is all.
     pub fn retention_bytes(&self) -> Option<u64> {
         self.value::<i64>("retention.bytes").try_into().ok()

@@ -1,6 +1,9 @@
 //! An entry: the batches of a range of offsets, in a key or in a blob, with a sparse index.
 
 use crate::error::Error;
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use bytes::{Bytes, BytesMut};
 use chunks::Blob;
@@ -19,6 +22,9 @@ const BLOCK_SLACK_BYTES: usize = 128 << 10;
 
 /// Roughly what a key costs in memory beyond its batches.
 const KEY_OVERHEAD_BYTES: u64 = 256;
+
+/// A timestamp that is less far behind its append is a producer's delay or clock skew, and not worth storing.
+const BACKDATING_MS_MIN: u64 = 60_000;
 
 /// The batches from `base_offset` to `end_offset`. After compaction, some offsets have no record.
 #[derive(Clone, Debug, Default, Encode, Decode)]
@@ -47,11 +53,54 @@ pub(crate) struct IndexedBatchRange {
     pub(crate) max_timestamp_ms: i64,
 }
 
+/// How long before an entry's last append its newest record was made, by the records' timestamps. Unlike a timestamp, it ages with
+/// cluster time, so neither downtime nor a late restore expires a record. It is encoded only if it is not 0, which takes format level 4.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Backdating {
+    pub(crate) ms: u64,
+}
+
+impl Backdating {
+    /// That of a batch which is appended at the Unix time `now_ms`. A missing or future timestamp counts as the append.
+    pub(crate) fn of_batch(batch: &RecordBatch, now_ms: u64) -> Self {
+        let age_ms =
+            u64::try_from(batch.max_timestamp_ms()).map_or(0, |made_ms| now_ms.saturating_sub(made_ms));
+        Self { ms: if age_ms < BACKDATING_MS_MIN { 0 } else { age_ms } }
+    }
+
+    /// That of the segment which replaces `entries`.
+    pub(crate) fn of_segment(entries: &[Entry]) -> Self {
+        let appended_ms = entries.last().map_or(0, |last| last.header.last_appended_ms);
+        let age_ms = |entry: &Entry| {
+            appended_ms.saturating_sub(entry.header.last_appended_ms).saturating_add(entry.backdating.ms)
+        };
+        Self { ms: entries.iter().map(age_ms).min().unwrap_or(0) }
+    }
+}
+
+impl Encode for Backdating {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        if self.ms == 0 { Ok(()) } else { self.ms.encode(encoder) }
+    }
+}
+
+impl<Context> Decode<Context> for Backdating {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        match u64::decode(decoder) {
+            Err(DecodeError::UnexpectedEnd { .. }) => Ok(Self::default()),
+            ms => Ok(Self { ms: ms? }),
+        }
+    }
+}
+
+bincode::impl_borrow_decode!(Backdating);
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Entry {
     pub(crate) header: EntryHeader,
     /// The batches, unless the header names a blob.
     pub(crate) inline: Bytes,
+    pub(crate) backdating: Backdating,
     /// Holds while its key is as a scan has found it.
     pub(crate) unchanged: WritePrecondition,
 }
@@ -87,19 +136,23 @@ impl EntryHeader {
 
 impl Entry {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        proto::encode(&(&self.header, &self.inline[..]))
+        proto::encode(&(&self.header, &self.inline[..], self.backdating))
     }
 
     pub(crate) fn decode(key: &[u8], value: &Bytes) -> Result<Self, Error> {
-        let (header, inline) = Self::decode_parts(key, value)?;
-        Ok(Self { header, inline: value.slice_ref(inline), ..Self::default() })
+        let (header, inline, backdating) = Self::decode_parts(key, value)?;
+        Ok(Self { header, inline: value.slice_ref(inline), backdating, ..Self::default() })
     }
 
     pub(crate) fn decode_header(key: &[u8], value: &[u8]) -> Result<EntryHeader, Error> {
         Ok(Self::decode_parts(key, value)?.0)
     }
 
-    fn decode_parts<'a>(key: &[u8], value: &'a [u8]) -> Result<(EntryHeader, &'a [u8]), Error> {
+    pub(crate) fn is_backdated(key: &[u8], value: &[u8]) -> bool {
+        Self::decode_parts(key, value).is_ok_and(|(_, _, backdating)| backdating.ms > 0)
+    }
+
+    fn decode_parts<'a>(key: &[u8], value: &'a [u8]) -> Result<(EntryHeader, &'a [u8], Backdating), Error> {
         proto::decode(value).map_err(|error| Error::unreadable(key, error))
     }
 
@@ -139,6 +192,32 @@ pub(crate) fn assign_offsets(batches: Bytes, mut offset: u64) -> Result<Bytes, E
 mod tests {
     use super::*;
     use record_batch::Record;
+
+    /// An entry keeps the bytes that older nodes read, unless it is backdated.
+    #[test]
+    fn an_entry_keeps_its_layout() {
+        let old = [1, 0, 0, 0, 0, 0, 0, 0, 0, 1, b'x'];
+        for (ms, stored) in [(0, old.to_vec()), (7, [&old[..], &[7]].concat())] {
+            let entry = Entry { inline: "x".into(), backdating: Backdating { ms }, ..Entry::default() };
+            assert_eq!(entry.encode(), stored);
+            assert_eq!(Entry::decode(b"", &stored.into()).unwrap().backdating.ms, ms);
+        }
+    }
+
+    /// A segment is as old as its newest record, whichever entry had it.
+    #[test]
+    fn a_segment_is_backdated_to_its_newest_record() {
+        let entry = |(last_appended_ms, ms)| Entry {
+            header: EntryHeader { last_appended_ms, ..EntryHeader::default() },
+            backdating: Backdating { ms },
+            ..Entry::default()
+        };
+        for (entries, ms) in
+            [([(100, 0), (130, 0)], 0), ([(100, 5), (130, 500)], 35), ([(100, 500), (130, 400)], 400)]
+        {
+            assert_eq!(Backdating::of_segment(&entries.map(entry)).ms, ms);
+        }
+    }
 
     #[test]
     fn a_refused_batch_or_a_full_run_starts_another_run() {

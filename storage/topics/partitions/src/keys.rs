@@ -13,6 +13,7 @@
 //! | `data/<topic id>/{tag}/conflict` | the last append that lost against another node's; expires |
 //! | `purge/{topics}/<topic id>` | a deleted topic whose data is not gone yet |
 //! | `deleted/{topics}/<name>` | when a topic of this name was last deleted; expires |
+//! | `created/{topics}` | the id of the topic that was created last; expires; level 4 |
 //! | `producer-id/<id>` | a recently issued producer id; expires |
 //! | `group-charges/<topic id>/<a group's prefix of offsets in the topic>` | who pays for those offsets, as JSON; level 4 |
 //! | `group-usage/{topics}/<token>` | the sum of a token's charges; level 4 |
@@ -27,6 +28,7 @@ pub const SPACE: &str = "flotilla-log";
 /// The prefix of the topics' keys; a topic's name follows it.
 pub const TOPICS: &str = "topic/{topics}/";
 pub(crate) const PURGES: &str = "purge/{topics}/";
+pub(crate) const LAST_CREATED: &str = "created/{topics}";
 pub(crate) const HEADS: &str = "head/";
 pub(crate) const TAILS: &str = "tail/";
 pub(crate) const DATA: &str = "data/";

@@ -174,7 +174,8 @@ impl Log {
         catalog::fresh_topic(&self.store, name).await
     }
 
-    /// The topics with these ids, in the same order, each as from [`topic`](Self::topic).
+    /// The topics with these ids, in the same order, each as from [`topic`](Self::topic). One that a restore has brought back may be
+    /// missing for ten seconds.
     pub async fn topics_by_id(&self, ids: &[u64]) -> Result<Vec<Option<Arc<Topic>>>, Error> {
         topic_ids::find_topics(&self.store, ids).await
     }
@@ -316,6 +317,11 @@ impl Log {
     /// A partition's current bounds.
     pub async fn bounds(&self, partition: &Partition) -> Result<PartitionBounds, Error> {
         Ok(self.store.state(partition).await?.bounds())
+    }
+
+    /// A partition's start offset as it was at most two seconds ago. It costs no read while this node keeps appending there.
+    pub async fn recent_start_offset(&self, partition: &Partition) -> Result<u64, Error> {
+        self.store.recent_start_offset(partition).await
     }
 
     /// The current bounds of several partitions, in few requests.

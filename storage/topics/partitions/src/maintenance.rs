@@ -68,6 +68,7 @@ async fn trim_and_seal(
     if partition.topic.id != state.head.topic_id {
         return Err(store.topic_is_gone(&partition));
     }
+    store.remember_start(&partition, state.tail.start_offset);
     enforce_retention(store, &partition, &mut state, time).await?;
     seal(store, &partition, &mut state, time.latest_ms()).await?;
     Ok((partition, state))

@@ -32,12 +32,7 @@ impl RestorePlan for TopicRestorePlan {
     }
 
     fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
-        if is_restored
-            && space == SPACE
-            && key.starts_with(keys::TAILS.as_bytes())
-            && let Ok(tail) = decode::<PartitionTail>(key, value)
-            && tail.abort_removals != PartitionTail::default().abort_removals
-        {
+        if is_restored && space == SPACE && needs_level_4(key, value) {
             self.level = FormatLevel::CLUSTER_SETTINGS;
         }
     }
@@ -90,9 +85,36 @@ impl RestorePlan for TopicRestorePlan {
     }
 }
 
+/// Whether nodes of level 3 cannot read the record.
+fn needs_level_4(key: &[u8], value: &[u8]) -> bool {
+    if keys::is_entry(key) {
+        return Entry::is_backdated(key, value);
+    }
+    key.starts_with(keys::TAILS.as_bytes())
+        && decode::<PartitionTail>(key, value).is_ok_and(|tail| tail.abort_removals.count > 0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A backdated entry needs a finished upgrade, and is as old after the restore as it was at the backup.
+    #[test]
+    fn backdated_entries_keep_their_age() {
+        let (mut plan, mut entry, key) =
+            (TopicRestorePlan::new(&[]), Entry::default(), b"data/1/{a/0}/entry/1");
+        for (ms, level) in [(0, FormatLevel::CHUNKS), (7, FormatLevel::CLUSTER_SETTINGS)] {
+            entry.backdating.ms = ms;
+            let mut value = entry.encode();
+            plan.collect(SPACE, true, key, &value);
+            plan.shift_times(SPACE, key, &mut value, &RestoreGap::new(0..100, 0..100)).unwrap();
+            let restored = Entry::decode(key, &value.into()).unwrap();
+            assert_eq!(
+                (plan.format_level(), restored.header.last_appended_ms, restored.backdating.ms),
+                (level, 100, ms)
+            );
+        }
+    }
 
     /// A tail that earlier nodes cannot read needs a cluster without such nodes.
     #[test]

@@ -7,11 +7,22 @@ use crate::reader::out_of_range;
 use crate::segments::delete_entries;
 use crate::state::{AbortedTransactionRecord, PartitionState};
 use crate::store::{BATCH_KEYS, LogStore, decode};
-use crate::topic::Partition;
+use crate::topic::{Partition, Topic};
 use client::{ClusterTime, Range, Transaction};
 
 /// How often a new start is tried while maintenance changes the tail.
 const ATTEMPTS_MAX: usize = 32;
+
+/// How long after its append a record stays however old its timestamp is, unless `retention.ms` is shorter. It is the interval of Kafka's
+/// retention checks, in which consumers that keep up can read what a producer replays.
+const APPEND_GRACE_MS: u64 = 300_000;
+
+/// The cluster time at which `entry` reaches the age `retention_ms`.
+fn expiry_ms(topic: &Topic, entry: &Entry, retention_ms: u64) -> u64 {
+    let backdated_ms = if topic.retains_by_timestamp() { entry.backdating.ms } else { 0 };
+    let kept_ms = retention_ms.saturating_sub(backdated_ms).max(retention_ms.min(APPEND_GRACE_MS));
+    entry.header.last_appended_ms.saturating_add(kept_ms)
+}
 
 /// Removes the entries that are below the start, too old, or beyond the size limit. Open transactions are kept.
 pub(crate) async fn enforce_retention(
@@ -32,8 +43,8 @@ pub(crate) async fn enforce_retention(
                 scan.next().await?.filter(|entry| entry.header.end_offset <= bounds.stable_offset)
         {
             bytes = bytes.saturating_sub(entry.bytes());
-            let is_old = age_ms_max
-                .is_some_and(|age_ms| time.has_passed(entry.header.last_appended_ms.saturating_add(age_ms)));
+            let is_old =
+                age_ms_max.is_some_and(|age_ms| time.has_passed(expiry_ms(&partition.topic, &entry, age_ms)));
             // As in Kafka, at least `retention.bytes` remain.
             if !(is_old
                 || bytes_max.is_some_and(|max| bytes >= max)

@@ -1,6 +1,6 @@
 //! Replaces and removes entries. A **segment** is an entry that maintenance has written.
 
-use crate::entry::{Entry, EntryHeader};
+use crate::entry::{Backdating, Entry, EntryHeader};
 use crate::error::Error;
 use crate::keys;
 use crate::state::{PartitionState, PartitionTail};
@@ -86,7 +86,7 @@ pub(crate) async fn replace_entries(
         (Bytes::new(), Some(store.stage_blob(partition, pieces, BlobOrigin::Maintenance).await?))
     };
     header.blob = staged.as_ref().map(StagedBlob::blob);
-    let segment = Entry { header, inline, ..Entry::default() };
+    let segment = Entry { header, inline, backdating: Backdating::of_segment(entries), ..Entry::default() };
     let update = |tail: &mut PartitionTail| {
         update(tail);
         tail.record_removal(entries);

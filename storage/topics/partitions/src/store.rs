@@ -7,6 +7,7 @@ use crate::keys::{self, SPACE};
 use crate::name_scans::NameScans;
 use crate::state::{CompactionProgress, PartitionHead, PartitionState, PartitionTail};
 use crate::topic::{Partition, PartitionId, Topic};
+use crate::topic_ids::TopicIdListing;
 use bincode::Decode;
 use bytes::{Bytes, BytesMut};
 use chunks::{Blob, Chunks, StagedBlob};
@@ -33,6 +34,9 @@ pub(crate) const BATCH_KEYS: usize = 500;
 /// How often a node warns of damage in one partition.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// How long a node uses a partition's start without reading it again. Maintenance reads it sooner while the node appends.
+const START_AGE_MAX: Duration = Duration::from_secs(2);
+
 /// The size of the cache of topics, and of the hints, on a large node. Each is emptied when it is full.
 const CACHE_BYTES_MAX: usize = 50 << 20;
 const CACHE_ENTRY_BYTES: usize = 512;
@@ -44,6 +48,8 @@ pub(crate) struct PartitionHints {
     pub(crate) counted_aborts_offset: u64,
     /// The last pass of compaction, if it has left a damaged entry out.
     pub(crate) partial_compaction: Option<(DamagedEntry, CompactionProgress)>,
+    /// Its start offset, and when the node saw that.
+    start: Option<(u64, Instant)>,
     /// When the node last warned of damage in it.
     warned: Option<Instant>,
 }
@@ -84,6 +90,8 @@ pub(crate) struct LogStore {
     pub(crate) topic_names: Mutex<HashMap<u64, String>>,
     /// The scans for ids that `topic_names` lacks.
     pub(crate) name_scans: NameScans,
+    /// What the last of those scans has found.
+    pub(crate) id_listing: Mutex<Option<TopicIdListing>>,
     hints: Mutex<HashMap<PartitionId, PartitionHints>>,
     random: Mutex<StdRng>,
 }
@@ -117,6 +125,7 @@ impl LogStore {
             topic_cache: Mutex::default(),
             topic_names: Mutex::default(),
             name_scans: NameScans::default(),
+            id_listing: Mutex::default(),
             hints: Mutex::default(),
             random,
         }
@@ -154,6 +163,30 @@ impl LogStore {
     /// Whether the cluster's format has [charges](crate::GroupCharge).
     pub(crate) fn has_group_charges(&self) -> Result<bool, Error> {
         Ok(self.format_level()? >= FormatLevel::CLUSTER_SETTINGS)
+    }
+
+    /// Whether the cluster's format has [backdated](crate::entry::Backdating) entries.
+    pub(crate) fn has_backdated_entries(&self) -> Result<bool, Error> {
+        Ok(self.format_level()? >= FormatLevel::CLUSTER_SETTINGS)
+    }
+
+    /// Notes that the partition starts at `offset` or later.
+    pub(crate) fn remember_start(&self, partition: &Partition, offset: u64) {
+        self.update_hints(partition, |hints| {
+            hints.start = Some((hints.start.map_or(offset, |(known, _)| known.max(offset)), Instant::now()));
+        });
+    }
+
+    /// The partition's start, as it was at most [`START_AGE_MAX`] ago.
+    pub(crate) async fn recent_start_offset(&self, partition: &Partition) -> Result<u64, Error> {
+        if let Some((offset, seen)) = self.hints(partition).start
+            && seen.elapsed() < START_AGE_MAX
+        {
+            return Ok(offset);
+        }
+        let offset = self.state(partition).await?.tail.start_offset;
+        self.remember_start(partition, offset);
+        Ok(offset)
     }
 
     pub(crate) fn random(&self) -> u64 {
@@ -248,6 +281,7 @@ impl LogStore {
         let transaction = transaction.space(SPACE).when_value(&key, proto::encode(&state.tail));
         let held = transaction.put(&key, proto::encode(&tail)).commit().await?.held;
         if held {
+            self.remember_start(partition, tail.start_offset);
             state.tail = tail;
         }
         Ok(held)

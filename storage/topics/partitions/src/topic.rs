@@ -33,9 +33,16 @@ pub struct Topic {
     pub is_reserved: bool,
     /// False for a topic of format level 3 whose groups have not been indexed yet.
     pub(crate) has_group_index: bool,
+    /// What `retention.basis=auto` means. False for a topic of format level 3, from which an upgrade must delete nothing sooner.
+    pub(crate) defaults_to_timestamp_retention: bool,
 }
 
 impl Topic {
+    /// Whether `retention.ms` counts from the records' timestamps.
+    pub(crate) fn retains_by_timestamp(&self) -> bool {
+        self.config.retains_by_timestamp().unwrap_or(self.defaults_to_timestamp_retention)
+    }
+
     /// Checks that the caller may give a new topic these settings. With a short retention, an add-only token would erase what
     /// others append later.
     pub fn authorize_config(caller: &Caller, config: &TopicConfig) -> Result<(), proto::Error> {

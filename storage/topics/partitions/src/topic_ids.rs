@@ -1,4 +1,6 @@
 //! Finds topics by id. Their records are stored by name, so an id that this node has not seen costs a scan of them.
+//!
+//! That scan also shows which ids do not exist. It is not repeated for those until another topic has been created.
 
 use crate::catalog::{cached_topic, decode_listed_topic, fresh_topic};
 use crate::error::Error;
@@ -6,10 +8,54 @@ use crate::keys;
 use crate::name_scans::NamesById;
 use crate::store::LogStore;
 use crate::topic::Topic;
-use client::Range;
+use bytes::Bytes;
+use client::{Range, Transaction};
+use proto::FormatLevel;
 use service_recipes::missing_space_as_empty;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a listing is trusted. A restore adds topics without creating them.
+const LISTING_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// It outlasts a listing, so that a creation cannot come and go unnoticed.
+const LAST_CREATED_TTL: Duration = Duration::from_secs(60);
+
+/// The ids of all topics.
+pub(crate) struct TopicIdListing {
+    ids: BTreeSet<u64>,
+    began: Instant,
+    /// The value of [`keys::LAST_CREATED`] before the scan.
+    last_created: Option<Bytes>,
+}
+
+impl TopicIdListing {
+    /// Whether no topic has one of the ids that lack a name.
+    fn rules_out(&self, names: &NamesById, last_created: Option<&Bytes>) -> bool {
+        self.began.elapsed() < LISTING_AGE_MAX
+            && self.last_created.as_ref() == last_created
+            && names.iter().all(|(id, name)| name.is_some() || !self.ids.contains(id))
+    }
+}
+
+/// Adds the write that outdates all listings to the `transaction` that creates the topic `id`.
+pub(crate) fn record_creation(
+    store: &LogStore,
+    transaction: Transaction,
+    id: u64,
+) -> Result<Transaction, Error> {
+    Ok(match records_creations(store)? {
+        true => transaction.put_for(keys::LAST_CREATED, proto::encode(&id), LAST_CREATED_TTL),
+        false => transaction,
+    })
+}
+
+/// Nodes of earlier releases do not.
+fn records_creations(store: &LogStore) -> Result<bool, Error> {
+    Ok(store.format_level()? >= FormatLevel::CLUSTER_SETTINGS)
+}
 
 pub(crate) async fn find_topics(store: &LogStore, ids: &[u64]) -> Result<Vec<Option<Arc<Topic>>>, Error> {
     let mut names: NamesById = ids.iter().map(|id| (*id, None)).collect();
@@ -39,7 +85,18 @@ async fn scan_names(store: &LogStore, mut names: NamesById) -> Result<NamesById,
     if fill_from_cache(store, &mut names) {
         return Ok(names);
     }
-    let mut scan = store.reader.scan(Range::prefix(keys::TOPICS));
+    let (began, is_listing_kept) = (Instant::now(), records_creations(store)?);
+    let last_created =
+        missing_space_as_empty(store.reader.get(keys::LAST_CREATED).await)?.map(|value| value.bytes);
+    if store
+        .id_listing
+        .lock()
+        .as_ref()
+        .is_some_and(|listing| listing.rules_out(&names, last_created.as_ref()))
+    {
+        return Ok(names);
+    }
+    let (mut scan, mut ids) = (store.reader.scan(Range::prefix(keys::TOPICS)), BTreeSet::new());
     while let Some(page) = missing_space_as_empty(scan.next_page().await)? {
         // One unreadable record must not stop the consumers of all other topics.
         for topic in page.records.iter().flat_map(decode_listed_topic) {
@@ -47,8 +104,10 @@ async fn scan_names(store: &LogStore, mut names: NamesById) -> Result<NamesById,
                 store.remember_name(&topic);
             }
             names.entry(topic.id).and_modify(|name| *name = Some(topic.name.clone()));
+            ids.insert(topic.id);
         }
     }
+    *store.id_listing.lock() = is_listing_kept.then_some(TopicIdListing { ids, began, last_created });
     Ok(names)
 }
 

@@ -221,6 +221,12 @@ pub(super) static DEFINITIONS: &[SettingDefinition] = {
         define("remote.log.delete.on.disable", "false", ANY_BOOLEAN, NO_TIERS),
         define("remote.storage.enable", "false", Boolean(&["false"]), "All records stay in the cluster."),
         define(
+            "retention.basis",
+            "auto",
+            OneOf(&["auto", "timestamp", "append"]),
+            "What retention.ms counts from: a record's timestamp, or its append. auto is append in a topic from before format level 4, else timestamp. Kafka lacks this setting.",
+        ),
+        define(
             "retention.bytes",
             "-1",
             Long { min: -1 },
@@ -230,7 +236,7 @@ pub(super) static DEFINITIONS: &[SettingDefinition] = {
             "retention.ms",
             WEEK_MS,
             Long { min: -1 },
-            "How long after their append records are deleted; -1 for no limit.",
+            "The age at which records are deleted; -1 for no limit.",
         ),
         define("segment.bytes", "1073741824", Int { min: 14, max: i32::MAX }, NO_FILES),
         define("segment.index.bytes", "10485760", Int { min: 4, max: i32::MAX }, NO_FILES),
