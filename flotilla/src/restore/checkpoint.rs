@@ -6,12 +6,13 @@
 use crate::backup::{EntrySortKey, random_u64};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
-use client::{Client, Code, Error, Transaction, TransactionCommitResult, WritePrecondition};
+use client::{Client, Code, Error, Transaction, TransactionCommitResult, Value, WritePrecondition};
+use futures_util::future::try_join_all;
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;
 pub(super) use service_host::RESTORE_SPACE as SPACE;
-use service_host::{RestoreGap, RestoreStage, RestoreTarget};
+use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget};
 use std::time::Duration;
 
 const KEY: &str = "note";
@@ -25,8 +26,8 @@ const BEFORE: &str = "before";
 /// Earlier releases count chunks under this key, and in another order.
 const EARLIER_CHUNK_COUNT: &str = "chunks";
 
-/// The limits of one transaction of keys, which one key may exceed.
-const BATCH_KEYS_MAX: usize = 300;
+/// The limits of one transaction of keys, which one key may exceed. Each key takes up to four of its 1,024 conditions and actions.
+const BATCH_KEYS_MAX: usize = 250;
 const BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// A count of what is restored so far, apart from ordinary keys.
@@ -87,7 +88,6 @@ pub(super) struct RestoreOwnershipClaim {
 }
 
 /// A key for a [`CountedWriter`].
-#[derive(Debug)]
 pub(super) struct FencedPut<'a> {
     pub(super) space: &'a str,
     pub(super) key: Vec<u8>,
@@ -95,6 +95,13 @@ pub(super) struct FencedPut<'a> {
     pub(super) ttl: Option<Duration>,
     /// Whether a key that exists already stays as it is.
     pub(super) keeps_existing: bool,
+    pub(super) guard: Option<PutGuard<'a>>,
+}
+
+/// The [guard](RestorePlan::guard_key) of a key, and the plan that judges it.
+pub(super) struct PutGuard<'a> {
+    pub(super) key: Vec<u8>,
+    pub(super) plan: &'a dyn RestorePlan,
 }
 
 /// The state of an unfinished restore; `None` if there is none.
@@ -213,7 +220,8 @@ impl<'a> CountedWriter<'a> {
     /// As [`RestoreCheckpoint::save_checkpoint`].
     pub(super) async fn put(&mut self, put: FencedPut<'a>) -> Result<(), Failure> {
         // A transaction names the key up to three times.
-        let size = 3 * put.key.len() + put.value.len();
+        let size =
+            3 * put.key.len() + put.value.len() + put.guard.as_ref().map_or(0, |guard| guard.key.len());
         if self.batch.len() == BATCH_KEYS_MAX || self.batch_bytes + size > BATCH_BYTES_MAX {
             self.flush().await?;
         }
@@ -239,18 +247,37 @@ impl<'a> CountedWriter<'a> {
         Ok(())
     }
 
-    /// Returns false after dropping keys that exist and must stay.
+    /// Drops the keys that their guards outdate, and returns the conditions that the other guards are unchanged, in order.
+    async fn check_guards(&mut self) -> Result<Vec<WritePrecondition>, Failure> {
+        let reads = self.batch.iter().filter_map(|put| Some((put.space, put.guard.as_ref()?.key.clone())));
+        let client = &self.run.client;
+        let reads = reads.map(|(space, key)| async move { client.space(space).get(key).await });
+        let (mut values, mut conditions) = (try_join_all(reads).await?.into_iter(), Vec::new());
+        self.batch.retain(|put| {
+            let Some(guard) = &put.guard else { return true };
+            let value = values.next().flatten();
+            let is_outdated =
+                value.as_ref().is_some_and(|value| guard.plan.is_outdated(&put.value, &value.bytes));
+            conditions.extend((!is_outdated).then(|| Value::unchanged(value.as_ref())));
+            !is_outdated
+        });
+        Ok(conditions)
+    }
+
+    /// Returns false after dropping keys that exist and must stay, or if a guard has changed.
     async fn try_write(&mut self) -> Result<bool, Failure> {
-        let written = match self.transaction().commit().await {
+        let guards = self.check_guards().await?;
+        let written = match self.transaction(&guards).commit().await {
             // A node may have died. The count keeps the write from happening twice.
-            Err(Error::Indeterminate { .. }) => self.transaction().commit().await,
+            Err(Error::Indeterminate { .. }) => self.transaction(&guards).commit().await,
             written => written,
         };
         if let Ok(TransactionCommitResult { held: false, results }) = &written
             && let [run, count, existing @ ..] = &results[..]
             && run.as_ref().map(|run| &run.bytes) == self.run.number.as_ref()
         {
-            if count.as_ref().is_some_and(|count| count.bytes == proto::encode(&self.seen)) {
+            let count = count.as_ref().map(|count| count.bytes.to_vec());
+            if count == Some(proto::encode(&self.seen)) {
                 return Ok(true);
             }
             if existing.iter().any(Option::is_some) {
@@ -258,12 +285,15 @@ impl<'a> CountedWriter<'a> {
                 self.batch.retain(|put| !put.keeps_existing || existing.next().is_none_or(Option::is_none));
                 return Ok(false);
             }
+            if !guards.is_empty() && count == self.saved.as_ref().map(proto::encode) {
+                return Ok(false);
+            }
         }
         check_not_superseded(written).map(|()| true)
     }
 
     /// If it does not hold, it reads the run, the count, and those keys that must be absent, in order.
-    fn transaction(&self) -> Transaction {
+    fn transaction(&self, guards: &[WritePrecondition]) -> Transaction {
         let (counter, fenced) = (self.counter.key(), self.run.fenced_transaction());
         let unchanged = match self.saved {
             Some(saved) => fenced.when_value(&counter, proto::encode(&saved)),
@@ -279,6 +309,9 @@ impl<'a> CountedWriter<'a> {
                     None => all.put(&put.key, &put.value),
                 }
             });
+        let guarded = self.batch.iter().filter_map(|put| Some((put.space, &put.guard.as_ref()?.key)));
+        let writes =
+            guarded.zip(guards).fold(writes, |all, ((space, key), guard)| all.space(space).when(key, *guard));
         let reads = writes.otherwise().space(SPACE).get(RUN).get(&counter);
         let conditional = self.batch.iter().filter(|put| put.keeps_existing);
         conditional.fold(reads, |all, put| all.space(put.space).get(&put.key))

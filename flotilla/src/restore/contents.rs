@@ -1,5 +1,6 @@
 //! What one restore takes from a backup, and the services' plans for it.
 
+use super::checkpoint::PutGuard;
 use super::clock::BackupMoment;
 use super::node_keys::NodeKeyFilter;
 use crate::backup::{self, BackupInventory, StoredBackup, StoredFiles};
@@ -150,6 +151,11 @@ impl RestoreContents {
 
     pub(super) fn stage(&self, space: &RestoredSpace, key: &[u8]) -> RestoreStage {
         space.stage(&self.plans, key)
+    }
+
+    pub(super) fn guard(&self, space: &RestoredSpace, key: &[u8], value: &[u8]) -> Option<PutGuard<'_>> {
+        let mut plans = space.plans.iter().map(|index| &*self.plans[*index]);
+        plans.find_map(|plan| Some(PutGuard { key: plan.guard_key(&space.name, key, value)?, plan }))
     }
 
     /// The value to write for a key.

@@ -137,7 +137,16 @@ pub(super) async fn restore_blobs(
     let mut writer = CountedWriter::resume(run, RestoreCounter::BlobRecords).await?;
     for (key, value) in files.blobs().map(chunks::encode_blob_record) {
         let key = key.into_bytes();
-        writer.put(FencedPut { space: chunks::SPACE, key, value, ttl: None, keeps_existing: false }).await?;
+        writer
+            .put(FencedPut {
+                space: chunks::SPACE,
+                key,
+                value,
+                ttl: None,
+                keeps_existing: false,
+                guard: None,
+            })
+            .await?;
     }
     writer.flush().await?;
     put_chunks(files, &ChunkClient::new(client, nodes).await?, restored.unwrap_or(0), run).await

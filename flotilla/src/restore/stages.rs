@@ -50,9 +50,12 @@ pub(super) async fn restore_stages(
                 && (backup::names_blobs(&space.name)
                     || expect == WritePrecondition::Absent
                     || matches!(stay, BackupKeyExpiry::Lease(_)));
+            let guard = contents.guard(space, &place.key, &value);
             let (value, ttl) =
                 (contents.shifted(space, &place.key, value, gap), ttl_ms.map(Duration::from_millis));
-            writer.put(FencedPut { space: &space.name, key: place.key, value, ttl, keeps_existing }).await?;
+            writer
+                .put(FencedPut { space: &space.name, key: place.key, value, ttl, keeps_existing, guard })
+                .await?;
         }
         writer.flush().await?;
     }

@@ -35,6 +35,17 @@ pub trait RestorePlan: Send + Sync + 'static {
         RestoreStage::Contents
     }
 
+    /// For a key of a stage: its *guard*, another key of the space through which a client's write during the restore can outdate it.
+    fn guard_key(&self, _space: &str, _key: &[u8], _value: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
+    /// Whether the key that has `value` must be left out, because its [guard](Self::guard_key) has `guard_value`. Otherwise its
+    /// write requires that the guard is unchanged.
+    fn is_outdated(&self, _value: &[u8], _guard_value: &[u8]) -> bool {
+        false
+    }
+
     /// Moves the times in a key's value from the backup's moment to the restore's.
     ///
     /// # Errors

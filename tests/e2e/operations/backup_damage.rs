@@ -108,12 +108,17 @@ async fn owners_decide_what_is_copied() {
     }
 }
 
-/// A restore waits until the cluster has forgotten a blob that it has released, and resumes where it ran out of room.
+/// A restore waits until the cluster has forgotten a blob that it has released, and resumes where it ran out of room. A file that
+/// a client has deleted meanwhile stays below its marker.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_adopts_no_released_blob() {
     let (source, mut target) = tokio::join!(start(&[]), start(&["chunks.bytes_max=2000000"]));
     let (photo, backup) = (content(1, 5 * MIB), source.path("backup"));
     put_file(&source.api(1), "a", &photo).await;
+    source.flotilla(0, &["file", "versioning", "photos", "enabled"]).await;
+    for name in ["deleted", "untouched"] {
+        put_file(&source.api(1), name, b"backed up").await;
+    }
     source.flotilla(0, &["backup", &backup]).await;
     let key = blob_records(&source).await.remove(0).key;
     let id = u128::from_str_radix(&String::from_utf8_lossy(&key[key.len() - 32..]), 16).expect("a blob's id");
@@ -131,6 +136,11 @@ async fn a_restore_adopts_no_released_blob() {
     target.kill_all().await;
     target.node(1).set("chunks.bytes_max=0");
     target.start_all().await;
+    put_file(&target.api(1), "deleted", b"new").await;
+    target.flotilla(0, &["file", "versioning", "photos", "enabled"]).await;
+    target.flotilla(0, &["file", "delete", "photos/deleted"]).await;
     target.flotilla(0, &["restore", &backup]).await;
     assert_file(&target.api(1), "a", &photo).await;
+    assert_file(&target.api(1), "untouched", b"backed up").await;
+    target.api(1).get("/v1/files/photos/deleted").await.expect(404);
 }

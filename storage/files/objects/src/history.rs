@@ -118,7 +118,7 @@ impl Objects {
     }
 
     /// Fails if a restore has written the history of `path`, but not yet the copy of its latest version. The restore writes that
-    /// copy wherever the key is absent, so it would undo a deletion, also one that follows a put.
+    /// copy unless the head is newer, so it would undo the removal of that version.
     pub(crate) async fn check_restored(
         &self,
         path: &ObjectPath,

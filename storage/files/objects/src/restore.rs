@@ -1,8 +1,8 @@
 //! The order in which files are restored, and the times that decide when they expire.
 
 use crate::bucket::{CONFIGURATION_LEVEL, CONFIGURATIONS, LIFECYCLE};
-use crate::record::{self, BucketRecord, ObjectRecord, UploadRecord};
-use crate::{Lifecycle, SPACE, keys};
+use crate::record::{self, BucketRecord, HistoryHead, ObjectRecord, UploadRecord};
+use crate::{Attributes, Lifecycle, SPACE, keys};
 use proto::{Code, Error, FormatLevel};
 use service_host::{RestoreGap, RestorePlan, RestoreStage};
 
@@ -42,6 +42,17 @@ fn is_configured_bucket(key: &[u8], value: &[u8]) -> bool {
     key.starts_with(keys::BUCKETS.as_bytes()) && record::decode(value).is_ok_and(is_configured)
 }
 
+/// The sequence number of the version that an object's value copies; `None` if the object is unversioned.
+fn sequence_of_copy(value: &[u8]) -> Option<u64> {
+    Some(record::decode::<ObjectRecord>(value).ok()?.info.position?.sequence)
+}
+
+/// An earlier release would send the ACL as one of the object's headers.
+fn has_acl(key: &[u8], value: &[u8]) -> bool {
+    let has_acl = |object: ObjectRecord| object.attributes.headers.contains_key(Attributes::ACL_HEADER);
+    key.starts_with(keys::OBJECTS.as_bytes()) && record::decode(value).is_ok_and(has_acl)
+}
+
 /// A completed upload names its version, and may outlive it.
 fn names_version(key: &[u8], value: &[u8]) -> bool {
     let has_version =
@@ -66,8 +77,21 @@ impl RestorePlan for FileRestorePlan {
         }
     }
 
+    /// The copy of a version must not appear below a delete marker that a client has added since the restore began.
+    fn guard_key(&self, _space: &str, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+        let path = keys::parse_object(key)?;
+        sequence_of_copy(value).map(|_| keys::history_head(&path))
+    }
+
+    fn is_outdated(&self, copy: &[u8], head: &[u8]) -> bool {
+        record::decode(head).is_ok_and(|head: HistoryHead| sequence_of_copy(copy) < Some(head.latest))
+    }
+
     fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
-        if is_restored && space == SPACE && (names_version(key, value) || is_configured_bucket(key, value)) {
+        if is_restored
+            && space == SPACE
+            && (names_version(key, value) || is_configured_bucket(key, value) || has_acl(key, value))
+        {
             self.level = CONFIGURATION_LEVEL;
         }
     }
