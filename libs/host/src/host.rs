@@ -290,6 +290,18 @@ impl Host {
         self.node.metrics.register(self.name(), name, help, metric);
     }
 
+    /// As [`register_metric`](Self::register_metric), for a metric whose labels name users' data. A scrape includes it only if
+    /// `may_see` holds for its caller.
+    pub fn register_restricted_metric(
+        &self,
+        name: &str,
+        help: &str,
+        metric: impl Metric,
+        may_see: fn(&Caller) -> bool,
+    ) {
+        self.node.metrics.register_restricted(self.name(), name, help, metric, may_see);
+    }
+
     /// The counters of one operation at a TCP listener; the host itself counts HTTP requests and datagrams. Take `name` from a
     /// fixed list, not from the client: each one adds series.
     pub fn operation_metrics(&self, name: &str) -> OperationMetrics {

@@ -1,5 +1,6 @@
 //! The metrics of a node's services: those that they register, and the requests at their listeners by operation.
 
+use access::Caller;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::metrics::counter::Counter;
@@ -19,7 +20,12 @@ const OPERATIONS_MAX: usize = 512;
 
 const OTHER: &str = "other";
 
+const PREFIX: &str = "flotilla";
+
 type Labels = [(&'static str, String); 2];
+
+/// Whether a caller may see a metric.
+type MetricPermission = fn(&Caller) -> bool;
 
 /// The counters of one operation of a service. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -96,6 +102,8 @@ pub struct OperationName(pub String);
 /// The metrics of all services of one node.
 pub(crate) struct NodeMetrics {
     registry: Mutex<Registry>,
+    /// One registry for each metric that only some callers see.
+    restricted: Mutex<Vec<(MetricPermission, Registry)>>,
     requests: Family<Labels, Counter>,
     errors: Family<Labels, Counter>,
     latency: Family<Labels, Histogram>,
@@ -107,7 +115,7 @@ impl Default for NodeMetrics {
     fn default() -> Self {
         let (requests, errors) = (Family::default(), Family::default());
         let latency: Family<Labels, Histogram> = Family::new_with_constructor(|| Histogram::new(BUCKETS_S));
-        let mut registry = Registry::with_prefix("flotilla");
+        let mut registry = Registry::with_prefix(PREFIX);
         registry.register(
             "service_requests",
             "Requests answered at the service's own ports",
@@ -119,13 +127,27 @@ impl Default for NodeMetrics {
             "Time to the response, without long polls",
             latency.clone(),
         );
-        Self { registry: registry.into(), requests, errors, latency, operations: RwLock::default() }
+        let (restricted, operations) = Default::default();
+        Self { registry: registry.into(), restricted, requests, errors, latency, operations }
     }
 }
 
 impl NodeMetrics {
     pub(crate) fn register(&self, service: &str, name: &str, help: &str, metric: impl Metric) {
         self.registry.lock().register(format!("{service}_{name}"), help, metric);
+    }
+
+    pub(crate) fn register_restricted(
+        &self,
+        service: &str,
+        name: &str,
+        help: &str,
+        metric: impl Metric,
+        may_see: MetricPermission,
+    ) {
+        let mut registry = Registry::with_prefix(PREFIX);
+        registry.register(format!("{service}_{name}"), help, metric);
+        self.restricted.lock().push((may_see, registry));
     }
 
     pub(crate) fn operation(&self, service: &'static str, name: &str) -> OperationMetrics {
@@ -145,9 +167,12 @@ impl NodeMetrics {
         metrics
     }
 
-    /// Prometheus' text format, version 0.0.4.
-    pub(crate) fn encode(&self, page: &mut String) -> std::fmt::Result {
-        prometheus_text::encode(page, &self.registry.lock())
+    /// What `caller` may see, in Prometheus' text format, version 0.0.4.
+    pub(crate) fn encode(&self, page: &mut String, caller: &Caller) -> std::fmt::Result {
+        prometheus_text::encode(page, &self.registry.lock())?;
+        let restricted = self.restricted.lock();
+        let mut visible = restricted.iter().filter(|(may_see, _)| may_see(caller));
+        visible.try_for_each(|(_, registry)| prometheus_text::encode(page, registry))
     }
 }
 
@@ -168,7 +193,7 @@ mod tests {
         (0..OPERATIONS_MAX + 7)
             .for_each(|number| metrics.operation("chat", &number.to_string()).record(false, None));
         let mut page = String::new();
-        metrics.encode(&mut page).unwrap();
+        metrics.encode(&mut page, &Caller::Anybody).unwrap();
         for line in [
             "flotilla_chat_bans_total 0",
             r#"flotilla_service_requests_total{service="s3",operation="Get"} 2"#,

@@ -386,11 +386,11 @@ fn status_routes(
 ) -> Routes {
     let (counted, measured) = (parts.clone(), node.clone());
     let list = async move || Json(PartStatusList { parts: collect_statuses(&parts) });
-    let metrics = async move || {
+    let metrics = async move |caller: Extension<Caller>| {
         let mut page = format_metrics(&collect_statuses(&counted));
         measured
             .metrics
-            .encode(&mut page)
+            .encode(&mut page, &caller)
             .map_err(|_| Problem::from(Error::new(Code::Internal, "a service's metric cannot be encoded")))?;
         Ok::<_, Problem>(([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], page))
     };

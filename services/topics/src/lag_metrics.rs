@@ -1,4 +1,4 @@
-//! Exports the lag of consumer groups as metrics.
+//! Exports the lag of consumer groups as metrics. They name topics and groups, so only a caller that reads all topics gets them.
 //!
 //! A scrape cannot wait for the cluster, so it reports the last measurement. A node measures only while it is being scraped.
 
@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use service_host::prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use service_host::prometheus_client::metrics::MetricType;
-use service_host::{Failure, Host, MemoryClass, Problem, Task, count_scans, with_state};
+use service_host::{Caller, Failure, Host, MemoryClass, Problem, Right, Task, count_scans, with_state};
 use service_partitions::Log;
 use std::cmp::Reverse;
 use std::fmt;
@@ -42,7 +42,8 @@ pub(crate) fn register(host: &Host) -> Task {
         ),
         (LagFigure::IsComplete, "consumer_lag_complete", "Whether the lag of every group is reported"),
     ] {
-        host.register_metric(name, help, LagGauge { state: state.clone(), figure });
+        let may_see = |caller: &Caller| caller.may_access_topic(Right::Read, "").is_ok();
+        host.register_restricted_metric(name, help, LagGauge { state: state.clone(), figure }, may_see);
     }
     Task::on_every_node("measure-lag", with_state(&state, measure_while_scraped))
 }

@@ -49,6 +49,7 @@ async fn topics_hold_against_limited_tokens() {
     .await;
     let broker = Broker { node, kafka };
     offsets_are_capped_for_each_token(&broker).await;
+    lag_metrics_need_the_right_to_read_topics(&broker.node).await;
     members_are_capped_for_each_token(&broker).await;
     add_only_tokens_destroy_nothing(&broker).await;
     transactions_belong_to_their_token(&broker).await;
@@ -94,6 +95,18 @@ async fn offsets_are_capped_for_each_token(broker: &Broker) {
         node.admin_json(1, "GET /v1/topics/plain", "").await["details"]["groups"][0]["group"] == "program"
     })
     .await;
+}
+
+/// A token that reads only the cluster's state learns no names of topics and groups from the metrics.
+async fn lag_metrics_need_the_right_to_read_topics(node: &SecuredCluster) {
+    let token = async |name: &str, services: &[&str]| {
+        node.create_token(json!({"name": name, "role": "read", "services": services})).await
+    };
+    let (narrow, wide) = (token("narrow", &["cluster"]).await, token("wide", &["cluster", "topics"]).await);
+    let scrape = async |token: &str| node.api_as(1, token).page("/v1/services/metrics").await;
+    until("the lag is measured", async || scrape(&wide).await.contains(r#"consumer_group="program""#)).await;
+    let page = scrape(&narrow).await;
+    assert!(page.contains("flotilla_service_requests") && !page.contains("consumer_group="), "{page}");
 }
 
 /// Joins count before their group is stored, and a reader gets no producer id.
