@@ -25,6 +25,8 @@ struct AuthorizerState {
     policy: ListenerAccessPolicy,
     quota: Arc<RequestQuota>,
     method: Method,
+    /// The verdict of the rate limits, which count a request once.
+    rate_verdict: OnceLock<Result<(), Error>>,
     /// Set once a caller is admitted, with the request's share of that caller's quota.
     admission: OnceLock<Option<StreamPermit>>,
 }
@@ -36,7 +38,8 @@ impl RequestAuthorizer {
         quota: Arc<RequestQuota>,
         method: Method,
     ) -> Self {
-        Self(Arc::new(AuthorizerState { host, policy, quota, method, admission: OnceLock::new() }))
+        let (rate_verdict, admission) = (OnceLock::new(), OnceLock::new());
+        Self(Arc::new(AuthorizerState { host, policy, quota, method, rate_verdict, admission }))
     }
 
     /// Admits a request without credentials, if tokens are off or `access.public` names the service.
@@ -59,6 +62,15 @@ impl RequestAuthorizer {
     /// [`Code::Overloaded`] if the request exceeds the service's rate limit.
     pub fn admit_public(&self) -> Result<(), Error> {
         self.admit(&Caller::Anybody)
+    }
+
+    /// Counts the request against the service's rate limit, unless it is counted already, and admits nobody. Call this before
+    /// reading the cluster for a request that may yet be refused.
+    ///
+    /// # Errors
+    /// [`Code::Overloaded`] if the request exceeds a rate limit.
+    pub fn check_rate_limit(&self) -> Result<(), Error> {
+        self.check_rate_limit_of(&Caller::Anybody)
     }
 
     /// Applies the node's protection against web pages, at a [cross-site listener](crate::Listener::cross_site_http).
@@ -94,9 +106,13 @@ impl RequestAuthorizer {
         self.0.admission.get().is_some()
     }
 
+    fn check_rate_limit_of(&self, caller: &Caller) -> Result<(), Error> {
+        self.0.rate_verdict.get_or_init(|| self.0.policy.check_rate_limit(caller)).clone()
+    }
+
     fn admit(&self, caller: &Caller) -> Result<(), Error> {
         if !self.has_admitted() {
-            self.0.policy.check_rate_limit(caller)?;
+            self.check_rate_limit_of(caller)?;
             let permit = self.0.quota.count_request(&self.0.host, caller)?;
             self.0.admission.get_or_init(|| permit);
         }

@@ -6,6 +6,7 @@ use crate::canned_acl::Acl;
 use crate::error::{ErrorCode, S3Error};
 use crate::payload::Payload;
 use crate::policy::{BucketPolicy, POLICY_BYTES_MAX};
+use crate::public_buckets::may_be_public;
 use crate::request::{S3Request, reserve_for_document};
 use crate::xml::XmlWriter;
 use axum::body::Body;
@@ -30,16 +31,25 @@ pub(crate) async fn put_policy(request: &S3Request, body: Body) -> Result<Respon
     let _memory = reserve_for_document(&request.objects, POLICY_BYTES_MAX).await?;
     let document =
         Payload::new(&request.head, body, &request.authenticated)?.read_to_end(POLICY_BYTES_MAX).await?;
-    if BucketPolicy::parse(&document, name)?.is_public()
-        && PublicAccessBlock::of(&read_bucket(request).await?)?.blocks_policy
-    {
-        return Err(S3Error::new(ErrorCode::AccessDenied, "the bucket has BlockPublicPolicy set"));
+    if BucketPolicy::parse(&document, name)?.is_public() {
+        check_may_publish(request).await?;
     }
     request.objects.set_bucket_attribute(name, ATTRIBUTE, Some(document.to_vec())).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Reports the bucket's policy and ACL, whatever its public access block and the ACLs of its objects say.
+async fn check_may_publish(request: &S3Request) -> Result<(), S3Error> {
+    let why = if PublicAccessBlock::of(&read_bucket(request).await?)?.blocks_policy {
+        "the bucket has BlockPublicPolicy set"
+    } else if !may_be_public(request) {
+        "the node's setting services.s3.public_buckets does not name this bucket"
+    } else {
+        return Ok(());
+    };
+    Err(S3Error::new(ErrorCode::AccessDenied, why))
+}
+
+/// Reports the bucket's policy and ACL, whatever its public access block, the node's settings and the ACLs of its objects say.
 pub(crate) async fn get_policy_status(request: &S3Request) -> Result<Response, S3Error> {
     let bucket = read_bucket(request).await?;
     let mut xml = XmlWriter::new("PolicyStatus");

@@ -114,27 +114,30 @@ impl Endpoint {
         let query = Query::parse(head.uri.query().unwrap_or_default())?;
         let objects = Objects::of(&self.host)?.with_holder(head.extensions.get());
         if head.method == Method::OPTIONS {
+            unsigned::authorizer(&head).check_rate_limit()?;
             let response = cors::answer_preflight(&objects, &target.bucket, &head.headers).boxed().await?;
             unsigned::authorizer(&head).admit_public()?;
             return Ok(response);
         }
+        let operation = Operation::select(&head.method, &target, &query, &head.headers);
+        *selected = operation.as_ref().ok().copied();
+        let authentication = match operation {
+            // A form carries its credentials in its body.
+            Ok(Operation::PostObject) => post::authenticate(&self.host, &objects, &head, &target, body)
+                .boxed()
+                .await
+                .map(|(authenticated, form)| ((authenticated, None), RequestBody::Form(Box::new(form)))),
+            _ => auth::authenticate(&self.host, &head, &query, host_bucket)
+                .await
+                .map(|caller| (caller, RequestBody::Unread(body))),
+        };
+        // A page must be able to read a refusal, too. This follows authentication, so that a token's own limit applies.
         if let Some(origin) = header(&head.headers, "origin")? {
+            unsigned::authorizer(&head).check_rate_limit()?;
             *cors_headers =
                 cors::response_headers(&objects, &target.bucket, origin, &head.method).boxed().await?;
         }
-        let operation = Operation::select(&head.method, &target, &query, &head.headers);
-        *selected = operation.as_ref().ok().copied();
-        let ((authenticated, refusal), input) = match operation {
-            // A form carries its credentials in its body.
-            Ok(Operation::PostObject) => {
-                let (authenticated, form) =
-                    post::authenticate(&self.host, &objects, &head, &target, body).boxed().await?;
-                ((authenticated, None), RequestBody::Form(Box::new(form)))
-            }
-            _ => {
-                (auth::authenticate(&self.host, &head, &query, host_bucket).await?, RequestBody::Unread(body))
-            }
-        };
+        let ((authenticated, refusal), input) = authentication?;
         let public_read = match refusal {
             None => None,
             Some(refusal) => match selected.and_then(PublicRead::of) {

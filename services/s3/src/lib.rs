@@ -46,6 +46,7 @@ mod payload;
 mod policy;
 mod post;
 mod public;
+mod public_buckets;
 mod query;
 mod range;
 mod read;
@@ -103,7 +104,7 @@ impl Service for S3Service {
     }
 
     fn custom_settings(&self) -> Vec<CustomSetting> {
-        vec![DOMAIN, lock_folders::LOCK_FOLDERS, lifecycle::DAY_MS]
+        vec![DOMAIN, lock_folders::LOCK_FOLDERS, public_buckets::PUBLIC_BUCKETS, lifecycle::DAY_MS]
     }
 
     fn connect_hints(&self) -> Vec<ConnectHint> {

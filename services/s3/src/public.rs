@@ -9,6 +9,7 @@ use crate::canned_acl::{Acl, has_acls_disabled};
 use crate::error::{ErrorCode, S3Error};
 use crate::operation::Operation;
 use crate::policy::{BucketPolicy, PolicyAction};
+use crate::public_buckets::may_be_public;
 use crate::read::object_response;
 use crate::request::S3Request;
 use crate::unsigned::authorizer;
@@ -49,6 +50,10 @@ impl PublicRead {
 
     /// `None` if what the request asks for is not public.
     pub(crate) async fn serve(self, request: S3Request) -> Result<Option<Response>, S3Error> {
+        if !may_be_public(&request) {
+            return Ok(None);
+        }
+        authorizer(&request.head).check_rate_limit()?;
         let grants = match request.objects.bucket(&request.target.bucket).await {
             Err(Error::NoSuchBucket) => return Ok(None),
             bucket => PublicGrants::of(&bucket?)?,

@@ -1,12 +1,15 @@
 //! The S3 endpoint of a real node, with unsigned requests: the response to each bad input that docs/s3.md lists. Stock
 //! clients and ceph/s3-tests run from `tests/clients`.
 
-use crate::support::{Api, Connection, Payload, ShapeExt, one_node, start_with_service, until};
+use crate::support::{Api, ClusterExt, Connection, Payload, ShapeExt, one_node, start_with_service, until};
 use reqwest::header::HeaderMap;
 use tests::{Cluster, eventually};
 
 /// The smallest part that is not the last.
 const PART_BYTES_MIN: usize = 5 << 20;
+
+/// A request with this header has only the rights of everybody.
+const FOREIGN_HOST: (&str, &str) = ("host", "rebound.example");
 
 struct Endpoint {
     address: String,
@@ -73,6 +76,7 @@ impl Endpoint {
 async fn bad_input_gets_the_documented_response() {
     let settings = [
         "services.s3.domain=s3.test",
+        "services.s3.public_buckets=pail",
         "services.s3.message_timeout_ms=5000",
         "http.allowed_hosts=app.example",
         "chunks.bytes_max=268435456",
@@ -93,9 +97,11 @@ async fn bad_input_gets_the_documented_response() {
     check_parts(&s3).await;
     check_cors(&s3).await;
     check_foreign_pages(&s3).await;
+    check_unlisted_bucket(&s3).await;
     check_page_and_self_copy(&s3).await;
     assert_eq!(S3Response::read_from(stalled).await.outcome(), "400 RequestTimeout");
     assert_eq!(s3.outcome("GET /pail/stalled").await, "404 NoSuchKey");
+    check_rate_limit(&s3, &cluster).await;
 }
 
 async fn check_damaged_bodies(s3: &Endpoint) {
@@ -239,7 +245,7 @@ async fn check_foreign_pages(s3: &Endpoint) {
     for headers in [
         &[("origin", "https://other.example")][..],
         &[("origin", "null"), ("sec-fetch-site", "cross-site"), ("referer", "http://localhost/")],
-        &[("host", "rebound.example")],
+        &[FOREIGN_HOST],
         &[("host", "s3.test"), ("sec-fetch-site", "same-site")],
         &embedded_by("https://localhost.example/"),
     ] {
@@ -256,6 +262,30 @@ async fn check_foreign_pages(s3: &Endpoint) {
     for headers in ["https://app.example/a", "http://localhost:3000/"].map(embedded_by) {
         assert_eq!(s3.send("GET /pail/closed", &headers, "").await.status, 200);
         assert_eq!(s3.send("PUT /pail/closed", &headers, "").await.status, 403);
+    }
+}
+
+/// A bucket that the operator has not listed takes uploads with `public-read`, and stays private.
+async fn check_unlisted_bucket(s3: &Endpoint) {
+    assert_eq!(s3.outcome("PUT /vault").await, "200");
+    assert_eq!(s3.send("PUT /vault/open", &[("x-amz-acl", "public-read")], "a").await.status, 200);
+    assert_eq!(s3.send("GET /vault/open", &[FOREIGN_HOST], "").await.outcome(), "403 AccessDenied");
+    let policy = r#"{"Statement": {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject",
+        "Resource": "arn:aws:s3:::vault/*"}}"#;
+    let refusal = s3.send("PUT /vault?policy", &[], policy).await;
+    assert!(refusal.status == 403 && refusal.body.contains("public_buckets"), "{refusal:?}");
+}
+
+/// Requests that read a bucket count against the rate limit, even if they are refused then.
+async fn check_rate_limit(s3: &Endpoint, cluster: &Cluster) {
+    cluster.flotilla(0, &["rate-limit", "create", "--space", "s3", "1"]).await;
+    let page = [("origin", "https://other.test"), ("access-control-request-method", "PUT")];
+    for (line, headers) in [
+        ("GET /pail/closed", &[FOREIGN_HOST][..]),
+        ("PUT /pail/closed", &page),
+        ("OPTIONS /pail/closed", &page),
+    ] {
+        until(line, async || s3.send(line, headers, "").await.outcome() == "503 SlowDown").await;
     }
 }
 
