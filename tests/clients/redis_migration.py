@@ -100,6 +100,7 @@ def check_import(run_import, source, target, values):
     assert report == {"keys": len(values), "libraries": 0, "refused": 0, "source_changed": False}, report
     for key, value in values.items():
         assert read(target, key) == value, key
+    assert target.hkeys("hash numbers") == source.hkeys("hash numbers"), "a small hash keeps its order"
     assert (target.pfadd("visitors", *range(5_000)), target.pfcount("visitors")) == (0, source.pfcount("visitors"))
     # Both sides have stored the count in the value.
     values[b"visitors"] = read(source, b"visitors")
