@@ -123,7 +123,7 @@ def check_exactly_once() -> None:
 def check_old_generation() -> None:
     """A consumer that has left its group cannot put offsets into a transaction."""
     create("generations")
-    consumer = Consumer(config(group_id="generations"))
+    consumer = Consumer(config(group_id="generations", session_timeout_ms=20_000))
     consumer.subscribe(["generations"])
     wait_for("an assignment", lambda: consumer.poll(0.05) or consumer.assignment())
     membership, producer = consumer.consumer_group_metadata(), start_producer("generations")
@@ -135,7 +135,10 @@ def check_old_generation() -> None:
     send(1)
     producer.commit_transaction(TIMEOUT_S)
     consumer.close()
-    assert error_of(lambda: send(2)) in (KafkaError.UNKNOWN_MEMBER_ID, KafkaError.ILLEGAL_GENERATION)
+    # A LeaveGroup that misses the coordinator is not repeated, and the member then stays until its session ends.
+    wait_for("the group to be empty", lambda: not result(admin_client.describe_consumer_groups(["generations"])).members)
+    code = error_of(lambda: send(2))
+    assert code in (KafkaError.UNKNOWN_MEMBER_ID, KafkaError.ILLEGAL_GENERATION), code
     producer.abort_transaction(TIMEOUT_S)
     assert committed_offset("generations", "generations") == 1
 
