@@ -48,6 +48,8 @@ pub(crate) struct ListenerAddress {
 #[derive(Debug)]
 pub(crate) struct BrokerClusterView {
     pub(crate) topology: ClusterTopology,
+    /// The [id](crate::cluster_id) that clients are given.
+    pub(crate) cluster_id: String,
     /// The brokers that clients should know, by id.
     pub(crate) brokers: Vec<BrokerInfo>,
     /// `brokers`, and those that have just failed. These lead nothing, but Metadata still lists them.

@@ -16,6 +16,7 @@ use crate::codec::{Encoder, WireField};
 use crate::context::RequestContext;
 use crate::dispatch::Request;
 use crate::error_code::ErrorCode;
+use crate::fetch::IdlePartitions;
 use crate::produce::ProducePipeline;
 use crate::request::{RequestHeader, decode_request, supported_versions};
 use crate::response_memory::ResponseMemory;
@@ -70,6 +71,7 @@ pub(crate) async fn serve_connection(
         input_open,
         sasl,
         pipeline,
+        idle_partitions: IdlePartitions::new(&broker.host),
         responses,
     };
     let read_and_start = async {
@@ -128,6 +130,7 @@ struct ClientSession {
     input_open: watch::Receiver<()>,
     sasl: SaslState,
     pipeline: ProducePipeline,
+    idle_partitions: IdlePartitions,
     responses: mpsc::Sender<PendingResponse>,
 }
 
@@ -244,6 +247,7 @@ impl ClientSession {
             peer: self.peer,
             listener: self.listener,
             memory: ResponseMemory::new(self.response_account.clone()),
+            idle_partitions: self.idle_partitions.clone(),
             input_open: self.input_open.clone(),
         }
     }

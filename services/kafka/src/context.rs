@@ -2,6 +2,7 @@
 
 use crate::broker::{Broker, BrokerInfo};
 use crate::error_code::ErrorCode;
+use crate::fetch::IdlePartitions;
 use crate::response_memory::ResponseMemory;
 use service_host::{Caller, Right};
 use std::net::SocketAddr;
@@ -27,6 +28,7 @@ pub(crate) struct RequestContext {
     /// The name of the listener that accepted the connection.
     pub(crate) listener: &'static str,
     pub(crate) memory: ResponseMemory,
+    pub(crate) idle_partitions: IdlePartitions,
     /// The connection drops the sender when its input ends.
     pub(crate) input_open: watch::Receiver<()>,
 }

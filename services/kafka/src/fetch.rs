@@ -2,7 +2,10 @@
 //!
 //! There are no fetch sessions. The session id 0 in every response tells clients to name all their partitions each time.
 
+mod idle_partitions;
 mod reading;
+
+pub(crate) use idle_partitions::IdlePartitions;
 
 use crate::codec::message;
 use crate::context::{RequestContext, TopicClientRole};
@@ -135,7 +138,8 @@ async fn long_poll(
     let mut is_last_round = wait.is_zero() || min_bytes == 0;
     // Reading again is worthwhile once the partitions have grown to this size.
     let mut awaited_size = 0;
-    let mut changes = vec![true; cursors.len()];
+    let age_max = if is_last_round { Duration::ZERO } else { wait };
+    let mut changes = context.idle_partitions.reuse(cursors, age_max);
     loop {
         refresh_bounds(&broker.log, cursors, &changes).await;
         is_last_round |= cursors.iter().any(FetchCursor::has_failed);
@@ -147,6 +151,7 @@ async fn long_poll(
                 || bytes >= min_bytes
                 || cursors.iter().any(|it| it.has_failed() || it.has_more())
             {
+                context.idle_partitions.keep(watch, cursors);
                 return context.memory.keep(memory).await;
             }
             awaited_size = size + (min_bytes - bytes) as u64;
@@ -169,8 +174,9 @@ async fn long_poll(
 async fn refresh_bounds(log: &Log, cursors: &mut [FetchCursor], changes: &[bool]) {
     let stale: Vec<usize> = (0..cursors.len()).filter(|at| changes[*at] || cursors[*at].has_more()).collect();
     let partitions: Vec<Partition> = stale.iter().map(|at| cursors[*at].partition.clone()).collect();
+    let read_at = Instant::now();
     for (at, bounds) in stale.into_iter().zip(log.available_bounds_of(&partitions).await) {
-        cursors[at].set_bounds(bounds);
+        cursors[at].set_bounds(bounds, read_at);
     }
 }
 

@@ -17,6 +17,7 @@
 mod admin;
 mod api_versions;
 mod broker;
+mod cluster_id;
 mod codec;
 mod connection;
 mod context;
@@ -81,7 +82,12 @@ impl Service for KafkaService {
     }
 
     fn custom_settings(&self) -> Vec<CustomSetting> {
-        let own = [settings::ADVERTISE, settings::AUTO_CREATE_TOPICS, settings::DEFAULT_PARTITIONS];
+        let own = [
+            settings::ADVERTISE,
+            settings::AUTO_CREATE_TOPICS,
+            settings::CLUSTER_ID,
+            settings::DEFAULT_PARTITIONS,
+        ];
         own.into_iter().chain(group::SETTINGS).collect()
     }
 

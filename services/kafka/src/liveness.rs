@@ -4,6 +4,7 @@
 //! process refuses the very next probe. A node that is cut off says so, and is not advertised either.
 
 use crate::broker::{Broker, BrokerClusterView, BrokerInfo, ListenerAddress, broker_id};
+use crate::cluster_id::ClusterIdSource;
 use crate::settings::{ADVERTISE, AdvertisedAddresses, LISTENER, listener_names};
 use axum::Json;
 use axum::extract::State;
@@ -111,11 +112,14 @@ async fn probe_brokers(
 ) -> Infallible {
     let host = &broker.host;
     let (mut live, mut failover_deadline) = (LiveBrokers::default(), None);
-    let mut last_live = BTreeMap::new();
+    let (mut last_live, mut id_source) = (BTreeMap::new(), ClusterIdSource::new(host));
     loop {
         let probes = topology.nodes.iter().map(|node| async move { (node.id, probe(host, own, node).await) });
-        let (statuses, newer) =
-            tokio::join!(join_all(probes), timeout(PROBE_TIMEOUT, host.client().cluster()));
+        let (statuses, newer, _) = tokio::join!(
+            join_all(probes),
+            timeout(PROBE_TIMEOUT, host.client().cluster()),
+            timeout(PROBE_TIMEOUT, id_source.refresh(host)),
+        );
         let responsive = live.responsive_nodes();
         live.update(statuses);
         if let Ok(Ok(newer)) = newer {
@@ -132,8 +136,10 @@ async fn probe_brokers(
         let is_failing_over = failover_deadline.is_some() && !topology.groups.iter().all(has_leader);
         last_live.extend(live.list().into_iter().map(|broker| (broker.id, (broker, now))));
         last_live.retain(|_, (_, at)| now - *at < FAILED_BROKER_GRACE);
-        broker.set_view(still_responsive.contains(&host.node()).then(|| BrokerClusterView {
+        let cluster_id = id_source.id(&topology.name).filter(|_| still_responsive.contains(&host.node()));
+        broker.set_view(cluster_id.map(|cluster_id| BrokerClusterView {
             topology: topology.clone(),
+            cluster_id,
             brokers: live.list(),
             recent_brokers: last_live.values().map(|(broker, _)| broker.clone()).collect(),
             is_failing_over,

@@ -123,7 +123,7 @@ pub(crate) async fn metadata(
     Ok(MetadataResponse {
         throttle_time_ms: 0,
         brokers: brokers.collect(),
-        cluster_id: Some(view.topology.name.clone()),
+        cluster_id: Some(view.cluster_id.clone()),
         controller_id: controller_id(&view),
         topics: topics.into_iter().map(describe).chain(refused_ids).collect(),
         cluster_authorized_operations: cluster_operations(
@@ -143,7 +143,7 @@ pub(crate) async fn describe_cluster(
         DescribedBroker { broker_id: broker.id, host, port, rack: None }
     });
     Ok(DescribeClusterResponse {
-        cluster_id: view.topology.name.clone(),
+        cluster_id: view.cluster_id.clone(),
         controller_id: controller_id(&view),
         brokers: brokers.collect(),
         cluster_authorized_operations: cluster_operations(

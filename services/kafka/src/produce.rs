@@ -21,11 +21,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use validation::{BatchRejection, BatchValidationRules, validate_batches};
 
 /// A shorter timeout, or a negative one, is raised to this: an append that is given up still takes effect.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// How long a response waits for a partition's start offset.
+const START_OFFSET_TIMEOUT: Duration = Duration::from_millis(500);
 
 message! {
     struct ProduceRequest { transactional_id: Option<String> [3..], acks: i16, timeout_ms: i32, topics: Vec<ProduceTopic> }
@@ -184,7 +187,9 @@ impl ProducePipeline {
         let mut unanswered = None;
         let committed = async {
             let (partition, mut append, log_append_time_ms) = enqueued?;
-            let Ok(appended) = log.unless_down(&partition, &mut append).await else {
+            let (appended, log_start_offset) =
+                tokio::join!(log.unless_down(&partition, &mut append), log_start_offset(log, &partition));
+            let Ok(appended) = appended else {
                 unanswered = Some(append);
                 self.is_broken.send_replace(true);
                 return Err(ErrorCode::RequestTimedOut.into());
@@ -197,6 +202,7 @@ impl ProducePipeline {
             Ok(ProducedPartition {
                 base_offset: wire_offset(appended.base_offset),
                 log_append_time_ms,
+                log_start_offset,
                 ..Default::default()
             })
         };
@@ -209,6 +215,14 @@ impl ProducePipeline {
             },
         );
         (outcome, unanswered)
+    }
+}
+
+/// -1 if it cannot be read soon, which must not fail an append.
+async fn log_start_offset(log: &Log, partition: &Partition) -> i64 {
+    match timeout(START_OFFSET_TIMEOUT, log.recent_start_offset(partition)).await {
+        Ok(Ok(offset)) => wire_offset(offset),
+        Ok(Err(_)) | Err(_) => -1,
     }
 }
 

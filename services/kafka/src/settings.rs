@@ -12,6 +12,8 @@ pub(crate) const LISTENER: &str = "kafka";
 /// The others open if `listen` names them. They differ only in the addresses that their clients are given.
 const LISTENERS: [&str; 3] = [LISTENER, "internal", "external"];
 
+const CLUSTER_ID_BYTES_MAX: usize = 255;
+
 pub(crate) const ADVERTISE: CustomSetting = CustomSetting::new::<AdvertisedAddresses>(
     "advertise",
     "",
@@ -24,6 +26,13 @@ pub(crate) const AUTO_CREATE_TOPICS: CustomSetting = CustomSetting::new::<Boolea
     "auto_create_topics",
     "true",
     "Whether a client that may write to a topic creates it by using it.",
+);
+
+pub(crate) const CLUSTER_ID: CustomSetting = CustomSetting::new::<ChosenClusterId>(
+    "cluster_id",
+    "",
+    "The cluster id that clients are given; the same on all nodes. If empty, it is the cluster's own random id. Set it to keep an
+     id across an upgrade or a restore.",
 );
 
 pub(crate) const DEFAULT_PARTITIONS: CustomSetting = CustomSetting::new::<PartitionCount>(
@@ -99,6 +108,22 @@ impl FromStr for BooleanSetting {
 
     fn from_str(text: &str) -> Result<Self, String> {
         text.parse().map(Self).map_err(|_| format!("must be true or false, not {text:?}"))
+    }
+}
+
+/// `None` if the operator has chosen none.
+pub(crate) struct ChosenClusterId(pub(crate) Option<String>);
+
+impl FromStr for ChosenClusterId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.len() > CLUSTER_ID_BYTES_MAX || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(format!(
+                "must be up to {CLUSTER_ID_BYTES_MAX} ASCII characters without spaces, not {text:?}"
+            ));
+        }
+        Ok(Self((!text.is_empty()).then(|| text.to_owned())))
     }
 }
 

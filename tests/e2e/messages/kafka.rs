@@ -2,13 +2,15 @@
 
 use crate::support::kafka::{
     EncodedFields, RawClient, batch, fetch_request, fetch_result, produce_request, produce_result,
-    skip_to_partition_error,
+    skip_to_partition_error, take_string,
 };
 use crate::support::{ClusterExt, SecuredCluster, ShapeExt, until_some};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Buf;
 use serde_json::json;
-use tests::{Ports, Shape};
+use tests::{Ports, Shape, TEST_TIMEOUT};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 /// Kafka's error codes.
 const OFFSET_OUT_OF_RANGE: i16 = 1;
@@ -79,6 +81,8 @@ async fn brokers_answer_as_kafka_does() {
     bad_batches_get_their_error_codes(&brokers).await;
     pipelined_requests_keep_their_order(&brokers).await;
     fetches_wait_and_keep_their_limits(&brokers).await;
+    idle_partitions_are_not_read_again(&brokers).await;
+    brokers_give_the_clusters_own_id(&brokers).await;
     tokens_limit_topics(&brokers).await;
     a_killed_broker_leads_nothing(&mut brokers).await;
 }
@@ -222,6 +226,66 @@ async fn fetches_wait_and_keep_their_limits(brokers: &KafkaTestCluster) {
     consumer.send(&fetch_request("polled", [UNLIMITED, 1, size], &[(3, size)]).frame(1, 4, 2)).await;
     consumer.close_output().await;
     assert_eq!(fetch_result(consumer.receive(2).await), [Ok(vec![])]);
+}
+
+/// A Fetch takes an idle partition's bounds from the previous one, which shows in a start offset that has moved since. It never
+/// misses an append that way. Produce reports the new start.
+async fn idle_partitions_are_not_read_again(brokers: &KafkaTestCluster) {
+    let (mut client, record) = (brokers.client_with_topic("idle").await, batch(b"value", 1, 1));
+    // Returns the base offset and the start offset.
+    let produce = async |client: &mut RawClient, partition: i32| {
+        let request = EncodedFields::default().i16(-1).i16(-1).i32(60_000).topic("idle", 1);
+        let mut response = client.call(0, 5, request.i32(partition).bytes(&record)).await;
+        skip_to_partition_error(&mut response);
+        let (error_code, [base_offset, _, start_offset]) =
+            (response.get_i16(), [(); 3].map(|()| response.get_i64()));
+        assert_eq!(error_code, 0);
+        (base_offset, start_offset)
+    };
+    // Returns the end and the start of partition 0.
+    let fetch = async |client: &mut RawClient, offsets: [i64; 2]| {
+        let start =
+            EncodedFields::default().i32(-1).i32(UNLIMITED).i32(1).i32(UNLIMITED).raw(&[0]).topic("idle", 2);
+        let add =
+            |fields: EncodedFields, (index, offset)| fields.i32(index).i64(offset).i64(-1).i32(UNLIMITED);
+        let mut response = client.call(1, 5, (0..).zip(offsets).fold(start, add)).await.split_off(4);
+        response.advance(4);
+        take_string(&mut response);
+        response.advance(8);
+        let (error_code, [end_offset, _, start_offset]) =
+            (response.get_i16(), [(); 3].map(|()| response.get_i64()));
+        assert_eq!(error_code, 0);
+        (end_offset, start_offset)
+    };
+    produce(&mut client, 1).await;
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    // A late report of the watch makes the broker read again, so it may take several rounds.
+    let end_offset = loop {
+        let end_offset = produce(&mut client, 0).await.0 + 1;
+        fetch(&mut client, [end_offset, 0]).await;
+        fetch(&mut client, [end_offset, 0]).await;
+        let deletion = EncodedFields::default().topic("idle", 1).i32(0).i64(end_offset).i32(60_000);
+        assert!(client.call(21, 0, deletion).await.ends_with(&[0, 0]));
+        if fetch(&mut client, [end_offset, 0]).await.1 < end_offset {
+            break end_offset;
+        }
+        assert!(Instant::now() < deadline, "every Fetch reads the idle partition's bounds");
+    };
+    assert_eq!(produce(&mut client, 0).await, (end_offset, end_offset));
+    assert_eq!(fetch(&mut client, [end_offset, 0]).await, (end_offset + 1, end_offset));
+}
+
+/// All brokers give the id that `flotilla status` shows, as Kafka writes a UUID.
+async fn brokers_give_the_clusters_own_id(brokers: &KafkaTestCluster) {
+    let identity = brokers.secured.admin_json(1, "GET /v1/cluster/identity", "").await;
+    let id = u128::from_str_radix(identity["cluster_id"].as_str().expect("an id"), 16)
+        .expect("hexadecimal digits");
+    for broker in 1..=3 {
+        assert_eq!(
+            brokers.client(broker).await.cluster_id().await,
+            BASE64_URL_SAFE_NO_PAD.encode(id.to_be_bytes())
+        );
+    }
 }
 
 /// Nothing is served before SASL, a token reaches only its topics, and its revocation closes the connection.

@@ -232,6 +232,19 @@ impl RawClient {
         produce_result(self.call(0, 3, produce_request(topic, -1, 60_000, batch)).await)
     }
 
+    pub async fn cluster_id(&mut self) -> String {
+        let mut response = self.call(3, 2, EncodedFields::default().i32(0)).await;
+        for _ in 0..response.get_i32() {
+            let _broker = (
+                response.get_i32(),
+                take_string(&mut response),
+                response.get_i32(),
+                take_string(&mut response),
+            );
+        }
+        take_string(&mut response)
+    }
+
     /// Creates the topics that are missing. No names mean all topics.
     pub async fn metadata(&mut self, topics: &[&str]) -> Metadata {
         self.try_metadata(topics).await.expect("the broker reaches the cluster")

@@ -12,6 +12,7 @@ use service_partitions::{
     Error, FetchedBatches, Isolation, Log, Partition, PartitionBounds, reserve_for_batches,
 };
 use service_recipes::stable_hash;
+use tokio::time::Instant;
 
 /// The most that one response reads, whatever the client allows. No batch is larger.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -23,10 +24,11 @@ const READ_COPIES: usize = 2;
 pub(super) struct FetchCursor {
     pub(super) partition: Partition,
     pub(super) isolation: Isolation,
-    offset: u64,
+    pub(super) offset: u64,
     bytes_max: usize,
     /// The latest bounds, which contain `offset`, or why the partition cannot be read.
     pub(super) bounds: Result<PartitionBounds, ErrorCode>,
+    pub(super) bounds_read_at: Instant,
     pub(super) fetched: Option<FetchedBatches>,
 }
 
@@ -38,11 +40,13 @@ impl FetchCursor {
             offset,
             bytes_max,
             bounds: Ok(PartitionBounds::default()),
+            bounds_read_at: Instant::now(),
             fetched: None,
         }
     }
 
-    pub(super) fn set_bounds(&mut self, bounds: Result<PartitionBounds, Error>) {
+    pub(super) fn set_bounds(&mut self, bounds: Result<PartitionBounds, Error>, read_at: Instant) {
+        self.bounds_read_at = read_at;
         self.bounds = match bounds {
             Ok(bounds) if (bounds.start_offset..=bounds.end_offset).contains(&self.offset) => Ok(bounds),
             Ok(_) => Err(ErrorCode::OffsetOutOfRange),
