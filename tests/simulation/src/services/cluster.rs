@@ -161,8 +161,6 @@ impl service_model::Cluster for SimulatedCluster {
         match workload {
             // MapReduce needs real files and threads, and the balancer real sockets.
             Workload::MapReduce | Workload::Balancer => false,
-            // `CONFIG SET` learns the format level from the chunk storage, which simulated nodes lack.
-            Workload::RedisCache => false,
             // A freeze leaves a wall clock behind without the model's knowledge. The model would then expect punctual
             // runs although no majority of clocks is right.
             Workload::Schedules => !self.pause_kinds.contains(&PauseKind::Freeze),
