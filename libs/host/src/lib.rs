@@ -44,6 +44,7 @@
 mod adapter;
 mod aligned_sleep;
 mod auth;
+mod bounded_cache;
 mod boxed_handler;
 mod buffered_body;
 mod builtin_kinds;
@@ -102,6 +103,7 @@ pub use access::{PermissionTarget, TopicScope};
 pub use adapter::JsonBody;
 pub use aligned_sleep::sleep_aligned;
 pub use auth::{ConnectionAuth, NodeAccessConfig};
+pub use bounded_cache::BoundedCache;
 pub use builtin_kinds::all_data_kinds;
 pub use chunks::{self, RESTORE_SPACE};
 pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, NodeClockResponse, SharedClockSkew};

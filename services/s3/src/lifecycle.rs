@@ -11,9 +11,8 @@ use axum::response::{IntoResponse, Response};
 use http_routes::conditions::http_date;
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use service_host::{CustomSetting, Right};
+use service_host::{BoundedCache, CustomSetting, Right};
 use service_objects::{Attributes, Lifecycle, LifecycleRule, ObjectInfo, Objects};
-use std::collections::HashMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,12 +43,17 @@ const DATE_MS_MAX: u64 = 253_402_207_200_000;
 const ESCAPED_IN_ID: &AsciiSet = &CONTROLS.add(b'"').add(b'%').add(b'\\');
 
 /// The buckets' rules for the header, so that a request for an object reads no second key. They never decide a deletion.
-#[derive(Default)]
-struct RuleCache {
-    /// Each with the time until which it is used.
-    buckets: HashMap<String, (Instant, Option<Arc<Lifecycle>>)>,
-    /// All that was inserted since the cache was last emptied.
-    inserted_bytes: usize,
+struct RuleCache(BoundedCache<String, CachedRules>);
+
+struct CachedRules {
+    lifecycle: Option<Arc<Lifecycle>>,
+    expires_at: Mutex<Instant>,
+}
+
+impl Default for RuleCache {
+    fn default() -> Self {
+        Self(BoundedCache::new(CACHE_BYTES_MAX))
+    }
 }
 
 pub(crate) async fn get_lifecycle(request: &S3Request) -> Result<Response, S3Error> {
@@ -93,39 +97,31 @@ pub(crate) async fn add_expiration_header(
 
 async fn store(request: &S3Request, bucket: &str, rules: Vec<LifecycleRule>) -> Result<(), S3Error> {
     request.objects.set_lifecycle(bucket, rules, request.host.custom_setting(&DAY_MS)).await?;
-    request.host.shared::<Mutex<RuleCache>>().lock().buckets.remove(bucket);
+    request.host.shared::<RuleCache>().0.remove(&request.target.bucket);
     Objects::wake_lifecycle_task(&request.host);
     Ok(())
 }
 
 async fn cached_rules(request: &S3Request) -> Option<Arc<Lifecycle>> {
-    let (cache, name, now) =
-        (request.host.shared::<Mutex<RuleCache>>(), &request.target.bucket, Instant::now());
-    if let Some((until, rules)) = cache.lock().buckets.get_mut(name) {
-        if now < *until {
-            return rules.clone();
+    let (cache, name, now) = (request.host.shared::<RuleCache>(), &request.target.bucket, Instant::now());
+    if let Some(cached) = cache.0.get(name) {
+        let mut expires_at = cached.expires_at.lock();
+        if now < *expires_at {
+            return cached.lifecycle.clone();
         }
         // Only this request waits for the new rules.
-        *until = now + LOAD_TIMEOUT;
+        *expires_at = now + LOAD_TIMEOUT;
     }
     let loaded = timeout(LOAD_TIMEOUT, Box::pin(request.objects.bucket(name))).await;
-    let rules = loaded.ok().and_then(|bucket| bucket.ok()?.lifecycle().ok()?).map(Arc::new);
-    cache.lock().insert(name, rules.clone());
-    rules
+    let lifecycle = loaded.ok().and_then(|bucket| bucket.ok()?.lifecycle().ok()?).map(Arc::new);
+    let rule_bytes: usize = lifecycle.iter().flat_map(|lifecycle| lifecycle.rules()).map(cost_bytes).sum();
+    let cached =
+        CachedRules { lifecycle: lifecycle.clone(), expires_at: Mutex::new(Instant::now() + CACHE_TTL) };
+    cache.0.insert(name.clone(), Arc::new(cached), ITEM_COST_BYTES + rule_bytes);
+    lifecycle
 }
 
-impl RuleCache {
-    fn insert(&mut self, bucket: &str, lifecycle: Option<Arc<Lifecycle>>) {
-        if self.inserted_bytes > CACHE_BYTES_MAX {
-            *self = Self::default();
-        }
-        self.inserted_bytes += ITEM_COST_BYTES;
-        for LifecycleRule { id, filter, .. } in lifecycle.iter().flat_map(|lifecycle| lifecycle.rules()) {
-            let tags: usize =
-                filter.tags.iter().map(|(key, value)| ITEM_COST_BYTES + key.len() + value.len()).sum();
-            self.inserted_bytes +=
-                ITEM_COST_BYTES + id.len() + filter.prefix.as_ref().map_or(0, String::len) + tags;
-        }
-        self.buckets.insert(bucket.to_owned(), (Instant::now() + CACHE_TTL, lifecycle));
-    }
+fn cost_bytes(LifecycleRule { id, filter, .. }: &LifecycleRule) -> usize {
+    let tags: usize = filter.tags.iter().map(|(key, value)| ITEM_COST_BYTES + key.len() + value.len()).sum();
+    ITEM_COST_BYTES + id.len() + filter.prefix.as_ref().map_or(0, String::len) + tags
 }

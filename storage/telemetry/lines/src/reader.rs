@@ -10,7 +10,8 @@ use chunks::BlobId;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use proto::Error;
-use service_segments::{BoundedCache, JournalEntry, SegmentStore, Snapshot, run_blocking};
+use service_host::BoundedCache;
+use service_segments::{JournalEntry, SegmentStore, Snapshot, run_blocking};
 use std::sync::Arc;
 
 const DIRECTORY_CACHE_BYTES: usize = 32 << 20;

@@ -26,8 +26,8 @@
 
 mod access;
 mod blocking;
-mod cache;
 mod commit;
+mod compat;
 mod data_kind;
 mod entry;
 mod keys;
@@ -43,7 +43,6 @@ mod unreadable;
 mod writer;
 
 pub use blocking::run_blocking;
-pub use cache::BoundedCache;
 pub use commit::SegmentChange;
 pub use data_kind::{SegmentData, SummaryDescriber};
 pub use entry::{JournalEntry, PAYLOAD_BYTES_MAX};
@@ -55,3 +54,6 @@ pub use snapshot::Snapshot;
 pub use store::SegmentStore;
 pub use udp_drops::kernel_udp_drops;
 pub use writer::PendingAppend;
+
+#[doc(hidden)]
+pub use compat::*;

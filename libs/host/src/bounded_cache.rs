@@ -1,4 +1,4 @@
-//! A cache for decoded parts of segments, which never change.
+//! A cache with a limit in bytes. It knows nothing of age: a value that can become stale carries its own expiry.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -62,6 +62,11 @@ impl<K: Clone + Eq + Hash, V> BoundedCache<K, V> {
         state.bytes += bytes;
         state.by_last_use.insert(state.uses, key.clone());
         state.slots.insert(key, CacheSlot { value, bytes, last_use: state.uses });
+    }
+
+    /// Forgets a value.
+    pub fn remove(&self, key: &K) {
+        self.state.lock().remove(key);
     }
 }
 
