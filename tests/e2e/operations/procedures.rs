@@ -118,6 +118,7 @@ async fn the_upgrade_loses_nothing() {
         None => upgrade::open_fixture().await,
     };
     ledger.verify_and_write(&installation, "starting the new build").await;
+    kinds::check_s3_refusals(&installation).await;
     installation.command(&["upgrade", "finish"]).await;
     ledger.verify_and_write(&installation, "finishing the upgrade").await;
     ledger.verify(&installation, "writing at the new level").await;

@@ -22,6 +22,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub struct Credentials {
     pub token: String,
     pub s3_key: S3Key,
+    /// `None` if the token is from before format level 4.
+    pub chosen_s3_key: Option<S3Key>,
 }
 
 /// See the [module](self).
@@ -91,16 +93,32 @@ impl Installation {
         self.command(&["node", "dead-after", "5s"]).await;
     }
 
-    /// Gives the clients a new token, with its S3 key.
+    /// Gives the clients a new token, with its derived S3 key and a chosen one.
     pub async fn create_credentials(&mut self, name: &str) {
-        let printed = self.command(&["token", "create", name, "--role", "admin", "--s3"]).await;
+        let chosen = (self.format_level().await >= 4).then(|| self.write_chosen_key(name));
+        let mut words = vec!["token", "create", name, "--role", "admin", "--s3"];
+        words.extend(chosen.iter().flat_map(|(_, file)| ["--s3-key-from", file]));
+        let printed = self.command(&words).await;
         let variable = |name: &str| {
             let value = printed.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
             value.unwrap_or_else(|| panic!("no {name} is printed")).to_owned()
         };
         let s3_key = S3Key { id: variable("AWS_ACCESS_KEY_ID"), secret: variable("AWS_SECRET_ACCESS_KEY") };
-        self.credentials = Credentials { token: variable("FLOTILLA_TOKEN"), s3_key };
+        self.credentials = Credentials {
+            token: variable("FLOTILLA_TOKEN"),
+            s3_key,
+            chosen_s3_key: chosen.map(|(key, _)| key),
+        };
         self.await_token().await;
+    }
+
+    /// An access key as an application would bring it, and the path of a file that has it.
+    pub fn write_chosen_key(&self, name: &str) -> (S3Key, String) {
+        let key = S3Key { id: format!("{name}-from-minio"), secret: format!("the-secret-of-{name}") };
+        let file = self.cluster.directory().join(format!("{name}.env"));
+        let text = format!("AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}\n", key.id, key.secret);
+        std::fs::write(&file, text).expect("a file of the test's own");
+        (key, file.display().to_string())
     }
 
     /// Waits until every node accepts the clients' token.

@@ -7,6 +7,7 @@ mod files;
 mod keys;
 mod kind;
 mod lifecycle;
+mod public_reads;
 mod redis;
 mod rooms;
 mod settings;
@@ -16,12 +17,14 @@ mod versions;
 
 pub use keys::USER_SPACE;
 pub use kind::{Items, Kind};
+pub use public_reads::check_s3_refusals;
 
-pub const ALL: [&dyn Kind; 16] = [
+pub const ALL: [&dyn Kind; 17] = [
     &keys::Keys,
     &files::Files,
     &versions::Versions,
     &lifecycle::LifecycleRules,
+    &public_reads::PublicReads,
     &topics::Topics,
     &telemetry::Logs,
     &telemetry::Metrics,

@@ -45,7 +45,7 @@ pub async fn open_fixture() -> (Installation, Ledger) {
     let contents = fs::read(installation.cluster.directory().join(CONTENTS)).expect("a file of the fixture");
     let (ledger, token, id, secret, written_ms): (_, _, _, _, i64) =
         serde_json::from_slice(&contents).expect("JSON");
-    installation.credentials = Credentials { token, s3_key: S3Key { id, secret } };
+    installation.credentials = Credentials { token, s3_key: S3Key { id, secret }, chosen_s3_key: None };
     installation.shift_clocks(written_ms + FIXTURE_AGE_MS - installation.now_ms());
     installation.start_nodes().await;
     let identity = || installation.get_json("/v1/cluster/identity");
@@ -71,7 +71,7 @@ async fn write_fixture() {
     for id in installation.node_ids() {
         installation.cluster.node(id).stop().await;
     }
-    let (Credentials { token, s3_key }, directory) =
+    let (Credentials { token, s3_key, .. }, directory) =
         (&installation.credentials, installation.cluster.directory());
     let contents = json!([ledger.to_json(), token, s3_key.id, s3_key.secret, installation.now_ms()]);
     fs::write(directory.join(CONTENTS), contents.to_string()).expect("a file of the test's own");
