@@ -2,6 +2,8 @@
 //!
 //! At shutdown, reads return end of file, so a handler that reads to the end stops by itself and can still write. After the
 //! handler drops the connection, the host closes it gracefully.
+//!
+//! TLS keeps the end of a write if the socket is full. Reading sends that, so a handler that answers and then reads need not flush.
 
 use crate::auth::ConnectionAuth;
 use crate::buffered_body::grow_to;
@@ -60,17 +62,7 @@ impl Connection {
     ) -> Self {
         let line_timeout = Duration::from_millis(settings.message_timeout_ms);
         let idle_timeout = Duration::from_millis(settings.idle_timeout_ms);
-        let wire = TimeoutSocket {
-            stream: Some((stream, back)),
-            stopping: Some(stopping),
-            first_timeout: Some(line_timeout),
-            idle_timeout,
-            holder: holder.clone(),
-            eviction: None,
-            read_buffer: None,
-            reading: IdleTimer::new(),
-            writing: IdleTimer::new(),
-        };
+        let wire = TimeoutSocket::new((stream, back), stopping, line_timeout, idle_timeout, holder);
         let line_bytes_max = settings.message_bytes_max;
         let line_memory = lines.with_holder(holder).empty();
         Self {
@@ -269,6 +261,7 @@ impl AsyncWrite for Connection {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         // TLS may still hold bytes for the client.
+        self.wire.needs_flush = false;
         let flushed = Pin::new(self.wire.stream()).poll_flush(context);
         match flushed {
             Poll::Ready(_) if self.wire.writing.is_waiting => {}
@@ -296,11 +289,34 @@ struct TimeoutSocket {
     /// Set by the first blocked write. It reaches a connection that has left its handler's task, as after an upgrade.
     eviction: Option<BoxFuture<'static, ()>>,
     read_buffer: Option<ReadBufferShare>,
+    /// Whether reads must flush. Never while a write or a flush waits: a read in another task would take its wake-up.
+    needs_flush: bool,
     reading: IdleTimer,
     writing: IdleTimer,
 }
 
 impl TimeoutSocket {
+    fn new(
+        stream: (Socket, oneshot::Sender<Socket>),
+        stopping: BoxFuture<'static, ()>,
+        first_timeout: Duration,
+        idle_timeout: Duration,
+        holder: &BudgetHolder,
+    ) -> Self {
+        Self {
+            stream: Some(stream),
+            stopping: Some(stopping),
+            first_timeout: Some(first_timeout),
+            idle_timeout,
+            holder: holder.clone(),
+            eviction: None,
+            read_buffer: None,
+            needs_flush: false,
+            reading: IdleTimer::new(),
+            writing: IdleTimer::new(),
+        }
+    }
+
     fn stream(&mut self) -> &mut Socket {
         &mut self.stream.as_mut().expect("the stream leaves when the connection is dropped").0
     }
@@ -315,6 +331,10 @@ impl TimeoutSocket {
     fn poll_read(&mut self, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.is_stopping(context) {
             return Poll::Ready(Ok(()));
+        }
+        // After a failure, the read still gets what the client has sent, and then the end.
+        if self.needs_flush && Pin::new(self.stream()).poll_flush(context).is_ready() {
+            self.needs_flush = false;
         }
         let before = into.filled().len();
         let read = match (&mut self.read_buffer, &mut self.stream) {
@@ -339,7 +359,9 @@ impl TimeoutSocket {
         context: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut Socket>, &mut Context<'_>) -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
-        if let Poll::Ready(result) = write(Pin::new(self.stream()), context) {
+        let written = write(Pin::new(self.stream()), context);
+        self.needs_flush = written.is_ready();
+        if let Poll::Ready(result) = written {
             // A client that only receives is not idle.
             self.reading.reset();
             self.writing.reset();
@@ -391,5 +413,41 @@ impl IdleTimer {
             self.is_waiting = true;
         }
         self.timer.as_mut().poll(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tls::{Tls, TlsListenerAudience};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, DuplexStream, duplex};
+
+    /// Like TLS, it accepts more than its peer has room for.
+    impl StreamSocket for BufWriter<DuplexStream> {
+        fn local_address(&self) -> io::Result<SocketAddr> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+    }
+
+    /// A client that reads slowly gets the end of its answer while the handler waits for the next request.
+    #[tokio::test(start_paused = true)]
+    async fn reading_sends_the_end_of_an_answer() {
+        let ((server, mut client), timeout) = (duplex(1), Duration::from_secs(60));
+        let server: Box<dyn StreamSocket> = Box::new(BufWriter::new(server));
+        let socket = MaybeTlsStream::new(server, &Tls::default(), TlsListenerAudience::Clients);
+        let (stream, stopping) = ((socket, oneshot::channel().0), Box::pin(std::future::pending()));
+        let mut wire = TimeoutSocket::new(stream, stopping, timeout, timeout, &BudgetHolder::default());
+        let serve = async {
+            poll_fn(|context| {
+                wire.poll_write_with_timeout(context, |to, context| to.poll_write(context, b"answer"))
+            })
+            .await?;
+            poll_fn(|context| wire.poll_read(context, &mut ReadBuf::new(&mut [0]))).await
+        };
+        let ask = async {
+            client.read_exact(&mut [0; 6]).await?;
+            client.write_all(b"?").await
+        };
+        tokio::try_join!(serve, ask).unwrap();
     }
 }
