@@ -8,6 +8,7 @@ use crate::request::{CommandParser, RespProtocolError};
 use crate::session::{ConnectionNextStep, RedisSession};
 use crate::subscriptions::ChannelSubscriptions;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use service_bus::BufferMemory;
 use service_host::{Connection, Failure};
@@ -18,6 +19,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::task::coop::unconstrained;
 use tokio::time::timeout;
 
 /// The most commands parsed in one batch.
@@ -163,12 +165,23 @@ impl RedisConnection {
         self.flush().await?;
         let (name, Self { socket, session, reader, commands, out, client }) = (command.spec.name, &mut *self);
         let waiting_bytes = commands.iter().chain([&command.words]).flatten().map(Bytes::len).sum();
-        let (reply, delivery) = tokio::select! {
-            biased;
-            // First, because a client that has disconnected must not consume an item.
-            gone = wait_for_disconnect(socket, reader, &mut session.memory.input, waiting_bytes) => return gone.map(|()| false),
-            outcome = session.caller.execute_blocking(command, timeout_ms) => outcome,
-            () = client.kill.notified() => return Ok(false),
+        let (reply, delivery) = {
+            let mut disconnect =
+                pin!(wait_for_disconnect(socket, reader, &mut session.memory.input, waiting_bytes));
+            let (reply, delivery) = tokio::select! {
+                biased;
+                outcome = session.caller.execute_blocking(command, timeout_ms) => outcome,
+                // A client that has disconnected must not consume an item.
+                gone = &mut disconnect => return gone.map(|()| false),
+                () = client.kill.notified() => return Ok(false),
+            };
+            // A write succeeds even if the client has just left. An item without a receipt has no other chance.
+            if delivery.is_some()
+                && let Some(gone) = unconstrained(disconnect).now_or_never()
+            {
+                return gone.map(|()| false);
+            }
+            (reply, delivery)
         };
         session.write_reply(&reply, out);
         session.record_reply(name, out, None);
@@ -242,7 +255,8 @@ async fn write_with_timeout(stream: &mut (impl AsyncWrite + Unpin), mut bytes: &
             written => bytes = &bytes[written..],
         }
     }
-    Ok(())
+    // TLS may still hold the end, and the next command may take long.
+    timeout(WRITE_TIMEOUT, stream.flush()).await?
 }
 
 /// Returns when the client disconnects, buffering what it sends meanwhile. Its parsed commands take `command_bytes`.

@@ -124,10 +124,12 @@ pub async fn execute_blocking(
             Some(delivery) => delivery.complete(command.db, result),
             None => (result, None),
         };
-        if let Some(delivery) = &delivery
-            && delivery.was_returned().await
-        {
-            continue;
+        if let Some(delivery) = &delivery {
+            match Box::pin(delivery.try_claim()).await {
+                Ok(true) => {}
+                Ok(false) => continue,
+                Err(error) => break (cluster_error_reply(&error), None),
+            }
         }
         match reply {
             // A full space or node has no room for a receipt, and pops are what empties it.

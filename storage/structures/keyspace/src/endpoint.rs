@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 impl CommandEngine {
     /// The tasks that the endpoint must run.
-    pub fn endpoint_tasks(self: &Arc<Self>) -> [Task; 4] {
+    pub fn endpoint_tasks(self: &Arc<Self>) -> [Task; 5] {
         self.monitor.settings.mark_unknown();
         let sweep = with_state(self, async |engine, host| {
             engine.wait_for_settings().await?;
@@ -23,16 +23,17 @@ impl CommandEngine {
                 biased;
                 failed = engine.run_sweep(&host) => failed,
                 never = run_deadline_scans(&engine, &host) => match never {},
-                never = run_recovery(&engine, &host) => match never {},
             }
         });
         let caches = with_state(self, async |engine, host| engine.maintain_caches(&host).await);
         let receipts = with_state(self, async |engine, host| match settle_delivered(&engine, &host).await {});
+        let redelivery = with_state(self, async |engine, host| match run_recovery(&engine, &host).await {});
         [
             self.writer_task(),
             Task::on_one_node("sweep", sweep),
             Task::on_every_node("caches", caches),
             Task::on_every_node("receipts", receipts),
+            Task::on_one_node("redelivery", redelivery),
         ]
     }
 

@@ -26,18 +26,18 @@ pub(crate) use recovery::{run_recovery, settle_delivered};
 use crate::engine::CommandEngine;
 use crate::read_cache::StoreKey;
 use crate::reply::Reply;
-use crate::store::within;
 use bytes::Bytes;
+use client::{Error, Value};
 use service_host::PEER_TOPIC_PREFIX;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Recovery leaves a receipt alone for at least this long after its commit.
+/// Recovery leaves a receipt alone for at least this long after its last write.
 const ORPHAN_AGE_MIN: Duration = Duration::from_secs(4);
 
-/// A node that has taken longer to pop an item checks that it has not returned meanwhile.
-const UNCHECKED_AGE_MAX: Duration = Duration::from_secs(2);
+/// A node that has taken longer to pop an item claims it again before it replies.
+const UNCLAIMED_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The bus topic of delivery notices. The endpoint passes its messages to [`CommandEngine::record_delivery_notice`].
 pub fn delivery_topic() -> Bytes {
@@ -70,14 +70,20 @@ impl PendingDelivery {
         (reply, self.receipt.is_some().then_some(self))
     }
 
-    /// Whether recovery has returned the item while this node was paused or slow. In doubt it has not: a duplicate is better than a loss.
-    pub(crate) async fn was_returned(&self) -> bool {
-        let Some((db, key)) = self.receipt.as_ref().filter(|_| self.begun.elapsed() > UNCHECKED_AGE_MAX)
+    /// Whether the item is still this node's to send. After a pause or a slow commit, recovery may have returned it or be about to.
+    /// So the node then rewrites the receipt, on which recovery's decision is conditional.
+    ///
+    /// # Errors
+    /// Those of the client. Do not send the item; it returns to its list.
+    pub(crate) async fn try_claim(&self) -> Result<bool, Error> {
+        let Some((db, key)) = self.receipt.as_ref().filter(|_| self.begun.elapsed() > UNCLAIMED_AGE_MAX)
         else {
-            return false;
+            return Ok(true);
         };
-        let read = Box::pin(self.engine.database_client(*db).get(key));
-        matches!(within(UNCHECKED_AGE_MAX, read).await, Ok(None))
+        let keys = self.engine.database_client(*db);
+        let Some(stored) = keys.get(key).await? else { return Ok(false) };
+        let claim = keys.transaction().when(key, Value::unchanged(Some(&stored))).put(key, &stored.bytes);
+        Ok(claim.commit().await?.held)
     }
 
     /// Call it right after the reply was written to the socket.

@@ -4,6 +4,8 @@ use super::evaluation::UncommittedBatch;
 use crate::eviction::EVICTION_ROUNDS_MAX;
 use crate::key_monitor::KeyMonitor;
 use crate::quota::StoredSize;
+use crate::read_cache::StoreKey;
+use crate::receipts::RECEIPT_PREFIX;
 use crate::settings::KeyspaceSettings;
 use crate::unit::{AtomicWriteRequest, ValidatedCommand};
 use std::collections::BTreeSet;
@@ -33,8 +35,9 @@ pub(super) fn mark_growing_units(
         if unit.commands.eviction_rounds >= rounds_max {
             continue;
         }
-        let keys: BTreeSet<_> =
-            changes.iter().map(|(at, _)| at).filter(|at| settings.policy(at.0).evicts()).collect();
+        // A pop does without its receipt rather than evict.
+        let may_evict = |at: &&StoreKey| settings.policy(at.0).evicts() && !at.1.starts_with(RECEIPT_PREFIX);
+        let keys: BTreeSet<_> = changes.iter().map(|(at, _)| at).filter(may_evict).collect();
         for at in keys {
             let Some(value) = tried.effects.changes.get(at).and_then(|change| change.value.as_ref()) else {
                 continue;

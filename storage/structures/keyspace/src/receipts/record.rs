@@ -73,9 +73,10 @@ pub(super) fn split_result(result: Reply) -> (Reply, Option<Bytes>) {
     }
 }
 
-/// The id in a receipt's key.
-pub(super) fn id_of_key(key: &[u8]) -> Option<ReceiptId> {
-    ReceiptId::parse(key.strip_prefix(RECEIPT_PREFIX)?.split(|byte| *byte == b'/').next()?)
+/// The id and the list's head in a receipt's key.
+pub(super) fn split_key(key: &[u8]) -> Option<(ReceiptId, &[u8])> {
+    let mut parts = key.strip_prefix(RECEIPT_PREFIX)?.splitn(2, |byte| *byte == b'/');
+    ReceiptId::parse(parts.next()?).zip(parts.next())
 }
 
 fn return_items(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {

@@ -2,16 +2,18 @@
 
 use super::ORPHAN_AGE_MIN;
 use super::ledger::{DeliveryState, ReceiptId};
-use super::record::{RECEIPT_PREFIX, RETURN_ITEMS, id_of_key};
+use super::record::{RECEIPT_PREFIX, RETURN_ITEMS, split_key};
+use crate::available_scan::scan_available;
 use crate::engine::CommandEngine;
 use crate::footprint::group_of_key;
 use crate::peers::post_to_peers;
 use crate::reply::Reply;
 use crate::store::within;
-use crate::sweep::delete_keys;
+use crate::sweep::{delete_keys, unchanged_precondition};
 use crate::unit::ValidatedCommand;
+use crate::watch_condition::WatchCondition;
 use bytes::Bytes;
-use client::{Client, Code, Error, Range};
+use client::{Client, Code, Error, Range, WritePrecondition};
 use futures_util::future::join_all;
 use service_host::Host;
 use std::collections::BTreeMap;
@@ -33,8 +35,17 @@ const SCANNED_RECEIPTS_MAX: usize = 50_000;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Keys of receipts.
-type ReceiptKeys = BTreeMap<ReceiptId, Bytes>;
+/// A receipt as a pass has found it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct ListedReceipt {
+    id: ReceiptId,
+    key: Bytes,
+    /// The head of its list.
+    list: Bytes,
+    unchanged: WritePrecondition,
+}
+
+type ReceiptListing = BTreeMap<ReceiptId, ListedReceipt>;
 
 /// Deletes the receipts that this node has delivered. It goes on during the grace period of a shutdown.
 pub(crate) async fn settle_delivered(engine: &CommandEngine, host: &Host) -> Infallible {
@@ -72,10 +83,10 @@ async fn delete_delivered(
     Ok(())
 }
 
-/// Resolves the receipts that two consecutive passes find. One node at a time runs it; a second would do no harm.
+/// Resolves the receipts that two consecutive passes find unchanged. One node at a time runs it; a second would do no harm.
 pub(crate) async fn run_recovery(engine: &CommandEngine, host: &Host) -> Infallible {
     let databases = engine.maintenance_clients(host);
-    let mut earlier = vec![ReceiptKeys::new(); databases.len()];
+    let mut earlier = vec![ReceiptListing::new(); databases.len()];
     loop {
         for ((db, keys), earlier) in (0..).zip(&databases).zip(&mut earlier) {
             match recover_database(engine, host, (db, keys), earlier).await {
@@ -91,35 +102,45 @@ async fn recover_database(
     engine: &CommandEngine,
     host: &Host,
     (db, keys): (u16, &Client),
-    earlier: &mut ReceiptKeys,
+    earlier: &mut ReceiptListing,
 ) -> Result<(), Error> {
-    let found = list_receipts(keys).await?;
-    let previous = std::mem::replace(earlier, found);
+    let previous = std::mem::replace(earlier, list_receipts(keys).await?);
     // The last pop is undone first, which restores the list's order.
-    let orphans = Vec::from_iter(previous.into_iter().rev().filter(|(id, _)| earlier.contains_key(id)));
+    let orphans = Vec::from_iter(previous.values().rev().filter(|old| earlier.get(&old.id) == Some(old)));
     for batch in orphans.chunks(BATCH_RECEIPTS_MAX) {
-        let states = query_states(engine, host, &Vec::from_iter(batch.iter().map(|(id, _)| *id))).await;
-        let keys_in = |wanted| {
-            let receipts = batch.iter().zip(&states).filter(|(_, state)| **state == wanted);
-            Vec::from_iter(receipts.map(|((_, key), _)| key.clone()))
-        };
-        let (delivered, undelivered) = (keys_in(DeliveryState::Delivered), keys_in(DeliveryState::Unknown));
+        let states =
+            query_states(engine, host, &Vec::from_iter(batch.iter().map(|receipt| receipt.id))).await;
+        let (mut delivered, mut undelivered) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for (receipt, state) in batch.iter().zip(states) {
+            match state {
+                DeliveryState::Delivered => delivered.push(receipt.key.clone()),
+                DeliveryState::Unknown => undelivered.entry(&receipt.list).or_default().push(*receipt),
+                DeliveryState::Pending => {}
+            }
+        }
+        join_all(undelivered.into_values().map(|receipts| return_items(engine, db, receipts))).await;
         if !delivered.is_empty() {
             delete_keys(keys, &delivered).await?;
         }
-        return_items(engine, db, undelivered).await;
     }
     Ok(())
 }
 
-async fn list_receipts(keys: &Client) -> Result<ReceiptKeys, Error> {
-    let (mut pages, mut found) = (keys.scan(Range::prefix(RECEIPT_PREFIX)), ReceiptKeys::new());
-    while found.len() < SCANNED_RECEIPTS_MAX
-        && let Some(page) = pages.next_page().await?
-    {
-        // Copied, so that the page's values are freed.
-        let receipt = |key: &Bytes| Some((id_of_key(key)?, Bytes::copy_from_slice(key)));
-        found.extend(page.records.iter().filter_map(|record| receipt(&record.key)));
+/// Leaves out the groups that do not answer.
+async fn list_receipts(keys: &Client) -> Result<ReceiptListing, Error> {
+    let (mut range, mut found) = (Range::prefix(RECEIPT_PREFIX), ReceiptListing::new());
+    while let (Some(page), _) = scan_available(keys, range.clone()).await? {
+        for record in &page.records {
+            // Copied, so that the page's values are freed.
+            let key = Bytes::copy_from_slice(&record.key);
+            let Some((id, list)) = split_key(&key) else { continue };
+            let (list, unchanged) = (key.slice_ref(list), unchanged_precondition(record));
+            found.insert(id, ListedReceipt { id, key, list, unchanged });
+        }
+        range.after = page.cursor;
+        if range.after.is_none() || found.len() >= SCANNED_RECEIPTS_MAX {
+            break;
+        }
     }
     Ok(found)
 }
@@ -135,21 +156,30 @@ async fn query_states(engine: &CommandEngine, host: &Host, ids: &[ReceiptId]) ->
     states
 }
 
-async fn return_items(engine: &CommandEngine, db: u16, receipts: Vec<Bytes>) {
+/// Returns the items of one list's receipts, in their order, unless their node has claimed them meanwhile.
+async fn return_items(engine: &CommandEngine, db: u16, receipts: Vec<&ListedReceipt>) {
     let mut returned = 0;
-    for key in receipts {
-        let command = ValidatedCommand::internal(&RETURN_ITEMS, db, key);
-        match engine.execute_writes(vec![command], Vec::new()).await.and_then(|mut replies| replies.pop()) {
+    for ListedReceipt { key, unchanged, .. } in receipts {
+        let command = ValidatedCommand::internal(&RETURN_ITEMS, db, key.clone());
+        let watched = vec![((db, key.to_vec()), WatchCondition::Stored(*unchanged))];
+        match engine.execute_writes(vec![command], watched).await.and_then(|mut replies| replies.pop()) {
+            None => {}
             Some(Reply::Integer(count)) => returned += count,
-            Some(Reply::Error(error)) => tracing::debug!(%error, db, "cannot return an undelivered item yet"),
-            _ => tracing::info!(db, "an undelivered Redis item is dropped, because its list was overwritten"),
+            Some(Reply::Error(error)) => {
+                tracing::warn!(%error, db, "popped Redis items reached no client, and cannot return to their list yet");
+                break;
+            }
+            Some(_) => tracing::info!(
+                db,
+                "a popped Redis item reached no client, and its list was overwritten since"
+            ),
         }
     }
     if returned > 0 {
         tracing::info!(
             db,
             items = returned,
-            "popped Redis items reached no client, and are back in their lists"
+            "popped Redis items reached no client, and are back in their list"
         );
     }
 }

@@ -1,7 +1,7 @@
 //! Receipts against an in-memory store, and the ledger.
 
 use super::ledger::{DeliveryState, NOTICES_MAX, PROCESSES_MAX, ReceiptLedger};
-use super::record::{ITEM_BYTES_MAX, PopReceipt, RETURN_ITEMS, id_of_key, split_result};
+use super::record::{ITEM_BYTES_MAX, PopReceipt, RETURN_ITEMS, split_key, split_result};
 use crate::blocking::first_attempt;
 use crate::fake_store::{FakeStore, new_unit, split_command};
 use crate::reply::Reply;
@@ -14,7 +14,7 @@ fn pop(store: &mut FakeStore, line: &str, is_upgraded: bool) -> (Reply, Option<B
     let unit = AtomicCommandBatch::new(vec![first_attempt(&command, &[], Some(id))], Vec::new());
     let execution = store.execute_prepared(&unit, |view| view.has_large_layouts = is_upgraded);
     let (reply, key) = split_result(store.commit_execution(execution));
-    assert!(key.as_ref().is_none_or(|key| id_of_key(key) == Some(id)));
+    assert!(key.as_ref().is_none_or(|key| split_key(key).unwrap().0 == id));
     (reply, key)
 }
 
