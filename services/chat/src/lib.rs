@@ -23,9 +23,10 @@ mod socket;
 
 use rooms::RoomStore;
 use service_host::{
-    ConnectHint, ConsolePage, DataKind, Host, Listener, NavGroup, Parts, RequiredSpace, Right, Routes,
-    Service, Settings, Task, with_state,
+    ConnectHint, ConsolePage, DataKind, Host, Listener, NavGroup, Parts, RequiredSpace, RestorePlan, Right,
+    Routes, Service, Settings, Task, with_state,
 };
+use service_keyspace::RedisRestorePlan;
 use std::sync::Arc;
 
 #[doc(hidden)]
@@ -60,6 +61,10 @@ impl Service for ChatService {
                 (24 * 3_600_000, 300_000);
         }
         settings
+    }
+
+    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
+        Some(Box::new(RedisRestorePlan::new(self.name())))
     }
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {

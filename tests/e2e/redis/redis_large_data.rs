@@ -156,3 +156,36 @@ async fn check_long_keys(redis: &mut RedisConnection, other: &mut RedisConnectio
     assert!(other.reply().await == format!("{b} job"));
     assert_eq!([redis.call("FLUSHDB").await, redis.call("DBSIZE").await], ["+OK", ":0"]);
 }
+
+/// A restore over live keys replaces each collection whole, and leaves the other keys.
+#[tokio::test]
+async fn a_restore_replaces_whole_collections() {
+    let (cluster, ports) = start_redis(one_node()).await;
+    let mut redis = RedisConnection::open(&ports.address(0)).await;
+    redis.call_until("SET warm up", "+OK").await;
+    let keys = [
+        ("SADD set a b", "SADD set c", "SMEMBERS set"),
+        ("ZADD ranks 1 a 2 b", "ZADD ranks 10 a", "ZRANGEBYSCORE ranks -inf +inf WITHSCORES"),
+        ("HSET hash f 1", "HSETEX hash EX 9000 FIELDS 2 f 2 new 1", "HGETALL hash"),
+        ("RPUSH list a", "RPUSH list b", "SORT list ALPHA"),
+        ("XADD log 1 a b", "XADD log 2 c d", "XRANGE log - +"),
+        ("SETRANGE pages 2000000 v", "SETRANGE pages 9 later", "BITCOUNT pages"),
+    ];
+    let mut expected = Vec::new();
+    for (create, _, read) in keys {
+        redis.call(create).await;
+        expected.push(redis.call(read).await);
+    }
+    let backup = cluster.directory().join("backup").display().to_string();
+    cluster.flotilla(0, &["backup", "create", &backup]).await;
+    for ((_, change, read), before) in keys.iter().zip(&expected) {
+        redis.call(change).await;
+        assert_ne!(&redis.call(read).await, before, "{change}");
+    }
+    assert_eq!(redis.call("SADD other a").await, ":1");
+    cluster.flotilla(0, &["restore", &backup, "--into-existing"]).await;
+    for ((.., read), before) in keys.iter().zip(&expected) {
+        assert_eq!(&redis.call(read).await, before, "{read}");
+    }
+    assert_eq!([redis.call("HTTL hash FIELDS 1 f").await, redis.call("SMEMBERS other").await], [":-1", "a"]);
+}

@@ -1,4 +1,7 @@
-//! Restored Redis keys keep their remaining TTL, which their heads store as a deadline in cluster time.
+//! Restored Redis keys keep their remaining TTL, which their heads store as a deadline in cluster time. They replace the cluster's
+//! keys of the same name whole.
+
+mod later_items;
 
 use crate::field_deadlines::shift_field_deadlines;
 use crate::functions::catalog::CATALOG_KEY;
@@ -9,19 +12,22 @@ use crate::key_layout::{decode_head_key, is_redis_head, split_item_key};
 use crate::member_key::LONG_NAMES;
 use crate::overflow_ref::PARTS;
 use crate::settings::SETTINGS_SPACE_SUFFIX;
-use proto::{Error, FormatLevel};
-use service_host::{RestoreGap, RestorePlan};
+use futures_util::future::BoxFuture;
+use later_items::RestoredItems;
+use proto::{Error, FormatLevel, IntoError};
+use service_host::{RestoreGap, RestorePlan, RestoreTarget};
 
 /// The plan for the databases of the service `name`.
 pub struct RedisRestorePlan {
     name: &'static str,
     needs_level_4: bool,
+    items: RestoredItems,
 }
 
 impl RedisRestorePlan {
     /// The service's `name` is also the space of database 0.
     pub fn new(name: &'static str) -> Self {
-        Self { name, needs_level_4: false }
+        Self { name, needs_level_4: false, items: RestoredItems::default() }
     }
 }
 
@@ -32,6 +38,9 @@ impl RestorePlan for RedisRestorePlan {
     }
 
     fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
+        if is_restored && self.covers(space) {
+            self.items.add(space, key, value);
+        }
         self.needs_level_4 |= is_restored && space.strip_prefix(self.name) == Some(SETTINGS_SPACE_SUFFIX);
         self.needs_level_4 |= is_restored
             && self.covers(space)
@@ -46,6 +55,16 @@ impl RestorePlan for RedisRestorePlan {
 
     fn format_level(&self) -> FormatLevel {
         if self.needs_level_4 { FormatLevel::LARGE_REDIS_DATA } else { FormatLevel::FIRST }
+    }
+
+    fn merge<'a>(&'a self, target: &'a RestoreTarget) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if target.is_new {
+                Ok(())
+            } else {
+                self.items.remove_others(target).await.map_err(IntoError::into_error)
+            }
+        })
     }
 
     fn shift_times(
