@@ -126,8 +126,8 @@ fn parse_filter(rule: &Element) -> Result<LifecycleFilter, S3Error> {
 
 fn add_condition(filter: &mut LifecycleFilter, element: &Element) -> Result<(), S3Error> {
     let is_repeated = match element.name() {
-        "Prefix" if element.text().len() > KEY_BYTES_MAX || element.text().contains('\0') => {
-            return Err(S3Error::invalid_argument("Prefix", "must have at most 1024 bytes, and no NUL"));
+        "Prefix" if element.text().len() > KEY_BYTES_MAX => {
+            return Err(S3Error::invalid_argument("Prefix", "must have at most 1024 bytes"));
         }
         "Prefix" => filter.prefix.replace(text_of(element)?).is_some(),
         LARGER => filter.larger_than.replace(element.value()?).is_some(),

@@ -30,6 +30,10 @@ pub(crate) fn malformed_xml(reason: impl Display) -> S3Error {
 impl Element {
     /// Parses a document whose root element must be called `root`.
     pub(crate) fn parse(document: &[u8], root: &str) -> Result<Self, S3Error> {
+        // No reference can stand for it, so a document that is stored and sent back could not be read again.
+        if document.contains(&0) {
+            return Err(malformed_xml("it contains a NUL"));
+        }
         let mut reader = Reader::from_str(str::from_utf8(document).map_err(malformed_xml)?);
         reader.config_mut().expand_empty_elements = true;
         let mut tree = TreeBuilder::default();
@@ -168,9 +172,19 @@ mod tests {
         let deep = format!("<A>{}{}</A>", "<B>".repeat(DEPTH_MAX), "</B>".repeat(DEPTH_MAX));
         let wide = format!("<A>{}</A>", "<B/>".repeat(ELEMENTS_MAX));
         let entity = "<!DOCTYPE A [<!ENTITY e \"x\">]><A>&e;</A>";
-        for document in
-            ["", "<A>", "<A></B>", "<B/>", "<A/><A/>", "<A/>x", "<A>&e;</A>", entity, &deep, &wide]
-        {
+        for document in [
+            "",
+            "<A>",
+            "<A></B>",
+            "<B/>",
+            "<A/><A/>",
+            "<A/>x",
+            "<A>&e;</A>",
+            "<A>\0</A>",
+            entity,
+            &deep,
+            &wide,
+        ] {
             let error = Element::parse(document.as_bytes(), "A").unwrap_err();
             assert_eq!(error.code, ErrorCode::MalformedXML, "{document}");
         }
