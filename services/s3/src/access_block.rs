@@ -50,7 +50,7 @@ pub(crate) async fn put_access_block(request: &S3Request, body: Body) -> Result<
 }
 
 /// The values of [`FLAGS`]. S3's reference writes `TRUE`, and its SDKs `true`.
-fn parse_flags(document: &[u8]) -> Result<[bool; 4], S3Error> {
+pub(crate) fn parse_flags(document: &[u8]) -> Result<[bool; 4], S3Error> {
     let configuration = Element::parse(document, ROOT)?;
     configuration.allow_only(&FLAGS)?;
     let mut flags = [false; 4];

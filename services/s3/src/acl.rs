@@ -101,7 +101,7 @@ pub(crate) async fn check_may_set(request: &S3Request, key: &str, acl: Acl) -> R
     }
 }
 
-fn parse_document(document: &[u8]) -> Result<Acl, S3Error> {
+pub(crate) fn parse_document(document: &[u8]) -> Result<Acl, S3Error> {
     let unsupported = || {
         S3Error::not_implemented(format_args!(
             "ACLs other than FULL_CONTROL for {OWNER}, with or without READ for AllUsers"

@@ -31,6 +31,8 @@ mod delete;
 mod dispatch;
 mod error;
 mod form;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod headers;
 mod health;
 mod keep_alive;
@@ -62,8 +64,6 @@ mod write;
 mod xml;
 
 use dispatch::{Endpoint, handle, host_error_response};
-#[cfg(feature = "fuzzing")]
-pub use payload::fuzzing;
 use service_host::{
     ConnectHint, CustomSetting, Host, Listener, ListenerRoutes, Parts, Right, Service, Settings,
 };

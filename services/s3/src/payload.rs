@@ -5,7 +5,7 @@
 
 mod aws_chunked;
 #[cfg(feature = "fuzzing")]
-pub mod fuzzing;
+pub(crate) mod fuzzing;
 #[cfg(test)]
 mod tests;
 

@@ -5,6 +5,7 @@ mod batch;
 use key_files::fuzzing::{backup, import};
 use kvserver::fuzzing::{http, machine};
 use raftstore::fuzzing::{disk, wire};
+use service_s3::fuzzing as s3;
 
 /// A check of arbitrary bytes.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +18,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 18] = [
+pub const TARGETS: [Target; 22] = [
     Target { name: "backup", check: backup::read_entries, samples: backup::sample_entries },
     Target { name: "batch", check: batch::check, samples: batch::samples },
     Target {
@@ -51,14 +52,21 @@ pub const TARGETS: [Target; 18] = [
     },
     Target {
         name: "s3",
-        check: service_s3::fuzzing::check,
+        check: s3::check,
         samples: || {
             let chunks =
                 "4\r\n1234\r\n5;chunk-signature=ab\r\n56789\r\n0\r\nx-amz-checksum-crc32:y/Q5Jg==\r\n\r\n";
             let xml = "<?xml version=\"1.0\"?><Delete><Object><Key>a&amp;&#xA;<![CDATA[<]]></Key></Object></Delete>";
-            let policy = r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"s3:GetObject","Resource":"arn:aws:s3:::abc/a*/*g"}}"#;
-            vec![policy.into(), chunks.into(), xml.into()]
+            vec![chunks.into(), xml.into()]
         },
+    },
+    Target { name: "s3-acl", check: s3::check_acl, samples: s3::sample_acls },
+    Target { name: "s3-lifecycle", check: s3::check_lifecycle, samples: s3::sample_lifecycles },
+    Target { name: "s3-policy", check: s3::check_policy, samples: s3::sample_policies },
+    Target {
+        name: "scram",
+        check: service_kafka::fuzzing::check_scram,
+        samples: service_kafka::fuzzing::scram_samples,
     },
     Target {
         name: "syslog",

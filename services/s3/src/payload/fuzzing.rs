@@ -1,11 +1,9 @@
-//! The body of an S3 request, as XML, as a policy and in the aws-chunked encoding. How the network splits a body must not change
-//! what it decodes to.
+//! The body of an S3 request, as XML and in the aws-chunked encoding. How the network splits a body must not change what it
+//! decodes to.
 
 use super::aws_chunked::AwsChunkedDecoder;
 use crate::checksum::{Checksum, ChecksumAlgorithm};
 use crate::error::S3Error;
-use crate::lifecycle_xml::{parse_rules, write_rules};
-use crate::policy::{BucketPolicy, PolicyAction};
 use crate::xml::Element;
 use bytes::Bytes;
 
@@ -26,14 +24,5 @@ fn decode_chunks(body: &[u8], piece_bytes: usize) -> Result<(Vec<u8>, Option<Che
 /// Panics if the input shows a fault.
 pub fn check(body: &[u8]) {
     drop(Element::parse(body, "Delete"));
-    let rule = [
-        b"<LifecycleConfiguration><Rule><Status>Enabled</Status>",
-        body,
-        b"</Rule></LifecycleConfiguration>",
-    ];
-    drop(parse_rules(&rule.concat()).map(|rules| write_rules(&rules)));
-    if let Ok(policy) = BucketPolicy::parse(body, "abc") {
-        assert!(!policy.allows(PolicyAction::GetObject, "a/é.png") || policy.is_public());
-    }
     assert_eq!(decode_chunks(body, 3).ok(), decode_chunks(body, usize::MAX).ok());
 }
