@@ -127,7 +127,7 @@ struct RestoreOptions {
 }
 
 impl RestoreOptions {
-    /// `IDLETIME` and `FREQ` are checked, but no key stores its use, and `OBJECT` refuses to report it.
+    /// `IDLETIME` and `FREQ` are checked, but no key stores its use: a restored one counts as just written.
     fn parse(options: &[Bytes]) -> Result<Self, CommandError> {
         let (mut parsed, mut options, mut has_usage) = (Self::default(), options.iter(), false);
         while let Some(option) = options.next() {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 pub(crate) const OBJECT: &[(&str, &str)] = &[
     ("ENCODING <key>", "The encoding that Redis would use for the value."),
+    ("IDLETIME <key>", "Always 0."),
     ("REFCOUNT <key>", "Always 1."),
 ];
 

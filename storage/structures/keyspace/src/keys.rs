@@ -267,11 +267,8 @@ pub(crate) fn object(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
             Ok(head.map_or(Reply::Nothing, |head| Reply::bulk_from_text(object_encoding(&head))))
         }
         () if is_keyword(word, "REFCOUNT") => Ok(head.map_or(Reply::Nothing, |_| Reply::Integer(1))),
-        () if is_keyword(word, "IDLETIME") => head.map_or(Ok(Reply::Nothing), |_| {
-            reject_command(
-                "ERR OBJECT IDLETIME is not supported, because a key does not store when it was read",
-            )
-        }),
+        // Programs that were written against the releases expect a number.
+        () if is_keyword(word, "IDLETIME") => Ok(head.map_or(Reply::Nothing, |_| Reply::Integer(0))),
         () if is_keyword(word, "FREQ") => reject_command(
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
              switching between policies at runtime LRU and LFU data will take some time to adjust.",
