@@ -54,7 +54,8 @@ impl ConnectionMemory {
             ContentLocation::Memory(all) => BodySource::Memory(all.slice(from as usize..range.end as usize)),
             ContentLocation::Stored(hash) => BodySource::Stored(hash, range),
             ContentLocation::Disk(path) => BodySource::Disk(path, range),
-            ContentLocation::Cluster(ClusterFile { objects, object }) => {
+            ContentLocation::Cluster(file) => {
+                let ClusterFile { objects, object } = *file;
                 let pieces = objects.with_holder(Some(&self.holder)).download(&object, range).await?;
                 return Ok(AdmittedBody { source: BodySource::Download(pieces), _memory: None });
             }

@@ -99,7 +99,8 @@ impl ClusterFolderSite {
         let Some(object) = self.files.lookup(&self.folder.join(&path[1..])).await? else { return Ok(None) };
         let (bytes, etag, modified) =
             (object.info.size, object.info.etag.to_string(), object.info.modified_ms / 1_000);
-        let content = ContentLocation::Cluster(ClusterFile { objects: self.files.objects()?, object });
+        let content =
+            ContentLocation::Cluster(Box::new(ClusterFile { objects: self.files.objects()?, object }));
         let mut file = SiteFile::new(path, (content, bytes), None, (&etag, modified.max(since)));
         // After a deletion a URL may show an older file, so only the exact date proves that a copy is current.
         file.current_since = u64::MAX;

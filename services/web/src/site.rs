@@ -63,7 +63,7 @@ pub(crate) enum ContentLocation {
     /// In the cluster, by hash.
     Stored(String),
     Disk(PathBuf),
-    Cluster(ClusterFile),
+    Cluster(Box<ClusterFile>),
     Memory(Bytes),
 }
 
