@@ -418,6 +418,9 @@ async fn put_keys(
         {
             continue;
         }
+        if let Some(prefix) = contents.replaced_prefix(space, &place.key) {
+            run.delete_prefix(home, prefix).await?;
+        }
         let value = contents.shifted(space, &place.key, value, gap);
         let is_numbered = numbered
             .iter()

@@ -6,7 +6,7 @@
 use crate::backup::{EntrySortKey, random_u64};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
-use client::{Client, Code, Error, Transaction, TransactionCommitResult, Value, WritePrecondition};
+use client::{Client, Code, Error, Range, Transaction, TransactionCommitResult, Value, WritePrecondition};
 use futures_util::future::try_join_all;
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,9 @@ use service_cli::Failure;
 pub(super) use service_host::RESTORE_SPACE as SPACE;
 use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget};
 use std::time::Duration;
+
+/// The most keys deleted in one transaction.
+const DELETED_KEYS_MAX: u32 = 500;
 
 const KEY: &str = "note";
 
@@ -162,6 +165,20 @@ impl RestoreOwnershipClaim {
     pub(super) fn target(&self, client: &Client, gap: RestoreGap) -> RestoreTarget {
         let run = self.clone();
         RestoreTarget::new(client.clone(), gap, move |transaction| run.fence(transaction))
+    }
+
+    /// Deletes the keys with `prefix` in the space of `keys`.
+    ///
+    /// # Errors
+    /// If the cluster fails, or another run has taken over.
+    pub(super) async fn delete_prefix(&self, keys: &Client, prefix: Vec<u8>) -> Result<(), Failure> {
+        let mut pages = keys.scan(Range { page_records: DELETED_KEYS_MAX, ..Range::prefix(prefix) });
+        while let Some(page) = pages.next_page().await? {
+            let removal =
+                page.records.iter().fold(keys.transaction(), |removal, record| removal.delete(&record.key));
+            check_not_superseded(self.fence(removal).commit().await)?;
+        }
+        Ok(())
     }
 
     /// Takes over the restore; the previous run fails at its next checkpoint.

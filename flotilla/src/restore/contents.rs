@@ -158,6 +158,10 @@ impl RestoreContents {
         plans.find_map(|plan| Some(PutGuard { key: plan.guard_key(&space.name, key, value)?, plan }))
     }
 
+    pub(super) fn replaced_prefix(&self, space: &RestoredSpace, key: &[u8]) -> Option<Vec<u8>> {
+        space.plans.iter().find_map(|index| self.plans[*index].replaced_prefix(&space.name, key))
+    }
+
     /// The value to write for a key.
     pub(super) fn shifted(
         &self,

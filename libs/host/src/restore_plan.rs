@@ -46,6 +46,12 @@ pub trait RestorePlan: Send + Sync + 'static {
         false
     }
 
+    /// For a key outside the stages: a prefix that sorts after it, and whose keys in the cluster are parts of the value that it replaces.
+    /// They are deleted right before it is written. [`merge`](Self::merge) has run by then.
+    fn replaced_prefix(&self, _space: &str, _key: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
     /// Moves the times in a key's value from the backup's moment to the restore's.
     ///
     /// # Errors

@@ -62,9 +62,13 @@ impl RestorePlan for RedisRestorePlan {
             if target.is_new {
                 Ok(())
             } else {
-                self.items.remove_others(target).await.map_err(IntoError::into_error)
+                self.items.find_grown(&target.client).await.map_err(IntoError::into_error)
             }
         })
+    }
+
+    fn replaced_prefix(&self, space: &str, key: &[u8]) -> Option<Vec<u8>> {
+        self.items.grown_prefix(space, key)
     }
 
     fn shift_times(

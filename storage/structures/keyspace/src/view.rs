@@ -624,6 +624,6 @@ impl<'a> TxnView<'a> {
     }
 }
 
-fn item_key_prefix(place: &[u8], id: u64) -> Vec<u8> {
+pub(crate) fn item_key_prefix(place: &[u8], id: u64) -> Vec<u8> {
     [place, &[0], &id.to_be_bytes()].concat()
 }
