@@ -5,7 +5,7 @@
 
 use crate::arguments::{is_keyword, parse_integer};
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
-use crate::hashes::field_order::FieldOrder;
+use crate::hashes::field_order::{FieldOrder, ORDERED_FIELDS_MAX};
 use crate::limits::check_length;
 use crate::member_key::{NAMES, load_names, read_members};
 use crate::reply::Reply;
@@ -80,10 +80,13 @@ impl ScanRequest {
         let (Some(of), Ok(from)) = (of, u32::try_from(self.cursor)) else {
             return Ok(Self::page_reply(0, Vec::new()));
         };
-        let (mut found, next) = match of.meta.field_order.as_ref().is_some_and(FieldOrder::is_compact) {
-            true => (read_members(view, of, usize::MAX)?, 0),
-            false => self.read_page(view, of, from)?,
-        };
+        // A node of an earlier release may have grown a restored hash without dropping its order.
+        let is_small = of.item_count() <= ORDERED_FIELDS_MAX;
+        let (mut found, next) =
+            match is_small && of.meta.field_order.as_ref().is_some_and(FieldOrder::is_compact) {
+                true => (read_members(view, of, usize::MAX)?, 0),
+                false => self.read_page(view, of, from)?,
+            };
         found.retain(|(name, _)| self.matches_pattern(name));
         if !self.has_flag {
             view.load_values(of, found.iter_mut().map(|(_, stored)| stored))?;

@@ -18,6 +18,7 @@ use service_recipes::bad_request;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
@@ -85,6 +86,8 @@ pub(crate) struct SettingsStore {
     current: watch::Sender<SettingsCopy>,
     /// Keeps an older read from replacing a newer one.
     reloading: Mutex<()>,
+    /// Whether a read of the record has succeeded. Until then, the copy may be a guess or a stale peer's.
+    has_read: AtomicBool,
 }
 
 impl KeyspaceSettings {
@@ -143,6 +146,7 @@ impl SettingsStore {
             space,
             current: watch::Sender::new(SettingsCopy::of_record(None)),
             reloading: Mutex::default(),
+            has_read: AtomicBool::new(false),
         }
     }
 
@@ -208,6 +212,7 @@ impl SettingsStore {
         let _turn = self.reloading.lock().await;
         let copy = SettingsCopy::of_record(self.read_record().await?.as_ref());
         self.current.send_if_modified(|current| std::mem::replace(current, copy) != copy);
+        self.has_read.store(true, Relaxed);
         Ok(())
     }
 
@@ -271,7 +276,7 @@ impl SettingsStore {
         }
     }
 
-    /// Gets the first copy if the record cannot be read.
+    /// Follows the peers until the record can be read.
     async fn learn_during_outage(&self, host: &Host) -> Infallible {
         let mut rounds = 0;
         while !self.is_known_within(GROUP_TIMEOUT).await {
@@ -284,6 +289,10 @@ impl SettingsStore {
                 self.adopt_if_newer(SettingsCopy::of_record(None));
             }
             rounds += 1;
+        }
+        while !self.has_read.load(Relaxed) {
+            sleep(GROUP_TIMEOUT).await;
+            self.copy_from_peers(host).await;
         }
         pending().await
     }

@@ -14,7 +14,7 @@ use service_recipes::stable_hash;
 use std::collections::BTreeMap;
 
 /// Redis' defaults for `hash-max-listpack-entries` and `hash-max-listpack-value`.
-const ORDERED_FIELDS_MAX: usize = 512;
+pub(crate) const ORDERED_FIELDS_MAX: usize = 512;
 const COMPACT_BYTES_MAX: usize = 64;
 
 /// Precedes the order in a head.
