@@ -117,6 +117,7 @@ def check_import(run_import, source, target, values):
     if supports(source, "fcall"):
         source.function_load("#!lua name=imported\nredis.register_function('imported', function() return 7 end)")
         run_import("--db", "13")
+        assert "function libraries: 1, refused: 0" in run_import("--db", "13").stdout, "an equal library is no conflict"
         assert target.fcall("imported", 0) == 7
         target.function_delete("imported")
 
@@ -167,8 +168,12 @@ def relay(port, after_bytes, interrupt):
 
 def check_tls_and_failures(binary, program):
     with Cluster(binary, {name: free_port() for name in ["http", "peer", "redis"]}, size=1) as cluster:
-        subprocess.run([cluster.binary, "cert", cluster.folder / "certs", "n=127.0.0.1"], capture_output=True, check=True)
-        authority, certificate, key = (str(cluster.folder / f"certs/{name}.pem") for name in ["authority", "n", "n-key"])
+        subprocess.run(
+            [cluster.binary, "cert", cluster.folder / "certs", "n=127.0.0.1"], capture_output=True, check=True
+        )
+        authority, certificate, key = (
+            str(cluster.folder / f"certs/{name}.pem") for name in ["authority", "n", "n-key"]
+        )
         tls = ["tls.mode=accept", f"tls.authority={authority}", f"tls.certificate={certificate}", f"tls.key={key}"]
         cluster.start_test_nodes(tls, tokens="required")
         source_port, target_port = free_port(), cluster.port_of("redis")
@@ -205,6 +210,17 @@ def check_tls_and_failures(binary, program):
             assert cluster.nodes[1].pid != first_pid
             assert_copied(pattern)
 
+        plain = [
+            binary,
+            "redis",
+            "import",
+            f"redis://127.0.0.1:{source_port}",
+            "--to",
+            f"redis://127.0.0.1:{target_port}",
+        ]
+        errors = subprocess.run(plain, capture_output=True, text=True, check=False).stderr
+        assert "the source at" in errors and "use rediss://" in errors, errors
+
         def outlive_key():
             wait_for("the key expires", lambda: not source.exists("brief"))
 
@@ -212,6 +228,12 @@ def check_tls_and_failures(binary, program):
         source.pexpire("brief", 1_500)
         run_import("brief", (source_port, relay(target_port, 400_000, outlive_key)))
         wait_for("the copy expires", lambda: not target.exists("brief"))
+
+        cluster.command("space", "set", "redis", "--bytes-max", "1MiB")
+        target.flushdb()
+        target.config_set("maxmemory-policy", "allkeys-lru")
+        source.mset({f"cached {index}": random.randbytes(50_000) for index in range(100)})
+        wait_for("a warning of evicted keys", lambda: "has evicted keys" in run_import("cached *").stderr)
 
         # More than the sockets' buffers hold.
         source.set("huge", random.randbytes(32 << 20))

@@ -100,8 +100,14 @@ fn copy_all(
 ) -> Result<(), Failure> {
     for &db in databases {
         target.select(db)?;
+        let evicted = target.evicted_keys()?;
         source.dump_keys(db, &args.pattern, |key| target.write(key))?;
         target.flush()?;
+        if target.evicted_keys()? != evicted {
+            write_stderr(&format!(
+                "the target has evicted keys meanwhile, so database {db} may lack some that were copied: compare DBSIZE, and raise its quota\n"
+            ))?;
+        }
     }
     source.libraries()?.iter().try_for_each(|(name, code)| target.load_library(name, code, args.replace))
 }

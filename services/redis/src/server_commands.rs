@@ -135,14 +135,19 @@ async fn wall_ms(node: &RedisNodeState) -> Result<u64, CommandError> {
 /// Accepts an access token as any user's password. Without tokens the default user may give any password, as in a Redis that
 /// sets none.
 fn authenticate(caller: &mut ConnectionContext, user: &[u8], token: &[u8]) -> Result<(), CommandError> {
-    let is_right = match caller.pass.is_asked() {
-        true => std::str::from_utf8(token).is_ok_and(|token| caller.pass.show(token).is_ok()),
-        false => user == DEFAULT_USER,
-    };
+    let shown = caller.pass.is_asked().then(|| caller.pass.show(&String::from_utf8_lossy(token)));
     caller.channels = caller.pass.caller().topic_scope();
-    match is_right {
-        true => Ok(()),
-        false => reject_command("WRONGPASS invalid username-password pair or user is disabled."),
+    match shown {
+        Some(Ok(())) => Ok(()),
+        None if user == DEFAULT_USER => Ok(()),
+        Some(Err(error)) if error.code == client::Code::Forbidden => {
+            reject_command(format!("WRONGPASS {}", error.message))
+        }
+        // The node has not read the tokens yet, and the client should try again.
+        Some(Err(error)) if error.code == client::Code::Unavailable => {
+            reject_command(format!("LOADING {}", error.message))
+        }
+        _ => reject_command("WRONGPASS invalid username-password pair or user is disabled."),
     }
 }
 

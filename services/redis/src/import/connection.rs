@@ -43,6 +43,19 @@ impl RedisServer {
         Ok(Self { side, client: client.map_err(Failure::from_error)? })
     }
 
+    /// The first connection.
+    pub(super) fn open(&self, timeout: Duration) -> Result<Connection, Failure> {
+        let is_plain = matches!(self.client.get_connection_info().addr(), ConnectionAddr::Tcp(..));
+        let connection =
+            self.connect(timeout).and_then(|mut open| redis::cmd("PING").exec(&mut open).map(|()| open));
+        connection.map_err(|error| match self.failure(&error) {
+            failure if is_plain && error.is_connection_dropped() && !error.is_connection_refusal() => {
+                Failure::Failed(format!("{failure}; if it requires TLS, use rediss://"))
+            }
+            failure => failure,
+        })
+    }
+
     pub(super) fn connect(&self, timeout: Duration) -> RedisResult<Connection> {
         let connection = self.client.get_connection_with_timeout(timeout)?;
         connection.set_read_timeout(Some(timeout))?;

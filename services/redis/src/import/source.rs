@@ -42,7 +42,7 @@ impl DumpedKey {
 
 impl ImportSource {
     pub(super) fn connect(server: RedisServer, timeout: Duration) -> Result<Self, Failure> {
-        Ok(Self { connection: server.connect(timeout).map_err(|error| server.failure(&error))?, server })
+        Ok(Self { connection: server.open(timeout)?, server })
     }
 
     fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Failure> {
@@ -114,16 +114,25 @@ impl ImportSource {
 
     /// The name and code of each function library. Redis has them from 7.0.
     pub(super) fn libraries(&mut self) -> Result<Vec<(String, Vec<u8>)>, Failure> {
-        let parse = |mut library: HashMap<String, Value>| {
-            let mut field = |name| library.remove(name).unwrap_or(Value::Nil);
-            Ok((from_redis_value(field("library_name"))?, from_redis_value(field("library_code"))?))
-        };
-        let listed = cmd("FUNCTION").arg(("LIST", "WITHCODE")).query::<Vec<_>>(&mut self.connection);
-        match listed.and_then(|libraries| libraries.into_iter().map(parse).collect()) {
+        match list_libraries(&mut self.connection, "*") {
             Err(error) if error.detail().is_some_and(|detail| detail.starts_with("unknown command")) => {
                 Ok(Vec::new())
             }
             result => result.map_err(|error| self.server.failure(&error)),
         }
     }
+}
+
+/// The name and code of each library whose name matches `pattern`.
+pub(super) fn list_libraries(
+    connection: &mut Connection,
+    pattern: &str,
+) -> RedisResult<Vec<(String, Vec<u8>)>> {
+    let parse = |mut library: HashMap<String, Value>| {
+        let mut field = |name| library.remove(name).unwrap_or(Value::Nil);
+        Ok((from_redis_value(field("library_name"))?, from_redis_value(field("library_code"))?))
+    };
+    let listed: Vec<_> =
+        cmd("FUNCTION").arg(("LIST", "LIBRARYNAME", pattern, "WITHCODE")).query(connection)?;
+    listed.into_iter().map(parse).collect()
 }

@@ -1,9 +1,9 @@
 //! Writes imported keys to the cluster. Every step replaces whole keys, so it can be repeated after an unknown outcome.
 
 use super::connection::RedisServer;
-use super::source::DumpedKey;
+use super::source::{DumpedKey, list_libraries};
 use bytes::Bytes;
-use redis::{Cmd, Connection, RedisError, RedisResult, Value, cmd};
+use redis::{Cmd, Connection, InfoDict, RedisError, RedisResult, Value, cmd};
 use service_cli::Failure;
 use service_cli::output::write_stderr;
 use service_keyspace::{CommandError, VALUE_BYTES_MAX, dump_to_commands};
@@ -36,7 +36,7 @@ pub(super) struct ImportTarget {
 
 impl ImportTarget {
     pub(super) fn connect(server: RedisServer, timeout: Duration) -> Result<Self, Failure> {
-        let connection = server.connect(timeout).map_err(|error| server.failure(&error))?;
+        let connection = server.open(timeout)?;
         Ok(Self { server, timeout, connection, db: 0, batch: Vec::new(), keys: 0, libraries: 0, refused: 0 })
     }
 
@@ -48,6 +48,16 @@ impl ImportTarget {
     pub(super) fn has_keys(&mut self, db: u16) -> Result<bool, Failure> {
         self.select(db)?;
         Ok(self.retry(|connection| cmd("RANDOMKEY").query::<Value>(connection))? != Value::Nil)
+    }
+
+    /// How many keys the node has evicted from any database; `None` if the selected one never evicts.
+    pub(super) fn evicted_keys(&mut self) -> Result<Option<u64>, Failure> {
+        self.retry(|connection| {
+            let (_, policy): (String, String) =
+                cmd("CONFIG").arg(("GET", "maxmemory-policy")).query(connection)?;
+            let info: InfoDict = cmd("INFO").arg("stats").query(connection)?;
+            Ok(info.get("evicted_keys").filter(|_| policy != "noeviction"))
+        })
     }
 
     /// A small key is written by the next [`Self::flush`] at the latest.
@@ -100,8 +110,13 @@ impl ImportTarget {
 
     pub(super) fn load_library(&mut self, name: &str, code: &[u8], replaces: bool) -> Result<(), Failure> {
         let load = cmd("FUNCTION").arg("LOAD").arg(replaces.then_some("REPLACE")).arg(code).take();
-        let refusal =
-            self.retry(|connection| run_pipeline(connection, [load.clone()].into_iter()))?.pop().flatten();
+        let refusal = self.retry(|connection| {
+            // As after the import of another database.
+            if list_libraries(connection, name)?.iter().any(|(_, loaded)| loaded == code) {
+                return Ok(None);
+            }
+            Ok(run_pipeline(connection, [load.clone()].into_iter())?.pop().flatten())
+        })?;
         self.libraries += u64::from(refusal.is_none());
         refusal.map_or(Ok(()), |why| self.report_refusal(&format!("library {name}"), &why))
     }
@@ -181,7 +196,7 @@ fn expected_length(commands: &[Vec<Bytes>]) -> Option<(&'static str, RangeInclus
 /// Not a timeout: a node that only hangs would later run the commands that it holds, amid their repetition.
 fn is_transient(error: &RedisError) -> bool {
     error.is_io_error() && !error.is_timeout()
-        || matches!(error.code(), Some("TRYAGAIN" | "CLUSTERDOWN" | "UNCERTAIN" | "BUSY"))
+        || matches!(error.code(), Some("TRYAGAIN" | "CLUSTERDOWN" | "UNCERTAIN" | "BUSY" | "LOADING"))
 }
 
 /// Why each command was refused, if it was. An error that is not the command's own fails the pipeline, once all have ended.
