@@ -129,12 +129,12 @@ async fn members_are_capped_for_each_token(broker: &Broker) {
     assert_eq!(join(&mut greedy, "j8").await.0, GROUP_MAX_SIZE_REACHED);
     for (kafka, code) in [(&mut greedy, GROUP_MAX_SIZE_REACHED), (&mut other, 0)] {
         assert_eq!(
-            kafka.call(68, 0, consumer_join_request("modern", "plain")).await.split_off(5).get_i16(),
+            kafka.call(68, 0, consumer_join_request("modern", "", "plain")).await.split_off(5).get_i16(),
             code
         );
     }
     // The group's charge covers this member, but not its partitions.
-    let mut response = greedy.call(68, 0, consumer_join_request("modern", "wide")).await;
+    let mut response = greedy.call(68, 0, consumer_join_request("modern", "", "wide")).await;
     assert_eq!(response.split_off(5).get_i16(), GROUP_MAX_SIZE_REACHED);
     assert_eq!(join(&mut other, "j9").await.0, MEMBER_ID_REQUIRED);
     assert_eq!(greedy.call(13, 0, EncodedFields::default().string("j0").string(&member)).await.get_i16(), 0);

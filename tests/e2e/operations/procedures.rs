@@ -7,6 +7,7 @@
 mod backups;
 mod disasters;
 mod installation;
+mod kafka;
 mod kinds;
 mod ledger;
 mod nodes;
@@ -119,7 +120,9 @@ async fn the_upgrade_loses_nothing() {
     };
     ledger.verify_and_write(&installation, "starting the new build").await;
     kinds::check_s3_refusals(&installation).await;
+    kafka::check_unfinished_upgrade(&installation).await;
     installation.command(&["upgrade", "finish"]).await;
+    kafka::await_cluster_id(&installation).await;
     ledger.verify_and_write(&installation, "finishing the upgrade").await;
     ledger.verify(&installation, "writing at the new level").await;
 }

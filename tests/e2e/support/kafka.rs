@@ -1,5 +1,7 @@
 //! A Kafka client that shares no code with the broker, and can send what no stock client would. It speaks mostly classic versions.
 
+mod scram;
+
 use bytes::{Buf, Bytes};
 use tests::TEST_TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -30,6 +32,11 @@ impl EncodedFields {
 
     pub fn string(self, text: &str) -> Self {
         self.i16(text.len() as i16).raw(text.as_bytes())
+    }
+
+    /// A string of the flexible versions, shorter than 127 bytes.
+    pub fn compact_string(self, text: &str) -> Self {
+        self.raw(&[text.len() as u8 + 1]).raw(text.as_bytes())
     }
 
     pub fn bytes(self, bytes: &[u8]) -> Self {
@@ -102,11 +109,14 @@ pub fn sasl_frames(token: &str) -> Vec<u8> {
 }
 
 /// The body of a ConsumerGroupHeartbeat v0 that joins, behind the header's tagged fields. The error code is at byte 5 of the response.
-pub fn consumer_join_request(group: &str, topic: &str) -> EncodedFields {
-    let compact = |text: &str| [&[text.len() as u8 + 1], text.as_bytes()].concat();
-    let member =
-        EncodedFields::default().raw(&[0]).raw(&compact(group)).raw(&compact("")).i32(0).raw(&[0, 0]);
-    member.i32(60_000).raw(&[2]).raw(&compact(topic)).raw(&[0, 1, 0])
+pub fn consumer_join_request(group: &str, member_id: &str, topic: &str) -> EncodedFields {
+    let member = EncodedFields::default()
+        .raw(&[0])
+        .compact_string(group)
+        .compact_string(member_id)
+        .i32(0)
+        .raw(&[0, 0]);
+    member.i32(60_000).raw(&[2]).compact_string(topic).raw(&[0, 1, 0])
 }
 
 /// The body of Produce v3 for partition 0.
@@ -187,6 +197,11 @@ impl RawClient {
         Self(TcpStream::connect(address).await.expect("the port is open"))
     }
 
+    /// `None` if the port is closed.
+    pub async fn try_connect(address: &str) -> Option<Self> {
+        TcpStream::connect(address).await.ok().map(Self)
+    }
+
     /// The error code of SaslAuthenticate, if it fails.
     pub async fn authenticate(address: &str, token: &str) -> Result<Self, i16> {
         let mut client = Self::connect(address).await;
@@ -226,6 +241,12 @@ impl RawClient {
     pub async fn call(&mut self, key: i16, version: i16, body: EncodedFields) -> Bytes {
         self.send(&body.frame(key, version, 7)).await;
         self.receive(7).await
+    }
+
+    /// `None` if the broker closes the connection.
+    pub async fn try_call(&mut self, key: i16, version: i16, body: EncodedFields) -> Option<Bytes> {
+        self.0.write_all(&body.frame(key, version, 7)).await.ok()?;
+        Some(self.next_frame().await?.split_off(4))
     }
 
     pub async fn produce(&mut self, topic: &str, batch: &[u8]) -> (i16, i64) {

@@ -1,5 +1,6 @@
 //! A cluster as its operator and its clients see it: commands, HTTP requests and credentials.
 
+use super::kafka;
 use crate::support::s3::S3Key;
 use crate::support::{Api, ChildExt, NodeExt, Reply, RunExt, flotilla, require_tokens};
 use bytes::Bytes;
@@ -62,6 +63,7 @@ impl Installation {
             "access.tokens=required".into(),
             "access.public=balancer".into(),
         ]);
+        shape.settings.extend(shape.program.path.is_none().then(|| kafka::LONG_SESSIONS.into()));
         let mut cluster = Cluster::prepare(&shape);
         let admin = require_tokens(&mut cluster).await;
         let mut installation = Self {
@@ -93,11 +95,13 @@ impl Installation {
         self.command(&["node", "dead-after", "5s"]).await;
     }
 
-    /// Gives the clients a new token, with its derived S3 key and a chosen one.
+    /// Gives the clients a new token, with its derived S3 key, a chosen one and a chosen Kafka login.
     pub async fn create_credentials(&mut self, name: &str) {
         let chosen = (self.format_level().await >= 4).then(|| self.write_chosen_key(name));
         let mut words = vec!["token", "create", name, "--role", "admin", "--s3"];
         words.extend(chosen.iter().flat_map(|(_, file)| ["--s3-key-from", file]));
+        let login_file = chosen.is_some().then(|| kafka::write_login_file(self, name));
+        words.extend(login_file.iter().flat_map(|file| ["--kafka-login-from", file]));
         let printed = self.command(&words).await;
         let variable = |name: &str| {
             let value = printed.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
@@ -131,7 +135,7 @@ impl Installation {
 
     /// Turns on the services that are off by default, on ports of the node's own.
     pub fn enable_services(&mut self, id: u64) {
-        for service in ["s3", "balancer", "chat", "pubsub", "redis"] {
+        for service in ["s3", "balancer", "chat", "pubsub", "redis", "kafka"] {
             self.service_addresses.insert((id, service), self.cluster.node(id).enable(service));
         }
     }

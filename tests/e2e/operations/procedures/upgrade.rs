@@ -1,6 +1,7 @@
 //! `docs/upgrading.md`: with the previous release's program, or from the data directories that it wrote.
 
 use super::installation::{Credentials, Installation};
+use super::kafka;
 use super::ledger::Ledger;
 use super::nodes;
 use crate::support::s3::S3Key;
@@ -35,6 +36,9 @@ pub async fn upgrade_there_and_back(old: Program) -> (Installation, Ledger) {
             ledger.compare(&installation, &format!("n{id} changed its build")).await;
             installation.command(&["status", "--timeout", "20s"]).await;
         }
+    }
+    for id in installation.node_ids() {
+        nodes::restart(&mut installation, id, |cluster| cluster.node(id).set(kafka::LONG_SESSIONS)).await;
     }
     (installation, ledger)
 }

@@ -166,7 +166,7 @@ async fn kafka_error_code(address: &str, token: &str, api: &str, name: &str, now
         "DescribeConfigs" => (32, 0, fields.i32(1).raw(&[2]).string(name).i32(-1), 8),
         "AlterConfigs" => (33, 0, fields.i32(1).raw(&[2]).string(name).i32(0).raw(&[1]), 8),
         "CreatePartitions" => (37, 0, fields.topic(name, 2).i32(-1).i32(timeout_ms).raw(&[1]), 4 + topic),
-        "ConsumerGroupHeartbeat" => (68, 0, consumer_join_request(name, name), 5),
+        "ConsumerGroupHeartbeat" => (68, 0, consumer_join_request(name, "", name), 5),
         "DeleteGroups" => (42, 0, fields.i32(1).string(name), 4 + topic),
         _ => panic!("unknown API: {api}"),
     };

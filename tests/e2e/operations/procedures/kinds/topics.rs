@@ -1,8 +1,9 @@
 //! A topic with the default retention: one partition that is sealed into chunks, one that stays in keys, a group's offsets,
-//! and what groups take of their token's quota.
+//! and what groups take of their token's quota. From format level 4 on, each round also adds a member to a Kafka group.
 
 use super::kind::{Items, Kind, content, list, text};
 use crate::operations::procedures::installation::{Installation, send_successfully};
+use crate::operations::procedures::kafka;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
@@ -50,8 +51,10 @@ impl Kind for Topics {
             items.push(("the group's offsets".into(), next.join(",").into()));
             to.send(&format!("PUT {TOPIC}/groups/round-{round}"), json!({"next": "0:0"}).to_string()).await;
             let quota = read_group_quota(to).await;
-            if round == 0 && to.format_level().await >= 4 {
-                assert_eq!(quota.len(), 3, "two charges and their sum: {quota:?}");
+            if to.format_level().await >= 4 {
+                assert!(round > 0 || quota.len() == 3, "two charges and their sum: {quota:?}");
+                kafka::join_group(to, &format!("member-{round}"), "orders").await;
+                items.push(read_kafka_group(to).await.expect("the group has a member"));
             }
             items.extend(quota);
             items
@@ -79,6 +82,9 @@ impl Kind for Topics {
                 list(&group["offsets"]).iter().map(|it| format!("{}:{}", it["partition"], it["offset"]));
             items.push(("the group's offsets".into(), Vec::from_iter(offsets).join(",").into()));
             items.extend(read_group_quota(from).await);
+            if from.format_level().await >= 4 {
+                items.extend(read_kafka_group(from).await);
+            }
             items
         })
     }
@@ -88,6 +94,10 @@ impl Kind for Topics {
             async move { at.send("GET /v1/spaces/flotilla-log/kv?limit=1000", "").await.len() < 256 << 10 },
         )
     }
+}
+
+async fn read_kafka_group(from: &Installation) -> Option<(String, Vec<u8>)> {
+    Some(("the Kafka group".into(), kafka::describe_group(from).await?.into()))
 }
 
 /// Each token's usage, and the charges that a token pays. Their times are left out, because a restore changes them.
