@@ -1,4 +1,4 @@
-"""A Celery application that is configured for Sentinel. `python celery_app.py COUNT` enqueues its jobs."""
+"""A Celery application that is configured for Sentinel. `python celery_app.py FIRST END` enqueues the jobs with these numbers."""
 
 import json
 import os
@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 from celery import Celery
+from kombu.transport.redis import QoS
 
 TOKEN = os.environ["TOKEN"]
 app = Celery(
@@ -20,6 +21,26 @@ app.conf.broker_transport_options = {
 app.conf.update(task_acks_late=True, worker_prefetch_multiplier=1)
 
 
+def note_failures(method, file: str, message_of):
+    """Writes the job's number to `file` if the method fails, and changes nothing else."""
+
+    def observed(qos, *arguments):
+        message = message_of(qos, *arguments)
+        try:
+            return method(qos, *arguments)
+        except Exception:
+            with Path(file).open("a") as failures:
+                failures.write(message.headers["argsrepr"].strip("(,)") + "\n")
+            raise
+
+    return observed
+
+
+# Celery stores a job that it has popped with a second command, and drops the job if that fails.
+QoS.append = note_failures(QoS.append, "celery.dropped", lambda _qos, message, _tag: message)
+QoS.ack = note_failures(QoS.ack, "celery.unacknowledged", QoS.get)
+
+
 @app.task(name="record")
 def record(number: int) -> None:
     with Path("celery.runs").open("a") as runs:
@@ -29,5 +50,5 @@ def record(number: int) -> None:
 
 
 if __name__ == "__main__":
-    for job in range(int(sys.argv[1])):
+    for job in range(int(sys.argv[1]), int(sys.argv[2])):
         record.delay(job)

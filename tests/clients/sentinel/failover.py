@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import redis
+from applications import JOB_DATABASES, WORKER_THREADS, JobApplications
 from harness import TIMEOUT_S, Cluster, RelayedCluster, retry, wait_for
 
 HERE = Path(__file__).resolve().parent
@@ -32,7 +33,6 @@ WRITERS = {
 }
 # A connection's ID, divided by this, is its node.
 IDS_PER_NODE = 10**12
-WORKER_THREADS = {"sidekiq": 2, "celery": 1}
 
 
 class Deployment:
@@ -52,8 +52,6 @@ class Deployment:
             "TOKEN": self.token,
             "TIMEOUT_S": "0.5" if limit_s else "5",
             "CA_FILE": str(authority or ""),
-            "PYTHONPATH": str(HERE),
-            "C_FORCE_ROOT": "1",
         }
         self.wait_for_agreement()
         # For each client, the time and the node of each write.
@@ -159,61 +157,37 @@ class Deployment:
                 message = next(messages)
                 assert message["type"] == kind and message["data"] in expected, message
 
-    def jobs(self, is_fetching: bool = False) -> None:
-        """Kills the master under Sidekiq and Celery, while all their threads are within a job, or while they fetch jobs."""
-        folder, nodes, count = self.cluster.folder, self.cluster.nodes, 20 if is_fetching else 10
-
-        def runs(name: str) -> list[int]:
-            return [int(number) for number in (folder / f"{name}.runs").read_text().split()]
+    def jobs(self) -> None:
+        """Kills the master under Sidekiq and Celery, while all their threads are within a job."""
+        applications, nodes, jobs = JobApplications(self.cluster, self.environment), self.cluster.nodes, range(10)
 
         def kill(node: int) -> None:
-            if is_fetching:
-                (folder / "gate").touch()
-                wait_for("the workers to be busy", lambda: any(len(runs(name)) > 3 for name in WORKER_THREADS))
             nodes[node].stop()
-            (folder / "gate").touch()
+            applications.open_gate()
 
         def restart_when_done(node: int) -> None:
-            def is_done(name: str) -> bool:
-                return count - 1 in runs(name) and len(set(runs(name))) >= count - is_fetching * WORKER_THREADS[name]
-
-            wait_for(lambda: f"all jobs: {list(map(runs, WORKER_THREADS))}", lambda: all(map(is_done, WORKER_THREADS)))
+            wait_for(
+                lambda: f"all jobs: {list(map(applications.runs, WORKER_THREADS))}",
+                lambda: all(set(applications.runs(name)) == set(jobs) for name in WORKER_THREADS),
+            )
             nodes[node].restart()
 
-        (folder / "gate").unlink(missing_ok=True)
-        for db, name in enumerate(WORKER_THREADS, 1):
-            (folder / f"{name}.runs").write_text("")
+        for name, db in JOB_DATABASES.items():
             self.connect(1, db).flushdb()
-        for producer in (["ruby", HERE / "sidekiq_app.rb"], [sys.executable, HERE / "celery_app.py"]):
-            subprocess.run([*producer, str(count)], env=self.environment, check=True, timeout=TIMEOUT_S)
-        sidekiq = ["sidekiq", "--require", HERE / "sidekiq_app.rb", "--concurrency", str(WORKER_THREADS["sidekiq"])]
-        celery = [
-            sys.executable,
-            "-m",
-            "celery",
-            "--app=celery_app",
-            "worker",
-            "--pool=solo",
-            "--concurrency=1",
-            "--without-mingle",
-        ]
-        workers = [self.cluster.start(*command, env=self.environment) for command in (sidekiq, celery)]
+            applications.enqueue(name, jobs)
+        workers = applications.start_workers()
         wait_for(
             "each thread to have a job",
-            lambda: all(len(runs(name)) == threads for name, threads in WORKER_THREADS.items()),
+            lambda: all(len(applications.runs(name)) == threads for name, threads in WORKER_THREADS.items()),
         )
         self.fail_master("killed", kill, restart_when_done)
         for name, worker in zip(WORKER_THREADS, workers, strict=True):
             worker.stop()
-            repeated = [number for number, times in Counter(runs(name)).items() if times > 1]
-            print(f"{name}: {len(set(runs(name)))} of {count} jobs ran, {len(repeated)} of them twice", flush=True)
+            repeated = [number for number, times in Counter(applications.runs(name)).items() if times > 1]
+            print(f"{name}: all {len(jobs)} jobs ran, {len(repeated)} of them twice", flush=True)
             # As with Redis, Celery repeats a job whose acknowledgement was lost with the connection.
             assert len(repeated) <= (name == "celery"), repeated
         print(f"celery: {self.connect(1, db=2).hlen('unacked')} jobs wait for their visibility timeout", flush=True)
-
-    def fetching(self) -> None:
-        """A pop that commits just before its node dies loses its job, so each thread can lose one."""
-        self.jobs(is_fetching=True)
 
 
 def check_tls(binary: Path, port: int, limit_s: float | None) -> None:
@@ -245,7 +219,7 @@ def check_tls(binary: Path, port: int, limit_s: float | None) -> None:
 
 
 def main() -> None:
-    longer = ["pause", "cut_off", "fetching", "tls"] if os.environ.get("FLOTILLA_FULL_ROUNDS") == "1" else []
+    longer = ["pause", "cut_off", "tls"] if os.environ.get("FLOTILLA_FULL_ROUNDS") == "1" else []
     parser = argparse.ArgumentParser()
     parser.add_argument("binary", type=Path)
     # After the round events, clients are at different nodes.

@@ -1,4 +1,4 @@
-# A Sidekiq application that is configured for Sentinel. `ruby sidekiq_app.rb COUNT` enqueues its jobs.
+# A Sidekiq application that is configured for Sentinel. `ruby sidekiq_app.rb FIRST END` enqueues the jobs with these numbers.
 
 require "json"
 require "sidekiq"
@@ -9,6 +9,7 @@ sentinels = JSON.parse(ENV.fetch("SENTINELS"), symbolize_names: true).map { |at|
 options = { url: "redis://mymaster/1", sentinels:, role: :master, password:, network_timeout: 120 }
 Sidekiq.configure_server { |config| config.redis = options }
 Sidekiq.configure_client { |config| config.redis = options }
+Sidekiq.logger.level = Logger::WARN
 
 class Record
   include Sidekiq::Job
@@ -19,4 +20,4 @@ class Record
   end
 end
 
-Record.perform_bulk((0...Integer(ARGV[0])).map { |number| [number] }) unless Sidekiq.server?
+Record.perform_bulk((Integer(ARGV[0])...Integer(ARGV[1])).map { |number| [number] }) unless Sidekiq.server?
