@@ -31,8 +31,8 @@ pub(crate) const AUTO_CREATE_TOPICS: CustomSetting = CustomSetting::new::<Boolea
 pub(crate) const CLUSTER_ID: CustomSetting = CustomSetting::new::<ChosenClusterId>(
     "cluster_id",
     "",
-    "The cluster id that clients are given; the same on all nodes. If empty, it is the cluster's own random id. Set it to keep an
-     id across an upgrade or a restore.",
+    "The cluster id that clients are given; the same on all nodes. If empty, it is the cluster's name, or its random id if the
+     name is the default. Set it to keep an id across an upgrade or a restore.",
 );
 
 pub(crate) const DEFAULT_PARTITIONS: CustomSetting = CustomSetting::new::<PartitionCount>(
