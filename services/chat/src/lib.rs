@@ -64,7 +64,7 @@ impl Service for ChatService {
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
-        Some(Box::new(RedisRestorePlan::new(self.name())))
+        Some(Box::new(RedisRestorePlan::for_one_space(self.name())))
     }
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {

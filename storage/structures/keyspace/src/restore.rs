@@ -20,6 +20,8 @@ use service_host::{RestoreGap, RestorePlan, RestoreTarget};
 /// The plan for the databases of the service `name`.
 pub struct RedisRestorePlan {
     name: &'static str,
+    /// Whether the spaces `NAME.1`, `NAME.2` and so on are its databases too.
+    has_numbered_spaces: bool,
     needs_level_4: bool,
     items: RestoredItems,
 }
@@ -27,21 +29,30 @@ pub struct RedisRestorePlan {
 impl RedisRestorePlan {
     /// The service's `name` is also the space of database 0.
     pub fn new(name: &'static str) -> Self {
-        Self { name, needs_level_4: false, items: RestoredItems::default() }
+        Self { name, has_numbered_spaces: true, needs_level_4: false, items: RestoredItems::default() }
+    }
+
+    /// For a service that keeps its data in an [`InProcessRedisClient`](crate::InProcessRedisClient), which has one database.
+    pub fn for_one_space(name: &'static str) -> Self {
+        Self { has_numbered_spaces: false, ..Self::new(name) }
     }
 }
 
 impl RestorePlan for RedisRestorePlan {
     fn covers(&self, space: &str) -> bool {
         let is_database = |suffix: &str| suffix.strip_prefix('.').is_some_and(|db| db.parse::<u16>().is_ok());
-        space.strip_prefix(self.name).is_some_and(|suffix| suffix.is_empty() || is_database(suffix))
+        space
+            .strip_prefix(self.name)
+            .is_some_and(|suffix| suffix.is_empty() || (self.has_numbered_spaces && is_database(suffix)))
     }
 
     fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
         if is_restored && self.covers(space) {
             self.items.add(space, key, value);
         }
-        self.needs_level_4 |= is_restored && space.strip_prefix(self.name) == Some(SETTINGS_SPACE_SUFFIX);
+        self.needs_level_4 |= is_restored
+            && self.has_numbered_spaces
+            && space.strip_prefix(self.name) == Some(SETTINGS_SPACE_SUFFIX);
         self.needs_level_4 |= is_restored
             && self.covers(space)
             && match split_item_key(key) {
