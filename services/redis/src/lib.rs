@@ -26,6 +26,7 @@ mod multi;
 mod node;
 mod pages;
 mod redelivery;
+mod redelivery_mode;
 mod redis_cli;
 mod request;
 mod script_endpoint;
@@ -86,7 +87,7 @@ impl Service for RedisService {
     }
 
     fn custom_settings(&self) -> Vec<CustomSetting> {
-        vec![sentinel::settings::ADVERTISE, sentinel::settings::MASTER_NAME, redelivery::REDELIVERY]
+        vec![sentinel::settings::ADVERTISE, sentinel::settings::MASTER_NAME, redelivery_mode::REDELIVERY]
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {

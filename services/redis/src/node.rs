@@ -3,7 +3,7 @@
 use crate::clients::ClientRegistry;
 use crate::command_rate::CommandRate;
 use crate::dataset_stats::DatasetStatsCache;
-use crate::redelivery::{REDELIVERY, RedeliveryMode};
+use crate::redelivery_mode::{REDELIVERY, RedeliveryMode};
 use crate::sentinel::monitor::Sentinel;
 use crate::slow_log::SlowLog;
 use client::Client;

@@ -1,40 +1,11 @@
 //! Decides whether blocking pops store receipts, and collects the nodes' delivery notices for the engine.
 
 use crate::node::RedisNodeState;
+use crate::redelivery_mode::RedeliveryMode;
 use service_bus::{QueueLimits, SubscriberEvent, TopicFilter};
-use service_host::{CustomSetting, Task, with_state};
+use service_host::{Task, with_state};
 use service_keyspace::delivery_topic;
-use std::str::FromStr;
 use std::sync::Arc;
-
-pub(crate) const REDELIVERY: CustomSetting = CustomSetting::new::<RedeliveryMode>(
-    "redelivery",
-    "sentinel",
-    "When an item of BLPOP, BRPOP or BLMPOP returns to its list if the reply is not sent: `always`, `never`, or `sentinel`
-     for once a client has asked a cluster of several nodes for its Sentinel master. An item can then be delivered twice.",
-);
-
-/// The setting `redelivery`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RedeliveryMode {
-    Always,
-    Never,
-    /// Applications that are written for Redis' failover expect that it can undo a pop. Others may rely on it never doing so.
-    WithSentinel,
-}
-
-impl FromStr for RedeliveryMode {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "always" => Ok(Self::Always),
-            "never" => Ok(Self::Never),
-            "sentinel" => Ok(Self::WithSentinel),
-            _ => Err(format!("must be always, never or sentinel, not {text:?}")),
-        }
-    }
-}
 
 impl RedisNodeState {
     /// Whether this node's blocking pops store receipts.

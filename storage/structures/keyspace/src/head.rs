@@ -74,6 +74,15 @@ pub(crate) const LIST_ITEMS: u8 = b'i';
 pub(crate) const STRING_PAGES: u8 = b'b';
 
 impl CollectionMeta {
+    /// See [`FieldOrder::note_write`].
+    pub(crate) fn note_field_write(&mut self, place: &[u8], is_new: bool, longest: usize) {
+        FieldOrder::note_write(&mut self.field_order, place, is_new, longest);
+    }
+
+    pub(crate) fn note_field_removal(&mut self, place: &[u8]) {
+        FieldOrder::note_removal(&mut self.field_order, place);
+    }
+
     /// The section and name at which its contents begin. A list's records before that were popped, and await the sweep.
     pub(crate) fn first_item_key(&self) -> Vec<u8> {
         match (self.kind, self.extra.first()) {

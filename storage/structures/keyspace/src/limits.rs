@@ -1,6 +1,10 @@
 //! The limits on keys, members and values, and the sizes up to which each fits one record of the store.
 
 use crate::error::CommandError;
+use std::time::Duration;
+
+/// How long a unit waits for a part of the cluster that does not answer.
+pub(crate) const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The number of databases; Redis' default.
 pub const DATABASES: u16 = 16;

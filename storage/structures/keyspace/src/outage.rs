@@ -14,9 +14,6 @@ use tokio::time::{Instant, timeout};
 /// How long a lane waits for a read, unless its units have met a slower cluster.
 pub(crate) const STALL_TIME: Duration = Duration::from_secs(1);
 
-/// How long a unit waits for a part of the cluster that does not answer.
-pub(crate) const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// How long callers probe after a stall; longer than a probe, so that one client's retries stall no lane again.
 const SUSPICION_TIME: Duration = Duration::from_secs(15);
 

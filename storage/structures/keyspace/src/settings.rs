@@ -5,8 +5,7 @@
 
 use crate::events::{EventClass, EventFlags};
 use crate::eviction_policy::EvictionPolicy;
-use crate::limits::DATABASES;
-use crate::outage::UNAVAILABLE_TIMEOUT;
+use crate::limits::{DATABASES, UNAVAILABLE_TIMEOUT};
 use crate::peers::post_to_peers;
 use crate::quota::is_listed_space;
 use bytes::Bytes;

@@ -7,7 +7,7 @@ use crate::producer::PRODUCER_TTL;
 use crate::state::{PartitionHead, PartitionTail};
 use crate::store::{LogStore, decode};
 use crate::topic::{PARTITIONS_MAX, Partition, Topic, check_name_length};
-use crate::topic_ids::record_creation;
+use crate::topic_creations::record_creation;
 use client::{Transaction, Value, WritePrecondition};
 use serde::{Deserialize, Serialize};
 use service_recipes::{missing_space_as_empty, scan_prefix, to_json};

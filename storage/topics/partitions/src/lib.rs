@@ -46,6 +46,7 @@ mod entry;
 mod error;
 mod group_index;
 mod group_quota;
+mod id_listing;
 mod kafka_membership;
 mod keys;
 mod lag;
@@ -67,6 +68,7 @@ mod segments;
 mod state;
 mod store;
 mod topic;
+mod topic_creations;
 mod topic_ids;
 
 pub use active_producers::ActiveProducer;

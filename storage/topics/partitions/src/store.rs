@@ -3,11 +3,11 @@
 use crate::batch_cache::BatchCache;
 use crate::entry::{Entry, IndexedBatchRange, assign_offsets};
 use crate::error::Error;
+use crate::id_listing::TopicIdListing;
 use crate::keys::{self, SPACE};
 use crate::name_scans::NameScans;
 use crate::state::{CompactionProgress, PartitionHead, PartitionState, PartitionTail};
 use crate::topic::{Partition, PartitionId, Topic};
-use crate::topic_ids::TopicIdListing;
 use bincode::Decode;
 use bytes::{Bytes, BytesMut};
 use chunks::{Blob, Chunks, StagedBlob};

@@ -4,58 +4,17 @@
 
 use crate::catalog::{cached_topic, decode_listed_topic, fresh_topic};
 use crate::error::Error;
+use crate::id_listing::TopicIdListing;
 use crate::keys;
 use crate::name_scans::NamesById;
 use crate::store::LogStore;
 use crate::topic::Topic;
-use bytes::Bytes;
-use client::{Range, Transaction};
-use proto::FormatLevel;
+use crate::topic_creations::records_creations;
+use client::Range;
 use service_recipes::missing_space_as_empty;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// How long a listing is trusted. A restore adds topics without creating them.
-const LISTING_AGE_MAX: Duration = Duration::from_secs(10);
-
-/// It outlasts a listing, so that a creation cannot come and go unnoticed.
-const LAST_CREATED_TTL: Duration = Duration::from_secs(60);
-
-/// The ids of all topics.
-pub(crate) struct TopicIdListing {
-    ids: BTreeSet<u64>,
-    began: Instant,
-    /// The value of [`keys::LAST_CREATED`] before the scan.
-    last_created: Option<Bytes>,
-}
-
-impl TopicIdListing {
-    /// Whether no topic has one of the ids that lack a name.
-    fn rules_out(&self, names: &NamesById, last_created: Option<&Bytes>) -> bool {
-        self.began.elapsed() < LISTING_AGE_MAX
-            && self.last_created.as_ref() == last_created
-            && names.iter().all(|(id, name)| name.is_some() || !self.ids.contains(id))
-    }
-}
-
-/// Adds the write that outdates all listings to the `transaction` that creates the topic `id`.
-pub(crate) fn record_creation(
-    store: &LogStore,
-    transaction: Transaction,
-    id: u64,
-) -> Result<Transaction, Error> {
-    Ok(match records_creations(store)? {
-        true => transaction.put_for(keys::LAST_CREATED, proto::encode(&id), LAST_CREATED_TTL),
-        false => transaction,
-    })
-}
-
-/// Nodes of earlier releases do not.
-fn records_creations(store: &LogStore) -> Result<bool, Error> {
-    Ok(store.format_level()? >= FormatLevel::CLUSTER_SETTINGS)
-}
 
 pub(crate) async fn find_topics(store: &LogStore, ids: &[u64]) -> Result<Vec<Option<Arc<Topic>>>, Error> {
     let mut names: NamesById = ids.iter().map(|id| (*id, None)).collect();

@@ -8,7 +8,6 @@
 //!
 //! Earlier builds keep these numbers but do not update them, so an order may lack fields or list absent ones.
 
-use crate::head::CollectionMeta;
 use crate::view::NamedItems;
 use service_recipes::stable_hash;
 use std::collections::BTreeMap;
@@ -58,13 +57,11 @@ impl FieldOrder {
             positions.get(&spare).or(positions.get(&usual)).copied().unwrap_or(usize::MAX)
         });
     }
-}
 
-impl CollectionMeta {
     /// Records a write of the field with the [key](crate::member_key) `place`. `longest` is the length of its name or of its value.
-    pub(crate) fn note_field_write(&mut self, place: &[u8], is_new: bool, longest: usize) {
-        self.field_order.take_if(|order| is_new && order.fingerprints.len() >= ORDERED_FIELDS_MAX);
-        let Some(order) = &mut self.field_order else { return };
+    pub(crate) fn note_write(order: &mut Option<Self>, place: &[u8], is_new: bool, longest: usize) {
+        order.take_if(|order| is_new && order.fingerprints.len() >= ORDERED_FIELDS_MAX);
+        let Some(order) = order else { return };
         order.had_long_entry |= longest > COMPACT_BYTES_MAX;
         if is_new {
             let [usual, spare] = fingerprints(place);
@@ -72,8 +69,8 @@ impl CollectionMeta {
         }
     }
 
-    pub(crate) fn note_field_removal(&mut self, place: &[u8]) {
-        let Some(FieldOrder { fingerprints: listed, .. }) = &mut self.field_order else { return };
+    pub(crate) fn note_removal(order: &mut Option<Self>, place: &[u8]) {
+        let Some(FieldOrder { fingerprints: listed, .. }) = order else { return };
         let [usual, spare] = fingerprints(place);
         let own = if listed.contains(&spare) { spare } else { usual };
         listed.retain(|fingerprint| *fingerprint != own);

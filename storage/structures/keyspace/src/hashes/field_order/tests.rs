@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::fake_store::{FakeStore, new_unit, split_command};
+use crate::head::CollectionMeta;
 use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection, may_have_field_deadlines};
 use crate::key_layout::encode_head_key;
 use crate::member_key::encode_member_key;
