@@ -15,7 +15,7 @@ const DELAY: Duration = Duration::from_millis(200);
 const ATTEMPTS_MAX: usize = 100;
 
 /// Three nodes that Sentinel clients use. Consumers connect to the victim, a follower that hears from the others late.
-struct Scene {
+struct SlowFollowerCluster {
     cluster: Cluster,
     ports: Ports,
     victim: u64,
@@ -25,7 +25,7 @@ struct Scene {
     _network: ProxiedPeerNetwork,
 }
 
-impl Scene {
+impl SlowFollowerCluster {
     async fn start() -> Self {
         let mut cluster = Cluster::prepare(&Shape::default());
         let (network, ports) = (ProxiedPeerNetwork::interpose(&mut cluster).await, cluster.enable("redis"));
@@ -76,7 +76,7 @@ impl Scene {
 /// A node that dies between a pop and its reply loses no item, and one that dies after the reply repeats none.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_node_loses_no_item_and_repeats_none() {
-    let mut scene = Scene::start().await;
+    let mut scene = SlowFollowerCluster::start().await;
     // The leader must follow the victim's bus.
     let mut subscriber = RedisConnection::open(&scene.ports.address(scene.leader as u16 - 1)).await;
     subscriber.call("SUBSCRIBE probe").await;
@@ -103,7 +103,7 @@ async fn a_killed_node_loses_no_item_and_repeats_none() {
 /// A node that resumes does not deliver an item that has returned meanwhile, nor to a client that has left. `FLUSHDB` removes receipts.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paused_node_delivers_no_stale_item() {
-    let mut scene = Scene::start().await;
+    let mut scene = SlowFollowerCluster::start().await;
     let mut consumer = scene.pause_before_reply("returned").await;
     scene.producer.call_until("RPOP returned", "job").await;
     scene.cluster.node(scene.victim).signal("CONT");

@@ -29,7 +29,7 @@ pub(crate) struct IdlePartitions {
 }
 
 /// The bytes that a node's connections may still take.
-struct CacheRoom(Arc<Semaphore>);
+struct IdlePartitionBudget(Arc<Semaphore>);
 
 struct LastFetch {
     /// It has run since before the bounds were read.
@@ -48,10 +48,11 @@ impl Drop for LastFetch {
 
 impl IdlePartitions {
     pub(crate) fn new(host: &Host) -> Self {
-        let create = || CacheRoom(Arc::new(Semaphore::new(host.memory().cache_bytes(CACHE_BYTES_MAX))));
+        let create =
+            || IdlePartitionBudget(Arc::new(Semaphore::new(host.memory().cache_bytes(CACHE_BYTES_MAX))));
         Self {
             last: Arc::default(),
-            room: host.shared::<OnceLock<CacheRoom>>().get_or_init(create).0.clone(),
+            room: host.shared::<OnceLock<IdlePartitionBudget>>().get_or_init(create).0.clone(),
         }
     }
 }

@@ -44,12 +44,12 @@ struct RulesId {
 }
 
 /// The next turn of a bucket's rules.
-struct NextTurn {
+struct ScheduledExpiryTurn {
     due_at: Instant,
     progress: ExpiryProgress,
 }
 
-type Schedule = BTreeMap<RulesId, NextTurn>;
+type Schedule = BTreeMap<RulesId, ScheduledExpiryTurn>;
 
 impl Objects {
     /// The task that applies lifecycle rules.
@@ -148,7 +148,7 @@ impl Objects {
         rules: &RulesId,
         progress: ExpiryProgress,
         metrics: &ExpiryMetrics,
-    ) -> Option<NextTurn> {
+    ) -> Option<ScheduledExpiryTurn> {
         let (bucket, expired_before) = (rules.bucket.as_str(), metrics.expired.get());
         let result = self.apply_lifecycle(bucket, progress, TURN, metrics.expired.inner()).await;
         let expired = metrics.expired.get() - expired_before;
@@ -156,11 +156,11 @@ impl Objects {
             tracing::info!(bucket, expired, "lifecycle rules have expired objects, versions or uploads");
         }
         match result {
-            Ok(Some(progress)) => Some(NextTurn { due_at: Instant::now(), progress }),
+            Ok(Some(progress)) => Some(ScheduledExpiryTurn { due_at: Instant::now(), progress }),
             Ok(None) => {
                 let pause = Duration::from_millis(rules.day_ms / PAUSES_PER_DAY_MAX);
                 let due_at = Instant::now() + pause.mul_f64(1.0 + self.random::<f64>());
-                Some(NextTurn { due_at, progress: ExpiryProgress::default() })
+                Some(ScheduledExpiryTurn { due_at, progress: ExpiryProgress::default() })
             }
             Err(Error::NoSuchBucket | Error::Store(proto::Error { code: Code::Contended, .. })) => None,
             Err(error) => {

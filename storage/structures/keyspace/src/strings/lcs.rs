@@ -25,7 +25,7 @@ struct LcsOptions {
 }
 
 /// A part of the subsequence that is contiguous in both strings.
-struct CommonRun {
+struct LcsMatchRange {
     /// Its offset in each string.
     starts: [usize; 2],
     length: usize,
@@ -82,7 +82,7 @@ impl LcsOptions {
     }
 }
 
-impl CommonRun {
+impl LcsMatchRange {
     fn to_reply(&self, with_length: bool) -> Reply {
         let range =
             |start| Reply::Array([start, start + self.length - 1].map(Reply::integer_from_count).into());
@@ -92,14 +92,14 @@ impl CommonRun {
 }
 
 /// The runs from the last to the first. Of several subsequences it picks the same as Redis, by shortening `second` if it can.
-fn find_common_runs(first: &[u8], second: &[u8]) -> Vec<CommonRun> {
+fn find_common_runs(first: &[u8], second: &[u8]) -> Vec<LcsMatchRange> {
     let (table, words) = (fill_table(first, second), second.len().div_ceil(WORD_BITS));
-    let (mut runs, mut ends) = (Vec::<CommonRun>::new(), [first.len(), second.len()]);
+    let (mut runs, mut ends) = (Vec::<LcsMatchRange>::new(), [first.len(), second.len()]);
     while let [Some(row), Some(column)] = ends.map(|end| end.checked_sub(1)) {
         if first[row] == second[column] {
             let following = runs.pop_if(|run| run.starts == ends).map_or(0, |run| run.length);
             ends = [row, column];
-            runs.push(CommonRun { starts: ends, length: following + 1 });
+            runs.push(LcsMatchRange { starts: ends, length: following + 1 });
         } else if table[row * words + column / WORD_BITS] >> (column % WORD_BITS) & 1 == 1 {
             ends[1] = column;
         } else {
@@ -148,7 +148,7 @@ mod tests {
                 }
             }
             let (mut total, mut limits) = (0, [first.len(), second.len()]);
-            for CommonRun { starts, length } in find_common_runs(&first, &second) {
+            for LcsMatchRange { starts, length } in find_common_runs(&first, &second) {
                 prop_assert_eq!(&first[starts[0]..limits[0]][..length], &second[starts[1]..limits[1]][..length]);
                 (total, limits) = (total + length, starts);
             }
