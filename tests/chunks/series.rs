@@ -1,5 +1,8 @@
 //! Samples under crashes, lost replies and competing maintainers: however they are sealed, merged and rolled up, each counts once.
 
+mod deletion;
+mod rollups;
+
 use crate::nodes::{Engine, EngineNodes, NODES};
 use crate::{SimulatedCluster, Victims, run, seeds};
 use chunks::Chunks;
@@ -263,7 +266,7 @@ async fn a_short_graph_within_an_hour_rollup_has_no_gaps() {
     nodes.append((-179..=180).map(|minute| (labels(0), sample(minute))).collect()).await;
     nodes.settle(2).await;
     let reader = nodes.engine(1).reader().await.unwrap();
-    for (text, expected) in [("load", 180.0), ("increase(load[5m])", 5.0), ("count_over_time(load[2m])", 2.0)]
+    for (text, expected) in [("load", 181.0), ("increase(load[5m])", 5.0), ("count_over_time(load[2m])", 2.0)]
     {
         let (query, start_ms) = (Query::parse(text).unwrap(), midnight_ms + 20 * 60_000);
         let graph = query.range(&reader, start_ms, start_ms + 9 * 60_000, 60_000).await.unwrap();

@@ -87,6 +87,7 @@ export class Panel {
     this.#result = {
       series: styledSeries(queries, graphs),
       total: loaded.reduce((sum, graph) => sum + graph.series_total, 0),
+      warnings: [...new Set(loaded.flatMap((graph) => graph.warnings ?? []))],
       hasFailed: loaded.length === 0,
       guessedUnit: guessUnit(queries[0]),
       compareName: compareMs && ({ [DAY]: "yesterday", [7 * DAY]: "last week" }[compareMs] ?? `${formatDuration(compareMs)} ago`),
@@ -107,12 +108,13 @@ export class Panel {
 
   #render() {
     if (!this.#result) return;
-    const { series, total, hasFailed } = this.#result;
+    const { series, total, warnings, hasFailed } = this.#result;
     const handlers = { onToggle: (name, isAlone) => this.#toggle(name, isAlone), onPoint: (name) => emphasize(this.#lines, name) };
     replaceKeepingFocus(this.#legend, series.length > 0 && renderLegend(this.#graph(), this.#hiddenNames(), handlers));
     this.#message.textContent = hasFailed ? "The query failed" : series.length === 0 ? "No data in this time range" : "";
     const cap = `Showing the ${series.length} highest of ${total.toLocaleString("en")} series. Narrow the query to see others.`;
-    this.#remark.textContent = total > series.length ? cap : "";
+    const remarks = warnings.map((warning) => `Warning: ${warning}.`);
+    this.#remark.textContent = (total > series.length ? [cap, ...remarks] : remarks).join(" ");
     this.#draw();
   }
 

@@ -1,9 +1,11 @@
-//! The reading half of Prometheus' HTTP API, under `/v1/metrics/api/v1`, for Grafana, promtool and their like.
+//! The querying and deleting part of Prometheus' HTTP API, under `/v1/metrics/api/v1`, for Grafana, promtool and their like.
 //!
 //! Responses and errors have Prometheus' format, not the node's. Unlike Prometheus, a route rejects a parameter that it does not
-//! know. Every route needs only `Read`: a `POST` merely carries parameters that are too long for a URL.
+//! know. Only deleting needs more than `Read`: a query's `POST` merely carries parameters that are too long for a URL.
 
+mod deletion;
 mod error;
+mod health;
 mod label_search;
 mod parameters;
 mod queries;
@@ -85,7 +87,7 @@ pub(crate) fn add_routes(mut routes: Routes) -> Routes {
          uri: Uri| { Endpoint::LabelValues(name).respond(host, holder, uri, Bytes::new()) };
     let line = "GET /api/v1/label/{name}/values";
     let routes = routes.route(line, Right::Read, values, "listLabelValues", "List the values of a label");
-    document_get_route(routes, Endpoint::Labels.parameters())
+    health::add_routes(deletion::add_routes(document_get_route(routes, Endpoint::Labels.parameters())))
 }
 
 fn add_get_route(

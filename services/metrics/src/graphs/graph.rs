@@ -1,7 +1,7 @@
 //! `GET /v1/metrics/graph`: a query's series at the resolution of a chart, and no more of them than a reader can tell apart.
 
 use super::trace::GraphTrace;
-use super::window::{HOUR_MS, TimeWindow, check_duration};
+use super::window::{HOUR_MS, MINUTE_MS, TimeWindow, check_duration};
 use crate::panel_query::PanelQuery;
 use crate::slot::BlockingWorkPermit;
 use axum::Json;
@@ -9,11 +9,11 @@ use axum::extract::{Query, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Host, MemoryClass, Problem};
-use service_promql::{QUERY_TIMEOUT, QueryError};
+use service_promql::{Matrix, QUERY_TIMEOUT, QueryError};
 use service_series::{
     Labels, Matcher, MemoryCharge, MemoryMeter, Selection, Series, SeriesReader, SeriesStore,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -25,7 +25,6 @@ const LIMIT_MAX: usize = 100;
 
 /// What a plain selector may read.
 const SELECTED_SERIES_MAX: usize = 20_000;
-const SELECTED_POINTS_MAX: usize = 10_000_000;
 
 /// The graphs that a node computes at once. Others wait.
 static GRAPH_SLOTS: Semaphore = Semaphore::const_new(4);
@@ -59,6 +58,9 @@ pub(super) struct GraphResult {
     pub(super) series: Vec<GraphSeries>,
     /// The number of series before `limit` was applied.
     pub(super) series_total: usize,
+    /// Why the values are estimates, or what makes no sense in the query.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) warnings: BTreeSet<String>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -97,20 +99,30 @@ pub(super) async fn compute_graph(host: &Host, parameters: GraphParams) -> Resul
     let (query, reader, slot) = (&query, &reader, &slot);
     let compute = |meter: MemoryMeter| async move {
         let (reader, kept) = (reader.clone().with_meter(&meter), Arc::new(meter.empty()));
-        let current = evaluate(query, &reader, window, step_ms, slot, kept.clone()).await?;
+        let mut warnings = BTreeSet::new();
+        let current = evaluate(query, &reader, window, step_ms, slot, kept.clone(), &mut warnings).await?;
         let earlier = match compare_ms {
             Some(offset_ms) => {
-                evaluate(query, &reader, window.earlier_by(offset_ms), step_ms, slot, kept).await?
+                evaluate(query, &reader, window.earlier_by(offset_ms), step_ms, slot, kept, &mut warnings)
+                    .await?
             }
             None => GraphTraces::new(),
         };
-        Ok::<_, QueryError>(
-            slot.run_blocking(move || keep_highest(current, earlier, compare_ms.unwrap_or(0), limit)).await?,
-        )
+        let highest =
+            slot.run_blocking(move || keep_highest(current, earlier, compare_ms.unwrap_or(0), limit));
+        Ok::<_, QueryError>((highest.await?, warnings))
     };
-    let (series, series_total) =
-        MemoryMeter::run(&host.memory().account("metrics graphs", MemoryClass::Read), compute).await?;
-    Ok(GraphResult { now_ms, from_ms: window.from_ms, to_ms: window.to_ms, step_ms, series, series_total })
+    let account = host.memory().account("metrics graphs", MemoryClass::Read);
+    let ((series, series_total), warnings) = MemoryMeter::run(&account, compute).await?;
+    Ok(GraphResult {
+        now_ms,
+        from_ms: window.from_ms,
+        to_ms: window.to_ms,
+        step_ms,
+        series,
+        series_total,
+        warnings,
+    })
 }
 
 fn check_count(name: &str, count: usize, count_max: usize) -> Result<usize, Problem> {
@@ -128,6 +140,7 @@ async fn evaluate(
     step_ms: i64,
     slot: &BlockingWorkPermit,
     kept: Arc<MemoryCharge>,
+    warnings: &mut BTreeSet<String>,
 ) -> Result<GraphTraces, QueryError> {
     let meter = reader.meter().clone();
     let keep = move |labels: Labels, trace: GraphTrace| {
@@ -140,7 +153,6 @@ async fn evaluate(
                 from_ms,
                 to_ms,
                 allows_hours: step_ms >= HOUR_MS,
-                points_max: SELECTED_POINTS_MAX,
                 series_max: SELECTED_SERIES_MAX,
                 ..Selection::default()
             };
@@ -150,12 +162,12 @@ async fn evaluate(
                     meter.charge(GraphTrace::working_bytes(series.samples.len() + series.rollups.len()))?;
                 GraphTrace::from_stored(&series, step_ms).map(|trace| keep(series.labels, trace)).transpose()
             };
-            Ok(reader.reduce(&selection, to_trace).await?.results.into_iter().collect())
+            let traces = timeout(QUERY_TIMEOUT, reader.reduce(&selection, to_trace)).await;
+            Ok(traces.map_err(|_| QueryError::Timeout)??.results.into_iter().collect())
         }
         PanelQuery::Expression(query) => {
-            // The last step is at the very end, so that the newest value shows at once.
-            let start_ms = from_ms + (to_ms - from_ms) % step_ms;
-            let found = query.range(reader, start_ms, to_ms, step_ms).await?;
+            let found =
+                evaluate_steps(query, reader, TimeWindow { from_ms, to_ms }, step_ms, warnings).await?;
             let mut unconverted =
                 meter.charge(found.iter().map(|(_, samples)| size_of_val(&samples[..])).sum())?;
             let traces = found.into_iter().filter_map(move |(labels, samples)| {
@@ -165,6 +177,32 @@ async fn evaluate(
             Ok(slot.run_blocking(|| traces.collect::<Result<_, _>>()).await??)
         }
     }
+}
+
+/// The last step is at the very end, so that the newest value shows at once. The others are whole minutes or hours if the step is,
+/// because rollups are exact only there.
+async fn evaluate_steps(
+    query: &service_promql::Query,
+    reader: &SeriesReader,
+    TimeWindow { from_ms, to_ms }: TimeWindow,
+    step_ms: i64,
+    warnings: &mut BTreeSet<String>,
+) -> Result<Matrix, QueryError> {
+    let mut range = async |start_ms, end_ms| {
+        let found = query.range_with_warnings(reader, start_ms, end_ms, step_ms).await?;
+        warnings.extend(found.warnings);
+        Ok::<_, QueryError>(found.value)
+    };
+    let whole_ms = from_ms + (-from_ms).rem_euclid(step_ms);
+    if step_ms % MINUTE_MS != 0 || whole_ms >= to_ms || to_ms % step_ms == 0 {
+        return range(from_ms + (to_ms - from_ms) % step_ms, to_ms).await;
+    }
+    let mut found = BTreeMap::from_iter(range(whole_ms, to_ms).await?);
+    let _held = reader.meter().charge(found.values().map(|samples| size_of_val(&samples[..])).sum())?;
+    for (labels, mut newest) in range(to_ms, to_ms).await? {
+        found.entry(labels).or_default().append(&mut newest);
+    }
+    Ok(found.into_iter().collect())
 }
 
 /// Pairs the traces, and keeps the `limit` series with the highest peaks, those with current values first. Also returns how many

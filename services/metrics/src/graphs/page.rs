@@ -108,6 +108,7 @@ fn render_values(graph: &GraphResult) -> Markup {
     html! {
         (render_table("Values", &["Series", "Last", "Min", "Avg", "Max"], rows))
         p.below { (graph.series.len()) " of " (graph.series_total) " series." }
+        @for warning in &graph.warnings { p.below { "Warning: " (warning) "." } }
     }
 }
 

@@ -101,7 +101,10 @@ where
     slot.run_blocking(move || success(&meter, &union, is_truncated)).await?
 }
 
-async fn parse_matchers(selector: Option<&str>, slot: &BlockingWorkPermit) -> Result<Vec<Matcher>, ApiError> {
+pub(super) async fn parse_matchers(
+    selector: Option<&str>,
+    slot: &BlockingWorkPermit,
+) -> Result<Vec<Matcher>, ApiError> {
     let Some(selector) = selector else { return Ok(Vec::new()) };
     let query = MATCH.parse_query(selector, slot).await?;
     let matchers =

@@ -7,6 +7,7 @@ use crate::slot::BlockingWorkPermit;
 use axum::response::Response;
 use serde_json::json;
 use service_host::Host;
+use service_promql::WithWarnings;
 use service_series::{MemoryMeter, SeriesStore};
 
 pub(super) async fn instant_query(
@@ -26,7 +27,8 @@ pub(super) async fn instant_query(
             time.to_wall_ms(time.latest_ms()).cast_signed()
         }
     };
-    instant_response(query.instant(&reader, time_ms).await?, time_ms, limit, slot, meter).await
+    let WithWarnings { value, warnings, .. } = query.instant_with_warnings(&reader, time_ms).await?;
+    instant_response((value, warnings), time_ms, limit, slot, meter).await
 }
 
 pub(super) async fn range_query(
@@ -40,7 +42,9 @@ pub(super) async fn range_query(
     let step_ms = parameters.duration_ms(STEP)?.ok_or_else(|| STEP.missing())?;
     let (query, limit) = (parameters.query(slot).await?, parameters.limit()?);
     let reader = SeriesStore::of(host).reader().await?.with_meter(meter);
-    matrix_response(query.range(&reader, start_ms, end_ms, step_ms).await?, limit, slot, meter).await
+    let WithWarnings { value, warnings, .. } =
+        query.range_with_warnings(&reader, start_ms, end_ms, step_ms).await?;
+    matrix_response((value, warnings), limit, slot, meter).await
 }
 
 /// Exemplars are not stored, so a valid request finds none.

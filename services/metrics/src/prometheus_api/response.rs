@@ -26,6 +26,8 @@ const PIECE_BYTES: usize = 256 << 10;
 /// A connection takes the next piece only when little of the previous one is left.
 const BUFFERED_BYTES: usize = 4 * PIECE_BYTES;
 
+const TRUNCATED: &str = "results truncated due to limit";
+
 const ENVELOPE_BYTES_MAX: usize = 128;
 const ENVELOPE_START: &[u8] = br#"{"status":"success","data":"#;
 
@@ -91,7 +93,7 @@ pub(super) fn success(
     let (reservation, mut out) = (ResponseMemoryPermit::new(meter, bytes)?, Vec::with_capacity(bytes));
     out.extend_from_slice(ENVELOPE_START);
     write_json(&mut out, data);
-    end_envelope(&mut out, is_truncated);
+    end_envelope(&mut out, &Vec::from_iter(is_truncated.then(|| TRUNCATED.to_owned())));
     Ok(json_response(reservation.attach_to(out).into()))
 }
 
@@ -101,32 +103,33 @@ pub(super) fn json_bytes(value: &impl Serialize) -> usize {
     counter.0
 }
 
-/// The result of an instant query at `time_ms`, with at most `limit` series.
+/// The result of an instant query at `time_ms`, with at most `limit` series, and its warnings.
 pub(super) async fn instant_response(
-    result: QueryResult,
+    (result, warnings): (QueryResult, Vec<String>),
     time_ms: i64,
     limit: usize,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
 ) -> Result<Response, ApiError> {
     let out = match result {
-        QueryResult::Matrix(matrix) => return matrix_response(matrix, limit, slot, meter).await,
+        QueryResult::Matrix(matrix) => return matrix_response((matrix, warnings), limit, slot, meter).await,
         QueryResult::Vector(vector) => {
             let series =
                 vector.into_iter().map(move |(labels, value)| (labels, vec![Sample { time_ms, value }]));
             let meter = meter.clone();
-            let respond = move || SeriesWriter::new(series.collect(), limit, &VECTOR).respond(&meter);
+            let respond =
+                move || SeriesWriter::new(series.collect(), warnings, limit, &VECTOR).respond(&meter);
             return slot.run_blocking(respond).await?;
         }
         QueryResult::Scalar(value) => {
             let mut out = start_result("scalar");
             write_samples_json(&mut out, &[Sample { time_ms, value }]);
-            end_result(out, false)
+            end_result(out, &warnings)
         }
         QueryResult::String(text) => {
             let mut out = start_result("string");
             write_json(&mut out, &(time_ms as f64 / 1000.0, text));
-            end_result(out, false)
+            end_result(out, &warnings)
         }
     };
     whole_response(meter, out)
@@ -134,13 +137,13 @@ pub(super) async fn instant_response(
 
 /// The first `limit` series of `matrix`.
 pub(super) async fn matrix_response(
-    matrix: Matrix,
+    (matrix, warnings): (Matrix, Vec<String>),
     limit: usize,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
 ) -> Result<Response, ApiError> {
     let meter = meter.clone();
-    slot.run_blocking(move || SeriesWriter::new(matrix, limit, &MATRIX).respond(&meter)).await?
+    slot.run_blocking(move || SeriesWriter::new(matrix, warnings, limit, &MATRIX).respond(&meter)).await?
 }
 
 fn whole_response(meter: &MemoryMeter, json: Vec<u8>) -> Result<Response, ApiError> {
@@ -166,15 +169,20 @@ struct SeriesWriter {
     /// How many samples of the first series are written.
     written: usize,
     is_started: bool,
-    is_truncated: bool,
+    warnings: Vec<String>,
 }
 
 impl SeriesWriter {
-    fn new(mut matrix: Matrix, limit: usize, layout: &'static ResultLayout) -> Self {
-        let is_truncated = matrix.len() > limit;
+    fn new(
+        mut matrix: Matrix,
+        mut warnings: Vec<String>,
+        limit: usize,
+        layout: &'static ResultLayout,
+    ) -> Self {
+        warnings.extend((matrix.len() > limit).then(|| TRUNCATED.to_owned()));
         matrix.truncate(limit);
         matrix.shrink_to_fit();
-        Self { layout, series: matrix.into(), written: 0, is_started: false, is_truncated }
+        Self { layout, series: matrix.into(), written: 0, is_started: false, warnings }
     }
 
     /// A result of one piece is sent whole.
@@ -230,7 +238,7 @@ impl SeriesWriter {
             }
         }
         out.push(b']');
-        end_result(out, self.is_truncated)
+        end_result(out, &self.warnings)
     }
 }
 
@@ -245,15 +253,16 @@ fn start_result(result_type: &str) -> Vec<u8> {
     [ENVELOPE_START, br#"{"resultType":""#, result_type.as_bytes(), br#"","result":"#].concat()
 }
 
-fn end_result(mut out: Vec<u8>, is_truncated: bool) -> Vec<u8> {
+fn end_result(mut out: Vec<u8>, warnings: &[String]) -> Vec<u8> {
     out.push(b'}');
-    end_envelope(&mut out, is_truncated);
+    end_envelope(&mut out, warnings);
     out
 }
 
-fn end_envelope(out: &mut Vec<u8>, is_truncated: bool) {
-    if is_truncated {
-        out.extend_from_slice(br#","warnings":["results truncated due to limit"]"#);
+fn end_envelope(out: &mut Vec<u8>, warnings: &[String]) {
+    if !warnings.is_empty() {
+        out.extend_from_slice(br#","warnings":"#);
+        write_json(out, &warnings);
     }
     out.push(b'}');
 }
@@ -300,8 +309,10 @@ mod tests {
             let series =
                 lengths.iter().map(|length| json!({"metric": {"a\"": "\n"}, "values": values(*length)}));
             let data = json!({"resultType": "matrix", "result": series.collect::<Value>()});
-            let is_right = body_of(matrix_response(matrix, usize::MAX, &slot().await, &meter()).await).await
-                == json!({"status": "success", "data": data});
+            let is_right =
+                body_of(matrix_response((matrix, Vec::new()), usize::MAX, &slot().await, &meter()).await)
+                    .await
+                    == json!({"status": "success", "data": data});
             assert!(is_right, "{lengths:?}");
         }
     }
@@ -309,11 +320,19 @@ mod tests {
     #[tokio::test]
     async fn a_truncated_result_has_a_warning() {
         let vector = ["1", "2"].map(|id| (Labels::from_pairs([("id", id)]), 7.0)).to_vec();
-        let body =
-            body_of(instant_response(QueryResult::Vector(vector), 1500, 1, &slot().await, &meter()).await)
-                .await;
+        let body = body_of(
+            instant_response(
+                (QueryResult::Vector(vector), vec!["a \"guess\"".into()]),
+                1500,
+                1,
+                &slot().await,
+                &meter(),
+            )
+            .await,
+        )
+        .await;
         assert_eq!(body["data"]["result"], json!([{"metric": {"id": "1"}, "value": [1.5, "7"]}]));
-        assert_eq!(body["warnings"], json!(["results truncated due to limit"]));
+        assert_eq!(body["warnings"], json!(["a \"guess\"", "results truncated due to limit"]));
     }
 
     /// Three unread results of 180 MB fit, a fourth does not, and a piece in a connection's buffer still counts.
@@ -323,7 +342,7 @@ mod tests {
         let meter = meter();
         let vector = |count| {
             instant_response(
-                QueryResult::Vector(vec![(labels.clone(), 1.0); count]),
+                (QueryResult::Vector(vec![(labels.clone(), 1.0); count]), Vec::new()),
                 0,
                 usize::MAX,
                 &slot,
@@ -332,8 +351,10 @@ mod tests {
         };
         assert_eq!(body_of(vector(40).await).await["data"]["result"].as_array().unwrap().len(), 40);
         let matrix = vec![(labels.clone(), vec![Sample { time_ms: 0, value: 1.0 }]); 3000];
-        let _unread =
-            [vector(3000).await.unwrap(), matrix_response(matrix, usize::MAX, &slot, &meter).await.unwrap()];
+        let _unread = [
+            vector(3000).await.unwrap(),
+            matrix_response((matrix, Vec::new()), usize::MAX, &slot, &meter).await.unwrap(),
+        ];
         let piece = vector(3000).await.unwrap().into_body().into_data_stream().next().await;
         assert!(matches!(vector(3000).await, Err(ApiError { kind: ErrorType::Unavailable, .. })));
         drop(piece);

@@ -1,11 +1,12 @@
-//! The aggregation operators, such as `sum by (job)` and `topk`.
+//! The aggregation operators that need all series of a group at once, such as `topk` and `quantile`. `running_aggregate` has the others.
 
 use crate::budget::EvaluationBudget;
 use crate::error::QueryError;
 use crate::expression::Grouping;
 use crate::format::format_value;
 use crate::operators::AggregationOperator;
-use crate::statistics::{ValueSummary, compare_nan_last, quantile, variance};
+use crate::running_aggregate::running_aggregate;
+use crate::statistics::{compare_nan_last, quantile};
 use crate::vector::{StepSeries, StepValue, Vector, group_labels, group_series, with_label};
 use foldhash::{HashMap, HashMapExt};
 use service_series::Labels;
@@ -30,33 +31,21 @@ impl Aggregator<'_> {
         if operator != Operator::Quantile && parameter.iter().any(|value| value.is_nan()) {
             return Err(QueryError::execution("the parameter of an aggregation is NaN"));
         }
-        let spread = |values: &mut [f64]| variance(values.iter().copied());
+        if let Some(mut aggregate) = running_aggregate(operator, self.grouping, self.steps) {
+            aggregate.add(vector, self.budget)?;
+            return aggregate.finish(self.budget);
+        }
         let mut results = Vector::new();
         for (labels, members) in
             group_series(vector, self.budget, |labels| group_labels(labels, self.grouping))?
         {
-            let group = (labels, members.as_slice());
-            results.push(match operator {
-                Operator::Sum => self.summarize(group, |summary| summary.sum.total())?,
-                Operator::Avg => self.summarize(group, ValueSummary::mean)?,
-                Operator::Count => self.summarize(group, |summary| summary.count)?,
-                Operator::Group => self.summarize(group, |_| 1.0)?,
-                Operator::Min => self.summarize(group, |summary| summary.min)?,
-                Operator::Max => self.summarize(group, |summary| summary.max)?,
-                Operator::Stddev => self.reduce(group, |_, values| spread(values).sqrt())?,
-                Operator::Stdvar => self.reduce(group, |_, values| spread(values))?,
-                Operator::Quantile => self.reduce(group, |step, values| quantile(parameter[step], values))?,
-                Operator::TopK | Operator::BottomK | Operator::LimitK => {
-                    results.append(&mut self.keep_best(operator, parameter, members)?);
-                    continue;
-                }
+            match operator {
+                Operator::Quantile => results.push(self.quantiles(parameter, labels, members)?),
                 Operator::LimitRatio => {
                     results.extend(members.into_iter().map(|series| keep_share(parameter, series)));
-                    continue;
                 }
-                Operator::CountValues => unreachable!("count_values has a method of its own"),
-            });
-            self.budget.release(members.iter().map(StepSeries::size).sum());
+                _ => results.append(&mut self.keep_best(operator, parameter, members)?),
+            }
         }
         Ok(results)
     }
@@ -85,33 +74,20 @@ impl Aggregator<'_> {
         Ok(results)
     }
 
-    /// Reads the group series by series, which is the order of its values in memory.
-    fn summarize(
+    fn quantiles(
         &self,
-        (labels, members): (Labels, &[StepSeries]),
-        result: impl Fn(&ValueSummary) -> f64,
-    ) -> Result<StepSeries, QueryError> {
-        let _charge = self.budget.charge_bytes(self.steps.saturating_mul(size_of::<ValueSummary>()))?;
-        let mut summaries = vec![ValueSummary::EMPTY; self.steps];
-        for series in members {
-            series.present().for_each(|(step, value)| summaries[step].add(value));
-        }
-        let value_at = |step: usize| (summaries[step].count > 0.0).then(|| result(&summaries[step]));
-        StepSeries::from_fn(labels, self.steps, self.budget, value_at)
-    }
-
-    /// Gives `result` each step that has values, with those values.
-    fn reduce(
-        &self,
-        (labels, members): (Labels, &[StepSeries]),
-        result: impl Fn(usize, &mut [f64]) -> f64,
+        fractions: &[f64],
+        labels: Labels,
+        members: Vector,
     ) -> Result<StepSeries, QueryError> {
         let mut values = Vec::new();
-        StepSeries::from_fn(labels, self.steps, self.budget, |step| {
+        let result = StepSeries::from_fn(labels, self.steps, self.budget, |step| {
             values.clear();
             values.extend(members.iter().filter_map(|series| series.values[step].get()));
-            (!values.is_empty()).then(|| result(step, &mut values))
-        })
+            (!values.is_empty()).then(|| quantile(fractions[step], &mut values))
+        });
+        self.budget.release(members.iter().map(StepSeries::size).sum());
+        result
     }
 
     /// Keeps the first `counts[step]` values of each step in the operator's order. Among equals, the earlier series wins.

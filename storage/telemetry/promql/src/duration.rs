@@ -17,6 +17,13 @@ const UNITS: [(&str, i64); 7] = [
     ("ms", 1),
 ];
 
+/// What `step()` and `range()` stand for in a duration. Both are zero in an instant query.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QueryDurations {
+    pub(crate) step_ms: i64,
+    pub(crate) range_ms: i64,
+}
+
 /// Parses a duration such as `1h30m`, with units in descending order, or a number of seconds such as `0.5`.
 pub fn parse_duration_ms(text: &str) -> Option<i64> {
     text.parse().map_or_else(|_| parse_with_units(text), seconds_to_ms)

@@ -11,12 +11,14 @@ use crate::expression::{Aggregation, BinaryOperation, Expression, ExpressionKind
 use crate::functions::{Function, ValueType};
 use crate::grid::StepGrid;
 use crate::matching::{VectorJoin, apply_set_operator};
-use crate::operators::{BinaryOperator, ValueOperator};
+use crate::operators::{AggregationOperator, BinaryOperator, ValueOperator};
 use crate::parallel::map_in_parallel;
 use crate::reduction::{ReducedRow, Reduction, SeriesReducer};
+use crate::streaming::streamed_selector;
 use crate::vector::{SAMPLE_SIZE, StepSeries, Vector, drop_names};
+use crate::warnings::QueryWarnings;
 use foldhash::HashMap;
-use service_series::{Labels, Sample, Series};
+use service_series::{DetailedSeries, Labels, Sample};
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -24,9 +26,10 @@ use std::sync::Arc;
 pub type Matrix = Vec<(Labels, Vec<Sample>)>;
 
 pub(crate) struct Evaluator {
-    /// By the id of their selector, which removes them when it is evaluated.
+    /// By the id of their selector, which removes them when it is evaluated. Those of a streamed aggregation are its result.
     fetched: RefCell<HashMap<usize, FetchedRows>>,
     pub(crate) budget: EvaluationBudget,
+    pub(crate) warnings: QueryWarnings,
 }
 
 /// The rows of a selector, with the budget that counts them.
@@ -53,7 +56,7 @@ impl Operand {
 
 impl Evaluator {
     pub(crate) fn new(budget: EvaluationBudget) -> Self {
-        Self { fetched: RefCell::default(), budget }
+        Self { fetched: RefCell::default(), budget, warnings: QueryWarnings::default() }
     }
 
     pub(crate) fn add_rows(&mut self, selector: &Selector, rows: FetchedRows) {
@@ -184,17 +187,17 @@ impl Evaluator {
         let parameter = parameter.map(|scalar| self.scalar(scalar, grid)).transpose()?;
         let (ends, inner_grid, budget) =
             (grid.shifted(subquery.modifiers), grid.of_subquery(subquery), &self.budget);
-        let reducer = SeriesReducer { reduction, parameter, grid: *grid, ends, range_ms: subquery.range_ms };
+        let (range_ms, warnings) = (subquery.range_ms, self.warnings.clone());
+        let reducer = SeriesReducer { reduction, parameter, grid: *grid, ends, range_ms, warnings };
         // Operators keep a flag or an index for each step, even where no series exists.
         budget.reserve(inner_grid.steps)?;
         let inner = self.vector(&subquery.inner, &inner_grid)?;
         let points = inner.len() * inner_grid.steps;
         let rows = map_in_parallel(inner, points, |series| {
-            let (labels, samples) = series.into_samples(&inner_grid, budget)?;
-            let size = samples.len() * SAMPLE_SIZE;
-            reducer
-                .reduce(Series { labels, samples, rollups: Vec::new() }, budget)
-                .inspect(|_| budget.release(size))
+            let mut evaluated = DetailedSeries::default();
+            (evaluated.labels, evaluated.samples) = series.into_samples(&inner_grid, budget)?;
+            let size = evaluated.samples.len() * SAMPLE_SIZE;
+            reducer.reduce(&mut evaluated, budget).inspect(|_| budget.release(size))
         });
         Ok(rows?.into_iter().flatten().collect())
     }
@@ -275,12 +278,23 @@ impl Evaluator {
     }
 
     fn aggregate(&self, aggregation: &Aggregation, grid: &StepGrid) -> Result<Vector, QueryError> {
+        if let Some(selector) = streamed_selector(aggregation) {
+            return self.select(selector);
+        }
         let Aggregation { operator, grouping, arguments } = aggregation;
         let aggregator = Aggregator { grouping, steps: grid.steps, budget: &self.budget };
         let vector = self.vector(&arguments[arguments.len() - 1], grid)?;
         match arguments[0].value_type {
             ValueType::String => aggregator.count_values(arguments[0].text(), vector),
-            ValueType::Scalar => aggregator.aggregate(*operator, &self.scalar(&arguments[0], grid)?, vector),
+            ValueType::Scalar => {
+                let parameter = self.scalar(&arguments[0], grid)?;
+                match operator {
+                    AggregationOperator::Quantile => self.warnings.check_quantiles(&parameter),
+                    AggregationOperator::LimitRatio => self.warnings.check_ratios(&parameter),
+                    _ => {}
+                }
+                aggregator.aggregate(*operator, &parameter, vector)
+            }
             _ => aggregator.aggregate(*operator, &[], vector),
         }
     }

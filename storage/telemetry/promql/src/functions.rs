@@ -1,5 +1,6 @@
 //! The table of supported functions, with the types of their arguments.
 
+use service_series::WindowUse;
 use std::fmt;
 
 /// The type of an expression.
@@ -70,6 +71,18 @@ pub(crate) enum WindowFunction {
     Samples(SampleFunction),
 }
 
+impl WindowFunction {
+    pub(crate) fn window_use(self) -> WindowUse {
+        use SampleFunction::{Changes, First, Last, Resets, TimeOfFirst, TimeOfLast};
+        match self {
+            Self::Summary(_) | Self::Samples(Last | TimeOfLast) => WindowUse::Totals,
+            Self::Trend(TrendFunction::Delta | TrendFunction::Increase | TrendFunction::Rate)
+            | Self::Samples(Changes | First | Resets | TimeOfFirst) => WindowUse::Details,
+            Self::Trend(_) | Self::Samples(_) => WindowUse::EachSample,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Function {
     Math(fn(f64) -> f64),
@@ -81,6 +94,7 @@ pub(crate) enum Function {
     Clamp,
     ClampMax,
     ClampMin,
+    HistogramFraction,
     HistogramQuantile,
     LabelJoin,
     LabelReplace,
@@ -139,6 +153,7 @@ pub(crate) const FUNCTIONS: &[(&str, Function)] = &[
     ("exp", Function::Math(f64::exp)),
     ("first_over_time", samples(SampleFunction::First)),
     ("floor", Function::Math(f64::floor)),
+    ("histogram_fraction", Function::HistogramFraction),
     ("histogram_quantile", Function::HistogramQuantile),
     ("hour", Function::Date(|date| date.hour().into())),
     ("idelta", trend(TrendFunction::Idelta)),
@@ -219,6 +234,7 @@ impl Function {
             Self::Round => (&[InstantVector], Some((Scalar, 1))),
             Self::ClampMax | Self::ClampMin => (&[InstantVector, Scalar], None),
             Self::Clamp => (&[InstantVector, Scalar, Scalar], None),
+            Self::HistogramFraction => (&[Scalar, Scalar, InstantVector], None),
             Self::HistogramQuantile => (&[Scalar, InstantVector], None),
             Self::SortByLabel { .. } => (&[InstantVector], Some((String, usize::MAX))),
             Self::LabelJoin => (&[InstantVector, String, String], Some((String, usize::MAX))),

@@ -1,12 +1,10 @@
 //! The times at which an expression is evaluated.
 
+use crate::duration::QueryDurations;
 use crate::expression::{AtModifier, Subquery, TimeModifiers};
 
 /// The largest distance of a query's times from 1970, about 31,000 years. Adding durations to them cannot overflow.
 pub(crate) const TIME_MS_MAX: i64 = 1_000_000_000_000_000;
-
-/// How far an instant selector looks back for a sample.
-pub(crate) const LOOKBACK_MS: i64 = 300_000;
 
 /// Evenly spaced times: those of a query, or of one of its subqueries.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +27,15 @@ impl StepGrid {
     pub(crate) fn range(start_ms: i64, end_ms: i64, step_ms: i64) -> Self {
         let steps = count_steps(start_ms, end_ms, step_ms);
         Self { first_ms: start_ms, step_ms, steps, query_start_ms: start_ms, query_end_ms: end_ms }
+    }
+
+    pub(crate) fn is_of_range_query(&self) -> bool {
+        self.query_start_ms < self.query_end_ms
+    }
+
+    /// The step and the range of a query with this grid.
+    pub(crate) fn query_durations(&self) -> QueryDurations {
+        QueryDurations { step_ms: self.step_ms, range_ms: self.query_end_ms - self.query_start_ms }
     }
 
     pub(crate) fn time_ms(&self, step: usize) -> i64 {

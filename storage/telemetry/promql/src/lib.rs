@@ -7,10 +7,11 @@
 //! ```text
 //!  text ─► lexer ─► parser ─► expression ─► fetch (async) ─► evaluator (pure, on a blocking thread) ─► result
 //!                                            │                  └─ matching, aggregation, histogram, label_functions
-//!                                            └─ reduction, timeline, windows: selectors, rate and *_over_time, series by series
+//!                                            ├─ reduction, timeline, windows: selectors, rate and *_over_time, series by series
+//!                                            └─ streaming, running_aggregate: sum and its like, batch by batch
 //! ```
-//! Old samples exist only as rollups. `timeline.rs` has the rules by which they stand in for samples, and `fetch.rs` decides
-//! when hours are read in place of minutes.
+//! Old samples exist only as rollups. `timeline.rs` has the rules by which they stand in for samples. A result is either the one
+//! that the samples would give, or has a warning.
 //!
 //! ```no_run
 //! # async fn example(reader: &service_series::SeriesReader, now_ms: i64) -> Result<(), service_promql::QueryError> {
@@ -23,9 +24,9 @@
 //! ```
 //!
 //! # What is missing
-//! - Native histograms and their functions, `info`, `double_exponential_smoothing`, and arithmetic in durations.
-//! - The warnings and hints that Prometheus adds to some results.
-//! - Aggregation while reading: `sum` first holds a value for each series and step of its operand.
+//! - Native histograms and their functions, `info`, `double_exponential_smoothing` and Prometheus' other experimental syntax.
+//! - The hints (`infos`) that Prometheus adds to some results, and the positions in its warnings.
+//! - `topk`, `quantile` and operators between two vectors first hold a value for each series and step of their operands.
 
 mod aggregation;
 mod budget;
@@ -46,15 +47,19 @@ mod parallel;
 mod parser;
 mod query;
 mod reduction;
+mod running_aggregate;
+mod source;
 mod statistics;
+mod streaming;
 #[cfg(test)]
 mod tests;
 mod timeline;
 mod vector;
+mod warnings;
 mod windows;
 
 pub use duration::parse_duration_ms;
 pub use error::QueryError;
 pub use evaluator::Matrix;
 pub use format::{format_value, write_samples_json};
-pub use query::{QUERY_TIMEOUT, Query, QueryResult};
+pub use query::{QUERY_TIMEOUT, Query, QueryResult, WithWarnings};

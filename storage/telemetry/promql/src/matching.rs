@@ -129,13 +129,14 @@ impl VectorJoin<'_> {
             let member = group.member_at.get(step).copied().unwrap_or(0);
             let Some(other) = group.members[member].values[step].get() else { continue };
             let (left, right) = if self.is_swapped() { (other, value) } else { (value, other) };
-            let Some(value) = self.operator.apply(left, right, left) else { continue };
+            // A comparison that would drop the pair does not make its matching unambiguous.
             if is_one_to_one && std::mem::replace(&mut group.is_paired[step], true) {
                 return Err(QueryError::Execution(format!(
                     "multiple matches for labels {}: many-to-one matching must be explicit (group_left/group_right)",
                     group_labels(&series.labels, &self.matching.grouping)
                 )));
             }
+            let Some(value) = self.operator.apply(left, right, left) else { continue };
             let result = *result_of_member[member].get_or_insert(results.len());
             if result == results.len() {
                 let labels = self.result_labels(&series.labels, &group.members[member].labels);

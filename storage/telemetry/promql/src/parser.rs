@@ -1,9 +1,12 @@
-//! A recursive-descent parser for PromQL, which also checks types. This file has operators and calls; `selectors` has the rest.
+//! A recursive-descent parser for PromQL, which also checks types. This file has operators and calls; `selectors` and
+//! `durations` have the rest.
 //!
 //! A query's length, depth, selectors and regular expressions are bounded, so no text can exhaust a node.
 
+mod durations;
 mod selectors;
 
+use crate::duration::QueryDurations;
 use crate::error::{QueryError, SyntaxError};
 use crate::expression::{Aggregation, BinaryOperation, Cardinality, Expression, ExpressionKind};
 use crate::expression::{Grouping, VectorMatching};
@@ -22,7 +25,13 @@ const OPERATORS_MAX: usize = 1_024;
 /// The most matchers, label names or arguments in one list. Each of them costs time for each series.
 const LIST_ITEMS_MAX: usize = 128;
 
-pub(crate) fn parse(text: &str) -> Result<Expression, QueryError> {
+pub(crate) struct ParsedQuery {
+    pub(crate) expression: Expression,
+    /// Whether a duration has `step()` or `range()`. Without their values it is a placeholder, and the text must be parsed again.
+    pub(crate) uses_query_durations: bool,
+}
+
+pub(crate) fn parse(text: &str, query_durations: Option<QueryDurations>) -> Result<ParsedQuery, QueryError> {
     let parse_all = || {
         if text.len() > QUERY_BYTES_MAX {
             return Err(SyntaxError::new(0, format!("the query is longer than {QUERY_BYTES_MAX} bytes")));
@@ -35,10 +44,14 @@ pub(crate) fn parse(text: &str) -> Result<Expression, QueryError> {
             regexes: 0,
             operators: 0,
             matcher_bytes: 0,
+            query_durations,
+            query_duration_uses: 0,
         };
         let expression = parser.expression(0)?;
         match parser.peek() {
-            Token::End => Ok(expression),
+            Token::End => {
+                Ok(ParsedQuery { expression, uses_query_durations: parser.query_duration_uses > 0 })
+            }
             _ => Err(parser.unexpected("an operator or the end of the query")),
         }
     };
@@ -54,6 +67,8 @@ struct Parser<'a> {
     regexes: usize,
     operators: usize,
     matcher_bytes: usize,
+    query_durations: Option<QueryDurations>,
+    query_duration_uses: usize,
 }
 
 impl<'a> Parser<'a> {

@@ -8,9 +8,10 @@ use crate::expression::{Expression, ExpressionKind, Selector, TimeModifiers};
 use crate::fetch::fetch;
 use crate::functions::ValueType;
 use crate::grid::{StepGrid, TIME_MS_MAX};
-use crate::parser::parse;
+use crate::parser::{ParsedQuery, parse};
+use crate::source::SeriesSource;
 use service_segments::run_blocking;
-use service_series::{Labels, Matcher, SeriesReader};
+use service_series::{Labels, Matcher, MemoryMeter, Series, SeriesReader};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -31,6 +32,8 @@ static ALERT_SLOTS: Semaphore = Semaphore::const_new(4);
 #[derive(Clone, Debug)]
 pub struct Query {
     expression: Arc<Expression>,
+    /// The text, if its durations depend on the query's step or range.
+    parametric_text: Option<Arc<str>>,
     slots: &'static Semaphore,
 }
 
@@ -47,13 +50,25 @@ pub enum QueryResult {
     Matrix(Matrix),
 }
 
+/// A result, with what its reader should know about it.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct WithWarnings<T> {
+    /// The result.
+    pub value: T,
+    /// Why rollups made it an estimate, and which arguments or labels made no sense. Without a warning, it is exact.
+    pub warnings: Vec<String>,
+}
+
 impl Query {
     /// Parses and checks an expression.
     ///
     /// # Errors
     /// [`QueryError::Parse`], with the position of the mistake.
     pub fn parse(text: &str) -> Result<Self, QueryError> {
-        parse(text).map(|expression| Self { expression: Arc::new(expression), slots: &QUERY_SLOTS })
+        let ParsedQuery { expression, uses_query_durations } = parse(text, None)?;
+        let parametric_text = uses_query_durations.then(|| text.into());
+        Ok(Self { expression: Arc::new(expression), parametric_text, slots: &QUERY_SLOTS })
     }
 
     /// Makes the query run in the slots that are reserved for alert rules.
@@ -83,8 +98,32 @@ impl Query {
     /// # Errors
     /// If the time is out of range, the series do not suit the expression, a limit is exceeded, or the store fails.
     pub async fn instant(&self, reader: &SeriesReader, time_ms: i64) -> Result<QueryResult, QueryError> {
-        check_time(time_ms)?;
-        self.run(reader, StepGrid::instant(time_ms), evaluate_instant).await
+        Ok(self.instant_with_warnings(reader, time_ms).await?.value)
+    }
+
+    /// As [`instant`](Self::instant), with the warnings.
+    ///
+    /// # Errors
+    /// As `instant`.
+    pub async fn instant_with_warnings(
+        &self,
+        reader: &SeriesReader,
+        time_ms: i64,
+    ) -> Result<WithWarnings<QueryResult>, QueryError> {
+        self.run_instant(&SeriesSource::Store(reader), time_ms).await
+    }
+
+    /// As [`instant`](Self::instant), over `series` in place of the store. The caller charges `meter` for them.
+    ///
+    /// # Errors
+    /// As `instant`.
+    pub async fn instant_over(
+        &self,
+        series: Vec<Series>,
+        meter: &MemoryMeter,
+        time_ms: i64,
+    ) -> Result<QueryResult, QueryError> {
+        Ok(self.run_instant(&SeriesSource::in_memory(series, meter), time_ms).await?.value)
     }
 
     /// Evaluates the query at `start_ms` and after each step, up to and including `end_ms`. The series are ordered by labels.
@@ -98,25 +137,80 @@ impl Query {
         end_ms: i64,
         step_ms: i64,
     ) -> Result<Matrix, QueryError> {
-        self.run(reader, range_grid(&self.expression, start_ms, end_ms, step_ms)?, evaluate_range).await
+        Ok(self.range_with_warnings(reader, start_ms, end_ms, step_ms).await?.value)
+    }
+
+    /// As [`range`](Self::range), with the warnings.
+    ///
+    /// # Errors
+    /// As `range`.
+    pub async fn range_with_warnings(
+        &self,
+        reader: &SeriesReader,
+        start_ms: i64,
+        end_ms: i64,
+        step_ms: i64,
+    ) -> Result<WithWarnings<Matrix>, QueryError> {
+        self.run_range(&SeriesSource::Store(reader), start_ms, end_ms, step_ms).await
+    }
+
+    /// As [`range`](Self::range), over `series` in place of the store. The caller charges `meter` for them.
+    ///
+    /// # Errors
+    /// As `range`.
+    pub async fn range_over(
+        &self,
+        series: Vec<Series>,
+        meter: &MemoryMeter,
+        start_ms: i64,
+        end_ms: i64,
+        step_ms: i64,
+    ) -> Result<Matrix, QueryError> {
+        Ok(self.run_range(&SeriesSource::in_memory(series, meter), start_ms, end_ms, step_ms).await?.value)
+    }
+
+    pub(crate) async fn run_instant(
+        &self,
+        source: &SeriesSource<'_>,
+        time_ms: i64,
+    ) -> Result<WithWarnings<QueryResult>, QueryError> {
+        check_time(time_ms)?;
+        self.run(source, StepGrid::instant(time_ms), evaluate_instant).await
+    }
+
+    pub(crate) async fn run_range(
+        &self,
+        source: &SeriesSource<'_>,
+        start_ms: i64,
+        end_ms: i64,
+        step_ms: i64,
+    ) -> Result<WithWarnings<Matrix>, QueryError> {
+        self.run(source, range_grid(&self.expression, start_ms, end_ms, step_ms)?, evaluate_range).await
     }
 
     async fn run<T: Send + 'static>(
         &self,
-        reader: &SeriesReader,
+        source: &SeriesSource<'_>,
         grid: StepGrid,
         evaluate: fn(&Evaluator, &Expression, &StepGrid) -> Result<T, QueryError>,
-    ) -> Result<T, QueryError> {
+    ) -> Result<WithWarnings<T>, QueryError> {
         let cancel = CancelGuard::default();
         let running = async {
-            let _tree = reader.meter().charge(self.expression.memory_bytes())?;
+            let copies = 1 + usize::from(self.parametric_text.is_some());
+            let _trees = source.meter().charge(copies * self.expression.memory_bytes())?;
             let slot = self.slots.acquire().await.expect("the semaphore is never closed");
-            let expression = Arc::clone(&self.expression);
-            let evaluator = fetch(reader, &expression, grid, cancel.new_budget(reader.meter())).await?;
+            let expression = match self.parametric_text.clone() {
+                Some(text) => Arc::new(
+                    run_blocking(move || parse(&text, Some(grid.query_durations()))).await??.expression,
+                ),
+                None => Arc::clone(&self.expression),
+            };
+            let evaluator = fetch(source, &expression, grid, cancel.new_budget(source.meter())).await?;
             let work = move || {
                 // A cancelled query keeps its slot until its thread has noticed.
                 let _slot = slot;
-                evaluate(&evaluator, &expression, &grid)
+                let value = evaluate(&evaluator, &expression, &grid)?;
+                Ok(WithWarnings { value, warnings: evaluator.warnings.texts() })
             };
             run_blocking(work).await?
         };
@@ -131,7 +225,7 @@ fn check_time(time_ms: i64) -> Result<(), QueryError> {
     }
 }
 
-pub(crate) fn range_grid(
+fn range_grid(
     expression: &Expression,
     start_ms: i64,
     end_ms: i64,
@@ -152,7 +246,7 @@ pub(crate) fn range_grid(
     Err(QueryError::BadRequest(why))
 }
 
-pub(crate) fn evaluate_instant(
+fn evaluate_instant(
     evaluator: &Evaluator,
     expression: &Expression,
     grid: &StepGrid,
@@ -170,7 +264,7 @@ pub(crate) fn evaluate_instant(
     })
 }
 
-pub(crate) fn evaluate_range(
+fn evaluate_range(
     evaluator: &Evaluator,
     expression: &Expression,
     grid: &StepGrid,
@@ -191,11 +285,11 @@ fn sort_by_labels(mut matrix: Matrix) -> Matrix {
 mod tests {
     use super::*;
 
-    #[test]
-    fn alerts_have_slots_while_other_queries_wait() {
+    #[tokio::test]
+    async fn alerts_have_slots_while_other_queries_wait() {
         let query = Query::parse("up").unwrap();
-        let _panels = query.slots.try_acquire_many(4).unwrap();
-        assert_eq!(query.slots.available_permits(), 0);
+        assert!(std::ptr::eq(query.slots, &QUERY_SLOTS));
+        let _panels = QUERY_SLOTS.acquire_many(4).await.unwrap();
         assert_eq!(query.in_alert_slots().slots.available_permits(), 4);
     }
 }

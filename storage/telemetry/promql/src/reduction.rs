@@ -3,12 +3,13 @@
 use crate::budget::EvaluationBudget;
 use crate::duration::ms_to_seconds;
 use crate::error::QueryError;
-use crate::functions::WindowFunction;
+use crate::functions::{SampleFunction, WindowFunction};
 use crate::grid::StepGrid;
-use crate::timeline::{SeriesPoints, Window, WindowCursor};
+use crate::timeline::{SeriesTimeline, Window};
 use crate::vector::{SAMPLE_SIZE, StepSeries, labels_size};
+use crate::warnings::{EstimateCauses, QueryWarnings};
 use crate::windows::WindowReducer;
-use service_series::{Labels, Sample, Series};
+use service_series::{DetailedSeries, Labels, ReadWindows, Sample, WindowUse};
 
 /// What a query takes from the samples of a selector or a subquery.
 #[derive(Clone, Copy)]
@@ -35,39 +36,55 @@ pub(crate) struct SeriesReducer {
     /// The times of the steps after `offset` and `@`.
     pub(crate) ends: StepGrid,
     pub(crate) range_ms: i64,
+    pub(crate) warnings: QueryWarnings,
 }
 
 impl SeriesReducer {
+    /// The times that it looks at.
+    pub(crate) fn read_windows(&self) -> ReadWindows {
+        let usage = match self.reduction {
+            Reduction::Value | Reduction::Timestamp => WindowUse::LastSample,
+            Reduction::Window(function) => function.window_use(),
+            Reduction::Samples => WindowUse::EachSample,
+        };
+        ReadWindows::new(self.ends.first_ms, self.ends.step_ms, self.ends.steps, self.range_ms, usage)
+    }
+
     /// `None` if nothing is left of the series. The row stays in `budget`.
     pub(crate) fn reduce(
         &self,
-        series: Series,
+        series: &mut DetailedSeries,
         budget: &EvaluationBudget,
     ) -> Result<Option<ReducedRow>, QueryError> {
-        let Series { labels, samples, rollups } = series;
-        let _charge = budget.charge_bytes(SeriesPoints::added_bytes(&samples, &rollups))?;
-        let timeline = match self.reduction {
-            Reduction::Value | Reduction::Timestamp => SeriesPoints::new(samples, &rollups),
-            Reduction::Window(_) | Reduction::Samples => {
-                SeriesPoints::without_stale_markers(samples, &rollups)
-            }
+        let working_bytes = match self.reduction {
+            Reduction::Window(function) => WindowReducer::working_bytes(function, series),
+            _ => 0,
         };
-        let (mut cursor, steps) = (WindowCursor::default(), self.grid.steps);
-        let mut point_at = |step| timeline.point_at(&mut cursor, self.ends.time_ms(step));
+        let _charge = budget.charge_bytes(SeriesTimeline::added_bytes(series) + working_bytes)?;
+        // A range selector does not see stale markers.
+        if matches!(self.reduction, Reduction::Window(_) | Reduction::Samples)
+            && series.samples.iter().any(Sample::is_stale)
+        {
+            series.samples.retain(|sample| !sample.is_stale());
+        }
+        let (labels, steps, mut causes) = (series.labels.clone(), self.grid.steps, EstimateCauses::default());
+        let mut timeline = SeriesTimeline::new(series);
         let row = match self.reduction {
-            Reduction::Value => {
-                StepSeries::from_fn(labels, steps, budget, |step| Some(point_at(step)?.value))?
-            }
-            Reduction::Timestamp => StepSeries::from_fn(labels, steps, budget, |step| {
-                Some(ms_to_seconds(point_at(step)?.time_ms))
+            Reduction::Value => StepSeries::from_fn(labels, steps, budget, |step| {
+                Some(timeline.sample_at(self.ends.time_ms(step), false, &mut causes)?.value)
             })?,
-            Reduction::Window(function) => self.reduce_windows(function, labels, &timeline, budget)?,
+            Reduction::Timestamp => StepSeries::from_fn(labels, steps, budget, |step| {
+                Some(ms_to_seconds(timeline.sample_at(self.ends.time_ms(step), true, &mut causes)?.time_ms))
+            })?,
+            Reduction::Window(function) => self.reduce_windows(function, labels, timeline, budget)?,
             Reduction::Samples => {
-                let points = &timeline.points()[cursor.advance(timeline.points(), self.window(0))];
-                budget.reserve(labels_size(&labels) + points.len() * SAMPLE_SIZE)?;
-                return Ok((!points.is_empty()).then(|| ReducedRow::Samples(labels, points.to_vec())));
+                let samples = timeline.known_samples(self.window(0), &mut causes);
+                self.warnings.add_estimates(causes);
+                budget.reserve(labels_size(&labels) + samples.len() * SAMPLE_SIZE)?;
+                return Ok((!samples.is_empty()).then_some(ReducedRow::Samples(labels, samples)));
             }
         };
+        self.warnings.add_estimates(causes);
         if row.is_empty() {
             budget.release(row.size());
             return Ok(None);
@@ -79,20 +96,24 @@ impl SeriesReducer {
         &self,
         function: WindowFunction,
         labels: Labels,
-        timeline: &SeriesPoints,
+        timeline: SeriesTimeline<'_>,
         budget: &EvaluationBudget,
     ) -> Result<StepSeries, QueryError> {
-        let _charge = budget.charge_bytes(WindowReducer::working_bytes(function, timeline))?;
         // After `@`, all steps have the same window.
         let is_constant = self.ends.step_ms == 0 && self.parameter.is_none();
         let (mut reducer, mut value) = (WindowReducer::new(function, timeline), None);
-        StepSeries::from_fn(labels, self.grid.steps, budget, |step| {
+        let row = StepSeries::from_fn(labels, self.grid.steps, budget, |step| {
             if step == 0 || !is_constant {
                 let parameter = self.parameter.as_ref().map_or(f64::NAN, |values| values[step]);
                 value = reducer.reduce(self.window(step), self.grid.time_ms(step), parameter);
             }
             value
-        })
+        })?;
+        self.warnings.add_estimates(reducer.causes);
+        if function == WindowFunction::Samples(SampleFunction::Quantile) && !row.is_empty() {
+            self.warnings.check_quantiles(self.parameter.as_deref().unwrap_or_default());
+        }
+        Ok(row)
     }
 
     fn window(&self, step: usize) -> Window {

@@ -24,47 +24,76 @@ impl CompensatedSum {
     }
 }
 
-/// The count, sum and extremes of some values. The extremes are NaN only if all values are.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ValueSummary {
-    /// Has a fraction if a rollup counts in part.
-    pub(crate) count: f64,
-    pub(crate) sum: CompensatedSum,
-    pub(crate) min: f64,
-    pub(crate) max: f64,
+impl FromIterator<f64> for CompensatedSum {
+    fn from_iter<I: IntoIterator<Item = f64>>(values: I) -> Self {
+        let mut sum = Self::default();
+        values.into_iter().for_each(|value| sum.add(value));
+        sum
+    }
 }
 
-impl ValueSummary {
-    pub(crate) const EMPTY: Self =
-        Self { count: 0.0, sum: CompensatedSum { sum: 0.0, lost: 0.0 }, min: f64::NAN, max: f64::NAN };
+/// A mean that stays finite where the sum of its values would overflow.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RunningMean {
+    sum: CompensatedSum,
+    count: u32,
+    /// Whether the sum is of the values times [`Self::SCALE`].
+    is_scaled: bool,
+}
+
+impl RunningMean {
+    /// A power of two, so that scaling is exact.
+    const SCALE: f64 = 1.0 / (1_u64 << 32) as f64;
 
     #[inline]
     pub(crate) fn add(&mut self, value: f64) {
-        self.add_many(1.0, value, value, value);
+        if !self.is_scaled && (self.sum.sum + value).is_infinite() {
+            self.sum = CompensatedSum { sum: self.sum.sum * Self::SCALE, lost: self.sum.lost * Self::SCALE };
+            self.is_scaled = true;
+        }
+        self.sum.add(if self.is_scaled { value * Self::SCALE } else { value });
+        self.count += 1;
     }
 
-    #[inline]
-    pub(crate) fn add_many(&mut self, count: f64, sum: f64, min: f64, max: f64) {
-        self.count += count;
-        self.sum.add(sum);
-        (self.min, self.max) = (self.min.min(min), self.max.max(max));
+    pub(crate) fn mean(self) -> f64 {
+        self.sum.total() / f64::from(self.count) / if self.is_scaled { Self::SCALE } else { 1.0 }
     }
+}
 
-    pub(crate) fn mean(&self) -> f64 {
-        self.sum.total() / self.count
+impl FromIterator<f64> for RunningMean {
+    fn from_iter<I: IntoIterator<Item = f64>>(values: I) -> Self {
+        let mut mean = Self::default();
+        values.into_iter().for_each(|value| mean.add(value));
+        mean
     }
 }
 
 /// The population variance, by Welford's method, which gives exactly 0 for equal values.
-pub(crate) fn variance(values: impl Iterator<Item = f64>) -> f64 {
-    let (mut count, mut mean, mut squares) = (0.0, 0.0, 0.0);
-    for value in values {
-        count += 1.0;
-        let distance = value - mean;
-        mean += distance / count;
-        squares += distance * (value - mean);
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RunningVariance {
+    count: f64,
+    mean: f64,
+    squares: f64,
+}
+
+impl RunningVariance {
+    #[inline]
+    pub(crate) fn add(&mut self, value: f64) {
+        self.count += 1.0;
+        let distance = value - self.mean;
+        self.mean += distance / self.count;
+        self.squares += distance * (value - self.mean);
     }
-    squares / count
+
+    pub(crate) fn variance(self) -> f64 {
+        self.squares / self.count
+    }
+}
+
+pub(crate) fn variance(values: impl Iterator<Item = f64>) -> f64 {
+    let mut running = RunningVariance::default();
+    values.for_each(|value| running.add(value));
+    running.variance()
 }
 
 /// The result of every quantile function for a `fraction` that is not between 0 and 1.

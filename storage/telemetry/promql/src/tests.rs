@@ -2,20 +2,20 @@
 
 mod evaluation;
 mod patterns;
+mod prometheus_suite;
 mod rollups;
 mod syntax;
 
-use crate::budget::CancelGuard;
-use crate::evaluator::{Evaluator, FetchedRows, Matrix};
-use crate::expression::Expression;
-use crate::fetch::plan_reads;
-use crate::grid::StepGrid;
-use crate::parser::parse;
-use crate::query::{evaluate_instant, evaluate_range, range_grid};
-use crate::{QueryError, QueryResult};
+use crate::evaluator::Matrix;
+use crate::source::SeriesSource;
+use crate::{Query, QueryError, QueryResult, WithWarnings};
 use service_host::{MemoryClass, RequestMemory};
-use service_series::{Labels, MemoryMeter, Sample, Selection, Series};
-use std::sync::Arc;
+use service_series::{Labels, MemoryMeter, Sample, Series};
+use std::sync::LazyLock;
+use tokio::runtime::{Builder, Runtime};
+
+static RUNTIME: LazyLock<Runtime> =
+    LazyLock::new(|| Builder::new_current_thread().enable_time().build().unwrap());
 
 /// Stands in for the store.
 struct TestStore(Vec<Series>);
@@ -25,7 +25,7 @@ impl TestStore {
     fn parse<'a>(lines: impl IntoIterator<Item = &'a str>) -> Self {
         let parse_line = |line: &str| {
             let (selector, words) = line.split_at(line.rfind('}').unwrap() + 1);
-            let selector = crate::Query::parse(selector).unwrap();
+            let selector = Query::parse(selector).unwrap();
             let pairs =
                 selector.as_selector().unwrap().iter().map(|matcher| (matcher.name(), matcher.value()));
             let values = words.split_whitespace().flat_map(expand_values).zip(0..);
@@ -36,15 +36,33 @@ impl TestStore {
         Self(lines.into_iter().map(parse_line).collect())
     }
 
+    fn source(&self) -> SeriesSource<'static> {
+        let account = RequestMemory::with_capacity(64 << 20).account("test", MemoryClass::Read);
+        SeriesSource::in_memory(self.0.clone(), &MemoryMeter::new(&account))
+    }
+
+    fn instant_with_warnings(
+        &self,
+        text: &str,
+        time_ms: i64,
+    ) -> Result<WithWarnings<QueryResult>, QueryError> {
+        RUNTIME.block_on(Query::parse(text)?.run_instant(&self.source(), time_ms))
+    }
+
+    fn range_with_warnings(
+        &self,
+        text: &str,
+        [start_ms, end_ms, step_ms]: [i64; 3],
+    ) -> Result<WithWarnings<Matrix>, QueryError> {
+        RUNTIME.block_on(Query::parse(text)?.run_range(&self.source(), start_ms, end_ms, step_ms))
+    }
+
     fn instant(&self, text: &str, time_ms: i64) -> Result<QueryResult, QueryError> {
-        let (expression, grid, cancel) = (parse(text)?, StepGrid::instant(time_ms), CancelGuard::default());
-        evaluate_instant(&self.evaluator(&expression, &grid, &cancel)?, &expression, &grid)
+        Ok(self.instant_with_warnings(text, time_ms)?.value)
     }
 
     fn range(&self, text: &str, start_ms: i64, end_ms: i64, step_ms: i64) -> Result<Matrix, QueryError> {
-        let (expression, cancel) = (parse(text)?, CancelGuard::default());
-        let grid = range_grid(&expression, start_ms, end_ms, step_ms)?;
-        evaluate_range(&self.evaluator(&expression, &grid, &cancel)?, &expression, &grid)
+        Ok(self.range_with_warnings(text, [start_ms, end_ms, step_ms])?.value)
     }
 
     /// The labels and values of a vector or a scalar, in the result's order.
@@ -57,52 +75,24 @@ impl TestStore {
             other => panic!("{text}: {other:?}"),
         }
     }
-
-    fn evaluator(
-        &self,
-        expression: &Expression,
-        grid: &StepGrid,
-        cancel: &CancelGuard,
-    ) -> Result<Evaluator, QueryError> {
-        let meter =
-            MemoryMeter::new(&RequestMemory::with_capacity(64 << 20).account("test", MemoryClass::Read));
-        let mut evaluator = Evaluator::new(cancel.new_budget(&meter));
-        for read in plan_reads(expression, grid) {
-            let (reducer, budget) = (read.reducer(&evaluator)?, Arc::new(evaluator.budget.fork()));
-            let found = self.select(&read.selection()).into_iter();
-            let rows = found
-                .filter_map(|series| reducer.reduce(series, &budget).transpose())
-                .collect::<Result<_, _>>()?;
-            evaluator.add_rows(read.selector, FetchedRows { rows, budget });
-        }
-        Ok(evaluator)
-    }
-
-    /// Gives no more than the store would, so that a selection that is too narrow fails a test.
-    fn select(&self, selection: &Selection) -> Vec<Series> {
-        let is_near = |time_ms, margin_ms: i64| {
-            (selection.from_ms - margin_ms..=selection.to_ms + margin_ms).contains(&time_ms)
-        };
-        let mut found = self.0.clone();
-        found.retain_mut(|series| {
-            series.samples.retain(|sample| is_near(sample.time_ms, 0));
-            series.rollups.retain(|rollup| is_near(rollup.last_ms, 2 * rollup.width_ms));
-            selection.matchers.iter().all(|matcher| matcher.matches(&series.labels))
-        });
-        found
-    }
 }
 
+/// The values of a word in promtool's notation; `None` for a time without one.
 fn expand_values(word: &str) -> Vec<Option<f64>> {
-    let number = |text: &str| text.parse::<f64>().unwrap();
+    let number = |text: &str| text.parse::<f64>().unwrap_or_else(|_| panic!("{word}"));
     match word.split_once('x') {
+        None if word == "_" => vec![None],
         None if word == "stale" => vec![Some(Sample::stale(0).value)],
         None => vec![Some(number(word))],
         Some(("_", count)) => vec![None; count.parse().unwrap()],
         Some((progression, count)) => {
-            let (first, increment) = progression.split_once('+').unwrap();
-            let value = |index: u32| Some(number(first) + f64::from(index) * number(increment));
-            (0..=count.parse().unwrap()).map(value).collect()
+            let is_sign = |at: &usize| {
+                progression[*at..].starts_with(['+', '-']) && !progression[..*at].ends_with(['e', 'E'])
+            };
+            let split = (1..progression.len()).find(is_sign).map(|at| progression.split_at(at));
+            let (first, increment) = split.unwrap_or((progression, "0"));
+            let values = std::iter::successors(Some(number(first)), |value| Some(value + number(increment)));
+            values.take(count.parse::<usize>().unwrap() + 1).map(Some).collect()
         }
     }
 }

@@ -1,145 +1,153 @@
 //! The functions of range vectors, such as `rate` and `avg_over_time`, for one series.
+//!
+//! A window of raw samples is read in place. One with rollups is first combined into a single rollup, which has all that most
+//! functions need. The others get a sample or two of each rollup, and their result is an estimate.
 
 use crate::duration::ms_to_seconds;
 use crate::functions::{SampleFunction, SummaryFunction, TrendFunction, WindowFunction};
-use crate::statistics::{CompensatedSum, quantile, variance};
-use crate::timeline::{CounterReset, SeriesPoints, Window, WindowCursor};
-use service_series::Sample;
+use crate::statistics::{CompensatedSum, RunningMean, quantile, variance};
+use crate::timeline::{PartValues, SeriesTimeline, Window, part_within};
+use crate::warnings::{EstimateCause, EstimateCauses};
+use service_series::{DetailedRollup, DetailedSeries, Sample, WindowUse, in_time_order};
 use std::ops::Range;
 
 /// Applies a function to the windows of one series, which must never move back.
 pub(crate) struct WindowReducer<'a> {
     function: WindowFunction,
-    timeline: &'a SeriesPoints,
-    cursor: WindowCursor,
-    /// Found once, so that a rate costs the same for every length of window. Empty for functions of gauges.
-    resets: Vec<CounterReset>,
+    timeline: SeriesTimeline<'a>,
+    /// The rows of the samples that are less than the one before. They are found once, so that a rate costs the same for every length
+    /// of window. Empty for functions of gauges.
+    reset_rows: Vec<usize>,
     /// Reused by the functions that reorder values.
     scratch: Vec<f64>,
+    pub(crate) causes: EstimateCauses,
+}
+
+/// What `rate` and its like need of a window's samples.
+#[derive(Clone, Copy)]
+struct WindowChange {
+    first: Sample,
+    last: Sample,
+    count: usize,
+    /// The sum of the values from which a counter fell.
+    reset_sum: f64,
 }
 
 impl<'a> WindowReducer<'a> {
-    /// Roughly the most that a reducer allocates: a reset or a reordered value for each point.
-    pub(crate) fn working_bytes(function: WindowFunction, timeline: &SeriesPoints) -> usize {
+    /// Roughly the most that a reducer allocates: a reset, a copy or a reordered value for each point.
+    pub(crate) fn working_bytes(function: WindowFunction, series: &DetailedSeries) -> usize {
         match function {
             WindowFunction::Summary(_) => 0,
-            WindowFunction::Trend(_) | WindowFunction::Samples(_) => size_of_val(timeline.points()),
+            _ => (series.samples.len() + 2 * series.rollups.len()) * size_of::<Sample>(),
         }
     }
 
-    pub(crate) fn new(function: WindowFunction, timeline: &'a SeriesPoints) -> Self {
-        let resets = match function {
-            WindowFunction::Trend(TrendFunction::Rate | TrendFunction::Increase | TrendFunction::Irate)
-            | WindowFunction::Samples(SampleFunction::Resets) => timeline.counter_resets(),
+    pub(crate) fn new(function: WindowFunction, timeline: SeriesTimeline<'a>) -> Self {
+        let pairs = (1..).zip(timeline.samples.windows(2));
+        let reset_rows = match function {
+            WindowFunction::Trend(TrendFunction::Rate | TrendFunction::Increase) => {
+                pairs.filter(|(_, pair)| pair[1].value < pair[0].value).map(|(row, _)| row).collect()
+            }
             _ => Vec::new(),
         };
-        Self { function, timeline, cursor: WindowCursor::default(), resets, scratch: Vec::new() }
+        Self { function, timeline, reset_rows, scratch: Vec::new(), causes: EstimateCauses::default() }
     }
 
     /// `time_ms` is the step's time, before `offset` and `@`. `parameter` is the function's scalar argument, if it has one.
+    #[inline]
     pub(crate) fn reduce(&mut self, window: Window, time_ms: i64, parameter: f64) -> Option<f64> {
-        match self.function {
-            WindowFunction::Summary(function) => self.reduce_summary(function, window),
-            WindowFunction::Trend(function) => self.reduce_trend(function, window, time_ms, parameter),
-            WindowFunction::Samples(function) => self.reduce_samples(function, window, parameter),
+        let (rows, rollups) = self.timeline.advance(window);
+        let samples = &self.timeline.samples[rows.clone()];
+        if rollups.is_empty() {
+            return self.reduce_samples(samples, &rows, window, time_ms, parameter);
         }
-    }
-
-    fn reduce_summary(&mut self, function: SummaryFunction, window: Window) -> Option<f64> {
-        let mut summary = self.timeline.summarize_rollups(window);
-        let values = self.timeline.raw_samples(&mut self.cursor, window).iter().map(|sample| sample.value);
-        summary.count += values.len() as f64;
-        // Overlapping windows read each sample many times, so only the part that the function needs is computed.
-        match function {
-            SummaryFunction::Avg | SummaryFunction::Sum => values.for_each(|value| summary.sum.add(value)),
-            SummaryFunction::Max => summary.max = values.fold(summary.max, f64::max),
-            SummaryFunction::Min => summary.min = values.fold(summary.min, f64::min),
-            SummaryFunction::Count | SummaryFunction::Present => {}
-        }
-        if summary.count == 0.0 {
-            // The rollup counts towards the next window, so it gives this one a level but nothing to add up.
-            let rollup = self.timeline.nearest_rollup(window)?;
-            if !matches!(function, SummaryFunction::Count | SummaryFunction::Sum) {
-                summary.add_many(rollup.count as f64, rollup.sum, rollup.min, rollup.max);
+        let usage = self.function.window_use();
+        for rollup in rollups {
+            self.causes.insert_accuracy(rollup, usage != WindowUse::Totals);
+            if window.divides(rollup) && usage != WindowUse::EachSample {
+                self.causes.insert_division(rollup);
             }
         }
-        Some(match function {
-            SummaryFunction::Avg => summary.mean(),
-            SummaryFunction::Count => summary.count,
-            SummaryFunction::Max => summary.max,
-            SummaryFunction::Min => summary.min,
-            SummaryFunction::Present => 1.0,
-            SummaryFunction::Sum => summary.sum.total(),
-        })
+        let is_trend = matches!(self.function, WindowFunction::Trend(_));
+        let values = if is_trend { PartValues::Interpolated } else { PartValues::Held };
+        let parts = in_time_order(samples, rollups.iter().filter_map(|it| part_within(it, window, values)));
+        if usage != WindowUse::EachSample {
+            return reduce_rollup(self.function, &DetailedRollup::combine(parts)?, window);
+        }
+        self.causes.insert(EstimateCause::NeedsSamples);
+        let (mut known, mut last_part) = (Vec::new(), None);
+        for part in parts {
+            // A trend needs two samples of a lone rollup. For statistics, neighbours from both sides of each edge would only count double.
+            known.extend([part.first, part.last].into_iter().skip(usize::from(!is_trend || part.count == 1)));
+            last_part = Some(part);
+        }
+        match (self.function, last_part?) {
+            (WindowFunction::Trend(TrendFunction::Irate | TrendFunction::Idelta), part) if part.count > 1 => {
+                reduce_rollup(self.function, &part, window)
+            }
+            _ => self.reduce_samples(&known, &rows, window, time_ms, parameter),
+        }
     }
 
-    fn reduce_trend(
+    /// `rows` is where the samples are in the timeline, if the function is `rate` or `increase`.
+    #[inline]
+    fn reduce_samples(
         &mut self,
-        function: TrendFunction,
+        samples: &[Sample],
+        rows: &Range<usize>,
         window: Window,
         time_ms: i64,
-        ahead: f64,
+        parameter: f64,
     ) -> Option<f64> {
-        let mut indexes = self.cursor.advance(self.timeline.points(), window);
-        let is_widened = indexes.len() < 2;
-        if is_widened {
-            indexes = self.timeline.widen_to_pair(window)?;
-        }
-        if matches!(function, TrendFunction::Irate | TrendFunction::Idelta) {
-            indexes.start = indexes.end - 2;
-        }
-        let points = &self.timeline.points()[indexes.clone()];
-        let (first, last) = (points[0], points[points.len() - 1]);
-        let lost: f64 = self.resets_in(&indexes).iter().map(|reset| reset.lost).sum();
-        let (change, seconds) =
-            (last.value + (lost - first.value), ms_to_seconds(last.time_ms - first.time_ms));
-        let window_seconds = ms_to_seconds(window.length_ms());
-        let scale = |is_counter: bool| match is_widened {
-            true => window_seconds / seconds,
-            false => extrapolate(self.timeline, points, window, is_counter.then_some(change)) / seconds,
-        };
-        Some(match function {
-            TrendFunction::Delta => change * scale(false),
-            TrendFunction::Increase => change * scale(true),
-            TrendFunction::Rate => change * (scale(true) / window_seconds),
-            TrendFunction::Idelta => change,
-            TrendFunction::Irate => change / seconds,
-            TrendFunction::Deriv => fit_line(points, first.time_ms).0,
-            TrendFunction::PredictLinear => {
-                let (slope, intercept) = fit_line(points, time_ms);
-                slope * ahead + intercept
+        let (first, last, count) = (*samples.first()?, *samples.last()?, samples.len());
+        match self.function {
+            WindowFunction::Summary(function) => Some(summarize(function, samples)),
+            WindowFunction::Samples(function) => Some(self.reduce_each(function, samples, parameter)),
+            WindowFunction::Trend(_) if count < 2 => None,
+            WindowFunction::Trend(TrendFunction::Deriv) => Some(fit_line(samples, first.time_ms).0),
+            WindowFunction::Trend(TrendFunction::PredictLinear) => {
+                let (slope, intercept) = fit_line(samples, time_ms);
+                Some(slope * parameter + intercept)
             }
-        })
+            WindowFunction::Trend(function @ (TrendFunction::Irate | TrendFunction::Idelta)) => {
+                let first = samples[count - 2];
+                let reset_sum = if last.value < first.value { first.value } else { 0.0 };
+                WindowChange { first, last, count: 2, reset_sum }.reduce(function, window)
+            }
+            WindowFunction::Trend(function) => {
+                let count_before = |row| self.reset_rows.partition_point(|reset| *reset < row);
+                let resets = &self.reset_rows[count_before(rows.start + 1)..count_before(rows.end)];
+                let reset_sum = resets.iter().map(|row| self.timeline.samples[row - 1].value).sum();
+                WindowChange { first, last, count, reset_sum }.reduce(function, window)
+            }
+        }
     }
 
-    fn reduce_samples(&mut self, function: SampleFunction, window: Window, fraction: f64) -> Option<f64> {
-        let mut indexes = self.cursor.advance(self.timeline.points(), window);
-        if indexes.is_empty() {
-            indexes = self.timeline.widen_to_point(window)?;
-        }
-        let points = &self.timeline.points()[indexes.clone()];
+    /// `samples` is not empty.
+    fn reduce_each(&mut self, function: SampleFunction, samples: &[Sample], fraction: f64) -> f64 {
         let (first, last, values) =
-            (points[0], points[points.len() - 1], points.iter().map(|point| point.value));
-        Some(match function {
-            SampleFunction::Changes => {
-                let differ = |a: f64, b: f64| a != b && !(a.is_nan() && b.is_nan());
-                points.windows(2).filter(|pair| differ(pair[0].value, pair[1].value)).count() as f64
-            }
+            (samples[0], samples[samples.len() - 1], samples.iter().map(|it| it.value));
+        let count_pairs = |holds: fn(f64, f64) -> bool| {
+            samples.windows(2).filter(|pair| holds(pair[0].value, pair[1].value)).count() as f64
+        };
+        match function {
+            SampleFunction::Changes => count_pairs(|a, b| a != b && !(a.is_nan() && b.is_nan())),
             SampleFunction::First => first.value,
             SampleFunction::Last => last.value,
+            SampleFunction::Mad if values.clone().any(f64::is_nan) => f64::NAN,
             SampleFunction::Mad => {
                 let median = self.quantile_of(0.5, values.clone());
                 self.quantile_of(0.5, values.map(|value| (value - median).abs()))
             }
             SampleFunction::Quantile => self.quantile_of(fraction, values),
-            SampleFunction::Resets => self.resets_in(&indexes).len() as f64,
+            SampleFunction::Resets => count_pairs(|before, after| after < before),
             SampleFunction::Stddev => variance(values).sqrt(),
             SampleFunction::Stdvar => variance(values),
             SampleFunction::TimeOfFirst => ms_to_seconds(first.time_ms),
             SampleFunction::TimeOfLast => ms_to_seconds(last.time_ms),
-            SampleFunction::TimeOfMax => time_of_extreme(points, f64::ge),
-            SampleFunction::TimeOfMin => time_of_extreme(points, f64::le),
-        })
+            SampleFunction::TimeOfMax => time_of_extreme(samples, f64::ge),
+            SampleFunction::TimeOfMin => time_of_extreme(samples, f64::le),
+        }
     }
 
     fn quantile_of(&mut self, fraction: f64, values: impl Iterator<Item = f64>) -> f64 {
@@ -147,36 +155,79 @@ impl<'a> WindowReducer<'a> {
         self.scratch.extend(values);
         quantile(fraction, &mut self.scratch)
     }
+}
 
-    /// The resets between the points at `indexes`.
-    fn resets_in(&self, indexes: &Range<usize>) -> &[CounterReset] {
-        let count_before = |index| self.resets.partition_point(|reset| reset.index < index);
-        &self.resets[count_before(indexes.start + 1)..count_before(indexes.end)]
+/// Overlapping windows read each sample many times, so only the part that the function needs is computed.
+fn summarize(function: SummaryFunction, samples: &[Sample]) -> f64 {
+    let values = samples.iter().map(|sample| sample.value);
+    match function {
+        SummaryFunction::Avg => RunningMean::from_iter(values).mean(),
+        SummaryFunction::Count => samples.len() as f64,
+        SummaryFunction::Max => values.fold(f64::NAN, f64::max),
+        SummaryFunction::Min => values.fold(f64::NAN, f64::min),
+        SummaryFunction::Present => 1.0,
+        SummaryFunction::Sum => CompensatedSum::from_iter(values).total(),
     }
 }
 
-/// The seconds of `window` during which the series presumably existed, by Prometheus' rule: up to an edge if a sample is near
-/// it, otherwise half an interval beyond the outermost sample. A counter is never extended to below zero. An edge within a
-/// rollup's span needs no guess, and the rule would fail there: hours and minutes have no common interval.
-fn extrapolate(
-    timeline: &SeriesPoints,
-    points: &[Sample],
-    window: Window,
-    counter_increase: Option<f64>,
-) -> f64 {
-    let (first, last) = (points[0], points[points.len() - 1]);
-    let sampled = ms_to_seconds(last.time_ms - first.time_ms);
-    let interval = sampled / (points.len() - 1) as f64;
-    let guess = |gap: f64| if gap < 1.1 * interval { gap } else { interval / 2.0 };
-    let mut before = ms_to_seconds(first.time_ms - window.start_ms);
-    if !timeline.is_within_span(window.start_ms) {
-        before = guess(before);
+/// The function of a window whose samples are those of `rollup`. `irate` and `idelta` get the mean of its intervals.
+fn reduce_rollup(function: WindowFunction, rollup: &DetailedRollup, window: Window) -> Option<f64> {
+    let DetailedRollup { first, last, count, reset_sum, .. } = *rollup;
+    Some(match function {
+        WindowFunction::Summary(SummaryFunction::Avg) => rollup.sum / count as f64,
+        WindowFunction::Summary(SummaryFunction::Count) => count as f64,
+        WindowFunction::Summary(SummaryFunction::Max) => rollup.max,
+        WindowFunction::Summary(SummaryFunction::Min) => rollup.min,
+        WindowFunction::Summary(SummaryFunction::Present) => 1.0,
+        WindowFunction::Summary(SummaryFunction::Sum) => rollup.sum,
+        WindowFunction::Trend(function) => {
+            WindowChange { first, last, count: count as usize, reset_sum }.reduce(function, window)?
+        }
+        WindowFunction::Samples(SampleFunction::Changes) => rollup.changes as f64,
+        WindowFunction::Samples(SampleFunction::First) => first.value,
+        WindowFunction::Samples(SampleFunction::Last) => last.value,
+        WindowFunction::Samples(SampleFunction::Resets) => rollup.resets as f64,
+        WindowFunction::Samples(SampleFunction::TimeOfFirst) => ms_to_seconds(first.time_ms),
+        WindowFunction::Samples(SampleFunction::TimeOfLast) => ms_to_seconds(last.time_ms),
+        WindowFunction::Samples(_) => unreachable!("this function needs each sample"),
+    })
+}
+
+impl WindowChange {
+    #[inline]
+    fn reduce(self, function: TrendFunction, window: Window) -> Option<f64> {
+        let Self { first, last, count, reset_sum } = self;
+        // A sample that was sent again after its rollup is two samples with one time.
+        if first.time_ms == last.time_ms {
+            return None;
+        }
+        let (delta, increase) = (last.value - first.value, last.value + (reset_sum - first.value));
+        let seconds = ms_to_seconds(last.time_ms - first.time_ms);
+        let scale = |counter_increase| self.extrapolate(window, counter_increase) / seconds;
+        Some(match function {
+            TrendFunction::Delta => delta * scale(None),
+            TrendFunction::Increase => increase * scale(Some(increase)),
+            TrendFunction::Rate => increase * (scale(Some(increase)) / ms_to_seconds(window.length_ms())),
+            TrendFunction::Idelta => delta / (count - 1) as f64,
+            TrendFunction::Irate => increase / seconds,
+            TrendFunction::Deriv | TrendFunction::PredictLinear => unreachable!("a line needs each sample"),
+        })
+    }
+
+    /// The seconds of `window` during which the series presumably existed, by Prometheus' rule: up to an edge if a sample is near
+    /// it, otherwise half an interval beyond the outermost sample. A counter is never extended to below zero.
+    #[inline]
+    fn extrapolate(self, window: Window, counter_increase: Option<f64>) -> f64 {
+        let Self { first, last, count, .. } = self;
+        let sampled = ms_to_seconds(last.time_ms - first.time_ms);
+        let interval = sampled / (count - 1) as f64;
+        let guess = |gap: f64| if gap < 1.1 * interval { gap } else { interval / 2.0 };
+        let mut before = guess(ms_to_seconds(first.time_ms - window.start_ms));
         if let Some(increase) = counter_increase.filter(|increase| *increase > 0.0 && first.value >= 0.0) {
             before = before.min(sampled * (first.value / increase));
         }
+        sampled + before + guess(ms_to_seconds(window.end_ms - last.time_ms))
     }
-    let after = ms_to_seconds(window.end_ms - last.time_ms);
-    sampled + before + if timeline.is_within_span(window.end_ms) { after } else { guess(after) }
 }
 
 /// The least-squares line through `points`: its slope per second, and its value at `origin_ms`.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use chunks::Chunks;
 use client::{Client, WatchTarget};
 use parking_lot::Mutex;
-use proto::{Code, Error, IntoError, NodeId};
+use proto::{Code, Error, FormatLevel, IntoError, NodeId};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use service_host::{Host, RequestMemory, sleep_aligned};
@@ -103,6 +103,11 @@ impl SegmentStore {
     /// Checks that the cluster can store segments, which it cannot until an upgrade from a release without them is finished.
     pub fn check_supported(&self) -> Result<(), Error> {
         self.access.check_supported()
+    }
+
+    /// The cluster's format level, which limits what entries and segments may contain.
+    pub fn format_level(&self) -> Result<FormatLevel, Error> {
+        self.access.chunks()?.format_level()
     }
 
     /// The cluster's time of day.

@@ -7,15 +7,17 @@
 //! **directory** has each group's first key. Pages, indexes and the directory are each one Zstandard frame, so a query decompresses
 //! only what it needs. A block of minute rollups also has each series' hour rollups, in pages of their own.
 
-use crate::column::{decode_rollups, decode_samples};
+use crate::column::ColumnDecoder;
+use crate::detailed_series::DetailedSeries;
 use crate::labels::Labels;
-use crate::sample::{DAY_MS, HOUR_MS, MINUTE_MS, Series};
+use crate::read_windows::ReadWindows;
+use crate::sample::{DAY_MS, HOUR_MS, MINUTE_MS};
 use bincode::{BorrowDecode, Decode, Encode};
 use bytes::Bytes;
 use proto::{Code, Error};
 use service_segments::{Segment, Snapshot};
 use std::fmt::Display;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 /// From fine to coarse.
@@ -30,6 +32,15 @@ pub(crate) enum Resolution {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum BlockFormat {
     Groups,
+    /// The same layout, but rollups have their details and stale markers. It needs format level 4.
+    DetailedRollups,
+}
+
+/// How the columns of a series are encoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ColumnLayout {
+    pub(crate) format: BlockFormat,
+    pub(crate) resolution: Resolution,
 }
 
 /// What every node knows about a block without reading it.
@@ -103,15 +114,38 @@ impl BlockSummary {
     }
 }
 
-impl Resolution {
-    /// Appends the data in `columns` to `series`.
-    pub(crate) fn decode(self, columns: &[u8], series: &mut Series) -> Result<(), Error> {
-        let decoded = match self {
-            Self::Raw => decode_samples(columns, &mut series.samples),
-            Self::Minute => decode_rollups(columns, MINUTE_MS, &mut series.rollups),
-            Self::Hour => decode_rollups(columns, HOUR_MS, &mut series.rollups),
+impl ColumnLayout {
+    pub(crate) const SAMPLES: Self = Self { format: BlockFormat::Groups, resolution: Resolution::Raw };
+
+    /// Appends the data in `columns` to `series`. With `windows`, it leaves out the raw samples between them.
+    pub(crate) fn decode(
+        self,
+        decoder: &mut ColumnDecoder,
+        columns: &[u8],
+        windows: Option<&ReadWindows>,
+        series: &mut DetailedSeries,
+    ) -> Result<(), Error> {
+        let decoded = match (self.resolution.width_ms(), self.format) {
+            (None, _) => decoder.decode_samples(columns, windows, &mut series.samples),
+            (Some(width_ms), BlockFormat::Groups) => {
+                decoder.decode_totals(columns, width_ms, &mut series.rollups)
+            }
+            (Some(width_ms), BlockFormat::DetailedRollups) => {
+                decoder.decode_detailed(columns, width_ms, series)
+            }
         };
         decoded.ok_or_else(damaged_page)
+    }
+}
+
+impl Resolution {
+    /// The width of its rollups.
+    pub(crate) fn width_ms(self) -> Option<i64> {
+        match self {
+            Self::Raw => None,
+            Self::Minute => Some(MINUTE_MS),
+            Self::Hour => Some(HOUR_MS),
+        }
     }
 
     /// What a block of this resolution holds.
@@ -133,6 +167,20 @@ impl Block {
         let mut blocks = snapshot.segments.iter().map(decode).collect::<Result<Vec<Self>, Error>>()?;
         blocks.sort_by_key(|block| (block.summary.day, block.is_raw(), block.summary.sequence));
         Ok(blocks)
+    }
+
+    pub(crate) fn layout(&self) -> ColumnLayout {
+        ColumnLayout { format: self.summary.format, resolution: self.summary.resolution }
+    }
+
+    /// The earliest time that one of its samples can have. The summary has the times of its rollups' last samples.
+    pub(crate) fn start_ms(&self) -> i64 {
+        self.summary.first_ms.saturating_sub(if self.is_raw() { 0 } else { HOUR_MS - 1 })
+    }
+
+    /// Whether it may have a sample, or a rollup's last sample, at one of `times`.
+    pub(crate) fn overlaps(&self, times: &RangeInclusive<i64>) -> bool {
+        self.summary.first_ms <= *times.end() && *times.start() <= self.summary.last_ms
     }
 
     pub(crate) fn is_raw(&self) -> bool {
@@ -228,18 +276,24 @@ impl PageReader {
 pub(crate) struct SeriesGroupDecoder {
     pub(crate) index: Arc<GroupIndex>,
     /// The block's, or hours of a block of minutes.
-    resolution: Resolution,
+    layout: ColumnLayout,
     pages: PageReader,
 }
 
 impl SeriesGroupDecoder {
-    pub(crate) fn new(index: Arc<GroupIndex>, resolution: Resolution, group: Bytes) -> Self {
-        Self { pages: PageReader::new(index.pages.clone(), group, 0), index, resolution }
+    pub(crate) fn new(index: Arc<GroupIndex>, layout: ColumnLayout, group: Bytes) -> Self {
+        Self { pages: PageReader::new(index.pages.clone(), group, 0), index, layout }
     }
 
     /// Appends the data of a row of the index to `series`.
-    pub(crate) fn decode(&mut self, row: usize, series: &mut Series) -> Result<(), Error> {
-        self.resolution.decode(self.pages.columns(self.index.location(row, self.resolution))?, series)
+    pub(crate) fn decode(
+        &mut self,
+        decoder: &mut ColumnDecoder,
+        row: usize,
+        series: &mut DetailedSeries,
+    ) -> Result<(), Error> {
+        let columns = self.pages.columns(self.index.location(row, self.layout.resolution))?;
+        self.layout.decode(decoder, columns, None, series)
     }
 }
 

@@ -1,9 +1,12 @@
 //! Writes a [block](crate::block) series by series. It holds one group in memory.
 
-use crate::block::{BlockFormat, BlockSummary, ColumnsLocation, GroupLocation, Resolution, StoredGroupIndex};
-use crate::column::{encode_rollups, encode_samples};
+use crate::block::{
+    BlockFormat, BlockSummary, ColumnLayout, ColumnsLocation, GroupLocation, Resolution, StoredGroupIndex,
+};
+use crate::column::{encode_detailed, encode_samples, encode_totals};
+use crate::detailed_series::DetailedSeries;
 use crate::labels::Labels;
-use crate::sample::{HOUR_MS, MINUTE_MS, Series};
+use crate::sample::HOUR_MS;
 use bytes::Bytes;
 use proto::{Code, Error};
 use zstd::bulk::Compressor;
@@ -56,9 +59,13 @@ impl PendingPages {
 }
 
 impl BlockBuilder {
-    pub(crate) fn new(resolution: Resolution, day: i64, sequence: u64) -> Result<Self, Error> {
+    pub(crate) fn new(
+        ColumnLayout { format, resolution }: ColumnLayout,
+        day: i64,
+        sequence: u64,
+    ) -> Result<Self, Error> {
         let summary = BlockSummary {
-            format: BlockFormat::Groups,
+            format,
             resolution,
             day,
             sequence,
@@ -84,29 +91,27 @@ impl BlockBuilder {
     }
 
     /// Adds a normalized series whose labels follow the previous one's. None of its data is coarser than the block.
-    pub(crate) fn push(&mut self, mut series: Series) -> Result<(), Error> {
-        let resolution = self.summary.resolution;
-        if resolution != Resolution::Raw {
-            series.rollups =
-                series.roll_up(if resolution == Resolution::Minute { MINUTE_MS } else { HOUR_MS });
-            series.samples.clear();
+    pub(crate) fn push(&mut self, mut series: DetailedSeries) -> Result<(), Error> {
+        let BlockSummary { format, resolution, .. } = self.summary;
+        let roll_up = |series: &mut DetailedSeries, width_ms| match format {
+            BlockFormat::Groups => series.roll_up_whole_buckets(width_ms),
+            BlockFormat::DetailedRollups => series.roll_up(width_ms, |_| true),
+        };
+        let encode = |series: &DetailedSeries, page: &mut Vec<u8>| match (resolution, format) {
+            (Resolution::Raw, _) => encode_samples(&series.samples, page),
+            (_, BlockFormat::Groups) => encode_totals(&series.rollups, page),
+            (_, BlockFormat::DetailedRollups) => encode_detailed(series, page),
+        };
+        if let Some(width_ms) = resolution.width_ms() {
+            series = roll_up(&mut series, width_ms);
         }
-        let mut times =
-            series.samples.iter().map(|it| it.time_ms).chain(series.rollups.iter().map(|it| it.last_ms));
-        let Some(first_ms) = times.next() else { return Ok(()) };
-        let summary = &mut self.summary;
-        summary.first_ms = summary.first_ms.min(first_ms);
-        summary.last_ms = summary.last_ms.max(times.next_back().unwrap_or(first_ms));
-        summary.points += series.points() as u64;
-        summary.series_points_max = summary.series_points_max.max(series.points() as u64);
-        match resolution {
-            Resolution::Raw => self.pages.push(|page| encode_samples(&series.samples, page)),
-            Resolution::Minute | Resolution::Hour => {
-                self.pages.push(|page| encode_rollups(&series.rollups, page))
-            }
+        if series.points() == 0 {
+            return Ok(());
         }
+        self.summarize(&series);
+        self.pages.push(|page| encode(&series, page));
         if resolution == Resolution::Minute {
-            self.hour_pages.push(|page| encode_rollups(&series.roll_up(HOUR_MS), page));
+            self.hour_pages.push(|page| encode(&roll_up(&mut series, HOUR_MS), page));
         }
         self.key_bytes += series.labels.key().len();
         self.series.push(series.labels);
@@ -114,6 +119,22 @@ impl BlockBuilder {
             self.finish_group()?;
         }
         Ok(())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.summary.points == 0
+    }
+
+    fn summarize(&mut self, series: &DetailedSeries) {
+        let summary = &mut self.summary;
+        let rollups =
+            [series.rollups.first(), series.rollups.last()].into_iter().flatten().map(|it| &it.last);
+        for sample in [series.samples.first(), series.samples.last()].into_iter().flatten().chain(rollups) {
+            summary.first_ms = summary.first_ms.min(sample.time_ms);
+            summary.last_ms = summary.last_ms.max(sample.time_ms);
+        }
+        summary.points += series.points() as u64;
+        summary.series_points_max = summary.series_points_max.max(series.points() as u64);
     }
 
     /// The next bytes of the block.
@@ -171,13 +192,14 @@ fn compression_failed(error: std::io::Error) -> Error {
 mod tests {
     use super::*;
     use crate::block::{GroupIndex, SeriesGroupDecoder, decode_directory, groups_with_prefix};
+    use crate::column::ColumnDecoder;
     use crate::labels::NAME_LABEL;
-    use crate::sample::Sample;
+    use crate::sample::{MINUTE_MS, Sample};
 
-    fn series(name: &str, instance: usize) -> Series {
+    fn series(name: &str, instance: usize) -> DetailedSeries {
         let labels = Labels::from_pairs([(NAME_LABEL, name), ("instance", &format!("{instance:05}"))]);
         let samples = [(1, 1.5), (60_001, 2.0)].map(|(time_ms, value)| Sample { time_ms, value }).into();
-        Series { samples, ..Series::new(labels) }
+        DetailedSeries { samples, ..DetailedSeries::new(labels) }
     }
 
     fn read_directory(block: &Bytes, summary: &[u8]) -> Vec<GroupLocation> {
@@ -187,7 +209,7 @@ mod tests {
 
     #[test]
     fn the_directory_finds_every_group_of_a_name() {
-        let mut builder = BlockBuilder::new(Resolution::Raw, 0, 1).unwrap();
+        let mut builder = BlockBuilder::new(ColumnLayout::SAMPLES, 0, 1).unwrap();
         for (name, count) in [("b", GROUP_SERIES + 1), ("bb", 2 * GROUP_SERIES), ("c", 1)] {
             (0..count).for_each(|instance| builder.push(series(name, instance)).unwrap());
         }
@@ -208,13 +230,23 @@ mod tests {
         let summary = b"\x01\x00\x01\x00\x01\x02\xfc\xc2\xd4\x01\x00\x02\x02j";
         let group = read_directory(&block, summary).remove(0);
         let index = GroupIndex::decode(&block[group.index_start as usize..group.end as usize]).unwrap();
-        let (index, original) = (std::sync::Arc::new(index), series("a", 1));
+        let (index, mut original) = (std::sync::Arc::new(index), series("a", 1));
         for (resolution, width_ms) in [(Resolution::Minute, MINUTE_MS), (Resolution::Hour, HOUR_MS)] {
-            let mut decoded = Series::new(index.series[0].clone());
-            SeriesGroupDecoder::new(index.clone(), resolution, block.clone())
-                .decode(0, &mut decoded)
-                .unwrap();
-            assert_eq!((&decoded.labels, decoded.rollups), (&original.labels, original.roll_up(width_ms)));
+            let mut decoded = DetailedSeries::new(index.series[0].clone());
+            SeriesGroupDecoder::new(
+                index.clone(),
+                ColumnLayout { format: BlockFormat::Groups, resolution },
+                block.clone(),
+            )
+            .decode(&mut ColumnDecoder::default(), 0, &mut decoded)
+            .unwrap();
+            assert_eq!(decoded.take_series(), original.roll_up_whole_buckets(width_ms).take_series());
         }
+        // Until the cluster is at level 4, this build writes the same bytes.
+        let layout = ColumnLayout { format: BlockFormat::Groups, resolution: Resolution::Minute };
+        let mut builder = BlockBuilder::new(layout, 0, 1).unwrap();
+        original.samples.push(Sample::stale(60_002));
+        builder.push(original).unwrap();
+        assert_eq!(builder.finish().unwrap(), (block, Bytes::from_static(summary)));
     }
 }

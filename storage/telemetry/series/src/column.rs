@@ -1,20 +1,11 @@
-//! Encodes the data of one series as columns of small integers, which Zstandard then compresses. This is a stored format, and lossless.
-//!
-//! Integers are zigzag varints of their first or second differences. Most measured values are short decimals, so floats become
-//! integers by a power of ten, with a list of exceptions. Other floats are XORed with their predecessor and stored byte plane by
-//! byte plane.
+//! Encodes the samples or rollups of one series as [columns of numbers](crate::number_column). This is a stored format, and lossless.
 
-use crate::sample::{Rollup, Sample};
-use common::varint::{self, unzigzag, zigzag};
-
-/// The tags of integer columns.
-const CONSTANT_STEP: u8 = 0;
-const DIFFERENCES: u8 = 1;
-const SECOND_DIFFERENCES: u8 = 2;
-
-/// The tag of a float column is an index into this list, or [`BYTE_PLANES`].
-const SCALES: [f64; 10] = [1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
-const BYTE_PLANES: u8 = 255;
+use crate::detailed_series::DetailedSeries;
+use crate::number_column::{decode_floats, decode_integers, encode_floats, encode_integers};
+use crate::read_windows::ReadWindows;
+use crate::rollup::{DetailedRollup, RollupAccuracy, estimate_details};
+use crate::sample::{HOUR_MS, Sample};
+use common::varint;
 
 /// A series has at most one sample per millisecond of a block's day.
 const POINTS_MAX: u64 = 86_400_000;
@@ -25,167 +16,182 @@ pub(crate) fn encode_samples(samples: &[Sample], out: &mut Vec<u8>) {
     encode_floats(&Vec::from_iter(samples.iter().map(|sample| sample.value)), out);
 }
 
-/// Appends to `samples`; `None` if the bytes are damaged.
-pub(crate) fn decode_samples(mut bytes: &[u8], samples: &mut Vec<Sample>) -> Option<()> {
-    let added = grow(samples, &mut bytes)?;
-    decode_integers(&mut bytes, added, |sample, time_ms| sample.time_ms = time_ms)?;
-    decode_floats(&mut bytes, added, |sample| &mut sample.value)
+/// A column of rollups: the field that it holds.
+type RollupField<T> = fn(&mut DetailedRollup) -> &mut T;
+
+const TOTAL_FLOATS: [RollupField<f64>; 4] =
+    [|it| &mut it.sum, |it| &mut it.min, |it| &mut it.max, |it| &mut it.last.value];
+const DETAIL_COUNTS: [RollupField<u64>; 2] = [|it| &mut it.changes, |it| &mut it.resets];
+const DETAIL_FLOATS: [RollupField<f64>; 2] = [|it| &mut it.first.value, |it| &mut it.reset_sum];
+
+/// An accuracy is stored as its index.
+const ACCURACIES: [RollupAccuracy; 3] =
+    [RollupAccuracy::Exact, RollupAccuracy::TotalsOnly, RollupAccuracy::LateSamples];
+
+fn column_of<T: Copy>(rollups: &[DetailedRollup], field: RollupField<T>) -> impl Iterator<Item = T> {
+    rollups.iter().map(move |&(mut rollup)| *field(&mut rollup))
 }
 
-const ROLLUP_FLOATS: [fn(&mut Rollup) -> &mut f64; 4] =
-    [|rollup| &mut rollup.sum, |rollup| &mut rollup.min, |rollup| &mut rollup.max, |rollup| &mut rollup.last];
-
-pub(crate) fn encode_rollups(rollups: &[Rollup], out: &mut Vec<u8>) {
+/// The number of rollups, and the columns of their last times, counts, sums, minima, maxima and last values.
+pub(crate) fn encode_totals(rollups: &[DetailedRollup], out: &mut Vec<u8>) {
     varint::write(out, rollups.len() as u64);
-    encode_integers(&Vec::from_iter(rollups.iter().map(|rollup| rollup.last_ms)), out);
+    encode_integers(&Vec::from_iter(rollups.iter().map(|rollup| rollup.last.time_ms)), out);
     encode_integers(&Vec::from_iter(rollups.iter().map(|rollup| rollup.count as i64)), out);
-    for field in ROLLUP_FLOATS {
-        encode_floats(&Vec::from_iter(rollups.iter().map(|&(mut rollup)| *field(&mut rollup))), out);
+    for field in TOTAL_FLOATS {
+        encode_floats(&Vec::from_iter(column_of(rollups, field)), out);
     }
 }
 
-/// Appends to `rollups`; `None` if the bytes are damaged.
-pub(crate) fn decode_rollups(mut bytes: &[u8], width_ms: i64, rollups: &mut Vec<Rollup>) -> Option<()> {
-    let added = grow(rollups, &mut bytes)?;
-    decode_integers(&mut bytes, added, |rollup, last_ms| {
-        (rollup.last_ms, rollup.width_ms) = (last_ms, width_ms)
-    })?;
-    decode_integers(&mut bytes, added, |rollup, count| rollup.count = count as u64)?;
-    ROLLUP_FLOATS.into_iter().try_for_each(|field| decode_floats(&mut bytes, added, field))
+/// The totals; the columns of lengths in ms, accuracies, changes, resets, first values and sums of resets; and the number and the
+/// times of the stale markers, which must be the only samples. Most of these repeat a constant or another column, and so compress well.
+pub(crate) fn encode_detailed(DetailedSeries { samples, rollups, .. }: &DetailedSeries, out: &mut Vec<u8>) {
+    assert!(samples.iter().all(Sample::is_stale), "a block of rollups holds no values as samples");
+    encode_totals(rollups, out);
+    encode_integers(&Vec::from_iter(rollups.iter().map(|it| it.last.time_ms - it.first.time_ms)), out);
+    encode_integers(&Vec::from_iter(rollups.iter().map(|it| it.accuracy as i64)), out);
+    for field in DETAIL_COUNTS {
+        encode_integers(&Vec::from_iter(column_of(rollups, field).map(u64::cast_signed)), out);
+    }
+    for field in DETAIL_FLOATS {
+        encode_floats(&Vec::from_iter(column_of(rollups, field)), out);
+    }
+    varint::write(out, samples.len() as u64);
+    encode_integers(&Vec::from_iter(samples.iter().map(|marker| marker.time_ms)), out);
+}
+
+/// Decodes the columns of one series after another, with the same buffers. Each method appends to its last argument, and returns
+/// `None` if the bytes are damaged.
+#[derive(Default)]
+pub(crate) struct ColumnDecoder {
+    times_ms: Vec<i64>,
+    words: Vec<i64>,
+}
+
+impl ColumnDecoder {
+    /// The most that it allocates for each sample or rollup.
+    pub(crate) const POINT_BYTES: usize = 2 * size_of::<i64>();
+
+    /// With `windows`, only the samples within them.
+    pub(crate) fn decode_samples(
+        &mut self,
+        mut bytes: &[u8],
+        windows: Option<&ReadWindows>,
+        samples: &mut Vec<Sample>,
+    ) -> Option<()> {
+        let count = read_count(&mut bytes)?;
+        let times_ms = decode_integers(&mut bytes, count, &mut self.times_ms)?;
+        let values = decode_floats(&mut bytes, count, &mut self.words)?;
+        let mut row = 0;
+        while let Some(&time_ms) = times_ms.get(row)
+            && let Some((first_ms, last_ms)) =
+                windows.map_or(Some((i64::MIN, i64::MAX)), |it| it.run_from(time_ms))
+        {
+            let start = row + times_ms[row..].partition_point(|time_ms| *time_ms < first_ms);
+            let end = start + times_ms[start..].iter().take_while(|time_ms| **time_ms <= last_ms).count();
+            let pairs = times_ms[start..end].iter().zip(&values.words[start..end]);
+            samples.extend(pairs.map(|(&time_ms, &word)| Sample { time_ms, value: values.value_of(word) }));
+            // Damaged times may be in no order.
+            row = end.max(row + 1);
+        }
+        Some(())
+    }
+
+    /// Reads what [`encode_totals`] wrote, and estimates the details.
+    pub(crate) fn decode_totals(
+        &mut self,
+        mut bytes: &[u8],
+        width_ms: i64,
+        rollups: &mut Vec<DetailedRollup>,
+    ) -> Option<()> {
+        let added = self.take_totals(&mut bytes, width_ms, rollups)?;
+        added.iter_mut().for_each(|it| (it.first, it.accuracy) = (it.last, RollupAccuracy::TotalsOnly));
+        estimate_details(added);
+        Some(())
+    }
+
+    pub(crate) fn decode_detailed(
+        &mut self,
+        mut bytes: &[u8],
+        width_ms: i64,
+        series: &mut DetailedSeries,
+    ) -> Option<()> {
+        let (added, bytes) = (self.take_totals(&mut bytes, width_ms, &mut series.rollups)?, &mut bytes);
+        let count = added.len();
+        for (rollup, length_ms) in added.iter_mut().zip(decode_integers(bytes, count, &mut self.words)?) {
+            let length_ms = Some(*length_ms).filter(|length_ms| (0..HOUR_MS).contains(length_ms))?;
+            rollup.first.time_ms = rollup.last.time_ms.checked_sub(length_ms)?;
+        }
+        for (rollup, index) in added.iter_mut().zip(decode_integers(bytes, count, &mut self.words)?) {
+            rollup.accuracy = *ACCURACIES.get(usize::try_from(*index).ok()?)?;
+        }
+        DETAIL_COUNTS.into_iter().try_for_each(|field| self.take_counts(bytes, added, field))?;
+        DETAIL_FLOATS.into_iter().try_for_each(|field| self.take_floats(bytes, added, field))?;
+        let markers = read_count(bytes)?;
+        series
+            .samples
+            .extend(decode_integers(bytes, markers, &mut self.words)?.iter().copied().map(Sample::stale));
+        Some(())
+    }
+
+    fn take_totals<'a>(
+        &mut self,
+        bytes: &mut &[u8],
+        width_ms: i64,
+        rollups: &'a mut Vec<DetailedRollup>,
+    ) -> Option<&'a mut [DetailedRollup]> {
+        let (start, count) = (rollups.len(), read_count(bytes)?);
+        let at = |&time_ms: &i64| DetailedRollup {
+            width_ms,
+            last: Sample { time_ms, value: 0.0 },
+            ..Default::default()
+        };
+        rollups.extend(decode_integers(bytes, count, &mut self.words)?.iter().map(at));
+        let added = &mut rollups[start..];
+        self.take_counts(bytes, added, |rollup| &mut rollup.count)?;
+        TOTAL_FLOATS.into_iter().try_for_each(|field| self.take_floats(bytes, added, field))?;
+        Some(added)
+    }
+
+    fn take_counts(
+        &mut self,
+        bytes: &mut &[u8],
+        rollups: &mut [DetailedRollup],
+        field: RollupField<u64>,
+    ) -> Option<()> {
+        let counts = decode_integers(bytes, rollups.len(), &mut self.words)?;
+        rollups.iter_mut().zip(counts).for_each(|(rollup, count)| *field(rollup) = count.cast_unsigned());
+        Some(())
+    }
+
+    fn take_floats(
+        &mut self,
+        bytes: &mut &[u8],
+        rollups: &mut [DetailedRollup],
+        field: RollupField<f64>,
+    ) -> Option<()> {
+        let values = decode_floats(bytes, rollups.len(), &mut self.words)?;
+        rollups
+            .iter_mut()
+            .zip(values.words)
+            .for_each(|(rollup, word)| *field(rollup) = values.value_of(*word));
+        Some(())
+    }
 }
 
 /// The number of samples or rollups in the columns; 0 if they are damaged.
 pub(crate) fn count_points(mut bytes: &[u8]) -> usize {
-    varint::read(&mut bytes).filter(|count| *count <= POINTS_MAX).unwrap_or(0) as usize
+    read_count(&mut bytes).unwrap_or(0)
 }
 
-/// Reads the number of rows, and makes room for them.
-fn grow<'a, T: Clone + Default>(rows: &'a mut Vec<T>, bytes: &mut &[u8]) -> Option<&'a mut [T]> {
-    let (start, count) = (rows.len(), varint::read(bytes).filter(|count| *count <= POINTS_MAX)?);
-    rows.resize(start + count as usize, T::default());
-    Some(&mut rows[start..])
-}
-
-fn encode_integers(values: &[i64], out: &mut Vec<u8>) {
-    let steps = || values.windows(2).map(|pair| pair[1].wrapping_sub(pair[0]));
-    let changes =
-        || steps().scan(0, |previous, step| Some(step.wrapping_sub(std::mem::replace(previous, step))));
-    let bits = |value: i64| u64::from(u64::BITS - zigzag(value).leading_zeros());
-    let first_step = steps().next().unwrap_or(0);
-    let tag = if steps().all(|step| step == first_step) {
-        CONSTANT_STEP
-    } else if steps().map(bits).sum::<u64>() <= changes().map(bits).sum() {
-        DIFFERENCES
-    } else {
-        SECOND_DIFFERENCES
-    };
-    out.push(tag);
-    let mut put = |value| varint::write(out, zigzag(value));
-    put(values.first().copied().unwrap_or(0));
-    match tag {
-        CONSTANT_STEP => put(first_step),
-        DIFFERENCES => steps().for_each(put),
-        _ => changes().for_each(put),
-    }
-}
-
-fn decode_integers<T>(bytes: &mut &[u8], rows: &mut [T], set: impl Fn(&mut T, i64)) -> Option<()> {
-    let tag = *bytes.split_off_first()?;
-    let mut take = || varint::read(bytes).map(unzigzag);
-    let mut value = take()?;
-    let mut step = if tag == CONSTANT_STEP { take()? } else { 0 };
-    let Some((first, rest)) = rows.split_first_mut() else { return Some(()) };
-    set(first, value);
-    for row in rest {
-        match tag {
-            CONSTANT_STEP => {}
-            DIFFERENCES => step = take()?,
-            SECOND_DIFFERENCES => step = step.wrapping_add(take()?),
-            _ => return None,
-        }
-        value = value.wrapping_add(step);
-        set(row, value);
-    }
-    Some(())
-}
-
-/// `value × scale`, if dividing gives `value` back bit for bit.
-fn scaled(value: f64, scale: f64) -> Option<i64> {
-    let integer = (value * scale + 0.5_f64.copysign(value)) as i64;
-    ((integer as f64 / scale).to_bits() == value.to_bits()).then_some(integer)
-}
-
-/// A column of floats as integers.
-struct DecimalColumn {
-    /// An index into [`SCALES`].
-    exponent: usize,
-    /// At an exception, the previous integer.
-    integers: Vec<i64>,
-    /// Rows and their values.
-    exceptions: Vec<(usize, f64)>,
-}
-
-impl DecimalColumn {
-    /// `None` if more than an eighth of the values are not short decimals.
-    fn new(values: &[f64]) -> Option<Self> {
-        let (mut exponent, mut misses, exceptions_max) = (0, 0, values.len() / 8);
-        for &value in values {
-            match (exponent..SCALES.len()).find(|exponent| scaled(value, SCALES[*exponent]).is_some()) {
-                Some(found) => exponent = found,
-                None if misses == exceptions_max => return None,
-                None => misses += 1,
-            }
-        }
-        let mut column =
-            Self { exponent, integers: Vec::with_capacity(values.len()), exceptions: Vec::new() };
-        for (row, &value) in values.iter().enumerate() {
-            let integer = scaled(value, SCALES[exponent]);
-            column.exceptions.extend(integer.is_none().then_some((row, value)));
-            column.integers.push(integer.or(column.integers.last().copied()).unwrap_or(0));
-        }
-        (column.exceptions.len() <= exceptions_max).then_some(column)
-    }
-}
-
-fn encode_floats(values: &[f64], out: &mut Vec<u8>) {
-    let Some(column) = DecimalColumn::new(values) else {
-        out.push(BYTE_PLANES);
-        let bits = values.iter().map(|value| value.to_bits());
-        let changes =
-            Vec::from_iter(bits.scan(0, |previous, bits| Some(bits ^ std::mem::replace(previous, bits))));
-        return (0..8).for_each(|plane| out.extend(changes.iter().map(|change| change.to_be_bytes()[plane])));
-    };
-    out.push(column.exponent as u8);
-    encode_integers(&column.integers, out);
-    varint::write(out, column.exceptions.len() as u64);
-    for (row, value) in column.exceptions {
-        varint::write(out, row as u64);
-        out.extend(value.to_le_bytes());
-    }
-}
-
-fn decode_floats<T>(bytes: &mut &[u8], rows: &mut [T], field: impl Fn(&mut T) -> &mut f64) -> Option<()> {
-    let (tag, count) = (*bytes.split_off_first()?, rows.len());
-    if tag == BYTE_PLANES {
-        let (planes, mut bits) = (bytes.split_off(..8 * count)?, 0);
-        for (index, row) in rows.iter_mut().enumerate() {
-            bits ^= u64::from_be_bytes(std::array::from_fn(|plane| planes[plane * count + index]));
-            *field(row) = f64::from_bits(bits);
-        }
-        return Some(());
-    }
-    let scale = *SCALES.get(usize::from(tag))?;
-    decode_integers(bytes, rows, |row, integer| *field(row) = integer as f64 / scale)?;
-    for _ in 0..varint::read(bytes)? {
-        let row = rows.get_mut(varint::read(bytes)? as usize)?;
-        *field(row) = f64::from_le_bytes(bytes.split_off(..8)?.try_into().ok()?);
-    }
-    Some(())
+fn read_count(bytes: &mut &[u8]) -> Option<usize> {
+    varint::read(bytes).filter(|count| *count <= POINTS_MAX).map(|count| count as usize)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::number_column::SCALES;
+    use crate::read_windows::WindowUse;
     use rand::rngs::StdRng;
     use rand::{RngExt, SeedableRng};
 
@@ -220,29 +226,59 @@ mod tests {
             };
             let samples = Vec::from_iter((0..seed as i64 % 70).map(sample));
             let (bytes, mut decoded) = (encoded(&samples), Vec::new());
-            decode_samples(&bytes, &mut decoded).unwrap();
+            let mut decoder = ColumnDecoder::default();
+            decoder.decode_samples(&bytes, None, &mut decoded).unwrap();
             let bits = |samples: &[Sample]| {
                 Vec::from_iter(samples.iter().map(|it| (it.time_ms, it.value.to_bits())))
             };
             assert_eq!(bits(&decoded), bits(&samples), "seed {seed}");
-            assert_eq!(decode_samples(&bytes[..bytes.len() - 1], &mut decoded), None, "seed {seed}");
+            assert_eq!(
+                decoder.decode_samples(&bytes[..bytes.len() - 1], None, &mut decoded),
+                None,
+                "seed {seed}"
+            );
+        }
+    }
+
+    /// Varints of all lengths follow each other in any order.
+    #[test]
+    fn only_the_samples_within_windows_are_decoded() {
+        let (random, mut decoder) = (&mut StdRng::seed_from_u64(1), ColumnDecoder::default());
+        for round in 0..300 {
+            let step = |before: &mut Sample, _| {
+                let [longer, larger] = [(); 2].map(|()| 1_i64 << random.random_range(1..=round % 20 + 1));
+                before.time_ms += random.random_range(1..longer);
+                before.value += random.random_range(-larger..larger) as f64;
+                Some(*before)
+            };
+            let samples = Vec::from_iter((0..round).scan(Sample::default(), step));
+            let [end_ms, step_ms, length_ms] = [(); 3].map(|()| random.random_range(1..2 << (round % 20)));
+            let (windows, mut decoded) =
+                (ReadWindows::new(end_ms, step_ms, 40, length_ms, WindowUse::Totals), Vec::new());
+            decoder.decode_samples(&encoded(&samples), Some(&windows), &mut decoded).unwrap();
+            let expected = samples.iter().filter(|sample| windows.overlaps(sample.time_ms, sample.time_ms));
+            assert_eq!(decoded, Vec::from_iter(expected.copied()), "round {round}");
         }
     }
 
     #[test]
-    fn rollups_come_back() {
-        let rollup = |row: u64| Rollup {
-            last_ms: 60 * row as i64,
-            width_ms: 60,
-            count: row % 3,
-            sum: 0.1 * row as f64,
-            min: -1.0,
-            max: 2.5,
-            last: row as f64,
-        };
-        let (rollups, mut bytes, mut decoded) = (Vec::from_iter((0..40).map(rollup)), Vec::new(), Vec::new());
-        encode_rollups(&rollups, &mut bytes);
-        decode_rollups(&bytes, 60, &mut decoded).unwrap();
-        assert_eq!(decoded, rollups);
+    fn rollups_come_back_and_their_format_stays() {
+        let mut raw = DetailedSeries::default();
+        raw.samples.extend(
+            [(10, 3.0), (20, 1.0), (30, 1.5), (70, 2.0)].map(|(time_ms, value)| Sample { time_ms, value }),
+        );
+        raw.samples.push(Sample::stale(80));
+        let (mut rolled, mut bytes, mut decoded) =
+            (raw.roll_up(60, |_| true), Vec::new(), DetailedSeries::default());
+        rolled.rollups[1].accuracy = RollupAccuracy::LateSamples;
+        encode_detailed(&rolled, &mut bytes);
+        let totals = [2, 0, 60, 80, 0, 6, 3, 1, 0, 110, 69, 0, 0, 0, 2, 2, 0, 0, 0, 6, 1, 0, 1, 0, 30, 10, 0];
+        let details = [0, 40, 39, 0, 0, 4, 0, 4, 3, 0, 2, 1, 0, 0, 6, 1, 0, 0, 0, 6, 5, 0, 1, 0, 160, 1, 0];
+        assert_eq!(bytes, [totals, details].concat());
+        ColumnDecoder::default().decode_detailed(&bytes, 60, &mut decoded).unwrap();
+        assert_eq!((&decoded.rollups, decoded.samples[0].time_ms), (&rolled.rollups, 80));
+        for length in 0..bytes.len() {
+            assert_eq!(ColumnDecoder::default().decode_detailed(&bytes[..length], 60, &mut decoded), None);
+        }
     }
 }

@@ -54,7 +54,7 @@ pub(crate) async fn compact(
     let (removed, added) = match step {
         CompactionStep::Delete(blocks) => (blocks, Vec::new()),
         CompactionStep::Merge(blocks, resolution) => {
-            (blocks, vec![merge(segments, blocks, resolution).await?])
+            (blocks, Vec::from_iter(merge(segments, blocks, resolution, |_| {}).await?))
         }
     };
     let removed = removed.iter().map(|block| block.segment.clone()).collect();

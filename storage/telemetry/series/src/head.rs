@@ -1,8 +1,9 @@
 //! The unsealed samples by series. A node builds this only to answer queries or to seal.
 
 use crate::batch::take_record;
+use crate::detailed_series::DetailedSeries;
 use crate::labels::Labels;
-use crate::sample::{Sample, Series};
+use crate::sample::Sample;
 use foldhash::HashMap;
 use proto::{Code, Error};
 use service_host::RequestMemory;
@@ -19,7 +20,7 @@ pub(crate) fn head_bytes_max(memory: &RequestMemory) -> usize {
 #[derive(Default)]
 pub(crate) struct UnsealedSeries {
     /// Their samples are in the order of the appends.
-    pub(crate) series: Vec<Series>,
+    pub(crate) series: Vec<DetailedSeries>,
     rows: HashMap<Labels, usize>,
     /// All entries below it have been added.
     next_sequence: u64,
@@ -88,7 +89,7 @@ impl UnsealedSeries {
             let labels = Labels::from_key(key);
             self.memory_bytes += ROW_BYTES + labels.memory_bytes();
             self.rows.insert(labels.clone(), self.series.len());
-            self.series.push(Series::new(labels));
+            self.series.push(DetailedSeries::new(labels));
             self.series.len() - 1
         })
     }

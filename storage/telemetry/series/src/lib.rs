@@ -2,7 +2,7 @@
 //!
 //! A **series** is a set of labels. Its **samples** are appended to the journal of `service_segments`, and sealed into **blocks**:
 //! segments that hold one day's data of many series, sorted by labels. An old block holds **rollups** instead: the count, sum,
-//! minimum, maximum and last value of each minute or hour.
+//! extremes, first and last sample, changes and resets of each minute or hour. Stale markers stay between them.
 //!
 //! ```text
 //!  append ─► limits ─► journal ─► seal ─► raw blocks ─► merge ─► minute and hour rollups ─► hour rollups ─► deleted
@@ -27,7 +27,7 @@
 //! # What is missing
 //! - An index of label values: a selection without a metric name reads the labels of all series.
 //! - A sample that is sent again after its day was rolled up counts twice.
-//! - Deleting a series.
+//! - An index of times within a block: a query decompresses a series' whole day, however few of its samples it takes.
 
 mod batch;
 mod block;
@@ -35,6 +35,9 @@ mod block_builder;
 mod column;
 mod compaction;
 mod config;
+mod deletion;
+mod detailed_series;
+mod go_syntax;
 mod head;
 pub mod intake;
 mod labels;
@@ -42,18 +45,24 @@ mod limits;
 mod matcher;
 mod merge;
 mod meter;
+mod number_column;
 mod pattern;
+mod read_windows;
 mod reader;
+mod rollup;
 mod sample;
 mod sealing;
 mod store;
 
 pub use batch::SampleBatch;
 pub use config::SeriesStoreConfig;
+pub use detailed_series::{DetailedSeries, in_time_order};
 pub use labels::{Labels, NAME_LABEL};
 pub use matcher::{MatchOp, Matcher};
 pub use meter::{MemoryCharge, MemoryMeter};
-pub use pattern::compile_pattern;
-pub use reader::{ReducedSeries, Selection, SeriesReader};
-pub use sample::{Rollup, STALE_MARKER_BITS, Sample, Series};
+pub use pattern::{compile_pattern, compile_search_pattern};
+pub use read_windows::{ReadWindows, WindowUse};
+pub use reader::{ReducedSeries, Selection, SeriesReader, SeriesScan};
+pub use rollup::{DetailedRollup, RollupAccuracy};
+pub use sample::{LOOKBACK_MS, Rollup, STALE_MARKER_BITS, Sample, Series};
 pub use store::{AppendReport, STORE_NAME, SeriesStore};

@@ -1,10 +1,12 @@
 //! Merges blocks of one day into one, at the same or a coarser resolution. It holds one group of each block in memory.
 
-use crate::block::{Block, GroupIndex, GroupLocation, Resolution, SeriesGroupDecoder, decode_directory};
+use crate::block::{Block, BlockFormat, ColumnLayout, GroupIndex, GroupLocation, Resolution};
+use crate::block::{SeriesGroupDecoder, decode_directory};
 use crate::block_builder::{BlockBuilder, GROUP_BYTES};
+use crate::column::ColumnDecoder;
+use crate::detailed_series::DetailedSeries;
 use crate::labels::Labels;
-use crate::sample::Series;
-use proto::{Code, Error};
+use proto::{Code, Error, FormatLevel};
 use service_host::chunks::CHUNK_BYTES;
 use service_host::{MemoryAccount, MemoryClass};
 use service_segments::{SegmentStore, StagedSegment, run_blocking};
@@ -44,7 +46,7 @@ impl BlockCursor {
         let index =
             bytes.get(location.index_start.wrapping_sub(location.start) as usize..).unwrap_or_default();
         let index = Arc::new(GroupIndex::decode(index)?);
-        self.group = Some((SeriesGroupDecoder::new(index, block.summary.resolution, bytes), 0));
+        self.group = Some((SeriesGroupDecoder::new(index, block.layout(), bytes), 0));
         Ok(())
     }
 }
@@ -73,19 +75,30 @@ fn merge_bytes(blocks: &[Block]) -> usize {
     blocks.iter().map(of_block).sum::<usize>() + 2 * GROUP_BYTES + CHUNK_BYTES
 }
 
-/// Writes the merged block. `blocks` is in the order of [`Block::list`], and not empty.
+/// Writes the merged block, unless nothing is left after `edit` has seen each series. `blocks` is in the order of [`Block::list`], and
+/// not empty.
 pub(crate) async fn merge(
     segments: &SegmentStore,
     blocks: &[Block],
     resolution: Resolution,
-) -> Result<StagedSegment, Error> {
+    edit: impl Fn(&mut DetailedSeries) + Clone + Send + 'static,
+) -> Result<Option<StagedSegment>, Error> {
+    // This node may learn late of a level that another has used already.
+    let has_details = segments.format_level()? >= FormatLevel::CLUSTER_SETTINGS
+        || blocks.iter().any(|block| block.summary.format == BlockFormat::DetailedRollups);
+    let format = match resolution {
+        Resolution::Minute | Resolution::Hour if has_details => BlockFormat::DetailedRollups,
+        _ => BlockFormat::Groups,
+    };
     let bytes = merge_bytes(blocks);
     let _reservation = timeout(MEMORY_TIMEOUT, account(segments).reserve_without_deadline(bytes..=bytes))
         .await
         .map_err(|_| Error::new(Code::Overloaded, "the node has no memory free for a merge"))?;
     let sequence = blocks.iter().map(|block| block.summary.sequence).max().unwrap_or(0);
-    let (mut builder, mut cursors) =
-        (BlockBuilder::new(resolution, blocks[0].summary.day, sequence)?, Vec::new());
+    let (mut builder, mut cursors) = (
+        BlockBuilder::new(ColumnLayout { format, resolution }, blocks[0].summary.day, sequence)?,
+        Vec::new(),
+    );
     for block in blocks {
         let directory = decode_directory(&segments.read(&block.segment, block.directory_range()).await?)?;
         cursors.push(BlockCursor { unread_groups: directory.into_iter(), group: None });
@@ -95,28 +108,38 @@ pub(crate) async fn merge(
         for (cursor, block) in cursors.iter_mut().zip(blocks).filter(|(cursor, _)| cursor.needs_group()) {
             cursor.read_group(segments, block).await?;
         }
-        let step = move || merge_loaded_series(&mut cursors, &mut builder).map(|()| (cursors, builder));
+        let edit = edit.clone();
+        let step = move || merge_loaded_series(&mut cursors, &mut builder, edit).map(|()| (cursors, builder));
         (cursors, builder) = run_blocking(step).await??;
         writer.write(builder.take_output()).await?;
     }
+    if builder.is_empty() {
+        return Ok(None);
+    }
     let (rest, summary) = run_blocking(move || builder.finish()).await??;
     writer.write(rest).await?;
-    writer.finish(summary).await
+    writer.finish(summary).await.map(Some)
 }
 
 /// Merges until a block needs its next group, or all have ended.
-fn merge_loaded_series(cursors: &mut [BlockCursor], builder: &mut BlockBuilder) -> Result<(), Error> {
+fn merge_loaded_series(
+    cursors: &mut [BlockCursor],
+    builder: &mut BlockBuilder,
+    edit: impl Fn(&mut DetailedSeries),
+) -> Result<(), Error> {
+    let mut columns = ColumnDecoder::default();
     while !cursors.iter().any(BlockCursor::needs_group)
         && let Some(labels) = cursors.iter().filter_map(BlockCursor::next_labels).min().cloned()
     {
-        let mut series = Series::new(labels);
+        let mut series = DetailedSeries::new(labels);
         for (decoder, row) in cursors.iter_mut().filter_map(|cursor| cursor.group.as_mut()) {
             if decoder.index.series.get(*row) == Some(&series.labels) {
-                decoder.decode(*row, &mut series)?;
+                decoder.decode(&mut columns, *row, &mut series)?;
                 *row += 1;
             }
         }
         series.normalize();
+        edit(&mut series);
         builder.push(series)?;
     }
     Ok(())

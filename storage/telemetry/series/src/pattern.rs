@@ -1,18 +1,19 @@
-//! Compiles the regular expressions that users send, at a bounded cost.
+//! Compiles the regular expressions that users send, in Go's syntax, at a bounded cost.
 //!
 //! The `regex` crate limits only the size of the finished automaton. Before that it expands classes, and folds their case one
 //! code point at a time; afterwards a search keeps the position of each group for each state. So the syntax tree is measured first.
 
-use regex::{Regex, RegexBuilder};
+use crate::go_syntax::translate;
+use regex::{Regex, RegexBuilder, bytes};
 use regex_automata::meta;
 use regex_automata::nfa::thompson::WhichCaptures;
 use regex_automata::util::syntax;
 use regex_syntax::ast::parse::Parser;
-use regex_syntax::ast::{self, Ast, ClassPerlKind, ClassSetBinaryOp, ClassSetItem, Flag, Flags, Visitor};
+use regex_syntax::ast::{self, Ast, ClassSetItem, Flag, Flags, Visitor};
 
 const CAPTURE_GROUPS_MAX: usize = 64;
 
-/// Each class such as `\w` or `\pL` expands to hundreds of ranges.
+/// Each class such as `\pL` expands to hundreds of ranges.
 const NAMED_CLASSES_MAX: usize = 256;
 
 /// Each item in brackets sorts those before it again.
@@ -26,7 +27,7 @@ const FOLDED_CODE_POINTS_MAX: usize = 5_000_000;
 /// What a matcher may cache while it searches.
 pub(crate) const SEARCH_CACHE_BYTES: usize = 512 << 10;
 
-/// Compiles `pattern` to at most `bytes_max`, so that it matches only whole values and `.` also matches a line break.
+/// Compiles `pattern`, in Go's syntax, to at most `bytes_max`, so that it matches only whole values and `.` also matches a line break.
 ///
 /// # Errors
 /// One line that says why the pattern is invalid or too costly.
@@ -36,6 +37,14 @@ pub fn compile_pattern(pattern: &str, bytes_max: usize) -> Result<Regex, String>
         .size_limit(bytes_max)
         .build()
         .map_err(last_line)
+}
+
+/// As [`compile_pattern`], but it matches anywhere in a text, and `.` matches no line break. No class matches bytes that are not UTF-8.
+///
+/// # Errors
+/// As `compile_pattern`.
+pub fn compile_search_pattern(pattern: &str, bytes_max: usize) -> Result<bytes::Regex, String> {
+    bytes::RegexBuilder::new(&check(pattern)?).size_limit(bytes_max).build().map_err(last_line)
 }
 
 /// As [`compile_pattern`], but the result has no groups and knows its size.
@@ -54,10 +63,15 @@ pub(crate) fn compile_matcher(pattern: &str, bytes_max: usize) -> Result<meta::R
 }
 
 fn check_and_anchor(pattern: &str) -> Result<String, String> {
-    // By itself: `a)|(b` would escape the anchors.
-    let tree = Parser::new().parse(pattern).map_err(|error| error.kind().to_string())?;
+    Ok(format!("^(?:{})$", check(pattern)?))
+}
+
+/// The pattern in the syntax of `regex`, if it is valid by itself and cheap enough.
+fn check(pattern: &str) -> Result<String, String> {
+    let translated = translate(pattern)?;
+    let tree = Parser::new().parse(&translated).map_err(|error| error.kind().to_string())?;
     ast::visit(&tree, PatternCost::default())?;
-    Ok(format!("^(?:{pattern})$"))
+    Ok(translated)
 }
 
 fn last_line(error: impl ToString) -> String {
@@ -73,7 +87,7 @@ struct PatternCost {
     /// Whether any part does. All classes then count as folded.
     ignores_case: bool,
     folded_code_points: usize,
-    /// The brackets and set operations around the current item, each of which folds it again.
+    /// The brackets around the current item, each of which folds it again.
     depth: usize,
 }
 
@@ -95,7 +109,7 @@ impl Visitor for PatternCost {
         if self.capture_groups > CAPTURE_GROUPS_MAX {
             Err(format!("it has more than {CAPTURE_GROUPS_MAX} capture groups: write (?:a|b) for (a|b)"))
         } else if self.named_classes > NAMED_CLASSES_MAX {
-            Err(format!(r"it has more than {NAMED_CLASSES_MAX} classes such as \d and \pL"))
+            Err(format!(r"it has more than {NAMED_CLASSES_MAX} classes such as \pL"))
         } else if self.class_items > CLASS_ITEMS_MAX {
             Err(format!("it has more than {CLASS_ITEMS_MAX} items in brackets"))
         } else if self.ignores_case && self.folded_code_points > FOLDED_CODE_POINTS_MAX {
@@ -112,7 +126,6 @@ impl Visitor for PatternCost {
                 Some(flags) => self.note_flags(flags),
                 None => self.capture_groups += 1,
             },
-            Ast::ClassPerl(_) => self.named_classes += 1,
             Ast::ClassUnicode(_) => {
                 self.named_classes += 1;
                 self.count_folded(ALL_CODE_POINTS, 1);
@@ -127,7 +140,6 @@ impl Visitor for PatternCost {
         self.class_items += 1;
         self.count_folded(code_points_max(item), self.depth);
         match item {
-            ClassSetItem::Perl(_) => self.named_classes += 1,
             ClassSetItem::Unicode(_) => {
                 self.named_classes += 1;
                 self.count_folded(ALL_CODE_POINTS, 1);
@@ -142,16 +154,6 @@ impl Visitor for PatternCost {
         self.depth -= usize::from(matches!(item, ClassSetItem::Bracketed(_)));
         Ok(())
     }
-
-    fn visit_class_set_binary_op_pre(&mut self, _: &ClassSetBinaryOp) -> Result<(), String> {
-        self.depth += 1;
-        Ok(())
-    }
-
-    fn visit_class_set_binary_op_post(&mut self, _: &ClassSetBinaryOp) -> Result<(), String> {
-        self.depth -= 1;
-        Ok(())
-    }
 }
 
 /// The most code points that `item` adds to its class, without those of the items within it.
@@ -162,10 +164,6 @@ fn code_points_max(item: &ClassSetItem) -> usize {
         ClassSetItem::Literal(_) => 1,
         ClassSetItem::Range(range) => range.end.c as usize - range.start.c as usize + 1,
         ClassSetItem::Ascii(class) if !class.negated => 128,
-        ClassSetItem::Perl(class) if !class.negated => match class.kind {
-            ClassPerlKind::Word => 200_000,
-            ClassPerlKind::Digit | ClassPerlKind::Space => 1000,
-        },
         _ => ALL_CODE_POINTS,
     }
 }

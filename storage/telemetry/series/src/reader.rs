@@ -1,19 +1,20 @@
-//! A view of a snapshot: its blocks, and the head that holds its unsealed entries. `plan` and `scan` select samples from it, and
-//! `label_search` labels.
+//! A view of a snapshot: its blocks, and the head that holds its unsealed entries. `plan`, `scan` and `decoding` select samples from
+//! it, and `label_search` labels.
 //!
 //! The caches are sized by the node's memory. All else that a query holds is charged to the reader's meter.
 
+mod decoding;
 mod label_search;
 mod plan;
 mod scan;
 
-pub use scan::ReducedSeries;
+pub use scan::{ReducedSeries, SeriesScan};
 
 use crate::block::{Block, GroupIndex, GroupLocation, decode_directory, groups_with_prefix};
+use crate::detailed_series::DetailedSeries;
 use crate::head::{UnsealedSeries, head_bytes_max};
 use crate::matcher::{Matcher, all_match, key_prefix};
 use crate::meter::{MemoryCharge, MemoryMeter};
-use crate::sample::Series;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use parking_lot::{Mutex, RwLock};
@@ -184,7 +185,7 @@ impl SeriesReader {
         &self,
         matchers: &[Matcher],
         times: &RangeInclusive<i64>,
-        mut visit: impl FnMut(&Series) -> Result<(), Error>,
+        mut visit: impl FnMut(&DetailedSeries) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let (prefix, mut entries) = (key_prefix(matchers), &self.entries[..]);
         let is_match = |key: &str| key.starts_with(&prefix) && all_match(matchers, key);
@@ -203,18 +204,13 @@ impl SeriesReader {
         Ok(())
     }
 
-    /// The groups that may hold matching series, in the order of their blocks.
+    /// The groups of the wanted blocks that may hold matching series, in the order of their blocks.
     fn groups(
         &self,
         matchers: &[Matcher],
-        raw_times: RangeInclusive<i64>,
-        rollup_times: RangeInclusive<i64>,
+        is_wanted: impl Fn(&Block) -> bool,
     ) -> BoxStream<'static, Result<IndexedSeriesGroup, Error>> {
-        let overlaps = |block: &&Block| {
-            let times = if block.is_raw() { &raw_times } else { &rollup_times };
-            block.summary.first_ms <= *times.end() && *times.start() <= block.summary.last_ms
-        };
-        let blocks = Vec::from_iter(self.blocks.iter().filter(overlaps).cloned());
+        let blocks = Vec::from_iter(self.blocks.iter().filter(|block| is_wanted(block)).cloned());
         let (reader, prefix) = (self.clone(), key_prefix(matchers));
         let list = move |block: Block| {
             let (reader, prefix) = (reader.clone(), prefix.clone());

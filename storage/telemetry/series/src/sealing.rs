@@ -2,11 +2,12 @@
 //!
 //! A seal is sized by the node's memory but never waits for the budget, because the pushes that hold the budget wait for the seal.
 
-use crate::block::Resolution;
+use crate::block::ColumnLayout;
 use crate::block_builder::BlockBuilder;
+use crate::detailed_series::DetailedSeries;
 use crate::head::{UnsealedSeries, head_bytes_max};
 use crate::labels::Labels;
-use crate::sample::{DAY_MS, Sample, Series, bucket_of};
+use crate::sample::{DAY_MS, Sample, bucket_of};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use proto::Error;
@@ -58,9 +59,9 @@ async fn write_blocks(
 }
 
 /// The blocks with their summaries.
-fn build_blocks(mut all: Vec<Series>, sequence: u64) -> Result<Vec<(Bytes, Bytes)>, Error> {
+fn build_blocks(mut all: Vec<DetailedSeries>, sequence: u64) -> Result<Vec<(Bytes, Bytes)>, Error> {
     all.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
-    all.iter_mut().for_each(Series::normalize);
+    all.iter_mut().for_each(DetailedSeries::normalize);
     let mut days = BTreeMap::<i64, Vec<(&Labels, &[Sample])>>::new();
     for series in &all {
         let mut rest = &series.samples[..];
@@ -71,9 +72,10 @@ fn build_blocks(mut all: Vec<Series>, sequence: u64) -> Result<Vec<(Bytes, Bytes
         }
     }
     let build = |(day, series): (i64, Vec<(&Labels, &[Sample])>)| {
-        let mut builder = BlockBuilder::new(Resolution::Raw, day, sequence)?;
+        let mut builder = BlockBuilder::new(ColumnLayout::SAMPLES, day, sequence)?;
         for (labels, samples) in series {
-            builder.push(Series { samples: samples.to_vec(), ..Series::new(labels.clone()) })?;
+            builder
+                .push(DetailedSeries { samples: samples.to_vec(), ..DetailedSeries::new(labels.clone()) })?;
         }
         builder.finish()
     };

@@ -4,8 +4,10 @@ use crate::batch::{PayloadEncoder, SampleBatch, check_key};
 use crate::block::BlockSummary;
 use crate::compaction::compact;
 use crate::config::SeriesStoreConfig;
+use crate::deletion::SeriesDeletion;
 use crate::labels::Labels;
 use crate::limits::{SeriesLimiter, program_of};
+use crate::matcher::Matcher;
 use crate::reader::{ReaderCache, SeriesReader};
 use crate::sample::{HOUR_MS, Sample};
 use crate::sealing::seal;
@@ -18,6 +20,7 @@ use service_segments::{SegmentData, SegmentStore, SenderCounters, Snapshot};
 use std::convert::Infallible;
 use std::fmt;
 use std::future::ready;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -186,6 +189,24 @@ impl SeriesStore {
     /// If the cluster does not answer.
     pub async fn reader(&self) -> Result<SeriesReader, Error> {
         SeriesReader::open(self.segments.clone(), self.cache.clone()).await
+    }
+
+    /// Deletes the samples at `times` of each series that meets all matchers of one of `selectors`, and each of its rollups that reaches
+    /// into them. That covers all that was acknowledged before this call, and nothing that is sent after it returns. It rewrites each
+    /// affected block, oldest day first.
+    ///
+    /// # Errors
+    /// If the cluster fails or a block is lost. Some days may be done, as they are if the future is dropped; a second call continues.
+    pub async fn delete(
+        &self,
+        selectors: Vec<Vec<Matcher>>,
+        times: RangeInclusive<i64>,
+    ) -> Result<(), Error> {
+        SeriesDeletion { selectors, times }.execute(&self.segments).await.map_err(
+            |Error { code, message, .. }| {
+                Error::unknown(code, format!("{message} (some samples may be deleted: repeat the request)"))
+            },
+        )
     }
 
     /// As [`SegmentStore::is_maintainer`].

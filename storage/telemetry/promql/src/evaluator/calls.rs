@@ -7,7 +7,7 @@ use crate::expression::{Expression, ExpressionKind};
 use crate::functions::SampleFunction;
 use crate::functions::{Function, SummaryFunction, ValueType, WindowFunction};
 use crate::grid::StepGrid;
-use crate::histogram::histogram_quantile;
+use crate::histogram::{bucket_fraction, bucket_quantile, reduce_histograms};
 use crate::label_functions::{absent_labels, label_join, label_replace, sort_by_label};
 use crate::reduction::{ReducedRow, Reduction};
 use crate::statistics::compare_nan_last;
@@ -72,7 +72,17 @@ impl Evaluator {
             Function::ClampMax => self.clamp(&arguments[0], None, arguments.get(1), grid),
             Function::ClampMin => self.clamp(&arguments[0], arguments.get(1), None, grid),
             Function::HistogramQuantile => {
-                histogram_quantile(&self.scalar(&arguments[0], grid)?, vector(1)?, &self.budget)
+                let fractions = self.scalar(&arguments[0], grid)?;
+                self.warnings.check_quantiles(&fractions);
+                reduce_histograms(vector(1)?, grid.steps, (&self.budget, &self.warnings), |step, buckets| {
+                    bucket_quantile(fractions[step], buckets)
+                })
+            }
+            Function::HistogramFraction => {
+                let (lower, upper) = (self.scalar(&arguments[0], grid)?, self.scalar(&arguments[1], grid)?);
+                reduce_histograms(vector(2)?, grid.steps, (&self.budget, &self.warnings), |step, buckets| {
+                    bucket_fraction(lower[step], upper[step], buckets)
+                })
             }
             Function::LabelJoin => {
                 let texts = texts();
@@ -85,8 +95,14 @@ impl Evaluator {
                 let units = self.scalar_or(arguments.get(1), 1.0, grid)?;
                 self.map(vector(0)?, |step, value| Some(round(value, units[step])))
             }
-            // A range query orders its result by labels.
-            Function::Sort { .. } | Function::SortByLabel { .. } if grid.steps != 1 => vector(0),
+            Function::Sort { .. } | Function::SortByLabel { .. } if grid.steps != 1 => {
+                if grid.is_of_range_query() {
+                    let why =
+                        "sort is ineffective for range queries since results are always ordered by labels";
+                    self.warnings.add_mistake(why);
+                }
+                vector(0)
+            }
             Function::Sort { is_descending } => Ok(sort_by_value(vector(0)?, is_descending)),
             Function::SortByLabel { is_descending } => {
                 let mut vector = vector(0)?;

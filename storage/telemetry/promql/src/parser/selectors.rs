@@ -1,7 +1,7 @@
 //! Parses selectors, and what may follow an operand: a range, a subquery, `offset` and `@`.
 
 use super::Parser;
-use crate::duration::{MINUTE_MS, seconds_to_ms};
+use crate::duration::MINUTE_MS;
 use crate::error::SyntaxError;
 use crate::expression::{AtModifier, Expression, ExpressionKind, Selector, Subquery, TimeModifiers};
 use crate::functions::ValueType;
@@ -131,9 +131,6 @@ impl Parser<'_> {
             true => Some(self.positive_duration_ms()?),
             false => None,
         };
-        if self.peek_operator().is_some() {
-            return Err(self.error("arithmetic in durations is not supported"));
-        }
         self.expect("]")?;
         let kind = match step_ms {
             Some(step_ms) => new_subquery(operand, range_ms, step_ms),
@@ -147,7 +144,7 @@ impl Parser<'_> {
         self.next += 1;
         let is_repeated = match is_at {
             true => modifiers.at.replace(self.at_modifier()?).is_some(),
-            false => modifiers.offset_ms.replace(self.sign() * self.duration_ms()?).is_some(),
+            false => modifiers.offset_ms.replace(self.offset_ms()?).is_some(),
         };
         if is_repeated {
             return Err(SyntaxError::new(offset, "offset and @ may each be set only once"));
@@ -175,23 +172,8 @@ impl Parser<'_> {
         Ok(AtModifier::UnixMs(sign * time_ms))
     }
 
-    fn sign(&mut self) -> i64 {
+    pub(super) fn sign(&mut self) -> i64 {
         if !self.accept("+") && self.accept("-") { -1 } else { 1 }
-    }
-
-    fn duration_ms(&mut self) -> Result<i64, SyntaxError> {
-        let Token::Number(seconds) = *self.peek() else { return Err(self.unexpected("a duration")) };
-        let duration_ms = seconds_to_ms(seconds).ok_or_else(|| self.error("the duration is too long"))?;
-        self.next += 1;
-        Ok(duration_ms)
-    }
-
-    fn positive_duration_ms(&mut self) -> Result<i64, SyntaxError> {
-        let offset = self.offset();
-        match self.duration_ms()? {
-            0 => Err(SyntaxError::new(offset, "the duration must be greater than 0")),
-            duration_ms => Ok(duration_ms),
-        }
     }
 }
 

@@ -1,11 +1,14 @@
 //! Results and errors of queries over raw samples.
 
-use super::{TestStore, assert_rows};
+use super::{RUNTIME, TestStore, assert_rows};
 use crate::budget::CancelGuard;
+use crate::fetch::fetch;
 use crate::functions::FUNCTIONS;
 use crate::grid::StepGrid;
 use crate::parser::parse;
 use crate::{QueryError, QueryResult};
+use service_series::{Labels, NAME_LABEL, Sample, Series};
+use std::sync::Arc;
 
 const CASES: &str = include_str!("cases.txt");
 
@@ -92,6 +95,11 @@ fn the_rules_of_prometheus_3_hold() {
         ("count(limitk(2, up))", &[("{}", 2.0)]),
         ("count(limit_ratio(0.4, up) or limit_ratio(-0.6, up))", &[("{}", 3.0)]),
         ("limit_ratio(0.4, up) and limit_ratio(-0.6, up)", &[]),
+        ("count_over_time(a.b[-1m + 2 ^ 2 * max_of(20s, step()) % 1h] offset (1m / 2))", &[(x_y, 2.0)]),
+        ("a.b offset 10 * 2", &[(x_y, 16.0)]),
+        ("avg(up * 0 + 1.5e308 > 0)", &[("{}", 1.5e308)]),
+        ("avg_over_time(vector(1.5e308)[1m:1s])", &[("{}", 1.5e308)]),
+        ("mad_over_time((a.b % 2 / (a.b % 2))[1m:10s])", &[(x_y, f64::NAN)]),
         ("min(up) + max(up)", &[("{}", 4.0)]),
         ("sort(up)", &[p10, p1, p9]),
         ("sort_desc(up)", &[p1, p10, p9]),
@@ -125,6 +133,7 @@ fn ambiguous_results_are_errors() {
         (r#"label_replace(load, "pod", "", "pod", ".*")"#, "same labelset"),
         (r#"load + on (job) group_left (pod) limit"#, "same labelset"),
         ("load + on (job) limit", "many-to-one matching must be explicit"),
+        ("load > on (job) limit + 1e9", "many-to-one matching must be explicit"),
         ("limit + on (job) group_left load", "on the right side"),
         ("load + on (job) group_right limit", "on the left side"),
         (r#"label_replace(load, "a", "", "pod", "(")"#, "invalid regular expression"),
@@ -172,6 +181,58 @@ fn parameters_are_fetched_first() {
     }
 }
 
+#[test]
+fn durations_follow_the_step_and_the_range() {
+    let store = TestStore::parse(["a{} 0+1x100"]);
+    let matrix =
+        store.range("count_over_time(a[2 * step()]) + a offset range()", 500_000, 600_000, 50_000).unwrap();
+    assert_eq!(Vec::from_iter(matrix[0].1.iter().map(|sample| sample.value)), [50.0, 55.0, 60.0]);
+    assert!(store.instant("rate(a[step()])", 0).unwrap_err().to_string().contains("greater than 0"));
+}
+
+#[test]
+fn fractions_of_a_histogram_are_interpolated() {
+    for (bounds, expected) in
+        [("0, 0.05", 0.1), ("0.1, 0.3", 0.25), ("-Inf, Inf", 1.0), ("2, 9", 0.0), ("1, 0", 0.0)]
+    {
+        let query = format!("histogram_fraction({bounds}, latency_bucket)");
+        assert_rows(&query, &store().rows(&query, 100_000), &[("{}", expected)]);
+    }
+}
+
+#[test]
+fn senseless_arguments_and_labels_get_a_warning() {
+    for (query, expected) in [
+        ("quantile(0.5, sum(load))", ""),
+        ("quantile(2, load)", "quantile value should be between 0 and 1, got 2"),
+        ("max(quantile_over_time(-1, load[1m]))", "quantile value should be between 0 and 1, got -1"),
+        ("limit_ratio(-3, load)", "ratio value should be between -1 and 1, got -3, capping to -1"),
+        ("histogram_quantile(0.5, load)", r#"bucket label "le" is missing"#),
+        ("sort(load)", "sort is ineffective for range queries"),
+    ] {
+        let warnings = store().range_with_warnings(query, [0, 100_000, 50_000]).unwrap().warnings.concat();
+        assert!(
+            warnings.contains(expected) && warnings.is_empty() == expected.is_empty(),
+            "{query}: {warnings}"
+        );
+    }
+}
+
+/// The rows of 100 series at 100,000 steps exceed the memory, and their sums do not.
+#[test]
+fn an_aggregation_holds_its_groups_and_not_its_series() {
+    let series = (0..100).map(|number| {
+        let labels = [(NAME_LABEL, "a"), ("n", &number.to_string()), ("odd", ["no", "yes"][number % 2])];
+        let samples = vec![Sample { time_ms: 0, value: 1.0 }];
+        Series { labels: Labels::from_pairs(labels), samples, ..Series::default() }
+    });
+    let store = TestStore(series.collect());
+    let sums = store.rows("min_over_time(sum by (odd) (a * 2)[100s:1ms])", 100_000);
+    assert_rows("sums", &sums, &[(r#"{odd="no"}"#, 100.0), (r#"{odd="yes"}"#, 100.0)]);
+    let held = store.instant("min_over_time(quantile(0.5, a)[100s:1ms])", 100_000);
+    assert!(matches!(held, Err(QueryError::Execution(_))));
+}
+
 /// A query fails before it allocates too much.
 #[test]
 fn memory_is_bounded() {
@@ -203,9 +264,10 @@ fn memory_is_bounded() {
 
 #[test]
 fn a_cancelled_evaluation_stops() {
-    let (expression, grid, cancel) =
-        (parse("sum(load)").unwrap(), StepGrid::instant(0), CancelGuard::default());
-    let evaluator = store().evaluator(&expression, &grid, &cancel).unwrap();
+    let (expression, grid) = (Arc::new(parse("sum(load)", None).unwrap().expression), StepGrid::instant(0));
+    let (source, cancel) = (store().source(), CancelGuard::default());
+    let evaluator =
+        RUNTIME.block_on(fetch(&source, &expression, grid, cancel.new_budget(source.meter()))).unwrap();
     drop(cancel);
     assert_eq!(evaluator.vector(&expression, &grid).err(), Some(QueryError::Timeout));
 }

@@ -13,17 +13,17 @@ fn costly_patterns_are_refused() {
         ("()".repeat(65), "64 capture groups"),
         ("()".repeat(10_000), "64 capture groups"),
         (format!("(?i){}", r"\p{Any}".repeat(9000)), "classes such as"),
-        (r"\w".repeat(30_000), "classes such as"),
+        (r"\pL".repeat(20_000), "classes such as"),
+        (r"\w".repeat(30_000), "items in brackets"),
         (format!("[{}]", "a".repeat(5000)), "items in brackets"),
         (format!("(?i){}", r"\p{Any}".repeat(5)), "ignore case"),
         (format!("(?i:{})", r"[\x00-\x{10FFFF}]".repeat(5)), "ignore case"),
-        (format!("(?i){}", r"[\S][[^a]b][[:^digit:]]".repeat(2)), "ignore case"),
-        (r"(?i)[a[a[a[a[a\D]]]]]".to_owned(), "ignore case"),
-        (r"(?i)[\D--a--b--c--d]".to_owned(), "ignore case"),
+        (format!("(?i){}", r"[\S][[:^digit:]]".repeat(3)), "ignore case"),
+        (r"(?i)[\D\S\W]".repeat(2), "ignore case"),
         ("a)|(b".to_owned(), "unopened group"),
     ] {
         for query in queries_with(&pattern) {
-            let error = store.instant(&query, 0).unwrap_err().to_string();
+            let error = store.instant(&query, 0).expect_err(&query[..40.min(query.len())]).to_string();
             assert!(error.contains(expected), "{query:.60}: {error}");
         }
     }

@@ -1,10 +1,8 @@
-//! Queries over rollups, compared with the same queries over the samples that they replaced.
+//! Queries over rollups from before format level 4, which have only totals, compared with the same queries over the samples that they
+//! replaced. `tests/chunks/rollups.rs` does so for the rollups that the store makes.
 
 use super::{TestStore, assert_rows, is_close};
-use crate::duration::{DAY_MS, HOUR_MS, MINUTE_MS};
-use crate::fetch::plan_reads;
-use crate::grid::StepGrid;
-use crate::parser::parse;
+use crate::duration::{HOUR_MS, MINUTE_MS};
 use service_series::{Labels, NAME_LABEL, Rollup, Sample, Series};
 use std::ops::Range;
 
@@ -126,24 +124,24 @@ fn a_successor_is_not_added_to_its_predecessor() {
     assert!(sums.iter().filter(|sum| **sum != 1.0).count() <= 6, "{sums:?}");
 }
 
+/// One pod at a time serves a request a second. Each counts only while it lives, and the result says that it is an estimate.
 #[test]
-fn hours_are_read_only_where_they_suffice() {
-    let range = |step_ms| StepGrid::range(0, 30 * DAY_MS, step_ms);
-    for (query, grid, expected) in [
-        ("x", range(HOUR_MS), true),
-        ("x", range(HOUR_MS - 1), false),
-        ("rate(x[1h])", range(HOUR_MS), true),
-        ("rate(x[5m])", range(DAY_MS), false),
-        ("rate(x[1d])", range(30 * MINUTE_MS), false),
-        ("x @ end()", range(DAY_MS), false),
-        ("max_over_time(x[1d:1m])", range(DAY_MS), false),
-        ("avg_over_time(x[1d])", StepGrid::instant(0), false),
-        ("avg_over_time(x[7d])", StepGrid::instant(0), true),
-    ] {
-        assert_eq!(
-            plan_reads(&parse(query).unwrap(), &grid)[0].selection().allows_hours,
-            expected,
+fn replaced_pods_add_up_to_the_true_rate() {
+    let pod = |number: i64| {
+        let start_ms = number * 2 * HOUR_MS - 10 * MINUTE_MS;
+        let counter = |time_ms| (time_ms - start_ms) as f64 / 1000.0;
+        aged(sampled(&number.to_string(), start_ms.max(0)..start_ms + 2 * HOUR_MS, counter))
+    };
+    let store = TestStore((0..5).map(pod).collect());
+    let rates = values(&store, "sum(rate(x[2h]))", 2 * HOUR_MS..END_MS, HOUR_MS);
+    assert!(rates.iter().all(|rate| (0.99..1.01).contains(rate)), "{rates:?}");
+    for (query, cause) in
+        [("rate(x[2h])", "level 4"), ("x", "level 4"), ("sum_over_time(x[90m])", "whole hours")]
+    {
+        assert!(
+            store.instant_with_warnings(query, 2 * HOUR_MS).unwrap().warnings.concat().contains(cause),
             "{query}"
         );
     }
+    assert_eq!(store.instant_with_warnings("avg_over_time(x[2h])", 2 * HOUR_MS).unwrap().warnings, [""; 0]);
 }

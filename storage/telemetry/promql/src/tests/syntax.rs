@@ -33,7 +33,9 @@ fn errors_say_where_and_what() {
         ),
         (r#"up{a="ü" b}"#, "1:10: parse error: unexpected identifier \"b\""),
         ("1 + histogram_count(up)", "1:5: parse error: unknown or unsupported function \"histogram_count\""),
-        ("up[5m * 2]", "1:7: parse error: arithmetic in durations is not supported"),
+        ("up[5m / 0]", "1:4: parse error: the duration is NaN or infinite"),
+        ("up[1m - 2m]", "greater than 0"),
+        ("up[min_of(1m)]", "wrong number of arguments"),
         ("rate(up[5m] anchored)", "unexpected identifier \"anchored\""),
         ("rate(up[$__interval])", "1:9: parse error: unexpected character '$'"),
         (r#"up{a="\d"}"#, "1:6: parse error: invalid escape sequence"),
@@ -84,7 +86,7 @@ fn size_is_bounded() {
     }
     for (text, expected) in [
         (format!("0{}", "+1".repeat(1025)), "1024 operators"),
-        (format!("up{{{}}}", r#"a=~"b{30000}","#.repeat(20)), "more than 8 MiB"),
+        (format!("up{{{}}}", r#"a=~".{1000}","#.repeat(60)), "more than 8 MiB"),
         (" ".repeat(70_000), "longer than"),
         (format!("sum by ({}) (up)", "a,".repeat(129)), "items"),
         (format!("up{{{}}}", r#"a=~"b","#.repeat(65)), "regular expressions"),
@@ -101,7 +103,7 @@ fn words(text: &'static str) -> impl Strategy<Value = String> {
 /// Tokens, broken tokens and any characters, in any order.
 fn token_soup() -> impl Strategy<Value = String> {
     let token = words(
-        r#"load sum rate by on bool offset group_left or start ( ( ) ) { } [ ] , : @ = =~ != < - + ^ 1 5m 0x 1e . "a" " ' ` \ \u \7 #"#,
+        r#"load sum rate by on bool offset group_left or start step min_of ( ( ) ) { } [ ] , : @ = =~ != < - + ^ 1 5m 0x 1e . "a" " ' ` \ \u \7 #"#,
     );
     let piece = prop_oneof![8 => token, 2 => Just(" ".to_owned()), 1 => any::<char>().prop_map(String::from)];
     prop::collection::vec(piece, 0..14).prop_map(|pieces| pieces.concat())

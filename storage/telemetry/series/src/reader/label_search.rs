@@ -89,7 +89,7 @@ impl SeriesReader {
         limit: usize,
         collect: impl Fn(&Labels, &mut BoundedSortedSet<T>) -> Result<(), Error> + Clone + Send + 'static,
     ) -> Result<Vec<T>, Error> {
-        let mut groups = self.groups(matchers, times.clone(), times.clone());
+        let mut groups = self.groups(matchers, |block| block.overlaps(&times));
         let mut found = BoundedSortedSet {
             results: BTreeSet::new(),
             limit,

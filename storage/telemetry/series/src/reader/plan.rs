@@ -1,11 +1,13 @@
 //! The first half of a selection: it finds the matching series, and where each has its columns. It reads indexes, and no pages.
 
 use super::{IndexedSeriesGroup, Selection, SeriesReader};
-use crate::block::{ColumnsLocation, PageTable, Resolution};
+use crate::block::{Block, BlockFormat, ColumnLayout, ColumnsLocation, PageTable, Resolution};
+use crate::detailed_series::DetailedSeries;
 use crate::labels::Labels;
 use crate::matcher::{Matcher, all_match, key_prefix, search_bytes};
 use crate::meter::MemoryCharge;
-use crate::sample::{HOUR_MS, Sample, Series};
+use crate::read_windows::{ReadWindows, WindowUse};
+use crate::sample::{DAY_MS, HOUR_MS, Sample};
 use futures_util::TryStreamExt;
 use proto::Error;
 use service_segments::{Segment, run_blocking};
@@ -18,6 +20,7 @@ const GROUP_BYTES: usize = 384;
 
 pub(super) struct SelectionPlan {
     pub(super) selection: Selection,
+    pub(super) windows: Option<ReadWindows>,
     /// In the order of their blocks.
     pub(super) groups: Vec<PlannedGroup>,
     pub(super) series: BTreeMap<Labels, PlannedSeries>,
@@ -28,7 +31,7 @@ pub(super) struct SelectionPlan {
 pub(super) struct PlannedGroup {
     pub(super) segment: Arc<Segment>,
     pub(super) start: u64,
-    pub(super) resolution: Resolution,
+    pub(super) layout: ColumnLayout,
     pub(super) pages: PageTable,
 }
 
@@ -49,12 +52,25 @@ impl PlannedSeries {
 }
 
 impl SelectionPlan {
-    pub(super) async fn build(reader: &SeriesReader, selection: &Selection) -> Result<Self, Error> {
+    pub(super) async fn build(
+        reader: &SeriesReader,
+        selection: &Selection,
+        windows: Option<ReadWindows>,
+    ) -> Result<Self, Error> {
         let (times, charge) =
             (selection.from_ms..=selection.to_ms, reader.meter.charge(search_bytes(&selection.matchers))?);
-        let mut plan =
-            Self { selection: selection.clone(), groups: Vec::new(), series: BTreeMap::new(), charge };
-        let mut groups = reader.groups(&selection.matchers, times.clone(), selection.rollup_times(HOUR_MS));
+        let mut plan = Self {
+            selection: selection.clone(),
+            windows,
+            groups: Vec::new(),
+            series: BTreeMap::new(),
+            charge,
+        };
+        let rollup_times = selection.rollup_times(HOUR_MS);
+        let mut groups = reader.groups(&selection.matchers, |block| {
+            block.overlaps(if block.is_raw() { &times } else { &rollup_times })
+                && windows.is_none_or(|windows| windows.overlaps(block.start_ms(), block.summary.last_ms))
+        });
         // Comparisons take less time than a change of threads.
         let has_regex = selection.matchers.iter().any(Matcher::is_regex);
         while let Some(group) = groups.try_next().await? {
@@ -78,14 +94,14 @@ impl SelectionPlan {
             return Ok(());
         }
         let resolution = match block.summary.resolution {
-            Resolution::Minute if self.selection.allows_hours => Resolution::Hour,
+            Resolution::Minute if self.hours_suffice(block) => Resolution::Hour,
             resolution => resolution,
         };
         let position = self.groups.len() as u32;
         self.groups.push(PlannedGroup {
             segment: block.segment.clone(),
             start: *start,
-            resolution,
+            layout: ColumnLayout { resolution, ..block.layout() },
             pages: index.pages.clone(),
         });
         for row in rows {
@@ -96,9 +112,21 @@ impl SelectionPlan {
         self.charge.add(GROUP_BYTES)
     }
 
-    fn add_unsealed(&mut self, piece: &Series) -> Result<(), Error> {
-        let times = self.selection.from_ms..=self.selection.to_ms;
-        let samples = piece.samples.iter().filter(|sample| times.contains(&sample.time_ms));
+    /// Whether to read the hours of a block of minutes. Without details, its minutes reveal more resets.
+    fn hours_suffice(&self, block: &Block) -> bool {
+        let has_details = block.summary.format == BlockFormat::DetailedRollups;
+        self.selection.allows_hours
+            || self.windows.is_some_and(|windows| {
+                windows.hours_suffice(block.day_end_ms() - DAY_MS, block.day_end_ms())
+                    && (has_details || windows.usage != WindowUse::Details)
+            })
+    }
+
+    fn add_unsealed(&mut self, piece: &DetailedSeries) -> Result<(), Error> {
+        let (times, windows) = (self.selection.from_ms..=self.selection.to_ms, self.windows);
+        let samples = piece.samples.iter().filter(|&&Sample { time_ms, .. }| {
+            times.contains(&time_ms) && windows.is_none_or(|windows| windows.overlaps(time_ms, time_ms))
+        });
         let count = samples.clone().count();
         if count == 0 {
             return Ok(());

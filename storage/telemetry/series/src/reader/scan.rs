@@ -3,18 +3,20 @@
 //! A batch holds encoded columns, of a few bytes for each sample. Only the series that a thread is reducing is decoded, so the
 //! memory of a query follows its result and not the number of its samples.
 
+use super::decoding::{EncodedSeries, SeriesDecoder};
 use super::plan::{PlannedGroup, SelectionPlan};
 use super::{CONCURRENCY, Selection, SeriesReader};
-use crate::block::{ColumnsLocation, PageReader, Resolution};
-use crate::column::count_points;
-use crate::labels::Labels;
+use crate::block::{ColumnLayout, ColumnsLocation, PageReader};
+use crate::detailed_series::DetailedSeries;
 use crate::meter::{MemoryCharge, MemoryMeter};
-use crate::sample::{Rollup, Sample, Series};
+use crate::read_windows::ReadWindows;
+use crate::sample::Series;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use proto::{Code, Error};
 use service_segments::run_blocking;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -42,21 +44,23 @@ pub struct ReducedSeries<T> {
     pub points: usize,
 }
 
-struct EncodedSeries {
-    labels: Labels,
-    /// In the order of their blocks.
-    pieces: Vec<(Resolution, Box<[u8]>)>,
-    unsealed: Vec<Sample>,
+/// A selection that is read batch by batch, in the order of the series' labels.
+pub struct SeriesScan {
+    reader: SeriesReader,
+    plan: SelectionPlan,
+    shared: Arc<ScanProgress>,
+    /// Keeps [`ScanProgress::caller`] alive.
+    _caller: Arc<()>,
 }
 
 /// The columns that a batch needs of one group, in order, each with its series' position in the batch.
 type GroupRead = Vec<(usize, ColumnsLocation)>;
 
 /// What the threads of a selection share.
-struct SeriesScan<F> {
+struct ScanProgress {
     selection: Selection,
+    windows: Option<ReadWindows>,
     meter: MemoryMeter,
-    reduce: F,
     series: AtomicUsize,
     points: AtomicUsize,
     /// Dead once nobody waits for the result.
@@ -88,41 +92,50 @@ impl SeriesReader {
         selection: &Selection,
         reduce: impl Fn(Series) -> Result<Option<T>, E> + Send + Sync + 'static,
     ) -> Result<ReducedSeries<T>, E> {
-        let (mut plan, caller, mut results) =
-            (SelectionPlan::build(self, selection).await?, Arc::new(()), Vec::new());
-        let scan = Arc::new(SeriesScan {
+        let reduce = Arc::new(move |series: &mut DetailedSeries| reduce(series.take_series()));
+        let (mut scan, mut results) = (self.scan(selection, None).await?, Vec::new());
+        while let Some(batch) = scan.next_batch(0, &reduce).await? {
+            results.extend(batch);
+        }
+        Ok(ReducedSeries {
+            results,
+            series: scan.series(),
+            points: scan.shared.points.load(Ordering::Relaxed),
+        })
+    }
+
+    /// Finds the series of `selection`, and reads no samples yet. With `windows`, the scan leaves out what lies between them, and gives
+    /// hours in place of minutes wherever that changes nothing for them.
+    ///
+    /// # Errors
+    /// If an index is unreadable, and those of [`MemoryMeter::charge`].
+    pub async fn scan(
+        &self,
+        selection: &Selection,
+        windows: Option<ReadWindows>,
+    ) -> Result<SeriesScan, Error> {
+        let (plan, caller) = (SelectionPlan::build(self, selection, windows).await?, Arc::new(()));
+        let shared = Arc::new(ScanProgress {
             selection: plan.selection.clone(),
+            windows,
             meter: self.meter.clone(),
-            reduce,
             series: AtomicUsize::new(0),
             points: AtomicUsize::new(0),
             caller: Arc::downgrade(&caller),
         });
-        while !plan.series.is_empty() {
-            let (batch, _charge) = self.read_batch(&mut plan).await?;
-            let mut threads = Vec::new();
-            for share in split_among_threads(batch, self.meter.bytes_max()) {
-                let scan = scan.clone();
-                threads.push(async move { run_blocking(move || scan.reduce_all(share)).await? });
-            }
-            results.extend(try_join_all(threads).await?.into_iter().flatten());
-        }
-        Ok(ReducedSeries {
-            results,
-            series: scan.series.load(Ordering::Relaxed),
-            points: scan.points.load(Ordering::Relaxed),
-        })
+        Ok(SeriesScan { reader: self.clone(), plan, shared, _caller: caller })
     }
 
     /// Takes the first series out of the plan, at least one, and reads their columns.
     async fn read_batch(
         &self,
         plan: &mut SelectionPlan,
+        result_bytes: usize,
     ) -> Result<(Vec<EncodedSeries>, MemoryCharge), Error> {
         // Half a cache, so that an alert and its reads fit into the share of the budget that readers cannot take.
         let (bytes_max, mut bytes) = (self.segments.memory().cache_bytes(2 * BATCH_BYTES) / 2, 0);
         let (mut batch, mut reads) = (Vec::new(), BTreeMap::<u32, GroupRead>::new());
-        while bytes <= bytes_max
+        while bytes + batch.len().saturating_mul(result_bytes) <= bytes_max
             && let Some((labels, planned)) = plan.series.pop_first()
         {
             plan.charge.shrink(planned.memory_bytes(&labels));
@@ -143,8 +156,8 @@ impl SeriesReader {
         };
         let mut groups = stream::iter(reads).map(read).buffered(CONCURRENCY).boxed();
         while let Some(pieces) = groups.try_next().await? {
-            for (position, resolution, columns) in pieces {
-                batch[position].pieces.push((resolution, columns));
+            for (position, layout, columns) in pieces {
+                batch[position].pieces.push((layout, columns));
             }
         }
         Ok((batch, charge))
@@ -154,7 +167,7 @@ impl SeriesReader {
         self,
         group: PlannedGroup,
         read: GroupRead,
-    ) -> Result<Vec<(usize, Resolution, Box<[u8]>)>, Error> {
+    ) -> Result<Vec<(usize, ColumnLayout, Box<[u8]>)>, Error> {
         let (start, end) =
             (group.pages.range(read[0].1.page).start, group.pages.range(read[read.len() - 1].1.page).end);
         // The pages may be copied once, and a long series has a long page.
@@ -165,10 +178,50 @@ impl SeriesReader {
         let copy_columns = move || {
             let (_charge, mut pages) = (charge, PageReader::new(group.pages, pages, start));
             read.into_iter()
-                .map(|(position, location)| Ok((position, group.resolution, pages.columns(location)?.into())))
+                .map(|(position, location)| Ok((position, group.layout, pages.columns(location)?.into())))
                 .collect()
         };
         run_blocking(copy_columns).await?
+    }
+}
+
+impl SeriesScan {
+    /// Passes each of the next series to `reduce`, on blocking threads, and returns the results; `None` after the last series. A batch
+    /// is sized for results of `result_bytes`, which `reduce` charges. It may change the series, whose buffers are used again.
+    ///
+    /// # Errors
+    /// As [`SeriesReader::select`], and the first of `reduce`.
+    pub async fn next_batch<T, E, F>(
+        &mut self,
+        result_bytes: usize,
+        reduce: &Arc<F>,
+    ) -> Result<Option<Vec<T>>, E>
+    where
+        T: Send + 'static,
+        E: From<Error> + Send + 'static,
+        F: Fn(&mut DetailedSeries) -> Result<Option<T>, E> + Send + Sync + 'static,
+    {
+        if self.plan.series.is_empty() {
+            return Ok(None);
+        }
+        let (batch, _charge) = self.reader.read_batch(&mut self.plan, result_bytes).await?;
+        let mut threads = Vec::new();
+        for share in split_among_threads(batch, self.shared.meter.bytes_max()) {
+            let (shared, reduce) = (self.shared.clone(), reduce.clone());
+            threads.push(async move { run_blocking(move || shared.reduce_all(share, &*reduce)).await? });
+        }
+        Ok(Some(try_join_all(threads).await?.into_iter().flatten().collect()))
+    }
+
+    /// The number of series so far that had data.
+    pub fn series(&self) -> usize {
+        self.shared.series.load(Ordering::Relaxed)
+    }
+}
+
+impl fmt::Debug for SeriesScan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SeriesScan").field("unread", &self.plan.series.len()).finish_non_exhaustive()
     }
 }
 
@@ -183,25 +236,25 @@ fn split_among_threads(batch: Vec<EncodedSeries>, bytes_max: usize) -> Vec<Vec<E
     std::iter::from_fn(|| (rest.len() > 0).then(|| rest.by_ref().take(length).collect())).collect()
 }
 
-impl<F> SeriesScan<F> {
-    fn reduce_all<T, E: From<Error>>(&self, share: Vec<EncodedSeries>) -> Result<Vec<T>, E>
-    where
-        F: Fn(Series) -> Result<Option<T>, E>,
-    {
-        let (mut results, mut charge) = (Vec::new(), self.meter.empty());
+impl ScanProgress {
+    fn reduce_all<T, E: From<Error>>(
+        &self,
+        share: Vec<EncodedSeries>,
+        reduce: impl Fn(&mut DetailedSeries) -> Result<Option<T>, E>,
+    ) -> Result<Vec<T>, E> {
+        let (mut results, mut decoder) =
+            (Vec::new(), SeriesDecoder::new(&self.selection, self.windows, &self.meter));
         for encoded in share.into_iter().take_while(|_| self.caller.strong_count() > 0) {
-            // Sorting late samples needs half as much again.
-            charge.resize(encoded.decoded_bytes() / 2 * 3)?;
-            let series = encoded.decode(&self.selection)?;
+            let series = decoder.decode(encoded)?;
             if series.points() > 0 {
-                self.count(&series)?;
-                results.extend((self.reduce)(series)?);
+                self.count(series)?;
+                results.extend(reduce(series)?);
             }
         }
         Ok(results)
     }
 
-    fn count(&self, series: &Series) -> Result<(), Error> {
+    fn count(&self, series: &DetailedSeries) -> Result<(), Error> {
         let Selection { points_max, series_max, .. } = self.selection;
         let exceeded =
             if self.points.fetch_add(series.points(), Ordering::Relaxed) + series.points() > points_max {
@@ -212,40 +265,5 @@ impl<F> SeriesScan<F> {
                 return Ok(());
             };
         Err(Error::new(Code::BatchTooLarge, format!("the query selects more than {exceeded}")))
-    }
-}
-
-impl EncodedSeries {
-    /// The numbers of samples and of rollups, also outside the selected range.
-    fn count_points(&self) -> (usize, usize) {
-        self.pieces.iter().fold((self.unsealed.len(), 0), |(samples, rollups), (resolution, columns)| {
-            match resolution {
-                Resolution::Raw => (samples + count_points(columns), rollups),
-                Resolution::Minute | Resolution::Hour => (samples, rollups + count_points(columns)),
-            }
-        })
-    }
-
-    fn decoded_bytes(&self) -> usize {
-        let (samples, rollups) = self.count_points();
-        samples * size_of::<Sample>() + rollups * size_of::<Rollup>()
-    }
-
-    fn decode(self, selection: &Selection) -> Result<Series, Error> {
-        let (samples, rollups) = self.count_points();
-        let mut series = Series {
-            labels: self.labels,
-            samples: Vec::with_capacity(samples),
-            rollups: Vec::with_capacity(rollups),
-        };
-        for (resolution, columns) in self.pieces {
-            resolution.decode(&columns, &mut series)?;
-        }
-        series.samples.extend(self.unsealed);
-        series.normalize();
-        series.samples.truncate(series.samples.partition_point(|sample| sample.time_ms <= selection.to_ms));
-        series.samples.drain(..series.samples.partition_point(|sample| sample.time_ms < selection.from_ms));
-        series.rollups.retain(|rollup| selection.rollup_times(rollup.width_ms).contains(&rollup.last_ms));
-        Ok(series)
     }
 }
