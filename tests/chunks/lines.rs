@@ -1,5 +1,8 @@
 //! The log store on three nodes: one order, deduplication, following and retention, under races, crashes and lost replies.
 
+mod by_time;
+mod logql;
+
 use crate::nodes::{Engine, EngineNodes, NODES};
 use crate::{SimulatedCluster, run, seeds};
 use chunks::Chunks;

@@ -3,7 +3,7 @@
 
 mod reader;
 
-use crate::filter::{LineFilter, parse_severity, parse_time};
+use crate::filter::{BY_ARRIVAL, LineFilter, parse_severity, parse_time};
 use clap::Args;
 use client::Client;
 use reader::{LogReader, get_json};
@@ -12,7 +12,7 @@ use service_cli::output::{OutputFormat, write_bytes, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::{format_table, print_note, print_text};
 use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
-use service_lines::Severity;
+use service_lines::{Severity, search_for_argument};
 use service_recipes::to_json;
 use service_segments::ClusterSenders;
 use std::fs::{self, File};
@@ -41,18 +41,21 @@ pub(crate) fn commands() -> Vec<CliCommand> {
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 struct LogsArgs {
-    /// Whole words that must all occur, in any case. An argument with spaces is a phrase, * leaves a word's end open, and
-    /// after -- a leading minus excludes
+    /// Whole words that must all occur, in any case. An argument with spaces is a phrase, * leaves a word's end open, OR
+    /// joins alternatives, name=value finds a field or label, and after -- a leading minus excludes
     words: Vec<String>,
     /// Wait for new lines; begins with the last 10, unless --since or --lines says otherwise
     #[arg(long, short, conflicts_with = "until")]
     follow: bool,
-    /// Only lines that arrived since an age such as 90m or 2d, or a time such as '2026-12-26 19:00' (UTC)
+    /// Only lines since an age such as 90m or 2d, or a time such as '2026-12-26 19:00' (UTC)
     #[arg(long, value_name = "TIME", value_parser = check_time)]
     since: Option<String>,
-    /// Only lines that arrived before this age or time
+    /// Only lines before this age or time
     #[arg(long, value_name = "TIME", value_parser = check_time)]
     until: Option<String>,
+    /// Select, sort and show lines by their arrival, not by the sender's time
+    #[arg(long)]
+    by_arrival: bool,
     /// Only lines of this host; a trailing * matches any rest
     #[arg(long, alias = "host", value_name = "HOST")]
     from: Option<String>,
@@ -78,7 +81,7 @@ struct LogsArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "follow")]
     export: Option<PathBuf>,
     /// Show how many lines of each sender the nodes have accepted and dropped since they started
-    #[arg(long, conflicts_with_all = ["words", "follow", "since", "until", "from", "program", "severity", "lines", "raw", "export"])]
+    #[arg(long, conflicts_with_all = ["words", "follow", "since", "until", "by_arrival", "from", "program", "severity", "lines", "raw", "export"])]
     senders: bool,
     /// How long to wait for each page of lines: 500ms, 2s, 1m; at most 1m [default: 1m, then 30s of retries]
     #[arg(long, value_name = "TIME", value_parser = parse_timeout, conflicts_with = "follow")]
@@ -118,19 +121,9 @@ impl LogsArgs {
         let [since, until, host, program] = [&self.since, &self.until, &self.from, &self.program]
             .map(|flag| flag.clone().unwrap_or_default());
         let severity = self.severity.map(|severity| severity.to_string()).unwrap_or_default();
-        let terms: Vec<_> = self.words.iter().map(|word| to_term(word)).collect();
-        LineFilter { q: terms.join(" "), since, until, host, program, severity }
-    }
-}
-
-/// Restores the quotation marks that the shell has removed from a phrase.
-fn to_term(argument: &str) -> String {
-    if !argument.contains(char::is_whitespace) || argument.contains('"') {
-        return argument.to_owned();
-    }
-    match argument.strip_prefix('-') {
-        Some(phrase) => format!("-\"{phrase}\""),
-        None => format!("\"{argument}\""),
+        let terms: Vec<_> = self.words.iter().map(|word| search_for_argument(word)).collect();
+        let time = if self.by_arrival { BY_ARRIVAL.to_owned() } else { String::new() };
+        LineFilter { q: terms.join(" "), since, until, host, program, severity, time }
     }
 }
 

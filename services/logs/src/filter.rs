@@ -3,9 +3,13 @@
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
+use proto::FormatLevel;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_host::{Host, Problem};
-use service_lines::{LineQuery, Severity};
+use service_lines::{Line, LineQuery, LineStore, Severity};
+
+/// The value of `time` for the order of arrival.
+pub(crate) const BY_ARRIVAL: &str = "arrival";
 
 /// Which lines to select. An empty value is the same as none, as a form sends it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,6 +20,7 @@ pub(crate) struct LineFilter {
     pub(crate) host: String,
     pub(crate) program: String,
     pub(crate) severity: String,
+    pub(crate) time: String,
 }
 
 /// Declares a route's query with the fields of a [`LineFilter`] and further ones; serde cannot refuse unknown fields beside a
@@ -25,11 +30,12 @@ macro_rules! filter_query {
         #[derive(Debug, Default, serde::Deserialize, schemars::JsonSchema)]
         #[serde(default, deny_unknown_fields)]
         $visibility struct $name {
-            /// Words and "phrases" that must all occur, in any case. `-word` excludes, and `*` leaves a word's end open.
+            /// Words and "phrases" that must all occur, in any case. `-word` excludes, `*` leaves a word's end open, `OR` joins
+            /// alternatives, and `name=value` finds a field or label.
             q: Option<String>,
-            /// The earliest arrival: an age such as `90m`, or a time such as `2026-12-26T19:00:00Z`, in UTC if it has no offset.
+            /// The earliest time: an age such as `90m`, or a time such as `2026-12-26T19:00:00Z`, in UTC if it has no offset.
             since: Option<String>,
-            /// Only lines that arrived before this, written as for `since`.
+            /// Only lines before this time, written as for `since`.
             until: Option<String>,
             /// A host, or a prefix with a trailing `*`.
             host: Option<String>,
@@ -37,15 +43,17 @@ macro_rules! filter_query {
             program: Option<String>,
             /// The least serious severity to include, such as `warning`.
             severity: Option<String>,
+            /// Which time counts: `sender` (the default) for the sender's where a line has one, or `arrival`.
+            time: Option<String>,
             $($fields)*
         }
 
         impl $name {
             fn filter(&self) -> $crate::filter::LineFilter {
-                let [q, since, until, host, program, severity] =
-                    [&self.q, &self.since, &self.until, &self.host, &self.program, &self.severity]
+                let [q, since, until, host, program, severity, time] =
+                    [&self.q, &self.since, &self.until, &self.host, &self.program, &self.severity, &self.time]
                         .map(|field| field.clone().unwrap_or_default());
-                $crate::filter::LineFilter { q, since, until, host, program, severity }
+                $crate::filter::LineFilter { q, since, until, host, program, severity, time }
             }
         }
     };
@@ -58,6 +66,24 @@ impl LineFilter {
         self.resolve_at(host.cluster_time().await?.agreed_unix_ms())
     }
 
+    /// The store, with the time that the filter means.
+    pub(crate) fn store(&self, host: &Host) -> LineStore {
+        if self.time == BY_ARRIVAL { LineStore::of(host) } else { LineStore::of(host).by_time() }
+    }
+
+    /// Whether a new search is sorted by the lines' times. A node of level 3 could not continue such a search.
+    pub(crate) fn is_sorted_by_time(&self, host: &Host) -> bool {
+        let level = host.chunks().ok().and_then(|chunks| chunks.format_level().ok());
+        self.time != BY_ARRIVAL && level > Some(FormatLevel::CHUNKS)
+    }
+
+    /// Makes the lines show the time that the filter means.
+    pub(crate) fn choose_times(&self, lines: &mut [Line]) {
+        if self.time == BY_ARRIVAL {
+            lines.iter_mut().for_each(|line| line.dated_ns = None);
+        }
+    }
+
     pub(crate) fn resolve_at(&self, now_ms: u64) -> Result<LineQuery, Problem> {
         let wrong = |name: &str, why: String| Problem::bad_request(format!("{name} is wrong: {why}"));
         let time = |name, text| {
@@ -66,6 +92,9 @@ impl LineFilter {
         let (from_ms, to_ms) = (time("since", &self.since)?, time("until", &self.until)?);
         if from_ms.zip(to_ms).is_some_and(|(from_ms, to_ms)| from_ms > to_ms) {
             return Err(Problem::bad_request("since must not be later than until"));
+        }
+        if !["", "sender", BY_ARRIVAL].contains(&&*self.time) {
+            return Err(wrong("time", format!("expected sender or {BY_ARRIVAL}: {:.50}", self.time)));
         }
         let severity = non_empty(&self.severity).map(parse_severity).transpose();
         Ok(LineQuery {
@@ -80,7 +109,7 @@ impl LineFilter {
 
     /// The filter and `more` as the query of a URL, without empty values.
     pub(crate) fn to_url_query(&self, more: &[(&str, &str)]) -> String {
-        let Self { q, since, until, host, program, severity } = self;
+        let Self { q, since, until, host, program, severity, time } = self;
         let own = [
             ("q", q),
             ("host", host),
@@ -88,6 +117,7 @@ impl LineFilter {
             ("severity", severity),
             ("since", since),
             ("until", until),
+            ("time", time),
         ];
         let pairs = own.into_iter().map(|(name, value)| (name, value.as_str())).chain(more.iter().copied());
         let pairs = pairs.filter(|(_, value)| !value.is_empty());

@@ -7,13 +7,14 @@
 //!   curl, Vector ──▶ push ──┬──▶ push_request ──▶ pushed_lines ──┐
 //!   Loki's clients ──▶ loki ┘                                    ├──▶ service_lines
 //!   this process's log ──▶ own_log ──────────────────────────────┘         │
-//!   flotilla logs, curl ◀── search, overview ◀──┬── filter ◀───────────────┘
-//!   the console ◀── page ◀──────────────────────┘
+//!   flotilla logs, curl ◀── search, overview ◀──┬── filter ◀───────────────┤
+//!   the console ◀── page ◀──────────────────────┘                          │
+//!   Grafana, logcli ◀── loki_api ◀── service_logql ◀───────────────────────┘
 //! ```
 //! A reader holds its own cursor, so any node can continue any search. docs/logs.md has examples.
 //!
 //! # What is missing
-//! - Loki's query API and LogQL. Tenants are not kept apart: `X-Scope-OrgID` only becomes a label.
+//! - Loki's routes for volumes, patterns, detected fields and deletion. Tenants are not kept apart: `X-Scope-OrgID` only becomes a label.
 //! - OpenTelemetry's OTLP, which shares the path `/v1/logs`. It gets 415.
 //! - A token that may read logs may read all of them.
 
@@ -22,6 +23,7 @@ mod filter;
 mod json_array;
 mod line_format;
 mod loki;
+mod loki_api;
 mod overview;
 mod own_log;
 mod page;

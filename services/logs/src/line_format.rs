@@ -1,5 +1,6 @@
 //! The forms in which a stored line leaves the node. Only JSON's fields are exact; all text is escaped.
 
+use crate::filter::format_timestamp;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use proto::{Code, Error};
 use schemars::JsonSchema;
@@ -23,13 +24,15 @@ pub(crate) struct LineFields {
     position: String,
     /// When it arrived, in milliseconds since 1970.
     time_ms: u64,
+    /// The time that searches go by, in RFC 3339: the sender's if that can be right, and otherwise the arrival.
+    time: String,
     host: String,
     program: String,
     severity: Severity,
     message: String,
     /// Further labels, as `k="v" k2="w"`.
     labels: String,
-    /// The sender's time in RFC 3339, if it came apart from the line.
+    /// The sender's time in RFC 3339, right or wrong.
     #[serde(skip_serializing_if = "Option::is_none")]
     sent: Option<String>,
     /// The line as it arrived.
@@ -89,16 +92,22 @@ impl LineFields {
         Self {
             position: line.position.to_string(),
             time_ms: line.time_ms,
+            time: format_line_time(line),
             host: line.host.to_string(),
             program: line.program.to_string(),
             severity: line.severity,
             message: String::from_utf8_lossy(line.message_bytes()).into_owned(),
-            labels: line.labels.to_string(),
+            labels: line.labels.trim_start().to_owned(),
             sent: format_sent_time(line),
             raw: text.map_or_else(|| BASE64_STANDARD.encode(&line.raw), str::to_owned),
             b64: text.is_none(),
         }
     }
+}
+
+/// The line's time in RFC 3339, with milliseconds.
+pub(crate) fn format_line_time(line: &Line) -> String {
+    format_timestamp((line.time_ns() / 1_000_000).unsigned_abs())
 }
 
 /// The sender's time in RFC 3339.

@@ -45,7 +45,7 @@ pub(crate) async fn count_lines(
         return Err(Problem::bad_request(format!("buckets must be 1 to {BUCKETS_MAX}: {buckets}")));
     }
     let query = request.filter().resolve(&host).await?;
-    Ok(Json(LineStore::of(&host).histogram(&query, buckets).await?))
+    Ok(Json(request.filter().store(&host).histogram(&query, buckets).await?))
 }
 
 pub(crate) async fn list_sources(
@@ -54,7 +54,7 @@ pub(crate) async fn list_sources(
 ) -> Result<Json<LineSources>, Problem> {
     let query =
         LineFilter { since: since.unwrap_or_default(), ..LineFilter::default() }.resolve(&host).await?;
-    Ok(Json(LineStore::of(&host).sources(query.from_ms).await?))
+    Ok(Json(LineStore::of(&host).by_time().sources(query.from_ms).await?))
 }
 
 pub(crate) async fn show_usage(State(host): State<Host>) -> Result<Json<LineUsage>, Problem> {

@@ -7,9 +7,9 @@ mod histogram;
 mod listing;
 mod rows;
 
-use crate::filter::{LineFilter, filter_query};
+use crate::filter::{BY_ARRIVAL, LineFilter, filter_query};
 use crate::overview::LOCAL_SENDERS_PATH;
-use crate::search::{follow_until_stopped, parse_parameter};
+use crate::search::{LineSearch, follow_until_stopped, parse_parameter};
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -62,10 +62,10 @@ pub(crate) struct LiveRows {
 pub(crate) async fn render(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
     let parameters = &request.query;
     let field = |name: &str| parameters.get(name).map(|value| value.trim().to_owned()).unwrap_or_default();
-    let [q, since, until, source, program, severity] =
-        ["q", "since", "until", "host", "program", "severity"].map(field);
+    let [q, since, until, source, program, severity, time] =
+        ["q", "since", "until", "host", "program", "severity", "time"].map(field);
     let since = if since.is_empty() && until.is_empty() { SINCE_DEFAULT.to_owned() } else { since };
-    let filter = LineFilter { q, since, until, host: source, program, severity };
+    let filter = LineFilter { q, since, until, host: source, program, severity, time };
     let (sources, senders, results) = tokio::join!(
         within_timeout(load_sources(&host, &filter)),
         within_timeout(cluster_senders(&host, LOCAL_SENDERS_PATH)),
@@ -112,6 +112,7 @@ pub(crate) async fn tail_rows(
         if skips { LineStore::of(&host).end_position().await? } else { page.cursor.unwrap_or(after) };
     page.lines.truncate(LIVE_LINES_MAX);
     page.lines.reverse();
+    filter.choose_times(&mut page.lines);
     let rows = html! {
         @if skips {
             li.skipped data-position=(cursor) {
@@ -128,7 +129,7 @@ async fn resolve(host: &Host, filter: &LineFilter) -> Result<LineQuery, Problem>
 }
 
 async fn load_sources(host: &Host, filter: &LineFilter) -> Result<LineSources, Problem> {
-    Ok(LineStore::of(host).sources(resolve(host, filter).await?.from_ms).await?)
+    Ok(filter.store(host).sources(resolve(host, filter).await?.from_ms).await?)
 }
 
 async fn within_timeout<T, E>(summary: impl Future<Output = Result<T, E>>) -> Option<T> {
@@ -140,7 +141,8 @@ async fn render_results(
     filter: &LineFilter,
     parameters: &BTreeMap<String, String>,
 ) -> Result<Markup, Problem> {
-    let (store, query) = (LineStore::of(host), resolve(host, filter).await?);
+    let search = LineSearch::new(host, route_filter(filter)).await?;
+    let LineSearch { store, query, .. } = &search;
     let position = |name: &str| parse_parameter(&parameters.get(name).cloned());
     let anchor = match (position("around")?, position("before")?, position("after")?) {
         (Some(line), ..) => ListingAnchor::Around(line),
@@ -148,14 +150,13 @@ async fn render_results(
         (_, _, Some(cursor)) => ListingAnchor::After(cursor),
         _ => ListingAnchor::Newest,
     };
-    let (usage, now_ms) = (store.usage().await?, host.cluster_time().await?.agreed_unix_ms());
-    let range = query.from_ms.or(usage.oldest_ms).unwrap_or(now_ms)..query.to_ms.unwrap_or(now_ms + 1_000);
+    let usage = store.usage().await?;
     let (listing, counts) = tokio::join!(
-        LineListing::load(&store, &query, anchor),
-        within_timeout(histogram::LineCounts::load(&store, &query, range)),
+        LineListing::load(&search, anchor),
+        within_timeout(histogram::LineCounts::load(store, query)),
     );
     let listing = listing?;
-    let focus = if let ListingAnchor::Around(line) = anchor { Some(line) } else { None };
+    let focus = if let ListingAnchor::Around(line) = anchor { Some(line.position()) } else { None };
     let cursor_url = |name, cursor: String| page_url(filter, &[(name, &cursor)]);
     Ok(html! {
         div.logs-bar {
@@ -213,6 +214,10 @@ fn render_empty(filter: &LineFilter, usage: &LineUsage, listing: &LineListing) -
                 p { "No line matches so far. The search took long and has paused; the buttons below continue it." }
             } @else {
                 p { "No line matches." @if *filter != all_time { " " a href=(page_url(&all_time, &[])) { "Search all time" } } }
+                @if filter.time != BY_ARRIVAL && filter.since != ALL_TIME {
+                    @let by_arrival = LineFilter { time: BY_ARRIVAL.to_owned(), ..filter.clone() };
+                    p.soft { "If a sender's clock may be wrong, " a href=(page_url(&by_arrival, &[])) { "search by arrival" } "." }
+                }
                 @if !filter.q.is_empty() {
                     p.soft { "A search finds whole words: " code { "time*" } " also finds " code { "timeout" } "." }
                 }

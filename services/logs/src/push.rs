@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use service_host::{BodyFormats, Host, Problem};
-use service_lines::{JsonLine, LINE_BYTES_MAX, NAME_BYTES_MAX, NewLine};
+use service_lines::{JsonLine, LINE_BYTES_MAX, LineHeader, NAME_BYTES_MAX, NewLine, Severity};
 
 const ADVICE: &str = "send lines of text or JSON, as with curl --data-binary @FILE; OTLP is not supported";
 const FORMATS: BodyFormats = BodyFormats::TEXT.with_encodings(CONTENT_ENCODINGS).with_advice(ADVICE);
@@ -27,9 +27,9 @@ const DECODED_LINES_TYPE: &str = "text/plain; format=lines";
 pub(crate) struct PushQuery {
     /// The host of lines that name none; by default the sender's address.
     host: Option<String>,
-    /// The program of lines that name none; by default `http`.
+    /// The program of lines that name none, or only a logger; by default the logger, or `http`.
     program: Option<String>,
-    /// The severity of lines that are not JSON; by default `info`.
+    /// The severity of all lines but JSON with a level; by default the level that a line states, or `info`.
     severity: Option<String>,
 }
 
@@ -54,13 +54,13 @@ pub(crate) async fn push_lines(
     let content_type = content_type.unwrap_or_default().to_ascii_lowercase();
     let default_host = query.host.unwrap_or_else(|| request.default_host());
     let stored = request.store(&host, FORMATS, StatusCode::PAYLOAD_TOO_LARGE, move |body, lines| {
-        let (program, severity) = (query.program.as_deref().unwrap_or("http"), severity.unwrap_or_default());
-        parse_body(
-            &content_type,
-            body,
-            &NewLine { host: &default_host, program, severity, ..NewLine::default() },
-            lines,
-        )
+        let parser = LineParser {
+            host: &default_host,
+            program: query.program.as_deref(),
+            severity,
+            ..LineParser::default()
+        };
+        parse_body(&content_type, body, parser, lines)
     });
     Ok(Json(PushReply { accepted: stored.await? }))
 }
@@ -68,11 +68,11 @@ pub(crate) async fn push_lines(
 fn parse_body(
     content_type: &str,
     body: Vec<u8>,
-    defaults: &NewLine<'_>,
+    mut parser: LineParser<'_>,
     lines: &mut impl LineSink,
 ) -> Result<(), Problem> {
     if content_type == DECODED_LINES_TYPE {
-        return split_lines(&body, defaults, lines);
+        return split_lines(&body, parser, lines);
     }
     let text = decode_text(body, lines)?;
     if let Some(what) = describe_other_format(content_type, &text) {
@@ -85,17 +85,16 @@ fn parse_body(
         Some(Err(error)) if is_json && is_array => {
             return Err(Problem::bad_request(format!("the JSON array is malformed: {error}")));
         }
-        _ => return split_lines(&text, defaults, lines),
+        _ => return split_lines(&text, parser, lines),
     };
     // Without the content type, `[1]` and `["a"]` are more probably what a program printed.
     let is_record = |value: &RawValue| value.get().starts_with('{');
-    let mut parser = JsonLine::new();
     match array_elements(document) {
         Some(mut values) if is_json || values.clone().next().is_some_and(is_record) => {
-            values.try_for_each(|value| push_value(value, &mut parser, defaults, lines))
+            values.try_for_each(|value| push_value(value, &mut parser, lines))
         }
-        None if document.get().starts_with('{') => push_value(document, &mut parser, defaults, lines),
-        _ => split_lines(&text, defaults, lines),
+        None if document.get().starts_with('{') => push_value(document, &mut parser, lines),
+        _ => split_lines(&text, parser, lines),
     }
 }
 
@@ -121,11 +120,11 @@ fn describe_other_format(content_type: &str, text: &[u8]) -> Option<String> {
     is_binary.then(|| format!("binary, unless its content-type is text/plain; {ADVICE}"))
 }
 
-fn split_lines(body: &[u8], defaults: &NewLine<'_>, lines: &mut impl LineSink) -> Result<(), Problem> {
-    let (mut parser, mut start) = (JsonLine::new(), 0);
+fn split_lines(body: &[u8], mut parser: LineParser<'_>, lines: &mut impl LineSink) -> Result<(), Problem> {
+    let mut start = 0;
     for end in memchr::memchr_iter(b'\n', body).chain([body.len()]) {
         let raw = &body[std::mem::replace(&mut start, end + 1)..end];
-        push_line(raw.strip_suffix(b"\r").unwrap_or(raw), &mut parser, defaults, lines)?;
+        parser.push(raw.strip_suffix(b"\r").unwrap_or(raw), lines)?;
     }
     Ok(())
 }
@@ -133,33 +132,51 @@ fn split_lines(body: &[u8], defaults: &NewLine<'_>, lines: &mut impl LineSink) -
 /// Adds a string's content, or any other value without its indentation.
 fn push_value(
     value: &RawValue,
-    parser: &mut JsonLine,
-    defaults: &NewLine<'_>,
+    parser: &mut LineParser<'_>,
     lines: &mut impl LineSink,
 ) -> Result<(), Problem> {
     let json = value.get();
     if json.len() > LINE_BYTES_MAX {
-        return push_line(json.as_bytes(), parser, defaults, lines);
+        return parser.push(json.as_bytes(), lines);
     }
     let content = json.starts_with('"').then(|| serde_json::from_str::<String>(json).ok()).flatten();
     let line = content.unwrap_or_else(|| json.lines().map(str::trim_ascii).collect());
-    push_line(line.as_bytes(), parser, defaults, lines)
+    parser.push(line.as_bytes(), lines)
 }
 
-fn push_line(
-    raw: &[u8],
-    parser: &mut JsonLine,
-    defaults: &NewLine<'_>,
-    lines: &mut impl LineSink,
-) -> Result<(), Problem> {
-    match parser.parse(raw) {
-        Some(line) => lines.push(&NewLine {
-            host: if line.host.is_empty() { defaults.host } else { line.host },
-            program: if line.program.is_empty() { defaults.program } else { line.program },
+/// Reads the lines of one request.
+#[derive(Default)]
+struct LineParser<'a> {
+    /// What the query says.
+    host: &'a str,
+    program: Option<&'a str>,
+    severity: Option<Severity>,
+    json: JsonLine,
+    /// The time of the previous line.
+    previous_ns: Option<i64>,
+}
+
+impl LineParser<'_> {
+    fn push(&mut self, raw: &[u8], lines: &mut impl LineSink) -> Result<(), Problem> {
+        let line = match self.json.parse_from(raw, self.program) {
+            Some((line, stated)) => {
+                NewLine { severity: stated.or(self.severity).unwrap_or_default(), ..line }
+            }
+            None if raw.trim_ascii().is_empty() => return Ok(()),
+            None => {
+                let header = LineHeader::of_text(raw);
+                let severity = self.severity.or(header.severity).unwrap_or_default();
+                // A stack trace stays with the line that it follows.
+                let sent_ns = header.time_ns.or(self.previous_ns.map(|time_ns| time_ns.saturating_add(1)));
+                NewLine { raw, message: 0..raw.len(), severity, sent_ns, ..NewLine::default() }
+            }
+        };
+        self.previous_ns = line.sent_ns;
+        lines.push(&NewLine {
+            host: if line.host.is_empty() { self.host } else { line.host },
+            program: if line.program.is_empty() { self.program.unwrap_or("http") } else { line.program },
             ..line
-        }),
-        None if raw.trim_ascii().is_empty() => Ok(()),
-        None => lines.push(&NewLine { raw, message: 0..raw.len(), ..defaults.clone() }),
+        })
     }
 }
 
@@ -170,7 +187,12 @@ mod tests {
 
     fn parse(content_type: &str, body: &[u8]) -> Result<Vec<String>, u16> {
         let mut lines = Vec::new();
-        let parsed = parse_body(content_type, body.into(), &NewLine::default(), &mut lines);
+        let parsed = parse_body(
+            content_type,
+            body.into(),
+            LineParser { program: Some(""), ..LineParser::default() },
+            &mut lines,
+        );
         parsed.map(|()| lines).map_err(|problem| problem.status.as_u16())
     }
 
@@ -203,13 +225,26 @@ mod tests {
         }
     }
 
+    /// A line of text has its own level and time, or the time of the line before it.
+    #[test]
+    fn a_stack_trace_stays_with_its_line() {
+        let lines = parse("", b"first\n2001-09-09T01:46:40Z ERROR failed\n  at main").unwrap();
+        let expected = [
+            "@ info []: first",
+            "@ error [] at 1000000000000000000: 2001-09-09T01:46:40Z ERROR failed",
+            "@ info [] at 1000000000000000001:   at main",
+        ];
+        assert_eq!(lines, expected);
+    }
+
     /// Text and JSON mix in one body, broken JSON is kept as text, and the last line needs no line feed.
     #[test]
     fn bodies_are_split_into_lines() {
         let body =
             "plain\r\n\n{\"level\":\"warn\",\"app\":\"shop\",\"msg\":\"late\"}\n{\"broken\n{\"seq\":7}";
-        let (defaults, mut lines) = (NewLine { host: "h", program: "p", ..NewLine::default() }, Vec::new());
-        split_lines(body.as_bytes(), &defaults, &mut lines).unwrap();
+        let (parser, mut lines) =
+            (LineParser { host: "h", program: Some("p"), ..LineParser::default() }, Vec::new());
+        split_lines(body.as_bytes(), parser, &mut lines).unwrap();
         let expected = [
             "p@h info []: plain",
             "shop@h warning []: late",

@@ -1,11 +1,11 @@
 //! The routes under `/v1/logs`.
 
-use crate::{loki, overview, page, push, repair, search};
+use crate::{loki, loki_api, overview, page, push, repair, search};
 use service_host::Right::{Admin, Read, Write};
 use service_host::{BodyContentDoc, Routes};
 
 pub(crate) fn routes() -> Routes {
-    Routes::new()
+    loki_api::add_routes(Routes::new())
         .route("POST /", Write, push::push_lines, "pushLines", "Store lines of text or JSON")
         .admit_add_only()
         // A push bounds its body itself, so that a refusal names the sender and is counted.

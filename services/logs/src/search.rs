@@ -1,8 +1,9 @@
 //! Reads lines over HTTP: a page of a search, a long poll for new lines, or all matches as one text.
 //!
 //! A page names its cursor and its range in absolute times, from which any node continues without a gap or a repetition.
+//! A search is sorted by the lines' times, and its last cursor is a position, from which later arrivals follow in their order.
 
-use crate::filter::{filter_query, format_timestamp};
+use crate::filter::{LineFilter, filter_query, format_timestamp};
 use crate::line_format::{FormattedLine, LineFormat};
 use axum::body::{Body, Bytes};
 use axum::extract::{Query, State};
@@ -14,7 +15,9 @@ use proto::{Code, Error};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{BudgetHolder, Host, Problem};
-use service_lines::{Direction, LinePage, LinePosition, LineQuery, LineStore, PageMemory};
+use service_lines::{
+    Direction, LineCursor, LinePage, LinePosition, LineQuery, LineStore, PageMemory, SortedPage,
+};
 use service_segments::run_blocking;
 use std::str::FromStr;
 use std::time::Duration;
@@ -29,11 +32,11 @@ filter_query! {
     pub(crate) struct SearchQuery {
         /// The most lines of the page: 1 to 10,000, default 1,000.
         limit: Option<usize>,
-        /// Continues after this `cursor` of a page or `position` of a line.
+        /// Continues after this `cursor` of a page, or in the order of arrival after this `position` of a line.
         cursor: Option<String>,
         /// With `true`, the newest lines come first.
         backward: Option<bool>,
-        /// Ends a forward search at this cursor, however many lines arrive meanwhile.
+        /// Leaves the lines that arrived after this position out of a forward search.
         end: Option<String>,
         /// `fields` (the default) for objects, `plain` for text with time and source, `raw` for the text as it arrived.
         format: Option<String>,
@@ -89,12 +92,8 @@ pub(crate) async fn search_lines(
         Some(true) => Direction::Backward,
         _ => Direction::Forward,
     };
-    let query = request.filter().resolve(&host).await?;
-    let mut page = LineStore::of(&host).search(&query, cursor, direction, limit).await?;
-    if let Some(end) = end {
-        cut_page(&mut page, end);
-    }
-    to_reply(page, &query, format).await
+    let search = LineSearch::new(&host, request.filter()).await?;
+    to_reply(search.page(cursor, end, direction, limit).await?, &search.query, format).await
 }
 
 pub(crate) async fn tail_lines(
@@ -103,7 +102,7 @@ pub(crate) async fn tail_lines(
 ) -> Result<Json<SearchPage<FormattedLine>>, Problem> {
     let format = parse_parameter(&request.format)?.unwrap_or(LineFormat::Fields);
     let query = request.filter().resolve(&host).await?;
-    let page = match parse_parameter(&request.cursor)? {
+    let mut page = match parse_parameter(&request.cursor)? {
         Some(cursor) => follow_until_stopped(&host, &query, cursor).await?,
         None => {
             let mut page = LinePage::default();
@@ -111,7 +110,8 @@ pub(crate) async fn tail_lines(
             page
         }
     };
-    to_reply(page, &query, format).await
+    request.filter().choose_times(&mut page.lines);
+    to_reply(page.into(), &query, format).await
 }
 
 /// Sends the lines that were stored when the request arrived. A failure breaks the connection, so that it cannot pass for the
@@ -122,9 +122,9 @@ pub(crate) async fn export_lines(
     Extension(client): Extension<BudgetHolder>,
 ) -> Result<Response, Problem> {
     let format = parse_parameter(&request.format)?.unwrap_or(LineFormat::Plain);
-    let (query, store) = (request.filter().resolve(&host).await?, LineStore::of(&host));
-    let end = store.end_position().await?;
-    let mut export = LineExport { store, client, query, format, end, cursor: None, is_complete: false };
+    let search = LineSearch::new(&host, request.filter()).await?;
+    let end = search.store.end_position().await?;
+    let mut export = LineExport { search, client, format, end, cursor: None, is_complete: false };
     // A bad query fails here, while the status can still say so.
     let first = export.next_text().await?;
     let rest = stream::try_unfold(export, async |mut export| {
@@ -145,7 +145,7 @@ pub(crate) async fn export_lines(
     Ok((headers, Body::from_stream(stream::iter([Ok(first)]).chain(rest))).into_response())
 }
 
-/// The next lines after `cursor`; none after some seconds.
+/// The next lines that arrive after `cursor` and in the range of `query`; none after some seconds.
 pub(crate) async fn follow_until_stopped(
     host: &Host,
     query: &LineQuery,
@@ -162,21 +162,62 @@ pub(crate) fn parse_parameter<T: FromStr<Err = Error>>(text: &Option<String>) ->
     text.as_deref().filter(|text| !text.is_empty()).map(str::parse).transpose()
 }
 
+/// A search, for the routes and the page.
+pub(crate) struct LineSearch {
+    pub(crate) store: LineStore,
+    pub(crate) query: LineQuery,
+    pub(crate) is_sorted_by_time: bool,
+    filter: LineFilter,
+}
+
+impl LineSearch {
+    pub(crate) async fn new(host: &Host, filter: LineFilter) -> Result<Self, Problem> {
+        let (query, is_sorted_by_time) = (filter.resolve(host).await?, filter.is_sorted_by_time(host));
+        Ok(Self { store: filter.store(host), query, is_sorted_by_time, filter })
+    }
+
+    pub(crate) async fn page(
+        &self,
+        cursor: Option<LineCursor>,
+        end: Option<LinePosition>,
+        direction: Direction,
+        lines_max: usize,
+    ) -> Result<SortedPage, Error> {
+        let mut page = match cursor {
+            Some(LineCursor::Time(cursor)) => {
+                self.store.search_sorted(&self.query, (Some(cursor), end), direction, lines_max).await?
+            }
+            None if self.is_sorted_by_time => {
+                self.store.search_sorted(&self.query, (None, end), direction, lines_max).await?
+            }
+            _ => {
+                let mut page = self
+                    .store
+                    .search(&self.query, cursor.map(LineCursor::position), direction, lines_max)
+                    .await?;
+                if let Some(end) = end.filter(|_| direction == Direction::Forward) {
+                    cut_page(&mut page, end);
+                }
+                page.into()
+            }
+        };
+        self.filter.choose_times(&mut page.lines);
+        Ok(page)
+    }
+}
+
 struct LineExport {
-    store: LineStore,
+    search: LineSearch,
     client: BudgetHolder,
-    query: LineQuery,
     format: LineFormat,
     end: LinePosition,
-    cursor: Option<LinePosition>,
+    cursor: Option<LineCursor>,
     is_complete: bool,
 }
 
 impl LineExport {
     async fn next_text(&mut self) -> Result<Bytes, Error> {
-        let mut page =
-            self.store.search(&self.query, self.cursor, Direction::Forward, PAGE_LINES_MAX).await?;
-        cut_page(&mut page, self.end);
+        let page = self.search.page(self.cursor, Some(self.end), Direction::Forward, PAGE_LINES_MAX).await?;
         (self.cursor, self.is_complete) = (page.cursor, page.is_complete);
         let (format, client) = (self.format, self.client.clone());
         run_blocking(move || {
@@ -197,7 +238,7 @@ fn cut_page(page: &mut LinePage, end: LinePosition) {
 }
 
 async fn to_reply(
-    LinePage { lines, cursor, is_complete, memory, .. }: LinePage,
+    SortedPage { lines, cursor, is_complete, memory, .. }: SortedPage,
     query: &LineQuery,
     format: LineFormat,
 ) -> Result<Json<SearchPage<FormattedLine>>, Problem> {

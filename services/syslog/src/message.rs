@@ -1,14 +1,17 @@
 //! Finds the host, program, severity and text in one message: RFC 5424, the dialects of RFC 3164, JSON, or plain text.
 //!
 //! Parsing never fails and never allocates. What is not recognised as a header stays in the text, and the store keeps the raw
-//! bytes in any case. The sender's timestamp is skipped, not read: lines are ordered by their arrival.
+//! bytes in any case. A timestamp counts only with an offset from UTC, which those of RFC 3164 lack.
+//!
+//! What the text says about its level and time wins over the header, which often only describes the transport: Docker gives all
+//! of a container's output one priority, and rsyslog stamps a file's lines when it reads them.
 
 #[cfg(test)]
 mod tests;
 
 use crate::header::{after_timestamp, split_number, split_priority};
 use common::text::TextEncoding;
-use service_lines::{JsonLine, NewLine, Severity};
+use service_lines::{JsonLine, LineHeader, NewLine, Severity, parse_timestamp};
 
 /// The limit of RFC 5424 for a host. It also serves for programs, since Docker's tags exceed the RFCs' limits.
 const NAME_BYTES_MAX: usize = 255;
@@ -25,9 +28,7 @@ impl MessageParser {
         let raw = raw.strip_prefix(TextEncoding::UTF8_BOM).unwrap_or(raw);
         let mut line = match split_priority(raw) {
             Some((priority, rest)) => self.parse_syslog(raw, priority, rest),
-            None => {
-                self.json.parse(raw).unwrap_or(NewLine { raw, message: 0..raw.len(), ..NewLine::default() })
-            }
+            None => self.parse_text(raw).0,
         };
         if line.host.is_empty() {
             line.host = peer;
@@ -37,18 +38,31 @@ impl MessageParser {
 
     fn parse_syslog<'a>(&'a mut self, raw: &'a [u8], priority: u8, rest: &'a [u8]) -> NewLine<'a> {
         let fields = parse_rfc5424(rest).unwrap_or_else(|| parse_rfc3164(rest));
-        // Loggers and containers often put JSON inside syslog.
-        let json = self.json.parse(fields.text).unwrap_or_default();
+        let (inner, stated) = self.parse_text(fields.text);
+        // No transport chooses a priority above error by itself.
+        let severity = match (Severity::from_code(priority), stated) {
+            (severity, Some(stated)) if severity < Severity::Error => severity.min(stated),
+            (severity, stated) => stated.unwrap_or(severity),
+        };
         NewLine {
             raw,
             message: raw.len() - fields.text.len()..raw.len(),
-            host: if fields.host.is_empty() { json.host } else { fields.host },
-            program: if fields.program.is_empty() { json.program } else { fields.program },
-            severity: Severity::from_code(priority),
-            labels: json.labels,
-            is_numbered: fields.has_sequence_id || json.is_numbered,
-            ..NewLine::default()
+            host: if fields.host.is_empty() { inner.host } else { fields.host },
+            program: if fields.program.is_empty() { inner.program } else { fields.program },
+            severity,
+            labels: inner.labels,
+            sent_ns: inner.sent_ns.or_else(|| parse_timestamp(rest.strip_prefix(b"1 ").unwrap_or(rest))),
+            is_numbered: fields.has_sequence_id || inner.is_numbered,
         }
+    }
+
+    /// Reads JSON or plain text, and also returns the level if it states one.
+    fn parse_text<'a>(&'a mut self, raw: &'a [u8]) -> (NewLine<'a>, Option<Severity>) {
+        self.json.parse_from(raw, None).unwrap_or_else(|| {
+            let header = LineHeader::of_text(raw);
+            let (severity, sent_ns) = (header.severity.unwrap_or_default(), header.time_ns);
+            (NewLine { raw, message: 0..raw.len(), severity, sent_ns, ..NewLine::default() }, header.severity)
+        })
     }
 }
 

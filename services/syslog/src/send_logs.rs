@@ -49,7 +49,7 @@ struct SendLogsArgs {
     /// Timeout for storing one batch of lines, including retries [default: none]
     #[arg(long, value_name = "TIME", value_parser = parse_wait)]
     timeout: Option<Duration>,
-    /// The program of lines that name none
+    /// The program of all lines but JSON with a field such as `program`, `app` or `service`
     #[arg(long, value_name = "NAME")]
     program: Option<String>,
     /// The host of lines that name none [default: this machine's name]

@@ -26,6 +26,7 @@ const OTHER_BODIES: [&str; 37] = [
     "DELETE /v1/files/-/tus/{id}",
     "POST /v1/logs",
     "POST /v1/logs/loki/api/v1/push",
+    "POST /v1/logs/loki/api/v1/series",
     "POST /v1/members/gossip/{name}",
     "POST /v1/metrics/api/v1/labels",
     "POST /v1/metrics/api/v1/query",

@@ -1,10 +1,9 @@
 //! Reads the lines of a search page by page. Every request carries the cursor and absolute times, so it may go to any node and
 //! be repeated.
 
-use crate::filter::LineFilter;
+use crate::filter::{BY_ARRIVAL, LineFilter};
 use crate::search::{PAGE_LINES_MAX, SearchPage};
 use client::Client;
-use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::value::RawValue;
 use service_cli::Failure;
@@ -38,11 +37,6 @@ pub(super) struct PrintableLines {
     pub(super) count: usize,
 }
 
-#[derive(Deserialize)]
-struct PositionedLine {
-    position: String,
-}
-
 impl LogReader {
     pub(super) async fn open(
         client: Client,
@@ -68,17 +62,17 @@ impl LogReader {
 
     /// Moves the cursor to the matching line before the last `count`. Reading them twice keeps the memory bounded.
     pub(super) async fn skip_to_last(&mut self, count: u64) -> Result<(), Failure> {
-        let (mut cursor, mut left) = (self.end.clone(), count);
-        while !cursor.is_empty() {
-            let limit = left.saturating_add(1).min(PAGE_LINES_MAX as u64).to_string();
-            let page: SearchPage<PositionedLine> =
+        // A position stands for the order of arrival.
+        let is_by_arrival = self.follows || self.filter.time == BY_ARRIVAL;
+        let mut cursor = if is_by_arrival { self.end.clone() } else { String::new() };
+        let mut left = count.saturating_add(1);
+        // The cursor of a full page is at its last line.
+        while left > 0 {
+            let limit = left.min(PAGE_LINES_MAX as u64).to_string();
+            let page: SearchPage<IgnoredAny> =
                 self.get_page("", &[("backward", "true"), ("cursor", &cursor), ("limit", &limit)]).await?;
-            if let Some(before) = usize::try_from(left).ok().and_then(|left| page.lines.get(left)) {
-                cursor.clone_from(&before.position);
-                break;
-            }
-            left -= page.lines.len() as u64;
-            cursor = page.cursor.filter(|_| !page.is_complete).unwrap_or_default();
+            cursor = page.cursor.unwrap_or_default();
+            left = if page.is_complete { 0 } else { left.saturating_sub(page.lines.len() as u64) };
         }
         self.cursor = cursor;
         Ok(())

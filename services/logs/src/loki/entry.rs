@@ -1,9 +1,9 @@
 //! Turns the entries of Loki's streams into lines, whichever encoding they came in.
 
-use super::labels::{Label, StreamLabels, append_labels, take_severity};
+use super::labels::{Label, StreamLabels, append_labels, find_severity};
 use crate::pushed_lines::LineSink;
 use service_host::Problem;
-use service_lines::{LINE_BYTES_MAX, NewLine, Severity};
+use service_lines::{LINE_BYTES_MAX, LineHeader, NewLine};
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -45,19 +45,22 @@ impl<'a> EntryCollector<'a> {
         Ok(String::from_utf8_lossy(bytes))
     }
 
-    pub(super) fn begin_stream(&mut self, labels: Vec<Label<'_>>) -> Result<StreamLabels, Problem> {
+    pub(super) fn begin_stream(&mut self, mut labels: Vec<Label<'_>>) -> Result<StreamLabels, Problem> {
+        if !self.tenant.is_empty() {
+            labels.push(("tenant".into(), self.tenant.to_owned().into()));
+        }
         self.lines.reserve(oversized_copy_bytes(&labels))?;
         Ok(StreamLabels::new(labels))
     }
 
-    pub(super) fn add(&mut self, stream: &StreamLabels, mut entry: LokiEntry<'_>) -> Result<(), Problem> {
+    pub(super) fn add(&mut self, stream: &StreamLabels, entry: LokiEntry<'_>) -> Result<(), Problem> {
         self.lines.reserve(OCCURRENCE_BYTES + oversized_copy_bytes(&entry.metadata))?;
-        let severity = take_severity(&mut entry.metadata).or(stream.severity).unwrap_or(Severity::Info);
-        if !self.tenant.is_empty() {
-            entry.metadata.push(("tenant".into(), self.tenant.to_owned().into()));
+        let labelled = find_severity(&entry.metadata).or(stream.severity);
+        let severity = labelled.or_else(|| LineHeader::of_line(entry.line).severity).unwrap_or_default();
+        let mut labels = Cow::Borrowed(&*stream.text);
+        if !entry.metadata.is_empty() {
+            append_labels(labels.to_mut(), entry.metadata, true);
         }
-        let mut labels = stream.others.clone();
-        append_labels(&mut labels, entry.metadata);
         let host = stream.host.as_deref().unwrap_or(self.default_host);
         let program = stream.program.as_deref().unwrap_or("loki");
         // Clients that count in milliseconds repeat entries within a request, and those are no resends. Each repetition

@@ -1,9 +1,9 @@
 //! Loki's label sets: their text form, and the host, program and severity that they name.
 
-use service_lines::{LINE_BYTES_MAX, NAME_BYTES_MAX, Severity};
+use service_lines::{LINE_BYTES_MAX, NAME_BYTES_MAX, Severity, write_labels};
 use std::borrow::Cow;
 
-/// The usual names, best first. The first that a stream has becomes the field; the others stay labels.
+/// The usual names, best first. The first that a stream has becomes the field.
 const HOST_NAMES: [&str; 7] = ["host", "hostname", "host_name", "node_name", "nodename", "node", "instance"];
 const PROGRAM_NAMES: [&str; 10] = [
     "program",
@@ -27,35 +27,30 @@ pub(super) struct StreamLabels {
     pub(super) host: Option<String>,
     pub(super) program: Option<String>,
     pub(super) severity: Option<Severity>,
-    /// The remaining labels as `k="v" k2="w"`, sorted so that a resend is identical.
-    pub(super) others: String,
+    /// All labels, since LogQL selects by their own names. Sorted, so that a resend is identical.
+    pub(super) text: String,
 }
 
 impl StreamLabels {
-    pub(super) fn new(mut labels: Vec<Label<'_>>) -> Self {
-        // Longer hosts and programs stay labels, which are stored whole.
+    pub(super) fn new(labels: Vec<Label<'_>>) -> Self {
+        // Longer hosts and programs are only labels, which are stored whole.
         let name = |value: &str| (1..=NAME_BYTES_MAX).contains(&value.len()).then(|| value.to_owned());
-        let host = take_label(&mut labels, &HOST_NAMES, name);
-        let program = take_label(&mut labels, &PROGRAM_NAMES, name);
-        let severity = take_severity(&mut labels);
-        let mut others = String::new();
-        append_labels(&mut others, labels);
-        Self { host, program, severity, others }
+        let host = find_label(&labels, &HOST_NAMES, name);
+        let program = find_label(&labels, &PROGRAM_NAMES, name);
+        let (severity, mut text) = (find_severity(&labels), String::new());
+        append_labels(&mut text, labels, false);
+        Self { host, program, severity, text }
     }
 }
 
-/// Removes the label that names a known severity.
-pub(super) fn take_severity(labels: &mut Vec<Label<'_>>) -> Option<Severity> {
-    take_label(labels, &SEVERITY_NAMES, Severity::parse)
+pub(super) fn find_severity(labels: &[Label<'_>]) -> Option<Severity> {
+    find_label(labels, &SEVERITY_NAMES, |value| Severity::of_field(value.as_bytes()))
 }
 
-/// Appends `labels` as `k="v"`, sorted.
-pub(super) fn append_labels(text: &mut String, mut labels: Vec<Label<'_>>) {
+/// Appends a stream's labels or an entry's metadata, sorted.
+pub(super) fn append_labels(text: &mut String, mut labels: Vec<Label<'_>>, is_metadata: bool) {
     labels.sort_unstable();
-    for (name, value) in labels {
-        let separator = if text.is_empty() { "" } else { " " };
-        text.extend([separator, &name, "=\"", &value.replace('\\', r"\\").replace('"', "\\\""), "\""]);
-    }
+    write_labels(text, labels.iter().map(|(name, value)| (&**name, &**value)), is_metadata);
 }
 
 /// Parses `{a="b", c="d"}`. Some clients do not escape quotation marks, so a text that does not parse becomes the value of
@@ -70,15 +65,8 @@ pub(super) fn unparsed_label_set(text: &str) -> Vec<Label<'_>> {
     vec![("labels".into(), text.into())]
 }
 
-fn take_label<T>(
-    labels: &mut Vec<Label<'_>>,
-    names: &[&str],
-    parse: impl Fn(&str) -> Option<T>,
-) -> Option<T> {
-    names.iter().find_map(|wanted| {
-        let index = labels.iter().position(|(name, _)| name == wanted)?;
-        parse(&labels[index].1).inspect(|_| drop(labels.swap_remove(index)))
-    })
+fn find_label<T>(labels: &[Label<'_>], names: &[&str], parse: impl Fn(&str) -> Option<T>) -> Option<T> {
+    names.iter().find_map(|wanted| parse(&labels.iter().find(|(name, _)| name == wanted)?.1))
 }
 
 fn parse_pairs(text: &str) -> Option<Vec<Label<'_>>> {

@@ -33,7 +33,9 @@ fn field(number: u8, content: &[u8]) -> Vec<u8> {
 #[test]
 fn python_logging_loki() {
     let expected = |version, time_ns| {
-        let labels = format!(r#"attempt="2" logger="shop.cart{version}" path="C:\\dir \"x\"""#);
+        let labels = format!(
+            r#"application="shop" attempt="2" host="web-1" logger="shop.cart{version}" path="C:\\dir \"x\"" severity="warning""#
+        );
         [format!("shop@web-1 warning [{labels}] at {time_ns} numbered: cart 7 is\nempty")]
     };
     assert_eq!(lines(JSON, PYTHON).unwrap(), expected(1, "1798313374329296896"));
@@ -44,15 +46,15 @@ fn python_logging_loki() {
 #[test]
 fn winston_loki() {
     let expected = [
-        r#"api@web-2 error [region="eu" order="4711"] at 1798313374799000000 numbered: payment failed {"order":4711,"level":"error"}"#,
-        r#"api@web-2 info [region="eu"] at 1798313374800000000 numbered: again {"level":"info"}"#,
-        r#"api@web-2 info [region="eu"] at 1798313374800000001 numbered: again {"level":"info"}"#,
+        r#"api@web-2 error [app="api" hostname="web-2" level="error" region="eu"  level="error" order="4711"] at 1798313374799000000 numbered: payment failed {"order":4711,"level":"error"}"#,
+        r#"api@web-2 info [app="api" hostname="web-2" level="info" region="eu"  level="info"] at 1798313374800000000 numbered: again {"level":"info"}"#,
+        r#"api@web-2 info [app="api" hostname="web-2" level="info" region="eu"  level="info"] at 1798313374800000001 numbered: again {"level":"info"}"#,
     ];
     assert_eq!(lines(JSON, WINSTON_JSON).unwrap(), expected);
     let expected = [
-        r#"api@web-2 error [region="eu"] at 1798313375636000000 numbered: payment failed {"order":4711,"level":"error"}"#,
-        r#"api@web-2 info [region="eu"] at 1798313375637000000 numbered: again {"level":"info"}"#,
-        r#"api@web-2 info [region="eu"] at 1798313375637000001 numbered: again {"level":"info"}"#,
+        r#"api@web-2 error [app="api" hostname="web-2" level="error" region="eu"] at 1798313375636000000 numbered: payment failed {"order":4711,"level":"error"}"#,
+        r#"api@web-2 info [app="api" hostname="web-2" level="info" region="eu"] at 1798313375637000000 numbered: again {"level":"info"}"#,
+        r#"api@web-2 info [app="api" hostname="web-2" level="info" region="eu"] at 1798313375637000001 numbered: again {"level":"info"}"#,
     ];
     assert_eq!(lines(PROTOBUF, WINSTON_PROTOBUF).unwrap(), expected);
 }
@@ -69,7 +71,8 @@ fn protobuf_with_structured_metadata() {
     let headers = HeaderMap::from_iter([("x-scope-orgid".parse().unwrap(), HeaderValue::from_static("a"))]);
     let mut lines = Vec::new();
     decode(&headers, snappy(&field(1, &stream.concat())), "10.0.0.7", &mut lines).unwrap();
-    let labels = "filename=\"/a\tbé\" level=\"loud\" tenant=\"a\" trace_id=\"ab12\"";
+    let labels =
+        "filename=\"/a\tbé\" job=\"varlogs\" level=\"loud\" tenant=\"a\"  level=\"WARN\" trace_id=\"ab12\"";
     assert_eq!(lines, [format!("varlogs@10.0.0.7 warning [{labels}] at 2000000005 numbered: \u{fffd}")]);
 }
 
@@ -78,6 +81,13 @@ fn protobuf_with_structured_metadata() {
 fn sloppy_streams_are_kept() {
     let body = br#"{"streams":[{"labels":"{a=\"b\"c\"}","entries":[{"line":"cut \ud83d"}]}]}"#;
     assert_eq!(lines(JSON, body).unwrap(), [r#"loki@10.0.0.7 info [labels="{a=\"b\"c\"}"]: cut \ud83d"#]);
+}
+
+/// Without a label for the level, the line's own counts.
+#[test]
+fn a_line_states_its_level() {
+    let body = br#"{"streams":[{"stream":{},"values":[["1","{\"level\":50}"],["2","level=error"]]}]}"#;
+    assert!(lines(JSON, body).unwrap().iter().all(|line| line.starts_with("loki@10.0.0.7 error ")));
 }
 
 /// A malformed request is refused with what is wrong.

@@ -1,6 +1,6 @@
 //! The page's search form and range links, and the URLs that lead to a view.
 
-use crate::filter::LineFilter;
+use crate::filter::{BY_ARRIVAL, LineFilter};
 use maud::{Markup, html};
 use service_lines::{LineSources, Severity};
 
@@ -18,7 +18,7 @@ pub(super) fn render_form(filter: &LineFilter, sources: &LineSources) -> Markup 
     html! {
         form.logs-filter action="/logs" role="search" autocapitalize="none" spellcheck="false" {
             div.words {
-                input type="search" name="q" value=(filter.q) aria-label="Words" placeholder="words, \"a phrase\", prefix*, -excluded";
+                input type="search" name="q" value=(filter.q) aria-label="Words" placeholder="words, \"a phrase\", prefix*, -excluded, a OR b, name=value";
                 button.primary { "Search" }
             }
             (render_source_field("Host", "host", &filter.host, &sources.hosts))
@@ -39,6 +39,13 @@ pub(super) fn render_form(filter: &LineFilter, sources: &LineSources) -> Markup 
             div.time {
                 label for="logs-until" { "Until (UTC)" }
                 input #logs-until name="until" value=(filter.until) placeholder="now";
+            }
+            div {
+                label for="logs-time" { "Time of" }
+                select #logs-time name="time" {
+                    option value="" { "the sender" }
+                    option value=(BY_ARRIVAL) selected[filter.time == BY_ARRIVAL] { "arrival" }
+                }
             }
             input #logs-stays-live type="hidden" name="live" value="true" disabled;
         }

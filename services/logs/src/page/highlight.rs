@@ -2,11 +2,8 @@
 
 use crate::line_format::escape_text;
 use maud::{Markup, html};
-use service_lines::unicode_spellings;
+use service_lines::{SearchLiteral, unicode_spellings, wanted_literals};
 use std::ops::Range;
-
-/// The store refuses a search with more.
-const TERMS_MAX: usize = 32;
 
 /// The terms that a line must contain.
 pub(super) struct Highlighter(Vec<SearchTerm>);
@@ -20,18 +17,12 @@ struct SearchTerm {
 
 impl Highlighter {
     pub(super) fn new(search: &str) -> Self {
-        let mut is_quoted = false;
-        let words = search.split(|character: char| {
-            is_quoted ^= character == '"';
-            character.is_whitespace() && !is_quoted
-        });
-        let words = words.filter(|word| !word.is_empty() && !word.starts_with('-')).take(TERMS_MAX);
-        let terms = words.flat_map(unicode_spellings).map(|word| {
-            let word = word.replace('"', "");
-            let text = fold_case(word.trim_matches('*'));
-            SearchTerm { text, is_open_at_start: word.starts_with('*'), is_open_at_end: word.ends_with('*') }
-        });
-        Self(terms.filter(|term| !term.text.is_empty()).collect())
+        let spell = |SearchLiteral { text, is_open_at_start, is_open_at_end, .. }| {
+            let term =
+                move |text: String| SearchTerm { text: fold_case(&text), is_open_at_start, is_open_at_end };
+            unicode_spellings(&text).into_iter().map(term)
+        };
+        Self(wanted_literals(search).into_iter().flat_map(spell).collect())
     }
 
     /// `bytes` as escaped text.

@@ -6,7 +6,6 @@ use maud::{Markup, html};
 use proto::Error;
 use service_host::html::format_time;
 use service_lines::{Histogram, LineQuery, LineStore, Severity};
-use std::ops::Range;
 
 const BUCKETS: usize = 90;
 
@@ -23,20 +22,16 @@ pub(super) struct LineCounts {
 }
 
 impl LineCounts {
-    pub(super) async fn load(
-        store: &LineStore,
-        query: &LineQuery,
-        range_ms: Range<u64>,
-    ) -> Result<Self, Error> {
-        let all = LineQuery {
-            from_ms: Some(range_ms.start.min(range_ms.end)),
-            to_ms: Some(range_ms.end),
+    pub(super) async fn load(store: &LineStore, query: &LineQuery) -> Result<Self, Error> {
+        let all = store.histogram(query, BUCKETS).await?;
+        let to_ms = all.from_ms.saturating_add(all.bucket_ms.saturating_mul(BUCKETS as u64));
+        let errors = LineQuery {
+            from_ms: Some(all.from_ms),
+            to_ms: query.to_ms.or(Some(to_ms)),
+            severity_max: Some(query.severity_max.unwrap_or(Severity::Error).min(Severity::Error)),
             ..query.clone()
         };
-        let severity_max = Some(query.severity_max.unwrap_or(Severity::Error).min(Severity::Error));
-        let errors = LineQuery { severity_max, ..all.clone() };
-        let (all, errors) =
-            tokio::try_join!(store.histogram(&all, BUCKETS), store.histogram(&errors, BUCKETS))?;
+        let errors = store.histogram(&errors, BUCKETS).await?;
         Ok(Self { all, errors })
     }
 

@@ -1,7 +1,8 @@
 //! Finds the lines of one view of the page, and the cursors of the views beside it.
 
+use crate::search::LineSearch;
 use proto::Error;
-use service_lines::{Direction, Line, LinePage, LinePosition, LineQuery, LineStore, PageMemory};
+use service_lines::{Direction, Line, LineCursor, LinePosition, PageMemory, SortedPage};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -20,9 +21,9 @@ const MEMORY_BYTES_MAX: usize = 4 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ListingAnchor {
     Newest,
-    Before(LinePosition),
-    After(LinePosition),
-    Around(LinePosition),
+    Before(LineCursor),
+    After(LineCursor),
+    Around(LineCursor),
 }
 
 #[derive(Debug, Default)]
@@ -30,9 +31,9 @@ pub(super) struct LineListing {
     /// Newest first.
     pub(super) lines: Vec<Line>,
     /// Set if there may be older matches.
-    pub(super) older: Option<LinePosition>,
+    pub(super) older: Option<LineCursor>,
     /// Set if there may be newer matches.
-    pub(super) newer: Option<LinePosition>,
+    pub(super) newer: Option<LineCursor>,
     /// Where a live tail continues; only in the newest view.
     pub(super) live_cursor: Option<LinePosition>,
     /// Whether the search stopped before the end of the log.
@@ -41,41 +42,42 @@ pub(super) struct LineListing {
 }
 
 impl LineListing {
-    pub(super) async fn load(
-        store: &LineStore,
-        query: &LineQuery,
-        anchor: ListingAnchor,
-    ) -> Result<Self, Error> {
+    pub(super) async fn load(search: &LineSearch, anchor: ListingAnchor) -> Result<Self, Error> {
         let older =
-            async |cursor, count| collect(store, query, Some(cursor), Direction::Backward, count).await;
-        let newer = async |cursor, count| collect(store, query, cursor, Direction::Forward, count).await;
+            async |cursor, count| collect(search, (Some(cursor), None), Direction::Backward, count).await;
+        let newer = async |cursor, count| collect(search, (cursor, None), Direction::Forward, count).await;
+        let first_of = |page: &SortedPage, cursor: LineCursor| {
+            page.lines.first().map(|line| cursor.moved_to(line)).or(page.cursor)
+        };
         match anchor {
             ListingAnchor::Newest => {}
             ListingAnchor::Before(cursor) => {
                 let page = older(cursor, PAGE_LINES).await?;
-                let newer = page.lines.first().map(|line| line.position).or(page.cursor).or(Some(cursor));
-                return Ok(Self { newer, ..Self::from_older(page) });
+                return Ok(Self {
+                    newer: first_of(&page, cursor).or(Some(cursor)),
+                    ..Self::from_older(page)
+                });
             }
             ListingAnchor::After(cursor) => {
                 let page = newer(Some(cursor), PAGE_LINES).await?;
                 if !page.is_complete {
-                    let older = page.lines.first().map(|line| line.position).or(page.cursor);
+                    let older = first_of(&page, cursor);
                     return Ok(Self { older, is_unfinished: true, ..Self::default() }.with_newer(page));
                 }
             }
             ListingAnchor::Around(line) => {
-                // A search leaves out the line at its cursor, so the newer half begins at the line before.
-                let before = older(line, CONTEXT_LINES).await?;
-                let start = before.lines.first().map(|line| line.position).or(before.cursor);
-                let after = newer(start, CONTEXT_LINES + 1).await?;
-                return Ok(Self::from_older(before).with_newer(after));
+                // A search leaves out the line at its cursor.
+                let after = newer(Some(line.just_before()), CONTEXT_LINES + 1).await?;
+                return Ok(Self::from_older(older(line, CONTEXT_LINES).await?).with_newer(after));
             }
         }
-        let end = store.end_position().await?;
-        Ok(Self { live_cursor: Some(end), ..Self::from_older(older(end, PAGE_LINES).await?) })
+        let end = search.store.end_position().await?;
+        let cursor = (!search.is_sorted_by_time).then_some(LineCursor::Position(end));
+        let page = collect(search, (cursor, Some(end)), Direction::Backward, PAGE_LINES).await?;
+        Ok(Self { live_cursor: Some(end), ..Self::from_older(page) })
     }
 
-    fn from_older(page: LinePage) -> Self {
+    fn from_older(page: SortedPage) -> Self {
         let older = page.cursor.filter(|_| !page.is_complete);
         Self {
             lines: page.lines,
@@ -86,7 +88,7 @@ impl LineListing {
         }
     }
 
-    fn with_newer(mut self, page: LinePage) -> Self {
+    fn with_newer(mut self, page: SortedPage) -> Self {
         self.memory.merge(page.memory);
         let newer = page.cursor.filter(|_| !page.is_complete);
         Self { lines: page.lines.into_iter().rev().chain(self.lines).collect(), newer, ..self }
@@ -95,20 +97,19 @@ impl LineListing {
 
 /// Joins the store's pages until there are `count` lines, or the log, the time or the memory ends.
 async fn collect(
-    store: &LineStore,
-    query: &LineQuery,
-    cursor: Option<LinePosition>,
+    search: &LineSearch,
+    (cursor, end): (Option<LineCursor>, Option<LinePosition>),
     direction: Direction,
     count: usize,
-) -> Result<LinePage, Error> {
+) -> Result<SortedPage, Error> {
     let deadline = Instant::now() + SEARCH_TIME;
-    let mut found = store.search(query, cursor, direction, count).await?;
+    let mut found = search.page(cursor, end, direction, count).await?;
     while !found.is_complete
         && found.lines.len() < count
         && found.memory.bytes() < MEMORY_BYTES_MAX
         && Instant::now() < deadline
     {
-        let page = store.search(query, found.cursor, direction, count - found.lines.len()).await?;
+        let page = search.page(found.cursor, end, direction, count - found.lines.len()).await?;
         found.lines.extend(page.lines);
         found.memory.merge(page.memory);
         (found.cursor, found.is_complete) = (page.cursor, page.is_complete);

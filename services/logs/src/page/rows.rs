@@ -2,11 +2,11 @@
 
 use super::form::{ALL_TIME, page_url};
 use super::highlight::Highlighter;
-use crate::filter::{LineFilter, format_timestamp};
-use crate::line_format::{escape_text, format_sent_time};
+use crate::filter::{BY_ARRIVAL, LineFilter, format_timestamp};
+use crate::line_format::{escape_text, format_line_time, format_sent_time};
 use maud::{Markup, html};
 use service_cli::terminal::format_bytes;
-use service_lines::{Line, LinePosition, Severity};
+use service_lines::{Line, LineCursor, LinePosition, Severity};
 
 /// The most that a row shows of its message.
 const MESSAGE_BYTES_MAX: usize = 600;
@@ -31,7 +31,7 @@ pub(super) fn render_rows(lines: &[Line], filter: &LineFilter, focus: Option<Lin
 }
 
 fn render_summary(line: &Line, highlighter: &Highlighter) -> Markup {
-    let time = format_timestamp(line.time_ms);
+    let time = format_line_time(line);
     html! {
         summary {
             time datetime=(time) { span.day { (time[5..10]) " " } (time[11..23]) }
@@ -44,9 +44,15 @@ fn render_summary(line: &Line, highlighter: &Highlighter) -> Markup {
 
 fn render_details(line: &Line, filter: &LineFilter, highlighter: &Highlighter, bytes_max: usize) -> Markup {
     let (host, program) = (line.host.to_string(), line.program.to_string());
-    let everything = LineFilter { since: ALL_TIME.to_owned(), ..LineFilter::default() };
+    let everything =
+        LineFilter { since: ALL_TIME.to_owned(), time: filter.time.clone(), ..LineFilter::default() };
     let same_source = LineFilter { host: host.clone(), program: program.clone(), ..everything.clone() };
-    let context_url = |filter| page_url(filter, &[("around", &line.position.to_string())]) + "#line";
+    let place = if filter.time == BY_ARRIVAL {
+        LineCursor::Position(line.position)
+    } else {
+        LineCursor::at_time_of(line)
+    };
+    let context_url = |filter| page_url(filter, &[("around", &place.to_string())]) + "#line";
     html! {
         div.logs-details {
             pre.bytes { (render_start(&line.raw, bytes_max, highlighter)) }

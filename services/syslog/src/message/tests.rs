@@ -39,6 +39,32 @@ fn dialects_are_parsed() {
     }
 }
 
+/// The text's level and time win over the header's, except over a priority that no transport chooses.
+#[test]
+fn levels_and_times_come_from_the_text_or_the_header() {
+    const TIME_NS: i64 = 1_000_000_000_000_000_000;
+    for (raw, severity, sent_ns) in [
+        (
+            r#"<30>Dec  6 19:30:00 web[7]: {"level":"error","time":1000000000}"#,
+            Severity::Error,
+            Some(TIME_NS),
+        ),
+        ("<27>Dec  6 19:30:00 web[7]: level=info msg=a", Severity::Info, None),
+        ("<10>2001-09-09T03:46:40+02:00 vm sshd[7]: error: a", Severity::Critical, Some(TIME_NS)),
+        ("<13>1 2001-09-09T01:46:40Z h p - - - a", Severity::Notice, Some(TIME_NS)),
+        (
+            "<13>1 2026-12-26T19:00:00Z h p - - - 2001-09-09T01:46:40Z [WARN] a",
+            Severity::Warning,
+            Some(TIME_NS),
+        ),
+        ("[2001-09-09T01:46:40+00:00] shop.ERROR: a", Severity::Error, Some(TIME_NS)),
+    ] {
+        let mut parser = MessageParser::default();
+        let line = parser.parse(raw.as_bytes(), "peer");
+        assert_eq!((line.severity, line.sent_ns), (severity, sent_ns), "{raw}");
+    }
+}
+
 /// Bytes that are not UTF-8 affect neither the header nor the raw line.
 #[test]
 fn any_bytes_are_kept() {

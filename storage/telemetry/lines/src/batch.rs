@@ -1,5 +1,6 @@
 //! Lines on their way into the journal. A batch encodes each line as it is pushed, and allocates nothing per line.
 
+use crate::clock::SENT_NS_MIN;
 use crate::line::{LINE_BYTES_MAX, NewLine};
 use crate::payload::{LineFields, PayloadWriter, SourceUsage};
 use bytes::Bytes;
@@ -72,6 +73,7 @@ impl LineBatch {
             message: line.message.clone(),
             severity: line.severity,
             sent_ns: line.sent_ns,
+            may_be_dated: line.sent_ns >= Some(SENT_NS_MIN),
             is_numbered: line.is_numbered,
         });
         self.lines += 1;

@@ -8,8 +8,10 @@
 //! run   = sequence and time_ms, each minus the previous run's (zigzag), the first index, the number of lines
 //! ```
 
+use crate::clock::{AHEAD_MS_MAX, LineClock, MILLISECOND_NS, TimeSpans, to_ns};
 use crate::encoding::{ByteReader, malformed, write_delta};
-use crate::payload::{HAS_MESSAGE_RANGE, HAS_SENT_TIME, IS_NUMBERED, LineFields, SourceRanges};
+use crate::line::Line;
+use crate::payload::{HAS_MESSAGE_RANGE, HAS_SENT_TIME, IS_NUMBERED, LineFields, MAY_BE_DATED, SourceRanges};
 use crate::position::LinePosition;
 use crate::severity::Severity;
 use bytes::Bytes;
@@ -17,6 +19,7 @@ use common::varint;
 use proto::Error;
 use service_segments::JournalEntry;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// Consecutive lines of one journal entry.
 #[derive(Clone, Copy, Debug, Default)]
@@ -78,6 +81,25 @@ impl LineRecord {
     pub(crate) fn is_numbered(&self) -> bool {
         self.flags & IS_NUMBERED != 0
     }
+
+    pub(crate) fn time_ns(&self, clock: LineClock) -> i64 {
+        match (clock, self.dated_ns()) {
+            (LineClock::Sender | LineClock::Distinct, Some(dated_ns)) => dated_ns,
+            (LineClock::Distinct, None) => to_ns(self.time_ms).saturating_add(self.position.offset_ns()),
+            _ => to_ns(self.time_ms),
+        }
+    }
+
+    /// The first and last nanosecond that is its time by the sender's clock, distinct or not.
+    pub(crate) fn span(&self) -> (i64, i64) {
+        let arrival = || (to_ns(self.time_ms), to_ns(self.time_ms).saturating_add(MILLISECOND_NS - 1));
+        self.dated_ns().map_or_else(arrival, |dated_ns| (dated_ns, dated_ns))
+    }
+
+    fn dated_ns(&self) -> Option<i64> {
+        let latest_ns = to_ns(self.time_ms.saturating_add(AHEAD_MS_MAX));
+        Some(self.sent_ns).filter(|sent_ns| self.flags & MAY_BE_DATED != 0 && *sent_ns <= latest_ns)
+    }
 }
 
 /// Lines in the order of their positions. A reader removes those that it does not want.
@@ -125,8 +147,38 @@ impl LineBlock {
             message: line.message.start as usize..line.message.end as usize,
             severity: line.severity(),
             sent_ns: (line.flags & HAS_SENT_TIME != 0).then_some(line.sent_ns),
+            may_be_dated: line.flags & MAY_BE_DATED != 0,
             is_numbered: line.is_numbered(),
         }
+    }
+
+    /// A line whose `raw` the caller fills in. `sources` has a place for the names of each source, which its lines share.
+    pub(crate) fn line_without_text(
+        &self,
+        record: &LineRecord,
+        sources: &mut [Option<[Arc<str>; 3]>],
+    ) -> Line {
+        let fields = self.fields(record);
+        let names = || fields.source.map(|name| String::from_utf8_lossy(name).into());
+        let [host, program, labels] = sources[record.source].get_or_insert_with(names).clone();
+        Line {
+            position: record.position,
+            time_ms: record.time_ms,
+            raw: Bytes::new(),
+            message: fields.message,
+            host,
+            program,
+            severity: fields.severity,
+            labels,
+            sent_ns: fields.sent_ns,
+            dated_ns: record.dated_ns(),
+        }
+    }
+
+    pub(crate) fn times(&self) -> TimeSpans {
+        let mut times = TimeSpans::default();
+        self.lines.iter().for_each(|line| times.add(line.span()));
+        times
     }
 
     /// Adds a payload's sources and lines, yet without positions.

@@ -1,6 +1,7 @@
 //! Builds a segment of lines in memory, for a seal or a merge. It does no I/O and belongs on a blocking thread.
 
 use crate::block::{LineBlock, LineRecord, LineRun};
+use crate::clock::TimeSpans;
 use crate::directory::{BlockIndexEntry, Directory, LineExtent, SegmentLayout, SegmentSummary, SourceCount};
 use crate::encoding::write_record;
 use crate::filter::{STRIPES, WordFilter};
@@ -23,7 +24,7 @@ const COMPRESSION_LEVEL: i32 = 1;
 #[derive(Debug)]
 pub(crate) struct EncodedSegment {
     pub(crate) bytes: Bytes,
-    pub(crate) summary: SegmentSummary,
+    pub(crate) summary: Bytes,
 }
 
 #[derive(Default)]
@@ -31,6 +32,7 @@ pub(crate) struct SegmentBuilder {
     /// The block that is being filled.
     payload: PayloadWriter,
     runs: Vec<LineRun>,
+    times: TimeSpans,
     /// The finished blocks.
     frames: Vec<u8>,
     stripes: [Vec<u8>; STRIPES],
@@ -47,6 +49,7 @@ impl SegmentBuilder {
     pub(crate) fn push(&mut self, block: &LineBlock) -> Result<(), Error> {
         for line in &block.lines {
             self.extend_runs(line);
+            self.times.add(line.span());
             self.payload.push(&block.fields(line));
             if self.payload.bytes() >= BLOCK_BYTES {
                 self.finish_block()?;
@@ -69,7 +72,9 @@ impl SegmentBuilder {
         };
         self.stripes.iter().for_each(|stripe| self.frames.extend_from_slice(stripe));
         self.compress_scratch()?;
-        Ok(Some(EncodedSegment { bytes: self.frames.into(), summary: SegmentSummary::Lines(extent, layout) }))
+        self.directory.times.iter().for_each(|times| self.times.extend(times));
+        let summary = SegmentSummary::Lines(extent, layout).to_bytes(Some(&self.times));
+        Ok(Some(EncodedSegment { bytes: self.frames.into(), summary }))
     }
 
     fn extend_runs(&mut self, line: &LineRecord) {
@@ -94,6 +99,7 @@ impl SegmentBuilder {
             counts: self.count_sources(),
         };
         self.directory.blocks.push(entry);
+        self.directory.times.push(std::mem::take(&mut self.times));
         self.payload.clear();
         self.runs.clear();
         Ok(())

@@ -1,5 +1,6 @@
 //! The segments of a snapshot, decoded and in the order of their lines.
 
+use crate::clock::TimeSpans;
 use crate::directory::{LineExtent, SegmentLayout, SegmentSummary};
 use crate::identity::WINDOW_LINES;
 use crate::position::LinePosition;
@@ -12,6 +13,7 @@ pub(crate) struct LineSegment {
     pub(crate) stored: Arc<Segment>,
     pub(crate) extent: LineExtent,
     pub(crate) layout: SegmentLayout,
+    pub(crate) times: TimeSpans,
 }
 
 #[derive(Clone, Debug)]
@@ -34,10 +36,11 @@ impl SegmentCatalog {
         let mut catalog = Self { origin: snapshot.segments.clone(), ..Self::default() };
         for stored in snapshot.segments.iter().cloned() {
             match SegmentSummary::from_bytes(&stored.summary)? {
-                SegmentSummary::Lines(extent, layout) => {
-                    catalog.lines.push(LineSegment { stored, extent, layout })
+                (SegmentSummary::Lines(extent, layout), times) => {
+                    let times = times.unwrap_or_else(|| extent.arrivals());
+                    catalog.lines.push(LineSegment { stored, extent, layout, times })
                 }
-                SegmentSummary::Identities(extent) => {
+                (SegmentSummary::Identities(extent), _) => {
                     catalog.identities.push(IdentitySegment { stored, extent })
                 }
             }

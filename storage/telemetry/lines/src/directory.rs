@@ -2,11 +2,16 @@
 //!
 //! ```text
 //! segment of lines = its blocks (`block.rs`), each a zstd frame; 16 stripes (`filter.rs`); its directory, a zstd frame
-//! summary          = version (1), `SegmentSummary`
+//! summary          = version (1), `SegmentSummary`, [the `TimeSpans` of a segment of lines]
+//! directory        = sources, blocks, [the `TimeSpans` of each block]
 //! ```
+//! Builds of level 3 neither write nor read the spans. Without them, the times of the lines are those of their arrival.
 //! Summaries and directories are in bincode's standard encoding, so the order of their fields is part of the format.
 
-use crate::encoding::{ByteReader, FORMAT_VERSION, decompress, malformed, read_record, write_record};
+use crate::clock::{LineClock, TimeSpans};
+use crate::encoding::{
+    ByteReader, FORMAT_VERSION, decompress, malformed, read_record, split_record, write_record,
+};
 use crate::filter::{STRIPES, WordFilter};
 use crate::position::LinePosition;
 use bincode::{Decode, Encode};
@@ -28,6 +33,15 @@ pub(crate) struct LineExtent {
 }
 
 impl LineExtent {
+    /// The oldest and newest time of these lines, whose spans are `times`.
+    pub(crate) fn bounds_ms(&self, times: &TimeSpans, clock: LineClock) -> Option<(u64, u64)> {
+        if clock == LineClock::Arrival { Some((self.oldest_ms, self.newest_ms)) } else { times.bounds_ms() }
+    }
+
+    pub(crate) fn arrivals(&self) -> TimeSpans {
+        TimeSpans::of_arrivals(self.oldest_ms, self.newest_ms)
+    }
+
     /// These lines and those that follow them.
     pub(crate) fn join(self, next: Self) -> Self {
         Self {
@@ -50,15 +64,17 @@ pub(crate) enum SegmentSummary {
 }
 
 impl SegmentSummary {
-    pub(crate) fn to_bytes(self) -> Bytes {
+    pub(crate) fn to_bytes(self, times: Option<&TimeSpans>) -> Bytes {
         let mut bytes = vec![FORMAT_VERSION];
         write_record(&mut bytes, &self);
+        times.into_iter().for_each(|times| write_record(&mut bytes, times));
         bytes.into()
     }
 
-    pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, Error> {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Result<(Self, Option<TimeSpans>), Error> {
         ByteReader::new(bytes).version()?;
-        read_record(&bytes[1..])
+        let (summary, rest) = split_record(&bytes[1..])?;
+        Ok((summary, (!rest.is_empty()).then(|| read_record(rest)).transpose()?))
     }
 }
 
@@ -83,11 +99,13 @@ impl SegmentLayout {
 }
 
 /// The blocks of a segment.
-#[derive(Debug, Default, Encode, Decode)]
+#[derive(Debug, Default, Encode)]
 pub(crate) struct Directory {
     /// Each pair of host and program, once.
     pub(crate) sources: Vec<[Vec<u8>; 2]>,
     pub(crate) blocks: Vec<BlockIndexEntry>,
+    /// One for each block.
+    pub(crate) times: Vec<TimeSpans>,
 }
 
 /// What decides whether a block is read.
@@ -111,18 +129,26 @@ pub(crate) struct SourceCount {
 
 impl Directory {
     pub(crate) fn from_frame(frame: &[u8], layout: SegmentLayout) -> Result<Self, Error> {
-        let directory: Self = read_record(&decompress(frame, layout.directory_bytes.into())?)?;
+        let bytes = decompress(frame, layout.directory_bytes.into())?;
+        let ((sources, blocks), rest): ((_, Vec<BlockIndexEntry>), _) = split_record(&bytes)?;
+        let times = match rest {
+            [] => blocks.iter().map(|block| block.extent.arrivals()).collect(),
+            _ => read_record(rest)?,
+        };
+        let directory = Self { sources, blocks, times };
         let is_valid = |block: &BlockIndexEntry| {
             block.frame.start <= block.frame.end
                 && block.counts.iter().all(|count| (count.source as usize) < directory.sources.len())
         };
-        if directory.blocks.iter().all(is_valid) { Ok(directory) } else { Err(malformed("a bad directory")) }
+        let is_valid =
+            directory.times.len() == directory.blocks.len() && directory.blocks.iter().all(is_valid);
+        if is_valid { Ok(directory) } else { Err(malformed("a bad directory")) }
     }
 
     /// Roughly its size in memory.
     pub(crate) fn memory_bytes(&self) -> usize {
         let sources = self.sources.iter().flatten().map(|name| size_of_val(name) + name.len());
         let blocks = self.blocks.iter().map(|block| size_of_val(block) + size_of_val(&block.counts[..]));
-        sources.chain(blocks).sum()
+        sources.chain(blocks).chain(self.times.iter().map(TimeSpans::memory_bytes)).sum()
     }
 }

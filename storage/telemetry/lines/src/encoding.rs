@@ -28,8 +28,13 @@ pub(crate) fn write_record(out: &mut Vec<u8>, record: &impl Encode) {
 }
 
 pub(crate) fn read_record<T: Decode<()>>(bytes: &[u8]) -> Result<T, Error> {
+    split_record(bytes).map(|(record, _)| record)
+}
+
+/// Reads a record, and returns it with the bytes that follow it.
+pub(crate) fn split_record<T: Decode<()>>(bytes: &[u8]) -> Result<(T, &[u8]), Error> {
     let config = bincode::config::standard().with_limit::<DECODED_BYTES_MAX>();
-    bincode::decode_from_slice(bytes, config).map(|(record, _)| record).map_err(malformed)
+    bincode::decode_from_slice(bytes, config).map(|(record, end)| (record, &bytes[end..])).map_err(malformed)
 }
 
 /// Decompresses a zstd frame that holds `length` bytes.

@@ -152,7 +152,10 @@ impl IdentityRecords {
     }
 
     pub(crate) fn finish(self) -> Option<EncodedSegment> {
-        Some(EncodedSegment { summary: SegmentSummary::Identities(self.extent?), bytes: self.bytes.into() })
+        Some(EncodedSegment {
+            summary: SegmentSummary::Identities(self.extent?).to_bytes(None),
+            bytes: self.bytes.into(),
+        })
     }
 }
 

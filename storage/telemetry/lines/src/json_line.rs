@@ -1,7 +1,7 @@
 //! Turns one line of a JSON logger into a [`NewLine`], in one pass and without building a tree.
 //!
-//! It knows the field names of pino, bunyan, winston, zap, logrus, python-json-logger, ECS, Docker's `json-file` and
-//! `journalctl -o json`. No field is lost:
+//! It knows the field names of pino, bunyan, winston, zap, logrus, slog, hclog, python-json-logger, loguru, Monolog, Serilog, .NET,
+//! ECS, Docker's `json-file` and `journalctl -o json`. No field is lost:
 //! - The message is the message field only if all other fields are a header (level, time, host, program, process id). Otherwise
 //!   it is the whole object. A journal entry shows its `MESSAGE`, as `journalctl` does, and has the other fields in the raw line.
 //! - An escape hides words from a search of the raw line: `a\nb` holds the word `nb`. Such strings are added to the labels, decoded.
@@ -12,13 +12,19 @@ mod scanner;
 mod tests;
 
 use crate::batch::NAME_BYTES_MAX;
+use crate::labels::DECODED_MARK;
 use crate::line::{LINE_BYTES_MAX, NewLine};
 use crate::severity::Severity;
+use crate::text_header::LineHeader;
+use crate::timestamp::parse_time_field;
 use scanner::{JsonField, JsonValueKind, scan_object, unescape};
 use std::ops::Range;
 
 /// A batch refuses longer labels. Beyond this, strings can only be searched as they were written.
 const DECODED_BYTES_MAX: usize = LINE_BYTES_MAX;
+
+/// The rank of the fields that name a program only if nothing else does.
+const LOGGER_NAME_RANK: u8 = 2;
 
 /// A parser of JSON lines. Reuse it: it owns the buffers that a parsed line may borrow.
 #[derive(Debug, Default)]
@@ -35,26 +41,50 @@ impl JsonLine {
     }
 
     /// Parses `raw`; `None` unless it is one JSON object. The host and program are empty if the object does not name them.
-    pub fn parse<'a>(&'a mut self, mut raw: &'a [u8]) -> Option<NewLine<'a>> {
-        let mut fields = LoggerFields::scan(raw, &mut self.labels)?;
+    pub fn parse<'a>(&'a mut self, raw: &'a [u8]) -> Option<NewLine<'a>> {
+        self.parse_from(raw, None).map(|(line, _)| line)
+    }
+
+    /// As [`parse`](Self::parse), and also returns the level if the line states one. `program` is what the sender calls itself. It
+    /// takes the place of the fields `name` and `logger`, which may as well hold a user's name or a class.
+    pub fn parse_from<'a>(
+        &'a mut self,
+        mut raw: &'a [u8],
+        program: Option<&'a str>,
+    ) -> Option<(NewLine<'a>, Option<Severity>)> {
+        let mut fields = LoggerFields::scan(raw, Some(&mut self.labels))?;
         if let Some(array) = fields.message_bytes.clone()
             && replace_byte_array(raw, array, &mut self.rewritten).is_some()
         {
             raw = &self.rewritten;
-            fields = LoggerFields::scan(raw, &mut self.labels)?;
+            fields = LoggerFields::scan(raw, Some(&mut self.labels))?;
         }
         self.labels.truncate(self.labels.floor_char_boundary(DECODED_BYTES_MAX));
-        let shows_message = fields.is_journal_entry || !fields.has_other_fields;
-        Some(NewLine {
+        if let Some(program) = program
+            && let Some((LOGGER_NAME_RANK, name)) = &mut fields.program
+        {
+            fields.has_other_fields |= std::mem::replace(name, program) != program;
+        }
+        let (header, shows_message) =
+            (fields.header(raw), fields.is_journal_entry || !fields.has_other_fields);
+        let line = NewLine {
             raw,
             message: fields.message.filter(|_| shows_message).unwrap_or(0..raw.len()),
             host: fields.host.map_or("", |(_, name)| name),
             program: fields.program.map_or("", |(_, name)| name),
-            severity: fields.severity.unwrap_or_default(),
+            severity: header.severity.unwrap_or_default(),
+            sent_ns: header.time_ns,
             labels: &self.labels,
             is_numbered: fields.is_journal_entry || fields.has_sequence,
-            ..NewLine::default()
-        })
+        };
+        Some((line, header.severity))
+    }
+}
+
+impl LineHeader {
+    /// Reads the level and time of a line of JSON or text.
+    pub fn of_line(line: &[u8]) -> Self {
+        LoggerFields::scan(line, None).map_or_else(|| Self::of_text(line), |fields| fields.header(line))
     }
 }
 
@@ -62,6 +92,7 @@ impl JsonLine {
 enum FieldRole {
     Message,
     Level,
+    Time,
     Host {
         rank: u8,
     },
@@ -82,21 +113,29 @@ impl FieldRole {
         let path = match (field.depth, dot) {
             (0, Some(dot)) => (&field.name[..dot], &field.name[dot + 1..]),
             (0 | 1, _) => (field.parent, field.name),
+            // loguru
+            (2, _) if (field.parent, field.name) == (b"level", b"name") => return Self::Level,
+            (2, _) if (field.parent, field.name) == (b"time", b"timestamp") => return Self::Time,
             _ => return Self::Other,
         };
         match path {
             (b"", b"msg" | b"message" | b"MESSAGE" | b"log") => Self::Message,
-            (b"", b"level" | b"levelname" | b"severity" | b"PRIORITY") | (b"log", b"level") => Self::Level,
+            (
+                b"",
+                b"level" | b"levelname" | b"level_name" | b"severity" | b"PRIORITY" | b"@level" | b"@l",
+            )
+            | (b"", b"Level" | b"LogLevel" | b"loglevel" | b"log_level" | b"lvl" | b"severity_text")
+            | (b"log", b"level") => Self::Level,
+            (b"", b"time" | b"timestamp" | b"@timestamp" | b"ts" | b"asctime" | b"datetime" | b"@t")
+            | (b"", b"Timestamp" | b"__REALTIME_TIMESTAMP") => Self::Time,
             (b"", b"hostname" | b"_HOSTNAME") | (b"host", b"hostname") => Self::Host { rank: 0 },
             (b"", b"host") | (b"host", b"name") => Self::Host { rank: 1 },
             (b"", b"program" | b"SYSLOG_IDENTIFIER") => Self::Program { rank: 0 },
             (b"", b"app" | b"service" | b"_COMM") | (b"service", b"name") => Self::Program { rank: 1 },
-            (b"", b"name" | b"logger") | (b"log", b"logger") => Self::Program { rank: 2 },
+            (b"", b"name" | b"logger") | (b"log", b"logger") => Self::Program { rank: LOGGER_NAME_RANK },
             (b"", b"seq") => Self::Sequence,
             (b"", b"__CURSOR") => Self::JournalCursor,
-            (b"", b"time" | b"timestamp" | b"@timestamp" | b"ts" | b"asctime" | b"pid" | b"v")
-            | (b"ecs", b"version")
-            | (b"process", b"pid") => Self::Header,
+            (b"", b"pid" | b"v") | (b"ecs", b"version") | (b"process", b"pid") => Self::Header,
             _ => Self::Other,
         }
     }
@@ -109,6 +148,9 @@ struct LoggerFields<'a> {
     /// The journal's `MESSAGE`, if it is an array.
     message_bytes: Option<Range<usize>>,
     severity: Option<Severity>,
+    /// Whether `severity` came from a name. A name wins over a number, whose scale differs from logger to logger.
+    has_level_name: bool,
+    time_ns: Option<i64>,
     host: Option<(u8, &'a str)>,
     program: Option<(u8, &'a str)>,
     has_sequence: bool,
@@ -119,9 +161,9 @@ struct LoggerFields<'a> {
 
 impl<'a> LoggerFields<'a> {
     /// Reads the object `raw`, and sets `labels` to its decoded strings.
-    fn scan(raw: &'a [u8], labels: &mut String) -> Option<Self> {
+    fn scan(raw: &'a [u8], mut labels: Option<&mut String>) -> Option<Self> {
         let mut fields = Self::default();
-        labels.clear();
+        labels.iter_mut().for_each(|labels| labels.clear());
         scan_object(raw, &mut |field| {
             let mut value = field.value.clone();
             // Docker ends every message with a line break.
@@ -129,6 +171,7 @@ impl<'a> LoggerFields<'a> {
                 value.end -= final_line_break_bytes(&raw[value.clone()]);
             }
             if field.kind == JsonValueKind::EscapedString
+                && let Some(labels) = labels.as_deref_mut()
                 && labels.len() < DECODED_BYTES_MAX
                 && hides_words(&raw[value.clone()])
             {
@@ -137,6 +180,12 @@ impl<'a> LoggerFields<'a> {
             fields.has_other_fields |= !fields.add(&field, &raw[value.clone()], value);
         })?;
         Some(fields)
+    }
+
+    /// Without a field for the level, the message may have one: Docker wraps whatever a container prints.
+    fn header(&self, raw: &[u8]) -> LineHeader {
+        let of_message = || LineHeader::of_text(&raw[self.message.clone()?]).severity;
+        LineHeader { severity: self.severity.or_else(of_message), time_ns: self.time_ns }
     }
 
     /// Returns whether the field's value is accounted for.
@@ -148,10 +197,12 @@ impl<'a> LoggerFields<'a> {
                 self.message_bytes = Some(value);
                 return false;
             }
-            FieldRole::Level if self.severity.is_none() => {
-                self.severity = parse_level(text);
-                return self.severity.is_some();
+            FieldRole::Level if !self.has_level_name => {
+                let Some(severity) = Severity::of_field(text) else { return false };
+                self.has_level_name = !text[0].is_ascii_digit();
+                return self.severity.replace(severity).is_none_or(|earlier| earlier == severity);
             }
+            FieldRole::Time => self.time_ns = self.time_ns.or_else(|| parse_time_field(text)),
             FieldRole::Host { rank } if field.kind == JsonValueKind::String => {
                 return offer_name(&mut self.host, rank, text);
             }
@@ -184,24 +235,6 @@ fn offer_name<'a>(best: &mut Option<(u8, &'a str)>, rank: u8, text: &'a [u8]) ->
     is_only
 }
 
-/// A syslog code, a number of pino and bunyan, or a name.
-fn parse_level(text: &[u8]) -> Option<Severity> {
-    let text = str::from_utf8(text).ok()?;
-    match text.parse::<u8>() {
-        Ok(code @ 0..=7) => Some(Severity::from_code(code)),
-        Ok(8..30) => Some(Severity::Debug),
-        Ok(30..40) => Some(Severity::Info),
-        Ok(40..50) => Some(Severity::Warning),
-        Ok(50..60) => Some(Severity::Error),
-        Ok(_) => Some(Severity::Critical),
-        Err(_) => match text {
-            "dpanic" => Some(Severity::Critical),
-            "http" | "silly" => Some(Severity::Debug),
-            _ => Severity::parse(text),
-        },
-    }
-}
-
 /// The length of the escaped LF or CR LF that ends a string.
 fn final_line_break_bytes(text: &[u8]) -> usize {
     let is_escape = |before: &&[u8]| before.iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 0;
@@ -216,9 +249,7 @@ fn hides_words(text: &[u8]) -> bool {
 
 /// Appends `name="text"`. Whatever would need an escape again becomes a space, and so does a terminal's colour sequence.
 fn add_label(name: &[u8], escaped: &[u8], labels: &mut String) {
-    if !labels.is_empty() {
-        labels.push(' ');
-    }
+    labels.push_str(if labels.is_empty() { DECODED_MARK } else { " " });
     // Every element of an array repeats its name.
     let name = name.iter().take(32).map(|byte| char::from(*byte));
     labels.extend(name.map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '_' }));

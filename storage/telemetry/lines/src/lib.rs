@@ -1,8 +1,9 @@
 //! Stores the log lines of a whole cluster in one order, and finds any word in them without labels.
 //!
 //! A listener collects lines in a [`LineBatch`] and appends it to the journal of `service-segments`. A line's **position** is
-//! its place in that journal, and its time is the cluster's time of arrival, so a sender's wrong clock hides nothing. One node
-//! seals the journal into segments of compressed **blocks**, each with a Bloom **filter** of its words.
+//! its place in that journal. Its **time** is the sender's if that can be right, and otherwise its arrival (`clock.rs`). Followers
+//! and retention go by arrival, so a wrong clock neither hides a line from them nor deletes it. One node seals the journal into
+//! segments of compressed **blocks**, each with a Bloom **filter** of its words and the **spans** of its times.
 //!
 //! ```text
 //!  LineBatch ─► admit ─► append ─► journal ─► seal ─► segment ─► merge ─► expire
@@ -27,7 +28,7 @@
 //! ```
 //!
 //! # What is missing
-//! There are no regular expressions. Filters do not help with excluded words or with a word that has a `*`, so those read every
+//! Regular expressions are left to `service-logql`. Filters do not help with excluded words or with a word that has a `*`, so those read every
 //! block in the time range. Case is ignored only for letters that UTF-8 writes in one or two bytes.
 
 mod append;
@@ -35,13 +36,18 @@ mod batch;
 mod block;
 mod builder;
 mod catalog;
+mod clock;
 mod config;
+mod cursor;
 mod dedup;
 mod directory;
 mod encoding;
 mod filter;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod identity;
 mod json_line;
+mod labels;
 mod line;
 mod maintenance;
 mod matcher;
@@ -53,23 +59,33 @@ mod query;
 mod rate_limit;
 mod reader;
 mod scan;
+mod search_text;
+mod selection;
 mod severity;
 mod store;
 mod term;
 #[cfg(test)]
 mod tests;
+mod text_header;
+mod timestamp;
 mod visitors;
 mod words;
 
 pub use append::AppendFailure;
 pub use batch::{LineBatch, LineTooLong, NAME_BYTES_MAX};
 pub use config::LineStoreConfig;
+pub use cursor::{LineCursor, TimeCursor};
 pub use json_line::JsonLine;
+pub use labels::{StoredLabel, read_labels, write_labels};
 pub use line::{LINE_BYTES_MAX, Line, NewLine, write_escaped};
 pub use memory::PageMemory;
 pub use position::LinePosition;
-pub use query::{Direction, Histogram, LinePage, LineQuery, LineSources, LineUsage};
+pub use query::{Direction, Histogram, LinePage, LineQuery, LineSources, LineUsage, SortedPage};
 pub use rate_limit::RateLimited;
+pub use search_text::{SearchLiteral, search_for_argument, wanted_literals};
+pub use selection::{LineConsumer, LineGroup, LineSelection, LineView};
 pub use severity::Severity;
 pub use store::{LineStore, STORE_NAME};
 pub use term::unicode_spellings;
+pub use text_header::LineHeader;
+pub use timestamp::parse_timestamp;

@@ -1,5 +1,6 @@
 //! A log line as a sender hands it in, as a search returns it, and as one line of plain text that is safe for a terminal.
 
+use crate::clock::{to_ms, to_ns};
 use crate::position::LinePosition;
 use crate::severity::Severity;
 use bytes::Bytes;
@@ -24,7 +25,7 @@ pub struct NewLine<'a> {
     pub severity: Severity,
     /// Further labels as `k="v" k2="w"`, at most [`LINE_BYTES_MAX`] too. A search finds their words.
     pub labels: &'a str,
-    /// The sender's time in Unix nanoseconds, only if it is not part of `raw`.
+    /// The sender's time in Unix nanoseconds. It becomes the line's time if it can be right.
     pub sent_ns: Option<i64>,
     /// Whether the sender made the line unique, so that an identical line is a resend and is hidden.
     pub is_numbered: bool,
@@ -50,11 +51,23 @@ pub struct Line {
     pub severity: Severity,
     /// Further labels as `k="v" k2="w"`.
     pub labels: Arc<str>,
-    /// The sender's time in Unix nanoseconds, if it came apart from `raw`.
+    /// The sender's time in Unix nanoseconds, right or wrong.
     pub sent_ns: Option<i64>,
+    /// The sender's time, if it is the line's time: not before the year 2000, and at most ten minutes after its arrival.
+    pub dated_ns: Option<i64>,
 }
 
 impl Line {
+    /// The line's time in Unix nanoseconds: the sender's if that can be right, and otherwise its arrival.
+    pub fn time_ns(&self) -> i64 {
+        self.dated_ns.unwrap_or_else(|| to_ns(self.time_ms))
+    }
+
+    /// As [`time_ns`](Self::time_ns), but lines without a sender's time that arrived together are spread over their millisecond.
+    pub fn distinct_time_ns(&self) -> i64 {
+        self.dated_ns.unwrap_or_else(|| to_ns(self.time_ms).saturating_add(self.position.offset_ns()))
+    }
+
     /// The bytes of the message.
     pub fn message_bytes(&self) -> &[u8] {
         self.raw.get(self.message.clone()).unwrap_or(&self.raw)
@@ -63,7 +76,7 @@ impl Line {
     /// Appends exactly one line, such as `2026-12-26T19:00:00.123Z web1 nginx info: started\n`, escaped as by
     /// [`write_escaped`]. An empty host or program is `-`, and a space in one is `\x20`, so the columns stay in place.
     pub fn write_plain(&self, out: &mut Vec<u8>) {
-        write_time(self.time_ms, out);
+        write_time(self.dated_ns.map_or(self.time_ms, to_ms), out);
         for name in [&self.host, &self.program] {
             out.push(b' ');
             write_column(name, out);

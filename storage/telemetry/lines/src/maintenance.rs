@@ -139,7 +139,7 @@ impl MaintenanceStep<'_> {
     }
 
     async fn write(&self, segment: EncodedSegment) -> Result<StagedSegment, Error> {
-        self.reader.segments.write_segment(segment.bytes, segment.summary.to_bytes()).await
+        self.reader.segments.write_segment(segment.bytes, segment.summary).await
     }
 }
 

@@ -26,6 +26,12 @@ impl LinePosition {
     pub(crate) fn end_of(sequence: u64) -> Self {
         Self { sequence, index: u32::MAX }
     }
+
+    /// A place within a millisecond that differs for the lines of an entry, and for consecutive entries.
+    pub(crate) fn offset_ns(self) -> i64 {
+        const ENTRY_NS: u32 = 62_500;
+        i64::from((self.sequence % 16) as u32 * ENTRY_NS + self.index.min(ENTRY_NS - 1))
+    }
 }
 
 impl fmt::Display for LinePosition {

@@ -1,5 +1,6 @@
 //! What a reader asks for, and the answers that the store gives.
 
+use crate::cursor::LineCursor;
 use crate::line::Line;
 use crate::memory::PageMemory;
 use crate::position::LinePosition;
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// The conditions that a line must meet. The default selects every line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LineQuery {
-    /// The earliest time of arrival, in Unix milliseconds.
+    /// The earliest time, in Unix milliseconds: of arrival, or the line's time for a store [by time](crate::LineStore::by_time).
     pub from_ms: Option<u64>,
     /// The end of the time range, which is not part of it.
     pub to_ms: Option<u64>,
@@ -21,7 +22,8 @@ pub struct LineQuery {
     /// The least serious severity to include.
     pub severity_max: Option<Severity>,
     /// Words and `"phrases"` that must all occur in the raw line, host, program or labels, in any case. They match whole
-    /// words, unless a `*` leaves an end open: `time*`, `*out`. `-word` excludes. At most 32 terms and 1 KiB.
+    /// words, unless a `*` leaves an end open: `time*`, `*out`. `-word` excludes, `OR` joins alternatives, and `name=value`
+    /// finds a field or label. Other languages' operators are refused. At most 32 terms and 1 KiB.
     pub text: String,
 }
 
@@ -46,6 +48,27 @@ pub struct LinePage {
     pub is_complete: bool,
     /// Keep it for as long as the lines, or what is made of them.
     pub memory: PageMemory,
+}
+
+/// As a [`LinePage`], in the order that its cursor stands for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SortedPage {
+    /// The matching lines, in the search's direction.
+    pub lines: Vec<Line>,
+    /// Where to continue. After a complete search it is `None` if that went backward, and otherwise the position from which the
+    /// lines follow that have arrived since it began.
+    pub cursor: Option<LineCursor>,
+    /// Whether the search has reached its end.
+    pub is_complete: bool,
+    /// Keep it for as long as the lines, or what is made of them.
+    pub memory: PageMemory,
+}
+
+impl From<LinePage> for SortedPage {
+    fn from(LinePage { lines, cursor, is_complete, memory }: LinePage) -> Self {
+        Self { lines, cursor: cursor.map(LineCursor::Position), is_complete, memory }
+    }
 }
 
 /// The number of matching lines over time.

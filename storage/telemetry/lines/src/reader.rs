@@ -2,6 +2,7 @@
 
 use crate::block::LineBlock;
 use crate::catalog::{LineSegment, LogView, SegmentCatalog};
+use crate::clock::TimeSpans;
 use crate::dedup::Deduplicator;
 use crate::directory::{BlockIndexEntry, Directory};
 use crate::encoding::decompress;
@@ -12,16 +13,17 @@ use parking_lot::Mutex;
 use proto::Error;
 use service_host::BoundedCache;
 use service_segments::{JournalEntry, SegmentStore, Snapshot, run_blocking};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const DIRECTORY_CACHE_BYTES: usize = 32 << 20;
 const STRIPE_CACHE_BYTES: usize = 32 << 20;
 
 /// About this much is decoded in one step on a blocking thread.
-const BLOCK_GROUP_BYTES: usize = 2 << 20;
+pub(crate) const BLOCK_GROUP_BYTES: usize = 2 << 20;
 
 /// Less, because the entries of a group are all in memory at once.
-const ENTRY_GROUP_BYTES: usize = 256 << 10;
+pub(crate) const ENTRY_GROUP_BYTES: usize = 256 << 10;
 
 /// A block as it is stored.
 pub(crate) struct CompressedBlock {
@@ -40,6 +42,8 @@ pub(crate) struct LogReader {
     catalog: Mutex<Arc<SegmentCatalog>>,
     directories: BoundedCache<BlobId, Directory>,
     stripes: BoundedCache<(BlobId, usize), Vec<u8>>,
+    /// The times of unsealed entries, by sequence and arrival: a restore may give a sequence to another entry.
+    entry_times: Mutex<BTreeMap<(u64, u64), Arc<TimeSpans>>>,
     deduplicator: Deduplicator,
 }
 
@@ -50,6 +54,7 @@ impl LogReader {
             directories: BoundedCache::new(segments.memory().cache_bytes(DIRECTORY_CACHE_BYTES)),
             stripes: BoundedCache::new(segments.memory().cache_bytes(STRIPE_CACHE_BYTES)),
             segments,
+            entry_times: Mutex::default(),
             deduplicator: Deduplicator::default(),
         }
     }
@@ -76,6 +81,29 @@ impl LogReader {
         let entries = entries.to_vec();
         let decode = move || entries.iter().map(LineBlock::from_entry).collect::<Result<_, _>>();
         self.deduplicator.remove_resends(&self.segments, view, run_blocking(decode).await??).await
+    }
+
+    /// The times of each entry of `view`. Only new entries are decoded.
+    pub(crate) async fn journal_times(&self, view: &Arc<LogView>) -> Result<Vec<Arc<TimeSpans>>, Error> {
+        let keys = || view.snapshot.entries.iter().map(|entry| (entry.sequence, entry.time_ms));
+        let known = {
+            let cache = self.entry_times.lock();
+            Vec::from_iter(keys().map(|key| cache.get(&key).cloned()))
+        };
+        if known.iter().all(Option::is_some) {
+            return Ok(known.into_iter().flatten().collect());
+        }
+        let shared_view = view.clone();
+        let complete = move || {
+            let decode = |entry| LineBlock::from_entry(entry).map(|block| Arc::new(block.times()));
+            let entries = known.into_iter().zip(shared_view.snapshot.entries.iter());
+            entries
+                .map(|(known, entry)| known.map_or_else(|| decode(entry), Ok))
+                .collect::<Result<Vec<_>, _>>()
+        };
+        let times = run_blocking(complete).await??;
+        *self.entry_times.lock() = keys().zip(times.iter().cloned()).collect();
+        Ok(times)
     }
 
     pub(crate) async fn directory(&self, segment: &LineSegment) -> Result<Arc<Directory>, Error> {

@@ -3,8 +3,11 @@
 //! Summaries rule out segments, directories and filters rule out blocks, and only the rest is decoded. A scan stops when it has
 //! used up its work or time, but never before it has made progress.
 
+mod sorted;
+
 use crate::block::LineBlock;
 use crate::catalog::{LineSegment, LogView};
+use crate::clock::TimeSpans;
 use crate::directory::{BlockIndexEntry, Directory, LineExtent};
 use crate::filter::stripe_of;
 use crate::matcher::LineMatcher;
@@ -30,6 +33,8 @@ const DURATION_MAX: Duration = Duration::from_secs(3);
 
 /// A block that may have matching lines.
 pub(crate) struct CandidateBlock<'d> {
+    /// In its directory.
+    pub(crate) index: usize,
     pub(crate) entry: &'d BlockIndexEntry,
     /// Its lines with a matching host, program and severity.
     pub(crate) lines: u64,
@@ -38,7 +43,7 @@ pub(crate) struct CandidateBlock<'d> {
 /// Collects the answer to a query.
 pub(crate) trait LineVisitor: Send + 'static {
     /// Returns true if the summary of a segment tells it enough.
-    fn take_segment(&mut self, _extent: &LineExtent) -> bool {
+    fn take_segment(&mut self, _segment: &LineSegment) -> bool {
         false
     }
 
@@ -50,7 +55,6 @@ pub(crate) trait LineVisitor: Send + 'static {
 }
 
 /// What a scan looks for.
-#[derive(Debug)]
 pub(crate) struct ScanRequest {
     pub(crate) matcher: LineMatcher,
     pub(crate) cursor: Option<LinePosition>,
@@ -66,9 +70,7 @@ impl ScanRequest {
         slot: ScanSlot,
         visitor: V,
     ) -> Result<(ScanSlot, V, Option<LinePosition>), Error> {
-        let (direction, deadline) = (self.direction, Instant::now() + DURATION_MAX);
-        let state = Some(VisitorState { slot, visitor, folded: Vec::new() });
-        let mut scan = Scan { reader, view, request: Arc::new(self), state, work_bytes: 0, deadline };
+        let (direction, mut scan) = (self.direction, Scan::new(self, reader, view, slot, visitor));
         let mut stop = if direction == Direction::Backward { scan.journal().await? } else { None };
         if stop.is_none() {
             stop = scan.segments().await?;
@@ -88,8 +90,8 @@ impl ScanRequest {
         })
     }
 
-    fn may_match(&self, extent: &LineExtent) -> bool {
-        self.is_ahead(extent.first, extent.last) && self.matcher.overlaps(extent)
+    fn may_match(&self, extent: &LineExtent, times: &TimeSpans) -> bool {
+        self.is_ahead(extent.first, extent.last) && self.matcher.overlaps(extent, times)
     }
 
     fn in_direction<T>(&self, mut items: Vec<T>) -> Vec<T> {
@@ -118,12 +120,24 @@ struct Scan<'a, V> {
     deadline: Instant,
 }
 
-impl<V: LineVisitor> Scan<'_, V> {
+impl<'a, V: LineVisitor> Scan<'a, V> {
+    fn new(
+        request: ScanRequest,
+        reader: &'a LogReader,
+        view: &'a Arc<LogView>,
+        slot: ScanSlot,
+        visitor: V,
+    ) -> Self {
+        let (state, deadline) =
+            (VisitorState { slot, visitor, folded: Vec::new() }, Instant::now() + DURATION_MAX);
+        Self { reader, view, request: Arc::new(request), state: Some(state), work_bytes: 0, deadline }
+    }
+
     async fn journal(&mut self) -> Result<Option<LinePosition>, Error> {
         let request = self.request.clone();
         let may_match = |entry: &&JournalEntry| {
             request.is_ahead(LinePosition::start_of(entry.sequence), LinePosition::end_of(entry.sequence))
-                && request.matcher.time_ms.contains(&entry.time_ms)
+                && request.matcher.may_have_arrived_at(entry.time_ms)
         };
         let entries = Vec::from_iter(self.view.snapshot.entries.iter().filter(may_match).cloned());
         for group in request.in_direction(group_entries(&entries)) {
@@ -142,9 +156,10 @@ impl<V: LineVisitor> Scan<'_, V> {
 
     async fn segments(&mut self) -> Result<Option<LinePosition>, Error> {
         let (request, view) = (self.request.clone(), self.view);
-        let segments = Vec::from_iter(view.catalog.lines.iter().filter(|it| request.may_match(&it.extent)));
+        let segments =
+            Vec::from_iter(view.catalog.lines.iter().filter(|it| request.may_match(&it.extent, &it.times)));
         for segment in request.in_direction(segments) {
-            if self.visitor().take_segment(&segment.extent) {
+            if self.visitor().take_segment(segment) {
                 continue;
             }
             let stop = self.segment(segment).await?;
@@ -161,15 +176,7 @@ impl<V: LineVisitor> Scan<'_, V> {
 
     async fn segment(&mut self, segment: &LineSegment) -> Result<Option<LinePosition>, Error> {
         let (request, directory) = (self.request.clone(), self.reader.directory(segment).await?);
-        let mut candidates = Vec::new();
-        for (entry, lines) in directory.blocks.iter().zip(request.matcher.count_by_block(&directory)) {
-            if lines > 0 && request.may_match(&entry.extent) {
-                candidates.push(CandidateBlock { entry, lines });
-            }
-        }
-        for spellings in &request.matcher.keys {
-            self.apply_filters(segment, spellings, &mut candidates).await?;
-        }
+        let mut candidates = self.candidates(segment, &directory).await?;
         self.visitor().take_blocks(&directory, &mut candidates);
         let entries = Vec::from_iter(candidates.iter().map(|block| block.entry));
         for group in request.in_direction(group_blocks(&entries)) {
@@ -183,6 +190,24 @@ impl<V: LineVisitor> Scan<'_, V> {
             }
         }
         Ok(None)
+    }
+
+    async fn candidates<'d>(
+        &mut self,
+        segment: &LineSegment,
+        directory: &'d Directory,
+    ) -> Result<Vec<CandidateBlock<'d>>, Error> {
+        let (request, mut candidates) = (self.request.clone(), Vec::new());
+        for (index, lines) in request.matcher.count_by_block(directory).enumerate() {
+            let entry = &directory.blocks[index];
+            if lines > 0 && request.may_match(&entry.extent, &directory.times[index]) {
+                candidates.push(CandidateBlock { index, entry, lines });
+            }
+        }
+        for spellings in &request.matcher.keys {
+            self.apply_filters(segment, spellings, &mut candidates).await?;
+        }
+        Ok(candidates)
     }
 
     /// Keeps the blocks whose filters have all keys of one of a term's spellings.
@@ -235,12 +260,15 @@ impl<V: LineVisitor> Scan<'_, V> {
     /// Accounts for the work on the lines in `finished`.
     fn spend(&mut self, bytes: u64, finished: RangeInclusive<LinePosition>) -> Option<LinePosition> {
         self.work_bytes += bytes;
-        let is_spent = self.work_bytes >= WORK_BYTES_MAX || Instant::now() >= self.deadline;
-        is_spent.then_some(if self.request.direction == Direction::Forward {
+        self.is_spent().then_some(if self.request.direction == Direction::Forward {
             *finished.end()
         } else {
             *finished.start()
         })
+    }
+
+    fn is_spent(&self) -> bool {
+        self.work_bytes >= WORK_BYTES_MAX || Instant::now() >= self.deadline
     }
 
     fn visitor(&mut self) -> &mut V {

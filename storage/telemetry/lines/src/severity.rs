@@ -29,22 +29,6 @@ pub enum Severity {
     Debug,
 }
 
-const ALIASES: [(&str, Severity); 13] = [
-    ("emerg", Severity::Emergency),
-    ("panic", Severity::Emergency),
-    ("crit", Severity::Critical),
-    ("fatal", Severity::Critical),
-    ("err", Severity::Error),
-    ("severe", Severity::Error),
-    ("warn", Severity::Warning),
-    ("information", Severity::Info),
-    ("informational", Severity::Info),
-    ("trace", Severity::Debug),
-    ("verbose", Severity::Debug),
-    ("fine", Severity::Debug),
-    ("dbg", Severity::Debug),
-];
-
 impl Severity {
     /// All severities, by their codes.
     pub const ALL: [Self; 8] = [
@@ -73,8 +57,50 @@ impl Severity {
         if let [digit @ b'0'..=b'7'] = name.as_bytes() {
             return Some(Self::from_code(digit - b'0'));
         }
-        let mut names = Self::ALL.into_iter().map(|severity| (severity.as_str(), severity)).chain(ALIASES);
-        names.find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, severity)| severity)
+        Self::of_name(name.as_bytes())
+    }
+
+    /// Reads a logger's name for a level, in any case. Go's slog adds offsets, as in `ERROR+2`.
+    pub(crate) fn of_name(name: &[u8]) -> Option<Self> {
+        let ([name @ .., b'+' | b'-', b'0'..=b'9'] | name) = name;
+        let mut buffer = [0; b"informational".len()];
+        let lower = buffer.get_mut(..name.len())?;
+        lower.iter_mut().zip(name).for_each(|(lower, byte)| *lower = byte.to_ascii_lowercase());
+        Some(match &*lower {
+            b"emergency" | b"emerg" | b"panic" => Self::Emergency,
+            b"alert" => Self::Alert,
+            b"critical" | b"crit" | b"fatal" | b"fata" | b"ftl" | b"dpanic" => Self::Critical,
+            b"error" | b"err" | b"erro" | b"eror" | b"severe" => Self::Error,
+            b"warning" | b"warn" | b"wrn" => Self::Warning,
+            b"notice" => Self::Notice,
+            b"info" | b"inf" | b"information" | b"informational" => Self::Info,
+            b"debug" | b"debu" | b"dbug" | b"dbg" | b"trace" | b"trce" | b"trc" | b"verbose" | b"vrb"
+            | b"fine" | b"finer" | b"finest" => Self::Debug,
+            _ => return None,
+        })
+    }
+
+    /// Reads the value of a field or label that holds a level: a name, a syslog code, or a number of pino, bunyan or Monolog.
+    pub fn of_field(value: &[u8]) -> Option<Self> {
+        if !value.first()?.is_ascii_digit() {
+            return Self::of_name(value).or(match value {
+                b"http" | b"silly" => Some(Self::Debug),
+                b"SUCCESS" => Some(Self::Notice),
+                _ => None,
+            });
+        }
+        Some(match str::from_utf8(value).ok()?.parse::<u16>().ok()? {
+            code @ 0..=7 => Self::from_code(code as u8),
+            8..30 | 100..200 => Self::Debug,
+            30..40 | 200..250 => Self::Info,
+            250..300 => Self::Notice,
+            40..50 | 300..400 => Self::Warning,
+            50..60 | 400..500 => Self::Error,
+            60..100 | 500..550 => Self::Critical,
+            550..600 => Self::Alert,
+            600 => Self::Emergency,
+            _ => return None,
+        })
     }
 
     /// The full name in lower case.

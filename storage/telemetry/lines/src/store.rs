@@ -1,13 +1,16 @@
 //! The interface of the log store.
 
+mod sorted_reads;
+
 use crate::append::AppendFailure;
 use crate::batch::LineBatch;
 use crate::catalog::LogView;
+use crate::clock::{LineClock, to_ns};
 use crate::config::LineStoreConfig;
 use crate::directory::SegmentSummary;
 use crate::maintenance::MaintenanceStep;
 use crate::matcher::LineMatcher;
-use crate::memory::{PAGE_WEIGHT, PageMemory, SCAN_BYTES, ScanSlot};
+use crate::memory::{PAGE_WEIGHT, PageLimits, PageMemory, SCAN_BYTES, ScanSlot};
 use crate::position::LinePosition;
 use crate::query::{Direction, Histogram, LinePage, LineQuery, LineSources, LineUsage};
 use crate::rate_limit::{RateLimited, RateLimiter};
@@ -45,10 +48,13 @@ const FOLLOW_LINES_MAX: usize = 10_000;
 /// A node's access to the cluster's log lines. Cheap to clone.
 ///
 /// Reads see every line that was acknowledged before they began. They fail as the client does, with `Overloaded` if the
-/// node has no thread or memory for them, and with `BadRequest` if a query's text is too long.
+/// node has no thread or memory for them, and with `BadRequest` if a query's text is too long or
+/// in another language.
 #[derive(Clone)]
 pub struct LineStore {
     shared: Arc<SharedState>,
+    /// What the time ranges of queries mean.
+    clock: LineClock,
 }
 
 struct SharedState {
@@ -78,13 +84,20 @@ impl LineStore {
             senders: SenderCounters::new(STORE_NAME),
             scans: Arc::new(Semaphore::new(SCANS_MAX)),
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), clock: LineClock::Arrival }
+    }
+
+    /// The same store, but the ranges of its queries and its histograms go by [the lines' times](crate::Line::time_ns), not by
+    /// their arrival.
+    #[must_use]
+    pub fn by_time(self) -> Self {
+        Self { clock: LineClock::Sender, ..self }
     }
 
     /// The kind of data `logs`.
     pub fn data_kind() -> SegmentData {
         SegmentData::new(STORE_NAME, |summary| {
-            let (what, extent) = match SegmentSummary::from_bytes(summary)? {
+            let (what, extent) = match SegmentSummary::from_bytes(summary)?.0 {
                 SegmentSummary::Lines(extent, _) => ("lines", extent),
                 SegmentSummary::Identities(extent) => ("the hashes that detect resends of lines", extent),
             };
@@ -141,8 +154,8 @@ impl LineStore {
         }
     }
 
-    /// The matching lines beyond `cursor`, or from the log's start or end: at most `lines_max`, 50,000 and about 4 MiB, and
-    /// fewer while memory is short.
+    /// The matching lines beyond `cursor`, or from the log's start or end, in the order of arrival: at most `lines_max`, 50,000
+    /// and about 4 MiB, and fewer while memory is short.
     pub async fn search(
         &self,
         query: &LineQuery,
@@ -150,22 +163,26 @@ impl LineStore {
         direction: Direction,
         lines_max: usize,
     ) -> Result<LinePage, Error> {
-        let request = ScanRequest { matcher: LineMatcher::new(query)?, cursor, direction };
+        let request = ScanRequest { matcher: LineMatcher::new(query, self.clock)?, cursor, direction };
         Ok(self.read_page(request, lines_max).await?.0)
     }
 
     /// As a forward [`search`](Self::search), but waits up to 5 s for a matching line. Calls that pass on the cursor, at any
     /// nodes, return each line once. To see only new lines, begin at [`Self::end_position`].
-    pub async fn follow(
+    pub async fn follow(&self, query: &LineQuery, cursor: Option<LinePosition>) -> Result<LinePage, Error> {
+        self.follow_matches(|| LineMatcher::new(query, self.clock), cursor, FOLLOW_LINES_MAX).await
+    }
+
+    async fn follow_matches(
         &self,
-        query: &LineQuery,
+        matcher: impl Fn() -> Result<LineMatcher, Error>,
         mut cursor: Option<LinePosition>,
+        lines_max: usize,
     ) -> Result<LinePage, Error> {
         let deadline = Instant::now() + FOLLOW_TIMEOUT;
         loop {
-            let request =
-                ScanRequest { matcher: LineMatcher::new(query)?, cursor, direction: Direction::Forward };
-            let (page, view) = self.read_page(request, FOLLOW_LINES_MAX).await?;
+            let request = ScanRequest { matcher: matcher()?, cursor, direction: Direction::Forward };
+            let (page, view) = self.read_page(request, lines_max).await?;
             if !page.lines.is_empty()
                 || !page.is_complete
                 || timeout_at(deadline, self.segments().wait_for_append(&view.snapshot)).await.is_err()
@@ -183,23 +200,22 @@ impl LineStore {
 
     /// Counts the matching lines in 1 to 1,000 `buckets`. An open time range begins at the oldest line and ends now.
     pub async fn histogram(&self, query: &LineQuery, buckets: usize) -> Result<Histogram, Error> {
-        let mut matcher = LineMatcher::new(query)?;
+        let mut matcher = LineMatcher::new(query, self.clock)?;
         // Before the scan, which must not hold its slot while it waits for the cluster.
         let now_ms = if query.to_ms.is_none() { self.segments().now_ms().await? } else { 0 };
         let (view, slot) = self.begin_scan(0..=0).await?;
-        let sealed = view.catalog.lines.iter().flat_map(|it| [it.extent.oldest_ms, it.extent.newest_ms]);
-        let times = sealed.chain(view.snapshot.entries.iter().map(|entry| entry.time_ms));
-        let (oldest_ms, newest_ms) = (times.clone().min(), times.max().unwrap_or(0));
-        let to_ms = query.to_ms.unwrap_or(now_ms.max(newest_ms) + 1);
-        matcher.time_ms = query.from_ms.or(oldest_ms).unwrap_or(to_ms)..to_ms;
-        let counter = HistogramCounter::new(&matcher, buckets);
+        let (oldest_ms, newest_ms) = self.bounds_ms(&view).await?.unzip();
+        let to_ms = query.to_ms.unwrap_or(now_ms.max(newest_ms.unwrap_or(0)) + 1);
+        let from_ms = query.from_ms.or(oldest_ms).unwrap_or(to_ms);
+        matcher.time_ns = to_ns(from_ms)..to_ns(to_ms);
+        let counter = HistogramCounter::new(&matcher, from_ms..to_ms, buckets);
         let (counter, is_partial) = self.summarize(&view, slot, matcher, counter).await?;
         Ok(Histogram { is_partial, ..counter.histogram })
     }
 
     /// The hosts and programs that have sent lines since `from_ms`, and perhaps some that stopped up to a day earlier.
     pub async fn sources(&self, from_ms: Option<u64>) -> Result<LineSources, Error> {
-        let matcher = LineMatcher::new(&LineQuery { from_ms, ..LineQuery::default() })?;
+        let matcher = LineMatcher::new(&LineQuery { from_ms, ..LineQuery::default() }, self.clock)?;
         let (view, slot) = self.begin_scan(0..=0).await?;
         let (collector, is_partial) =
             self.summarize(&view, slot, matcher, SourceCollector::default()).await?;
@@ -213,7 +229,7 @@ impl LineStore {
         let bytes = sealed.chain(view.snapshot.entries.iter().map(|entry| entry.payload_bytes as u64)).sum();
         let (mut usage, mut cursor) = (LineUsage { bytes, ..LineUsage::default() }, None);
         loop {
-            let matcher = LineMatcher::new(&LineQuery::default())?;
+            let matcher = LineMatcher::new(&LineQuery::default(), LineClock::Arrival)?;
             let request = ScanRequest { matcher, cursor, direction: Direction::Forward };
             (slot, usage, cursor) = request.run(&self.shared.reader, &view, slot, usage).await?;
             if cursor.is_none() {
@@ -266,13 +282,25 @@ impl LineStore {
     ) -> Result<(LinePage, Arc<LogView>), Error> {
         let (view, slot) = self.begin_scan(PAGE_WEIGHT).await?;
         let end = request.cursor.max(Some(view.end())).filter(|_| request.direction == Direction::Forward);
-        let collector = PageCollector::new(lines_max, slot.memory.units() - SCAN_BYTES);
+        let collector = PageCollector { lines: Vec::new(), limits: PageLimits::new(lines_max, &slot) };
         let (mut slot, collector, stop) = request.run(&self.shared.reader, &view, slot, collector).await?;
-        let memory = PageMemory::new(&self.shared.scan_memory, slot.memory.split(collector.weight));
+        let memory = PageMemory::new(&self.shared.scan_memory, slot.memory.split(collector.limits.weight));
         Ok((
             LinePage { lines: collector.lines, cursor: stop.or(end), is_complete: stop.is_none(), memory },
             view,
         ))
+    }
+
+    /// The times of the oldest and the newest line.
+    async fn bounds_ms(&self, view: &Arc<LogView>) -> Result<Option<(u64, u64)>, Error> {
+        let unsealed: Vec<_> = match self.clock {
+            LineClock::Arrival => view.snapshot.entries.iter().map(|it| (it.time_ms, it.time_ms)).collect(),
+            _ => {
+                self.shared.reader.journal_times(view).await?.iter().filter_map(|it| it.bounds_ms()).collect()
+            }
+        };
+        let sealed = view.catalog.lines.iter().filter_map(|it| it.extent.bounds_ms(&it.times, self.clock));
+        Ok(sealed.chain(unsealed).reduce(|all, next| (all.0.min(next.0), all.1.max(next.1))))
     }
 
     /// Scans from the newest line. Also returns whether the scan stopped early.

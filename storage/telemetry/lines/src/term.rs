@@ -2,13 +2,12 @@
 //!
 //! Lines and filters hold text as it arrived, so a term is searched in both of Unicode's canonical forms.
 
+use crate::search_text::{ColumnValue, SearchClause, SearchLiteral, parse_clauses};
+use crate::severity::Severity;
 use crate::words::{fold_case, for_each_key, is_word_byte, is_word_start};
 use memchr::memmem::Finder;
-use proto::{Code, Error};
+use proto::Error;
 use unicode_normalization::UnicodeNormalization;
-
-const TEXT_BYTES_MAX: usize = 1 << 10;
-const TERMS_MAX: usize = 32;
 
 /// The distinct ways to write `text`: composed (NFC), which comes first, as it is, and decomposed (NFD), as macOS names files.
 pub fn unicode_spellings(text: &str) -> Vec<String> {
@@ -17,11 +16,19 @@ pub fn unicode_spellings(text: &str) -> Vec<String> {
     spellings
 }
 
+/// The keys that every text has in which `part` occurs anywhere.
+pub(crate) fn keys_of_substring(part: &str) -> Vec<u64> {
+    TermSpelling::new(part, true, true).keys()
+}
+
 /// A word or phrase that a line must contain, or must not.
 #[derive(Debug)]
 pub(crate) struct SearchTerm {
     /// The term occurs where any of them does.
     pub(crate) spellings: Vec<TermSpelling>,
+    /// It also occurs in lines with one of these hosts, programs or severities.
+    names: [Vec<TermSpelling>; 2],
+    pub(crate) severities: Vec<Severity>,
     pub(crate) is_excluded: bool,
 }
 
@@ -35,56 +42,69 @@ pub(crate) struct TermSpelling {
 }
 
 impl SearchTerm {
-    /// Splits a query's text. Quotes that do not enclose a whole term are part of it, as in `"level":"error"`.
     pub(crate) fn parse_all(text: &str) -> Result<Vec<Self>, Error> {
-        let refuse = |limit: String| Error::new(Code::BadRequest, format!("the search text exceeds {limit}"));
-        if text.len() > TEXT_BYTES_MAX {
-            return Err(refuse(format!("{TEXT_BYTES_MAX} bytes")));
-        }
-        let (mut terms, mut rest) = (Vec::new(), text.trim_start());
-        while !rest.is_empty() {
-            let (term, after) = Self::parse_first(rest);
-            terms.extend(Some(term).filter(|term| term.spellings[0].bytes() > 0));
-            rest = after.trim_start();
-        }
-        if terms.len() > TERMS_MAX { Err(refuse(format!("{TERMS_MAX} terms"))) } else { Ok(terms) }
+        Ok(parse_clauses(text)?.into_iter().map(Self::new).collect())
     }
 
-    fn parse_first(text: &str) -> (Self, &str) {
-        let ends_term = |rest: &str| rest.chars().next().is_none_or(char::is_whitespace);
-        let excluded = text.strip_prefix('-').filter(|rest| !ends_term(rest));
-        let text = excluded.unwrap_or(text);
-        let (is_open_at_start, text) = (text.starts_with('*'), text.trim_start_matches('*'));
-        let phrase = text.strip_prefix('"').and_then(|quoted| quoted.split_once('"'));
-        let phrase = phrase.filter(|(_, rest)| ends_term(rest.trim_start_matches('*')));
-        let (body, rest) = phrase.unwrap_or_else(|| {
-            let word = text.split(char::is_whitespace).next().unwrap_or(text);
-            text.split_at(word.trim_end_matches('*').len())
-        });
-        let spellings = unicode_spellings(body);
-        let is_word = |byte: Option<&u8>| byte.is_some_and(|byte| is_word_byte(*byte));
-        // A decomposed letter begins with an ASCII one, but needs a word boundary no more than the composed one.
-        let is_open_at_start = is_open_at_start || !is_word(spellings[0].as_bytes().first());
-        let prepare = |spelling: &String| {
-            let mut folded = Vec::new();
-            fold_case(spelling.as_bytes(), &mut folded);
-            TermSpelling {
-                is_open_at_start: is_open_at_start || !is_word(folded.first()),
-                is_open_at_end: rest.starts_with('*') || !is_word(folded.last()),
-                finder: Finder::new(&folded).into_owned(),
+    fn new(SearchClause { literals, columns, is_excluded }: SearchClause) -> Self {
+        let spellings = literals.iter().flat_map(TermSpelling::all_of).collect();
+        let mut term = Self { spellings, names: Default::default(), severities: Vec::new(), is_excluded };
+        for column in columns {
+            match column {
+                ColumnValue::Host(name) => term.names[0].extend(TermSpelling::all_of(&name)),
+                ColumnValue::Program(name) => term.names[1].extend(TermSpelling::all_of(&name)),
+                ColumnValue::Severity(severity) => term.severities.push(severity),
             }
-        };
-        let term =
-            Self { spellings: spellings.iter().map(prepare).collect(), is_excluded: excluded.is_some() };
-        (term, rest.trim_start_matches('*'))
+        }
+        term
     }
 
-    pub(crate) fn occurs_in(&self, folded: &[u8]) -> bool {
+    /// Lists of keys, of which a block with the term has at least one entirely. A severity leaves no key in a filter.
+    pub(crate) fn keys(&self) -> Vec<Vec<u64>> {
+        let spellings = self.spellings.iter().chain(self.names.iter().flatten());
+        let mut keys = Vec::from_iter(
+            spellings.map(TermSpelling::keys).chain(self.severities.iter().map(|_| Vec::new())),
+        );
+        keys.dedup();
+        keys
+    }
+
+    /// Whether the term occurs in a host, program and labels, which are in lower case.
+    pub(crate) fn is_in_source(&self, folded: [&[u8]; 3]) -> bool {
+        let is_named = |(names, name): (&Vec<TermSpelling>, &[u8])| names.iter().any(|it| it.is_all_of(name));
+        folded.iter().any(|text| self.occurs_in(text)) || self.names.iter().zip(folded).any(is_named)
+    }
+
+    fn occurs_in(&self, folded: &[u8]) -> bool {
         self.spellings.iter().any(|spelling| spelling.find(folded, 0).is_some())
     }
 }
 
 impl TermSpelling {
+    fn all_of(literal: &SearchLiteral) -> Vec<Self> {
+        let spellings = unicode_spellings(&literal.text);
+        // A decomposed letter begins with an ASCII one, but needs a word boundary no more than the composed one.
+        let is_open_at_start =
+            literal.is_open_at_start || !spellings[0].bytes().next().is_some_and(is_word_byte);
+        spellings.iter().map(|text| Self::new(text, is_open_at_start, literal.is_open_at_end)).collect()
+    }
+
+    fn new(text: &str, is_open_at_start: bool, is_open_at_end: bool) -> Self {
+        let is_word = |byte: Option<&u8>| byte.is_some_and(|byte| is_word_byte(*byte));
+        let mut folded = Vec::new();
+        fold_case(text.as_bytes(), &mut folded);
+        Self {
+            is_open_at_start: is_open_at_start || !is_word(folded.first()),
+            is_open_at_end: is_open_at_end || !is_word(folded.last()),
+            finder: Finder::new(&folded).into_owned(),
+        }
+    }
+
+    /// Whether `folded` is the term, or begins with it if its end is open.
+    fn is_all_of(&self, folded: &[u8]) -> bool {
+        folded.strip_prefix(self.finder.needle()).is_some_and(|rest| rest.is_empty() || self.is_open_at_end)
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.finder.needle().len()
     }
@@ -102,7 +122,7 @@ impl TermSpelling {
     }
 
     /// The keys that every text with this spelling has. A word at an open end may be part of a longer one, so it gives none.
-    pub(crate) fn keys(&self) -> Vec<u64> {
+    fn keys(&self) -> Vec<u64> {
         let mut whole = self.finder.needle();
         if self.is_open_at_start {
             whole = &whole[whole.iter().take_while(|byte| is_word_byte(**byte)).count()..];
@@ -122,6 +142,8 @@ impl TermSpelling {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::search_text::{TERMS_MAX, TEXT_BYTES_MAX};
+    use proto::Code;
 
     fn matches(text: &str, line: &[u8]) -> bool {
         let mut folded = Vec::new();
@@ -172,6 +194,22 @@ mod tests {
         ];
         found.iter().for_each(|text| assert!(matches(text, &line), "{text}"));
         absent.iter().for_each(|text| assert!(!matches(text, &line), "{text}"));
+    }
+
+    #[test]
+    fn alternatives_and_fields_match() {
+        let line = br#"warn msg="request done" step="check" {"user":"bob","status": 500}"#;
+        for text in
+            ["error OR warn", "error|warn", "warn AND done", r#"msg="request done""#, "'request done'"]
+        {
+            assert!(matches(text, line), "{text}");
+        }
+        for text in ["step=check", "user=bob", "user=b*", "status:500", r#"-msg="health check""#] {
+            assert!(matches(text, line), "{text}");
+        }
+        for text in ["error OR fatal", "-error|warn", "a OR warn b", r#"msg="request check""#, "user=bo"] {
+            assert!(!matches(text, line), "{text}");
+        }
     }
 
     #[test]

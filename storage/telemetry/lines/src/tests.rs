@@ -3,6 +3,7 @@
 use crate::batch::LineBatch;
 use crate::block::LineBlock;
 use crate::builder::{EncodedSegment, SegmentBuilder};
+use crate::clock::LineClock;
 use crate::directory::{BlockIndexEntry, Directory, SegmentLayout, SegmentSummary};
 use crate::encoding::decompress;
 use crate::filter::{STRIPES, stripe_of};
@@ -78,7 +79,7 @@ fn lines_of(block: &LineBlock) -> Vec<NewLine<'_>> {
 }
 
 fn matcher_of(text: &str) -> LineMatcher {
-    LineMatcher::new(&LineQuery { text: text.into(), ..LineQuery::default() }).unwrap()
+    LineMatcher::new(&LineQuery { text: text.into(), ..LineQuery::default() }, LineClock::Arrival).unwrap()
 }
 
 struct SealedSegment {
@@ -95,6 +96,7 @@ impl SealedSegment {
     }
 
     fn open(EncodedSegment { bytes, summary }: EncodedSegment) -> Self {
+        let (summary, _) = SegmentSummary::from_bytes(&summary).unwrap();
         let SegmentSummary::Lines(_, layout) = summary else { panic!("{summary:?}") };
         let directory = Directory::from_frame(&bytes[layout.directory_start() as usize..], layout).unwrap();
         Self { bytes, layout, directory }
@@ -138,17 +140,63 @@ fn the_stored_payload_stays_readable() {
 
 #[test]
 fn the_stored_segment_stays_readable() {
-    let summary = SegmentSummary::from_bytes(&from_hex(GOLDEN_SUMMARY)).unwrap();
+    let summary = from_hex(GOLDEN_SUMMARY);
     let segment = SealedSegment::open(EncodedSegment { bytes: from_hex(GOLDEN_SEGMENT), summary });
     let [entry] = &segment.directory.blocks[..] else { panic!("{:?}", segment.directory) };
-    assert_eq!(summary, SegmentSummary::Lines(entry.extent, segment.layout));
+    let expected = (SegmentSummary::Lines(entry.extent, segment.layout), None);
+    assert_eq!(SegmentSummary::from_bytes(&from_hex(GOLDEN_SUMMARY)).unwrap(), expected);
+    assert_eq!(segment.directory.times, [entry.extent.arrivals()]);
     assert_eq!((entry.extent.last, entry.extent.newest_ms), (LinePosition { sequence: 7, index: 1 }, 1_007));
     assert_eq!(lines_of(&segment.decode(entry)), golden_lines());
     assert_eq!(segment.search("10.1.2.3 web1 app"), (1, vec![LinePosition::start_of(7)]));
     assert_eq!(segment.search("10.1.2.3 absent"), (0, vec![]));
     let errors =
         LineQuery { host: Some("web*".into()), severity_max: Some(Severity::Error), ..LineQuery::default() };
-    assert_eq!(Vec::from_iter(LineMatcher::new(&errors).unwrap().count_by_block(&segment.directory)), [1]);
+    assert_eq!(
+        Vec::from_iter(
+            LineMatcher::new(&errors, LineClock::Arrival).unwrap().count_by_block(&segment.directory)
+        ),
+        [1]
+    );
+}
+
+/// Spans follow the records that builds of level 3 read, and only a line that this build has marked is dated.
+#[test]
+fn dated_lines_keep_their_format() {
+    const ARRIVAL_MS: u64 = 1_798_311_600_000;
+    let line = NewLine { sent_ns: Some(1_000_000_000_000_000_000), ..NewLine::default() };
+    let (payload, _) = batch_of(&[line]).into_payloads().next().unwrap();
+    assert_eq!(payload, from_hex("01030000000c6600008080a0f6f4acdbe01b020a0a"));
+    let entry = LineBlock::from_payloads(payload.clone(), 7, ARRIVAL_MS).unwrap();
+    let mut builder = SegmentBuilder::default();
+    builder.push(&entry).unwrap();
+    let summary = builder.finish().unwrap().unwrap().summary;
+    let (record, times) = SegmentSummary::from_bytes(&summary).unwrap();
+    assert_eq!(summary, [record.to_bytes(None), from_hex("01fd0000c84e676dc11bfd0000c84e676dc11b")].concat());
+    assert_eq!(times, Some(entry.times()));
+
+    let mut unmarked = payload.to_vec();
+    unmarked[6] &= !crate::payload::MAY_BE_DATED;
+    let entry = LineBlock::from_payloads(unmarked.into(), 7, ARRIVAL_MS).unwrap();
+    assert_eq!(entry.times().bounds_ms(), Some((ARRIVAL_MS, ARRIVAL_MS)));
+}
+
+/// A field's name and value find a stream's label and the columns, also behind the filters.
+#[test]
+fn fields_find_labels_and_columns() {
+    let line = NewLine { raw: b"a", host: "web-1", program: "shop", ..NewLine::default() };
+    let other =
+        NewLine { host: "web-10", severity: Severity::Error, labels: r#"namespace="prod""#, ..line.clone() };
+    let segment = SealedSegment::build([&entry_of(&[line, other], 2, 1)]);
+    for (text, expected) in [
+        ("namespace=prod", &[1][..]),
+        ("host=web-1", &[0]),
+        ("host=web* program:shop", &[0, 1]),
+        ("level=error", &[1]),
+        ("-level=error", &[0]),
+    ] {
+        assert_eq!(Vec::from_iter(segment.search(text).1.iter().map(|it| it.index)), expected, "{text}");
+    }
 }
 
 #[test]
@@ -156,7 +204,7 @@ fn the_stored_identities_stay_readable() {
     let (entry, mut records) = (entry_of(&golden_lines(), 2, 7), IdentityRecords::default());
     records.push(&entry);
     let segment = records.finish().unwrap();
-    assert_eq!([segment.summary.to_bytes(), segment.bytes.clone()].concat(), from_hex(GOLDEN_IDENTITIES));
+    assert_eq!([segment.summary.clone(), segment.bytes.clone()].concat(), from_hex(GOLDEN_IDENTITIES));
     let identity = identity_of(&entry.fields(&entry.lines[1]), &mut Vec::new());
     for (first_sequence, is_known) in [(7, true), (8, false)] {
         let mut window = IdentityWindow::default();
@@ -357,7 +405,9 @@ proptest! {
         let sealed = [b"\x01\x0e\x02\x00\x02", GOLDEN_PAYLOAD].concat();
         let blocks = [LineBlock::from_payloads(damaged(GOLDEN_PAYLOAD), 1, 0), LineBlock::from_sealed(damaged(&sealed))];
         for mut block in blocks.into_iter().flatten() {
-            matcher_of(&text).retain(&mut block, &mut Vec::new());
+            if let Ok(matcher) = LineMatcher::new(&LineQuery { text: text.clone(), ..LineQuery::default() }, LineClock::Distinct) {
+                matcher.retain(&mut block, &mut Vec::new());
+            }
             SegmentBuilder::default().push(&block).unwrap();
         }
         drop(SegmentSummary::from_bytes(&damaged(&from_hex(GOLDEN_SUMMARY))));

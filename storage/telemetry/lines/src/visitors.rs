@@ -1,74 +1,38 @@
 //! The answers that a scan collects: a page of lines, a histogram, the sources and the usage.
 
 use crate::block::LineBlock;
+use crate::catalog::LineSegment;
+use crate::clock::{LineClock, TimeSpans, to_ms};
 use crate::directory::{Directory, LineExtent};
 use crate::line::Line;
 use crate::matcher::LineMatcher;
-use crate::memory::line_weight;
+use crate::memory::PageLimits;
 use crate::position::LinePosition;
 use crate::query::{Histogram, LineSources, LineUsage};
 use crate::scan::{CandidateBlock, LineVisitor};
+use crate::selection::{LineConsumer, LineGroup};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
-
-const PAGE_LINES_MAX: usize = 50_000;
-
-/// A page ends with the line that reaches this size.
-const PAGE_BYTES: usize = 4 << 20;
 
 const BUCKETS_MAX: usize = 1_000;
 const NAMES_MAX: usize = 1_000;
 
 pub(crate) struct PageCollector {
     pub(crate) lines: Vec<Line>,
-    lines_max: usize,
-    bytes: usize,
-    /// The sum of [`line_weight`].
-    pub(crate) weight: usize,
-    weight_max: usize,
-}
-
-impl PageCollector {
-    pub(crate) fn new(lines_max: usize, weight_max: usize) -> Self {
-        Self {
-            lines: Vec::new(),
-            lines_max: lines_max.clamp(1, PAGE_LINES_MAX),
-            bytes: 0,
-            weight: 0,
-            weight_max,
-        }
-    }
-
-    fn is_full(&self) -> bool {
-        self.lines.len() >= self.lines_max || self.bytes >= PAGE_BYTES || self.weight >= self.weight_max
-    }
+    pub(crate) limits: PageLimits,
 }
 
 impl LineVisitor for PageCollector {
     fn take_lines(&mut self, block: &LineBlock) -> Option<LinePosition> {
-        let mut sources: Vec<Option<[Arc<str>; 3]>> = vec![None; block.sources.len()];
-        let (first, mut text) = (self.lines.len(), Vec::new());
+        let (mut sources, first, mut text) = (vec![None; block.sources.len()], self.lines.len(), Vec::new());
         for record in &block.lines {
-            let fields = block.fields(record);
-            let names = || fields.source.map(|name| String::from_utf8_lossy(name).into());
-            let [host, program, labels] = sources[record.source].get_or_insert_with(names).clone();
-            self.bytes += fields.raw.len() + host.len() + program.len() + labels.len();
-            self.weight += line_weight([fields.raw, host.as_bytes(), program.as_bytes(), labels.as_bytes()]);
-            text.extend_from_slice(fields.raw);
-            self.lines.push(Line {
-                position: record.position,
-                time_ms: record.time_ms,
-                raw: Bytes::new(),
-                message: fields.message,
-                host,
-                program,
-                severity: fields.severity,
-                labels,
-                sent_ns: fields.sent_ns,
-            });
-            if self.is_full() {
+            let (line, raw) =
+                (block.line_without_text(record, &mut sources), &block.bytes[record.raw.clone()]);
+            self.limits.add(&line, raw);
+            text.extend_from_slice(raw);
+            self.lines.push(line);
+            if self.limits.is_full() {
                 break;
             }
         }
@@ -77,7 +41,21 @@ impl LineVisitor for PageCollector {
         for (line, record) in self.lines[first..].iter_mut().zip(&block.lines) {
             line.raw = text.split_to(record.raw.len());
         }
-        self.lines.last().filter(|_| self.is_full()).map(|line| line.position)
+        self.lines.last().filter(|_| self.limits.is_full()).map(|line| line.position)
+    }
+}
+
+/// Hands the lines to a consumer of another crate.
+pub(crate) struct ConsumerAdapter<C> {
+    pub(crate) consumer: C,
+    pub(crate) wants_more: bool,
+}
+
+impl<C: LineConsumer> LineVisitor for ConsumerAdapter<C> {
+    fn take_lines(&mut self, block: &LineBlock) -> Option<LinePosition> {
+        let last = block.lines.last()?;
+        self.wants_more = self.consumer.consume(&LineGroup(block));
+        (!self.wants_more).then_some(last.position)
     }
 }
 
@@ -85,18 +63,25 @@ impl LineVisitor for PageCollector {
 pub(crate) struct HistogramCounter {
     pub(crate) histogram: Histogram,
     time_ms: Range<u64>,
+    clock: LineClock,
     has_text: bool,
     has_only_times: bool,
 }
 
 impl HistogramCounter {
-    /// Divides the matcher's time range.
-    pub(crate) fn new(matcher: &LineMatcher, buckets: usize) -> Self {
-        let (time_ms, buckets) = (matcher.time_ms.clone(), buckets.clamp(1, BUCKETS_MAX));
+    /// Divides `time_ms`, which is the matcher's time range.
+    pub(crate) fn new(matcher: &LineMatcher, time_ms: Range<u64>, buckets: usize) -> Self {
+        let (clock, buckets) = (matcher.clock, buckets.clamp(1, BUCKETS_MAX));
         let bucket_ms = time_ms.end.saturating_sub(time_ms.start).div_ceil(buckets as u64).max(1);
         let histogram =
             Histogram { from_ms: time_ms.start, bucket_ms, counts: vec![0; buckets], is_partial: false };
-        Self { histogram, time_ms, has_text: matcher.has_text(), has_only_times: matcher.has_only_times() }
+        Self {
+            histogram,
+            time_ms,
+            clock,
+            has_text: matcher.has_text(),
+            has_only_times: matcher.has_only_times(),
+        }
     }
 
     fn bucket(&self, time_ms: u64) -> Option<usize> {
@@ -109,22 +94,28 @@ impl HistogramCounter {
         let bucket = self.bucket(oldest_ms).filter(|bucket| Some(*bucket) == self.bucket(newest_ms));
         bucket.inspect(|bucket| self.histogram.counts[*bucket] += lines).is_some()
     }
+
+    fn count_part(&mut self, extent: &LineExtent, times: &TimeSpans, lines: u64) -> bool {
+        let bounds_ms = extent.bounds_ms(times, self.clock);
+        bounds_ms.is_some_and(|(oldest_ms, newest_ms)| self.count(oldest_ms, newest_ms, lines))
+    }
 }
 
 impl LineVisitor for HistogramCounter {
-    fn take_segment(&mut self, extent: &LineExtent) -> bool {
-        self.has_only_times && self.count(extent.oldest_ms, extent.newest_ms, extent.lines)
+    fn take_segment(&mut self, segment: &LineSegment) -> bool {
+        self.has_only_times && self.count_part(&segment.extent, &segment.times, segment.extent.lines)
     }
 
-    fn take_blocks(&mut self, _: &Directory, blocks: &mut Vec<CandidateBlock<'_>>) {
-        blocks.retain(|CandidateBlock { entry, lines }| {
-            self.has_text || !self.count(entry.extent.oldest_ms, entry.extent.newest_ms, *lines)
+    fn take_blocks(&mut self, directory: &Directory, blocks: &mut Vec<CandidateBlock<'_>>) {
+        blocks.retain(|CandidateBlock { index, entry, lines }| {
+            self.has_text || !self.count_part(&entry.extent, &directory.times[*index], *lines)
         });
     }
 
     fn take_lines(&mut self, block: &LineBlock) -> Option<LinePosition> {
-        for run in block.lines.chunk_by(|line, next| line.time_ms == next.time_ms) {
-            self.count(run[0].time_ms, run[0].time_ms, run.len() as u64);
+        for line in &block.lines {
+            let time_ms = to_ms(line.time_ns(self.clock));
+            self.count(time_ms, time_ms, 1);
         }
         None
     }
@@ -182,7 +173,7 @@ impl LineUsage {
 }
 
 impl LineVisitor for LineUsage {
-    fn take_segment(&mut self, extent: &LineExtent) -> bool {
+    fn take_segment(&mut self, LineSegment { extent, .. }: &LineSegment) -> bool {
         self.add(extent.lines, Some(extent.oldest_ms));
         true
     }

@@ -152,7 +152,10 @@ impl Follower {
 
 /// The lines after `cursor`, and the next cursor.
 async fn read_page(workload: &Workload, node: usize, cursor: &str) -> Option<(Vec<String>, String)> {
-    let url = format!("http://{}/v1/logs/tail?format=plain&cursor={cursor}", workload.endpoints[node].http);
+    let url = format!(
+        "http://{}/v1/logs/tail?format=plain&time=arrival&cursor={cursor}",
+        workload.endpoints[node].http
+    );
     let body = timeout(POLL_TIMEOUT, try_request(workload.http.get(url))).await.ok()??;
     let mut page: Value = serde_json::from_str(&body).expect("a page is JSON");
     let lines = serde_json::from_value(page["lines"].take()).expect("a page has lines");
@@ -161,7 +164,7 @@ async fn read_page(workload: &Workload, node: usize, cursor: &str) -> Option<(Ve
 
 /// The whole log, with each line's time of arrival.
 pub(crate) async fn export_lines(node: &Node) -> Vec<String> {
-    let url = format!("http://{}/v1/logs/export", node.http());
+    let url = format!("http://{}/v1/logs/export?time=arrival", node.http());
     let text = eventually(&format!("n{} exports the log", node.id()), || try_request(http().get(&url))).await;
     text.lines().map(str::to_owned).collect()
 }

@@ -14,7 +14,7 @@ fn summary(json: &str) -> String {
 }
 
 fn labels(json: &str) -> String {
-    JsonLine::new().parse(json.as_bytes()).expect(json).labels.to_owned()
+    JsonLine::new().parse(json.as_bytes()).expect(json).labels.trim_start().to_owned()
 }
 
 const LOGGERS: [(&str, &str); 10] = [
@@ -57,6 +57,38 @@ fn loggers_are_understood() {
     for (json, expected) in LOGGERS {
         assert_eq!(summary(json), expected);
     }
+}
+
+/// Each line was written from its logger's documented format.
+#[test]
+fn levels_and_times_are_found() {
+    for json in [
+        r#"{"message":"a","level":300,"level_name":"WARNING","datetime":"2026-12-26T19:00:00.000000+00:00"}"#,
+        r#"{"level":300,"time":1798311600000}"#,
+        r#"{"level":30,"levelname":"WARNING","ts":1798311600.0}"#,
+        r#"{"@t":"2026-12-26T19:00:00.0000000Z","@mt":"a","@l":"Warning"}"#,
+        r#"{"Timestamp":"2026-12-26T20:00:00.0000000+01:00","Level":"Warning","MessageTemplate":"a"}"#,
+        r#"{"Timestamp":"2026-12-26T19:00:00Z","EventId":0,"LogLevel":"Warning","Category":"Shop"}"#,
+        r#"{"@level":"warn","@message":"a","@timestamp":"2026-12-26T19:00:00.000000Z"}"#,
+        r#"{"text":"a","record":{"level":{"name":"WARNING","no":30},"time":{"timestamp":1798311600.0}}}"#,
+        r#"{"log":"level=warn msg=a\n","stream":"stdout","time":"2026-12-26T19:00:00Z"}"#,
+        r#"{"PRIORITY":"4","__REALTIME_TIMESTAMP":"1798311600000000"}"#,
+    ] {
+        let expected =
+            LineHeader { severity: Some(Severity::Warning), time_ns: Some(1_798_311_600_000_000_000) };
+        assert_eq!(LineHeader::of_line(json.as_bytes()), expected, "{json}");
+    }
+    let monolog = ["600", "550", "500", "400", "300", "250", "200", "100"];
+    assert_eq!(monolog.map(|level| Severity::of_field(level.as_bytes())), Severity::ALL.map(Some));
+}
+
+/// The sender's own name wins over a field that may hold any name, which then stays visible.
+#[test]
+fn a_stated_program_wins_over_a_name() {
+    let (mut parser, json) = (JsonLine::new(), br#"{"msg":"signed up","name":"alice"}"#);
+    let (line, severity) = parser.parse_from(json, Some("shop")).unwrap();
+    assert_eq!((line.program, line.message, severity), ("shop", 0..json.len(), None));
+    assert_eq!(parser.parse_from(br#"{"app":"cart"}"#, Some("shop")).unwrap().0.program, "cart");
 }
 
 /// A field that the host, program, severity and message do not show makes the whole object the message.

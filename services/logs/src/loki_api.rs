@@ -1,0 +1,126 @@
+//! The reading half of Loki's HTTP API, under `/v1/logs/loki/api/v1`, for Grafana, logcli and their like.
+//!
+//! Responses have Loki's format, and a query's error is plain text, which these clients show as it is. Unlike Loki, a route rejects
+//! a parameter that it does not know.
+
+mod label_search;
+mod parameters;
+mod queries;
+mod response;
+mod tail;
+
+use axum::Json;
+use axum::body::Bytes;
+use response::ApiError;
+use serde_json::{Value, json};
+use service_host::Right::Read;
+use service_host::{BodyContentDoc, BodyFormats, BudgetHolder, Host, MemoryAccount, MemoryClass, Routes};
+use service_promql::{QUERY_TIMEOUT, QueryError};
+use service_series::MemoryMeter;
+use tokio::sync::Semaphore;
+
+/// The version of Loki whose API and language this is.
+const COMPATIBLE_VERSION: &str = "3.5.0";
+
+/// One permit for each request that may hold a parsed query at once. The rest wait, without memory.
+static REQUEST_SLOTS: Semaphore = Semaphore::const_new(8);
+
+pub(crate) fn add_routes(routes: Routes) -> Routes {
+    use label_search::{list_label_names, list_label_values, list_series, series_parameters, show_stats};
+    let (object, series_doc) = (BodyContentDoc::OBJECT, "List the streams that match selectors");
+    routes
+        .route(
+            "GET /loki/api/v1/query",
+            Read,
+            queries::instant_query,
+            "queryLoki",
+            "Evaluate LogQL at one time",
+        )
+        .with_response_doc(object)
+        .route(
+            "GET /loki/api/v1/query_range",
+            Read,
+            queries::range_query,
+            "queryLokiRange",
+            "Evaluate LogQL over a range",
+        )
+        .with_response_doc(object)
+        .route("GET /loki/api/v1/labels", Read, list_label_names, "listLokiLabels", "List label names")
+        .with_response_doc(object)
+        .route(
+            "GET /loki/api/v1/label/{name}/values",
+            Read,
+            list_label_values,
+            "listLokiLabelValues",
+            "List the values of a label",
+        )
+        .with_response_doc(object)
+        .route(
+            "GET /loki/api/v1/series",
+            Read,
+            |host, holder, uri| list_series(host, holder, uri, Bytes::new()),
+            "listLokiSeries",
+            series_doc,
+        )
+        .extend_route_doc(|doc| doc.with_parameters(&series_parameters()))
+        .with_response_doc(object)
+        .route("POST /loki/api/v1/series", Read, list_series, "listLokiSeriesByForm", series_doc)
+        .body_formats(
+            BodyFormats::new(&["text/plain"]).with_advice("send the parameters as a URL-encoded form"),
+        )
+        .extend_route_doc(|doc| doc.with_required_body(BodyContentDoc::FORM))
+        .with_response_doc(object)
+        .route(
+            "GET /loki/api/v1/index/stats",
+            Read,
+            show_stats,
+            "showLokiStats",
+            "Measure the streams of a selector",
+        )
+        .with_response_doc(object)
+        .route(
+            "GET /loki/api/v1/status/buildinfo",
+            Read,
+            build_info,
+            "getLokiBuildInfo",
+            "Name the compatible version of Loki",
+        )
+        .with_response_doc(object)
+        .websocket(
+            "/loki/api/v1/tail",
+            Read,
+            tail::upgrade,
+            "tailLoki",
+            "Follow a LogQL query over a WebSocket",
+        )
+        .extend_route_doc(|doc| doc.with_query_type::<tail::TailQuery>())
+}
+
+/// Runs `work` in a slot, with memory from the node's budget, and for a limited time.
+async fn run_request<T, F: Future<Output = Result<T, ApiError>>>(
+    host: &Host,
+    holder: &BudgetHolder,
+    work: impl Fn(MemoryMeter) -> F,
+) -> Result<T, ApiError> {
+    let in_slot = async {
+        let _slot = REQUEST_SLOTS.acquire().await.expect("the semaphore is never closed");
+        MemoryMeter::run(&query_memory(host, holder), work).await
+    };
+    tokio::time::timeout(QUERY_TIMEOUT, in_slot).await.map_err(|_| QueryError::Timeout)?
+}
+
+fn query_memory(host: &Host, holder: &BudgetHolder) -> MemoryAccount {
+    host.memory().account("logs queries", MemoryClass::Read).with_holder(holder)
+}
+
+async fn build_info() -> Json<Value> {
+    Json(json!({
+        "application": concat!("flotilla ", env!("CARGO_PKG_VERSION")),
+        "version": COMPATIBLE_VERSION,
+        "revision": "",
+        "branch": "",
+        "buildUser": "",
+        "buildDate": "",
+        "goVersion": "",
+    }))
+}

@@ -1,0 +1,103 @@
+//! Where a search continues, in either order of the log.
+
+use crate::line::Line;
+use crate::position::LinePosition;
+use proto::Error;
+use std::fmt;
+use std::str::FromStr;
+
+/// A place in a search, which also says in which order the search continues. As text it is opaque.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LineCursor {
+    /// In the order of arrival.
+    Position(LinePosition),
+    /// In the order of the lines' times.
+    Time(TimeCursor),
+}
+
+/// A place among the lines that had arrived when a search began, sorted by time and then by position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeCursor {
+    pub(crate) time_ns: i64,
+    pub(crate) position: LinePosition,
+    /// The search leaves out later arrivals, which could otherwise fall behind the cursor unseen.
+    pub(crate) end: LinePosition,
+}
+
+impl LineCursor {
+    /// The place of `line` in the order of times, among all lines that have arrived or will.
+    pub fn at_time_of(line: &Line) -> Self {
+        let end = LinePosition::end_of(u64::MAX);
+        Self::Time(TimeCursor { time_ns: line.time_ns(), position: line.position, end })
+    }
+
+    /// The place of `line` in the same search.
+    #[must_use]
+    pub fn moved_to(self, line: &Line) -> Self {
+        match self {
+            Self::Position(_) => Self::Position(line.position),
+            Self::Time(cursor) => {
+                Self::Time(TimeCursor { time_ns: line.time_ns(), position: line.position, ..cursor })
+            }
+        }
+    }
+
+    /// The place from which a forward search begins with the line at this place.
+    #[must_use]
+    pub fn just_before(self) -> Self {
+        let position = match self.position() {
+            LinePosition { sequence, index: 0 } => LinePosition::end_of(sequence.saturating_sub(1)),
+            LinePosition { sequence, index } => LinePosition { sequence, index: index - 1 },
+        };
+        match self {
+            Self::Position(_) => Self::Position(position),
+            Self::Time(cursor) => Self::Time(TimeCursor { position, ..cursor }),
+        }
+    }
+
+    /// The position of the line at this place.
+    pub fn position(self) -> LinePosition {
+        match self {
+            Self::Position(position) | Self::Time(TimeCursor { position, .. }) => position,
+        }
+    }
+}
+
+impl fmt::Display for LineCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Position(position) => position.fmt(f),
+            Self::Time(TimeCursor { time_ns, position, end }) => write!(f, "{time_ns}_{position}_{end}"),
+        }
+    }
+}
+
+impl FromStr for LineCursor {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let parse_time_cursor = || {
+            let (time_ns, positions) = text.split_once('_')?;
+            let (position, end) = positions.split_once('_')?;
+            let time_ns = time_ns.parse().ok().filter(|time_ns| *time_ns >= 0)?;
+            Some(TimeCursor { time_ns, position: position.parse().ok()?, end: end.parse().ok()? })
+        };
+        parse_time_cursor().map_or_else(|| text.parse().map(Self::Position), |it| Ok(Self::Time(it)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_cursor_is_read() {
+        let line = Line { time_ms: 7, position: LinePosition::start_of(3), ..Line::default() };
+        for cursor in [LineCursor::at_time_of(&line), LineCursor::Position(line.position)] {
+            let text = cursor.to_string();
+            assert_eq!(text.parse(), Ok(cursor));
+            assert!((0..text.len()).all(|end| text[..end].parse::<LineCursor>().is_err()));
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! A stored line as LogQL sees it: a text, and labels of several origins.
+
+use service_lines::{Line, LineView, Severity, read_labels};
+use service_series::Labels;
+use std::borrow::Cow;
+
+pub(crate) const ERROR_LABEL: &str = "__error__";
+pub(crate) const ERROR_DETAILS_LABEL: &str = "__error_details__";
+
+pub(crate) const HOST_LABEL: &str = "host";
+pub(crate) const PROGRAM_LABEL: &str = "program";
+pub(crate) const LEVEL_LABEL: &str = "level";
+pub(crate) const DETECTED_LEVEL_LABEL: &str = "detected_level";
+
+/// Labels are searched one by one, so their number must be small.
+const LABELS_MAX: usize = 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LabelOrigin {
+    Stream,
+    /// It belongs to one line, and not to its stream.
+    Metadata,
+    /// From a column, where the sender gave no such label. It yields to a parser, as it would not exist in Loki.
+    Column,
+    Pipeline,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Label<'a> {
+    pub(crate) name: Cow<'a, str>,
+    pub(crate) value: Cow<'a, str>,
+    pub(crate) origin: LabelOrigin,
+}
+
+/// What a query reads of a stored line.
+pub(crate) struct StoredLine<'a> {
+    pub(crate) time_ns: i64,
+    pub(crate) text: &'a [u8],
+    /// The host, program and labels.
+    pub(crate) names: [&'a [u8]; 3],
+    pub(crate) severity: Severity,
+    pub(crate) has_sent_time: bool,
+}
+
+impl<'a> StoredLine<'a> {
+    pub(crate) fn of_view(line: &LineView<'a>) -> Self {
+        let (text, has_sent_time) = (text_of(line.raw, line.message), line.has_sent_time);
+        Self { time_ns: line.time_ns, text, names: line.names, severity: line.severity, has_sent_time }
+    }
+
+    pub(crate) fn of_line(line: &'a Line) -> Self {
+        Self {
+            time_ns: line.distinct_time_ns(),
+            text: text_of(&line.raw, line.message_bytes()),
+            names: [&line.host, &line.program, &line.labels].map(|name| name.as_bytes()),
+            severity: line.severity,
+            has_sent_time: line.sent_ns.is_some(),
+        }
+    }
+
+    /// Its labels before the pipeline.
+    pub(crate) fn labels(&self) -> Vec<Label<'static>> {
+        let [host, program, stored] = self.names.map(String::from_utf8_lossy);
+        // Builds of level 3 did not mark the decoded strings of a JSON line.
+        let is_decoded = !self.has_sent_time && self.text.ends_with(b"}") && self.text.contains(&b'\\');
+        let mut entry = Entry { text: Cow::Borrowed(&[]), labels: Vec::new() };
+        for label in read_labels(if is_decoded { "" } else { &stored }).take(LABELS_MAX) {
+            let origin = if label.is_metadata { LabelOrigin::Metadata } else { LabelOrigin::Stream };
+            let name = label_name(label.name);
+            // Some clients repeat a stream's label with each entry.
+            if entry.get(&name) != label.value {
+                entry.add(name, label.value.into_owned(), origin);
+            }
+        }
+        // These always equal the columns, by which the directories rule out blocks.
+        for (name, value) in [(HOST_LABEL, &*host), (PROGRAM_LABEL, &*program)] {
+            let origin = entry.remove(name).map_or(LabelOrigin::Column, |label| label.origin);
+            entry.add(name.to_owned(), value.to_owned(), origin);
+        }
+        entry.remove(DETECTED_LEVEL_LABEL);
+        for (name, value, origin) in [
+            (DETECTED_LEVEL_LABEL, detected_level(self.severity), LabelOrigin::Metadata),
+            (LEVEL_LABEL, self.severity.as_str(), LabelOrigin::Column),
+            ("service_name", &program, LabelOrigin::Column),
+        ] {
+            if entry.find(name).is_none() {
+                entry.add(name.to_owned(), value.to_owned(), origin);
+            }
+        }
+        entry.labels
+    }
+}
+
+/// A syslog header is left out. A JSON line is whole, so that `json` can parse it.
+fn text_of<'a>(raw: &'a [u8], message: &'a [u8]) -> &'a [u8] {
+    if raw.trim_ascii_start().starts_with(b"{") { raw } else { message }
+}
+
+/// Loki's name for a level, by which Grafana colours lines.
+pub(crate) fn detected_level(severity: Severity) -> &'static str {
+    match severity {
+        Severity::Emergency => "fatal",
+        Severity::Alert | Severity::Critical => "critical",
+        Severity::Error => "error",
+        Severity::Warning => "warn",
+        Severity::Notice | Severity::Info => "info",
+        Severity::Debug => "debug",
+    }
+}
+
+/// Makes a field's name one that a query can write.
+pub(crate) fn label_name(field: &str) -> String {
+    let field = field.trim();
+    let prefix = field.starts_with(|first: char| first.is_ascii_digit()).then_some('_');
+    prefix
+        .into_iter()
+        .chain(field.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '_' }))
+        .collect()
+}
+
+/// A line on its way through a pipeline.
+#[derive(Debug)]
+pub(crate) struct Entry<'a> {
+    pub(crate) text: Cow<'a, [u8]>,
+    /// Their names differ.
+    pub(crate) labels: Vec<Label<'a>>,
+}
+
+impl<'a> Entry<'a> {
+    pub(crate) fn new(line: &StoredLine<'a>, labels: &'a [Label<'static>]) -> Self {
+        let borrow = |it: &'a Label<'_>| Label {
+            name: (*it.name).into(),
+            value: (*it.value).into(),
+            origin: it.origin,
+        };
+        Self { text: line.text.into(), labels: labels.iter().map(borrow).collect() }
+    }
+
+    pub(crate) fn find(&self, name: &str) -> Option<&Label<'a>> {
+        self.labels.iter().find(|label| label.name == name)
+    }
+
+    /// A missing label is empty.
+    pub(crate) fn get(&self, name: &str) -> &str {
+        self.find(name).map_or("", |label| &label.value)
+    }
+
+    pub(crate) fn remove(&mut self, name: &str) -> Option<Label<'a>> {
+        Some(self.labels.swap_remove(self.labels.iter().position(|label| label.name == name)?))
+    }
+
+    pub(crate) fn set(&mut self, name: &'a str, value: Cow<'a, str>) {
+        self.remove(name);
+        self.labels.push(Label { name: name.into(), value, origin: LabelOrigin::Pipeline });
+    }
+
+    /// Adds what a parser has found.
+    pub(crate) fn extract(&mut self, name: String, value: String) {
+        match self.labels.len() < LABELS_MAX {
+            true => self.add(name, value, LabelOrigin::Pipeline),
+            false => self.fail("TooManyLabelsErr", format!("a line has at most {LABELS_MAX} labels")),
+        }
+    }
+
+    /// Marks the entry with an error, unless it has one.
+    pub(crate) fn fail(&mut self, error: &'static str, details: String) {
+        if self.find(ERROR_LABEL).is_none() {
+            self.set(ERROR_LABEL, error.into());
+            self.set(ERROR_DETAILS_LABEL, details.into());
+        }
+    }
+
+    pub(crate) fn to_labels(&self) -> Labels {
+        Labels::from_pairs(self.labels.iter().map(|label| (&*label.name, &*label.value)))
+    }
+
+    /// A name that the sender has used gets a suffix. Of two values that parsers find for a name, the first stays.
+    fn add(&mut self, mut name: String, value: String, origin: LabelOrigin) {
+        match self.find(&name).map(|label| label.origin) {
+            None => {}
+            Some(LabelOrigin::Pipeline) => return,
+            Some(LabelOrigin::Column) => drop(self.remove(&name)),
+            Some(LabelOrigin::Stream | LabelOrigin::Metadata) => {
+                name.push_str("_extracted");
+                if self.find(&name).is_some() {
+                    return;
+                }
+            }
+        }
+        if !name.is_empty() {
+            self.labels.push(Label { name: name.into(), value: value.into(), origin });
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! LogQL against the store, before and after a seal.
+
+use super::{LineNodes, lose_segments};
+use service_host::{MemoryClass, RequestMemory};
+use service_lines::{Direction, NewLine, Severity};
+use service_logql::{EntryRange, LogqlQuery, MetricQuery, StreamListing, StreamSelector};
+use service_promql::{QueryError, QueryResult};
+use service_series::MemoryMeter;
+use std::time::Duration;
+
+const SECOND_NS: i64 = 1_000_000_000;
+
+fn meter() -> MemoryMeter {
+    MemoryMeter::new(&RequestMemory::default().account("test", MemoryClass::Read))
+}
+
+/// Sixty requests of `shop`, one a second up to the returned time, and a line of `cron` without labels.
+async fn store_requests(nodes: &LineNodes) -> i64 {
+    let end_ns = (nodes.now_ns().await / SECOND_NS - 3_600) * SECOND_NS;
+    let texts =
+        Vec::from_iter((0..60).map(|age| format!("request id=r{age} took={age}ms path=/p{}", age % 2)));
+    let requests = (0..).zip(&texts).map(|(age, text)| NewLine {
+        raw: text.as_bytes(),
+        host: "web-1",
+        program: "shop",
+        severity: if age % 10 == 0 { Severity::Error } else { Severity::Info },
+        labels: r#"app="shop" namespace="prod""#,
+        sent_ns: Some(end_ns - age * SECOND_NS),
+        ..NewLine::default()
+    });
+    let cron =
+        NewLine { raw: b"done", host: "db", program: "cron", sent_ns: Some(end_ns), ..NewLine::default() };
+    nodes.append_lines(requests.chain([cron])).await;
+    end_ns
+}
+
+async fn evaluate(nodes: &LineNodes, query: &str, time_ns: i64) -> Result<String, QueryError> {
+    Ok(match MetricQuery::parse(query)?.instant(&nodes.store(2), &meter(), time_ns / 1_000_000).await? {
+        QueryResult::Vector(vector) => {
+            let mut series = Vec::from_iter(vector.iter().map(|(labels, value)| format!("{labels} {value}")));
+            series.sort();
+            series.join(", ")
+        }
+        other => format!("{other:?}"),
+    })
+}
+
+async fn entries(nodes: &LineNodes, query: &str, range: EntryRange) -> Vec<(i64, String)> {
+    let LogqlQuery::Log(query) = LogqlQuery::parse(query).unwrap() else { panic!("{query}") };
+    query.entries(&nodes.store(3), &meter(), &range).await.unwrap().streams.into_values().flatten().collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn metric_queries_give_exact_numbers() {
+    let nodes = LineNodes::new(1);
+    let end_ns = store_requests(&nodes).await;
+    for _ in ["journal", "segment"] {
+        for (query, expected) in [
+            ("vector(1)+vector(1)", "{} 2"),
+            ("2 ^ 3 * -1", "Scalar(-8.0)"),
+            (r#"sum(count_over_time({namespace="prod"}[10s]))"#, "{} 10"),
+            (r#"sum(rate({host="web-1"} |= "id=r1" [20s] offset 10s))"#, "{} 0.5"),
+            (r#"sum(count_over_time({service_name="shop"} |= " id=r7 " or "d=r8 too" [1h]))"#, "{} 2"),
+            (
+                r#"sum by (level, detected_level) (count_over_time({app="shop"} | drop __error__[1m]))"#,
+                r#"{detected_level="error", level="error"} 6, {detected_level="info", level="info"} 54"#,
+            ),
+            (
+                r#"sum(count_over_time({detected_level="error"}[1m])) by (app) / on () sum(count_over_time({app!=""}[1m]))"#,
+                "{} 0.1",
+            ),
+            (
+                r#"sum by (path) (count_over_time({app="shop"} | logfmt | took > 50ms [1m]))"#,
+                r#"{path="/p0"} 4, {path="/p1"} 5"#,
+            ),
+            (r#"topk(1, sum by (host) (bytes_over_time({program=~"c.*|x"}[1m])))"#, r#"{host="db"} 4"#),
+            (r#"count(count_over_time({app="shop"} | logfmt [1m]))"#, "{} 60"),
+            (r#"max(max_over_time({app="shop"} | logfmt | unwrap duration(took) [1m]))"#, "{} 0.059"),
+            (
+                r#"quantile_over_time(0.5, {app="shop"} | regexp `(?P<n>\d+)ms` | unwrap n [4s]) by (app)"#,
+                r#"{app="shop"} 1.5"#,
+            ),
+            (r#"first_over_time({app="shop"} | regexp `(?P<n>\d+)ms` | unwrap n [4s]) by ()"#, "{} 3"),
+            (r#"absent_over_time({app="gone", host=~".+"}[1m])"#, r#"{app="gone"} 1"#),
+            (r#"absent_over_time({app="shop"}[1m]) or vector(0)"#, "{} 0"),
+            (r#"sum by (app) (rate({app="shop"} | json | __error__="" [1m]))"#, ""),
+            (
+                r#"label_replace(sum by (host) (rate({app="shop"}[1m])) > bool 0, "n", "$1", "host", `web-(\d)`)"#,
+                r#"{host="web-1", n="1"} 1"#,
+            ),
+        ] {
+            assert_eq!(evaluate(&nodes, query, end_ns).await.as_deref(), Ok(expected), "{query}");
+        }
+        let (query, end_ms) =
+            (MetricQuery::parse(r#"sum(count_over_time({app="shop"}[25s]))"#).unwrap(), end_ns / 1_000_000);
+        let matrix =
+            query.range(&nodes.store(1), &meter(), (end_ms - 70_000, end_ms + 30_000), 20_000).await.unwrap();
+        let samples = Vec::from_iter(matrix[0].1.iter().map(|it| ((it.time_ms - end_ms) / 1_000, it.value)));
+        assert_eq!(samples, [(-50, 10.0), (-30, 25.0), (-10, 25.0), (10, 15.0)]);
+        nodes.seal().await;
+    }
+}
+
+/// A line that does not parse, a lack of memory and a lost segment fail a query.
+#[tokio::test(start_paused = true)]
+async fn a_metric_query_is_never_partial() {
+    let nodes = LineNodes::new(2);
+    let end_ns = store_requests(&nodes).await;
+    let error = evaluate(&nodes, r#"rate({app="shop"} | json [1m])"#, end_ns).await.unwrap_err();
+    assert!(error.to_string().contains("JSONParserErr"), "{error}");
+    let small = MemoryMeter::new(&RequestMemory::with_capacity(1 << 20).account("test", MemoryClass::Read));
+    let (query, end_ms) = (MetricQuery::parse("rate({} | logfmt [1d])").unwrap(), end_ns / 1_000_000);
+    let error = query.range(&nodes.store(1), &small, (end_ms, end_ms + 10_000), 1).await.unwrap_err();
+    assert!(error.to_string().contains("memory"), "{error}");
+    nodes.seal().await;
+    lose_segments(&nodes, "lines").await;
+    assert!(matches!(evaluate(&nodes, "rate({}[1m])", end_ns).await, Err(QueryError::Store(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_queries_give_entries_and_streams() {
+    let nodes = LineNodes::new(3);
+    let end_ns = store_requests(&nodes).await;
+    nodes
+        .append_lines((0..3).map(|_| NewLine { raw: b"same", program: "undated", ..NewLine::default() }))
+        .await;
+    for _ in ["journal", "segment"] {
+        let query = r#"{app="shop"} | logfmt | path="/p1" | keep app"#;
+        let ages = async |range| {
+            Vec::from_iter(entries(&nodes, query, range).await.iter().map(|it| (end_ns - it.0) / SECOND_NS))
+        };
+        assert_eq!(ages(EntryRange::new(0..end_ns - SECOND_NS, Direction::Backward, 2)).await, [3, 5]);
+        let mut sparse = EntryRange::new(end_ns - 31 * SECOND_NS..end_ns, Direction::Forward, 3);
+        sparse.interval_ns = 9 * SECOND_NS as u64;
+        assert_eq!(ages(sparse).await, [31, 21, 11]);
+
+        let undated =
+            entries(&nodes, r#"{program="undated"}"#, EntryRange::new(0..i64::MAX, Direction::Forward, 9))
+                .await;
+        assert!(undated.len() == 3 && undated.is_sorted_by(|one, next| one.0 < next.0), "{undated:?}");
+        let rest = EntryRange::new(undated[1].0..i64::MAX, Direction::Forward, 9);
+        assert_eq!(entries(&nodes, "{}", rest).await, undated[1..]);
+
+        let list = async |duration| {
+            let selectors = vec![StreamSelector::parse(r#"{namespace="prod"}"#).unwrap()];
+            StreamListing::load(&nodes.store(1), &meter(), selectors, 0..i64::MAX, duration).await.unwrap()
+        };
+        let listing = list(Duration::from_secs(3_600)).await;
+        let streams = Vec::from_iter(
+            listing.streams.iter().map(|(labels, it)| (labels.get("level").unwrap(), it.entries)),
+        );
+        assert_eq!((streams, listing.is_partial), (vec![("error", 6), ("info", 54)], false));
+        assert!(list(Duration::ZERO).await.is_partial);
+        nodes.seal().await;
+    }
+}
