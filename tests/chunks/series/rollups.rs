@@ -4,8 +4,12 @@
 use super::{DAY_MS, MINUTE, START_MS, SeriesNodes};
 use crate::{SimulatedCluster, run, seeds};
 use proto::FormatLevel;
+use service_host::{DataKind, MemoryClass, RequestMemory};
 use service_promql::{Matrix, Query, WithWarnings};
-use service_series::{Labels, NAME_LABEL, Sample, Selection, Series, SeriesReader, SeriesStoreConfig};
+use service_segments::SPACE;
+use service_series::{
+    Labels, MemoryMeter, NAME_LABEL, Sample, Selection, Series, SeriesReader, SeriesStore, SeriesStoreConfig,
+};
 
 const MINUTE_MS: i64 = 60_000;
 const HOUR_MS: i64 = 60 * MINUTE_MS;
@@ -192,6 +196,71 @@ fn rollups_without_details_are_never_wrong_in_silence() {
                 data.nodes.cluster.set_format_level(FormatLevel::LATEST);
             }
         });
+    }
+}
+
+/// Long windows reach from rollups into raw samples, as those of a month do with the default retention.
+#[tokio::test(start_paused = true)]
+async fn windows_over_rollups_and_samples_are_exact() {
+    let mut nodes = SeriesNodes::new(1, SeriesStoreConfig::default());
+    let midnight_ms = (START_MS / DAY_MS - 15) * DAY_MS;
+    let sample =
+        |index: i64| Sample { time_ms: midnight_ms + index * 7_001, value: (index % 997).abs() as f64 };
+    let raw = Series {
+        labels: super::labels(0),
+        samples: (-6_000..3_000).map(sample).collect(),
+        rollups: Vec::new(),
+    };
+    nodes.append(raw.samples.iter().map(|sample| (raw.labels.clone(), *sample)).collect()).await;
+    nodes.settle(2).await;
+    assert!(nodes.select(Selection::default()).await[0].samples.len() < 3_000);
+    let (reader, start_ms) = (nodes.engine(1).reader().await.unwrap(), midnight_ms - HOUR_MS);
+    for function in ["increase", "resets", "changes", "sum_over_time", "first_over_time", "max_over_time"] {
+        let (query, end_ms) =
+            (Query::parse(&format!("{function}(load[9h])")).unwrap(), midnight_ms + 6 * HOUR_MS);
+        let found = query.range_with_warnings(&reader, start_ms, end_ms, 3 * MINUTE_MS).await.unwrap();
+        let expected =
+            query.range_over(vec![raw.clone()], reader.meter(), start_ms, end_ms, 3 * MINUTE_MS).await;
+        assert!(found.warnings.is_empty() && are_equal(&found.value, &expected.unwrap()), "{function}");
+    }
+}
+
+/// The minutes of 20 days exceed what a small node gives to a query. It joins those that the query treats alike, or takes hours.
+#[tokio::test(start_paused = true)]
+async fn a_small_node_answers_over_many_days_of_minutes() {
+    let mut nodes = SeriesNodes::new(1, SeriesStoreConfig::default());
+    let start_ms = (START_MS / DAY_MS - 40) * DAY_MS;
+    let sample = |minute: i64| {
+        (super::labels(0), Sample { time_ms: start_ms + minute * MINUTE_MS, value: minute as f64 })
+    };
+    nodes.append((1..=20 * 1440).map(sample).collect()).await;
+    nodes.settle(20).await;
+    let meter = MemoryMeter::new(&RequestMemory::with_capacity(4 << 20).account("test", MemoryClass::Read));
+    let reader = nodes.engine(1).reader().await.unwrap().with_meter(&meter);
+    for text in ["round(60 * rate(load[1h75s]))", "round(60 * deriv(load[10d]))"] {
+        let (query, end_ms) = (Query::parse(text).unwrap(), start_ms + 20 * DAY_MS);
+        let graph = query.range(&reader, start_ms + DAY_MS, end_ms, HOUR_MS).await.unwrap();
+        assert_eq!(
+            Vec::from_iter(graph[0].1.iter().map(|sample| sample.value)),
+            [1.0; 19 * 24 + 1],
+            "{text}"
+        );
+    }
+}
+
+/// A cluster whose nodes may be of the previous release must not be given rollups with details by a restore.
+#[tokio::test(start_paused = true)]
+async fn a_restore_needs_the_level_of_its_rollups() {
+    for level in [FormatLevel::CHUNKS, FormatLevel::LATEST] {
+        let data = RollupComparison::new(1, level).await;
+        data.wait_for_width(MINUTE_MS).await;
+        let mut plan = SeriesStore::data_kind().restore_plan().unwrap();
+        data.nodes
+            .cluster
+            .keys(SPACE)
+            .iter()
+            .for_each(|(key, value)| plan.collect(SPACE, true, key.as_bytes(), value));
+        assert_eq!(plan.format_level(), level);
     }
 }
 

@@ -194,7 +194,7 @@ async fn evaluate_steps(
         Ok::<_, QueryError>(found.value)
     };
     let whole_ms = from_ms + (-from_ms).rem_euclid(step_ms);
-    if step_ms % MINUTE_MS != 0 || whole_ms >= to_ms || to_ms % step_ms == 0 {
+    if step_ms % MINUTE_MS != 0 || whole_ms >= to_ms || to_ms % step_ms == 0 || query.depends_on_range() {
         return range(from_ms + (to_ms - from_ms) % step_ms, to_ms).await;
     }
     let mut found = BTreeMap::from_iter(range(whole_ms, to_ms).await?);

@@ -54,6 +54,17 @@ impl Expression {
         2 * size_of::<BinaryOperation>() + below
     }
 
+    /// Whether it has `@ start()` or `@ end()`.
+    pub(crate) fn is_anchored_to_range(&self) -> bool {
+        let at = match &self.kind {
+            ExpressionKind::Selector(selector) => selector.modifiers.at,
+            ExpressionKind::Subquery(subquery) => subquery.modifiers.at,
+            _ => None,
+        };
+        matches!(at, Some(AtModifier::QueryStart | AtModifier::QueryEnd))
+            || self.kind.children().into_iter().any(Self::is_anchored_to_range)
+    }
+
     /// The text of an expression of type string, which is always a literal.
     pub(crate) fn text(&self) -> &str {
         match &self.kind {

@@ -82,6 +82,11 @@ impl Query {
         matches!(self.expression.value_type, ValueType::Scalar | ValueType::InstantVector)
     }
 
+    /// Whether a step's value may depend on the start, the end or the step of the range, so that the range cannot be evaluated in parts.
+    pub fn depends_on_range(&self) -> bool {
+        self.parametric_text.is_some() || self.expression.is_anchored_to_range()
+    }
+
     /// The matchers, if the query is a selector without range, `offset` or `@`.
     pub fn as_selector(&self) -> Option<&[Matcher]> {
         let ExpressionKind::Selector(Selector { matchers, range_ms, modifiers, .. }) = &self.expression.kind

@@ -5,8 +5,11 @@
 //! spaced, and the result is marked as an estimate. Adjacent windows still count each sample once.
 
 use crate::warnings::{EstimateCause, EstimateCauses};
-use service_series::{DetailedRollup, DetailedSeries, LOOKBACK_MS, RollupAccuracy, Sample};
+use service_series::{DetailedRollup, DetailedSeries, LOOKBACK_MS, RollupAccuracy, Sample, in_time_order};
 use std::ops::Range;
+
+/// Near the square root of the points in a month, which makes the work for a window of that length least.
+const RUN_POINTS: usize = 256;
 
 /// The times in `(start_ms, end_ms]`.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +25,7 @@ impl Window {
 
     /// Whether it may have only some of the samples of a rollup that it overlaps.
     pub(crate) fn divides(self, rollup: &DetailedRollup) -> bool {
-        rollup.start_ms() <= self.start_ms || self.end_ms < rollup.last.time_ms
+        rollup.start_ms <= self.start_ms || self.end_ms < rollup.last.time_ms
     }
 }
 
@@ -32,6 +35,8 @@ pub(crate) struct SeriesTimeline<'a> {
     rollups: &'a [DetailedRollup],
     sample_rows: Range<usize>,
     rollup_rows: Range<usize>,
+    /// One rollup of each [`RUN_POINTS`] samples and rollups in turn; empty until a long window needs them.
+    runs: Vec<DetailedRollup>,
 }
 
 impl<'a> SeriesTimeline<'a> {
@@ -53,7 +58,7 @@ impl<'a> SeriesTimeline<'a> {
         if samples.len() > count {
             samples.sort_by_key(|sample| sample.time_ms);
         }
-        Self { samples, rollups, sample_rows: 0..0, rollup_rows: 0..0 }
+        Self { samples, rollups, sample_rows: 0..0, rollup_rows: 0..0, runs: Vec::new() }
     }
 
     /// The rows of the samples in `window`, and the rollups that may have samples in it.
@@ -70,9 +75,41 @@ impl<'a> SeriesTimeline<'a> {
             &mut self.rollup_rows,
             self.rollups,
             |it| it.last.time_ms <= start_ms,
-            |it| it.start_ms() <= end_ms,
+            |it| it.start_ms <= end_ms,
         );
         (self.sample_rows.clone(), &self.rollups[self.rollup_rows.clone()])
+    }
+
+    /// The samples in any `window`, and the parts of rollups, in time order.
+    pub(crate) fn parts(
+        &self,
+        window: Window,
+        values: PartValues,
+    ) -> impl Iterator<Item = DetailedRollup> + use<'a> {
+        let (samples, rollups) = (self.samples, self.rollups);
+        let samples = &samples[samples.partition_point(|it| it.time_ms <= window.start_ms)..];
+        let rollups = &rollups[rollups.partition_point(|it| it.last.time_ms <= window.start_ms)..];
+        let rollups = rollups.iter().take_while(move |it| it.start_ms <= window.end_ms);
+        in_time_order(
+            &samples[..samples.partition_point(|it| it.time_ms <= window.end_ms)],
+            rollups.filter_map(move |it| part_within(it, window, values)),
+        )
+    }
+
+    /// One rollup of the [parts](Self::parts) of the window that it has last advanced to. The series must have no stale markers.
+    pub(crate) fn combine(&mut self, window: Window, values: PartValues) -> Option<DetailedRollup> {
+        if self.runs.is_empty() && self.sample_rows.len() + self.rollup_rows.len() > 2 * RUN_POINTS {
+            let mut all = in_time_order(self.samples, self.rollups.iter().copied());
+            self.runs.extend(std::iter::from_fn(|| DetailedRollup::combine(all.by_ref().take(RUN_POINTS))));
+        }
+        let runs = &self.runs[self.runs.partition_point(|run| run.start_ms <= window.start_ms)..];
+        let runs = &runs[..runs.partition_point(|run| run.last.time_ms <= window.end_ms)];
+        let Some((first, last)) = runs.first().zip(runs.last()) else {
+            return DetailedRollup::combine(self.parts(window, values));
+        };
+        let before = self.parts(Window { end_ms: first.start_ms - 1, ..window }, values);
+        let after = self.parts(Window { start_ms: last.last.time_ms, ..window }, values);
+        DetailedRollup::combine(before.chain(runs.iter().copied()).chain(after))
     }
 
     /// What an instant selector gives at `time_ms`. The sample's time may be an estimate without a cause, unless `needs_time`.
@@ -129,11 +166,7 @@ pub(crate) enum PartValues {
 }
 
 /// The part of `rollup` within `window`, if its samples are evenly spaced. It keeps the extremes of the whole.
-pub(crate) fn part_within(
-    rollup: &DetailedRollup,
-    window: Window,
-    values: PartValues,
-) -> Option<DetailedRollup> {
+fn part_within(rollup: &DetailedRollup, window: Window, values: PartValues) -> Option<DetailedRollup> {
     let DetailedRollup { first, last, count, .. } = *rollup;
     let (intervals, length_ms) = (i128::from(count) - 1, i128::from(last.time_ms - first.time_ms));
     let count_until = |time_ms: i64| match time_ms {
@@ -161,6 +194,7 @@ pub(crate) fn part_within(
     let share_of = |events: u64| ((events as f64 * end).round() - (events as f64 * begin).round()) as u64;
     (part.first, part.last, part.count) = (sample(from), sample(to - 1), to - from);
     (part.changes, part.resets) = (share_of(rollup.changes), share_of(rollup.resets));
+    part.start_ms = part.first.time_ms;
     part.sum *= part.count as f64 / count as f64;
     part.reset_sum *= end - begin;
     Some(part)

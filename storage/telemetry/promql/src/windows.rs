@@ -6,17 +6,17 @@
 use crate::duration::ms_to_seconds;
 use crate::functions::{SampleFunction, SummaryFunction, TrendFunction, WindowFunction};
 use crate::statistics::{CompensatedSum, RunningMean, quantile, variance};
-use crate::timeline::{PartValues, SeriesTimeline, Window, part_within};
+use crate::timeline::{PartValues, SeriesTimeline, Window};
 use crate::warnings::{EstimateCause, EstimateCauses};
-use service_series::{DetailedRollup, DetailedSeries, Sample, WindowUse, in_time_order};
+use service_series::{DetailedRollup, DetailedSeries, Sample, WindowUse};
 use std::ops::Range;
 
 /// Applies a function to the windows of one series, which must never move back.
 pub(crate) struct WindowReducer<'a> {
     function: WindowFunction,
     timeline: SeriesTimeline<'a>,
-    /// The rows of the samples that are less than the one before. They are found once, so that a rate costs the same for every length
-    /// of window. Empty for functions of gauges.
+    /// The rows of the samples that are less than the one before. They are found once, so that a rate of raw samples costs the same for every
+    /// length of window. Empty for functions of gauges.
     reset_rows: Vec<usize>,
     /// Reused by the functions that reorder values.
     scratch: Vec<f64>,
@@ -61,22 +61,33 @@ impl<'a> WindowReducer<'a> {
         if rollups.is_empty() {
             return self.reduce_samples(samples, &rows, window, time_ms, parameter);
         }
-        let usage = self.function.window_use();
-        for rollup in rollups {
-            self.causes.insert_accuracy(rollup, usage != WindowUse::Totals);
-            if window.divides(rollup) && usage != WindowUse::EachSample {
-                self.causes.insert_division(rollup);
-            }
-        }
-        let is_trend = matches!(self.function, WindowFunction::Trend(_));
+        let (usage, is_trend) =
+            (self.function.window_use(), matches!(self.function, WindowFunction::Trend(_)));
         let values = if is_trend { PartValues::Interpolated } else { PartValues::Held };
-        let parts = in_time_order(samples, rollups.iter().filter_map(|it| part_within(it, window, values)));
         if usage != WindowUse::EachSample {
-            return reduce_rollup(self.function, &DetailedRollup::combine(parts)?, window);
+            let edges = [&rollups[0], &rollups[rollups.len() - 1]];
+            edges
+                .into_iter()
+                .filter(|edge| window.divides(edge))
+                .for_each(|edge| self.causes.insert_division(edge));
+            let all = self.timeline.combine(window, values);
+            for rollup in edges.into_iter().chain(&all) {
+                self.causes.insert_accuracy(rollup, usage == WindowUse::Details);
+            }
+            let all = all?;
+            // Samples give a mean even if their sum overflows.
+            if self.function == WindowFunction::Summary(SummaryFunction::Avg)
+                && all.sum.is_infinite()
+                && all.min.is_finite()
+                && all.max.is_finite()
+            {
+                self.causes.insert(EstimateCause::NeedsSamples);
+            }
+            return reduce_rollup(self.function, &all, window);
         }
         self.causes.insert(EstimateCause::NeedsSamples);
         let (mut known, mut last_part) = (Vec::new(), None);
-        for part in parts {
+        for part in self.timeline.parts(window, values) {
             // A trend needs two samples of a lone rollup. For statistics, neighbours from both sides of each edge would only count double.
             known.extend([part.first, part.last].into_iter().skip(usize::from(!is_trend || part.count == 1)));
             last_part = Some(part);

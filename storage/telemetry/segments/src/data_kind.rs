@@ -8,7 +8,7 @@ use crate::store::SegmentStore;
 use chunks::Blob;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
-use proto::Error;
+use proto::{Error, FormatLevel};
 use service_host::{CentralKey, DamagedKey, DataKind, DataSpace, Host, RestorePlan};
 use std::ops::RangeInclusive;
 
@@ -22,6 +22,7 @@ pub struct SegmentData {
     root: String,
     manifest_prefix: String,
     describe_summary: SummaryDescriber,
+    summary_level: fn(&[u8]) -> FormatLevel,
     spaces: Vec<DataSpace>,
 }
 
@@ -30,7 +31,21 @@ impl SegmentData {
     pub fn new(name: &'static str, describe_summary: SummaryDescriber) -> Self {
         let spaces = vec![DataSpace::new(SPACE).naming_blobs()];
         let keys = StoreKeys::new(name);
-        Self { name, manifest_prefix: keys.segments(), root: keys.root, describe_summary, spaces }
+        let summary_level = |_: &[u8]| FormatLevel::CHUNKS;
+        Self {
+            name,
+            manifest_prefix: keys.segments(),
+            root: keys.root,
+            describe_summary,
+            summary_level,
+            spaces,
+        }
+    }
+
+    /// Sets how a segment's summary shows the level that a cluster needs to restore it.
+    #[must_use]
+    pub fn with_summary_level(self, summary_level: fn(&[u8]) -> FormatLevel) -> Self {
+        Self { summary_level, ..self }
     }
 
     /// Adds a space that the store's service keeps other keys in.
@@ -78,7 +93,7 @@ impl DataKind for SegmentData {
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
-        Some(Box::new(StoreRestorePlan::new(self.name)))
+        Some(Box::new(StoreRestorePlan::new(self.name, self.summary_level)))
     }
 
     /// A manifest never changes, so it is unchanged as long as it exists.

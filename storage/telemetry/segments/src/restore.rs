@@ -18,7 +18,7 @@ use chunks::BlobId;
 use client::{Client, Consistency, Transaction};
 use futures_util::future::BoxFuture;
 use progress::RestoreProgress;
-use proto::{Code, Error, IntoError};
+use proto::{Code, Error, FormatLevel, IntoError};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use service_host::{RestoreGap, RestorePlan, RestorePreview, RestoreTarget};
@@ -228,11 +228,14 @@ impl StoreBackup {
 }
 
 /// Restores one store, unless that would repeat data of the cluster.
-pub(crate) struct StoreRestorePlan(StoreBackup);
+pub(crate) struct StoreRestorePlan {
+    backup: StoreBackup,
+    summary_level: fn(&[u8]) -> FormatLevel,
+}
 
 impl StoreRestorePlan {
-    pub(crate) fn new(name: &'static str) -> Self {
-        Self(StoreBackup::new(name))
+    pub(crate) fn new(name: &'static str, summary_level: fn(&[u8]) -> FormatLevel) -> Self {
+        Self { backup: StoreBackup::new(name), summary_level }
     }
 }
 
@@ -247,13 +250,20 @@ impl RestorePlan for StoreRestorePlan {
 
     fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
         if is_restored && self.covers(space) {
-            self.0.add(key, value);
+            self.backup.add(key, value);
         }
+    }
+
+    /// A manifest that is unreadable fails the restore when its blob is looked up.
+    fn format_level(&self) -> FormatLevel {
+        let manifests = self.backup.records_with_prefix(self.backup.keys.segments());
+        let segments = manifests.filter_map(|(key, value)| Segment::decode(key, value).ok());
+        segments.map(|segment| (self.summary_level)(&segment.summary)).max().unwrap_or(FormatLevel::FIRST)
     }
 
     fn prepare<'a>(&'a mut self, client: &'a Client) -> BoxFuture<'a, Result<RestorePreview, Error>> {
         Box::pin(async move {
-            let (backup, mut preview) = (&mut self.0, RestorePreview::default());
+            let (backup, mut preview) = (&mut self.backup, RestorePreview::default());
             if backup.is_empty() {
                 return Ok(preview);
             }
@@ -273,7 +283,7 @@ impl RestorePlan for StoreRestorePlan {
     }
 
     fn merge<'a>(&'a self, target: &'a RestoreTarget) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.0.restore_into(target, rand::make_rng::<StdRng>().random()))
+        Box::pin(self.backup.restore_into(target, rand::make_rng::<StdRng>().random()))
     }
 }
 

@@ -95,7 +95,7 @@ impl BlockBuilder {
         let BlockSummary { format, resolution, .. } = self.summary;
         let roll_up = |series: &mut DetailedSeries, width_ms| match format {
             BlockFormat::Groups => series.roll_up_whole_buckets(width_ms),
-            BlockFormat::DetailedRollups => series.roll_up(width_ms, |_| true),
+            BlockFormat::DetailedRollups => series.roll_up(width_ms),
         };
         let encode = |series: &DetailedSeries, page: &mut Vec<u8>| match (resolution, format) {
             (Resolution::Raw, _) => encode_samples(&series.samples, page),

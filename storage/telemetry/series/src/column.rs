@@ -21,6 +21,7 @@ type RollupField<T> = fn(&mut DetailedRollup) -> &mut T;
 
 const TOTAL_FLOATS: [RollupField<f64>; 4] =
     [|it| &mut it.sum, |it| &mut it.min, |it| &mut it.max, |it| &mut it.last.value];
+const DETAIL_TIMES: [RollupField<i64>; 2] = [|it| &mut it.start_ms, |it| &mut it.first.time_ms];
 const DETAIL_COUNTS: [RollupField<u64>; 2] = [|it| &mut it.changes, |it| &mut it.resets];
 const DETAIL_FLOATS: [RollupField<f64>; 2] = [|it| &mut it.first.value, |it| &mut it.reset_sum];
 
@@ -42,12 +43,17 @@ pub(crate) fn encode_totals(rollups: &[DetailedRollup], out: &mut Vec<u8>) {
     }
 }
 
-/// The totals; the columns of lengths in ms, accuracies, changes, resets, first values and sums of resets; and the number and the
+/// The totals; the columns of how long before its last sample each rollup starts and has its first sample, of accuracies,
+/// changes, resets, first values and sums of resets; and the number and the
 /// times of the stale markers, which must be the only samples. Most of these repeat a constant or another column, and so compress well.
 pub(crate) fn encode_detailed(DetailedSeries { samples, rollups, .. }: &DetailedSeries, out: &mut Vec<u8>) {
     assert!(samples.iter().all(Sample::is_stale), "a block of rollups holds no values as samples");
     encode_totals(rollups, out);
-    encode_integers(&Vec::from_iter(rollups.iter().map(|it| it.last.time_ms - it.first.time_ms)), out);
+    for field in DETAIL_TIMES {
+        let lengths_ms =
+            rollups.iter().zip(column_of(rollups, field)).map(|(it, time_ms)| it.last.time_ms - time_ms);
+        encode_integers(&Vec::from_iter(lengths_ms), out);
+    }
     encode_integers(&Vec::from_iter(rollups.iter().map(|it| it.accuracy as i64)), out);
     for field in DETAIL_COUNTS {
         encode_integers(&Vec::from_iter(column_of(rollups, field).map(u64::cast_signed)), out);
@@ -104,7 +110,7 @@ impl ColumnDecoder {
         rollups: &mut Vec<DetailedRollup>,
     ) -> Option<()> {
         let added = self.take_totals(&mut bytes, width_ms, rollups)?;
-        added.iter_mut().for_each(|it| (it.first, it.accuracy) = (it.last, RollupAccuracy::TotalsOnly));
+        added.iter_mut().for_each(DetailedRollup::forget_details);
         estimate_details(added);
         Some(())
     }
@@ -117,9 +123,11 @@ impl ColumnDecoder {
     ) -> Option<()> {
         let (added, bytes) = (self.take_totals(&mut bytes, width_ms, &mut series.rollups)?, &mut bytes);
         let count = added.len();
-        for (rollup, length_ms) in added.iter_mut().zip(decode_integers(bytes, count, &mut self.words)?) {
-            let length_ms = Some(*length_ms).filter(|length_ms| (0..HOUR_MS).contains(length_ms))?;
-            rollup.first.time_ms = rollup.last.time_ms.checked_sub(length_ms)?;
+        for field in DETAIL_TIMES {
+            for (rollup, length_ms) in added.iter_mut().zip(decode_integers(bytes, count, &mut self.words)?) {
+                let length_ms = Some(*length_ms).filter(|length_ms| (0..HOUR_MS).contains(length_ms))?;
+                *field(rollup) = rollup.last.time_ms.checked_sub(length_ms)?;
+            }
         }
         for (rollup, index) in added.iter_mut().zip(decode_integers(bytes, count, &mut self.words)?) {
             rollup.accuracy = *ACCURACIES.get(usize::try_from(*index).ok()?)?;
@@ -268,13 +276,12 @@ mod tests {
             [(10, 3.0), (20, 1.0), (30, 1.5), (70, 2.0)].map(|(time_ms, value)| Sample { time_ms, value }),
         );
         raw.samples.push(Sample::stale(80));
-        let (mut rolled, mut bytes, mut decoded) =
-            (raw.roll_up(60, |_| true), Vec::new(), DetailedSeries::default());
+        let (mut rolled, mut bytes, mut decoded) = (raw.roll_up(60), Vec::new(), DetailedSeries::default());
         rolled.rollups[1].accuracy = RollupAccuracy::LateSamples;
         encode_detailed(&rolled, &mut bytes);
         let totals = [2, 0, 60, 80, 0, 6, 3, 1, 0, 110, 69, 0, 0, 0, 2, 2, 0, 0, 0, 6, 1, 0, 1, 0, 30, 10, 0];
         let details = [0, 40, 39, 0, 0, 4, 0, 4, 3, 0, 2, 1, 0, 0, 6, 1, 0, 0, 0, 6, 5, 0, 1, 0, 160, 1, 0];
-        assert_eq!(bytes, [totals, details].concat());
+        assert_eq!(bytes, [&totals[..], &[0, 40, 39], &details].concat());
         ColumnDecoder::default().decode_detailed(&bytes, 60, &mut decoded).unwrap();
         assert_eq!((&decoded.rollups, decoded.samples[0].time_ms), (&rolled.rollups, 80));
         for length in 0..bytes.len() {

@@ -7,13 +7,12 @@ use crate::block::{Block, GroupIndex, decode_directory, groups_with_prefix};
 use crate::detailed_series::DetailedSeries;
 use crate::matcher::{Matcher, all_match, key_prefix};
 use crate::merge::merge;
-use crate::sealing::seal;
+use crate::sealing::seal_oldest;
 use proto::{Code, Error};
 use service_segments::{SegmentChange, SegmentStore, run_blocking};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// How often in a row the maintainer may be faster at a seal, or at the blocks of one day.
 const ATTEMPTS_MAX: usize = 16;
@@ -107,24 +106,22 @@ impl SeriesDeletion {
             series.samples.retain(|sample| !self.times.contains(&sample.time_ms));
             series
                 .rollups
-                .retain(|it| it.last.time_ms < *self.times.start() || *self.times.end() < it.start_ms());
+                .retain(|it| it.last.time_ms < *self.times.start() || *self.times.end() < it.start_ms);
         }
     }
 }
 
-/// Returns once all that was acknowledged before this call is in blocks.
+/// Returns once all that was acknowledged before this call is in blocks. It counts entries, because a restore changes their sequences.
 async fn seal_journal(segments: &SegmentStore) -> Result<(), Error> {
-    let mut snapshot = segments.snapshot().await?;
-    let (end, mut failures) = (snapshot.next_sequence, 0);
-    while let Some(first) = snapshot.entries.first().map(|entry| entry.sequence).filter(|first| *first < end)
-    {
-        seal(segments, Duration::ZERO, snapshot).await?;
-        snapshot = segments.snapshot().await?;
-        failures = if snapshot.entries.first().is_some_and(|entry| entry.sequence == first) {
-            failures + 1
-        } else {
-            0
-        };
+    let (mut unsealed, mut failures) = (usize::MAX, 0);
+    while unsealed > 0 {
+        let snapshot = segments.snapshot().await?;
+        if snapshot.entries.is_empty() {
+            break;
+        }
+        let sealed = seal_oldest(segments, &snapshot).await?;
+        unsealed = unsealed.min(snapshot.entries.len()).saturating_sub(sealed);
+        failures = if sealed == 0 { failures + 1 } else { 0 };
         if failures == ATTEMPTS_MAX {
             return Err(overtaken());
         }

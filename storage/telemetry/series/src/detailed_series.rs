@@ -1,8 +1,8 @@
 //! A series as the store keeps it, and how its samples become rollups.
 
 use crate::labels::Labels;
-use crate::rollup::{DetailedRollup, RollupAccuracy, RollupBuilder, estimate_details};
-use crate::sample::{LOOKBACK_MS, Sample, Series, bucket_of};
+use crate::rollup::{DetailedRollup, RollupBuilder, estimate_details};
+use crate::sample::{HOUR_MS, LOOKBACK_MS, Sample, Series, bucket_of};
 
 /// The data of a series. No sample or rollup lies within another rollup, and stale markers are always samples.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -48,46 +48,53 @@ impl DetailedSeries {
                 is_duplicate
             });
         }
-        let are_disjoint = self.rollups.is_sorted_by(|a, b| a.last.time_ms < b.start_ms());
+        let are_disjoint = self.rollups.is_sorted_by(|a, b| a.last.time_ms < b.start_ms);
         if !are_disjoint {
-            self.rollups.sort_by_key(DetailedRollup::start_ms);
+            self.rollups.sort_by_key(|rollup| rollup.start_ms);
         }
         if !are_disjoint || self.rollups.iter().any(|rollup| self.has_sample_within(rollup)) {
-            *self = self.regroup(|_, _| false, |_| 0);
+            *self = self.regroup(|_, _| false, 0);
         }
+    }
+
+    /// Whether [`normalize`](Self::normalize) may have to copy it.
+    pub(crate) fn has_late_data(&self) -> bool {
+        let Some(last) = self.rollups.last() else { return false };
+        !self.rollups.is_sorted_by(|a, b| a.last.time_ms < b.start_ms)
+            || self.samples.iter().any(|sample| sample.time_ms <= last.last.time_ms && !sample.is_stale())
     }
 
     fn has_sample_within(&self, rollup: &DetailedRollup) -> bool {
         let is_reached = |sample: &Sample| sample.time_ms <= rollup.last.time_ms;
-        let next = || self.samples.partition_point(|sample| sample.time_ms < rollup.start_ms());
+        let next = || self.samples.partition_point(|sample| sample.time_ms < rollup.start_ms);
         self.samples.first().is_some_and(is_reached) && self.samples.get(next()).is_some_and(is_reached)
     }
 
-    /// Rolls a normalized series up, in the buckets for whose number `is_chosen` holds. `width_ms` is a multiple of its rollups' widths.
-    ///
-    /// A stale marker or a gap that a selector would see ends a rollup early, so that a rollup never outlives its series.
-    pub(crate) fn roll_up(&self, width_ms: i64, is_chosen: impl Fn(i64) -> bool) -> Self {
-        let bucket = |part: &DetailedRollup| bucket_of(part.last.time_ms, width_ms);
-        let continues = |rollup: &DetailedRollup, next: &DetailedRollup| {
-            let is_gap = next.first.time_ms.saturating_sub(rollup.last.time_ms) > LOOKBACK_MS
-                && rollup.accuracy.max(next.accuracy) == RollupAccuracy::Exact;
-            next.count > 0 && !is_gap && bucket(rollup) == bucket(next) && is_chosen(bucket(next))
-        };
-        self.regroup(continues, |rollup| if is_chosen(bucket(rollup)) { width_ms } else { 0 })
+    /// Rolls a normalized series up. `width_ms` is a multiple of its rollups' widths.
+    pub(crate) fn roll_up(&self, width_ms: i64) -> Self {
+        self.regroup(|rollup, next| continues(rollup, next, width_ms), width_ms)
+    }
+
+    /// Joins the rollups of an hour wherever `may_join` holds for the first and the last time of the result. They keep their width.
+    pub(crate) fn join_rollups(&self, may_join: impl Fn(i64, i64) -> bool) -> Self {
+        self.regroup(
+            |rollup, next| continues(rollup, next, HOUR_MS) && may_join(rollup.start_ms, next.last.time_ms),
+            0,
+        )
     }
 
     /// As blocks before format level 4 have it: one rollup for each bucket, and no stale markers.
     pub(crate) fn roll_up_whole_buckets(&mut self, width_ms: i64) -> Self {
         self.samples.retain(|sample| !sample.is_stale());
         let bucket = |part: &DetailedRollup| bucket_of(part.last.time_ms, width_ms);
-        self.regroup(|rollup, next| bucket(rollup) == bucket(next), |_| width_ms)
+        self.regroup(|rollup, next| bucket(rollup) == bucket(next), width_ms)
     }
 
     /// Joins each sample or rollup to the one before if it overlaps or `continues` it. What is left without a width is a sample.
     fn regroup(
         &self,
         continues: impl Fn(&DetailedRollup, &DetailedRollup) -> bool,
-        width_ms_min: impl Fn(&DetailedRollup) -> i64,
+        width_ms_min: i64,
     ) -> Self {
         let (mut result, mut parts) = (
             Self::new(self.labels.clone()),
@@ -102,7 +109,7 @@ impl DetailedSeries {
                 builder.add(&next);
             }
             let mut rollup = builder.finish();
-            rollup.width_ms = rollup.width_ms.max(width_ms_min(&rollup));
+            rollup.width_ms = rollup.width_ms.max(width_ms_min);
             match rollup.count == 0 || rollup.width_ms == 0 {
                 true => result.samples.push(rollup.last),
                 false => result.rollups.push(rollup),
@@ -110,6 +117,13 @@ impl DetailedSeries {
         }
         result
     }
+}
+
+/// A stale marker or a gap that a selector would see ends a rollup early, so that a rollup never outlives its series.
+fn continues(rollup: &DetailedRollup, next: &DetailedRollup, width_ms: i64) -> bool {
+    next.count > 0
+        && next.start_ms.saturating_sub(rollup.last.time_ms) <= LOOKBACK_MS
+        && bucket_of(rollup.last.time_ms, width_ms) == bucket_of(next.last.time_ms, width_ms)
 }
 
 /// The details of its rollups are estimated.
@@ -129,7 +143,7 @@ pub fn in_time_order(
 ) -> impl Iterator<Item = DetailedRollup> {
     let (mut samples, mut rollups) = (samples.iter().peekable(), rollups.peekable());
     std::iter::from_fn(move || {
-        let rollup_ms = rollups.peek().map(DetailedRollup::start_ms);
+        let rollup_ms = rollups.peek().map(|rollup| rollup.start_ms);
         let sample = samples.next_if(|sample| rollup_ms.is_none_or(|rollup_ms| sample.time_ms < rollup_ms));
         sample.map(|sample| DetailedRollup::from(*sample)).or_else(|| rollups.next())
     })
@@ -138,7 +152,8 @@ pub fn in_time_order(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::{HOUR_MS, MINUTE_MS, Rollup};
+    use crate::rollup::RollupAccuracy;
+    use crate::sample::{MINUTE_MS, Rollup};
 
     const STALE: f64 = f64::from_bits(crate::sample::STALE_MARKER_BITS);
 
@@ -177,10 +192,10 @@ mod tests {
     #[test]
     fn stale_markers_and_gaps_end_a_rollup() {
         let raw = series(&[(1, 1.0), (2, 1.0), (3, STALE), (4, 2.0), (300_004, 1.0), (600_005, 1.0)]);
-        let hours = raw.roll_up(HOUR_MS, |_| true);
+        let hours = raw.roll_up(HOUR_MS);
         assert_eq!(spans(&hours), [(1, 2, 2), (3, 3, 0), (4, 300_004, 2), (600_005, 600_005, 1)]);
-        assert_eq!(hours.roll_up(HOUR_MS, |_| true).rollups, hours.rollups);
-        assert_eq!(raw.roll_up(MINUTE_MS, |_| true).roll_up(HOUR_MS, |_| true).rollups, hours.rollups);
+        assert_eq!(hours.roll_up(HOUR_MS).rollups, hours.rollups);
+        assert_eq!(raw.roll_up(MINUTE_MS).roll_up(HOUR_MS).rollups, hours.rollups);
     }
 
     /// Only a sample within a rollup costs accuracy, and it does not become the last.
@@ -189,10 +204,10 @@ mod tests {
         for (late_ms, last, accuracy) in
             [(6, 2.0, RollupAccuracy::LateSamples), (70_001, 9.0, RollupAccuracy::Exact)]
         {
-            let mut rolled = series(&[(5, 1.0), (70_000, 2.0)]).roll_up(HOUR_MS, |_| true);
+            let mut rolled = series(&[(5, 1.0), (70_000, 2.0)]).roll_up(HOUR_MS);
             rolled.samples.push(Sample { time_ms: late_ms, value: 9.0 });
             rolled.normalize();
-            let [hour] = rolled.roll_up(HOUR_MS, |_| true).rollups[..] else { panic!() };
+            let [hour] = rolled.roll_up(HOUR_MS).rollups[..] else { panic!() };
             assert_eq!(
                 (hour.count, hour.sum, hour.max, hour.last.value, hour.accuracy),
                 (3, 12.0, 9.0, last, accuracy)

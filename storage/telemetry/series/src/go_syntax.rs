@@ -12,6 +12,7 @@ const REPEAT_MAX: u32 = 1_000;
 /// The `regex` crate refuses deeper patterns anyway.
 const DEPTH_MAX: usize = 250;
 
+const POSIX_NAME_BYTES_MAX: usize = 32;
 const POSIX_CLASSES: [&str; 14] = [
     "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct", "space",
     "upper", "word", "xdigit",
@@ -160,7 +161,7 @@ impl Translator<'_> {
         if self.rest.is_empty() {
             return Err("unclosed character class".to_owned());
         }
-        if let Some((name, rest)) = self.rest.strip_prefix("[:").and_then(|rest| rest.split_once(":]")) {
+        if let Some((name, rest)) = split_posix_class(self.rest) {
             if !POSIX_CLASSES.contains(&name.strip_prefix('^').unwrap_or(name)) {
                 return Err("unknown name of a class between [: and :]".to_owned());
             }
@@ -266,6 +267,13 @@ impl Translator<'_> {
     fn accept(&mut self, text: &str) -> bool {
         self.rest.strip_prefix(text).map(|rest| self.rest = rest).is_some()
     }
+}
+
+/// The name of the `[:name:]` that `text` starts with, and the rest. A longer search would make brackets full of `[:` quadratic.
+fn split_posix_class(text: &str) -> Option<(&str, &str)> {
+    let text = text.strip_prefix("[:")?;
+    let length = text.as_bytes().windows(2).take(POSIX_NAME_BYTES_MAX).position(|pair| pair == b":]")?;
+    Some((&text[..length], &text[length + 2..]))
 }
 
 /// The length, and the least and greatest count, of the `{n}`, `{n,}` or `{n,m}` that `text` starts with. `{n,}` counts as `{n}`.

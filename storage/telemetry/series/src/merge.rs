@@ -18,6 +18,9 @@ use tokio::time::timeout;
 /// What a point of the current series takes while it is decoded, sorted and encoded.
 const POINT_BYTES: usize = 64;
 
+/// The same for a rollup. A series has about 1,440 a day, so these do not limit which blocks are merged.
+const ROLLUP_BYTES: usize = 512;
+
 /// The most points of one series that a merge holds on a large node.
 const SERIES_POINTS_MAX: usize = 4 << 20;
 
@@ -70,7 +73,9 @@ pub(crate) fn blocks_max(segments: &SegmentStore) -> usize {
 fn merge_bytes(blocks: &[Block]) -> usize {
     let of_block = |block: &Block| {
         let group_bytes = GROUP_BYTES + GROUP_BYTES.min(block.segment.blob.length as usize);
-        group_bytes + block.summary.series_points_max as usize * POINT_BYTES
+        group_bytes
+            + block.summary.series_points_max as usize
+                * if block.is_raw() { POINT_BYTES } else { ROLLUP_BYTES }
     };
     blocks.iter().map(of_block).sum::<usize>() + 2 * GROUP_BYTES + CHUNK_BYTES
 }

@@ -1,6 +1,6 @@
 //! The times that a query looks at. A reader skips what lies between them, and takes hours only where minutes would give the same.
 
-use crate::sample::HOUR_MS;
+use crate::sample::{HOUR_MS, MINUTE_MS};
 
 /// What a query takes from each of its windows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +66,28 @@ impl ReadWindows {
         }
     }
 
+    /// Whether the query treats the samples from `first_ms` to `last_ms` alike, so that one rollup of them would do.
+    pub(crate) fn treats_alike(&self, first_ms: i64, last_ms: i64) -> bool {
+        let has_no_edge =
+            |edge_ms| self.count_before(edge_ms, first_ms) == self.count_before(edge_ms, last_ms);
+        match self.usage {
+            WindowUse::EachSample => false,
+            WindowUse::LastSample => has_no_edge(self.first_end_ms),
+            WindowUse::Totals | WindowUse::Details => {
+                has_no_edge(self.first_end_ms) && has_no_edge(self.first_end_ms - self.length_ms)
+            }
+        }
+    }
+
+    /// Whether the query would hold more than `minutes_max` minutes of a series for windows of an hour or more. Its result over rollups
+    /// is an estimate in any case, and one from hours is better than none.
+    pub(crate) fn needs_too_many_minutes(&self, minutes_max: usize) -> bool {
+        let covered_ms = self.length_ms + (self.count - 1) * self.step_ms.min(self.length_ms);
+        self.usage == WindowUse::EachSample
+            && self.length_ms >= HOUR_MS
+            && covered_ms / MINUTE_MS > minutes_max as i64
+    }
+
     /// How many of the edges that begin at `first_edge_ms` lie before `time_ms`.
     #[inline]
     fn count_before(&self, first_edge_ms: i64, time_ms: i64) -> i64 {
@@ -79,7 +101,7 @@ impl ReadWindows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::{DAY_MS, MINUTE_MS};
+    use crate::sample::DAY_MS;
 
     #[test]
     fn exactly_the_times_within_windows_overlap() {

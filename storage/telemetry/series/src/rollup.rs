@@ -1,7 +1,7 @@
 //! Rollups as the store keeps them: with the first sample, and with what the value did between that and the last.
 //!
 //! Those details make `rate`, `resets` and `changes` exact over whole rollups. Blocks from before format level 4 lack them, so
-//! [`estimate_details`] guesses them from the totals, and says so in the rollup's [`RollupAccuracy`].
+//! `estimate_details` guesses them from the totals, and says so in the rollup's [`RollupAccuracy`].
 
 use crate::sample::{Rollup, Sample, bucket_of};
 
@@ -24,6 +24,8 @@ pub enum RollupAccuracy {
 pub struct DetailedRollup {
     /// The length of the bucket; 0 for a single sample that is not rolled up.
     pub width_ms: i64,
+    /// The earliest time that its first sample can have. It is that sample's time unless that is an estimate.
+    pub start_ms: i64,
     /// The first sample.
     pub first: Sample,
     /// The last sample.
@@ -47,20 +49,18 @@ pub struct DetailedRollup {
 }
 
 impl DetailedRollup {
-    /// The earliest time that its first sample can have.
-    pub fn start_ms(&self) -> i64 {
-        match self.accuracy {
-            RollupAccuracy::TotalsOnly => self.bucket_start_ms() + 1,
-            RollupAccuracy::Exact | RollupAccuracy::LateSamples => self.first.time_ms,
-        }
-    }
-
     /// One rollup of all `parts`, which are ordered by [`start_ms`](Self::start_ms); `None` if there are none.
     pub fn combine(parts: impl IntoIterator<Item = Self>) -> Option<Self> {
         let mut parts = parts.into_iter();
         let mut builder = RollupBuilder::new(parts.next()?);
         parts.for_each(|part| builder.add(&part));
         Some(builder.finish())
+    }
+
+    /// Marks the rollup as one of which only the totals are known. It then needs [`estimate_details`].
+    pub(crate) fn forget_details(&mut self) {
+        (self.start_ms, self.first, self.accuracy) =
+            (self.bucket_start_ms() + 1, self.last, RollupAccuracy::TotalsOnly);
     }
 
     fn bucket_start_ms(&self) -> i64 {
@@ -77,15 +77,26 @@ impl From<Sample> for DetailedRollup {
     #[inline]
     fn from(sample: Sample) -> Self {
         let (count, value) = (u64::from(!sample.is_stale()), sample.value);
-        Self { first: sample, last: sample, count, sum: value, min: value, max: value, ..Self::default() }
+        Self {
+            start_ms: sample.time_ms,
+            first: sample,
+            last: sample,
+            count,
+            sum: value,
+            min: value,
+            max: value,
+            ..Self::default()
+        }
     }
 }
 
-/// The result needs [`estimate_details`].
+/// The result has no details.
 impl From<Rollup> for DetailedRollup {
     fn from(Rollup { last_ms, width_ms, count, sum, min, max, last }: Rollup) -> Self {
-        let (last, accuracy) = (Sample { time_ms: last_ms, value: last }, RollupAccuracy::TotalsOnly);
-        Self { width_ms, first: last, last, count, sum, min, max, accuracy, ..Self::default() }
+        let last = Sample { time_ms: last_ms, value: last };
+        let mut rollup = Self { width_ms, last, count, sum, min, max, ..Self::default() };
+        rollup.forget_details();
+        rollup
     }
 }
 
@@ -109,7 +120,7 @@ impl RollupBuilder {
     }
 
     pub(crate) fn overlaps(&self, next: &DetailedRollup) -> bool {
-        next.start_ms() <= self.rollup.last.time_ms
+        next.start_ms <= self.rollup.last.time_ms
     }
 
     #[inline]
@@ -132,6 +143,7 @@ impl RollupBuilder {
         self.lost_bits += (larger - sum) + smaller;
         *all = DetailedRollup {
             width_ms: all.width_ms.max(next.width_ms),
+            start_ms: all.start_ms,
             first: if next.first.time_ms < all.first.time_ms { next.first } else { all.first },
             last: if next.last.time_ms >= all.last.time_ms { next.last } else { all.last },
             count: all.count + next.count,
@@ -206,7 +218,7 @@ fn estimate_first_ms(
         (None, None) => (last_ms - rollup.bucket_start_ms(), rollup.count),
     };
     let span_ms = length_ms as f64 / count as f64 * (rollup.count - 1) as f64;
-    last_ms.saturating_sub(span_ms.round() as i64).max(rollup.start_ms())
+    last_ms.saturating_sub(span_ms.round() as i64).max(rollup.start_ms)
 }
 
 #[cfg(test)]
@@ -236,9 +248,6 @@ mod tests {
         let mut rollups = [totals(50_000, 2, [1.0, 2.0, 2.0]), totals(110_000, 4, [0.0, 3.0, 3.0])];
         estimate_details(&mut rollups);
         assert_eq!(rollups.map(|it| (it.first.time_ms, it.first.value)), [(35_000, 1.0), (65_000, 2.75)]);
-        assert_eq!(
-            rollups.map(|it| (it.start_ms(), it.resets, it.reset_sum)),
-            [(1, 0, 0.0), (60_001, 1, 2.0)]
-        );
+        assert_eq!(rollups.map(|it| (it.start_ms, it.resets, it.reset_sum)), [(1, 0, 0.0), (60_001, 1, 2.0)]);
     }
 }

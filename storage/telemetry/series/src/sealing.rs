@@ -26,12 +26,17 @@ const BLOCKS_PER_COMMIT: usize = 20;
 
 /// Seals if the entries are large or older than `age`, and returns whether it did.
 pub(crate) async fn seal(segments: &SegmentStore, age: Duration, snapshot: Snapshot) -> Result<bool, Error> {
-    let (due_bytes, bytes_max) =
-        (segments.memory().cache_bytes(SEAL_BYTES), head_bytes_max(segments.memory()));
+    let due_bytes = segments.memory().cache_bytes(SEAL_BYTES);
     if snapshot.entries.is_empty() || !snapshot.is_seal_due(due_bytes, age, segments.now_ms().await?) {
         return Ok(false);
     }
-    let entries = snapshot.sealable(SEAL_BYTES_MAX).to_vec();
+    Ok(seal_oldest(segments, &snapshot).await? > 0)
+}
+
+/// Seals the first entries of a snapshot that has some, and returns how many; 0 if somebody else was faster.
+pub(crate) async fn seal_oldest(segments: &SegmentStore, snapshot: &Snapshot) -> Result<usize, Error> {
+    let (entries, bytes_max) =
+        (snapshot.sealable(SEAL_BYTES_MAX).to_vec(), head_bytes_max(segments.memory()));
     let build = move || {
         let mut head = UnsealedSeries::default();
         head.add_entries(&entries, bytes_max)?;
@@ -42,12 +47,14 @@ pub(crate) async fn seal(segments: &SegmentStore, age: Duration, snapshot: Snaps
     while blocks.len() > BLOCKS_PER_COMMIT {
         // If the seal then fails, the next one repeats these samples, and a merge removes the copies.
         let added = write_blocks(segments, blocks.split_off(blocks.len() - BLOCKS_PER_COMMIT)).await?;
-        if !segments.commit_before_seal(&snapshot, added).await? {
-            return Ok(false);
+        if !segments.commit_before_seal(snapshot, added).await? {
+            return Ok(0);
         }
     }
     let added = write_blocks(segments, blocks).await?;
-    segments.commit(&snapshot, SegmentChange { added, removed: Vec::new(), sealed_entries }).await
+    let held =
+        segments.commit(snapshot, SegmentChange { added, removed: Vec::new(), sealed_entries }).await?;
+    Ok(if held { sealed_entries } else { 0 })
 }
 
 /// All at once: a backfill has a small block for each of its days.

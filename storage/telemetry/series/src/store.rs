@@ -1,7 +1,7 @@
 //! The interface of the store.
 
 use crate::batch::{PayloadEncoder, SampleBatch, check_key};
-use crate::block::BlockSummary;
+use crate::block::{BlockFormat, BlockSummary};
 use crate::compaction::compact;
 use crate::config::SeriesStoreConfig;
 use crate::deletion::SeriesDeletion;
@@ -14,7 +14,7 @@ use crate::sealing::seal;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use proto::{Error, FailureOutcome, NodeId};
+use proto::{Error, FailureOutcome, FormatLevel, NodeId};
 use service_host::Host;
 use service_segments::{SegmentData, SegmentStore, SenderCounters, Snapshot};
 use std::convert::Infallible;
@@ -100,6 +100,10 @@ impl SeriesStore {
         SegmentData::new(STORE_NAME, |summary| {
             let BlockSummary { resolution, first_ms, last_ms, .. } = BlockSummary::from_bytes(summary)?;
             Ok((resolution.noun(), first_ms..=last_ms))
+        })
+        .with_summary_level(|summary| match BlockSummary::from_bytes(summary) {
+            Ok(BlockSummary { format: BlockFormat::Groups, .. }) | Err(_) => FormatLevel::CHUNKS,
+            Ok(BlockSummary { format: BlockFormat::DetailedRollups, .. }) => FormatLevel::CLUSTER_SETTINGS,
         })
     }
 

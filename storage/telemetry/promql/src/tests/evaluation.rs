@@ -187,6 +187,11 @@ fn durations_follow_the_step_and_the_range() {
     let matrix =
         store.range("count_over_time(a[2 * step()]) + a offset range()", 500_000, 600_000, 50_000).unwrap();
     assert_eq!(Vec::from_iter(matrix[0].1.iter().map(|sample| sample.value)), [50.0, 55.0, 60.0]);
+    let queries = ["a offset range()", "a - a @ start()", "rate(a[5m:] @ end())", "a @ 5"];
+    assert_eq!(
+        queries.map(|text| crate::Query::parse(text).unwrap().depends_on_range()),
+        [true, true, true, false]
+    );
     assert!(store.instant("rate(a[step()])", 0).unwrap_err().to_string().contains("greater than 0"));
 }
 

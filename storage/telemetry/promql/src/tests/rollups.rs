@@ -124,6 +124,16 @@ fn a_successor_is_not_added_to_its_predecessor() {
     assert!(sums.iter().filter(|sum| **sum != 1.0).count() <= 6, "{sums:?}");
 }
 
+/// A late sample does not make the guess of when a rollup began a fact.
+#[test]
+fn a_late_sample_leaves_the_start_of_a_rollup_open() {
+    let mut series = sampled("a", 0..2 * HOUR_MS, |_| 1.0);
+    series.samples.retain(|sample| !(5 * MINUTE_MS..55 * MINUTE_MS).contains(&sample.time_ms));
+    let mut series = aged(series);
+    series.samples.push(Sample { time_ms: 57 * MINUTE_MS, value: 1.0 });
+    assert_eq!(TestStore(vec![series]).instant_with_warnings("x", 3 * MINUTE_MS).unwrap().warnings.len(), 1);
+}
+
 /// One pod at a time serves a request a second. Each counts only while it lives, and the result says that it is an estimate.
 #[test]
 fn replaced_pods_add_up_to_the_true_rate() {

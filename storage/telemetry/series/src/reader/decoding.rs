@@ -8,7 +8,7 @@ use crate::labels::Labels;
 use crate::meter::{MemoryCharge, MemoryMeter};
 use crate::read_windows::{ReadWindows, WindowUse};
 use crate::rollup::DetailedRollup;
-use crate::sample::{HOUR_MS, Sample};
+use crate::sample::Sample;
 use proto::Error;
 
 pub(super) struct EncodedSeries {
@@ -65,6 +65,9 @@ impl<'a> SeriesDecoder<'a> {
         self.reserve(encoded.unsealed.len(), 0, 0)?;
         let (Selection { from_ms, to_ms, .. }, series) = (self.selection, &mut self.series);
         series.samples.extend(encoded.unsealed);
+        // The copy grows by doubling.
+        let _copy =
+            self.charge.meter().charge(if series.has_late_data() { 2 * self.charge.bytes() } else { 0 })?;
         series.normalize();
         series.samples.truncate(series.samples.partition_point(|sample| sample.time_ms <= *to_ms));
         series.samples.drain(..series.samples.partition_point(|sample| sample.time_ms < *from_ms));
@@ -74,16 +77,14 @@ impl<'a> SeriesDecoder<'a> {
         Ok(series)
     }
 
-    /// A year has half a million minutes, and a query needs only those of the hours in which a window begins or ends.
+    /// A year has half a million minutes, and a query needs only those in which a window begins or ends by themselves.
     fn add_rollups(&mut self, layout: ColumnLayout, columns: &[u8]) -> Result<(), Error> {
         self.day.clear();
         layout.decode(&mut self.columns, columns, None, &mut self.day)?;
         if let Some(windows) = self.windows {
-            self.day.rollups.retain(|rollup| windows.overlaps(rollup.start_ms(), rollup.last.time_ms));
+            self.day.rollups.retain(|rollup| windows.overlaps(rollup.start_ms, rollup.last.time_ms));
             if layout.resolution == Resolution::Minute && windows.usage != WindowUse::EachSample {
-                self.day = self
-                    .day
-                    .roll_up(HOUR_MS, |hour| windows.hours_suffice(hour * HOUR_MS, (hour + 1) * HOUR_MS));
+                self.day = self.day.join_rollups(|first_ms, last_ms| windows.treats_alike(first_ms, last_ms));
             }
         }
         self.reserve(self.day.samples.len(), self.day.rollups.len(), 0)?;

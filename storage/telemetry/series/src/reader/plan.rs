@@ -18,6 +18,9 @@ use std::sync::Arc;
 const SERIES_BYTES: usize = 128;
 const GROUP_BYTES: usize = 384;
 
+/// A minute of a series that is being reduced, with room for the rest of the query.
+const MINUTE_BYTES: usize = 1 << 10;
+
 pub(super) struct SelectionPlan {
     pub(super) selection: Selection,
     pub(super) windows: Option<ReadWindows>,
@@ -66,6 +69,9 @@ impl SelectionPlan {
             series: BTreeMap::new(),
             charge,
         };
+        let minutes_max = reader.meter.bytes_max() / MINUTE_BYTES;
+        plan.selection.allows_hours |=
+            windows.is_some_and(|windows| windows.needs_too_many_minutes(minutes_max));
         let rollup_times = selection.rollup_times(HOUR_MS);
         let mut groups = reader.groups(&selection.matchers, |block| {
             block.overlaps(if block.is_raw() { &times } else { &rollup_times })
