@@ -5,6 +5,7 @@
 //!
 //! ```text
 //!   curl, Vector ──▶ push ──┬──▶ push_request ──▶ pushed_lines ──┐
+//!   OTLP ──▶ push ──▶ otlp ─┤                                    │
 //!   Loki's clients ──▶ loki ┘                                    ├──▶ service_lines
 //!   this process's log ──▶ own_log ──────────────────────────────┘         │
 //!   flotilla logs, curl ◀── search, overview ◀──┬── filter ◀───────────────┤
@@ -15,7 +16,6 @@
 //!
 //! # What is missing
 //! - Loki's routes for volumes, patterns, detected fields and deletion. Tenants are not kept apart: `X-Scope-OrgID` only becomes a label.
-//! - OpenTelemetry's OTLP, which shares the path `/v1/logs`. It gets 415.
 //! - A token that may read logs may read all of them.
 
 mod command;
@@ -24,6 +24,7 @@ mod json_array;
 mod line_format;
 mod loki;
 mod loki_api;
+mod otlp;
 mod overview;
 mod own_log;
 mod page;

@@ -10,6 +10,9 @@ mod protobuf;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use entry::{EntryCollector, LokiEntry};
+pub(crate) use labels::StreamLabels;
+
 use crate::push_body::{CONTENT_ENCODINGS, decode_text, decompress};
 use crate::push_request::{PushRefusal, PushRequest};
 use crate::pushed_lines::LineSink;
@@ -17,7 +20,6 @@ use axum::extract::{Query, State};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::NoContent;
-use entry::EntryCollector;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use service_host::{BodyFormats, Host, Problem};
@@ -42,11 +44,10 @@ pub(crate) async fn push_streams(
     request: PushRequest,
 ) -> Result<NoContent, PushRefusal> {
     let (headers, default_host) = (request.headers.clone(), request.default_host());
+    let stored =
+        request.store(&host, FORMATS, move |body, lines| decode(&headers, body, &default_host, lines));
     // As in Loki, a line that is too long is a 400.
-    let stored = request.store(&host, FORMATS, StatusCode::BAD_REQUEST, move |body, lines| {
-        decode(&headers, body, &default_host, lines)
-    });
-    stored.await.map(|_| NoContent)
+    stored.await?.0.require_all(StatusCode::BAD_REQUEST).map(|_| NoContent)
 }
 
 /// `body` is free of its content encoding.

@@ -1,7 +1,9 @@
-//! `POST /v1/logs`: lines of text or JSON, in any mix, or one JSON array of objects or strings.
+//! `POST /v1/logs`: lines of text or JSON, in any mix, or one JSON array of objects or strings. OpenTelemetry's OTLP has the
+//! same path.
 
 use crate::filter::parse_severity;
 use crate::json_array::array_elements;
+use crate::otlp::{self, OtlpOptions, RecordDefaults};
 use crate::push_body::{CONTENT_ENCODINGS, decode_text};
 use crate::push_request::{PushRefusal, PushRequest};
 use crate::pushed_lines::LineSink;
@@ -9,14 +11,17 @@ use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
 use common::text::TextEncoding;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use service_host::{BodyFormats, Host, Problem};
 use service_lines::{JsonLine, LINE_BYTES_MAX, LineHeader, NAME_BYTES_MAX, NewLine, Severity};
+use service_otlp::{Encoding, Rejections};
 
-const ADVICE: &str = "send lines of text or JSON, as with curl --data-binary @FILE; OTLP is not supported";
+const ADVICE: &str =
+    "send lines of text or JSON, as with curl --data-binary @FILE, or OTLP as application/x-protobuf or JSON";
 const FORMATS: BodyFormats = BodyFormats::TEXT.with_encodings(CONTENT_ENCODINGS).with_advice(ADVICE);
 
 /// The type of a part of a stream that `flotilla send-logs` has decoded. Its first line says nothing about a format.
@@ -43,7 +48,7 @@ pub(crate) async fn push_lines(
     State(host): State<Host>,
     Query(query): Query<PushQuery>,
     request: PushRequest,
-) -> Result<Json<PushReply>, PushRefusal> {
+) -> Result<Response, PushRefusal> {
     let severity = query.severity.as_deref().map(parse_severity).transpose().map_err(Problem::bad_request)?;
     if [&query.host, &query.program].into_iter().flatten().any(|name| name.len() > NAME_BYTES_MAX) {
         return Err(
@@ -53,39 +58,68 @@ pub(crate) async fn push_lines(
     let content_type = request.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let content_type = content_type.unwrap_or_default().to_ascii_lowercase();
     let default_host = query.host.unwrap_or_else(|| request.default_host());
-    let stored = request.store(&host, FORMATS, StatusCode::PAYLOAD_TOO_LARGE, move |body, lines| {
+    let options = OtlpOptions::of(&request.headers);
+    let declared = options.declared;
+    let formats = if declared.is_some() { otlp::FORMATS } else { FORMATS };
+    let stored = request.store(&host, formats, move |body, lines| {
         let parser = LineParser {
             host: &default_host,
             program: query.program.as_deref(),
             severity,
             ..LineParser::default()
         };
-        parse_body(&content_type, body, parser, lines)
+        parse_body(&content_type, body, (parser, &options), lines)
     });
-    Ok(Json(PushReply { accepted: stored.await? }))
+    match (stored.await, declared) {
+        (Ok((stored, None)), _) => {
+            Ok(Json(PushReply { accepted: stored.require_all(StatusCode::PAYLOAD_TOO_LARGE)? })
+                .into_response())
+        }
+        (Ok((stored, Some(rejections))), _) => {
+            Ok(otlp::reply(&host, declared.unwrap_or(Encoding::Json), stored, rejections))
+        }
+        (Err(refusal), Some(encoding)) => Ok(encoding.failure(&refusal.problem, refusal.retry_after_seconds)),
+        (Err(refusal), None) => Err(refusal),
+    }
 }
 
+/// Returns the rejected records if the body is OTLP.
 fn parse_body(
     content_type: &str,
     body: Vec<u8>,
+    (parser, options): (LineParser<'_>, &OtlpOptions),
+    lines: &mut impl LineSink,
+) -> Result<Option<Rejections>, Problem> {
+    if content_type == DECODED_LINES_TYPE {
+        return split_lines(&body, parser, lines).map(|()| None);
+    }
+    let body = if options.declared == Some(Encoding::Protobuf) { body } else { decode_text(body, lines)? };
+    if options.declared.is_none()
+        && ![r#"{"resourceLogs":["#, r#"{"resource_logs":["#].iter().any(|json| begins_with(&body, json))
+    {
+        return parse_text(content_type, &body, parser, lines).map(|()| None);
+    }
+    let LineParser { host, program, severity, .. } = parser;
+    otlp::decode(body, options, RecordDefaults { host, program, severity }, lines).map(Some)
+}
+
+fn parse_text(
+    content_type: &str,
+    text: &[u8],
     mut parser: LineParser<'_>,
     lines: &mut impl LineSink,
 ) -> Result<(), Problem> {
-    if content_type == DECODED_LINES_TYPE {
-        return split_lines(&body, parser, lines);
-    }
-    let text = decode_text(body, lines)?;
-    if let Some(what) = describe_other_format(content_type, &text) {
+    if let Some(what) = describe_other_format(content_type, text) {
         return Err(Problem::unsupported_media_type(format!("the body is {what}")));
     }
     let is_json = content_type.starts_with("application/json");
     let is_array = text.trim_ascii_start().starts_with(b"[");
-    let document = match (is_json || is_array).then(|| serde_json::from_slice::<&RawValue>(&text)) {
+    let document = match (is_json || is_array).then(|| serde_json::from_slice::<&RawValue>(text)) {
         Some(Ok(document)) => document,
         Some(Err(error)) if is_json && is_array => {
             return Err(Problem::bad_request(format!("the JSON array is malformed: {error}")));
         }
-        _ => return split_lines(&text, parser, lines),
+        _ => return split_lines(text, parser, lines),
     };
     // Without the content type, `[1]` and `["a"]` are more probably what a program printed.
     let is_record = |value: &RawValue| value.get().starts_with('{');
@@ -94,7 +128,7 @@ fn parse_body(
             values.try_for_each(|value| push_value(value, &mut parser, lines))
         }
         None if document.get().starts_with('{') => push_value(document, &mut parser, lines),
-        _ => split_lines(&text, parser, lines),
+        _ => split_lines(text, parser, lines),
     }
 }
 
@@ -102,15 +136,14 @@ fn parse_body(
 fn describe_other_format(content_type: &str, text: &[u8]) -> Option<String> {
     const CONTROL_BYTES_MIN: usize = 8;
     let head = &text[..text.len().min(TextEncoding::HEAD_BYTES)];
-    let begins_with = |json: &str| {
-        head.iter().filter(|byte| !byte.is_ascii_whitespace()).take(json.len()).eq(json.as_bytes())
-    };
-    if [r#"{"resourceLogs":["#, r#"{"resource_logs":["#].into_iter().any(begins_with) {
-        return Some(format!("OpenTelemetry's JSON; {ADVICE}"));
+    if [r#"{"resourceMetrics":["#, r#"{"resourceSpans":["#].iter().any(|json| begins_with(text, json)) {
+        return Some(
+            "OTLP, but not of logs; metrics go to /v1/metrics, and traces are not stored".to_owned(),
+        );
     }
     if ["stream", "values", "labels"]
         .iter()
-        .any(|field| begins_with(&format!(r#"{{"streams":[{{"{field}":"#)))
+        .any(|field| begins_with(text, &format!(r#"{{"streams":[{{"{field}":"#)))
     {
         return Some("a push for Loki; send it to /v1/logs/loki/api/v1/push".to_owned());
     }
@@ -118,6 +151,12 @@ fn describe_other_format(content_type: &str, text: &[u8]) -> Option<String> {
     let controls = head.iter().filter(|byte| matches!(byte, 0x01..=0x06 | 0x10..=0x1a | 0x1c..=0x1f)).count();
     let is_binary = !content_type.starts_with("text/") && controls >= CONTROL_BYTES_MIN.max(head.len() / 20);
     is_binary.then(|| format!("binary, unless its content-type is text/plain; {ADVICE}"))
+}
+
+/// Ignores white space.
+fn begins_with(text: &[u8], json: &str) -> bool {
+    let head = text.iter().take(TextEncoding::HEAD_BYTES);
+    head.filter(|byte| !byte.is_ascii_whitespace()).take(json.len()).eq(json.as_bytes())
 }
 
 fn split_lines(body: &[u8], mut parser: LineParser<'_>, lines: &mut impl LineSink) -> Result<(), Problem> {
@@ -190,10 +229,10 @@ mod tests {
         let parsed = parse_body(
             content_type,
             body.into(),
-            LineParser { program: Some(""), ..LineParser::default() },
+            (LineParser { program: Some(""), ..LineParser::default() }, &OtlpOptions::default()),
             &mut lines,
         );
-        parsed.map(|()| lines).map_err(|problem| problem.status.as_u16())
+        parsed.map(|_| lines).map_err(|problem| problem.status.as_u16())
     }
 
     /// A file from Windows, a compressed one and a JSON array give the lines of the clean file.
@@ -213,12 +252,24 @@ mod tests {
         assert_eq!(parse("application/json", b"{\n\"msg\": \"a\"\n}").unwrap(), ["@ info []: a"]);
     }
 
+    /// OTLP's JSON is recognised whatever its content type, and a line that only mentions it stays a line.
+    #[test]
+    fn otlp_shares_the_path() {
+        let request =
+            r#"{ "resourceLogs": [{"scopeLogs": [{"logRecords": [{"body": {"stringValue": "a"}}]}]}]}"#;
+        let expected = [r#"unknown_service@ info [service_name="unknown_service"]: a"#];
+        assert_eq!(parse("", format!("\u{feff}{request}").as_bytes()).unwrap(), expected);
+        assert_eq!(parse("application/json", &request.as_bytes()[..30]), Err(400));
+        let line = r#"{"msg": "a", "resourceLogs": []}"#;
+        assert_eq!(parse("application/json", line.as_bytes()).unwrap(), [format!("@ info []: {line}")]);
+    }
+
     /// Other protocols and binary files get 415, but a line in the middle of a stream may look like anything.
     #[test]
     fn other_formats_are_refused() {
         let protobuf = b"\n\x0c\x12\x05\x10\x11\x1a\x05ERROR".repeat(2);
         for body in
-            [&b"{ \"resourceLogs\": []}"[..], br#"{"streams":[{"stream":{}}]}"#, b"PK\x03\x04", &protobuf]
+            [&b"{ \"resourceMetrics\": []}"[..], br#"{"streams":[{"stream":{}}]}"#, b"PK\x03\x04", &protobuf]
         {
             assert_eq!(parse("", body), Err(415));
             assert!(parse(DECODED_LINES_TYPE, body).is_ok());

@@ -15,7 +15,7 @@ use service_host::{
     BodyContentDoc, BodyFormats, BudgetHolder, Caller, DocumentedInput, Host, MemoryClass, Problem,
     Reservation, RouteDoc,
 };
-use service_lines::{LineBatch, LineStore};
+use service_lines::{LineBatch, LineStore, LineTooLong};
 use service_segments::{run_blocking, sender_name};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -35,8 +35,17 @@ pub(crate) struct PushRequest {
 
 /// A problem, and for a sender that is too fast, how many seconds it should wait.
 pub(crate) struct PushRefusal {
-    problem: Problem,
-    retry_after_seconds: Option<u64>,
+    pub(crate) problem: Problem,
+    pub(crate) retry_after_seconds: Option<u64>,
+}
+
+/// A request whose lines a majority has synced, except those that are too long.
+pub(crate) struct StoredLines {
+    pub(crate) sender: String,
+    lines: usize,
+    pub(crate) too_long_count: u64,
+    /// The first such line's `program@host`, and its length.
+    pub(crate) first_too_long: Option<(String, LineTooLong)>,
 }
 
 /// Shared by a node's pushes.
@@ -48,18 +57,16 @@ impl PushRequest {
         self.peer.map(|peer| peer.to_canonical().to_string()).unwrap_or_default()
     }
 
-    /// Returns the number of lines once a majority has synced them. If one is too long, it stores the others and fails with
-    /// `too_long_status`.
-    pub(crate) async fn store(
+    /// Stores the lines that `parse` finds, and returns what it returns.
+    pub(crate) async fn store<T: Send + 'static>(
         self,
         host: &Host,
         formats: BodyFormats,
-        too_long_status: StatusCode,
-        parse: impl FnOnce(Vec<u8>, &mut PushedLines) -> Result<(), Problem> + Send + 'static,
-    ) -> Result<usize, PushRefusal> {
+        parse: impl FnOnce(Vec<u8>, &mut PushedLines) -> Result<T, Problem> + Send + 'static,
+    ) -> Result<(StoredLines, T), PushRefusal> {
         let (store, sender) = (LineStore::of(host), self.sender.clone());
         store.check_supported().map_err(Problem::from)?;
-        let PushedLines { batch, too_long_count, first_too_long, memory, .. } = self
+        let (PushedLines { batch, too_long_count, first_too_long, memory, .. }, parsed) = self
             .parse_body(host, formats, parse)
             .await
             .map_err(|problem| count_refusal(&store, &sender, problem))?;
@@ -78,22 +85,15 @@ impl PushRequest {
             let appended = tokio::spawn(append(store, sender.clone(), batch, memory)).await;
             appended.map_err(|_| Error::unknown(Code::Unavailable, "the node is stopping"))??;
         }
-        let Some((source, error)) = first_too_long else { return Ok(lines) };
-        let detail = format!(
-            "refused {too_long_count} and stored {lines} of the lines from {} ({sender}); do not send them again: {error}",
-            escape_line(source)
-        );
-        let mut problem = Problem::new(too_long_status, detail);
-        problem.outcome = if lines > 0 { FailureOutcome::Unknown } else { FailureOutcome::None };
-        Err(problem.into())
+        Ok((StoredLines { sender, lines, too_long_count, first_too_long }, parsed))
     }
 
-    async fn parse_body(
+    async fn parse_body<T: Send + 'static>(
         self,
         host: &Host,
         formats: BodyFormats,
-        parse: impl FnOnce(Vec<u8>, &mut PushedLines) -> Result<(), Problem> + Send + 'static,
-    ) -> Result<PushedLines, Problem> {
+        parse: impl FnOnce(Vec<u8>, &mut PushedLines) -> Result<T, Problem> + Send + 'static,
+    ) -> Result<(PushedLines, T), Problem> {
         formats.check(&self.headers)?;
         let encoding = self.headers.get(CONTENT_ENCODING).map(|value| value.as_bytes().to_ascii_lowercase());
         let mut memory =
@@ -103,9 +103,25 @@ impl PushRequest {
         let slot = host.shared::<ParserSlots>().0.clone().acquire_owned().await.expect("it is never closed");
         run_blocking(move || {
             let (_slot, mut lines) = (slot, PushedLines::new(memory, body.capacity()));
-            parse(decompress(&encoding.unwrap_or_default(), body, &mut lines)?, &mut lines).map(|()| lines)
+            parse(decompress(&encoding.unwrap_or_default(), body, &mut lines)?, &mut lines)
+                .map(|parsed| (lines, parsed))
         })
         .await?
+    }
+}
+
+impl StoredLines {
+    /// Their number; if one was too long, an error with `too_long_status`.
+    pub(crate) fn require_all(self, too_long_status: StatusCode) -> Result<usize, PushRefusal> {
+        let Self { sender, lines, too_long_count, first_too_long } = self;
+        let Some((source, error)) = first_too_long else { return Ok(lines) };
+        let detail = format!(
+            "refused {too_long_count} and stored {lines} of the lines from {} ({sender}); do not send them again: {error}",
+            escape_line(source)
+        );
+        let mut problem = Problem::new(too_long_status, detail);
+        problem.outcome = if lines > 0 { FailureOutcome::Unknown } else { FailureOutcome::None };
+        Err(problem.into())
     }
 }
 

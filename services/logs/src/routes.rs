@@ -6,7 +6,14 @@ use service_host::{BodyContentDoc, Routes};
 
 pub(crate) fn routes() -> Routes {
     loki_api::add_routes(Routes::new())
-        .route("POST /", Write, push::push_lines, "pushLines", "Store lines of text or JSON")
+        .route(
+            "POST /",
+            Write,
+            push::push_lines,
+            "pushLines",
+            "Store lines of text or JSON, or OTLP's records",
+        )
+        .with_response_doc(BodyContentDoc::json_response_body::<push::PushReply>())
         .admit_add_only()
         // A push bounds its body itself, so that a refusal names the sender and is counted.
         .body_bytes_max(usize::MAX)

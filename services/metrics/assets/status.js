@@ -68,16 +68,20 @@ function bannerLinks({ alerts = [], problems = [], failure }, { targets = [] }, 
 }
 
 function renderTargets({ targets }) {
-  const unresolved = targets.filter(({ endpoints }) => endpoints.length === 0).map(({ name }) => ["–", name, "no instances", "", ""]);
+  const unresolved = targets.flatMap(({ name, endpoints, errors = [], dropped_endpoints }) => {
+    if (errors.length > 0) return errors.map((error) => [badge("critical", "invalid"), name, "", "", error, ""]);
+    return endpoints.length > 0 ? [] : [["–", name, "no instances", "", dropped_endpoints > 0 && "Relabelling drops every address.", ""]];
+  });
   const downFirst = targets.flatMap(({ endpoints }) => endpoints).sort((left, right) => (right.health === "down") - (left.health === "down"));
-  const rows = downFirst.map(({ health, job, instance, last_error, samples, duration_ms, last_scrape_ms }, index) => [
+  const rows = downFirst.map(({ health, job, instance, url, labels = {}, last_error, samples, duration_ms, last_scrape_ms }, index) => [
     health === "down" ? badge("critical", health) : badge(health === "up" ? "good" : "neutral", health),
     job,
-    viewLink(showOnly({ q: `up{job=${JSON.stringify(job)}, instance=${JSON.stringify(instance)}}` }), { "data-key": index }, instance),
+    viewLink(showOnly({ q: `up{job=${JSON.stringify(labels.job ?? job)}, instance=${JSON.stringify(instance)}}` }), { "data-key": index, title: url }, instance),
+    Object.entries(labels).filter(([name, value]) => name !== "instance" && (name !== "job" || value !== job)).map(([name, value]) => `${name}=${value}`).join(", "),
     last_error ?? (health === "up" && `${count(samples, "sample")} in ${formatValue(duration_ms, "milliseconds")}`),
     last_scrape_ms && formatMoment(last_scrape_ms),
   ]);
-  return table("Scrape targets", ["Health", "Job", "Instance", "Result", "Last scrape"], [...rows, ...unresolved], "No scrape target is configured.");
+  return table("Scrape targets", ["Health", "Job", "Instance", "Labels", "Result", "Last scrape"], [...rows, ...unresolved], "No scrape target is configured.");
 }
 
 function renderSenders({ senders, silent_nodes }) {

@@ -24,6 +24,17 @@ pub(crate) fn decompress_gzip(body: &[u8], charge: &mut MemoryCharge) -> Result<
     })
 }
 
+/// Snappy's format for streams, as opposed to one block.
+pub(crate) fn decompress_framed_snappy(
+    body: &[u8],
+    charge: &mut MemoryCharge,
+) -> Result<Vec<u8>, DecodeError> {
+    decode_within_charge(body, charge, |bytes_max| {
+        read_bounded(snap::read::FrameDecoder::new(body), bytes_max)
+            .map_err(|error| decode_error(error, "in snappy's framing format"))
+    })
+}
+
 /// The text of a file, however a person's tools have saved it.
 pub(crate) fn decode_file<'a>(
     file: &'a [u8],

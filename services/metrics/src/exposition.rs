@@ -1,6 +1,9 @@
-//! Parses Prometheus' text format and OpenMetrics, line by line. Comments, which include types and help texts, are skipped.
+//! Parses Prometheus' text format and OpenMetrics, line by line, and writes the former. Of the comments, only types matter to a sample.
 
-use service_series::NAME_LABEL;
+use crate::bound::normalize_bound;
+use serde::{Deserialize, Serialize};
+use service_promql::format_value;
+use service_series::{Labels, NAME_LABEL};
 use std::borrow::Cow;
 
 /// Bounds the work for one line. The store's own limit is lower.
@@ -32,6 +35,53 @@ impl ExpositionFormat {
     }
 }
 
+/// What a `# TYPE` line declares.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum MetricType {
+    Counter,
+    Gauge,
+    Histogram,
+    Summary,
+    /// Also the types that only OpenMetrics has.
+    #[default]
+    Untyped,
+}
+
+impl MetricType {
+    pub(crate) fn parse(name: &[u8]) -> Self {
+        let declared = [Self::Counter, Self::Gauge, Self::Histogram, Self::Summary];
+        declared.into_iter().find(|kind| kind.as_str().as_bytes() == name).unwrap_or_default()
+    }
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Counter => "counter",
+            Self::Gauge => "gauge",
+            Self::Histogram => "histogram",
+            Self::Summary => "summary",
+            Self::Untyped => "untyped",
+        }
+    }
+
+    /// The label whose value is a number.
+    pub(crate) fn bound_label(self) -> Option<&'static str> {
+        match self {
+            Self::Histogram => Some("le"),
+            Self::Summary => Some("quantile"),
+            Self::Counter | Self::Gauge | Self::Untyped => None,
+        }
+    }
+}
+
+/// A `# TYPE` or `# HELP` line.
+pub(crate) struct MetadataLine<'a> {
+    pub(crate) is_type: bool,
+    pub(crate) metric: Cow<'a, str>,
+    /// The type, or the help text with its escapes.
+    pub(crate) text: &'a str,
+}
+
 /// A line with a sample.
 #[derive(Debug, PartialEq)]
 pub(crate) struct ExposedSample<'a> {
@@ -40,11 +90,23 @@ pub(crate) struct ExposedSample<'a> {
     pub(crate) value: f64,
     pub(crate) time_ms: Option<i64>,
     pub(crate) has_exemplar: bool,
+    /// From the last `# TYPE` line before it, whichever metric that names, as in Prometheus.
+    pub(crate) metric_type: MetricType,
 }
 
 impl ExposedSample<'_> {
     pub(crate) fn label_pairs(&self) -> impl Iterator<Item = (&str, &str)> {
         self.labels.iter().map(|(name, value)| (&**name, &**value))
+    }
+
+    /// Spells a histogram's `le` and a summary's `quantile` as Prometheus 3 stores them.
+    pub(crate) fn normalize_bound(&mut self) {
+        if let Some(label) = self.metric_type.bound_label()
+            && let Some((_, bound)) = self.labels.iter_mut().rfind(|(name, _)| name == label)
+            && let Some(normalized) = normalize_bound(bound)
+        {
+            *bound = normalized.into();
+        }
     }
 }
 
@@ -67,24 +129,83 @@ pub(crate) fn parse_page(
     page: &[u8],
     format: ExpositionFormat,
 ) -> impl Iterator<Item = Result<ExposedSample<'_>, MalformedLine>> {
-    sample_lines(page).map(move |(line, number)| {
-        let line = std::str::from_utf8(line).map_err(|_| "it is not UTF-8");
-        line.and_then(|line| parse_line(line, format)).map_err(|why| MalformedLine { number, why })
+    let mut metric_type = MetricType::Untyped;
+    numbered_lines(page).filter_map(move |(line, number)| {
+        if let Some(comment) = line.strip_prefix(b"#") {
+            if let Some([b' ' | b'\t', declaration @ ..]) = comment.trim_ascii_start().strip_prefix(b"TYPE") {
+                metric_type = MetricType::parse(declaration.rsplit(u8::is_ascii_whitespace).next()?);
+            }
+            return None;
+        }
+        Some(parse_sample_line(line, number, format).map(|sample| ExposedSample { metric_type, ..sample }))
     })
+}
+
+/// Parses one of [`numbered_lines`] that is no comment. The sample has no type.
+#[inline]
+pub(crate) fn parse_sample_line(
+    line: &[u8],
+    number: usize,
+    format: ExpositionFormat,
+) -> Result<ExposedSample<'_>, MalformedLine> {
+    let line = std::str::from_utf8(line).map_err(|_| "it is not UTF-8");
+    line.and_then(|line| parse_line(line, format)).map_err(|why| MalformedLine { number, why })
+}
+
+/// `None` for any other comment.
+pub(crate) fn parse_metadata_line(line: &[u8]) -> Option<MetadataLine<'_>> {
+    let comment = std::str::from_utf8(line).ok()?.strip_prefix('#')?.trim_ascii_start();
+    let (keyword, rest) =
+        comment.split_once([' ', '\t']).filter(|(word, _)| ["TYPE", "HELP"].contains(word))?;
+    let mut rest = rest.trim_ascii_start();
+    let metric = if take_symbol(&mut rest, '"') {
+        take_string(&mut rest).ok()?
+    } else {
+        take_identifier(&mut rest).into()
+    };
+    Some(MetadataLine { is_type: keyword == "TYPE", metric, text: rest.trim_ascii_start() })
+}
+
+/// The lines that are not empty, each with its number.
+pub(crate) fn numbered_lines(page: &[u8]) -> impl Iterator<Item = (&[u8], usize)> {
+    page.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).zip(1..).filter(|(line, _)| !line.is_empty())
 }
 
 /// Splits each sample's line into the number at its end and the text before that, without checking the text.
 pub(crate) fn split_off_values(page: &[u8]) -> impl Iterator<Item = Option<(&[u8], f64)>> {
-    sample_lines(page).map(|(line, _)| {
+    numbered_lines(page).filter(|(line, _)| line[0] != b'#').map(|(line, _)| {
         let (series, value) = line.split_at(line.iter().rposition(|byte| *byte == b' ')? + 1);
         Some((series, std::str::from_utf8(value).ok()?.parse().ok()?))
     })
 }
 
-/// The lines that are neither empty nor comments, each with its number.
-fn sample_lines(page: &[u8]) -> impl Iterator<Item = (&[u8], usize)> {
-    let lines = page.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).zip(1..);
-    lines.filter(|(line, _)| line.first().is_some_and(|first| *first != b'#'))
+/// Appends the line of a sample without a timestamp.
+pub(crate) fn write_sample_line(out: &mut String, series: &Labels, value: f64) {
+    let (name, mut separator) = (series.name().unwrap_or_default(), '{');
+    if !is_identifier(name) {
+        out.push(std::mem::replace(&mut separator, ','));
+    }
+    write_name(out, name);
+    for (name, value) in series.iter().filter(|(name, _)| *name != NAME_LABEL) {
+        out.push(std::mem::replace(&mut separator, ','));
+        write_name(out, name);
+        out.push('=');
+        write_string(out, value);
+    }
+    out.extend([if separator == ',' { "} " } else { " " }, &format_value(value), "\n"]);
+}
+
+/// Appends the name of a metric or label, in quotes if it needs them.
+pub(crate) fn write_name(out: &mut String, name: &str) {
+    if is_identifier(name) { out.push_str(name) } else { write_string(out, name) }
+}
+
+fn write_string(out: &mut String, text: &str) {
+    out.extend(["\"", &text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n"), "\""]);
+}
+
+fn is_identifier(mut text: &str) -> bool {
+    !take_identifier(&mut text).is_empty() && text.is_empty()
 }
 
 fn parse_line(mut rest: &str, format: ExpositionFormat) -> Result<ExposedSample<'_>, &'static str> {
@@ -115,7 +236,13 @@ fn parse_line(mut rest: &str, format: ExpositionFormat) -> Result<ExposedSample<
     if numbers.next().is_some() || exemplar.is_some_and(|exemplar| !exemplar.trim_start().starts_with('{')) {
         return Err("unexpected text after the value");
     }
-    Ok(ExposedSample { labels, value, time_ms, has_exemplar: exemplar.is_some() })
+    Ok(ExposedSample {
+        labels,
+        value,
+        time_ms,
+        has_exemplar: exemplar.is_some(),
+        metric_type: MetricType::Untyped,
+    })
 }
 
 fn parse_time_ms(text: &str, format: ExpositionFormat) -> Option<i64> {
@@ -192,101 +319,4 @@ fn take_string<'a>(rest: &mut &'a str) -> Result<Cow<'a, str>, &'static str> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::ExpositionFormat::{OpenMetrics, Prometheus};
-    use super::*;
-    use proptest::prelude::*;
-    use service_series::Labels;
-
-    fn parse(page: &str, format: ExpositionFormat) -> Vec<String> {
-        let describe = |sample: ExposedSample<'_>| {
-            let time = sample.time_ms.map(|time_ms| format!(" @{time_ms}")).unwrap_or_default();
-            let exemplar = if sample.has_exemplar { " exemplar" } else { "" };
-            format!("{} {}{time}{exemplar}", Labels::from_pairs(sample.label_pairs()), sample.value)
-        };
-        parse_page(page.as_bytes(), format)
-            .map(|line| line.map_or_else(|bad| bad.to_string(), describe))
-            .collect()
-    }
-
-    /// Recorded from the Python package prometheus_client 0.27.0.
-    #[test]
-    fn the_text_format_is_understood() {
-        let recorded = r#"# HELP orders_total Orders.
-# TYPE orders_total counter
-orders_total{path="C:\\a \"b\"\nc"} 3.0
-# HELP wait_seconds Wait.
-# TYPE wait_seconds histogram
-wait_seconds_bucket{le="0.5"} 1.0
-wait_seconds_bucket{le="+Inf"} 1.0
-wait_seconds_created 1.7983134123736846e+09
-heat_celsius NaN
-"#;
-        let expected = [
-            r#"orders_total{path="C:\\a \"b\"\nc"} 3"#,
-            r#"wait_seconds_bucket{le="0.5"} 1"#,
-            r#"wait_seconds_bucket{le="+Inf"} 1"#,
-            "wait_seconds_created 1798313412.3736846",
-            "heat_celsius NaN",
-        ];
-        assert_eq!(parse(recorded, Prometheus), expected);
-        assert!(Prometheus.is_complete(recorded.as_bytes()) && !OpenMetrics.is_complete(recorded.as_bytes()));
-    }
-
-    /// Recorded from the same, with an exemplar and a name that needs quotes.
-    #[test]
-    fn openmetrics_is_understood() {
-        let recorded = r#"# TYPE orders counter
-orders_total{path="C:\\a \"b\"\nc"} 3.0 # {trace_id="a1"} 3.0 1798313412.373645
-# HELP "heat.celsius" Heat.
-# TYPE "heat.celsius" gauge
-{"heat.celsius"} NaN
-# EOF
-"#;
-        let expected = [r#"orders_total{path="C:\\a \"b\"\nc"} 3 exemplar"#, "heat.celsius NaN"];
-        assert_eq!(parse(recorded, OpenMetrics), expected);
-        assert!(OpenMetrics.is_complete(recorded.as_bytes()));
-    }
-
-    /// The dialects differ in the unit of time. White space and a trailing comma are allowed.
-    #[test]
-    fn timestamps_and_spacing() {
-        assert_eq!(
-            parse("a { b = \"#\" , \"c.d\"=\"\\d\", }\t-Inf 1500\r\n", Prometheus),
-            [r##"a{b="#", c.d="\\d"} -inf @1500"##]
-        );
-        assert_eq!(parse("a 1 1.5", OpenMetrics), ["a 1 @1500"]);
-    }
-
-    /// A bad line is reported by its number.
-    #[test]
-    fn bad_lines_are_reported() {
-        let lines =
-            ["<html>", "a", "a.b 1", "1a 1", "a x", "a 1 2 3", "a 1 1.5", "a 1 # x", "{b=\"c\"} 1", "a{b} 1"];
-        let labels =
-            ["a{b=c} 1", "a{b=\"c} 1", "a{b=\"c\" d=\"e\"} 1", "a{b=\"c\",b=\"d\"} 1", "a{\"b\"} 1", "a{"];
-        for line in lines.into_iter().chain(labels) {
-            let results = parse(&format!("ok 1\n{line}\nok 2"), Prometheus);
-            assert!(results[1].starts_with("line 2: ") && results[2] == "ok 2", "{line}: {results:?}");
-        }
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(2_000))]
-
-        /// No input panics.
-        #[test]
-        fn any_page_is_parsed_or_reported(page in r#"a?\{?([ab1é{}=,"\\# \n]|b="|\PC){0,16}"#) {
-            parse(&page, OpenMetrics);
-        }
-
-        /// Every label value survives escaping.
-        #[test]
-        fn label_values_are_unescaped(value in r#"[an"\\\n}é ]{0,8}"#) {
-            let escaped = value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
-            let page = format!("a{{b=\"{escaped}\"}} 1");
-            let sample = parse_page(page.as_bytes(), Prometheus).next().unwrap().unwrap();
-            prop_assert_eq!(&sample.labels[1].1, &value);
-        }
-    }
-}
+mod tests;

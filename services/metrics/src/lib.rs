@@ -2,28 +2,37 @@
 //!
 //! ```text
 //!   remote write, import ──┐                       ┌──▶ Prometheus' HTTP API
+//!   OTLP, pushed groups ───┤                       │
 //!   scraped targets ───────┼──▶ service-series ────┼──▶ graphs and dashboards
 //!   the node's /metrics ───┘          ▲            └──▶ alerts
 //!                         services graphite and statsd
 //! ```
-//! Nodes keep no state of their own. Samples are in the series store; targets, rules and dashboards are JSON records in the
-//! space `flotilla-metrics`, which the first write creates.
+//! Nodes keep no state of their own. Samples are in the series store; targets, pushed groups, rules and dashboards are JSON
+//! records in the space `flotilla-metrics`, which the first write creates.
 
 mod alerts;
+mod bound;
 mod command;
 mod compression;
 mod dashboards;
 mod exposition;
+mod format_level;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod graphite_pattern;
 mod graphs;
+mod import;
 mod listing;
 mod maintenance;
+mod otlp;
 mod overview;
 mod own_metrics;
 mod panel_query;
 mod prometheus_api;
 mod push;
+mod push_request;
 mod pushed_samples;
+mod pushgateway;
 mod remote_write;
 mod repair;
 mod scrape;
@@ -81,15 +90,19 @@ impl Service for MetricsService {
     fn parts(&self, host: &Host) -> Parts {
         let routes = Routes::new();
         let routes = push::add_routes(routes);
+        let routes = otlp::add_routes(routes);
+        let routes = pushgateway::add_routes(routes);
         let routes = scrape::add_routes(routes);
         let routes = prometheus_api::add_routes(routes);
         let routes = overview::add_routes(routes);
         let routes = repair::add_routes(routes);
         let routes = alerts::add_routes(routes);
+        let routes = import::add_routes(routes);
         let routes = graphs::add_routes(routes);
         let routes = dashboards::add_routes(routes);
         ingestion_parts(host)
             .routes(routes)
+            .site(otlp::trace_routes())
             .page(graphs::console_page().with_problems(|host, _| scrape::find_problems(host)))
             .page(alerts::console_page())
             .task(Task::on_every_node("alerts", alerts::run_alerts))
@@ -103,7 +116,11 @@ fn ingestion_parts(host: &Host) -> Parts {
     store.configure(settings::store_config(host));
     let parts = Parts::new()
         .task(Task::on_every_node("maintenance", with_state(&store, maintenance::maintain_store)))
-        .task(Task::on_every_node("scrape", with_state(&SampleQueue::new(host), scrape::run_scraper)));
+        .task(Task::on_every_node("scrape", with_state(&SampleQueue::new(host), scrape::run_scraper)))
+        .task(Task::on_every_node(
+            "pushed-groups",
+            with_state(&SampleQueue::new(host), pushgateway::run_publisher),
+        ));
     if !settings::records_own(host) {
         return parts;
     }

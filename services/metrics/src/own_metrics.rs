@@ -3,6 +3,7 @@
 //! The node needs no quorum to read them. They wait in a queue of their own while the cluster is unavailable.
 
 use crate::exposition::ExpositionFormat;
+use crate::format_level::has_level_4;
 use crate::scrape::{FetchedPage, ScrapeRecorder, ScrapeSchedule};
 use crate::settings::scrape_interval_ms;
 use service_host::{Failure, Host};
@@ -30,6 +31,7 @@ pub(crate) async fn record_own_metrics(queue: SampleQueue, host: Host) -> Result
     loop {
         let (time_ms, began) = (schedule.wait_until_due(&queue, interval_ms).await, Instant::now());
         let page = read_page(&host, &address).await;
+        recorder.set_normalizes_bounds(has_level_4(&host));
         let scrape = recorder.record(time_ms, began.elapsed(), page).await?;
         if let Some(error) = scrape.error {
             tracing::debug!(node = %host.node(), error, "cannot read this node's metrics");

@@ -4,26 +4,25 @@
 
 use crate::compression::{decode_file, decompress_gzip, decompress_snappy};
 use crate::exposition::{ExpositionFormat, parse_page};
+use crate::format_level::has_level_4;
+use crate::push_request::{append_pushed, decode_request, header_text};
 use crate::pushed_samples::{DECODED_BYTES_MAX, DecodeError, PushedSamples, SAMPLES_MAX};
 use crate::remote_write::{VERSION_ADVICE, decode_write_request};
-use crate::slot::BlockingWorkPermit;
 use axum::extract::{Query, State};
+use axum::http::HeaderMap;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
-use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use bytes::Bytes;
-use futures_util::FutureExt;
-use proto::{Code, Error};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use service_host::{BodyFormats, Caller, Host, MemoryClass, Problem, Right, Routes};
+use service_host::{BodyFormats, Caller, Host, Problem, Right, Routes};
 use service_segments::{ClusterSenders, cluster_senders, sender_name};
 use service_series::{MemoryMeter, Sample, SeriesStore};
 use std::net::IpAddr;
-use tokio::sync::Semaphore;
 
-const TEXT_ADVICE: &str = "send Prometheus' text format or OpenMetrics as the whole body";
+const TEXT_ADVICE: &str =
+    "send Prometheus' text format or OpenMetrics as the whole body, and OTLP to /v1/metrics";
 const IMPORT_FORMATS: BodyFormats = BodyFormats::TEXT.with_encodings(&["gzip"]).with_advice(TEXT_ADVICE);
 
 /// General HTTP senders call any body text unless they are told otherwise.
@@ -31,9 +30,6 @@ const REMOTE_WRITE_FORMATS: BodyFormats =
     BodyFormats::new(&["application/x-protobuf", "application/protobuf", "text/plain"])
         .with_encodings(&["snappy"])
         .with_advice(VERSION_ADVICE);
-
-/// One permit for each request that is decoded at once.
-static DECODER_SLOTS: Semaphore = Semaphore::const_new(4);
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -108,10 +104,16 @@ async fn import(
     let (format, claims_json) =
         (ExpositionFormat::of_content_type(&content_type), content_type.contains("json"));
     let is_gzip = header_text(&headers, CONTENT_ENCODING) == "gzip";
+    let normalizes_bounds = has_level_4(&host);
     let decode = move |now_ms, meter: &MemoryMeter| {
         let mut charge = meter.empty();
         let decompressed = is_gzip.then(|| decompress_gzip(&body, &mut charge)).transpose()?;
-        let pushed = decode_page(decompressed.as_deref().unwrap_or(&body), format, now_ms, meter)?;
+        let pushed = decode_page(
+            decompressed.as_deref().unwrap_or(&body),
+            (format, normalizes_bounds),
+            now_ms,
+            meter,
+        )?;
         match claims_json && pushed.batch.is_empty() && pushed.malformed > 0 {
             true => Err(DecodeError::Unsupported(format!("this route does not decode JSON: {TEXT_ADVICE}"))),
             false => Ok(pushed),
@@ -132,7 +134,7 @@ async fn list_senders(
 
 fn decode_page(
     page: &[u8],
-    format: ExpositionFormat,
+    (format, normalizes_bounds): (ExpositionFormat, bool),
     now_ms: u64,
     meter: &MemoryMeter,
 ) -> Result<PushedSamples, DecodeError> {
@@ -140,7 +142,10 @@ fn decode_page(
     for line in parse_page(&decode_file(page, &mut charge)?, format) {
         match line {
             _ if pushed.batch.len() >= SAMPLES_MAX => return Err(DecodeError::TooLarge),
-            Ok(exposed) => {
+            Ok(mut exposed) => {
+                if normalizes_bounds {
+                    exposed.normalize_bound();
+                }
                 let sample =
                     Sample { time_ms: exposed.time_ms.unwrap_or(now_ms as i64), value: exposed.value };
                 pushed.batch.push_pairs(&mut Vec::from_iter(exposed.label_pairs()), sample);
@@ -159,61 +164,13 @@ async fn store_pushed(
     sender: &str,
     decode: impl FnOnce(u64, &MemoryMeter) -> Result<PushedSamples, DecodeError> + Clone + Send + Sync + 'static,
 ) -> Result<NoContent, Problem> {
-    let (store, account) =
-        (SeriesStore::of(host), host.memory().account("metrics pushes", MemoryClass::Write));
-    let now_ms = host.cluster_time().await.map_err(retry_later)?.agreed_unix_ms();
-    let attempt = move |meter| {
-        let decode = decode.clone();
-        async move {
-            BlockingWorkPermit::acquire(&DECODER_SLOTS)
-                .await
-                .run_blocking(move || decode(now_ms, &meter))
-                .await?
-        }
-    };
-    let decoded = MemoryMeter::run(&account, attempt).await;
-    let pushed = decoded.map_err(|error| {
-        let (reason, status) = match error {
-            DecodeError::Node(error) if error.code != Code::BatchTooLarge => return retry_later(error),
-            DecodeError::Unsupported(_) => ("unsupported_format", StatusCode::UNSUPPORTED_MEDIA_TYPE),
-            DecodeError::TooLarge | DecodeError::Node(_) => ("too_long", StatusCode::PAYLOAD_TOO_LARGE),
-            DecodeError::Malformed(_) => ("malformed", StatusCode::BAD_REQUEST),
-        };
-        store.senders().count_dropped(sender, reason, 1);
-        Problem::new(status, format!("refused a request from {sender}: {error}"))
-    })?;
-    let appending = store.append(sender, now_ms, pushed.batch);
-    // Only the payloads are left.
-    let mut reservation = MemoryMeter::detach(pushed.charge);
-    reservation.shrink_to(reservation.units() / 2);
-    // They stay in the store's queue if the sender leaves.
-    let appending = tokio::spawn(appending.inspect(move |_| drop(reservation)));
-    let stopped = |_| Err(Error::unknown(Code::Unavailable, "the node is stopping"));
-    let report = appending.await.unwrap_or_else(stopped).map_err(retry_later)?;
-    store.senders().count_dropped(sender, "malformed", pushed.malformed as u64);
-    store.senders().count_dropped(sender, "exemplar", pushed.exemplars);
-    store.senders().count_dropped(sender, "native_histogram", pushed.native_histograms);
-    let malformed = pushed.first_malformed.map(|what| format!("refused from {sender}: {what}"));
-    let Some(refusal) = malformed.or(report.refusal) else { return Ok(NoContent) };
-    let (stored, refused) = (report.accepted, report.refused + pushed.malformed);
+    let (now_ms, mut pushed) = decode_request(host, sender, decode).await?;
+    let (malformed, first_malformed) = (pushed.malformed, pushed.first_malformed.take());
+    let report = append_pushed(host, sender, now_ms, pushed).await?;
+    let first_malformed = first_malformed.map(|what| format!("refused from {sender}: {what}"));
+    let Some(refusal) = first_malformed.or(report.refusal) else { return Ok(NoContent) };
+    let (stored, refused) = (report.accepted, report.refused + malformed);
     Err(Problem::bad_request(format!("{refusal} (samples stored: {stored}, refused: {refused})")))
-}
-
-/// A fault of the cluster must be a 5xx: Prometheus discards its samples after any other status, even 429.
-fn retry_later(error: impl Into<Problem>) -> Problem {
-    let mut problem = error.into();
-    if !problem.status.is_server_error() {
-        problem.status = StatusCode::SERVICE_UNAVAILABLE;
-    }
-    problem
-}
-
-/// In lowercase; empty if the header is missing.
-fn header_text(headers: &HeaderMap, name: HeaderName) -> String {
-    headers
-        .get(name)
-        .map(|value| String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase())
-        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -226,7 +183,7 @@ mod tests {
     #[test]
     fn files_are_read_as_editors_save_them() {
         let decode = |file: &[u8]| {
-            let pushed = decode_page(file, ExpositionFormat::Prometheus, 0, &test_meter(64 << 20))?;
+            let pushed = decode_page(file, (ExpositionFormat::Prometheus, true), 0, &test_meter(64 << 20))?;
             Ok((Vec::from_iter(pushed.batch.iter()), pushed.first_malformed))
         };
         let clean = "# comment\nheat{room=\"Küche\"} 21\n\nbad\n";

@@ -7,7 +7,7 @@
 //! Metadata, which is types and help texts, is not stored.
 
 use crate::pushed_samples::{DecodeError, PushedSamples, SAMPLES_MAX};
-use common::varint;
+use protobuf_wire::WireValue;
 use service_series::{Labels, MemoryMeter, Sample};
 
 /// Bounds the work for one series. The store's own limit is lower.
@@ -15,15 +15,6 @@ const LABELS_MAX: usize = 128;
 
 pub(crate) const VERSION_ADVICE: &str =
     "send remote write 1.0: a prometheus.WriteRequest, compressed with snappy";
-
-/// A field's value, by wire type.
-#[derive(Clone, Copy)]
-enum WireValue<'a> {
-    Varint(u64),
-    Fixed64(u64),
-    Fixed32,
-    Bytes(&'a [u8]),
-}
 
 /// Decodes a message that has been decompressed.
 pub(crate) fn decode_write_request(
@@ -108,27 +99,9 @@ fn decode_sample(mut message: &[u8]) -> Result<Sample, DecodeError> {
     Ok(sample)
 }
 
-/// Takes the next field's number and value; `None` at the end of the message. A call costs as much as its work.
 #[inline(always)]
 fn take_field<'a>(message: &mut &'a [u8]) -> Result<Option<(u64, WireValue<'a>)>, DecodeError> {
-    if message.is_empty() {
-        return Ok(None);
-    }
-    let mut take = || {
-        let tag = varint::read(message)?;
-        let value = match tag & 7 {
-            0 => WireValue::Varint(varint::read(message)?),
-            1 => WireValue::Fixed64(u64::from_le_bytes(message.split_off(..8)?.try_into().ok()?)),
-            2 => {
-                let length = usize::try_from(varint::read(message)?).ok()?;
-                WireValue::Bytes(message.split_off(..length)?)
-            }
-            5 => message.split_off(..4).map(|_| WireValue::Fixed32)?,
-            _ => return None,
-        };
-        Some((tag >> 3, value))
-    };
-    take().map(Some).ok_or_else(not_protobuf)
+    protobuf_wire::take_field(message).map_err(|_| not_protobuf())
 }
 
 fn not_protobuf() -> DecodeError {

@@ -1,7 +1,8 @@
-//! Every way into the metrics store, on one cluster that requires tokens: Graphite, StatsD, remote write, import, scraping and
-//! the nodes' own metrics.
+//! Every way into the metrics store, on one cluster that requires tokens: Graphite, StatsD, remote write, import, OTLP, pushed
+//! groups, scraping and the nodes' own metrics.
 
 use crate::support::{ClusterExt, Connection, Reply, SecuredCluster, ShapeExt, TcpServer, until, until_some};
+use futures_util::future::join_all;
 use reqwest::Url;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ const BAD_SOURCES: [(&str, &str); 6] = [
     ("redirects", "302"),
 ];
 
+const GROUPS: &str = "/v1/metrics/pushgateway/metrics";
+
 struct IngestionCluster {
     nodes: SecuredCluster,
     graphite: Ports,
@@ -38,12 +41,15 @@ async fn samples_arrive_by_every_protocol() {
     graphite_continues_after_bad_lines(&cluster).await;
     statsd_adds_up_across_nodes(&cluster).await;
     pushes_store_what_is_valid(&cluster).await;
+    otlp_reports_what_it_rejects(&cluster).await;
+    groups_refuse_conflicts(&cluster).await;
     other_formats_are_refused(&cluster).await;
     a_send_token_reads_nothing(&cluster).await;
     bad_sources_affect_no_other(&mut cluster).await;
     registered_instances_come_and_go(&mut cluster).await;
     a_stopping_node_flushes_and_is_replaced(&mut cluster).await;
     samples_outlast_an_outage(&mut cluster).await;
+    groups_stay_current_until_deleted(&cluster).await;
 }
 
 async fn graphite_continues_after_bad_lines(cluster: &IngestionCluster) {
@@ -87,6 +93,48 @@ async fn pushes_store_what_is_valid(cluster: &IngestionCluster) {
     let (status, why) = cluster.send("POST /v1/metrics/import", "<html>\nimported{a=\"b\"} 7").await;
     assert!(status == 400 && why.contains("from first: line 1"), "{status} {why}");
     cluster.await_value(r#"imported{a="b"}"#, Some(7.0)).await;
+    assert_eq!(cluster.send("POST /v1/metrics/import", "# TYPE wait histogram\nwait_bucket{le=\"1\"} 8").await.0, 204);
+    cluster.await_value(r#"wait_bucket{le="1.0"}"#, Some(8.0)).await;
+}
+
+async fn otlp_reports_what_it_rejects(cluster: &IngestionCluster) {
+    let now_ns = cluster.now_ms().await * 1_000_000;
+    let sum = |name, temporality, time_ns| {
+        json!({"name": name, "sum": {"aggregationTemporality": temporality, "dataPoints": [{"timeUnixNano": time_ns, "asInt": 5}]}})
+    };
+    let metrics = [sum("otlp.kept", 2, now_ns), sum("otlp.delta", 1, now_ns), sum("otlp.early", 2, 2 * now_ns)];
+    let request = json!({"resourceMetrics": [{"scopeMetrics": [{"metrics": metrics}]}]});
+    let (status, reply) = cluster.send("POST /v1/metrics", &request.to_string()).await;
+    let names_both = reply.contains("otlp.delta") && reply.contains("otlp_early");
+    assert!(status == 200 && reply.contains(r#""rejectedDataPoints":"2""#) && names_both, "{status} {reply}");
+    assert_eq!(cluster.value(r#"sum({__name__=~"otlp.*"})"#).await, Some(5.0));
+    cluster.await_drops("first", json!({"delta_temporality": 1})).await;
+
+    let records = ["kept".to_owned(), "x".repeat(300_000)].map(|text| json!({"body": {"stringValue": text}}));
+    let request = json!({"resourceLogs": [{"scopeLogs": [{"logRecords": records}]}]});
+    let (status, reply) = cluster.send("POST /v1/logs", &request.to_string()).await;
+    assert!(status == 200 && reply.contains(r#""rejectedLogRecords":"1""#), "{status} {reply}");
+    let (status, reply) = cluster.send("POST /v1/traces", "{}").await;
+    assert!(status == 404 && reply.contains("OTEL_TRACES_EXPORTER=none"), "{status} {reply}");
+}
+
+async fn groups_refuse_conflicts(cluster: &IngestionCluster) {
+    let push = async |group: String, body: String| cluster.send(&format!("POST {GROUPS}/job/backup{group}"), &body).await;
+    // Concurrent pushes to one group lose no metric.
+    let pushes = (0..8).map(|index| push("/host/a".to_owned(), format!("pushed_{index} 1")));
+    assert!(join_all(pushes).await.iter().all(|(status, _)| *status == 200));
+    cluster.await_value(r#"sum({__name__=~"pushed_.", job="backup", host="a"})"#, Some(8.0)).await;
+    let (status, why) = push(String::new(), r#"pushed_0{host="a"} 2"#.to_owned()).await;
+    assert!(status == 400 && why.contains("already has this series"), "{status} {why}");
+    cluster.await_value("count(push_failure_time_seconds > push_time_seconds)", Some(1.0)).await;
+}
+
+/// Node 3 has stopped by now, and node 2 has been killed, so the node that writes the groups may have changed.
+async fn groups_stay_current_until_deleted(cluster: &IngestionCluster) {
+    let is_fresh = format!("timestamp(pushed_0) * 1000 > bool {}", cluster.now_ms().await + 1_000);
+    cluster.await_value(&is_fresh, Some(1.0)).await;
+    until("the group is deleted", async || cluster.send(&format!("DELETE {GROUPS}/job/backup/host/a"), "").await.0 == 202).await;
+    cluster.await_value(r#"count({job="backup", host="a"})"#, None).await;
 }
 
 async fn other_formats_are_refused(cluster: &IngestionCluster) {
@@ -289,7 +337,7 @@ async fn answer_scrape(stream: TcpStream) -> io::Result<()> {
         "/trickles" | "/huge" => format!("{OK}\r\nseen 1\n"),
         "/partial" => format!("{OK}content-length: 100\r\n\r\nseen 1\n"),
         "/garbage" => format!("{OK}\r\nseen 1\n\u{1b}[2J<html>\n"),
-        "/redirects" => "HTTP/1.1 302 Found\r\nlocation: /metrics\r\ncontent-length: 0\r\n\r\n".to_owned(),
+        "/redirects" => "HTTP/1.1 302 Found\r\nlocation: http://127.0.0.1:1/metrics\r\ncontent-length: 0\r\n\r\n".to_owned(),
         _ => format!("{OK}\r\nseen{{job=\"own\",token=\"{token}\"}} 1\n"),
     };
     stream.write_all(response.as_bytes()).await?;

@@ -3,7 +3,7 @@
 use super::labels::{Label, StreamLabels, append_labels, find_severity};
 use crate::pushed_lines::LineSink;
 use service_host::Problem;
-use service_lines::{LINE_BYTES_MAX, LineHeader, NewLine};
+use service_lines::{LINE_BYTES_MAX, LineHeader, NewLine, Severity};
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -13,15 +13,15 @@ const OCCURRENCE_BYTES: usize = 56;
 
 /// One entry of a stream.
 #[derive(Default)]
-pub(super) struct LokiEntry<'a> {
-    pub(super) time_ns: Option<i64>,
-    pub(super) line: &'a [u8],
+pub(crate) struct LokiEntry<'a> {
+    pub(crate) time_ns: Option<i64>,
+    pub(crate) line: &'a [u8],
     /// Loki's structured metadata: labels of this entry alone.
-    pub(super) metadata: Vec<Label<'a>>,
+    pub(crate) metadata: Vec<Label<'a>>,
 }
 
 /// Collects the entries of one request.
-pub(super) struct EntryCollector<'a> {
+pub(crate) struct EntryCollector<'a> {
     lines: &'a mut dyn LineSink,
     default_host: &'a str,
     /// From `X-Scope-OrgID`; usually empty.
@@ -32,7 +32,7 @@ pub(super) struct EntryCollector<'a> {
 }
 
 impl<'a> EntryCollector<'a> {
-    pub(super) fn new(lines: &'a mut dyn LineSink, default_host: &'a str, tenant: &'a str) -> Self {
+    pub(crate) fn new(lines: &'a mut dyn LineSink, default_host: &'a str, tenant: &'a str) -> Self {
         Self { lines, default_host, tenant, hasher: RandomState::new(), occurrences: HashMap::new() }
     }
 
@@ -45,7 +45,7 @@ impl<'a> EntryCollector<'a> {
         Ok(String::from_utf8_lossy(bytes))
     }
 
-    pub(super) fn begin_stream(&mut self, mut labels: Vec<Label<'_>>) -> Result<StreamLabels, Problem> {
+    pub(crate) fn begin_stream(&mut self, mut labels: Vec<Label<'_>>) -> Result<StreamLabels, Problem> {
         if !self.tenant.is_empty() {
             labels.push(("tenant".into(), self.tenant.to_owned().into()));
         }
@@ -54,8 +54,18 @@ impl<'a> EntryCollector<'a> {
     }
 
     pub(super) fn add(&mut self, stream: &StreamLabels, entry: LokiEntry<'_>) -> Result<(), Problem> {
+        self.add_with_severity(stream, entry, None)
+    }
+
+    /// `stated` wins over what the labels and the line say.
+    pub(crate) fn add_with_severity(
+        &mut self,
+        stream: &StreamLabels,
+        entry: LokiEntry<'_>,
+        stated: Option<Severity>,
+    ) -> Result<(), Problem> {
         self.lines.reserve(OCCURRENCE_BYTES + oversized_copy_bytes(&entry.metadata))?;
-        let labelled = find_severity(&entry.metadata).or(stream.severity);
+        let labelled = stated.or_else(|| find_severity(&entry.metadata)).or(stream.severity);
         let severity = labelled.or_else(|| LineHeader::of_line(entry.line).severity).unwrap_or_default();
         let mut labels = Cow::Borrowed(&*stream.text);
         if !entry.metadata.is_empty() {

@@ -23,7 +23,7 @@ pub(super) type Label<'a> = (Cow<'a, str>, Cow<'a, str>);
 
 /// What a stream's labels say about its lines.
 #[derive(Debug, Default)]
-pub(super) struct StreamLabels {
+pub(crate) struct StreamLabels {
     pub(super) host: Option<String>,
     pub(super) program: Option<String>,
     pub(super) severity: Option<Severity>,

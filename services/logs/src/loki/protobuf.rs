@@ -7,26 +7,19 @@
 //!   Timestamp    1: seconds   2: nanoseconds
 //!   Label        1: name   2: value
 //! ```
-//! The fields are read in place: generated types would take fifty times the size of a body of empty entries, and refuse a
-//! line that is not UTF-8. Other fields are internal to Loki, and are skipped.
+//! Other fields are internal to Loki, and are skipped.
 
 use super::entry::{EntryCollector, LokiEntry};
 use super::labels::{Label, parse_label_set};
-use prost::encoding::{WireType, decode_key, decode_varint};
+use protobuf_wire::{WireValue, take_field};
 use service_host::Problem;
 
 /// Loki's default limit is 128.
 const METADATA_LABELS_MAX: usize = 10_000;
 
-enum FieldValue<'a> {
-    Integer(u64),
-    Bytes(&'a [u8]),
-    FixedWidth,
-}
-
 pub(super) fn decode(mut request: &[u8], collector: &mut EntryCollector<'_>) -> Result<(), Problem> {
     while let Some(field) = next_field(&mut request)? {
-        if let (1, FieldValue::Bytes(stream)) = field {
+        if let (1, WireValue::Bytes(stream)) = field {
             decode_stream(stream, collector)?;
         }
     }
@@ -37,7 +30,7 @@ fn decode_stream(mut stream: &[u8], collector: &mut EntryCollector<'_>) -> Resul
     let labels = collector.decode_lossy(find_bytes(stream, 1)?)?;
     let labels = collector.begin_stream(parse_label_set(&labels))?;
     while let Some(field) = next_field(&mut stream)? {
-        if let (2, FieldValue::Bytes(entry)) = field {
+        if let (2, WireValue::Bytes(entry)) = field {
             collector.add(&labels, decode_entry(entry)?)?;
         }
     }
@@ -48,14 +41,14 @@ fn decode_entry(mut message: &[u8]) -> Result<LokiEntry<'_>, Problem> {
     let mut entry = LokiEntry::default();
     while let Some(field) = next_field(&mut message)? {
         match field {
-            (1, FieldValue::Bytes(timestamp)) => entry.time_ns = decode_time_ns(timestamp)?,
-            (2, FieldValue::Bytes(line)) => entry.line = line,
+            (1, WireValue::Bytes(timestamp)) => entry.time_ns = decode_time_ns(timestamp)?,
+            (2, WireValue::Bytes(line)) => entry.line = line,
             (3, _) if entry.metadata.len() == METADATA_LABELS_MAX => {
                 let detail =
                     format!("an entry has more than {METADATA_LABELS_MAX} labels of structured metadata");
                 return Err(Problem::bad_request(detail));
             }
-            (3, FieldValue::Bytes(label)) => entry.metadata.push(decode_label(label)?),
+            (3, WireValue::Bytes(label)) => entry.metadata.push(decode_label(label)?),
             _ => {}
         }
     }
@@ -67,8 +60,8 @@ fn decode_time_ns(mut timestamp: &[u8]) -> Result<Option<i64>, Problem> {
     let (mut seconds, mut nanoseconds) = (0, 0);
     while let Some(field) = next_field(&mut timestamp)? {
         match field {
-            (1, FieldValue::Integer(value)) => seconds = value.cast_signed(),
-            (2, FieldValue::Integer(value)) => nanoseconds = value.cast_signed(),
+            (1, WireValue::Varint(value)) => seconds = value.cast_signed(),
+            (2, WireValue::Varint(value)) => nanoseconds = value.cast_signed(),
             _ => {}
         }
     }
@@ -80,34 +73,15 @@ fn decode_label(label: &[u8]) -> Result<Label<'_>, Problem> {
 }
 
 /// The field `number`, wherever it is in `message`; empty if it is missing.
-fn find_bytes(mut message: &[u8], number: u32) -> Result<&[u8], Problem> {
+fn find_bytes(mut message: &[u8], number: u64) -> Result<&[u8], Problem> {
     while let Some((found, value)) = next_field(&mut message)? {
-        if let (true, FieldValue::Bytes(bytes)) = (found == number, value) {
+        if let (true, WireValue::Bytes(bytes)) = (found == number, value) {
             return Ok(bytes);
         }
     }
     Ok(&[])
 }
 
-fn next_field<'a>(message: &mut &'a [u8]) -> Result<Option<(u32, FieldValue<'a>)>, Problem> {
-    if message.is_empty() {
-        return Ok(None);
-    }
-    let field = split_field(message);
-    field.map(Some).ok_or_else(|| Problem::bad_request("the body is not Loki's PushRequest in protobuf"))
-}
-
-fn split_field<'a>(message: &mut &'a [u8]) -> Option<(u32, FieldValue<'a>)> {
-    let (number, wire_type) = decode_key(message).ok()?;
-    let value = match wire_type {
-        WireType::Varint => FieldValue::Integer(decode_varint(message).ok()?),
-        WireType::LengthDelimited => {
-            let length = usize::try_from(decode_varint(message).ok()?).ok()?;
-            FieldValue::Bytes(message.split_off(..length)?)
-        }
-        WireType::ThirtyTwoBit => message.split_off(..4).map(|_| FieldValue::FixedWidth)?,
-        WireType::SixtyFourBit => message.split_off(..8).map(|_| FieldValue::FixedWidth)?,
-        WireType::StartGroup | WireType::EndGroup => return None,
-    };
-    Some((number, value))
+fn next_field<'a>(message: &mut &'a [u8]) -> Result<Option<(u64, WireValue<'a>)>, Problem> {
+    take_field(message).map_err(|_| Problem::bad_request("the body is not Loki's PushRequest in protobuf"))
 }

@@ -6,19 +6,19 @@ use clap::{Args, Subcommand};
 use client::Client;
 use common::text::read_text_file;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use service_cli::Failure;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns, format_table, print_text};
 use service_host::html::url_encode;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const IF_UNKNOWN: &str = "`flotilla metrics target list` shows whether the change took effect";
 
-const TOKEN_FILE_BYTES_MAX: usize = 64 << 10;
+const FILE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Subcommand)]
 pub(super) enum TargetCommand {
@@ -36,7 +36,8 @@ pub(super) enum TargetCommand {
     /// Create or replace a target: a list of URLs, or a service of the registry
     #[command(after_long_help = "Examples:
   flotilla metrics target create shop http://127.0.0.1:9100/metrics
-  flotilla metrics target create web --service web --interval 30s")]
+  flotilla metrics target create web --service web --interval 30s
+  flotilla metrics target create federate http://127.0.0.1:9090/federate --param 'match[]=up' --honor-labels")]
     Create(Box<TargetArgs>),
     /// Stop scraping a target; its samples stay
     #[command(after_long_help = "Example:
@@ -67,7 +68,7 @@ pub(super) struct TargetArgs {
     /// The target's name, which becomes the label job
     name: String,
     /// Addresses such as http://10.0.0.7:9100/metrics
-    #[arg(value_name = "URL", required_unless_present = "service", conflicts_with_all = ["service", "path", "scheme"])]
+    #[arg(value_name = "URL", required_unless_present_any = ["service", "definition"], conflicts_with_all = ["service", "path", "scheme"])]
     urls: Vec<String>,
     /// Scrape all instances of this registered service
     #[arg(long, value_name = "NAME")]
@@ -90,6 +91,30 @@ pub(super) struct TargetArgs {
     /// Send this file's content to the target as a bearer token
     #[arg(long, value_name = "FILE")]
     bearer_token_file: Option<PathBuf>,
+    /// Send this user name by basic authentication
+    #[arg(long, value_name = "NAME", conflicts_with = "bearer_token_file")]
+    basic_auth_user: Option<String>,
+    /// Send this file's content as that user's password
+    #[arg(long, value_name = "FILE", requires = "basic_auth_user")]
+    basic_auth_password_file: Option<PathBuf>,
+    /// Add this parameter to each URL; may be repeated
+    #[arg(long = "param", value_name = "NAME=VALUE", value_parser = parse_label)]
+    params: Vec<(String, String)>,
+    /// Let a page's labels win over the target's
+    #[arg(long)]
+    honor_labels: bool,
+    /// Whether to use a page's timestamps [default: true]
+    #[arg(long, value_name = "BOOL")]
+    honor_timestamps: Option<bool>,
+    /// Whether to follow redirects [default: only within the same server]
+    #[arg(long, value_name = "BOOL")]
+    follow_redirects: Option<bool>,
+    /// Fail a page that has more samples
+    #[arg(long, value_name = "COUNT")]
+    sample_limit: Option<u64>,
+    /// Read fields such as static_configs, relabel_configs and metric_relabel_configs from YAML or JSON; other flags win
+    #[arg(long, value_name = "FILE")]
+    definition: Option<PathBuf>,
 }
 
 #[derive(Deserialize)]
@@ -102,10 +127,15 @@ struct TargetPage {
 struct ListedTarget {
     name: String,
     endpoints: Vec<ListedEndpoint>,
+    #[serde(default)]
+    dropped_endpoints: usize,
+    #[serde(default)]
+    errors: Vec<String>,
 }
 
 #[derive(Deserialize)]
 struct ListedEndpoint {
+    instance: String,
     url: String,
     health: String,
     samples: Option<u64>,
@@ -140,21 +170,47 @@ fn target_path(name: &str) -> String {
     format!("/targets/{}", url_encode(name))
 }
 
+/// Has only the fields that were given, which a node of the previous release may be the one to read.
 fn to_definition(args: TargetArgs) -> Result<Value, Failure> {
-    let read = |path: PathBuf| {
-        read_text_file(&path, TOKEN_FILE_BYTES_MAX).map_err(|error| Failure::on_path("read", &path, error))
+    let read_secret = |path: Option<PathBuf>| {
+        path.map(|path| read_file(&path).map(|text| text.trim().to_owned())).transpose()
     };
-    let bearer_token = args.bearer_token_file.map(read).transpose()?;
-    Ok(json!({
-        "urls": args.urls,
-        "service": args.service,
-        "path": args.path,
-        "scheme": args.scheme,
-        "interval_ms": args.interval.map(to_millis),
-        "timeout_ms": args.scrape_timeout.map(to_millis),
-        "labels": BTreeMap::from_iter(args.labels),
-        "bearer_token": bearer_token.as_deref().map(str::trim),
-    }))
+    let password = read_secret(args.basic_auth_password_file)?;
+    let mut params = BTreeMap::<_, Vec<_>>::new();
+    args.params.into_iter().for_each(|(name, value)| params.entry(name).or_default().push(value));
+    let flags = [
+        ("urls", json!(args.urls)),
+        ("service", json!(args.service)),
+        ("path", json!(args.path)),
+        ("scheme", json!(args.scheme)),
+        ("interval_ms", json!(args.interval.map(to_millis))),
+        ("timeout_ms", json!(args.scrape_timeout.map(to_millis))),
+        ("labels", json!(BTreeMap::from_iter(args.labels))),
+        ("bearer_token", json!(read_secret(args.bearer_token_file)?)),
+        (
+            "basic_auth",
+            json!(args.basic_auth_user.map(|username| json!({"username": username, "password": password}))),
+        ),
+        ("params", json!(params)),
+        ("honor_labels", json!(args.honor_labels.then_some(true))),
+        ("honor_timestamps", json!(args.honor_timestamps)),
+        ("follow_redirects", json!(args.follow_redirects)),
+        ("sample_limit", json!(args.sample_limit)),
+    ];
+    let mut definition = args.definition.as_deref().map(read_definition).transpose()?.unwrap_or_default();
+    let given = flags.into_iter().filter(|(_, value)| ![Value::Null, json!([]), json!({})].contains(value));
+    definition.extend(given.map(|(field, value)| (field.to_owned(), value)));
+    Ok(definition.into())
+}
+
+fn read_definition(path: &Path) -> Result<Map<String, Value>, Failure> {
+    let invalid =
+        |why: String| Failure::from_error(format!("{} is not a target's definition: {why}", path.display()));
+    serde_saphyr::from_str(&read_file(path)?).map_err(|error| invalid(error.without_snippet().to_string()))
+}
+
+fn read_file(path: &Path) -> Result<String, Failure> {
+    read_text_file(path, FILE_BYTES_MAX).map_err(|error| Failure::on_path("read", path, error))
 }
 
 async fn list(client: &Client, output: OutputFormat) -> Result<(), Failure> {
@@ -184,14 +240,21 @@ async fn show(client: &Client, name: &str, output: OutputFormat) -> Result<(), F
 fn print_endpoints(targets: Vec<Value>) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for target in targets {
-        let ListedTarget { name, endpoints } = serde_json::from_value(target).map_err(unreadable_answer)?;
-        if endpoints.is_empty() {
-            rows.push([&name, "-", "-", "-", "no instance is registered"].map(str::to_owned).to_vec());
+        let ListedTarget { name, endpoints, dropped_endpoints, mut errors } =
+            serde_json::from_value(target).map_err(unreadable_answer)?;
+        if endpoints.is_empty() && errors.is_empty() {
+            let why = if dropped_endpoints > 0 {
+                "relabel_configs drops every address"
+            } else {
+                "no instance is registered"
+            };
+            errors.push(why.to_owned());
         }
-        for ListedEndpoint { url, health, samples, last_error } in endpoints {
+        for ListedEndpoint { instance, url, health, samples, last_error } in endpoints {
             let samples = samples.map_or("-".to_owned(), |samples| samples.to_string());
-            rows.push(vec![name.clone(), url, health, samples, last_error.unwrap_or_default()]);
+            rows.push(vec![name.clone(), url, health, samples, instance, last_error.unwrap_or_default()]);
         }
+        rows.extend(errors.iter().map(|why| [&name, "-", "-", "-", "-", why].map(str::to_owned).to_vec()));
     }
-    print_text(&format_table(&["TARGET", "URL", "HEALTH", "SAMPLES", "ERROR"], rows))
+    print_text(&format_table(&["TARGET", "URL", "HEALTH", "SAMPLES", "INSTANCE", "ERROR"], rows))
 }

@@ -2,17 +2,18 @@
 //!
 //! Without targets, a node only watches their keys. It holds a lease, and follows the registry, only while a target needs that.
 
+use super::endpoint::{EndpointId, ScrapeEndpoint};
 use super::fetch::PageFetcher;
+use super::job::ScrapeJob;
 use super::recorder::RecorderMemory;
 use super::runner::{EndpointRunner, ScrapeContext};
-use super::target::{ScrapeEndpoint, ScrapeTarget, TARGETS};
+use super::target::{ScrapeTarget, TARGETS};
 use crate::SPACE;
 use crate::settings::scrape_interval_ms;
 use client::{Client, Error, NodeId, Record, Value};
 use service_host::{Failure, Host};
 use service_recipes::{Mirror, stable_hash};
 use service_registry::RegistryCache;
-use service_series::Labels;
 use service_series::intake::SampleQueue;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +38,7 @@ const PARSERS_MAX: usize = 4;
 /// This node's view of what is scraped, and by whom.
 struct ScrapeAssignment {
     host: Host,
-    targets: Mirror<(String, ScrapeTarget)>,
+    targets: Mirror<ScrapeJob>,
     scrapers: Mirror<NodeId>,
     registry: RegistryCache,
     is_registered: Arc<AtomicBool>,
@@ -49,7 +50,7 @@ pub(crate) async fn run_scraper(queue: SampleQueue, host: Host) -> Result<(), Fa
     let (space, registry) = (host.client().space(SPACE), host.client().space(service_registry::SPACE));
     let assignment = ScrapeAssignment {
         host,
-        targets: Mirror::new(ScrapeTarget::from_record),
+        targets: Mirror::new(ScrapeJob::from_record),
         scrapers: Mirror::new(decode_scraper),
         registry: RegistryCache::default(),
         is_registered: Arc::default(),
@@ -75,7 +76,7 @@ impl ScrapeAssignment {
     ) -> Error {
         let is_needed = || {
             let mut is_needed = false;
-            self.targets.each(TARGETS, |_, entry| is_needed |= needs_it(&entry.value.1));
+            self.targets.each(TARGETS, |_, entry| is_needed |= needs_it(&entry.value.definition));
             is_needed
         };
         let mut changes = self.targets.changes();
@@ -148,10 +149,9 @@ impl ScrapeAssignment {
                 changes.mark_unchanged();
             }
             for endpoint in self.update_running(&mut running) {
-                let (runner, labels) =
-                    (EndpointRunner::new(context.clone(), &endpoint), endpoint.labels.clone());
-                let (updates, receiver) = watch::channel(Some(Arc::new(endpoint)));
-                running.insert(labels, updates);
+                let (runner, id) = (EndpointRunner::new(context.clone(), &endpoint), endpoint.id());
+                let (updates, receiver) = watch::channel(Some(endpoint));
+                running.insert(id, updates);
                 // A timeout that a pause of this process has caused must not be recorded as the endpoint's.
                 tasks.spawn(self.host.run_unless_paused(runner.run(receiver)));
             }
@@ -167,18 +167,17 @@ impl ScrapeAssignment {
     /// Tells the `running` endpoints what has changed, and returns those that this node must start.
     fn update_running(
         &self,
-        running: &mut BTreeMap<Labels, watch::Sender<Option<Arc<ScrapeEndpoint>>>>,
-    ) -> Vec<ScrapeEndpoint> {
+        running: &mut BTreeMap<EndpointId, watch::Sender<Option<Arc<ScrapeEndpoint>>>>,
+    ) -> Vec<Arc<ScrapeEndpoint>> {
         let (mut endpoints, mut scrapers) = (self.endpoints(), Vec::new());
         self.scrapers.each(SCRAPERS, |_, entry| scrapers.push(entry.value));
-        let is_own =
-            |endpoint: &ScrapeEndpoint| owner_of(&endpoint.labels, &scrapers) == Some(self.host.node());
-        running.retain(|labels, updates| {
-            let endpoint = endpoints.remove(labels);
+        let is_own = |endpoint: &Arc<ScrapeEndpoint>| owner_of(endpoint, &scrapers) == Some(self.host.node());
+        running.retain(|id, updates| {
+            let endpoint = endpoints.remove(id);
             let is_kept = endpoint.as_ref().is_some_and(is_own);
-            let is_changed = updates.borrow().as_deref() != endpoint.as_ref();
+            let is_changed = *updates.borrow() != endpoint;
             if is_changed {
-                updates.send_replace(endpoint.map(Arc::new));
+                updates.send_replace(endpoint);
             }
             is_kept
         });
@@ -186,14 +185,14 @@ impl ScrapeAssignment {
     }
 
     /// The endpoints of all targets.
-    fn endpoints(&self) -> BTreeMap<Labels, ScrapeEndpoint> {
+    fn endpoints(&self) -> BTreeMap<EndpointId, Arc<ScrapeEndpoint>> {
         let (mut endpoints, interval_ms) = (BTreeMap::new(), scrape_interval_ms(&self.host));
         self.targets.each(TARGETS, |_, entry| {
-            let (name, target) = &entry.value;
-            let instances = target.service.as_ref().and_then(|service| self.registry.programs(service).ok());
+            let service = entry.value.definition.service.as_ref();
+            let instances = service.and_then(|service| self.registry.programs(service).ok());
             let instances = instances.iter().flatten().map(|found| &found.instance.registration);
-            let found = target.endpoints(name, instances, interval_ms);
-            endpoints.extend(found.into_iter().map(|endpoint| (endpoint.labels.clone(), endpoint)));
+            let found = entry.value.endpoints(instances, interval_ms);
+            endpoints.extend(found.active.values().map(|endpoint| (endpoint.id(), endpoint.clone())));
         });
         endpoints
     }
@@ -204,7 +203,7 @@ fn decode_scraper(record: &Record) -> Option<NodeId> {
 }
 
 /// Rendezvous hashing, so that only a lost node's endpoints move.
-fn owner_of(endpoint: &Labels, scrapers: &[NodeId]) -> Option<NodeId> {
-    let key = ["job", "instance"].map(|name| endpoint.get(name).unwrap_or_default()).join("@");
+fn owner_of(endpoint: &ScrapeEndpoint, scrapers: &[NodeId]) -> Option<NodeId> {
+    let key = endpoint.sender();
     scrapers.iter().copied().max_by_key(|node| stable_hash(key.as_bytes(), node.0))
 }

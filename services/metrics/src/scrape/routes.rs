@@ -1,39 +1,40 @@
-//! The routes that define targets and show their health. Any node answers: it asks the others about the endpoints they scrape.
+//! The routes that define targets and show their health.
 
-use super::status::{EndpointHealth, EndpointStatus, LocalStatuses};
-use super::target::{ScrapeTarget, TARGETS};
+use super::health::{ClusterStatuses, read_jobs};
+use super::job::{JobEndpoints, ScrapeJob};
+use super::prometheus;
+use super::status::{EndpointHealth, EndpointList, EndpointStatus, LocalStatuses};
+use super::target::{ScrapeTarget, TARGET_BYTES_MAX, TARGET_NAME_BYTES_MAX, TARGETS, is_target_name_letter};
 use crate::SPACE;
+use crate::format_level::require_level_4;
 use crate::listing::RecordListing;
 use crate::settings::scrape_interval_ms;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::NoContent;
-use futures_util::future::{join_all, try_join_all};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use service_host::html::Tone;
 use service_host::{Failure, HealthProblem, Host, JsonBody, Problem, Right, Routes};
-use service_recipes::{from_json, missing_space_as_empty, to_json};
-use service_registry::Registry;
-use std::collections::BTreeMap;
-use std::time::Duration;
-use tokio::time::timeout;
+use service_recipes::{missing_space_as_empty, to_json};
+use service_segments::run_blocking;
+use std::sync::Arc;
 
 const TARGETS_MAX: usize = 1_000;
-const TARGET_BYTES_MAX: usize = 64 << 10;
-const NAME_BYTES_MAX: usize = 100;
-
-/// How long another node may take to report its endpoints.
-const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A target, and the health of its endpoints.
 #[derive(Serialize, JsonSchema)]
 struct TargetStatus {
     name: String,
-    /// As it was stored, without `bearer_token`.
+    /// As it was stored, without `bearer_token` and the password.
     definition: ScrapeTarget,
     has_bearer_token: bool,
+    has_password: bool,
     endpoints: Vec<EndpointStatus>,
+    /// How many addresses `relabel_configs` drops.
+    dropped_endpoints: usize,
+    /// Why some registered instances cannot be scraped.
+    errors: Vec<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -41,13 +42,8 @@ struct TargetList {
     targets: Vec<TargetStatus>,
 }
 
-#[derive(Serialize, Deserialize, JsonSchema)]
-struct EndpointList {
-    endpoints: Vec<EndpointStatus>,
-}
-
 pub(crate) fn add_routes(routes: Routes) -> Routes {
-    routes
+    prometheus::add_routes(routes)
         .route(
             "GET /targets",
             Right::Read,
@@ -93,7 +89,8 @@ pub(crate) async fn find_problems(host: Host) -> Result<Vec<HealthProblem>, Fail
     if !has_targets {
         return Ok(Vec::new());
     }
-    let down = collect_statuses(&host).await?.into_values().filter(|it| it.health == EndpointHealth::Down);
+    let down =
+        ClusterStatuses::collect(&host).await?.into_all().filter(|it| it.health == EndpointHealth::Down);
     let to_problem = |EndpointStatus { job, instance, last_error, .. }| {
         let summary =
             format!("Scrape target {job} is down at {instance}: {}", last_error.unwrap_or_default());
@@ -104,7 +101,7 @@ pub(crate) async fn find_problems(host: Host) -> Result<Vec<HealthProblem>, Fail
 
 async fn list_targets(State(host): State<Host>) -> Result<Json<TargetList>, Problem> {
     let mut listing = RecordListing::start(&host).await?;
-    let targets = read_targets(&mut listing, TARGETS).await?;
+    let targets = read_jobs(&host, &mut listing, TARGETS).await?;
     Ok(Json(TargetList { targets: add_statuses(&host, targets).await? }))
 }
 
@@ -113,8 +110,8 @@ async fn get_target(
     Path(name): Path<String>,
 ) -> Result<Json<TargetStatus>, Problem> {
     let mut listing = RecordListing::start(&host).await?;
-    let mut targets = read_targets(&mut listing, &target_key(&name)?).await?;
-    targets.retain(|(found, _)| *found == name);
+    let mut targets = read_jobs(&host, &mut listing, &target_key(&name)?).await?;
+    targets.retain(|(job, _)| job.name == name);
     add_statuses(&host, targets).await?.pop().map(Json).ok_or_else(|| unknown_target(&name))
 }
 
@@ -124,8 +121,13 @@ async fn put_target(
     JsonBody(target): JsonBody<ScrapeTarget>,
 ) -> Result<NoContent, Problem> {
     let key = target_key(&name)?;
-    target.validate().map_err(Problem::bad_request)?;
+    let (definition, interval_ms) = (target.clone(), scrape_interval_ms(&host));
+    let checked = run_blocking(move || ScrapeJob::compile(name, definition)?.check_listed(interval_ms));
+    checked.await?.map_err(Problem::bad_request)?;
     service_series::SeriesStore::of(&host).check_supported()?;
+    if !target.fits_level_3() {
+        require_level_4(&host, "a target with these options")?;
+    }
     let mut others = 0;
     RecordListing::start(&host)
         .await?
@@ -150,57 +152,31 @@ async fn list_scrapes(State(host): State<Host>) -> Json<EndpointList> {
     Json(EndpointList { endpoints: host.shared::<LocalStatuses>().list() })
 }
 
-async fn read_targets(
-    listing: &mut RecordListing<'_>,
-    prefix: &str,
-) -> Result<Vec<(String, ScrapeTarget)>, Problem> {
-    let records = listing.read(prefix).await?;
-    Ok(records.iter().filter_map(ScrapeTarget::from_record).collect())
-}
-
 async fn add_statuses(
     host: &Host,
-    targets: Vec<(String, ScrapeTarget)>,
+    jobs: Vec<(ScrapeJob, Arc<JobEndpoints>)>,
 ) -> Result<Vec<TargetStatus>, Problem> {
-    if targets.is_empty() {
-        return Ok(Vec::new());
-    }
-    let statuses = &collect_statuses(host).await?;
-    let registry = &Registry::new(host.client().space(service_registry::SPACE));
-    try_join_all(targets.into_iter().map(|(name, mut definition)| async move {
-        let instances = match &definition.service {
-            Some(service) => missing_space_as_empty(registry.instances(service).await)?,
-            None => Vec::new(),
-        };
-        let instances = instances.iter().map(|instance| &instance.registration);
-        let endpoints = definition.endpoints(&name, instances, scrape_interval_ms(host));
-        let endpoints = Vec::from_iter(endpoints.iter().map(|endpoint| {
-            let status = statuses.get(&(name.clone(), endpoint.url.to_string()));
-            status.cloned().unwrap_or_else(|| EndpointStatus::unknown(endpoint))
-        }));
-        let has_bearer_token = definition.bearer_token.take().is_some();
-        Ok(TargetStatus { name, definition, has_bearer_token, endpoints })
-    }))
-    .await
-}
-
-/// The latest status of each job and URL, from the nodes that answer.
-async fn collect_statuses(host: &Host) -> Result<BTreeMap<(String, String), EndpointStatus>, Problem> {
-    let nodes = host.nodes().await?;
-    let asking = nodes.iter().map(|node| timeout(NODE_TIMEOUT, host.look(&node.http, "/v1/metrics/scrapes")));
-    let lists =
-        join_all(asking).await.into_iter().filter_map(|reply| from_json::<EndpointList>(&reply.ok()?.ok()?));
-    let mut statuses = Vec::from_iter(lists.flat_map(|list| list.endpoints));
-    statuses.sort_by_key(|status| status.last_scrape_ms);
-    Ok(statuses.into_iter().map(|status| ((status.job.clone(), status.url.clone()), status)).collect())
+    let statuses = ClusterStatuses::collect_for(host, &jobs).await?;
+    let describe = |(job, endpoints): (ScrapeJob, Arc<JobEndpoints>)| {
+        let mut definition = job.definition;
+        TargetStatus {
+            name: job.name,
+            has_bearer_token: definition.bearer_token.take().is_some(),
+            has_password: definition.basic_auth.as_mut().and_then(|basic| basic.password.take()).is_some(),
+            definition,
+            endpoints: endpoints.active.values().map(|endpoint| statuses.of(endpoint)).collect(),
+            dropped_endpoints: endpoints.dropped.len(),
+            errors: endpoints.errors.clone(),
+        }
+    };
+    Ok(jobs.into_iter().map(describe).collect())
 }
 
 fn target_key(name: &str) -> Result<String, Problem> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    match (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
+    match (1..=TARGET_NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_target_name_letter) {
         true => Ok(format!("{TARGETS}{name}")),
         false => Err(Problem::bad_request(format!(
-            "the name of a target must be 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.': {name:?}"
+            "the name of a target must be 1 to {TARGET_NAME_BYTES_MAX} letters, digits, '-', '_' or '.': {name:?}"
         ))),
     }
 }

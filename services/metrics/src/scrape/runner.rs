@@ -1,10 +1,11 @@
 //! The task that scrapes one endpoint. It holds nothing that another endpoint needs while it waits for its own.
 
+use super::endpoint::ScrapeEndpoint;
 use super::fetch::{FetchedPage, PageFetcher, ScrapeError};
 use super::recorder::{RecorderMemory, ScrapeRecorder};
 use super::schedule::ScrapeSchedule;
 use super::status::{EndpointHealth, EndpointStatus, StatusGuard};
-use super::target::ScrapeEndpoint;
+use crate::format_level::has_level_4;
 use service_host::Host;
 use service_recipes::stable_hash;
 use service_series::MemoryMeter;
@@ -57,9 +58,9 @@ struct ScrapeAttempt {
 
 impl EndpointRunner {
     pub(super) fn new(context: ScrapeContext, endpoint: &ScrapeEndpoint) -> Self {
-        let sender = format!("{}@{}", endpoint.job, endpoint.instance);
+        let sender = endpoint.sender();
         let phase = stable_hash(sender.as_bytes(), 0);
-        let status = StatusGuard { statuses: context.host.shared(), endpoint: endpoint.labels.clone() };
+        let status = StatusGuard { statuses: context.host.shared(), endpoint: endpoint.id() };
         let (schedule, recorder) = (ScrapeSchedule::new(phase), ScrapeRecorder::new(endpoint.labels.clone()));
         Self { context, sender, phase, schedule, recorder, status }
     }
@@ -98,6 +99,8 @@ impl EndpointRunner {
         if page.is_err() && !context.is_registered.load(Ordering::Relaxed) {
             return Ok(());
         }
+        self.recorder.set_rules(&endpoint.page_rules);
+        self.recorder.set_normalizes_bounds(has_level_4(&context.host));
         let parser = context.parsers.acquire().await.expect("the semaphore is never closed");
         let prepared = async { self.recorder.prepare(page?, &context.fetcher.account).await }.await;
         let (page, charge) = match prepared {
@@ -118,6 +121,7 @@ impl EndpointRunner {
         drop(parser);
         let health = if scrape.error.is_none() { EndpointHealth::Up } else { EndpointHealth::Down };
         context.queue.senders().count_dropped(&self.sender, "exemplar", scrape.exemplars);
+        context.queue.senders().count_dropped(&self.sender, "duplicate", scrape.duplicates);
         let wait = Duration::from_millis(endpoint.interval_ms / 2);
         let refusal = match context.queue.push_within(wait, &self.sender, time_ms, scrape.batch).await {
             Some(queued) => {

@@ -1,6 +1,6 @@
 //! The result of each endpoint's last scrape, in the memory of the node that scrapes it.
 
-use super::target::ScrapeEndpoint;
+use super::endpoint::{EndpointId, ScrapeEndpoint};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,8 +23,11 @@ pub(super) enum EndpointHealth {
 pub(super) struct EndpointStatus {
     /// The target's name.
     pub(super) job: String,
-    /// The host and port.
+    /// The label `instance`; by default the host and port.
     pub(super) instance: String,
+    /// The labels of its samples.
+    #[serde(default)]
+    pub(super) labels: BTreeMap<String, String>,
     pub(super) url: String,
     pub(super) health: EndpointHealth,
     /// Why the last scrape failed, or why some of its samples were refused.
@@ -38,11 +41,21 @@ pub(super) struct EndpointStatus {
     pub(super) samples: Option<usize>,
 }
 
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(super) struct EndpointList {
+    pub(super) endpoints: Vec<EndpointStatus>,
+}
+
+pub(super) fn label_map(labels: &Labels) -> BTreeMap<String, String> {
+    labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
 impl EndpointStatus {
     pub(super) fn unknown(endpoint: &ScrapeEndpoint) -> Self {
         Self {
-            job: endpoint.job.clone(),
-            instance: endpoint.instance.clone(),
+            job: endpoint.target.clone(),
+            instance: endpoint.labels.get("instance").unwrap_or_default().to_owned(),
+            labels: label_map(&endpoint.labels),
             url: endpoint.url.to_string(),
             health: EndpointHealth::Unknown,
             last_error: None,
@@ -56,7 +69,7 @@ impl EndpointStatus {
 
 /// The statuses of the endpoints that this node scrapes.
 #[derive(Default)]
-pub(super) struct LocalStatuses(Mutex<BTreeMap<Labels, EndpointStatus>>);
+pub(super) struct LocalStatuses(Mutex<BTreeMap<EndpointId, EndpointStatus>>);
 
 impl LocalStatuses {
     pub(super) fn list(&self) -> Vec<EndpointStatus> {
@@ -67,7 +80,7 @@ impl LocalStatuses {
 /// Publishes one endpoint's status, and removes it when dropped.
 pub(super) struct StatusGuard {
     pub(super) statuses: Arc<LocalStatuses>,
-    pub(super) endpoint: Labels,
+    pub(super) endpoint: EndpointId,
 }
 
 impl StatusGuard {

@@ -1,86 +1,142 @@
-//! A target's definition, as it is stored, and the endpoints that it expands to.
+//! A target's definition, as it is stored. Where a field has the name of one in Prometheus' `scrape_config`, it has its meaning.
 
+use super::relabel::RelabelConfig;
 use crate::settings::{INTERVAL_MS_MAX, INTERVAL_MS_MIN};
-use client::Record;
 use reqwest::Url;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_registry::Registration;
-use service_series::Labels;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 /// The prefix of the targets' keys.
 pub(super) const TARGETS: &str = "targets/";
 
+/// The limits of a definition's JSON, and of its name.
+pub(super) const TARGET_BYTES_MAX: usize = 512 << 10;
+pub(crate) const TARGET_NAME_BYTES_MAX: usize = 100;
+
 const URLS_MAX: usize = 1_000;
+const ADDRESSES_MAX: usize = 5_000;
+const PARAMS_MAX: usize = 64;
 
 /// Every sample of the target carries its labels.
 const LABELS_MAX: usize = 16;
 const LABEL_BYTES_MAX: usize = 512;
 
-const TIMEOUT_MS_DEFAULT: u64 = 10_000;
-const PATH_DEFAULT: &str = "/metrics";
+pub(super) const PATH_DEFAULT: &str = "/metrics";
 
-/// What to scrape: either `urls` or `service`. The target's name becomes the label `job`.
+/// What to scrape: `urls`, `static_configs` or `service`. The target's name is the default of the label `job`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct ScrapeTarget {
     /// Addresses such as `http://10.0.0.7:9100/metrics`. Without a path, `/metrics` is scraped.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    urls: Vec<String>,
+    pub(super) urls: Vec<String>,
+    /// Groups of addresses, each with labels of its own.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) static_configs: Vec<StaticConfig>,
     /// A service of the registry. All its instances are scraped, whatever their health.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) service: Option<String>,
-    /// With `service`: the path and query; default `/metrics`.
+    /// With `service` or `static_configs`: the path and query; default `/metrics`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    path: Option<String>,
-    /// With `service`: `http`, the default, or `https`.
+    pub(super) path: Option<String>,
+    /// With `service` or `static_configs`: `http`, the default, or `https`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    scheme: Option<String>,
+    pub(super) scheme: Option<String>,
+    /// Query parameters, which every reader of the target sees.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) params: BTreeMap<String, Vec<String>>,
     /// The time between scrapes, in ms; default `services.metrics.scrape_interval_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    interval_ms: Option<u64>,
+    pub(super) interval_ms: Option<u64>,
     /// The time limit of a scrape, in ms; default 10000. A scrape gets at most nine tenths of the interval.
     #[serde(skip_serializing_if = "Option::is_none")]
-    timeout_ms: Option<u64>,
-    /// Labels for all samples.
+    pub(super) timeout_ms: Option<u64>,
+    /// Labels for all samples. They may set `job` and `instance`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    labels: BTreeMap<String, String>,
+    pub(super) labels: BTreeMap<String, String>,
     /// Sent as `Authorization: Bearer`. No response contains it, and a definition without it removes it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) bearer_token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) basic_auth: Option<BasicAuth>,
+    /// By default only redirects within the same server are followed. Another server never gets the credentials.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) follow_redirects: Option<bool>,
+    /// Asks the endpoint how to write names that have characters such as dots; by default it chooses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) metric_name_escaping_scheme: Option<EscapingScheme>,
+    /// Whether a page's labels win over the endpoint's; default false, which gives them the prefix `exported_`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) honor_labels: Option<bool>,
+    /// Whether a page's timestamps are used; default true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) honor_timestamps: Option<bool>,
+    /// Whether a series with timestamps of its own ends as soon as a page lacks it; default false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) track_timestamps_staleness: Option<bool>,
+    /// Rules that rewrite or drop each endpoint.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) relabel_configs: Vec<RelabelConfig>,
+    /// Rules that rewrite or drop each sample.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) metric_relabel_configs: Vec<RelabelConfig>,
+    /// A page with more samples after relabelling fails. For this and the next limits, 0 means none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) sample_limit: Option<usize>,
+    /// A page fails if a sample has more labels, with its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) label_limit: Option<usize>,
+    /// A page fails if a label's name has more bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) label_name_length_limit: Option<usize>,
+    /// A page fails if a label's value has more bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) label_value_length_limit: Option<usize>,
+    /// A page fails if it has this many bytes, uncompressed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) body_size_limit: Option<usize>,
 }
 
-/// One address of a target. Its labels identify it.
-#[derive(Clone, PartialEq, Eq)]
-pub(super) struct ScrapeEndpoint {
-    pub(super) job: String,
-    /// The host and port.
-    pub(super) instance: String,
-    /// `job`, `instance` and the target's own.
-    pub(super) labels: Labels,
-    pub(super) url: Url,
-    pub(super) interval_ms: u64,
-    pub(super) timeout: Duration,
-    pub(super) bearer_token: Option<String>,
+/// Addresses that share labels.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct StaticConfig {
+    /// Such as `10.0.0.7:9100`, or any text of which `relabel_configs` makes an address.
+    pub(super) targets: Vec<String>,
+    /// They win over the target's, and may set `job`, `instance` and labels such as `__metrics_path__`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) labels: BTreeMap<String, String>,
+}
+
+/// Sent as `Authorization: Basic`.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct BasicAuth {
+    pub(super) username: String,
+    /// No response contains it, and a definition without it removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) password: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum EscapingScheme {
+    #[serde(rename = "allow-utf-8")]
+    AllowUtf8,
+    Underscores,
+    Dots,
+    Values,
 }
 
 impl ScrapeTarget {
-    /// The name and definition in `record`; `None` if it holds anything else.
-    pub(super) fn from_record(record: &Record) -> Option<(String, Self)> {
-        let name = std::str::from_utf8(&record.key).ok()?.strip_prefix(TARGETS)?;
-        let target: Self = service_recipes::from_json(&record.value)?;
-        target.validate().is_ok().then(|| (name.to_owned(), target))
-    }
-
-    /// Returns the first field that is wrong, and what it must be.
+    /// Returns the first field that is wrong, and what it must be. Rules and addresses are checked when it is compiled.
     pub(super) fn validate(&self) -> Result<(), String> {
-        match &self.service {
-            Some(service) if self.urls.is_empty() => self.validate_service(service)?,
-            None if !self.urls.is_empty() => self.validate_urls()?,
-            _ => return Err("a target needs either urls or service".to_owned()),
+        let sources = [!self.urls.is_empty(), !self.static_configs.is_empty(), self.service.is_some()];
+        if sources.into_iter().filter(|is_given| *is_given).count() != 1 {
+            return Err("a target needs either urls, static_configs or service".to_owned());
         }
+        self.validate_addresses()?;
         if self.interval_ms.is_some_and(|ms| !(INTERVAL_MS_MIN..=INTERVAL_MS_MAX).contains(&ms)) {
             return Err(format!("interval_ms must be from {INTERVAL_MS_MIN} to {INTERVAL_MS_MAX}"));
         }
@@ -88,102 +144,96 @@ impl ScrapeTarget {
         if self.timeout_ms.is_some_and(|ms| !(1..=timeout_ms_max).contains(&ms)) {
             return Err(format!("timeout_ms must be from 1 to {timeout_ms_max}"));
         }
-        let is_token =
-            |token: &String| !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
-        if !self.bearer_token.as_ref().is_none_or(is_token) {
-            return Err("bearer_token must be printable ASCII without spaces".to_owned());
-        }
+        self.validate_credentials()?;
         self.validate_labels()
     }
 
-    /// The endpoints of the target `name`, given the `instances` of its service.
-    pub(super) fn endpoints<'a>(
-        &self,
-        name: &str,
-        instances: impl IntoIterator<Item = &'a Registration>,
-        default_interval_ms: u64,
-    ) -> Vec<ScrapeEndpoint> {
-        let listed = self.urls.iter().filter_map(|url| parse_url(url).ok());
-        let registered = instances.into_iter().filter_map(|instance| self.instance_url(instance));
-        // Instances that share an address are one endpoint.
-        let urls: BTreeMap<String, Url> =
-            listed.chain(registered).map(|url| (instance_label(&url), url)).collect();
-        let interval_ms = self.interval_ms.unwrap_or(default_interval_ms);
-        let timeout =
-            Duration::from_millis(self.timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT).min(interval_ms / 10 * 9));
-        let endpoint = |(instance, url): (String, Url)| {
-            let own = self.labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-            let labels = Labels::from_pairs(own.chain([("job", name), ("instance", instance.as_str())]));
-            let (job, bearer_token) = (name.to_owned(), self.bearer_token.clone());
-            ScrapeEndpoint { job, instance, labels, url, interval_ms, timeout, bearer_token }
+    /// Whether a node of format level 3 scrapes it too. That ignores a definition that it would have refused.
+    pub(super) fn fits_level_3(&self) -> bool {
+        let Self { urls, service, path, scheme, interval_ms, timeout_ms, labels, bearer_token, .. } =
+            self.clone();
+        let known = Self {
+            urls,
+            service,
+            path,
+            scheme,
+            interval_ms,
+            timeout_ms,
+            labels,
+            bearer_token,
+            ..Self::default()
         };
-        urls.into_iter().map(endpoint).collect()
+        let addresses = self.urls.iter().filter_map(|url| Some(host_and_port(&parse_url(url).ok()?)));
+        known == *self
+            && BTreeSet::from_iter(addresses).len() == self.urls.len()
+            && !["job", "instance"].iter().any(|name| self.labels.contains_key(*name))
     }
 
-    /// Sets the host separately, so that a registered address cannot choose the path.
-    fn instance_url(&self, instance: &Registration) -> Option<Url> {
-        let (scheme, path) =
-            (self.scheme.as_deref().unwrap_or("http"), self.path.as_deref().unwrap_or(PATH_DEFAULT));
-        let mut url = Url::parse(&format!("{scheme}://host:{}{path}", instance.port)).ok()?;
-        match instance.address.parse() {
-            Ok(address) => url.set_ip_host(address).ok()?,
-            Err(_) => url.set_host(Some(&instance.address)).ok()?,
-        }
-        Some(url)
-    }
-
-    fn validate_service(&self, service: &str) -> Result<(), String> {
-        if !(1..=1_000).contains(&service.len()) {
+    fn validate_addresses(&self) -> Result<(), String> {
+        if self.service.as_ref().is_some_and(|service| !(1..=1_000).contains(&service.len())) {
             return Err("service must have 1 to 1000 bytes".to_owned());
+        }
+        if !self.urls.is_empty() && (self.path.is_some() || self.scheme.is_some()) {
+            return Err(
+                "path and scheme belong to service and static_configs; urls include their own".to_owned()
+            );
+        }
+        if self.urls.len() > URLS_MAX {
+            return Err(format!("urls must have at most {URLS_MAX} entries"));
+        }
+        if self.static_configs.iter().map(|group| group.targets.len()).sum::<usize>() > ADDRESSES_MAX {
+            return Err(format!("static_configs must have at most {ADDRESSES_MAX} targets in all"));
+        }
+        if self.params.len() > PARAMS_MAX {
+            return Err(format!("params must have at most {PARAMS_MAX} names"));
         }
         if self.path.as_ref().is_some_and(|path| !path.starts_with('/')) {
             return Err("path must begin with a slash".to_owned());
         }
         match self.scheme.as_deref() {
-            None | Some("http" | "https") => Ok(()),
+            None | Some("http" | "https") => self.urls.iter().try_for_each(|url| parse_url(url).map(drop)),
             Some(_) => Err("scheme must be http or https".to_owned()),
         }
     }
 
-    fn validate_urls(&self) -> Result<(), String> {
-        if self.path.is_some() || self.scheme.is_some() {
-            return Err("path and scheme belong to service; urls include their own".to_owned());
-        }
-        if self.urls.len() > URLS_MAX {
-            return Err(format!("urls must have at most {URLS_MAX} entries"));
-        }
-        let mut instances = BTreeSet::new();
-        for url in &self.urls {
-            if let Some(instance) = instances.replace(instance_label(&parse_url(url)?)) {
-                return Err(format!(
-                    "urls name {instance} twice, so their series would mix: use two targets"
-                ));
-            }
-        }
-        Ok(())
+    fn validate_credentials(&self) -> Result<(), String> {
+        let is_token = |token: &str| !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+        let why = match (&self.bearer_token, &self.basic_auth) {
+            (Some(_), Some(_)) => "a target has either bearer_token or basic_auth",
+            (Some(token), _) if !is_token(token) => "bearer_token must be printable ASCII without spaces",
+            (_, Some(basic)) if basic.username.contains(':') => "basic_auth.username must have no colon",
+            _ => return Ok(()),
+        };
+        Err(why.to_owned())
     }
 
     fn validate_labels(&self) -> Result<(), String> {
-        let is_reserved =
-            |name: &&String| ["", "job", "instance"].contains(&name.as_str()) || name.starts_with("__");
-        if let Some(name) = self.labels.keys().find(is_reserved) {
+        if let Some(name) = self.labels.keys().find(|name| name.is_empty() || name.starts_with("__")) {
             return Err(format!("labels must not set {name:?}"));
         }
         let bytes: usize = self.labels.iter().map(|(name, value)| name.len() + value.len()).sum();
         if self.labels.len() > LABELS_MAX || bytes > LABEL_BYTES_MAX {
             return Err(format!("labels must be at most {LABELS_MAX}, with {LABEL_BYTES_MAX} bytes in all"));
         }
-        Ok(())
+        match self.static_configs.iter().any(|group| group.labels.contains_key("")) {
+            true => Err("a label of static_configs has no name".to_owned()),
+            false => Ok(()),
+        }
     }
 }
 
-fn parse_url(text: &str) -> Result<Url, String> {
+/// Whether a target's name may have this character.
+pub(crate) fn is_target_name_letter(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || "-_.".contains(letter)
+}
+
+pub(super) fn parse_url(text: &str) -> Result<Url, String> {
     let url = Url::parse(text).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
     let mut url =
         url.ok_or_else(|| format!("urls must be like http://10.0.0.7:9100/metrics, not {text:?}"))?;
     if !url.username().is_empty() || url.password().is_some() {
         return Err(
-            "urls must have no user or password, which every reader would see: use bearer_token".to_owned()
+            "urls must have no user or password, which every reader would see: use basic_auth".to_owned()
         );
     }
     if url.path() == "/" && url.query().is_none() && !text.ends_with('/') {
@@ -192,7 +242,7 @@ fn parse_url(text: &str) -> Result<Url, String> {
     Ok(url)
 }
 
-fn instance_label(url: &Url) -> String {
+pub(super) fn host_and_port(url: &Url) -> String {
     format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default())
 }
 
@@ -205,47 +255,42 @@ mod tests {
         serde_json::from_value(definition).unwrap()
     }
 
-    /// URLs and registered instances become endpoints, and an instance's address can be nothing but a host.
-    #[test]
-    fn targets_expand_to_endpoints() {
-        let listed = target(json!({"urls": ["http://a:9100", "https://b/"], "labels": {"dc": "x"}}));
-        let endpoints = listed.endpoints("node", [], 1_000);
-        assert_eq!(
-            Vec::from_iter(endpoints.iter().map(|it| it.url.as_str())),
-            ["http://a:9100/metrics", "https://b/"]
-        );
-        assert_eq!(endpoints[1].labels.to_string(), r#"{dc="x", instance="b:443", job="node"}"#);
-        assert_eq!(endpoints[1].timeout, Duration::from_millis(900));
-        let instances = ["::1", "::1", "c", "d/admin#"].map(|address| {
-            serde_json::from_value::<Registration>(json!({"address": address, "port": 81})).unwrap()
-        });
-        let endpoints =
-            target(json!({"service": "web", "path": "/m?a=1"})).endpoints("web", &instances, 1_000);
-        assert_eq!(
-            Vec::from_iter(endpoints.iter().map(|it| it.url.as_str())),
-            ["http://[::1]:81/m?a=1", "http://c:81/m?a=1"]
-        );
-    }
-
     /// A bad definition is refused by the name of its field.
     #[test]
     fn validation_names_the_field() {
         for (field, definition) in [
             ("either", json!({})),
             ("either", json!({"urls": ["http://a"], "service": "web"})),
+            ("either", json!({"urls": ["http://a"], "static_configs": [{}]})),
             ("urls", json!({"urls": ["a:9100"]})),
             ("password", json!({"urls": ["http://u:p@a"]})),
-            ("twice", json!({"urls": ["http://a/x", "http://a:80/y"]})),
             ("path", json!({"urls": ["http://a"], "path": "/m"})),
             ("path", json!({"service": "web", "path": "@b/"})),
             ("scheme", json!({"service": "web", "scheme": "file"})),
             ("interval_ms", json!({"service": "web", "interval_ms": 0})),
             ("timeout_ms", json!({"service": "web", "interval_ms": 1000, "timeout_ms": 1001})),
-            ("labels", json!({"service": "web", "labels": {"job": "x"}})),
+            ("labels", json!({"service": "web", "labels": {"__name__": "x"}})),
             ("bearer_token", json!({"service": "web", "bearer_token": "a\r\nb"})),
+            ("basic_auth", json!({"service": "web", "bearer_token": "a", "basic_auth": {}})),
+            ("static_configs", json!({"static_configs": [{"targets": vec!["a"; 5_001]}]})),
         ] {
             let why = target(definition).validate().unwrap_err();
             assert!(why.contains(field), "{field}: {why}");
+        }
+    }
+
+    /// A definition of level 3 is stored as it was, and any other is known not to be one.
+    #[test]
+    fn level_3_gets_only_what_it_reads() {
+        let old = json!({"urls": ["http://a", "http://b"], "interval_ms": 500, "labels": {"dc": "x"}, "bearer_token": "t"});
+        assert!(target(old.clone()).fits_level_3());
+        assert_eq!(json!(target(old.clone())), old);
+        for new in [
+            json!({"urls": ["http://a", "http://a:80/metrics"]}),
+            json!({"urls": ["http://a"], "labels": {"instance": "x"}}),
+            json!({"urls": ["http://a"], "honor_labels": false}),
+        ] {
+            assert!(!target(new).fits_level_3());
         }
     }
 }

@@ -1,0 +1,140 @@
+//! `POST /v1/metrics`: OpenTelemetry's OTLP over HTTP. `service_otlp` translates the request, and has the replies.
+
+use crate::compression::{decode_file, decompress_gzip};
+use crate::push_request::{append_pushed, decode_request, header_text};
+use crate::pushed_samples::{DECODED_BYTES_MAX, DecodeError, PushedSamples, SAMPLES_MAX};
+use axum::Extension;
+use axum::extract::{Query, State};
+use axum::http::HeaderMap;
+use axum::http::header::CONTENT_ENCODING;
+use axum::response::Response;
+use bytes::Bytes;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use service_host::{BodyContentDoc, BodyFormats, Caller, Host, Problem, Right, Routes};
+use service_otlp::{
+    Encoding, MetricsReport, Rejections, Signal, json_to_protobuf, protobuf_bytes_max, read_metrics,
+};
+use service_segments::sender_name;
+use service_series::{MemoryMeter, Sample, SeriesStore};
+use std::net::IpAddr;
+
+const FORMATS: BodyFormats =
+    BodyFormats::new(&[Encoding::PROTOBUF_TYPES[0], Encoding::PROTOBUF_TYPES[1], "application/json"])
+        .with_encodings(&["gzip"])
+        .with_advice(
+            "send OTLP as http/protobuf or http/json, and Prometheus' text format to /v1/metrics/import",
+        );
+
+/// Refuses every query parameter.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct NoParameters {}
+
+pub(crate) fn add_routes(routes: Routes) -> Routes {
+    routes
+        .route(
+            "POST /",
+            Right::Write,
+            export_metrics,
+            "exportOtlp",
+            "Store OpenTelemetry's metrics, sent by OTLP",
+        )
+        .body_bytes_max(DECODED_BYTES_MAX)
+        .body_formats(FORMATS)
+        .with_response_doc(BodyContentDoc::OBJECT)
+        .retry_with_503()
+        .admit_add_only()
+}
+
+/// An SDK that is given a node's address also sends its traces there. That path is outside the service's.
+pub(crate) fn trace_routes() -> Routes {
+    Routes::new()
+        .route(
+            "POST /v1/traces",
+            Right::Write,
+            refuse_traces,
+            "refuseTraces",
+            "Tell an exporter that traces are not stored",
+        )
+        .body_bytes_max(DECODED_BYTES_MAX)
+        .with_response_doc(BodyContentDoc::OBJECT)
+        .admit_add_only()
+}
+
+async fn export_metrics(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Extension(peer): Extension<Option<IpAddr>>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Response {
+    let (encoding, is_gzip) = (Encoding::of(&headers), header_text(&headers, CONTENT_ENCODING) == "gzip");
+    match store_metrics(&host, &sender_name(&caller, peer), (encoding, is_gzip), body).await {
+        Ok(rejections) => encoding.success(Signal::Metrics, &rejections),
+        Err(problem) => encoding.failure(&problem, None),
+    }
+}
+
+/// Reads the body, so that the exporter gets the reply and not a closed connection.
+async fn refuse_traces(
+    Query(NoParameters {}): Query<NoParameters>,
+    headers: HeaderMap,
+    _: Bytes,
+) -> Response {
+    let why = "flotilla stores no traces: set OTEL_TRACES_EXPORTER=none, or OTEL_EXPORTER_OTLP_TRACES_ENDPOINT to another server";
+    Encoding::of(&headers).failure(&Problem::not_found(why), None)
+}
+
+async fn store_metrics(
+    host: &Host,
+    sender: &str,
+    (encoding, is_gzip): (Encoding, bool),
+    body: Bytes,
+) -> Result<Rejections, Problem> {
+    let decode = move |_, meter: &MemoryMeter| {
+        let mut charge = meter.empty();
+        let decompressed = is_gzip.then(|| decompress_gzip(&body, &mut charge)).transpose()?;
+        let body = decompressed.as_deref().unwrap_or(&body);
+        if encoding == Encoding::Protobuf {
+            return decode_metrics(body, meter);
+        }
+        let json = decode_file(body, &mut charge)?;
+        charge.add(protobuf_bytes_max(&json))?;
+        decode_metrics(&json_to_protobuf(Signal::Metrics, &json).map_err(DecodeError::Malformed)?, meter)
+    };
+    let (now_ms, (pushed, MetricsReport { mut rejections, accepted_points, .. })) =
+        decode_request(host, sender, decode).await?;
+    let report = append_pushed(host, sender, now_ms, pushed).await?;
+    let store = SeriesStore::of(host);
+    rejections
+        .counts()
+        .iter()
+        .for_each(|(reason, points)| store.senders().count_dropped(sender, reason, *points));
+    if let Some(refusal) = report.refusal {
+        // The store counts samples, of which a histogram's point has several.
+        let describe =
+            || format!("{refusal} (samples stored: {}, refused: {})", report.accepted, report.refused);
+        rejections.add("refused", accepted_points.min(report.refused as u64), describe);
+    }
+    Ok(rejections)
+}
+
+fn decode_metrics(
+    request: &[u8],
+    meter: &MemoryMeter,
+) -> Result<(PushedSamples, MetricsReport), DecodeError> {
+    let mut pushed = PushedSamples::new(meter);
+    let report = read_metrics(request, |labels, time_ms, value| {
+        if pushed.batch.len() >= SAMPLES_MAX {
+            return Err(DecodeError::TooLarge);
+        }
+        pushed
+            .batch
+            .push_pairs(labels, value.map_or(Sample::stale(time_ms), |value| Sample { time_ms, value }));
+        Ok(pushed.update_charge()?)
+    });
+    let report = report.map_err(|error| error.into_sink_error(DecodeError::Malformed))?;
+    pushed.exemplars = report.exemplars;
+    Ok((pushed, report))
+}

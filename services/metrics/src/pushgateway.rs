@@ -1,0 +1,135 @@
+//! The Pushgateway's API under `/v1/metrics/pushgateway`, for jobs that end before a scrape could find them.
+//!
+//! ```text
+//!   PUT, POST, DELETE ──▶ a key for each group ──▶ publisher, at one node, each interval ──▶ the series store
+//!           └───────────────────── the group's samples, and markers for its ended series ──────▲
+//! ```
+//! A **group** is the metrics that were pushed with one **grouping key**: a job and further labels. It is a record of the cluster, so it
+//! outlives any node. Its series are those that Prometheus would store from a Pushgateway with `honor_labels`.
+
+mod change;
+mod families;
+mod group;
+mod grouping_key;
+mod listing;
+mod protobuf;
+mod publisher;
+#[cfg(test)]
+mod tests;
+mod text;
+
+pub(crate) use publisher::run_publisher;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(crate) use {
+    families::PushedFamilies, grouping_key::GroupingKey, protobuf::decode_delimited, text::decode_text,
+};
+
+use crate::compression::{decode_file, decompress_framed_snappy, decompress_gzip};
+use crate::format_level::require_level_4;
+use crate::push_request::{decode_request, header_text, retry_later};
+use crate::pushed_samples::DECODED_BYTES_MAX;
+use axum::Extension;
+use axum::extract::{Path, State};
+use axum::http::HeaderMap;
+use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
+use bytes::Bytes;
+use change::PushMode;
+use service_host::{BodyContentDoc, BodyFormats, Caller, Host, Problem, Right, Routes};
+use service_segments::sender_name;
+use service_series::{MemoryMeter, SeriesStore};
+use std::net::IpAddr;
+
+const PROTOBUF_TYPE: &str = "application/vnd.google.protobuf";
+
+const FORMATS: BodyFormats = BodyFormats::new(&["text/*", "application/openmetrics-text", PROTOBUF_TYPE])
+    .with_encodings(&["gzip", "snappy"])
+    .with_advice("send Prometheus' text format, or its delimited protobuf");
+
+pub(crate) fn add_routes(mut routes: Routes) -> Routes {
+    for (mode, method, id, summary) in [
+        (PushMode::ReplaceGroup, "PUT", "replaceGroup", "Replace a group's metrics, as the Pushgateway does"),
+        (
+            PushMode::ReplaceFamilies,
+            "POST",
+            "updateGroup",
+            "Replace those of a group's metrics that the body names",
+        ),
+    ] {
+        let handler = move |State(host): State<Host>,
+                            Extension(caller): Extension<Caller>,
+                            Extension(peer): Extension<Option<IpAddr>>,
+                            Path(group): Path<String>,
+                            headers: HeaderMap,
+                            body: Bytes| {
+            push(host, sender_name(&caller, peer), (mode, group), headers, body)
+        };
+        routes = routes
+            .route(&format!("{method} /pushgateway/metrics/{{*group}}"), Right::Write, handler, id, summary)
+            .body_bytes_max(DECODED_BYTES_MAX)
+            .body_formats(FORMATS)
+            .retry_with_503()
+            .admit_add_only();
+    }
+    routes
+        .route(
+            "DELETE /pushgateway/metrics/{*group}",
+            Right::Write,
+            delete,
+            "deleteGroup",
+            "End the series of a group",
+        )
+        .with_success_status(202)
+        .route(
+            "GET /pushgateway/api/v1/metrics",
+            Right::Read,
+            listing::list_groups,
+            "listGroups",
+            "List the pushed groups",
+        )
+        .with_response_doc(BodyContentDoc::OBJECT)
+        .route(
+            "GET /pushgateway/metrics",
+            Right::Read,
+            listing::expose_groups,
+            "exposeGroups",
+            "Show all pushed metrics as text",
+        )
+        .with_response_doc(BodyContentDoc::TEXT)
+}
+
+async fn push(
+    host: Host,
+    sender: String,
+    (mode, path): (PushMode, String),
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<(), Problem> {
+    let key = grouping_key::GroupingKey::parse(&path).map_err(Problem::bad_request)?;
+    require_level_4(&host, "the Pushgateway's API")?;
+    let (encoding, overriding) = (header_text(&headers, CONTENT_ENCODING), key.clone());
+    let is_protobuf = header_text(&headers, CONTENT_TYPE).starts_with(PROTOBUF_TYPE);
+    let decode = move |_, meter: &MemoryMeter| {
+        let (mut charge, mut families) = (meter.empty(), families::PushedFamilies::new(&overriding, meter));
+        let decompressed = match encoding.as_str() {
+            "gzip" => Some(decompress_gzip(&body, &mut charge)?),
+            "snappy" => Some(decompress_framed_snappy(&body, &mut charge)?),
+            _ => None,
+        };
+        let body = decompressed.as_deref().unwrap_or(&body);
+        match is_protobuf {
+            true => protobuf::decode_delimited(body, &mut families)?,
+            false => text::decode_text(&decode_file(body, &mut charge)?, &mut families)?,
+        }
+        families.finish()
+    };
+    let (_, push) = decode_request(&host, &sender, decode).await?;
+    let store = SeriesStore::of(&host);
+    store.senders().count_dropped(&sender, "exemplar", push.exemplars);
+    store.senders().count_dropped(&sender, "native_histogram", push.native_histograms);
+    let result = change::push_group(host, sender, (key, mode), push).await;
+    result.map_err(|problem| if problem.retryable { retry_later(problem) } else { problem })
+}
+
+async fn delete(State(host): State<Host>, Path(group): Path<String>) -> Result<(), Problem> {
+    change::delete_group(host, grouping_key::GroupingKey::parse(&group).map_err(Problem::bad_request)?).await
+}

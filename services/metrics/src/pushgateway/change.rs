@@ -1,0 +1,306 @@
+//! Pushes to a group, and deletes one. A change is a conditional write of the group's record, and then its samples.
+//!
+//! If the node dies between the two, the publisher supplies the samples at its next interval, and ended series vanish after PromQL's
+//! five minutes.
+
+use super::families::DecodedPush;
+use super::group::{GROUP_BYTES_MAX, MetricFamily, MetricGroup, SAMPLES_MAX, check_distinct, too_large};
+use super::grouping_key::{GROUPS, GroupingKey};
+use super::publisher::sender_of_job;
+use crate::SPACE;
+use crate::listing::RecordListing;
+use axum::http::StatusCode;
+use client::{AuditPrincipal, Range, Value, WritePrecondition};
+use proto::{Code, Error};
+use service_host::{Host, MemoryClass, Problem, Reservation};
+use service_recipes::{from_json, missing_space_as_empty, to_json};
+use service_segments::run_blocking;
+use service_series::intake::SampleQueue;
+use service_series::{Labels, MemoryMeter, Sample, SampleBatch};
+use std::collections::{BTreeMap, HashSet};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+/// The limit of all groups together, of which each counts as at least a kibibyte.
+const ALL_GROUPS_BYTES_MAX: usize = 32 << 20;
+const GROUP_BYTES_MIN: usize = 1 << 10;
+
+/// How long a node relies on its last sum of all groups.
+const USAGE_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// How long a request waits for its samples. Its group is durable by then, and the queue keeps trying.
+const SAMPLES_TIMEOUT: Duration = Duration::from_secs(3);
+
+const SCAN_PAGE_BYTES: u32 = 64 << 10;
+
+/// A change holds the series of a group in a list, in a set and in a batch.
+const SERIES_COPIES: usize = 3;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PushMode {
+    /// `PUT`
+    ReplaceGroup,
+    /// `POST`
+    ReplaceFamilies,
+}
+
+/// What the changes at one node share.
+#[derive(Default)]
+struct NodeState {
+    queue: OnceLock<SampleQueue>,
+    /// When this node last summed all groups, and that sum with its own changes since. A counter in the cluster would be exact, but
+    /// every push would contend for it.
+    usage: Mutex<Option<(Instant, usize)>>,
+}
+
+/// A group as it was read.
+struct StoredGroup {
+    group: Option<MetricGroup>,
+    record_bytes: usize,
+    unchanged: WritePrecondition,
+}
+
+/// What a push writes.
+pub(super) struct GroupUpdate {
+    pub(super) record: String,
+    pub(super) series: Vec<(Labels, f64)>,
+    pub(super) added: HashSet<Labels>,
+    pub(super) ended: Vec<Labels>,
+}
+
+/// Runs to its end even if the sender leaves, so that a write is followed by its samples.
+pub(super) async fn push_group(
+    host: Host,
+    sender: String,
+    (key, mode): (GroupingKey, PushMode),
+    push: DecodedPush,
+) -> Result<(), Problem> {
+    let (families, memory) = (Arc::new(push.families), MemoryMeter::detach(push.charge));
+    run_to_end(async move {
+        let (mut retries, _memory) = (host.client().conflict_retries("push to a group"), memory);
+        loop {
+            retries.begin_attempt().await?;
+            if try_push(&host, &sender, (&key, mode), &families, push.fault.clone()).await? {
+                return Ok(());
+            }
+        }
+    })
+    .await
+}
+
+/// As in the Pushgateway, a group that does not exist is no error.
+pub(super) async fn delete_group(host: Host, key: GroupingKey) -> Result<(), Problem> {
+    run_to_end(async move {
+        let ([.., record_key], mut retries) =
+            (key.record_keys(), host.client().conflict_retries("delete a group"));
+        loop {
+            retries.begin_attempt().await?;
+            let stored = read_group(&host, &record_key).await?;
+            if stored.record_bytes == 0 {
+                return Ok(());
+            }
+            let _memory = reserve(&host, stored.group.as_ref().map_or(0, MetricGroup::series_bytes)).await?;
+            let series =
+                run_blocking(move || stored.group.as_ref().map(MetricGroup::series).unwrap_or_default())
+                    .await?;
+            let deletion = host.client().space(SPACE).transaction().when(&record_key, stored.unchanged);
+            if deletion.delete(&record_key).commit().await?.held {
+                update_usage(&host, stored.record_bytes, 0).await?;
+                let ended = Vec::from_iter(series.into_iter().map(|(labels, _)| labels));
+                store_samples(&host, &sender_of_job(key.job()), SampleBatch::new(), &ended).await;
+                return Ok(());
+            }
+        }
+    })
+    .await
+}
+
+async fn run_to_end(
+    change: impl Future<Output = Result<(), Problem>> + Send + 'static,
+) -> Result<(), Problem> {
+    tokio::spawn(AuditPrincipal::run_as_principal(AuditPrincipal::current(), change))
+        .await
+        .map_err(|_| Error::unknown(Code::Unavailable, "the node is stopping"))?
+}
+
+/// False if another request has changed the group meanwhile. A push with a fault only becomes the group's last failure.
+async fn try_push(
+    host: &Host,
+    sender: &str,
+    (key, mode): (&GroupingKey, PushMode),
+    families: &Arc<BTreeMap<String, MetricFamily>>,
+    mut fault: Option<String>,
+) -> Result<bool, Problem> {
+    let [.., record_key] = key.record_keys();
+    let stored = read_group(host, &record_key).await?;
+    let now_ms = host.cluster_time().await?.agreed_unix_ms();
+    let old = Arc::new(
+        stored.group.unwrap_or_else(|| MetricGroup { labels: key.labels(), ..MetricGroup::default() }),
+    );
+    let new = apply_push(&old, mode, families, now_ms)?;
+    let _memory = reserve(host, old.series_bytes() + new.series_bytes()).await?;
+    let plan = async |new: MetricGroup| {
+        let old = old.clone();
+        run_blocking(move || plan_update(&old, &new)).await
+    };
+    let mut planned = if let Some(why) = fault.take() { Err(why) } else { plan(new).await? };
+    if let Ok(update) = &mut planned
+        && let Some(why) = find_conflict(host, key, std::mem::take(&mut update.added)).await?
+    {
+        planned = Err(why);
+    }
+    let update = match planned {
+        Ok(update) => update,
+        Err(why) => {
+            fault = Some(why);
+            plan(MetricGroup { failed_ms: now_ms, ..(*old).clone() }).await?.map_err(Problem::bad_request)?
+        }
+    };
+    if update.record.len() > GROUP_BYTES_MAX {
+        return Err(too_large().into());
+    }
+    update_usage(host, stored.record_bytes, update.record.len()).await?;
+    let write = host.space().space(SPACE).transaction().when(&record_key, stored.unchanged);
+    if !write.put(&record_key, &update.record).commit().await?.held {
+        return Ok(false);
+    }
+    let mut batch = SampleBatch::new();
+    update
+        .series
+        .iter()
+        .for_each(|(labels, value)| batch.push(labels, Sample { time_ms: now_ms as i64, value: *value }));
+    match (fault, store_samples(host, &sender_of_job(key.job()), batch, &update.ended).await) {
+        (None, None) => Ok(true),
+        (Some(why), _) => Err(Problem::bad_request(format!("refused a push from {sender}: {why}"))),
+        (None, Some(why)) => {
+            Err(Problem::bad_request(format!("the group is stored, but not all of its samples: {why}")))
+        }
+    }
+}
+
+pub(super) fn apply_push(
+    old: &MetricGroup,
+    mode: PushMode,
+    families: &BTreeMap<String, MetricFamily>,
+    now_ms: u64,
+) -> Result<MetricGroup, Error> {
+    let kept = if mode == PushMode::ReplaceFamilies { old.families.clone() } else { BTreeMap::new() };
+    let mut new = MetricGroup { labels: old.labels.clone(), families: kept, ..*old };
+    new.add_families(families, now_ms);
+    if new.samples() > SAMPLES_MAX { Err(too_large()) } else { Ok(new) }
+}
+
+/// An error says why `new` cannot be stored.
+pub(super) fn plan_update(old: &MetricGroup, new: &MetricGroup) -> Result<GroupUpdate, String> {
+    let series = new.series();
+    let mut added = check_distinct(&series)?;
+    let ended =
+        old.series().into_iter().map(|(labels, _)| labels).filter(|labels| !added.remove(labels)).collect();
+    Ok(GroupUpdate { record: to_json(new), series, added, ended })
+}
+
+/// Names a series of `added` that another group has. Only a group of the same job with other label names can.
+async fn find_conflict(
+    host: &Host,
+    key: &GroupingKey,
+    added: HashSet<Labels>,
+) -> Result<Option<String>, Problem> {
+    if added.is_empty() {
+        return Ok(None);
+    }
+    let ([of_job, of_names, _], added) = (key.record_keys(), Arc::new(added));
+    let range = || Range { page_bytes: SCAN_PAGE_BYTES, ..Range::prefix(of_job.as_str()) };
+    let (space, own_labels) = (host.client().space(SPACE), key.labels());
+    let mut scan = space.scan(range());
+    while let Some(page) = missing_space_as_empty(scan.next_page().await)? {
+        if page.records.last().is_some_and(|last| last.key.starts_with(of_names.as_bytes())) {
+            // `0` follows the slash.
+            scan = space
+                .scan(Range { start: format!("{}0", &of_names[..of_names.len() - 1]).into(), ..range() });
+        }
+        let others = page.records.iter().filter(|record| !record.key.starts_with(of_names.as_bytes()));
+        for other in others.filter_map(|record| from_json::<MetricGroup>(&record.value)) {
+            if other.labels.iter().any(|(name, value)| own_labels.get(name).is_some_and(|own| own != value)) {
+                continue;
+            }
+            let added = added.clone();
+            let find = move || {
+                let mut series = other.families.values().flat_map(|family| other.series_of(family));
+                let (shared, _) = series.find(|(labels, _)| added.contains(labels))?;
+                Some(format!(
+                    "the group {:?} already has this series: {:.200}",
+                    other.labels,
+                    shared.to_string()
+                ))
+            };
+            if let Some(why) = run_blocking(find).await? {
+                return Ok(Some(why));
+            }
+        }
+    }
+    Ok(None)
+}
+
+async fn read_group(host: &Host, record_key: &str) -> Result<StoredGroup, Problem> {
+    let found = missing_space_as_empty(host.client().space(SPACE).get(record_key).await)?;
+    Ok(StoredGroup {
+        group: found.as_ref().and_then(|found| from_json(&found.bytes)),
+        record_bytes: found.as_ref().map_or(0, |found| found.bytes.len()),
+        unchanged: Value::unchanged(found.as_ref()),
+    })
+}
+
+async fn reserve(host: &Host, series_bytes: usize) -> Result<Reservation, Error> {
+    Ok(host
+        .memory()
+        .account("metrics pushes", MemoryClass::Write)
+        .reserve(SERIES_COPIES * series_bytes)
+        .await?)
+}
+
+/// Counts a record's change of size, where 0 stands for none, or refuses it. A group that does not grow is never refused.
+async fn update_usage(host: &Host, old_bytes: usize, new_bytes: usize) -> Result<(), Problem> {
+    // In whole units, so that a value with one more digit is no growth.
+    let [old_bytes, new_bytes] = [old_bytes, new_bytes].map(|bytes| bytes.next_multiple_of(GROUP_BYTES_MIN));
+    if old_bytes == new_bytes {
+        return Ok(());
+    }
+    let state = host.shared::<NodeState>();
+    let mut usage = state.usage.lock().await;
+    if new_bytes > old_bytes && usage.is_none_or(|(summed_at, _)| summed_at.elapsed() > USAGE_AGE_MAX) {
+        let mut sum = 0;
+        RecordListing::start(host)
+            .await?
+            .visit(GROUPS, |record| sum += record.value.len().next_multiple_of(GROUP_BYTES_MIN))
+            .await?;
+        *usage = Some((Instant::now(), sum));
+    }
+    let Some((_, bytes)) = &mut *usage else { return Ok(()) };
+    let after = (*bytes + new_bytes).saturating_sub(old_bytes);
+    if new_bytes > old_bytes && after > ALL_GROUPS_BYTES_MAX {
+        let why = format!(
+            "all pushed groups together have at most {ALL_GROUPS_BYTES_MAX} bytes: delete those that are obsolete"
+        );
+        return Err(Problem::new(StatusCode::INSUFFICIENT_STORAGE, why));
+    }
+    *bytes = after;
+    Ok(())
+}
+
+/// Stores `batch` and ends the series `ended`. Returns why the store refuses some samples.
+async fn store_samples(
+    host: &Host,
+    sender: &str,
+    mut batch: SampleBatch,
+    ended: &[Labels],
+) -> Option<String> {
+    let state = host.shared::<NodeState>();
+    let queue = state.queue.get_or_init(|| SampleQueue::new(host));
+    // A time after the write, and so after every interval for which the publisher has read the old record.
+    let now_ms = queue.wait_for_time().await;
+    ended.iter().for_each(|labels| batch.push(labels, Sample::stale(now_ms as i64)));
+    let queued = queue.push_within(SAMPLES_TIMEOUT, sender, now_ms, batch).await?;
+    timeout(SAMPLES_TIMEOUT, queued).await.ok()?.ok()??.refusal
+}

@@ -1,0 +1,106 @@
+//! A target's rules for the samples on its pages: whose labels win, how they are rewritten, and the limits of a page.
+
+use super::relabel::{LabelList, RelabelRules};
+use super::target::ScrapeTarget;
+use service_series::{Labels, NAME_LABEL};
+
+/// The default is that of a target without options.
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct PageRules {
+    honors_labels: bool,
+    pub(super) ignores_timestamps: bool,
+    /// Whether series with timestamps of their own get stale markers.
+    pub(super) ends_timed_series: bool,
+    relabelling: RelabelRules,
+    sample_limit: Option<usize>,
+    label_limit: Option<usize>,
+    name_length_limit: Option<usize>,
+    value_length_limit: Option<usize>,
+    body_size_limit: Option<usize>,
+}
+
+impl PageRules {
+    pub(super) fn compile(target: &ScrapeTarget) -> Result<Self, String> {
+        let limit = |limit: Option<usize>| limit.filter(|limit| *limit > 0);
+        Ok(Self {
+            honors_labels: target.honor_labels == Some(true),
+            ignores_timestamps: target.honor_timestamps == Some(false),
+            ends_timed_series: target.track_timestamps_staleness == Some(true),
+            relabelling: RelabelRules::compile("metric_relabel_configs", &target.metric_relabel_configs)?,
+            sample_limit: limit(target.sample_limit),
+            label_limit: limit(target.label_limit),
+            name_length_limit: limit(target.label_name_length_limit),
+            value_length_limit: limit(target.label_value_length_limit),
+            body_size_limit: limit(target.body_size_limit),
+        })
+    }
+
+    /// As [`RelabelRules::added_bytes`].
+    pub(super) fn added_bytes(&self) -> usize {
+        self.relabelling.added_bytes()
+    }
+
+    /// The series of a sample with the page's `labels`; `None` if a rule drops it. An error fails the page.
+    pub(super) fn series_of<'a>(
+        &self,
+        mut labels: LabelList<'a>,
+        endpoint: &[(&'a str, &'a str)],
+    ) -> Result<Option<Labels>, String> {
+        labels.0.retain(|(_, value)| !value.is_empty());
+        self.add_endpoint_labels(&mut labels, endpoint);
+        if !self.relabelling.apply(&mut labels)? || labels.0.is_empty() {
+            return Ok(None);
+        }
+        if labels.get(NAME_LABEL).is_empty() {
+            return Err("metric_relabel_configs removes the name of a metric".to_owned());
+        }
+        let [names, values] =
+            [0, 1].map(|part| labels.pairs().map(move |(name, value)| [name, value][part].len()));
+        check_limit("label_limit", self.label_limit, || labels.0.len())?;
+        check_limit("label_name_length_limit", self.name_length_limit, || names.max().unwrap_or(0))?;
+        check_limit("label_value_length_limit", self.value_length_limit, || values.max().unwrap_or(0))?;
+        Ok(Some(Labels::from_pairs(labels.pairs())))
+    }
+
+    pub(super) fn check_samples(&self, samples: usize) -> Result<(), String> {
+        check_limit("sample_limit", self.sample_limit, || samples)
+    }
+
+    pub(super) fn check_body(&self, bytes: usize) -> Result<(), String> {
+        match self.body_size_limit {
+            Some(limit) if bytes >= limit => {
+                Err(format!("the page reaches body_size_limit: {bytes} of {limit} bytes"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Unless the page's labels are honoured, those in the way get the prefix `exported_` until their names are free.
+    fn add_endpoint_labels<'a>(&self, labels: &mut LabelList<'a>, endpoint: &[(&'a str, &'a str)]) {
+        let (exposed, mut displaced) = (labels.0.len(), Vec::new());
+        labels.0.reserve(endpoint.len());
+        for &(name, value) in endpoint {
+            match labels.0[..exposed].iter_mut().find(|(known, _)| known == name) {
+                None => labels.0.push((name.into(), value.into())),
+                Some(_) if self.honors_labels => {}
+                Some((_, own)) => displaced.push((name.to_owned(), std::mem::replace(own, value.into()))),
+            }
+        }
+        displaced.sort_by_key(|(name, _)| name.len());
+        for (mut name, value) in displaced {
+            while !labels.get(&name).is_empty() {
+                name.insert_str(0, "exported_");
+            }
+            labels.set(name, value);
+        }
+    }
+}
+
+fn check_limit(field: &str, limit: Option<usize>, measure: impl FnOnce() -> usize) -> Result<(), String> {
+    match limit.map(|limit| (limit, measure())) {
+        Some((limit, found)) if found > limit => {
+            Err(format!("the page exceeds {field}: {found} is more than {limit}"))
+        }
+        _ => Ok(()),
+    }
+}
