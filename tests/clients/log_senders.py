@@ -21,7 +21,7 @@ from contextlib import contextmanager, suppress
 from logging.handlers import SysLogHandler
 from pathlib import Path
 
-from harness import TIMEOUT_S, Sandbox, installed, wait_for
+from harness import TIMEOUT_S, Sandbox, free_port, installed, wait_for
 from rfc5424logging import Rfc5424SysLogHandler
 
 BINARY, PORT = sys.argv[1], int(sys.argv[2])
@@ -35,7 +35,9 @@ RUN = f"r{os.getpid()}"
 
 
 def run(*command: object, stdin: bytes = b"") -> str:
-    return subprocess.run(list(map(str, command)), input=stdin, stdout=subprocess.PIPE, check=True, timeout=TIMEOUT_S).stdout.decode()
+    return subprocess.run(
+        list(map(str, command)), input=stdin, stdout=subprocess.PIPE, check=True, timeout=TIMEOUT_S
+    ).stdout.decode()
 
 
 def stored(*arguments: str) -> list[str]:
@@ -47,13 +49,24 @@ def expect(name: str, lines: list[str], is_program: bool = True, may_repeat: boo
     """Waits until the program or word `name` has exactly these lines."""
     arguments = ("--program", name) if is_program else (name,)
     view = dict.fromkeys if may_repeat else list
-    wait_for(lambda: f"the lines of {name}, which has {stored(*arguments)}", lambda: list(view(stored(*arguments))) == lines)
+    wait_for(
+        lambda: f"the lines of {name}, which has {stored(*arguments)}", lambda: list(view(stored(*arguments))) == lines
+    )
 
 
 def check_logger(_folder: Path) -> None:
     modes = ["--tcp", "--tcp --octet-count", "--tcp --rfc3164 -i", "--udp", "--udp --rfc3164"]
     for number, mode in enumerate(modes):
-        options = ["--server", SYSLOG[0], "--port", SYSLOG[1], "--tag", f"{RUN}logger{number}", "--priority", "local0.warning"]
+        options = [
+            "--server",
+            SYSLOG[0],
+            "--port",
+            SYSLOG[1],
+            "--tag",
+            f"{RUN}logger{number}",
+            "--priority",
+            "local0.warning",
+        ]
         run("logger", *options, *mode.split(), stdin=b"order 17 paid\n42 left\n")
         expect(f"{RUN}logger{number}", ["warning: order 17 paid", "warning: 42 left"])
 
@@ -74,7 +87,10 @@ def check_python(_folder: Path) -> None:
 
 def check_winston(_folder: Path) -> None:
     modes = [{"protocol": "tcp4"}, {"protocol": "tcp4", "type": "5424", "eol": "\n"}, {"protocol": "udp4"}]
-    options = [{"host": SYSLOG[0], "port": SYSLOG[1], "app_name": f"{RUN}winston{number}", **mode} for number, mode in enumerate(modes)]
+    options = [
+        {"host": SYSLOG[0], "port": SYSLOG[1], "app_name": f"{RUN}winston{number}", **mode}
+        for number, mode in enumerate(modes)
+    ]
     script = f"""
         const winston = require('winston'), {{ Syslog }} = require('winston-syslog');
         const transports = {json.dumps(options)}.map(options => new Syslog(options));
@@ -84,7 +100,10 @@ def check_winston(_folder: Path) -> None:
         process.stdin.on('end', () => process.exit()).resume();"""
     with subprocess.Popen(["node", "-e", script], stdin=subprocess.PIPE):
         for option in options:
-            expect(option["app_name"], ['warning: {"level":"warning","message":"paid"}', 'error: {"level":"error","message":"late"}'])
+            expect(
+                option["app_name"],
+                ['warning: {"level":"warning","message":"paid"}', 'error: {"level":"error","message":"late"}'],
+            )
 
 
 def check_log4j(folder: Path) -> str | None:
@@ -106,7 +125,14 @@ def check_log4j(folder: Path) -> str | None:
             logger.error(words[n] + " late");
         } } }""")
     words = [f"{RUN}java{n}" for n in range(3)]
-    run("java", "-XX:TieredStopAtLevel=1", "-cp", ":".join(map(str, [folder, *LOG4J_JARS])), folder / "Shop.java", *words)
+    run(
+        "java",
+        "-XX:TieredStopAtLevel=1",
+        "-cp",
+        ":".join(map(str, [folder, *LOG4J_JARS])),
+        folder / "Shop.java",
+        *words,
+    )
     for word in words:
         expect(word, [f"warning: {word} paid", f"error: {word} late"], is_program=False)
     return None
@@ -140,7 +166,11 @@ def check_rsyslog(folder: Path) -> None:
             for text in [*range(300), "x" * 300_000, *range(300, 600)]:
                 log(f"{RUN}rsyslog{number}", str(text))
             # After RELP's refusal, rsyslog repeats the rest of its window.
-            expect(f"{RUN}rsyslog{number}", [f"warning: {text}" for text in range(600)], may_repeat=modes[number][0] == "omrelp")
+            expect(
+                f"{RUN}rsyslog{number}",
+                [f"warning: {text}" for text in range(600)],
+                may_repeat=modes[number][0] == "omrelp",
+            )
 
 
 def check_relp_resends(folder: Path) -> None:
@@ -152,7 +182,10 @@ def check_relp_resends(folder: Path) -> None:
                 target.sendall(data)
 
     name = f"{RUN}resent"
-    with socket.create_server((SYSLOG[0], 0)) as relay, rsyslog(folder, forward(name, "omrelp", port=relay.getsockname()[1])) as log:
+    with (
+        socket.create_server((SYSLOG[0], 0)) as relay,
+        rsyslog(folder, forward(name, "omrelp", port=relay.getsockname()[1])) as log,
+    ):
         relay.settimeout(TIMEOUT_S)
         log(name, "first")
         with relay.accept()[0] as client, socket.create_connection(SYSLOG) as node:
@@ -167,6 +200,82 @@ def check_relp_resends(folder: Path) -> None:
             expect(name, ["warning: first", "warning: second"], may_repeat=True)
 
 
+class NodeRelay:
+    """A port that leads to a node's listener while it is open, and breaks its connections when it closes, as a dying node does."""
+
+    def __init__(self, node: int) -> None:
+        self.port, self.target = free_port(), (SYSLOG[0], SYSLOG[1] + node)
+        self.sockets: list[socket.socket] = []
+        self.drops_input = threading.Event()
+        self.has_dropped = threading.Event()
+
+    def open(self) -> None:
+        self.drops_input.clear()
+        self.sockets.append(socket.create_server((SYSLOG[0], self.port)))
+        threading.Thread(target=self._accept, args=(self.sockets[0],), daemon=True).start()
+
+    def close(self) -> None:
+        while self.sockets:
+            with self.sockets.pop(0) as end, suppress(OSError):
+                end.shutdown(socket.SHUT_RDWR)
+
+    def _accept(self, listener: socket.socket) -> None:
+        with suppress(OSError):
+            while client := listener.accept()[0]:
+                node = socket.create_connection(self.target)
+                self.sockets += [client, node]
+                for ends in (client, node), (node, client):
+                    threading.Thread(target=self._copy, args=ends, daemon=True).start()
+
+    def _copy(self, source: socket.socket, target: socket.socket) -> None:
+        with suppress(OSError):
+            while data := source.recv(1 << 16):
+                if self.drops_input.is_set():
+                    self.has_dropped.set()
+                else:
+                    target.sendall(data)
+
+
+def check_documented_rsyslog(folder: Path) -> None:
+    """The manual's configuration loses no line while no node answers, nor when one fails with lines in flight."""
+    manual = (Path(__file__).parents[2] / "docs/syslog.md").read_text()
+    port = free_port()
+    rules = (
+        manual.split('`module(load="omrelp")')[1].split("`")[0].replace("NODE", SYSLOG[0]).replace("5514", str(port))
+    )
+    relays, name, sent = [NodeRelay(node) for node in range(3)], f"{RUN}manual", []
+    balancer = manual.split("```text\n")[1].split("```")[0].replace("127.0.0.1:5514", f"{SYSLOG[0]}:{port}")
+    for node, relay in enumerate(relays, 1):
+        balancer = balancer.replace(f"NODE{node}:5514 port 7101", f"{SYSLOG[0]}:{relay.port} port {PORT + node}")
+    (folder / "haproxy.cfg").write_text(f"global\n  maxconn 50\n{balancer}")
+
+    def send(count: int) -> set[str]:
+        for _ in range(count):
+            sent.append(f"warning: {len(sent)}")
+            log(name, str(len(sent) - 1))
+        return set(sent[-count:])
+
+    def wait_until_stored(what: str, lines: Callable[[], set[str]]) -> None:
+        wait_for(what, lambda: lines() <= set(stored("--program", name)))
+
+    with rsyslog(folder, rules) as log, Sandbox() as sandbox:
+        backlog = send(3000)
+        for relay in relays:
+            relay.open()
+        sandbox.start(installed("haproxy"), "-db", "-f", folder / "haproxy.cfg")
+        wait_until_stored("the backlog", lambda: backlog)
+        failing = next(relay for relay in relays if relay.sockets[1:])
+        failing.drops_input.set()
+        wait_for("lines are in flight", lambda: send(1) and failing.has_dropped.is_set())
+        failing.close()
+        send(500)
+        earlier = set(sent)
+        # rsyslog notices a broken session only when it has a line to send.
+        wait_until_stored("all lines, through another node", lambda: send(1) and earlier)
+    for relay in relays:
+        relay.close()
+
+
 def check_journal(folder: Path) -> str | None:
     if not (importer := shutil.which("systemd-journal-remote", path=SEARCH_PATH)):
         return "needs systemd-journal-remote"
@@ -175,13 +284,27 @@ def check_journal(folder: Path) -> str | None:
     def append(*messages: bytes) -> None:
         entries = b""
         for message in messages:
-            times = f"__REALTIME_TIMESTAMP={time.time_ns() // 1000}\n__MONOTONIC_TIMESTAMP={time.monotonic_ns() // 1000}\n"
+            times = (
+                f"__REALTIME_TIMESTAMP={time.time_ns() // 1000}\n__MONOTONIC_TIMESTAMP={time.monotonic_ns() // 1000}\n"
+            )
             fields = f"{times}_BOOT_ID={'1' * 32}\nPRIORITY=4\nSYSLOG_IDENTIFIER={name}\nORDER=o{RUN}\nMESSAGE\n"
             entries += fields.encode() + struct.pack("<Q", len(message)) + message + b"\n\n"
-        subprocess.run([importer, "--output", folder / "a.journal", "-"], input=entries, capture_output=True, check=True)
+        subprocess.run(
+            [importer, "--output", folder / "a.journal", "-"], input=entries, capture_output=True, check=True
+        )
 
     def send_command(nodes: str, *options: str) -> list[str]:
-        return [BINARY, "send-logs", "--nodes", nodes, "--journal", f"--cursor-file={cursor}", *options, "--", f"--directory={folder}"]
+        return [
+            BINARY,
+            "send-logs",
+            "--nodes",
+            nodes,
+            "--journal",
+            f"--cursor-file={cursor}",
+            *options,
+            "--",
+            f"--directory={folder}",
+        ]
 
     append(b"paid", b"\x1b[31mred\x1b[0m", b"x" * 5000)
     lines = ["warning: paid", "warning: \\u001b[31mred\\u001b[0m", "warning: " + "x" * 5000]
@@ -211,7 +334,8 @@ def check_journal(folder: Path) -> str | None:
 def main() -> None:
     # Returns once the cluster stores lines.
     run(BINARY, "send-logs", "--nodes", NODES, stdin=b"ready\n")
-    for check in check_logger, check_python, check_winston, check_log4j, check_rsyslog, check_relp_resends, check_journal:
+    rsyslog_checks = check_rsyslog, check_relp_resends, check_documented_rsyslog
+    for check in check_logger, check_python, check_winston, check_log4j, *rsyslog_checks, check_journal:
         with tempfile.TemporaryDirectory() as folder:
             skipped = check(Path(folder))
         print(f"{check.__name__}: {f'skipped, {skipped}' if skipped else 'ok'}", flush=True)

@@ -1,6 +1,6 @@
 //! The reading half of Loki's HTTP API, under `/v1/logs/loki/api/v1`, for Grafana, logcli and their like.
 //!
-//! Responses have Loki's format, and a query's error is plain text, which these clients show as it is. Unlike Loki, a route rejects
+//! Responses have Loki's format, and a query's error is the field `message`, which Grafana shows. Unlike Loki, a route rejects
 //! a parameter that it does not know.
 
 mod label_search;
@@ -11,10 +11,12 @@ mod tail;
 
 use axum::Json;
 use axum::body::Bytes;
-use response::ApiError;
+use response::{ApiError, ErrorBody};
 use serde_json::{Value, json};
 use service_host::Right::Read;
-use service_host::{BodyContentDoc, BodyFormats, BudgetHolder, Host, MemoryAccount, MemoryClass, Routes};
+use service_host::{
+    BodyContentDoc, BodyFormats, BudgetHolder, Host, MemoryAccount, MemoryClass, RouteDoc, Routes,
+};
 use service_promql::{QUERY_TIMEOUT, QueryError};
 use service_series::MemoryMeter;
 use tokio::sync::Semaphore;
@@ -37,6 +39,7 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
             "Evaluate LogQL at one time",
         )
         .with_response_doc(object)
+        .extend_route_doc(document_errors)
         .route(
             "GET /loki/api/v1/query_range",
             Read,
@@ -45,8 +48,10 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
             "Evaluate LogQL over a range",
         )
         .with_response_doc(object)
+        .extend_route_doc(document_errors)
         .route("GET /loki/api/v1/labels", Read, list_label_names, "listLokiLabels", "List label names")
         .with_response_doc(object)
+        .extend_route_doc(document_errors)
         .route(
             "GET /loki/api/v1/label/{name}/values",
             Read,
@@ -55,6 +60,7 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
             "List the values of a label",
         )
         .with_response_doc(object)
+        .extend_route_doc(document_errors)
         .route(
             "GET /loki/api/v1/series",
             Read,
@@ -64,12 +70,14 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
         )
         .extend_route_doc(|doc| doc.with_parameters(&series_parameters()))
         .with_response_doc(object)
+        .extend_route_doc(document_errors)
         .route("POST /loki/api/v1/series", Read, list_series, "listLokiSeriesByForm", series_doc)
         .body_formats(
             BodyFormats::new(&["text/plain"]).with_advice("send the parameters as a URL-encoded form"),
         )
         .extend_route_doc(|doc| doc.with_required_body(BodyContentDoc::FORM))
         .with_response_doc(object)
+        .extend_route_doc(document_errors)
         .route(
             "GET /loki/api/v1/index/stats",
             Read,
@@ -78,6 +86,7 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
             "Measure the streams of a selector",
         )
         .with_response_doc(object)
+        .extend_route_doc(document_errors)
         .route(
             "GET /loki/api/v1/status/buildinfo",
             Read,
@@ -94,6 +103,11 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
             "Follow a LogQL query over a WebSocket",
         )
         .extend_route_doc(|doc| doc.with_query_type::<tail::TailQuery>())
+}
+
+fn document_errors(doc: RouteDoc) -> RouteDoc {
+    doc.with_json_response::<ErrorBody>(400, "The query is invalid, cannot be evaluated, or exceeds a limit.")
+        .with_json_response::<ErrorBody>(504, "The query timed out.")
 }
 
 /// Runs `work` in a slot, with memory from the node's budget, and for a limited time.

@@ -18,7 +18,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 22] = [
+pub const TARGETS: [Target; 26] = [
     Target { name: "backup", check: backup::read_entries, samples: backup::sample_entries },
     Target { name: "batch", check: batch::check, samples: batch::samples },
     Target {
@@ -43,7 +43,19 @@ pub const TARGETS: [Target; 22] = [
         check: service_kafka::fuzzing::check,
         samples: || (0..3).map(|version| [&[version][..], &[1; 40]].concat()).chain([vec![0; 40]]).collect(),
     },
+    Target {
+        name: "log-lines",
+        check: service_lines::fuzzing::check,
+        samples: service_lines::fuzzing::samples,
+    },
+    Target { name: "logql", check: service_logql::fuzzing::check, samples: service_logql::fuzzing::samples },
     Target { name: "messages", check: proto::fuzzing::read, samples: proto::fuzzing::samples },
+    Target {
+        name: "metrics",
+        check: service_metrics::fuzzing::check,
+        samples: service_metrics::fuzzing::samples,
+    },
+    Target { name: "otlp", check: service_otlp::fuzzing::check, samples: service_otlp::fuzzing::samples },
     Target { name: "pieces", check: machine::load, samples: machine::pieces },
     Target {
         name: "redis",

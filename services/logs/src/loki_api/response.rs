@@ -1,11 +1,12 @@
 //! Writes responses off the runtime's threads. A response takes its memory out of its request's meter, and keeps it until it is sent.
 
-use axum::Extension;
 use axum::body::Bytes;
 use axum::http::StatusCode;
-use axum::http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use proto::{Code, Error};
+use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 use service_host::{Problem, ReservedBody};
 use service_promql::{QueryError, write_samples_json};
@@ -36,7 +37,7 @@ impl From<Error> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let (status, text) = match self.0 {
+        let (status, message) = match self.0 {
             QueryError::Store(error) => return Problem::from(error).into_response(),
             QueryError::Timeout => (
                 StatusCode::GATEWAY_TIMEOUT,
@@ -44,8 +45,15 @@ impl IntoResponse for ApiError {
             ),
             error => (StatusCode::BAD_REQUEST, error.to_string()),
         };
-        (status, [(X_CONTENT_TYPE_OPTIONS, "nosniff")], text).into_response()
+        (status, Json(ErrorBody { message })).into_response()
     }
+}
+
+/// Why a query has no result.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "LokiError")]
+pub(super) struct ErrorBody {
+    message: String,
 }
 
 /// Labels as a JSON object.

@@ -174,19 +174,13 @@ impl<'a> Entry<'a> {
         Labels::from_pairs(self.labels.iter().map(|label| (&*label.name, &*label.value)))
     }
 
-    /// A name that the sender has used gets a suffix. Of two values that parsers find for a name, the first stays.
+    /// A name that the sender has used gets a suffix. Of two values that parsers find for a name, the later stays.
     fn add(&mut self, mut name: String, value: String, origin: LabelOrigin) {
-        match self.find(&name).map(|label| label.origin) {
-            None => {}
-            Some(LabelOrigin::Pipeline) => return,
-            Some(LabelOrigin::Column) => drop(self.remove(&name)),
-            Some(LabelOrigin::Stream | LabelOrigin::Metadata) => {
-                name.push_str("_extracted");
-                if self.find(&name).is_some() {
-                    return;
-                }
-            }
+        if self.find(&name).is_some_and(|it| matches!(it.origin, LabelOrigin::Stream | LabelOrigin::Metadata))
+        {
+            name.push_str("_extracted");
         }
+        self.remove(&name);
         if !name.is_empty() {
             self.labels.push(Label { name: name.into(), value: value.into(), origin });
         }

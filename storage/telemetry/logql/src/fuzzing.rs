@@ -36,6 +36,7 @@ pub(crate) fn run(pipeline: &Pipeline, line: &StoredLine<'_>) -> Option<(Labels,
 /// The inputs that a search begins with.
 pub fn samples() -> Vec<Vec<u8>> {
     let samples = [
+        (r#"{} | line_format "{{.c}}é{{__line__}}" | label_format e=`{{if $.c}}{{upper "é"}}{{end}}`"#, "a"),
         (
             r#"{c="d"} |= "\u00e9" or `a` | json | json x="a[0][\"b\"]" | (a_b > 1.5s, c != "") or n == 2kB"#,
             r#"{"a":{"b":"2s"},"é":[1]}"#,

@@ -20,7 +20,8 @@
 //! ```
 //!
 //! # What is missing
-//! `ip()`, `rate_counter`, `variants`, and part of the templates' syntax and functions. A query that uses them is refused.
+//! `ip()`, `rate_counter`, `variants`, and the functions that Loki adds to Go's templates, such as `trunc` and `default`.
+//! A query that uses them is refused.
 
 mod entry;
 mod extraction;
@@ -37,6 +38,7 @@ mod range_aggregation;
 mod scanner;
 mod selector;
 mod stream_listing;
+mod template;
 #[cfg(test)]
 mod tests;
 mod units;

@@ -47,9 +47,10 @@ impl Pattern {
         }
     }
 
-    /// Whether the whole line fits, with something for each capture.
+    /// Whether the line fits up to its end, with something for each capture. As in Loki, the first literal may be anywhere.
     pub(crate) fn matches(&self, line: &[u8]) -> bool {
-        let Some(mut rest) = line.strip_prefix(self.prefix.as_bytes()) else { return false };
+        let Some(start) = find(line, self.prefix.as_bytes()) else { return false };
+        let mut rest = &line[start + self.prefix.len()..];
         for (_, literal) in &self.captures {
             match if literal.is_empty() { Some(rest.len()) } else { find(rest, literal.as_bytes()) } {
                 Some(end @ 1..) => rest = &rest[end + literal.len()..],

@@ -5,9 +5,14 @@ use crate::extraction::Extraction;
 use crate::label_filter::LabelFilter;
 use crate::line_filter::LineFilter;
 use crate::selector::StreamSelector;
-use service_lines::LineSelection;
+use crate::template::EntryTemplate;
+use service_lines::{LINE_BYTES_MAX, LineSelection};
 use service_series::Matcher;
 use std::ops::Range;
+
+/// What a template may produce.
+const FORMATTED_LINE_BYTES_MAX: usize = 2 * LINE_BYTES_MAX;
+const FORMATTED_LABEL_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Pipeline {
@@ -22,10 +27,19 @@ pub(crate) enum Stage {
     LineFilter(LineFilter),
     LabelFilter(LabelFilter),
     Extraction(Extraction),
-    Rename { from: String, to: String },
+    LineFormat(EntryTemplate),
+    /// The labels to set, in order.
+    LabelFormat(Vec<(String, LabelSource)>),
     Drop(Vec<LabelChoice>),
     Keep(Vec<LabelChoice>),
     Decolorize,
+}
+
+#[derive(Debug)]
+pub(crate) enum LabelSource {
+    /// A label, which is renamed.
+    Label(String),
+    Template(EntryTemplate),
 }
 
 /// A label that `drop` or `keep` names.
@@ -76,7 +90,7 @@ impl Pipeline {
 
 impl Stage {
     fn rewrites_text(&self) -> bool {
-        matches!(self, Self::Decolorize | Self::Extraction(Extraction::Unpack))
+        matches!(self, Self::LineFormat(_) | Self::Decolorize | Self::Extraction(Extraction::Unpack))
     }
 
     /// Returns whether the entry goes on.
@@ -85,11 +99,12 @@ impl Stage {
             Self::LineFilter(filter) => return filter.passes(&entry.text),
             Self::LabelFilter(filter) => return filter.passes(entry),
             Self::Extraction(extraction) => extraction.apply(entry),
-            Self::Rename { from, to } => {
-                if let Some(label) = entry.remove(from) {
-                    entry.set(to, label.value);
+            Self::LineFormat(template) => {
+                if let Some(text) = template.expand(entry, FORMATTED_LINE_BYTES_MAX) {
+                    entry.text = text.into_bytes().into();
                 }
             }
+            Self::LabelFormat(assignments) => format_labels(assignments, entry),
             Self::Drop(choices) => {
                 entry.labels.retain(|label| !is_chosen(choices, label));
                 if entry.find(ERROR_LABEL).is_none() {
@@ -104,6 +119,24 @@ impl Stage {
         }
         true
     }
+}
+
+/// No template of a stage sees what another has produced.
+fn format_labels<'a>(assignments: &'a [(String, LabelSource)], entry: &mut Entry<'a>) {
+    let mut expanded = Vec::new();
+    for (name, source) in assignments {
+        match source {
+            LabelSource::Label(old_name) => {
+                if let Some(label) = entry.remove(old_name) {
+                    entry.set(name, label.value);
+                }
+            }
+            LabelSource::Template(template) => {
+                expanded.extend(template.expand(entry, FORMATTED_LABEL_BYTES_MAX).map(|value| (name, value)));
+            }
+        }
+    }
+    expanded.into_iter().for_each(|(name, value)| entry.set(name, value.into()));
 }
 
 fn is_chosen(choices: &[LabelChoice], label: &Label<'_>) -> bool {

@@ -67,12 +67,12 @@ fn filters_pass_or_drop_a_line() {
 
 #[test]
 fn parsers_extract_labels() {
-    let json = r#"{"a":{"b-c":1.50,"d":[7,{"e":true}]},"1f":"é\n","g":null,"1f":2}"#;
+    let json = r#"{"a":{"b-c":1.50,"d":[7,{"e":true}]},"1f":"é\n","g":null}"#;
     for (stages, text, labels) in [
         ("| json", json, r#"{_1f="é\n", a_b_c="1.50"}"#),
         (r#"| json x="a.d[1].e", y=`a["d"]`, z"#, json, r#"{x="true", y="[7,{\"e\":true}]"}"#),
-        ("| json", "text", r#"{__error__="JSONParserErr"}"#),
-        ("| logfmt", r#"a=1 b="x \"y\"" c =d e=f=g h.i=2 a=3"#, r#"{a="1", b="x \"y\"", h_i="2"}"#),
+        ("| json", r#"{"a":1,"b":"cu"#, r#"{__error__="JSONParserErr", a="1"}"#),
+        ("| logfmt", r#"a=1 b="x \"y\"" c =d e=f=g h.i=2 a=3"#, r#"{a="3", b="x \"y\"", h_i="2"}"#),
         ("| logfmt --strict", "a=1 =d b=2", r#"{__error__="LogfmtParserErr", a="1"}"#),
         (r#"| logfmt x="a", b"#, "a=1 b=2 c=3", r#"{b="2", x="1"}"#),
         (r"| regexp `(?P<method>\w+) (?P<status>\d+)`", "a GET 200", r#"{method="GET", status="200"}"#),
@@ -89,12 +89,31 @@ fn parsers_extract_labels() {
     assert_eq!(output_of(r#"| decolorize |= "a b""#, "\x1b[1;31ma\x1b[0m b"), "{} a b");
 }
 
+#[test]
+fn templates_rewrite_lines_and_labels() {
+    for (stages, expected) in [
+        (r#"line_format "{{ .b }}-{{.none}}{{__line__}}" |= "x-a""#, r#"{a="1", b="x"} x-a=1 b=x"#),
+        (r#"label_format a="{{.b}}", b="{{.a}}" | line_format """#, r#"{a="x", b="1"} "#),
+        (
+            r#"line_format `{{if eq .a "1"}}{{printf "%-3s|upper" (upper $.b)}}{{end}} lower {{__line__ | len}}`"#,
+            r#"{a="1", b="x"} X  |upper lower 7"#,
+        ),
+        (
+            r#"line_format `{{printf "%9000s" .a}}`"#,
+            r#"{__error__="TemplateFormatErr", a="1", b="x"} a=1 b=x"#,
+        ),
+    ] {
+        assert_eq!(output_of(&format!("| logfmt | {stages}"), "a=1 b=x"), expected);
+    }
+}
+
 /// What is not supported is refused by its name, and so is what exceeds a limit.
 #[test]
 fn refusals_say_why() {
     for (query, why) in [
         (r#"{a="b"} |= ip("::1")"#, "1:12: parse error: ip() is not supported"),
         (r#"{a="b"} | addr = ip("::1")"#, "ip() is not supported"),
+        (r#"{a="b"} | line_format "{{ b64dec .a }}""#, "b64dec"),
         (r#"{a="b"} | distinct c"#, "distinct is not a supported stage"),
         (r#"rate_counter({a="b"} | unwrap c [1m])"#, "rate_counter is not supported"),
         (r#"sum_over_time({a="b"}[1m])"#, "needs a stage | unwrap"),

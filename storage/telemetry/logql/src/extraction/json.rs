@@ -2,7 +2,7 @@
 
 use crate::entry::{Entry, label_name};
 use crate::scanner::split_string;
-use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
+use serde::de::{Deserializer, Error as _, MapAccess, Visitor};
 use serde_json::Error;
 use serde_json::value::RawValue;
 use std::fmt;
@@ -92,7 +92,9 @@ fn extract_object(text: &str, prefix: &str, depth: usize, entry: &mut Entry<'_>)
     if depth > DEPTH_MAX || prefix.len() > NAME_BYTES_MAX {
         return Err(Error::custom("the object is nested too deeply"));
     }
-    for (field, value) in members(text)? {
+    // A line that was cut short keeps the fields before the cut.
+    let (members, result) = leading_members(text);
+    for (field, value) in members {
         let name = if prefix.is_empty() {
             label_name(&field)
         } else {
@@ -104,7 +106,7 @@ fn extract_object(text: &str, prefix: &str, depth: usize, entry: &mut Entry<'_>)
             _ => entry.extract(name, text_of(value)),
         }
     }
-    Ok(())
+    result
 }
 
 fn text_of(value: &RawValue) -> String {
@@ -120,28 +122,30 @@ fn text_of(value: &RawValue) -> String {
 
 /// The members of an object, in order.
 fn members(text: &str) -> Result<Vec<(String, &RawValue)>, Error> {
-    serde_json::from_str::<Members<'_>>(text).map(|members| members.0)
+    let (members, result) = leading_members(text);
+    result.map(|()| members)
 }
 
-struct Members<'a>(Vec<(String, &'a RawValue)>);
-
-impl<'a> Deserialize<'a> for Members<'a> {
-    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Self(Vec::new()))
-    }
+/// The members of an object up to its first mistake, and that.
+fn leading_members(text: &str) -> (Vec<(String, &RawValue)>, Result<(), Error>) {
+    let mut members = Vec::new();
+    let result = serde_json::Deserializer::from_str(text).deserialize_map(MemberCollector(&mut members));
+    (members, result)
 }
 
-impl<'a> Visitor<'a> for Members<'a> {
-    type Value = Self;
+struct MemberCollector<'a, 'b>(&'b mut Vec<(String, &'a RawValue)>);
+
+impl<'a> Visitor<'a> for MemberCollector<'a, '_> {
+    type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
     }
 
-    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Self, A::Error> {
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
         while let Some(member) = map.next_entry()? {
             self.0.push(member);
         }
-        Ok(self)
+        Ok(())
     }
 }

@@ -5,8 +5,9 @@ use crate::extraction::{Extraction, JsonPath};
 use crate::label_filter::LabelFilter;
 use crate::line_filter::{LineFilter, TextTest};
 use crate::pattern::Pattern;
-use crate::pipeline::{LabelChoice, Pipeline, Stage};
+use crate::pipeline::{LabelChoice, LabelSource, Pipeline, Stage};
 use crate::selector::StreamSelector;
+use crate::template::EntryTemplate;
 use crate::units::Unit;
 use memchr::memmem::Finder;
 use regex::bytes::Regex;
@@ -80,8 +81,6 @@ impl Parser<'_> {
                 return Ok(false);
             } else if self.scanner.eat_keyword("unwrap") {
                 return Ok(true);
-            } else if self.scanner.eat_keyword("label_format") {
-                self.list(Self::label_assignment)?.into_iter().for_each(|stage| pipeline.push(stage));
             } else {
                 pipeline.push(self.stage()?);
             }
@@ -138,6 +137,10 @@ impl Parser<'_> {
             Stage::Extraction(Extraction::Pattern(pattern.ok_or_else(missing)?))
         } else if self.scanner.eat_keyword("unpack") {
             Stage::Extraction(Extraction::Unpack)
+        } else if self.scanner.eat_keyword("line_format") {
+            Stage::LineFormat(self.template()?)
+        } else if self.scanner.eat_keyword("label_format") {
+            Stage::LabelFormat(self.list(Self::label_assignment)?)
         } else if self.scanner.eat_keyword("decolorize") {
             Stage::Decolorize
         } else if self.scanner.eat_keyword("drop") {
@@ -175,9 +178,9 @@ impl Parser<'_> {
             Some(accepted) => accepted,
             None => match self.scanner.eat_any(&MATCH_OPERATORS) {
                 None => {
-                    return Err(self
-                        .scanner
-                        .error(format!("{name:.50} is not a supported stage, and no comparison follows it")));
+                    return Err(self.scanner.error(format!(
+                        "{name:.50} is not a supported stage, and no comparison follows it"
+                    )));
                 }
                 Some(MatchOp::Equal) if !self.scanner.is_at_string() => &[Equal][..],
                 Some(MatchOp::NotEqual) if !self.scanner.is_at_string() => &[Less, Greater],
@@ -192,13 +195,18 @@ impl Parser<'_> {
         Ok(LabelFilter::Quantity { name: name.to_owned(), unit, accepted, bound })
     }
 
-    fn label_assignment(&mut self) -> Result<Stage, QueryError> {
-        let to = self.scanner.name()?.to_owned();
+    fn label_assignment(&mut self) -> Result<(String, LabelSource), QueryError> {
+        let name = self.scanner.name()?.to_owned();
         self.scanner.expect("=")?;
-        if self.scanner.is_at_string() {
-            return Err(self.unsupported("a template"));
-        }
-        Ok(Stage::Rename { from: self.scanner.name()?.to_owned(), to })
+        Ok(match self.scanner.is_at_string() {
+            true => (name, LabelSource::Template(self.template()?)),
+            false => (name, LabelSource::Label(self.scanner.name()?.to_owned())),
+        })
+    }
+
+    fn template(&mut self) -> Result<EntryTemplate, QueryError> {
+        EntryTemplate::parse(&self.scanner.string()?)
+            .map_err(|why| self.scanner.error(format!("the template is invalid or not supported: {why}")))
     }
 
     fn label_choice(&mut self) -> Result<LabelChoice, QueryError> {
