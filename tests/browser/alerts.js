@@ -112,6 +112,34 @@ test("alert rules are managed in the console, and Overview says what is wrong", 
     await page.getByRole("link", { name: "Scrape target shop is down" }).waitFor();
   });
 
+  await t.test("an imported rule shows its alerts, which a silence takes off Overview", async () => {
+    const rules = [{ alert: "Imported", expr: "load > 4", annotations: { summary: "{{ $labels.host }} is loaded", runbook: HOSTILE } }];
+    await api("PUT", "/v1/metrics/rule-files/a%2Fb.yml", { groups: [{ name: HOSTILE, interval: "1s", rules }] });
+    await page.goto(`${url(1)}/alerts?filter=imported`);
+    await page.getByRole("link", { name: "Imported" }).click();
+    const row = page.getByRole("row", { name: `${HOSTILE} is loaded` });
+    await row.getByText(`runbook: ${HOSTILE}`).waitFor();
+    const ruleUrl = page.url();
+    const { command } = await act(row, "Silence", { Comment: HOSTILE });
+    await row.getByText("silenced", { exact: true }).waitFor();
+    await audit(page, "alerts-imported");
+    await sh(`${command} --id copy && flotilla metrics silence delete copy`);
+
+    await page.goto(url(2));
+    await page.getByRole("link", { name: "Alert busy is firing" }).waitFor();
+    assert.equal(await page.getByRole("link", { name: "Alert Imported" }).count(), 0);
+    await page.goto(`${url(1)}/alerts`);
+    await page.getByRole("cell", { name: HOSTILE, exact: true }).waitFor();
+    await audit(page, "alerts-silences");
+    await act(page, "End");
+    assert.deepEqual(await api("GET", "/v1/metrics/silences"), { silences: [] });
+
+    await page.goto(ruleUrl);
+    await act(page, "Delete file");
+    assert.deepEqual(await api("GET", "/v1/metrics/rule-files"), { files: [] });
+    await page.goto(url(2));
+  });
+
   await t.test("of many alerts Overview lists a few, and leads to the rest", async () => {
     const rule = { query: "vector(1)", interval: "1h", labels: { severity: "warning" } };
     for (let number = 10; number < 69; number++) await api("PUT", `${RULES}/a${number}`, rule);

@@ -1,35 +1,57 @@
-//! Alert rules: their evaluation, and notifications by webhook and topic.
+//! Alerting and recording rules: their evaluation, silences, and notifications by Alertmanager, webhook and topic.
+//!
+//! A *standalone* rule is a record of its own, and has ranges and absence. The rules of *rule files* have Prometheus' fields and
+//! semantics, and run in [groups]. Both kinds share everything after their state machines.
 //!
 //! ```text
-//!   rules/NAME ──▶ evaluation ──▶ machine ──┬──▶ alerts/states/NAME          (one transaction)
-//!                  (PromQL)                 └──▶ alerts/outboxes/NAME/HASH ──▶ delivery ──▶ webhook or topic
+//!   rules/NAME ──────▶ evaluation ─▶ machine ─┐              ┌─▶ the alerts' state            (one transaction)
+//!                                             ├─▶ silences ──┼─▶ alerts/outboxes/RULE/HASH ──▶ delivery ──▶ webhook or topic
+//!   rule-files/NAME ─▶ groups ────────────────┘              └─▶ queues in memory ──▶ alertmanager
 //! ```
-//! The driver runs an evaluation for each rule and a delivery for each outbox, on the node that maintains the series store.
-//! Two nodes may both do so for some seconds. Every write is conditional on what its node read, so a change of state is
-//! queued once, and an outbox is emptied in order.
+//! The driver runs the evaluations and deliveries on the node that maintains the series store. Two nodes may both do so for some
+//! seconds. Every write is conditional on what its node read, so a change of state is queued once, and an outbox is emptied in order.
 //!
 //! # What is missing
-//! Silences, inhibition, routing by label, recording rules, and headers for webhooks.
+//! Inhibition, grouping and routing by label, which Alertmanager does; headers for webhooks; discovery of Alertmanagers, and TLS
+//! settings for them.
 
+mod alert_series;
+mod alerting;
+mod alertmanager;
+mod availability;
+mod config_routes;
+mod context;
 mod delivery;
 mod draft;
 mod driver;
 mod evaluation;
+mod group_status;
+mod groups;
 mod machine;
 mod message;
 mod outbox;
 mod page;
 mod prometheus;
+mod query;
 mod records;
 mod report;
 mod routes;
 mod rule;
+mod rule_file;
+mod silence;
+mod silence_routes;
 mod status;
 mod summary;
 
+pub(crate) use alerting::{AlertingConfig, Alertmanager};
+pub(crate) use config_routes::{ConfigWriteEffect, ConfigWriteReport, RuleFileList, RuleFileSummary};
 pub(crate) use draft::RuleDryRunReport;
 pub(crate) use driver::run_alerts;
 pub(crate) use page::console_page;
+pub(crate) use query::QueryLanguage;
 pub(crate) use report::{ActiveAlert, AlertList, AlertPhase};
-pub(crate) use routes::{RuleList, TestReport, add_routes};
+pub(crate) use routes::{NamedRule, RuleList, TestReport, add_routes};
 pub(crate) use rule::{Rule, RuleDuration};
+pub(crate) use rule_file::{GroupRule, RuleFile, RuleGroup};
+pub(crate) use silence::{SilencePhase, SilenceRequest, format_matcher};
+pub(crate) use silence_routes::{NamedSilence, SilenceList};

@@ -1,13 +1,19 @@
 //! `flotilla metrics`. Its subcommands use only the routes of `/v1/metrics`, so they have exactly the permissions of their token.
 
 mod alert;
+mod alertmanager;
 mod api;
+mod import;
 mod query;
+mod rule_file;
+mod silence;
 mod target;
 
+use alertmanager::AlertmanagerCommand;
 use api::get_json;
 use clap::{Args, Subcommand};
 use client::Client;
+use rule_file::RuleFileCommand;
 use service_cli::arguments::parse_timeout;
 use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::output::{OutputFormat, write_line};
@@ -15,6 +21,7 @@ use service_cli::terminal::{format_table, print_note, print_text};
 use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
 use service_recipes::to_json;
 use service_segments::ClusterSenders;
+use silence::SilenceCommand;
 use std::time::Duration;
 
 const LATE_CHANGE: &str = "no answer within --timeout; the request may have taken effect";
@@ -52,6 +59,23 @@ enum MetricsCommand {
     /// Manage alert rules
     #[command(subcommand)]
     Alert(alert::AlertCommand),
+    /// Hold back the notifications of some alerts for a time
+    #[command(subcommand)]
+    Silence(SilenceCommand),
+    /// Manage the Alertmanagers that get all alerts
+    #[command(subcommand)]
+    Alertmanager(AlertmanagerCommand),
+    /// Apply Prometheus' or Loki's rule files, or a prometheus.yml, and name what cannot be applied
+    ///
+    /// Repeat it after the files have changed. What has left a file, a folder or a prometheus.yml is deleted, and a rule keeps its
+    /// alerts while it keeps its group, name and labels.
+    #[command(after_long_help = "Examples:
+  flotilla metrics import /etc/prometheus/prometheus.yml --dry-run
+  flotilla metrics import rules --root . --alertmanager http://127.0.0.1:9093")]
+    Import(Box<import::ImportArgs>),
+    /// Manage the imported rule files
+    #[command(subcommand)]
+    RuleFile(RuleFileCommand),
     /// Manage the addresses that the cluster scrapes
     #[command(subcommand)]
     Target(target::TargetCommand),
@@ -66,6 +90,16 @@ async fn run(MetricsArgs { nodes, output, json, timeout, command }: MetricsArgs)
     let late = match &command {
         MetricsCommand::Alert(command) if command.is_change() => Failure::Unknown(LATE_CHANGE.to_owned()),
         MetricsCommand::Target(command) if command.is_change() => Failure::Unknown(LATE_CHANGE.to_owned()),
+        MetricsCommand::Import(args) if !args.dry_run => {
+            Failure::Unknown(format!("not done within --timeout; {}", import::UNFINISHED))
+        }
+        MetricsCommand::Silence(SilenceCommand::Create(_) | SilenceCommand::Delete { .. })
+        | MetricsCommand::Alertmanager(
+            AlertmanagerCommand::Create { .. } | AlertmanagerCommand::Delete { .. },
+        )
+        | MetricsCommand::RuleFile(RuleFileCommand::Delete { .. }) => {
+            Failure::Unknown(LATE_CHANGE.to_owned())
+        }
         _ => Failure::from_error("no answer within --timeout"),
     };
     let running = execute(&client, &nodes, command, if json { OutputFormat::Json } else { output });
@@ -82,6 +116,10 @@ async fn execute(
         MetricsCommand::Query(args) => query::run(client, nodes, args, output).await,
         MetricsCommand::Alert(command) => alert::run(client, command, output).await,
         MetricsCommand::Target(command) => target::run(client, command, output).await,
+        MetricsCommand::Silence(command) => silence::run(client, command, output).await,
+        MetricsCommand::Alertmanager(command) => alertmanager::run(client, command, output).await,
+        MetricsCommand::Import(args) => import::run(client, *args, output).await,
+        MetricsCommand::RuleFile(command) => rule_file::run(client, command, output).await,
         MetricsCommand::Senders => list_senders(client, output).await,
     }
 }

@@ -3,7 +3,7 @@
 use crate::SPACE;
 use client::{Range, Record, Scan};
 use proto::{Error, IntoError};
-use service_host::{Host, MemoryClass, Reservation};
+use service_host::{Host, MemoryAccount, MemoryClass, Reservation};
 use service_recipes::missing_space_as_empty;
 
 const PAGE_BYTES: u32 = 256 << 10;
@@ -19,7 +19,10 @@ pub(crate) struct RecordListing<'a> {
 
 impl<'a> RecordListing<'a> {
     pub(crate) async fn start(host: &'a Host) -> Result<Self, Error> {
-        let account = host.memory().account("metrics listings", MemoryClass::Read);
+        Self::start_in(host, &host.memory().account("metrics listings", MemoryClass::Read)).await
+    }
+
+    pub(crate) async fn start_in(host: &'a Host, account: &MemoryAccount) -> Result<Self, Error> {
         Ok(Self { host, reservation: account.reserve(RECORD_COPIES * PAGE_BYTES as usize).await? })
     }
 

@@ -35,6 +35,7 @@ async fn alerts_survive_their_evaluator() {
 
     bad_rules_are_refused(&cluster).await;
     a_notification_waits_for_its_receiver(&cluster).await;
+    a_group_records_and_fires(&cluster).await;
     readers_see_no_secret(&cluster).await;
 
     // With one group, its leader evaluates the rules.
@@ -53,6 +54,7 @@ async fn alerts_survive_their_evaluator() {
         a_silent_series_fires_until_it_returns(&cluster),
         a_failing_query_resolves_nothing(&cluster),
         the_command_queries_and_lists(&cluster),
+        the_group_goes_on_at_another_node(&cluster),
     );
     changed_and_deleted_rules_resolve(&cluster).await;
 }
@@ -97,6 +99,33 @@ async fn a_notification_waits_for_its_receiver(cluster: &AlertCluster) {
     assert!(cluster.command("alert list", 0).await.contains("load{host=\"a\"} is 7, above 4"));
 }
 
+/// A file whose alerts go to `topic`, and to a webhook that never answers.
+fn rule_file(cluster: &AlertCluster, topic: &str) -> String {
+    let rules = json!([{"record": "host:busy", "expr": "load > 4"}, {"alert": "Busy", "expr": "host:busy"}]);
+    let webhook = format!("{}/secret/hang", cluster.receiver_url);
+    json!({"groups": [{"name": "hosts", "interval": "1s", "rules": rules}], "topic": topic, "webhook": webhook}).to_string()
+}
+
+/// A receiver that is replaced sees the alert resolve, and the new one sees it fire.
+async fn a_group_records_and_fires(cluster: &AlertCluster) {
+    cluster.send("PUT /v1/metrics/rule-files/a%2Fhosts", &rule_file(cluster, "first")).await;
+    cluster.until_topic_has("first", &["firing a"]).await;
+    cluster.send("PUT /v1/metrics/rule-files/a%2Fhosts", &rule_file(cluster, "second")).await;
+    cluster.until_topic_has("first", &["firing a", "resolved a"]).await;
+    cluster.until_topic_has("second", &["firing a"]).await;
+}
+
+/// The alert resolves only if this node marks the series as stale that the dead one has recorded.
+async fn the_group_goes_on_at_another_node(cluster: &AlertCluster) {
+    cluster.until_topic_has("second", &["firing a", "resolved a"]).await;
+    cluster.command("rule-file delete a/hosts", 0).await;
+    until("nothing is left of the group", async || {
+        let request = "GET /v1/spaces/flotilla-metrics/kv?prefix=alerts/groups/";
+        cluster.nodes.admin_json(cluster.node, request, "").await["keys"] == json!([])
+    })
+    .await;
+}
+
 async fn readers_see_no_secret(cluster: &AlertCluster) {
     let reader = cluster.nodes.create_token(json!({"name": "reader", "role": "read"})).await;
     for (target, status) in [
@@ -104,6 +133,8 @@ async fn readers_see_no_secret(cluster: &AlertCluster) {
         ("/v1/metrics/rules/busy", 200),
         ("/v1/metrics/alerts", 200),
         ("/v1/metrics/api/v1/rules", 200),
+        ("/v1/metrics/rule-files", 200),
+        ("/v1/metrics/rule-files/a%2Fhosts", 200),
         ("/v1/topics/pages/lines", 200),
         ("/v1/spaces/flotilla-metrics/kv/rules/busy", 403),
     ] {

@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How often the result of an attempt is written while evaluations change the outbox. After that, the attempt is repeated.
 const RECORD_ATTEMPTS_MAX: usize = 5;
 
-/// The node's client for webhooks, made on first use.
+/// The node's client for webhooks and Alertmanagers, made on first use.
 struct WebhookClient(Result<reqwest::Client, String>);
 
 /// Returns when the outbox at `key` is empty.
@@ -39,11 +39,22 @@ pub(super) async fn drain_outbox(host: &Host, key: &str) {
     }
 }
 
-/// Posts a notification. Neither the URL nor the response's body is part of the error, which readers see.
 pub(super) async fn post_to_webhook(
     host: &Host,
     url: &str,
     (notification, dropped): (&Notification, u64),
+    timeout: Duration,
+) -> Result<(), DeliveryError> {
+    let body = render_message(notification, dropped);
+    post_json(host, url, Some(("idempotency-key", &notification.id())), body, timeout).await
+}
+
+/// Neither the URL nor the response's body is part of the error, which readers see.
+pub(super) async fn post_json(
+    host: &Host,
+    url: &str,
+    header: Option<(&'static str, &str)>,
+    body: String,
     timeout: Duration,
 ) -> Result<(), DeliveryError> {
     let failed = |message| DeliveryError { message, is_refusal: false };
@@ -51,7 +62,7 @@ pub(super) async fn post_to_webhook(
     let client = shared.get_or_init(WebhookClient::new).0.as_ref().map_err(|error| failed(error.clone()))?;
     let request = client.post(url).timeout(timeout).header(CONTENT_TYPE, "application/json");
     let request =
-        request.header("idempotency-key", notification.id()).body(render_message(notification, dropped));
+        header.into_iter().fold(request.body(body), |request, (name, value)| request.header(name, value));
     match request.send().await.map(|response| response.status()) {
         Ok(status) if status.is_success() => Ok(()),
         Ok(status) => Err(DeliveryError {

@@ -2,6 +2,7 @@
 
 use super::evaluation::run_query;
 use super::machine::{Observation, RuleState};
+use super::query::RuleQueryResult;
 use super::report::ActiveAlert;
 use super::rule::Rule;
 use super::status::{active_alerts, describe_state};
@@ -41,7 +42,7 @@ pub(super) async fn evaluate_draft(host: &Host, name: &str, rule: Rule) -> Resul
     let time = host.cluster_time().await?;
     let (mut state, mut count) = (RuleState::new(rule, 0, 0), 0);
     match run_query(host, &state.rule, time.agreed_unix_ms()).await {
-        Ok((series, covers_absent_for)) => {
+        Ok(RuleQueryResult { series, has_lookback: covers_absent_for, .. }) => {
             count = series.len();
             state.observe(&Observation { series, covers_absent_for, time, available_ms: 0 });
         }

@@ -1,27 +1,31 @@
-//! Keeps one job running for each rule and for each outbox that is not empty, while this node maintains the series store.
+//! Keeps one job running for each standalone rule, each group, each Alertmanager and each outbox that is not empty, while this node
+//! maintains the series store.
 //!
 //! A slow receiver delays no other job. Rules share four query slots, which dashboards cannot take, so only slow rules delay
 //! other rules. The jobs are futures of the one task rather than spawned, so that the host drops them all when the process was
 //! paused.
 
+use super::context::{AlertContext, MirroredRecord};
 use super::delivery::drain_outbox;
-use super::evaluation::{StoreAvailability, evaluate_rule};
-use super::outbox::Outbox;
-use super::records::{OUTBOXES, RULES, STATES, digest, existing_space};
-use client::{Record, Revision};
+use super::evaluation::evaluate_rule;
+use super::groups::evaluate_group;
+use super::records::{GROUPS, OUTBOXES, RULE_FILES, RULES, STATES, digest, existing_space};
+use client::Revision;
 use futures_util::StreamExt;
 use futures_util::future::{AbortHandle, Abortable};
 use futures_util::stream::FuturesUnordered;
 use service_host::{Failure, Host, sleep_aligned};
-use service_recipes::{Mirror, from_json};
 use service_series::SeriesStore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::time::{MissedTickBehavior, interval_at, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until};
 
 /// How often a node checks whether it is the maintainer, and whether a job that has ended is needed again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Every round of a group changes a key. The jobs are compared with the keys no more often than this.
+const CHANGE_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 /// Evaluations that start together are spread out, by this much each on average.
 const STAGGER_MS: u64 = 20;
@@ -30,8 +34,12 @@ const STAGGER_MS: u64 = 20;
 enum AlertJob {
     /// With the revision of the rule's key, so that a change starts an evaluation at once; `None` if only its state is left.
     Evaluate(String, Option<Revision>),
+    /// The same for a group, with the hash of its definition.
+    EvaluateGroup { id: String, file: String, digest: Option<u64> },
     /// With the outbox's key.
     Deliver(String),
+    /// With the Alertmanager's id.
+    SendToAlertmanager(String),
 }
 
 /// The service's task for alerts, which runs on every node.
@@ -44,35 +52,40 @@ pub(crate) async fn run_alerts(host: Host) -> Result<(), Failure> {
     };
     loop {
         until_maintainer_is(true).await;
-        let (keys, availability) = (Mirror::new(needs_job), StoreAvailability::default());
+        let context = AlertContext::new(&host);
         tokio::select! {
             () = until_maintainer_is(false) => {}
-            error = keys.follow(&space, "") => return Err(error.into()),
-            never = availability.probe(&host, || !needed_jobs(&keys).is_empty()) => match never {},
-            never = run_jobs(&host, &keys, &availability) => match never {},
+            error = context.keys.follow(&space, "") => return Err(error.into()),
+            never = context.availability.probe(&host, || !standalone_rules(&context).is_empty()) => match never {},
+            never = run_jobs(&context) => match never {},
         }
     }
 }
 
-async fn run_jobs(host: &Host, keys: &Mirror<()>, availability: &StoreAvailability) -> Infallible {
-    let mut changes = keys.changes();
+async fn run_jobs(context: &AlertContext) -> Infallible {
+    let (mut changes, mut next_change) = (context.keys.changes(), Instant::now());
     let mut checks = interval_at(sleep_aligned(CHECK_INTERVAL).deadline(), CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let (mut handles, mut running) = (BTreeMap::<AlertJob, AbortHandle>::new(), FuturesUnordered::new());
     loop {
+        let changed = async {
+            sleep_until(next_change).await;
+            changes.changed().await
+        };
         tokio::select! {
             Some(job) = running.next() => {
                 handles.remove(&job);
                 continue;
             }
-            _ = changes.changed() => {}
+            _ = changed => next_change = Instant::now() + CHANGE_INTERVAL_MIN,
             _ = checks.tick() => {}
         }
-        let needed = needed_jobs(keys);
+        let needed = needed_jobs(context);
         // A delivery ends by itself: it may know of a notification that the mirror has not seen yet.
         let obsolete =
-            handles.iter().filter(|(job, _)| matches!(job, AlertJob::Evaluate(..)) && !needed.contains(job));
+            handles.iter().filter(|(job, _)| !matches!(job, AlertJob::Deliver(_)) && !needed.contains(job));
         obsolete.for_each(|(_, handle)| handle.abort());
+        context.alertmanagers.retain(|id| needed.contains(&AlertJob::SendToAlertmanager(id.to_owned())));
         let new: Vec<AlertJob> = needed.into_iter().filter(|job| !handles.contains_key(job)).collect();
         let spread_ms = STAGGER_MS * new.len() as u64;
         for job in new {
@@ -80,9 +93,7 @@ async fn run_jobs(host: &Host, keys: &Mirror<()>, availability: &StoreAvailabili
             handles.insert(job.clone(), handle);
             running.push(async move {
                 // Whether it has finished or was aborted, the job is over.
-                Abortable::new(job.run(host, availability, spread_ms), registration)
-                    .await
-                    .unwrap_or_default();
+                Abortable::new(job.run(context, spread_ms), registration).await.unwrap_or_default();
                 job
             });
         }
@@ -90,31 +101,69 @@ async fn run_jobs(host: &Host, keys: &Mirror<()>, availability: &StoreAvailabili
 }
 
 impl AlertJob {
-    async fn run(&self, host: &Host, availability: &StoreAvailability, spread_ms: u64) {
+    /// Boxes the evaluations, so that the other jobs do not take their size.
+    async fn run(&self, context: &AlertContext, spread_ms: u64) {
+        let stagger = |name: &str| sleep(Duration::from_millis(digest(name.as_bytes()) % spread_ms));
         match self {
             Self::Evaluate(name, _) => {
-                sleep(Duration::from_millis(digest(name.as_bytes()) % spread_ms)).await;
-                evaluate_rule(host, name, availability).await;
+                stagger(name).await;
+                Box::pin(evaluate_rule(context, name)).await;
             }
-            Self::Deliver(key) => drain_outbox(host, key).await,
+            Self::EvaluateGroup { id, file, .. } => {
+                stagger(id).await;
+                Box::pin(evaluate_group(context, file, id)).await;
+            }
+            Self::Deliver(key) => drain_outbox(&context.host, key).await,
+            Self::SendToAlertmanager(id) => {
+                if let Some(alertmanager) =
+                    context.alerting().config.alertmanagers.iter().find(|each| each.id() == *id)
+                {
+                    context.alertmanagers.deliver(&context.host, alertmanager).await;
+                }
+            }
         }
     }
 }
 
-/// Selects the keys of the mirror.
-fn needs_job(record: &Record) -> Option<()> {
-    let has_prefix = |prefix: &str| record.key.starts_with(prefix.as_bytes());
-    let has_notifications =
-        || from_json::<Outbox>(&record.value).is_some_and(|outbox| !outbox.queue.is_empty());
-    (has_prefix(RULES) || has_prefix(STATES) || (has_prefix(OUTBOXES) && has_notifications())).then_some(())
+fn needed_jobs(context: &AlertContext) -> BTreeSet<AlertJob> {
+    let rules =
+        standalone_rules(context).into_iter().map(|(name, revision)| AlertJob::Evaluate(name, revision));
+    let groups =
+        groups(context).into_iter().map(|(id, (file, digest))| AlertJob::EvaluateGroup { id, file, digest });
+    let mut jobs = BTreeSet::from_iter(rules.chain(groups));
+    jobs.extend(
+        context.alerting().config.alertmanagers.iter().map(|each| AlertJob::SendToAlertmanager(each.id())),
+    );
+    context.keys.each(OUTBOXES, |key, _| jobs.extend([AlertJob::Deliver(text(key))]));
+    jobs
 }
 
-fn needed_jobs(keys: &Mirror<()>) -> BTreeSet<AlertJob> {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (mut rules, mut jobs) = (BTreeMap::new(), BTreeSet::new());
-    keys.each(STATES, |key, _| rules.extend([(text(&key[STATES.len()..]), None)]));
-    keys.each(RULES, |key, entry| rules.extend([(text(&key[RULES.len()..]), Some(entry.revision))]));
-    keys.each(OUTBOXES, |key, _| jobs.extend([AlertJob::Deliver(text(key))]));
-    jobs.extend(rules.into_iter().map(|(name, revision)| AlertJob::Evaluate(name, revision)));
-    jobs
+fn standalone_rules(context: &AlertContext) -> BTreeMap<String, Option<Revision>> {
+    let mut rules = BTreeMap::new();
+    context.keys.each(STATES, |key, _| rules.extend([(text(&key[STATES.len()..]), None)]));
+    context.keys.each(RULES, |key, entry| rules.extend([(text(&key[RULES.len()..]), Some(entry.revision))]));
+    rules
+}
+
+/// By id, the file of each group and the hash of its definition.
+fn groups(context: &AlertContext) -> BTreeMap<String, (String, Option<u64>)> {
+    let mut groups = BTreeMap::new();
+    context.keys.each(GROUPS, |key, entry| {
+        if let (MirroredRecord::GroupState(file), Some(id)) =
+            (&entry.value, key[GROUPS.len()..].split(|byte| *byte == b'/').next())
+        {
+            groups.insert(text(id), (file.clone(), None));
+        }
+    });
+    context.keys.each(RULE_FILES, |key, entry| {
+        if let MirroredRecord::RuleFile(file) = &entry.value {
+            let name = text(&key[RULE_FILES.len()..]);
+            groups.extend(file.groups.iter().map(|(id, digest)| (id.clone(), (name.clone(), Some(*digest)))));
+        }
+    });
+    groups
+}
+
+fn text(key: &[u8]) -> String {
+    String::from_utf8_lossy(key).into_owned()
 }

@@ -1,44 +1,27 @@
-//! The evaluation of one rule: it runs the query, steps the state machine, and commits the new state together with the
+//! The evaluation of one standalone rule: it runs the query, steps the state machine, and commits the new state together with the
 //! notifications. Each round starts from the cluster's keys, so any node can run the next one.
 
-use super::machine::{AlertEventBatch, Observation, ResolveReason, RuleState};
+use super::alert_series::{AlertSeries, SENDER};
+use super::context::AlertContext;
+use super::machine::{AlertEvent, AlertEventBatch, Observation, ResolveReason, RuleState};
+use super::message::alert_labels;
 use super::outbox::{Notification, Outbox};
-use super::records::{RULES, STATES, StoredRecord, existing_space, outbox_key};
+use super::query::{RuleQuery, RuleQueryResult};
+use super::records::{RULES, STATES, StoredRecord, commit_with_outboxes, existing_space};
 use super::rule::{Destination, Rule};
-use crate::slot::BlockingWorkPermit;
 use client::{Client, ClusterTime};
-use parking_lot::Mutex;
-use service_host::{Failure, Host, MemoryClass};
-use service_promql::{QUERY_TIMEOUT, Query, QueryError, QueryResult};
+use service_host::{Failure, Host};
 use service_recipes::to_json;
-use service_series::{Labels, MemoryMeter, SeriesStore};
-use std::convert::Infallible;
+use service_series::{SampleBatch, SeriesStore};
 use std::time::Duration;
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// The delay after a round that could not read or write its keys.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// How often a commit is tried while deliveries change the outboxes. After that, the next round finds the same change.
-const COMMIT_ATTEMPTS_MAX: usize = 4;
-
-const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-
-/// A series store that does not answer within this time has an outage.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// One permit for each rule whose query may be compiled and run at once. Drafts take at most one.
-static RULE_SLOTS: Semaphore = Semaphore::const_new(4);
-
-/// Since when the series store has answered this node without a break. Before that, samples may be missing through no fault of
-/// their senders.
-#[derive(Default)]
-pub(super) struct StoreAvailability(Mutex<Option<Instant>>);
-
 /// One evaluation, with the keys that it rests on.
 struct EvaluationRound<'a> {
-    host: &'a Host,
+    context: &'a AlertContext,
     space: Client,
     name: &'a str,
     rule: StoredRecord<Rule>,
@@ -46,31 +29,14 @@ struct EvaluationRound<'a> {
     time: ClusterTime,
 }
 
-impl StoreAvailability {
-    /// Probes the store while `is_needed`.
-    pub(super) async fn probe(&self, host: &Host, is_needed: impl Fn() -> bool) -> Infallible {
-        let store = SeriesStore::of(host);
-        loop {
-            let is_up = is_needed() && matches!(timeout(PROBE_TIMEOUT, store.reader()).await, Ok(Ok(_)));
-            let since = *self.0.lock();
-            *self.0.lock() = is_up.then(|| since.unwrap_or_else(Instant::now));
-            sleep(PROBE_INTERVAL).await;
-        }
-    }
-
-    fn available_ms(&self) -> u64 {
-        self.0.lock().map_or(0, |since| service_cli::arguments::to_millis(since.elapsed()))
-    }
-}
-
 /// Evaluates the rule at its interval, until neither it nor its state exists.
-pub(super) async fn evaluate_rule(host: &Host, name: &str, availability: &StoreAvailability) {
+pub(super) async fn evaluate_rule(context: &AlertContext, name: &str) {
     let mut is_failing = false;
     loop {
         let began = Instant::now();
-        let result = async { EvaluationRound::read(host, name).await?.run(availability).await }.await;
+        let result = async { EvaluationRound::read(context, name).await?.run().await }.await;
         if let (Err(error), false) = (&result, is_failing) {
-            tracing::warn!(node = %host.node(), rule = name, %error, "cannot evaluate an alert rule; retrying");
+            tracing::warn!(node = %context.host.node(), rule = name, %error, "cannot evaluate an alert rule; retrying");
         }
         is_failing = result.is_err();
         match result {
@@ -81,53 +47,27 @@ pub(super) async fn evaluate_rule(host: &Host, name: &str, availability: &StoreA
     }
 }
 
-/// A rule's query, and whether it [covers `absent_for`](Observation::covers_absent_for).
-fn parse_query(rule: &Rule) -> Result<(Query, bool), QueryError> {
-    // An instant query returns a series for five minutes after its last sample. Only a selector can be given another window.
-    let with_window = |ms| Query::parse(&format!("last_over_time({}\n[{ms}ms])", rule.query)).ok();
-    let query = Query::parse(&rule.query)?;
-    let windowed = query.as_selector().and(rule.absent_for).and_then(|absent_for| with_window(absent_for.ms));
-    let covers_absent_for = windowed.is_some();
-    Ok((windowed.unwrap_or(query).in_alert_slots(), covers_absent_for))
-}
-
-/// The series that a rule's query gives at a time, and whether the query covers `absent_for`.
-pub(super) async fn run_query(
-    host: &Host,
-    rule: &Rule,
-    unix_ms: u64,
-) -> Result<(Vec<(Labels, f64)>, bool), Failure> {
-    let reader = &SeriesStore::of(host).reader().await?;
-    let acquiring = timeout(QUERY_TIMEOUT, BlockingWorkPermit::acquire(&RULE_SLOTS));
-    let (rule, slot) =
-        (rule.clone(), acquiring.await.map_err(|_| "the queries of other rules take too long")?);
-    let (query, covers_absent_for) = slot.run_blocking(move || parse_query(&rule)).await??;
-    let query = &query;
-    // As a writer: dashboards can neither take the writers' share of the memory nor stand in their queue.
-    let account = host.memory().account("metrics alerts", MemoryClass::Write);
-    let run =
-        |meter| async move { query.instant(&reader.clone().with_meter(&meter), unix_ms.cast_signed()).await };
-    match MemoryMeter::run(&account, run).await? {
-        QueryResult::Vector(series) => Ok((series, covers_absent_for)),
-        QueryResult::Scalar(value) => Ok((vec![(Labels::from_pairs([]), value)], false)),
-        _ => Err("the query gives neither an instant vector nor a scalar".into()),
-    }
+/// Runs a rule's query at a time. A selector looks back over `absent_for`.
+pub(super) async fn run_query(host: &Host, rule: &Rule, unix_ms: u64) -> Result<RuleQueryResult, Failure> {
+    let lookback_ms = rule.absent_for.map(|absent_for| absent_for.ms);
+    let query = RuleQuery { language: rule.language, text: rule.query.clone(), lookback_ms, unix_ms };
+    query.run(host, &SeriesStore::of(host).reader().await?).await
 }
 
 impl<'a> EvaluationRound<'a> {
-    async fn read(host: &'a Host, name: &'a str) -> Result<Self, Failure> {
-        let space = existing_space(host);
+    async fn read(context: &'a AlertContext, name: &'a str) -> Result<Self, Failure> {
+        let space = existing_space(&context.host);
         let (rule, state) = tokio::try_join!(
             StoredRecord::read(&space, format!("{RULES}{name}")),
             StoredRecord::read(&space, format!("{STATES}{name}")),
         )?;
         // Read last: whoever wrote this state evaluated an earlier time, and whoever writes later fails our condition.
-        let time = host.cluster_time().await?;
-        Ok(Self { host, space, name, rule, state, time })
+        let time = context.host.cluster_time().await?;
+        Ok(Self { context, space, name, rule, state, time })
     }
 
     /// Returns the time from this round to the next; `None` if the rule is gone.
-    async fn run(&self, availability: &StoreAvailability) -> Result<Option<Duration>, Failure> {
+    async fn run(&self) -> Result<Option<Duration>, Failure> {
         let Some(digest) = self.rule.digest else {
             return Ok(self.replace_rule(None).await?.then_some(Duration::ZERO));
         };
@@ -138,21 +78,25 @@ impl<'a> EvaluationRound<'a> {
             return Err(why.into());
         }
         match &self.state.value {
-            Some(state) if is_known => self.evaluate(state.clone(), availability).await?,
+            Some(state) if is_known => self.evaluate(state.clone()).await?,
             Some(state) => {
                 self.replace_rule(Some(RuleState::new(rule.clone(), digest, state.last_number))).await?;
                 return Ok(Some(Duration::ZERO));
             }
-            None => self.evaluate(RuleState::new(rule.clone(), digest, 0), availability).await?,
+            None => self.evaluate(RuleState::new(rule.clone(), digest, 0)).await?,
         }
         Ok(Some(Duration::from_millis(rule.interval().ms)))
     }
 
-    async fn evaluate(&self, mut state: RuleState, availability: &StoreAvailability) -> Result<(), Failure> {
-        let (time, available_ms) = (self.time, availability.available_ms());
-        let events = match run_query(self.host, &state.rule, time.agreed_unix_ms()).await {
-            Ok((series, covers_absent_for)) => {
-                state.observe(&Observation { series, covers_absent_for, time, available_ms })
+    async fn evaluate(&self, mut state: RuleState) -> Result<(), Failure> {
+        let (time, available_ms) = (self.time, self.context.availability.available_ms());
+        let events = match run_query(&self.context.host, &state.rule, time.agreed_unix_ms()).await {
+            Ok(RuleQueryResult { series, has_lookback, .. }) => {
+                let (silences, rule) = (self.context.silences(time.agreed_unix_ms()), state.rule.clone());
+                let seen = Observation { series, covers_absent_for: has_lookback, time, available_ms };
+                state.observe_with_silences(&seen, |series| {
+                    silences.covers(&alert_labels(self.name, &rule, series))
+                })
             }
             Err(error) => {
                 if state.failure.is_none() {
@@ -163,11 +107,48 @@ impl<'a> EvaluationRound<'a> {
             }
         };
         let notifications = Notification::from_events(self.name, &mut state, &events.events, time);
-        if self.state.value.as_ref() != Some(&state) {
-            let destinations = if notifications.is_empty() { Vec::new() } else { state.rule.destinations() };
-            self.commit(Some(&state), &destinations, |outbox| outbox.push(&notifications, &events)).await?;
+        let destinations = if notifications.is_empty() { Vec::new() } else { state.rule.destinations() };
+        let is_stored = match self.state.value.as_ref() == Some(&state) {
+            true => Ok(true),
+            false => {
+                self.commit(Some(&state), &destinations, |outbox| outbox.push(&notifications, &events)).await
+            }
+        };
+        match (&is_stored, &self.state.value) {
+            (Ok(true), _) => self.publish(&state, events.events).await?,
+            // The stored alerts must not lapse at the Alertmanagers.
+            (Err(_), Some(stored)) => self.publish(stored, Vec::new()).await?,
+            _ => {}
         }
-        Ok(())
+        Ok(is_stored.map(drop)?)
+    }
+
+    /// Tells the series `ALERTS` and the Alertmanagers of the alerts of `state`, and of the resolutions among `events`.
+    async fn publish(&self, state: &RuleState, mut events: Vec<AlertEvent>) -> Result<(), client::Error> {
+        let [before, after] = [self.state.value.as_ref(), Some(state)].map(|state| {
+            let mut series = AlertSeries::default();
+            for (rule, tracked) in
+                state.iter().flat_map(|state| state.series.iter().map(|tracked| (&state.rule, tracked)))
+            {
+                if let Some(alert) = &tracked.alert {
+                    series.add(
+                        &alert_labels(self.name, rule, &tracked.labels),
+                        alert.is_firing,
+                        alert.since_unix_ms,
+                    );
+                }
+            }
+            series
+        });
+        let (unix_ms, mut batch) = (self.time.agreed_unix_ms(), SampleBatch::new());
+        after.write(&before, unix_ms, &mut batch);
+        if !batch.is_empty() {
+            // The queue retries, and counts what it drops.
+            self.context.samples.push_within(Duration::ZERO, SENDER, unix_ms, batch).await;
+        }
+        events.retain(|event| event.resolved.is_some());
+        events.extend(state.announced_events(None));
+        self.context.send_to_alertmanagers((self.name, &state.rule), &events, unix_ms).await
     }
 
     /// Resolves the stored alerts towards their rule's destinations, and leaves `next` as the state. False if there was no state.
@@ -195,43 +176,25 @@ impl<'a> EvaluationRound<'a> {
             }
             dropped
         };
-        self.commit(next.as_ref(), &old.rule.destinations(), update).await?;
+        if self.commit(next.as_ref(), &old.rule.destinations(), update).await? {
+            self.publish(&old, events.events).await?;
+        }
         Ok(true)
     }
 
     /// Writes the state and the outboxes of `destinations` atomically, unless the rule or the state has changed since they were
-    /// read. `update` returns how many notifications it has dropped.
+    /// read; then it returns false. `update` returns how many notifications it has dropped.
     async fn commit(
         &self,
         state: Option<&RuleState>,
         destinations: &[Destination],
         update: impl Fn(&mut Outbox) -> u64,
-    ) -> Result<(), client::Error> {
+    ) -> Result<bool, client::Error> {
         let guarded = self.state.guard(self.rule.guard(self.space.transaction()));
         let state_write = match state {
             Some(state) => guarded.put(&self.state.key, to_json(state)),
             None => guarded.delete(&self.state.key),
         };
-        for _ in 0..COMMIT_ATTEMPTS_MAX {
-            let (mut transaction, mut dropped) = (state_write.clone(), 0);
-            for destination in destinations {
-                let mut stored = StoredRecord::read(&self.space, outbox_key(self.name, destination)).await?;
-                let mut outbox =
-                    stored.value.take().unwrap_or_else(|| Outbox::new(self.name, destination.clone()));
-                dropped += update(&mut outbox);
-                transaction = stored.replace(transaction, &outbox);
-            }
-            if transaction.commit().await?.held {
-                if dropped > 0 {
-                    tracing::warn!(
-                        rule = self.name,
-                        dropped,
-                        "an alert rule's outbox is full; its oldest notifications were dropped"
-                    );
-                }
-                break;
-            }
-        }
-        Ok(())
+        commit_with_outboxes(&self.space, state_write, self.name, destinations, update).await
     }
 }

@@ -1,4 +1,4 @@
-//! The state machine of a rule's alerts. It takes the result of a query and the time, and returns what to notify.
+//! The state machine of a standalone rule's alerts. It takes the result of a query and the time, and returns what to notify.
 //!
 //! ```text
 //!   inactive ──condition holds──▶ pending ──for long enough──▶ firing ──condition ends──▶ resolved, then inactive
@@ -14,7 +14,7 @@ use client::ClusterTime;
 use serde::{Deserialize, Serialize};
 use service_recipes::to_json;
 use service_series::Labels;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// The most series that a rule tracks, and the most bytes of their labels. The state must fit in one value.
 pub(super) const SERIES_MAX: usize = 500;
@@ -79,6 +79,9 @@ pub(super) struct Alert {
     /// When it became pending or began to fire, in cluster time and in Unix time.
     since_ms: u64,
     pub(super) since_unix_ms: u64,
+    /// Whether it began to fire under a silence, and its receivers have not been told yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_withheld: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,6 +104,8 @@ pub(super) enum ResolveReason {
     Forgotten,
     RuleChanged,
     RuleDeleted,
+    /// The rule has more alerts than its group allows.
+    LimitExceeded,
 }
 
 /// An alert that fires or has resolved.
@@ -109,6 +114,9 @@ pub(super) struct AlertEvent {
     pub(super) labels: BTreeMap<String, String>,
     pub(super) alert: Alert,
     pub(super) resolved: Option<ResolveReason>,
+    /// Only for a group's rule, whose `labels` are the alert's rather than the series'.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) annotations: Option<BTreeMap<String, String>>,
 }
 
 /// What a step asks to notify.
@@ -146,6 +154,34 @@ impl RuleState {
         self.series.iter().any(|series| series.firing().is_some())
     }
 
+    /// Whether the receivers know of an alert that fires.
+    pub(super) fn is_announced(&self) -> bool {
+        self.series.iter().any(|series| series.firing().is_some_and(|alert| !alert.is_withheld))
+    }
+
+    /// As [`observe`](Self::observe), but it withholds the news about the series that are silenced, and releases it later.
+    pub(super) fn observe_with_silences(
+        &mut self,
+        seen: &Observation,
+        is_silenced: impl Fn(&BTreeMap<String, String>) -> bool,
+    ) -> AlertEventBatch {
+        let announced =
+            BTreeSet::from_iter(self.announced_events(None).into_iter().map(|event| event.labels));
+        let mut batch = self.observe(seen);
+        batch.events.retain(|event| {
+            announced.contains(&event.labels) && (event.resolved.is_some() || !is_silenced(&event.labels))
+        });
+        for series in self.series.iter_mut().filter(|series| !announced.contains(&series.labels)) {
+            let Some(alert) = series.alert.as_mut().filter(|alert| alert.is_firing) else { continue };
+            alert.is_withheld = is_silenced(&series.labels);
+            if !alert.is_withheld {
+                batch.events.extend(series.event(None));
+                batch.is_repeat = false;
+            }
+        }
+        batch
+    }
+
     /// Advances every alert.
     pub(super) fn observe(&mut self, seen: &Observation) -> AlertEventBatch {
         let (was_firing, now_ms) = (self.is_firing(), seen.time.earliest_ms());
@@ -166,7 +202,7 @@ impl RuleState {
         let is_repeat_due = self.rule.repeat.is_some_and(|repeat| now_ms >= self.repeated_ms + repeat.ms);
         if events.is_empty() && is_repeat_due && self.is_firing() {
             self.repeated_ms = now_ms;
-            return AlertEventBatch { events: self.firing_events(None), is_repeat: true };
+            return AlertEventBatch { events: self.announced_events(None), is_repeat: true };
         }
         AlertEventBatch { events, is_repeat: false }
     }
@@ -185,13 +221,15 @@ impl RuleState {
 
     /// Resolves all alerts, because their rule is gone.
     pub(super) fn resolve_all(&mut self, reason: ResolveReason) -> AlertEventBatch {
-        let events = self.firing_events(Some(reason));
+        let events = self.announced_events(Some(reason));
         self.series.clear();
         AlertEventBatch { events, is_repeat: false }
     }
 
-    fn firing_events(&self, resolved: Option<ResolveReason>) -> Vec<AlertEvent> {
-        self.series.iter().filter_map(|series| series.firing_event(resolved)).collect()
+    /// An event for each alert that fires and is not withheld.
+    pub(super) fn announced_events(&self, resolved: Option<ResolveReason>) -> Vec<AlertEvent> {
+        let events = self.series.iter().filter_map(|series| series.firing_event(resolved));
+        events.filter(|event| !event.alert.is_withheld).collect()
     }
 
     /// Tracked series keep their places, so the limits never resolve an alert.
@@ -229,7 +267,17 @@ impl TrackedSeries {
     }
 
     fn firing_event(&self, resolved: Option<ResolveReason>) -> Option<AlertEvent> {
-        Some(AlertEvent { labels: self.labels.clone(), alert: self.firing()?.clone(), resolved })
+        self.firing().and_then(|_| self.event(resolved))
+    }
+
+    /// Also for an alert that is pending.
+    pub(super) fn event(&self, resolved: Option<ResolveReason>) -> Option<AlertEvent> {
+        Some(AlertEvent {
+            labels: self.labels.clone(),
+            alert: self.alert.clone()?,
+            resolved,
+            annotations: None,
+        })
     }
 
     fn is_needed(&self, rule: &Rule) -> bool {
@@ -325,8 +373,15 @@ impl Alert {
                 value,
                 since_ms: time.earliest_ms(),
                 since_unix_ms: time.agreed_unix_ms(),
+                is_withheld: false,
             },
         }
+    }
+
+    /// The alert of a group's rule, for its notifications.
+    pub(super) fn firing_since(since_unix_ms: u64, value: String) -> Self {
+        let (cause, value) = (AlertCause::Matched, Some(value));
+        Self { is_firing: true, cause, value, since_ms: 0, since_unix_ms, is_withheld: false }
     }
 }
 
@@ -346,7 +401,7 @@ fn cause_of(rule: &Rule, value: f64) -> Option<AlertCause> {
 }
 
 /// Prometheus' form, but with an exponent where that would take hundreds of digits.
-fn format_value(value: f64) -> String {
+pub(super) fn format_value(value: f64) -> String {
     match value.is_finite() && value != 0.0 && !(1e-6..1e21).contains(&value.abs()) {
         true => format!("{value:e}"),
         false => service_promql::format_value(value),

@@ -3,13 +3,14 @@
 //! Unlike Alertmanager's, a message lists only the alerts that changed. Its own `status` is that of the whole rule, so a receiver
 //! that keeps one incident per `groupKey` closes it with the last alert.
 
-use super::machine::{Alert, AlertCause, AlertEvent, ResolveReason, to_labels};
+use super::machine::{AlertCause, AlertEvent, ResolveReason, to_labels};
 use super::outbox::Notification;
 use super::rule::Rule;
 use super::summary::expand_summary;
 use serde_json::{Value, json};
 use service_cli::escape::escape_line;
 use service_recipes::{stable_hash, to_json};
+use service_series::Labels;
 use std::collections::BTreeMap;
 
 /// Go's zero time, which stands for "not yet".
@@ -23,20 +24,25 @@ const TEXT_LINE_BYTES_MAX: usize = 500;
 pub(super) struct AlertText {
     pub(super) labels: BTreeMap<String, String>,
     pub(super) summary: String,
+    /// The series and what is wrong with it, or why that has ended.
     pub(super) description: String,
+    pub(super) annotations: BTreeMap<String, String>,
 }
 
 impl AlertText {
-    pub(super) fn new(
-        rule_name: &str,
-        rule: &Rule,
-        series: &BTreeMap<String, String>,
-        alert: &Alert,
-    ) -> Self {
-        let mut labels = series.clone();
-        labels.extend(rule.labels.clone());
-        labels.insert("alertname".to_owned(), rule_name.to_owned());
+    pub(super) fn new(rule_name: &str, rule: &Rule, event: &AlertEvent) -> Self {
+        let AlertEvent { labels: series, alert, .. } = event;
         let value = alert.value.as_deref().unwrap_or("absent");
+        if let Some(annotations) = event.annotations.clone() {
+            let (summary, description) = describe_group_alert(series, &annotations, value);
+            return Self {
+                labels: series.clone(),
+                summary,
+                description: add_ending(event, description),
+                annotations,
+            };
+        }
+        let labels = alert_labels(rule_name, rule, series);
         let summary = expand_summary(&rule.summary, &labels, value).unwrap_or_else(|_| rule.summary.clone());
         let subject = if series.is_empty() { rule.query.clone() } else { to_labels(series).to_string() };
         let description = match alert.cause {
@@ -45,41 +51,62 @@ impl AlertText {
             AlertCause::Matched => format!("{subject} is {value}"),
             AlertCause::Absent => format!("{subject} is absent"),
         };
-        Self { labels, summary, description }
+        let description = add_ending(event, description);
+        Self { labels, annotations: annotations(&summary, &description), summary, description }
     }
+}
+
+/// The labels of a standalone rule's alert for a series.
+pub(super) fn alert_labels(
+    rule_name: &str,
+    rule: &Rule,
+    series: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let name = ("alertname".to_owned(), rule_name.to_owned());
+    series.clone().into_iter().chain(rule.labels.clone()).chain([name]).collect()
+}
+
+/// The summary and the description of an alert of a group's rule.
+pub(super) fn describe_group_alert(
+    labels: &BTreeMap<String, String>,
+    annotations: &BTreeMap<String, String>,
+    value: &str,
+) -> (String, String) {
+    let summary = ["summary", "message", "description"].into_iter().find_map(|name| annotations.get(name));
+    let series = labels
+        .iter()
+        .filter(|(name, _)| *name != "alertname")
+        .map(|(name, value)| (name.as_str(), value.as_str()));
+    (summary.cloned().unwrap_or_default(), format!("{} is {value}", Labels::from_pairs(series)))
 }
 
 /// The body of a webhook's request, and the value of a topic's record.
 pub(super) fn render_message(notification: &Notification, dropped: u64) -> String {
-    let Notification { rule_name, rule, events, .. } = notification;
-    let texts: Vec<_> =
-        events.iter().map(|event| AlertText::new(rule_name, rule, &event.labels, &event.alert)).collect();
-    let annotations: Vec<_> = events
-        .iter()
-        .zip(&texts)
-        .map(|(event, text)| annotations(&text.summary, &describe(event, text)))
-        .collect();
-    let alerts = events.iter().zip(&texts).zip(&annotations).map(|((event, text), annotations)| {
+    let (Notification { rule_name, rule, events, .. }, name) = (notification, notification.alert_name());
+    let texts: Vec<_> = events.iter().map(|event| AlertText::new(name, rule, event)).collect();
+    // Rules of groups may share a name, and each has a status of its own.
+    let route = if name == rule_name { String::new() } else { format!("/{rule_name}") };
+    let alerts = events.iter().zip(&texts).map(|(event, text)| {
         json!({
             "status": status(event.resolved.is_none()),
             "labels": text.labels,
-            "annotations": annotations,
+            "annotations": text.annotations,
             "startsAt": format_rfc3339(event.alert.since_unix_ms),
             "endsAt": event.resolved.map_or(NO_TIME.to_owned(), |_| format_rfc3339(notification.created_unix_ms)),
-            "generatorURL": "",
+            "generatorURL": notification.generator_url,
             "fingerprint": format!("{:016x}", stable_hash(to_json(&(rule_name, &event.labels)).as_bytes(), 0)),
             "value": event.alert.value,
         })
     });
     to_json(&json!({
         "version": "4",
-        "groupKey": format!("{{}}:{{alertname=\"{rule_name}\"}}"),
+        "groupKey": format!("{{}}{route}:{{alertname={name:?}}}"),
         "truncatedAlerts": 0,
         "status": status(notification.is_rule_firing),
         "receiver": "flotilla",
-        "groupLabels": {"alertname": rule_name},
+        "groupLabels": {"alertname": name},
         "commonLabels": common_pairs(texts.iter().map(|text| &text.labels)),
-        "commonAnnotations": common_pairs(annotations.iter()),
+        "commonAnnotations": common_pairs(texts.iter().map(|text| &text.annotations)),
         "externalURL": "",
         "alerts": alerts.collect::<Vec<Value>>(),
         "id": notification.id(),
@@ -106,25 +133,27 @@ fn status(is_firing: bool) -> &'static str {
     if is_firing { "firing" } else { "resolved" }
 }
 
-fn describe(event: &AlertEvent, text: &AlertText) -> String {
+fn add_ending(event: &AlertEvent, description: String) -> String {
     let ending = match event.resolved {
-        None => return text.description.clone(),
+        None => return description,
         Some(ResolveReason::Recovered) => "no longer true",
         Some(ResolveReason::Vanished) => "the query no longer returns the series",
         Some(ResolveReason::Forgotten) => "no longer watched after a day",
         Some(ResolveReason::RuleChanged) => "the rule was changed",
         Some(ResolveReason::RuleDeleted) => "the rule was deleted",
+        Some(ResolveReason::LimitExceeded) => "the rule exceeded its group's limit",
     };
-    format!("{ending}: {}", text.description)
+    format!("{ending}: {description}")
 }
 
 /// A line per alert. Senders choose labels, so these must not add lines, or Slack's links and mentions.
 fn render_text(notification: &Notification, texts: &[AlertText], dropped: u64) -> String {
     let to_line = |(event, text): (&AlertEvent, &AlertText)| {
-        let (status, description) = (status(event.resolved.is_none()).to_uppercase(), describe(event, text));
+        let (status, description) =
+            (status(event.resolved.is_none()).to_uppercase(), text.description.clone());
         let detail =
             if text.summary.is_empty() { description } else { format!("{} ({description})", text.summary) };
-        let line = escape_line(format!("[{status}] {}: {detail}", notification.rule_name));
+        let line = escape_line(format!("[{status}] {}: {detail}", notification.alert_name()));
         let line = &line[..line.floor_char_boundary(TEXT_LINE_BYTES_MAX)];
         line.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
     };
@@ -148,7 +177,7 @@ fn common_pairs<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::machine::RuleState;
+    use super::super::machine::{Alert, RuleState};
     use super::*;
     use client::ClusterTime;
 
@@ -171,6 +200,7 @@ mod tests {
                 ClusterTime::from_exact_ms(1_000),
             ),
             resolved,
+            annotations: None,
         };
         let events = [event("a", Some(ResolveReason::Recovered)), event("<!channel>\n", None)];
         let notification =

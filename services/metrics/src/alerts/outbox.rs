@@ -35,7 +35,13 @@ const REFUSED_ATTEMPTS_MAX: u32 = 5;
 pub(super) struct Notification {
     /// Increases within a rule, and is never below the Unix time in ms, so it also increases if the rule is created again.
     pub(super) number: u64,
+    /// For a group's rule, whose name need not be unique, its id.
     pub(super) rule_name: String,
+    /// Only for a group's rule: its name, and the link of its alerts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    alert_name: Option<String>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) generator_url: String,
     /// Without the webhook's path.
     pub(super) rule: Rule,
     /// Whether any alert of the rule fires after these events.
@@ -82,21 +88,52 @@ impl Notification {
         events: &[AlertEvent],
         time: ClusterTime,
     ) -> Vec<Self> {
+        Self::new(rule_name, &state.rule, time).split(events, state.is_announced(), &mut state.last_number)
+    }
+
+    /// One without events, for [`split`](Self::split).
+    pub(super) fn of_group_rule(
+        (id, name): (&str, &str),
+        rule: &Rule,
+        generator_url: String,
+        time: ClusterTime,
+    ) -> Self {
+        Self { alert_name: Some(name.to_owned()), generator_url, ..Self::new(id, rule, time) }
+    }
+
+    fn new(rule_name: &str, rule: &Rule, time: ClusterTime) -> Self {
+        Self {
+            number: 0,
+            rule_name: rule_name.to_owned(),
+            alert_name: None,
+            generator_url: String::new(),
+            rule: rule.redacted(),
+            is_rule_firing: false,
+            events: Vec::new(),
+            created_unix_ms: time.agreed_unix_ms(),
+            expires_ms: time.latest_ms() + LIFETIME_MS,
+        }
+    }
+
+    /// Copies of it that hold `events`, with the numbers after `last_number`.
+    pub(super) fn split(
+        &self,
+        events: &[AlertEvent],
+        is_rule_firing: bool,
+        last_number: &mut u64,
+    ) -> Vec<Self> {
         let chunks = events.chunks(EVENTS_PER_NOTIFICATION_MAX);
-        let (count, is_firing) = (chunks.len(), state.is_firing());
+        let count = chunks.len();
         let to_notification = |(index, events): (usize, &[AlertEvent])| {
-            state.last_number = (state.last_number + 1).max(time.agreed_unix_ms());
-            Self {
-                number: state.last_number,
-                rule_name: rule_name.to_owned(),
-                rule: state.rule.redacted(),
-                is_rule_firing: is_firing || index + 1 < count,
-                events: events.to_vec(),
-                created_unix_ms: time.agreed_unix_ms(),
-                expires_ms: time.latest_ms() + LIFETIME_MS,
-            }
+            *last_number = (*last_number + 1).max(self.created_unix_ms);
+            let is_rule_firing = is_rule_firing || index + 1 < count;
+            Self { number: *last_number, is_rule_firing, events: events.to_vec(), ..self.clone() }
         };
         chunks.enumerate().map(to_notification).collect()
+    }
+
+    pub(super) fn alert_name(&self) -> &str {
+        self.alert_name.as_deref().unwrap_or(&self.rule_name)
     }
 
     /// The same in every attempt.
@@ -197,7 +234,11 @@ mod tests {
     fn notifications(count: usize, bytes: usize) -> Vec<Notification> {
         let alert = Alert::following(None, AlertCause::Matched, Some(1.0), true, at(0));
         let labels = [("host".to_owned(), "h".repeat(bytes))].into();
-        let events = vec![AlertEvent { labels, alert, resolved: Some(ResolveReason::Recovered) }; count];
+        let events =
+            vec![
+                AlertEvent { labels, alert, resolved: Some(ResolveReason::Recovered), annotations: None };
+                count
+            ];
         Notification::from_events("r", &mut RuleState::new(Rule::default(), 0, 0), &events, at(0))
     }
 

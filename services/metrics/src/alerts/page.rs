@@ -1,14 +1,17 @@
-//! The console's page `/alerts`: the rules and their state, and at `/alerts/NAME` one rule with its alerts.
+//! The console's page `/alerts`: the rules, their state and the silences, and at `/alerts/ID` one rule with its alerts.
 
 mod actions;
+mod details;
 mod preview;
+mod silences;
 
 use super::report::{ActiveAlert, AlertPhase};
-use super::status::{RuleStatus, read_statuses};
+use super::silence_routes::{NamedSilence, read_silences};
+use super::status::{RuleDefinition, RuleStatus, read_alertmanager_problems, read_statuses};
 use crate::listing::RecordListing;
 use maud::{Markup, html};
 use service_host::html::{
-    Listing, Tone, badge, breadcrumbs, empty_state, facts, format_time, live_region, render_table, url_encode,
+    Listing, Tone, badge, breadcrumbs, empty_state, facts, format_time, live_region, render_table,
 };
 use service_host::{
     ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, NavGroup, PageNotFound, SearchHit,
@@ -17,7 +20,10 @@ use service_host::{
 
 const PATH: &str = "/alerts";
 
-const INTRODUCTION: &str = "An alert rule evaluates a PromQL query regularly, and notifies a webhook or a topic when a series leaves its range.";
+const LISTED_QUERY_BYTES_MAX: usize = 200;
+
+const INTRODUCTION: &str = "An alert rule evaluates a PromQL query regularly, and notifies a webhook or a topic when a series leaves its range. \
+    The command `flotilla metrics import` adds Prometheus' rule files.";
 
 pub(crate) fn console_page() -> ConsolePage {
     let page = ConsolePage::new("Alerts", render_page).named("alerts").in_group(NavGroup::Observability);
@@ -29,99 +35,143 @@ async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, 
         return Ok(preview::render_preview(&host, &request).await);
     }
     let mut records = RecordListing::start(&host).await?;
-    let statuses = read_statuses(&mut records).await?;
+    let statuses = read_statuses(&host, &mut records).await?;
     if request.path.is_empty() {
-        return Ok(render_rules(statuses, &request));
+        let silences = read_silences(&mut records, host.cluster_time().await?.agreed_unix_ms()).await?;
+        return Ok(render_rules(
+            statuses,
+            &silences,
+            &read_alertmanager_problems(&mut records).await?,
+            &request,
+        ));
     }
-    let status = statuses.iter().find(|status| status.name == request.path);
+    let status = statuses.iter().find(|status| status.id == request.path);
     let missing = || PageNotFound::new(format!("alert rule {} does not exist", request.path));
     Ok(render_rule(status.ok_or_else(missing)?, &request))
 }
 
 async fn search_rules(host: Host, request: SearchRequest) -> Result<SearchResults, Failure> {
     let mut records = RecordListing::start(&host).await?;
-    let found = read_statuses(&mut records).await?.into_iter().filter(|status| request.matches(&status.name));
-    Ok(found.take(request.limit).map(|it| SearchHit::new("alert rule", &it.name, rule_url(&it))).collect())
+    let found =
+        read_statuses(&host, &mut records).await?.into_iter().filter(|status| request.matches(&status.name));
+    let kind = |status: &RuleStatus| if status.is_recording() { "recording rule" } else { "alert rule" };
+    Ok(found.take(request.limit).map(|it| SearchHit::new(kind(&it), &it.name, rule_url(&it))).collect())
 }
 
 async fn find_problems(host: Host) -> Result<Vec<HealthProblem>, Failure> {
     let mut records = RecordListing::start(&host).await?;
-    Ok(read_statuses(&mut records).await?.iter().flat_map(rule_problems).collect())
+    let mut problems =
+        Vec::from_iter(read_statuses(&host, &mut records).await?.iter().flat_map(rule_problems));
+    let unsent = read_alertmanager_problems(&mut records).await?;
+    problems.extend(unsent.into_iter().map(|problem| HealthProblem::new(Tone::Warning, problem, PATH)));
+    Ok(problems)
 }
 
-/// One problem for all firing series of a rule, and one for each of its errors.
+/// One problem for all firing series of a rule that call for attention, and one for each of its errors.
 fn rule_problems(status: &RuleStatus) -> Vec<HealthProblem> {
     let (name, url) = (&status.name, rule_url(status));
-    let firing = Vec::from_iter(status.alerts.iter().filter(|alert| alert.state == AlertPhase::Firing));
+    let firing = Vec::from_iter(status.alerts.iter().filter(|alert| alert_tone(alert) <= Tone::Warning));
     let worst = firing.iter().min_by_key(|alert| alert_tone(alert)).map(|alert| {
         let text = if alert.summary.is_empty() { &alert.description } else { &alert.summary };
         let count = if firing.len() > 1 { format!(" for {} series", firing.len()) } else { String::new() };
         HealthProblem::new(alert_tone(alert), format!("Alert {name} is firing{count}: {text}"), &url)
     });
-    let to_problem = |error| HealthProblem::new(Tone::Warning, format!("Alert rule {name}: {error}"), &url);
+    let kind = if status.is_recording() { "Recording" } else { "Alert" };
+    let to_problem = |error| HealthProblem::new(Tone::Warning, format!("{kind} rule {name}: {error}"), &url);
     worst.into_iter().chain(status.problems.iter().map(to_problem)).collect()
 }
 
-fn render_rules(mut statuses: Vec<RuleStatus>, request: &ConsolePageRequest) -> Markup {
-    let (listing, is_empty) = (Listing::new(PATH, request), statuses.is_empty());
-    statuses.sort_by_cached_key(|status| rule_state(status).0);
-    let (statuses, pager) = listing.select(statuses, |status| &status.name);
+fn render_rules(
+    statuses: Vec<RuleStatus>,
+    silences: &[NamedSilence],
+    alertmanager_problems: &[String],
+    request: &ConsolePageRequest,
+) -> Markup {
+    let (listing, is_empty, caller) = (Listing::new(PATH, request), statuses.is_empty(), &request.caller);
+    let group_of =
+        |status: &RuleStatus| status.group().map(|group| group.name.name.clone()).unwrap_or_default();
+    let mut statuses =
+        Vec::from_iter(statuses.into_iter().map(|it| (format!("{}\n{}", it.name, group_of(&it)), it)));
+    statuses.sort_by_cached_key(|(_, status)| {
+        (status.alerts.is_empty() && status.problems.is_empty(), rule_state(status).0)
+    });
+    let (statuses, pager) = listing.select(statuses, |(searched, _)| searched);
     let rows = html! {
-        @for status in &statuses {
-            tr data-name=(status.name) {
-                td { a href=(rule_url(status)) { (status.name) } }
+        @for (_, status) in &statuses {
+            tr data-name=(status.id) {
+                td { a href=(rule_url(status)) { (status.name) } @if status.group().is_some() { div.small.soft { (group_of(status)) } } }
                 td { (render_state(status)) }
                 td.number { (status.alerts.len()) }
-                td { div { code.bytes { (status.rule.query) } " " (status.rule.describe_condition()) } }
+                td { div {
+                    code.bytes { (shorten(status.query())) }
+                    @if let RuleDefinition::Standalone { rule, .. } = &status.definition { " " (rule.describe_condition()) }
+                } }
             }
         }
     };
-    let content = match is_empty {
-        true => empty_state(INTRODUCTION, html! { (actions::create_rule(&request.caller)) }),
-        false => {
-            html! { (render_table("Alert rules", &["rule", "state", "alerts", "condition"], rows)) (pager) }
-        }
+    let content = html! {
+        @for problem in alertmanager_problems { p.error { (problem) } }
+        @if is_empty { (empty_state(INTRODUCTION, html! { (actions::create_rule(caller)) })) }
+        @else { (render_table("Alert rules", &["rule", "state", "alerts", "condition"], rows)) (pager) }
+        (silences::render_silences(silences, caller))
     };
     html! {
-        div.toolbar { (listing.filter_form("Filter rules")) (actions::create_rule(&request.caller)) }
+        div.toolbar {
+            (listing.filter_form("Filter rules"))
+            (actions::create_rule(caller))
+            (silences::create_silence("Create silence", [], caller))
+        }
         (live_region("alert-rules", content))
     }
 }
 
 fn render_rule(status: &RuleStatus, request: &ConsolePageRequest) -> Markup {
-    let (url, rule) = (rule_url(status), &status.rule);
+    let (url, caller) = (rule_url(status), &request.caller);
     let mut alerts = Vec::from_iter(&status.alerts);
     alerts.sort_by_key(|alert| alert_tone(alert));
     let (alerts, pager) = Listing::new(&url, request).select(alerts, |alert| &alert.description);
     let mut settings =
-        vec![("state", render_state(status)), ("query", html! { code.bytes { (rule.query) } })];
-    settings.extend(rule.describe_settings().into_iter().map(|(name, value)| (name, html! { (value) })));
+        vec![("state", render_state(status)), ("query", html! { code.bytes { (status.query()) } })];
+    settings.extend(
+        details::describe_settings(status).into_iter().map(|(name, value)| (name, html! { (value) })),
+    );
     let rows = html! {
         @for alert in &alerts {
             tr {
                 td { div.bytes { (alert.description) } }
                 td { (render_phase(alert)) }
                 td.nowrap { (format_time(alert.since_ms)) }
-                td { (alert.summary) }
+                td {
+                    (alert.summary)
+                    @for (name, text) in alert.annotations.iter().filter(|(_, text)| alert.group.is_some() && **text != alert.summary) {
+                        div.small.soft { (name) ": " (text) }
+                    }
+                }
+                td { (silences::create_silence("Silence", alert.labels.iter().map(|(name, value)| (&**name, &**value)), caller)) }
             }
         }
     };
     let content = html! {
         div.toolbar {
-            (actions::edit_rule(status, &request.caller))
-            a.button href={ "/graphs?q=" (url_encode(&rule.query)) } { "Graph" }
-            @if !rule.destinations().is_empty() { (actions::send_test(&status.name, &request.caller)) }
-            (actions::delete_rule(&status.name, &request.caller))
+            (details::render_buttons(status, caller))
+            @if !status.is_recording() { (silences::create_silence("Silence all", [("alertname", &*status.name)], caller)) }
         }
         (facts(&settings))
-        @if rule.destinations().is_empty() { p.soft { "The rule has no webhook and no topic, so it sends no notifications." } }
         @for problem in &status.problems { p.error { (problem) } }
-        h3 { "Active alerts" }
-        @if alerts.is_empty() { p.soft { "No series is pending or firing." } }
-        @else { (render_table("Active alerts", &["series", "state", "since (UTC)", "summary"], rows)) }
-        (pager)
+        @if !status.is_recording() {
+            @if !details::has_own_receivers(status) { p.soft { "The rule has no webhook and no topic, so it notifies only Alertmanagers." } }
+            h3 { "Active alerts" }
+            @if alerts.is_empty() { p.soft { "No series is pending or firing." } }
+            @else { (render_table("Active alerts", &["series", "state", "since (UTC)", "summary", "action"], rows)) }
+            (pager)
+        }
     };
     html! { (breadcrumbs(&[("Alerts", PATH)], &status.name)) (live_region("alert-rule", content)) }
+}
+
+fn shorten(query: &str) -> String {
+    let end = query.floor_char_boundary(LISTED_QUERY_BYTES_MAX);
+    format!("{}{}", &query[..end], if end < query.len() { "…" } else { "" })
 }
 
 /// A rule that has alerts and an error shows both.
@@ -132,28 +182,29 @@ fn render_state(status: &RuleStatus) -> Markup {
 }
 
 fn rule_state(status: &RuleStatus) -> (Tone, &'static str) {
-    match status.alerts.iter().map(|alert| (alert_tone(alert), alert.state.name())).min() {
+    match status.alerts.iter().map(|alert| (alert_tone(alert), alert.describe_state())).min() {
         Some(worst) => worst,
         None if !status.problems.is_empty() => (Tone::Warning, "error"),
+        None if status.is_evaluated && status.is_recording() => (Tone::Good, "recording"),
         None if status.is_evaluated => (Tone::Good, "inactive"),
         None => (Tone::Neutral, "not evaluated"),
     }
 }
 
 fn render_phase(alert: &ActiveAlert) -> Markup {
-    badge(alert_tone(alert), alert.state.name())
+    badge(alert_tone(alert), alert.describe_state())
 }
 
-/// The label `severity` is Prometheus' convention.
+/// The label `severity` is Prometheus' convention. Alerts that always fire, to test the receivers, have `none`.
 fn alert_tone(alert: &ActiveAlert) -> Tone {
     match (alert.state, alert.labels.get("severity").map(String::as_str)) {
-        (AlertPhase::Pending, _) => Tone::Active,
+        _ if !alert.silenced_by.is_empty() => Tone::Neutral,
+        (AlertPhase::Pending, _) | (AlertPhase::Firing, Some("none")) => Tone::Active,
         (AlertPhase::Firing, Some("warning" | "info")) => Tone::Warning,
         (AlertPhase::Firing, _) => Tone::Critical,
     }
 }
 
-/// A rule's name needs no escaping.
 fn rule_url(status: &RuleStatus) -> String {
-    format!("{PATH}/{}", status.name)
+    format!("{PATH}/{}", status.id)
 }

@@ -1,15 +1,16 @@
-//! The routes for rules and alerts. Rules make nodes send requests, so only admins write and test them.
+//! The routes for standalone rules, and for all alerts. Rules make nodes send requests, so only admins write and test them.
 
 use super::delivery::{append_to_topic, ensure_topic, post_to_webhook};
 use super::draft::{RuleDryRunReport, evaluate_draft};
 use super::machine::{Alert, AlertCause, AlertEvent, ResolveReason, RuleState};
 use super::outbox::Notification;
-use super::prometheus;
-use super::records::{RULES, StoredRecord, existing_space};
+use super::records::{RULES, StoredRecord, check_plain_name, delete_record, existing_space};
 use super::report::{AlertList, RuleProblem};
 use super::rule::{Destination, Rule};
-use super::status::read_statuses;
+use super::status::{read_alertmanager_problems, read_statuses};
+use super::{config_routes, prometheus, silence_routes};
 use crate::SPACE;
+use crate::format_level::require_level_4;
 use crate::listing::RecordListing;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
@@ -27,7 +28,6 @@ use std::time::Duration;
 
 /// Rules that are added at the same moment may exceed it by their number.
 const RULES_MAX: usize = 500;
-const NAME_BYTES_MAX: usize = 100;
 
 /// A test's two requests must end before the request that asked for them times out.
 const TEST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -69,7 +69,7 @@ pub(crate) struct DestinationResult {
 }
 
 pub(crate) fn add_routes(routes: Routes) -> Routes {
-    routes
+    silence_routes::add_routes(config_routes::add_routes(routes))
         .route("GET /rules", Read, list_rules, "listRules", "List the alert rules")
         .route("GET /rules/{name}", Read, get_rule, "getRule", "Show an alert rule")
         .route("PUT /rules/{name}", Admin, put_rule, "putRule", "Add or replace an alert rule")
@@ -123,12 +123,13 @@ async fn list_rules(State(host): State<Host>) -> Result<Json<RuleList>, Problem>
 async fn list_alerts(State(host): State<Host>) -> Result<Json<AlertList>, Problem> {
     let mut list = AlertList::default();
     let mut listing = RecordListing::start(&host).await?;
-    for status in read_statuses(&mut listing).await? {
+    for status in read_statuses(&host, &mut listing).await? {
+        let group = status.group().map(|group| group.name.clone());
+        let to_problem = |error| RuleProblem { rule: status.name.clone(), group: group.clone(), error };
+        list.problems.extend(status.problems.into_iter().map(to_problem));
         list.alerts.extend(status.alerts);
-        list.problems.extend(
-            status.problems.into_iter().map(|error| RuleProblem { rule: status.name.clone(), error }),
-        );
     }
+    list.alertmanager_problems = read_alertmanager_problems(&mut listing).await?;
     Ok(Json(list))
 }
 
@@ -144,7 +145,7 @@ async fn put_rule(
     JsonBody(body): JsonBody<serde_json::Value>,
 ) -> Result<NoContent, Problem> {
     let key = rule_key(&name)?;
-    let (rule, condition) = check_submitted_rule(&host, &name, body, if_revision).await?;
+    let (rule, condition) = check_submitted_rule(&host, &caller, &name, body, if_revision).await?;
     SeriesStore::of(&host).check_supported()?;
     let mut others = 0;
     RecordListing::start(&host)
@@ -172,17 +173,19 @@ async fn put_rule(
 
 async fn evaluate_rule(
     State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     Query(RulePrecondition { if_revision }): Query<RulePrecondition>,
     JsonBody(body): JsonBody<serde_json::Value>,
 ) -> Result<Json<RuleDryRunReport>, Problem> {
-    let (rule, _) = check_submitted_rule(&host, &name, body, if_revision).await?;
+    let (rule, _) = check_submitted_rule(&host, &caller, &name, body, if_revision).await?;
     Ok(Json(evaluate_draft(&host, &name, rule).await?))
 }
 
 /// The valid rule in `body`, and the condition under which to store it.
 async fn check_submitted_rule(
     host: &Host,
+    caller: &Caller,
     name: &str,
     body: serde_json::Value,
     if_revision: Option<u64>,
@@ -192,6 +195,10 @@ async fn check_submitted_rule(
     // Serde's own errors do not name the field that has the wrong type.
     let mut rule: Rule =
         serde_path_to_error::deserialize(body).map_err(|error| invalid(error.to_string()))?;
+    rule.language.authorize(caller)?;
+    if !rule.language.is_default() {
+        require_level_4(host, "a rule over logs")?;
+    }
     if let Some(expected) = if_revision {
         let found = missing_space_as_empty(existing_space(host).get(key).await)?;
         if found.as_ref().map_or(0, |found| found.revision.0) != expected {
@@ -217,11 +224,7 @@ fn conflict(name: &str, if_revision: Option<u64>) -> Problem {
 }
 
 async fn delete_rule(State(host): State<Host>, Path(name): Path<String>) -> Result<NoContent, Problem> {
-    match missing_space_as_empty(existing_space(&host).delete(rule_key(&name)?).await.map(Some)) {
-        Ok(Some(_)) => Ok(NoContent),
-        Ok(None) | Err(client::Error::NotFound) => Err(unknown_rule(&name)),
-        Err(error) => Err(error.into()),
-    }
+    delete_record(&host, rule_key(&name)?, || unknown_rule(&name)).await
 }
 
 /// Sends at once and only once, past the outboxes, so that the response can say what happened.
@@ -249,6 +252,7 @@ fn test_notifications(name: &str, rule: &Rule, time: ClusterTime) -> Vec<Notific
             labels: [("__name__".to_owned(), "test".to_owned())].into(),
             alert: alert.clone(),
             resolved,
+            annotations: None,
         };
         let mut notifications = Notification::from_events(&name, &mut state, &[event], time);
         notifications[0].is_rule_firing = resolved.is_none();
@@ -280,19 +284,14 @@ async fn send_directly(
 }
 
 async fn read_rule(host: &Host, name: &str) -> Result<Rule, Problem> {
-    StoredRecord::read(&existing_space(host), rule_key(name)?).await?.value.ok_or_else(|| unknown_rule(name))
+    let stored = StoredRecord::read(&existing_space(host), rule_key(name)?).await?;
+    stored.value.ok_or_else(|| Problem::not_found(unknown_rule(name)))
 }
 
-fn unknown_rule(name: &str) -> Problem {
-    Problem::not_found(format!("no such alert rule: {name}"))
+fn unknown_rule(name: &str) -> String {
+    format!("no such alert rule: {name}")
 }
 
 fn rule_key(name: &str) -> Result<String, Problem> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if name.len() > NAME_BYTES_MAX || name.starts_with('.') || !name.bytes().all(is_allowed) {
-        return Err(Problem::bad_request(format!(
-            "a rule's name has up to {NAME_BYTES_MAX} ASCII letters, digits, '.', '_' and '-', and does not start with '.'"
-        )));
-    }
-    Ok(format!("{RULES}{name}"))
+    check_plain_name("a rule's name", name).map(|()| format!("{RULES}{name}"))
 }

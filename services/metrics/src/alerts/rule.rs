@@ -1,12 +1,12 @@
-//! An alert rule as users write it, and its validation.
+//! A standalone alert rule as users write it, its validation, and the checks that other definitions share with it.
 
+use super::query::QueryLanguage;
 use super::summary::expand_summary;
 use crate::slot::BlockingWorkPermit;
 use reqwest::Url;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_cli::arguments::{parse_duration, to_millis};
-use service_promql::Query;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -33,8 +33,11 @@ static VALIDATION_SLOTS: Semaphore = Semaphore::const_new(2);
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Rule {
-    /// A PromQL expression that gives an instant vector or a scalar.
+    /// An expression that gives an instant vector or a scalar.
     pub(crate) query: String,
+    /// The language of `query`; default `promql`.
+    #[serde(default, skip_serializing_if = "QueryLanguage::is_default")]
+    pub(crate) language: QueryLanguage,
     /// A series alerts while its value is below this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) min: Option<f64>,
@@ -86,14 +89,15 @@ pub(super) enum Destination {
 impl Rule {
     /// Why the rule is invalid, if it is. Runs off the runtime's threads, because it compiles the query.
     pub(super) async fn find_mistake(&self) -> Result<Option<String>, proto::Error> {
-        let (rule, slot) = (self.clone(), BlockingWorkPermit::acquire(&VALIDATION_SLOTS).await);
-        slot.run_blocking(move || rule.validate().err()).await
+        let rule = self.clone();
+        run_validation(move || rule.validate().err()).await
     }
 
     /// The error starts with the name of the field.
     fn validate(&self) -> Result<(), String> {
         let check = |field: &str, result: Result<(), String>| result.map_err(|why| format!("{field}: {why}"));
-        check("query", check_query(&self.query))?;
+        check("query", check_length(self.query.len(), QUERY_BYTES_MAX))?;
+        check("query", self.language.check(&self.query))?;
         if let Some((min, max)) = self.min.zip(self.max).filter(|(min, max)| min > max) {
             return Err(format!("min: must not exceed max, which is {max}: {min}"));
         }
@@ -104,9 +108,7 @@ impl Rule {
         check("labels", check_labels(&self.labels))?;
         check("summary", check_length(self.summary.len(), SUMMARY_BYTES_MAX))?;
         check("summary", expand_summary(&self.summary, &self.labels, "").map(drop))?;
-        check("webhook", self.webhook.as_deref().map_or(Ok(()), check_webhook))?;
-        let topic = self.topic.as_deref().map_or(Ok(()), service_partitions::check_topic_name);
-        check("topic", topic.map_err(|error| error.to_string()))
+        check_receivers(self.webhook.as_deref(), self.topic.as_deref())
     }
 
     pub(super) fn interval(&self) -> RuleDuration {
@@ -122,8 +124,15 @@ impl Rule {
     }
 
     pub(super) fn destinations(&self) -> Vec<Destination> {
-        let webhook = self.webhook.clone().map(Destination::Webhook);
-        webhook.into_iter().chain(self.topic.clone().map(Destination::Topic)).collect()
+        Destination::list(self.webhook.as_ref(), self.topic.as_ref())
+    }
+
+    /// The console's page that shows what the query returns.
+    pub(super) fn generator_url(&self, external_url: &str) -> String {
+        match self.language {
+            QueryLanguage::Promql => format!("{external_url}{}", service_templates::graph_link(&self.query)),
+            QueryLanguage::Logql => format!("{external_url}/alerts"),
+        }
     }
 
     /// What the rule adds to its query, as in `below 1 or absent for 5m`; empty for a plain condition.
@@ -148,6 +157,7 @@ impl Rule {
         let destinations = Vec::from_iter(self.destinations().iter().map(ToString::to_string));
         let duration = |duration: Option<RuleDuration>| duration.map(String::from).unwrap_or_default();
         let mut settings = vec![
+            ("language", self.language.describe()),
             ("condition", self.describe_condition()),
             ("for", duration(self.pending_for)),
             ("interval", self.interval().to_string()),
@@ -171,11 +181,25 @@ impl Rule {
     }
 }
 
+impl Destination {
+    pub(super) fn list(webhook: Option<&String>, topic: Option<&String>) -> Vec<Self> {
+        webhook.cloned().map(Self::Webhook).into_iter().chain(topic.cloned().map(Self::Topic)).collect()
+    }
+}
+
+impl RuleDuration {
+    pub(super) const fn from_secs(seconds: u64) -> Self {
+        Self { ms: seconds * 1_000 }
+    }
+}
+
+/// Also takes Prometheus' weeks and years.
 impl FromStr for RuleDuration {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Ok(Self { ms: to_millis(parse_duration(text)?) })
+        let with_weeks = |why| service_promql::parse_duration_ms(text).map(i64::unsigned_abs).ok_or(why);
+        Ok(Self { ms: parse_duration(text).map(to_millis).or_else(with_weeks)? })
     }
 }
 
@@ -213,25 +237,28 @@ impl fmt::Display for Destination {
     }
 }
 
+/// Runs `work`, which compiles queries or regular expressions, off the runtime's threads.
+pub(super) async fn run_validation<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, proto::Error> {
+    BlockingWorkPermit::acquire(&VALIDATION_SLOTS).await.run_blocking(work).await
+}
+
 /// Keeps the scheme, host and port.
-fn redact_url(url: &str) -> String {
+pub(super) fn redact_url(url: &str) -> String {
     let origin = Url::parse(url).map(|url| url.origin().ascii_serialization());
     origin.unwrap_or_default() + HIDDEN_PATH
 }
 
-fn check_length(bytes: usize, bytes_max: usize) -> Result<(), String> {
+pub(super) fn check_length(bytes: usize, bytes_max: usize) -> Result<(), String> {
     if bytes > bytes_max { Err(format!("must have at most {bytes_max} bytes: {bytes}")) } else { Ok(()) }
 }
 
-fn check_query(text: &str) -> Result<(), String> {
-    check_length(text.len(), QUERY_BYTES_MAX)?;
-    match Query::parse(text).map_err(|error| error.to_string())?.gives_instant_values() {
-        true => Ok(()),
-        false => Err("must give an instant vector or a scalar".to_owned()),
-    }
-}
-
-fn check_duration(given: Option<RuleDuration>, min: RuleDuration, max: RuleDuration) -> Result<(), String> {
+pub(super) fn check_duration(
+    given: Option<RuleDuration>,
+    min: RuleDuration,
+    max: RuleDuration,
+) -> Result<(), String> {
     match given {
         Some(given) if !(min..=max).contains(&given) => Err(format!("must be from {min} to {max}: {given}")),
         _ => Ok(()),
@@ -251,12 +278,18 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), String> {
     Ok(())
 }
 
-/// The error does not repeat the URL.
-fn check_webhook(url: &str) -> Result<(), String> {
-    check_length(url.len(), URL_BYTES_MAX)?;
-    if url.ends_with(HIDDEN_PATH) {
-        return Err("responses hide the URL's path, so give the whole URL again".to_owned());
+/// The error starts with the name of the field.
+pub(super) fn check_receivers(webhook: Option<&str>, topic: Option<&str>) -> Result<(), String> {
+    if webhook.is_some_and(|url| url.ends_with(HIDDEN_PATH)) {
+        return Err("webhook: responses hide the URL's path, so give the whole URL again".to_owned());
     }
+    webhook.map_or(Ok(()), check_url).map_err(|why| format!("webhook: {why}"))?;
+    topic.map_or(Ok(()), service_partitions::check_topic_name).map_err(|error| format!("topic: {error}"))
+}
+
+/// The error does not repeat the URL.
+pub(super) fn check_url(url: &str) -> Result<(), String> {
+    check_length(url.len(), URL_BYTES_MAX)?;
     match Url::parse(url).map_err(|error| format!("not a URL: {error}"))?.scheme() {
         "http" | "https" => Ok(()),
         _ => Err("must start with http:// or https://".to_owned()),
@@ -324,7 +357,7 @@ mod tests {
     #[test]
     fn durations_keep_their_value() {
         for (given, shown) in
-            [("0", "0s"), ("1500ms", "1500ms"), ("1m30s", "90s"), ("120m", "2h"), ("48h", "2d")]
+            [("0", "0s"), ("1500ms", "1500ms"), ("1m30s", "90s"), ("120m", "2h"), ("48h", "2d"), ("1w", "7d")]
         {
             assert_eq!(given.parse::<RuleDuration>().unwrap().to_string(), shown);
         }

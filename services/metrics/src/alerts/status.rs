@@ -1,47 +1,106 @@
 //! What readers see of the rules: their alerts and their problems, without the paths of webhooks. Any node reads it from the
 //! cluster's keys.
 
+use super::alerting::AlertingConfig;
+use super::group_status::{GroupStatus, read_group_rules};
 use super::machine::{LABELS_BYTES_MAX, RuleState, SERIES_MAX};
 use super::message::AlertText;
 use super::outbox::Outbox;
-use super::records::{OUTBOXES, RULES, STATES, digest};
+use super::records::{ALERTING, ALERTMANAGER_ERRORS, OUTBOXES, RULES, STATES, digest};
 use super::report::{ActiveAlert, AlertPhase};
 use super::rule::Rule;
+use super::rule_file::GroupRule;
+use super::silence_routes::read_active_silences;
 use crate::listing::RecordListing;
 use client::Record;
-use proto::Error;
+use proto::{Error, IntoError};
+use service_host::Host;
 use service_recipes::{from_json, to_json};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Roughly what the maps of an alert need beyond its text.
 const ALERT_OVERHEAD_BYTES: usize = 1 << 10;
 
 pub(super) struct RuleStatus {
+    /// Unique, and needs no escaping in a URL. For a standalone rule it is the name.
+    pub(super) id: String,
     pub(super) name: String,
-    /// Redacted; empty if the key does not hold a rule.
-    pub(super) rule: Rule,
-    pub(super) revision: u64,
+    pub(super) definition: RuleDefinition,
     pub(super) is_evaluated: bool,
     pub(super) alerts: Vec<ActiveAlert>,
     pub(super) problems: Vec<String>,
 }
 
-/// All rules, by name.
-pub(super) async fn read_statuses(listing: &mut RecordListing<'_>) -> Result<Vec<RuleStatus>, Error> {
-    let (rules, states) = (listing.read(RULES).await?, listing.read(STATES).await?);
-    let states: BTreeMap<_, _> =
-        states.iter().map(|state| (&state.key[STATES.len()..], &state.value)).collect();
+pub(super) enum RuleDefinition {
+    /// The rule is redacted, and empty if the key does not hold one.
+    Standalone { rule: Rule, revision: u64 },
+    /// The rule has the labels of its group.
+    Grouped { group: Arc<GroupStatus>, rule: GroupRule, duration_us: u64 },
+}
+
+/// The standalone rules by name, and then those of the files in their order.
+pub(super) async fn read_statuses(
+    host: &Host,
+    listing: &mut RecordListing<'_>,
+) -> Result<Vec<RuleStatus>, Error> {
+    let unix_ms = host.cluster_time().await.map_err(IntoError::into_error)?.agreed_unix_ms();
+    let mut statuses = read_standalone_rules(listing).await?;
+    for found in read_group_rules(listing, unix_ms).await? {
+        let (id, name) = (found.rule.id.clone(), found.rule.name().to_owned());
+        let (is_evaluated, duration_us) =
+            (found.duration_us.is_some(), found.duration_us.unwrap_or_default());
+        let definition = RuleDefinition::Grouped { group: found.group, rule: found.rule, duration_us };
+        statuses.push(RuleStatus {
+            id,
+            name,
+            definition,
+            is_evaluated,
+            alerts: found.alerts,
+            problems: found.problems,
+        });
+    }
     let mut delivery_problems = BTreeMap::<String, Vec<String>>::new();
     let add_problem = |record: &Record| {
         let Some(outbox) = from_json::<Outbox>(&record.value) else { return };
         delivery_problems.entry(outbox.rule_name.clone()).or_default().extend(describe_outbox(&outbox));
     };
     listing.visit(OUTBOXES, add_problem).await?;
+    let silences = read_active_silences(listing, unix_ms).await?;
+    for status in &mut statuses {
+        status.problems.extend(delivery_problems.remove(&status.id).unwrap_or_default());
+        for alert in &mut status.alerts {
+            alert.silenced_by = silences.matching(&alert.labels).map(str::to_owned).collect();
+        }
+    }
+    Ok(statuses)
+}
+
+/// Why alerts do not reach Alertmanagers.
+pub(super) async fn read_alertmanager_problems(
+    listing: &mut RecordListing<'_>,
+) -> Result<Vec<String>, Error> {
+    let errors = listing.read(ALERTMANAGER_ERRORS).await?;
+    if errors.is_empty() {
+        return Ok(Vec::new());
+    }
+    let config =
+        listing.read(ALERTING).await?.first().and_then(|record| from_json::<AlertingConfig>(&record.value));
+    let problems = config.unwrap_or_default().alertmanagers.into_iter().filter_map(|alertmanager| {
+        let error = errors.iter().find(|error| error.key.ends_with(alertmanager.id().as_bytes()))?;
+        Some(format!("Alertmanager {}: {}", alertmanager.public_url(), String::from_utf8_lossy(&error.value)))
+    });
+    Ok(problems.collect())
+}
+
+async fn read_standalone_rules(listing: &mut RecordListing<'_>) -> Result<Vec<RuleStatus>, Error> {
+    let (rules, states) = (listing.read(RULES).await?, listing.read(STATES).await?);
+    let states: BTreeMap<_, _> =
+        states.iter().map(|state| (&state.key[STATES.len()..], &state.value)).collect();
     let mut statuses = Vec::new();
     for record in &rules {
         let state = states.get(&record.key[RULES.len()..]).and_then(|state| from_json(state));
-        let mut status = RuleStatus::new(&record.key, &record.value, record.revision.0, state).await;
-        status.problems.extend(delivery_problems.remove(&status.name).unwrap_or_default());
+        let status = RuleStatus::new(&record.key, &record.value, record.revision.0, state).await;
         // Each alert repeats its rule's query, labels and summary.
         listing
             .add_bytes(status.alerts.iter().map(|alert| to_json(alert).len() + ALERT_OVERHEAD_BYTES).sum())
@@ -64,29 +123,49 @@ impl RuleStatus {
             Some(rule) => rule.find_mistake().await.unwrap_or_else(|error| Some(error.message)),
         };
         Self {
-            rule: rule.unwrap_or_default().redacted(),
+            id: name.clone(),
+            definition: RuleDefinition::Standalone { rule: rule.unwrap_or_default().redacted(), revision },
             is_evaluated: state.is_some(),
             alerts: state.iter().flat_map(|state| active_alerts(&name, state)).collect(),
             problems: invalid.into_iter().chain(state.as_ref().and_then(describe_state)).collect(),
             name,
-            revision,
         }
+    }
+
+    pub(super) fn group(&self) -> Option<&GroupStatus> {
+        if let RuleDefinition::Grouped { group, .. } = &self.definition { Some(group) } else { None }
+    }
+
+    pub(super) fn query(&self) -> &str {
+        match &self.definition {
+            RuleDefinition::Standalone { rule, .. } => &rule.query,
+            RuleDefinition::Grouped { rule, .. } => &rule.expr,
+        }
+    }
+
+    pub(super) fn is_recording(&self) -> bool {
+        matches!(&self.definition, RuleDefinition::Grouped { rule, .. } if rule.record.is_some())
     }
 }
 
 pub(super) fn active_alerts(name: &str, state: &RuleState) -> Vec<ActiveAlert> {
-    let alerts = state.series.iter().filter_map(|series| Some((&series.labels, series.alert.as_ref()?)));
-    let alerts = alerts.map(|(series, alert)| {
-        let AlertText { labels, summary, description } = AlertText::new(name, &state.rule, series, alert);
+    let alerts = state.series.iter().filter_map(|series| series.event(None)).map(|event| {
+        let AlertText { labels, summary, description, annotations } =
+            AlertText::new(name, &state.rule, &event);
         ActiveAlert {
             rule: name.to_owned(),
+            group: None,
             query: state.rule.query.clone(),
-            state: if alert.is_firing { AlertPhase::Firing } else { AlertPhase::Pending },
+            state: if event.alert.is_firing { AlertPhase::Firing } else { AlertPhase::Pending },
             labels,
+            annotations,
             summary,
             description,
-            value: alert.value.clone(),
-            since_ms: alert.since_unix_ms,
+            value: event.alert.value,
+            since_ms: event.alert.since_unix_ms,
+            active_since_ms: None,
+            kept_since_ms: None,
+            silenced_by: Vec::new(),
         }
     });
     alerts.collect()

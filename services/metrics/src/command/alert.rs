@@ -2,7 +2,8 @@
 
 use super::api::{change, get_json, parse_label, unreadable_answer};
 use crate::alerts::{
-    ActiveAlert, AlertList, AlertPhase, Rule, RuleDryRunReport, RuleDuration, RuleList, TestReport,
+    ActiveAlert, AlertList, AlertPhase, NamedRule, QueryLanguage, Rule, RuleDryRunReport, RuleDuration,
+    RuleList, TestReport,
 };
 use axum::http::Method;
 use clap::{Args, Subcommand};
@@ -13,12 +14,13 @@ use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns, format_lines, format_table, print_note, print_text};
 use service_host::html::{format_time, url_encode};
 use service_recipes::to_json;
+use std::collections::BTreeSet;
 
 const IF_UNKNOWN: &str = "`flotilla metrics alert list` shows whether the change took effect";
 
 #[derive(Subcommand)]
 pub(super) enum AlertCommand {
-    /// List the rules, their alerts and their problems
+    /// List the standalone rules, and the alerts and problems of all rules
     #[command(
         visible_alias = "ls",
         after_long_help = "Example:
@@ -34,7 +36,8 @@ pub(super) enum AlertCommand {
     /// Without --min, --max and --absent-for, every series that the query returns is an alert.
     #[command(after_long_help = "Examples:
   flotilla metrics alert create busy load --max 4 --for 5m --topic pages
-  flotilla metrics alert create down 'up == 0' --dry-run")]
+  flotilla metrics alert create down 'up == 0' --dry-run
+  flotilla metrics alert create errors 'sum(count_over_time({job=\"shop\"} |= \"panic\" [5m]))' --language logql")]
     Create(Box<RuleArgs>),
     /// Delete a rule and resolve its alerts
     #[command(after_long_help = "Example:
@@ -64,8 +67,11 @@ pub(super) struct RuleName {
 pub(super) struct RuleArgs {
     /// The rule's name: letters, digits, dots, underscores and dashes
     name: String,
-    /// A PromQL expression
+    /// A PromQL expression, or with --language logql a metric query over logs
     query: String,
+    /// The language of the query
+    #[arg(long, value_enum, default_value_t)]
+    language: QueryLanguage,
     /// Alert while a value is below this
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, value_parser = parse_bound)]
     min: Option<f64>,
@@ -135,6 +141,7 @@ async fn create(client: &Client, args: RuleArgs, output: OutputFormat) -> Result
     let RuleArgs {
         name,
         query,
+        language,
         min,
         max,
         absent_for,
@@ -149,34 +156,64 @@ async fn create(client: &Client, args: RuleArgs, output: OutputFormat) -> Result
         dry_run,
     } = args;
     let (labels, summary) = (labels.into_iter().collect(), summary.unwrap_or_default());
-    let rule =
-        Rule { query, min, max, absent_for, pending_for, interval, repeat, labels, summary, webhook, topic };
+    let rule = Rule {
+        query,
+        language,
+        min,
+        max,
+        absent_for,
+        pending_for,
+        interval,
+        repeat,
+        labels,
+        summary,
+        webhook,
+        topic,
+    };
     let condition = if_revision.map(|revision| format!("?if_revision={revision}")).unwrap_or_default();
     if dry_run {
         return evaluate(client, &format!("{}/evaluate{condition}", rule_path(&name)), &rule, output).await;
     }
     change(client, (Method::PUT, &(rule_path(&name) + &condition)), to_json(&rule), IF_UNKNOWN).await?;
     if rule.webhook.is_none() && rule.topic.is_none() {
-        print_note("the rule notifies nobody; --webhook and --topic name receivers");
+        print_note(
+            "the rule notifies nobody but Alertmanagers, if the cluster has any; --webhook and --topic name receivers",
+        );
     }
     Ok(())
 }
 
 async fn list(client: &Client, output: OutputFormat) -> Result<(), Failure> {
-    let (RuleList { rules }, AlertList { alerts, problems }) =
+    let (RuleList { rules }, AlertList { alerts, problems, alertmanager_problems }) =
         tokio::try_join!(get_json(client, "/rules"), get_json(client, "/alerts"))?;
-    let alerts_of = |name: &str| alerts.iter().filter(|alert| alert.rule == name).collect::<Vec<_>>();
+    let alerts_of = |name: &str, group| {
+        Vec::from_iter(alerts.iter().filter(|it| it.rule == name && it.group.as_ref() == group))
+    };
+    let errors_of = |name: &str, group| {
+        Vec::from_iter(
+            problems.iter().filter(|it| it.rule == name && it.group.as_ref() == group).map(|it| &it.error),
+        )
+    };
+    alertmanager_problems.iter().for_each(|problem| print_note(&format!("warning: {problem}")));
     if output == OutputFormat::Json {
-        for named in &rules {
-            let errors: Vec<_> =
-                problems.iter().filter(|it| it.rule == named.name).map(|it| &it.error).collect();
-            let line = json!({"name": named.name, "rule": named.rule, "alerts": alerts_of(&named.name), "problems": errors});
+        for NamedRule { name, rule, .. } in &rules {
+            let line = json!({"name": name, "rule": rule, "alerts": alerts_of(name, None), "problems": errors_of(name, None)});
             write_line(&line.to_string())?;
+        }
+        let active = alerts
+            .iter()
+            .map(|it| (&it.group, &it.rule))
+            .chain(problems.iter().map(|it| (&it.group, &it.rule)));
+        for (group, name) in BTreeSet::from_iter(active.filter(|(group, _)| group.is_some())) {
+            let (alerts, errors) = (alerts_of(name, group.as_ref()), errors_of(name, group.as_ref()));
+            write_line(
+                &json!({"name": name, "group": group, "alerts": alerts, "problems": errors}).to_string(),
+            )?;
         }
         return Ok(());
     }
     let rows = rules.iter().map(|named| {
-        let (rule, alerts) = (&named.rule, alerts_of(&named.name));
+        let (rule, alerts) = (&named.rule, alerts_of(&named.name, None));
         let firing = alerts.iter().filter(|alert| alert.state == AlertPhase::Firing).count();
         let receivers: Vec<&str> = rule.webhook.iter().chain(&rule.topic).map(String::as_str).collect();
         let counts = [firing, alerts.len() - firing].map(|count| count.to_string());
@@ -194,12 +231,14 @@ async fn list(client: &Client, output: OutputFormat) -> Result<(), Failure> {
 }
 
 async fn show(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {
-    let (RuleList { rules }, AlertList { mut alerts, problems }) =
+    let (RuleList { rules }, AlertList { mut alerts, problems, .. }) =
         tokio::try_join!(get_json(client, "/rules"), get_json(client, "/alerts"))?;
     let missing = || Failure::Missing(format!("no such alert rule: {name}"));
     let named = rules.into_iter().find(|named| named.name == name).ok_or_else(missing)?;
-    alerts.retain(|alert| alert.rule == name);
-    let errors = Vec::from_iter(problems.into_iter().filter(|it| it.rule == name).map(|it| it.error));
+    alerts.retain(|alert| alert.rule == name && alert.group.is_none());
+    let errors = Vec::from_iter(
+        problems.into_iter().filter(|it| it.rule == name && it.group.is_none()).map(|it| it.error),
+    );
     if output == OutputFormat::Json {
         let line = json!({"name": name, "revision": named.revision, "rule": named.rule, "alerts": alerts, "problems": errors});
         return Ok(write_line(&line.to_string())?);
@@ -234,7 +273,7 @@ fn print_alerts(alerts: &[ActiveAlert]) -> Result<(), Failure> {
     let rows = alerts.iter().map(|alert| {
         vec![
             alert.rule.clone(),
-            alert.state.name().to_owned(),
+            alert.describe_state().to_owned(),
             format_time(alert.since_ms),
             alert.description.clone(),
         ]

@@ -10,6 +10,7 @@ mod lifecycle;
 mod public_reads;
 mod redis;
 mod rooms;
+mod rule_files;
 mod settings;
 mod telemetry;
 mod topics;
@@ -19,7 +20,7 @@ pub use keys::USER_SPACE;
 pub use kind::{Items, Kind};
 pub use public_reads::check_s3_refusals;
 
-pub const ALL: [&dyn Kind; 17] = [
+pub const ALL: [&dyn Kind; 18] = [
     &keys::Keys,
     &files::Files,
     &versions::Versions,
@@ -28,6 +29,7 @@ pub const ALL: [&dyn Kind; 17] = [
     &topics::Topics,
     &telemetry::Logs,
     &telemetry::Metrics,
+    &rule_files::RuleFiles,
     &settings::Settings,
     &redis::Databases,
     &caches::Caches,

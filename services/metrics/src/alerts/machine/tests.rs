@@ -157,6 +157,30 @@ fn repeats_follow_their_interval() {
     check(json!({"query": "x", "repeat": "1m"}), &rows);
 }
 
+/// A withheld alert is notified when its silence ends, or never. One that was notified gets no reminder, but its resolution.
+#[test]
+fn silences_withhold_only_news() {
+    let mut state = state_of(json!({"query": "x", "repeat": "1m"}));
+    for (second, result, silenced, expected) in [
+        (100, "a=1", "", "+a"),
+        (110, "a=1 b=1 c=1", "abc", ""),
+        (170, "a=1 b=1 c=1", "abc", ""),
+        (180, "b=1", "abc", "-a"),
+        (190, "b=1", "", "+b"),
+        (200, "b=1", "", ""),
+        (210, "", "", "-b"),
+    ] {
+        state = serde_json::from_str(&to_json(&state)).unwrap();
+        let batch = state
+            .observe_with_silences(&observation(second, result), |labels| silenced.contains(&labels["host"]));
+        let events = batch
+            .events
+            .iter()
+            .map(|it| format!("{}{}", it.resolved.map_or('+', |_| '-'), it.labels["host"]));
+        assert_eq!(String::from_iter(events), expected, "at second {second}");
+    }
+}
+
 /// Changing values and passing time alone leave the state equal, so nothing is written.
 #[test]
 fn steady_alerts_need_no_write() {

@@ -3,7 +3,6 @@
 use super::PATH;
 use super::preview::PREVIEW_URL;
 use crate::alerts::rule::Rule;
-use crate::alerts::status::RuleStatus;
 use service_host::html::{ActionForm, FormField, url_encode};
 use service_host::{Caller, PermissionTarget, Right};
 
@@ -17,7 +16,7 @@ pub(super) fn create_rule(caller: &Caller) -> ActionForm {
     with_rule_fields(for_admin(action, caller, &["create", "--if-revision", "0"]), &Rule::default())
 }
 
-pub(super) fn edit_rule(RuleStatus { name, rule, revision, .. }: &RuleStatus, caller: &Caller) -> ActionForm {
+pub(super) fn edit_rule(name: &str, rule: &Rule, revision: u64, caller: &Caller) -> ActionForm {
     let action = ActionForm::new("Edit", "PUT", format!("{}?if_revision={revision}", rule_path(name)))
         .title(format!("Edit the rule {name}"))
         .description("A change resolves the rule's alerts. Those that still apply fire again.");
@@ -43,6 +42,15 @@ pub(super) fn delete_rule(name: &str, caller: &Caller) -> ActionForm {
     for_admin(action, caller, &["delete", name])
 }
 
+pub(super) fn delete_file(name: &str, caller: &Caller) -> ActionForm {
+    ActionForm::new("Delete file", "DELETE", format!("/v1/metrics/rule-files/{}", url_encode(name)))
+        .title(format!("Delete the rule file {name}"))
+        .destructive("All its rules stop, and their alerts resolve. To change a rule, edit the file and import it again.")
+        .then_open(PATH)
+        .requires(caller, Right::Admin, PermissionTarget::Service("metrics"))
+        .command(["flotilla", "metrics", "rule-file", "delete", "--", name])
+}
+
 /// `words` follow `flotilla metrics alert`.
 fn for_admin(action: ActionForm, caller: &Caller, words: &[&str]) -> ActionForm {
     let command = ["flotilla", "metrics", "alert"].into_iter().chain(words.iter().copied());
@@ -60,8 +68,15 @@ fn with_rule_fields(action: ActionForm, rule: &Rule) -> ActionForm {
         None => "Receives Alertmanager's JSON.",
     };
     let fields = [
-        query
-            .hint("PromQL. Without a minimum, maximum or absence, every series that it returns is an alert."),
+        query.hint("Without a minimum, maximum or absence, every series that it returns is an alert."),
+        FormField::select(
+            "language",
+            "Language",
+            [("promql", "PromQL, over metrics"), ("logql", "LogQL, over logs")],
+        )
+        .value(if rule.language.is_default() { "promql" } else { "logql" })
+        .in_json("/language")
+        .flag("--language"),
         optional_field("min", "Minimum", rule.min).decimal().flag("--min"),
         optional_field("max", "Maximum", rule.max).decimal().flag("--max"),
         optional_field("for", "For", rule.pending_for)

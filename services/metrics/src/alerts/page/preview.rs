@@ -2,6 +2,7 @@
 
 use super::render_phase;
 use crate::alerts::draft::{RuleDryRunReport, evaluate_draft};
+use crate::alerts::query::QueryLanguage;
 use crate::alerts::rule::Rule;
 use maud::{Markup, html};
 use service_host::{ConsolePageRequest, Failure, Host, PermissionTarget, Right};
@@ -10,7 +11,7 @@ use std::str::FromStr;
 
 /// Has only the fields that decide which series alert. A webhook's URL must stay out of addresses.
 pub(super) const PREVIEW_URL: &str =
-    "/alerts?draft={query}&min={min}&max={max}&for={for}&absent_for={absent_for}";
+    "/alerts?draft={query}&language={language}&min={min}&max={max}&for={for}&absent_for={absent_for}";
 pub(super) const QUERY_PARAMETER: &str = "draft";
 
 const SHOWN_ALERTS_MAX: usize = 5;
@@ -38,8 +39,12 @@ pub(super) async fn render_preview(host: &Host, request: &ConsolePageRequest) ->
 async fn test_draft(host: &Host, request: &ConsolePageRequest) -> Result<Option<RuleDryRunReport>, Failure> {
     request.caller.may(Right::Admin, PermissionTarget::Service(host.name()))?;
     let Some(query) = parse_parameter(request, QUERY_PARAMETER)? else { return Ok(None) };
+    let is_logql = request.query.get("language").is_some_and(|language| language == "logql");
+    let language = if is_logql { QueryLanguage::Logql } else { QueryLanguage::Promql };
+    language.authorize(&request.caller)?;
     let rule = Rule {
         query,
+        language,
         min: parse_parameter(request, "min")?,
         max: parse_parameter(request, "max")?,
         pending_for: parse_parameter(request, "for")?,

@@ -1,0 +1,150 @@
+//! What the jobs of the evaluating node share: its copy of the definitions, and the queues of the Alertmanagers.
+
+use super::alerting::CompiledAlerting;
+use super::alertmanager::{AlertmanagerQueues, encode_alerts};
+use super::availability::StoreAvailability;
+use super::machine::AlertEvent;
+use super::outbox::Outbox;
+use super::records::{ALERTING, GROUPS, OUTBOXES, RULE_FILES, RULES, SILENCES, STATES, digest};
+use super::rule::Rule;
+use super::rule_file::{RuleFile, group_id};
+use super::silence::{ActiveSilences, CompiledSilence, Silence};
+use client::{Error, Record, WritePrecondition};
+use serde::Deserialize;
+use service_host::Host;
+use service_recipes::{Mirror, from_json, to_json};
+use service_series::intake::SampleQueue;
+use std::sync::{Arc, OnceLock};
+
+pub(super) struct AlertContext {
+    pub(super) host: Host,
+    /// Jobs start from it, so they never see it before it is loaded.
+    pub(super) keys: Mirror<MirroredRecord>,
+    pub(super) availability: StoreAvailability,
+    pub(super) alertmanagers: AlertmanagerQueues,
+    pub(super) samples: SampleQueue,
+    node_url: OnceLock<String>,
+}
+
+/// What the evaluating node keeps of a key.
+#[derive(Clone)]
+pub(super) enum MirroredRecord {
+    /// A standalone rule, its state, or an outbox that is not empty. Its job reads it afresh.
+    Present,
+    RuleFile(Arc<MirroredRuleFile>),
+    /// The state of a group or of one of its rules, with the name of their file.
+    GroupState(String),
+    Silence(Arc<CompiledSilence>),
+    Alerting(Arc<CompiledAlerting>),
+}
+
+pub(super) struct MirroredRuleFile {
+    pub(super) file: RuleFile,
+    /// For each group, its id and the hash of all that decides its evaluation.
+    pub(super) groups: Vec<(String, u64)>,
+    /// The copy may lag, so writes that rest on it carry this condition.
+    pub(super) unchanged: WritePrecondition,
+}
+
+#[derive(Deserialize)]
+struct FileReference {
+    file: String,
+}
+
+impl AlertContext {
+    pub(super) fn new(host: &Host) -> Self {
+        Self {
+            host: host.clone(),
+            keys: Mirror::new(MirroredRecord::read),
+            availability: StoreAvailability::default(),
+            alertmanagers: AlertmanagerQueues::new(host),
+            samples: SampleQueue::new(host),
+            node_url: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn rule_file(&self, name: &str) -> Option<Arc<MirroredRuleFile>> {
+        let MirroredRecord::RuleFile(file) = self.keys.get(&format!("{RULE_FILES}{name}"))? else {
+            return None;
+        };
+        Some(file)
+    }
+
+    pub(super) fn alerting(&self) -> Arc<CompiledAlerting> {
+        if let Some(MirroredRecord::Alerting(config)) = self.keys.get(ALERTING) {
+            config
+        } else {
+            Arc::default()
+        }
+    }
+
+    pub(super) fn silences(&self, unix_ms: u64) -> ActiveSilences {
+        let mut silences = Vec::new();
+        self.keys.each(SILENCES, |_, entry| {
+            if let MirroredRecord::Silence(silence) = &entry.value {
+                silences.push(silence.clone());
+            }
+        });
+        ActiveSilences::select(silences, unix_ms)
+    }
+
+    /// The address of the console for links: the configured one, or else this node's.
+    pub(super) async fn external_url(&self) -> Result<String, Error> {
+        if let Some(url) = self.alerting().config.external_url.as_ref().or(self.node_url.get()) {
+            return Ok(url.trim_end_matches('/').to_owned());
+        }
+        let scheme = if self.host.is_secure() { "https" } else { "http" };
+        let url = self.host.listed().await?.map(|node| format!("{scheme}://{}", node.http));
+        Ok(url.map(|url| self.node_url.get_or_init(|| url).clone()).unwrap_or_default())
+    }
+
+    /// Queues a rule's firing and resolved alerts for every Alertmanager.
+    pub(super) async fn send_to_alertmanagers(
+        &self,
+        (name, rule): (&str, &Rule),
+        events: &[AlertEvent],
+        unix_ms: u64,
+    ) -> Result<(), Error> {
+        let alerting = self.alerting();
+        if !alerting.config.alertmanagers.is_empty() && !events.is_empty() {
+            let link = rule.generator_url(&self.external_url().await?);
+            self.alertmanagers
+                .push(&alerting.config, &encode_alerts(&alerting, (name, rule), &link, events, unix_ms));
+        }
+        Ok(())
+    }
+}
+
+impl MirroredRecord {
+    fn read(record: &Record) -> Option<Self> {
+        let (key, value) = (str::from_utf8(&record.key).ok()?, &record.value);
+        if let Some(name) = key.strip_prefix(RULE_FILES) {
+            return MirroredRuleFile::read(name, record).map(Arc::new).map(Self::RuleFile);
+        }
+        if let Some(id) = key.strip_prefix(SILENCES) {
+            return from_json::<Silence>(value)?.compile(id).ok().map(Arc::new).map(Self::Silence);
+        }
+        match key {
+            ALERTING => CompiledAlerting::new(from_json(value)?).ok().map(Arc::new).map(Self::Alerting),
+            _ if key.starts_with(GROUPS) => {
+                from_json(value).map(|FileReference { file }| Self::GroupState(file))
+            }
+            _ if key.starts_with(OUTBOXES) => {
+                (!from_json::<Outbox>(value)?.queue.is_empty()).then_some(Self::Present)
+            }
+            _ => (key.starts_with(RULES) || key.starts_with(STATES)).then_some(Self::Present),
+        }
+    }
+}
+
+impl MirroredRuleFile {
+    fn read(name: &str, record: &Record) -> Option<Self> {
+        let file: RuleFile = from_json(&record.value)?;
+        let groups = file.groups.iter().map(|group| {
+            let definition = to_json(&(group, file.language, file.destinations()));
+            (group_id(name, &group.name), digest(definition.as_bytes()))
+        });
+        let unchanged = WritePrecondition::Exactly { version: record.version, revision: record.revision };
+        Some(Self { groups: groups.collect(), file, unchanged })
+    }
+}

@@ -1,0 +1,298 @@
+//! Finds and reads the files of an import, and tells their kinds apart. It never contacts the cluster.
+
+use super::alerting_section::convert_alerting;
+use super::manifest::ImportManifest;
+use super::rule_groups::{GroupDefaults, convert_groups, duration, name_remaining_keys};
+use super::scrape_jobs::scalars::{list, mapping, texts};
+use super::scrape_jobs::{convert_scrape_jobs, target_name};
+use super::yaml::parse_documents;
+use crate::alerts::{QueryLanguage, RuleDuration, RuleFile};
+use common::glob;
+use common::text::read_text_file;
+use serde_json::{Map, Value};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, Path, PathBuf};
+
+const FILE_BYTES_MAX: usize = 16 << 20;
+
+/// Those of the files in a folder that are read.
+const EXTENSIONS: [&str; 3] = ["yml", "yaml", "rules"];
+
+/// The keys of a `prometheus.yml` that are applied.
+const CONFIG_KEYS: [&str; 5] = ["global", "alerting", "rule_files", "scrape_configs", "scrape_config_files"];
+
+#[derive(Default)]
+pub(crate) struct ReadOptions {
+    /// Paths within this folder are named relative to it, and all others by their absolute form.
+    pub(crate) root: Option<PathBuf>,
+    /// That of all rule files; by default their queries decide.
+    pub(crate) language: Option<QueryLanguage>,
+}
+
+/// What the files hold.
+#[derive(Default)]
+pub(crate) struct ImportContents {
+    pub(super) rule_files: BTreeMap<String, RuleFile>,
+    pub(super) targets: BTreeMap<String, Value>,
+    /// Fields of `PUT /v1/metrics/alerting`.
+    pub(super) alerting: Map<String, Value>,
+    /// By the names of the given paths.
+    pub(super) manifests: BTreeMap<String, ImportManifest>,
+    /// The targets of all jobs, also of those that cannot be converted.
+    pub(super) job_names: BTreeSet<String>,
+    /// Sentences about what is left out although it is valid.
+    pub(crate) unapplied: Vec<String>,
+    /// Sentences about the rules and groups that are left out as invalid.
+    pub(crate) invalid: Vec<String>,
+    /// Sentences about files that cannot be used at all.
+    pub(crate) errors: Vec<String>,
+    /// The files in folders that hold no rules.
+    pub(crate) passed_over: usize,
+}
+
+struct InputReader<'a> {
+    options: &'a ReadOptions,
+    contents: ImportContents,
+    /// That of the path which is being read.
+    manifest: ImportManifest,
+    /// The file that each rule file was read from.
+    origins: BTreeMap<String, String>,
+    has_config: bool,
+}
+
+impl ImportContents {
+    /// Blocks.
+    pub(crate) fn read(paths: &[PathBuf], options: &ReadOptions) -> Self {
+        let (contents, manifest, origins) = Default::default();
+        let mut reader = InputReader { options, contents, manifest, origins, has_config: false };
+        for path in paths {
+            let (name, result) = (reader.name_of(path), reader.read_path(path));
+            reader.note_error(path, result);
+            reader.manifest.rule_files.remove(&name);
+            reader.contents.manifests.insert(name, std::mem::take(&mut reader.manifest));
+        }
+        reader.contents
+    }
+}
+
+impl InputReader<'_> {
+    fn read_path(&mut self, path: &Path) -> Result<(), String> {
+        if path.is_dir() {
+            return self.read_folder(path);
+        }
+        match &read_documents(path)?[..] {
+            [config] if is_config(config) => self.read_config(path, config),
+            documents => self.expect_rules(path, documents, None),
+        }
+    }
+
+    fn read_folder(&mut self, folder: &Path) -> Result<(), String> {
+        let has_extension =
+            |path: &PathBuf| EXTENSIONS.iter().any(|known| path.extension().is_some_and(|it| it == *known));
+        for path in expand_pattern(&folder.join("**/*"))?.into_iter().filter(has_extension) {
+            let result = read_documents(&path).and_then(|documents| self.read_rules(&path, &documents, None));
+            self.contents.passed_over += usize::from(result == Ok(false));
+            self.note_error(&path, result.map(drop));
+        }
+        Ok(())
+    }
+
+    fn read_config(&mut self, path: &Path, config: &Value) -> Result<(), String> {
+        if std::mem::replace(&mut self.has_config, true) {
+            return Err("one import takes one prometheus.yml".to_owned());
+        }
+        let (directory, global) = (path.parent().unwrap_or(Path::new("")), &config["global"]);
+        let mut remaining = mapping("the file", config)?;
+        remaining.retain(|key, _| !CONFIG_KEYS.contains(&key.as_str()));
+        self.contents.unapplied.extend(name_remaining_keys(&path.display().to_string(), &remaining));
+        let defaults = GroupDefaults {
+            interval: duration("global.evaluation_interval", &global["evaluation_interval"])?,
+            query_offset: duration("global.rule_query_offset", &global["rule_query_offset"])?,
+        };
+        let defaults = GroupDefaults {
+            interval: defaults.interval.filter(|it| *it > RuleDuration::default()),
+            ..defaults
+        };
+        let mut remarks = Vec::new();
+        for file in expand_patterns("rule_files", config, directory, &mut remarks)? {
+            let result = read_documents(&file)
+                .and_then(|documents| self.expect_rules(&file, &documents, Some(defaults)));
+            self.note_error(&file, result);
+        }
+        self.read_jobs(config, directory, &mut remarks)?;
+        self.contents.alerting = convert_alerting(config, directory, &mut remarks)?;
+        self.manifest.alerting = self.contents.alerting.keys().cloned().collect();
+        self.contents.unapplied.extend(remarks.iter().map(|remark| format!("{}: {remark}", path.display())));
+        Ok(())
+    }
+
+    fn read_jobs(
+        &mut self,
+        config: &Value,
+        directory: &Path,
+        remarks: &mut Vec<String>,
+    ) -> Result<(), String> {
+        let mut sections = vec![(config.clone(), directory.to_owned())];
+        for file in expand_patterns("scrape_config_files", config, directory, remarks)? {
+            let documents = read_documents(&file).map_err(|why| format!("{}: {why}", file.display()))?;
+            for document in documents {
+                let mut keys = mapping("a file of scrape_config_files", &document)?;
+                let jobs = ("scrape_configs", keys.remove("scrape_configs").unwrap_or_default());
+                remarks.extend(name_remaining_keys(&file.display().to_string(), &keys));
+                let section = Value::from_iter([jobs, ("global", config["global"].clone())]);
+                sections.push((section, file.parent().unwrap_or(directory).to_owned()));
+            }
+        }
+        for (section, directory) in sections {
+            let names = list("scrape_configs", &section["scrape_configs"])?
+                .iter()
+                .filter_map(|job| job["job_name"].as_str());
+            self.contents.job_names.extend(names.map(target_name));
+            let converted = convert_scrape_jobs(&section, &directory);
+            // Each section repeats those about `global`.
+            remarks.extend(Vec::from_iter(
+                converted.unapplied.into_iter().filter(|remark| !remarks.contains(remark)),
+            ));
+            for (name, target) in converted.targets {
+                if !self.manifest.targets.insert(name.clone()) {
+                    return Err(format!("two jobs have the name {name}"));
+                }
+                self.contents.targets.insert(name, target);
+            }
+        }
+        Ok(())
+    }
+
+    /// An empty file has no groups, as in Prometheus.
+    fn expect_rules(
+        &mut self,
+        path: &Path,
+        documents: &[Value],
+        defaults: Option<GroupDefaults>,
+    ) -> Result<(), String> {
+        match self.read_rules(path, documents, defaults)? {
+            true => Ok(()),
+            false if documents.is_empty() => self.add_rule_file(path, self.name_of(path), &[], defaults),
+            false => {
+                Err("it has neither `groups`, nor a PrometheusRule, nor the keys of a prometheus.yml"
+                    .to_owned())
+            }
+        }
+    }
+
+    /// False if the file holds no rules.
+    fn read_rules(
+        &mut self,
+        path: &Path,
+        documents: &[Value],
+        defaults: Option<GroupDefaults>,
+    ) -> Result<bool, String> {
+        let (mut groups, mut has_groups, mut has_resources) = (Vec::new(), false, false);
+        for document in documents {
+            if document["kind"].is_null() && document.get("groups").is_some() {
+                let mut keys = mapping("the file", document)?;
+                groups.extend_from_slice(list("groups", &keys.remove("groups").unwrap_or_default())?);
+                self.contents.unapplied.extend(name_remaining_keys(&path.display().to_string(), &keys));
+                has_groups = true;
+            }
+            let items = document["items"].as_array().into_iter().flatten();
+            for resource in items.chain([document]).filter(|resource| resource["kind"] == "PrometheusRule") {
+                let name =
+                    ["namespace", "name"].into_iter().filter_map(|key| resource["metadata"][key].as_str());
+                let name = Vec::from_iter(["PrometheusRule"].into_iter().chain(name)).join("/");
+                self.add_rule_file(path, name, list("spec.groups", &resource["spec"]["groups"])?, defaults)?;
+                has_resources = true;
+            }
+        }
+        if has_groups {
+            self.add_rule_file(path, self.name_of(path), &groups, defaults)?;
+        }
+        Ok(has_groups || has_resources)
+    }
+
+    /// `defaults` are those of the `prometheus.yml` that lists the file.
+    fn add_rule_file(
+        &mut self,
+        path: &Path,
+        name: String,
+        groups: &[Value],
+        defaults: Option<GroupDefaults>,
+    ) -> Result<(), String> {
+        let (origin, is_listed) = (self.name_of(path), defaults.is_some());
+        if self.origins.insert(name.clone(), origin.clone()).is_some_and(|earlier| earlier != origin) {
+            return Err(format!("another file has defined {name} already"));
+        }
+        self.manifest.rule_files.insert(name.clone());
+        if !is_listed && self.contents.rule_files.contains_key(&name) {
+            return Ok(());
+        }
+        let language = if is_listed { Some(QueryLanguage::Promql) } else { self.options.language };
+        let converted = convert_groups(groups, defaults.unwrap_or_default(), language)?;
+        let in_file = |sentence: &String| format!("{}: {sentence}", path.display());
+        self.contents.unapplied.extend(converted.unapplied.iter().map(in_file));
+        self.contents.invalid.extend(converted.invalid.iter().map(in_file));
+        self.contents.rule_files.insert(name, converted.file);
+        Ok(())
+    }
+
+    fn note_error(&mut self, path: &Path, result: Result<(), String>) {
+        self.contents.errors.extend(result.err().map(|why| format!("{}: {why}", path.display())));
+    }
+
+    /// Links are not followed, because Kubernetes changes those of a mounted ConfigMap with each update.
+    fn name_of(&self, path: &Path) -> String {
+        let (path, root) = (normalize(path), self.options.root.as_deref().map(normalize));
+        match root.and_then(|root| path.strip_prefix(root).ok()) {
+            // A URL's path cannot have `.` as a part.
+            Some(relative) if relative.as_os_str().is_empty() => "*".to_owned(),
+            relative => relative.unwrap_or(&path).display().to_string(),
+        }
+    }
+}
+
+fn is_config(document: &Value) -> bool {
+    document.get("groups").is_none() && CONFIG_KEYS.iter().any(|key| document.get(key).is_some())
+}
+
+fn read_documents(path: &Path) -> Result<Vec<Value>, String> {
+    parse_documents(&read_text_file(path, FILE_BYTES_MAX).map_err(|error| error.to_string())?)
+}
+
+/// The files that the patterns of `key` match.
+fn expand_patterns(
+    key: &str,
+    config: &Value,
+    directory: &Path,
+    remarks: &mut Vec<String>,
+) -> Result<BTreeSet<PathBuf>, String> {
+    let mut files = BTreeSet::new();
+    for pattern in texts(key, &config[key])? {
+        let found = expand_pattern(&directory.join(&pattern))?;
+        match (found.is_empty(), glob::has_wildcard(&pattern)) {
+            (true, false) => return Err(format!("{key} names a file that does not exist: {pattern}")),
+            (true, true) => remarks.push(format!("{key}: no file matches {pattern}")),
+            (false, _) => files.extend(found),
+        }
+    }
+    Ok(files)
+}
+
+/// An unreadable folder is an error, since its rules would count as removed.
+fn expand_pattern(pattern: &Path) -> Result<Vec<PathBuf>, String> {
+    let found = glob::expand(pattern, b".")?;
+    match found.unreadable.first() {
+        Some((path, error)) => Err(format!("cannot read {}: {error}", path.display())),
+        None => Ok(found.paths.into_iter().filter(|path| !path.is_dir()).collect()),
+    }
+}
+
+/// Absolute, and without `.` and `..`.
+fn normalize(path: &Path) -> PathBuf {
+    let mut normal = PathBuf::new();
+    for component in std::path::absolute(path).as_deref().unwrap_or(path).components() {
+        if component != Component::ParentDir || !normal.pop() {
+            normal.push(component);
+        }
+    }
+    normal
+}

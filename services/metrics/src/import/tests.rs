@@ -1,0 +1,158 @@
+//! Imports of files in a temporary folder, against a made-up cluster.
+
+use super::inputs::{ImportContents, ReadOptions};
+use super::plan::{ClusterContents, ImportPlan, ReceiverOptions};
+use super::yaml::parse_documents;
+use crate::alerts::QueryLanguage;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+use std::fs;
+
+const RULES: &str = "
+groups:
+- name: hosts
+  partial_response_strategy: abort
+  rules:
+  - &down {alert: Down, expr: up == 0, for: 1w, labels: {version: 1.10, country: NO, code: 007, rank: 1, none: }}
+  - {<<: *down, alert: StillDown}
+  - {record: one, expr: 1}
+";
+
+const CONFIG: &str = "
+global: {evaluation_interval: 30s, external_labels: {site: north}}
+rule_files: [rules/*.yml]
+remote_write: [{url: 'http://127.0.0.1:1'}]
+scrape_configs: [{job_name: node, honor_labels: yes, static_configs: [{targets: ['127.0.0.1:1']}]}]
+alerting:
+  alertmanagers:
+  - {path_prefix: /am/, basic_auth: {username: a, password: '@'}, static_configs: [{targets: ['127.0.0.1:2']}], dns_sd_configs: [{}]}
+";
+
+/// Reads the first of `files`, or their folder if its content is empty.
+fn read(files: &[(&str, &[u8])]) -> ImportContents {
+    let folder = tempfile::tempdir().unwrap();
+    for (name, content) in files.iter().filter(|(name, _)| !name.ends_with('/')) {
+        fs::create_dir_all(folder.path().join(name).parent().unwrap()).unwrap();
+        fs::write(folder.path().join(name), content).unwrap();
+    }
+    ImportContents::read(
+        &[folder.path().join(files[0].0)],
+        &ReadOptions { root: Some(folder.path().to_owned()), language: None },
+    )
+}
+
+#[track_caller]
+fn check_endings(sentences: &[String], endings: &[&str]) {
+    let is_expected = sentences.len() == endings.len()
+        && sentences.iter().zip(endings).all(|(it, ending)| it.ends_with(ending));
+    assert!(is_expected, "{sentences:#?}");
+}
+
+/// A `prometheus.yml` brings its rule files, jobs and Alertmanagers. Scalars keep their spelling, and every other key is named.
+#[test]
+fn a_configuration_is_applied_or_named() {
+    let contents = read(&[("prometheus.yml", CONFIG.as_bytes()), ("rules/a.yml", RULES.as_bytes())]);
+    check_endings(&[contents.errors.clone(), contents.invalid.clone()].concat(), &[]);
+    let unapplied = [
+        "remote_write is not applied",
+        "group hosts: partial_response_strategy is not applied",
+        "dns_sd_configs is not applied: name the addresses with --alertmanager",
+    ];
+    check_endings(&contents.unapplied, &unapplied);
+    let group = &json!(contents.rule_files["rules/a.yml"])["groups"][0];
+    let labels = json!({"version": "1.10", "country": "NO", "code": "007", "rank": "1", "none": ""});
+    assert_eq!(
+        group["rules"][1],
+        json!({"alert": "StillDown", "expr": "up == 0", "for": "7d", "labels": labels})
+    );
+    assert_eq!((&group["interval"], &group["rules"][2]["expr"]), (&json!("30s"), &json!("1")));
+    assert_eq!(contents.targets["node"]["honor_labels"], true);
+    let alerting = json!({"external_labels": {"site": "north"}, "alertmanagers": [{"url": "http://%61:%40@127.0.0.1:2/am"}]});
+    assert_eq!(json!(contents.alerting), alerting);
+}
+
+/// A folder's rule files and PrometheusRules are found, in any encoding, and each file's queries decide its language.
+#[test]
+fn folders_are_searched() {
+    let file = |expr: &str| format!("groups: [{{name: g, rules: [{{alert: A, expr: '{expr}'}}]}}]\r\n");
+    let utf16 = Vec::from_iter(format!("\u{feff}{}", file("up")).encode_utf16().flat_map(u16::to_le_bytes));
+    let resources =
+        "kind: Service\n---\nkind: PrometheusRule\nmetadata: {name: r, namespace: n}\nspec: {groups: []}";
+    let contents = read(&[
+        ("d/", b""),
+        ("d/a/windows.yml", &utf16),
+        ("d/both.yml", file(r#"rate({app="x"}[5m])"#).as_bytes()),
+        ("d/invalid.yml", file("rate(").as_bytes()),
+        ("d/kubernetes.yaml", resources.as_bytes()),
+        ("d/loki.yaml", file(r#"rate({app="x"} |= "panic" [5m])"#).as_bytes()),
+        ("d/other.yaml", b"kind: Service"),
+    ]);
+    let names = ["PrometheusRule/n/r", "d/a/windows.yml", "d/invalid.yml", "d/loki.yaml"];
+    assert_eq!(
+        (Vec::from_iter(contents.rule_files.keys().map(String::as_str)), contents.passed_over),
+        (names.to_vec(), 1)
+    );
+    assert_eq!(contents.rule_files["d/loki.yaml"].language, QueryLanguage::Logql);
+    check_endings(&contents.errors, &["add --language promql or --language logql"]);
+    assert!(contents.invalid[0].contains("invalid.yml: group g: rule A: expr: 1:"), "{:?}", contents.invalid);
+}
+
+/// What has left a path is deleted last, unless another path has it too, and the receivers of earlier imports stay.
+#[test]
+fn a_second_import_deletes_what_has_left() {
+    let summary =
+        |name| json!({"name": name, "groups": [], "rules": 0, "language": "promql", "webhook": "http://a/…"});
+    let before = json!({"rule_files": ["rules/a.yml", "rules/gone.yml", "shared.yml"], "targets": ["old"], "alerting": ["alertmanagers"]});
+    let cluster = ClusterContents {
+        rule_files: serde_json::from_value(json!(
+            ["rules/a.yml", "rules/gone.yml", "shared.yml", "own.yml"].map(summary)
+        ))
+        .unwrap(),
+        targets: ["old", "own"].map(str::to_owned).into(),
+        alerting: serde_json::from_value(
+            json!({"alertmanagers": [{"url": "http://a"}], "external_url": "http://b"}),
+        )
+        .unwrap(),
+        manifests: serde_json::from_value(
+            json!({"imports": {"p.yml": before, "q.yml": {"rule_files": ["shared.yml"]}}}),
+        )
+        .unwrap(),
+    };
+    let contents = read(&[
+        ("p.yml", b"rule_files: [rules/*]"),
+        ("rules/a.yml", RULES.as_bytes()),
+        ("rules/new.yml", b""),
+    ]);
+    let plan = ImportPlan::new(contents, &cluster, &ReceiverOptions::default());
+    let requests = plan
+        .changes
+        .iter()
+        .map(|it| format!("{} {}", if it.body.is_some() { "PUT" } else { "DELETE" }, it.name));
+    let expected = "PUT p.yml, PUT alerting, PUT rules/a.yml, PUT rules/new.yml, DELETE rules/gone.yml, DELETE old, PUT p.yml";
+    assert_eq!(Vec::from_iter(requests).join(", "), expected);
+    let body = |index: usize| -> &Value { plan.changes[index].body.as_ref().unwrap() };
+    assert_eq!((body(1), &body(2)["webhook"]), (&json!({"external_url": "http://b"}), &json!("http://a/…")));
+}
+
+/// No mutation of a valid file panics.
+#[test]
+fn mutated_files_do_no_harm() {
+    let mut random = StdRng::seed_from_u64(1);
+    for round in 0..1_500 {
+        let mut text = Vec::from([RULES, CONFIG][round % 2]);
+        for _ in 0..random.random_range(1..4) {
+            let (at, from) = (random.random_range(0..text.len()), random.random_range(0..text.len()));
+            text[at] = text[from];
+        }
+        for document in parse_documents(&String::from_utf8_lossy(&text)).unwrap_or_default() {
+            let groups = document["groups"].as_array().map_or(&[][..], Vec::as_slice);
+            drop(super::rule_groups::convert_groups(groups, Default::default(), None));
+            drop(super::alerting_section::convert_alerting(
+                &document,
+                "/nonexistent".as_ref(),
+                &mut Vec::new(),
+            ));
+        }
+    }
+}
