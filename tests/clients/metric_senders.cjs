@@ -1,4 +1,5 @@
-// The Node.js senders of metric_senders.py: node metric_senders.cjs hot-shots PORT PROTOCOL PREFIX, or winston-loki URL FORMAT PROGRAM
+// The Node.js senders of metric_senders.py: node metric_senders.cjs hot-shots PORT PROTOCOL PREFIX, winston-loki URL FORMAT PROGRAM,
+// or opentelemetry, which only the environment configures
 
 const [sender, ...rest] = process.argv.slice(2);
 
@@ -25,4 +26,27 @@ function sendToLoki(host, format, program) {
   winston.createLogger({ transports: [transport] }).error("payment declined: Zürich", { order: "a81f" });
 }
 
-({ "hot-shots": sendStatsd, "winston-loki": sendToLoki })[sender](...rest);
+// Does what otel_application.py does.
+async function sendOtlp() {
+  const { NodeSDK, api } = require("@opentelemetry/sdk-node");
+  const { logs, SeverityNumber } = require("@opentelemetry/api-logs");
+  const sdk = new NodeSDK();
+  sdk.start();
+  api.trace.getTracer("shop").startActiveSpan("checkout", (span) => {
+    console.log(span.spanContext().traceId);
+    logs.getLogger("shop").emit({
+      timestamp: new Date(Date.now() - 2 * 3600 * 1000),
+      severityNumber: SeverityNumber.ERROR,
+      body: "payment declined:\nZürich",
+      attributes: { "order.id": "a81f" },
+    });
+  });
+  const meter = api.metrics.getMeter("shop");
+  meter.createCounter("shop.orders", { unit: "{order}" }).add(7, { "shop.city": "Zürich" });
+  meter.createUpDownCounter("shop.stock", { unit: "By" }).add(-3);
+  const latency = meter.createHistogram("shop.latency", { unit: "ms" });
+  for (const durationMs of [4, 7, 7, 7]) latency.record(durationMs);
+  await sdk.shutdown();
+}
+
+({ "hot-shots": sendStatsd, "winston-loki": sendToLoki, opentelemetry: sendOtlp })[sender](...rest);

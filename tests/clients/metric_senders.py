@@ -1,4 +1,4 @@
-"""Stock senders of metrics, and Loki's clients, against `flotilla dev`.
+"""Stock senders of metrics, OpenTelemetry's SDKs, and Loki's clients, against `flotilla dev`.
 
 python metric_senders.py FLOTILLA DEV_PORT [CHECK...]
 
@@ -9,8 +9,10 @@ time, because most of them wait for a sender's interval.
 from __future__ import annotations
 
 import argparse
+import json
 import logging
 import math
+import os
 import secrets
 import subprocess
 import sys
@@ -18,7 +20,7 @@ import time
 import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -31,6 +33,10 @@ from harness import TIMEOUT_S, Sandbox, free_port, installed, wait_for
 
 GRAPHITE_PORTS_ABOVE, STATSD_PORTS_ABOVE = 150, 160
 NODE_SENDERS = Path(__file__).with_suffix(".cjs")
+OTEL_APPLICATIONS = {
+    "python": [sys.executable, Path(__file__).with_name("otel_application.py")],
+    "node": ["node", NODE_SENDERS, "opentelemetry"],
+}
 
 
 @dataclass
@@ -120,7 +126,9 @@ def check_prometheus(context: Context) -> None:
               - url: {context.url("/v1/metrics/api/v1/write")}
                 queue_config: {{batch_send_deadline: 200ms}}
         """)
-        context.sandbox.start(installed("prometheus"), "--config.file=prometheus.yml", "--storage.tsdb.path=data", listen, env={})
+        context.sandbox.start(
+            installed("prometheus"), "--config.file=prometheus.yml", "--storage.tsdb.path=data", listen, env={}
+        )
         expect_exported(context)
         target.close()
         context.expect(f'{{job="{context.name}",__name__=~"up|shop_.*"}}', 0)
@@ -135,6 +143,140 @@ def check_scrape(context: Context) -> None:
             expect_exported(context)
         finally:
             context.request("DELETE", path)
+
+
+def check_relabelling(context: Context) -> None:
+    """Prometheus and flotilla make the same endpoints and series of one job."""
+    prometheus, path = f"127.0.0.1:{free_port()}", f"/v1/metrics/targets/{context.name}"
+    with exporter() as address:
+        job = {
+            "static_configs": [
+                {"targets": ["https://a/x", "B:1"], "labels": {"city": "Bern", "__meta_rack": "7"}},
+                {"targets": ["c"]},
+            ],
+            "params": {"module": ["http", "more"]},
+            "relabel_configs": [
+                {"action": "drop", "source_labels": ["__address__"], "regex": "c"},
+                {"source_labels": ["__address__"], "target_label": "__param_target"},
+                {"action": "lowercase", "source_labels": ["__param_target"], "target_label": "instance"},
+                {"action": "hashmod", "source_labels": ["instance", "city"], "modulus": 1000, "target_label": "shard"},
+                {"action": "labelmap", "regex": "__meta_(.+)"},
+                {"target_label": "__address__", "replacement": address},
+            ],
+            "metric_relabel_configs": [
+                {"action": "drop", "source_labels": ["__name__"], "regex": ".*_created"},
+                {
+                    "source_labels": ["__name__"],
+                    "regex": "shop_(\\w+?)_.*",
+                    "target_label": "${1}_of",
+                    "replacement": "$0!",
+                },
+                {"action": "labeldrop", "regex": "rack"},
+            ],
+        }
+        (context.sandbox.folder / "prometheus.yml").write_text(
+            json.dumps({"scrape_configs": [{"job_name": context.name, "scrape_interval": "1s", **job}]})
+        )
+        flags = "--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={prometheus}"
+        context.sandbox.start(installed("prometheus"), *flags, env={})
+
+        def describe(base: str) -> tuple[list, list]:
+            with requests.Session() as session:
+                session.trust_env = False
+                query = f'{{job="{context.name}",__name__!~"scrape_duration_seconds|scrape_series_added"}}'
+                replies = [
+                    session.get(f"{base}/api/v1/{route}", params=params, timeout=TIMEOUT_S)
+                    for route, params in (("targets", {"scrapePool": context.name}), ("query", {"query": query}))
+                ]
+            targets, series = (reply.json()["data"] for reply in replies)
+            fields = (
+                "discoveredLabels",
+                "labels",
+                "scrapePool",
+                "scrapeUrl",
+                "health",
+                "lastError",
+                "scrapeInterval",
+                "scrapeTimeout",
+            )
+            endpoints = [[target[field] for field in fields] for target in targets["activeTargets"]]
+            endpoints += [target["discoveredLabels"] for target in targets["droppedTargets"]]
+            samples = [[one["metric"], one["value"][1]] for one in series["result"]]
+            return tuple(sorted(json.dumps(item, sort_keys=True) for item in items) for items in (endpoints, samples))
+
+        both = []
+
+        def are_equal() -> bool:
+            with suppress(requests.RequestException):
+                both[:] = describe(f"http://{prometheus}"), describe(context.url("/v1/metrics", 2))
+            return bool(both) and both[0] == both[1] and len(both[0][1]) > 20
+
+        context.request("PUT", path, json={"interval_ms": 1000, **job})
+        try:
+            wait_for(lambda: f"equal results from Prometheus and flotilla: {both}", are_equal, interval_s=0.25)
+        finally:
+            context.request("DELETE", path)
+
+
+def check_pushgateway(context: Context) -> None:
+    """prometheus_client replaces a group, adds to it and deletes it."""
+    gateway, key = context.url("/v1/metrics/pushgateway"), {"path": "/var/a b", "empty": ""}
+
+    def registry_of(name: str, value: float) -> prometheus_client.CollectorRegistry:
+        registry = prometheus_client.CollectorRegistry()
+        prometheus_client.Gauge(name, "A gauge.", registry=registry).set(value)
+        return registry
+
+    gauges = f'{{job="{context.name}",path="/var/a b",__name__=~"backup_.*"}}'
+    prometheus_client.push_to_gateway(gateway, context.name, registry_of("backup_bytes", 1), key)
+    prometheus_client.pushadd_to_gateway(gateway, context.name, registry_of("backup_files", 2), key)
+    context.expect(gauges, 1, 2)
+    context.expect(f'abs(time() - push_time_seconds{{job="{context.name}"}}) < bool 600', 1)
+    groups = context.request("GET", "/v1/metrics/pushgateway/api/v1/metrics", 2).json()["data"]
+    [group] = [group for group in groups if group["labels"]["job"] == context.name]
+    assert group["last_push_successful"] and group["backup_files"]["metrics"][0]["value"] == "2", group
+    prometheus_client.push_to_gateway(gateway, context.name, registry_of("backup_files", 3), key)
+    context.expect(gauges, 3)
+    prometheus_client.delete_from_gateway(gateway, context.name, key)
+    context.expect(f'{{job="{context.name}"}}')
+
+
+def run_otel_application(context: Context, language: str, service: str, **settings: str) -> str:
+    """Returns the id of its trace."""
+    environment = {**os.environ, "OTEL_EXPORTER_OTLP_ENDPOINT": context.url(""), "OTEL_SERVICE_NAME": service}
+    environment.update((f"OTEL_EXPORTER_OTLP_{name}", value) for name, value in settings.items())
+    run = subprocess.run(
+        OTEL_APPLICATIONS[language], env=environment, capture_output=True, text=True, check=False, timeout=TIMEOUT_S
+    )
+    assert run.returncode == 0 and not run.stderr, run.stderr
+    return run.stdout.strip()
+
+
+def expect_otel_application(context: Context, language: str, variant: str, **settings: str) -> None:
+    service = f"{context.name}_{variant}"
+    trace_id, job = run_otel_application(context, language, service, **settings), f'job="{service}"'
+    context.expect(f'shop_orders_total{{{job},shop_city="Zürich"}}', 7)
+    context.expect(f"shop_stock_bytes{{{job}}}", -3)
+    context.expect(f'shop_latency_milliseconds_bucket{{{job},le=~"5|10|\\\\+Inf"}}', 1, 4, 4)
+    context.expect(f'target_info{{{job},telemetry_sdk_language=~"{language}.*"}}', 1)
+    search = {"program": service, "severity": "error", "since": "3h", "until": "1h", "q": f"{trace_id} order_id=a81f"}
+    lines = context.request("GET", "/v1/logs/export", 2, params=search).text.splitlines()
+    assert len(lines) == 1 and "error: payment declined:\\nZürich" in lines[0], lines
+
+
+def check_opentelemetry_python(context: Context) -> None:
+    expect_otel_application(context, "python", "default")
+    service = f"{context.name}_exponential"
+    aggregation = "base2_exponential_bucket_histogram"
+    run_otel_application(
+        context, "python", service, METRICS_DEFAULT_HISTOGRAM_AGGREGATION=aggregation, COMPRESSION="gzip"
+    )
+    context.expect(f'shop_latency_milliseconds_bucket{{job="{service}",le=~"2|4|8"}}', 0, 1, 4)
+
+
+def check_opentelemetry_node(context: Context) -> None:
+    expect_otel_application(context, "node", "default")
+    expect_otel_application(context, "node", "json", PROTOCOL="http/json", COMPRESSION="gzip")
 
 
 def check_collectd(context: Context) -> None:
@@ -211,7 +353,9 @@ def check_hot_shots(context: Context) -> None:
 
 def check_python_logging_loki(context: Context) -> None:
     logger = logging.Logger("shop")
-    handler = logging_loki.LokiHandler(context.url("/v1/logs/loki/api/v1/push"), tags={"job": context.name}, version="1")
+    handler = logging_loki.LokiHandler(
+        context.url("/v1/logs/loki/api/v1/push"), tags={"job": context.name}, version="1"
+    )
     handler.emitter.session.trust_env = False
     logger.addHandler(handler)
     logger.warning("two\nlines from Zürich", extra={"tags": {"order": "a81f"}})
