@@ -6,7 +6,7 @@ use crate::support::permission_table::{Endpoint, cases, example_path};
 use std::collections::BTreeSet;
 
 /// Routes whose body is not JSON: a value, a message, a file, a form or a format of their own.
-const OTHER_BODIES: [&str; 37] = [
+const OTHER_BODIES: [&str; 42] = [
     "PUT /v1/kv/{key}",
     "POST /v1/kv/{key}",
     "POST /v1/sequences/{key}",

@@ -93,16 +93,18 @@ async fn pushes_store_what_is_valid(cluster: &IngestionCluster) {
     let (status, why) = cluster.send("POST /v1/metrics/import", "<html>\nimported{a=\"b\"} 7").await;
     assert!(status == 400 && why.contains("from first: line 1"), "{status} {why}");
     cluster.await_value(r#"imported{a="b"}"#, Some(7.0)).await;
-    assert_eq!(cluster.send("POST /v1/metrics/import", "# TYPE wait histogram\nwait_bucket{le=\"1\"} 8").await.0, 204);
+    assert_eq!(
+        cluster.send("POST /v1/metrics/import", "# TYPE wait histogram\nwait_bucket{le=\"1\"} 8").await.0,
+        204
+    );
     cluster.await_value(r#"wait_bucket{le="1.0"}"#, Some(8.0)).await;
 }
 
 async fn otlp_reports_what_it_rejects(cluster: &IngestionCluster) {
     let now_ns = cluster.now_ms().await * 1_000_000;
-    let sum = |name, temporality, time_ns| {
-        json!({"name": name, "sum": {"aggregationTemporality": temporality, "dataPoints": [{"timeUnixNano": time_ns, "asInt": 5}]}})
-    };
-    let metrics = [sum("otlp.kept", 2, now_ns), sum("otlp.delta", 1, now_ns), sum("otlp.early", 2, 2 * now_ns)];
+    let sum = |name, temporality, time_ns| json!({"name": name, "sum": {"aggregationTemporality": temporality, "dataPoints": [{"timeUnixNano": time_ns, "asInt": 5}]}});
+    let metrics =
+        [sum("otlp.kept", 2, now_ns), sum("otlp.delta", 1, now_ns), sum("otlp.early", 2, 2 * now_ns)];
     let request = json!({"resourceMetrics": [{"scopeMetrics": [{"metrics": metrics}]}]});
     let (status, reply) = cluster.send("POST /v1/metrics", &request.to_string()).await;
     let names_both = reply.contains("otlp.delta") && reply.contains("otlp_early");
@@ -119,7 +121,9 @@ async fn otlp_reports_what_it_rejects(cluster: &IngestionCluster) {
 }
 
 async fn groups_refuse_conflicts(cluster: &IngestionCluster) {
-    let push = async |group: String, body: String| cluster.send(&format!("POST {GROUPS}/job/backup{group}"), &body).await;
+    let push = async |group: String, body: String| {
+        cluster.send(&format!("POST {GROUPS}/job/backup{group}"), &body).await
+    };
     // Concurrent pushes to one group lose no metric.
     let pushes = (0..8).map(|index| push("/host/a".to_owned(), format!("pushed_{index} 1")));
     assert!(join_all(pushes).await.iter().all(|(status, _)| *status == 200));
@@ -133,7 +137,10 @@ async fn groups_refuse_conflicts(cluster: &IngestionCluster) {
 async fn groups_stay_current_until_deleted(cluster: &IngestionCluster) {
     let is_fresh = format!("timestamp(pushed_0) * 1000 > bool {}", cluster.now_ms().await + 1_000);
     cluster.await_value(&is_fresh, Some(1.0)).await;
-    until("the group is deleted", async || cluster.send(&format!("DELETE {GROUPS}/job/backup/host/a"), "").await.0 == 202).await;
+    until("the group is deleted", async || {
+        cluster.send(&format!("DELETE {GROUPS}/job/backup/host/a"), "").await.0 == 202
+    })
+    .await;
     cluster.await_value(r#"count({job="backup", host="a"})"#, None).await;
 }
 
@@ -337,7 +344,10 @@ async fn answer_scrape(stream: TcpStream) -> io::Result<()> {
         "/trickles" | "/huge" => format!("{OK}\r\nseen 1\n"),
         "/partial" => format!("{OK}content-length: 100\r\n\r\nseen 1\n"),
         "/garbage" => format!("{OK}\r\nseen 1\n\u{1b}[2J<html>\n"),
-        "/redirects" => "HTTP/1.1 302 Found\r\nlocation: http://127.0.0.1:1/metrics\r\ncontent-length: 0\r\n\r\n".to_owned(),
+        "/redirects" => {
+            "HTTP/1.1 302 Found\r\nlocation: http://127.0.0.1:1/metrics\r\ncontent-length: 0\r\n\r\n"
+                .to_owned()
+        }
         _ => format!("{OK}\r\nseen{{job=\"own\",token=\"{token}\"}} 1\n"),
     };
     stream.write_all(response.as_bytes()).await?;
