@@ -40,7 +40,9 @@ def add_series(cluster: Cluster, groups: list[Any]) -> int:
     names, now_ms = words - {rule["name"] for rule in rules}, time.time_ns() // 1_000_000
     for age in range(8, -1, -1):
         time_ms = now_ms - 15_000 * age
-        lines = (f'{name}{{instance="{host}"}} {host * (99 - age)} {time_ms}\n' for name in names for host in range(HOSTS))
+        lines = (
+            f'{name}{{instance="{host}"}} {host * (99 - age)} {time_ms}\n' for name in names for host in range(HOSTS)
+        )
         fetch("POST", cluster.url("/v1/metrics/import"), "".join(lines).encode())
     return len(names) * HOSTS
 
@@ -76,9 +78,13 @@ def main() -> None:
         assert all(re.search("duplicate|multiple matches|same label", str(why)) for _, why in errors), errors
         assert alerts and "error expanding template" not in json.dumps(alerts)
         seconds = [group["evaluationTime"] for group in groups]
-        print(f"public-rules: {files} files, {len(groups)} groups, {len(rules)} rules, {series} series, {len(alerts)} alerts")
+        print(
+            f"public-rules: {files} files, {len(groups)} groups, {len(rules)} rules, {series} series, {len(alerts)} alerts"
+        )
         print(f"public-rules: {len(errors)} rules find the series ambiguous")
-        print(f"public-rules: a round of all took {sum(seconds):.1f} s, at most {max(seconds):.1f} s a group, {load:.0%} of a core")
+        print(
+            f"public-rules: a round of all took {sum(seconds):.1f} s, at most {max(seconds):.1f} s a group, {load:.0%} of a core"
+        )
 
 
 if __name__ == "__main__":

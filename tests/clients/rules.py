@@ -129,7 +129,10 @@ class RuleTest:
             "basic_auth": {"username": "ann", "password": PASSWORD},
             "static_configs": [{"targets": self.alertmanagers}],
         }
-        alerting = {"alertmanagers": [alertmanagers], "alert_relabel_configs": [{"action": "labeldrop", "regex": "replica"}]}
+        alerting = {
+            "alertmanagers": [alertmanagers],
+            "alert_relabel_configs": [{"action": "labeldrop", "regex": "replica"}],
+        }
         job = {"job_name": f"{PREFIX}job", "static_configs": [{"targets": [self.prometheus]}]}
         config = {"global": settings, "rule_files": ["*.rules"], "alerting": alerting, "scrape_configs": [job]}
         self.write("prometheus.yml", {**config, "runtime": {"gogc": 50}})
@@ -158,7 +161,9 @@ class RuleTest:
         assert first["generatorURL"].startswith("http://console.test/graphs?q=round"), first
         assert first["annotations"] == {"summary": "0"}, first
         wait_for("the alert is renewed", lambda: self.received("Busy")["a"]["endsAt"] > first["endsAt"])
-        wait_for("the error is shown", lambda: self.alertmanagers[1] in str(self.get("/alerts").get("alertmanager_problems")))
+        wait_for(
+            "the error is shown", lambda: self.alertmanagers[1] in str(self.get("/alerts").get("alertmanager_problems"))
+        )
         self.start_alertmanager(1)
         self.until_received("Busy", "a")
         wait_for("the error has gone", lambda: "alertmanager_problems" not in self.get("/alerts"))
@@ -167,8 +172,8 @@ class RuleTest:
     def check_against_prometheus(self) -> None:
         def evaluated_group(api: str) -> Any:
             groups = json.loads(fetch("GET", f"{api}/api/v1/rules"))["data"]["groups"]
-            is_done = (all(rule["health"] == "ok" for rule in group["rules"]) for group in groups)
-            return next((group for group, done in zip(groups, is_done) if done and group["name"] == "templates"), None)
+            done = (group for group in groups if all(rule["health"] == "ok" for rule in group["rules"]))
+            return next((group for group in done if group["name"] == "templates"), None)
 
         self.sandbox.wait_until("Prometheus is ready", lambda: is_ok(f"http://{self.prometheus}/-/ready"))
         apis = (self.api, f"http://{self.prometheus}")
@@ -196,7 +201,9 @@ class RuleTest:
         self.until_received("Busy", "a")
         self.command("silence", "delete", "disks")
         self.until_received("Busy", "a", "b")
-        wait_for("the series are stale", lambda: self.hosts_of(f'{PREFIX}busy or ALERTS{{alertname="Busy"}}') == {"a", "b"})
+        wait_for(
+            "the series are stale", lambda: self.hosts_of(f'{PREFIX}busy or ALERTS{{alertname="Busy"}}') == {"a", "b"}
+        )
 
     def check_later_imports(self) -> None:
         started = self.received("Busy")["a"]["startsAt"]
@@ -230,7 +237,10 @@ class RuleTest:
         fetch("POST", f"http://{self.node}/v1/logs/loki/api/v1/push", body, headers)
         for name in ("Panics", "panics"):
             self.until_received(name, "a")
-        wait_for("the samples are stored", lambda: self.hosts_of(f'{PREFIX}panics and on (host) ALERTS{{alertname="panics"}}'))
+        wait_for(
+            "the samples are stored",
+            lambda: self.hosts_of(f'{PREFIX}panics and on (host) ALERTS{{alertname="panics"}}'),
+        )
         self.command("alert", "delete", "panics")
         for name in ("loki.yml", "hosts.rules"):
             self.command("rule-file", "delete", name)
@@ -241,7 +251,10 @@ class RuleTest:
         self.write("prometheus.yml", {"global": {}})
         assert f"target {PREFIX}job: deleted" in self.import_config("--external-url=")
         assert (self.get("/alerting"), self.get("/imports")) == ({"alertmanagers": []}, {"imports": {}})
-        wait_for("the series are stale", lambda: not self.hosts_of(f'{{__name__=~"ALERTS.*|{PREFIX}(busy|panics)", host!=""}}'))
+        wait_for(
+            "the series are stale",
+            lambda: not self.hosts_of(f'{{__name__=~"ALERTS.*|{PREFIX}(busy|panics)", host!=""}}'),
+        )
 
 
 def main() -> None:

@@ -18,7 +18,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 26] = [
+pub const TARGETS: [Target; 27] = [
     Target { name: "backup", check: backup::read_entries, samples: backup::sample_entries },
     Target { name: "batch", check: batch::check, samples: batch::samples },
     Target {
@@ -84,6 +84,11 @@ pub const TARGETS: [Target; 26] = [
         name: "syslog",
         check: service_syslog::fuzzing::check,
         samples: || ["5 <13>a", "<13>a\0", "<13>Dec 26 19:30:00 a\n", "1 syslog 1 a\n"].map(Vec::from).into(),
+    },
+    Target {
+        name: "templates",
+        check: service_templates::fuzzing::check,
+        samples: service_templates::fuzzing::samples,
     },
     Target { name: "text", check: common::text::fuzzing::check, samples: common::text::fuzzing::samples },
     Target {
