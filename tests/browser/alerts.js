@@ -127,7 +127,7 @@ test("alert rules are managed in the console, and Overview says what is wrong", 
 
     await page.goto(url(2));
     await page.getByRole("link", { name: "Alert busy is firing" }).waitFor();
-    assert.equal(await page.getByRole("link", { name: "Alert Imported" }).count(), 0);
+    await eventually(async () => assert.equal(await page.getByRole("link", { name: "Alert Imported" }).count(), 0));
     await page.goto(`${url(1)}/alerts`);
     await page.getByRole("cell", { name: HOSTILE, exact: true }).waitFor();
     await audit(page, "alerts-silences");
