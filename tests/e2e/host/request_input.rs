@@ -6,7 +6,7 @@ use crate::support::permission_table::{Endpoint, cases, example_path};
 use std::collections::BTreeSet;
 
 /// Routes whose body is not JSON: a value, a message, a file, a form or a format of their own.
-const OTHER_BODIES: [&str; 42] = [
+const OTHER_BODIES: [&str; 44] = [
     "PUT /v1/kv/{key}",
     "POST /v1/kv/{key}",
     "POST /v1/sequences/{key}",
@@ -29,6 +29,8 @@ const OTHER_BODIES: [&str; 42] = [
     "POST /v1/logs/loki/api/v1/series",
     "POST /v1/members/gossip/{name}",
     "POST /v1/metrics",
+    "POST /v1/metrics/api/v1/admin/tsdb/delete_series",
+    "PUT /v1/metrics/api/v1/admin/tsdb/delete_series",
     "POST /v1/metrics/api/v1/labels",
     "POST /v1/metrics/api/v1/query",
     "POST /v1/metrics/api/v1/query_exemplars",
