@@ -14,6 +14,7 @@ mod grouping_key;
 mod listing;
 mod protobuf;
 mod publisher;
+mod samples;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -30,8 +31,8 @@ use crate::push_request::{decode_request, header_text, retry_later};
 use crate::pushed_samples::DECODED_BYTES_MAX;
 use axum::Extension;
 use axum::extract::{Path, State};
-use axum::http::HeaderMap;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
+use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
 use change::PushMode;
 use service_host::{BodyContentDoc, BodyFormats, Caller, Host, Problem, Right, Routes};
@@ -55,14 +56,13 @@ pub(crate) fn add_routes(mut routes: Routes) -> Routes {
             "Replace those of a group's metrics that the body names",
         ),
     ] {
-        let handler = move |State(host): State<Host>,
-                            Extension(caller): Extension<Caller>,
-                            Extension(peer): Extension<Option<IpAddr>>,
-                            Path(group): Path<String>,
-                            headers: HeaderMap,
-                            body: Bytes| {
-            push(host, sender_name(&caller, peer), (mode, group), headers, body)
-        };
+        let handler =
+            move |State(host): State<Host>,
+                  Extension(caller): Extension<Caller>,
+                  Extension(peer): Extension<Option<IpAddr>>,
+                  Path(group): Path<String>,
+                  headers: HeaderMap,
+                  body: Bytes| { push(host, (caller, peer), (mode, group), headers, body) };
         routes = routes
             .route(&format!("{method} /pushgateway/metrics/{{*group}}"), Right::Write, handler, id, summary)
             .body_bytes_max(DECODED_BYTES_MAX)
@@ -99,11 +99,12 @@ pub(crate) fn add_routes(mut routes: Routes) -> Routes {
 
 async fn push(
     host: Host,
-    sender: String,
+    (caller, peer): (Caller, Option<IpAddr>),
     (mode, path): (PushMode, String),
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<(), Problem> {
+    let sender = sender_name(&caller, peer);
     let key = grouping_key::GroupingKey::parse(&path).map_err(Problem::bad_request)?;
     require_level_4(&host, "the Pushgateway's API")?;
     let (encoding, overriding) = (header_text(&headers, CONTENT_ENCODING), key.clone());
@@ -123,6 +124,10 @@ async fn push(
         families.finish()
     };
     let (_, push) = decode_request(&host, &sender, decode).await?;
+    if caller.is_add_only() && mode.empties_group(&push.families) {
+        let why = "a PUT without metrics deletes those of the group, which an add-only token may not do";
+        return Err(Problem::new(StatusCode::FORBIDDEN, why));
+    }
     let store = SeriesStore::of(&host);
     store.senders().count_dropped(&sender, "exemplar", push.exemplars);
     store.senders().count_dropped(&sender, "native_histogram", push.native_histograms);

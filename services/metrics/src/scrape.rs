@@ -24,6 +24,7 @@ mod runner;
 mod schedule;
 mod status;
 mod target;
+mod totals;
 
 pub(crate) use assignment::run_scraper;
 pub(crate) use fetch::FetchedPage;

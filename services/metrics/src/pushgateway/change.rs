@@ -4,24 +4,25 @@
 //! five minutes.
 
 use super::families::DecodedPush;
-use super::group::{GROUP_BYTES_MAX, MetricFamily, MetricGroup, SAMPLES_MAX, check_distinct, too_large};
+use super::group::{
+    GROUP_BYTES_MAX, MetricFamily, MetricGroup, SAMPLES_MAX, check_distinct, is_time_metric, too_large,
+};
 use super::grouping_key::{GROUPS, GroupingKey};
-use super::publisher::sender_of_job;
+use super::samples::{GroupChange, SERIES_COPIES, read_group};
 use crate::SPACE;
 use crate::listing::RecordListing;
 use axum::http::StatusCode;
-use client::{AuditPrincipal, Range, Value, WritePrecondition};
+use client::{AuditPrincipal, Range};
 use proto::{Code, Error};
 use service_host::{Host, MemoryClass, Problem, Reservation};
 use service_recipes::{from_json, missing_space_as_empty, to_json};
 use service_segments::run_blocking;
-use service_series::intake::SampleQueue;
-use service_series::{Labels, MemoryMeter, Sample, SampleBatch};
+use service_series::{Labels, MemoryMeter};
 use std::collections::{BTreeMap, HashSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 /// The limit of all groups together, of which each counts as at least a kibibyte.
 const ALL_GROUPS_BYTES_MAX: usize = 32 << 20;
@@ -30,13 +31,7 @@ const GROUP_BYTES_MIN: usize = 1 << 10;
 /// How long a node relies on its last sum of all groups.
 const USAGE_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// How long a request waits for its samples. Its group is durable by then, and the queue keeps trying.
-const SAMPLES_TIMEOUT: Duration = Duration::from_secs(3);
-
 const SCAN_PAGE_BYTES: u32 = 64 << 10;
-
-/// A change holds the series of a group in a list, in a set and in a batch.
-const SERIES_COPIES: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum PushMode {
@@ -46,26 +41,24 @@ pub(super) enum PushMode {
     ReplaceFamilies,
 }
 
+impl PushMode {
+    /// Whether a push of `families` leaves its group without metrics, whatever it had.
+    pub(super) fn empties_group(self, families: &BTreeMap<String, MetricFamily>) -> bool {
+        self == Self::ReplaceGroup && families.keys().all(|name| is_time_metric(name))
+    }
+}
+
 /// What the changes at one node share.
 #[derive(Default)]
 struct NodeState {
-    queue: OnceLock<SampleQueue>,
     /// When this node last summed all groups, and that sum with its own changes since. A counter in the cluster would be exact, but
     /// every push would contend for it.
     usage: Mutex<Option<(Instant, usize)>>,
 }
 
-/// A group as it was read.
-struct StoredGroup {
-    group: Option<MetricGroup>,
-    record_bytes: usize,
-    unchanged: WritePrecondition,
-}
-
 /// What a push writes.
 pub(super) struct GroupUpdate {
     pub(super) record: String,
-    pub(super) series: Vec<(Labels, f64)>,
     pub(super) added: HashSet<Labels>,
     pub(super) ended: Vec<Labels>,
 }
@@ -101,16 +94,26 @@ pub(super) async fn delete_group(host: Host, key: GroupingKey) -> Result<(), Pro
             if stored.record_bytes == 0 {
                 return Ok(());
             }
-            let _memory = reserve(&host, stored.group.as_ref().map_or(0, MetricGroup::series_bytes)).await?;
+            let memory = reserve(&host, stored.group.as_ref().map_or(0, MetricGroup::series_bytes)).await?;
             let series =
                 run_blocking(move || stored.group.as_ref().map(MetricGroup::series).unwrap_or_default())
                     .await?;
+            let ended = Vec::from_iter(series.into_iter().map(|(labels, _)| labels));
+            let change = GroupChange { host: host.clone(), key: key.clone(), ended, memory };
             let deletion = host.client().space(SPACE).transaction().when(&record_key, stored.unchanged);
-            if deletion.delete(&record_key).commit().await?.held {
-                update_usage(&host, stored.record_bytes, 0).await?;
-                let ended = Vec::from_iter(series.into_iter().map(|(labels, _)| labels));
-                store_samples(&host, &sender_of_job(key.job()), SampleBatch::new(), &ended).await;
-                return Ok(());
+            match deletion.delete(&record_key).commit().await {
+                Ok(outcome) if !outcome.held => {}
+                Ok(_) => {
+                    let (samples, usage) =
+                        tokio::join!(change.store_samples(), update_usage(&host, stored.record_bytes, 0));
+                    usage?;
+                    return samples?.map_or(Ok(()), |why| {
+                        Err(Problem::bad_request(format!(
+                            "the group is deleted, but not all of its series have ended: {why}"
+                        )))
+                    });
+                }
+                Err(error) => return Err(change.follow_failed_write(stored.unchanged, error)),
             }
         }
     })
@@ -140,7 +143,7 @@ async fn try_push(
         stored.group.unwrap_or_else(|| MetricGroup { labels: key.labels(), ..MetricGroup::default() }),
     );
     let new = apply_push(&old, mode, families, now_ms)?;
-    let _memory = reserve(host, old.series_bytes() + new.series_bytes()).await?;
+    let memory = reserve(host, old.series_bytes() + new.series_bytes()).await?;
     let plan = async |new: MetricGroup| {
         let old = old.clone();
         run_blocking(move || plan_update(&old, &new)).await
@@ -163,20 +166,19 @@ async fn try_push(
     }
     update_usage(host, stored.record_bytes, update.record.len()).await?;
     let write = host.space().space(SPACE).transaction().when(&record_key, stored.unchanged);
-    if !write.put(&record_key, &update.record).commit().await?.held {
-        return Ok(false);
+    let change = GroupChange { host: host.clone(), key: key.clone(), ended: update.ended, memory };
+    match write.put(&record_key, &update.record).commit().await {
+        Ok(outcome) if !outcome.held => return Ok(false),
+        Ok(_) => {}
+        Err(error) => return Err(change.follow_failed_write(stored.unchanged, error)),
     }
-    let mut batch = SampleBatch::new();
-    update
-        .series
-        .iter()
-        .for_each(|(labels, value)| batch.push(labels, Sample { time_ms: now_ms as i64, value: *value }));
-    match (fault, store_samples(host, &sender_of_job(key.job()), batch, &update.ended).await) {
-        (None, None) => Ok(true),
+    match (fault, change.store_samples().await) {
         (Some(why), _) => Err(Problem::bad_request(format!("refused a push from {sender}: {why}"))),
-        (None, Some(why)) => {
+        (None, Ok(None)) => Ok(true),
+        (None, Ok(Some(why))) => {
             Err(Problem::bad_request(format!("the group is stored, but not all of its samples: {why}")))
         }
+        (None, Err(error)) => Err(error.into()),
     }
 }
 
@@ -194,11 +196,10 @@ pub(super) fn apply_push(
 
 /// An error says why `new` cannot be stored.
 pub(super) fn plan_update(old: &MetricGroup, new: &MetricGroup) -> Result<GroupUpdate, String> {
-    let series = new.series();
-    let mut added = check_distinct(&series)?;
+    let mut added = check_distinct(&new.series())?;
     let ended =
         old.series().into_iter().map(|(labels, _)| labels).filter(|labels| !added.remove(labels)).collect();
-    Ok(GroupUpdate { record: to_json(new), series, added, ended })
+    Ok(GroupUpdate { record: to_json(new), added, ended })
 }
 
 /// Names a series of `added` that another group has. Only a group of the same job with other label names can.
@@ -243,15 +244,6 @@ async fn find_conflict(
     Ok(None)
 }
 
-async fn read_group(host: &Host, record_key: &str) -> Result<StoredGroup, Problem> {
-    let found = missing_space_as_empty(host.client().space(SPACE).get(record_key).await)?;
-    Ok(StoredGroup {
-        group: found.as_ref().and_then(|found| from_json(&found.bytes)),
-        record_bytes: found.as_ref().map_or(0, |found| found.bytes.len()),
-        unchanged: Value::unchanged(found.as_ref()),
-    })
-}
-
 async fn reserve(host: &Host, series_bytes: usize) -> Result<Reservation, Error> {
     Ok(host
         .memory()
@@ -287,20 +279,4 @@ async fn update_usage(host: &Host, old_bytes: usize, new_bytes: usize) -> Result
     }
     *bytes = after;
     Ok(())
-}
-
-/// Stores `batch` and ends the series `ended`. Returns why the store refuses some samples.
-async fn store_samples(
-    host: &Host,
-    sender: &str,
-    mut batch: SampleBatch,
-    ended: &[Labels],
-) -> Option<String> {
-    let state = host.shared::<NodeState>();
-    let queue = state.queue.get_or_init(|| SampleQueue::new(host));
-    // A time after the write, and so after every interval for which the publisher has read the old record.
-    let now_ms = queue.wait_for_time().await;
-    ended.iter().for_each(|labels| batch.push(labels, Sample::stale(now_ms as i64)));
-    let queued = queue.push_within(SAMPLES_TIMEOUT, sender, now_ms, batch).await?;
-    timeout(SAMPLES_TIMEOUT, queued).await.ok()?.ok()??.refusal
 }

@@ -48,8 +48,7 @@ pub(super) struct MetricFamily {
 impl MetricGroup {
     /// Replaces the families of the same names.
     pub(super) fn add_families(&mut self, families: &BTreeMap<String, MetricFamily>, now_ms: u64) {
-        let pushed =
-            families.iter().filter(|(name, _)| TIME_METRICS.iter().all(|(reserved, _)| name != reserved));
+        let pushed = families.iter().filter(|(name, _)| !is_time_metric(name));
         self.families.extend(
             pushed.map(|(name, family)| (name.clone(), MetricFamily { pushed_ms: now_ms, ..family.clone() })),
         );
@@ -104,6 +103,11 @@ impl MetricGroup {
         let text_bytes: usize = self.families.values().map(|family| family.lines.len()).sum();
         text_bytes + (self.samples() + TIME_METRICS.len()) * (label_bytes + SERIES_OVERHEAD_BYTES)
     }
+}
+
+/// Whether a pushed family is ignored, because the group has its own.
+pub(super) fn is_time_metric(name: &str) -> bool {
+    TIME_METRICS.iter().any(|(reserved, _)| name == *reserved)
 }
 
 /// Returns the labels of `series`, or why they cannot all be stored.

@@ -2,7 +2,7 @@
 //!
 //! While two nodes take themselves for the maintainer, they write the same samples at the same times.
 
-use super::group::MetricGroup;
+use super::group::{MetricGroup, TIME_METRICS};
 use super::grouping_key::GROUPS;
 use crate::SPACE;
 use crate::format_level::has_level_4;
@@ -42,7 +42,7 @@ pub(crate) async fn run_publisher(queue: SampleQueue, host: Host) -> Result<(), 
         let time_ms = (now_ms + 1).next_multiple_of(interval_ms);
         sleep(Duration::from_millis(time_ms - now_ms + DELAY_MS_MAX.min(interval_ms / 4))).await;
         if let Err(error) = publish_groups(&host, &queue, time_ms).await {
-            tracing::debug!(node = %host.node(), %error, "pushed groups miss an interval");
+            tracing::warn!(node = %host.node(), %error, "pushed groups miss an interval");
         }
     }
 }
@@ -52,10 +52,21 @@ async fn publish_groups(host: &Host, queue: &SampleQueue, time_ms: u64) -> Resul
     let mut scan = host.client().space(SPACE).scan(Range { page_bytes: PAGE_BYTES, ..Range::prefix(GROUPS) });
     while let Some(page) = missing_space_as_empty(scan.next_page().await).map_err(IntoError::into_error)? {
         let groups = run_blocking(move || groups_to_publish(&page.records, time_ms)).await?;
-        let _memory =
-            account.reserve(2 * groups.iter().map(MetricGroup::series_bytes).sum::<usize>()).await?;
-        for (sender, batch) in run_blocking(move || batches_of(&groups, time_ms)).await? {
-            queue.push(&sender, time_ms, batch).await;
+        for of_job in groups.chunk_by(|a, b| a.job() == b.job()) {
+            let sender = sender_of_job(of_job[0].job());
+            match account.reserve(2 * of_job.iter().map(MetricGroup::series_bytes).sum::<usize>()).await {
+                Ok(_memory) => {
+                    let of_job = of_job.to_vec();
+                    let batch = run_blocking(move || batch_of(&of_job, time_ms)).await?;
+                    queue.push(&sender, time_ms, batch).await;
+                }
+                Err(error) => {
+                    let samples: usize =
+                        of_job.iter().map(|group| group.samples() + TIME_METRICS.len()).sum();
+                    queue.senders().count_dropped(&sender, "no_memory", samples as u64);
+                    tracing::warn!(node = %host.node(), sender, %error, "a job's pushed groups miss an interval");
+                }
+            }
         }
     }
     Ok(())
@@ -67,14 +78,10 @@ pub(super) fn groups_to_publish(records: &[Record], time_ms: u64) -> Vec<MetricG
     groups.filter(|group| !(time_ms..time_ms + INTERVAL_MS_MAX).contains(&group.changed_ms())).collect()
 }
 
-/// One batch for each job, with its sender.
-fn batches_of(groups: &[MetricGroup], time_ms: u64) -> Vec<(String, SampleBatch)> {
-    let of_job = |groups: &[MetricGroup]| {
-        let mut batch = SampleBatch::new();
-        for (labels, value) in groups.iter().flat_map(MetricGroup::series) {
-            batch.push(&labels, Sample { time_ms: time_ms as i64, value });
-        }
-        (sender_of_job(groups[0].job()), batch)
-    };
-    groups.chunk_by(|a, b| a.job() == b.job()).map(of_job).collect()
+fn batch_of(groups: &[MetricGroup], time_ms: u64) -> SampleBatch {
+    let mut batch = SampleBatch::new();
+    for (labels, value) in groups.iter().flat_map(MetricGroup::series) {
+        batch.push(&labels, Sample { time_ms: time_ms as i64, value });
+    }
+    batch
 }

@@ -5,6 +5,7 @@ use super::families::DecodedPush;
 use super::group::MetricGroup;
 use super::listing::{describe_group, write_page};
 use super::publisher::groups_to_publish;
+use super::samples::batch_after_change;
 use super::{GroupingKey, PushedFamilies, decode_delimited, decode_text};
 use crate::fuzzing::GO_PUSH;
 use crate::pushed_samples::{DecodeError, test_meter};
@@ -60,10 +61,9 @@ fn pushes_replace_metrics_or_the_group() {
     let old =
         group("# TYPE a histogram\na_bucket{le=\"1\"} 1\na_sum 2\na_count 3\nb{c=\"1\"} 4\nb{c=\"2\"} 5\n");
     let ended = |mode| {
-        let update =
-            plan_update(&old, &push(&old, mode, "b{c=\"1\",job=\"x\",gone=\"y\"} 6\npush_time_seconds 7"))
-                .unwrap();
-        assert!(update.added.is_empty() && update.series[0].1 == 1.5);
+        let new = push(&old, mode, "b{c=\"1\",job=\"x\",gone=\"y\"} 6\npush_time_seconds 7");
+        let update = plan_update(&old, &new).unwrap();
+        assert!(update.added.is_empty() && new.series()[0].1 == 1.5);
         Vec::from_iter(update.ended.iter().map(|labels| labels.to_string().replace(r#"job="j""#, "")))
     };
     assert_eq!(ended(PushMode::ReplaceFamilies), [r#"b{c="2", }"#]);
@@ -112,4 +112,28 @@ fn records_are_published() {
     let records =
         [Record { key: "k".into(), value: stored.into(), version: Version(1), revision: Revision(1) }];
     assert_eq!([1_000, 2_000].map(|time_ms| groups_to_publish(&records, time_ms).len()), [0, 1]);
+}
+
+/// What an add-only token may not send: a PUT with no metric that the group would keep.
+#[test]
+fn empty_puts_are_recognised() {
+    let empties = |mode: PushMode, page: &str| {
+        mode.empties_group(&decode(page.as_bytes(), decode_text).unwrap().families)
+    };
+    for page in ["", "# TYPE a gauge\n", "push_time_seconds 1\n"] {
+        assert!(empties(PushMode::ReplaceGroup, page) && !empties(PushMode::ReplaceFamilies, page), "{page}");
+    }
+    assert!(!empties(PushMode::ReplaceGroup, "a 1\n"));
+}
+
+/// A deletion that has stalled ends only the series that no later push has brought back.
+#[test]
+fn late_markers_spare_a_recreated_group() {
+    let ended = Vec::from_iter(group("a 1\nb 2\n").series().into_iter().map(|(labels, _)| labels));
+    let values = |current: Option<&MetricGroup>| {
+        let batch = batch_after_change(current, &ended, 2_000);
+        Vec::from_iter(batch.iter().map(|(_, sample)| (!sample.value.is_nan()).then_some(sample.value)))
+    };
+    assert_eq!(values(None), [None; 4]);
+    assert_eq!(values(Some(&group("a 3\n"))), [Some(1.5), Some(0.0), Some(3.0), None]);
 }

@@ -14,6 +14,7 @@ use client::{Client, Error, NodeId, Record, Value};
 use service_host::{Failure, Host};
 use service_recipes::{Mirror, stable_hash};
 use service_registry::RegistryCache;
+use service_segments::run_blocking;
 use service_series::intake::SampleQueue;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +39,7 @@ const PARSERS_MAX: usize = 4;
 /// This node's view of what is scraped, and by whom.
 struct ScrapeAssignment {
     host: Host,
-    targets: Mirror<ScrapeJob>,
+    targets: Mirror<Arc<ScrapeJob>>,
     scrapers: Mirror<NodeId>,
     registry: RegistryCache,
     is_registered: Arc<AtomicBool>,
@@ -50,7 +51,7 @@ pub(crate) async fn run_scraper(queue: SampleQueue, host: Host) -> Result<(), Fa
     let (space, registry) = (host.client().space(SPACE), host.client().space(service_registry::SPACE));
     let assignment = ScrapeAssignment {
         host,
-        targets: Mirror::new(ScrapeJob::from_record),
+        targets: Mirror::new(|record| ScrapeJob::from_record(record).map(Arc::new)),
         scrapers: Mirror::new(decode_scraper),
         registry: RegistryCache::default(),
         is_registered: Arc::default(),
@@ -128,7 +129,7 @@ impl ScrapeAssignment {
         let (mut targets, mut scrapers) = (self.targets.changes(), self.scrapers.changes());
         let mut registry = self.registry.changes();
         // The HTTP client loads the machine's certificates, which a node without targets need not do.
-        while self.endpoints().is_empty() {
+        while self.endpoints().await?.is_empty() {
             tokio::select! {
                 changed = targets.changed() => changed?,
                 changed = registry.changed() => changed?,
@@ -148,7 +149,8 @@ impl ScrapeAssignment {
             for changes in [&mut targets, &mut scrapers, &mut registry] {
                 changes.mark_unchanged();
             }
-            for endpoint in self.update_running(&mut running) {
+            let endpoints = self.endpoints().await?;
+            for endpoint in self.update_running(endpoints, &mut running) {
                 let (runner, id) = (EndpointRunner::new(context.clone(), &endpoint), endpoint.id());
                 let (updates, receiver) = watch::channel(Some(endpoint));
                 running.insert(id, updates);
@@ -167,9 +169,10 @@ impl ScrapeAssignment {
     /// Tells the `running` endpoints what has changed, and returns those that this node must start.
     fn update_running(
         &self,
+        mut endpoints: BTreeMap<EndpointId, Arc<ScrapeEndpoint>>,
         running: &mut BTreeMap<EndpointId, watch::Sender<Option<Arc<ScrapeEndpoint>>>>,
     ) -> Vec<Arc<ScrapeEndpoint>> {
-        let (mut endpoints, mut scrapers) = (self.endpoints(), Vec::new());
+        let mut scrapers = Vec::new();
         self.scrapers.each(SCRAPERS, |_, entry| scrapers.push(entry.value));
         let is_own = |endpoint: &Arc<ScrapeEndpoint>| owner_of(endpoint, &scrapers) == Some(self.host.node());
         running.retain(|id, updates| {
@@ -185,16 +188,25 @@ impl ScrapeAssignment {
     }
 
     /// The endpoints of all targets.
-    fn endpoints(&self) -> BTreeMap<EndpointId, Arc<ScrapeEndpoint>> {
-        let (mut endpoints, interval_ms) = (BTreeMap::new(), scrape_interval_ms(&self.host));
+    async fn endpoints(&self) -> Result<BTreeMap<EndpointId, Arc<ScrapeEndpoint>>, proto::Error> {
+        let (mut jobs, interval_ms) = (Vec::new(), scrape_interval_ms(&self.host));
         self.targets.each(TARGETS, |_, entry| {
             let service = entry.value.definition.service.as_ref();
-            let instances = service.and_then(|service| self.registry.programs(service).ok());
-            let instances = instances.iter().flatten().map(|found| &found.instance.registration);
-            let found = entry.value.endpoints(instances, interval_ms);
-            endpoints.extend(found.active.values().map(|endpoint| (endpoint.id(), endpoint.clone())));
+            jobs.push((
+                entry.value.clone(),
+                service.and_then(|service| self.registry.programs(service).ok()),
+            ));
         });
-        endpoints
+        run_blocking(move || {
+            let mut endpoints = BTreeMap::new();
+            for (job, instances) in &jobs {
+                let instances = instances.iter().flatten().map(|found| &found.instance.registration);
+                let found = job.endpoints(instances, interval_ms);
+                endpoints.extend(found.active.values().map(|endpoint| (endpoint.id(), endpoint.clone())));
+            }
+            endpoints
+        })
+        .await
     }
 }
 

@@ -46,8 +46,8 @@ impl PageRules {
         mut labels: LabelList<'a>,
         endpoint: &[(&'a str, &'a str)],
     ) -> Result<Option<Labels>, String> {
-        labels.0.retain(|(_, value)| !value.is_empty());
         self.add_endpoint_labels(&mut labels, endpoint);
+        labels.0.retain(|(_, value)| !value.is_empty());
         if !self.relabelling.apply(&mut labels)? || labels.0.is_empty() {
             return Ok(None);
         }
@@ -75,7 +75,8 @@ impl PageRules {
         }
     }
 
-    /// Unless the page's labels are honoured, those in the way get the prefix `exported_` until their names are free.
+    /// Unless the page's labels are honoured, those in the way get the prefix `exported_` until their names are free. An honoured
+    /// label wins even if it is empty, as the `instance=""` of a Pushgateway.
     fn add_endpoint_labels<'a>(&self, labels: &mut LabelList<'a>, endpoint: &[(&'a str, &'a str)]) {
         let (exposed, mut displaced) = (labels.0.len(), Vec::new());
         labels.0.reserve(endpoint.len());
@@ -102,5 +103,24 @@ fn check_limit(field: &str, limit: Option<usize>, measure: impl FnOnce() -> usiz
             Err(format!("the page exceeds {field}: {found} is more than {limit}"))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exposition::{ExpositionFormat, parse_page};
+
+    /// An empty label keeps the endpoint's away if it is honoured, and is in nobody's way otherwise.
+    #[test]
+    fn empty_labels_are_honoured() {
+        let series = |honors_labels| {
+            let line =
+                parse_page(b"a{instance=\"\",b=\"\"} 1\n", ExpositionFormat::Prometheus).flatten().next();
+            let rules = PageRules { honors_labels, ..PageRules::default() };
+            let series = rules.series_of(LabelList(line.unwrap().labels), &[("instance", "i"), ("job", "j")]);
+            series.unwrap().unwrap().to_string()
+        };
+        assert_eq!([true, false].map(series), [r#"a{job="j"}"#, r#"a{instance="i", job="j"}"#]);
     }
 }

@@ -5,6 +5,7 @@ use super::job::{JobEndpoints, ScrapeJob};
 use super::prometheus;
 use super::status::{EndpointHealth, EndpointList, EndpointStatus, LocalStatuses};
 use super::target::{ScrapeTarget, TARGET_BYTES_MAX, TARGET_NAME_BYTES_MAX, TARGETS, is_target_name_letter};
+use super::totals::TargetTotals;
 use crate::SPACE;
 use crate::format_level::require_level_4;
 use crate::listing::RecordListing;
@@ -16,7 +17,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use service_host::html::Tone;
 use service_host::{Failure, HealthProblem, Host, JsonBody, Problem, Right, Routes};
-use service_recipes::{missing_space_as_empty, to_json};
+use service_recipes::{from_json, missing_space_as_empty, to_json};
 use service_segments::run_blocking;
 use std::sync::Arc;
 
@@ -125,14 +126,27 @@ async fn put_target(
     let checked = run_blocking(move || ScrapeJob::compile(name, definition)?.check_listed(interval_ms));
     checked.await?.map_err(Problem::bad_request)?;
     service_series::SeriesStore::of(&host).check_supported()?;
-    if !target.fits_level_3() {
+    // The totals never refuse a target that needs no level 4, because released builds accept it.
+    let is_limited = !target.fits_level_3();
+    if is_limited {
         require_level_4(&host, "a target with these options")?;
     }
-    let mut others = 0;
-    RecordListing::start(&host)
-        .await?
-        .visit(TARGETS, |record| others += usize::from(record.key != key))
-        .await?;
+    let (mut others, mut before, mut after) = (0, TargetTotals::default(), TargetTotals::default());
+    let count = |record: &client::Record| {
+        let is_other = record.key != key;
+        others += usize::from(is_other);
+        if is_limited && let Some(stored) = from_json::<ScrapeTarget>(&record.value) {
+            before.add(&stored);
+            if is_other {
+                after.add(&stored);
+            }
+        }
+    };
+    RecordListing::start(&host).await?.visit(TARGETS, count).await?;
+    if is_limited {
+        after.add(&target);
+        before.check_growth(after).map_err(Problem::bad_request)?;
+    }
     if others >= TARGETS_MAX {
         return Err(Problem::bad_request(format!("a cluster has at most {TARGETS_MAX} targets")));
     }

@@ -63,7 +63,6 @@ struct ResourceLabels<'a> {
     /// `job` and `instance`, unless they are empty.
     identity: Vec<Attribute<'a>>,
     others: Vec<Attribute<'a>>,
-    identity_hash: u64,
 }
 
 /// What the points of a metric share.
@@ -72,7 +71,8 @@ struct MetricSeries<'a> {
     /// The name, and the names of its sum, its count and its buckets.
     names: [String; 4],
     identity: &'a [Attribute<'a>],
-    hash: u64,
+    /// The label that tells a point's samples apart.
+    bound_label: Option<&'static str>,
 }
 
 /// A point that can be stored.
@@ -103,7 +103,7 @@ pub fn read_metrics<E>(
 
 impl<E> MetricsTranslator<'_, E> {
     fn add_resource(&mut self, resource_metrics: &Message<'_, 3>) -> Result<(), OtlpError<E>> {
-        let resource = self.read_resource(&resource_metrics.message(1)?);
+        let resource = Self::read_resource(&resource_metrics.message(1)?);
         for scope_metrics in resource_metrics.messages::<3>(2) {
             for metric in scope_metrics?.messages(2) {
                 self.add_metric(&metric?, resource.as_ref().map_err(|error| *error))?;
@@ -112,7 +112,7 @@ impl<E> MetricsTranslator<'_, E> {
         resource.map_or(Ok(()), |resource| self.add_target_info(resource))
     }
 
-    fn read_resource<'a>(&self, resource: &Message<'a, 2>) -> Result<ResourceLabels<'a>, ItemError> {
+    fn read_resource<'a>(resource: &Message<'a, 2>) -> Result<ResourceLabels<'a>, ItemError> {
         let mut others = AttributeList::read(resource.messages(1))?.attributes;
         let [namespace, name, instance] = ["service.namespace", "service.name", "service.instance.id"]
             .map(|wanted| others.extract_if(.., |(name, _)| name == wanted).last().map(|(_, value)| value));
@@ -124,7 +124,7 @@ impl<E> MetricsTranslator<'_, E> {
         let identity = Vec::from_iter(
             identity.filter_map(|(name, value)| Some((name.into(), value.filter(|it| !it.is_empty())?))),
         );
-        Ok(ResourceLabels { identity_hash: self.hasher.hash_one(&identity), identity, others })
+        Ok(ResourceLabels { identity, others })
     }
 
     fn add_metric(
@@ -140,7 +140,7 @@ impl<E> MetricsTranslator<'_, E> {
             return Ok(self.report.rejections.add_error(unknown, 0, owner)?);
         };
         let data = metric.message::<4>(number)?;
-        let series = resource.and_then(|resource| self.read_series(metric, (number, &data), resource));
+        let series = resource.and_then(|resource| Self::read_series(metric, (number, &data), resource));
         for point in data.messages(1) {
             let point = point?;
             match series
@@ -157,7 +157,6 @@ impl<E> MetricsTranslator<'_, E> {
 
     /// `data` is the field `number` of `metric`.
     fn read_series<'a>(
-        &self,
         metric: &Message<'_, 12>,
         (number, data): (usize, &Message<'_, 4>),
         resource: &'a ResourceLabels<'_>,
@@ -179,27 +178,33 @@ impl<E> MetricsTranslator<'_, E> {
             return Err(ItemError::Rejected("malformed", "its name has no ASCII letter or digit"));
         }
         let name = metric_name(&name, &unit, suffix);
-        let hash = self.hasher.hash_one((resource.identity_hash, &name));
+        let bound_label = match point_type {
+            PointType::Number => None,
+            PointType::Histogram | PointType::ExponentialHistogram => Some("le"),
+            PointType::Summary => Some("quantile"),
+        };
         let names = ["", "_sum", "_count", "_bucket"].map(|suffix| format!("{name}{suffix}"));
-        Ok(MetricSeries { point_type, names, identity: &resource.identity, hash })
+        Ok(MetricSeries { point_type, names, identity: &resource.identity, bound_label })
     }
 
     fn accept<'a>(
         &mut self,
-        series: &MetricSeries<'_>,
+        series: &MetricSeries<'a>,
         point: &PointMessage<'a>,
     ) -> Result<AcceptedPoint<'a>, ItemError> {
         let time_ms = (point.fixed64(3)? / 1_000_000).cast_signed();
         if time_ms == 0 {
             return Err(ItemError::Rejected("malformed", "a point has no time"));
         }
-        let labels =
-            to_labels(AttributeList::read(point.messages(series.point_type.fields().attributes))?.attributes);
-        check_size(&series.names[0], labels.iter().chain(series.identity))?;
+        let attributes =
+            AttributeList::read(point.messages(series.point_type.fields().attributes))?.attributes;
+        let labels = with_identity(to_labels(attributes), series.identity, series.bound_label);
+        check_size(&series.names[0], &labels)?;
         let (samples, is_stale) =
             (series.point_type.read_samples(point)?, series.point_type.is_stale(point)?);
         let values = samples.iter().fold(0, |hash, (_, value)| self.hasher.hash_one((hash, value.to_bits())));
-        if *self.seen.entry(self.hasher.hash_one((series.hash, &labels, time_ms))).or_insert(values) != values
+        if *self.seen.entry(self.hasher.hash_one((&series.names[0], &labels, time_ms))).or_insert(values)
+            != values
         {
             return Err(DUPLICATE);
         }
@@ -220,7 +225,7 @@ impl<E> MetricsTranslator<'_, E> {
                 SampleRole::Bucket(bound) => (bucket, Some(("le", format_bound(bound)))),
                 SampleRole::Quantile(quantile) => (name, Some(("quantile", format_bound(quantile)))),
             };
-            let labels = point.labels.iter().chain(series.identity).map(|(name, value)| (&**name, &**value));
+            let labels = point.labels.iter().map(|(name, value)| (&**name, &**value));
             let own = bound
                 .iter()
                 .map(|(name, value)| (*name, value.as_str()))
@@ -244,13 +249,13 @@ impl<E> MetricsTranslator<'_, E> {
         }
         times_ms.push(last_ms);
         times_ms.dedup();
-        let labels = to_labels(resource.others);
-        let labels = labels.iter().chain(&resource.identity);
-        if let Err(error) = check_size(NAME, labels.clone()) {
+        let labels = with_identity(to_labels(resource.others), &resource.identity, None);
+        if let Err(error) = check_size(NAME, &labels) {
             return Ok(self.report.rejections.add_error(error, 0, NAME)?);
         }
-        let mut labels =
-            Vec::from_iter(labels.map(|(name, value)| (&**name, &**value)).chain([(NAME_LABEL, NAME)]));
+        let mut labels = Vec::from_iter(
+            labels.iter().map(|(name, value)| (&**name, &**value)).chain([(NAME_LABEL, NAME)]),
+        );
         times_ms
             .into_iter()
             .try_for_each(|time_ms| (self.push)(&mut labels, time_ms, Some(1.0)))
@@ -274,12 +279,30 @@ fn to_labels(mut attributes: Vec<Attribute<'_>>) -> Vec<Attribute<'_>> {
     labels
 }
 
-fn check_size<'a>(
-    name: &str,
-    labels: impl Iterator<Item = &'a Attribute<'a>> + Clone,
-) -> Result<(), ItemError> {
-    let bytes: usize = labels.clone().map(|(name, value)| name.len() + value.len() + 2).sum();
-    if labels.count() > LABELS_MAX || name.len() + bytes > SERIES_BYTES_MAX { Err(TOO_LARGE) } else { Ok(()) }
+/// Adds `identity` to the sorted `labels`. As in a scrape, a label that it, the bound or the name would replace gets the prefix
+/// `exported_` until its name is free.
+fn with_identity<'a>(
+    mut labels: Vec<Attribute<'a>>,
+    identity: &'a [Attribute<'a>],
+    bound_label: Option<&str>,
+) -> Vec<Attribute<'a>> {
+    labels.retain(|label| !identity.contains(label));
+    for taken in identity.iter().map(|(name, _)| &**name).chain(bound_label).chain([NAME_LABEL]) {
+        let Some(index) = labels.iter().position(|(name, _)| name == taken) else { continue };
+        let mut free = taken.to_owned();
+        while labels.iter().any(|(name, _)| *name == free) {
+            free.insert_str(0, "exported_");
+        }
+        labels[index].0 = free.into();
+    }
+    labels.extend(identity.iter().map(|(name, value)| ((&**name).into(), (&**value).into())));
+    labels.sort_unstable();
+    labels
+}
+
+fn check_size(name: &str, labels: &[Attribute<'_>]) -> Result<(), ItemError> {
+    let bytes: usize = labels.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
+    if labels.len() > LABELS_MAX || name.len() + bytes > SERIES_BYTES_MAX { Err(TOO_LARGE) } else { Ok(()) }
 }
 
 /// Without an exponent or `.0`. Prometheus does not normalise these as it does scraped ones.

@@ -99,7 +99,7 @@ fn metrics_follow_prometheus() {
     let (mut samples, report) = samples_of(METRICS_JSON);
     let buckets = Vec::from_iter(samples.extract_if(.., |sample| sample.starts_with("range_bucket")));
     let expected = [
-        "load_ratio a_b=1.5;2 @1 0.30000000000000004",
+        "load_ratio a_b=1.5;2 exported_job=true @1 0.30000000000000004",
         "sent_bytes_total @2 7",
         "sent_bytes_total @400000 stale",
         "wait_seconds_bucket le=0.5 @3 1",
@@ -165,6 +165,38 @@ fn bad_points_are_rejected_alone() {
         );
         assert_eq!((report.rejections.total(), samples.last().unwrap().as_str()), (1, "good @1 1"));
     }
+}
+
+/// An attribute with the name of a label that the translation sets keeps its point apart.
+#[test]
+fn displaced_attributes_are_kept() {
+    let attribute = |key: &str, value: &str| json!([{"key": key, "value": {"stringValue": value}}]);
+    let point = |key, value, number: u8| json!({"timeUnixNano": 1_000_000, "asInt": number, "attributes": attribute(key, value)});
+    let gauge = |points: Value| json!({"name": "a", "gauge": {"dataPoints": points}});
+    let bucket = json!({"timeUnixNano": 1_000_000, "count": 1, "bucketCounts": [1], "attributes": attribute("le", "x")});
+    let metrics = [
+        gauge(json!([
+            point("job", "x", 1),
+            point("job", "y", 2),
+            point("job", "s", 3),
+            point("__name__", "x", 4)
+        ])),
+        json!({"name": "b", "histogram": {"aggregationTemporality": 2, "dataPoints": [bucket]}}),
+    ];
+    let (samples, report) = samples_of(&json!({"resourceMetrics": [
+        {"resource": {"attributes": attribute("service.name", "s")}, "scopeMetrics": [{"metrics": metrics}]},
+        {"scopeMetrics": [{"metrics": [gauge(json!([point("job", "s", 5)]))]}]},
+    ]}).to_string());
+    let expected = [
+        "a exported_job=x job=s @1 1",
+        "a exported_job=y job=s @1 2",
+        "a job=s @1 3",
+        "a exported_x job=s @1 4",
+        "b_bucket exported_le=x job=s le=+Inf @1 1",
+        "b_count exported_le=x job=s @1 1",
+    ];
+    assert_eq!(samples, expected);
+    assert_eq!(report.rejections.counts(), [("duplicate", 1)]);
 }
 
 /// Neither deep nor wide values exhaust the stack or the memory.
