@@ -8,13 +8,13 @@ use super::alerting::{AlertingConfig, Alertmanager, CompiledAlerting};
 use super::delivery::post_json;
 use super::machine::{AlertEvent, to_labels};
 use super::message::{AlertText, format_rfc3339};
-use super::records::{ALERTMANAGER_ERRORS, existing_space};
+use super::records::{ALERTMANAGER_ERRORS, digest, existing_space};
 use super::rule::Rule;
 use parking_lot::Mutex;
 use serde_json::json;
 use service_host::Host;
 use service_series::Labels;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -42,7 +42,10 @@ const ERROR_TTL: Duration = Duration::from_secs(300);
 #[derive(Clone)]
 pub(super) struct EncodedAlert {
     labels: Labels,
+    /// An object without `generatorURL`.
     json: Arc<str>,
+    /// That field's JSON. It holds the query, so the alerts of a rule share it.
+    link: Arc<str>,
     /// When sending it has no more use.
     expires: Instant,
 }
@@ -62,6 +65,8 @@ struct SharedQueue {
 #[derive(Default)]
 struct AlertQueue {
     alerts: BTreeMap<Labels, EncodedAlert>,
+    /// Each counts once towards `bytes`.
+    links: BTreeSet<Arc<str>>,
     bytes: usize,
     /// Whether an alert did not fit.
     has_overflowed: bool,
@@ -76,27 +81,40 @@ pub(super) fn encode_alerts(
     unix_ms: u64,
 ) -> Vec<EncodedAlert> {
     let valid_ms = VALID_EVALUATIONS * rule.interval().ms.max(RESEND_MS_MIN);
+    let link = Arc::<str>::from(json!(generator_url).to_string());
     let encode = |event: &AlertEvent| {
         let text = AlertText::new(name, rule, event);
         let labels = alerting.outgoing_labels(text.labels)?;
         let (ends_ms, lifetime) = match event.resolved {
             None => (unix_ms + valid_ms, Duration::from_millis(valid_ms)),
-            Some(_) => (unix_ms.max(event.alert.since_unix_ms), RESOLUTION_LIFETIME),
+            Some(_) => (unix_ms, RESOLUTION_LIFETIME),
         };
         let json = json!({
             "labels": labels,
             "annotations": text.annotations,
-            "startsAt": format_rfc3339(event.alert.since_unix_ms),
+            // The clock may have gone back, and Alertmanager refuses an alert that ends before it starts.
+            "startsAt": format_rfc3339(event.alert.since_unix_ms.min(unix_ms)),
             "endsAt": format_rfc3339(ends_ms),
-            "generatorURL": generator_url,
         });
         Some(EncodedAlert {
             labels: to_labels(&labels),
             json: json.to_string().into(),
+            link: link.clone(),
             expires: Instant::now() + lifetime,
         })
     };
-    events.iter().filter_map(encode).collect()
+    // A full queue drops the last ones, so each evaluation begins elsewhere. Resolutions are sent only once, and stay in front.
+    let (resolved, others) =
+        events.split_at(events.iter().take_while(|event| event.resolved.is_some()).count());
+    let (last, first) =
+        others.split_at((digest(&unix_ms.to_le_bytes()) % others.len().max(1) as u64) as usize);
+    resolved.iter().chain(first).chain(last).filter_map(encode).collect()
+}
+
+impl EncodedAlert {
+    fn to_json(&self) -> String {
+        format!(r#"{{"generatorURL":{},{}"#, self.link, &self.json[1..])
+    }
 }
 
 impl AlertmanagerQueues {
@@ -159,12 +177,16 @@ impl AlertQueue {
     /// Each replaces an older state of the same alert.
     fn extend(&mut self, alerts: impl IntoIterator<Item = EncodedAlert>, bytes_max: usize) {
         let bytes_of = |alert: &EncodedAlert| alert.json.len() + alert.labels.memory_bytes();
-        for alert in alerts {
+        for mut alert in alerts {
             self.bytes -= self.alerts.remove(&alert.labels).as_ref().map_or(0, bytes_of);
-            if self.bytes + bytes_of(&alert) > bytes_max {
+            let known_link = self.links.get(&alert.link).cloned();
+            let bytes = bytes_of(&alert) + if known_link.is_some() { 0 } else { alert.link.len() };
+            if self.bytes + bytes > bytes_max {
                 self.has_overflowed = true;
             } else {
-                self.bytes += bytes_of(&alert);
+                self.bytes += bytes;
+                alert.link = known_link.unwrap_or(alert.link);
+                self.links.insert(alert.link.clone());
                 self.alerts.insert(alert.labels.clone(), alert);
             }
         }
@@ -188,7 +210,7 @@ async fn post_alerts(
     while !alerts.is_empty() {
         let start = alerts.len().saturating_sub(ALERTS_PER_REQUEST_MAX);
         let body =
-            format!("[{}]", Vec::from_iter(alerts[start..].iter().map(|alert| &*alert.json)).join(","));
+            format!("[{}]", Vec::from_iter(alerts[start..].iter().map(EncodedAlert::to_json)).join(","));
         let header = alertmanager.authorization.as_deref().map(|value| ("authorization", value));
         match post_json(host, &alertmanager.alerts_url(), header, body, alertmanager.timeout()).await {
             Ok(()) => {}
@@ -214,14 +236,53 @@ async fn record_error(host: &Host, alertmanager: &Alertmanager, error: Option<&s
 
 #[cfg(test)]
 mod tests {
+    use super::super::machine::Alert;
     use super::*;
 
     fn alert(host: &str, json: &str) -> EncodedAlert {
         EncodedAlert {
             labels: Labels::from_pairs([("host", host)]),
             json: json.into(),
+            link: "".into(),
             expires: Instant::now(),
         }
+    }
+
+    /// 800 alerts that fire since second 1,000.
+    fn encode_many(link: &str, unix_ms: u64) -> Vec<EncodedAlert> {
+        let events = Vec::from_iter((0..800).map(|host| AlertEvent {
+            labels: [("host".to_owned(), host.to_string())].into(),
+            alert: Alert::firing_since(1_000_000, "1".to_owned()),
+            resolved: None,
+            annotations: Some(BTreeMap::new()),
+        }));
+        encode_alerts(&CompiledAlerting::default(), ("r", &Rule::default()), link, &events, unix_ms)
+    }
+
+    /// A long query counts once, and a queue that is too small all the same does not always drop the same alerts.
+    #[test]
+    fn a_small_queue_starves_no_alert() {
+        let (link, mut queue) = ("q".repeat(4_000), AlertQueue::default());
+        queue.extend(encode_many(&link, 1_000_000), 1 << 20);
+        assert_eq!((queue.alerts.len(), queue.has_overflowed), (800, false));
+        let mut sent = BTreeSet::new();
+        for minute in 20..40 {
+            let mut small = AlertQueue::default();
+            small.extend(encode_many(&link, minute * 60_000), queue.bytes * 2 / 3);
+            assert!(small.has_overflowed);
+            sent.extend(small.alerts.into_keys());
+        }
+        assert_eq!(sent.len(), 800);
+    }
+
+    /// After the clock has gone back, an alert starts now.
+    #[test]
+    fn no_alert_starts_in_the_future() {
+        let sent: serde_json::Value = serde_json::from_str(&encode_many("link", 5_000)[0].to_json()).unwrap();
+        assert_eq!(
+            (&sent["startsAt"], &sent["generatorURL"]),
+            (&json!(format_rfc3339(5_000)), &json!("link"))
+        );
     }
 
     /// A retry never overtakes a newer state, and a full queue says so.

@@ -56,10 +56,16 @@ pub(crate) async fn run_alerts(host: Host) -> Result<(), Failure> {
         tokio::select! {
             () = until_maintainer_is(false) => {}
             error = context.keys.follow(&space, "") => return Err(error.into()),
-            never = context.availability.probe(&host, || !standalone_rules(&context).is_empty()) => match never {},
+            never = context.availability.probe(&host, || has_rules(&context)) => match never {},
             never = run_jobs(&context) => match never {},
         }
     }
+}
+
+fn has_rules(context: &AlertContext) -> bool {
+    let mut has_files = false;
+    context.keys.each(RULE_FILES, |_, _| has_files = true);
+    has_files || !standalone_rules(context).is_empty()
 }
 
 async fn run_jobs(context: &AlertContext) -> Infallible {

@@ -227,7 +227,7 @@ impl AlertingRule {
         };
         let update = |outbox: &mut Outbox| {
             let dropped = outbox.push(&notifications, batch);
-            if !scope.file.destinations().contains(&outbox.destination) {
+            if self.is_removed || !scope.file.destinations().contains(&outbox.destination) {
                 outbox.retire(scope.now);
             }
             dropped

@@ -38,6 +38,9 @@ pub(in crate::alerts) struct RuleAlerts {
     repeated_ms: u64,
     /// The number of the last notification.
     pub(super) last_number: u64,
+    /// The `last_ms` and `skipped_ms` of the latest outage that was taken out of the waits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    skipped: Option<(u64, i64)>,
 }
 
 /// Its times are Unix times.
@@ -109,9 +112,14 @@ impl RuleAlerts {
         resolutions
     }
 
-    /// Takes the time of an outage, or of a clock's jump, out of all waits.
+    /// Takes the time of an outage, or of a clock's jump, out of all waits, except what an unfinished round has taken out already.
     pub(super) fn skip_time(&mut self, time: RoundTime) {
-        let skip = |ms: &mut u64| *ms = ms.saturating_add_signed(time.skipped_ms).min(time.unix_ms);
+        let mut skipped_ms = time.skipped_ms;
+        if skipped_ms != 0 {
+            let earlier = self.skipped.replace((time.last_ms, skipped_ms));
+            skipped_ms -= earlier.filter(|(last_ms, _)| *last_ms == time.last_ms).map_or(0, |(_, ms)| ms);
+        }
+        let skip = |ms: &mut u64| *ms = ms.saturating_add_signed(skipped_ms).min(time.unix_ms);
         skip(&mut self.repeated_ms);
         for alert in &mut self.alerts {
             skip(&mut alert.held_from_ms);

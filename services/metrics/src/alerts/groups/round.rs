@@ -9,8 +9,9 @@ use super::state::{GroupState, RuleHealth, group_key, rule_alerts_key};
 use crate::SPACE;
 use crate::alerts::alert_series::ALERTS;
 use crate::alerts::context::AlertContext;
+use crate::alerts::outbox::Outbox;
 use crate::alerts::query::rule_account;
-use crate::alerts::records::{RULE_FILES, StoredRecord, existing_space};
+use crate::alerts::records::{OUTBOXES, RULE_FILES, StoredRecord, commit_with_outboxes, existing_space};
 use crate::alerts::rule_file::{RuleFile, RuleGroup};
 use crate::listing::RecordListing;
 use client::WritePrecondition;
@@ -78,7 +79,10 @@ async fn run_due_round(
     file_name: &str,
     group_id: &str,
 ) -> Result<Option<Instant>, Failure> {
+    let queued_at = Instant::now();
     let _slot = ROUND_SLOTS.acquire().await.expect("the semaphore is never closed");
+    // An outage holds up the slots too, so only the wait since the last one is due to load.
+    let queued_ms = (elapsed_us(queued_at) / 1_000).min(context.availability.available_ms());
     let (host, mirrored) = (&context.host, context.rule_file(file_name));
     let mut listing = RecordListing::start_in(host, &rule_account(host)).await?;
     let records = GroupRecords::read(&mut listing, group_id).await?;
@@ -94,7 +98,7 @@ async fn run_due_round(
     let group = definition.map_or(&no_group, |(_, group)| group);
     let grid = EvaluationGrid::new(group_id, group.interval().ms);
     let next = began + Duration::from_millis(grid.next_after(now_ms) - now_ms + WAKE_MARGIN_MS);
-    let time = match definition.map(|(digest, _)| grid.due_round(last, digest, now_ms)) {
+    let time = match definition.map(|(digest, _)| grid.due_round(last, digest, now_ms, queued_ms)) {
         Some(Some(time)) => time,
         Some(None) => return Ok(Some(next)),
         None if records.state.digest.is_none() && records.alerts.is_empty() => return Ok(None),
@@ -143,6 +147,9 @@ impl GroupRecords {
             commit_error: None,
         };
         let Some(state) = round.run().await? else { return Ok(false) };
+        if digest != Some(last.digest) && !retire_outboxes(scope, &last).await? {
+            return Ok(false);
+        }
         let write = match digest {
             Some(digest) => {
                 scope.fence.clone().put(&self.state.key, to_json(&GroupState { digest, ..state }))
@@ -245,6 +252,34 @@ impl GroupRound<'_> {
             }
         }
     }
+}
+
+/// Shortens the retries of what waits for the rules and receivers that have gone since `last`. False if the round was overtaken.
+async fn retire_outboxes(scope: &RoundScope<'_>, last: &GroupState) -> Result<bool, client::Error> {
+    let (space, wanted) = (existing_space(&scope.context.host), scope.file.destinations());
+    for id in last.rules.keys() {
+        let mut keys = Vec::new();
+        scope
+            .context
+            .keys
+            .each(&format!("{OUTBOXES}{id}/"), |key, _| keys.push(String::from_utf8_lossy(key).into_owned()));
+        for key in keys {
+            let Some(Outbox { destination, .. }) = StoredRecord::read(&space, key).await?.value else {
+                continue;
+            };
+            if wanted.contains(&destination) && scope.group.rules.iter().any(|rule| rule.id == *id) {
+                continue;
+            }
+            let retire = |outbox: &mut Outbox| {
+                outbox.retire(scope.now);
+                0
+            };
+            if !commit_with_outboxes(&space, scope.fence.clone(), id, &[destination], retire).await? {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
 }
 
 fn elapsed_us(since: Instant) -> u64 {

@@ -92,6 +92,18 @@ fn an_outage_changes_nothing() {
     assert_eq!(step(&mut state, &rule, in_grace(1_060), "a c", ""), "-b +c a! c!");
 }
 
+/// The retry of an unfinished round finds the same outage again, and the wait from before it still counts.
+#[test]
+fn an_outage_is_skipped_once() {
+    let (mut state, rule) = (RuleAlerts::default(), rule(json!({"for": "60s"})));
+    step(&mut state, &rule, at(10), "a", "");
+    for (second, skipped_ms) in [(1_000, 940_000), (1_010, 950_000)] {
+        let time = RoundTime { skipped_ms, last_ms: 50_000, ..at(second) };
+        assert_eq!(step(&mut state, &rule, time, "a", ""), "a?");
+    }
+    assert_eq!(step(&mut state, &rule, at(1_020), "a", ""), "+a a!");
+}
+
 /// Neither many alerts nor growing annotations exceed the limit or displace an alert.
 #[test]
 fn the_state_is_bounded() {
