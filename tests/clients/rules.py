@@ -249,7 +249,8 @@ class RuleTest:
 
     def check_nothing_is_left(self) -> None:
         self.write("prometheus.yml", {"global": {}})
-        assert f"target {PREFIX}job: deleted" in self.import_config("--external-url=")
+        assert "nothing was changed" in self.import_config(status=1)
+        assert f"target {PREFIX}job: deleted" in self.import_config("--external-url=", "--force")
         assert (self.get("/alerting"), self.get("/imports")) == ({"alertmanagers": []}, {"imports": {}})
         wait_for(
             "the series are stale",

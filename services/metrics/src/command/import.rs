@@ -7,6 +7,7 @@ use crate::import::{
 };
 use axum::http::Method;
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use client::Client;
 use serde_json::{Value, json};
 use service_cli::Failure;
@@ -39,6 +40,12 @@ pub(super) struct ImportArgs {
     /// Name files relative to this folder, not by their absolute paths, so that another checkout replaces the same rules
     #[arg(long, value_name = "FOLDER")]
     root: Option<PathBuf>,
+    /// Put this before the names below --root, to keep apart repositories with the same layout
+    #[arg(long, value_name = "NAME", requires = "root", value_parser = NonEmptyStringValueParser::new())]
+    prefix: Option<String>,
+    /// Delete although a file no longer has any rules, or a path has nothing of its last import
+    #[arg(long)]
+    force: bool,
     /// The language of the rule files [default: the one in which their queries are valid]
     #[arg(long, value_enum)]
     language: Option<QueryLanguage>,
@@ -61,10 +68,15 @@ pub(super) struct ImportArgs {
 
 pub(super) async fn run(client: &Client, args: ImportArgs, output: OutputFormat) -> Result<(), Failure> {
     let contents = read_files(&args).await?;
-    let ImportArgs { dry_run, alertmanagers, external_url, webhook, topic, repeat, .. } = args;
+    let ImportArgs { dry_run, force, alertmanagers, external_url, webhook, topic, repeat, .. } = args;
     let receivers = ReceiverOptions { alertmanagers, external_url, webhook, topic, repeat };
-    let ImportPlan { changes, warnings } =
+    let ImportPlan { changes, warnings, suspicious_deletions } =
         ImportPlan::new(contents, &read_cluster(client).await?, &receivers);
+    if !force && !suspicious_deletions.is_empty() {
+        suspicious_deletions.iter().for_each(|sentence| print_note(&format!("error: {sentence}")));
+        let why = "the deletions look like an accident, and --force would make them";
+        return Err(Failure::Failed(format!("{why}; {NOTHING_CHANGED}")));
+    }
     let (rules, total) = (changes.iter().map(|change| change.rules).sum::<usize>(), count_reported(&changes));
     let changes = check_changes(client, changes).await?;
     warnings.iter().for_each(|warning| print_note(&format!("warning: {warning}")));
@@ -81,8 +93,10 @@ pub(super) async fn run(client: &Client, args: ImportArgs, output: OutputFormat)
 
 /// Prints what cannot be applied.
 async fn read_files(args: &ImportArgs) -> Result<ImportContents, Failure> {
-    let (paths, options) =
-        (args.paths.clone(), ReadOptions { root: args.root.clone(), language: args.language });
+    let (paths, options) = (
+        args.paths.clone(),
+        ReadOptions { root: args.root.clone(), prefix: args.prefix.clone(), language: args.language },
+    );
     let contents = service_segments::run_blocking(move || ImportContents::read(&paths, &options))
         .await
         .map_err(Failure::from_error)?;

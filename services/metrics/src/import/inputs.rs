@@ -18,6 +18,8 @@ const FILE_BYTES_MAX: usize = 16 << 20;
 /// Those of the files in a folder that are read.
 const EXTENSIONS: [&str; 3] = ["yml", "yaml", "rules"];
 
+const RESOURCE_KIND: &str = "PrometheusRule";
+
 /// The keys of a `prometheus.yml` that are applied.
 const CONFIG_KEYS: [&str; 5] = ["global", "alerting", "rule_files", "scrape_configs", "scrape_config_files"];
 
@@ -25,6 +27,8 @@ const CONFIG_KEYS: [&str; 5] = ["global", "alerting", "rule_files", "scrape_conf
 pub(crate) struct ReadOptions {
     /// Paths within this folder are named relative to it, and all others by their absolute form.
     pub(crate) root: Option<PathBuf>,
+    /// Stands before relative names and those of PrometheusRules.
+    pub(crate) prefix: Option<String>,
     /// That of all rule files; by default their queries decide.
     pub(crate) language: Option<QueryLanguage>,
 }
@@ -48,6 +52,8 @@ pub(crate) struct ImportContents {
     pub(crate) errors: Vec<String>,
     /// The files in folders that hold no rules.
     pub(crate) passed_over: usize,
+    /// The names of those, and of empty files.
+    pub(super) files_without_rules: BTreeSet<String>,
 }
 
 struct InputReader<'a> {
@@ -187,27 +193,67 @@ impl InputReader<'_> {
         documents: &[Value],
         defaults: Option<GroupDefaults>,
     ) -> Result<bool, String> {
-        let (mut groups, mut has_groups, mut has_resources) = (Vec::new(), false, false);
-        for document in documents {
+        let (mut groups, mut has_groups) = (Vec::new(), false);
+        let (mut resources, mut others) = (BTreeSet::new(), Vec::new());
+        for (index, document) in documents.iter().enumerate() {
+            let place = format!("{}: document {}", path.display(), index + 1);
             if document["kind"].is_null() && document.get("groups").is_some() {
                 let mut keys = mapping("the file", document)?;
                 groups.extend_from_slice(list("groups", &keys.remove("groups").unwrap_or_default())?);
                 self.contents.unapplied.extend(name_remaining_keys(&path.display().to_string(), &keys));
                 has_groups = true;
+                continue;
             }
-            let items = document["items"].as_array().into_iter().flatten();
-            for resource in items.chain([document]).filter(|resource| resource["kind"] == "PrometheusRule") {
-                let name =
-                    ["namespace", "name"].into_iter().filter_map(|key| resource["metadata"][key].as_str());
-                let name = Vec::from_iter(["PrometheusRule"].into_iter().chain(name)).join("/");
-                self.add_rule_file(path, name, list("spec.groups", &resource["spec"]["groups"])?, defaults)?;
-                has_resources = true;
+            for item in document["items"].as_array().map_or(std::slice::from_ref(document), Vec::as_slice) {
+                if item["kind"] == RESOURCE_KIND {
+                    if let Some(name) = resources.replace(self.read_resource(path, item, defaults)?) {
+                        return Err(format!("it defines {name} twice"));
+                    }
+                } else if item["spec"].get("groups").is_some() {
+                    self.contents
+                        .invalid
+                        .push(format!("{place} has spec.groups, but its kind is not {RESOURCE_KIND}"));
+                } else if !item.is_null() {
+                    others.push((place.clone(), item["kind"].as_str()));
+                }
+            }
+        }
+        if !has_groups && resources.is_empty() {
+            self.contents.files_without_rules.insert(self.name_of(path));
+            return Ok(false);
+        }
+        for (place, kind) in others {
+            match kind {
+                Some(kind) => {
+                    self.contents.unapplied.push(format!("{place}: the kind {kind} is not applied"))
+                }
+                None => self.contents.invalid.push(format!("{place} has neither `groups` nor `kind`")),
             }
         }
         if has_groups {
             self.add_rule_file(path, self.name_of(path), &groups, defaults)?;
         }
-        Ok(has_groups || has_resources)
+        Ok(true)
+    }
+
+    /// Adds a PrometheusRule, and returns its name.
+    fn read_resource(
+        &mut self,
+        path: &Path,
+        resource: &Value,
+        defaults: Option<GroupDefaults>,
+    ) -> Result<String, String> {
+        let name = ["namespace", "name"].into_iter().filter_map(|key| resource["metadata"][key].as_str());
+        let name = self.with_prefix(Vec::from_iter([RESOURCE_KIND].into_iter().chain(name)).join("/"));
+        let (place, mut spec) = (format!("{}: {name}", path.display()), mapping("spec", &resource["spec"])?);
+        let groups = spec.remove("groups");
+        if groups.is_none() && !resource["spec"].as_object().is_some_and(Map::is_empty) {
+            self.contents.invalid.push(format!("{place} has no spec.groups"));
+        }
+        self.contents.unapplied.extend(name_remaining_keys(&format!("{place}: spec"), &spec));
+        self.manifest.resource_files.insert(self.name_of(path));
+        self.add_rule_file(path, name.clone(), list("spec.groups", &groups.unwrap_or_default())?, defaults)?;
+        Ok(name)
     }
 
     /// `defaults` are those of the `prometheus.yml` that lists the file.
@@ -244,8 +290,16 @@ impl InputReader<'_> {
         let (path, root) = (normalize(path), self.options.root.as_deref().map(normalize));
         match root.and_then(|root| path.strip_prefix(root).ok()) {
             // A URL's path cannot have `.` as a part.
-            Some(relative) if relative.as_os_str().is_empty() => "*".to_owned(),
-            relative => relative.unwrap_or(&path).display().to_string(),
+            Some(relative) if relative.as_os_str().is_empty() => self.with_prefix("*".to_owned()),
+            Some(relative) => self.with_prefix(relative.display().to_string()),
+            None => path.display().to_string(),
+        }
+    }
+
+    fn with_prefix(&self, name: String) -> String {
+        match &self.options.prefix {
+            Some(prefix) => format!("{prefix}/{name}"),
+            None => name,
         }
     }
 }

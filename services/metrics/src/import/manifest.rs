@@ -25,6 +25,8 @@ const ALL_MANIFESTS_BYTES_MAX: usize = 4 << 20;
 pub(super) struct ImportManifest {
     /// The names of rule files, other than the path itself.
     pub(super) rule_files: BTreeSet<String>,
+    /// The names of the files that held PrometheusRules.
+    pub(super) resource_files: BTreeSet<String>,
     pub(super) targets: BTreeSet<String>,
     /// The names of fields of `/alerting`.
     pub(super) alerting: BTreeSet<String>,
@@ -58,6 +60,7 @@ impl ImportManifest {
     pub(super) fn union(&self, other: &Self) -> Self {
         Self {
             rule_files: &self.rule_files | &other.rule_files,
+            resource_files: &self.resource_files | &other.resource_files,
             targets: &self.targets | &other.targets,
             alerting: &self.alerting | &other.alerting,
         }

@@ -33,6 +33,17 @@ pub(crate) struct ReceiverOptions {
 pub(crate) struct ImportPlan {
     pub(crate) changes: Vec<ImportChange>,
     pub(crate) warnings: Vec<String>,
+    /// Sentences about deletions that look like accidents.
+    pub(crate) suspicious_deletions: Vec<String>,
+}
+
+/// What one path had brought, and what it brings now.
+struct ManifestChange<'a> {
+    path: &'a String,
+    before: &'a ImportManifest,
+    now: &'a ImportManifest,
+    files: &'a ImportContents,
+    cluster: &'a ClusterContents,
 }
 
 /// One request.
@@ -89,8 +100,14 @@ impl ImportPlan {
         let removed = BTreeSet::from_iter(removed.filter(|name| !files.rule_files.contains_key(*name)));
         plan.changes
             .extend(removed.iter().map(|name| ImportChange::new("rule file", "rule-files", name, None)));
-        for name in &(&before.targets - &kept.targets) & &cluster.targets {
-            plan.changes.push(ImportChange::new("target", "targets", &name, None));
+        let removed_targets = &(&before.targets - &kept.targets) & &cluster.targets;
+        plan.changes
+            .extend(removed_targets.iter().map(|name| ImportChange::new("target", "targets", name, None)));
+        for (path, now) in &files.manifests {
+            let change = ManifestChange { path, before: stored(path), now, files: &files, cluster };
+            plan.suspicious_deletions.extend(change.suspicious_deletions(&removed, &removed_targets));
+            plan.warnings
+                .extend(change.kept_by_others().into_iter().chain(change.missing_receivers(receivers)));
         }
         for (path, manifest) in files.manifests.iter().filter(|(path, manifest)| interim[path] != **manifest)
         {
@@ -201,6 +218,81 @@ impl ImportPlan {
                 format!("{name} looks like {other}, which stays; if it was moved, use --root or `flotilla metrics rule-file delete`")
             }));
         }
+    }
+}
+
+impl ManifestChange<'_> {
+    /// A failed template, a typo, a missing volume or another repository with the same layout would cause these.
+    fn suspicious_deletions(
+        &self,
+        removed: &BTreeSet<&String>,
+        removed_targets: &BTreeSet<String>,
+    ) -> Vec<String> {
+        let Self { path, before, now, files, cluster } = *self;
+        let loses_files = before.rule_files.iter().any(|name| removed.contains(name));
+        let emptied =
+            cluster.rule_files.iter().filter(|file| file.rules > 0).map(|file| &file.name).filter(|name| {
+                *name == path
+                    || now.rule_files.contains(*name)
+                    || (before.rule_files.contains(*name) && removed.contains(name))
+            });
+        let emptied = emptied.chain(before.resource_files.iter().filter(|_| loses_files));
+        let mut sentences = Vec::from_iter(
+            emptied
+                .filter(|name| files.files_without_rules.contains(*name))
+                .map(|name| format!("{name} had rules, and now is empty or not recognized as a rule file")),
+        );
+        let keeps_nothing =
+            before.rule_files.is_disjoint(&now.rule_files) && before.targets.is_disjoint(&now.targets);
+        let loses_settings = !before.alerting.is_empty() && *now == ImportManifest::default();
+        if keeps_nothing && (loses_files || loses_settings || !before.targets.is_disjoint(removed_targets)) {
+            sentences.push(format!(
+                "{path} has none of the rule files and targets of its last import; if that came from another repository, use --prefix"
+            ));
+        }
+        sentences
+    }
+
+    /// Sentences about what has left the path and goes on running.
+    fn kept_by_others(&self) -> Vec<String> {
+        let Self { path, before, now, files, cluster } = *self;
+        let left_files = cluster.rule_files.iter().map(|file| &file.name);
+        let left_files = BTreeSet::from_iter(
+            left_files
+                .filter(|name| before.rule_files.contains(*name) && !files.rule_files.contains_key(*name))
+                .cloned(),
+        );
+        let left_targets = &(&before.targets - &now.targets) & &cluster.targets;
+        let mut sentences = Vec::new();
+        for (other, manifest) in
+            cluster.manifests.imports.iter().filter(|(other, _)| !files.manifests.contains_key(*other))
+        {
+            let kept = left_files
+                .intersection(&manifest.rule_files)
+                .chain(left_targets.intersection(&manifest.targets));
+            sentences.extend(kept.map(|name| {
+                format!("{name} has left {path}, but stays because the import of {other} has it too")
+            }));
+        }
+        sentences
+    }
+
+    /// Sentences about new files that lack the receivers of the earlier ones. They cannot inherit a webhook, whose URL is never shown.
+    fn missing_receivers(&self, receivers: &ReceiverOptions) -> Vec<String> {
+        let Self { path, before, now, cluster, .. } = *self;
+        let earlier = || cluster.rule_files.iter().filter(|file| before.rule_files.contains(&file.name));
+        let stored = BTreeSet::from_iter(cluster.rule_files.iter().map(|file| &file.name));
+        let options = [
+            ("webhook", receivers.webhook.is_none() && earlier().any(|file| file.webhook.is_some())),
+            ("topic", receivers.topic.is_none() && earlier().any(|file| file.topic.is_some())),
+        ];
+        let mut sentences = Vec::new();
+        for (option, _) in options.into_iter().filter(|(_, is_missing)| *is_missing) {
+            sentences.extend(now.rule_files.iter().filter(|name| !stored.contains(name)).map(|name| {
+                format!("{name} is new and has no {option}, unlike earlier files of {path}; import again with --{option}")
+            }));
+        }
+        sentences
     }
 }
 

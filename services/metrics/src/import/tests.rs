@@ -1,6 +1,7 @@
 //! Imports of files in a temporary folder, against a made-up cluster.
 
 use super::inputs::{ImportContents, ReadOptions};
+use super::manifest::ImportManifestList;
 use super::plan::{ClusterContents, ImportPlan, ReceiverOptions};
 use super::yaml::parse_documents;
 use crate::alerts::QueryLanguage;
@@ -31,14 +32,21 @@ alerting:
 
 /// Reads the first of `files`, or their folder if its content is empty.
 fn read(files: &[(&str, &[u8])]) -> ImportContents {
+    read_with_prefix(files, None)
+}
+
+fn read_with_prefix(files: &[(&str, &[u8])], prefix: Option<String>) -> ImportContents {
     let folder = tempfile::tempdir().unwrap();
+    if files[0].0.ends_with('/') {
+        fs::create_dir(folder.path().join(files[0].0)).unwrap();
+    }
     for (name, content) in files.iter().filter(|(name, _)| !name.ends_with('/')) {
         fs::create_dir_all(folder.path().join(name).parent().unwrap()).unwrap();
         fs::write(folder.path().join(name), content).unwrap();
     }
     ImportContents::read(
         &[folder.path().join(files[0].0)],
-        &ReadOptions { root: Some(folder.path().to_owned()), language: None },
+        &ReadOptions { root: Some(folder.path().to_owned()), prefix, language: None },
     )
 }
 
@@ -133,6 +141,75 @@ fn a_second_import_deletes_what_has_left() {
     assert_eq!(Vec::from_iter(requests).join(", "), expected);
     let body = |index: usize| -> &Value { plan.changes[index].body.as_ref().unwrap() };
     assert_eq!((body(1), &body(2)["webhook"]), (&json!({"external_url": "http://b"}), &json!("http://a/…")));
+    let warnings = [
+        "shared.yml has left p.yml, but stays because the import of q.yml has it too",
+        "import again with --webhook",
+    ];
+    check_endings(&plan.warnings, &warnings);
+    check_endings(&plan.suspicious_deletions, &[]);
+}
+
+/// The plan for `second` at a cluster that has imported `first`.
+fn plan_after(first: &[(&str, &[u8])], second: ImportContents) -> ImportPlan {
+    let first = read(first);
+    let summaries = first
+        .rule_files
+        .keys()
+        .map(|name| json!({"name": name, "groups": [], "rules": 1, "language": "promql"}));
+    let cluster = ClusterContents {
+        rule_files: serde_json::from_value(summaries.collect()).unwrap(),
+        targets: first.targets.into_keys().collect(),
+        manifests: ImportManifestList { imports: first.manifests },
+        ..ClusterContents::default()
+    };
+    ImportPlan::new(second, &cluster, &ReceiverOptions::default())
+}
+
+/// Emptied and misspelt files, an empty folder and another repository are told from the removal of a file.
+#[test]
+fn accidental_deletions_are_noticed() {
+    let (emptied, replaced) = ("not recognized as a rule file", "use --prefix");
+    let check = |first: &[(&str, &[u8])], second: &[(&str, &[u8])], endings: &[&str]| {
+        check_endings(&plan_after(first, read(second)).suspicious_deletions, endings);
+    };
+    let (rules, empty) = (RULES.as_bytes(), &b""[..]);
+    let (folder, a, b, config) =
+        (("d/", empty), ("d/a.yml", rules), ("d/b.yml", rules), ("p.yml", CONFIG.as_bytes()));
+    check(&[config, ("rules/a.yml", rules)], &[("p.yml", empty)], &[replaced]);
+    check(&[config, ("rules/a.yml", rules)], &[config, ("rules/a.yml", empty)], &[emptied]);
+    check(&[a], &[("d/a.yml", empty)], &[emptied]);
+    check(&[folder, a, b], &[folder, a, ("d/b.yml", b"group: []")], &[emptied]);
+    check(
+        &[folder, a, ("d/b.yml", b"{kind: PrometheusRule, spec: {}}")],
+        &[folder, a, ("d/b.yml", empty)],
+        &[emptied],
+    );
+    check(&[folder, a], &[folder], &[replaced]);
+    check(&[folder, a], &[folder, b], &[replaced]);
+    check(&[folder, a, b], &[folder, a, ("d/other.yml", b"kind: Service")], &[]);
+    let apart = plan_after(&[folder, a], read_with_prefix(&[folder, b], Some("team".to_owned())));
+    assert_eq!(
+        Vec::from_iter(apart.changes.iter().map(|change| change.name.as_str())),
+        ["team/d", "team/d/b.yml"]
+    );
+}
+
+/// No document of a file with rules is left out in silence.
+#[test]
+fn every_document_is_applied_or_named() {
+    let resource = "{kind: PrometheusRule, metadata: {name: r}, spec: {group: [1]}}";
+    let documents = [resource, "{kind: PrometheusRules, spec: {groups: []}}", "group: []", "kind: Service"];
+    let contents = read(&[("a.yml", documents.join("\n---\n").as_bytes())]);
+    check_endings(
+        &contents.invalid,
+        &["has no spec.groups", "its kind is not PrometheusRule", "neither `groups` nor `kind`"],
+    );
+    check_endings(
+        &contents.unapplied,
+        &["spec: group is not applied", "document 4: the kind Service is not applied"],
+    );
+    let twice = read(&[("a.yml", [resource; 2].join("\n---\n").as_bytes())]);
+    check_endings(&twice.errors, &["it defines PrometheusRule/r twice"]);
 }
 
 /// No mutation of a valid file panics.
