@@ -68,20 +68,13 @@ impl LineFilter {
 
     /// The store, with the time that the filter means.
     pub(crate) fn store(&self, host: &Host) -> LineStore {
-        if self.time == BY_ARRIVAL { LineStore::of(host) } else { LineStore::of(host).by_time() }
+        if self.is_sorted_by_time(host) { LineStore::of(host).by_time() } else { LineStore::of(host) }
     }
 
-    /// Whether a new search is sorted by the lines' times. A node of level 3 could not continue such a search.
+    /// Whether a new search selects and sorts by the lines' times. A node of level 3 could not continue such a search.
     pub(crate) fn is_sorted_by_time(&self, host: &Host) -> bool {
         let level = host.chunks().ok().and_then(|chunks| chunks.format_level().ok());
         self.time != BY_ARRIVAL && level > Some(FormatLevel::CHUNKS)
-    }
-
-    /// Makes the lines show the time that the filter means.
-    pub(crate) fn choose_times(&self, lines: &mut [Line]) {
-        if self.time == BY_ARRIVAL {
-            lines.iter_mut().for_each(|line| line.dated_ns = None);
-        }
     }
 
     pub(crate) fn resolve_at(&self, now_ms: u64) -> Result<LineQuery, Problem> {
@@ -122,6 +115,13 @@ impl LineFilter {
         let pairs = own.into_iter().map(|(name, value)| (name, value.as_str())).chain(more.iter().copied());
         let pairs = pairs.filter(|(_, value)| !value.is_empty());
         form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish()
+    }
+}
+
+/// Makes the lines show the time that their search goes by.
+pub(crate) fn choose_times(lines: &mut [Line], is_sorted_by_time: bool) {
+    if !is_sorted_by_time {
+        lines.iter_mut().for_each(|line| line.dated_ns = None);
     }
 }
 

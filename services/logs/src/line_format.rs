@@ -6,7 +6,7 @@ use proto::{Code, Error};
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_cli::escape::escape_line;
-use service_lines::{Line, Severity, write_escaped};
+use service_lines::{Line, LineCursor, Severity, write_escaped};
 use service_recipes::to_json;
 use std::str::FromStr;
 
@@ -20,7 +20,8 @@ pub(crate) enum FormattedLine {
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct LineFields {
-    /// The line's place in the order that all nodes share; positions sort as text.
+    /// The line's place in the order that all nodes share; positions sort as text. In a page that is sorted by time, a
+    /// third part follows, so that it continues that order as a cursor.
     position: String,
     /// When it arrived, in milliseconds since 1970.
     time_ms: u64,
@@ -49,9 +50,13 @@ pub(crate) enum LineFormat {
 }
 
 impl LineFormat {
-    pub(crate) fn format_line(self, line: &Line) -> FormattedLine {
+    pub(crate) fn format_line(self, line: &Line, is_sorted_by_time: bool) -> FormattedLine {
         if self == Self::Fields {
-            return FormattedLine::Fields(Box::new(LineFields::new(line)));
+            let mut fields = LineFields::new(line);
+            if is_sorted_by_time {
+                fields.position = LineCursor::sorted_position_of(line);
+            }
+            return FormattedLine::Fields(Box::new(fields));
         }
         let mut text = Vec::new();
         self.write_line(line, &mut text);

@@ -7,7 +7,7 @@ mod histogram;
 mod listing;
 mod rows;
 
-use crate::filter::{BY_ARRIVAL, LineFilter, filter_query};
+use crate::filter::{BY_ARRIVAL, LineFilter, choose_times, filter_query};
 use crate::overview::LOCAL_SENDERS_PATH;
 use crate::search::{LineSearch, follow_until_stopped, parse_parameter};
 use axum::Json;
@@ -112,7 +112,7 @@ pub(crate) async fn tail_rows(
         if skips { LineStore::of(&host).end_position().await? } else { page.cursor.unwrap_or(after) };
     page.lines.truncate(LIVE_LINES_MAX);
     page.lines.reverse();
-    filter.choose_times(&mut page.lines);
+    choose_times(&mut page.lines, filter.is_sorted_by_time(&host));
     let rows = html! {
         @if skips {
             li.skipped data-position=(cursor) {

@@ -3,7 +3,7 @@
 //! A page names its cursor and its range in absolute times, from which any node continues without a gap or a repetition.
 //! A search is sorted by the lines' times, and its last cursor is a position, from which later arrivals follow in their order.
 
-use crate::filter::{LineFilter, filter_query, format_timestamp};
+use crate::filter::{LineFilter, choose_times, filter_query, format_timestamp};
 use crate::line_format::{FormattedLine, LineFormat};
 use axum::body::{Body, Bytes};
 use axum::extract::{Query, State};
@@ -32,7 +32,7 @@ filter_query! {
     pub(crate) struct SearchQuery {
         /// The most lines of the page: 1 to 10,000, default 1,000.
         limit: Option<usize>,
-        /// Continues after this `cursor` of a page, or in the order of arrival after this `position` of a line.
+        /// Continues after this `cursor` of a page or `position` of a line, in the order of that page.
         cursor: Option<String>,
         /// With `true`, the newest lines come first.
         backward: Option<bool>,
@@ -93,7 +93,9 @@ pub(crate) async fn search_lines(
         _ => Direction::Forward,
     };
     let search = LineSearch::new(&host, request.filter()).await?;
-    to_reply(search.page(cursor, end, direction, limit).await?, &search.query, format).await
+    let is_sorted_by_time = search.is_sorted_by_time && !matches!(cursor, Some(LineCursor::Position(_)));
+    to_reply(search.page(cursor, end, direction, limit).await?, &search.query, format, is_sorted_by_time)
+        .await
 }
 
 pub(crate) async fn tail_lines(
@@ -110,8 +112,8 @@ pub(crate) async fn tail_lines(
             page
         }
     };
-    request.filter().choose_times(&mut page.lines);
-    to_reply(page.into(), &query, format).await
+    choose_times(&mut page.lines, request.filter().is_sorted_by_time(&host));
+    to_reply(page.into(), &query, format, false).await
 }
 
 /// Sends the lines that were stored when the request arrived. A failure breaks the connection, so that it cannot pass for the
@@ -167,13 +169,12 @@ pub(crate) struct LineSearch {
     pub(crate) store: LineStore,
     pub(crate) query: LineQuery,
     pub(crate) is_sorted_by_time: bool,
-    filter: LineFilter,
 }
 
 impl LineSearch {
     pub(crate) async fn new(host: &Host, filter: LineFilter) -> Result<Self, Problem> {
         let (query, is_sorted_by_time) = (filter.resolve(host).await?, filter.is_sorted_by_time(host));
-        Ok(Self { store: filter.store(host), query, is_sorted_by_time, filter })
+        Ok(Self { store: filter.store(host), query, is_sorted_by_time })
     }
 
     pub(crate) async fn page(
@@ -201,7 +202,7 @@ impl LineSearch {
                 page.into()
             }
         };
-        self.filter.choose_times(&mut page.lines);
+        choose_times(&mut page.lines, self.is_sorted_by_time);
         Ok(page)
     }
 }
@@ -241,11 +242,12 @@ async fn to_reply(
     SortedPage { lines, cursor, is_complete, memory, .. }: SortedPage,
     query: &LineQuery,
     format: LineFormat,
+    is_sorted_by_time: bool,
 ) -> Result<Json<SearchPage<FormattedLine>>, Problem> {
     let [since, until] = [query.from_ms, query.to_ms].map(|time_ms| time_ms.map(format_timestamp));
     let cursor = cursor.map(|cursor| cursor.to_string());
     let page = run_blocking(move || {
-        let lines = lines.iter().map(|line| format.format_line(line)).collect();
+        let lines = lines.iter().map(|line| format.format_line(line, is_sorted_by_time)).collect();
         SearchPage { lines, cursor, is_complete, since, until, _memory: memory }
     });
     Ok(Json(page.await?))

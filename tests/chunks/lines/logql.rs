@@ -26,11 +26,12 @@ async fn store_requests(nodes: &LineNodes) -> i64 {
         severity: if age % 10 == 0 { Severity::Error } else { Severity::Info },
         labels: r#"app="shop" namespace="prod""#,
         sent_ns: Some(end_ns - age * SECOND_NS),
+        is_numbered: true,
         ..NewLine::default()
     });
     let cron =
         NewLine { raw: b"done", host: "db", program: "cron", sent_ns: Some(end_ns), ..NewLine::default() };
-    nodes.append_lines(requests.chain([cron])).await;
+    nodes.append_lines(requests.chain([NewLine { is_numbered: true, ..cron }])).await;
     end_ns
 }
 
@@ -99,6 +100,32 @@ async fn metric_queries_give_exact_numbers() {
         assert_eq!(samples, [(-50, 10.0), (-30, 25.0), (-10, 25.0), (10, 15.0)]);
         nodes.seal().await;
     }
+}
+
+/// Clients that page by time alone get past a second with many lines.
+#[tokio::test(start_paused = true)]
+async fn lines_of_a_whole_second_have_distinct_times() {
+    let nodes = LineNodes::new(4);
+    let sent_ns = Some((nodes.now_ns().await / SECOND_NS - 60) * SECOND_NS);
+    nodes.append_lines((0..3).map(|_| NewLine { raw: b"same", sent_ns, ..NewLine::default() })).await;
+    for _ in ["journal", "segment"] {
+        let all = entries(&nodes, "{}", EntryRange::new(0..i64::MAX, Direction::Forward, 9)).await;
+        assert!(all.len() == 3 && all.is_sorted_by(|one, next| one.0 < next.0), "{all:?}");
+        let rest = EntryRange::new(all[1].0..i64::MAX, Direction::Forward, 9);
+        assert_eq!(entries(&nodes, "{}", rest).await, all[1..]);
+        nodes.seal().await;
+    }
+}
+
+/// A line that looks like one of level 3 with decoded strings decides nothing for its neighbours.
+#[tokio::test(start_paused = true)]
+async fn one_line_cannot_take_the_labels_of_its_stream() {
+    let nodes = LineNodes::new(5);
+    let texts = [r#"{"a":"\n"}"#, "plain", r"C:\ {b}", r#"{"c":"\n"}"#];
+    let line = |raw| NewLine { raw, labels: r#"app="shop""#, ..NewLine::default() };
+    nodes.append_lines(texts.map(str::as_bytes).map(line)).await;
+    let found = entries(&nodes, r#"{app="shop"}"#, EntryRange::new(0..i64::MAX, Direction::Forward, 9)).await;
+    assert_eq!(Vec::from_iter(found.iter().map(|entry| &*entry.1)), texts[1..3]);
 }
 
 /// A line that does not parse, a lack of memory and a lost segment fail a query.

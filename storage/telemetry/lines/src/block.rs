@@ -8,7 +8,7 @@
 //! run   = sequence and time_ms, each minus the previous run's (zigzag), the first index, the number of lines
 //! ```
 
-use crate::clock::{AHEAD_MS_MAX, LineClock, MILLISECOND_NS, TimeSpans, to_ns};
+use crate::clock::{AHEAD_MS_MAX, LineClock, MILLISECOND_NS, SECOND_NS, TimeSpans, to_ns};
 use crate::encoding::{ByteReader, malformed, write_delta};
 use crate::line::Line;
 use crate::payload::{HAS_MESSAGE_RANGE, HAS_SENT_TIME, IS_NUMBERED, LineFields, MAY_BE_DATED, SourceRanges};
@@ -84,6 +84,9 @@ impl LineRecord {
 
     pub(crate) fn time_ns(&self, clock: LineClock) -> i64 {
         match (clock, self.dated_ns()) {
+            (LineClock::Distinct, Some(dated_ns)) if self.has_coarse_time() => {
+                dated_ns.saturating_add(self.position.coarse_offset_ns())
+            }
             (LineClock::Sender | LineClock::Distinct, Some(dated_ns)) => dated_ns,
             (LineClock::Distinct, None) => to_ns(self.time_ms).saturating_add(self.position.offset_ns()),
             _ => to_ns(self.time_ms),
@@ -92,8 +95,15 @@ impl LineRecord {
 
     /// The first and last nanosecond that is its time by the sender's clock, distinct or not.
     pub(crate) fn span(&self) -> (i64, i64) {
-        let arrival = || (to_ns(self.time_ms), to_ns(self.time_ms).saturating_add(MILLISECOND_NS - 1));
-        self.dated_ns().map_or_else(arrival, |dated_ns| (dated_ns, dated_ns))
+        let first_ns = self.time_ns(LineClock::Sender);
+        let is_spread = self.dated_ns().is_none() || self.has_coarse_time();
+        (first_ns, first_ns.saturating_add(if is_spread { MILLISECOND_NS - 1 } else { 0 }))
+    }
+
+    /// Whether its sender's time is a whole second that was read from its text. An entry of Loki or OTLP, which is numbered and
+    /// has no header, must keep its exact time.
+    fn has_coarse_time(&self) -> bool {
+        self.sent_ns % SECOND_NS == 0 && (!self.is_numbered() || self.flags & HAS_MESSAGE_RANGE != 0)
     }
 
     fn dated_ns(&self) -> Option<i64> {
@@ -172,6 +182,7 @@ impl LineBlock {
             labels,
             sent_ns: fields.sent_ns,
             dated_ns: record.dated_ns(),
+            has_coarse_time: record.has_coarse_time(),
         }
     }
 

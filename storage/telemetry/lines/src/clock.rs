@@ -8,6 +8,7 @@ use bincode::{Decode, Encode};
 use std::ops::Range;
 
 pub(crate) const MILLISECOND_NS: i64 = 1_000_000;
+pub(crate) const SECOND_NS: i64 = 1_000 * MILLISECOND_NS;
 
 /// 2000-01-01T00:00:00Z.
 pub(crate) const SENT_NS_MIN: i64 = 946_684_800_000 * MILLISECOND_NS;
@@ -18,8 +19,8 @@ pub(crate) const AHEAD_MS_MAX: u64 = 10 * 60_000;
 /// Enough for the present, a backlog, and a few senders whose clocks are wrong.
 const SPANS_MAX: usize = 6;
 
-/// Times that are closer share a span.
-const GAP_NS_MIN: i64 = 60_000 * MILLISECOND_NS;
+/// Times that are closer share a span. Far less than a block covers, so that a clock that is seconds off gets its own span.
+const GAP_NS_MIN: i64 = MILLISECOND_NS;
 
 /// Which time of a line a query means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +28,8 @@ pub(crate) enum LineClock {
     Arrival,
     /// The sender's time if the line is dated, and otherwise its arrival.
     Sender,
-    /// As `Sender`, but lines that arrived together are spread over their millisecond. For clients that page by time alone.
+    /// As `Sender`, but lines that arrived together or name the same whole second are spread over a millisecond. For clients that
+    /// page by time alone.
     Distinct,
 }
 
@@ -117,10 +119,12 @@ mod tests {
 
     #[test]
     fn a_wrong_clock_does_not_cover_the_time_between() {
-        let mut spans = TimeSpans::default();
-        for time_ns in (0..1_000).flat_map(|step| [step, 100 * GAP_NS_MIN + step]) {
-            spans.add((time_ns, time_ns));
+        for skew_ns in [2 * SECOND_NS, 50 * SECOND_NS, 86_400 * SECOND_NS] {
+            let mut spans = TimeSpans::default();
+            for time_ns in (0..100).map(|step| step * SECOND_NS / 100).flat_map(|it| [it, skew_ns + it]) {
+                spans.add((time_ns, time_ns));
+            }
+            assert_eq!(spans.within(&(SECOND_NS..skew_ns)).count(), 0);
         }
-        assert_eq!(spans.within(&(1_000..100 * GAP_NS_MIN)).count(), 0);
     }
 }

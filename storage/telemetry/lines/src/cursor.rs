@@ -25,10 +25,21 @@ pub struct TimeCursor {
     pub(crate) end: LinePosition,
 }
 
+impl TimeCursor {
+    /// The end of a search that takes all lines that have arrived or will.
+    pub(crate) const OPEN_END: LinePosition = LinePosition { sequence: u64::MAX, index: u32::MAX };
+}
+
 impl LineCursor {
+    /// The position of `line` as a sorted page shows it. Read as a cursor, it is [`at_time_of`](Self::at_time_of) the line, and
+    /// read as a [`LinePosition`], it is the line's.
+    pub fn sorted_position_of(line: &Line) -> String {
+        line.position.with_time(line.time_ns())
+    }
+
     /// The place of `line` in the order of times, among all lines that have arrived or will.
     pub fn at_time_of(line: &Line) -> Self {
-        let end = LinePosition::end_of(u64::MAX);
+        let end = TimeCursor::OPEN_END;
         Self::Time(TimeCursor { time_ns: line.time_ns(), position: line.position, end })
     }
 
@@ -77,6 +88,9 @@ impl FromStr for LineCursor {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
+        if let Some((position, Some(time_ns))) = LinePosition::parse_with_time(text) {
+            return Ok(Self::Time(TimeCursor { time_ns, position, end: TimeCursor::OPEN_END }));
+        }
         let parse_time_cursor = || {
             let (time_ns, positions) = text.split_once('_')?;
             let (position, end) = positions.split_once('_')?;
@@ -90,6 +104,15 @@ impl FromStr for LineCursor {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_position_of_a_sorted_page_serves_both_orders() {
+        let line = Line { time_ms: 7, position: LinePosition::start_of(3), ..Line::default() };
+        let text = LineCursor::sorted_position_of(&line);
+        assert_eq!((text.parse(), text.parse()), (Ok(LineCursor::at_time_of(&line)), Ok(line.position)));
+        assert!(text.starts_with(&line.position.to_string()));
+        assert!(text[..text.len() - 1].parse::<LineCursor>().is_err());
+    }
 
     #[test]
     fn only_a_whole_cursor_is_read() {

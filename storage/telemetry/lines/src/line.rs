@@ -55,6 +55,8 @@ pub struct Line {
     pub sent_ns: Option<i64>,
     /// The sender's time, if it is the line's time: not before the year 2000, and at most ten minutes after its arrival.
     pub dated_ns: Option<i64>,
+    /// Whether `dated_ns` stands for any time of its second.
+    pub(crate) has_coarse_time: bool,
 }
 
 impl Line {
@@ -63,9 +65,14 @@ impl Line {
         self.dated_ns.unwrap_or_else(|| to_ns(self.time_ms))
     }
 
-    /// As [`time_ns`](Self::time_ns), but lines without a sender's time that arrived together are spread over their millisecond.
+    /// As [`time_ns`](Self::time_ns), but lines without a sender's time that arrived together are spread over their millisecond,
+    /// and lines whose text names a whole second over the first millisecond of that.
     pub fn distinct_time_ns(&self) -> i64 {
-        self.dated_ns.unwrap_or_else(|| to_ns(self.time_ms).saturating_add(self.position.offset_ns()))
+        self.time_ns().saturating_add(match self.dated_ns {
+            None => self.position.offset_ns(),
+            Some(_) if self.has_coarse_time => self.position.coarse_offset_ns(),
+            Some(_) => 0,
+        })
     }
 
     /// The bytes of the message.

@@ -32,6 +32,28 @@ impl LinePosition {
         const ENTRY_NS: u32 = 62_500;
         i64::from((self.sequence % 16) as u32 * ENTRY_NS + self.index.min(ENTRY_NS - 1))
     }
+
+    /// As [`offset_ns`](Self::offset_ns), for the lines of a whole second. They come in many more entries, whose order this
+    /// mostly keeps.
+    pub(crate) fn coarse_offset_ns(self) -> i64 {
+        i64::from((self.sequence % 900) as u32 * 1_000 + self.index.min(99_999))
+    }
+
+    /// Reads a position, and the time that follows it if it is from a sorted page.
+    pub(crate) fn parse_with_time(text: &str) -> Option<(Self, Option<i64>)> {
+        let mut numbers = text.splitn(3, '-');
+        let sequence = u64::from_str_radix(numbers.next()?, 16).ok()?;
+        let position = Self { sequence, index: u32::from_str_radix(numbers.next()?, 16).ok()? };
+        let time_ns = numbers.next().map(|time| i64::from_str_radix(time, 16)).transpose().ok()?;
+        let whole = time_ns.map_or_else(|| position.to_string(), |time_ns| position.with_time(time_ns));
+        // A cursor that was cut short would otherwise mean another place.
+        (whole == text).then_some((position, time_ns))
+    }
+
+    /// The text of a line's position in a sorted page. It still sorts like the position.
+    pub(crate) fn with_time(self, time_ns: i64) -> String {
+        format!("{self}-{time_ns:016x}")
+    }
 }
 
 impl fmt::Display for LinePosition {
@@ -44,12 +66,7 @@ impl FromStr for LinePosition {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let parse = |(sequence, index): (&str, &str)| {
-            let (sequence, index) = (u64::from_str_radix(sequence, 16), u32::from_str_radix(index, 16));
-            Some(Self { sequence: sequence.ok()?, index: index.ok()? })
-        };
-        // A cursor that was cut short would otherwise mean another place.
-        let position = text.split_once('-').and_then(parse).filter(|position| position.to_string() == text);
+        let position = Self::parse_with_time(text).map(|(position, _)| position);
         position.ok_or_else(|| Error::new(Code::BadRequest, "the cursor is not one that a search returned"))
     }
 }

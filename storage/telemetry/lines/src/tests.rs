@@ -172,7 +172,7 @@ fn dated_lines_keep_their_format() {
     builder.push(&entry).unwrap();
     let summary = builder.finish().unwrap().unwrap().summary;
     let (record, times) = SegmentSummary::from_bytes(&summary).unwrap();
-    assert_eq!(summary, [record.to_bytes(None), from_hex("01fd0000c84e676dc11bfd0000c84e676dc11b")].concat());
+    assert_eq!(summary, [record.to_bytes(None), from_hex("01fd0000c84e676dc11bfd7e84e64e676dc11b")].concat());
     assert_eq!(times, Some(entry.times()));
 
     let mut unmarked = payload.to_vec();

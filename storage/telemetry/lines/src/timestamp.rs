@@ -1,9 +1,8 @@
 //! Reads the times that loggers write. A time without an offset from UTC could be wrong by hours, so it counts as none.
 
+use crate::clock::SECOND_NS;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
-
-const SECOND_NS: i64 = 1_000_000_000;
 
 const MONTHS: [&[u8]; 12] =
     [b"Jan", b"Feb", b"Mar", b"Apr", b"May", b"Jun", b"Jul", b"Aug", b"Sep", b"Oct", b"Nov", b"Dec"];

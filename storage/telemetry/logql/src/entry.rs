@@ -1,6 +1,6 @@
 //! A stored line as LogQL sees it: a text, and labels of several origins.
 
-use service_lines::{Line, LineView, Severity, read_labels};
+use service_lines::{LINE_BYTES_MAX, Line, LineView, Severity, read_labels};
 use service_series::Labels;
 use std::borrow::Cow;
 
@@ -14,6 +14,9 @@ pub(crate) const DETECTED_LEVEL_LABEL: &str = "detected_level";
 
 /// Labels are searched one by one, so their number must be small.
 const LABELS_MAX: usize = 1_000;
+
+/// For the names and values of an entry's labels, since each stage can copy the whole line.
+const LABELS_BYTES_MAX: usize = 4 * LINE_BYTES_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LabelOrigin {
@@ -58,13 +61,20 @@ impl<'a> StoredLine<'a> {
         }
     }
 
+    /// Whether its stored labels may be the decoded strings of a JSON line, which builds of level 3 did not mark.
+    pub(crate) fn has_decoded_strings(&self) -> bool {
+        !self.has_sent_time
+            && !self.names[2].is_empty()
+            && self.text.ends_with(b"}")
+            && self.text.trim_ascii_start().starts_with(b"{")
+            && self.text.contains(&b'\\')
+    }
+
     /// Its labels before the pipeline.
     pub(crate) fn labels(&self) -> Vec<Label<'static>> {
         let [host, program, stored] = self.names.map(String::from_utf8_lossy);
-        // Builds of level 3 did not mark the decoded strings of a JSON line.
-        let is_decoded = !self.has_sent_time && self.text.ends_with(b"}") && self.text.contains(&b'\\');
         let mut entry = Entry { text: Cow::Borrowed(&[]), labels: Vec::new() };
-        for label in read_labels(if is_decoded { "" } else { &stored }).take(LABELS_MAX) {
+        for label in read_labels(if self.has_decoded_strings() { "" } else { &stored }).take(LABELS_MAX) {
             let origin = if label.is_metadata { LabelOrigin::Metadata } else { LabelOrigin::Stream };
             let name = label_name(label.name);
             // Some clients repeat a stream's label with each entry.
@@ -74,7 +84,14 @@ impl<'a> StoredLine<'a> {
         }
         // These always equal the columns, by which the directories rule out blocks.
         for (name, value) in [(HOST_LABEL, &*host), (PROGRAM_LABEL, &*program)] {
-            let origin = entry.remove(name).map_or(LabelOrigin::Column, |label| label.origin);
+            let origin = match entry.remove(name) {
+                Some(sent) if sent.value == value => sent.origin,
+                Some(sent) => {
+                    entry.add(format!("{name}_extracted"), sent.value.into_owned(), sent.origin);
+                    LabelOrigin::Column
+                }
+                None => LabelOrigin::Column,
+            };
             entry.add(name.to_owned(), value.to_owned(), origin);
         }
         entry.remove(DETECTED_LEVEL_LABEL);
@@ -156,10 +173,21 @@ impl<'a> Entry<'a> {
 
     /// Adds what a parser has found.
     pub(crate) fn extract(&mut self, name: String, value: String) {
-        match self.labels.len() < LABELS_MAX {
-            true => self.add(name, value, LabelOrigin::Pipeline),
-            false => self.fail("TooManyLabelsErr", format!("a line has at most {LABELS_MAX} labels")),
+        if self.labels.len() >= LABELS_MAX {
+            self.fail("TooManyLabelsErr", format!("a line has at most {LABELS_MAX} labels"));
+        } else if self.check_room(name.len() + value.len()) {
+            self.add(name, value, LabelOrigin::Pipeline);
         }
+    }
+
+    /// Returns whether further labels of this size fit, and otherwise marks the entry with an error.
+    pub(crate) fn check_room(&mut self, bytes: usize) -> bool {
+        let used: usize = self.labels.iter().map(|label| label.name.len() + label.value.len()).sum();
+        let fits = used + bytes <= LABELS_BYTES_MAX;
+        if !fits {
+            self.fail("LabelsTooLargeErr", format!("a line's labels have at most {LABELS_BYTES_MAX} bytes"));
+        }
+        fits
     }
 
     /// Marks the entry with an error, unless it has one.

@@ -123,7 +123,7 @@ impl Stage {
 
 /// No template of a stage sees what another has produced.
 fn format_labels<'a>(assignments: &'a [(String, LabelSource)], entry: &mut Entry<'a>) {
-    let mut expanded = Vec::new();
+    let (mut expanded, mut expanded_bytes) = (Vec::new(), 0);
     for (name, source) in assignments {
         match source {
             LabelSource::Label(old_name) => {
@@ -132,7 +132,12 @@ fn format_labels<'a>(assignments: &'a [(String, LabelSource)], entry: &mut Entry
                 }
             }
             LabelSource::Template(template) => {
-                expanded.extend(template.expand(entry, FORMATTED_LABEL_BYTES_MAX).map(|value| (name, value)));
+                if let Some(value) = template.expand(entry, FORMATTED_LABEL_BYTES_MAX)
+                    && entry.check_room(expanded_bytes + name.len() + value.len())
+                {
+                    expanded_bytes += name.len() + value.len();
+                    expanded.push((name, value));
+                }
             }
         }
     }

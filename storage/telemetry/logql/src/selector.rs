@@ -44,7 +44,7 @@ impl StreamSelector {
 }
 
 /// What is known about the streams of one group of lines, so that it is worked out once for each.
-pub(crate) struct StreamCache<T>(HashMap<(usize, Severity), T>);
+pub(crate) struct StreamCache<T>(HashMap<(usize, Severity, bool), T>);
 
 impl<T> StreamCache<T> {
     pub(crate) fn new() -> Self {
@@ -56,9 +56,9 @@ impl<T> StreamCache<T> {
         line: &LineView<'_>,
         describe: impl FnOnce(Vec<Label<'static>>) -> T,
     ) -> &mut T {
-        self.0
-            .entry((line.source, line.severity))
-            .or_insert_with(|| describe(StoredLine::of_view(line).labels()))
+        let stored = StoredLine::of_view(line);
+        let stream = (line.source, line.severity, stored.has_decoded_strings());
+        self.0.entry(stream).or_insert_with(|| describe(stored.labels()))
     }
 
     pub(crate) fn into_values(self) -> impl Iterator<Item = T> {

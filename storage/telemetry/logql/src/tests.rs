@@ -44,6 +44,23 @@ fn a_line_has_the_labels_of_its_sender_and_its_columns() {
 }
 
 #[test]
+fn a_label_that_differs_from_its_column_is_kept() {
+    let entry =
+        entry_of("{} | keep host, host_extracted, program_extracted", r#"program="shop"  host="db""#, "a");
+    assert_eq!(entry.as_deref(), Some(r#"{host="web", host_extracted="db"} a"#));
+}
+
+#[test]
+fn stages_cannot_multiply_a_line_without_bound() {
+    let text = "x".repeat(30_000);
+    for stage in [r#"| pattern "<aN>""#, r#"| label_format aN="{{__line__}}""#] {
+        let stages = String::from_iter((0..100).map(|number| stage.replace('N', &number.to_string())));
+        let output = output_of(&stages, &text);
+        assert!(output.contains("LabelsTooLargeErr") && output.len() < 1_100_000, "{stage}");
+    }
+}
+
+#[test]
 fn filters_pass_or_drop_a_line() {
     let text = "status=500 took=1.5s size=2KiB path=/a Oops";
     for (stages, passes) in [

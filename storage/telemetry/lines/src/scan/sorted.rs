@@ -9,7 +9,6 @@ use crate::block::LineBlock;
 use crate::catalog::{LineSegment, LogView};
 use crate::clock::{LineClock, TimeSpans};
 use crate::cursor::TimeCursor;
-use crate::directory::Directory;
 use crate::line::Line;
 use crate::memory::{PageLimits, ScanSlot};
 use crate::position::LinePosition;
@@ -120,7 +119,8 @@ impl LineVisitor for BestLines {
 enum LogPart<'a> {
     Entry(&'a JournalEntry),
     Segment(&'a LineSegment),
-    Block(&'a LineSegment, Arc<Directory>, usize),
+    /// Its directory stays with the cache, which is bounded, since any number of segments may be open at once.
+    Block(&'a LineSegment, usize),
 }
 
 /// By the lowest possible rank, which includes a position and so differs from part to part.
@@ -182,9 +182,7 @@ impl<'a> Scan<'a, BestLines> {
             match part {
                 LogPart::Entry(entry) => self.read_entries(entry, &mut queue).await?,
                 LogPart::Segment(segment) => self.open_segment(ranking, segment, &mut queue).await?,
-                LogPart::Block(segment, directory, index) => {
-                    self.read_blocks(segment, &directory, index, &mut queue).await?;
-                }
+                LogPart::Block(segment, index) => self.read_blocks(segment, index, &mut queue).await?,
             }
             has_read = true;
         }
@@ -209,7 +207,7 @@ impl<'a> Scan<'a, BestLines> {
         let directory = self.reader.directory(segment).await?;
         for block in self.candidates(segment, &directory).await? {
             let (extent, times) = (&block.entry.extent, &directory.times[block.index]);
-            let part = LogPart::Block(segment, directory.clone(), block.index);
+            let part = LogPart::Block(segment, block.index);
             queue.extend(self.lowest(ranking, times, (extent.first, extent.last)).map(|rank| (rank, part)));
         }
         self.work_bytes += super::SEGMENT_WORK_BYTES;
@@ -238,15 +236,15 @@ impl<'a> Scan<'a, BestLines> {
     async fn read_blocks(
         &mut self,
         segment: &LineSegment,
-        directory: &Arc<Directory>,
         first: usize,
         queue: &mut PartQueue<'a>,
     ) -> Result<(), Error> {
+        let directory = self.reader.directory(segment).await?;
         let (mut entries, mut bytes) = (vec![&directory.blocks[first]], directory.blocks[first].extent.bytes);
         // No more than was read so far, since a short page often needs only one block.
         while bytes < self.work_bytes.min(BLOCK_GROUP_BYTES as u64)
-            && let Some((_, LogPart::Block(_, other, index))) = queue.first_key_value()
-            && Arc::ptr_eq(other, directory)
+            && let Some((_, LogPart::Block(other, index))) = queue.first_key_value()
+            && std::ptr::eq(*other, segment)
         {
             bytes += directory.blocks[*index].extent.bytes;
             entries.push(&directory.blocks[*index]);

@@ -71,7 +71,8 @@ impl LineStore {
         lines_max: usize,
     ) -> Result<SortedPage, Error> {
         let (view, slot) = self.begin_scan(PAGE_WEIGHT).await?;
-        let end = cursor.map(|cursor| cursor.end).or(end).map_or(view.end(), |end| end.min(view.end()));
+        let fixed_end = cursor.map(|cursor| cursor.end).filter(|end| *end != TimeCursor::OPEN_END);
+        let end = fixed_end.or(end).map_or(view.end(), |end| end.min(view.end()));
         let sequel = (request.direction == Direction::Forward).then_some(LineCursor::Position(end));
         let limits = PageLimits::new(lines_max, &slot);
         let (mut slot, found) =
