@@ -56,7 +56,7 @@ async fn delete_series(State(host): State<Host>, uri: Uri, form: Bytes) -> Resul
         charge.add(matchers.iter().map(Matcher::memory_bytes).sum())?;
         selectors.push(matchers);
     }
-    tracing::info!(selectors = ?texts, from_ms, to_ms, "deleting metrics on request");
+    tracing::info!(selectors = texts.join(" "), from_ms, to_ms, "deleting metrics on request");
     SeriesStore::of(&host).delete(selectors, from_ms..=to_ms).await?;
     Ok(NoContent)
 }
