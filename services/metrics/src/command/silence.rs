@@ -5,6 +5,7 @@ use crate::alerts::{NamedSilence, RuleDuration, SilenceList, SilencePhase, Silen
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
+use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_table, print_text};
@@ -25,6 +26,13 @@ pub(super) enum SilenceCommand {
         /// Also list those that have expired lately
         #[arg(long)]
         all: bool,
+    },
+    /// Print a silence as JSON
+    #[command(after_long_help = "Example:
+  flotilla metrics silence show upgrade")]
+    Show {
+        /// The silence's id
+        id: String,
     },
     /// Hold back the notifications of the alerts that match, and print the silence's id
     #[command(after_long_help = "Examples:
@@ -72,6 +80,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     match command {
         SilenceCommand::List { all } => list(client, all, output).await,
+        SilenceCommand::Show { id } => show(client, &id, output).await,
         SilenceCommand::Create(args) => create(client, args, output).await,
         SilenceCommand::Delete { id } => {
             change(client, (Method::DELETE, &silence_path(&id)), String::new(), IF_UNKNOWN).await.map(drop)
@@ -88,6 +97,13 @@ async fn create(client: &Client, args: SilenceArgs, output: OutputFormat) -> Res
     let answer = change(client, (method, &path), request, IF_UNKNOWN).await?;
     let created: NamedSilence = serde_json::from_value(answer).map_err(unreadable_answer)?;
     Ok(output.write_text_or_json(&created.id, to_json(&created))?)
+}
+
+async fn show(client: &Client, id: &str, output: OutputFormat) -> Result<(), Failure> {
+    let SilenceList { silences } = get_json(client, "/silences").await?;
+    let found = silences.into_iter().find(|named| named.id == id);
+    let silence = json!(found.ok_or_else(|| Failure::Missing(format!("no such silence: {id}")))?);
+    Ok(output.write_text_or_json(format!("{silence:#}"), silence)?)
 }
 
 async fn list(client: &Client, all: bool, output: OutputFormat) -> Result<(), Failure> {
