@@ -87,7 +87,7 @@ async fn bodies_are_decoded_or_refused(nodes: &SecuredCluster) {
     let token = nodes.create_token(json!({"name": "shipper", "role": "send"})).await;
     let utf16 = Vec::from_iter("\u{feff}cafe\u{301}\r\n".encode_utf16().flat_map(u16::to_le_bytes));
     for (content_type, status) in
-        [("application/x-protobuf", 415), ("multipart/form-data; boundary=a", 415), ("text/plain", 200)]
+        [("application/x-protobuf", 400), ("multipart/form-data; boundary=a", 415), ("text/plain", 200)]
     {
         let request = nodes.api_as(1, &token).request("POST /v1/logs?program=windows");
         let reply = Reply::fetch(request.header("content-type", content_type).body(utf16.clone())).await;

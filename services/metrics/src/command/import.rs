@@ -46,7 +46,7 @@ pub(super) struct ImportArgs {
     /// Delete although a file no longer has any rules, or a path has nothing of its last import
     #[arg(long)]
     force: bool,
-    /// The language of the rule files [default: the one in which their queries are valid]
+    /// The language of the rule files that no prometheus.yml lists [default: the one in which their queries are valid]
     #[arg(long, value_enum)]
     language: Option<QueryLanguage>,
     /// Send all alerts of the cluster to this Alertmanager, instead of those of `alerting`; may be repeated

@@ -272,8 +272,12 @@ impl InputReader<'_> {
         if !is_listed && self.contents.rule_files.contains_key(&name) {
             return Ok(());
         }
-        let language = if is_listed { Some(QueryLanguage::Promql) } else { self.options.language };
-        let converted = convert_groups(groups, defaults.unwrap_or_default(), language)?;
+        let convert = |language| convert_groups(groups, defaults.unwrap_or_default(), language);
+        let converted = match is_listed {
+            // What a `prometheus.yml` lists is PromQL, unless it can only be LogQL.
+            true => convert(None).or_else(|_| convert(Some(QueryLanguage::Promql)))?,
+            false => convert(self.options.language)?,
+        };
         let in_file = |sentence: &String| format!("{}: {sentence}", path.display());
         self.contents.unapplied.extend(converted.unapplied.iter().map(in_file));
         self.contents.invalid.extend(converted.invalid.iter().map(in_file));
