@@ -34,7 +34,11 @@ pub(super) fn sender_of_job(job: &str) -> String {
 pub(crate) async fn run_publisher(queue: SampleQueue, host: Host) -> Result<(), Failure> {
     let interval_ms = scrape_interval_ms(&host).min(INTERVAL_MS_MAX);
     loop {
-        if !has_level_4(&host) || !SeriesStore::of(&host).is_maintainer(host.node()).await {
+        // The first reading of the cluster time stores a key, which a cluster that nobody pushes to should not get.
+        if !has_level_4(&host)
+            || !SeriesStore::of(&host).is_maintainer(host.node()).await
+            || !has_groups(&host).await
+        {
             sleep(Duration::from_millis(interval_ms)).await;
             continue;
         }
@@ -43,6 +47,17 @@ pub(crate) async fn run_publisher(queue: SampleQueue, host: Host) -> Result<(), 
         sleep(Duration::from_millis(time_ms - now_ms + DELAY_MS_MAX.min(interval_ms / 4))).await;
         if let Err(error) = publish_groups(&host, &queue, time_ms).await {
             tracing::warn!(node = %host.node(), %error, "pushed groups miss an interval");
+        }
+    }
+}
+
+async fn has_groups(host: &Host) -> bool {
+    let mut scan = host.client().space(SPACE).scan(Range { page_records: 1, ..Range::prefix(GROUPS) });
+    match missing_space_as_empty(scan.next_page().await) {
+        Ok(page) => page.is_some_and(|page| !page.records.is_empty() || page.cursor.is_some()),
+        Err(error) => {
+            tracing::warn!(node = %host.node(), %error, "pushed groups, if any, miss an interval");
+            false
         }
     }
 }

@@ -10,7 +10,6 @@ use crate::parser::parse;
 use crate::{Query, QueryResult, parse_duration_ms};
 use service_series::{Labels, NAME_LABEL, Sample, Series};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
 use std::path::Path;
 
 const DIFFERENCES: &str = include_str!("prometheus.differences");
@@ -53,8 +52,7 @@ struct EvalCase<'a> {
 #[test]
 fn prometheus_test_files_pass() {
     let Some(checkout) = std::env::var_os("PROMETHEUS_SOURCE") else {
-        return writeln!(std::io::stderr(), "skipped: PROMETHEUS_SOURCE names no checkout of Prometheus")
-            .unwrap();
+        return eprintln!("skipped: PROMETHEUS_SOURCE names no checkout of Prometheus");
     };
     let (mut passed, mut left_out, mut failures) = (0, 0, BTreeMap::new());
     for file in Path::new(&checkout).join("promql/promqltest/testdata").read_dir().unwrap() {
@@ -77,8 +75,7 @@ fn prometheus_test_files_pass() {
             }
         }
     }
-    writeln!(std::io::stderr(), "{passed} cases pass, {} differ, {left_out} are left out", failures.len())
-        .unwrap();
+    eprintln!("{passed} cases pass, {} differ, {left_out} are left out", failures.len());
     let listed =
         BTreeSet::from_iter(DIFFERENCES.lines().filter(|line| !line.is_empty() && !line.starts_with('#')));
     let mended = Vec::from_iter(listed.iter().filter(|case| !failures.contains_key(**case)));
