@@ -44,18 +44,20 @@ pub fn take_field<'a>(message: &mut &'a [u8]) -> Result<Option<(u64, WireValue<'
     if message.is_empty() {
         return Ok(None);
     }
-    let mut take = || {
-        let tag = varint::read(message).filter(|tag| *tag >= 8)?;
-        let value = match tag & 7 {
-            0 => WireValue::Varint(varint::read(message)?),
-            1 => WireValue::Fixed64(take_fixed64(message)?),
-            2 => WireValue::Bytes(take_delimited(message)?),
-            5 => WireValue::Fixed32(u32::from_le_bytes(message.split_off(..4)?.try_into().ok()?)),
-            _ => return None,
-        };
-        Some((tag >> 3, value))
+    take_tagged_value(message).map(Some).ok_or(WireError)
+}
+
+#[inline(always)]
+fn take_tagged_value<'a>(message: &mut &'a [u8]) -> Option<(u64, WireValue<'a>)> {
+    let tag = varint::read(message).filter(|tag| *tag >= 8)?;
+    let value = match tag & 7 {
+        0 => WireValue::Varint(varint::read(message)?),
+        1 => WireValue::Fixed64(take_fixed64(message)?),
+        2 => WireValue::Bytes(take_delimited(message)?),
+        5 => WireValue::Fixed32(u32::from_le_bytes(message.split_off(..4)?.try_into().ok()?)),
+        _ => return None,
     };
-    take().map(Some).ok_or(WireError)
+    Some((tag >> 3, value))
 }
 
 /// Takes a length and that many bytes.

@@ -16,15 +16,30 @@ const LABELS_MAX: usize = 128;
 pub(crate) const VERSION_ADVICE: &str =
     "send remote write 1.0: a prometheus.WriteRequest, compressed with snappy";
 
+/// A name and a value.
+type Label<'a> = (&'a str, &'a str);
+
+/// A label's message, and the label if it is valid.
+type RecentLabel<'a> = (&'a [u8], Option<Label<'a>>);
+
+/// What is reused from one series to the next.
+#[derive(Default)]
+struct SeriesBuffers<'a> {
+    labels: Vec<Label<'a>>,
+    samples: Vec<Sample>,
+    /// The last label at each of the first positions.
+    recent_labels: [RecentLabel<'a>; 32],
+}
+
 /// Decodes a message that has been decompressed.
 pub(crate) fn decode_write_request(
     mut message: &[u8],
     meter: &MemoryMeter,
 ) -> Result<PushedSamples, DecodeError> {
-    let (mut pushed, mut labels, mut samples) = (PushedSamples::new(meter), Vec::new(), Vec::new());
+    let (mut pushed, mut buffers) = (PushedSamples::new(meter), SeriesBuffers::default());
     while let Some(field) = take_field(&mut message)? {
         match field {
-            (1, WireValue::Bytes(series)) => decode_series(series, (&mut labels, &mut samples), &mut pushed)?,
+            (1, WireValue::Bytes(series)) => decode_series(series, &mut buffers, &mut pushed)?,
             (1, _) => return Err(not_protobuf()),
             // The symbols and series of version 2, which would otherwise pass as an empty request.
             (4 | 5, WireValue::Bytes(_)) => return Err(DecodeError::Unsupported(VERSION_ADVICE.to_owned())),
@@ -34,10 +49,9 @@ pub(crate) fn decode_write_request(
     Ok(pushed)
 }
 
-/// `labels` and `samples` are buffers that are reused for each series.
 fn decode_series<'a>(
     mut series: &'a [u8],
-    (labels, samples): (&mut Vec<(&'a str, &'a str)>, &mut Vec<Sample>),
+    SeriesBuffers { labels, samples, recent_labels }: &mut SeriesBuffers<'a>,
     pushed: &mut PushedSamples,
 ) -> Result<(), DecodeError> {
     labels.clear();
@@ -45,11 +59,13 @@ fn decode_series<'a>(
     let mut fault = None;
     while let Some(field) = take_field(&mut series)? {
         match field {
-            (1, WireValue::Bytes(label)) => match decode_label(label)? {
-                _ if labels.len() >= LABELS_MAX => fault = Some("it has too many labels"),
-                Some(label) => labels.push(label),
-                None => fault = Some("a label has no name or is not UTF-8"),
-            },
+            (1, WireValue::Bytes(label)) => {
+                match decode_repeated_label(label, recent_labels.get_mut(labels.len()))? {
+                    _ if labels.len() >= LABELS_MAX => fault = Some("it has too many labels"),
+                    Some(label) => labels.push(label),
+                    None => fault = Some("a label has no name or is not UTF-8"),
+                }
+            }
             (2, _) if pushed.batch.len() + samples.len() >= SAMPLES_MAX => return Err(DecodeError::TooLarge),
             (2, WireValue::Bytes(sample)) => samples.push(decode_sample(sample)?),
             (1 | 2, _) => return Err(not_protobuf()),
@@ -58,9 +74,12 @@ fn decode_series<'a>(
             _ => {}
         }
     }
-    labels.sort_unstable_by_key(|(name, _)| *name);
-    if labels.windows(2).any(|pair| pair[0].0 == pair[1].0) {
-        fault = Some("a label occurs twice");
+    // The protocol demands this order, but not every sender keeps it.
+    if !labels.is_sorted_by(|(a, _), (b, _)| a.bytes().lt(b.bytes())) {
+        labels.sort_unstable_by_key(|(name, _)| *name);
+        if labels.windows(2).any(|pair| pair[0].0 == pair[1].0) {
+            fault = Some("a label occurs twice");
+        }
     }
     match fault {
         None => pushed.batch.push_series(labels, samples.iter().copied()),
@@ -72,7 +91,19 @@ fn decode_series<'a>(
     Ok(pushed.update_charge()?)
 }
 
-fn decode_label(mut label: &[u8]) -> Result<Option<(&str, &str)>, DecodeError> {
+/// Neighbouring series share most of their labels, so `recent` often has this one already.
+fn decode_repeated_label<'a>(
+    message: &'a [u8],
+    recent: Option<&mut RecentLabel<'a>>,
+) -> Result<Option<Label<'a>>, DecodeError> {
+    let Some((encoded, label)) = recent else { return decode_label(message) };
+    if *encoded != message {
+        (*encoded, *label) = (message, decode_label(message)?);
+    }
+    Ok(*label)
+}
+
+fn decode_label(mut label: &[u8]) -> Result<Option<Label<'_>>, DecodeError> {
     let (mut name, mut value) = (Some(""), Some(""));
     while let Some(field) = take_field(&mut label)? {
         match field {
