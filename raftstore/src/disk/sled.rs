@@ -427,7 +427,7 @@ impl Drop for SledDisk {
 }
 
 fn io_error_for(what: &str, path: &Path) -> impl FnOnce(std::io::Error) -> DiskError {
-    DiskError::io_error_mapper(format!("{what} {}", path.display()))
+    move |error| DiskError::io_error_mapper(format!("{what} {}", path.display()))(error)
 }
 
 /// Options that open a file, or create it with owner-only permissions.

@@ -181,6 +181,11 @@ pub(crate) struct RecordEncoder {
 }
 
 impl RecordEncoder {
+    /// An empty record with room for about this many bytes of operations.
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
+        Self { body: Vec::with_capacity(bytes) }
+    }
+
     /// Adds an operation.
     pub(crate) fn push_operation(&mut self, group: GroupId, operation: &LogWriteOperation) {
         self.body.put_u64_le(group.0);
