@@ -83,7 +83,11 @@ impl Client {
                 let request = Request { deadline: timing.deadline.into_std(), ..request.clone() };
                 let Some(group) = group else { return lane.send_request(request, timing, || {}).await };
                 let bytes_max = self.core.shared.limits().batch_bytes_max;
-                let reply = self.core.transactions.send((group, &lane), request, timing, bytes_max).await;
+                let reply = self
+                    .core
+                    .transactions
+                    .send(&self.core.directory, (group, &lane), request, timing, bytes_max)
+                    .await;
                 reply.inspect_err(|fault| {
                     self.core.directory.update_view_after_failure(
                         NodePreference::Leader(group),

@@ -4,9 +4,9 @@
 use crate::failover::RetryAndTimeoutPolicy;
 use crate::fence::Fence;
 use crate::log::{self, InboxWriteBuffer};
-use crate::operation::copy_to_bytes;
 use crate::space::{SelectedSpaceName, check_name};
 use crate::{Client, Error, Value};
+use bytes::{Bytes, BytesMut};
 use proto::request::{self, KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Reply};
 use proto::{Code, KeyExpiry, LEASE_TTL_MS_MAX, LeaseId, OptimisticTransactionReply, WritePrecondition};
 use std::time::Duration;
@@ -28,6 +28,33 @@ pub struct Transaction {
     in_else_branch: bool,
     /// Records for topics, which become actions just before the commit.
     produced: InboxWriteBuffer,
+    buffer: SharedCopyBuffer,
+}
+
+/// Copies keys and short values into a few shared allocations.
+#[derive(Clone, Debug, Default)]
+struct SharedCopyBuffer {
+    free: BytesMut,
+    /// The size of the last allocation. It doubles, so that a small transaction takes little.
+    block_bytes: usize,
+}
+
+impl SharedCopyBuffer {
+    const BLOCK_BYTES_MIN: usize = 256;
+    const BLOCK_BYTES_MAX: usize = 16 << 10;
+
+    fn copy(&mut self, bytes: &[u8]) -> Bytes {
+        if bytes.len() > self.free.capacity() {
+            if bytes.len() > Self::BLOCK_BYTES_MAX / 8 {
+                return Bytes::copy_from_slice(bytes);
+            }
+            self.block_bytes =
+                (2 * self.block_bytes.max(bytes.len())).clamp(Self::BLOCK_BYTES_MIN, Self::BLOCK_BYTES_MAX);
+            self.free = BytesMut::with_capacity(self.block_bytes);
+        }
+        self.free.extend_from_slice(bytes);
+        self.free.split().freeze()
+    }
 }
 
 /// A key with its space.
@@ -61,8 +88,8 @@ impl Client {
     /// ```
     pub fn transaction(&self) -> Transaction {
         let (space, request) = (self.options.space.clone(), request::Transaction::default());
-        let produced = InboxWriteBuffer::default();
-        Transaction { client: self.clone(), space, request, in_else_branch: false, produced }
+        let (produced, buffer) = Default::default();
+        Transaction { client: self.clone(), space, request, in_else_branch: false, produced, buffer }
     }
 
     /// Sends a transaction; returns whether its conditions held, and the whole reply.
@@ -74,12 +101,19 @@ impl Client {
         for space in transaction.qualified_keys().filter_map(|place| place.space.as_deref()) {
             check_name(space)?;
         }
+        let is_write = |action: &&KeyAction| !matches!(action, KeyAction::Get(_));
         let written_shards = |actions: &[KeyAction]| -> Vec<_> {
-            let writes = actions.iter().filter(|action| !matches!(action, KeyAction::Get(_)));
-            writes.map(|action| self.core.shard_of(&action.qualified_key().key)).collect()
+            actions
+                .iter()
+                .filter(is_write)
+                .map(|action| self.core.shard_of(&action.qualified_key().key))
+                .collect()
         };
-        let (then, otherwise) = (written_shards(&transaction.then), written_shards(&transaction.otherwise));
-        let retry = if then.is_empty() && otherwise.is_empty() {
+        let following = self.options.following.as_ref();
+        let following = following
+            .map(|it| (it, written_shards(&transaction.then), written_shards(&transaction.otherwise)));
+        let retry = if !transaction.then.iter().chain(&transaction.otherwise).any(|action| is_write(&action))
+        {
             let keys = u32::try_from(transaction.qualified_keys().count()).unwrap_or(u32::MAX);
             RetryAndTimeoutPolicy::SafeWithin(
                 self.core.shared.config.attempt_timeout + READ_TIME_PER_KEY * keys,
@@ -94,7 +128,7 @@ impl Client {
             Reply::Transaction(request::TransactionResult { held: true, .. })
                 | Reply::Extended(OptimisticTransactionReply { held: true, .. })
         );
-        if let Some(following) = &self.options.following {
+        if let Some((following, then, otherwise)) = following {
             following.record_changed_shards(if held { then } else { otherwise });
         }
         Ok((held, reply))
@@ -112,13 +146,15 @@ impl Transaction {
         Self { space: SelectedSpaceName::named(name.as_ref()), ..self }
     }
 
-    fn to_qualified_key(&self, key: impl AsRef<[u8]>) -> QualifiedKey {
-        self.client.omit_own_space(Key { space: self.space.clone(), key: copy_to_bytes(key) })
+    fn qualify_key(&mut self, key: &[u8]) -> QualifiedKey {
+        let space = (self.space != self.client.options.space).then(|| self.space.name().to_owned());
+        QualifiedKey { space, key: self.buffer.copy(key) }
     }
 
     /// Requires that `expect` holds for `key`.
     pub fn when(mut self, key: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        self.request.conditions.push((self.to_qualified_key(key), KeyCondition::Is(expect)));
+        let key = self.qualify_key(key.as_ref());
+        self.request.conditions.push((key, KeyCondition::Is(expect)));
         self
     }
 
@@ -131,7 +167,9 @@ impl Transaction {
 
     /// Requires that `key` has this value.
     pub fn when_value(mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
-        self.request.conditions.push((self.to_qualified_key(key), KeyCondition::Holds(copy_to_bytes(value))));
+        let condition =
+            (self.qualify_key(key.as_ref()), KeyCondition::Holds(self.buffer.copy(value.as_ref())));
+        self.request.conditions.push(condition);
         self
     }
 
@@ -140,40 +178,46 @@ impl Transaction {
         Self { in_else_branch: true, ..self }
     }
 
-    fn push_action(mut self, action: KeyAction) -> Self {
+    fn push_action(&mut self, action: KeyAction) {
         if self.in_else_branch { &mut self.request.otherwise } else { &mut self.request.then }.push(action);
-        self
+    }
+
+    fn push_put(&mut self, key: &[u8], value: &[u8], expiry: KeyExpiry) {
+        let put = KeyAction::Put(self.qualify_key(key), self.buffer.copy(value), expiry);
+        self.push_action(put);
     }
 
     /// Reads a key, as it is before the transaction.
-    pub fn get(self, key: impl AsRef<[u8]>) -> Self {
-        let key = self.to_qualified_key(key);
-        self.push_action(KeyAction::Get(key))
+    pub fn get(mut self, key: impl AsRef<[u8]>) -> Self {
+        let key = self.qualify_key(key.as_ref());
+        self.push_action(KeyAction::Get(key));
+        self
     }
 
     /// Sets a key.
-    pub fn put(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
-        let key = self.to_qualified_key(key);
-        self.push_action(KeyAction::Put(key, copy_to_bytes(value), KeyExpiry::Forever))
+    pub fn put(mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
+        self.push_put(key.as_ref(), value.as_ref(), KeyExpiry::Forever);
+        self
     }
 
     /// Removes a key if it exists.
-    pub fn delete(self, key: impl AsRef<[u8]>) -> Self {
-        let key = self.to_qualified_key(key);
-        self.push_action(KeyAction::Delete(key))
+    pub fn delete(mut self, key: impl AsRef<[u8]>) -> Self {
+        let key = self.qualify_key(key.as_ref());
+        self.push_action(KeyAction::Delete(key));
+        self
     }
 
     /// Sets a key that expires with `lease`, unless it is overwritten first. The transaction has no effect unless the lease
     /// is alive.
-    pub fn put_leased(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Self {
-        let key = self.to_qualified_key(key);
-        self.push_action(KeyAction::Put(key, copy_to_bytes(value), KeyExpiry::WithLease(lease)))
+    pub fn put_leased(mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Self {
+        self.push_put(key.as_ref(), value.as_ref(), KeyExpiry::WithLease(lease));
+        self
     }
 
     /// Sets a key that expires after `ttl`, unless it is overwritten first.
-    pub fn put_for(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Self {
-        let key = self.to_qualified_key(key);
-        self.push_action(KeyAction::Put(key, copy_to_bytes(value), ttl_to_expiry(ttl)))
+    pub fn put_for(mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Self {
+        self.push_put(key.as_ref(), value.as_ref(), ttl_to_expiry(ttl));
+        self
     }
 
     /// Requires a live lease; otherwise the transaction has no effect and fails with [`Code::LeaseEnded`](crate::Code).

@@ -18,4 +18,4 @@ mod signal;
 
 pub(crate) use monitor::run_monitor;
 pub(crate) use report::{CONTACT_SERVICE, serve_probe};
-pub(crate) use signal::{CUT_OFF_REASON, CutOffSignal};
+pub(crate) use signal::{CUT_OFF_REASON, CutOffSignal, QuorumNeed};

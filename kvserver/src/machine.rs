@@ -77,7 +77,6 @@ pub use revision_floor::{highest_revision, revision_floor};
 pub use scan::ScanParams;
 pub use shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused, ShardCopyStep};
 pub use transactions::TransactionRecoveryTask;
-use transactions::transaction_step;
 pub use usage::{SpaceUsage, StoreUsage};
 
 use bounds::{HISTORY_BYTES_MAX, SHARDS_MAX};
@@ -140,6 +139,22 @@ pub struct KvMachine {
     garbage: Mutex<DeferredFreeQueue>,
     /// The buffer for encoding replies; not replicated.
     answer: Vec<u8>,
+}
+
+/// A command of the log, with the transaction step in it, if any.
+struct DecodedCommand<'a> {
+    author: Option<WriteAuthor>,
+    command: Command<'a>,
+    step: Option<TransactionStep<'a>>,
+}
+
+/// A write to a served shard that meets no lock.
+struct AdmittedWrite<'a> {
+    space: SpaceId,
+    operation: &'a Operation<'a>,
+    step: Option<&'a TransactionStep<'a>>,
+    /// Its outcome, if one of its parts in other shards cannot be applied.
+    refused: Option<WriteOutcome>,
 }
 
 /// The result of applying a command.
@@ -332,8 +347,13 @@ impl KvMachine {
         digest::machine_digest(self)
     }
 
-    /// Executes a write, or returns its cached reply.
-    fn execute_write_once(&mut self, space: SpaceId, write: &Write<'_>) -> OperationResult<'static> {
+    /// Executes a write, or returns its cached reply. `step` is its decoded transaction step, if it has one.
+    fn execute_write_once(
+        &mut self,
+        space: SpaceId,
+        write: &Write<'_>,
+        step: Option<&TransactionStep<'_>>,
+    ) -> OperationResult<'static> {
         if write.shard.0 >= SHARDS_MAX {
             return Err(Error::new(Code::BadRequest, format!("shard is out of range: {}", write.shard)));
         }
@@ -341,22 +361,19 @@ impl KvMachine {
         if space != SpaceId::DEFAULT {
             self.check_space_writable(space)?;
         }
-        let step = transaction_step(&write.operation);
         if holds_any || write.operation.is_internal() {
-            self.check_lock_conflicts(space, write, step.as_ref())?;
+            self.check_lock_conflicts(space, write, step)?;
         }
         let stamp = write.stamp.as_ref().filter(|_| !is_on(Mutation::SkipSessionTable));
-        let mut elsewhere = step.as_ref().map_or(&[][..], TransactionStep::parts_elsewhere);
+        let mut elsewhere = step.map_or(&[][..], TransactionStep::parts_elsewhere);
         if !elsewhere.is_empty() && stamp.is_some_and(|stamp| self.has_answered(write.shard, stamp)) {
             elsewhere = &[];
         }
         let refused = self.check_other_parts(elsewhere);
+        let admitted = AdmittedWrite { space, operation: &write.operation, step, refused };
         let answer = match stamp {
-            Some(stamp) => self.execute_deduplicated(write.shard, stamp, space, &write.operation, refused),
-            None => match refused {
-                Some(refused) => refused.to_reply(),
-                None => self.execute_unstamped(write.shard, space, &write.operation),
-            },
+            Some(stamp) => self.execute_deduplicated(write.shard, stamp, &admitted),
+            None => self.execute_unstamped(write.shard, &admitted),
         };
         if matches!(answer, Ok(Reply::Transaction { standing: ShardTransactionStatus::Committed, .. })) {
             self.apply_other_parts(elsewhere);
@@ -370,13 +387,13 @@ impl KvMachine {
         author: Option<WriteAuthor>,
         space: SpaceId,
         write: &Write<'_>,
+        step: Option<&TransactionStep<'_>>,
     ) -> OperationResult<'static> {
-        let Some(author) = author else { return self.execute_write_once(space, write) };
-        let step = transaction_step(&write.operation);
-        let elsewhere = step.iter().flat_map(TransactionStep::parts_elsewhere).map(|(id, _)| *id);
+        let Some(author) = author else { return self.execute_write_once(space, write, step) };
+        let elsewhere = step.into_iter().flat_map(TransactionStep::parts_elsewhere).map(|(id, _)| *id);
         let shards: Vec<ShardId> = elsewhere.chain([write.shard]).collect();
         self.set_author(&shards, Some(&author));
-        let answer = self.execute_write_once(space, write);
+        let answer = self.execute_write_once(space, write, step);
         self.set_author(&shards, None);
         answer
     }
@@ -390,16 +407,19 @@ impl KvMachine {
     }
 
     fn apply_command(&mut self, at: ApplyContext, command: &[u8]) -> CommandApplyResult {
-        let (author, command) =
+        let DecodedCommand { author, command, step } =
             decode_command(command).unwrap_or_else(|why| raftstore::panic_unreadable_command(at, &why));
         self.time_ms = self.time_ms.max(at.time_ms);
         self.expire_sessions();
         match command {
-            Command::Write(write) => {
-                CommandApplyResult::Write(self.execute_with_author(author, SpaceId::DEFAULT, &write))
-            }
+            Command::Write(write) => CommandApplyResult::Write(self.execute_with_author(
+                author,
+                SpaceId::DEFAULT,
+                &write,
+                step.as_ref(),
+            )),
             Command::WriteIn { space, write } => {
-                CommandApplyResult::Write(self.execute_with_author(author, space, &write))
+                CommandApplyResult::Write(self.execute_with_author(author, space, &write, step.as_ref()))
             }
             Command::Own { shards, epoch } => {
                 CommandApplyResult::Lifecycle(self.bootstrap_shards(&shards, epoch))
@@ -410,15 +430,9 @@ impl KvMachine {
     }
 
     /// Executes a write without deduplication, in a shard that is served here.
-    fn execute_unstamped(
-        &mut self,
-        id: ShardId,
-        space: SpaceId,
-        operation: &Operation<'_>,
-    ) -> OperationResult<'static> {
+    fn execute_unstamped(&mut self, id: ShardId, write: &AdmittedWrite<'_>) -> OperationResult<'static> {
         let now_ms = self.time_ms;
-        self.update_shard(id, |shard, copies| execute_write(id, shard, space, operation, (now_ms, copies)))
-            .to_reply()
+        self.update_shard(id, |shard, copies| write.execute(id, shard, (now_ms, copies))).to_reply()
     }
 
     /// Runs `change` on shard `id`, which must exist, and updates the totals and indexes.
@@ -433,7 +447,19 @@ impl KvMachine {
     }
 }
 
-/// Executes a write in its shard and marks the changes in the running copies.
+impl AdmittedWrite<'_> {
+    fn execute(&self, id: ShardId, shard: &mut Shard, context: (u64, &mut CopyTracker)) -> WriteOutcome {
+        match (self.refused, self.operation, self.step) {
+            (Some(refused), ..) => refused,
+            (None, Operation::Transact { step: bytes, .. }, Some(step)) => {
+                transactions::apply_transaction_step(id, shard, (step, bytes), context)
+            }
+            (None, operation, _) => execute_write(id, shard, self.space, operation, context),
+        }
+    }
+}
+
+/// Executes a write other than a transaction step in its shard, and marks the changes in the running copies.
 fn execute_write(
     id: ShardId,
     shard: &mut Shard,
@@ -442,9 +468,6 @@ fn execute_write(
     (now_ms, copies): (u64, &mut CopyTracker),
 ) -> WriteOutcome {
     match *operation {
-        Operation::Transact { step, .. } => {
-            return transactions::apply_transaction_step(id, shard, step, (now_ms, copies));
-        }
         Operation::Conclude { transaction, word, .. } => {
             let transaction = TransactionId(u128::from_le_bytes(transaction));
             return transactions::apply_resolution_message(id, shard, (transaction, word), (now_ms, copies));
@@ -468,18 +491,17 @@ fn execute_write(
 }
 
 /// Decodes a command and checks that this build can read its payload: a copy chunk or a transaction step.
-fn decode_command(command: &[u8]) -> Result<(Option<WriteAuthor>, Command<'_>), String> {
+fn decode_command(command: &[u8]) -> Result<DecodedCommand<'_>, String> {
     let (author, command) = author::decode_entry(command).map_err(|error| error.to_string())?;
-    match &command {
+    let step = match &command {
         Command::Move(MoveCommand { step: MoveStep::ImportPiece { bytes, .. }, .. }) => {
             chunk::check_format_version(bytes)?;
+            None
         }
-        Command::Write(write) | Command::WriteIn { write, .. } => {
-            drop(decode_transaction_step(&write.operation)?)
-        }
-        _ => {}
-    }
-    Ok((author, command))
+        Command::Write(write) | Command::WriteIn { write, .. } => decode_transaction_step(&write.operation)?,
+        _ => None,
+    };
+    Ok(DecodedCommand { author, command, step })
 }
 
 /// Decodes the transaction step of an operation, if it has one. A node must do this before it proposes the operation,

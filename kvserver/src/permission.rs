@@ -4,7 +4,7 @@
 //! It knows no operation: [`Request::for_each_permission`] lists what each one needs. A route's own permission is only the minimum, since
 //! the keys of a request may be in its body.
 
-use crate::service::NodeApi;
+use crate::service::{NodeApi, TransactionBatchResults};
 use crate::tokens::LeaseOwnerKeyBuilder;
 use access::{
     AuditGuard, Authenticator, Caller, PermissionTarget, SIGNING_SPACE, SPACE, TokenMode, is_protected_space,
@@ -32,6 +32,12 @@ pub(crate) struct CallerScopedService<'a> {
     pub(crate) caller: &'a Caller,
     pub(crate) authenticator: &'a Authenticator,
     pub(crate) leases: &'a LeaseOwnerKeyBuilder,
+}
+
+/// A request that its caller's token covers, with the checks that remain.
+pub(crate) struct AuthorizedRequest<'a> {
+    request: Request<'a>,
+    deferred: Option<Box<DeferredPermissionChecks>>,
 }
 
 /// The deadline and the request id for the node's own lookups on behalf of a request.
@@ -108,17 +114,42 @@ impl<'a> CallerScopedService<'a> {
         request: Request<'a>,
         admit: impl FnOnce() -> Result<(), Error>,
     ) -> Result<BoxFuture<'a, Result<Reply, Error>>, Error> {
+        let authorized = self.authorize(request)?;
+        admit()?;
+        Ok(self.send(authorized))
+    }
+
+    /// Refuses what the token alone forbids.
+    pub(crate) fn authorize(self, request: Request<'a>) -> Result<AuthorizedRequest<'a>, Error> {
         let mut deferred = DeferredPermissionChecks::default();
         request.for_each_permission(|need| self.check_permission(request.space, need, &mut deferred))?;
         if self.caller.is_add_only() && !matches!(request.operation, Operation::Cluster) {
             // Even a request that names no key can lock a lease and write to the log.
             self.caller.may(Right::Read, PermissionTarget::SomeKeys(request.space))?;
         }
-        admit()?;
-        Ok(match deferred.leases.is_empty() && deferred.writes.is_empty() && !deferred.grants_lease {
-            true => self.service.execute_request(request),
-            false => Box::pin(self.check_deferred_and_send(deferred, request)),
-        })
+        let has_checks = !deferred.leases.is_empty() || !deferred.writes.is_empty() || deferred.grants_lease;
+        Ok(AuthorizedRequest { request, deferred: has_checks.then(|| Box::new(deferred)) })
+    }
+
+    /// Sends the transactions of a batch: as one, unless some need further checks.
+    pub(crate) async fn send_transactions(
+        self,
+        batch: Vec<AuthorizedRequest<'a>>,
+    ) -> TransactionBatchResults {
+        if batch.iter().any(|authorized| authorized.deferred.is_some()) {
+            return TransactionBatchResults::of_separate(batch.into_iter().map(|it| self.send(it))).await;
+        }
+        self.service.execute_transaction_batch(batch.into_iter().map(|it| it.request).collect()).await
+    }
+
+    fn send(
+        self,
+        AuthorizedRequest { request, deferred }: AuthorizedRequest<'a>,
+    ) -> BoxFuture<'a, Result<Reply, Error>> {
+        match deferred {
+            None => self.service.execute_request(request),
+            Some(deferred) => Box::pin(self.check_deferred_and_send(*deferred, request)),
+        }
     }
 
     fn check_permission(

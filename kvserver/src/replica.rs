@@ -384,7 +384,7 @@ impl Replica {
         // The leader knows at once what the log would report only after a sync.
         let holds_any = self.group.leads() && self.group.read_stale(|machine| machine.usage().held > 0);
         let mut answers: Vec<Option<EncodedReply>> = vec![None; items.len()];
-        let mut in_flight = Vec::with_capacity(items.len());
+        let (mut in_flight, is_batch) = (Vec::with_capacity(items.len()), items.len() > 1);
         let (mut commands, mut ends) = (Vec::new(), Vec::with_capacity(items.len()));
         for (at, item) in items.enumerate() {
             let key = item.operation.key().expect("writes have keys: scans are reads");
@@ -405,7 +405,7 @@ impl Replica {
             };
             let write = Write { shard, stamp: item.stamp, operation: item.operation.clone() };
             if (holds_any || step.is_some())
-                && let Err(error) = self.check_lock_conflicts(&write, step.as_ref(), terms)
+                && let Err(error) = self.check_lock_conflicts(&write, step.as_ref(), terms, is_batch)
             {
                 answers[at] = Some(EncodedReply::from_error(error));
                 continue;
@@ -447,7 +447,7 @@ impl Replica {
                 };
                 let refusal = answer.decode_error();
                 if refusal.is_some() || self.waiting.has_waiters() {
-                    self.update_wait_queue(item, refusal, terms);
+                    self.update_wait_queue(item, refusal, terms, is_batch);
                 }
                 answers[*at] = Some(answer);
             }
@@ -481,11 +481,13 @@ impl Replica {
         write: &Write<'_>,
         step: Option<&TransactionStep<'_>>,
         terms: BatchRoutingOptions<'_>,
+        is_batch: bool,
     ) -> Result<(), Error> {
         let releases = matches!(write.operation, Operation::Lease { word: LeaseCommand::Release(_), .. });
         let (admitted, locked) = self.group.read_stale(|machine| {
             let admitted = machine.check_lock_conflicts(terms.space, write, step);
-            let waits = releases || admitted.as_ref().is_err_and(is_contended_error);
+            let waits =
+                releases || (admitted.as_ref().is_err_and(is_contended_error) && may_wait(step, is_batch));
             (
                 admitted,
                 if waits { machine.keys_blocked_by_locks(terms.space, write, step) } else { Vec::new() },
@@ -515,10 +517,19 @@ impl Replica {
     }
 
     /// Updates the wait queue with whether a proposed write got the keys that it needs exclusively.
-    fn update_wait_queue(&self, item: &Item<'_>, refusal: Option<Error>, terms: BatchRoutingOptions<'_>) {
+    fn update_wait_queue(
+        &self,
+        item: &Item<'_>,
+        refusal: Option<Error>,
+        terms: BatchRoutingOptions<'_>,
+        is_batch: bool,
+    ) {
         let (Some(key), Ok(step)) = (item.operation.key(), decode_transaction_step(&item.operation)) else {
             return;
         };
+        if !may_wait(step.as_ref(), is_batch) {
+            return;
+        }
         let shard = proto::shard_of(key, self.bounds.shards);
         let write = Write { shard, stamp: item.stamp, operation: item.operation.clone() };
         let writer = WriterId::new(&write.operation, write.stamp.as_ref(), terms.request_id);
@@ -539,6 +550,11 @@ impl Replica {
         let answered = |stamp| self.group.read_stale(|machine| machine.has_answered(shard, stamp));
         item.stamp.as_ref().is_some_and(answered)
     }
+}
+
+/// Whether a write can keep a place in the wait queue. The commits of a batch share one request id, which is not that of their retries.
+fn may_wait(step: Option<&TransactionStep<'_>>, is_batch: bool) -> bool {
+    !is_batch || step.is_none_or(|step| matches!(step, TransactionStep::Prepare { .. }))
 }
 
 fn is_contended_error(error: &Error) -> bool {

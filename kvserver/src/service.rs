@@ -46,7 +46,9 @@ pub use tokens::{
     TokenJson, TokenListJson, TokenReachJson, TokensJson,
 };
 pub use traffic::{HotKey, HotKeyJson, HotKeysJson, LeaderZoneJson, RateLimitsJson};
-pub use transaction::{BULK_ACTIONS_MAX, BULK_BYTES_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
+pub use transaction::{
+    BULK_ACTIONS_MAX, BULK_BYTES_MAX, TRANSACTION_ACTIONS_MAX, Transaction, TransactionBatchResults,
+};
 pub use upgrade::{NodeBuildJson, UpgradeJson};
 pub use watch::WatchOptions;
 pub(crate) use watch::{WATCH_BEGIN_TIME, wait_for_changes};
@@ -79,6 +81,16 @@ pub trait NodeApi: Send + Sync + 'static {
     /// An error for the request as a whole, whose outcome covers all its writes. The error of one item is in that item's answer.
     fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>> {
         Box::pin(per_operation::dispatch(self, request))
+    }
+
+    /// Executes the independent transactions of one batch, each as [`execute_request`](Self::execute_request) does.
+    fn execute_transaction_batch<'a>(
+        &'a self,
+        requests: Vec<Request<'a>>,
+    ) -> BoxFuture<'a, TransactionBatchResults> {
+        Box::pin(TransactionBatchResults::of_separate(
+            requests.into_iter().map(|request| self.execute_request(request)),
+        ))
     }
 
     per_operation::per_operation_methods!();

@@ -14,6 +14,7 @@
 
 mod abandoned;
 mod backoff;
+mod batch;
 pub(crate) mod coordinator;
 pub(crate) mod driver;
 mod leases;
@@ -44,8 +45,8 @@ use proto::{
 use raftstore::random;
 use rand::Rng;
 use relief::ReliefBudget;
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -153,12 +154,23 @@ impl InternalShardClient {
         request_id: u128,
         is_batched: bool,
     ) -> Answer {
-        let route = CommitRouter { router: &self.router, began_ms, fails_on_move: is_batched.into() };
         let call = BatchWithDeadline::new(vec![commit], deadline, request_id);
-        let (answers, _) =
-            execute_with_retries(&route, &self.stamps, self.router.shards, SpaceId::DEFAULT, &call, None)
-                .await;
+        let (answers, _) = self.send_commits(&call, began_ms, is_batched).await;
         answers.into_iter().next().expect("there is an answer for each question")
+    }
+
+    /// As [`send_commit`](Self::send_commit), for independent transactions. Also returns how many were forwarded.
+    async fn send_commits(
+        &self,
+        call: &BatchWithDeadline,
+        began_ms: u64,
+        is_batched: bool,
+    ) -> (Vec<Answer>, usize) {
+        let (router, (in_doubt, forwarded)) = (&*self.router, Default::default());
+        let route = CommitRouter { router, began_ms, fails_on_move: is_batched, in_doubt, forwarded };
+        let (answers, _) =
+            execute_with_retries(&route, &self.stamps, router.shards, SpaceId::DEFAULT, call, None).await;
+        (answers, route.forwarded.into_inner())
     }
 
     /// Sends a decision message for a transaction to shards; returns its status in each.
@@ -221,8 +233,11 @@ struct CommitRouter<'a> {
     router: &'a GroupRequestRouter,
     /// When the transaction began, by this node's wall clock. A forward jump costs only another attempt.
     began_ms: u64,
-    /// Whether a moving shard ends the commit. Not after a lost reply: a retry must then learn the outcome.
-    fails_on_move: AtomicBool,
+    /// Whether a moving shard ends a commit that is not in doubt.
+    fails_on_move: bool,
+    /// The stamps of the commits with a lost reply: a retry must learn their outcome.
+    in_doubt: Mutex<BTreeSet<Option<(u128, u64)>>>,
+    forwarded: AtomicUsize,
 }
 
 impl BatchRouter for CommitRouter<'_> {
@@ -233,17 +248,23 @@ impl BatchRouter for CommitRouter<'_> {
             let why = format!("the transaction began {age_ms} ms ago, and was called off");
             return RoutedReplies::from_errors(&items, |_| Error::new(Code::Contended, why.clone()));
         }
-        let replies = self.router.execute_batch_once(items, terms).await;
-        for error in replies.answers.iter().filter_map(EncodedReply::decode_failure) {
+        let (mut replies, forwarded) = self.router.route_and_count_forwards(items, terms).await;
+        self.forwarded.fetch_add(forwarded, Ordering::Relaxed);
+        for (item, answer) in items.iter().zip(&mut replies.answers).filter(|_| self.fails_on_move) {
+            let Some(error) = answer.decode_failure() else { continue };
+            let stamp = item.stamp.map(|stamp| (stamp.client.0, stamp.sequence.0));
+            let mut in_doubt = self.in_doubt.lock().unwrap_or_else(PoisonError::into_inner);
             if error.outcome == FailureOutcome::Unknown {
-                self.fails_on_move.store(false, Ordering::Relaxed);
-            } else if matches!(error.code, Code::WrongGroup { .. })
-                && self.fails_on_move.load(Ordering::Relaxed)
-            {
-                return RoutedReplies::from_errors(&Vec::from_iter(items), |_| would_delay_batch());
+                in_doubt.insert(stamp);
+            } else if matches!(error.code, Code::WrongGroup { .. }) && !in_doubt.contains(&stamp) {
+                *answer = EncodedReply::from_error(would_delay_batch());
             }
         }
         replies
+    }
+
+    fn group_of(&self, key: &[u8]) -> Option<GroupId> {
+        self.router.group_of(key)
     }
 }
 

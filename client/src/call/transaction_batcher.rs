@@ -6,6 +6,7 @@
 //!
 //! Transactions have no session. This module must never send one again unless a reply proves that it had no effect.
 
+use crate::directory::{NodePreference, NodeRouter};
 use crate::fault::AttemptFailure;
 use crate::lane::{AttemptTimeouts, NodeSendQueue};
 use crate::sync::lock_ignoring_poison;
@@ -83,7 +84,8 @@ struct QueuedTransaction {
 /// What a batch did with a transaction.
 #[derive(Clone)]
 enum BatchedTransactionOutcome {
-    Answered(Bytes),
+    /// The reply, and whether the node forwarded a part of the batch.
+    Answered(Bytes, bool),
     Failed(AttemptFailure),
     /// It had no effect, and its caller sends it alone.
     Returned,
@@ -128,8 +130,10 @@ impl TransactionBatcher {
     }
 
     /// Sends `request`, a transaction of `group`, to the node at `lane`: in a batch of at most `bytes_max` if others are in flight.
+    /// `directory` learns if that node turns out not to lead the group.
     pub(crate) async fn send(
         self: &Arc<Self>,
+        directory: &NodeRouter,
         (group, lane): (GroupId, &Arc<NodeSendQueue>),
         request: Request<'_>,
         mut timing: AttemptTimeouts,
@@ -142,7 +146,10 @@ impl TransactionBatcher {
             let (message, (result, receiver)) = (body.unwrap_or_default(), oneshot::channel());
             self.enqueue(&queue, QueuedTransaction { message, timing: timing.clone(), result }, bytes_max);
             match timeout(timing.timeout, receiver).await {
-                Ok(Ok(BatchedTransactionOutcome::Answered(body))) => {
+                Ok(Ok(BatchedTransactionOutcome::Answered(body, was_forwarded))) => {
+                    if was_forwarded {
+                        directory.mark_stale_if_forwarded(NodePreference::Leader(group), lane);
+                    }
                     let response = Response { body, ..Response::default() };
                     return decode(response).map_err(AttemptFailure::malformed_response);
                 }
@@ -226,7 +233,7 @@ impl TransactionBatcher {
         };
         let message = TransactionBatch(batch.iter().map(|it| &*it.message).collect()).encode();
         let in_flight = InflightGuard::new(queue, batch.len());
-        let reply = queue.lane.call_http_route(PATH, Some(message.into()), None, timing).await;
+        let reply = queue.lane.call_for_response(PATH, Some(message.into()), None, timing).await;
         drop(in_flight);
         let results = match reply.and_then(|reply| decode_results(&reply, batch.len())) {
             Ok(results) => results,
@@ -281,7 +288,11 @@ impl Drop for InflightGuard<'_> {
 }
 
 /// The results in the reply to a batch of `count` transactions.
-fn decode_results(reply: &Bytes, count: usize) -> Result<Vec<BatchedTransactionOutcome>, AttemptFailure> {
+fn decode_results(
+    response: &Response,
+    count: usize,
+) -> Result<Vec<BatchedTransactionOutcome>, AttemptFailure> {
+    let reply = &response.body;
     let answers: TransactionBatchReply<'_> =
         proto::decode(reply).map_err(AttemptFailure::malformed_response)?;
     if answers.len() != count {
@@ -289,7 +300,7 @@ fn decode_results(reply: &Bytes, count: usize) -> Result<Vec<BatchedTransactionO
         return Err(AttemptFailure::malformed_response(why));
     }
     let result = |answer| match answer {
-        Ok(answer) => BatchedTransactionOutcome::Answered(reply.slice_ref(answer)),
+        Ok(answer) => BatchedTransactionOutcome::Answered(reply.slice_ref(answer), response.forwarded > 0),
         Err(proto::Error { code: Code::Contended, outcome: FailureOutcome::None, .. }) => {
             BatchedTransactionOutcome::Returned
         }

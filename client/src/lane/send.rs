@@ -72,8 +72,19 @@ impl NodeSendQueue {
         path: &'a str,
         body: Option<Bytes>,
         trace: Option<TraceContext>,
+        timing: AttemptTimeouts,
+    ) -> impl Future<Output = Result<Bytes, AttemptFailure>> + use<'a> {
+        self.call_for_response(path, body, trace, timing).map_ok(|response| response.body)
+    }
+
+    /// As [`call_http_route`](Self::call_http_route), and also returns the headers.
+    pub(crate) fn call_for_response<'a>(
+        &'a self,
+        path: &'a str,
+        body: Option<Bytes>,
+        trace: Option<TraceContext>,
         mut timing: AttemptTimeouts,
-    ) -> BoxFuture<'a, Result<Bytes, AttemptFailure>> {
+    ) -> BoxFuture<'a, Result<Response, AttemptFailure>> {
         Box::pin(async move {
             let response = self.send_via_transport(
                 (path, body),
@@ -81,7 +92,7 @@ impl NodeSendQueue {
                 &mut timing,
                 &|| {},
             );
-            Ok(self.await_and_record_health(response, timing, false, || {}).await?.body)
+            self.await_and_record_health(response, timing, false, || {}).await
         })
     }
 

@@ -130,10 +130,15 @@ async fn execute_binary_batch(
     if let Some(epoch) = epoch {
         response.headers_mut().insert(EPOCH, HeaderValue::from(epoch.0));
     }
+    report_forwarded(&mut response, forwarded);
+    Ok(response)
+}
+
+/// Tells the client that another node leads the groups of some operations.
+pub(super) fn report_forwarded(response: &mut Response, forwarded: usize) {
     if forwarded > 0 {
         response.headers_mut().insert(FORWARDED, HeaderValue::from(forwarded));
     }
-    Ok(response)
 }
 
 /// The JSON body.

@@ -1,10 +1,16 @@
 //! How a handler sends its operation to the node: in the space of its path, under its request id, with its caller's permissions.
 
+use crate::cut_off::QuorumNeed;
 use crate::http::context::RequestContext;
 use crate::http::state::GRACE;
 use crate::rejection::check_argument_ranges;
+use crate::service::TransactionBatchResults;
+use futures_util::future::{join, join_all};
+use futures_util::{FutureExt, TryFutureExt};
 use http_routes::Problem;
-use proto::request::{BatchResults, Operation, Reply, Request, SessionlessBatch, item};
+use proto::request::{
+    BatchResults, KeyAction, KeyCondition, Operation, Reply, Request, SessionlessBatch, item,
+};
 use proto::{Code, Consistency, DEFAULT_SPACE, Error, FailureOutcome};
 use tokio::time::{Instant, timeout_at};
 
@@ -33,11 +39,65 @@ impl<'a> RequestContext<'a> {
             .and_then(|()| signal.admit(&request.operation))
             .and_then(|need| Ok((need, service.authorize_and_send(request, || self.admit_counted(counts))?)));
         async move {
-            let message = "the service did not answer within the deadline";
-            let late = |_| Error { code: Code::Timeout, outcome, message: message.into() };
             let (need, reply) = sent?;
-            timeout_at(until, signal.clone().run(need, outcome, reply)).await.map_err(late)??.try_into()
+            let reply = timeout_at(until, signal.clone().run(need, outcome, reply)).await;
+            reply.map_err(|_| late_error(outcome))??.try_into()
         }
+    }
+
+    /// As [`authorize_and_send`](Self::authorize_and_send), for the independent transactions of a batch. One that is malformed or
+    /// refused fails alone.
+    pub(super) async fn authorize_and_send_transactions(
+        &self,
+        requests: impl Iterator<Item = Result<Request<'a>, Error>>,
+    ) -> TransactionBatchResults {
+        let (mut reading, mut writing, mut positions) = (Vec::new(), Vec::new(), Vec::new());
+        for (position, request) in requests.enumerate() {
+            match request {
+                // It has a result of its own even if the node is cut off before the others are answered.
+                Ok(request) if reads_keys(&request.operation) => {
+                    reading.push(self.authorize_and_send(request).map_ok(Reply::Transaction));
+                    positions.push(position);
+                }
+                other => writing.push(other),
+            }
+        }
+        let (replies, mut results) = join(join_all(reading), self.send_transactions_together(writing)).await;
+        positions
+            .into_iter()
+            .zip(replies)
+            .for_each(|(position, reply)| results.replies.insert(position, reply));
+        results
+    }
+
+    async fn send_transactions_together(
+        &self,
+        requests: Vec<Result<Request<'a>, Error>>,
+    ) -> TransactionBatchResults {
+        let (signal, service) = (&self.server.cut_off, self.server.authorized_service(&self.caller));
+        let (mut batch, mut deadline) = (Vec::new(), Instant::now());
+        let admit = |request: Result<Request<'a>, Error>| {
+            let request = request?;
+            check_argument_ranges(&request.operation)?;
+            signal.admit(&request.operation)?;
+            deadline = deadline.max(request.deadline.into());
+            let counts = self.count_operations(&request);
+            let authorized = service.authorize(request)?;
+            self.admit_counted(counts).map(|()| batch.push(authorized))
+        };
+        let admissions: Vec<Result<(), Error>> = requests.into_iter().map(admit).collect();
+        let (count, outcome) = (batch.len(), FailureOutcome::Unknown);
+        let sent = signal.clone().run(QuorumNeed::Yes, outcome, service.send_transactions(batch).map(Ok));
+        let (replies, forwarded) =
+            match timeout_at(deadline + GRACE, sent).await.unwrap_or_else(|_| Err(late_error(outcome))) {
+                Ok(TransactionBatchResults { replies, forwarded }) => (replies, forwarded),
+                Err(error) => ((0..count).map(|_| Err(error.clone())).collect(), 0),
+            };
+        let missing = || Err(Error::unknown(Code::Internal, "there are fewer replies than transactions"));
+        let mut replies = replies.into_iter();
+        let reply =
+            |admission: Result<(), Error>| admission.and_then(|()| replies.next().unwrap_or_else(missing));
+        TransactionBatchResults { replies: admissions.into_iter().map(reply).collect(), forwarded }
     }
 
     /// Executes items, and checks that each has an answer.
@@ -80,6 +140,17 @@ impl<'a> RequestContext<'a> {
         late.into_iter().zip(by_leaders.answers).for_each(|(at, answer)| answers.answers[at] = answer);
         Ok((answers, if is_fresh { Consistency::Linearizable } else { items.consistency }))
     }
+}
+
+/// Whether a transaction needs values before it can commit.
+fn reads_keys(operation: &Operation) -> bool {
+    matches!(operation, Operation::Transaction(transaction) if !transaction.otherwise.is_empty()
+        || transaction.conditions.iter().any(|(_, condition)| matches!(condition, KeyCondition::Holds(_)))
+        || transaction.then.iter().any(|action| matches!(action, KeyAction::Get(_))))
+}
+
+fn late_error(outcome: FailureOutcome) -> Error {
+    Error { code: Code::Timeout, outcome, message: "the service did not answer within the deadline".into() }
 }
 
 /// The outcome of items whose answer never reaches the caller.

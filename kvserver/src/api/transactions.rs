@@ -1,7 +1,7 @@
 //! `POST /v1/txn`: atomic conditional transactions over any keys, as JSON or as `proto` messages. The Rust client
 //! also sends several in one request.
 
-use crate::api::batch::{BINARY_TYPE, is_binary_content_type};
+use crate::api::batch::{BINARY_TYPE, is_binary_content_type, report_forwarded};
 use crate::api::error_responses::{GROUP_ERRORS, INSUFFICIENT_STORAGE, LEASE_ENDED, UNKNOWN_SPACE};
 use crate::api::parameters::{self, IF_LEASE, TIMEOUT};
 use crate::http::config::{binary_bytes_max, json_bytes_max};
@@ -14,12 +14,12 @@ use crate::http::target::QueryParams;
 use crate::json_integer::{JsonInteger, deserialize_optional_integer};
 use crate::service::TRANSACTION_ACTIONS_MAX;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use http_routes::RoutePermission::Anything;
 use http_routes::{BodyContentDoc, Problem, RouteDoc};
 use hyper::header::{IF_MATCH, IF_NONE_MATCH};
 use proto::request::{
-    KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Request, Transaction, TransactionResult,
+    KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Reply, Request, Transaction,
+    TransactionResult,
 };
 use proto::{
     Code, Error, KeyExpiry, LeaseId, OptimisticTransactionReply, Revision, Right, TRANSACTION_BATCH_MAX,
@@ -154,11 +154,10 @@ async fn handle_binary_transaction(context: RequestContext<'_>) -> Result<Respon
     let execute = || async {
         let batch =
             TransactionBatch::decode(&message).map_err(|error| Problem::bad_request(error.to_string()))?;
-        let reply = match batch {
-            Some(batch) => execute_batch(&context, &message, batch, lease).await?,
-            None => execute_message(&context, &message, lease, false).await?,
-        };
-        Ok(response_with_body(BINARY_TYPE, reply))
+        match batch {
+            Some(batch) => Ok(execute_batch(&context, &message, batch, lease).await?),
+            None => Ok(response_with_body(BINARY_TYPE, execute_message(&context, &message, lease).await?)),
+        }
     };
     let bound = || match (TransactionBatch::decode(&message), Transaction::decode(&message)) {
         (Ok(None), Ok((transaction, ..))) => reply_bound(&transaction),
@@ -176,13 +175,13 @@ fn reply_bound(Transaction { then, otherwise, reliance, .. }: &Transaction) -> R
     }
 }
 
-/// Executes the transactions of a batch concurrently and independently, so that their commits share log entries.
+/// Executes the transactions of a batch independently; their commits share log entries.
 async fn execute_batch(
     context: &RequestContext<'_>,
     message: &Bytes,
     TransactionBatch(transactions): TransactionBatch<'_>,
     lease: Option<LeaseId>,
-) -> Result<Vec<u8>, Error> {
+) -> Result<Response, Error> {
     let count = transactions.len();
     if count > TRANSACTION_BATCH_MAX {
         let why = format!("batch has {count} transactions, limit is {TRANSACTION_BATCH_MAX}");
@@ -192,11 +191,15 @@ async fn execute_batch(
     let full = || Error::new(Code::Overloaded, "requests in flight have reached their limit");
     let _permits =
         context.server.requests.try_reserve(context.holder(), count.saturating_sub(1)).ok_or_else(full)?;
-    let messages: Vec<Bytes> = transactions.into_iter().map(|part| message.slice_ref(part)).collect();
-    let replies = join_all(messages.iter().map(|it| execute_message(context, it, lease, true))).await;
+    let decode = |part| decode_request(context, &message.slice_ref(part), lease, true);
+    let results = context.authorize_and_send_transactions(transactions.into_iter().map(decode)).await;
+    let encode = |reply: Result<Reply, Error>| Ok(TransactionResult::try_from(reply?)?.encode_reply());
+    let replies: Vec<Result<Vec<u8>, Error>> = results.replies.into_iter().map(encode).collect();
     let replies: TransactionBatchReply<'_> =
         replies.iter().map(|reply| reply.as_deref().map_err(Error::clone)).collect();
-    Ok(proto::encode(&replies))
+    let mut response = response_with_body(BINARY_TYPE, proto::encode(&replies));
+    report_forwarded(&mut response, results.forwarded);
+    Ok(response)
 }
 
 /// Executes an encoded transaction if `lease` is alive, and encodes its reply.
@@ -204,8 +207,20 @@ async fn execute_message(
     context: &RequestContext<'_>,
     message: &Bytes,
     lease: Option<LeaseId>,
-    is_batched: bool,
 ) -> Result<Vec<u8>, Error> {
+    let request = decode_request(context, message, lease, false)?;
+    Ok(match matches!(&request.operation, Operation::Transaction(it) if it.reliance.is_some()) {
+        true => proto::encode(&context.authorize_and_send::<OptimisticTransactionReply>(request).await?),
+        false => context.authorize_and_send::<TransactionResult>(request).await?.encode_reply(),
+    })
+}
+
+fn decode_request<'a>(
+    context: &RequestContext<'a>,
+    message: &Bytes,
+    lease: Option<LeaseId>,
+    is_batched: bool,
+) -> Result<Request<'a>, Error> {
     let (mut transaction, time_ms, request_id) = Transaction::decode(message)?;
     let is_extended = transaction.reliance.is_some();
     let is_read = |action: &KeyAction| matches!(action, KeyAction::Get(_));
@@ -220,11 +235,7 @@ async fn execute_message(
     transaction.is_batched = is_batched;
     let time = Duration::from_millis(context.server.config.timeout_ms_max.min(time_ms.into()));
     let request = context.build_request(Instant::now() + time, Operation::Transaction(transaction));
-    let request = Request { request_id, ..request };
-    Ok(match is_extended {
-        true => proto::encode(&context.authorize_and_send::<OptimisticTransactionReply>(request).await?),
-        false => context.authorize_and_send::<TransactionResult>(request).await?.encode_reply(),
-    })
+    Ok(Request { request_id, ..request })
 }
 
 async fn handle_json_transaction(mut context: RequestContext<'_>) -> Result<Response, Problem> {

@@ -31,10 +31,8 @@ use super::idle_sessions::IdleOrder;
 use super::outcome::WriteOutcome;
 use super::session::{ClientSession, is_expired, is_idle};
 use super::shard::Shard;
-use super::{KvMachine, execute_write};
-use proto::{
-    ClientSessionId, Code, Error, Operation, OperationResult, Sequence, SessionStamp, ShardId, SpaceId,
-};
+use super::{AdmittedWrite, KvMachine};
+use proto::{ClientSessionId, Code, Error, OperationResult, Sequence, SessionStamp, ShardId};
 
 /// The limits on a machine's sessions and cached replies; [`FORMAT`](Self::FORMAT) except in tests.
 #[derive(Clone, Copy, Debug)]
@@ -70,21 +68,18 @@ enum StampedWriteAttemptResult {
 }
 
 impl KvMachine {
-    /// Executes a stamped write or returns its cached reply; a client's first write opens its session. If other shards have
-    /// `refused` the write, that is its outcome.
+    /// Executes a stamped write or returns its cached reply; a client's first write opens its session.
     pub(super) fn execute_deduplicated(
         &mut self,
         id: ShardId,
         stamp: &SessionStamp,
-        space: SpaceId,
-        operation: &Operation<'_>,
-        refused: Option<WriteOutcome>,
+        write: &AdmittedWrite<'_>,
     ) -> OperationResult<'static> {
         validate_session_stamp(stamp)?;
         // At most three iterations: each but the last supplies what was missing, and none undoes a session just opened or
         // capacity just freed.
         loop {
-            match self.try_execute_stamped(id, stamp, space, operation, refused)? {
+            match self.try_execute_stamped(id, stamp, write)? {
                 StampedWriteAttemptResult::Done(outcome) => return outcome.to_reply(),
                 StampedWriteAttemptResult::NoSession => self.open_session(id, stamp)?,
                 StampedWriteAttemptResult::ReplyCacheFull => self.reserve_reply_slot()?,
@@ -97,9 +92,7 @@ impl KvMachine {
         &mut self,
         id: ShardId,
         stamp: &SessionStamp,
-        space: SpaceId,
-        operation: &Operation<'_>,
-        refused: Option<WriteOutcome>,
+        write: &AdmittedWrite<'_>,
     ) -> Result<StampedWriteAttemptResult, Error> {
         let (client, now_s) = (stamp.client, self.time_ms / 1000);
         let now_ms = self.time_ms;
@@ -130,8 +123,7 @@ impl KvMachine {
             if !has_room {
                 return Ok(StampedWriteAttemptResult::ReplyCacheFull);
             }
-            let outcome =
-                refused.unwrap_or_else(|| execute_write(id, shard, space, operation, (now_ms, copies)));
+            let outcome = write.execute(id, shard, (now_ms, copies));
             let session = shard.sessions.get_mut(&client).expect("a write forgets no session");
             session.cache_outcome(stamp.sequence, outcome);
             shard.usage.answers += 1;

@@ -28,16 +28,6 @@ use proto::{
     TransactionResolutionMessage, TransactionStep, Version, Write, WritePrecondition,
 };
 
-const READ: &str = "a machine stops at a command whose step it cannot read";
-
-/// Decodes an operation's transaction step, if any. The step has already been validated.
-pub(crate) fn transaction_step<'a>(operation: &Operation<'a>) -> Option<TransactionStep<'a>> {
-    match operation {
-        Operation::Transact { step, .. } => Some(proto::decode(step).expect(READ)),
-        _ => None,
-    }
-}
-
 /// Cross-shard work that a shard's leader performs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionRecoveryTask {
@@ -231,18 +221,17 @@ fn to_recovery_task(shard: &Shard, open: CrossShardWork) -> Option<TransactionRe
     })
 }
 
-/// Applies a transaction step in its shard.
+/// Applies a transaction step, which was decoded from `bytes`, in its shard.
 pub(super) fn apply_transaction_step(
     id: ShardId,
     shard: &mut Shard,
-    bytes: &[u8],
+    (step, bytes): (&TransactionStep<'_>, &[u8]),
     (now_ms, copies): (u64, &mut CopyTracker),
 ) -> WriteOutcome {
-    let step = proto::decode(bytes).expect(READ);
-    let standing = match step {
-        TransactionStep::Prepare { transaction, part, .. } => {
+    let standing = match *step {
+        TransactionStep::Prepare { transaction, ref part, .. } => {
             let record = encode_prepared_record(now_ms, bytes);
-            if let Some(refused) = check_transaction_part(shard, &part, record.len()) {
+            if let Some(refused) = check_transaction_part(shard, part, record.len()) {
                 return refused;
             }
             set_system_record(
@@ -255,26 +244,27 @@ pub(super) fn apply_transaction_step(
             store_prepared_transaction_author(id, shard, transaction, copies);
             ShardTransactionStatus::Prepared
         }
-        TransactionStep::Commit { transaction, part, others } => {
+        TransactionStep::Commit { transaction, ref part, ref others } => {
             let key = transaction_record_key(DECIDED, transaction);
             if let Some(standing) = recorded_decision(shard, &key) {
                 return WriteOutcome::Transaction { standing, revision: shard.events.shard_revision() };
             }
-            if let Some(refused) = check_transaction_part(shard, &part, 0) {
+            if let Some(refused) = check_transaction_part(shard, part, 0) {
                 return refused;
             }
-            apply_transaction_part(id, shard, &part, (now_ms, copies));
+            apply_transaction_part(id, shard, part, (now_ms, copies));
             if !others.is_empty() {
-                let decision = TransactionDecisionRecord { since_ms: now_ms, committed: true, others };
+                let decision =
+                    TransactionDecisionRecord { since_ms: now_ms, committed: true, others: others.clone() };
                 set_system_record(id, shard, &key, Some(&proto::encode(&decision)), copies);
             }
             ShardTransactionStatus::Committed
         }
-        TransactionStep::CommitTogether { part, .. } => {
-            if let Some(refused) = check_transaction_part(shard, &part, 0) {
+        TransactionStep::CommitTogether { ref part, .. } => {
+            if let Some(refused) = check_transaction_part(shard, part, 0) {
                 return refused;
             }
-            apply_transaction_part(id, shard, &part, (now_ms, copies));
+            apply_transaction_part(id, shard, part, (now_ms, copies));
             ShardTransactionStatus::Committed
         }
     };

@@ -4,7 +4,9 @@ use super::frontend::{LEARN_TIME_MAX, NodeService, saturating_millis};
 use crate::encoded;
 use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier, RequestMetadata};
 use crate::routing::retry::execute_with_retries;
-use crate::service::{BatchWithDeadline, NodeApi, Transaction, topology_for_clients, wait_for_changes};
+use crate::service::{
+    BatchWithDeadline, NodeApi, Transaction, TransactionBatchResults, topology_for_clients, wait_for_changes,
+};
 use crate::transactions::coordinator::TransactionSizeClass;
 use crate::watching::selection::WatchSelection;
 use crate::watching::watcher::ActiveWatchStream;
@@ -14,7 +16,7 @@ use proto::request::{
     self, BatchResults, EncodedBatchReply, Operation, Reply, Request, SessionlessBatch, WatchRequest,
 };
 use proto::{BatchRequest, Code, Error, FormatLevel, SpaceId, WriteToken};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -165,8 +167,13 @@ impl NodeService {
             self.require_cluster_level(FormatLevel::SPACES)?;
         }
         let mut ids = BTreeMap::new();
-        for name in request.qualified_keys().map(|place| &place.space).collect::<BTreeSet<_>>() {
-            ids.insert(name.clone(), self.resolve_space(name.as_deref().unwrap_or(space), deadline).await?);
+        for name in request.qualified_keys().map(|place| &place.space) {
+            if !ids.contains_key(name) {
+                ids.insert(
+                    name.clone(),
+                    self.resolve_space(name.as_deref().unwrap_or(space), deadline).await?,
+                );
+            }
         }
         let id = |name: Option<String>| ids[&name];
         let class = if request.is_bulk { TransactionSizeClass::Bulk } else { TransactionSizeClass::Ordinary };
@@ -179,7 +186,45 @@ impl NodeService {
         // Not `self.require_level`: a node without a map must not assume the level, since earlier builds misread range guards.
         self.router.routes.cluster_map()?;
         self.router.require_level(FormatLevel::RANGES)?;
-        self.coordinator.commit_with_dependencies(transaction, *reliance, &id).await.map(Reply::Extended)
+        let commit = Box::pin(self.coordinator.commit_with_dependencies(transaction, *reliance, &id));
+        commit.await.map(Reply::Extended)
+    }
+
+    /// Runs a client's batch of transactions as one, unless one of them needs a lookup or a refusal first.
+    pub(super) async fn run_transaction_batch(&self, requests: Vec<Request<'_>>) -> TransactionBatchResults {
+        let mut ids = BTreeMap::new();
+        let has_level = self.require_cluster_level(FormatLevel::SPACES).is_ok();
+        if !has_level || !requests.iter().all(|request| self.find_batched_spaces(request, &mut ids)) {
+            return TransactionBatchResults::of_separate(
+                requests.into_iter().map(|it| self.dispatch_request(it)),
+            )
+            .await;
+        }
+        let resolve = |Request { space, deadline, request_id, operation, .. }| {
+            let Operation::Transaction(request) = operation else {
+                unreachable!("it has passed as a transaction")
+            };
+            let id = |name: Option<String>| ids[name.as_deref().unwrap_or(space)];
+            Transaction::from_request(request, deadline.into(), request_id).map_spaces(&id)
+        };
+        let (results, forwarded) =
+            self.coordinator.execute_batch(requests.into_iter().map(resolve).collect()).await;
+        let replies = results.into_iter().map(|result| result.map(Reply::Transaction)).collect();
+        TransactionBatchResults { replies, forwarded }
+    }
+
+    /// Adds the spaces of a request to `ids`. False unless it is a batched transaction whose spaces this node knows.
+    fn find_batched_spaces(&self, request: &Request<'_>, ids: &mut BTreeMap<String, SpaceId>) -> bool {
+        let Operation::Transaction(transaction) = &request.operation else { return false };
+        let mut is_known = |name: &str| {
+            ids.contains_key(name)
+                || self.lookup_space_id(name).map(|id| ids.insert(name.to_owned(), id)).is_some()
+        };
+        transaction.is_batched
+            && transaction.reliance.is_none()
+            && transaction
+                .qualified_keys()
+                .all(|place| is_known(place.space.as_deref().unwrap_or(request.space)))
     }
 
     async fn open_watch(&self, named: RequestMetadata<&str>, request: WatchRequest) -> Result<Reply, Error> {

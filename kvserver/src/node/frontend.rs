@@ -169,6 +169,13 @@ impl NodeApi for NodeService {
         self.dispatch_request(request)
     }
 
+    fn execute_transaction_batch<'a>(
+        &'a self,
+        requests: Vec<Request<'a>>,
+    ) -> BoxFuture<'a, crate::service::TransactionBatchResults> {
+        Box::pin(self.run_transaction_batch(requests))
+    }
+
     fn execute_for_old_method<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
         self.dispatch_request(request)
     }

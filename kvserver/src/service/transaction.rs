@@ -1,7 +1,8 @@
 //! A transaction as the coordinator executes it, and its limits.
 
-use proto::LeaseId;
-use proto::request::{self, KeyAction, KeyCondition, QualifiedKey};
+use futures_util::future::{BoxFuture, join_all};
+use proto::request::{self, KeyAction, KeyCondition, QualifiedKey, Reply};
+use proto::{Error, LeaseId};
 use tokio::time::Instant;
 
 /// The most leases, conditions, and actions per branch in one transaction.
@@ -28,6 +29,25 @@ pub struct Transaction<S = Option<String>> {
     pub deadline: Instant,
     /// The request id, for responses, logs and traces on every node.
     pub request_id: u128,
+}
+
+/// The results of a batch of transactions.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct TransactionBatchResults {
+    /// One for each transaction, in order.
+    pub replies: Vec<Result<Reply, Error>>,
+    /// How many went to a leader on another node, as far as that was counted.
+    pub forwarded: usize,
+}
+
+impl TransactionBatchResults {
+    /// Awaits transactions that share nothing.
+    pub(crate) async fn of_separate<'a>(
+        sent: impl Iterator<Item = BoxFuture<'a, Result<Reply, Error>>>,
+    ) -> Self {
+        Self { replies: join_all(sent).await, forwarded: 0 }
+    }
 }
 
 impl Transaction {

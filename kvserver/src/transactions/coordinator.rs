@@ -133,10 +133,28 @@ impl TransactionCoordinator {
         class: TransactionSizeClass,
         is_batched: bool,
     ) -> Result<TransactionResult, Error> {
+        self.run_execution(self.begin_execution(transaction, class, is_batched)?).await
+    }
+
+    /// Checks everything about a transaction that needs no reads.
+    pub(super) fn begin_execution(
+        &self,
+        transaction: Transaction<SpaceId>,
+        class: TransactionSizeClass,
+        is_batched: bool,
+    ) -> Result<TransactionExecution, Error> {
         validate_transaction(&transaction, class)?;
         let (shards, has_timed_out) = (self.shards.clone(), AtomicBool::new(false));
-        let run = TransactionExecution { shards, transaction, class, is_batched, has_timed_out };
-        self.run_in_task(run.has_writes(), run.execute()).await
+        let execution = TransactionExecution { shards, transaction, class, is_batched, has_timed_out };
+        execution.check_limits().map(|()| execution)
+    }
+
+    pub(super) async fn run_execution(
+        &self,
+        execution: TransactionExecution,
+    ) -> Result<TransactionResult, Error> {
+        // Boxed, or the large future would be copied into each wrapper on its way to the task.
+        self.run_in_task(execution.has_writes(), Box::pin(execution.execute())).await
     }
 
     /// Creates an empty transaction for reading and committing plans.
@@ -228,7 +246,6 @@ pub(super) fn validate_transaction(
 
 impl TransactionExecution {
     async fn execute(self) -> Result<(TransactionResult, PendingNotification), Error> {
-        self.check_limits()?;
         let end_retries = |failure| match failure {
             TransactionAttemptFailure::Retryable(error) if self.is_batched => error.into(),
             other => other,
@@ -297,9 +314,7 @@ impl TransactionExecution {
     ) -> Result<(TransactionResult, PendingNotification), TransactionAttemptFailure> {
         if let Some(plan) = self.plan_without_reads() {
             return Ok(match self.commit_if_guards_hold(&plan, None).await? {
-                CommitOutcome::Committed(_, rest) => {
-                    (TransactionResult { held: true, results: vec![None; self.transaction.then.len()] }, rest)
-                }
+                CommitOutcome::Committed(_, rest) => (self.result_without_reads(), rest),
                 CommitOutcome::GuardFailed | CommitOutcome::SequenceMismatch(_) => {
                     (TransactionResult::default(), None)
                 }
@@ -344,7 +359,7 @@ impl TransactionExecution {
     }
 
     /// A plan that needs no reads, if the shards can check all conditions and the reply is only whether they held.
-    fn plan_without_reads(&self) -> Option<ConditionalWritePlan> {
+    pub(super) fn plan_without_reads(&self) -> Option<ConditionalWritePlan> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let guards = conditions.iter().map(|(place, test)| match test {
             KeyCondition::Is(expect) => Some((place.clone(), *expect)),
@@ -362,6 +377,11 @@ impl TransactionExecution {
             return None;
         }
         Some(self.plan_actions(guards.collect::<Option<_>>()?, then))
+    }
+
+    /// The reply once that plan has committed.
+    pub(super) fn result_without_reads(&self) -> TransactionResult {
+        TransactionResult { held: true, results: vec![None; self.transaction.then.len()] }
     }
 
     fn plan_actions(
@@ -592,13 +612,17 @@ impl TransactionExecution {
     ) -> Result<CommitOutcome, TransactionAttemptFailure> {
         let (shards, request_id) = (&self.shards, self.transaction.request_id);
         let began_ms = shards.router.host.clock_ms();
-        let mut parts = plan.split_by_shard(shards.router.shards);
-        if let Some(lease) = parts.last_key_value().filter(|(last, _)| last.0 >= shards.router.shards) {
-            let why = format!("there is no such lease: it would be in {}", lease.0);
+        let split = || {
+            let mut parts = plan.split_by_shard(shards.router.shards);
+            let decided = decider.and_then(|shard| parts.remove_entry(&shard)).or_else(|| parts.pop_last());
+            (decided.expect("a plan changes something"), parts)
+        };
+        let ((decider, mut last), mut parts) = split();
+        let highest = parts.keys().next_back().map_or(decider, |other| decider.max(*other));
+        if highest.0 >= shards.router.shards {
+            let why = format!("there is no such lease: it would be in {highest}");
             return Err(TransactionAttemptFailure::Final(Error::new(Code::LeaseEnded, why)));
         }
-        let decided = decider.and_then(|shard| parts.remove_entry(&shard)).or_else(|| parts.pop_last());
-        let (decider, last) = decided.expect("a plan changes something");
         let others: Vec<ShardId> = parts.keys().copied().collect();
         // A bulk transaction that is too large for one log entry prepares each shard in an entry of its own.
         let fits_one_entry = self.class == TransactionSizeClass::Ordinary
@@ -614,13 +638,14 @@ impl TransactionExecution {
             && fits_one_entry
             && shards.are_in_one_group(others.iter().copied().chain([decider]))
         {
-            let commit = last.commit_together_operation(shards, decider, &parts);
+            let commit = last.commit_together_operation(shards, decider, parts);
             // An abort here means that one of the shards has moved.
             if let Some(committed) =
                 self.commit_at_decider(commit, began_ms, (transaction, &[], decider)).await?
             {
                 return Ok(committed);
             }
+            ((_, last), parts) = split();
         }
         if !others.is_empty() {
             if self.is_batched {
@@ -630,8 +655,8 @@ impl TransactionExecution {
             let time = time + self.shards.router.host.link_allowance(None);
             let until = self.transaction.deadline.min(Instant::now() + time);
             let mut prepares = parts
-                .iter()
-                .map(|(at, part)| part.build_prepare_operation(shards, *at, transaction, decider));
+                .into_iter()
+                .map(|(at, part)| part.build_prepare_operation(shards, at, transaction, decider));
             let mut answers = Vec::new();
             if plan.is_gated {
                 answers = shards

@@ -1,6 +1,6 @@
 //! A transaction's commit plan, and each shard's part of it.
 
-use super::InternalShardClient;
+use super::{InternalShardClient, random_transaction_id};
 use crate::service::{KeyAction, Operation, QualifiedKey};
 use bytes::Bytes;
 use proto::{
@@ -35,12 +35,9 @@ pub(super) struct ConditionalWritePlan {
 
 /// A shard's part of a plan.
 #[derive(Default)]
-pub(super) struct ShardTransactionPlan {
-    guards: Vec<(SpaceKey, WritePrecondition)>,
-    changes: Vec<PlannedWrite>,
-    ties: BTreeSet<LeaseDependency>,
-    numbers: Vec<(SpaceKey, u64, u64)>,
-    is_cleanup: bool,
+pub(super) struct ShardTransactionPlan<'a> {
+    part: ShardTransactionPart<'a>,
+    adds_data: bool,
 }
 
 /// Whether `changes` delete a key, and store values only in protected spaces. Deleting a file or a topic's oldest records also
@@ -88,120 +85,95 @@ impl ConditionalWritePlan {
     }
 
     /// Splits the plan by shard, in a cluster of `shards` shards.
-    pub(super) fn split_by_shard(&self, shards: u32) -> BTreeMap<ShardId, ShardTransactionPlan> {
-        let mut parts = BTreeMap::<ShardId, ShardTransactionPlan>::new();
+    pub(super) fn split_by_shard(&self, shards: u32) -> BTreeMap<ShardId, ShardTransactionPlan<'_>> {
+        let mut parts = BTreeMap::<ShardId, ShardTransactionPlan<'_>>::new();
+        let mut ties: BTreeSet<_> =
+            self.leases.iter().map(|&lease| LeaseDependency { lease, home: None }).collect();
         let shard = |place: &SpaceKey| proto::shard_of(&place.key, shards);
-        for guard in &self.guards {
-            parts.entry(shard(&guard.0)).or_default().guards.push(guard.clone());
+        let guards = self.guards.iter().map(|(place, expect)| (shard(place), place, *expect));
+        for (at, place, expect) in
+            guards.chain(self.ranges.iter().map(|(at, place, expect)| (*at, place, *expect)))
+        {
+            let guard = KeyPrecondition { space: place.space, key: &place.key, expect };
+            parts.entry(at).or_default().part.guards.push(guard);
         }
-        for change in &self.changes {
-            let home = shard(&change.0);
-            let part = parts.entry(home).or_default();
-            part.changes.push(change.clone());
-            part.is_cleanup = self.is_cleanup;
-            if let KeyExpiry::WithLease(lease) = change.2 {
-                parts
-                    .entry(lease.shard())
-                    .or_default()
-                    .ties
-                    .insert(LeaseDependency { lease, home: Some(home) });
+        for (place, value, stay) in &self.changes {
+            let home = shard(place);
+            let plan = parts.entry(home).or_default();
+            let (space, key, value) = (place.space, &*place.key, value.as_deref());
+            plan.part.effects.push(KeyMutation { space, key, value, stay: *stay });
+            plan.adds_data |= value.is_some() && !self.is_cleanup;
+            if let KeyExpiry::WithLease(lease) = *stay {
+                ties.insert(LeaseDependency { lease, home: Some(home) });
             }
         }
-        for number in &self.numbers {
-            parts.entry(shard(&number.0)).or_default().numbers.push(number.clone());
-        }
-        for (at, place, expect) in &self.ranges {
-            parts.entry(*at).or_default().guards.push((place.clone(), *expect));
+        for &(ref sequence, last, next) in &self.numbers {
+            let tally = SequenceAdvance { space: sequence.space, prefix: &sequence.key, last, next };
+            parts.entry(shard(sequence)).or_default().part.tallies.push(tally);
         }
         if self.is_gated {
             // A tally from 0 to 0 locks its sequence and changes nothing. No caller has a sequence in this space.
-            let gate = SpaceKey { space: SpaceId::SYSTEM, key: Bytes::new() };
-            parts.entry(ShardId(0)).or_default().numbers.push((gate, 0, 0));
+            let gate = SequenceAdvance { space: SpaceId::SYSTEM, prefix: b"", last: 0, next: 0 };
+            parts.entry(ShardId(0)).or_default().part.tallies.push(gate);
         }
-        for &lease in &self.leases {
-            parts.entry(lease.shard()).or_default().ties.insert(LeaseDependency { lease, home: None });
+        for tie in ties {
+            parts.entry(tie.lease.shard()).or_default().part.ties.push(tie);
         }
         parts
     }
+
+    /// The one step that commits the plan, if one group serves all its shards.
+    pub(super) fn single_step_operation(&self, shards: &InternalShardClient) -> Option<Operation> {
+        let mut parts = self.split_by_shard(shards.router.shards);
+        if !shards.are_in_one_group(parts.keys().copied()) {
+            return None;
+        }
+        let (at, last) = parts.pop_last()?;
+        Some(match parts.is_empty() {
+            true => last.commit_operation(shards, at, random_transaction_id(), &[]),
+            false => last.commit_together_operation(shards, at, parts),
+        })
+    }
 }
 
-impl ShardTransactionPlan {
-    fn to_wire_part(&self) -> ShardTransactionPart<'_> {
-        let guards = self.guards.iter();
-        let guards = guards.map(|(place, expect)| KeyPrecondition {
-            space: place.space,
-            key: &place.key,
-            expect: *expect,
-        });
-        let effects = self.changes.iter().map(|(place, value, stay)| KeyMutation {
-            space: place.space,
-            key: &place.key,
-            value: value.as_deref(),
-            stay: *stay,
-        });
-        let tallies = self.numbers.iter().map(|(sequence, last, next)| SequenceAdvance {
-            space: sequence.space,
-            prefix: &sequence.key,
-            last: *last,
-            next: *next,
-        });
-        ShardTransactionPart {
-            guards: guards.collect(),
-            effects: effects.collect(),
-            ties: self.ties.iter().copied().collect(),
-            tallies: tallies.collect(),
-        }
-    }
-
+impl ShardTransactionPlan<'_> {
     pub(super) fn build_prepare_operation(
-        &self,
+        self,
         shards: &InternalShardClient,
         at: ShardId,
         transaction: TransactionId,
         decider: ShardId,
     ) -> Operation {
-        transact_operation(
-            shards,
-            at,
-            self.adds_data(),
-            &TransactionStep::Prepare { transaction, part: self.to_wire_part(), decider },
-        )
+        let step = TransactionStep::Prepare { transaction, part: self.part, decider };
+        transact_operation(shards, at, self.adds_data, &step)
     }
 
     pub(super) fn commit_operation(
-        &self,
+        self,
         shards: &InternalShardClient,
         at: ShardId,
         transaction: TransactionId,
         others: &[ShardId],
     ) -> Operation {
-        transact_operation(
-            shards,
-            at,
-            self.adds_data(),
-            &TransactionStep::Commit { transaction, part: self.to_wire_part(), others: others.to_vec() },
-        )
+        let step = TransactionStep::Commit { transaction, part: self.part, others: others.to_vec() };
+        transact_operation(shards, at, self.adds_data, &step)
     }
 
     /// Commits in several shards of one group.
     pub(super) fn commit_together_operation(
-        &self,
+        self,
         shards: &InternalShardClient,
         at: ShardId,
-        others: &BTreeMap<ShardId, Self>,
+        others: BTreeMap<ShardId, Self>,
     ) -> Operation {
-        let adds_data = others.values().chain([self]).any(Self::adds_data);
-        let others = others.iter().map(|(at, plan)| (*at, plan.to_wire_part())).collect();
+        let adds_data = self.adds_data || others.values().any(|plan| plan.adds_data);
+        let others = others.into_iter().map(|(at, plan)| (at, plan.part)).collect();
         transact_operation(
             shards,
             at,
             adds_data,
-            &TransactionStep::CommitTogether { part: self.to_wire_part(), others },
+            &TransactionStep::CommitTogether { part: self.part, others },
         )
-    }
-
-    fn adds_data(&self) -> bool {
-        !self.is_cleanup && self.changes.iter().any(|(_, value, _)| value.is_some())
     }
 }
 
@@ -211,7 +183,18 @@ fn transact_operation(
     adds_data: bool,
     step: &TransactionStep<'_>,
 ) -> Operation {
-    Operation::Transact { key: shards.sample_key_of_shard(at), adds_data, step: proto::encode(step).into() }
+    let parts = step.parts_elsewhere().iter().map(|(_, part)| part).chain([step.part()]);
+    let mut bytes = Vec::with_capacity(parts.map(part_bytes).sum());
+    proto::encode_into(step, &mut bytes);
+    Operation::Transact { key: shards.sample_key_of_shard(at), adds_data, step: bytes.into() }
+}
+
+/// Enough for most parts, so that a large step is not copied while it grows.
+fn part_bytes(part: &ShardTransactionPart<'_>) -> usize {
+    const OVERHEAD_BYTES: usize = 24;
+    let guards = part.guards.iter().map(|guard| guard.key.len());
+    let effects = part.effects.iter().map(|effect| effect.key.len() + effect.value.map_or(0, <[u8]>::len));
+    guards.chain(effects).chain([0]).map(|bytes| bytes + OVERHEAD_BYTES).sum()
 }
 
 #[cfg(test)]
@@ -227,7 +210,7 @@ mod tests {
         let adds_data = |changes: Vec<PlannedWrite>| {
             let is_cleanup = is_cleanup(&changes, |space| space == SpaceId::SYSTEM);
             let plan = ConditionalWritePlan { changes, is_cleanup, ..ConditionalWritePlan::default() };
-            plan.split_by_shard(1_024).values().any(ShardTransactionPlan::adds_data)
+            plan.split_by_shard(1_024).values().any(|part| part.adds_data)
         };
         let (deletion, bookkeeping) =
             (change(SpaceId::DEFAULT, "a", None), change(SpaceId::SYSTEM, "b", Some("x")));

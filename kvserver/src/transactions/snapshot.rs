@@ -21,12 +21,12 @@ impl TransactionExecution {
         let (shards, transaction) = (&self.shards, random_transaction_id());
         let began_ms = shards.router.host.clock_ms();
         let guards = keys.iter().map(|key| (key.clone(), WritePrecondition::Any)).collect();
-        let parts = ConditionalWritePlan { guards, ..ConditionalWritePlan::default() }
-            .split_by_shard(shards.router.shards);
+        let plan = ConditionalWritePlan { guards, ..ConditionalWritePlan::default() };
+        let parts = plan.split_by_shard(shards.router.shards);
         let Some(&decider) = parts.keys().next_back() else { return Ok(ReadSet::new()) };
         let mut held = Vec::new();
         let read = async {
-            for (&at, part) in &parts {
+            for (at, part) in parts {
                 held.push(at);
                 self.lock_keys(part.build_prepare_operation(shards, at, transaction, decider)).await?;
             }

@@ -195,7 +195,11 @@ fn a_copy_goes_on_as_the_original() {
 
 /// A write to shard 0 that takes effect; unlike the rig's, it does not check the whole machine.
 fn quick(rig: &mut MachineHarness, operation: &Operation<'_>) {
-    assert!(rig.machine.execute_unstamped(S0, SpaceId::DEFAULT, operation).is_ok(), "{operation:?}");
+    let (write, step) = (
+        Write { shard: S0, stamp: None, operation: operation.clone() },
+        decode_transaction_step(operation).unwrap(),
+    );
+    assert!(rig.machine.execute_write_once(SpaceId::DEFAULT, &write, step.as_ref()).is_ok(), "{operation:?}");
 }
 
 /// However skewed the sizes, a small remainder is never understated, so a caller that copies the rest under a lock knows its

@@ -5,7 +5,10 @@ use agreements::{Bank, Ground, Lists, Promise};
 use client::{Client, Code, Error, Request, Response, Transport, TransportError, Version, WritePrecondition};
 use futures_util::future::{BoxFuture, join_all};
 use hyper::Method;
-use proto::TransactionBatch;
+use proto::{
+    KeyExpiry, QualifiedKeyRef, TransactionAction, TransactionBatch, TransactionBatchReply,
+    TransactionRequest,
+};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use simulated_http::Http;
@@ -98,35 +101,66 @@ async fn transactions_share_requests_and_entries() {
     assert_pairs_written(&client, 1).await;
 }
 
-/// A failed condition or a rejection concerns only its own transaction.
+/// A failed condition or a rejection concerns only its own transaction. An unknown space makes the node execute each one separately.
 #[tokio::test(start_paused = true)]
 async fn transactions_of_a_batch_are_independent() {
+    for (space, in_space) in [("default", Ok(true)), ("missing", Err(Code::UnknownSpace))] {
+        let cluster = Cluster::start(ClusterShape::default()).await;
+        let (client, recorder) = connect(&cluster, BatchFault::None).await;
+        let lease = client.lease(Duration::from_secs(60)).await.unwrap();
+        let ended = lease.id();
+        lease.revoke().await.unwrap();
+        let put = |key| client.transaction().put(key, "");
+        let transactions = [
+            put("alone"),
+            put("unmet").when("first", WritePrecondition::Absent),
+            put("equal").when_value("first", ""),
+            put("late").while_alive(ended),
+            put("unequal").when_value("first", "other"),
+            client.space(space).transaction().put("k", ""),
+            put("met").when("first", WritePrecondition::Present),
+        ];
+        let results = join_all(transactions.map(client::Transaction::commit)).await;
+        let results: Vec<_> = results
+            .into_iter()
+            .map(|result| match result {
+                Ok(result) => Ok(result.held),
+                Err(Error::Rejected { code, .. }) => Err(code),
+                Err(other) => panic!("{other}"),
+            })
+            .collect();
+        assert_eq!(
+            results,
+            [Ok(true), Ok(false), Ok(true), Err(Code::LeaseEnded), Ok(false), in_space, Ok(true)]
+        );
+        assert_eq!(*recorder.sizes.lock().unwrap(), [6]);
+        for (key, exists) in
+            [("unmet", false), ("equal", true), ("late", false), ("unequal", false), ("met", true)]
+        {
+            assert_eq!(client.get(key).await.unwrap().is_some(), exists, "{key}");
+        }
+        cluster.stop().await;
+    }
+}
+
+/// A transaction whose deadline has passed is not proposed under that of its neighbours.
+#[tokio::test(start_paused = true)]
+async fn transactions_of_a_batch_keep_their_deadlines() {
     let cluster = Cluster::start(ClusterShape::default()).await;
-    let (client, recorder) = connect(&cluster, BatchFault::None).await;
-    let lease = client.lease(Duration::from_secs(60)).await.unwrap();
-    let ended = lease.id();
-    lease.revoke().await.unwrap();
-    let put = |key| client.transaction().put(key, "");
-    let transactions = [
-        put("alone"),
-        put("unmet").when("first", WritePrecondition::Absent),
-        put("late").while_alive(ended),
-        client.space("missing").transaction().put("k", ""),
-        put("met").when("first", WritePrecondition::Present),
-    ];
-    let results = join_all(transactions.map(client::Transaction::commit)).await;
-    let results: Vec<_> = results
-        .into_iter()
-        .map(|result| match result {
-            Ok(result) => Ok(result.held),
-            Err(Error::Rejected { code, .. }) => Err(code),
-            Err(other) => panic!("{other}"),
-        })
-        .collect();
-    assert_eq!(results, [Ok(true), Ok(false), Err(Code::LeaseEnded), Err(Code::UnknownSpace), Ok(true)]);
-    assert_eq!(*recorder.sizes.lock().unwrap(), [4]);
-    for (key, exists) in [("unmet", false), ("late", false), ("met", true)] {
-        assert_eq!(client.get(key).await.unwrap().is_some(), exists, "{key}");
+    let (client, _) = connect(&cluster, BatchFault::None).await;
+    let deadlines = [("patient", 30_000), ("late", 0), ("hurried", 1_000)];
+    let messages = deadlines.map(|(key, deadline_ms)| {
+        let key = QualifiedKeyRef { space: None, key: key.as_bytes() };
+        let then = vec![TransactionAction::Put(key, b"", KeyExpiry::Forever)];
+        proto::encode(&TransactionRequest { deadline_ms, then, ..TransactionRequest::default() })
+    });
+    let batch = TransactionBatch(messages.iter().map(Vec::as_slice).collect()).encode();
+    let content_type = "application/vnd.flotilla.batch";
+    let reply = cluster.exchange_bytes(1, Method::POST, "/v1/txn", content_type, batch.into()).await;
+    let replies: TransactionBatchReply<'_> = proto::decode(&reply.body).unwrap();
+    assert_eq!(Vec::from_iter(replies.iter().map(Result::is_ok)), [true, false, true]);
+    for (key, deadline_ms) in deadlines {
+        assert_eq!(client.get(key).await.unwrap().is_some(), deadline_ms > 0, "{key}");
     }
 }
 
