@@ -1,5 +1,6 @@
 //! The Redis endpoint.
 
+mod redis_event_loop;
 mod redis_events;
 mod redis_eviction;
 mod redis_histories;

@@ -91,6 +91,7 @@ fn stats(node: &RedisNodeState, dataset: Option<&DatasetStats>) -> String {
     let mut fields = vec![
         ("total_connections_received", node.clients.accepted_count().to_string()),
         ("total_commands_processed", node.clients.commands.load(Relaxed).to_string()),
+        ("event_loop_commands_processed", node.event_loop_commands.load(Relaxed).to_string()),
         ("instantaneous_ops_per_sec", node.command_rate.history(Instant::now())[0].to_string()),
         ("evicted_keys", node.engine.evicted_keys().to_string()),
     ];

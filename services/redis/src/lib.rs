@@ -5,6 +5,7 @@
 //!   connection ──▶ request ──▶ session ──┬──▶ service_keyspace: data types, commands and scripts
 //!                                        └──▶ service_bus: channels
 //! ```
+//! Each connection has a task. While it sends only simple commands, an event loop serves it together with the others.
 
 mod activity;
 mod api;
@@ -15,9 +16,11 @@ mod command_info;
 mod command_rate;
 mod compat;
 mod config_command;
+mod connection;
 mod context;
 mod dataset_stats;
 mod disconnect;
+mod event_loop;
 mod import;
 mod info;
 mod listener;
@@ -115,8 +118,9 @@ impl Service for RedisService {
             .task(node.delivery_notice_task())
             .page(pages::endpoint_page())
             .page(pages::keys_page(&node));
+        let loops = Arc::<event_loop::EventLoops>::default();
         let listener = Listener::tcp("redis", Right::Write, move |_, connection| {
-            listener::serve_connection(node.clone(), connection)
+            listener::serve_connection(node.clone(), loops.clone(), connection)
         })
         .asking_itself();
         tasks.into_iter().fold(parts.listener(listener), Parts::task)

@@ -14,6 +14,7 @@ use service_keyspace::{
     execute_read_batch, execute_write_batch, find_command, reply_to_problem,
 };
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use tokio::time::Instant;
 
 /// A node's engine, scripts, clients and bus.
@@ -24,6 +25,8 @@ pub(crate) struct RedisNodeState {
     pub(crate) scripts: ScriptCache,
     pub(crate) clients: Arc<ClientRegistry>,
     pub(crate) command_rate: CommandRate,
+    /// How many commands the event loops have answered.
+    pub(crate) event_loop_commands: AtomicU64,
     pub(crate) slow_log: SlowLog,
     pub(crate) dataset_stats: DatasetStatsCache,
     pub(crate) sentinel: Arc<Sentinel>,
@@ -41,6 +44,7 @@ impl RedisNodeState {
             scripts: ScriptCache::default(),
             clients: host.shared(),
             command_rate: CommandRate::new(Instant::now()),
+            event_loop_commands: AtomicU64::new(0),
             slow_log: SlowLog::default(),
             dataset_stats: DatasetStatsCache::default(),
             sentinel: Arc::new(Sentinel::new(host)),

@@ -1,5 +1,7 @@
 //! One connection's session: dispatches its commands, and handles pipelines, transactions and subscriptions.
 
+mod sharing;
+
 use crate::clients::RegistrationGuard;
 use crate::context::{ConnectionContext, ReplyMode};
 use crate::memory::{ConnectionMemory, memory_error_reply};
@@ -29,8 +31,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The most pipelined commands in one batch.
-const BATCH_COMMANDS_MAX: usize = 128;
+/// The most pipelined commands in one batch. So many reads of one group are one call of the client, which keeps them in order.
+pub(crate) const BATCH_COMMANDS_MAX: usize = 128;
 
 /// The size of the first batch, before the size of replies is known.
 const FIRST_BATCH_COMMANDS: usize = 16;
@@ -134,18 +136,26 @@ impl RedisSession {
     ) -> ConnectionNextStep {
         let (begun, count) = (Instant::now(), commands.len());
         if let Some(last) = commands.back() {
-            let mut known = self.caller.registered.client.lock_attributes();
-            known.last = Some(begun);
-            let name = &last[0][..last[0].len().min(SHOWN_NAME_BYTES_MAX)];
-            if !is_keyword(name, &known.command) {
-                known.command = String::from_utf8_lossy(name).to_lowercase();
-            }
+            self.show_last_command(&last[0], begun);
         }
         let step = self.execute_commands(commands, out, begun + FLUSH_INTERVAL).await;
-        let executed = (count - commands.len()) as u64;
-        self.caller.registered.clients.commands.fetch_add(executed, Relaxed);
-        self.caller.node.command_rate.record(begun, executed);
+        self.count_commands(count - commands.len(), begun);
         step
+    }
+
+    /// Updates what `CLIENT LIST` shows.
+    fn show_last_command(&self, name: &[u8], begun: Instant) {
+        let mut known = self.caller.registered.client.lock_attributes();
+        known.last = Some(begun);
+        let name = &name[..name.len().min(SHOWN_NAME_BYTES_MAX)];
+        if !is_keyword(name, &known.command) {
+            known.command = String::from_utf8_lossy(name).to_lowercase();
+        }
+    }
+
+    fn count_commands(&self, count: usize, begun: Instant) {
+        self.caller.registered.clients.commands.fetch_add(count as u64, Relaxed);
+        self.caller.node.command_rate.record(begun, count as u64);
     }
 
     async fn execute_commands(

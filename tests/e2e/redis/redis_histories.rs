@@ -1,4 +1,4 @@
-//! Single and pipelined `GET`s and `SET`s through all nodes, while leaders are killed.
+//! Single and pipelined `GET`s and `SET`s through all nodes, while leaders are killed. Connections that last join the event loops.
 
 use crate::support::{in_time, start_redis, until};
 use checker::{Answer, Limits, Operation, Recorder, Verdict, check};
@@ -70,9 +70,13 @@ impl RedisWorkload {
 
     /// Alternates between `SET`s and `GET`s, and between single commands and pipelines. Each command counts as a process.
     async fn record_history(&self, node: u16) {
+        let mut kept = None;
         for turn in (0_usize..).take_while(|_| !self.is_over.get()) {
             sleep(Duration::from_millis(rounds(0, 30))).await;
-            let Some(connection) = self.connect(node).await else { continue };
+            if kept.is_none() {
+                kept = self.connect(node).await;
+            }
+            let Some(connection) = &mut kept else { continue };
             let (is_write, count) = (turn % 2 == 0, if turn % 4 < 2 { PIPELINE } else { 1 });
             let (mut commands, mut tickets) = (Vec::new(), Vec::new());
             for _ in 0..count {
@@ -86,7 +90,10 @@ impl RedisWorkload {
                 tickets.push(self.recorder.invoke(id, operation));
             }
             let replies = exchange(connection, &commands).await;
-            self.succeeded.update(|count| count + usize::from(replies.iter().all(Option::is_some)));
+            match replies.iter().all(Option::is_some) {
+                true => self.succeeded.update(|count| count + 1),
+                false => kept = None,
+            }
             for (ticket, reply) in tickets.into_iter().zip(replies) {
                 match reply.as_deref() {
                     Some("+OK") => ticket.ok(Answer::Written { version: None }),
@@ -102,10 +109,10 @@ impl RedisWorkload {
     /// Creates the keys of one round after the other, each round in one pipeline.
     async fn write_rounds(&self, writing: &Cell<usize>, acknowledged: &RefCell<BTreeSet<usize>>) {
         for (round, node) in (0..NODES).cycle().enumerate().take_while(|_| !self.is_over.get()) {
-            let Some(connection) = self.connect(node).await else { continue };
+            let Some(mut connection) = self.connect(node).await else { continue };
             writing.set(round);
             let sets: Vec<String> = (0..PIPELINE).map(|index| format!("SET {round}:{index} v")).collect();
-            if exchange(connection, &sets).await.iter().all(Option::is_some) {
+            if exchange(&mut connection, &sets).await.iter().all(Option::is_some) {
                 acknowledged.borrow_mut().insert(round);
             }
         }
@@ -115,13 +122,14 @@ impl RedisWorkload {
     async fn find_gaps(&self, writing: &Cell<usize>) -> BTreeSet<usize> {
         let mut gaps = BTreeSet::new();
         for node in (0..NODES).cycle().take_while(|_| !self.is_over.get()) {
-            let (Some(first), Some(second)) = (self.connect(node).await, self.connect(node).await) else {
+            let (Some(mut first), Some(mut second)) = (self.connect(node).await, self.connect(node).await)
+            else {
                 continue;
             };
             let round = writing.get();
             let gets: Vec<String> = (0..PIPELINE).map(|index| format!("GET {round}:{index}")).collect();
-            if exchange(first, &gets[PIPELINE - 1..]).await[0].as_deref() == Some("v")
-                && exchange(second, &gets).await.iter().flatten().any(|reply| reply != "v")
+            if exchange(&mut first, &gets[PIPELINE - 1..]).await[0].as_deref() == Some("v")
+                && exchange(&mut second, &gets).await.iter().flatten().any(|reply| reply != "v")
             {
                 gaps.insert(round);
             }
@@ -139,7 +147,10 @@ impl RedisWorkload {
 }
 
 /// Sends commands at once. A reply is `None` if it is an error or the node has died.
-async fn exchange(mut connection: BufReader<TcpStream>, commands: &[String]) -> Vec<Option<String>> {
+pub(super) async fn exchange(
+    connection: &mut BufReader<TcpStream>,
+    commands: &[String],
+) -> Vec<Option<String>> {
     let mut replies = Vec::new();
     if connection.write_all((commands.join("\r\n") + "\r\n").as_bytes()).await.is_ok() {
         let mut lines = connection.lines();

@@ -9,9 +9,14 @@
 //! commands read, and the commands run again after a conflict.
 //!
 //! Reads and a single plain `SET` bypass the lanes. Pipelined `SET`s need one: separate writes could take effect out of order.
+//! The simple commands of many connections may arrive as one [shared batch](shared_batch).
 
 mod count_cache;
+mod gets;
 mod obstacles;
+mod shared_batch;
+
+pub use shared_batch::SharedBatchKey;
 
 use crate::budget::{MemoryCharge, MemoryMeter, ReplyMemory};
 use crate::error::NOT_EXECUTED;
@@ -46,6 +51,7 @@ use bytes::Bytes;
 use client::{AuditPrincipal, Client, ClusterTime, Error, Value, WritePrecondition};
 use futures_util::future::try_join_all;
 use service_host::{BudgetHolder, Failure, Host, RequestMemory, Task, with_state};
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -57,6 +63,10 @@ const READ_ATTEMPTS_MAX: usize = 3;
 
 /// How often a unit's batch may stall although the unit's own probes succeed. Its read timeout doubles each time.
 const STALLS_MAX: u32 = 5;
+
+/// The reply if a lane has ended with the node, perhaps during a commit.
+const STOPPING: Reply =
+    Reply::Error(Cow::Borrowed("UNCERTAIN this may have taken effect: this node is about to stop"));
 
 /// Executes a node's commands against the store.
 #[derive(Debug)]
@@ -90,18 +100,6 @@ fn has_deadline((key, value): (&[u8], &Value)) -> bool {
     !key.contains(&0)
         && Placeholder::decode(&value.bytes).is_none()
         && KeyHeadRecord::decode(&value.bytes).is_some_and(|head| head.first_deadline_ms().is_some())
-}
-
-fn head_key_of_get(get: &ValidatedCommand) -> Vec<u8> {
-    get.layout.head_key(&get.arguments()[0])
-}
-
-/// The reply to a `GET` that found this head; `None` if it needs pages, or has expired by `time`, which is later than the read.
-fn evaluate_get(get: &ValidatedCommand, head: Value, time: ClusterTime) -> Option<Reply> {
-    let mut known = ReadCache::default();
-    known.insert_key((get.db, head_key_of_get(get)), Some(head));
-    let mut view = TxnView::new(&known, time);
-    execute_command(&mut view, get).filter(|_| view.into_effects().expired.is_empty())
 }
 
 impl CommandEngine {
@@ -235,7 +233,7 @@ impl CommandEngine {
                 Err(_) => {
                     let reply = match has_departed.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
                         true => NOT_EXECUTED,
-                        false => Reply::Error("CLUSTERDOWN this node is about to stop".into()),
+                        false => STOPPING,
                     };
                     return Ok(Some(vec![reply; count]));
                 }
@@ -296,56 +294,6 @@ impl CommandEngine {
             Ok(_) => Reply::OK,
             Err(error) => cluster_error_reply(&error),
         }
-    }
-
-    /// Executes `GET`s in one database. They are by far the most frequent commands, and need a single read each.
-    async fn execute_gets(&self, gets: &[ValidatedCommand], memory: &MemoryCharge) -> Vec<Reply> {
-        let keys = self.store.database_client(gets[0].db);
-        let heads = keys.get_many_bounded(gets.iter().map(head_key_of_get)).await;
-        if memory.add(heads.iter().flatten().flatten().map(|head| head.bytes.len()).sum()).is_err() {
-            return Vec::new();
-        }
-        let (mut replies, mut time) = (Vec::with_capacity(gets.len()), None);
-        let mut unanswered = Vec::new();
-        let mut read_again = |index| {
-            unanswered.push(index);
-            Reply::Nothing
-        };
-        for (get, head) in gets.iter().zip(heads) {
-            replies.push(match head {
-                Err(Error::Rejected { .. }) => read_again(replies.len()),
-                Err(error) => cluster_error_reply(&error),
-                Ok(None) => Reply::Nothing,
-                Ok(Some(found)) => match KeyHeadRecord::decode(&found.bytes) {
-                    Some(KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Text(text) }) => {
-                        Reply::Bulk(text)
-                    }
-                    Some(KeyHeadRecord { expires_at_ms: 0, .. }) => read_again(replies.len()),
-                    _ if Placeholder::decode(&found.bytes).is_some() => Reply::Nothing,
-                    _ => {
-                        let time = match &mut time {
-                            Some(time) => time,
-                            None => time.insert(Box::pin(keys.time()).await),
-                        };
-                        match time {
-                            Ok(time) => {
-                                evaluate_get(get, found, *time).unwrap_or_else(|| read_again(replies.len()))
-                            }
-                            Err(error) => cluster_error_reply(error),
-                        }
-                    }
-                },
-            });
-        }
-        if !unanswered.is_empty() {
-            let commands: Vec<_> = unanswered.iter().map(|index| &gets[*index]).collect();
-            for (index, reply) in
-                unanswered.into_iter().zip(Box::pin(self.read_concurrently(commands, memory)).await)
-            {
-                replies[index] = reply;
-            }
-        }
-        replies
     }
 
     /// Executes a read-only command.

@@ -2,7 +2,7 @@
 //!
 //! A lane [evaluates](evaluation) units against what it has read, and [commits](commit) their changes on condition that the
 //! heads are unchanged. After a conflict with another lane it retries, and eventually [reserves](crate::reservation) the
-//! keys.
+//! keys. A busy lane reads [speculatively](speculation).
 //!
 //! A lane never waits long for the store, because one unit's keys must not hold up the others. It returns the units to their
 //! callers, which [probe](crate::outage).
@@ -13,6 +13,7 @@ mod context;
 mod evaluation;
 mod growth;
 mod prewrite;
+mod speculation;
 mod stamp;
 
 pub(crate) use context::LaneContext;
@@ -23,12 +24,13 @@ use crate::read_cache::{ReadCache, StoreKey};
 use crate::reply::Reply;
 use crate::reservation::{HeldKeyReservations, find_reserved_heads};
 use crate::size::{CommitSizeVerdict, TAG_BYTES_MAX, TOO_LARGE, total_bytes, transaction_memory};
-use crate::store::{RedisStore, cluster_error_reply};
+use crate::store::{KeyReadMode, RedisStore, cluster_error_reply};
 use crate::unit::AtomicWriteRequest;
 use client::{AuditPrincipal, Error};
 use commit::{BatchCommitter, CommitOutcome};
 use evaluation::{BatchEvaluator, EvaluationOutcome, UncommittedBatch};
 use proto::GroupId;
+use speculation::SpeculationPolicy;
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
 use std::pin::pin;
@@ -84,6 +86,7 @@ pub(crate) struct WriteLaneExecutor {
     /// The group to which its transactions are confined, if any.
     only_group: Option<GroupId>,
     reservations: HeldKeyReservations,
+    speculation: SpeculationPolicy,
 }
 
 /// The state carried between attempts at the same units.
@@ -123,7 +126,8 @@ impl WriteLaneExecutor {
         schedule: LaneExecutionMode,
         only_group: Option<GroupId>,
     ) -> Self {
-        Self { reservations: HeldKeyReservations::new(context.store.clone()), context, schedule, only_group }
+        let reservations = HeldKeyReservations::new(context.store.clone());
+        Self { context, schedule, only_group, reservations, speculation: SpeculationPolicy::default() }
     }
 
     /// Executes units, batching as many as fit into one transaction, and returns those that it did not execute. `known` was
@@ -137,7 +141,7 @@ impl WriteLaneExecutor {
         let (mut count, mut attempts, mut handed_back) = (units.len(), RetryState::new(), Vec::new());
         let mut renewed_at = attempts.begun;
         loop {
-            units.retain(|unit| !unit.is_abandoned());
+            remove_abandoned(units);
             if units.is_empty() {
                 reporting_stall(self.reservations.release_heads(), on_stall).await;
                 return handed_back;
@@ -214,9 +218,13 @@ impl WriteLaneExecutor {
                         on_stall();
                     }
                 }
-                Err(error) => {
+                Err(error @ Error::Rejected { .. }) => {
                     units.drain(..count).for_each(|unit| unit.fail_all_commands(cluster_error_reply(&error)))
                 }
+                // It may have taken effect, so no unit is executed again.
+                Err(error) => units
+                    .drain(..count)
+                    .for_each(|unit| unit.answer_all_commands(cluster_error_reply(&error))),
             }
             let mut return_later_units = || {
                 units.drain(..).for_each(|unit| unit.return_to_caller(None));
@@ -234,20 +242,67 @@ impl WriteLaneExecutor {
         attempts: &mut RetryState,
         on_stall: &mut (dyn FnMut() + Send),
     ) -> Result<BatchAttemptOutcome, Error> {
+        // A script's time limit covers all its runs, so it gets none that may be wasted.
+        let mut key_reads = match self.schedule {
+            LaneExecutionMode::Isolated => KeyReadMode::Separate,
+            LaneExecutionMode::Batched if units.iter().any(|unit| unit.commands.has_script()) => {
+                KeyReadMode::Separate
+            }
+            LaneExecutionMode::Batched
+                if attempts.conflicts == 0
+                    && !self.context.outage.is_suspected()
+                    && self.speculation.begin_attempt(Instant::now()) =>
+            {
+                KeyReadMode::Stale
+            }
+            LaneExecutionMode::Batched => KeyReadMode::Together,
+        };
+        let outcome = self.evaluate_and_commit(units, known, &mut key_reads, attempts, on_stall).await;
+        let was_speculative = key_reads == KeyReadMode::Stale;
+        match &outcome {
+            Ok(BatchAttemptOutcome::Committed(_)) => {
+                self.speculation.record_commit(Instant::now(), was_speculative)
+            }
+            Ok(_) | Err(Error::Rejected { .. }) if was_speculative => {
+                self.speculation.record_miss();
+                return Ok(BatchAttemptOutcome::Again);
+            }
+            Ok(_) | Err(_) => {}
+        }
+        outcome
+    }
+
+    /// Leaves `key_reads` at `Stale` only if the outcome may depend on such reads.
+    async fn evaluate_and_commit(
+        &mut self,
+        units: &mut [AtomicWriteRequest],
+        known: ReadCache,
+        key_reads: &mut KeyReadMode,
+        attempts: &mut RetryState,
+        on_stall: &mut (dyn FnMut() + Send),
+    ) -> Result<BatchAttemptOutcome, Error> {
         let read_timeout = units.iter().map(|unit| unit.commands.read_timeout).max().unwrap_or(STALL_TIME);
         let settings = self.context.monitor.settings.get();
         let store =
             self.context.store.with_read_timeout(read_timeout).with_expiry_grace(settings.expiry_grace_ms());
         let (context, schedule, only_group) = (&*self.context, self.schedule, self.only_group);
         let known = if known.read_count == 0 { ReadCache::new(&units[0].commands.meter) } else { known };
+        let reader = store.with_key_reads(*key_reads);
         let evaluator =
-            BatchEvaluator { context, store: &store, schedule, only_group, read_timeout, settings };
+            BatchEvaluator { context, store: &reader, schedule, only_group, read_timeout, settings };
         let tried = match evaluator.evaluate_batch(units, known, &attempts.rewrites).await? {
             EvaluationOutcome::Evaluated(tried) => tried,
             EvaluationOutcome::Slow(index, known) => return Ok(BatchAttemptOutcome::Slow(index, known)),
             EvaluationOutcome::Misplaced(indexes) => return Ok(BatchAttemptOutcome::Misplaced(indexes)),
         };
-        let viewed = &tried.effects;
+        if tried.cache.read_count == 0 {
+            *key_reads = KeyReadMode::Together;
+        }
+        let (viewed, is_speculative) = (&tried.effects, *key_reads == KeyReadMode::Stale);
+        // Without a commit, nothing confirms the reads.
+        if is_speculative && viewed.changes.is_empty() {
+            return Ok(BatchAttemptOutcome::Again);
+        }
         if units.len() > 1
             && (viewed.changes.len() > BATCH_CHANGES_MAX || total_bytes(viewed) > TAG_BYTES_MAX)
         {
@@ -270,10 +325,18 @@ impl WriteLaneExecutor {
         growth::record_uses(units, &settings, &context.monitor);
         let yields = self.reservations.is_empty();
         let recomputes = attempts.recomputes;
-        let committer =
-            BatchCommitter { context, store: &store, tried: &tried, units, recomputes, yields, read_timeout };
+        let committer = BatchCommitter {
+            context,
+            store: &store,
+            tried: &tried,
+            units,
+            recomputes,
+            yields,
+            is_speculative,
+            read_timeout,
+        };
         let outcome = committer.commit_batch(&ahead, on_stall).await;
-        if outcome.as_ref().is_err_and(is_quota_refusal) {
+        if !is_speculative && outcome.as_ref().is_err_and(is_quota_refusal) {
             let growing = growth::mark_growing_units(units, &tried, &settings);
             if !growing.is_empty() {
                 return Ok(BatchAttemptOutcome::Misplaced(growing));
@@ -281,6 +344,7 @@ impl WriteLaneExecutor {
         }
         Ok(match outcome? {
             CommitOutcome::Applied => BatchAttemptOutcome::Committed(tried),
+            CommitOutcome::Conflict if is_speculative => BatchAttemptOutcome::Again,
             CommitOutcome::Conflict => self.resolve_conflict(&store, &tried, attempts, on_stall).await?,
             CommitOutcome::Abandoned => BatchAttemptOutcome::Again,
             CommitOutcome::Outdated => {
@@ -331,6 +395,17 @@ impl WriteLaneExecutor {
         }
         sleep(CONFLICT_BACKOFF * rand::random_range(0..=attempts.conflicts)).await;
         Ok(BatchAttemptOutcome::Again)
+    }
+}
+
+/// A shared unit is returned, since its other clients still wait.
+fn remove_abandoned(units: &mut VecDeque<AtomicWriteRequest>) {
+    for _ in 0..units.len() {
+        match units.pop_front() {
+            Some(unit) if !unit.is_abandoned() => units.push_back(unit),
+            Some(unit) if unit.commands.is_shared => unit.return_to_caller(None),
+            _ => {}
+        }
     }
 }
 

@@ -101,6 +101,11 @@ impl LaneRouter {
 }
 
 impl Route<'_> {
+    /// Whether the lane's transactions need only one group.
+    pub(crate) fn is_confined(&self) -> bool {
+        self.lane.groups.len() <= 1 && !self.lane.has_scripts
+    }
+
     /// Queues the unit. One that meets a lane as it closes is returned to its caller, like those in the lane's queue.
     pub(crate) async fn enqueue(&self, unit: AtomicWriteRequest) {
         if let Some(queue) = self.router.open_queue(&self.lane)

@@ -77,6 +77,7 @@ impl SlowUnitQueues {
     fn admit(&self, unit: AtomicWriteRequest, units: &mut VecDeque<AtomicWriteRequest>) {
         match unit.commands.requests.iter().map(|command| command.words.len()).sum() {
             ..=BATCHED_WORDS_MAX => units.push_back(unit),
+            _ if unit.commands.is_shared => unit.return_to_caller(None),
             _ => self.isolate(unit, ReadCache::default()),
         }
     }
@@ -113,7 +114,8 @@ async fn run_batches(context: Arc<LaneContext>, (id, mut waiting): NewLane, slow
             Some(unit) = waiting.recv() => slow.admit(unit, &mut units),
             () = async { sleep(IDLE_TIMEOUT).await } => break,
         }
-        // Yield, so that clients that were just answered can add their next commands to this batch.
+        // Yield, so that clients that were just answered can add their next commands to this batch. The callers of a shared unit
+        // have been gathered already.
         for _ in 0..4 {
             let before = units.len();
             while units.len() < BATCH_UNITS_MAX
@@ -121,7 +123,9 @@ async fn run_batches(context: Arc<LaneContext>, (id, mut waiting): NewLane, slow
             {
                 slow.admit(unit, &mut units);
             }
-            if units.len() == before && before > 1 {
+            if units.len() == before
+                && (before > 1 || units.front().is_some_and(|unit| unit.commands.is_shared))
+            {
                 break;
             }
             yield_now().await;
@@ -138,6 +142,7 @@ async fn run_batches(context: Arc<LaneContext>, (id, mut waiting): NewLane, slow
         for (unit, handback) in lane.execute_units(&mut units, ReadCache::default(), &mut give_up_queue).await
         {
             match handback {
+                _ if unit.commands.is_shared => unit.return_to_caller(None),
                 DeferralReason::Slow(known) => slow.isolate(unit, known),
                 DeferralReason::Reserved(head) => deferred.push((unit, head)),
             }

@@ -116,7 +116,7 @@ pub use channels::{SHARDED, channel_access_error, sharded_topic};
 pub use collections::{InProcessRedisClient, KeyWatcher, build_command, reply_to_problem};
 pub use command_table::{COMMANDS, CommandEffect, CommandSpec, find_command, matches_arity};
 pub use dispatch::{check_keys, find_publish_command};
-pub use engine::CommandEngine;
+pub use engine::{CommandEngine, SharedBatchKey};
 pub use error::{
     CommandError, CommandResult, NOT_EXECUTED, invalid_subcommand_error, reject_command, syntax_error,
     unknown_subcommand_error,

@@ -93,6 +93,11 @@ impl ReadCache {
         self.read_count += 1;
     }
 
+    /// The keys that were read one by one.
+    pub(crate) fn single_reads(&self) -> impl Iterator<Item = (&StoreKey, Option<&Value>)> {
+        self.items.iter().map(|(at, found)| (at, found.as_ref()))
+    }
+
     /// The keys that were found.
     pub(crate) fn found_entries(&self) -> impl Iterator<Item = (&[u8], &Value)> {
         let single = self.items.iter().filter_map(|((_, key), value)| Some((&key[..], value.as_ref()?)));

@@ -6,11 +6,12 @@ use crate::key_monitor::KeyMonitor;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey, cached_bytes};
 use crate::reply::Reply;
 use crate::view::PendingWrite;
+use bytes::Bytes;
 use client::{
-    Client, ClusterTime, ClusterTopology, Code, Error, PAGE_BYTES, PAGE_RECORDS, Range, Record, Transaction,
-    Value, WritePrecondition,
+    Client, ClusterTime, ClusterTopology, Code, Consistency, Error, PAGE_BYTES, PAGE_RECORDS, Range, Record,
+    Transaction, Value, WritePrecondition,
 };
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{join_all, try_join, try_join_all};
 use service_host::Host;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,18 @@ pub(crate) struct RedisStore {
     read_timeout: Option<Duration>,
     /// How long the store keeps a head after its deadline.
     expiry_grace_ms: u64,
+    key_reads: KeyReadMode,
+}
+
+/// How the keys of one round are read. Ranges are always read linearizably.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyReadMode {
+    /// Each key has a call and an allocation of its own.
+    Separate,
+    /// Keys share calls, and their values keep the whole replies in memory.
+    Together,
+    /// As `Together`, but from the nearest replica, whose data may be out of date.
+    Stale,
 }
 
 impl RedisStore {
@@ -45,7 +58,8 @@ impl RedisStore {
             _ => format!("{}.{db}", host.name()),
         };
         let database = |db| (space(db), host.space().space(space(db)));
-        Self { databases: (0..databases).map(database).collect(), read_timeout: None, expiry_grace_ms: 0 }
+        let databases = (0..databases).map(database).collect();
+        Self { databases, read_timeout: None, expiry_grace_ms: 0, key_reads: KeyReadMode::Separate }
     }
 
     /// The same store, whose reads fail as unavailable after `limit`.
@@ -55,6 +69,10 @@ impl RedisStore {
 
     pub(crate) fn with_expiry_grace(self, expiry_grace_ms: u64) -> Self {
         Self { expiry_grace_ms, ..self }
+    }
+
+    pub(crate) fn with_key_reads(&self, key_reads: KeyReadMode) -> Self {
+        Self { key_reads, ..self.clone() }
     }
 
     /// Awaits a round of reads.
@@ -112,12 +130,51 @@ impl RedisStore {
     ) -> Result<Vec<ReadResult>, Error> {
         let (mut readings, mut needs) = (Vec::with_capacity(needs.len()), needs.into_iter());
         while needs.len() > 0 {
-            let mut reads = Vec::new();
+            let (mut reads, mut keys) = (Vec::new(), BTreeMap::<u16, Vec<Vec<u8>>>::new());
             for need in needs.by_ref().take(CONCURRENT_READS_MAX) {
-                reads.push(self.fetch_one(need, memory));
+                match need {
+                    ReadRequest::Key((db, key)) if self.key_reads != KeyReadMode::Separate => {
+                        keys.entry(db).or_default().push(key)
+                    }
+                    need => reads.push(self.fetch_one(need, memory)),
+                }
             }
-            readings.extend(self.within_read_timeout(try_join_all(reads)).await?);
+            let mut key_reads = Vec::new();
+            for (db, keys) in keys {
+                key_reads.push(self.fetch_keys(db, keys, memory));
+            }
+            let (of_keys, others) =
+                self.within_read_timeout(try_join(try_join_all(key_reads), try_join_all(reads))).await?;
+            readings.extend(of_keys.into_iter().flatten().chain(others));
         }
+        Ok(readings)
+    }
+
+    /// Reads keys of one database in few calls, and those that do not fit into the replies separately.
+    async fn fetch_keys(
+        &self,
+        db: u16,
+        keys: Vec<Vec<u8>>,
+        memory: &MemoryCharge,
+    ) -> Result<Vec<ReadResult>, Error> {
+        let consistency = match self.key_reads {
+            KeyReadMode::Stale => Consistency::Stale { lag_ms_max: None },
+            KeyReadMode::Separate | KeyReadMode::Together => Consistency::Linearizable,
+        };
+        let client = self.database_client(db).with_consistency(consistency);
+        let values = client.get_many_bounded(keys.iter().map(|key| Bytes::copy_from_slice(key))).await;
+        let (mut readings, mut rest) = (Vec::with_capacity(keys.len()), Vec::new());
+        for (key, found) in keys.into_iter().zip(values) {
+            match found {
+                Ok(found) => {
+                    memory.add(cached_bytes(&key, found.as_ref().map(|value| &value.bytes)))?;
+                    readings.push(ReadResult::Key((db, key), found));
+                }
+                Err(Error::Rejected { .. }) => rest.push(self.fetch_one(ReadRequest::Key((db, key)), memory)),
+                Err(error) => return Err(error),
+            }
+        }
+        readings.extend(try_join_all(rest).await?);
         Ok(readings)
     }
 

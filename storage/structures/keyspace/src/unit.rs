@@ -1,5 +1,6 @@
 //! A unit: one caller's commands that the engine executes atomically.
 
+use crate::arguments::is_keyword;
 use crate::budget::MemoryMeter;
 use crate::command_events::run_with_events;
 use crate::command_table::{CommandEffect, CommandSpec, find_command};
@@ -64,6 +65,8 @@ pub struct AtomicCommandBatch {
     pub(crate) arrived_at: Instant,
     /// Whether its commands only share a commit, so that one beyond a limit fails alone.
     pub(crate) is_pipeline: bool,
+    /// Whether it holds the commands of several clients. It is then returned at the first obstacle, which may be one client's.
+    pub(crate) is_shared: bool,
     /// Covers its replies, and the work of a batch that it leads.
     pub(crate) meter: MemoryMeter,
     /// The hashes whose expired fields must be removed before the next attempt, by database and key.
@@ -99,8 +102,12 @@ pub(crate) type UnitReplies = Option<Vec<Reply>>;
 impl AtomicCommandBatch {
     /// A unit that executes `requests` if the `watched` conditions hold.
     pub fn new(requests: Vec<ValidatedCommand>, watched: WatchConditions) -> Self {
+        Self::from_slice(requests.into(), watched)
+    }
+
+    fn from_slice(requests: Arc<[ValidatedCommand]>, watched: WatchConditions) -> Self {
         Self {
-            requests: requests.into(),
+            requests,
             watched,
             script_time_left: BATCHED_SCRIPT_TIME_MAX,
             footprint: Footprint::default(),
@@ -108,6 +115,7 @@ impl AtomicCommandBatch {
             read_timeout: STALL_TIME,
             arrived_at: Instant::now(),
             is_pipeline: false,
+            is_shared: false,
             meter: MemoryMeter::for_write(),
             field_backlog: BTreeSet::new(),
             hides_expired: false,
@@ -119,6 +127,11 @@ impl AtomicCommandBatch {
     /// A unit of commands that need not be atomic together.
     pub(crate) fn pipelined(requests: Vec<ValidatedCommand>) -> Self {
         Self { is_pipeline: true, ..Self::new(requests, Vec::new()) }
+    }
+
+    /// A unit of several clients' commands.
+    pub(crate) fn shared(requests: Arc<[ValidatedCommand]>) -> Self {
+        Self { is_pipeline: true, is_shared: true, ..Self::from_slice(requests, Vec::new()) }
     }
 
     pub(crate) fn has_script(&self) -> bool {
@@ -166,12 +179,17 @@ impl AtomicWriteRequest {
         drop(self.reply_sender.send(LaneOutcome::Returned(Box::new((self.commands, stall)))));
     }
 
-    /// Answers each command with `error`, unless the unit [can do without](AtomicCommandBatch::retry_without_removals) what has failed.
+    /// Answers each command with `error`, which has had no effect, unless the unit is shared or
+    /// [can do without](AtomicCommandBatch::retry_without_removals) what has failed.
     pub(crate) fn fail_all_commands(mut self, error: Reply) {
-        if self.commands.retry_without_removals(&error) {
+        if self.commands.is_shared || self.commands.retry_without_removals(&error) {
             return self.return_to_caller(None);
         }
-        let replies = vec![error; self.commands.requests.len()];
+        self.answer_all_commands(error);
+    }
+
+    pub(crate) fn answer_all_commands(self, reply: Reply) {
+        let replies = vec![reply; self.commands.requests.len()];
         self.send_replies(Some(replies), None);
     }
 }
@@ -277,6 +295,26 @@ impl ValidatedCommand {
     pub(crate) fn is_plain_set(&self) -> bool {
         matches!((self.spec.name, self.arguments()), ("set", [key, text])
             if key.len() <= SHORT_KEY_BYTES_MAX && text.len() <= INLINE_STRING_BYTES_MAX)
+    }
+
+    /// Whether this is a frequent write of one short key, whose reply is short and takes nothing away from the store.
+    pub(crate) fn is_simple_write(&self) -> bool {
+        let [key, rest @ ..] = self.arguments() else { return false };
+        key.len() <= SHORT_KEY_BYTES_MAX
+            && match self.spec.name {
+                "set" => !rest.iter().skip(1).any(|option| is_keyword(option, "GET")),
+                "del" | "unlink" => rest.is_empty(),
+                "decr" | "decrby" | "expire" | "hdel" | "hincrby" | "hmset" | "hset" | "hsetnx" | "incr"
+                | "incrby" | "lpush" | "pexpire" | "psetex" | "rpush" | "sadd" | "setex" | "setnx"
+                | "srem" | "xadd" | "zadd" | "zrem" => true,
+                _ => false,
+            }
+    }
+
+    /// The head that the command is known to read, without evaluating it.
+    pub(crate) fn predicted_read(&self) -> Option<StoreKey> {
+        let is_read = self.is_simple_write() && !matches!(self.spec.name, "set" | "setex" | "psetex");
+        is_read.then(|| (self.db, self.layout.head_key(&self.words[1])))
     }
 
     /// Whether the command is read-only.

@@ -39,6 +39,8 @@ pub(super) struct BatchCommitter<'a> {
     pub(super) recomputes: u32,
     /// Whether a reserved head is a conflict.
     pub(super) yields: bool,
+    /// Whether keys were read [speculatively](super::speculation). An unchanged head then says nothing about its items.
+    pub(super) is_speculative: bool,
 }
 
 /// The outcome of a commit.
@@ -181,6 +183,12 @@ impl BatchCommitter<'_> {
             transaction = self.store.switch_database(transaction, &mut db, at.0);
             transaction = transaction.when(&at.1, Value::unchanged(cache.cached_value(at).flatten()));
         }
+        if self.is_speculative {
+            for (at, found) in cache.single_reads().filter(|(at, _)| !effects.heads.contains(at)) {
+                transaction = self.store.switch_database(transaction, &mut db, at.0);
+                transaction = transaction.when(&at.1, Value::unchanged(found));
+            }
+        }
         for at in if self.yields { self.tried.reservation_checked_heads() } else { Vec::new() } {
             transaction = self
                 .store
@@ -211,8 +219,9 @@ impl BatchCommitter<'_> {
             () = self.wait_for_stall() => {
                 self.context.outage.record_stall();
                 on_stall();
-                // A single unit holds up nobody else, and a large one may be waiting for its own locks.
-                if self.units.len() == 1 { Some(commit.as_mut().await) } else { None }
+                // A single client's unit holds up nobody else, and a large one may be waiting for its own locks.
+                let is_alone = matches!(self.units, [unit] if !unit.commands.is_shared);
+                if is_alone { Some(commit.as_mut().await) } else { None }
             }
         };
         let is_pending = answer.is_none();

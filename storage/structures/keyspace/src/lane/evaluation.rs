@@ -101,9 +101,13 @@ impl BatchEvaluator<'_> {
             .first()
             .filter(|_| schedule == LaneExecutionMode::Isolated)
             .map(|unit| unit.commands.clone());
-        if let Some(unit) = &isolated {
-            self.store.fill_cache(unread_script_keys(unit, &known), &mut known).await?;
-        }
+        let first_reads = match &isolated {
+            Some(unit) => unread_script_keys(unit, &known),
+            // A unit that was not probed must leave before its keys are read.
+            None if outage.is_suspected() => BTreeSet::new(),
+            None => predict_reads(units),
+        };
+        self.store.fill_cache(first_reads, &mut known).await?;
         loop {
             let pause_count = host.pause_count();
             let LaneTime { time, is_estimate } = clock.read(host, outage, self.read_timeout).await?;
@@ -233,6 +237,16 @@ fn unread_script_keys(unit: &AtomicCommandBatch, known: &ReadCache) -> BTreeSet<
     let scripts = unit.requests.iter().filter(|request| request.spec.runs_lua());
     let heads = scripts.flat_map(ValidatedCommand::named_heads);
     heads.filter(|at| known.cached_value(at).is_none()).take(KEYS_MAX).map(ReadRequest::Key).collect()
+}
+
+/// The heads that simple commands read. Finding them by an evaluation would take several times as long.
+fn predict_reads(units: &[AtomicWriteRequest]) -> BTreeSet<ReadRequest> {
+    let commands = units.iter().flat_map(|unit| unit.commands.requests.iter());
+    commands
+        .filter_map(ValidatedCommand::predicted_read)
+        .take(BATCHED_READS_MAX)
+        .map(ReadRequest::Key)
+        .collect()
 }
 
 /// Executes units once in `view`.
