@@ -20,7 +20,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from comparison.rounds import medians
-from redis import REDIS, SYNC_EACH_WRITE, leader_port, running  # bench/redis.py, which is first on the path
+from comparison.redis_peer import REDIS, SYNC_EACH_WRITE, leader_port, running
 
 # A key's letter says which collection it holds. Each has 10 n items, and the last three commands take 10 n keys.
 COMMANDS = """

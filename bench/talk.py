@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from comparison.rounds import median_and_range, medians
 from harness import cpu_seconds
-from redis import REDIS, running  # bench/redis.py
+from comparison.redis_peer import REDIS, running
 
 TOPIC, PAYLOAD_BYTES = b"bench", 100
 HEAD = b"*3\r\n$7\r\nmessage\r\n$%d\r\n%s\r\n$%d\r\n" % (len(TOPIC), TOPIC, PAYLOAD_BYTES)
