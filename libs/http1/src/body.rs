@@ -109,6 +109,15 @@ impl BodyDecoder {
         self.is_chunked
     }
 
+    /// How many bytes are still to come, if this is a response with a length.
+    pub(crate) fn response_bytes_left(&self) -> Option<u64> {
+        if let (DecoderState::Length(left), true) = (self.state, self.is_response) {
+            Some(left)
+        } else {
+            None
+        }
+    }
+
     /// Whether the body is complete. Never true for a body that ends with the connection.
     pub fn is_done(&self) -> bool {
         self.state == DecoderState::Done

@@ -36,7 +36,7 @@ impl BacklogMemory {
         Self { account, window_bytes: window_bytes.max(WINDOW_BYTES_MIN) as u32 }
     }
 
-    /// How much an HTTP/2 stream queues for its peer; more than an HTTP/1 exchange holds.
+    /// How much an HTTP/2 stream queues for its peer.
     pub(crate) fn send_buffer_bytes(&self) -> usize {
         self.window_bytes as usize / 2
     }
@@ -53,7 +53,8 @@ impl BacklogMemory {
 
 impl<R: BodySink> BodySink for BackloggedResponder<'_, R> {
     async fn send(&mut self, part: BodyPart) -> io::Result<()> {
-        let (account, bytes) = (self.account, self.bytes);
+        // A part pins up to twice its length.
+        let (account, bytes) = (self.account, self.bytes.max(2 * part.data.len()));
         tokio::select! {
             biased;
             sent = self.inner.send(part) => sent,

@@ -63,6 +63,12 @@ impl<S: AsyncRead + Unpin + Send> BodySource for Http1BodyReader<'_, S> {
             if part.is_last || !part.data.is_empty() {
                 return Ok(part);
             }
+            if let Some(left) = self.body.response_bytes_left()
+                && let Some(data) = self.wire.try_read_bulk(left).await?
+            {
+                self.body.take(&data).map_err(protocol_error)?;
+                return Ok(BodyPart { data, is_last: self.body.is_done(), trailers: None });
+            }
             if !self.wire.read().await? {
                 return match self.body.ends_with_connection() {
                     true => Ok(BodyPart { is_last: true, ..part }),
