@@ -2,10 +2,12 @@
 //!
 //! Nothing is probed while work ends promptly. Otherwise one task per group reads a key until the group answers. The group is
 //! **down** from the moment that such a read has failed for [`PROBE_TIMEOUT`], until one succeeds. A single key can also be
-//! locked, or in a shard that is stuck between groups, so a reply from another shard of the group counts as a success.
+//! locked, or in a shard that is stuck between groups, so a reply from another shard of the group counts as a success. So does one
+//! from the default space: without the controller, a node cannot tell whether another space exists.
 
 use crate::call::{CallOptions, SharedCallState};
 use crate::operation::Operation;
+use crate::space::SelectedSpaceName;
 use crate::sync::lock_ignoring_poison;
 use crate::{Client, Error};
 use bytes::Bytes;
@@ -23,7 +25,7 @@ const PROBE_DELAY: Duration = Duration::from_millis(250);
 /// Longer than an election, and than a read over links with a round trip of 500 ms.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// How long a probe waits for its key before it also reads another shard.
+/// How long a probe waits for its key before it also reads elsewhere.
 const OTHER_SHARD_DELAY: Duration = Duration::from_millis(750);
 
 impl Client {
@@ -109,6 +111,7 @@ async fn probe_until_answered(
             biased;
             read = core.call_with_retries(Operation::get(&key), &options) => read,
             () = wait_for_other_shard(&core, &options, group, &key) => break,
+            () = wait_for_default_space(&core, &options, &key) => break,
         };
         let Err(error @ Error::Unavailable { .. }) = read else { break };
         if core.group_of(&key) != group {
@@ -133,6 +136,19 @@ async fn wait_for_other_shard(core: &SharedCallState, options: &CallOptions, gro
         (0..cluster.shards).map(ShardId).find(|shard| *shard != own && cluster.group_of(*shard) == group);
     if let Some(key) = other.and_then(|shard| core.key_in_shard(shard))
         && let Ok(_) | Err(Error::NotFound) = core.call_with_retries(Operation::get(&key), options).await
+    {
+        return;
+    }
+    pending().await
+}
+
+/// Completes if `key` answers in the default space, where the client may have no right to read either.
+async fn wait_for_default_space(core: &SharedCallState, options: &CallOptions, key: &[u8]) {
+    sleep(OTHER_SHARD_DELAY).await;
+    let in_default_space = CallOptions { space: SelectedSpaceName::default(), ..options.clone() };
+    if options.space != in_default_space.space
+        && let Ok(_) | Err(Error::NotFound) =
+            core.call_with_retries(Operation::get(key), &in_default_space).await
     {
         return;
     }

@@ -1,9 +1,13 @@
 //! A group without a quorum delays only the calls for its own keys, and retry loops end.
 
 use crate::network::{Network, SHARDS};
-use flotilla_client::{Client, Error, FailureOutcome, Operation, Range, WritePrecondition};
-use futures_util::future::join_all;
-use std::future::pending;
+use flotilla_client::{
+    Client, Config, Error, FailureOutcome, Operation, Range, Request, Response, Transport, TransportError,
+    WritePrecondition,
+};
+use futures_util::future::{BoxFuture, join_all};
+use std::future::{pending, ready};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -118,6 +122,30 @@ async fn one_stuck_shard_is_no_outage() {
     let (network, client, [healthy, _]) = two_groups().await;
     network.state().moving.insert(proto::shard_of(healthy[0].as_bytes(), SHARDS).0);
     client.unless_group_is_down(&healthy[0], sleep(20 * SECOND)).await.unwrap();
+}
+
+/// Nodes without a controller, which cannot tell whether a space other than the default one exists.
+#[derive(Debug)]
+struct WithoutController(Network);
+
+impl Transport for WithoutController {
+    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>> {
+        if !request.path.starts_with("/v1/spaces/") {
+            return self.0.send(request);
+        }
+        let body = r#"{"code":"unavailable","retryable":true,"outcome":"none"}"#.into();
+        Box::pin(ready(Ok(Response { status: 503, body, ..Response::default() })))
+    }
+}
+
+/// A space that does not answer says nothing about a group, which the work in other spaces would then leave out.
+#[tokio::test(start_paused = true)]
+async fn an_unknown_space_is_no_outage() {
+    let network = Network::calm();
+    let builder = network.builder(Config::default()).transport(Arc::new(WithoutController(network.clone())));
+    let client = builder.connect().await.unwrap();
+    client.space("unknown").unless_group_is_down("k", sleep(20 * SECOND)).await.unwrap();
+    client.check_group("k").unwrap();
 }
 
 /// A loop that never succeeds backs off, and ends after three deadlines with its action and its outcome.

@@ -1,6 +1,7 @@
 //! Nodes that serve Redis, and a RESP client.
 
 use super::{Connection, start_with_service};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tests::{Cluster, Ports, Shape, TEST_TIMEOUT};
 use tokio::time::{sleep, timeout};
@@ -49,12 +50,22 @@ impl RedisConnection {
 
     /// Repeats a command until it has this reply.
     pub async fn call_until(&mut self, command: &str, expected: &str) {
+        let mut replies = BTreeSet::new();
         let repeat = async {
-            while self.call(command).await != expected {
+            loop {
+                match self.call(command).await {
+                    reply if reply == expected => return,
+                    reply => replies.insert(reply),
+                };
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        assert!(timeout(TEST_TIMEOUT, repeat).await.is_ok(), "{command} never replied {expected}");
+        let is_done = timeout(TEST_TIMEOUT, repeat).await.is_ok();
+        assert!(
+            is_done,
+            "{command} never replied {expected}, but {:?}",
+            Vec::from_iter(replies.iter().take(5))
+        );
     }
 
     pub async fn integer(&mut self, command: &str) -> i64 {
