@@ -54,17 +54,17 @@ class FlotillaLogs:
             self.cluster.wait_for(self.port(node, False), lambda _: None)
 
     def has_received(self, lines: int, last_words: list[str]) -> bool:
-        """Asks the counters first, because repeated searches would slow the nodes down."""
+        """Asks the counters first, because repeated searches would slow the nodes down. So would sorting the backlog by time."""
         with Connection(self.http_port) as connection:
             senders = json.loads(connection.get_text("/v1/logs/senders"))["senders"]
-        return sum(sender["accepted"] for sender in senders) >= lines and all(self.find_last(word, 1) for word in last_words)
+        return sum(sender["accepted"] for sender in senders) >= lines and all(self.find_last(word, 1, time="arrival") for word in last_words)
 
     def find_all(self, word: str) -> list[bytes]:
         return self.find_last(word, 1000)
 
-    def find_last(self, word: str, lines: int) -> list[bytes]:
+    def find_last(self, word: str, lines: int, **parameters: str) -> list[bytes]:
         found: list[bytes] = []
-        query: dict[str, object] = {"q": word, "backward": "true"}
+        query: dict[str, object] = {"q": word, "backward": "true", **parameters}
         with Connection(self.http_port) as connection:
             while True:
                 page = json.loads(connection.get_text("/v1/logs?" + urllib.parse.urlencode(query | {"limit": lines - len(found)})))

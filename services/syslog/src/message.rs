@@ -11,7 +11,7 @@ mod tests;
 
 use crate::header::{after_timestamp, split_number, split_priority};
 use common::text::TextEncoding;
-use service_lines::{JsonLine, LineHeader, NewLine, Severity, parse_timestamp};
+use service_lines::{JsonLine, LineHeader, NewLine, Severity};
 
 /// The limit of RFC 5424 for a host. It also serves for programs, since Docker's tags exceed the RFCs' limits.
 const NAME_BYTES_MAX: usize = 255;
@@ -51,7 +51,7 @@ impl MessageParser {
             program: if fields.program.is_empty() { inner.program } else { fields.program },
             severity,
             labels: inner.labels,
-            sent_ns: inner.sent_ns.or_else(|| parse_timestamp(rest.strip_prefix(b"1 ").unwrap_or(rest))),
+            sent_ns: inner.sent_ns,
             is_numbered: fields.has_sequence_id || inner.is_numbered,
         }
     }

@@ -39,7 +39,7 @@ fn dialects_are_parsed() {
     }
 }
 
-/// The text's level and time win over the header's, except over a priority that no transport chooses.
+/// The text's level and time win over the header's, except over a priority that no transport chooses. The store reads the header's time.
 #[test]
 fn levels_and_times_come_from_the_text_or_the_header() {
     const TIME_NS: i64 = 1_000_000_000_000_000_000;
@@ -50,8 +50,8 @@ fn levels_and_times_come_from_the_text_or_the_header() {
             Some(TIME_NS),
         ),
         ("<27>Dec  6 19:30:00 web[7]: level=info msg=a", Severity::Info, None),
-        ("<10>2001-09-09T03:46:40+02:00 vm sshd[7]: error: a", Severity::Critical, Some(TIME_NS)),
-        ("<13>1 2001-09-09T01:46:40Z h p - - - a", Severity::Notice, Some(TIME_NS)),
+        ("<10>2001-09-09T03:46:40+02:00 vm sshd[7]: error: a", Severity::Critical, None),
+        ("<13>1 2001-09-09T01:46:40Z h p - - - a", Severity::Notice, None),
         (
             "<13>1 2026-12-26T19:00:00Z h p - - - 2001-09-09T01:46:40Z [WARN] a",
             Severity::Warning,

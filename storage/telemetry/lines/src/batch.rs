@@ -74,6 +74,7 @@ impl LineBatch {
             severity: line.severity,
             sent_ns: line.sent_ns,
             may_be_dated: line.sent_ns >= Some(SENT_NS_MIN),
+            has_syslog_time: line.sent_ns.is_none() && line.message.start > 0 && line.raw.starts_with(b"<"),
             is_numbered: line.is_numbered,
         });
         self.lines += 1;

@@ -8,12 +8,15 @@
 //! run   = sequence and time_ms, each minus the previous run's (zigzag), the first index, the number of lines
 //! ```
 
-use crate::clock::{AHEAD_MS_MAX, LineClock, MILLISECOND_NS, SECOND_NS, TimeSpans, to_ns};
+use crate::clock::{AHEAD_MS_MAX, LineClock, MILLISECOND_NS, SECOND_NS, SENT_NS_MIN, TimeSpans, to_ns};
 use crate::encoding::{ByteReader, malformed, write_delta};
 use crate::line::Line;
-use crate::payload::{HAS_MESSAGE_RANGE, HAS_SENT_TIME, IS_NUMBERED, LineFields, MAY_BE_DATED, SourceRanges};
+use crate::payload::{
+    HAS_MESSAGE_RANGE, HAS_SENT_TIME, HAS_SYSLOG_TIME, IS_NUMBERED, LineFields, MAY_BE_DATED, SourceRanges,
+};
 use crate::position::LinePosition;
 use crate::severity::Severity;
+use crate::timestamp::parse_syslog_time;
 use bytes::Bytes;
 use common::varint;
 use proto::Error;
@@ -158,6 +161,7 @@ impl LineBlock {
             severity: line.severity(),
             sent_ns: (line.flags & HAS_SENT_TIME != 0).then_some(line.sent_ns),
             may_be_dated: line.flags & MAY_BE_DATED != 0,
+            has_syslog_time: line.flags & HAS_SYSLOG_TIME != 0,
             is_numbered: line.is_numbered(),
         }
     }
@@ -213,7 +217,7 @@ impl LineBlock {
             if source >= (self.sources.len() - first_source) as u64 || before.saturating_add(after) > length {
                 return Err(malformed("a header points outside its payload"));
             }
-            self.lines.push(LineRecord {
+            let mut line = LineRecord {
                 position: LinePosition::default(),
                 time_ms: 0,
                 raw: text.skip(length)?,
@@ -221,7 +225,14 @@ impl LineBlock {
                 message: before as u32..(length - after) as u32,
                 sent_ns,
                 flags,
-            });
+            };
+            if flags & HAS_SYSLOG_TIME != 0
+                && let Some(time_ns) = parse_syslog_time(&self.bytes[line.raw.clone()])
+            {
+                line.sent_ns = time_ns;
+                line.flags |= HAS_SENT_TIME | if time_ns >= SENT_NS_MIN { MAY_BE_DATED } else { 0 };
+            }
+            self.lines.push(line);
             text.skip(1)?;
         }
         Ok(())
@@ -238,5 +249,41 @@ impl LineBlock {
             }
         }
         Ok(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::batch::LineBatch;
+    use crate::identity::identity_of;
+    use crate::line::NewLine;
+    use crate::payload::PayloadWriter;
+
+    /// A line has the time of its syslog header, before and after a seal, and the identity that it has without.
+    #[test]
+    fn syslog_headers_date_their_lines() {
+        const TIME_NS: i64 = 1_000_000_000 * SECOND_NS;
+        let decode = |payload: Bytes| LineBlock::from_payloads(payload, 1, 2_000_000_000_000).unwrap();
+        for (header, stated_ns, dated_ns) in [
+            ("<191>1 2001-09-09T01:46:40.25Z h p - - - ", None, Some(TIME_NS + SECOND_NS / 4)),
+            ("<1>2001-09-09T03:46:40+02:00 h p: ", None, Some(TIME_NS)),
+            ("<13>1 2026-12-26T19:00:00Z h p - - - ", Some(TIME_NS), Some(TIME_NS)),
+            ("<13>1 1970-01-01T00:00:09Z h p - - - ", None, None),
+            ("<13>Dec  6 19:30:00 h p: ", None, None),
+        ] {
+            let (raw, mut batch) = (format!("{header}text"), LineBatch::new());
+            let (raw, message) = (raw.as_bytes(), header.len()..raw.len());
+            batch.push(&NewLine { raw, message, sent_ns: stated_ns, ..NewLine::default() }).unwrap();
+            let entry = decode(batch.into_payloads().next().unwrap().0);
+            let (fields, mut writer, mut payload) =
+                (entry.fields(&entry.lines[0]), PayloadWriter::default(), Vec::new());
+            writer.push(&fields);
+            writer.write_to(&mut payload);
+            let sealed = decode(payload.into());
+            assert_eq!([&entry, &sealed].map(|block| block.lines[0].dated_ns()), [dated_ns; 2], "{header}");
+            let at_level_3 = LineFields { sent_ns: stated_ns, has_syslog_time: false, ..fields.clone() };
+            assert_eq!(identity_of(&fields, &mut Vec::new()), identity_of(&at_level_3, &mut Vec::new()));
+        }
     }
 }

@@ -4,12 +4,12 @@ use crate::block::{LineBlock, LineRecord, LineRun};
 use crate::clock::TimeSpans;
 use crate::directory::{BlockIndexEntry, Directory, LineExtent, SegmentLayout, SegmentSummary, SourceCount};
 use crate::encoding::write_record;
-use crate::filter::{STRIPES, WordFilter};
+use crate::filter::{BlockKeys, STRIPES, WordFilter};
 use crate::payload::PayloadWriter;
 use crate::words::{fold_case, for_each_key};
 use bytes::Bytes;
 use common::varint;
-use foldhash::{HashMap, HashSet};
+use foldhash::HashMap;
 use proto::{Code, Error};
 use std::io;
 use zstd::bulk::Compressor;
@@ -40,7 +40,7 @@ pub(crate) struct SegmentBuilder {
     /// The directory's sources, by the host's length, the host and the program.
     source_numbers: HashMap<Vec<u8>, u32>,
     compressor: Compressor<'static>,
-    keys: HashSet<u64>,
+    keys: BlockKeys,
     scratch: Vec<u8>,
 }
 
@@ -117,11 +117,9 @@ impl SegmentBuilder {
         self.keys.clear();
         for text in self.payload.sources().flat_map(|(names, _)| names).chain([self.payload.text()]) {
             fold_case(text, &mut self.scratch);
-            for_each_key(&self.scratch, |key| {
-                self.keys.insert(key);
-            });
+            for_each_key(&self.scratch, |key| self.keys.insert(key));
         }
-        WordFilter::append(&self.keys, bytes_max, &mut self.stripes)
+        WordFilter::append(self.keys.distinct(), bytes_max, &mut self.stripes)
     }
 
     fn count_sources(&mut self) -> Vec<SourceCount> {

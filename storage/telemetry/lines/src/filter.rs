@@ -17,6 +17,54 @@ const BITS_PER_KEY: usize = 10;
 
 const PROBES_MAX: u8 = 7;
 
+/// [`BlockKeys`] remembers two to this power of recent keys, and passes on so many others at a time.
+const RECENT_KEY_BITS: u32 = 11;
+const PENDING_KEYS_MAX: usize = 256;
+
+/// The distinct keys of a block. Most words repeat a recent one, but unpredictably, so those are dropped without a branch.
+pub(crate) struct BlockKeys {
+    /// By their top bits.
+    recent: Box<[u64; 1 << RECENT_KEY_BITS]>,
+    pending: Box<[u64; PENDING_KEYS_MAX]>,
+    pending_count: usize,
+    distinct: HashSet<u64>,
+}
+
+impl Default for BlockKeys {
+    fn default() -> Self {
+        let (recent, pending) = (Box::new([0; _]), Box::new([0; _]));
+        let mut keys = Self { recent, pending, pending_count: 0, distinct: HashSet::default() };
+        keys.clear();
+        keys
+    }
+}
+
+impl BlockKeys {
+    pub(crate) fn clear(&mut self) {
+        // No key that belongs in a place equals what it holds now.
+        self.recent.fill(0);
+        self.recent[0] = u64::MAX;
+        self.pending_count = 0;
+        self.distinct.clear();
+    }
+
+    #[inline(always)]
+    pub(crate) fn insert(&mut self, key: u64) {
+        let recent =
+            std::mem::replace(&mut self.recent[(key >> (u64::BITS - RECENT_KEY_BITS)) as usize], key);
+        self.pending[self.pending_count] = key;
+        self.pending_count += usize::from(recent != key);
+        if self.pending_count == PENDING_KEYS_MAX {
+            self.distinct();
+        }
+    }
+
+    pub(crate) fn distinct(&mut self) -> &HashSet<u64> {
+        self.distinct.extend(&self.pending[..std::mem::take(&mut self.pending_count)]);
+        &self.distinct
+    }
+}
+
 /// Where a block's filter is in each stripe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct WordFilter {
@@ -58,4 +106,22 @@ impl WordFilter {
 
 pub(crate) fn stripe_of(key: u64) -> usize {
     key as usize % STRIPES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// No key is lost, not even one that equals an empty place or a key of the previous block.
+    #[test]
+    fn block_keys_are_complete() {
+        let spread = (0..20_000_u64).map(|number| (number % 3_000).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let all = Vec::from_iter([0, u64::MAX].into_iter().chain(spread));
+        let mut keys = BlockKeys::default();
+        for _ in 0..2 {
+            all.iter().for_each(|key| keys.insert(*key));
+            assert_eq!(*keys.distinct(), all.iter().copied().collect());
+            keys.clear();
+        }
+    }
 }

@@ -39,8 +39,10 @@ pub(crate) fn identity_of(line: &LineFields<'_>, scratch: &mut Vec<u8>) -> LineI
         varint::write(scratch, name.len() as u64);
         scratch.extend_from_slice(name);
     }
-    scratch.push(line.sent_ns.is_some().into());
-    scratch.extend(line.sent_ns.iter().flat_map(|sent_ns| sent_ns.to_le_bytes()));
+    // Builds of level 3 read no syslog header, and must get the same identity.
+    let sent_ns = line.sent_ns.filter(|_| !line.has_syslog_time);
+    scratch.push(sent_ns.is_some().into());
+    scratch.extend(sent_ns.iter().flat_map(|sent_ns| sent_ns.to_le_bytes()));
     scratch.extend_from_slice(line.raw);
     let [low, high] = [0, 1].map(|seed| u128::from(XxHash64::oneshot(seed, scratch)));
     (high << 64 | low).to_le_bytes()

@@ -88,4 +88,3 @@ pub use severity::Severity;
 pub use store::{LineStore, STORE_NAME};
 pub use term::unicode_spellings;
 pub use text_header::LineHeader;
-pub use timestamp::parse_timestamp;

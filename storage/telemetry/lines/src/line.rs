@@ -25,7 +25,8 @@ pub struct NewLine<'a> {
     pub severity: Severity,
     /// Further labels as `k="v" k2="w"`, at most [`LINE_BYTES_MAX`] too. A search finds their words.
     pub labels: &'a str,
-    /// The sender's time in Unix nanoseconds. It becomes the line's time if it can be right.
+    /// The sender's time in Unix nanoseconds. It becomes the line's time if it can be right. Without it, the time in a syslog
+    /// header before `message` counts.
     pub sent_ns: Option<i64>,
     /// Whether the sender made the line unique, so that an identical line is a resend and is hidden.
     pub is_numbered: bool,

@@ -5,14 +5,17 @@
 //! source  = host, program, labels, each after its length
 //! header  = flags, the number of its source, the length of the raw line,
 //!           [the bytes before and after the message], [sent_ns minus the previous one, zigzag]
-//! flags   = severity (bits 0-2), numbered (3), has the message's range (4), has sent_ns (5), sent_ns may date the line (6)
+//! flags   = severity (bits 0-2), numbered (3), has the message's range (4), has sent_ns (5), sent_ns may date the line (6),
+//!           sent_ns is left out and is the time in the raw line's syslog header, if that has one (7)
 //! text    = LF, then each raw line and LF
 //! ```
 //!
 //! Integers are LEB128. The text is kept apart so that it compresses well and one pass can search it. A raw line may contain
 //! LF: the headers delimit lines, and the LFs only keep words of neighbouring lines apart.
 //!
-//! Builds of level 3 ignore bit 6, and clear it when they seal. So a segment without spans of time has no dated line.
+//! Bit 7 saves a seventh of the journal's bytes. A seal writes the time out, so that searches need not parse it.
+//!
+//! Builds of level 3 ignore bits 6 and 7, and clear them when they seal. So a segment without spans of time has no dated line.
 
 use crate::encoding::{FORMAT_VERSION, write_delta};
 use crate::severity::Severity;
@@ -25,6 +28,7 @@ pub(crate) const IS_NUMBERED: u8 = 1 << 3;
 pub(crate) const HAS_MESSAGE_RANGE: u8 = 1 << 4;
 pub(crate) const HAS_SENT_TIME: u8 = 1 << 5;
 pub(crate) const MAY_BE_DATED: u8 = 1 << 6;
+pub(crate) const HAS_SYSLOG_TIME: u8 = 1 << 7;
 
 /// Where the host, program and labels of a source are in a buffer.
 pub(crate) type SourceRanges = [Range<usize>; 3];
@@ -39,6 +43,8 @@ pub(crate) struct LineFields<'a> {
     pub(crate) severity: Severity,
     pub(crate) sent_ns: Option<i64>,
     pub(crate) may_be_dated: bool,
+    /// Whether `sent_ns` was read from the syslog header, or has yet to be.
+    pub(crate) has_syslog_time: bool,
     pub(crate) is_numbered: bool,
 }
 
@@ -80,7 +86,8 @@ impl PayloadWriter {
                 | flag(line.is_numbered, IS_NUMBERED)
                 | flag(has_range, HAS_MESSAGE_RANGE)
                 | flag(line.sent_ns.is_some(), HAS_SENT_TIME)
-                | flag(line.may_be_dated, MAY_BE_DATED),
+                | flag(line.may_be_dated, MAY_BE_DATED)
+                | flag(line.has_syslog_time && line.sent_ns.is_none(), HAS_SYSLOG_TIME),
         );
         varint::write(&mut self.headers, number as u64);
         varint::write(&mut self.headers, line.raw.len() as u64);

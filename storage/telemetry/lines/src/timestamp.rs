@@ -9,7 +9,7 @@ const MONTHS: [&[u8]; 12] =
 
 /// The Unix nanoseconds of the time with which `text` begins: RFC 3339 and its variants, such as `2026-12-26T19:00:00.5Z` and
 /// `2026-12-26 20:00:00,500 +0100`, or `26/Dec/2026:20:00:00 +0100` of web servers.
-pub fn parse_timestamp(text: &[u8]) -> Option<i64> {
+pub(crate) fn parse_timestamp(text: &[u8]) -> Option<i64> {
     let (date, rest) = match *text.first_chunk::<12>()? {
         [a, b, c, d, b'-' | b'/', e, f, b'-' | b'/', g, h, b'T' | b' ', _] => {
             ((i16::from(pair(a, b)?) * 100 + i16::from(pair(c, d)?), pair(e, f)?, pair(g, h)?), &text[11..])
@@ -29,6 +29,12 @@ pub fn parse_timestamp(text: &[u8]) -> Option<i64> {
     offset.to_timestamp(time).ok()?.as_second().checked_mul(SECOND_NS)?.checked_add(fraction_ns)
 }
 
+/// The time that follows `<PRIORITY>` or `<PRIORITY>1 `. Journal entries depend on this rule: a change needs a new format.
+pub(crate) fn parse_syslog_time(line: &[u8]) -> Option<i64> {
+    let rest = &line[line.iter().take("<191>".len()).position(|byte| *byte == b'>')? + 1..];
+    parse_timestamp(rest.strip_prefix(b"1 ").unwrap_or(rest))
+}
+
 /// The value of a field that names a time: as for [`parse_timestamp`], or a Unix time of this era in s, ms, µs or ns.
 pub(crate) fn parse_time_field(value: &[u8]) -> Option<i64> {
     let digits = value.iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -46,14 +52,13 @@ fn pair(tens: u8, ones: u8) -> Option<i8> {
 }
 
 /// Splits off an optional decimal fraction of `unit_ns`.
-fn split_fraction(text: &[u8], mut unit_ns: i64) -> (i64, &[u8]) {
+fn split_fraction(text: &[u8], unit_ns: i64) -> (i64, &[u8]) {
+    const DIGIT_VALUES: [i64; 9] = [100_000_000, 10_000_000, 1_000_000, 100_000, 10_000, 1_000, 100, 10, 1];
     let [b'.' | b',', digits @ ..] = text else { return (0, text) };
-    let (mut fraction_ns, mut rest) = (0, digits);
-    while let [digit @ b'0'..=b'9', after @ ..] = rest {
-        unit_ns /= 10;
-        (fraction_ns, rest) = (fraction_ns + unit_ns * i64::from(digit - b'0'), after);
-    }
-    (fraction_ns, rest)
+    let (digits, rest) = digits.split_at(digits.iter().take_while(|byte| byte.is_ascii_digit()).count());
+    let billionths: i64 =
+        digits.iter().zip(DIGIT_VALUES).map(|(digit, value)| i64::from(digit - b'0') * value).sum();
+    (billionths * unit_ns / SECOND_NS, rest)
 }
 
 fn parse_offset_seconds(text: &[u8]) -> Option<i32> {

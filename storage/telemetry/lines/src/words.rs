@@ -79,7 +79,7 @@ pub(crate) fn for_each_key(folded: &[u8], mut add: impl FnMut(u64)) {
 
 /// XXH64 with seed 0 of more than eight bytes. Fewer are a little-endian number, mixed by the finalizer of SplitMix64: most
 /// words are short, and XXH64 would branch on their length.
-#[inline]
+#[inline(always)]
 fn hash(text: &[u8], part: Range<usize>) -> u64 {
     let number = match text[part.start..].first_chunk() {
         _ if part.len() > 8 => return XxHash64::oneshot(0, &text[part]),
