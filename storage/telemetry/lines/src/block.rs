@@ -266,7 +266,7 @@ mod tests {
         const TIME_NS: i64 = 1_000_000_000 * SECOND_NS;
         let decode = |payload: Bytes| LineBlock::from_payloads(payload, 1, 2_000_000_000_000).unwrap();
         for (header, stated_ns, dated_ns) in [
-            ("<191>1 2001-09-09T01:46:40.25Z h p - - - ", None, Some(TIME_NS + SECOND_NS / 4)),
+            ("<0191>1 2001-09-09T01:46:40.25Z h p - - - ", None, Some(TIME_NS + SECOND_NS / 4)),
             ("<1>2001-09-09T03:46:40+02:00 h p: ", None, Some(TIME_NS)),
             ("<13>1 2026-12-26T19:00:00Z h p - - - ", Some(TIME_NS), Some(TIME_NS)),
             ("<13>1 1970-01-01T00:00:09Z h p - - - ", None, None),

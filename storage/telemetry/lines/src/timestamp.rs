@@ -31,7 +31,7 @@ pub(crate) fn parse_timestamp(text: &[u8]) -> Option<i64> {
 
 /// The time that follows `<PRIORITY>` or `<PRIORITY>1 `. Journal entries depend on this rule: a change needs a new format.
 pub(crate) fn parse_syslog_time(line: &[u8]) -> Option<i64> {
-    let rest = &line[line.iter().take("<191>".len()).position(|byte| *byte == b'>')? + 1..];
+    let rest = &line[line.iter().take("<000000191>".len()).position(|byte| *byte == b'>')? + 1..];
     parse_timestamp(rest.strip_prefix(b"1 ").unwrap_or(rest))
 }
 
