@@ -15,6 +15,9 @@ const FULL_BYTES: usize = 224 << 10;
 /// A payload of this size takes no further line.
 const SPLIT_BYTES: usize = 384 << 10;
 
+/// The shortest syslog header that has a time.
+const DATED_HEADER_BYTES_MIN: usize = "<1>2001-09-09T01:46:40Z".len();
+
 const _: () = assert!(SPLIT_BYTES + 2 * LINE_BYTES_MAX + 1024 <= service_segments::PAYLOAD_BYTES_MAX);
 
 /// A line or its labels exceed their limit.
@@ -74,7 +77,9 @@ impl LineBatch {
             severity: line.severity,
             sent_ns: line.sent_ns,
             may_be_dated: line.sent_ns >= Some(SENT_NS_MIN),
-            has_syslog_time: line.sent_ns.is_none() && line.message.start > 0 && line.raw.starts_with(b"<"),
+            has_syslog_time: line.sent_ns.is_none()
+                && line.message.start >= DATED_HEADER_BYTES_MIN
+                && line.raw.starts_with(b"<"),
             is_numbered: line.is_numbered,
         });
         self.lines += 1;

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// A lane is busy for this long after a commit.
 const BUSY_TIME: Duration = Duration::from_millis(20);
 
-/// How many attempts do without speculation after a miss. The number doubles with each miss, and falls with each hit.
+/// How many attempts do without speculation after a miss. The number more than doubles with each miss, and falls with each hit.
 const PENALTY_MIN: u32 = 4;
 const PENALTY_MAX: u32 = 1_024;
 
@@ -43,7 +43,7 @@ impl SpeculationPolicy {
     }
 
     pub(super) fn record_miss(&mut self) {
-        self.penalty = (2 * self.penalty).clamp(PENALTY_MIN, PENALTY_MAX);
+        self.penalty = (2 * self.penalty + PENALTY_MIN).min(PENALTY_MAX);
         self.attempts_to_skip = self.penalty;
     }
 }
