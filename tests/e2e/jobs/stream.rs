@@ -5,10 +5,11 @@ use crate::support::{ChildExt, Cli, ClusterExt, ScratchDir, ShapeExt, in_time, o
 use client::Client;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 use tests::{Dice, Shape, rounds};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// The seconds of event time that have orders.
 const SECONDS: u64 = 400;
@@ -138,17 +139,15 @@ async fn streams_equal_batches_whoever_dies() {
     };
     let worker = |number: u64| site.worker(&format!("w{number}"), 6);
     let mut workers = [worker(0), worker(1)];
-    let kill = async {
-        for name in 2.. {
-            sleep(Duration::from_millis(dice.within(300..3_000))).await;
-            let one = usize::try_from(dice.within(0..2)).expect("it is small");
-            workers[one].kill().await.expect("a child of ours can be killed");
-            workers[one] = worker(name);
+    // The streams fill one worker's slots, so the batches below need the other: every kill must be followed by its restart.
+    let mut write = pin!(write);
+    for name in 2.. {
+        if timeout(Duration::from_millis(dice.within(300..3_000)), &mut write).await.is_ok() {
+            break;
         }
-    };
-    tokio::select! {
-        () = write => {}
-        () = kill => {}
+        let one = usize::try_from(dice.within(0..2)).expect("it is small");
+        workers[one].kill().await.expect("a child of ours can be killed");
+        workers[one] = worker(name);
     }
 
     let listed = stream.text("list").await;

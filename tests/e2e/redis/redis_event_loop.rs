@@ -16,7 +16,7 @@ use tokio::time::sleep;
 async fn event_loop_commands(mut redis: RedisConnection) -> u64 {
     redis.send("INFO stats").await;
     let line = redis.0.line_with("event_loop_commands_processed:").await;
-    line.trim_end().rsplit(':').next().unwrap().parse().unwrap()
+    line.trim_end().rsplit(':').next().and_then(|count| count.parse().ok()).expect("a count")
 }
 
 /// A new connection that an event loop serves.
