@@ -3,6 +3,7 @@
 
 pub(crate) mod commands;
 pub(crate) mod compaction;
+pub(crate) mod leadership_query;
 pub(crate) mod proposer;
 pub(crate) mod quiescence;
 pub(crate) mod read_index;

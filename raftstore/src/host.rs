@@ -18,6 +18,7 @@ use crate::capacity::admission::WriteAdmissionGate;
 use crate::capacity::peer_shortages;
 use crate::capacity::reserve::{DiskSpaceMeasurement, InodeMeasurement};
 use crate::config::{RaftConfig, StorageConfig};
+use crate::consensus::leadership_query::LeadershipQuerySender;
 use crate::disk::Disk;
 use crate::error::{FatalNodeError, StorageError};
 use crate::failure::FatalErrorSignal;
@@ -71,9 +72,10 @@ pub struct Host {
     saved_cluster: tokio::sync::Mutex<Option<AdoptedCluster>>,
     continuity: Arc<DiskRollbackDetector>,
     /// Background tasks that run until the host stops.
-    tasks: [AbortHandle; 5],
-    /// Whether the groups that this node leads may sleep.
-    allows_quiescence: Arc<AtomicBool>,
+    tasks: [AbortHandle; 6],
+    /// Whether node heartbeats and leadership queries may take the place of Raft heartbeats.
+    shares_heartbeats: Arc<AtomicBool>,
+    leadership_queries: LeadershipQuerySender,
     failure: FatalErrorSignal,
 }
 
@@ -129,14 +131,17 @@ impl Host {
         let retrying =
             tokio::spawn(replicas.clone().retry_on_reconnect(transport.subscribe_new_connections()));
         let failover = tokio::spawn(dispatcher.crash_monitor.clone().run(transport.subscribe_disconnects()));
-        let allows_quiescence = Arc::new(AtomicBool::new(true));
+        let shares_heartbeats = Arc::new(AtomicBool::new(true));
         let heartbeats = tokio::spawn(send_node_heartbeats(
             replicas.clone(),
             transport.clone(),
             config.raft.clone(),
-            allows_quiescence.clone(),
+            shares_heartbeats.clone(),
         ));
-        let tasks = [telling, remembering, retrying, failover, heartbeats].map(|task| task.abort_handle());
+        let (leadership_queries, querying) =
+            LeadershipQuerySender::new(transport.clone(), &config.raft, shares_heartbeats.clone());
+        let tasks = [telling, remembering, retrying, failover, heartbeats, tokio::spawn(querying)]
+            .map(|task| task.abort_handle());
         let host = Self {
             config,
             clock,
@@ -150,7 +155,8 @@ impl Host {
             saved_cluster,
             continuity,
             tasks,
-            allows_quiescence,
+            shares_heartbeats,
+            leadership_queries,
             failure,
         };
         let host = Arc::new(host);
@@ -190,9 +196,9 @@ impl Host {
         self.config.node
     }
 
-    /// Makes the groups that this node leads send Raft heartbeats even while they are idle, to show or measure plain Raft.
+    /// Makes the groups that this node leads send Raft heartbeats for each read and while they are idle, to show or measure plain Raft.
     pub fn keep_groups_awake(&self) {
-        self.allows_quiescence.store(false, Ordering::Relaxed);
+        self.shares_heartbeats.store(false, Ordering::Relaxed);
     }
 
     /// The time of day by this node's clock, in milliseconds since 1970.

@@ -45,6 +45,8 @@ pub(crate) trait HostedReplica: Send + Sync {
     fn quiescence(&self) -> &ReplicaQuiescence;
     /// Handles its part of a node heartbeat; returns whether it follows `leader` and is up to date.
     fn confirm_node_heartbeat(&self, leader: NodeId, heartbeat: QuiescentGroupHeartbeat) -> bool;
+    /// Handles its part of a leadership query.
+    fn confirms_leader(&self, leader: NodeId, term: u64) -> bool;
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }
 

@@ -40,6 +40,9 @@ pub(crate) const RELAY: u8 = RELAY_SERVICE;
 /// A node measures a link's bandwidth; the reply is the request's body.
 pub(crate) const BANDWIDTH_PROBE: u8 = 10;
 
+/// A node asks whether it still leads the groups whose reads wait.
+pub(crate) const LEADERSHIP_QUERY: u8 = 11;
+
 /// Handles other nodes' requests on the request lane, apart from Raft's messages.
 pub trait PeerRequestHandler: Send + Sync + 'static {
     /// Executes a request; `service` numbers from 16 are free. The future is dropped once `deadline` has passed.

@@ -15,7 +15,7 @@
 //! timeout, exactly as a Raft heartbeat does, and only for the leader and term that the follower already follows. A restarted
 //! leader never resumes its term, so they also identify the leader's process.
 //!
-//! Commits and linearizable reads rely on none of this: a read confirms leadership with Raft heartbeats of its own. A peer of
+//! Commits and linearizable reads rely on none of this: a read confirms leadership in a round of its own. A peer of
 //! an earlier release rejects node heartbeats, which wakes the group like any refusal.
 
 pub(crate) mod follower;

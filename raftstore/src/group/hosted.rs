@@ -98,6 +98,10 @@ impl HostedReplica for AnyGroup {
         committed.inspect(|id| self.inner.staleness.record_leader_commit(vote, *id, index)).is_some()
     }
 
+    fn confirms_leader(&self, leader: NodeId, term: u64) -> bool {
+        self.inner.confirms_leader(leader, term)
+    }
+
     fn shutdown(&self) -> BoxFuture<'_, ()> {
         AnyGroup::shutdown(self).boxed()
     }

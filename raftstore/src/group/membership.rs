@@ -330,7 +330,7 @@ impl<M: Machine + ?Sized> Group<M> {
         let guard = guard.map_err(|_| MemberError::UnderWay(group))?;
         // A newly elected leader holds changes that it does not yet know to be committed; it has applied them by the time it
         // can serve reads.
-        match timeout_at(until, self.wait_for_read_index()).await {
+        match timeout_at(until, self.confirm_and_renew_lease()).await {
             Ok(Ok(())) => {}
             Ok(Err(ReadError::NotLeader { leader, .. })) => {
                 return Err(MemberError::NotLeader { group, leader });

@@ -27,8 +27,12 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+
+/// A replica whose entries have waited this long for a sync confirms its leader only in reply to heartbeats.
+const SLOW_SYNC_WAIT: Duration = Duration::from_millis(50);
 
 /// Why receiving a snapshot was aborted.
 const OUTVOTED: &str = "its sender is no longer the leader, or the replica has stopped";
@@ -63,17 +67,29 @@ fn conflicts_with_applied(shared: &SharedStateMachine, request: &AppendEntriesRe
         .conflicts_with_applied(request.vote.leader_id().term, request.prev_log_id.into_iter().chain(entries))
 }
 
+impl SharedReplicaState {
+    fn is_sole_voter(&self) -> bool {
+        let metrics = self.server_metrics.borrow_watched();
+        metrics.membership_config.membership().get_joint_config().iter().flatten().eq([&self.node.0])
+    }
+
+    /// Answers its part of a [leadership query](crate::consensus::leadership_query). A sole voter refuses, because its disk is
+    /// unconfirmed. So does a replica whose disk is slow: a heartbeat waits for its sync, and a read's duration is how
+    /// transactions learn that a group cannot commit.
+    pub(super) fn confirms_leader(&self, leader: NodeId, term: u64) -> bool {
+        if !self.established.load(Ordering::Acquire) || self.is_sole_voter() {
+            return false;
+        }
+        let view = &self.log.lock_state().view;
+        view.vote == Some(Vote::new_committed(term, leader.0)) && view.tail.sync_wait() < SLOW_SYNC_WAIT
+    }
+}
+
 impl RaftMessageHandler for SharedReplicaState {
     /// A replica that is alone in its group has not had its disk confirmed, and the disk may be a copy from a time when it
     /// was alone. A node that contacts it may then be a member that knows better.
     fn accepts_messages_from(&self, peer: NodeId, at: &str) -> bool {
-        let is_alone = {
-            let metrics = self.raft.server_metrics();
-            let metrics = metrics.borrow_watched();
-            let voters = metrics.membership_config.membership().get_joint_config().iter().flatten();
-            voters.eq([&self.node.0])
-        };
-        !is_alone || self.continuity.is_confirmed_by(peer, at)
+        !self.is_sole_voter() || self.continuity.is_confirmed_by(peer, at)
     }
 
     fn handle_heartbeat(

@@ -66,8 +66,14 @@ impl<M: Machine> Group<M> {
 
 impl<M: Machine + ?Sized> Group<M> {
     /// Waits until the machine holds every write acknowledged before this call. Works only on the leader.
-    pub(super) async fn wait_for_read_index(&self) -> Result<(), ReadError> {
+    async fn wait_for_read_index(&self) -> Result<(), ReadError> {
         let index = self.inner.reads.read_index().await?;
+        self.wait_until_applied(index).await
+    }
+
+    /// The same, and renews the lease without which openraft accepts no entry.
+    pub(super) async fn confirm_and_renew_lease(&self) -> Result<(), ReadError> {
+        let index = self.inner.reads.read_index_by_heartbeats().await?;
         self.wait_until_applied(index).await
     }
 
@@ -138,9 +144,9 @@ impl<M: Machine + ?Sized> Group<M> {
         decode_read_index(group, &answer)
     }
 
-    /// The encoded read index for a reader on another node.
+    /// The encoded read index for a reader on another node, which must also learn that it is committed.
     pub(crate) async fn serve_read_index(&self) -> Bytes {
-        encode_read_index(self.inner.reads.read_index().await)
+        encode_read_index(self.inner.reads.read_index_by_heartbeats().await)
     }
 
     /// Waits until this replica's machine holds everything it may have served before a restart: until then a stale read

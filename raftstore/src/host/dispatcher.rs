@@ -4,6 +4,7 @@ use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::amnesia::rollback_check;
 use crate::amnesia::witness::PeerDiskWitness;
 use crate::capacity::peer_shortages::PeerShortages;
+use crate::consensus::leadership_query::answer_leadership_query;
 use crate::consensus::quiescence::message::answer_node_heartbeat;
 use crate::failover::monitor::LeaderCrashMonitor;
 use crate::group::{CatchUpQuery, membership};
@@ -126,6 +127,14 @@ impl InboundDispatcher {
         reply.map_err(|error| CallRejection::Unsupported(error.to_string()))
     }
 
+    fn handle_leadership_query(&self, from: NodeId, query: &[u8]) -> Result<Bytes, CallRejection> {
+        let reply = answer_leadership_query(query, |claim| {
+            let replica = self.replicas.find_by_mailbox(claim.mailbox);
+            replica.is_some_and(|replica| replica.confirms_leader(from, claim.term))
+        });
+        reply.map_err(|error| CallRejection::Unsupported(error.to_string()))
+    }
+
     fn handle_position_report(
         &self,
         from: NodeId,
@@ -168,6 +177,7 @@ impl InboundHandler for InboundDispatcher {
             }
             (services::POSITION, _) => self.handle_position_report(from, body),
             (services::NODE_HEARTBEAT, _) => ready(self.handle_node_heartbeat(from, &body)).boxed(),
+            (services::LEADERSHIP_QUERY, _) => ready(self.handle_leadership_query(from, &body)).boxed(),
             (services::CRASH, _) => self.crash_monitor.clone().answer_query(body).boxed(),
             (services::CATCH_UP, _) => self.handle_catch_up_query(body),
             (services::BANDWIDTH_PROBE, _) => ready(Ok(body)).boxed(),

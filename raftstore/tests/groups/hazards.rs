@@ -210,6 +210,8 @@ async fn an_old_answer_confirms_no_read() {
     patient.raft.election_timeout_ms_max = 60_000;
     cluster.kill(old);
     cluster.boot_as(old, patient).await.unwrap();
+    // Its read must use Raft heartbeats from the start.
+    cluster.node(old).host.keep_groups_awake();
     sleep(2 * SECOND).await;
     cluster.group(first).hand_over(Some(NodeId(old)), ELECTION).await.unwrap();
     sleep(SECOND).await;

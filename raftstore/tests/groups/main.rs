@@ -28,6 +28,7 @@ mod hazards;
 mod incarnations;
 mod journal;
 mod laggards;
+mod leadership_queries;
 mod low_memory;
 mod many_groups;
 mod membership;
