@@ -3,6 +3,7 @@
 mod redis_event_loop;
 mod redis_events;
 mod redis_eviction;
+mod redis_faults;
 mod redis_histories;
 mod redis_large_data;
 mod redis_limits;

@@ -1,7 +1,8 @@
 //! Busy connections, whose commands share an event loop's batches and are evaluated on speculative reads.
 
+use crate::redis::redis_faults::FaultyRedisCluster;
 use crate::redis::redis_histories::exchange;
-use crate::support::{ClusterExt, RedisConnection, SecuredCluster, one_node, start_redis, until};
+use crate::support::{ClusterExt, RedisConnection, SecuredCluster, one_node, start_redis};
 use futures_util::future::{join, join_all};
 use serde_json::json;
 use std::cell::{Cell, RefCell};
@@ -158,10 +159,10 @@ async fn speculative_reads_are_never_shown() {
     join(take_turns, join_all((0..3).map(keep_busy))).await;
 }
 
-/// While leaders are killed, each increment gets a number of its own above all earlier replies, and none is lost or applied twice.
+/// Under kills, pauses and slow links, each increment gets a number of its own above all earlier replies, and none is lost or applied twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn counters_are_exact_under_kills() {
-    let (mut cluster, ports) = start_redis(Shape::default()).await;
+async fn counters_are_exact_under_faults() {
+    let (mut cluster, ports) = FaultyRedisCluster::start(Shape::default()).await;
     let (numbers, uncertain, is_over) = (RefCell::new(BTreeSet::new()), Cell::new(0), Cell::new(false));
     let count = async |client: u16| {
         let mut kept = None;
@@ -184,21 +185,11 @@ async fn counters_are_exact_under_kills() {
             }
         }
     };
-    let progress = async || {
-        let target = numbers.borrow().len() + rounds(2_000, 200);
-        until("increments succeed", async || numbers.borrow().len() >= target).await;
-    };
-    let kills = async {
-        for _ in 0..rounds(4, 1) {
-            progress().await;
-            cluster.kill_leader(1).await;
-            progress().await;
-            cluster.start_all().await;
-        }
-        progress().await;
+    let faults = async {
+        cluster.inflict_faults(rounds(1_000, 100), || numbers.borrow().len()).await;
         is_over.set(true);
     };
-    join(kills, join_all((0..12).map(count))).await;
+    join(faults, join_all((0..12).map(count))).await;
     let open = async |node| RedisConnection::open(&ports.address(node)).await;
     let total: usize = open(0).await.call("GET n").await.parse().unwrap();
     let acknowledged = numbers.borrow().len();

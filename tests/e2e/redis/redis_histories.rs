@@ -1,6 +1,7 @@
-//! Single and pipelined `GET`s and `SET`s through all nodes, while leaders are killed. Connections that last join the event loops.
+//! Single and pipelined `GET`s and `SET`s through all nodes, under kills, pauses and slow links. Connections that last join the event loops.
 
-use crate::support::{in_time, start_redis, until};
+use crate::redis::redis_faults::FaultyRedisCluster;
+use crate::support::in_time;
 use checker::{Answer, Limits, Operation, Recorder, Verdict, check};
 use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
@@ -17,16 +18,17 @@ const PIPELINE: usize = 8;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_in_one_group_are_linearizable_and_in_order() {
-    check_under_kills(1).await;
+    check_under_faults(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_across_groups_are_linearizable_and_in_order() {
-    check_under_kills(3).await;
+    check_under_faults(3).await;
 }
 
-async fn check_under_kills(groups: u32) {
-    let (mut cluster, ports) = start_redis(Shape { nodes: NODES, groups, ..Shape::default() }).await;
+async fn check_under_faults(groups: u32) {
+    let (mut cluster, ports) =
+        FaultyRedisCluster::start(Shape { nodes: NODES, groups, ..Shape::default() }).await;
     let load = RedisWorkload {
         ports,
         recorder: Recorder::new(),
@@ -35,19 +37,13 @@ async fn check_under_kills(groups: u32) {
         is_over: false.into(),
     };
     let (writing, acknowledged) = (Cell::new(0), RefCell::new(BTreeSet::new()));
-    let kills = async {
-        for _ in 0..2 {
-            load.wait_for_progress().await;
-            cluster.kill_leader(1).await;
-            load.wait_for_progress().await;
-            cluster.start_all().await;
-        }
-        load.wait_for_progress().await;
+    let faults = async {
+        cluster.inflict_faults(rounds(100, 30), || load.succeeded.get()).await;
         load.is_over.set(true);
     };
     let clients = join_all((0..2 * NODES).map(|client| load.record_history(client % NODES)));
     let ((), _, (), gaps) =
-        tokio::join!(kills, clients, load.write_rounds(&writing, &acknowledged), load.find_gaps(&writing));
+        tokio::join!(faults, clients, load.write_rounds(&writing, &acknowledged), load.find_gaps(&writing));
     assert_eq!(check(&load.recorder.history(), &Limits::default()), Verdict::Linearizable);
     assert!(!acknowledged.borrow().is_empty());
     assert_eq!(acknowledged.borrow().intersection(&gaps).next(), None, "a round took effect out of order");
@@ -62,12 +58,6 @@ struct RedisWorkload {
 }
 
 impl RedisWorkload {
-    /// Before each kill, and after the last, a number of pipelines must succeed.
-    async fn wait_for_progress(&self) {
-        let target = self.succeeded.get() + rounds(100, 30);
-        until("pipelines succeed", async || self.succeeded.get() >= target).await;
-    }
-
     /// Alternates between `SET`s and `GET`s, and between single commands and pipelines. Each command counts as a process.
     async fn record_history(&self, node: u16) {
         let mut kept = None;

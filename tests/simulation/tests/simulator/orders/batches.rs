@@ -9,6 +9,7 @@ use proto::{
     KeyExpiry, QualifiedKeyRef, TransactionAction, TransactionBatch, TransactionBatchReply,
     TransactionRequest,
 };
+use raftstore::LinkConfig;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use simulated_http::Http;
@@ -215,14 +216,15 @@ impl Ground for PanicOnViolation {
     }
 }
 
-/// Transactions of callers that share a client stay atomic and serializable, within and across groups, when a leader freezes.
+/// Transactions of callers that share a client stay atomic and serializable, within and across groups, when a leader's links slow down, when
+/// it restarts, and when it freezes.
 #[tokio::test(start_paused = true)]
 async fn batched_histories_are_serializable() {
     const PAUSE_MAX: Duration = Duration::from_millis(40);
     let shape = ClusterShape { groups: 2, sync_delay: Duration::from_millis(2), ..ClusterShape::default() };
-    let cluster = Cluster::start(shape).await;
+    let mut cluster = Cluster::start(shape).await;
     let (client, recorder) = connect(&cluster, BatchFault::None).await;
-    let ground: Arc<dyn Ground> = Arc::new(PanicOnViolation(Instant::now() + Duration::from_secs(5)));
+    let ground: Arc<dyn Ground> = Arc::new(PanicOnViolation(Instant::now() + Duration::from_secs(9)));
     let bank = Arc::new(Bank::open(ground.clone(), &client, 12).await.unwrap());
     let (lists, mut callers) = (Arc::new(Lists::new(ground)), JoinSet::new());
     for seed in 0..12 {
@@ -233,6 +235,13 @@ async fn batched_histories_are_serializable() {
             _ => callers.spawn(lists.clone().work(client, rng, PAUSE_MAX)),
         };
     }
+    let [.., leader] = group_status(&cluster).await;
+    let delay = Duration::from_millis(80);
+    cluster.set_links(leader, LinkConfig { delay_min: delay, delay_max: 2 * delay, ..LinkConfig::default() });
+    sleep(Duration::from_secs(2)).await;
+    cluster.set_links(leader, LinkConfig::default());
+    sleep(Duration::from_millis(500)).await;
+    cluster.restart_node(leader).await;
     sleep(Duration::from_secs(1)).await;
     let [.., leader] = group_status(&cluster).await;
     cluster.freeze(leader);
