@@ -27,7 +27,7 @@ import kafka_cluster_checks
 import kafka_consumer_protocol
 import kafka_groups
 from confluent_kafka.admin import AdminClient
-from harness import TIMEOUT_S, wait_for
+from harness import TIMEOUT_S, retry, wait_for
 from kafka.protocol.consumer import FetchRequest
 from kafka.record import MemoryRecords
 from kafka_cluster import Cluster, running_cluster
@@ -218,10 +218,14 @@ def killed_coordinator(cluster: Cluster) -> None:
     members = [ConfluentMember(cluster, topic, {"enable.auto.commit": False}) for _ in range(2)]
     wait_for("one partition each", lambda: [member.partition_count() for member in members] == [1, 1])
 
-    def describe() -> Any:
+    def describe_once() -> Any:
         # A new client each time: librdkafka's admin client keeps waiting for the coordinator that it has cached.
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 2})
         return admin.describe_consumer_groups([topic])[topic].result(TIMEOUT_S)
+
+    def describe() -> Any:
+        # The coordinator moves with its group's leader, and that client does not retry NOT_COORDINATOR.
+        return retry(describe_once, confluent_kafka.KafkaException)
 
     before, events = describe(), [list(member.events) for member in members]
     with kafka_consumer_protocol.surviving_group(cluster):
