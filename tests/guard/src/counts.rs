@@ -10,7 +10,7 @@ use std::str::FromStr;
 pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/counts.txt");
 
 /// What the columns of a [`Row`] are.
-pub const HEAD: &str = "WORKLOAD   OLD INSTR/OP   NEW INSTR/OP   RATIO";
+pub const HEAD: &str = "WORKLOAD        OLD INSTR/OP   NEW INSTR/OP   RATIO";
 
 /// What begins the line that says what counts were made with.
 const WITH: &str = "with";
@@ -104,7 +104,7 @@ impl Row {
         } else {
             String::new()
         };
-        format!("{:<8} {:>14} {:>14} {ratio:>7.3}{word}", self.name, self.old, self.new)
+        format!("{:<13} {:>14} {:>14} {ratio:>7.3}{word}", self.name, self.old, self.new)
     }
 }
 

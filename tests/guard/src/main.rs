@@ -1,4 +1,4 @@
-//! Notices when a put or a get takes more instructions than it did.
+//! Notices when a put, a get, a transaction or a Redis command takes more instructions than it did.
 //!
 //! A time says more about the machine and its neighbours than about a change of a few percent; a count of
 //! instructions is the same on a machine that does other things. So this program runs itself under valgrind: three
@@ -17,6 +17,7 @@
 
 mod counts;
 mod fleet;
+mod redis;
 mod valgrind;
 mod workload;
 
@@ -33,7 +34,7 @@ use workload::Workload;
 /// hundreds of times what runs of one seed differ by.
 const TOLERANCE_PERCENT: f64 = 3.0;
 
-/// Counts the instructions of puts and gets under valgrind, and holds them against the counts in the repository.
+/// Counts the instructions of common operations under valgrind, and holds them against the counts in the repository.
 #[derive(Debug, Parser)]
 #[command(name = "guard", version)]
 struct Cli {

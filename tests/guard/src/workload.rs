@@ -1,6 +1,7 @@
 //! What is counted: one kind of operation, so many at a time, through the client and all that is behind it.
 
 use crate::fleet::Fleet;
+use crate::redis::RedisConnection;
 use anyhow::{Context, Result, ensure};
 use client::{Client, Operation, WritePrecondition};
 use std::fmt;
@@ -21,6 +22,17 @@ const VALUE: [u8; 256] = [b'v'; 256];
 enum Kind {
     Put,
     Get,
+    /// Two puts in a transaction.
+    Transaction,
+    RedisSet,
+    RedisGet,
+    RedisIncr,
+}
+
+/// What one worker sends its operations through.
+enum Caller {
+    Native(Client),
+    Redis(RedisConnection),
 }
 
 /// See the module.
@@ -55,11 +67,15 @@ impl fmt::Display for Ran {
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 4] = [
+    pub const ALL: [Self; 8] = [
         Self { name: "put-1", kind: Kind::Put, in_flight: 1, operations: 500 },
         Self { name: "put-64", kind: Kind::Put, in_flight: 64, operations: 4_096 },
         Self { name: "get-1", kind: Kind::Get, in_flight: 1, operations: 500 },
         Self { name: "get-64", kind: Kind::Get, in_flight: 64, operations: 8_192 },
+        Self { name: "txn-64", kind: Kind::Transaction, in_flight: 64, operations: 4_096 },
+        Self { name: "redis-set-64", kind: Kind::RedisSet, in_flight: 64, operations: 4_096 },
+        Self { name: "redis-get-64", kind: Kind::RedisGet, in_flight: 64, operations: 8_192 },
+        Self { name: "redis-incr-64", kind: Kind::RedisIncr, in_flight: 64, operations: 4_096 },
     ];
 
     /// The one of that name.
@@ -85,30 +101,52 @@ impl Workload {
     async fn simulate(self, operations: u64, seed: u64) -> Result<Ran> {
         raftstore::seed(seed);
         let began = Instant::now();
-        let fleet = Fleet::start().await?;
-        let client = fleet.connect(seed).await?;
-        let puts = (0..KEYS).map(|number| Operation::put(key(number), VALUE, WritePrecondition::Any));
-        for written in client.batch(puts).await {
-            written.context("a key cannot be written")?;
-        }
-        self.work(&client, operations).await?;
+        let is_redis = matches!(self.kind, Kind::RedisSet | Kind::RedisGet | Kind::RedisIncr);
+        let fleet = Fleet::start(is_redis).await?;
+        let callers = match is_redis {
+            true => self.prepare_redis(&fleet).await?,
+            false => self.prepare_native(fleet.connect(seed).await?).await?,
+        };
+        self.work(callers, operations).await?;
         let (writes, bytes) = fleet.sent();
         Ok(Ran { operations, took: began.elapsed(), writes, bytes })
     }
 
+    /// Writes the keys, and returns a caller for each operation in flight.
+    async fn prepare_native(self, client: Client) -> Result<Vec<Caller>> {
+        let puts = (0..KEYS).map(|number| Operation::put(key(number), VALUE, WritePrecondition::Any));
+        for written in client.batch(puts).await {
+            written.context("a key cannot be written")?;
+        }
+        Ok(Vec::from_iter((0..self.in_flight).map(|_| Caller::Native(client.clone()))))
+    }
+
+    /// The same with a Redis connection for each caller.
+    async fn prepare_redis(self, fleet: &Fleet) -> Result<Vec<Caller>> {
+        let value: &[u8] = if self.kind == Kind::RedisIncr { b"0" } else { &VALUE };
+        let keys = Vec::from_iter((0..KEYS).map(key));
+        let pairs = keys.iter().flat_map(|key| [key.as_bytes(), value]);
+        fleet.connect_redis().await?.call(&Vec::from_iter([&b"MSET"[..]].into_iter().chain(pairs))).await?;
+        let mut callers = Vec::new();
+        for _ in 0..self.in_flight {
+            callers.push(Caller::Redis(fleet.connect_redis().await?));
+        }
+        Ok(callers)
+    }
+
     /// Does the operations, each worker the next one when its last is answered.
-    async fn work(self, client: &Client, operations: u64) -> Result<()> {
+    async fn work(self, callers: Vec<Caller>, operations: u64) -> Result<()> {
         let next = Arc::new(AtomicU64::new(0));
         let mut workers = JoinSet::new();
-        for _ in 0..self.in_flight {
-            let (client, next) = (client.clone(), next.clone());
+        for mut caller in callers {
+            let next = next.clone();
             workers.spawn(async move {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     if number >= operations {
                         return anyhow::Ok(());
                     }
-                    self.kind.carry_out(&client, number).await?;
+                    self.kind.carry_out(&mut caller, number).await?;
                 }
             });
         }
@@ -120,17 +158,28 @@ impl Workload {
 }
 
 impl Kind {
-    async fn carry_out(self, client: &Client, number: u64) -> Result<()> {
-        let key = key(number);
-        match self {
-            Self::Put => {
-                client.put(&key, VALUE).await?;
+    async fn carry_out(self, caller: &mut Caller, number: u64) -> Result<()> {
+        let (key, other) = (key(number), || key(number + KEYS / 2));
+        let is_expected = match (self, caller) {
+            (Self::Put, Caller::Native(client)) => client.put(&key, VALUE).await.map(|_| true)?,
+            (Self::Get, Caller::Native(client)) => {
+                client.get(&key).await?.is_some_and(|value| *value.bytes == VALUE)
             }
-            Self::Get => {
-                let value = client.get(&key).await?;
-                ensure!(value.is_some_and(|value| *value.bytes == VALUE), "{key} does not hold what was put");
+            (Self::Transaction, Caller::Native(client)) => {
+                client.transaction().put(&key, VALUE).put(other(), VALUE).commit().await?.held
             }
-        }
+            (Self::RedisSet, Caller::Redis(redis)) => {
+                redis.call(&[b"SET", key.as_bytes(), &VALUE]).await? == "+OK"
+            }
+            (Self::RedisGet, Caller::Redis(redis)) => {
+                redis.call(&[b"GET", key.as_bytes()]).await?.as_bytes() == VALUE
+            }
+            (Self::RedisIncr, Caller::Redis(redis)) => {
+                redis.call(&[b"INCR", key.as_bytes()]).await? == format!(":{}", number / KEYS + 1)
+            }
+            _ => false,
+        };
+        ensure!(is_expected, "{self:?} of {key} had an unexpected result");
         Ok(())
     }
 }

@@ -19,7 +19,6 @@ mod machine;
 mod network;
 mod node;
 mod site;
-mod sockets;
 mod worker;
 
 pub use machine::PauseKind;

@@ -1,15 +1,15 @@
 //! The sockets of listeners: TCP on the simulated network, and UDP as queues that drop datagrams only on overflow.
 
-use crate::lock;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use raftstore::{Listener, Network, Stream};
 use service_host::{DatagramSocket, Sockets, StreamListener, StreamSocket};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
@@ -22,7 +22,7 @@ type Datagram = (Bytes, SocketAddr);
 
 /// Delivers datagrams at once. Clones are the same network.
 #[derive(Clone, Debug, Default)]
-pub(super) struct DatagramNetwork(Arc<Mutex<BTreeMap<SocketAddr, mpsc::Sender<Datagram>>>>);
+pub struct DatagramNetwork(Arc<Mutex<BTreeMap<SocketAddr, mpsc::Sender<Datagram>>>>);
 
 /// One node's sockets.
 pub(super) struct SimulatedSockets {
@@ -45,7 +45,10 @@ struct DoorDatagrams {
 }
 
 /// Parses `ip:port`: simulated hosts have no names.
-pub(super) fn socket_address(address: &str) -> io::Result<SocketAddr> {
+///
+/// # Errors
+/// If it is anything else.
+pub fn socket_address(address: &str) -> io::Result<SocketAddr> {
     address
         .parse()
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("{error}: {address}")))
@@ -53,15 +56,15 @@ pub(super) fn socket_address(address: &str) -> io::Result<SocketAddr> {
 
 impl DatagramNetwork {
     /// As with UDP, the sender does not learn that the port is closed or its queue is full.
-    pub(super) fn send(&self, bytes: &[u8], from: SocketAddr, to: SocketAddr) {
-        let queue = lock(&self.0).get(&to).cloned();
+    pub fn send(&self, bytes: &[u8], from: SocketAddr, to: SocketAddr) {
+        let queue = self.0.lock().get(&to).cloned();
         if queue.is_none_or(|queue| queue.try_send((Bytes::copy_from_slice(bytes), from)).is_err()) {
             tracing::debug!(%from, %to, "a datagram is lost");
         }
     }
 
     fn bind(&self, local: SocketAddr) -> io::Result<DoorDatagrams> {
-        let mut queues = lock(&self.0);
+        let mut queues = self.0.lock();
         if queues.get(&local).is_some_and(|queue| !queue.is_closed()) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
