@@ -1,10 +1,13 @@
 //! Alert rules and `flotilla metrics` on three nodes that require tokens, with a webhook receiver of the test's own.
 
 use crate::support::{Reply, RunExt, SecuredCluster, TcpServer, until, until_some};
+use futures_util::future::join_all;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use tests::Shape;
+use std::time::Duration;
+use tests::{ProxiedPeerNetwork, Shape};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
@@ -38,11 +41,7 @@ async fn alerts_survive_their_evaluator() {
     a_group_records_and_fires(&cluster).await;
     readers_see_no_secret(&cluster).await;
 
-    // With one group, its leader evaluates the rules.
-    let killed = until_some("the group has a leader", async || {
-        cluster.nodes.admin_json(1, "GET /v1/cluster", "").await["groups"][0]["leader"].as_u64()
-    })
-    .await;
+    let killed = cluster.evaluator().await;
     cluster.nodes.cluster.node(killed).kill().await;
     cluster.node = killed % 3 + 1;
     cluster.import("load{host=\"a\"} 1").await;
@@ -57,6 +56,42 @@ async fn alerts_survive_their_evaluator() {
         the_group_goes_on_at_another_node(&cluster),
     );
     changed_and_deleted_rules_resolve(&cluster).await;
+}
+
+/// On slow links, the evaluator sees a deleted rule's state go while it still waits for that commit's reply. The Alertmanager gets
+/// the resolution all the same.
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_rules_resolve_at_the_alertmanager() {
+    const RULES: usize = 8;
+    let mut nodes = SecuredCluster::prepare(&Shape::default()).await;
+    let network = ProxiedPeerNetwork::interpose(&mut nodes.cluster).await;
+    nodes.start_all().await;
+    let cluster = AlertCluster::with_receiver(nodes).await;
+    cluster.receiver.is_open.store(true, Ordering::SeqCst);
+    // An evaluator's queues end with it, so the leader must stay.
+    cluster
+        .send("POST /v1/cluster/groups/1/lead", &json!({"node": cluster.evaluator().await}).to_string())
+        .await;
+    let alerting = json!({"alertmanagers": [{"url": format!("{}/secret", cluster.receiver_url)}]});
+    cluster.send("PUT /v1/metrics/alerting", &alerting.to_string()).await;
+    let rule = json!({"query": "vector(1)", "max": 0, "interval": "1h"}).to_string();
+    for number in 0..RULES {
+        cluster.send(&format!("PUT /v1/metrics/rules/r{number}"), &rule).await;
+    }
+    // A firing alert ends in four intervals, and a resolved one now.
+    let ends = || {
+        let (requests, mut ends) = (cluster.receiver.accepted.lock().unwrap(), BTreeMap::<_, Vec<_>>::new());
+        for alert in requests.iter().flat_map(|request| request.as_array().unwrap()) {
+            ends.entry(alert["labels"].to_string()).or_default().push(alert["endsAt"].to_string());
+        }
+        ends
+    };
+    until("all alerts fire", async || ends().len() == RULES).await;
+
+    network.slow_down(Duration::from_millis(250));
+    let delete = async |number| cluster.command(&format!("alert delete r{number}"), 0).await;
+    join_all((0..RULES).map(delete)).await;
+    until("all alerts are resolved", async || ends().values().all(|ends| ends.last() < ends.first())).await;
 }
 
 async fn bad_rules_are_refused(cluster: &AlertCluster) {
@@ -223,11 +258,22 @@ async fn changed_and_deleted_rules_resolve(cluster: &AlertCluster) {
 
 impl AlertCluster {
     async fn start() -> Self {
-        let nodes = SecuredCluster::start(Shape::default().with_fast_elections()).await;
+        Self::with_receiver(SecuredCluster::start(Shape::default().with_fast_elections()).await).await
+    }
+
+    async fn with_receiver(nodes: SecuredCluster) -> Self {
         let receiver = Arc::new(WebhookReceiver::default());
         let serving = receiver.clone();
         let server = TcpServer::start(move |stream| serving.clone().answer(stream)).await;
         Self { nodes, node: 1, receiver, receiver_url: format!("http://{}", server.address), _server: server }
+    }
+
+    /// With one group, its leader evaluates the rules.
+    async fn evaluator(&self) -> u64 {
+        until_some("the group has a leader", async || {
+            self.nodes.admin_json(1, "GET /v1/cluster", "").await["groups"][0]["leader"].as_u64()
+        })
+        .await
     }
 
     /// Runs `flotilla metrics`, and returns its stdout or, if it is to fail, its stderr.
@@ -286,7 +332,7 @@ impl WebhookReceiver {
     async fn answer(self: Arc<Self>, stream: TcpStream) -> std::io::Result<()> {
         let (mut stream, mut head) = (BufReader::new(stream), String::new());
         while stream.read_line(&mut head).await? > "\r\n".len() {}
-        if !head.starts_with("POST /secret ") {
+        if !head.starts_with("POST /secret ") && !head.starts_with("POST /secret/api/v2/alerts ") {
             return stream.read_to_end(&mut Vec::new()).await.map(drop);
         }
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());

@@ -10,10 +10,12 @@ use super::rule::Rule;
 use super::rule_file::{RuleFile, group_id};
 use super::silence::{ActiveSilences, CompiledSilence, Silence};
 use client::{Error, Record, WritePrecondition};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use service_host::Host;
 use service_recipes::{Mirror, from_json, to_json};
 use service_series::intake::SampleQueue;
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 pub(super) struct AlertContext {
@@ -24,6 +26,14 @@ pub(super) struct AlertContext {
     pub(super) alertmanagers: AlertmanagerQueues,
     pub(super) samples: SampleQueue,
     node_url: OnceLock<String>,
+    /// The rules and groups that have a [`PublishGuard`].
+    publishing: Mutex<BTreeSet<String>>,
+}
+
+/// Keeps a job from being aborted between the commit of its alerts and their publication. No later round would repeat a resolution.
+pub(super) struct PublishGuard<'a> {
+    context: &'a AlertContext,
+    subject: &'a str,
 }
 
 /// What the evaluating node keeps of a key.
@@ -60,7 +70,18 @@ impl AlertContext {
             alertmanagers: AlertmanagerQueues::new(host),
             samples: SampleQueue::new(host),
             node_url: OnceLock::new(),
+            publishing: Mutex::default(),
         }
+    }
+
+    /// `subject` is a standalone rule's name or a group's id.
+    pub(super) fn begin_publishing<'a>(&'a self, subject: &'a str) -> PublishGuard<'a> {
+        self.publishing.lock().insert(subject.to_owned());
+        PublishGuard { context: self, subject }
+    }
+
+    pub(super) fn is_publishing(&self, subject: &str) -> bool {
+        self.publishing.lock().contains(subject)
     }
 
     pub(super) fn rule_file(&self, name: &str) -> Option<Arc<MirroredRuleFile>> {
@@ -112,6 +133,12 @@ impl AlertContext {
                 .push(&alerting.config, &encode_alerts(&alerting, (name, rule), &link, events, unix_ms));
         }
         Ok(())
+    }
+}
+
+impl Drop for PublishGuard<'_> {
+    fn drop(&mut self) {
+        self.context.publishing.lock().remove(self.subject);
     }
 }
 

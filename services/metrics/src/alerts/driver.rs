@@ -90,9 +90,10 @@ async fn run_jobs(context: &AlertContext) -> Infallible {
         // A delivery ends by itself: it may know of a notification that the mirror has not seen yet.
         let obsolete =
             handles.iter().filter(|(job, _)| !matches!(job, AlertJob::Deliver(_)) && !needed.contains(job));
-        obsolete.for_each(|(_, handle)| handle.abort());
+        obsolete.filter(|(job, _)| !job.must_wait(context)).for_each(|(_, handle)| handle.abort());
         context.alertmanagers.retain(|id| needed.contains(&AlertJob::SendToAlertmanager(id.to_owned())));
-        let new: Vec<AlertJob> = needed.into_iter().filter(|job| !handles.contains_key(job)).collect();
+        let new: Vec<AlertJob> =
+            needed.into_iter().filter(|job| !handles.contains_key(job) && !job.must_wait(context)).collect();
         let spread_ms = STAGGER_MS * new.len() as u64;
         for job in new {
             let (handle, registration) = AbortHandle::new_pair();
@@ -107,6 +108,16 @@ async fn run_jobs(context: &AlertContext) -> Infallible {
 }
 
 impl AlertJob {
+    /// Whether its rule or group is between a commit and its publication. The running job is then replaced at a later check.
+    fn must_wait(&self, context: &AlertContext) -> bool {
+        match self {
+            Self::Evaluate(subject, _) | Self::EvaluateGroup { id: subject, .. } => {
+                context.is_publishing(subject)
+            }
+            Self::Deliver(_) | Self::SendToAlertmanager(_) => false,
+        }
+    }
+
     /// Boxes the evaluations, so that the other jobs do not take their size.
     async fn run(&self, context: &AlertContext, spread_ms: u64) {
         let stagger = |name: &str| sleep(Duration::from_millis(digest(name.as_bytes()) % spread_ms));

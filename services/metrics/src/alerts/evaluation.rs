@@ -108,6 +108,7 @@ impl<'a> EvaluationRound<'a> {
         };
         let notifications = Notification::from_events(self.name, &mut state, &events.events, time);
         let destinations = if notifications.is_empty() { Vec::new() } else { state.rule.destinations() };
+        let _publishing = self.context.begin_publishing(self.name);
         let is_stored = match self.state.value.as_ref() == Some(&state) {
             true => Ok(true),
             false => {
@@ -176,6 +177,7 @@ impl<'a> EvaluationRound<'a> {
             }
             dropped
         };
+        let _publishing = self.context.begin_publishing(self.name);
         if self.commit(next.as_ref(), &old.rule.destinations(), update).await? {
             self.publish(&old, events.events).await?;
         }

@@ -238,6 +238,7 @@ impl GroupRound<'_> {
 
     async fn store_alerts(&mut self, mut alerts: AlertingRule) {
         let (scope, [before, after]) = (self.scope, alerts.series());
+        let _publishing = scope.context.begin_publishing(self.group_id);
         // After one failure the others would only wait as long.
         let result =
             if self.commit_error.is_some() { Ok(None) } else { alerts.commit(scope).await.map(Some) };
