@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -9,7 +11,10 @@ from pathlib import Path
 import harness
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient, NewTopic
-from harness import TIMEOUT_S
+from harness import TIMEOUT_S, fetch
+
+# A leader hands its group to the preferred node after 5 s, unless that node is slow.
+SETTLING_TIME_MAX_S = 20
 
 
 class Cluster(harness.Cluster):
@@ -36,6 +41,15 @@ class Cluster(harness.Cluster):
         except KafkaException:
             return False
 
+    def await_preferred_leaders(self) -> None:
+        """Coordinators move with the leaders, and not every stock client retries NOT_COORDINATOR."""
+        deadline = time.monotonic() + SETTLING_TIME_MAX_S
+        while time.monotonic() < deadline:
+            groups = json.loads(fetch("GET", self.url("/v1/cluster/map")))["groups"]
+            if all(group["leader"] and group["leader"] == group["preferred"] for group in groups):
+                return
+            time.sleep(0.1)
+
     def create_token(self, name: str, role: str, topic_prefix: str) -> str:
         """A token for the topics that start with `topic_prefix`."""
         return self.command("token", "create", name, "--role", role, "--service", "kafka", "--keys", f"topics/{topic_prefix}").strip()
@@ -51,4 +65,5 @@ def running_cluster(binary: Path, port: int, *settings: str) -> Iterator[Cluster
     """Starts a cluster in a temporary folder, and removes both afterwards."""
     with Cluster(binary, port) as cluster:
         cluster.start_test_nodes(settings, tokens="optional")
+        cluster.await_preferred_leaders()
         yield cluster
