@@ -8,7 +8,7 @@ use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tests::{Shape, rounds};
+use tests::{Cluster, ProxiedPeerNetwork, Shape, rounds};
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
@@ -96,6 +96,42 @@ async fn a_stalled_or_killed_client_leaves_the_others_alone() {
     assert_eq!(admin.call(&format!("CLIENT KILL ID {id}")).await, ":1");
     assert_eq!(killed.try_reply().await, None);
     assert_eq!(busy.call("INCR n").await, ":1");
+}
+
+/// The write of a connection that is closed while its batch waits for a quorum is never sent. The other client's takes effect once.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_closed_connection_withdraws_only_its_own_write() {
+    let mut cluster = Cluster::prepare(&Shape::default());
+    let (network, ports) = (ProxiedPeerNetwork::interpose(&mut cluster).await, cluster.enable("redis"));
+    cluster.start_all().await;
+    let address = ports.address(cluster.leader(1).await as u16 - 1);
+    let mut admin = RedisConnection::open(&address).await;
+    admin.call_until("SET warm up", "+OK").await;
+    assert_eq!(admin.call("INCR first").await, ":1");
+    let mut killed = RedisConnection::open(&address).await;
+    let id = killed.integer("CLIENT ID").await;
+    enter_event_loop(&mut killed).await;
+    let mut other = open_in_event_loop(&address).await;
+    // A lane that has just committed would propose the writes without waiting for a read.
+    sleep(Duration::from_millis(50)).await;
+
+    network.change(|_, _, link| link.is_cut = true);
+    killed.send("INCR withdrawn").await;
+    other.send("INCR kept").await;
+    assert_eq!(admin.call(&format!("CLIENT KILL ID {id}")).await, ":1");
+    // On a slow machine, the commands may time out first.
+    let is_refusal = |reply: &str| reply.starts_with("-CLUSTERDOWN");
+    while let Some(reply) = killed.try_reply().await {
+        assert!(is_refusal(&reply), "{reply}");
+    }
+    network.change(|_, _, link| link.is_cut = false);
+    let reply = other.reply().await;
+    assert!(reply == ":1" || is_refusal(&reply), "{reply}");
+
+    // It queues behind both writes.
+    admin.call_until("HSETNX last f v", ":0").await;
+    assert_eq!(admin.call("GET kept").await, if reply == ":1" { "1" } else { "$-1" });
+    assert_eq!(admin.call("GET withdrawn").await, "$-1");
 }
 
 /// Revoking a token closes its connections in an event loop, and no other.

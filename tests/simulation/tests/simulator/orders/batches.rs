@@ -7,7 +7,7 @@ use futures_util::future::{BoxFuture, join_all};
 use hyper::Method;
 use proto::{
     KeyExpiry, QualifiedKeyRef, TransactionAction, TransactionBatch, TransactionBatchReply,
-    TransactionRequest,
+    TransactionRequest, shard_of,
 };
 use raftstore::LinkConfig;
 use rand::SeedableRng;
@@ -16,6 +16,7 @@ use simulated_http::Http;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use test_support::eventually;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -89,6 +90,21 @@ async fn assert_pairs_written(client: &Client, times: u64) {
     }
 }
 
+fn encode_puts(keys: &[&str], deadline_ms: u32) -> Vec<u8> {
+    let keys = keys.iter().map(|key| QualifiedKeyRef { space: None, key: key.as_bytes() });
+    let then = keys.map(|key| TransactionAction::Put(key, b"", KeyExpiry::Forever)).collect();
+    proto::encode(&TransactionRequest { deadline_ms, then, ..TransactionRequest::default() })
+}
+
+/// Sends encoded transactions to `node` in one request, without a client.
+async fn send_batch(cluster: &Cluster, node: u64, messages: &[Vec<u8>]) -> Vec<Result<(), proto::Error>> {
+    let batch = TransactionBatch(messages.iter().map(Vec::as_slice).collect()).encode();
+    let content_type = "application/vnd.flotilla.batch";
+    let reply = cluster.exchange_bytes(node, Method::POST, "/v1/txn", content_type, batch.into()).await;
+    let replies: TransactionBatchReply<'_> = proto::decode(&reply.body).unwrap();
+    replies.into_iter().map(|reply| reply.map(drop)).collect()
+}
+
 /// The first transaction leaves alone, all others in one request, and together they take a few log entries.
 #[tokio::test(start_paused = true)]
 async fn transactions_share_requests_and_entries() {
@@ -150,16 +166,9 @@ async fn transactions_of_a_batch_keep_their_deadlines() {
     let cluster = Cluster::start(ClusterShape::default()).await;
     let (client, _) = connect(&cluster, BatchFault::None).await;
     let deadlines = [("patient", 30_000), ("late", 0), ("hurried", 1_000)];
-    let messages = deadlines.map(|(key, deadline_ms)| {
-        let key = QualifiedKeyRef { space: None, key: key.as_bytes() };
-        let then = vec![TransactionAction::Put(key, b"", KeyExpiry::Forever)];
-        proto::encode(&TransactionRequest { deadline_ms, then, ..TransactionRequest::default() })
-    });
-    let batch = TransactionBatch(messages.iter().map(Vec::as_slice).collect()).encode();
-    let content_type = "application/vnd.flotilla.batch";
-    let reply = cluster.exchange_bytes(1, Method::POST, "/v1/txn", content_type, batch.into()).await;
-    let replies: TransactionBatchReply<'_> = proto::decode(&reply.body).unwrap();
-    assert_eq!(Vec::from_iter(replies.iter().map(Result::is_ok)), [true, false, true]);
+    let messages = deadlines.map(|(key, deadline_ms)| encode_puts(&[key], deadline_ms));
+    let results = send_batch(&cluster, 1, &messages).await;
+    assert_eq!(Vec::from_iter(results.iter().map(Result::is_ok)), [true, false, true]);
     for (key, deadline_ms) in deadlines {
         assert_eq!(client.get(key).await.unwrap().is_some(), deadline_ms > 0, "{key}");
     }
@@ -199,6 +208,47 @@ async fn an_unanswered_batch_is_not_repeated() {
         "{results:?}"
     );
     assert_pairs_written(&client, 1).await;
+}
+
+/// A node forwards a batch, the leader commits it, and the reply is lost. If one of the shards then moves, the node's retry must
+/// neither apply a transaction again, nor report that it had no effect.
+#[tokio::test(start_paused = true)]
+async fn a_lost_reply_and_a_shard_move_repeat_no_transaction() {
+    let peer_round_trip = Duration::from_millis(40);
+    let shape = ClusterShape { groups: 2, shards: 4, peer_round_trip, ..ClusterShape::default() };
+    let keys_in = |shard| {
+        (0..).map(|number| format!("k{number}")).filter(move |key| shard_of(key.as_bytes(), 4).0 == shard)
+    };
+    let pairs = Vec::from_iter(keys_in(0).zip(keys_in(1)).take(3));
+    let messages = Vec::from_iter(pairs.iter().map(|(one, other)| encode_puts(&[one, other], 30_000)));
+    for moved in [0, 1] {
+        let cluster = Cluster::start(shape).await;
+        sleep(Duration::from_secs(8)).await;
+        for group in [1, 2] {
+            assert_eq!(cluster.lead(group, 1).await.0, 200);
+        }
+        let client = cluster.connect(1).await;
+        assert!(cluster.exchange(2, Method::PUT, "/v1/kv/first", "").await.status.is_success());
+        assert_eq!(send_batch(&cluster, 2, &messages).await, vec![Ok(()); pairs.len()]);
+        let lose_reply_and_move = async {
+            sleep(peer_round_trip * 3 / 4).await;
+            cluster.freeze(2);
+            let path = format!("/v1/cluster/shards/{moved}/move");
+            assert_eq!(cluster.ask(Method::POST, &path, r#"{"to":2}"#).await.0, 200);
+            let has_moved = async || {
+                let (_, map) = cluster.ask(Method::GET, "/v1/cluster/shards", "").await;
+                (map["shards"][moved]["group"] == 2).then_some(())
+            };
+            eventually("the shard has moved", has_moved).await;
+            cluster.heal();
+        };
+        let (results, ()) = tokio::join!(send_batch(&cluster, 2, &messages), lose_reply_and_move);
+        assert_eq!(results, vec![Ok(()); pairs.len()], "shard {moved}");
+        for key in pairs.iter().flat_map(|(one, other)| [one, other]) {
+            assert_eq!(client.get(key).await.unwrap().unwrap().version, Version(2), "{key}, shard {moved}");
+        }
+        cluster.stop().await;
+    }
 }
 
 /// Fails the test at the first violation, and ends the callers at a fixed time.

@@ -172,6 +172,11 @@ impl Cluster {
         }
     }
 
+    /// Restores all cut and blocked connections.
+    pub fn heal(&self) {
+        self.network.heal();
+    }
+
     /// The HTTP transport of a client's machine.
     pub fn http(&self, number: u64) -> Http {
         Http::new(self.network.host(&format!("10.0.2.{number}")))
