@@ -30,7 +30,7 @@ enum Kind {
 }
 
 /// What one worker sends its operations through.
-enum Caller {
+enum WorkloadClient {
     Native(Client),
     Redis(RedisConnection),
 }
@@ -113,29 +113,29 @@ impl Workload {
     }
 
     /// Writes the keys, and returns a caller for each operation in flight.
-    async fn prepare_native(self, client: Client) -> Result<Vec<Caller>> {
+    async fn prepare_native(self, client: Client) -> Result<Vec<WorkloadClient>> {
         let puts = (0..KEYS).map(|number| Operation::put(key(number), VALUE, WritePrecondition::Any));
         for written in client.batch(puts).await {
             written.context("a key cannot be written")?;
         }
-        Ok(Vec::from_iter((0..self.in_flight).map(|_| Caller::Native(client.clone()))))
+        Ok(Vec::from_iter((0..self.in_flight).map(|_| WorkloadClient::Native(client.clone()))))
     }
 
     /// The same with a Redis connection for each caller.
-    async fn prepare_redis(self, fleet: &Fleet) -> Result<Vec<Caller>> {
+    async fn prepare_redis(self, fleet: &Fleet) -> Result<Vec<WorkloadClient>> {
         let value: &[u8] = if self.kind == Kind::RedisIncr { b"0" } else { &VALUE };
         let keys = Vec::from_iter((0..KEYS).map(key));
         let pairs = keys.iter().flat_map(|key| [key.as_bytes(), value]);
         fleet.connect_redis().await?.call(&Vec::from_iter([&b"MSET"[..]].into_iter().chain(pairs))).await?;
         let mut callers = Vec::new();
         for _ in 0..self.in_flight {
-            callers.push(Caller::Redis(fleet.connect_redis().await?));
+            callers.push(WorkloadClient::Redis(fleet.connect_redis().await?));
         }
         Ok(callers)
     }
 
     /// Does the operations, each worker the next one when its last is answered.
-    async fn work(self, callers: Vec<Caller>, operations: u64) -> Result<()> {
+    async fn work(self, callers: Vec<WorkloadClient>, operations: u64) -> Result<()> {
         let next = Arc::new(AtomicU64::new(0));
         let mut workers = JoinSet::new();
         for mut caller in callers {
@@ -158,23 +158,23 @@ impl Workload {
 }
 
 impl Kind {
-    async fn carry_out(self, caller: &mut Caller, number: u64) -> Result<()> {
+    async fn carry_out(self, caller: &mut WorkloadClient, number: u64) -> Result<()> {
         let (key, other) = (key(number), || key(number + KEYS / 2));
         let is_expected = match (self, caller) {
-            (Self::Put, Caller::Native(client)) => client.put(&key, VALUE).await.map(|_| true)?,
-            (Self::Get, Caller::Native(client)) => {
+            (Self::Put, WorkloadClient::Native(client)) => client.put(&key, VALUE).await.map(|_| true)?,
+            (Self::Get, WorkloadClient::Native(client)) => {
                 client.get(&key).await?.is_some_and(|value| *value.bytes == VALUE)
             }
-            (Self::Transaction, Caller::Native(client)) => {
+            (Self::Transaction, WorkloadClient::Native(client)) => {
                 client.transaction().put(&key, VALUE).put(other(), VALUE).commit().await?.held
             }
-            (Self::RedisSet, Caller::Redis(redis)) => {
+            (Self::RedisSet, WorkloadClient::Redis(redis)) => {
                 redis.call(&[b"SET", key.as_bytes(), &VALUE]).await? == "+OK"
             }
-            (Self::RedisGet, Caller::Redis(redis)) => {
+            (Self::RedisGet, WorkloadClient::Redis(redis)) => {
                 redis.call(&[b"GET", key.as_bytes()]).await?.as_bytes() == VALUE
             }
-            (Self::RedisIncr, Caller::Redis(redis)) => {
+            (Self::RedisIncr, WorkloadClient::Redis(redis)) => {
                 redis.call(&[b"INCR", key.as_bytes()]).await? == format!(":{}", number / KEYS + 1)
             }
             _ => false,
