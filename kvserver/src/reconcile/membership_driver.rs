@@ -413,26 +413,24 @@ fn next_action(
         }));
     }
     let preferred = view.preferred.filter(|preferred| *preferred != status.node && rested)?;
-    let last = status.last_index.unwrap_or(0);
-    let caught_up = status.matched.get(&preferred).copied().flatten();
     let is_up = map.nodes.iter().any(|node| node.node == preferred && node.state == NodeState::Up);
-    let ready = is_up
-        && status.heard.contains(&preferred)
-        && voters.contains_key(&preferred)
-        && caught_up.is_some_and(|matched| matched + LAG_ENTRIES_MAX >= last);
+    let ready = is_up && voters.contains_key(&preferred) && has_caught_up(status, preferred);
     ready.then_some(MembershipAction::TransferLeader(preferred))
+}
+
+/// Whether `node` answers this leader and has nearly all of its log. One that needs a snapshot has not, however few entries it lacks.
+fn has_caught_up(status: &GroupStatus, node: NodeId) -> bool {
+    let matched = status.matched.get(&node).copied().flatten().filter(|_| status.heard.contains(&node));
+    let least = status.last_index.unwrap_or(0).saturating_sub(LAG_ENTRIES_MAX);
+    node == status.node || matched >= Some(least).max(status.purged_index)
 }
 
 /// Whether `voter` has caught up and a majority of the others has not. Removing it would stall writes until they have, which a
 /// follower without room never does.
 fn is_needed_for_commits(status: &GroupStatus, voter: NodeId) -> bool {
-    let has_caught_up = |node: &NodeId| {
-        let matched = status.matched.get(node).copied().flatten().filter(|_| status.heard.contains(node));
-        *node == status.node
-            || matched.is_some_and(|matched| matched + LAG_ENTRIES_MAX >= status.last_index.unwrap_or(0))
-    };
     let others = || status.voters.iter().filter(|node| **node != voter);
-    has_caught_up(&voter) && 2 * others().filter(|node| has_caught_up(node)).count() <= others().count()
+    has_caught_up(status, voter)
+        && 2 * others().filter(|node| has_caught_up(status, **node)).count() <= others().count()
 }
 
 /// A member's new address, if the group knows another. It does not matter that a different disk may be there: the group
