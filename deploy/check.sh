@@ -90,13 +90,13 @@ nothing_lost() {
     ok "of 200000 keys written meanwhile none is missing, after down and up, too"
 }
 
-# A separate node, limited to 256 MiB, that receives more data than fits.
+# A separate node, limited to 256 MiB, that receives more keys than fit: each line is a key.
 little_memory() {
     local why
     docker run --detach --name "$name" --memory 256m "$FLOTILLA_IMAGE" >/dev/null
     flotilla "$name" ready --timeout 30s >/dev/null
     seq --format "%.0f$(printf 'x%.0s' {1..3000})" 100001 300000 >"$scratch/lines"
-    ! flotilla "$name" kv import - --format lines <"$scratch/lines" >"$scratch/import" 2>&1 || fail "600 MB fit into 256 MiB"
+    ! flotilla "$name" kv import - --format lines <"$scratch/lines" >"$scratch/import" 2>&1 || fail "600 MB of keys fit into 256 MiB"
     why=$(flotilla "$name" kv put more data 2>&1) && fail "new data is taken"
     grep -q "memory" <<<"$why" || fail "a refusal does not say why: $why"
     [ -n "$(flotilla "$name" kv scan --limit 1)" ] || fail "reads do not go on"

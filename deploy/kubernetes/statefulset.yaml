@@ -134,7 +134,7 @@ spec:
             failureThreshold: 6
           resources:
             requests: { cpu: 500m, memory: 1Gi }
-            # The node holds its data in memory, and rejects new data near this limit.
+            # Near this limit the node moves values to disk, and rejects new data once its keys no longer fit.
             limits: { memory: 1Gi }
           securityContext:
             allowPrivilegeEscalation: false

@@ -51,6 +51,15 @@ groups:
           description: >-
             Take no node down. `flotilla status` shows whether repair is under way, or a node is down or full.
 
+      - alert: FlotillaValuesDamaged
+        expr: flotilla_value_damaged_files > 0
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: Node {{ $labels.instance }} cannot replace {{ $value }} damaged value files
+          description: >-
+            Start the nodes that are down. The node's log names the keys that no replica has; a write or a delete replaces them.
+
       - alert: FlotillaRefusesData
         expr: flotilla_refuses_data == 1
         for: 1m

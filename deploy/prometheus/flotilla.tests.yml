@@ -76,6 +76,7 @@ tests:
       - { series: 'flotilla_service_failures_total{job="flotilla-services",instance="n1",service="web",task="follow"}', values: "0+1x240" }
       - { series: 'flotilla_chunks_lost{job="flotilla",instance="n1"}', values: "2x240" }
       - { series: 'flotilla_chunks_under_replicated{job="flotilla",instance="n1"}', values: "9x240" }
+      - { series: 'flotilla_value_damaged_files{job="flotilla",instance="n1"}', values: "1x240" }
       - { series: 'flotilla_http_requests_total{job="flotilla",instance="n1",route="/v1/batch",method="POST",status="200"}', values: "0+90x240" }
       - { series: 'flotilla_http_requests_total{job="flotilla",instance="n1",route="/v1/batch",method="POST",status="503"}', values: "0+10x240" }
     promql_expr_test:
@@ -87,6 +88,7 @@ tests:
           - { labels: '{alertname="FlotillaNodeNotReady",instance="n1"}', value: 1 }
           - { labels: '{alertname="FlotillaChunksLost"}', value: 1 }
           - { labels: '{alertname="FlotillaChunksLackCopies"}', value: 1 }
+          - { labels: '{alertname="FlotillaValuesDamaged",instance="n1"}', value: 1 }
           - { labels: '{alertname="FlotillaRefusesData",instance="n1"}', value: 1 }
           - { labels: '{alertname="FlotillaDiskLow",instance="n1"}', value: 1 }
           - { labels: '{alertname="FlotillaDiskSlow",instance="n1"}', value: 1 }

@@ -81,6 +81,8 @@ proto::settings! {
         /// Memory limit in bytes; 0 is the container's or machine's. With less than a quarter of it left, or 512 MiB, the
         /// node refuses new data and still serves reads and deletes. Lower it if other programs share the machine.
         pub(crate) memory_bytes_max: u64 = 0,
+        /// Most bytes of values in memory; the others are read from disk. 0 is as many as the memory limit allows.
+        pub(crate) value_memory_bytes_max: u64 = 0,
         /// Failure domain, such as a rack. At most 64 bytes. The cluster spreads a group's replicas over as many zones as
         /// it can.
         pub(crate) zone: String = String::new(),

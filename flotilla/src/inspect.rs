@@ -4,8 +4,8 @@ use crate::backup::find_space_id;
 use crate::kv::single::{append_formatted_record, record_json};
 use crate::offline::{OfflineArgs, OfflineReport, to_failure};
 use bytes::Bytes;
-use kvserver::offline::StoppedCluster;
-use proto::{DEFAULT_SPACE, Record, SpaceId};
+use kvserver::offline::{StoppedCluster, ValueCheck};
+use proto::{DEFAULT_SPACE, SpaceId};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::{OutputFormat, write_bytes, write_line, write_value};
@@ -63,7 +63,8 @@ enum InspectCommand {
 /// Runs the command, by default with its scratch copy in the folder `temporary`.
 pub(crate) async fn run(args: InspectArgs, temporary: PathBuf) -> Result<(), Failure> {
     let InspectArgs { directory, space, offline, command } = args;
-    let output = offline.output;
+    let (output, values) =
+        (offline.output, if command.is_some() { ValueCheck::WhenRead } else { ValueCheck::All });
     let inspect = async |cluster: StoppedCluster| {
         let Some(command) = command else {
             let report = OfflineReport::new(&cluster);
@@ -81,7 +82,7 @@ pub(crate) async fn run(args: InspectArgs, temporary: PathBuf) -> Result<(), Fai
             }
         }
     };
-    offline.with_cluster(&[directory], &temporary, inspect).await
+    offline.with_cluster(&[directory], &temporary, values, inspect).await
 }
 
 async fn print_value(
@@ -95,7 +96,8 @@ async fn print_value(
     let source =
         source.ok_or_else(|| Failure::Failed(format!("the directory lacks the key's shard, {shard}")))?;
     let group = cluster.load_group(source.group).await.map_err(to_failure)?;
-    let Record { value, version, revision, .. } = group.get(space, key).ok_or(Failure::NotFound)?;
+    let found = group.get(space, key).ok_or(Failure::NotFound)?;
+    let (value, version, revision) = (&found.value().map_err(to_failure)?, found.version, found.revision);
     match output {
         OutputFormat::Text => Ok(write_value(value)?),
         OutputFormat::Json => Ok(write_line(&record_json(key, value, version, revision).to_string())?),
@@ -118,12 +120,13 @@ async fn print_keys(
     for group in cluster.groups.keys() {
         groups.push(cluster.load_group(*group).await.map_err(to_failure)?);
     }
-    let mut records = Vec::from_iter(groups.iter().flat_map(|group| group.records(space, prefix)));
+    let mut records = Vec::from_iter(groups.iter().flat_map(|group| group.keys(space, prefix)));
     records.sort_by_key(|record| record.key);
     for page in records.chunks(PAGE_RECORDS) {
         let mut lines = Vec::new();
-        for &Record { key, value, version, revision } in page {
-            let [key, value] = [key, value].map(Bytes::copy_from_slice);
+        for found in page {
+            let (key, version, revision) = (Bytes::copy_from_slice(found.key), found.version, found.revision);
+            let value = if keys_only { Bytes::new() } else { found.value().map_err(to_failure)? };
             append_formatted_record(
                 output,
                 &client::Record { key, value, version, revision },

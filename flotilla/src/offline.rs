@@ -4,7 +4,7 @@ mod report;
 
 pub(crate) use report::OfflineReport;
 
-use kvserver::offline::{OfflineError, StoppedCluster};
+use kvserver::offline::{OfflineError, StoppedCluster, ValueCheck};
 use proto::{GroupId, SpaceId, is_space_name};
 use service_cli::Failure;
 use service_cli::arguments::parse_group;
@@ -35,6 +35,7 @@ impl OfflineArgs {
         &self,
         directories: &[PathBuf],
         default_scratch: &Path,
+        values: ValueCheck,
         work: impl AsyncFnOnce(StoppedCluster) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let mut signals = ShutdownSignalReceiver::install_handlers()?;
@@ -43,8 +44,13 @@ impl OfflineArgs {
         let scratch =
             tempfile::Builder::new().prefix(".flotilla-scratch.").suffix(".partial").tempdir_in(parent);
         let scratch = scratch.map_err(|error| Failure::on_path("make a folder in", parent, error))?;
-        let opening =
-            StoppedCluster::open(directories, scratch.path(), &self.space_name, self.group.map(GroupId));
+        let opening = StoppedCluster::open(
+            directories,
+            scratch.path(),
+            &self.space_name,
+            self.group.map(GroupId),
+            values,
+        );
         tokio::select! {
             done = async { work(opening.await.map_err(to_failure)?).await } => done,
             signal = signals.recv() => Err(Failure::Interrupted(signal, format!("ended by {signal}, nothing was written"))),

@@ -211,6 +211,9 @@ async fn serve_until_stopped(
     if config.spread_groups {
         node.enable_group_spreading();
     }
+    if config.value_memory_bytes_max > 0 {
+        node.limit_value_memory(config.value_memory_bytes_max);
+    }
     let http = node.http_address();
     tracing::info!(node = %node.node(), cluster = config.cluster, %http, peer = config.peer_listen, "node is up");
     supervisor.notify_started(&http.to_string());

@@ -8,9 +8,10 @@ mod stored_data;
 pub(crate) mod summary;
 pub(crate) mod survey;
 pub(crate) mod tolerance;
+mod value_storage;
 
 use cluster_doctor::{QuorumReader, fetch_chunk_storage, fetch_released_blobs};
-use cluster_health::NodeHttpFetcher;
+use cluster_health::{NodeHttpFetcher, ValueStorageStatus};
 use kvserver::service::{BackupStatusJson, ClusterIdentityJson, LeaderZoneJson, SpacesJson};
 use leader_zone::LeaderZoneStatus;
 use request_memory::RequestMemoryStatus;
@@ -90,6 +91,9 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
         request_memory: metrics()
             .filter_map(|(node, page)| Some((node, RequestMemoryStatus::from_metrics(page)?)))
             .collect(),
+        values: metrics()
+            .filter_map(|(node, page)| Some((node, ValueStorageStatus::from_metrics(page)?)))
+            .collect(),
         released_blobs: fetch_released_blobs(&quorum.reader, first, &chunk_storage).await,
         chunk_storage,
         stored_data,
@@ -102,7 +106,8 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
             json + "\n"
         }
     })?;
-    let has_loss = summary.stored_data.findings.iter().any(|it| it.finding.is_loss);
+    let has_loss = summary.stored_data.findings.iter().any(|it| it.finding.is_loss)
+        || summary.values.values().any(|it| it.unreadable > 0);
     Ok(if summary.health.are_all_groups_serving() && !has_loss {
         ExitCode::SUCCESS
     } else {

@@ -14,9 +14,8 @@
 //!   copies ◀─ every changed place that they have passed
 //! ```
 //!
-//! A key costs about 125 to 145 bytes of memory beside its own bytes and its value's (measured: a million
-//! keys of 16 bytes with values of 256, in order 145, at random 124): its slot in a B-tree that is half to
-//! three quarters full (56 bytes: two lengths, two pointers, version, two revisions) and two allocations.
+//! Keys are in memory, in a compact index. Values may be in the replica's files instead; no command reads one,
+//! so applying never waits for a disk.
 
 mod absence;
 mod audit;
@@ -31,6 +30,7 @@ mod events;
 mod exactly_once;
 mod front_coding;
 mod idle_sessions;
+mod index;
 mod keys;
 mod leases;
 mod lifecycle;
@@ -40,6 +40,7 @@ mod mutations;
 mod offline;
 mod outcome;
 mod ranges;
+mod reads;
 mod record_index;
 mod records;
 mod recreation;
@@ -50,17 +51,22 @@ mod session;
 mod shard;
 mod shard_copy;
 mod spaces;
+mod stored_chunk;
 mod system_writes;
 #[cfg(test)]
 mod tests;
+mod tiering;
 mod transactions;
 mod usage;
+mod value;
+mod value_id;
 
 pub(crate) use absence::AbsenceQuery;
 pub(crate) use author::{WriteAuthor, encode_authored};
 pub use backup::{BackupRecord, KeyExpiry, backup_records};
 pub(crate) use chunk::check_chunk_decodes as check_piece;
 pub(crate) use contention::TransactionLockKey;
+pub(crate) use copy::CopyStep;
 pub use copy::EXPORT_BYTES_MAX;
 pub use events::{KeyEventKind, ShardKeyEvent};
 pub(crate) use keys::meets_condition;
@@ -68,6 +74,7 @@ pub(crate) use leases::{attached_keys_prefix, parse_attached_key};
 pub use lifecycle::DeferredFreeQueue;
 pub(crate) use offline::{TransactionPhase, TransactionTrace};
 pub(crate) use ranges::KeyRange;
+pub(crate) use reads::ValueReads;
 pub(crate) use records::{BULK_ID_BITS, BULK_PREPARE_MS, last_change_key};
 pub use recreation::RecreatedEntry;
 pub(crate) use recreation::recreation_piece;
@@ -84,19 +91,19 @@ use bytes::Bytes;
 use copy::{CopyPositionInShard, CopyTracker, MachineMetadata};
 use exactly_once::SessionLimits;
 use idle_sessions::ShardIdleIndex;
-use keys::VersionedValue;
 use outcome::WriteOutcome;
 use proto::{
-    Code, Command, Error, GroupKnownSpaces, MoveCommand, MoveStep, Operation, OperationResult, Record, Reply,
+    Code, Command, Error, GroupKnownSpaces, MoveCommand, MoveStep, Operation, OperationResult, Reply,
     Revision, SessionStamp, ShardId, ShardLifecycleResult, ShardSet, ShardState, ShardTransactionStatus,
     SpaceId, TransactionId, TransactionStep, Write,
 };
 use raftstore::mutation::{Mutation, is_on};
-use raftstore::{ApplyContext, LoadError, Machine, MachineCopyId, SnapshotChunk};
+use raftstore::{ApplyContext, LoadError, Machine, MachineCopyId, SnapshotChunk, TieredMachine, ValueUsage};
 use shard::Shard;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use tiering::ClockHand;
 
 #[doc(hidden)]
 pub use crate::compat::machine_names::*;
@@ -114,7 +121,7 @@ pub struct ShardSummary {
     pub usage: StoreUsage,
 }
 
-/// The state of one group, in memory.
+/// The state of one group.
 ///
 /// Commands are [`Command`]s; replies are [`OperationResult`]s for writes and [`ShardLifecycleResult`]s otherwise. Both use
 /// [`proto::encode`]. The node [stops](raftstore::panic_unreadable_command) at a command that this build cannot decode. A machine starts
@@ -129,6 +136,9 @@ pub struct KvMachine {
     spaces: GroupKnownSpaces,
     /// The sum over `shards`.
     total: StoreUsage,
+    /// Where the values of `shards` are; not replicated.
+    values: ValueUsage,
+    hand: ClockHand,
     /// Derived from the sessions.
     idleness: ShardIdleIndex,
     bounds: SessionLimits,
@@ -187,6 +197,8 @@ impl KvMachine {
             shards: BTreeMap::new(),
             spaces: GroupKnownSpaces::default(),
             total: StoreUsage::default(),
+            values: ValueUsage::default(),
+            hand: ClockHand::default(),
             idleness: ShardIdleIndex::default(),
             bounds,
             copies: CopyTracker::default(),
@@ -206,96 +218,10 @@ impl KvMachine {
         self.shards.keys().filter_map(|&id| Some((id, self.served_shard(id).ok()?.usage))).collect()
     }
 
-    /// Looks up a key of the `default` space; `None` if it is absent or its shard is not served here.
-    pub fn get<'a>(&'a self, shard: ShardId, key: &[u8]) -> Option<Record<'a>> {
-        self.get_in(shard, SpaceId::DEFAULT, key)
-    }
-
-    /// Looks up a key of a space; `None` if it is absent or its shard is not served here.
-    pub fn get_in<'a>(&'a self, shard: ShardId, space: SpaceId, key: &[u8]) -> Option<Record<'a>> {
-        self.served_shard(shard).ok()?.key_record(space, key)
-    }
-
-    /// One page of the keys of `default` over all shards that are served here, in byte order, as a
-    /// [`Reply::Share`].
-    pub fn scan(&self, range: &ScanParams<'_>) -> Reply<'_> {
-        self.scan_space(SpaceId::DEFAULT, range)
-    }
-
-    fn scan_space(&self, space: SpaceId, range: &ScanParams<'_>) -> Reply<'_> {
-        let is_served = |shard: &Shard| matches!(shard.state, ShardState::Serving { .. });
-        let served = || self.shards.iter().filter(|(_, shard)| is_served(shard));
-        let (records, more) =
-            scan::scan_page(served().filter_map(|(_, shard)| shard.keys_in_space(space)), range);
-        Reply::Share { shards: served().map(|(id, _)| *id).collect::<ShardSet>(), records, more }
-    }
-
     /// Whether the session has a cached reply for `stamp`. A retry of that write gets the same reply and changes nothing.
     pub fn has_answered(&self, shard: ShardId, stamp: &SessionStamp) -> bool {
         let session = self.shards.get(&shard).and_then(|shard| shard.sessions.get(&stamp.client));
         session.is_some_and(|session| session.cached_outcome(stamp.sequence).is_some())
-    }
-
-    /// Answers a read in `default`; see [`query_in`](Self::query_in).
-    ///
-    /// # Panics
-    /// If `shards` is 0.
-    pub fn query(&self, operation: &Operation<'_>, shards: u32) -> OperationResult<'_> {
-        self.query_in(SpaceId::DEFAULT, operation, shards)
-    }
-
-    /// Answers a read in a space; `shards` is the cluster's shard count. A scan whose prefix selects one shard returns a
-    /// [`Reply::Page`], any other scan this group's [`Reply::Share`]. Returns [`Code::WrongGroup`] for a shard that is not
-    /// served here and [`Code::BadRequest`] for a write.
-    ///
-    /// # Panics
-    /// If `shards` is 0.
-    pub fn query_in(&self, space: SpaceId, operation: &Operation<'_>, shards: u32) -> OperationResult<'_> {
-        if space != SpaceId::DEFAULT {
-            self.check_space_readable(space)?;
-        }
-        match *operation {
-            Operation::Get { key } => {
-                let shard = self.readable_shard(proto::shard_of(key, shards))?;
-                if let Some(query) = AbsenceQuery::from_read(space, key) {
-                    return Ok(query.answer(shard));
-                }
-                match shard.keys_in_space(space).and_then(|keys| keys.get(key)) {
-                    Some(VersionedValue { value, version, modified, .. }) => {
-                        Ok(Reply::Value { value, version: *version, revision: *modified })
-                    }
-                    None => Err(Error::new(Code::NotFound, "key does not exist")),
-                }
-            }
-            Operation::Scan { prefix, after, start, limit, bytes_max } => {
-                let (limit, bytes_max) = (limit as usize, bytes_max as usize);
-                let range = ScanParams { prefix, after, start, limit, bytes_max };
-                match proto::shard_of_prefix(prefix, shards) {
-                    Some(shard) => {
-                        let (records, more) = scan::scan_page(
-                            self.served_shard(shard)?.keys_in_space(space).into_iter(),
-                            &range,
-                        );
-                        Ok(Reply::Page { records, more })
-                    }
-                    None => Ok(self.scan_space(space, &range)),
-                }
-            }
-            Operation::Last { prefix, before, limit, bytes_max } => {
-                let Some(shard) = proto::shard_of_prefix(prefix, shards) else {
-                    let why =
-                        "keys are listed backwards in one shard: its name in braces must stand in the prefix";
-                    return Err(Error::new(Code::BadRequest, why));
-                };
-                let keys = self.served_shard(shard)?.keys_in_space(space);
-                let (limit, bytes_max) = (limit as usize, bytes_max as usize);
-                let (records, more) = keys.map_or_else(Default::default, |keys| {
-                    scan::scan_page_reverse(keys, prefix, before, limit, bytes_max)
-                });
-                Ok(Reply::Page { records, more })
-            }
-            _ => Err(Error::new(Code::BadRequest, "a write goes through the log")),
-        }
     }
 
     /// A shard's changes after `revision`, oldest first; `None` if some have been compacted, in which case the watcher must
@@ -323,16 +249,6 @@ impl KvMachine {
         }
     }
 
-    /// A key's current record in a shard that is serving or frozen here.
-    pub(crate) fn serving_or_frozen_record<'a>(
-        &'a self,
-        shard: ShardId,
-        space: SpaceId,
-        key: &[u8],
-    ) -> Option<Record<'a>> {
-        self.shards.get(&shard)?.key_record(space, key)
-    }
-
     /// Like [`events_after`](Self::events_after), but includes this replica's longer, unreplicated history.
     pub(crate) fn extended_events_after(
         &self,
@@ -343,8 +259,16 @@ impl KvMachine {
     }
 
     /// A hash of the whole state, equal on all replicas; for tests and replica comparison. Walks all data.
+    ///
+    /// # Panics
+    /// At a value that is on disk; see [`get`](Self::get).
     pub fn digest(&self) -> u64 {
-        digest::machine_digest(self)
+        self.digest_with(&|_| None).expect("a value that is on disk is read through its replica")
+    }
+
+    /// The same wherever the values are; `None` if one cannot be read.
+    pub(crate) fn digest_with(&self, read: digest::BlockingValueReader<'_>) -> Option<u64> {
+        digest::machine_digest(self, read)
     }
 
     /// Executes a write, or returns its cached reply. `step` is its decoded transaction step, if it has one.
@@ -439,7 +363,9 @@ impl KvMachine {
     fn update_shard<T>(&mut self, id: ShardId, change: impl FnOnce(&mut Shard, &mut CopyTracker) -> T) -> T {
         let shard = self.shards.get_mut(&id).expect("only shards that are known are changed");
         let (usage, idlest) = (shard.usage, shard.oldest_activity());
+        self.values -= shard.values;
         let changed = change(shard, &mut self.copies);
+        self.values += shard.values;
         shard.events.trim_history(self.history_bytes_max);
         self.total.replace_part_usage(usage, shard.usage);
         self.idleness.update_idle_times(id, idlest, shard.oldest_activity());
@@ -546,11 +472,11 @@ impl Machine for KvMachine {
     }
 
     fn copy_bytes(&self) -> u64 {
-        self.total.estimated_snapshot_bytes()
+        self.total.estimated_bytes_beside_files(self.values)
     }
 
     fn memory_bytes(&self) -> u64 {
-        self.total.estimated_memory_bytes()
+        self.total.estimated_memory_bytes(self.values)
     }
 
     fn copy_begin(&mut self) -> MachineCopyId {
@@ -559,7 +485,7 @@ impl Machine for KvMachine {
 
     fn copy_next(&mut self, copy: MachineCopyId, bytes_max: usize) -> SnapshotChunk {
         let now = MachineMetadata { time_ms: self.time_ms, spaces: &self.spaces };
-        self.copies.next_chunk(copy, now, &self.shards, bytes_max)
+        self.copies.running_snapshot_copy(copy).next_chunk(now, &self.shards, bytes_max).into_whole_chunk()
     }
 
     fn copy_end(&mut self, copy: MachineCopyId) {
@@ -567,6 +493,14 @@ impl Machine for KvMachine {
     }
 
     fn load(&mut self, piece: &[u8]) -> Result<(), LoadError> {
-        self.load_chunk(piece).map_err(LoadError)
+        chunk::decode_records(piece).and_then(|records| self.load_records(records)).map_err(LoadError)
+    }
+
+    fn tiered(&self) -> Option<&dyn TieredMachine> {
+        Some(self)
+    }
+
+    fn tiered_mut(&mut self) -> Option<&mut dyn TieredMachine> {
+        Some(self)
     }
 }

@@ -63,7 +63,7 @@ pub use memory::memory_bound;
 use proto::{Epoch, FormatLevel, GroupId, NodeId, NodeSpec};
 use raftstore::{
     CallRejection, Disk, FatalNodeError, Host, HostConfig, Network, PeerRequestHandler, RaftMemberAddresses,
-    SledDisk, SystemClock, TcpNetwork, WallClockSource, has_formed,
+    SledDisk, SystemClock, TcpNetwork, ValueStats, WallClockSource, has_formed,
 };
 use shardctrler::bounds::REPLICATION_FACTOR_DEFAULT;
 use shardctrler::{
@@ -300,8 +300,8 @@ impl Node {
             let disk = Arc::new(SledDisk::open(&config.data).map_err(FatalNodeError::from)?);
             let (config, requests) = (memory.cap_config_to_limit(config), memory.request_budget());
             let mut node = Self::start_on_disk(config, disk, requests.clone(), parts, hooks).await?;
-            let (intake, replicas) = (node.router.host.intake().clone(), node.router.replicas.clone());
-            node.tasks.spawn(memory.run(intake, replicas, requests));
+            let (host, replicas) = (node.router.host.clone(), node.router.replicas.clone());
+            node.tasks.spawn(memory.run(host, replicas, requests));
             Ok(node)
         })
     }
@@ -388,6 +388,7 @@ impl Node {
         let (controller, mut tasks) = start(host.clone(), group.clone(), settings);
         controller.suppose(vouched);
         tasks.spawn(level::persist_cluster_level(disk.clone(), controller.clone().found_level()));
+        tasks.spawn(level::enable_value_files_at_level(host.clone(), controller.level()));
         let replicas = Arc::new(LocalReplicas::default());
         let source = Arc::new(MoveSourceServer::new(replicas.clone()));
         let router = Arc::new(GroupRequestRouter {
@@ -582,6 +583,16 @@ impl Node {
     /// Allows new groups if the cluster has too few replicas to give this node its share.
     pub fn enable_group_spreading(&self) {
         self.spread_groups.store(true, Ordering::Relaxed);
+    }
+
+    /// Keeps at most `bytes` of values in memory, however much is free.
+    pub fn limit_value_memory(&self, bytes: u64) {
+        self.router.host.limit_value_memory(bytes);
+    }
+
+    /// Where this node's values are.
+    pub fn value_stats(&self) -> ValueStats {
+        self.router.host.value_stats()
     }
 
     /// Waits until the cluster is at a level, as far as this node knows; see [`FormatLevel`].

@@ -9,24 +9,29 @@
 
 mod directories;
 mod error;
+mod recovered_group;
 mod replicas;
 mod shards;
 mod transactions;
+mod values;
 
 pub use directories::StoppedNode;
 pub use error::OfflineError;
+pub use recovered_group::{RecoveredGroup, RecoveredKey};
 pub use replicas::GroupSource;
 pub use shards::{ShardSource, StaleReason};
 pub use transactions::ResolvedTransaction;
+pub use values::ValueCheck;
 
 use crate::machine::{KvMachine, TransactionTrace};
 use crate::service::SpaceJson;
 use crate::tokens::{RecoveryKey, SEALED_SIGNING_KEY};
 use access::{SECRET_BYTES, SIGNING_KEY_NAME, SIGNING_SPACE};
 use proto::{
-    DEFAULT_SPACE, GroupId, GroupKnownSpaces, LeaseId, Operation, Record, ShardId, ShardSet, Space,
-    SpaceAccessMode, SpaceId, Spaces, TransactionResolutionMessage, WritePrecondition, shard_of,
+    DEFAULT_SPACE, GroupId, GroupKnownSpaces, Operation, ShardId, ShardSet, Space, SpaceAccessMode, SpaceId,
+    Spaces, TransactionResolutionMessage, WritePrecondition, shard_of,
 };
+use raftstore::OfflineValues;
 use shardctrler::AttributedMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -53,14 +58,6 @@ pub struct StoppedCluster {
     sealed_signing_key: Option<(SpaceId, String)>,
 }
 
-/// A group's state, with its transactions resolved.
-#[derive(Debug)]
-pub struct RecoveredGroup {
-    /// It may also hold outdated or partial copies of other groups' shards.
-    pub machine: KvMachine,
-    shards: ShardSet,
-}
-
 impl StoppedCluster {
     /// Reads `directories` through copies in the folder `scratch`. `space_names` is for the spaces that no map names. With
     /// `only_group`, the other data groups count as lost.
@@ -72,6 +69,7 @@ impl StoppedCluster {
         scratch: &Path,
         space_names: &[(SpaceId, String)],
         only_group: Option<GroupId>,
+        values: ValueCheck,
     ) -> Result<Self, OfflineError> {
         let mut problems = Vec::new();
         let mut nodes = directories::open_all(directories, scratch, &mut problems).await?;
@@ -98,7 +96,7 @@ impl StoppedCluster {
             sealed_signing_key: None,
         };
         space_names.iter().try_for_each(|(id, name)| cluster.name_space(*id, name))?;
-        let traces = cluster.survey_groups(only_group).await?;
+        let traces = cluster.survey_groups(only_group, values).await?;
         for (shard, source) in (0..).map(ShardId).zip(&mut cluster.shards) {
             *source = shards::choose_source(shard, &cluster.groups, cluster.map.as_ref().map(|it| &it.map));
         }
@@ -171,6 +169,7 @@ impl StoppedCluster {
     pub async fn load_group(&self, group: GroupId) -> Result<RecoveredGroup, OfflineError> {
         let (node, mut machine) = (&self.nodes[self.groups[&group].directory], KvMachine::new());
         node.disk.replay(group, &mut machine, &mut |_| ()).await.map_err(OfflineError::Io)?;
+        self.groups[&group].value_damage.apply_to(&mut machine);
         let shards = self.shards_where(|source| source.is_some_and(|source| source.group == group));
         for ResolvedTransaction { id, committed, prepared, .. } in &self.transactions {
             let word = TransactionResolutionMessage::Finish { committed: *committed };
@@ -186,7 +185,7 @@ impl StoppedCluster {
             let put = Operation::Put { key, value: sealed.as_bytes(), expect: WritePrecondition::Any };
             machine.write_offline(self.shard_of(key), *space, &put);
         }
-        Ok(RecoveredGroup { machine, shards })
+        Ok(RecoveredGroup { machine, shards, files: node.disk.values(group) })
     }
 
     fn name_space(&mut self, id: SpaceId, name: &str) -> Result<(), OfflineError> {
@@ -204,6 +203,7 @@ impl StoppedCluster {
     async fn survey_groups(
         &mut self,
         only_group: Option<GroupId>,
+        values: ValueCheck,
     ) -> Result<Vec<(GroupId, TransactionTrace)>, OfflineError> {
         let groups: BTreeSet<GroupId> =
             self.nodes.iter().flat_map(|node| node.disk.replicas()).map(|it| it.group).collect();
@@ -211,11 +211,12 @@ impl StoppedCluster {
         let is_wanted =
             |group: &GroupId| *group != GroupId::CONTROLLER && only_group.is_none_or(|only| only == *group);
         for group in groups.into_iter().filter(is_wanted) {
-            let best = replicas::load_most_advanced(&self.nodes, group, &mut self.problems).await?;
+            let best = replicas::load_most_advanced(&self.nodes, group, values, &mut self.problems).await?;
             let Some((source, machine, traces)) = best else { continue };
+            let files = self.nodes[source.directory].disk.values(group);
             self.groups.insert(group, source);
             self.known_spaces.merge(machine.spaces());
-            self.signing_key = self.signing_key.or(self.signing_key_in(&machine));
+            self.signing_key = self.signing_key.or(self.signing_key_in(&machine, &files));
             used_spaces.extend(machine.spaces_in_use());
             all_traces.extend(traces.into_iter().map(|trace| (group, trace)));
         }
@@ -228,31 +229,9 @@ impl StoppedCluster {
         Ok(all_traces)
     }
 
-    fn signing_key_in(&self, machine: &KvMachine) -> Option<[u8; SECRET_BYTES]> {
+    fn signing_key_in(&self, machine: &KvMachine, files: &OfflineValues) -> Option<[u8; SECRET_BYTES]> {
         let (space, _) = self.named_spaces.named(SIGNING_SPACE)?;
-        machine
-            .serving_or_frozen_record(self.shard_of(SIGNING_KEY_NAME), space, SIGNING_KEY_NAME)?
-            .value
-            .try_into()
-            .ok()
-    }
-}
-
-impl RecoveredGroup {
-    /// The keys under `prefix`, shard by shard. The signing key is never among them.
-    pub fn records<'a>(&'a self, space: SpaceId, prefix: &'a [u8]) -> impl Iterator<Item = Record<'a>> {
-        let records =
-            self.shards.iter().flat_map(move |shard| self.machine.records_under(shard, space, prefix));
-        records.filter(|record| record.key != SIGNING_KEY_NAME)
-    }
-
-    /// One of those keys.
-    pub fn get<'a>(&'a self, space: SpaceId, key: &'a [u8]) -> Option<Record<'a>> {
-        self.records(space, key).find(|record| record.key == key)
-    }
-
-    /// The leases, each with the milliseconds that it had left at the group's last write.
-    pub fn lease_times_left(&self) -> impl Iterator<Item = (LeaseId, u64)> {
-        self.shards.iter().flat_map(|shard| self.machine.lease_times_left(shard))
+        let record = machine.partial_record(self.shard_of(SIGNING_KEY_NAME), space, SIGNING_KEY_NAME)?;
+        RecoveredKey::new(record, files).value().ok()?[..].try_into().ok()
     }
 }

@@ -6,6 +6,7 @@
 
 mod appends;
 mod backup;
+mod cold_reads;
 mod local;
 mod stall;
 mod waiting_writers;
@@ -16,13 +17,16 @@ pub(crate) use local::LocalReplicas;
 
 use crate::audit::needs_author;
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
-use crate::machine::{KvMachine, StoreUsage, TransactionLockKey, decode_transaction_step, encode_authored};
+use crate::machine::{
+    KvMachine, StoreUsage, TransactionLockKey, ValueReads, decode_transaction_step, encode_authored,
+};
 use crate::rejection::{from_propose_error, from_read_error, too_stale_error};
 use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier, RoutedReplies};
 use crate::stages::{self, RequestStage};
 use appends::InflightValueSizeLimiter;
 use backup::BackupCopyRegistry;
 use bytes::Bytes;
+use cold_reads::PartialReplies;
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
 use proto::{
@@ -204,40 +208,83 @@ impl Replica {
         operations: impl ExactSizeIterator<Item = &'a Operation<'a>> + Clone + Send,
         terms: BatchRoutingOptions<'_>,
     ) -> (Vec<EncodedReply>, Duration) {
-        let count = operations.len();
-        let (bounds, travels) = (self.bounds, !terms.forward);
+        let (count, space, travels) = (operations.len(), terms.space, !terms.forward);
         let of = operations.clone();
-        let answer =
-            move |machine: &KvMachine| execute_reads(machine, terms.space, of.clone(), &[], bounds, travels);
-        if let Consistency::Stale { lag_ms_max } = terms.consistency {
-            if let Some(after) = terms.after {
-                return Box::pin(self.read_after_writes(operations, after, terms, answer)).await;
+        let answer = move |machine: &KvMachine| self.execute_reads(machine, space, of.clone(), &[], travels);
+        let (replies, lag) = if let Consistency::Stale { lag_ms_max } = terms.consistency {
+            match terms.after {
+                Some(after) => Box::pin(self.read_after_writes(operations, after, terms, answer)).await,
+                None => self
+                    .read_stale_within(lag_ms_max, answer)
+                    .unwrap_or_else(|(error, lag)| (PartialReplies::refused(error, count), lag)),
             }
-            return match self.read_stale_within(lag_ms_max, answer) {
-                Ok(answered) => answered,
-                Err((error, lag)) => (vec![EncodedReply::from_error(error); count], lag),
+        } else {
+            let of = operations.clone();
+            let first = move |machine: &KvMachine| match machine.usage().held {
+                0 => Ok(answer(machine)),
+                _ => match blocking_transactions(machine, space, operations, self.bounds.shards) {
+                    holders if holders.is_empty() => Ok(answer(machine)),
+                    holders => Err(holders),
+                },
             };
+            let replies = match self.read_linearizable(terms, first).await {
+                Ok(Ok(replies)) => Ok(replies),
+                Ok(Err(holders)) => {
+                    let holders = holders.as_slice();
+                    let again =
+                        move |machine: &KvMachine| self.execute_reads(machine, space, of, holders, travels);
+                    Box::pin(self.read_after_transactions(holders, terms, again)).await
+                }
+                Err(error) => Err(error),
+            };
+            (replies.unwrap_or_else(|error| PartialReplies::refused(error, count)), Duration::ZERO)
+        };
+        if replies.cold.is_empty() {
+            return (replies.answers, lag);
         }
-        let of = operations.clone();
-        let first = move |machine: &KvMachine| match machine.usage().held {
-            0 => Ok(answer(machine)),
-            _ => match blocking_transactions(machine, terms.space, operations, bounds.shards) {
-                holders if holders.is_empty() => Ok(answer(machine)),
-                holders => Err(holders),
-            },
-        };
-        let answers = match self.read_linearizable(terms, first).await {
-            Ok(Ok(answers)) => Ok(answers),
-            Ok(Err(holders)) => {
-                let holders = holders.as_slice();
-                let again = move |machine: &KvMachine| {
-                    execute_reads(machine, terms.space, of, holders, bounds, travels)
-                };
-                Box::pin(self.read_after_transactions(holders, terms, again)).await
+        (Box::pin(self.complete_replies(replies, terms.deadline)).await, lag)
+    }
+
+    /// Encodes the machine's replies while they fit. The rest are not even encoded, because the machine is locked meanwhile.
+    /// Refuses the reads that one of the `awaited` transactions still blocks.
+    fn execute_reads<'a>(
+        &self,
+        machine: &KvMachine,
+        space: SpaceId,
+        operations: impl Iterator<Item = &'a Operation<'a>>,
+        awaited: &[(ShardId, TransactionId)],
+        travels: bool,
+    ) -> PartialReplies {
+        let ReplicaSizeLimits { shards, answer_bytes_max, .. } = self.bounds;
+        let (mut left, mut reads, mut replies) =
+            (answer_bytes_max, ValueReads::default(), PartialReplies::default());
+        let stuck: BTreeSet<_> =
+            awaited.iter().filter(|(shard, of)| machine.is_prepared(*shard, *of)).collect();
+        let query = |(at, operation)| {
+            if !stuck.is_empty()
+                && machine.holders(space, operation, shards).iter().any(|it| stuck.contains(it))
+            {
+                return Err(locked_too_long_error());
             }
-            Err(error) => Err(error),
+            reads.cold.clear();
+            let answer = machine.begin_read(space, operation, shards, &mut reads);
+            let cold_bytes: usize = reads.cold.iter().map(|(_, cold)| cold.location.length as usize).sum();
+            left = charge_reply_budget(
+                encoded_bytes_max(&answer) + cold_bytes,
+                left,
+                answer_bytes_max,
+                travels,
+            )?;
+            while let Some((record, cold)) = reads.cold.pop() {
+                replies.places.push((at, record));
+                replies.cold.push(self.group.pin_value(cold));
+            }
+            answer
         };
-        (answers.unwrap_or_else(|error| vec![EncodedReply::from_error(error); count]), Duration::ZERO)
+        let answers: Vec<OperationResult<'_>> = operations.enumerate().map(query).collect();
+        self.group.count_value_reads(reads.hits, replies.cold.len() as u64);
+        replies.answers = EncodedReply::encode_all(&answers, answers.iter().map(encoded_bytes_max).sum());
+        replies
     }
 
     /// Runs `look` on the machine once it is confirmed to be current.
@@ -304,8 +351,8 @@ impl Replica {
         operations: impl ExactSizeIterator<Item = &'a Operation<'a>> + Clone + Send,
         after: &ReadAfterWriteBarrier,
         terms: BatchRoutingOptions<'_>,
-        answer: impl Fn(&KvMachine) -> Vec<EncodedReply> + Send,
-    ) -> (Vec<EncodedReply>, Duration) {
+        answer: impl Fn(&KvMachine) -> PartialReplies + Send,
+    ) -> (PartialReplies, Duration) {
         let Consistency::Stale { lag_ms_max } = terms.consistency else {
             unreachable!("only stale reads carry required revisions")
         };
@@ -337,7 +384,7 @@ impl Replica {
                 Err((error, _)) => Error { code: Code::TooStale, ..error },
             };
             if !matches!(timeout_at(after.until.min(terms.deadline), applied.changed()).await, Ok(Ok(()))) {
-                return (vec![EncodedReply::from_error(refused); operations.len()], Duration::ZERO);
+                return (PartialReplies::refused(refused, operations.len()), Duration::ZERO);
             }
         }
     }
@@ -620,32 +667,6 @@ fn blocking_transactions<'a>(
 
 fn locked_too_long_error() -> Error {
     Error::new(Code::Contended, "a pending transaction has locked a key for too long")
-}
-
-/// Encodes the machine's replies while they fit. The rest are not even encoded, because the machine is locked meanwhile.
-/// Refuses the reads that one of the `awaited` transactions still blocks.
-fn execute_reads<'a>(
-    machine: &KvMachine,
-    space: SpaceId,
-    operations: impl Iterator<Item = &'a Operation<'a>>,
-    awaited: &[(ShardId, TransactionId)],
-    bounds: ReplicaSizeLimits,
-    travels: bool,
-) -> Vec<EncodedReply> {
-    let mut left = bounds.answer_bytes_max;
-    let stuck: BTreeSet<_> = awaited.iter().filter(|(shard, of)| machine.is_prepared(*shard, *of)).collect();
-    let query = |operation| {
-        if !stuck.is_empty()
-            && machine.holders(space, operation, bounds.shards).iter().any(|it| stuck.contains(it))
-        {
-            return Err(locked_too_long_error());
-        }
-        let answer = machine.query_in(space, operation, bounds.shards);
-        left = charge_reply_budget(encoded_bytes_max(&answer), left, bounds.answer_bytes_max, travels)?;
-        answer
-    };
-    let answers: Vec<OperationResult<'_>> = operations.map(query).collect();
-    EncodedReply::encode_all(&answers, answers.iter().map(encoded_bytes_max).sum())
 }
 
 /// Charges a reply of `bytes` to the budget `left`. One larger than `most` uses the whole budget locally, and cannot go to

@@ -1,5 +1,5 @@
-//! A node's disk as the log and the snapshots see it: named tables of (number → bytes), a few small cells, and
-//! the mark of the last record known to be durable.
+//! A node's disk as the log and the snapshots see it: named tables of (number → bytes), a few small cells, the mark of the last
+//! record known to be durable, and a folder of value files.
 //!
 //! There are two implementations: [`SledDisk`], with one small sled database per table, and [`SimulatedDisk`], which
 //! separates synced from unsynced bytes so that a test can lose the latter. The layers above rely on exactly three
@@ -13,10 +13,13 @@
 mod durable_mark;
 mod simulated;
 mod sled;
+mod value_folder;
 
 pub use self::simulated::{DiskCounters, DiskFault, InterruptedOperationOutcome, SimulatedDisk};
 pub use self::sled::SledDisk;
 pub(crate) use self::sled::scratch_copy::{copy_to_scratch, lock_for_reading};
+pub(crate) use self::sled::value_files::RealValueFolder;
+pub use self::value_folder::{FileRange, ValueFolder};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -78,6 +81,18 @@ impl DiskError {
 
     pub(crate) fn damaged(what: impl Into<String>, why: impl Into<String>) -> Self {
         Self::Damaged { what: what.into(), why: why.into() }
+    }
+
+    /// Whether a read that failed like this would fail again, unlike one that lacked descriptors or memory.
+    pub(crate) fn is_damage(&self) -> bool {
+        use rustix::io::Errno;
+        match self {
+            Self::Io { error, .. } => {
+                !matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
+            }
+            Self::Damaged { .. } | Self::Missing(_) => true,
+            _ => false,
+        }
     }
 
     /// Whether the device or the user's quota is full.
@@ -294,6 +309,11 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// If the disk fails.
     fn set_inode_ballast(&self, _count: u64) -> Result<(), DiskError> {
         Ok(())
+    }
+
+    /// The folder for values that leave memory; `None` if they must all stay there.
+    fn value_folder(&self) -> Option<Arc<dyn ValueFolder>> {
+        None
     }
 
     /// Runs a long-lived task in which calls to this disk may block: on a thread of that name, or, simulated,

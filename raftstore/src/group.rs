@@ -15,6 +15,7 @@ pub(crate) mod membership;
 mod peer;
 mod reads;
 mod status;
+mod values;
 
 pub(crate) use admission::GroupWriteAdmission;
 pub(crate) use catch_up::CatchUpQuery;
@@ -40,6 +41,7 @@ use crate::storage::log::state::GroupStorage;
 use crate::storage::snapshot::SnapshotStore;
 use crate::transport::{CrossedPreVotes, PeerTransport};
 use crate::types::{RaftMemberAddresses, ReplicaIncarnationId, ServerMetricsReceiver};
+use crate::values::repair::ValueReader;
 use bytes::Bytes;
 use futures_util::Stream;
 use openraft::async_runtime::WatchReceiver;
@@ -81,6 +83,7 @@ pub(crate) struct SharedReplicaState {
     pub(crate) may_campaign: tokio::sync::watch::Sender<bool>,
     pub(crate) proposer: ProposerHandle,
     pub(crate) reads: ReadIndexHandle,
+    pub(crate) value_reader: ValueReader,
     pub(crate) transport: Arc<PeerTransport>,
     /// Whether the machine holds everything it may have served before this start; once true, it stays true.
     pub(crate) recovered: AtomicBool,
@@ -137,7 +140,7 @@ impl<M: Machine + ?Sized> Group<M> {
     /// The machine's [memory](Machine::memory_bytes); while a snapshot is loaded, about what it will take. Blocks while
     /// the machine is busy.
     pub fn memory_bytes(&self) -> u64 {
-        self.inner.shared.size().memory_bytes
+        self.inner.shared.resident_bytes()
     }
 
     /// The group's time that this replica would propose as leader: see [`ApplyContext`](crate::ApplyContext).

@@ -9,6 +9,7 @@ mod formation;
 mod links;
 mod node_heartbeats;
 mod replica_lifecycle;
+mod values;
 
 use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::amnesia::replica_generation::ReplicaGenerationTable;
@@ -31,6 +32,7 @@ use crate::transport::{
     AdoptedCluster, CallError, HandshakeError, LaneStats, PeerTransport, TransportConfig, TransportServer,
     TransportStats,
 };
+use crate::values::eviction::ValueEvictor;
 use bytes::Bytes;
 use dispatcher::InboundDispatcher;
 use futures_util::future::{BoxFuture, join_all};
@@ -72,7 +74,8 @@ pub struct Host {
     saved_cluster: tokio::sync::Mutex<Option<AdoptedCluster>>,
     continuity: Arc<DiskRollbackDetector>,
     /// Background tasks that run until the host stops.
-    tasks: [AbortHandle; 6],
+    tasks: [AbortHandle; 7],
+    evictor: Arc<ValueEvictor>,
     /// Whether node heartbeats and leadership queries may take the place of Raft heartbeats.
     shares_heartbeats: Arc<AtomicBool>,
     leadership_queries: LeadershipQuerySender,
@@ -140,7 +143,9 @@ impl Host {
         ));
         let (leadership_queries, querying) =
             LeadershipQuerySender::new(transport.clone(), &config.raft, shares_heartbeats.clone());
-        let tasks = [telling, remembering, retrying, failover, heartbeats, tokio::spawn(querying)]
+        let evictor = ValueEvictor::new(storage.value_store().clone());
+        let (querying, evicting) = (tokio::spawn(querying), tokio::spawn(evictor.clone().run()));
+        let tasks = [telling, remembering, retrying, failover, heartbeats, querying, evicting]
             .map(|task| task.abort_handle());
         let host = Self {
             config,
@@ -155,6 +160,7 @@ impl Host {
             saved_cluster,
             continuity,
             tasks,
+            evictor,
             shares_heartbeats,
             leadership_queries,
             failure,
@@ -338,7 +344,7 @@ impl Host {
         self.disk.offload(work)
     }
 
-    /// The bytes that this node's log and snapshots take on disk. Lists a few dozen files, so use it for status output, not
+    /// The bytes that this node's log, snapshots and value files take on disk. Lists those files, so use it for status output, not
     /// for each request.
     ///
     /// # Errors

@@ -134,6 +134,7 @@ mod services;
 mod storage;
 mod transport;
 mod types;
+mod values;
 
 pub use amnesia::cluster_id::stored_cluster_id;
 pub use amnesia::disk_reset::reset_disk;
@@ -145,16 +146,21 @@ pub use consensus::proposer::ProposalStageDurations;
 pub use consensus::state_machine::COPY_LAST_BYTES;
 pub use disk::{
     CHUNKS_FOLDER, Disk, DiskCounters, DiskError, DiskFault, DiskInodes, DiskSpace, ExpectedSyncFrequency,
-    InterruptedOperationOutcome, NumberKeyedTable, SimulatedDisk, SledDisk, VALUE_BYTES_MAX,
+    FileRange, InterruptedOperationOutcome, NumberKeyedTable, SimulatedDisk, SledDisk, VALUE_BYTES_MAX,
+    ValueFolder,
 };
 pub use error::{FatalNodeError, MemberError, ProposeError, ReadError, StorageError};
 pub use group::{Group, GroupStatus, LogEntryOutline, LogOutline, RaftRole};
 pub use host::{Host, HostConfig};
+pub use machine::tiered::{
+    ChunkSplitter, ColdValue, EvictionStep, PartialChunk, TieredMachine, ValueAppender, ValueCaching,
+    ValueDeduplicator, ValueUsage,
+};
 pub use machine::{ApplyContext, LoadError, Machine, MachineCopyId, SnapshotChunk, panic_unreadable_command};
 pub use network::{
     LinkConfig, LinkCounters, Listener, Network, SimulatedNetwork, Stream, TcpNetwork, WriteObserver,
 };
-pub use offline::{OfflineDisk, OfflineReplica, OfflineVoters};
+pub use offline::{OfflineDisk, OfflineReplica, OfflineValues, OfflineVoters};
 pub use pause::{ProcessPauseStopwatch, spawn_pause_detector};
 pub use probe::PeerAddressProbe;
 pub use replicas::ReplicaClaimGuard;
@@ -168,6 +174,10 @@ pub use transport::{
     RaftDissector, RaftMessage, RaftRpcCounts, TransportConfig, TransportStats,
 };
 pub use types::{Member, RaftMemberAddresses};
+pub use values::chunk::PinnedChunk;
+pub use values::location::{ValueAddress, ValueLocation};
+pub use values::read::{PinnedValue, ValueReadError};
+pub use values::stats::ValueStats;
 
 #[doc(hidden)]
 pub use compat::*;

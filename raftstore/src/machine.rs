@@ -3,9 +3,12 @@
 //! A machine is pure. It never sees a clock, a socket or a random source: time comes with each command, and
 //! every replica that applies the same commands holds the same state and gives the same answers.
 
+pub(crate) mod tiered;
+
 use bytes::Bytes;
 use std::any::Any;
 use std::fmt;
+use tiered::TieredMachine;
 
 /// The log index and time at which a command is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +53,7 @@ pub fn panic_unreadable_command(at: ApplyContext, why: &dyn fmt::Display) -> ! {
 #[error("copied state is malformed: {0}")]
 pub struct LoadError(pub String);
 
-/// A replicated state machine that lives in memory.
+/// A replicated state machine that lives in memory, except for the values that a [tiered](Self::tiered) one has in files.
 ///
 /// **Copy, then tail.** A snapshot never stops the machine. [`copy_begin`](Self::copy_begin) starts one; each
 /// [`copy_next`](Self::copy_next) returns a bounded chunk: first every record in order, then, repeatedly, the records that
@@ -78,7 +81,7 @@ pub trait Machine: Any + Send + Sync {
         None
     }
 
-    /// About how many bytes a copy would take now. Called several times a second, concurrently with reads, so a large
+    /// About how many bytes a copy would take now, without the values that are in files. Called several times a second, concurrently with reads, so a large
     /// machine should answer from counters it already keeps.
     fn copy_bytes(&self) -> u64;
 
@@ -105,4 +108,14 @@ pub trait Machine: Any + Send + Sync {
     /// # Errors
     /// [`LoadError`] if the bytes are not a valid chunk; the machine is then unusable.
     fn load(&mut self, piece: &[u8]) -> Result<(), LoadError>;
+
+    /// The machine itself, if its values can be in files.
+    fn tiered(&self) -> Option<&dyn TieredMachine> {
+        None
+    }
+
+    /// As [`tiered`](Self::tiered).
+    fn tiered_mut(&mut self) -> Option<&mut dyn TieredMachine> {
+        None
+    }
 }

@@ -45,11 +45,17 @@ pub enum Mutation {
     LoseTimeInRestarts,
     /// A replica that its node is dropping becomes a member, and its group keeps relying on it.
     CountOnDroppedReplicas,
+    /// A snapshot becomes current before the value files that it refers to are synced.
+    SkipValueFileSync,
+    /// A value that was read from a file returns to its key although that was written meanwhile.
+    CacheOutdatedValue,
+    /// A replica that receives a snapshot keeps its own value of a key, whatever its revision.
+    ReuseOutdatedValue,
 }
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 18] = [
         Self::AcknowledgeBeforeSync,
         Self::SkipSync,
         Self::SkipSessionTable,
@@ -65,6 +71,9 @@ impl Mutation {
         Self::ReadBesideTransactions,
         Self::LoseTimeInRestarts,
         Self::CountOnDroppedReplicas,
+        Self::SkipValueFileSync,
+        Self::CacheOutdatedValue,
+        Self::ReuseOutdatedValue,
     ];
 
     /// Its name on the simulator's command line.
@@ -85,6 +94,9 @@ impl Mutation {
             Self::ReadBesideTransactions => "read-beside-transactions",
             Self::LoseTimeInRestarts => "lose-time-in-restarts",
             Self::CountOnDroppedReplicas => "count-on-dropped-replicas",
+            Self::SkipValueFileSync => "skip-value-file-sync",
+            Self::CacheOutdatedValue => "cache-outdated-value",
+            Self::ReuseOutdatedValue => "reuse-outdated-value",
         }
     }
 }

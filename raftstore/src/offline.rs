@@ -7,7 +7,10 @@
 
 use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::consensus::commands::decode_commands;
-use crate::disk::{Disk, SledDisk, copy_to_scratch, lock_for_reading};
+use crate::consensus::state_machine::load_chunk;
+use crate::disk::{
+    Disk, DiskError, RealValueFolder, SledDisk, ValueFolder, copy_to_scratch, lock_for_reading,
+};
 use crate::error::StorageError;
 use crate::machine::{ApplyContext, Machine};
 use crate::storage::NodeIdentity;
@@ -19,6 +22,9 @@ use crate::storage::log::state::DurableLogState;
 use crate::storage::manifest::SnapshotManifest;
 use crate::storage::snapshot_tables::{SnapshotHandle, SnapshotTables, TableRemovalQueue};
 use crate::types::{LogId, Membership, Payload};
+use crate::values::location::{ValueLocation, value_file_name};
+use crate::values::read::read_value;
+use bytes::Bytes;
 use proto::{GroupId, Incarnation, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -35,6 +41,8 @@ pub struct OfflineDisk {
     /// What the directory has lost. Damage to a snapshot shows only when it is [replayed](Self::replay).
     pub damage: Vec<String>,
     copy: Arc<dyn Disk>,
+    /// The original files, which may be too large to copy.
+    values: Option<Arc<dyn ValueFolder>>,
     groups: BTreeMap<GroupId, DurableLogState>,
     _lock: Option<File>,
 }
@@ -58,6 +66,24 @@ pub struct OfflineReplica {
 /// A group's voters at the end of a replica's log.
 #[derive(Clone, Debug)]
 pub struct OfflineVoters(Membership);
+
+/// The value files of a replica on an [`OfflineDisk`].
+#[derive(Clone, Debug)]
+pub struct OfflineValues {
+    folder: Option<Arc<dyn ValueFolder>>,
+    group: GroupId,
+}
+
+impl OfflineValues {
+    /// Reads a value that the replayed machine has in a file.
+    ///
+    /// # Errors
+    /// If it is damaged or missing.
+    pub fn read(&self, location: ValueLocation) -> Result<Bytes, DiskError> {
+        let name = value_file_name(self.group, location.file());
+        read_value(self.folder.as_deref().ok_or_else(|| DiskError::Missing(name.clone()))?, &name, location)
+    }
+}
 
 impl OfflineVoters {
     /// The voters' nodes.
@@ -83,7 +109,8 @@ impl OfflineDisk {
         let lock = lock_for_reading(directory)?;
         let unreadable = copy_to_scratch(directory, scratch).await?;
         let disk = Self::read(Arc::new(SledDisk::open(scratch)?)).await?;
-        Ok(Self { damage: [unreadable, disk.damage].concat(), _lock: lock, ..disk })
+        let values: Option<Arc<dyn ValueFolder>> = Some(Arc::new(RealValueFolder::read_only(directory)));
+        Ok(Self { damage: [unreadable, disk.damage].concat(), values, _lock: lock, ..disk })
     }
 
     pub(crate) async fn read(copy: Arc<dyn Disk>) -> Result<Self, StorageError> {
@@ -105,6 +132,7 @@ impl OfflineDisk {
             identity,
             incarnation: formation.map(|it| it.incarnation),
             damage,
+            values: copy.value_folder(),
             copy,
             groups,
             _lock: None,
@@ -114,6 +142,11 @@ impl OfflineDisk {
     /// The copy of the directory, for reading its cells.
     pub fn scratch_copy(&self) -> &Arc<dyn Disk> {
         &self.copy
+    }
+
+    /// The value files of a replica.
+    pub fn values(&self, group: GroupId) -> OfflineValues {
+        OfflineValues { folder: self.values.clone(), group }
     }
 
     /// The replicas that hold anything.
@@ -189,10 +222,9 @@ impl OfflineDisk {
             manifest.number,
             manifest.parts,
         ));
-        let mut pieces = SnapshotHandle::new(manifest.clone(), tables.clone()).open_reader();
+        let mut pieces = SnapshotHandle::new(manifest.clone(), tables.clone(), BTreeMap::new()).open_reader();
         while let Some(piece) = pieces.next().await? {
-            machine
-                .load(&piece)
+            load_chunk(machine, manifest, &piece)
                 .map_err(|error| StorageError::Snapshot { snapshot: format!("{tables:?}"), why: error.0 })?;
         }
         Ok(())

@@ -7,7 +7,7 @@ use crate::consensus::quiescence::message::QuiescentGroupHeartbeat;
 use crate::error::FatalNodeError;
 use crate::failover::candidacy::ReplicaElectionState;
 use crate::locks::{lock_mutex, read_lock, write_lock};
-use crate::transport::RaftMessageHandler;
+use crate::transport::{CallRejection, RaftMessageHandler};
 use crate::types::{RaftMemberAddresses, ReplicaIncarnationId, Vote};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -30,6 +30,8 @@ pub(crate) trait HostedReplica: Send + Sync {
     fn read_index(&self) -> BoxFuture<'static, Bytes>;
     /// Answers a follower that asks for the state's size, and for a snapshot in place of the entries after an index.
     fn serve_catch_up(&self, snapshot_after: Option<u64>) -> Bytes;
+    /// Answers a member whose disk has lost a value.
+    fn serve_value(&self, id: Bytes) -> BoxFuture<'static, Result<Bytes, CallRejection>>;
     /// About how many bytes a copy of the machine would take, once it has recovered.
     fn data_bytes(&self) -> Option<u64>;
     fn member_addresses(&self) -> BTreeMap<NodeId, RaftMemberAddresses>;

@@ -43,6 +43,9 @@ pub(crate) const BANDWIDTH_PROBE: u8 = 10;
 /// A node asks whether it still leads the groups whose reads wait.
 pub(crate) const LEADERSHIP_QUERY: u8 = 11;
 
+/// A replica asks another for a value that its own disk has lost.
+pub(crate) const VALUE: u8 = 12;
+
 /// Handles other nodes' requests on the request lane, apart from Raft's messages.
 pub trait PeerRequestHandler: Send + Sync + 'static {
     /// Executes a request; `service` numbers from 16 are free. The future is dropped once `deadline` has passed.

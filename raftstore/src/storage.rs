@@ -30,9 +30,12 @@ use crate::capacity::reserve::DiskReserve;
 use crate::config::StorageConfig;
 use crate::disk::{Disk, run_blocking_io};
 use crate::error::StorageError;
+use crate::values::file::ValueDirectory;
+use crate::values::store::ValueStore;
 use log::GroupLog;
 use log::queue::LogWriteQueue;
 use log::recovery::{LogRecoveryResult, replay_log};
+use log::state::GroupStorage;
 use log::writer::LogWriter;
 use proto::GroupId;
 use shared::{SharedStorage, StorageCloseGuard};
@@ -64,15 +67,25 @@ impl NodeStorage {
         let queue = Arc::new(LogWriteQueue::new(config.queue_bytes_max));
         let woken = Arc::clone(&queue);
         let bin = Arc::new(TableRemovalQueue::new(move || woken.wake_writer()));
+        let removals = Arc::clone(&bin);
+        let values =
+            ValueDirectory::new(Arc::clone(&disk), move |file| removals.schedule_removal([file].into_iter()));
         let work = {
-            let (disk, bin, config) = (Arc::clone(&disk), Arc::clone(&bin), config.clone());
+            let (disk, bin, values, config) =
+                (Arc::clone(&disk), Arc::clone(&bin), Arc::clone(&values), config.clone());
             async move {
                 identity.verify_or_write(&*disk)?;
-                replay_log(&disk, &bin, &config)
+                replay_log(&disk, &bin, &values, &config)
             }
         };
         let LogRecoveryResult { groups, next_snapshot, log } = run_blocking_io(&disk, work).await??;
-        let shared = SharedStorage::new(disk, config, queue, bin, groups, next_snapshot);
+        let shared = SharedStorage::new(disk, config, queue, bin, values, groups, next_snapshot);
+        let has_value_files = |group: &Arc<GroupStorage>| {
+            group.lock_state().durable.snapshot.as_ref().is_some_and(|it| !it.value_files().is_empty())
+        };
+        if shared.all_groups().iter().any(has_value_files) {
+            shared.values.enable();
+        }
         let writer = LogWriter::new(Arc::clone(&shared), log);
         shared.disk.drive("log-writer", Box::pin(writer.run()))?;
         let (ended, queue) = (shared.ended.subscribe(), Arc::clone(&shared.queue));
@@ -130,6 +143,10 @@ impl NodeStorage {
     /// The disk space reserve.
     pub(crate) fn disk_reserve(&self) -> &Arc<DiskReserve> {
         &self.handle.shared.reserve
+    }
+
+    pub(crate) fn value_store(&self) -> &Arc<ValueStore> {
+        &self.handle.shared.values
     }
 
     /// Whether the log writer has ended and released the disk.

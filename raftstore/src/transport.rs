@@ -58,6 +58,7 @@ mod round_trips;
 mod rpc_error;
 mod server;
 mod snapshot;
+mod snapshot_holds;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -78,7 +79,7 @@ pub(crate) use progress::ECHO_SERVICE;
 pub(crate) use relay::RELAY_SERVICE;
 pub(crate) use round_trips::PeerRoundTrips;
 pub(crate) use server::TransportServer;
-pub(crate) use snapshot::{SnapshotChunkReader, SnapshotChunkSource};
+pub(crate) use snapshot::{SnapshotChunkReader, SnapshotChunkSource, SnapshotUnavailable};
 pub use stats::{LaneStats, RaftRpcCounts, TransportStats};
 
 use crate::locks::lock_mutex;

@@ -21,4 +21,5 @@ mod restore;
 mod rolling;
 mod traces;
 mod upgrade;
+mod value_files;
 mod verbs;

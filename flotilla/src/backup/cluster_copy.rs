@@ -27,13 +27,16 @@ use service_cli::Failure;
 use service_host::RESTORE_SPACE;
 use std::path::Path;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// Maximum pause of writes once they have stopped.
 const HOLD_MS: u32 = 1_000;
 
 /// Maximum attempts to pause all groups, and restarts of a group's copy.
 const TRIES_MAX: u32 = 10;
+
+/// An attempt that ran this long has copied much, and those before it no longer count.
+const LONG_TRY: Duration = Duration::from_secs(600);
 
 /// Backoff after a failed attempt; grows linearly.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -105,12 +108,14 @@ impl ClusterCopier<'_> {
         let mut way = CatchUpChunkFetcher::new(pace, self.progress.clone());
         let (mut tries, mut lost) = (0, LostGroups::default());
         loop {
+            let began = Instant::now();
             let why = match self.try_copy(groups, &mut way, &mut lost).await {
                 Ok(moment) => return Ok(moment),
                 Err(BackupCopyError::Permanent(failure)) => return Err(failure),
                 Err(BackupCopyError::Transient(why)) => why,
             };
-            tries += 1;
+            // A backup of many hours may meet more than a few stalls.
+            tries = if began.elapsed() >= LONG_TRY { 1 } else { tries + 1 };
             if tries >= TRIES_MAX {
                 return Err(Failure::Failed(format!("the copy failed {tries} times: {why}")));
             }

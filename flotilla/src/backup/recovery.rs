@@ -12,9 +12,8 @@ use super::storage::StorageArgs;
 use super::{print_summary, summarize_backup, write_snapshot};
 use crate::offline::{OfflineArgs, OfflineReport, check_outside, to_failure};
 use crate::token::read_or_create_recovery_key;
-use kvserver::machine::KvMachine;
-use kvserver::offline::{StaleReason, StoppedCluster};
-use proto::{ShardCopyId, SpaceId};
+use kvserver::offline::{RecoveredGroup, StaleReason, StoppedCluster, ValueCheck};
+use proto::SpaceId;
 use raftstore::CHUNKS_FOLDER;
 use serde_json::json;
 use service_cli::Failure;
@@ -73,7 +72,7 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<(), Failure> {
     }
     let draft = PartialBackupGuard::new(place)?;
     let work = async |cluster| Box::pin(write_backup(&args, cluster, draft)).await;
-    args.offline.with_cluster(&args.directories, &scratch, work).await
+    args.offline.with_cluster(&args.directories, &scratch, ValueCheck::All, work).await
 }
 
 async fn write_backup(
@@ -156,9 +155,10 @@ async fn take_snapshot(cluster: &StoppedCluster, folder: &Path) -> Result<Cluste
     let (mut groups, mut clock, mut leases) = (Vec::new(), None, BTreeMap::new());
     for id in &ids {
         let group = cluster.load_group(*id).await.map_err(to_failure)?;
-        clock = clock.or_else(|| Some(group.get(clock_space?, CLOCK_KEY.as_bytes())?.value.to_vec()));
+        let stored = clock_space.and_then(|space| group.get(space, CLOCK_KEY.as_bytes()));
+        clock = clock.or(stored.map(|key| key.value()).transpose().map_err(to_failure)?);
         leases.extend(group.lease_times_left());
-        groups.push(spool_machine(&group.machine, folder).await?);
+        groups.push(spool_group(&group, folder).await?);
     }
     let taken_ms = clock
         .and_then(|clock| unix_time_of_stopped_clock_ms(&clock, &leases))
@@ -172,12 +172,10 @@ async fn take_snapshot(cluster: &StoppedCluster, folder: &Path) -> Result<Cluste
     })
 }
 
-async fn spool_machine(machine: &KvMachine, folder: &Path) -> Result<PartialGroupSnapshot, Failure> {
-    const ALONE: &str = "nothing else copies or replaces a machine that was loaded offline";
-    let (mut snapshot, copy) = (PartialGroupSnapshot::new(folder)?, ShardCopyId(0));
-    machine.backup_begin(copy).expect(ALONE);
+async fn spool_group(group: &RecoveredGroup, folder: &Path) -> Result<PartialGroupSnapshot, Failure> {
+    let mut snapshot = PartialGroupSnapshot::new(folder)?;
     loop {
-        let piece = machine.backup_next(copy, PIECE_BYTES).expect(ALONE);
+        let piece = group.next_backup_chunk(PIECE_BYTES).map_err(to_failure)?;
         snapshot.apply_chunk(&piece.bytes)?;
         if piece.remaining == 0 {
             return Ok(snapshot);

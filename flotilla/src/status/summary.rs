@@ -6,9 +6,11 @@ use super::leader_zone::LeaderZoneStatus;
 use super::request_memory::{self, RequestMemoryStatus};
 use super::stored_data;
 use super::tolerance::FailureTolerance;
+use super::value_storage;
 use cluster_doctor::{
     ChunkStorageByNode, ClusterStatusReports, IDLE, IDLE_ADVICE, NodeStatusReport, describe_lagging_replicas,
 };
+use cluster_health::ValueStorageStatus;
 use cluster_health::status::{MoveStatus, NodeStatus};
 use cluster_health::{ClusterHealth, GroupAvailability, GroupHealth, ResourceShortage};
 use kvserver::service::{BackupStatusJson, SpaceJson};
@@ -54,6 +56,9 @@ pub(super) struct ClusterStatusSummary {
     /// By node; empty if all nodes run an earlier release.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) request_memory: BTreeMap<u64, RequestMemoryStatus>,
+    /// By node; empty below format level 4.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) values: BTreeMap<u64, ValueStorageStatus>,
     /// The nodes that are up and hold no data.
     pub(super) idle_nodes: Vec<u64>,
     /// Empty unless the cluster stores chunks.
@@ -100,6 +105,7 @@ impl ClusterStatusSummary {
             text += &format!("\n{}", chunk_storage::to_text(&self.chunk_storage, self.released_blobs));
         }
         text += &stored_data::to_text(&self.stored_data);
+        text += &value_storage::to_text(&self.values);
         text += &request_memory::to_text(&self.request_memory);
         if !self.moves.is_empty() {
             let header = ["MOVE", "FROM", "TO", "PHASE", "COPIED", "LEFT", "RATE", "TIME"];

@@ -43,8 +43,7 @@ impl<'a> AbsenceQuery<'a> {
                     events.all(|event| event.space != self.space || *event.key != *self.key)
                 })
         };
-        let is_absent =
-            self.since.is_some_and(is_untouched) && shard.key_record(self.space, self.key).is_none();
+        let is_absent = self.since.is_some_and(is_untouched) && shard.find(self.space, self.key).is_none();
         Reply::Value {
             value: &[],
             version: if is_absent { Self::STILL_ABSENT } else { Version(0) },

@@ -5,7 +5,7 @@
 
 use super::KvMachine;
 use super::chunk::{self, MachineStateRecord};
-use super::copy::{IncrementalCopyState, MachineMetadata};
+use super::copy::IncrementalCopyState;
 use super::records::{
     ALIVE, EXPIRY, KeyExpiryRule, LeaseTimer, PREPARED, SEQUENCE, decode_prepared_step, parse_be_u64,
     parse_space_key,
@@ -98,11 +98,11 @@ impl KvMachine {
     ///
     /// # Errors
     /// [`ShardCopyEnded`] if another machine has replaced the one that began the copy.
+    ///
+    /// # Panics
+    /// At a value that is on disk; see [`get`](Self::get).
     pub fn backup_next(&self, copy: ShardCopyId, bytes_max: usize) -> Result<SnapshotChunk, ShardCopyEnded> {
-        let mut copies = self.copies.lock_shard_copies();
-        let running = copies.get_mut(&copy).ok_or(ShardCopyEnded(copy))?;
-        let now = MachineMetadata { time_ms: self.time_ms, spaces: &self.spaces };
-        Ok(running.next_chunk(now, &self.shards, bytes_max))
+        Ok(self.partial_copy_next(copy, bytes_max)?.0.into_whole_chunk())
     }
 
     /// As [`served_shard_epochs`](Self::served_shard_epochs); `None` while a transaction locks any key in this group.
@@ -153,6 +153,7 @@ fn to_backup_record(
         MachineStateRecord::Spaces { known } => {
             Some(BackupRecord::Spaces(proto::decode(known).map_err(|error| error.to_string())?))
         }
+        MachineStateRecord::KeyInFile { .. } => return Err("a record that refers to a value file".into()),
         MachineStateRecord::Space { .. }
         | MachineStateRecord::Session { .. }
         | MachineStateRecord::SessionGone { .. }

@@ -6,12 +6,19 @@
 //!
 //! A key's record does not name its space: a separate record precedes the first key of each space, and a chunk starts in
 //! `default`.
+//!
+//! A chunk of a stored snapshot may refer to its replica's value files, and then has a flag in its version byte. Such a chunk never
+//! leaves the node, and is refused wherever chunks arrive.
 
 use super::events::KeyEventKind;
 use super::records::{AUTHOR, LAST_CHANGE};
+use super::value::{StoredValue, VersionedValue};
+use super::value_id::ValueId;
 use bincode::config::{Configuration, standard};
 use bincode::{BorrowDecode, Encode};
 use proto::{ClientSessionId, GroupKnownSpaces, Revision, Sequence, ShardId, ShardState, SpaceId, Version};
+use raftstore::{PartialChunk, ValueAddress, ValueAppender, ValueLocation};
+use std::ops::Range;
 
 /// The version of a chunk with no space but `default`. Before version 2, shards had no states. A new kind of record needs a
 /// new version, so that a machine that does not know it stops.
@@ -26,6 +33,13 @@ pub(super) const SYSTEM_RECORDS_VERSION: u8 = 4;
 
 /// The version of a chunk with the author of a change; used only for such chunks.
 pub(super) const AUDIT_VERSION: u8 = 5;
+
+/// Added to the version of a chunk that refers to value files.
+const REFERS_TO_FILES: u8 = 0x80;
+
+/// The kinds of [`MachineStateRecord::Key`] and [`MachineStateRecord::KeyInFile`].
+const KEY_KIND: u32 = 1;
+const KEY_IN_FILE_KIND: u32 = 12;
 
 const CONFIG: Configuration = standard();
 
@@ -66,6 +80,17 @@ pub(super) enum MachineStateRecord<'a> {
     Space { space: SpaceId },
     /// The known spaces: a [`GroupKnownSpaces`] encoded with [`proto::encode`]. A single-shard copy has none.
     Spaces { known: &'a [u8] },
+    /// A key whose value is the `length` bytes at `address` of this replica's value files, followed by `tail`.
+    KeyInFile {
+        shard: ShardId,
+        key: &'a [u8],
+        address: u64,
+        length: u32,
+        tail: &'a [u8],
+        version: Version,
+        created: Revision,
+        modified: Revision,
+    },
 }
 
 impl MachineStateRecord<'_> {
@@ -74,6 +99,7 @@ impl MachineStateRecord<'_> {
         match *self {
             Self::Time { .. } | Self::Space { .. } | Self::Spaces { .. } => None,
             Self::Key { shard, .. }
+            | Self::KeyInFile { shard, .. }
             | Self::KeyGone { shard, .. }
             | Self::KeyAbsent { shard, .. }
             | Self::Session { shard, .. }
@@ -85,45 +111,184 @@ impl MachineStateRecord<'_> {
         }
     }
 
+    /// The bytes of its byte strings, with a value that is in a file.
+    pub(super) fn payload_bytes(&self) -> usize {
+        match *self {
+            Self::Key { key, value, .. } => key.len() + value.len(),
+            Self::KeyInFile { key, length, tail, .. } => key.len() + length as usize + tail.len(),
+            Self::KeyGone { key: bytes, .. }
+            | Self::KeyAbsent { key: bytes, .. }
+            | Self::Event { key: bytes, .. }
+            | Self::Session { answers: bytes, .. }
+            | Self::Spaces { known: bytes } => bytes.len(),
+            _ => 0,
+        }
+    }
+
+    /// The entry that the record of a present key in `space` describes.
+    pub(super) fn to_entry(&self, space: SpaceId) -> Result<VersionedValue, String> {
+        match *self {
+            Self::Key { value, version, created, modified, .. } => {
+                let value = if space == SpaceId::SYSTEM {
+                    StoredValue::resident(value)
+                } else {
+                    StoredValue::new(value)
+                };
+                Ok(VersionedValue { value, version, created, modified })
+            }
+            Self::KeyInFile { address, length, tail, version, created, modified, .. } => {
+                let address =
+                    ValueAddress::from_bits(address).filter(|_| space != SpaceId::SYSTEM && length > 0);
+                let address = address.ok_or("a value in a file where none can be")?;
+                let value = StoredValue::on_disk(ValueLocation { address, length }, tail);
+                Ok(VersionedValue { value, version, created, modified })
+            }
+            _ => Err("a record that is not that of a key".into()),
+        }
+    }
+
     /// Appends the record's bytes.
     pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
-        bincode::encode_into_std_write(self, bytes, CONFIG).expect("writing to memory does not fail");
+        encode_fields(self, bytes);
     }
 }
 
+fn encode_fields(fields: impl Encode, bytes: &mut Vec<u8>) {
+    bincode::encode_into_std_write(fields, bytes, CONFIG).expect("writing to memory does not fail");
+}
+
+/// The locations in a chunk that refers to files.
+#[derive(Debug, Default)]
+pub(super) struct ChunkReferences {
+    pub(super) locations: Vec<ValueLocation>,
+    /// Those that were written for the chunk, each with the bytes of the chunk that are its key.
+    pub(super) appended: Vec<(ShardId, SpaceId, Range<usize>, ValueLocation)>,
+}
+
 /// Builds one chunk of a copy.
-pub(super) struct ChunkWriter {
-    bytes: Vec<u8>,
+pub(super) struct ChunkWriter<'a> {
+    chunk: PartialChunk,
     bytes_max: usize,
+    /// The bytes of the values in its gaps, and of those that were appended to files for it.
+    gap_bytes: usize,
+    appended_bytes: usize,
     /// Whether it holds a record yet. The first always fits, so that every step makes progress.
     begun: bool,
     /// The space of the keys that come next.
     space: SpaceId,
+    /// Set if the chunk refers to files instead of having gaps.
+    append: Option<ValueAppender<'a>>,
+    references: ChunkReferences,
 }
 
-impl ChunkWriter {
+impl<'a> ChunkWriter<'a> {
     /// An empty chunk that holds about `bytes_max` bytes. It starts small, because a copy's last steps often are.
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes: vec![VERSION], bytes_max, begun: false, space: SpaceId::DEFAULT }
+        let mut chunk = PartialChunk::default();
+        chunk.bytes.push(VERSION);
+        let (gap_bytes, appended_bytes, references) = Default::default();
+        Self {
+            chunk,
+            bytes_max,
+            gap_bytes,
+            appended_bytes,
+            begun: false,
+            space: SpaceId::DEFAULT,
+            append: None,
+            references,
+        }
+    }
+
+    /// One for a stored snapshot; `append` gets the values that are in no file yet.
+    pub(super) fn referring_to_files(bytes_max: usize, append: ValueAppender<'a>) -> Self {
+        Self { append: Some(append), ..Self::new(bytes_max) }
+    }
+
+    /// One that can take any of `records`.
+    pub(super) fn continuing(records: &ChunkReader<'_>, bytes_max: usize) -> Self {
+        let mut writer = Self::new(bytes_max);
+        writer.raise_format_version(records.version);
+        writer
+    }
+
+    pub(super) fn refers_to_files(&self) -> bool {
+        self.append.is_some()
     }
 
     /// Whether a record with `length` bytes of byte strings still fits.
     pub(super) fn has_capacity(&self, length: usize) -> bool {
-        !self.begun || self.bytes.len() + length + RECORD_OVERHEAD_BYTES <= self.bytes_max
+        !self.begun
+            || self.len_bytes() + self.appended_bytes + length + RECORD_OVERHEAD_BYTES <= self.bytes_max
+    }
+
+    /// Adds a present key. Where its value is on disk, the chunk has a gap or refers to the file.
+    pub(super) fn push_entry(
+        &mut self,
+        (shard, space, key): (ShardId, SpaceId, &[u8]),
+        entry: &VersionedValue,
+    ) {
+        let VersionedValue { ref value, version, created, modified } = *entry;
+        match (value, value.written_parts(), &mut self.append) {
+            (_, (Some(head), tail), Some(_)) => {
+                self.push_reference((shard, space, key), entry, (head, tail));
+            }
+            (StoredValue::Unwritten(bytes), _, Some(append)) => {
+                let location = append(bytes);
+                let key = self.push_reference((shard, space, key), entry, (location, &[]));
+                self.references.appended.push((shard, space, key, location));
+                self.appended_bytes += bytes.len();
+            }
+            _ => match ValueId::cold_value(shard, space, key, entry) {
+                None => {
+                    let value = value.in_memory();
+                    self.push_key(
+                        space,
+                        &MachineStateRecord::Key { shard, key, value, version, created, modified },
+                    );
+                }
+                Some(cold) => {
+                    self.enter_space(space);
+                    encode_fields((KEY_KIND, shard, key, value.len()), &mut self.chunk.bytes);
+                    self.gap_bytes += cold.location.length as usize;
+                    self.chunk.gaps.push((self.chunk.bytes.len(), cold));
+                    self.chunk.bytes.extend_from_slice(value.parts().1);
+                    encode_fields((version, created, modified), &mut self.chunk.bytes);
+                    self.begun = true;
+                }
+            },
+        }
+    }
+
+    /// Adds a [`MachineStateRecord::KeyInFile`]; returns the bytes of the chunk that are its key.
+    pub(super) fn push_reference(
+        &mut self,
+        (shard, space, key): (ShardId, SpaceId, &[u8]),
+        entry: &VersionedValue,
+        (head, tail): (ValueLocation, &[u8]),
+    ) -> Range<usize> {
+        self.enter_space(space);
+        let bytes = &mut self.chunk.bytes;
+        bytes[0] |= REFERS_TO_FILES;
+        encode_fields((KEY_IN_FILE_KIND, shard, key), bytes);
+        let key = bytes.len() - key.len()..bytes.len();
+        encode_fields(
+            (head.address.to_bits(), head.length, tail, entry.version, entry.created, entry.modified),
+            bytes,
+        );
+        self.references.locations.push(head);
+        self.begun = true;
+        key
     }
 
     /// Adds a record.
     pub(super) fn push_record(&mut self, record: &MachineStateRecord<'_>) {
-        record.encode(&mut self.bytes);
+        record.encode(&mut self.chunk.bytes);
         self.begun = true;
     }
 
     /// Adds a record about a key of `space`.
     pub(super) fn push_key(&mut self, space: SpaceId, record: &MachineStateRecord<'_>) {
-        if space != self.space {
-            self.space = space;
-            self.push_with_version(format_version_for_space(space), &MachineStateRecord::Space { space });
-        }
+        self.enter_space(space);
         if let (SpaceId::SYSTEM, MachineStateRecord::Key { key: [LAST_CHANGE | AUTHOR, ..], .. }) =
             (space, record)
         {
@@ -139,17 +304,25 @@ impl ChunkWriter {
 
     /// Raises the chunk's format version to at least `version`.
     pub(super) fn raise_format_version(&mut self, version: u8) {
-        self.bytes[0] = self.bytes[0].max(version);
+        let first = &mut self.chunk.bytes[0];
+        *first = *first & REFERS_TO_FILES | (*first & !REFERS_TO_FILES).max(version);
+    }
+
+    fn enter_space(&mut self, space: SpaceId) {
+        if space != self.space {
+            self.space = space;
+            self.push_with_version(format_version_for_space(space), &MachineStateRecord::Space { space });
+        }
     }
 
     fn push_with_version(&mut self, version: u8, record: &MachineStateRecord<'_>) {
         self.raise_format_version(version);
-        record.encode(&mut self.bytes);
+        record.encode(&mut self.chunk.bytes);
     }
 
     /// Adds the time, which is small and does not count as the first record.
     pub(super) fn push_time(&mut self, time_ms: u64) {
-        MachineStateRecord::Time { time_ms }.encode(&mut self.bytes);
+        MachineStateRecord::Time { time_ms }.encode(&mut self.chunk.bytes);
     }
 
     /// Whether it holds any record but the time.
@@ -157,15 +330,33 @@ impl ChunkWriter {
         self.begun
     }
 
-    /// How many bytes it has.
+    /// How many bytes it has, once its gaps are filled.
     pub(super) fn len_bytes(&self) -> usize {
-        self.bytes.len()
+        self.chunk.bytes.len() + self.gap_bytes
     }
 
     /// The encoded chunk; empty if no record was added.
-    pub(super) fn into_bytes(self) -> Vec<u8> {
-        if self.bytes.len() > 1 { self.bytes } else { Vec::new() }
+    pub(super) fn into_partial_chunk(self) -> PartialChunk {
+        if self.chunk.bytes.len() > 1 { self.chunk } else { PartialChunk::default() }
     }
+
+    /// The same for a chunk without gaps.
+    pub(super) fn into_bytes(self) -> Vec<u8> {
+        whole_chunk(self.into_partial_chunk())
+    }
+
+    /// The same with the locations in it.
+    pub(super) fn into_referring_chunk(mut self) -> (Vec<u8>, ChunkReferences) {
+        let references = std::mem::take(&mut self.references);
+        (self.into_bytes(), references)
+    }
+}
+
+/// # Panics
+/// If the chunk has gaps.
+pub(super) fn whole_chunk(chunk: PartialChunk) -> Vec<u8> {
+    assert!(chunk.gaps.is_empty(), "a value that is on disk is read through its replica");
+    chunk.bytes
 }
 
 /// The format version that introduced keys of `space`.
@@ -176,8 +367,15 @@ fn format_version_for_space(space: SpaceId) -> u8 {
 /// Iterates over a chunk's records; an empty chunk has none.
 pub(super) fn decode_records(piece: &[u8]) -> Result<ChunkReader<'_>, String> {
     check_format_version(piece)?;
-    let (version, rest) = piece.split_first().unwrap_or((&VERSION, &[]));
-    Ok(ChunkReader { rest, version: *version, space: SpaceId::DEFAULT })
+    decode_stored_records(piece)
+}
+
+/// The same for a chunk of this replica's own snapshot, which may refer to files.
+pub(super) fn decode_stored_records(piece: &[u8]) -> Result<ChunkReader<'_>, String> {
+    let (first, rest) = piece.split_first().unwrap_or((&VERSION, &[]));
+    let version = first & !REFERS_TO_FILES;
+    check_format_version(&[version])?;
+    Ok(ChunkReader { rest, version, refers_to_files: *first != version, space: SpaceId::DEFAULT })
 }
 
 /// Checks that a chunk is empty or has a version that this build reads.
@@ -203,6 +401,7 @@ pub(super) struct ChunkReader<'a> {
     rest: &'a [u8],
     /// The chunk's format version.
     version: u8,
+    refers_to_files: bool,
     /// The space of the keys that come next.
     space: SpaceId,
 }
@@ -215,6 +414,9 @@ impl<'a> ChunkReader<'a> {
         let since = match record {
             MachineStateRecord::Space { space } => format_version_for_space(space),
             MachineStateRecord::Spaces { .. } => SPACES_VERSION,
+            MachineStateRecord::KeyInFile { .. } if !self.refers_to_files => {
+                return Err("a record that refers to a value file".into());
+            }
             _ => VERSION,
         };
         if self.version < since {

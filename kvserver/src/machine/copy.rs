@@ -20,14 +20,17 @@
 //! and events.
 
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use super::chunk::{ChunkWriter, MachineStateRecord, RECORD_OVERHEAD_BYTES, SYSTEM_RECORDS_VERSION};
-use super::keys::VersionedValue;
+use super::chunk::{
+    ChunkWriter, MachineStateRecord, RECORD_OVERHEAD_BYTES, SYSTEM_RECORDS_VERSION, whole_chunk,
+};
+use super::index::IndexEntry;
 use super::resume_point::CopyResumePoint;
 use super::session::ClientSession;
 use super::shard::Shard;
 use super::usage::StoreUsage;
+use super::value::StoredValue;
 use proto::{ClientSessionId, Epoch, GroupKnownSpaces, Revision, SPACES_MAX, ShardCopyId, ShardId, SpaceId};
-use raftstore::{MachineCopyId, SnapshotChunk};
+use raftstore::{MachineCopyId, PartialChunk, SnapshotChunk};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -136,16 +139,8 @@ impl CopyTracker {
             && self.shard_copies.get_mut().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
-    /// Returns the next chunk of copy `id` from the current state.
-    pub(super) fn next_chunk(
-        &mut self,
-        id: MachineCopyId,
-        now: MachineMetadata<'_>,
-        shards: &Shards,
-        bytes_max: usize,
-    ) -> SnapshotChunk {
-        let copy = self.running.get_mut(&id).expect("only a running copy takes a step");
-        copy.next_chunk(now, shards, bytes_max)
+    pub(super) fn running_snapshot_copy(&mut self, id: MachineCopyId) -> &mut IncrementalCopyState {
+        self.running.get_mut(&id).expect("only a running copy takes a step")
     }
 
     /// The copies of single shards.
@@ -264,6 +259,21 @@ impl CopyTracker {
     }
 }
 
+/// A chunk of a copy, and about how many bytes remain; see [`SnapshotChunk`].
+#[derive(Debug)]
+pub(crate) struct CopyStep {
+    pub(crate) chunk: PartialChunk,
+    pub(crate) remaining: u64,
+}
+
+impl CopyStep {
+    /// # Panics
+    /// If the chunk has gaps.
+    pub(super) fn into_whole_chunk(self) -> SnapshotChunk {
+        SnapshotChunk { bytes: whole_chunk(self.chunk), remaining: self.remaining }
+    }
+}
+
 /// How far the first pass has come.
 #[derive(Debug, Default)]
 enum FirstPassProgress {
@@ -304,6 +314,8 @@ pub(super) struct IncrementalCopyState {
     spaces: GroupKnownSpaces,
     /// Whether another replica began the copy, in which case a dirty position does not tell what the loader has.
     resumed: bool,
+    /// Whether the chunks refer to value files, so that values in them need no copying.
+    refers_to_files: bool,
 }
 
 impl IncrementalCopyState {
@@ -396,9 +408,26 @@ impl IncrementalCopyState {
         now: MachineMetadata<'_>,
         shards: &Shards,
         bytes_max: usize,
-    ) -> SnapshotChunk {
-        let MachineMetadata { time_ms, spaces } = now;
+    ) -> CopyStep {
         let mut piece = ChunkWriter::new(bytes_max);
+        let remaining = self.fill_chunk(now, shards, &mut piece);
+        // The time does not belong to any shard.
+        let is_empty = self.only.is_some() && !piece.has_records();
+        CopyStep {
+            chunk: if is_empty { PartialChunk::default() } else { piece.into_partial_chunk() },
+            remaining,
+        }
+    }
+
+    /// Emits the next records; returns about how many bytes remain.
+    pub(super) fn fill_chunk(
+        &mut self,
+        now: MachineMetadata<'_>,
+        shards: &Shards,
+        piece: &mut ChunkWriter<'_>,
+    ) -> u64 {
+        let MachineMetadata { time_ms, spaces } = now;
+        self.refers_to_files = piece.refers_to_files();
         if self.time_ms != Some(time_ms) || self.only.is_some() {
             piece.push_time(time_ms);
             self.time_ms = Some(time_ms);
@@ -408,16 +437,14 @@ impl IncrementalCopyState {
             piece.push_spaces(spaces);
             self.spaces.clone_from(spaces);
         }
-        if self.emit_cleared_shards(&mut piece) && self.continue_first_pass(shards, &mut piece) {
-            self.emit_dirty_records(shards, &mut piece);
+        if self.emit_cleared_shards(piece) && self.continue_first_pass(shards, piece) {
+            self.emit_dirty_records(shards, piece);
         }
-        // The time does not belong to any shard.
-        let bytes = if self.only.is_some() && !piece.has_records() { Vec::new() } else { piece.into_bytes() };
-        SnapshotChunk { bytes, remaining: self.remaining_bytes(shards) }
+        self.remaining_bytes(shards)
     }
 
     /// Emits the pending `Cleared` records; returns whether all fit.
-    fn emit_cleared_shards(&mut self, piece: &mut ChunkWriter) -> bool {
+    fn emit_cleared_shards(&mut self, piece: &mut ChunkWriter<'_>) -> bool {
         while let Some(&shard) = self.cleared.first() {
             if !piece.has_capacity(0) {
                 return false;
@@ -434,7 +461,7 @@ impl IncrementalCopyState {
     }
 
     /// Continues the first pass until the chunk is full; returns whether the pass is complete.
-    fn continue_first_pass(&mut self, shards: &Shards, piece: &mut ChunkWriter) -> bool {
+    fn continue_first_pass(&mut self, shards: &Shards, piece: &mut ChunkWriter<'_>) -> bool {
         let (least, last) = self.copied_shard_bounds();
         let first = match &self.reach {
             FirstPassProgress::Nothing => least,
@@ -455,7 +482,7 @@ impl IncrementalCopyState {
     }
 
     /// Emits the rest of shard `id`; returns whether it is complete.
-    fn emit_rest_of_shard(&mut self, id: ShardId, shard: &Shard, piece: &mut ChunkWriter) -> bool {
+    fn emit_rest_of_shard(&mut self, id: ShardId, shard: &Shard, piece: &mut ChunkWriter<'_>) -> bool {
         let reached = match &self.reach {
             FirstPassProgress::UpTo(place) if place.shard == id => Some(&place.part),
             _ => None,
@@ -508,7 +535,7 @@ impl IncrementalCopyState {
     }
 
     /// Emits the shard's new events, then its tail record; returns whether all fit.
-    fn emit_events_and_tail(&mut self, id: ShardId, shard: &Shard, piece: &mut ChunkWriter) -> bool {
+    fn emit_events_and_tail(&mut self, id: ShardId, shard: &Shard, piece: &mut ChunkWriter<'_>) -> bool {
         let handed = self.events.entry(id).or_default();
         for event in shard.events.window_events_after(*handed) {
             if !piece.has_capacity(event.key.len()) {
@@ -527,7 +554,7 @@ impl IncrementalCopyState {
     }
 
     /// Emits dirty positions in turn until none is left or the chunk is full.
-    fn emit_dirty_records(&mut self, shards: &Shards, piece: &mut ChunkWriter) {
+    fn emit_dirty_records(&mut self, shards: &Shards, piece: &mut ChunkWriter<'_>) {
         while let Some(place) = self.next_dirty() {
             if !self.emit_dirty_record(&place, shards, piece) {
                 return;
@@ -565,7 +592,7 @@ impl IncrementalCopyState {
         &mut self,
         place: &CopyPosition<'static>,
         shards: &Shards,
-        piece: &mut ChunkWriter,
+        piece: &mut ChunkWriter<'_>,
     ) -> bool {
         let id = place.shard;
         let shard = shards.get(&id).expect("only places of present shards are marked");
@@ -574,15 +601,16 @@ impl IncrementalCopyState {
             CopyPositionInShard::Tail => return self.emit_events_and_tail(id, shard, piece),
             CopyPositionInShard::Key(space, key) => {
                 let entry = shard.keys_in_space(*space).and_then(|keys| keys.get(key));
-                let (record, length) = match entry.filter(|_| !(self.keys_only && is_kept_from_backups(key)))
-                {
-                    Some(entry) => (key_record(id, key, entry), key.len() + entry.value.len()),
-                    None if self.resumed => (MachineStateRecord::KeyAbsent { shard: id, key }, key.len()),
-                    None => (MachineStateRecord::KeyGone { shard: id, key }, key.len()),
-                };
-                let fits = piece.has_capacity(length);
-                if fits {
-                    piece.push_key(*space, &record);
+                let entry = entry.filter(|_| !(self.keys_only && is_kept_from_backups(key)));
+                let value_bytes = entry.map_or(0, |entry| copied_bytes(&entry.value, self.refers_to_files));
+                let fits = piece.has_capacity(key.len() + value_bytes);
+                match entry {
+                    _ if !fits => {}
+                    Some(entry) => piece.push_entry((id, *space, key), entry),
+                    None if self.resumed => {
+                        piece.push_key(*space, &MachineStateRecord::KeyAbsent { shard: id, key })
+                    }
+                    None => piece.push_key(*space, &MachineStateRecord::KeyGone { shard: id, key }),
                 }
                 return fits;
             }
@@ -615,7 +643,11 @@ impl IncrementalCopyState {
             FirstPassProgress::Everything => return again,
         };
         let ahead = shards.range((ahead, Bound::Included(last)));
-        let ahead: u64 = ahead.map(|(_, shard)| shard.usage.estimated_snapshot_bytes()).sum();
+        let bytes = |shard: &Shard| match self.refers_to_files {
+            true => shard.usage.estimated_bytes_beside_files(shard.values),
+            false => shard.usage.estimated_snapshot_bytes(),
+        };
+        let ahead: u64 = ahead.map(|(_, shard)| bytes(shard)).sum();
         (ahead.saturating_sub(self.reached_bytes) + again).max(1)
     }
 
@@ -641,7 +673,7 @@ impl IncrementalCopyState {
             CopyPositionInShard::State => 0,
             CopyPositionInShard::Key(space, key) => {
                 let entry = shard.keys_in_space(*space).and_then(|keys| keys.get(key));
-                let value = entry.map_or(0, |entry| entry.value.len());
+                let value = entry.map_or(0, |entry| copied_bytes(&entry.value, self.refers_to_files));
                 (key.len() + value) as u64
             }
             CopyPositionInShard::Session(client) => {
@@ -661,20 +693,20 @@ fn emit_keys<'a>(
     id: ShardId,
     shard: &'a Shard,
     (first, from): (SpaceId, Bound<&[u8]>),
-    piece: &mut ChunkWriter,
+    piece: &mut ChunkWriter<'_>,
     is_backup: bool,
 ) -> (Option<(SpaceId, &'a [u8])>, bool) {
     let mut last = None;
     for (space, keys) in shard.key_maps_from_space(first) {
         let from = if space == first { from } else { Bound::Unbounded };
-        for (key, entry) in keys.entries().range::<[u8], _>((from, Bound::Unbounded)) {
-            if !piece.has_capacity(key.len() + entry.value.len()) {
+        for IndexEntry { key, entry, .. } in keys.keys_from(from) {
+            if !piece.has_capacity(key.len() + copied_bytes(&entry.value, piece.refers_to_files())) {
                 return (last, false);
             }
             if !(is_backup && is_kept_from_backups(key)) {
-                piece.push_key(space, &key_record(id, key, entry));
+                piece.push_entry((id, space, key), entry);
             }
-            last = Some((space, &**key));
+            last = Some((space, key));
         }
     }
     (last, true)
@@ -690,7 +722,7 @@ fn emit_sessions(
     id: ShardId,
     shard: &Shard,
     bounds: (Bound<ClientSessionId>, Bound<ClientSessionId>),
-    piece: &mut ChunkWriter,
+    piece: &mut ChunkWriter<'_>,
 ) -> (Option<ClientSessionId>, bool) {
     let mut last = None;
     for (&client, session) in shard.sessions.range(bounds) {
@@ -714,12 +746,7 @@ fn emit_sessions(
     (last, true)
 }
 
-/// The record of a key that is present.
-pub(super) fn key_record<'a>(
-    shard: ShardId,
-    key: &'a [u8],
-    entry: &'a VersionedValue,
-) -> MachineStateRecord<'a> {
-    let VersionedValue { value, version, created, modified } = entry;
-    MachineStateRecord::Key { shard, key, value, version: *version, created: *created, modified: *modified }
+/// How much of a value a copy writes.
+fn copied_bytes(value: &StoredValue, refers_to_files: bool) -> usize {
+    if refers_to_files { value.written_parts().1.len() } else { value.len() }
 }

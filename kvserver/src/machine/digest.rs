@@ -6,9 +6,14 @@
 
 use super::KvMachine;
 use super::chunk::MachineStateRecord;
-use super::copy::key_record;
+use super::index::IndexEntry;
 use super::shard::Shard;
+use super::value::VersionedValue;
+use super::value_id::ValueId;
+use bytes::Bytes;
 use proto::{GroupKnownSpaces, Revision, ShardId, SpaceId};
+use raftstore::ColdValue;
+use std::ops::Bound;
 
 /// FNV-1a, 64 bits.
 struct FnvHasher(u64);
@@ -21,8 +26,11 @@ impl FnvHasher {
     }
 }
 
-/// The digest of everything that a copy of `machine` would hold.
-pub(super) fn machine_digest(machine: &KvMachine) -> u64 {
+/// Reads the part of a value that is on disk, if it can.
+pub(crate) type BlockingValueReader<'a> = &'a dyn Fn(ColdValue) -> Option<Bytes>;
+
+/// The digest of everything that a copy of `machine` would hold; `None` if a value cannot be read.
+pub(super) fn machine_digest(machine: &KvMachine, read: BlockingValueReader<'_>) -> Option<u64> {
     let mut fnv = FnvHasher(0xcbf2_9ce4_8422_2325);
     let mut bytes = Vec::new();
     let mut add = |record: &MachineStateRecord<'_>| {
@@ -34,17 +42,27 @@ pub(super) fn machine_digest(machine: &KvMachine) -> u64 {
     if machine.spaces != GroupKnownSpaces::default() {
         add(&MachineStateRecord::Spaces { known: &proto::encode(&machine.spaces) });
     }
-    machine.shards.iter().for_each(|(id, shard)| visit_shard_records(*id, shard, &mut add));
-    fnv.0
+    machine.shards.iter().try_for_each(|(id, shard)| visit_shard_records(*id, shard, read, &mut add))?;
+    Some(fnv.0)
 }
 
-fn visit_shard_records(id: ShardId, shard: &Shard, add: &mut impl FnMut(&MachineStateRecord<'_>)) {
+fn visit_shard_records(
+    id: ShardId,
+    shard: &Shard,
+    read: BlockingValueReader<'_>,
+    add: &mut impl FnMut(&MachineStateRecord<'_>),
+) -> Option<()> {
     add(&MachineStateRecord::State { shard: id, state: shard.state });
     for (space, keys) in shard.key_maps_from_space(SpaceId::DEFAULT) {
         if space != SpaceId::DEFAULT {
             add(&MachineStateRecord::Space { space });
         }
-        keys.entries().iter().for_each(|(key, entry)| add(&key_record(id, key, entry)));
+        for IndexEntry { key, entry, .. } in keys.keys_from(Bound::Unbounded) {
+            let VersionedValue { ref value, version, created, modified } = *entry;
+            let head = ValueId::cold_value(id, space, key, entry).map_or(Some(Bytes::new()), read)?;
+            let value = &[&head, value.parts().1].concat();
+            add(&MachineStateRecord::Key { shard: id, key, value, version, created, modified });
+        }
     }
     for (&client, session) in &shard.sessions {
         let (lowest, active_s) = (session.lowest_open_sequence(), session.last_active_s());
@@ -60,4 +78,5 @@ fn visit_shard_records(id: ShardId, shard: &Shard, add: &mut impl FnMut(&Machine
     }
     let (floor, revision) = (shard.events.window_floor(), shard.events.shard_revision());
     add(&MachineStateRecord::Tail { shard: id, floor, revision });
+    Some(())
 }

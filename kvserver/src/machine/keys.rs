@@ -3,35 +3,20 @@
 //! Owns the effect of a change on a key, and the size accounting. The caller supplies revisions, which belong to the shard
 //! and count changes in all its spaces.
 
+use super::index::{IndexEntry, KeyIndex, KeysFrom, Position};
 use super::usage::SpaceUsage;
-use proto::{Record, Revision, Version, WritePrecondition};
-use std::collections::BTreeMap;
-
-/// A key's value and counters. Keys and values are exact-size boxes to save memory; in return an append moves the value if
-/// the allocator cannot grow it in place.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct VersionedValue {
-    pub(super) value: Box<[u8]>,
-    /// From 1 at creation.
-    pub(super) version: Version,
-    /// The shard's revision at the key's creation; `created <= modified`.
-    pub(super) created: Revision,
-    /// The shard's revision at the key's last change; at most the shard's.
-    pub(super) modified: Revision,
-}
-
-impl VersionedValue {
-    pub(super) fn to_record<'a>(&'a self, key: &'a [u8]) -> Record<'a> {
-        Record { key, value: &self.value, version: self.version, revision: self.modified }
-    }
-}
+use super::value::{StoredValue, VersionedValue};
+use proto::{Revision, Version, WritePrecondition};
+use raftstore::ValueUsage;
+use std::ops::Bound;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct SpaceShardKeyMap {
-    entries: BTreeMap<Box<[u8]>, VersionedValue>,
+    index: KeyIndex,
     /// The bytes of all keys and values.
     bytes: u64,
+    values: ValueUsage,
 }
 
 /// Why a key was not removed.
@@ -42,20 +27,33 @@ pub(super) enum DeleteFailure {
 }
 
 impl SpaceShardKeyMap {
-    /// All entries, in key order.
-    pub(super) fn entries(&self) -> &BTreeMap<Box<[u8]>, VersionedValue> {
-        &self.entries
+    pub(super) fn get(&self, key: &[u8]) -> Option<&VersionedValue> {
+        self.find(key).map(|found| found.entry)
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&VersionedValue> {
-        self.entries.get(key)
+    pub(super) fn find(&self, key: &[u8]) -> Option<IndexEntry<'_>> {
+        self.index.get(key)
+    }
+
+    /// The keys from a bound on, in order.
+    pub(super) fn keys_from(&self, from: Bound<&[u8]>) -> KeysFrom<'_> {
+        self.index.keys_from(from)
+    }
+
+    /// The keys below `end`, or all, in descending order.
+    pub(super) fn keys_before(&self, end: Option<&[u8]>) -> impl Iterator<Item = IndexEntry<'_>> + use<'_> {
+        self.index.keys_before(end)
     }
 
     pub(super) fn usage(&self) -> SpaceUsage {
-        SpaceUsage { keys: self.entries.len() as u64, bytes: self.bytes }
+        SpaceUsage { keys: self.index.len() as u64, bytes: self.bytes }
     }
 
-    /// Replaces the value of `key` with the result of `change`, at the shard's next `revision`; returns the new version.
+    pub(super) fn value_usage(&self) -> ValueUsage {
+        self.values
+    }
+
+    /// Runs `change` on the value of `key`, which is empty if the key is new, at the shard's next `revision`; returns the new version.
     ///
     /// # Errors
     /// The key's current version, if it does not meet `expect`.
@@ -64,29 +62,36 @@ impl SpaceShardKeyMap {
         key: &[u8],
         expect: WritePrecondition,
         revision: Revision,
-        change: impl FnOnce(Box<[u8]>) -> Box<[u8]>,
+        change: impl FnOnce(&mut StoredValue),
     ) -> Result<Version, Version> {
-        if let Some(entry) = self.entries.get_mut(key) {
-            if !meets_condition(expect, entry.version, entry.modified) {
-                return Err(entry.version);
+        match self.index.locate(key) {
+            Ok(at) => {
+                let found = self.index.at(at);
+                if !meets_condition(expect, found.entry.version, found.entry.modified) {
+                    return Err(found.entry.version);
+                }
+                found.mark_used();
+                Ok(self.update(at, |entry| {
+                    change(&mut entry.value);
+                    entry.version.0 += 1;
+                    // `revision` is below `created` only after a corrupt but well-formed copy; copies of this state must still load.
+                    entry.created = entry.created.min(revision);
+                    entry.modified = revision;
+                    entry.version
+                }))
             }
-            self.bytes -= entry.value.len() as u64;
-            entry.value = change(std::mem::take(&mut entry.value));
-            self.bytes += entry.value.len() as u64;
-            entry.version.0 += 1;
-            // `revision` is below `created` only after a corrupt but well-formed copy; copies of this state must still load.
-            entry.created = entry.created.min(revision);
-            entry.modified = revision;
-            return Ok(entry.version);
+            Err(_) if !meets_condition(expect, Version(0), Revision(0)) => Err(Version(0)),
+            Err(at) => {
+                let (mut value, version) = (StoredValue::default(), Version(1));
+                change(&mut value);
+                self.insert(
+                    at,
+                    key,
+                    VersionedValue { value, version, created: revision, modified: revision },
+                );
+                Ok(version)
+            }
         }
-        if !meets_condition(expect, Version(0), Revision(0)) {
-            return Err(Version(0));
-        }
-        let (value, version) = (change(Box::default()), Version(1));
-        self.bytes += (key.len() + value.len()) as u64;
-        self.entries
-            .insert(key.into(), VersionedValue { value, version, created: revision, modified: revision });
-        Ok(version)
     }
 
     /// Removes a key. The condition is checked first: `If-Match` on an absent key is a mismatch.
@@ -94,29 +99,29 @@ impl SpaceShardKeyMap {
     /// # Errors
     /// Why it was not removed.
     pub(super) fn delete_if(&mut self, key: &[u8], expect: WritePrecondition) -> Result<(), DeleteFailure> {
-        // The lookup dominates a delete's cost, and an unconditional delete needs only one.
-        if expect != WritePrecondition::Any {
-            let at = |entry: &VersionedValue| (entry.version, entry.modified);
-            let (current, modified) = self.get(key).map_or((Version(0), Revision(0)), at);
-            if !meets_condition(expect, current, modified) {
-                return Err(DeleteFailure::Mismatch(current));
-            }
+        let at = self.index.locate(key).ok();
+        let counters = at.map(|at| self.index.at(at).entry).map(|entry| (entry.version, entry.modified));
+        let (current, modified) = counters.unwrap_or((Version(0), Revision(0)));
+        if !meets_condition(expect, current, modified) {
+            return Err(DeleteFailure::Mismatch(current));
         }
-        if self.remove_unconditionally(key) { Ok(()) } else { Err(DeleteFailure::Absent) }
+        at.map(|at| drop(self.remove(at))).ok_or(DeleteFailure::Absent)
     }
 
     /// Removes a key unconditionally; returns whether it existed.
     pub(super) fn remove_unconditionally(&mut self, key: &[u8]) -> bool {
-        let removed = self.entries.remove(key);
-        self.bytes -= removed.as_ref().map_or(0, |entry| key.len() + entry.value.len()) as u64;
-        removed.is_some()
+        self.delete_if(key, WritePrecondition::Any).is_ok()
     }
 
     /// Removes and returns the first key.
-    pub(super) fn pop_first(&mut self) -> Option<(Box<[u8]>, VersionedValue)> {
-        let (key, entry) = self.entries.pop_first()?;
-        self.bytes -= (key.len() + entry.value.len()) as u64;
-        Some((key, entry))
+    pub(super) fn pop_first(&mut self) -> Option<(Vec<u8>, VersionedValue)> {
+        let at = self.index.first_position()?;
+        Some((self.index.at(at).key.to_vec(), self.remove(at)))
+    }
+
+    /// Removes the last key, which costs least; `false` if there is none.
+    pub(super) fn remove_last(&mut self) -> bool {
+        self.index.last_position().map(|at| self.remove(at)).is_some()
     }
 
     /// Stores a key from a copy; returns whether it existed.
@@ -124,22 +129,68 @@ impl SpaceShardKeyMap {
     /// # Errors
     /// If the key's revision would decrease.
     pub(super) fn restore_copied_key(&mut self, key: &[u8], entry: VersionedValue) -> Result<bool, String> {
-        let bytes = entry.value.len() as u64;
-        // A copy arrives in key order, so nearly every record follows the last key, which needs no search.
-        let is_beyond_all = self.entries.last_key_value().is_none_or(|(last, _)| **last < *key);
-        if let Some(present) = if is_beyond_all { None } else { self.entries.get_mut(key) } {
-            if entry.modified < present.modified {
-                let (from, to) = (present.modified, entry.modified);
-                return Err(format!("key goes back from revision {from} to {to}"));
+        // A copy arrives in key order, so nearly every record follows the last key.
+        match self.index.locate_from_end(key) {
+            Ok(at) => {
+                let (from, to) = (self.index.at(at).entry.modified, entry.modified);
+                if to < from {
+                    return Err(format!("key goes back from revision {from} to {to}"));
+                }
+                self.update(at, |present| *present = entry);
+                Ok(true)
             }
-            self.bytes -= present.value.len() as u64;
-            self.bytes += bytes;
-            *present = entry;
-            return Ok(true);
+            Err(at) => {
+                self.insert(at, key, entry);
+                Ok(false)
+            }
         }
-        self.bytes += key.len() as u64 + bytes;
-        self.entries.insert(key.into(), entry);
-        Ok(false)
+    }
+
+    /// Runs `change`, which must keep the bytes, on the value of `key`, if that exists.
+    pub(super) fn move_value(&mut self, key: &[u8], change: impl FnOnce(&mut StoredValue)) {
+        if let Ok(at) = self.index.locate(key) {
+            self.update(at, |entry| change(&mut entry.value));
+        }
+    }
+
+    /// See [`KeyIndex::sweep`]; `evict` must keep the bytes.
+    pub(super) fn sweep(
+        &mut self,
+        from: &[u8],
+        budget: &mut u64,
+        mut evict: impl FnMut(&[u8], &mut VersionedValue) -> u64,
+    ) -> Option<Vec<u8>> {
+        self.index.sweep(from, budget, |key, entry| {
+            self.values -= entry.value.usage();
+            let cost = evict(key, entry);
+            self.values += entry.value.usage();
+            cost
+        })
+    }
+
+    fn update<T>(&mut self, at: Position, change: impl FnOnce(&mut VersionedValue) -> T) -> T {
+        self.index.update(at, |entry| {
+            self.bytes -= entry.value.len() as u64;
+            self.values -= entry.value.usage();
+            let changed = change(entry);
+            self.bytes += entry.value.len() as u64;
+            self.values += entry.value.usage();
+            changed
+        })
+    }
+
+    fn insert(&mut self, at: Position, key: &[u8], entry: VersionedValue) {
+        self.bytes += (key.len() + entry.value.len()) as u64;
+        self.values += entry.value.usage();
+        self.index.insert(at, key, entry);
+    }
+
+    fn remove(&mut self, at: Position) -> VersionedValue {
+        let key_bytes = self.index.at(at).key.len();
+        let entry = self.index.remove(at);
+        self.bytes -= (key_bytes + entry.value.len()) as u64;
+        self.values -= entry.value.usage();
+        entry
     }
 }
 

@@ -14,8 +14,8 @@
 
 use super::bounds::SHARDS_MAX;
 use super::copy::{CopyPositionInShard, DirtyPositions};
-use super::keys::VersionedValue;
 use super::shard::Shard;
+use super::value::VersionedValue;
 use super::{KvMachine, ShardSummary};
 use proto::{
     AfterChunkAction, Code, Epoch, Error, MoveCommand, MoveStep, MoveStepError, ShardCopyId, ShardId,

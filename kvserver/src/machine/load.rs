@@ -6,24 +6,24 @@
 
 use super::KvMachine;
 use super::bounds::{COUNTER_MAX, KEY_BYTES_MAX, SHARDS_MAX, VALUE_BYTES_MAX};
-use super::chunk::{self, MachineStateRecord};
+use super::chunk::{self, ChunkReader, MachineStateRecord};
 use super::copy::{CopyPositionInShard, CopyTracker};
 use super::events::ShardKeyEvent;
-use super::keys::VersionedValue;
 use super::records;
 use super::session::{ClientSession, rebase_active_s};
 use super::shard::Shard;
+use super::value::VersionedValue;
 use proto::{Revision, ShardId, ShardState, SpaceId, Version};
 use raftstore::mutation::{Mutation, is_on};
 use std::borrow::Cow;
 
 impl KvMachine {
     /// Loads all records of a chunk of a whole-machine copy.
-    pub(super) fn load_chunk(&mut self, piece: &[u8]) -> Result<(), String> {
+    pub(super) fn load_records(&mut self, records: ChunkReader<'_>) -> Result<(), String> {
         if !self.copies.has_no_copies() {
             return Err("the machine is itself being copied".into());
         }
-        for record in chunk::decode_records(piece)? {
+        for record in records {
             let (space, record) = record?;
             if !self.injected_bug_skips_record(space, &record) {
                 self.load_record(space, record)?;
@@ -138,11 +138,11 @@ fn load_shard_record(
     copies: &mut CopyTracker,
 ) -> Result<(), String> {
     match record {
-        MachineStateRecord::Key { key, value, version, created, modified, .. } => {
-            let entry = VersionedValue { value: value.into(), version, created, modified };
+        MachineStateRecord::Key { key, .. } | MachineStateRecord::KeyInFile { key, .. } => {
+            let entry = record.to_entry(space)?;
             check_entry(space, key, &entry)?;
             if space == SpaceId::SYSTEM {
-                records::validate_system_record(key, value)?;
+                records::validate_system_record(key, entry.value.in_memory())?;
             }
             let existed =
                 shard.update_key_and_indexes(space, key, |keys| keys.restore_copied_key(key, entry))?;

@@ -3,15 +3,18 @@
 //! These calls ignore the shards' states, because a frozen shard may be the last copy, and change the machine outside its log. A
 //! node must never use them.
 
+use super::reads::partial_record;
 use super::records::{
     ALIVE, DECIDED, LeaseTimer, PREPARED, TransactionDecisionRecord, decode_prepared_step, parse_be_u64,
     parse_transaction_id,
 };
+use super::value_id::ValueId;
 use super::{KvMachine, author, execute_write};
 use proto::{
     Command, LeaseId, Operation, Record, ShardId, SpaceId, TransactionId, TransactionResolutionMessage,
-    TransactionStep,
+    TransactionStep, WritePrecondition,
 };
+use raftstore::ColdValue;
 use std::ops::Bound;
 
 /// What one shard shows of a transaction across groups.
@@ -93,23 +96,30 @@ impl KvMachine {
         spaces.filter(|space| ![SpaceId::DEFAULT, SpaceId::SYSTEM].contains(space))
     }
 
-    /// A shard's keys under `prefix`, in order.
+    /// A shard's keys under `prefix`, in order, as [`partial_record`](Self::partial_record) returns them.
     pub(crate) fn records_under<'a>(
         &'a self,
         shard: ShardId,
         space: SpaceId,
         prefix: &'a [u8],
-    ) -> impl Iterator<Item = Record<'a>> {
+    ) -> impl Iterator<Item = (Record<'a>, Option<ColdValue>)> {
         let keys = self.shards.get(&shard).and_then(|shard| shard.keys_in_space(space));
-        let entries = keys.into_iter().flat_map(move |keys| {
-            keys.entries().range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded))
-        });
-        entries.take_while(move |(key, _)| key.starts_with(prefix)).map(|(key, entry)| entry.to_record(key))
+        let entries = keys.into_iter().flat_map(move |keys| keys.keys_from(Bound::Included(prefix)));
+        entries
+            .take_while(move |it| it.key.starts_with(prefix))
+            .map(move |it| partial_record(shard, space, it))
+    }
+
+    /// Deletes the key of a value that cannot be read.
+    pub(crate) fn delete_unreadable(&mut self, value: &ColdValue) {
+        if let Some(ValueId { shard, space, key, .. }) = ValueId::decode(&value.id) {
+            self.write_offline(shard, space, &Operation::Delete { key, expect: WritePrecondition::Any });
+        }
     }
 
     /// A shard's leases, each with the milliseconds that it has left.
     pub(crate) fn lease_times_left(&self, shard: ShardId) -> impl Iterator<Item = (LeaseId, u64)> {
-        self.records_under(shard, SpaceId::SYSTEM, &[ALIVE]).filter_map(|record| {
+        self.records_under(shard, SpaceId::SYSTEM, &[ALIVE]).filter_map(|(record, _)| {
             let timer: LeaseTimer = proto::decode(record.value).ok()?;
             Some((LeaseId(parse_be_u64(&record.key[1..])?), timer.expires_ms.saturating_sub(self.time_ms)))
         })

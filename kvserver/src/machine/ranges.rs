@@ -5,6 +5,7 @@
 //! guard's, which [`locks`](super::locks) treats as a shared lock on the whole range. Only clusters at
 //! [`Level::RANGES`](proto::Level::RANGES) log one: an earlier build would look the key up.
 
+use super::index::IndexEntry;
 use super::keys::SpaceShardKeyMap;
 use proto::{KeyPrecondition, RangeDigest, Revision, SpaceId, Version, WritePrecondition};
 use std::ops::Bound;
@@ -64,9 +65,9 @@ impl<'a> KeyRange<'a> {
         expect: WritePrecondition,
     ) -> bool {
         let WritePrecondition::Exactly { version: Version(count), .. } = expect else { return false };
-        let from = (Bound::Included(self.lower_bound()), Bound::Unbounded);
+        let from = Bound::Included(self.lower_bound());
         let mut digest = RangeDigest::default();
-        for (key, entry) in keys.into_iter().flat_map(|keys| keys.entries().range::<[u8], _>(from)) {
+        for IndexEntry { key, entry, .. } in keys.into_iter().flat_map(|keys| keys.keys_from(from)) {
             if digest.keys > count || !self.contains(self.space, key) {
                 break;
             }

@@ -102,9 +102,8 @@ impl KvMachine {
 }
 
 fn first_lease_with_keys(shard: &Shard, from: LeaseId) -> Option<LeaseId> {
-    let (records, start) =
-        (shard.keys_in_space(SpaceId::SYSTEM)?.entries(), lease_record_key(ATTACHED, from));
-    let (key, _) = records.range::<[u8], _>((Bound::Included(&start[..]), Bound::Unbounded)).next()?;
+    let start = lease_record_key(ATTACHED, from);
+    let key = shard.keys_in_space(SpaceId::SYSTEM)?.keys_from(Bound::Included(&start)).next()?.key;
     parse_be_u64(key.strip_prefix(&[ATTACHED])?).map(LeaseId)
 }
 

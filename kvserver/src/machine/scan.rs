@@ -5,12 +5,12 @@
 //! number for each record.
 
 use super::bounds::{SCAN_BYTES_MAX, SCAN_RECORDS_MAX};
-use super::keys::{SpaceShardKeyMap, VersionedValue};
-use proto::Record;
+use super::index::{IndexEntry, KeysFrom};
+use super::keys::SpaceShardKeyMap;
+use proto::ShardId;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
-use std::collections::btree_map::Range;
 use std::ops::Bound;
 
 /// What a scan asks for; the fields of [`proto::Operation::Scan`].
@@ -39,34 +39,48 @@ impl<'a> ScanParams<'a> {
     }
 }
 
+/// The keys of one page, and exactly whether more follow.
+#[derive(Default)]
+pub(super) struct ScanPage<'a> {
+    pub(super) entries: Vec<(ShardId, IndexEntry<'a>)>,
+    pub(super) more: bool,
+    bytes: usize,
+}
+
+impl<'a> ScanPage<'a> {
+    /// Adds a key, unless the page is full; returns whether it did.
+    fn push(&mut self, shard: ShardId, found: IndexEntry<'a>, limit: usize, bytes_max: usize) -> bool {
+        self.bytes += found.key.len() + found.entry.value.len();
+        self.more = self.entries.len() >= limit.min(SCAN_RECORDS_MAX)
+            || (!self.entries.is_empty() && self.bytes > bytes_max.min(SCAN_BYTES_MAX));
+        if !self.more {
+            self.entries.push((shard, found));
+        }
+        !self.more
+    }
+}
+
 /// A shard's cursor: its next key, and what follows.
 struct ShardScanIterator<'a> {
-    key: &'a [u8],
-    entry: &'a VersionedValue,
-    rest: Range<'a, Box<[u8]>, VersionedValue>,
+    shard: ShardId,
+    next: IndexEntry<'a>,
+    rest: KeysFrom<'a>,
 }
 
 impl<'a> ShardScanIterator<'a> {
-    fn from_map_range(mut rest: Range<'a, Box<[u8]>, VersionedValue>, prefix: &[u8]) -> Option<Self> {
-        let (key, entry) = rest.next().filter(|(key, _)| key.starts_with(prefix))?;
-        Some(Self { key, entry, rest })
+    fn new(shard: ShardId, mut rest: KeysFrom<'a>, prefix: &[u8]) -> Option<Self> {
+        Some(Self { shard, next: rest.next().filter(|it| it.key.starts_with(prefix))?, rest })
     }
 
     fn advance(&mut self, prefix: &[u8]) -> bool {
-        match self.rest.next().filter(|(key, _)| key.starts_with(prefix)) {
-            Some((key, entry)) => {
-                (self.key, self.entry) = (key, entry);
-                true
-            }
-            None => false,
-        }
+        self.rest.next().filter(|it| it.key.starts_with(prefix)).map(|next| self.next = next).is_some()
     }
 }
 
 /// Reverse key order, so that the max-heap yields the smallest key.
 impl Ord for ShardScanIterator<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        other.key.cmp(self.key)
+        other.next.key.cmp(self.next.key)
     }
 }
 impl PartialOrd for ShardScanIterator<'_> {
@@ -81,68 +95,46 @@ impl PartialEq for ShardScanIterator<'_> {
 }
 impl Eq for ShardScanIterator<'_> {}
 
-/// Lists one shard's keys under `prefix` and before `before` in descending order; also returns whether more remain.
+/// Lists one shard's keys under `prefix` and before `before` in descending order.
 pub(super) fn scan_page_reverse<'a>(
-    keys: &'a SpaceShardKeyMap,
+    (shard, keys): (ShardId, &'a SpaceShardKeyMap),
     prefix: &[u8],
     before: Option<&[u8]>,
     limit: usize,
     bytes_max: usize,
-) -> (Vec<Record<'a>>, bool) {
-    let (records_max, bytes_max) = (limit.min(SCAN_RECORDS_MAX), bytes_max.min(SCAN_BYTES_MAX));
+) -> ScanPage<'a> {
     // The first key past the prefix; there is none if the prefix is all 0xff.
     let end = prefix.iter().rposition(|byte| *byte != u8::MAX).map(|at| {
         let mut end = prefix[..=at].to_vec();
         end[at] += 1;
         end
     });
-    let upper = match (before, &end) {
-        (Some(before), Some(end)) => Bound::Excluded(before.min(end)),
-        (Some(before), None) => Bound::Excluded(before),
-        (None, Some(end)) => Bound::Excluded(end.as_slice()),
-        (None, None) => Bound::Unbounded,
-    };
-    if matches!(upper, Bound::Excluded(upper) if upper <= prefix) {
-        return (Vec::new(), false);
-    }
-    let mut found = keys.entries().range::<[u8], _>((Bound::Included(prefix), upper)).rev().peekable();
-    let (mut records, mut bytes): (Vec<Record<'a>>, usize) = (Vec::new(), 0);
-    while let Some((key, entry)) = found.peek() {
-        bytes += key.len() + entry.value.len();
-        if records.len() >= records_max || (!records.is_empty() && bytes > bytes_max) {
+    let mut page = ScanPage::default();
+    for found in keys.keys_before(before.into_iter().chain(end.as_deref()).min()) {
+        if found.key < prefix || !page.push(shard, found, limit, bytes_max) {
             break;
         }
-        records.push(entry.to_record(key));
-        found.next();
     }
-    (records, found.peek().is_some())
+    page
 }
 
-/// Merges one page of the range from each shard's keys of one space; also returns exactly whether more follow.
+/// Merges one page of the range from each shard's keys of one space.
 pub(super) fn scan_page<'a>(
-    shards: impl Iterator<Item = &'a SpaceShardKeyMap>,
+    shards: impl Iterator<Item = (ShardId, &'a SpaceShardKeyMap)>,
     range: &ScanParams<'_>,
-) -> (Vec<Record<'a>>, bool) {
-    let records_max = range.limit.min(SCAN_RECORDS_MAX);
-    let bytes_max = range.bytes_max.min(SCAN_BYTES_MAX);
-    let bounds = (range.lower_bound(), Bound::Unbounded);
+) -> ScanPage<'a> {
     let mut heap: BinaryHeap<ShardScanIterator<'a>> = shards
-        .filter_map(|keys| {
-            ShardScanIterator::from_map_range(keys.entries().range::<[u8], _>(bounds), range.prefix)
+        .filter_map(|(shard, keys)| {
+            ShardScanIterator::new(shard, keys.keys_from(range.lower_bound()), range.prefix)
         })
         .collect();
-    let mut records: Vec<Record<'a>> = Vec::new();
-    let mut bytes = 0;
-    while let Some(mut cursor) = heap.peek_mut() {
-        let record = cursor.entry.to_record(cursor.key);
-        bytes += record.key.len() + record.value.len();
-        if records.len() >= records_max || (!records.is_empty() && bytes > bytes_max) {
-            break;
-        }
-        records.push(record);
+    let mut page = ScanPage::default();
+    while let Some(mut cursor) = heap.peek_mut()
+        && page.push(cursor.shard, cursor.next, range.limit, range.bytes_max)
+    {
         if !cursor.advance(range.prefix) {
             PeekMut::pop(cursor);
         }
     }
-    (records, !heap.is_empty())
+    page
 }

@@ -7,12 +7,15 @@ use super::author::WriteAuthor;
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::events::{KeyEventKind, RecentEventBuffer};
 use super::idle_sessions::{IdleSessions, OldestActivity};
+use super::index::IndexEntry;
 use super::keys::{DeleteFailure, SpaceShardKeyMap};
 use super::outcome::WriteOutcome;
 use super::record_index::SystemRecordIndex;
 use super::session::ClientSession;
 use super::usage::StoreUsage;
-use proto::{ClientSessionId, Operation, Record, Revision, ShardState, SpaceId, WritePrecondition};
+use super::value::StoredValue;
+use proto::{ClientSessionId, Operation, Revision, ShardState, SpaceId, WritePrecondition};
+use raftstore::ValueUsage;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -34,6 +37,8 @@ pub(super) struct Shard {
     pub(super) derived: SystemRecordIndex,
     /// Counts `data`, `spaces`, `sessions` and the locked keys.
     pub(super) usage: StoreUsage,
+    /// Where this replica has the values; not part of the state.
+    pub(super) values: ValueUsage,
     /// The author of the write being applied; `None` between commands, so not part of the state.
     pub(super) author: Option<Box<WriteAuthor>>,
 }
@@ -83,10 +88,8 @@ impl Shard {
         if space == SpaceId::DEFAULT { Some(&self.data) } else { self.spaces.get(&space) }
     }
 
-    /// A key's current record.
-    pub(super) fn key_record<'a>(&'a self, space: SpaceId, key: &[u8]) -> Option<Record<'a>> {
-        let (key, entry) = self.keys_in_space(space)?.entries().get_key_value(key)?;
-        Some(entry.to_record(key))
+    pub(super) fn find(&self, space: SpaceId, key: &[u8]) -> Option<IndexEntry<'_>> {
+        self.keys_in_space(space)?.find(key)
     }
 
     /// The keys of `first` and all spaces after it, in order.
@@ -109,8 +112,10 @@ impl Shard {
             _ => self.spaces.entry(space).or_default(),
         };
         let before = keys.usage();
+        self.values -= keys.value_usage();
         let changed = change(keys);
         let after = keys.usage();
+        self.values += keys.value_usage();
         self.usage.apply_key_delta(before, after);
         if after.keys == 0 && space != SpaceId::DEFAULT {
             self.spaces.remove(&space);
@@ -120,7 +125,7 @@ impl Shard {
 
     /// The value of a system record.
     pub(super) fn system_record(&self, key: &[u8]) -> Option<&[u8]> {
-        self.keys_in_space(SpaceId::SYSTEM)?.get(key).map(|entry| &*entry.value)
+        self.keys_in_space(SpaceId::SYSTEM)?.get(key).map(|entry| entry.value.in_memory())
     }
 
     /// The system records under `prefix`.
@@ -129,11 +134,10 @@ impl Shard {
         prefix: &'a [u8],
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         let keys = self.keys_in_space(SpaceId::SYSTEM).into_iter();
-        let from = (Bound::Included(prefix), Bound::Unbounded);
-        let records = keys.flat_map(move |keys| keys.entries().range::<[u8], _>(from));
+        let records = keys.flat_map(move |keys| keys.keys_from(Bound::Included(prefix)));
         records
-            .take_while(move |(key, _)| key.starts_with(prefix))
-            .map(|(key, entry)| (&**key, &*entry.value))
+            .take_while(move |it| it.key.starts_with(prefix))
+            .map(|it| (it.key, it.entry.value.in_memory()))
     }
 
     /// Runs `change`, which must change only `key`, on a space's keys and updates the indexes.
@@ -172,14 +176,12 @@ impl Shard {
     pub(super) fn execute_write(&mut self, space: SpaceId, operation: &Operation<'_>) -> WriteOutcome {
         match *operation {
             Operation::Put { key, value, expect } => {
-                self.update_value(space, key, expect, value.len(), |before| {
-                    box_reusing_allocation(before, value)
-                })
+                self.update_value(space, key, expect, value.len(), |stored| stored.replace(value))
             }
             Operation::Append { key, value, expect } => {
                 let present = self.keys_in_space(space).and_then(|keys| keys.get(key));
                 let length = present.map_or(0, |entry| entry.value.len()) + value.len();
-                self.update_value(space, key, expect, length, |before| concat_value_bytes(before, value))
+                self.update_value(space, key, expect, length, |stored| stored.append(value))
             }
             Operation::Delete { key, expect } => {
                 match self.change_keys(space, |keys| keys.delete_if(key, expect)) {
@@ -201,14 +203,14 @@ impl Shard {
         }
     }
 
-    /// Replaces the value of `key` with the result of `change`, which is `length` bytes long.
+    /// Runs `change` on the value of `key`, which is `length` bytes long afterwards.
     fn update_value(
         &mut self,
         space: SpaceId,
         key: &[u8],
         expect: WritePrecondition,
         length: usize,
-        change: impl FnOnce(Box<[u8]>) -> Box<[u8]>,
+        change: impl FnOnce(&mut StoredValue),
     ) -> WriteOutcome {
         if key.len() > KEY_BYTES_MAX {
             return WriteOutcome::KeyTooLarge { length: key.len() as u64 };
@@ -228,29 +230,13 @@ impl Shard {
 
     /// Frees one record; `false` if none is left.
     pub(super) fn free_one_record(&mut self) -> bool {
-        if self.data.pop_first().is_some() || self.sessions.pop_first().is_some() {
+        if self.data.remove_last() || self.sessions.pop_first().is_some() {
             return true;
         }
         let Some(mut keys) = self.spaces.last_entry() else { return false };
-        if keys.get_mut().pop_first().is_none() {
+        if !keys.get_mut().remove_last() {
             keys.remove();
         }
         true
     }
-}
-
-/// Boxes `value`, reusing the old allocation if the lengths are equal.
-fn box_reusing_allocation(mut before: Box<[u8]>, value: &[u8]) -> Box<[u8]> {
-    if before.len() != value.len() {
-        return Box::from(value);
-    }
-    before.copy_from_slice(value);
-    before
-}
-
-fn concat_value_bytes(before: Box<[u8]>, more: &[u8]) -> Box<[u8]> {
-    let mut bytes = before.into_vec();
-    bytes.reserve_exact(more.len());
-    bytes.extend_from_slice(more);
-    bytes.into_boxed_slice()
 }

@@ -7,10 +7,10 @@
 //! commands change a machine. They do delay commands, so each should take tens of microseconds.
 
 use super::KvMachine;
-use super::copy::{IncrementalCopyState, MachineMetadata};
+use super::chunk::whole_chunk;
+use super::copy::{CopyStep, IncrementalCopyState, MachineMetadata};
 use super::resume_point::CopyResumePoint;
 use proto::{Epoch, ShardCopyId, ShardId, ShardState, SpaceId};
-use raftstore::SnapshotChunk;
 
 /// The most concurrent single-shard copies; each tracks the writes to its shard.
 pub const SHARD_COPIES_MAX: usize = 32;
@@ -97,7 +97,7 @@ impl KvMachine {
         let (space, keys) = in_space.unwrap_or((SpaceId::DEFAULT, &shard.data));
         CopyResumePoint {
             space,
-            key: keys.entries().last_key_value().map(|(key, _)| key.to_vec()),
+            key: keys.keys_before(None).next().map(|last| last.key.to_vec()),
             session: shard.sessions.last_key_value().map(|(client, _)| *client),
             revision: shard.events.shard_revision(),
             bytes: shard.usage.estimated_snapshot_bytes(),
@@ -131,11 +131,24 @@ impl KvMachine {
     ///
     /// # Errors
     /// [`ShardCopyEnded`] if the shard was dropped or another machine has replaced this one.
+    ///
+    /// # Panics
+    /// At a value that is on disk; see [`get`](Self::get).
     pub fn shard_copy_next(
         &self,
         copy: ShardCopyId,
         bytes_max: usize,
     ) -> Result<ShardCopyStep, ShardCopyEnded> {
+        let (CopyStep { chunk, remaining }, frozen) = self.partial_copy_next(copy, bytes_max)?;
+        Ok(ShardCopyStep { bytes: whole_chunk(chunk), remaining, frozen })
+    }
+
+    /// The next chunk of a shard's copy or a backup, without what is only on disk, and the move for which that shard is frozen.
+    pub(crate) fn partial_copy_next(
+        &self,
+        copy: ShardCopyId,
+        bytes_max: usize,
+    ) -> Result<(CopyStep, Option<Epoch>), ShardCopyEnded> {
         let mut copies = self.copies.lock_shard_copies();
         let running = copies.get_mut(&copy).ok_or(ShardCopyEnded(copy))?;
         let frozen = match running.only_copied_shard().map(|shard| self.lifecycle(shard)) {
@@ -143,8 +156,7 @@ impl KvMachine {
             _ => None,
         };
         let now = MachineMetadata { time_ms: self.time_ms, spaces: &self.spaces };
-        let SnapshotChunk { bytes, remaining } = running.next_chunk(now, &self.shards, bytes_max);
-        Ok(ShardCopyStep { bytes, remaining, frozen })
+        Ok((running.next_chunk(now, &self.shards, bytes_max), frozen))
     }
 
     /// Ends a copy, finished or not, and frees its state. Does nothing if it is not running.

@@ -94,7 +94,7 @@ impl KvMachine {
                         freed.push(entry);
                         copies.record_change(
                             id,
-                            &CopyPositionInShard::Key(space, Cow::Owned(key.into_vec())),
+                            &CopyPositionInShard::Key(space, Cow::Owned(key)),
                             true,
                             false,
                         );

@@ -2,6 +2,7 @@
 
 use super::copy::{CopyPositionInShard, CopyTracker};
 use super::shard::Shard;
+use super::value::StoredValue;
 use proto::{Revision, ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
 
@@ -17,9 +18,11 @@ pub(super) fn set_system_record(
     let existed = shard.system_record(key).is_some();
     shard
         .change_system_record(key, |keys| match record {
-            Some(record) => {
-                keys.update_value_if(key, WritePrecondition::Any, revision, |_| record.into()).map(drop)
-            }
+            Some(record) => keys
+                .update_value_if(key, WritePrecondition::Any, revision, |value| {
+                    *value = StoredValue::resident(record)
+                })
+                .map(drop),
             None => {
                 keys.remove_unconditionally(key);
                 Ok(())

@@ -10,6 +10,7 @@ mod reads;
 mod revision_floor;
 mod sessions;
 mod spaces;
+mod tiering;
 mod transactions;
 mod writes;
 
@@ -19,6 +20,7 @@ use super::*;
 use proto::{
     ClientSessionId, Epoch, Sequence, SessionStamp, ShardLifecycleResult, Version, WritePrecondition,
 };
+use std::ops::Bound::Unbounded;
 
 pub(super) const S0: ShardId = ShardId(0);
 
@@ -177,12 +179,13 @@ pub(super) fn loaded(pieces: &[Vec<u8>]) -> KvMachine {
 /// Checks all counters and indexes against the state.
 pub(super) fn check_invariants(machine: &KvMachine) {
     let mut total = StoreUsage::default();
-    let mut idleness = ShardIdleIndex::default();
+    let (mut idleness, mut all_values) = (ShardIdleIndex::default(), ValueUsage::default());
     for (&id, shard) in &machine.shards {
-        let (mut keys, mut bytes) = (0, 0);
+        let (mut keys, mut bytes, mut values) = (0, 0, ValueUsage::default());
         for (space, of) in shard.key_maps_from_space(SpaceId::DEFAULT) {
-            let counted = of.entries().iter().map(|(key, entry)| (key.len() + entry.value.len()) as u64);
-            let counted = SpaceUsage { keys: of.entries().len() as u64, bytes: counted.sum() };
+            let counted = of.keys_from(Unbounded).map(|it| (it.key.len() + it.entry.value.len()) as u64);
+            of.keys_from(Unbounded).for_each(|it| values += it.entry.value.usage());
+            let counted = SpaceUsage { keys: of.keys_from(Unbounded).count() as u64, bytes: counted.sum() };
             assert_eq!(of.usage(), counted, "{space}");
             assert!(space == SpaceId::DEFAULT || counted.keys > 0, "{space} is kept without a key");
             (keys, bytes) = (keys + counted.keys, bytes + counted.bytes);
@@ -196,8 +199,10 @@ pub(super) fn check_invariants(machine: &KvMachine) {
             held: shard.derived.locks.locked_key_count(),
         };
         let mut derived = SystemRecordIndex::default();
-        let own = shard.keys_in_space(SpaceId::SYSTEM).into_iter().flat_map(|keys| keys.entries());
-        own.for_each(|(key, entry)| derived.add_record(key, &entry.value));
+        let own = shard.keys_in_space(SpaceId::SYSTEM).into_iter().flat_map(|keys| keys.keys_from(Unbounded));
+        own.for_each(|it| derived.add_record(it.key, it.entry.value.in_memory()));
+        assert_eq!(shard.values, values);
+        all_values += values;
         assert_eq!(shard.derived, derived);
         assert_eq!(shard.usage, usage);
         total.replace_part_usage(StoreUsage::default(), usage);
@@ -219,12 +224,13 @@ pub(super) fn check_invariants(machine: &KvMachine) {
         assert_ne!(shard.state, ShardState::Absent);
         // During an import, keys arrive before the shard's revision.
         let is_on_its_way = matches!(shard.state, ShardState::Importing { .. });
-        let entries =
-            shard.key_maps_from_space(SpaceId::DEFAULT).flat_map(|(_, keys)| keys.entries().values());
+        let entries = shard
+            .key_maps_from_space(SpaceId::DEFAULT)
+            .flat_map(|(_, keys)| keys.keys_from(Unbounded).map(|it| it.entry));
         assert!(entries.into_iter().all(|entry| entry.version > Version(0)
             && entry.created <= entry.modified
             && (is_on_its_way || entry.modified <= shard.events.shard_revision().max(Revision(1)))));
     }
-    assert_eq!(machine.total, total);
+    assert_eq!((machine.total, machine.values), (total, all_values));
     assert_eq!(machine.idleness, idleness);
 }

@@ -3,10 +3,14 @@
 //! Owns the counters only. They are derived from the state: two machines of equal state count alike.
 
 use bincode::{Decode, Encode};
+use raftstore::ValueUsage;
 use std::ops::AddAssign;
 
 /// What a key takes in memory beyond its record in a copy.
-const KEY_MEMORY_OVERHEAD_BYTES: u64 = 104;
+const KEY_MEMORY_OVERHEAD_BYTES: u64 = 40;
+
+/// What a location adds to a key's record in a copy.
+const LOCATION_BYTES: u64 = 10;
 
 /// The size of one space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -63,9 +67,14 @@ impl StoreUsage {
         self.bytes + 24 * self.keys + 32 * self.sessions + 12 * self.answers
     }
 
+    /// About how many bytes a copy takes that refers to files, with the values that it appends to them.
+    pub(super) fn estimated_bytes_beside_files(&self, values: ValueUsage) -> u64 {
+        self.estimated_snapshot_bytes() - values.file_bytes + LOCATION_BYTES * values.file_values
+    }
+
     /// About how much memory this takes.
-    pub(super) fn estimated_memory_bytes(&self) -> u64 {
-        self.estimated_snapshot_bytes() + KEY_MEMORY_OVERHEAD_BYTES * self.keys
+    pub(super) fn estimated_memory_bytes(&self, values: ValueUsage) -> u64 {
+        self.estimated_snapshot_bytes() + KEY_MEMORY_OVERHEAD_BYTES * self.keys - values.cold_bytes()
     }
 
     /// About how many bytes one record of a copy takes.

@@ -8,13 +8,13 @@ use super::failpoint::{Failpoint, hit_failpoint};
 use super::fence::fence_served_shards;
 use super::message::{CHUNK_BYTES, MoveSourceReply, MoveSourceRequest, WINDOW_CHUNKS};
 use super::propose_step;
-use crate::machine::{CopyResumePoint, KvMachine, ShardCopyRefused};
+use crate::machine::{CopyResumePoint, CopyStep, KvMachine, ShardCopyRefused};
 use crate::replica::{LocalReplicas, Replica};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::{ClusterMap, Epoch, GroupId, MoveCommand, MoveStep, MoveView, ShardCopyId, ShardId, ShardState};
 use raftstore::mutation::{Mutation, is_on};
-use raftstore::{CallRejection, ProposeError, RaftRole};
+use raftstore::{CallRejection, PinnedChunk, ProposeError, RaftRole};
 use shardctrler::ControllerLineage;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,21 +35,27 @@ struct OutgoingCopyState {
     group: GroupId,
     /// The number of the next chunk.
     next: u64,
-    /// The encoded replies with the latest chunks: at most [`WINDOW_CHUNKS`], because the destination never requests an
+    /// The latest chunks: at most [`WINDOW_CHUNKS`], because the destination never requests an
     /// older one again.
-    cached_chunk: VecDeque<Bytes>,
+    cached_chunk: VecDeque<Arc<OutgoingChunk>>,
     last_request_at: Instant,
 }
 
+/// A chunk as it was when the machine was read; see [`MoveSourceReply::Piece`].
+struct OutgoingChunk {
+    chunk: PinnedChunk,
+    remaining: u64,
+    frozen: Option<Epoch>,
+}
+
 impl OutgoingCopyState {
-    /// The cached reply with chunk `number`, if any.
-    fn cached_chunk(&self, number: u64) -> Option<Bytes> {
+    fn cached_chunk(&self, number: u64) -> Option<Arc<OutgoingChunk>> {
         let back = usize::try_from(self.next.checked_sub(number)?).ok()?;
         self.cached_chunk.get(self.cached_chunk.len().checked_sub(back)?).cloned()
     }
 
-    fn cache_reply(&mut self, word: &MoveSourceReply) {
-        self.cached_chunk.push_back(Bytes::from(proto::encode(word)));
+    fn cache_chunk(&mut self, chunk: OutgoingChunk) {
+        self.cached_chunk.push_back(Arc::new(chunk));
         if self.cached_chunk.len() as u64 > WINDOW_CHUNKS {
             self.cached_chunk.pop_front();
         }
@@ -84,8 +90,7 @@ impl MoveSourceServer {
                 self.take_over_copy(group, shard, copy, number, &held).await
             }
             MoveSourceRequest::Next { copy, number, bytes_max } => {
-                let handed = self.serve_chunk(copy, number, bytes_max as usize);
-                return Ok(handed.unwrap_or_else(|| Bytes::from(proto::encode(&MoveSourceReply::Ended))));
+                self.serve_chunk(copy, number, bytes_max as usize).await.ok_or(MoveSourceReply::Ended)
             }
             MoveSourceRequest::Freeze { group, shard, to, epoch } => {
                 self.freeze_shard(group, MoveCommand { shard, epoch, step: MoveStep::Freeze { to } }).await
@@ -179,11 +184,31 @@ impl MoveSourceServer {
         self.lock_copies().insert(copy, begun);
     }
 
-    /// The reply with chunk `number`; `None` if the copy is not here, or not at that chunk.
+    /// The reply with chunk `number`; `None` if the copy has ended. It ends at a value that no replica has any more.
+    async fn serve_chunk(
+        &self,
+        token: ShardCopyId,
+        number: u64,
+        bytes_max: usize,
+    ) -> Option<MoveSourceReply> {
+        let (replica, taken) = self.take_chunk(token, number, bytes_max)?;
+        let bytes = replica.group.read_chunk(&taken.chunk).await.inspect_err(|error| {
+            tracing::warn!(group = %replica.group.id(), %error, "the copy of a moving shard ends");
+            self.end_copy(token);
+        });
+        Some(MoveSourceReply::Piece { bytes: bytes.ok()?, remaining: taken.remaining, frozen: taken.frozen })
+    }
+
+    /// Chunk `number`; `None` if the copy is not here, or not at that chunk.
     ///
     /// Requests may be reordered, so all chunks up to `number` are produced and cached, each under its own lock of the
     /// machine.
-    fn serve_chunk(&self, token: ShardCopyId, number: u64, bytes_max: usize) -> Option<Bytes> {
+    fn take_chunk(
+        &self,
+        token: ShardCopyId,
+        number: u64,
+        bytes_max: usize,
+    ) -> Option<(Arc<Replica>, Arc<OutgoingChunk>)> {
         let mut copies = self.lock_copies();
         let copy = copies.get_mut(&token)?;
         copy.last_request_at = Instant::now();
@@ -193,14 +218,13 @@ impl MoveSourceServer {
         let replica = self.replicas.get(copy.group)?;
         let bytes_max = bytes_max.clamp(1, CHUNK_BYTES_MAX);
         while copy.next <= number {
-            let step = replica.group.read_stale(|machine| machine.shard_copy_next(token, bytes_max)).ok()?;
-            copy.cache_reply(&MoveSourceReply::Piece {
-                bytes: step.bytes,
-                remaining: step.remaining,
-                frozen: step.frozen,
-            });
+            copy.cache_chunk(replica.group.read_stale(|machine| {
+                let (CopyStep { chunk, remaining }, frozen) =
+                    machine.partial_copy_next(token, bytes_max).ok()?;
+                Some(OutgoingChunk { chunk: replica.group.pin_chunk(chunk), remaining, frozen })
+            })?);
         }
-        copy.cached_chunk(number)
+        Some((replica, copy.cached_chunk(number)?))
     }
 
     async fn freeze_shard(

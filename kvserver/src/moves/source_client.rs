@@ -173,7 +173,10 @@ impl MoveSourceClient {
     ) -> Result<Bytes, CallError> {
         let body = Bytes::from(proto::encode(question));
         if node == self.host.node() {
-            return Ok(self.source.serve_request(&body).await?);
+            let late = |_| CallError::MaybeDelivered(format!("this node did not answer within {deadline:?}"));
+            return Ok(tokio::time::timeout(deadline, self.source.serve_request(&body))
+                .await
+                .map_err(late)??);
         }
         self.host.call(node, address, MOVE_SERVICE, body, deadline).await
     }

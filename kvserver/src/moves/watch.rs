@@ -99,7 +99,8 @@ impl TestReplicaInspector {
     pub fn digest(&self, group: GroupId) -> Option<(u64, u64)> {
         let replica = self.replicas.get(group)?;
         let applied = *replica.group.applied().borrow();
-        Some((applied, replica.group.try_read_stale(KvMachine::digest)?))
+        let read = |value| replica.group.pin_value(value).read_blocking().ok();
+        Some((applied, replica.group.try_read_stale(|machine| machine.digest_with(&read))??))
     }
 
     /// Describes unfinished transaction or lease work in a shard that this node leads.

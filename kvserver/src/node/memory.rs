@@ -1,5 +1,5 @@
 //! The node's memory limit: the container's, the machine's or the configured one. Near that limit the kernel kills a process
-//! without warning, so the node stops accepting new data first.
+//! without warning, so the node moves values to disk first, and stops accepting new data once only keys are left.
 //!
 //! This module tracks the limit, the usage and the reserve. It does not decide where writes are rejected, or that deletes
 //! and reads continue.
@@ -7,6 +7,7 @@
 mod cgroup;
 mod pressure;
 mod requests;
+mod value_budget;
 
 pub(super) use requests::write_request_metrics;
 
@@ -16,13 +17,14 @@ use crate::replica::LocalReplicas;
 use access::RequestMemory;
 use cgroup::Cgroup;
 use pressure::{MemoryHeadroom, MemoryLimitUsage, MemoryPressureTracker};
-use raftstore::{ScarceResourceKind, WriteAdmissionGate, sleep_aligned};
+use raftstore::{Host, ScarceResourceKind, sleep_aligned};
 use requests::RequestUsageEstimator;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, mem};
 use tokio::time::Instant;
+use value_budget::ValueMemoryBudget;
 
 /// Each queue and cache may use the memory limit divided by this.
 const SHARES: u64 = 32;
@@ -108,23 +110,21 @@ impl MemoryMonitor {
         config
     }
 
-    /// Polls memory, pauses or resumes the intake of new data, and tells followers and requests how much they may take.
-    pub(crate) async fn run(
-        self,
-        intake: Arc<WriteAdmissionGate>,
-        replicas: Arc<LocalReplicas>,
-        requests: RequestMemory,
-    ) {
+    /// Polls memory, pauses or resumes the intake of new data, and tells values, followers and requests how much they may take.
+    pub(crate) async fn run(self, host: Arc<Host>, replicas: Arc<LocalReplicas>, requests: RequestMemory) {
         let mut estimator = RequestUsageEstimator::default();
-        let measured = replicas.clone();
-        let looking = Arc::new(move || (self.least_headroom_limit(), measured.data_memory_bytes()));
+        let (measured, of_values, intake) = (replicas.clone(), host.clone(), host.intake());
+        let looking = Arc::new(move || {
+            (self.least_headroom_limit(), measured.data_memory_bytes(), of_values.value_stats())
+        });
+        let (mut value_budget, mut sampled_at) = (ValueMemoryBudget::default(), Instant::now());
         let (mut stand, mut room) = (MemoryPressureTracker::default(), MemoryHeadroom::default());
         loop {
             let (look, are_opened) = (looking.clone(), replicas.are_opened());
             let is_recovering =
                 !are_opened || replicas.all().iter().any(|replica| !replica.group.has_recovered());
             // Summing a cgroup's pages can be slow. An error means that the node is stopping.
-            let Ok((bound, data)) = tokio::task::spawn_blocking(move || look()).await else { return };
+            let Ok((bound, data, values)) = tokio::task::spawn_blocking(move || look()).await else { return };
             let Some(bound) = bound else {
                 sleep_aligned(POLL_INTERVAL_RANGE.1).await;
                 continue;
@@ -137,6 +137,11 @@ impl MemoryMonitor {
             let promised = intake.promised_memory();
             let (bound, data) =
                 (MemoryLimitUsage { taken: bound.taken + promised, ..bound }, data + promised);
+            let value_bytes = if values.is_enabled { values.memory_bytes } else { 0 };
+            let (key_bytes, elapsed) =
+                (data.saturating_sub(value_bytes), mem::replace(&mut sampled_at, Instant::now()).elapsed());
+            host.set_value_memory_budget(value_budget.update(&bound, key_bytes, value_bytes, elapsed));
+            stand.evictable_bytes = value_bytes.saturating_sub(value_budget::least_bytes(&bound));
             let before = mem::replace(&mut room, stand.update_headroom(&bound, data, is_recovering));
             requests.fit_into(stand.usable_bytes(&bound, data));
             // A replica that catches up must not take the memory of one that is still on disk.
@@ -146,7 +151,10 @@ impl MemoryMonitor {
                 0
             });
             match room {
-                MemoryHeadroom::None => intake.refuse(ScarceResourceKind::Memory, bound.to_string()),
+                MemoryHeadroom::None => intake.refuse(
+                    ScarceResourceKind::Memory,
+                    describe_shortage(&bound, key_bytes, values.is_enabled),
+                ),
                 MemoryHeadroom::Scarce | MemoryHeadroom::Plenty => intake.resume(ScarceResourceKind::Memory),
             }
             if (before, room) == (MemoryHeadroom::Plenty, MemoryHeadroom::Scarce) {
@@ -177,6 +185,14 @@ impl MemoryMonitor {
 
     fn read_proc_file(&self, path: &str) -> Option<String> {
         fs::read_to_string(self.root.join(path)).ok()
+    }
+}
+
+/// Why new data is refused, and what would help.
+fn describe_shortage(bound: &MemoryLimitUsage, key_bytes: u64, has_value_files: bool) -> String {
+    match has_value_files {
+        true => format!("{bound}, {} MiB by keys, which cannot move to disk", key_bytes >> 20),
+        false => format!("{bound}, and values move to disk only after `flotilla upgrade finish`"),
     }
 }
 

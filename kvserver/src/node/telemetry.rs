@@ -9,7 +9,7 @@ use crate::service::{MetricKind, MetricsText};
 use proto::{GroupId, ShardId, SpaceId};
 use raftstore::{
     DiskSpaceMeasurement, Group, GroupStatus, Host, LATENCY_BUCKETS, LaneStats, RaftRole, RaftRpcCounts,
-    ScarceResourceKind, StorageStats,
+    ScarceResourceKind, StorageStats, ValueStats,
 };
 use shardctrler::ControllerMachine;
 use std::cmp::Reverse;
@@ -117,6 +117,7 @@ pub(crate) fn write_node_metrics(
     write_space_metrics(router, &replicas, into);
     write_lag_metrics(&groups, into);
     write_storage_metrics(&router.host.storage_stats(), into);
+    write_value_metrics(&router.host.value_stats(), into);
     write_disk_space_metrics(&router.host, into);
     write_shard_metrics(&router.traffic, into);
     let stats = router.host.transport_stats();
@@ -260,6 +261,60 @@ fn write_storage_metrics(stats: &StorageStats, into: &mut MetricsText) {
     into.sample("flotilla_log_sync_seconds_bucket", &[("le", "+Inf")], all);
     into.sample("flotilla_log_sync_seconds_sum", &[], stats.sync_micros_sum as f64 / 1e6);
     into.sample("flotilla_log_sync_seconds_count", &[], all);
+}
+
+/// Where the node's values are, once they can move to disk.
+fn write_value_metrics(stats: &ValueStats, into: &mut MetricsText) {
+    use MetricKind::{Counter, Gauge};
+    let samples = [
+        ("flotilla_value_memory_bytes", Gauge, "Bytes of values in memory.", stats.memory_bytes),
+        ("flotilla_value_cold_bytes", Gauge, "Bytes of values that are only on disk.", stats.cold_bytes),
+        ("flotilla_value_file_bytes", Gauge, "Size of the value files.", stats.file_bytes),
+        ("flotilla_value_file_live_bytes", Gauge, "Bytes of them that keys refer to.", stats.live_file_bytes),
+        ("flotilla_value_hits_total", Counter, "Values that were read from memory.", stats.hits),
+        ("flotilla_value_misses_total", Counter, "Values that were read from disk.", stats.misses),
+        (
+            "flotilla_value_evicted_bytes_total",
+            Counter,
+            "Bytes of values that left memory.",
+            stats.evicted_bytes,
+        ),
+        (
+            "flotilla_value_relocated_bytes_total",
+            Counter,
+            "Bytes copied to free value files.",
+            stats.relocated_bytes,
+        ),
+        (
+            "flotilla_value_damaged_files",
+            Gauge,
+            "Damaged value files that are not replaced yet.",
+            stats.damaged_files,
+        ),
+        (
+            "flotilla_value_repairs_total",
+            Counter,
+            "Damaged values replaced by intact copies.",
+            stats.repaired,
+        ),
+        (
+            "flotilla_value_unreadable",
+            Gauge,
+            "Damaged values that no other replica has sent.",
+            stats.unreadable,
+        ),
+    ];
+    let limit = stats.memory_bytes_max.map(|bytes| {
+        (
+            "flotilla_value_memory_limit_bytes",
+            Gauge,
+            "Bytes of values above which cold ones move to disk.",
+            bytes,
+        )
+    });
+    for (name, kind, help, value) in samples.into_iter().chain(limit).filter(|_| stats.is_enabled) {
+        into.single(name, kind, help, value);
+    }
 }
 
 /// Disk space, if monitored, and whether the node accepts new data.

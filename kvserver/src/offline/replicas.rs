@@ -2,13 +2,14 @@
 
 use super::directories::StoppedNode;
 use super::error::OfflineError;
+use super::values::{ValueCheck, ValueDamage};
 use crate::machine::{KvMachine, ShardSummary, TransactionTrace};
 use crate::startup::stored_map::load_stored_map;
 use proto::{GroupId, NodeId, ShardId};
 use raftstore::{OfflineReplica, StorageError};
 use shardctrler::{AttributedMap, ControllerMachine};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The replica that a group is read from.
 #[derive(Clone, Debug, Default)]
@@ -24,18 +25,23 @@ pub struct GroupSource {
     pub is_damaged: bool,
     /// The shards that it knows.
     pub shards: BTreeMap<ShardId, ShardSummary>,
+    pub(super) value_damage: ValueDamage,
 }
 
 /// Loads the readable replica that would win an election among those on `nodes` (Raft, section 5.4.1).
 pub(super) async fn load_most_advanced(
     nodes: &[StoppedNode],
     group: GroupId,
+    values: ValueCheck,
     problems: &mut Vec<String>,
 ) -> Result<Option<(GroupSource, KvMachine, Vec<TransactionTrace>)>, OfflineError> {
     let position = |replica: &OfflineReplica| (replica.term, replica.last_index);
     let mut replicas = Vec::from_iter(replicas_of(nodes, group));
     replicas.sort_by_key(|(at, replica)| Reverse((position(replica), nodes[*at].disk.damage.is_empty())));
-    for &(directory, replica) in &replicas {
+    // One that has lost many values is put off, and taken if all others are worse.
+    let mut candidates =
+        VecDeque::from_iter(replicas.iter().map(|(directory, replica)| (*directory, *replica, None)));
+    while let Some((directory, replica, known_damage)) = candidates.pop_front() {
         let (mut machine, mut traces) = (KvMachine::new(), Vec::new());
         let mut observe = |command: &[u8]| traces.extend(TransactionTrace::from_command(command));
         let voters = match nodes[directory].disk.replay(group, &mut machine, &mut observe).await {
@@ -45,19 +51,45 @@ pub(super) async fn load_most_advanced(
                 continue;
             }
         };
+        let (node, others) = (&nodes[directory], replicas.iter().filter(|(at, _)| *at != directory));
+        let is_put_off = known_damage.is_some();
+        let mut value_damage = match (known_damage, values) {
+            (Some(damage), _) => damage,
+            (None, ValueCheck::All) => ValueDamage::find(&machine, &node.disk.values(group)).await,
+            (None, ValueCheck::WhenRead) => ValueDamage::default(),
+        };
+        if value_damage.is_too_large_to_repair() && !is_put_off && !candidates.is_empty() {
+            problems
+                .push(format!("{}: many values of {group} are damaged or missing", node.directory.display()));
+            candidates.push_back((directory, replica, Some(value_damage)));
+            candidates.make_contiguous().sort_by_key(|(.., damage)| damage.as_ref().map(ValueDamage::bytes));
+            continue;
+        }
+        for (other, _) in others {
+            if value_damage.has_lost_values() && !value_damage.is_too_large_to_repair() {
+                value_damage.repair_from(&nodes[*other], group).await?;
+            }
+        }
+        problems.extend(
+            value_damage
+                .describe(&machine)
+                .map(|what| format!("{}: {group}: {what}", node.directory.display())),
+        );
         let no_further = replicas.iter().filter(|(_, other)| position(other) <= position(&replica));
         let intact = no_further.map(|(at, _)| &nodes[*at].disk).filter(|disk| disk.damage.is_empty());
-        let is_complete =
-            voters.intersect_every_quorum(&intact.filter_map(|disk| disk.incarnation).collect());
+        let is_complete = !value_damage.has_lost_values()
+            && voters.intersect_every_quorum(&intact.filter_map(|disk| disk.incarnation).collect());
         let had_more = |other: &OfflineReplica| {
             position(other) > position(&replica) || other.committed_index > replica.last_index
         };
-        let is_damaged =
-            !nodes[directory].disk.damage.is_empty() || replicas.iter().any(|(_, other)| had_more(other));
+        let is_damaged = !node.disk.damage.is_empty()
+            || value_damage.has_lost_values()
+            || replicas.iter().any(|(_, other)| had_more(other));
         let shards = machine.shards().map(|summary| (summary.shard, summary)).collect();
         traces.extend(machine.transaction_traces());
+        value_damage.apply_to(&mut machine);
         return Ok(Some((
-            GroupSource { directory, voters: voters.nodes(), is_complete, is_damaged, shards },
+            GroupSource { directory, voters: voters.nodes(), is_complete, is_damaged, shards, value_damage },
             machine,
             traces,
         )));

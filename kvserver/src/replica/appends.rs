@@ -150,7 +150,7 @@ impl InflightValueSizeLimiter {
         // A put without concurrent appends need not read the machine.
         if matches!(change, ValueLengthChange::By(_)) || writes.append_bytes > 0 {
             let (present, answered) = group.read_stale(|machine| {
-                let present = machine.get_in(shard, space, key).map_or(0, |record| record.value.len());
+                let present = machine.value_length(shard, space, key).unwrap_or(0);
                 (present, item.stamp.is_some_and(|stamp| machine.has_answered(shard, &stamp)))
             });
             if answered {

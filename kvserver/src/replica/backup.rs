@@ -4,13 +4,13 @@
 
 use super::write_pause::pause_duration;
 use super::{INITIAL_EPOCH, LocalReplicas, Replica};
-use crate::machine::KvMachine;
+use crate::machine::{CopyStep, KvMachine};
 use crate::service::{BACKUP_PIECE_BYTES_MAX, BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
 use bytes::Bytes;
 use proto::{Command, Epoch, ShardCopyId, ShardId, ShardSet};
-use raftstore::{CallRejection, RaftRole};
+use raftstore::{CallRejection, Group, PinnedChunk, RaftRole};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -27,11 +27,14 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct BackupCopyRegistry(Mutex<BTreeMap<ShardCopyId, BackupCopyCursor>>);
 
+/// A chunk, and about how many bytes remain after it.
+type BackupChunk = Arc<(PinnedChunk, u64)>;
+
 struct BackupCopyCursor {
     /// The number of the next chunk.
     next: u64,
-    /// The encoded reply with the previous chunk.
-    last: Bytes,
+    /// The previous chunk.
+    last: Option<BackupChunk>,
     last_request_at: Instant,
 }
 
@@ -44,27 +47,29 @@ impl BackupCopyRegistry {
         if let Err(refused) = machine.backup_begin(copy) {
             return ReplicaBackupReply::Refused(refused.to_string());
         }
-        let begun = BackupCopyCursor { next: 0, last: Bytes::new(), last_request_at: Instant::now() };
+        let begun = BackupCopyCursor { next: 0, last: None, last_request_at: Instant::now() };
         self.lock_cursors().entry(copy).or_insert(begun);
         ReplicaBackupReply::Begun { bytes: machine.usage().bytes }
     }
 
-    /// The reply with chunk `number`.
-    fn serve_chunk(&self, machine: &KvMachine, token: ShardCopyId, number: u64, bytes_max: u32) -> Bytes {
-        let ended = || encode_backup_reply(&ReplicaBackupReply::Ended);
+    /// Chunk `number`; `None` if the copy has ended.
+    fn take_chunk(
+        &self,
+        (group, machine): (&Group<KvMachine>, &KvMachine),
+        token: ShardCopyId,
+        number: u64,
+        bytes_max: u32,
+    ) -> Option<BackupChunk> {
         let mut copies = self.lock_cursors();
-        let Some(copy) = copies.get_mut(&token) else { return ended() };
+        let copy = copies.get_mut(&token)?;
         copy.last_request_at = Instant::now();
         if number == copy.next {
             let bytes_max = bytes_max.clamp(1, BACKUP_PIECE_BYTES_MAX) as usize;
-            let Ok(step) = machine.backup_next(token, bytes_max) else { return ended() };
-            copy.last = encode_backup_reply(&ReplicaBackupReply::Piece {
-                bytes: step.bytes,
-                remaining: step.remaining,
-            });
+            let (CopyStep { chunk, remaining }, _) = machine.partial_copy_next(token, bytes_max).ok()?;
+            copy.last = Some(Arc::new((group.pin_chunk(chunk), remaining)));
             copy.next += 1;
         }
-        if number.checked_add(1) == Some(copy.next) { copy.last.clone() } else { ended() }
+        copy.last.clone().filter(|_| number.checked_add(1) == Some(copy.next))
     }
 
     fn take_idle_copies(&self) -> Vec<ShardCopyId> {
@@ -95,21 +100,23 @@ impl Replica {
                 encode_backup_reply(&begun.unwrap_or_else(|| ReplicaBackupReply::Refused(loading())))
             }
             BackupOperation::Next { copy, number, bytes_max, is_exact } => {
-                let next = |machine: &KvMachine| self.copies.serve_chunk(machine, copy, number, bytes_max);
-                if !is_exact {
+                let next = |machine: &KvMachine| {
+                    self.copies.take_chunk((&self.group, machine), copy, number, bytes_max)
+                };
+                let chunk = if is_exact {
+                    match timeout(confirm_timeout, self.group.read_following(confirm_timeout, next)).await {
+                        Ok(confirmed) => confirmed.map_err(|error| error.to_string()),
+                        Err(_) => Err("the leader has not confirmed a read in time".into()),
+                    }
+                } else {
                     // A copy ends with its machine.
-                    return self
-                        .group
-                        .try_read_stale(next)
-                        .unwrap_or_else(|| encode_backup_reply(&ReplicaBackupReply::Ended));
-                }
-                match timeout(confirm_timeout, self.group.read_following(confirm_timeout, next)).await {
-                    Ok(Ok(answer)) => answer,
-                    Ok(Err(error)) => encode_backup_reply(&ReplicaBackupReply::Refused(error.to_string())),
-                    Err(_) => encode_backup_reply(&ReplicaBackupReply::Refused(
-                        "the leader has not confirmed a read in time".into(),
-                    )),
-                }
+                    Ok(self.group.try_read_stale(next).flatten())
+                };
+                encode_backup_reply(&match chunk {
+                    Ok(Some(chunk)) => self.read_backup_chunk(copy, &chunk).await,
+                    Ok(None) => ReplicaBackupReply::Ended,
+                    Err(why) => ReplicaBackupReply::Refused(why),
+                })
             }
             BackupOperation::End(copy) => {
                 self.end_backup(copy);
@@ -133,6 +140,21 @@ impl Replica {
             }),
             BackupOperation::Release(hold) => {
                 encode_backup_reply(&self.resume_writes(hold, lost, confirm_timeout).await)
+            }
+        }
+    }
+
+    /// An unreadable value ends the copy, which its caller abandons without a word.
+    async fn read_backup_chunk(
+        &self,
+        copy: ShardCopyId,
+        (chunk, remaining): &(PinnedChunk, u64),
+    ) -> ReplicaBackupReply {
+        match self.group.read_chunk(chunk).await {
+            Ok(bytes) => ReplicaBackupReply::Piece { bytes, remaining: *remaining },
+            Err(error) => {
+                self.end_backup(copy);
+                ReplicaBackupReply::Refused(error.to_string())
             }
         }
     }

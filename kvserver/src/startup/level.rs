@@ -12,8 +12,9 @@
 
 use super::disk_cell::{DurableFlag, run_disk_task};
 use proto::FormatLevel;
-use raftstore::{Disk, FatalNodeError};
+use raftstore::{Disk, FatalNodeError, Host};
 use std::sync::Arc;
+use tokio::sync::watch;
 
 pub(super) const IMPLIED: DurableFlag = DurableFlag { cell: "levels", word: b"implied" };
 
@@ -43,6 +44,13 @@ pub(crate) async fn persist_cluster_level(disk: Arc<dyn Disk>, found: impl Futur
     };
     if let Err(fatal) = kept.await {
         tracing::warn!(%fatal, "the disk does not store the cluster's level yet; the write is retried after the next start");
+    }
+}
+
+/// Lets values move to disk once no node can go back to a release that would not find them.
+pub(crate) async fn enable_value_files_at_level(host: Arc<Host>, mut level: watch::Receiver<FormatLevel>) {
+    if level.wait_for(|level| *level >= FormatLevel::VALUE_FILES).await.is_ok() {
+        host.enable_value_files();
     }
 }
 

@@ -12,13 +12,14 @@ use crate::routing::routes::RoutingTable;
 use crate::service::WatchTarget;
 use crate::watching::filter::NodeWatchKeyFilter;
 use crate::watching::poll::{
-    FilteredWatchPollRequest, ShardWatchCursor, ShardWatchPollResult, WatchPollRequest, collect_changes,
+    ChangePlace, FilteredWatchPollRequest, ShardWatchCursor, ShardWatchPollResult, WatchPollRequest,
+    collect_changes, prepend_value,
 };
 use crate::watching::registry::{WatchQueries, WatcherId, WatcherMessage, WatcherRegistry};
 use crate::watching::selection::WatchSelection;
 use bytes::Bytes;
 use proto::{Code, Error, GroupId, NodeId, Revision, ShardId, SpaceId};
-use raftstore::{CallError, CallRejection, Group, sleep_aligned};
+use raftstore::{CallError, CallRejection, Group, PinnedValue, sleep_aligned};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -422,16 +423,19 @@ async fn read_replica_changes(
     wanted: Option<&NodeWatchKeyFilter>,
     payload_bytes_max: usize,
 ) -> Vec<ShardWatchPollResult> {
-    let look = |machine: &KvMachine| collect_changes(machine, cursors, wanted, payload_bytes_max);
-    let Some(found) = group.try_read_stale(look) else {
+    let look = |machine: &KvMachine| {
+        let (found, cold) = collect_changes(machine, cursors, wanted, payload_bytes_max);
+        (found, cold.into_iter().map(|(place, value)| (place, group.pin_value(value))).unzip())
+    };
+    let Some((found, cold)) = group.try_read_stale(look) else {
         // The replica has begun to load a snapshot: the watchers are sent to the group again, and reach another.
         return cursors.iter().map(|_| ShardWatchPollResult::Elsewhere { to: Some(group.id()) }).collect();
     };
     if !cursors.iter().zip(&found).any(|(cursor, found)| found.is_replica_behind(cursor)) {
-        return found;
+        return read_cold_values(group, found, cold).await;
     }
     let confirmed = timeout(CONFIRM_TIMEOUT, group.read_following(CONFIRM_TIMEOUT, look)).await;
-    let Ok(Ok(mut confirmed)) = confirmed else { return found };
+    let Ok(Ok((mut confirmed, cold))) = confirmed else { return read_cold_values(group, found, cold).await };
     for (cursor, found) in cursors.iter().zip(&mut confirmed) {
         if found.is_replica_behind(cursor)
             && let ShardWatchPollResult::Changes { revision, .. } = *found
@@ -439,7 +443,38 @@ async fn read_replica_changes(
             *found = ShardWatchPollResult::Forgotten { revision };
         }
     }
-    confirmed
+    read_cold_values(group, confirmed, cold).await
+}
+
+/// Completes the changes whose values are on disk. Where no replica has one, the shard's watchers must read their keys again.
+async fn read_cold_values(
+    group: &Group<KvMachine>,
+    mut found: Vec<ShardWatchPollResult>,
+    (places, values): (Vec<ChangePlace>, Vec<PinnedValue>),
+) -> Vec<ShardWatchPollResult> {
+    if values.is_empty() {
+        return found;
+    }
+    // The poller must get back to noticing a disk that hangs. The changes from the first missing value on come with the next poll.
+    let Ok(heads) = timeout(CONFIRM_TIMEOUT, group.read_values(&values)).await else {
+        for (cursor, change) in places.into_iter().rev() {
+            if let ShardWatchPollResult::Changes { revision, changes } = &mut found[cursor] {
+                revision.0 = changes[change].revision.0 - 1;
+                changes.truncate(change);
+            }
+        }
+        return found;
+    };
+    for (place, head) in places.into_iter().zip(heads) {
+        match (head, &found[place.0]) {
+            (Ok(head), _) => prepend_value(&mut found, place, &head),
+            (Err(_), &ShardWatchPollResult::Changes { revision, .. }) => {
+                found[place.0] = ShardWatchPollResult::Forgotten { revision };
+            }
+            (Err(_), _) => {}
+        }
+    }
+    found
 }
 
 /// Answers another node's poll once there are changes.

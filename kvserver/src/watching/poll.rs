@@ -4,6 +4,7 @@ use crate::machine::{KeyEventKind, KvMachine};
 use crate::watching::filter::{NodeWatchKeyFilter, WatchKeyPattern};
 use bincode::{Decode, Encode};
 use proto::{GroupId, Revision, ShardId, ShardState, SpaceId, Version};
+use raftstore::ColdValue;
 
 /// The most changes scanned per shard, and the most bytes reported for all shards except for a single change. The rest
 /// follow in the next poll.
@@ -16,6 +17,9 @@ const CHANGE_BYTES: usize = 32;
 /// Another node gets a shard's progress after at most this many unwanted changes: half of every replica's window, so that it
 /// can resume at any of them.
 const SKIPPED_MAX: u64 = 128;
+
+/// The position of a cursor's result, and of a change in that.
+pub(crate) type ChangePlace = (usize, usize);
 
 /// A watch's position in one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -95,15 +99,30 @@ impl ShardWatchPollResult {
 ///
 /// A key and its value may exceed a message between nodes if limits were higher when it was written. Beyond
 /// `payload_bytes_max` they count as compacted: no replica could ever send them, nor anything after them.
+///
+/// Also returns what their values lack; see [`prepend_value`].
 pub(crate) fn collect_changes(
     machine: &KvMachine,
     cursors: &[ShardWatchCursor],
     wanted: Option<&NodeWatchKeyFilter>,
     payload_bytes_max: usize,
-) -> Vec<ShardWatchPollResult> {
-    let mut bytes_left = BYTES_MAX;
-    let found = |cursor| collect_shard_changes(machine, cursor, wanted, payload_bytes_max, &mut bytes_left);
-    cursors.iter().map(found).collect()
+) -> (Vec<ShardWatchPollResult>, Vec<(ChangePlace, ColdValue)>) {
+    let (mut bytes_left, mut cold) = (BYTES_MAX, Vec::new());
+    let found = |(at, cursor)| {
+        let lacks = |change, value| cold.push(((at, change), value));
+        collect_shard_changes(machine, cursor, wanted, payload_bytes_max, &mut bytes_left, lacks)
+    };
+    (cursors.iter().enumerate().map(found).collect(), cold)
+}
+
+/// Completes a change with the part of its value that was on disk.
+pub(crate) fn prepend_value(found: &mut [ShardWatchPollResult], (cursor, change): ChangePlace, head: &[u8]) {
+    // A result that became `Forgotten` has no changes.
+    if let ShardWatchPollResult::Changes { changes, .. } = &mut found[cursor]
+        && let Some((_, Some(value))) = &mut changes[change].now
+    {
+        *value = [head, value].concat();
+    }
 }
 
 fn collect_shard_changes(
@@ -112,6 +131,7 @@ fn collect_shard_changes(
     wanted: Option<&NodeWatchKeyFilter>,
     payload_bytes_max: usize,
     bytes_left: &mut usize,
+    mut lacks: impl FnMut(usize, ColdValue),
 ) -> ShardWatchPollResult {
     let shard = cursor.shard;
     let revision = match machine.serving_or_frozen_revision(shard) {
@@ -143,10 +163,12 @@ fn collect_shard_changes(
             last_revision = event.revision;
             continue;
         }
-        let record = machine.serving_or_frozen_record(shard, event.space, &event.key);
-        let record = record.filter(|record| record.revision == event.revision);
+        let record = machine.partial_record(shard, event.space, &event.key);
+        let (record, cold) = record.filter(|(record, _)| record.revision == event.revision).unzip();
+        let cold = cold.flatten().filter(|_| cursor.values);
         let value = record.as_ref().filter(|_| cursor.values).map(|record| record.value);
-        let payload = event.key.len() + value.map_or(0, <[u8]>::len);
+        let cold_bytes = cold.as_ref().map_or(0, |cold| cold.location.length as usize);
+        let payload = event.key.len() + cold_bytes + value.map_or(0, <[u8]>::len);
         if payload > payload_bytes_max {
             return ShardWatchPollResult::Forgotten { revision };
         }
@@ -156,6 +178,9 @@ fn collect_shard_changes(
         }
         *bytes_left = bytes_left.saturating_sub(bytes);
         last_revision = event.revision;
+        if let Some(cold) = cold {
+            lacks(changes.len(), cold);
+        }
         changes.push(PolledKeyChange {
             revision: event.revision,
             change: event.change,
@@ -238,7 +263,7 @@ pub(crate) mod tests {
         apply_put(&mut machine, 0, OTHER, "last", b"v");
         let look = |after, wanted: Option<&NodeWatchKeyFilter>| {
             reported_revisions(
-                &collect_changes(&machine, &[cursor_after_revision(0, after)], wanted, usize::MAX)[0],
+                &collect_changes(&machine, &[cursor_after_revision(0, after)], wanted, usize::MAX).0[0],
             )
         };
         assert_eq!(look(0, None), (vec![1, 2, 3, 4, 5], 5));
@@ -261,7 +286,8 @@ pub(crate) mod tests {
                     &[cursor_after_revision(0, after)],
                     Some(&jobs_filter()),
                     usize::MAX,
-                )[0],
+                )
+                .0[0],
             );
             looks.push(changes);
             after = reached;
@@ -287,7 +313,7 @@ pub(crate) mod tests {
         let mut machine = test_machine();
         apply_put(&mut machine, 0, SpaceId::DEFAULT, "jobs/1", b"");
         assert!(
-            collect_changes(&machine, &[cursor_after_revision(0, 0)], Some(&jobs_filter()), usize::MAX)[0]
+            collect_changes(&machine, &[cursor_after_revision(0, 0)], Some(&jobs_filter()), usize::MAX).0[0]
                 .should_reply_now(&cursor_after_revision(0, 0))
         );
     }
@@ -300,7 +326,7 @@ pub(crate) mod tests {
         apply_put(&mut machine, 0, SpaceId::DEFAULT, "large", &[0; 100]);
         apply_put(&mut machine, 0, SpaceId::DEFAULT, "small", b"v");
         let look = |cursor, payload_bytes_max| {
-            collect_changes(&machine, &[cursor], None, payload_bytes_max).remove(0)
+            collect_changes(&machine, &[cursor], None, payload_bytes_max).0.remove(0)
         };
         assert_eq!(
             look(cursor_after_revision(0, 0), 104),

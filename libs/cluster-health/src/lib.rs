@@ -14,8 +14,10 @@ pub mod map;
 mod metrics;
 mod reader;
 pub mod status;
+mod value_storage;
 
 pub use chunk_storage::{ChunkStorageProblem, ChunkStorageStatus};
 pub use health::{ClusterHealth, GroupAvailability, GroupHealth, ReplicaHealth, ResourceShortage};
 pub use metrics::{LatencyHistogram, MetricSample, ScrapedMetrics};
 pub use reader::NodeHttpFetcher;
+pub use value_storage::{ValueDamageReport, ValueStorageStatus};

@@ -7,7 +7,7 @@ use crate::survey::{ClusterStatusReports, NodeStatusReport};
 use crate::{balance, certificates, links};
 use cluster_health::map::ControllerMapJson;
 use cluster_health::status::{NodeStatus, RequestByteLimits};
-use cluster_health::{ClusterHealth, ResourceShortage, ScrapedMetrics};
+use cluster_health::{ClusterHealth, ResourceShortage, ScrapedMetrics, ValueStorageStatus};
 use service_cli::ConnectionAdvice;
 use service_cli::terminal::format_bytes;
 use service_host::{CLOCK_SKEW_MS_MAX, SharedClockSkew};
@@ -40,6 +40,7 @@ pub(crate) fn evaluate_cluster(
     findings.push(check_clocks(answers, survey.reports.len()));
     findings.extend(statuses.iter().map(check_memory_and_disk));
     findings.extend(answers.iter().filter_map(|(node, answers)| check_inodes(*node, &answers.metrics)));
+    findings.extend(answers.iter().filter_map(|(node, answers)| check_value_files(*node, &answers.metrics)));
     findings.extend(answers.iter().filter_map(|(node, answers)| check_sync_latency(*node, &answers.metrics)));
     findings.extend(answers.iter().filter_map(|(node, answers)| check_open_files(*node, &answers.metrics)));
     findings.extend(
@@ -167,6 +168,12 @@ fn check_memory_and_disk(status: &NodeStatus) -> DoctorFinding {
 fn check_inodes(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
     let advice = "delete small files, of the cluster or of other programs on this disk (df -i counts them)";
     Some(DoctorFinding::warning("room", format!("n{node}'s {}", metrics.describe_low_inodes()?), advice))
+}
+
+fn check_value_files(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
+    let damage = ValueStorageStatus::from_metrics(metrics)?.damage()?;
+    let finding = if damage.is_loss { DoctorFinding::bad } else { DoctorFinding::warning };
+    Some(finding("disk", format!("n{node} has {}", damage.what), damage.advice))
 }
 
 /// Checks the log's sync latency since the node started.

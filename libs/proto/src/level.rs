@@ -44,6 +44,9 @@ impl FormatLevel {
     /// Raising a shard's revision to a floor.
     pub const REVISION_FLOOR: Self = Self(4);
 
+    /// Values in files of the node, to which its snapshots refer.
+    pub const VALUE_FILES: Self = Self(4);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::CLUSTER_SETTINGS;
 }

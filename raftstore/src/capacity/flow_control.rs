@@ -137,15 +137,17 @@ impl LogFlowControl {
         Duration::from_micros(self.waited_micros.load(Ordering::Relaxed))
     }
 
-    /// Starts a copy of `data_bytes` beside a snapshot of `last_bytes`. The limits apply until the result is dropped.
+    /// Starts a copy of `data_bytes` beside a snapshot of `last_bytes`. The limits apply until the result is dropped. `held_bytes` of
+    /// the log are kept for followers on the account of value files, and do not count.
     pub(crate) fn limit_log_during_snapshot(
         &self,
         last_bytes: u64,
         data_bytes: u64,
+        held_bytes: u64,
     ) -> LogGrowthLimitGuard<'_> {
-        let bytes_max = disk_bytes_max(&self.config, data_bytes).saturating_sub(last_bytes);
+        let bytes_max = disk_bytes_max(&self.config, data_bytes).saturating_sub(last_bytes) + held_bytes;
         let allowance = LogGrowthAllowance::new(bytes_max, data_bytes, (self.log_bytes)());
-        LogGrowthLimitGuard { control: self, last_bytes, allowance }
+        LogGrowthLimitGuard { control: self, last_bytes, held_bytes, allowance }
     }
 }
 
@@ -160,6 +162,7 @@ impl fmt::Debug for LogFlowControl {
 pub(crate) struct LogGrowthLimitGuard<'a> {
     control: &'a LogFlowControl,
     last_bytes: u64,
+    held_bytes: u64,
     allowance: LogGrowthAllowance,
 }
 
@@ -167,7 +170,7 @@ impl LogGrowthLimitGuard<'_> {
     /// Updates the bound after the data has grown or shrunk to `data_bytes`.
     pub(crate) fn update_data_size(&mut self, data_bytes: u64) {
         let bytes_max = disk_bytes_max(&self.control.config, data_bytes).saturating_sub(self.last_bytes);
-        self.allowance.bytes_max = bytes_max;
+        self.allowance.bytes_max = bytes_max + self.held_bytes;
     }
 
     /// Records that `bytes` more were copied and about `remaining` are left.
@@ -259,7 +262,7 @@ mod tests {
         log.store(u64::MAX - 1, Ordering::Relaxed);
         control.wait_for_log_capacity().await;
         log.store(400 * KIB, Ordering::Relaxed);
-        let mut copy = control.limit_log_during_snapshot(1_000 * KIB, 1_000 * KIB);
+        let mut copy = control.limit_log_during_snapshot(1_000 * KIB, 1_000 * KIB, 0);
         assert!(!control.should_block_writers());
         copy.record_copied(KIB, 999 * KIB);
         assert!(!control.should_block_writers());
@@ -289,7 +292,7 @@ mod tests {
     fn the_bound_follows_the_data() {
         let control = LogFlowControl::new(&config(), Box::new(|| 900 * KIB));
         let limit = |data_bytes: u64| {
-            let mut copy = control.limit_log_during_snapshot(500 * KIB, 600 * KIB);
+            let mut copy = control.limit_log_during_snapshot(500 * KIB, 600 * KIB, 0);
             copy.update_data_size(data_bytes);
             copy.record_copied(100 * KIB, 500 * KIB);
             copy.allowance.log_bytes_max()

@@ -462,7 +462,43 @@ impl DiskReserve {
         free_bytes_min(reserve_bytes(&self.config, space)) / 2
     }
 
-    /// The log has grown.
+    /// Fails if writing `bytes` would use the space that the log needs. Blocks.
+    fn ensure_free(&self, bytes: u64) -> Result<(), StorageError> {
+        let lacks = |space: &DiskSpace| space.free < bytes.saturating_add(self.log_headroom_bytes(*space));
+        let is_measured = self.watch_headroom.borrow().is_some();
+        if is_measured && self.disk.space()?.as_ref().is_some_and(lacks) {
+            self.measure_and_adjust();
+            if let Some(space) = self.disk.space()?.filter(lacks) {
+                return Err(StorageError::NoRoom(format_space_left(space)));
+            }
+        }
+        Ok(())
+    }
+
+    /// How much value files may grow outside a snapshot's loan. They may use half of the reserve, but never the room for snapshots:
+    /// only those free space. Blocks.
+    ///
+    /// # Errors
+    /// If the space cannot be measured.
+    pub(crate) fn room_for_values(&self) -> Result<u64, DiskError> {
+        let Some(measured) = *self.watch_headroom.borrow() else { return Ok(u64::MAX) };
+        let kept_bytes = measured.needed.saturating_sub(reserve_bytes(&self.config, measured.space) / 2);
+        Ok(self.disk.space()?.map_or(u64::MAX, |space| space.room().saturating_sub(kept_bytes)))
+    }
+
+    /// As [`ensure_free`](Self::ensure_free), within the [room for values](Self::room_for_values).
+    pub(crate) fn ensure_value_space(&self, bytes: u64) -> Result<(), StorageError> {
+        if self.room_for_values()? < bytes {
+            // Values that were written since the last measurement need no room in a snapshot any more.
+            self.measure_and_adjust();
+            if self.room_for_values()? < bytes {
+                return Err(StorageError::NoRoom("the rest is reserved for the next snapshot".into()));
+            }
+        }
+        self.ensure_free(bytes).map(|()| self.record_log_growth(bytes))
+    }
+
+    /// The log or a value file has grown.
     pub(crate) fn record_log_growth(&self, bytes: u64) {
         let written = self.written.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if written > self.written_max.load(Ordering::Relaxed) {
@@ -519,23 +555,10 @@ impl Drop for ReserveDrawGuard {
 }
 
 impl SnapshotSpaceGuard {
-    /// Ensures that `bytes` can be written without using the space that the log needs. Blocks.
-    ///
-    /// # Errors
-    /// [`StorageError::NoRoom`] if another program has used the space.
+    /// Ensures that `bytes` can be written without using the space that the log needs, and counts them against this. Blocks.
     pub(crate) fn ensure_space(&self, bytes: u64) -> Result<(), StorageError> {
-        let reserve = &self.reserve;
-        if reserve.watch_headroom.borrow().is_none() {
-            return Ok(());
-        }
-        let lacks = |space: &DiskSpace| space.free < bytes.saturating_add(reserve.log_headroom_bytes(*space));
-        if reserve.disk.space()?.as_ref().is_some_and(lacks) {
-            reserve.measure_and_adjust();
-            if let Some(space) = reserve.disk.space()?.filter(lacks) {
-                return Err(StorageError::NoRoom(format_space_left(space)));
-            }
-        }
-        if let Some(lent) = lock_mutex(&reserve.state).lent.get_mut(&self.number) {
+        self.reserve.ensure_free(bytes)?;
+        if let Some(lent) = lock_mutex(&self.reserve.state).lent.get_mut(&self.number) {
             *lent = lent.saturating_sub(bytes);
         }
         Ok(())

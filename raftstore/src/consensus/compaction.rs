@@ -11,6 +11,9 @@
 //! When disk space is low, a snapshot is built as soon as it frees a good part of its own size, and no log is kept behind
 //! it.
 //!
+//! The sizes here leave out the values in files, which a snapshot does not copy. A follower that needs a snapshot receives them all,
+//! however, so the log is held for it up to half of their size in addition.
+//!
 //! A follower that has no room for the entries before it may ask for a snapshot instead; see [`SnapshotRequests`].
 //!
 //! Replicas apply the same bytes, so they would all build snapshots at once, and a write would find no majority of idle
@@ -18,7 +21,7 @@
 
 use crate::capacity::flow_control::{LogFlowControl, disk_bytes_max};
 use crate::config::RaftConfig;
-use crate::consensus::state_machine::{Raft, SharedStateMachine};
+use crate::consensus::state_machine::{Raft, SharedStateMachine, SnapshotBuilder};
 use crate::consensus::wait_for_stop_reason;
 use crate::runtime::timer_grid::sleep_aligned;
 use crate::storage::log::GroupLog;
@@ -226,6 +229,7 @@ pub(crate) struct LogCompactor {
     pub(crate) flow: Arc<LogFlowControl>,
     pub(crate) log: GroupLog,
     pub(crate) requests: SnapshotRequests,
+    pub(crate) builder: SnapshotBuilder,
 }
 
 /// The sizes of a replica's snapshot, data and log.
@@ -239,6 +243,18 @@ struct ReplicaStorageSizes {
     uncovered_bytes: u64,
 }
 
+/// Followers that have not answered this leader, such as the previous one while it restarts. Where a snapshot is large beside the log,
+/// they hold what was left of the log when they were first missed.
+#[derive(Default)]
+struct UnheardFollowers(Option<u64>);
+
+impl UnheardFollowers {
+    fn assumed_index(&mut self, has_any: bool, purged: u64) -> Option<u64> {
+        self.0 = has_any.then(|| self.0.unwrap_or(purged));
+        self.0
+    }
+}
+
 impl LogCompactor {
     /// Runs until the group stops.
     pub(crate) async fn run(self) {
@@ -250,6 +266,8 @@ impl LogCompactor {
         let reserve = self.snapshots.disk_reserve().clone();
         let mut low = reserve.watch_low_space();
         let (mut requests, mut requests_from) = (self.requests.0.subscribe(), Instant::now());
+        let (mut reclamation, mut unheard) =
+            (self.shared.values.wants_snapshot.subscribe(), UnheardFollowers::default());
         // Check once at startup: the replayed log may already warrant a snapshot.
         loop {
             self.release_cached_entries();
@@ -261,15 +279,20 @@ impl LogCompactor {
                 self.shared.installed_snapshot_count(),
                 self.voter_rank(),
             );
-            if (comes || is_low && frees_enough_space(sizes))
+            let is_wanted = *reclamation.borrow_and_update();
+            if (comes || is_wanted || is_low && frees_enough_space(sizes))
                 && reserve.has_space_for_snapshot(sizes.data_bytes)
             {
-                if !self.build_snapshot().await {
+                let is_rebuilt = is_wanted && self.builder.rebuild_current_snapshot().await;
+                if !is_rebuilt && !self.build_snapshot().await {
                     return;
+                }
+                if is_wanted {
+                    self.shared.values.wants_snapshot.send_replace(false);
                 }
                 sizes = self.replica_sizes();
             }
-            if !self.purge_log(sizes).await {
+            if !self.purge_log(sizes, &mut unheard).await {
                 return;
             }
             // This task shares the state machine, so `applied` never closes; wait for the group to stop instead.
@@ -286,6 +309,7 @@ impl LogCompactor {
                     }
                 }
                 changed = applied.changed() => changed.expect("the sender lives in what this task shares"),
+                Ok(()) = reclamation.changed() => {}
                 _ = wait_for_stop_reason(&self.raft) => return,
                 // Retry a postponed purge even if no client writes any more.
                 changed = low.changed() => changed.expect("the sender lives in what this task shares"),
@@ -315,6 +339,7 @@ impl LogCompactor {
         let matters = last_bytes >= least
             || uncovered_bytes >= least / voters
             || self.flow.log_bytes() >= least
+            || *self.shared.values.wants_snapshot.borrow()
             || self.snapshots.disk_reserve().is_space_low();
         let data_bytes = if matters { self.shared.data_bytes() } else { 0 };
         ReplicaStorageSizes { last_bytes, data_bytes, uncovered_bytes }
@@ -375,8 +400,9 @@ impl LogCompactor {
     async fn purge_log(
         &self,
         ReplicaStorageSizes { last_bytes, data_bytes, .. }: ReplicaStorageSizes,
+        unheard: &mut UnheardFollowers,
     ) -> bool {
-        let (snapshot, purged, followers) = {
+        let (snapshot, purged, followers, has_unheard) = {
             let metrics = self.raft.data_metrics();
             let metrics = metrics.borrow_watched();
             let Some(snapshot) = metrics.snapshot else { return true };
@@ -384,7 +410,8 @@ impl LogCompactor {
                 Some(replication) => replication.values().flatten().map(|matched| matched.index()).collect(),
                 None => Vec::new(),
             };
-            (snapshot.index(), metrics.purged.map_or(0, |id| id.index()), followers)
+            let has_unheard = metrics.replication.iter().flatten().any(|(_, matched)| matched.is_none());
+            (snapshot.index(), metrics.purged.map_or(0, |id| id.index()), followers, has_unheard)
         };
         let view = RaftLogSizeStats {
             snapshot,
@@ -393,15 +420,20 @@ impl LogCompactor {
             applied_bytes: self.shared.applied_bytes(),
         };
         let is_low = self.snapshots.disk_reserve().is_space_low();
+        let file_bytes = self.snapshots.current_snapshot().map_or(0, |it| it.manifest().value_file_bytes);
         let held_bytes_max = match is_low {
             true => data_bytes / LEAST_DUE_SHARE,
-            false => follower_log_bytes_max(&self.config, last_bytes, data_bytes),
+            false => follower_log_bytes_max(&self.config, last_bytes, data_bytes) + file_bytes / 2,
         };
         let kept_bytes = if is_low { 0 } else { self.config.log_bytes_kept };
         // A follower below what was purged needs a snapshot.
-        let held = followers.iter().copied().chain(self.snapshots.indexes_in_use()).filter(|&index| {
-            index >= purged && (index >= snapshot || self.log.bytes_after(index) < held_bytes_max)
-        });
+        let unheard = unheard.assumed_index(has_unheard && file_bytes > data_bytes, purged);
+        let held =
+            followers.iter().copied().chain(unheard).chain(self.floor.snapshot_holds.held_indexes()).filter(
+                |&index| {
+                    index >= purged && (index >= snapshot || self.log.bytes_after(index) < held_bytes_max)
+                },
+            );
         let Some(upto) = last_purgeable_index(view, kept_bytes, held) else { return true };
         let purged_or_postponed = self.raft.trigger().purge_log(upto).await.is_ok();
         // openraft postpones a purge as long as a stream is open to a follower that is below it.

@@ -28,6 +28,7 @@ pub(crate) async fn restore_machine(
     }
     let mut entries = pin!(log.entries_stream(start..end).await);
     while let Some(entry) = entries.next().await.transpose()? {
+        machine.shared.values.store.memory.wait_for_room().await;
         machine.shared.apply_entry(entry.log_id, entry.payload, false)?;
     }
     Ok(())

@@ -5,20 +5,28 @@
 //! the machine's lock across an await: readers and the next entry wait for it. Must never hold two machines: a
 //! snapshot is loaded after the machine that it replaces is freed, and readers are told that there is none meanwhile.
 
+mod builder;
+
+pub use builder::COPY_LAST_BYTES;
+pub(crate) use builder::SnapshotBuilder;
+
 use crate::capacity::flow_control::LogFlowControl;
 use crate::codec::ENTRY_OVERHEAD;
 use crate::consensus::commands;
 use crate::consensus::replicated_time::ReplicatedClock;
-use crate::consensus::snapshot_rate_limit::SnapshotRateLimiter;
-use crate::error::StorageError;
 use crate::locks::{lock_mutex, read_lock, write_lock};
-use crate::machine::{ApplyContext, Machine, MachineCopyId};
-use crate::storage::snapshot::{SnapshotBuildGuard, SnapshotHandle, SnapshotStore};
+use crate::machine::tiered::{ChunkSplitter, TieredMachine, ValueUsage};
+use crate::machine::{ApplyContext, LoadError, Machine};
+use crate::storage::manifest::SnapshotManifest;
+use crate::storage::snapshot::{SnapshotHandle, SnapshotStore};
 use crate::types::{EntryReplies, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::values::file::ValueFiles;
+use crate::values::file_set::ValueFileSet;
+use crate::values::replica::ReplicaValues;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
-use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::storage::{EntryResponder, RaftStateMachine};
 use proto::GroupId;
 use std::any::Any;
 use std::io;
@@ -30,20 +38,6 @@ use tokio::time::Instant;
 
 type OpenraftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
 
-/// How much of the machine is copied under one hold of its lock: tens of microseconds of work.
-const COPY_BYTES: usize = 96 << 10;
-
-/// A copy is finished under one hold of the lock once no more than this many bytes are left: a machine counts exactly
-/// what remains, at least when it is this little.
-pub const COPY_LAST_BYTES: u64 = 256 << 10;
-
-/// A copy that has produced this multiple of its initial size is being outrun by writers; it is finished under one long hold
-/// of the lock instead of never.
-const COPY_ROUNDS_MAX: u64 = 4;
-
-/// The bytes copied between checks of the machine's size.
-const RESIZE_CHECK_BYTES: u64 = 16 << 20;
-
 /// The openraft instance of every group. Not generic over the machine, so it is compiled once.
 pub(crate) type Raft = openraft::Raft<TypeConfig, OpenraftStateMachine>;
 
@@ -53,8 +47,9 @@ pub(crate) type MachineFactory = Box<dyn Fn() -> Box<dyn Machine> + Send + Sync>
 /// About what a machine's state takes, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StateSize {
+    /// Without the values that can leave.
     pub(crate) memory_bytes: u64,
-    /// As a snapshot.
+    /// As a snapshot with all its values.
     pub(crate) disk_bytes: u64,
 }
 
@@ -73,10 +68,15 @@ pub(crate) struct SharedStateMachine {
     factory: MachineFactory,
     time: Arc<ReplicatedClock>,
     state: RwLock<StateMachineState>,
+    pub(crate) values: ReplicaValues,
+    /// `None` unless the machine is tiered.
+    splitter: Option<ChunkSplitter>,
     /// Whether the machine was freed for a snapshot. Changes only under the write lock; stays set if the load fails.
     is_loading: AtomicBool,
     /// The size of the current snapshot; an estimate while that is loaded.
     snapshot_size: Mutex<StateSize>,
+    /// The part of that which is in its own tables.
+    snapshot_table_bytes: AtomicU64,
     /// The index up to which the machine may be read; 0 before the first entry. Follows `state.applied`.
     watch_applied_index: watch::Sender<u64>,
     /// Entries and their bytes applied since this replica started.
@@ -89,16 +89,24 @@ pub(crate) struct SharedStateMachine {
 }
 
 impl SharedStateMachine {
-    pub(crate) fn new(group: GroupId, factory: MachineFactory, time: Arc<ReplicatedClock>) -> Arc<Self> {
+    pub(crate) fn new(
+        group: GroupId,
+        factory: MachineFactory,
+        time: Arc<ReplicatedClock>,
+        values: ReplicaValues,
+    ) -> Arc<Self> {
         let state =
             StateMachineState { machine: factory(), applied: None, membership: StoredMembership::default() };
         Arc::new(Self {
             group,
             factory,
             time,
+            values,
+            splitter: state.machine.tiered().map(TieredMachine::chunk_splitter),
             state: RwLock::new(state),
             is_loading: AtomicBool::new(false),
             snapshot_size: Mutex::default(),
+            snapshot_table_bytes: AtomicU64::new(0),
             watch_applied_index: watch::Sender::new(0),
             applied_entries: AtomicU64::new(0),
             applied_bytes: AtomicU64::new(0),
@@ -185,9 +193,63 @@ impl SharedStateMachine {
         known.any(|id| id > applied || id.index() == applied.index() && id != applied)
     }
 
-    /// About how many bytes a copy of the machine would take now.
+    /// About how many bytes a snapshot of the machine would write now.
     pub(crate) fn data_bytes(&self) -> u64 {
-        self.size().disk_bytes
+        let state = self.lock_read();
+        if self.is_loading() {
+            self.snapshot_table_bytes.load(Ordering::Relaxed)
+        } else {
+            state.machine.copy_bytes()
+        }
+    }
+
+    /// The least that a leader's snapshot of this size writes: values that are in files here may be reused.
+    pub(crate) fn bytes_to_receive(&self, snapshot: StateSize) -> u64 {
+        let reused_bytes = self.value_usage().file_bytes;
+        let bytes_min = self.data_bytes().max(self.values.overflow_bytes());
+        snapshot.disk_bytes.saturating_sub(reused_bytes).max(bytes_min.min(snapshot.disk_bytes))
+    }
+
+    /// The machine's memory with all the values in it.
+    pub(crate) fn resident_bytes(&self) -> u64 {
+        let state = self.lock_read();
+        if self.is_loading() { self.snapshot_size().memory_bytes } else { state.machine.memory_bytes() }
+    }
+
+    pub(crate) fn is_tiered(&self) -> bool {
+        self.splitter.is_some()
+    }
+
+    /// Whether values move to files. Once true, it stays true.
+    pub(crate) fn uses_value_files(&self) -> bool {
+        self.is_tiered() && self.values.store.memory.is_enabled()
+    }
+
+    pub(crate) fn value_usage(&self) -> ValueUsage {
+        self.read_values(|machine| machine.value_usage()).unwrap_or_default()
+    }
+
+    /// `None` unless the machine is tiered.
+    pub(crate) fn read_values<T>(&self, read: impl FnOnce(&dyn TieredMachine) -> T) -> Option<T> {
+        self.lock_read().machine.tiered().map(read)
+    }
+
+    /// Moves values between memory and files; `None` unless the machine is tiered.
+    pub(crate) fn update_values<T>(
+        &self,
+        update: impl FnOnce(&mut dyn TieredMachine, &mut ValueFileSet) -> T,
+    ) -> Option<T> {
+        let mut state = self.lock_write();
+        let machine = state.machine.tiered_mut()?;
+        let updated = update(machine, &mut self.values.lock_files());
+        self.values.record_memory(machine.value_usage().memory_bytes);
+        Some(updated)
+    }
+
+    /// The memory of `machine` that eviction cannot free.
+    fn fixed_memory_bytes(&self, machine: &dyn Machine) -> u64 {
+        let evictable_bytes = if self.uses_value_files() { value_usage_of(machine).memory_bytes } else { 0 };
+        machine.memory_bytes() - evictable_bytes
     }
 
     /// The size of the machine, or of the snapshot that is being loaded in its place.
@@ -196,7 +258,8 @@ impl SharedStateMachine {
         if self.is_loading() {
             return self.snapshot_size();
         }
-        StateSize { memory_bytes: state.machine.memory_bytes(), disk_bytes: state.machine.copy_bytes() }
+        let disk_bytes = state.machine.copy_bytes() + value_usage_of(&*state.machine).file_bytes;
+        StateSize { memory_bytes: self.fixed_memory_bytes(&*state.machine), disk_bytes }
     }
 
     /// The size of the current snapshot.
@@ -205,7 +268,9 @@ impl SharedStateMachine {
     }
 
     fn record_snapshot(&self, snapshot: &SnapshotHandle, memory_bytes: u64) {
-        *lock_mutex(&self.snapshot_size) = StateSize { memory_bytes, disk_bytes: snapshot.bytes };
+        let disk_bytes = snapshot.bytes + snapshot.manifest().value_file_bytes;
+        *lock_mutex(&self.snapshot_size) = StateSize { memory_bytes, disk_bytes };
+        self.snapshot_table_bytes.store(snapshot.bytes, Ordering::Relaxed);
     }
 
     // A panic inside a machine stops the group's task; readers may still read the remaining state, which is no worse than
@@ -246,6 +311,7 @@ impl SharedStateMachine {
                         commands.into_iter().for_each(|command| state.machine.apply_unanswered(at, command));
                         self.time.resync_to(state.machine.time_ms());
                     }
+                    self.values.record_memory(value_usage_of(&*state.machine).memory_bytes);
                 }
             }
             state.applied = Some(log_id);
@@ -263,11 +329,12 @@ impl SharedStateMachine {
         let mut machine = (self.factory)();
         let mut pieces = snapshot.open_reader();
         while let Some(piece) = pieces.next().await? {
-            machine.load(&piece).map_err(io::Error::other)?;
+            load_chunk(&mut *machine, snapshot.manifest(), &piece).map_err(io::Error::other)?;
         }
         let mut state = self.lock_write();
         self.time.resync_to(machine.time_ms());
-        self.record_snapshot(snapshot, machine.memory_bytes());
+        self.record_snapshot(snapshot, self.fixed_memory_bytes(&*machine));
+        self.replace_value_files(&*machine, snapshot.value_files().clone());
         assert!(
             state.applied <= meta.last_log_id,
             "a snapshot never takes a machine back: {:?}",
@@ -290,12 +357,36 @@ impl SharedStateMachine {
     fn free_machine_for(&self, snapshot: &SnapshotHandle) {
         let mut state = self.lock_write();
         let freed = std::mem::replace(&mut state.machine, (self.factory)());
-        self.record_snapshot(snapshot, freed.memory_bytes().max(snapshot.bytes));
+        self.record_snapshot(snapshot, self.fixed_memory_bytes(&*freed).max(snapshot.bytes));
+        self.replace_value_files(&*state.machine, ValueFiles::new());
         self.is_loading.store(true, Ordering::Release);
         drop(state);
         // Outside the lock, so that readers do not wait while a large machine is freed.
         drop(freed);
     }
+
+    /// Called under the write lock, as `machine` takes the place of another.
+    fn replace_value_files(&self, machine: &dyn Machine, files: ValueFiles) {
+        let mut owned = self.values.lock_files();
+        *owned = owned.with_files(files);
+        self.values.record_memory(value_usage_of(machine).memory_bytes);
+    }
+}
+
+fn value_usage_of(machine: &dyn Machine) -> ValueUsage {
+    machine.tiered().map(TieredMachine::value_usage).unwrap_or_default()
+}
+
+/// Loads a chunk of a stored snapshot.
+pub(crate) fn load_chunk(
+    machine: &mut dyn Machine,
+    manifest: &SnapshotManifest,
+    chunk: &[u8],
+) -> Result<(), LoadError> {
+    if manifest.value_files.is_empty() {
+        return machine.load(chunk);
+    }
+    machine.tiered_mut().ok_or_else(|| LoadError("it refers to value files".into()))?.load_with_files(chunk)
 }
 
 /// The state machine that openraft drives.
@@ -304,6 +395,17 @@ pub(crate) struct OpenraftStateMachine {
     pub(crate) snapshots: SnapshotStore,
     pub(crate) flow: Arc<LogFlowControl>,
     pub(crate) copy_bytes_per_second_max: u64,
+}
+
+impl OpenraftStateMachine {
+    pub(crate) fn snapshot_builder(&self) -> SnapshotBuilder {
+        SnapshotBuilder {
+            shared: self.shared.clone(),
+            snapshots: self.snapshots.clone(),
+            flow: self.flow.clone(),
+            bytes_per_second_max: self.copy_bytes_per_second_max,
+        }
+    }
 }
 
 impl RaftStateMachine<TypeConfig> for OpenraftStateMachine {
@@ -330,12 +432,7 @@ impl RaftStateMachine<TypeConfig> for OpenraftStateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder {
-            shared: self.shared.clone(),
-            snapshots: self.snapshots.clone(),
-            flow: self.flow.clone(),
-            bytes_per_second_max: self.copy_bytes_per_second_max,
-        }
+        self.snapshot_builder()
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotHandle) -> io::Result<()> {
@@ -350,151 +447,9 @@ impl RaftStateMachine<TypeConfig> for OpenraftStateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<OpenraftSnapshot>> {
         let current = self.snapshots.current_snapshot();
-        Ok(current.map(|snapshot| OpenraftSnapshot { meta: snapshot.meta.clone(), snapshot }))
-    }
-}
-
-/// Copies a running machine into a snapshot.
-pub(crate) struct SnapshotBuilder {
-    shared: Arc<SharedStateMachine>,
-    snapshots: SnapshotStore,
-    flow: Arc<LogFlowControl>,
-    bytes_per_second_max: u64,
-}
-
-/// Ends the copy on drop, so that the machine stops tracking changes for it.
-struct SnapshotCopyGuard<'a> {
-    shared: &'a SharedStateMachine,
-    copy: MachineCopyId,
-}
-
-impl Drop for SnapshotCopyGuard<'_> {
-    fn drop(&mut self) {
-        self.shared.lock_write().machine.copy_end(self.copy);
-    }
-}
-
-/// The data copied during one hold of the machine's lock.
-struct SnapshotCopyBatch {
-    pieces: Vec<Bytes>,
-    /// About how much is still to be copied.
-    remaining: u64,
-    /// The log position at which the copy is exact and the machine's memory there, once nothing remains.
-    end: Option<(SnapshotMeta, u64)>,
-    /// The bytes that this replica had applied by then.
-    applied_bytes: u64,
-}
-
-impl SnapshotBuilder {
-    /// Copies one chunk; or all the rest if little remains or `finish` is set, so that writers cannot keep adding to it.
-    fn copy_next_batch(&self, copy: MachineCopyId, finish: bool) -> SnapshotCopyBatch {
-        let mut state = self.shared.lock_write();
-        let (mut pieces, applied_bytes) = (Vec::new(), self.shared.applied_bytes());
-        loop {
-            let step = state.machine.copy_next(copy, COPY_BYTES);
-            if !step.bytes.is_empty() {
-                pieces.push(Bytes::from(step.bytes));
-            }
-            if step.remaining == 0 {
-                let end =
-                    SnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() };
-                let end = Some((end, state.machine.memory_bytes()));
-                return SnapshotCopyBatch { pieces, remaining: 0, end, applied_bytes };
-            }
-            if step.remaining > COPY_LAST_BYTES && !finish {
-                return SnapshotCopyBatch { pieces, remaining: step.remaining, end: None, applied_bytes };
-            }
-        }
-    }
-
-    /// Builds a snapshot, or waits for one that the leader sends meanwhile. If the disk is full, waits for space: an error
-    /// would make openraft stop the replica.
-    async fn build_or_await_snapshot(&mut self) -> io::Result<OpenraftSnapshot> {
-        let last_log_id = |snapshot: &SnapshotHandle| snapshot.meta.last_log_id;
-        let before = self.snapshots.current_snapshot().as_ref().and_then(last_log_id);
-        loop {
-            let slot = self.snapshots.writer_slot_lock().acquire_for_build().await;
-            if let Some(snapshot) =
-                self.snapshots.current_snapshot().filter(|current| last_log_id(current) > before)
-            {
-                return Ok(OpenraftSnapshot { meta: snapshot.meta.clone(), snapshot });
-            }
-            let group = self.shared.group;
-            match self.copy_machine(&slot).await {
-                Ok(Some(made)) => return Ok(made),
-                Ok(None) => tracing::info!(%group, "snapshot given up: the leader sends one"),
-                Err(error) if error.is_full() => {
-                    drop(slot);
-                    tracing::info!(%group, %error, "snapshot is waiting for disk space");
-                    self.snapshots.wait_for_space(|| self.shared.data_bytes()).await?;
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-
-    /// Copies the machine; `None` if an incoming snapshot preempted the copy, which then leaves nothing behind.
-    async fn copy_machine(
-        &self,
-        slot: &SnapshotBuildGuard,
-    ) -> Result<Option<OpenraftSnapshot>, StorageError> {
-        if self.shared.is_loading() {
-            return Err(StorageError::Refused("the replica could not load its snapshot".into()));
-        }
-        let started = Instant::now();
-        let mut writer = self.snapshots.create_writer(self.shared.data_bytes()).await?;
-        let copy = self.shared.lock_write().machine.copy_begin();
-        let _ends = SnapshotCopyGuard { shared: &self.shared, copy };
-        let (mut copied, mut began_with) = (0_u64, None);
-        let mut pace = SnapshotRateLimiter::new(started, self.bytes_per_second_max);
-        let last_bytes = self.snapshots.current_snapshot().map_or(0, |snapshot| snapshot.bytes);
-        let (mut flow, mut sized) =
-            (self.flow.limit_log_during_snapshot(last_bytes, self.shared.data_bytes()), 0);
-        let (applied_before, waited_before) = (self.shared.applied_bytes(), self.flow.total_wait_time());
-        let (meta, memory_bytes, covered_bytes) = loop {
-            let outrun = began_with.is_some_and(|bytes: u64| copied > bytes.saturating_mul(COPY_ROUNDS_MAX));
-            let step = self.copy_next_batch(copy, outrun);
-            began_with.get_or_insert(step.remaining.max(COPY_LAST_BYTES));
-            let before = copied;
-            for piece in step.pieces {
-                copied += piece.len() as u64;
-                writer.append_chunk(piece).await?;
-            }
-            // Allowance is granted for bytes already on disk, apart from the write buffer, so a slow disk grants slowly.
-            if copied - sized >= RESIZE_CHECK_BYTES {
-                sized = copied;
-                flow.update_data_size(self.shared.data_bytes());
-            }
-            flow.record_copied(copied - before, step.remaining);
-            if let Some((meta, memory_bytes)) = step.end {
-                break (meta, memory_bytes, step.applied_bytes);
-            }
-            let log_bytes = self.shared.applied_bytes() - applied_before;
-            let (now, awaited) = (Instant::now(), self.flow.should_block_writers());
-            tokio::select! {
-                biased;
-                () = slot.wait_for_preemption() => return Ok(None),
-                () = tokio::time::sleep_until(pace.record_copied_bytes(now, copied - before, log_bytes, awaited)) => {}
-            }
-        };
-        let snapshot = writer.finish_without_installing(meta.clone()).await?;
-        self.snapshots.make_current(&snapshot).await?;
-        self.shared.record_snapshot(&snapshot, memory_bytes);
-        drop(flow);
-        self.shared.covered_bytes.fetch_max(covered_bytes, Ordering::Relaxed);
-        let took_ms = started.elapsed().as_millis();
-        let writers_waited_ms = (self.flow.total_wait_time() - waited_before).as_millis();
-        let (group, bytes) = (self.shared.group, snapshot.bytes);
-        let index = meta.last_log_id.map(|id| id.index());
-        tracing::info!(%group, bytes, took_ms, writers_waited_ms, index, "snapshot made");
-        Ok(Some(OpenraftSnapshot { meta, snapshot }))
-    }
-}
-
-impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    type SnapshotData = SnapshotHandle;
-
-    async fn build_snapshot(&mut self) -> io::Result<OpenraftSnapshot> {
-        self.build_or_await_snapshot().await
+        Ok(current.map(|mut snapshot| {
+            snapshot.splitter = self.shared.splitter.filter(|_| !snapshot.value_files().is_empty());
+            OpenraftSnapshot { meta: snapshot.meta.clone(), snapshot }
+        }))
     }
 }

@@ -4,8 +4,11 @@
 //! and a list of changes to the directory (tables made and removed). A crash keeps a prefix of each list, of
 //! which the seed decides, and may damage the last value that it keeps.
 
+mod value_files;
+
 use super::{
-    Disk, DiskError, DiskSpace, ExpectedSyncFrequency, NumberKeyedTable, VALUE_BYTES_MAX, take_up_to_bytes,
+    Disk, DiskError, DiskSpace, ExpectedSyncFrequency, NumberKeyedTable, VALUE_BYTES_MAX, ValueFolder,
+    take_up_to_bytes,
 };
 use crate::locks::lock_mutex;
 use bytes::Bytes;
@@ -432,7 +435,7 @@ impl Disk for SimulatedDisk {
     fn tables(&self) -> Result<Vec<String>, DiskError> {
         let state = lock_mutex(&self.state);
         state.check_powered()?;
-        Ok(state.names.keys().cloned().collect())
+        Ok(state.names.keys().filter(|name| !name.starts_with(value_files::PREFIX)).cloned().collect())
     }
 
     fn read_cell(&self, name: &str) -> Result<Option<Bytes>, DiskError> {
@@ -490,6 +493,10 @@ impl Disk for SimulatedDisk {
         state.ballast = 0;
         state.ballast = state.disk_space().map_or(0, |space| space.free.min(bytes));
         Ok(state.ballast)
+    }
+
+    fn value_folder(&self) -> Option<Arc<dyn ValueFolder>> {
+        Some(Arc::new(value_files::SimulatedValueFolder(self.clone())))
     }
 
     fn drive(&self, _name: &str, task: BoxFuture<'static, ()>) -> Result<(), DiskError> {

@@ -8,6 +8,7 @@
 //! <root>/cells/<name>    replaced by rename
 //! <root>/tables/<name>/  a sled database; with the file `made` once it was whole and durable, and, while it is
 //!                        synced often, the files `journal` and `journal.2`: see [`journal_pair`]
+//! <root>/values/<name>   a value file; the folder exists once there was one
 //! <root>/tables/removed.<name>/  on its way out; removed for good at the next start
 //! ```
 //!
@@ -39,6 +40,7 @@ mod registry;
 pub(super) mod scratch_copy;
 mod syncer;
 mod table;
+pub(super) mod value_files;
 
 #[cfg(test)]
 mod tests;
@@ -46,7 +48,7 @@ mod tests;
 use super::durable_mark::{SLOT_BYTES, SLOT_OFFSETS, decode_slot, encode_slot};
 use super::{
     CHUNKS_FOLDER, Disk, DiskError, DiskInodes, DiskSpace, ExpectedSyncFrequency, NumberKeyedTable,
-    TABLE_INODES,
+    TABLE_INODES, ValueFolder,
 };
 use crate::locks::lock_mutex;
 use ballast::BallastFile;
@@ -62,6 +64,7 @@ use std::sync::{Arc, Mutex};
 use syncer::{FileSyncer, SystemSyncer};
 use table::SledTable;
 use tokio::runtime::Handle;
+use value_files::RealValueFolder;
 
 const REMOVED: &str = "removed.";
 
@@ -79,7 +82,7 @@ const OPENING_INODES: u64 = 2 * TABLE_INODES;
 pub struct SledDisk {
     root: Arc<LockedDataDir>,
     ballast: BallastFile,
-    inode_ballast: InodeBallast,
+    inode_ballast: Arc<InodeBallast>,
     mark: Mutex<DurableMarkFile>,
     /// Held while a cell is written: a cancelled caller may start the next write before the last one ends.
     cells: Mutex<()>,
@@ -172,7 +175,7 @@ impl SledDisk {
         if held > 0 && lacking > 0 {
             ballast.resize(held.saturating_sub(lacking))?;
         }
-        let inode_ballast = InodeBallast::load(path)?;
+        let inode_ballast = Arc::new(InodeBallast::load(path)?);
         inode_ballast.make_free(OPENING_INODES)?;
         Ok(Self {
             ballast,
@@ -393,6 +396,10 @@ impl Disk for SledDisk {
 
     fn set_inode_ballast(&self, count: u64) -> Result<(), DiskError> {
         self.inode_ballast.resize(count)
+    }
+
+    fn value_folder(&self) -> Option<Arc<dyn ValueFolder>> {
+        Some(Arc::new(RealValueFolder::new(self.root.clone(), self.inode_ballast.clone())))
     }
 
     fn drive(&self, name: &str, task: BoxFuture<'static, ()>) -> Result<(), DiskError> {

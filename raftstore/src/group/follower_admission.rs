@@ -137,6 +137,7 @@ impl FollowerAdmission {
 
     /// Waits until this follower takes `entries`. The caller holds the result until they are written.
     pub(super) async fn admit_entries(&self, entries: IncomingEntries) -> Option<ReserveDrawGuard> {
+        self.shared.values.store.memory.wait_for_room().await;
         self.wait_for_memory(entries).await;
         self.wait_for_disk(entries).await
     }
@@ -254,7 +255,8 @@ impl FollowerAdmission {
     /// Whether a snapshot of `bytes`, in place of this replica's snapshot and log, ends the disk's shortage or is a good step
     /// towards that.
     fn frees_disk(&self, bytes: u64, held_bytes: u64) -> bool {
-        let stored_bytes = self.log.lock_state().snapshot_and_log_bytes();
+        let file_bytes = self.shared.value_usage().file_bytes;
+        let stored_bytes = self.log.lock_state().snapshot_and_log_bytes() + file_bytes;
         let measured = *self.group.reserve.subscribe_to_measurements().borrow();
         let ends_shortage = measured.is_some_and(|measured| {
             let needed = measured.needed.saturating_add(bytes.saturating_sub(held_bytes));
@@ -282,7 +284,12 @@ impl FollowerAdmission {
         {
             return Err(no_memory_error(bytes));
         }
-        let (held, announced) = (self.shared.size(), sizes.map(|sizes| sizes.snapshot));
+        let uses_value_files = self.shared.uses_value_files();
+        let as_held_here = |size: StateSize| match uses_value_files {
+            true => size,
+            false => StateSize { memory_bytes: size.memory_bytes.max(size.disk_bytes), ..size },
+        };
+        let (held, announced) = (self.shared.size(), sizes.map(|sizes| as_held_here(sizes.snapshot)));
         let held_bytes = held.memory_bytes;
         let mut admitted = AdmittedSnapshot {
             announced,
@@ -291,7 +298,8 @@ impl FollowerAdmission {
                 announced.unwrap_or_default(),
                 held,
                 self.shared.snapshot_size(),
-            ]),
+            ])
+            .max(if uses_value_files { 1 } else { 100 }),
             replaced_bytes: self.memory_ceiling.bytes_max(held_bytes).max(held_bytes),
             reservation: MemoryReservation::new(self.memory().clone()),
         };
@@ -340,7 +348,7 @@ impl FollowerAdmission {
 
     fn fits(&self, state: StateSize) -> bool {
         self.has_memory_for_state(state.memory_bytes)
-            && self.group.reserve.has_space_for_snapshot(state.disk_bytes)
+            && self.group.reserve.has_space_for_snapshot(self.shared.bytes_to_receive(state))
     }
 
     fn has_memory_for_state(&self, bytes: u64) -> bool {
@@ -409,7 +417,7 @@ fn memory_percent(samples: &[StateSize]) -> u64 {
     samples
         .iter()
         .filter(|size| size.disk_bytes >= SAMPLE_BYTES_MIN)
-        .map(|size| size.memory_bytes.saturating_mul(100).div_ceil(size.disk_bytes).max(100))
+        .map(|size| size.memory_bytes.saturating_mul(100).div_ceil(size.disk_bytes))
         .max()
         .unwrap_or(UNKNOWN_MEMORY_PERCENT)
 }

@@ -5,7 +5,7 @@ use crate::consensus::quiescence::ReplicaQuiescence;
 use crate::consensus::quiescence::message::QuiescentGroupHeartbeat;
 use crate::failover::candidacy::ReplicaElectionState;
 use crate::replicas::HostedReplica;
-use crate::transport::RaftMessageHandler;
+use crate::transport::{CallRejection, RaftMessageHandler};
 use crate::types::{RaftMemberAddresses, ReplicaIncarnationId, Vote};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -42,6 +42,11 @@ impl HostedReplica for AnyGroup {
 
     fn serve_catch_up(&self, snapshot_after: Option<u64>) -> Bytes {
         self.inner.serve_catch_up(snapshot_after)
+    }
+
+    fn serve_value(&self, id: Bytes) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
+        let reader = self.inner.value_reader.clone();
+        async move { reader.serve(&id).await }.boxed()
     }
 
     fn data_bytes(&self) -> Option<u64> {

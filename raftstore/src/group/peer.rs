@@ -16,6 +16,7 @@ use crate::types::{
     AppendEntriesRequest, SnapshotMeta, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, TypeConfig, Vote, VoteRequest, VoteResponse,
 };
+use crate::values::transfer::{IncomingValues, OutgoingChunks};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, lazy, ready};
 use futures_util::stream::{BoxStream, StreamExt};
@@ -220,10 +221,12 @@ impl RaftMessageHandler for SharedReplicaState {
             }
             let admitted = admission.admit_snapshot(sender_of(&vote)).await?;
             // Without the leader's figure, assume that it is about as large as the state it replaces.
-            let data_bytes = admitted.announced.map_or_else(|| shared.data_bytes(), |size| size.disk_bytes);
+            let data_bytes =
+                admitted.announced.map_or_else(|| shared.data_bytes(), |size| shared.bytes_to_receive(size));
             let slot = snapshots.writer_slot_lock().acquire_for_receive().await;
             let writer = snapshots.create_writer(data_bytes).await?;
-            let incoming = IncomingSnapshot { raft, shared, admission, vote, admitted, writer, slot };
+            let values = IncomingValues::new(&shared);
+            let incoming = IncomingSnapshot { raft, shared, admission, vote, admitted, writer, values, slot };
             Ok(Box::new(incoming) as Box<dyn SnapshotSink>)
         }
         .boxed()
@@ -239,6 +242,7 @@ struct IncomingSnapshot {
     vote: Vote,
     admitted: AdmittedSnapshot,
     writer: SnapshotWriter,
+    values: Option<IncomingValues>,
     slot: ReceiveSlotGuard,
 }
 
@@ -254,7 +258,10 @@ impl SnapshotSink for IncomingSnapshot {
     fn append_snapshot_chunk(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>> {
         async move {
             self.admission.admit_snapshot_chunk(&mut self.admitted, piece.len() as u64)?;
-            Ok(self.writer.append_chunk(piece).await?)
+            match &mut self.values {
+                Some(values) => values.append_chunk(&piece, &mut self.writer).await,
+                None => Ok(self.writer.append_chunk(piece).await?),
+            }
         }
         .boxed()
     }
@@ -276,7 +283,8 @@ impl SnapshotSink for IncomingSnapshot {
         meta: SnapshotMeta,
     ) -> BoxFuture<'static, io::Result<SnapshotResponse>> {
         async move {
-            let Self { raft, shared, admitted, writer, slot: _slot, .. } = *self;
+            let Self { raft, shared, admitted, mut writer, values, slot: _slot, .. } = *self;
+            writer.set_references(values.map(IncomingValues::finish).unwrap_or_default());
             if shared.conflicts_with_applied(vote.leader_id().term, meta.last_log_id) {
                 return Err(io::Error::other(CONTRADICTS));
             }
@@ -291,7 +299,10 @@ impl SnapshotSink for IncomingSnapshot {
 
 impl SnapshotChunkSource for SnapshotHandle {
     fn chunk_reader(&self) -> Box<dyn SnapshotChunkReader> {
-        Box::new(self.open_reader())
+        match self.splitter {
+            Some(split) => Box::new(OutgoingChunks::new(self.clone(), split)),
+            None => Box::new(self.open_reader()),
+        }
     }
 }
 

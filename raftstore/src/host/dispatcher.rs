@@ -4,6 +4,7 @@ use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::amnesia::rollback_check;
 use crate::amnesia::witness::PeerDiskWitness;
 use crate::capacity::peer_shortages::PeerShortages;
+use crate::codec::take_u64;
 use crate::consensus::leadership_query::answer_leadership_query;
 use crate::consensus::quiescence::message::answer_node_heartbeat;
 use crate::failover::monitor::LeaderCrashMonitor;
@@ -119,6 +120,13 @@ impl InboundDispatcher {
         async move { found.map(|(replica, snapshot_after)| replica.serve_catch_up(snapshot_after)) }.boxed()
     }
 
+    fn handle_value_request(&self, mut question: Bytes) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
+        let group = take_u64(&mut question, "question")
+            .map_err(|error| CallRejection::Unsupported(error.to_string()));
+        let replica = group.and_then(|group| self.replica_of(GroupId(group)));
+        async move { replica?.serve_value(question).await }.boxed()
+    }
+
     fn handle_node_heartbeat(&self, from: NodeId, heartbeat: &[u8]) -> Result<Bytes, CallRejection> {
         let reply = answer_node_heartbeat(heartbeat, |group| {
             let replica = self.replicas.find_by_mailbox(group.mailbox);
@@ -180,6 +188,7 @@ impl InboundHandler for InboundDispatcher {
             (services::LEADERSHIP_QUERY, _) => ready(self.handle_leadership_query(from, &body)).boxed(),
             (services::CRASH, _) => self.crash_monitor.clone().answer_query(body).boxed(),
             (services::CATCH_UP, _) => self.handle_catch_up_query(body),
+            (services::VALUE, _) => self.handle_value_request(body),
             (services::BANDWIDTH_PROBE, _) => ready(Ok(body)).boxed(),
             (services::RELAY, _) => {
                 let transport = self.transport.clone();

@@ -3,6 +3,7 @@
 use super::Host;
 use crate::amnesia::replica_generation::DroppedGroupGeneration;
 use crate::capacity::flow_control::LogFlowControl;
+use crate::config::RaftConfig;
 use crate::consensus::compaction::{LogCompactor, SnapshotRequests};
 use crate::consensus::proposer::ProposerHandle;
 use crate::consensus::quiescence::ReplicaQuiescence;
@@ -10,8 +11,9 @@ use crate::consensus::read_index::ReadIndexHandle;
 use crate::consensus::replay::restore_machine;
 use crate::consensus::replicated_time::ReplicatedClock;
 use crate::consensus::staleness::StalenessTracker;
-use crate::consensus::state_machine::{MachineFactory, OpenraftStateMachine, SharedStateMachine};
+use crate::consensus::state_machine::{MachineFactory, OpenraftStateMachine, Raft, SharedStateMachine};
 use crate::consensus::ticker::ReplicaTickerTask;
+use crate::consensus::wait_for_stop_reason;
 use crate::error::FatalNodeError;
 use crate::group::{
     AnyGroup, FollowerAdmission, Group, GroupWriteAdmission, ReplicaJoinMode, SharedReplicaState, membership,
@@ -21,6 +23,10 @@ use crate::replicas::ReplicaClaimGuard;
 use crate::runtime::{PanicSupervisor, RaftRuntime};
 use crate::transport::{CrossedPreVotes, LeaderLeaseExpiredFlag, ReplicationLogFloor};
 use crate::types::{LINEAGE_SHIFT, ReplicaIncarnationId};
+use crate::values::reclamation::ValueReclaimer;
+use crate::values::repair::ValueReader;
+use crate::values::replica::ReplicaValues;
+use crate::values::scrub::scrub_values;
 use futures_util::future::{BoxFuture, FutureExt};
 use openraft::async_runtime::AsyncRuntime;
 use proto::GroupId;
@@ -92,7 +98,9 @@ impl Host {
         let replica = ReplicaIncarnationId { incarnation: self.incarnation(), generation };
         let raft_config = &self.config.raft;
         let time = Arc::new(ReplicatedClock::new(self.clock.clone()));
-        let shared = SharedStateMachine::new(id, fresh, time);
+        let values = ReplicaValues::new(self.storage.value_store().clone(), id, raft_config);
+        let shared = SharedStateMachine::new(id, fresh, time, values);
+        self.evictor.register(&shared);
         let snapshots = self.storage.snapshot_store(id);
         let mut log = self.storage.group_log(id);
         log.check_last_term().map_err(failed)?;
@@ -115,6 +123,7 @@ impl Host {
         let network = self.transport.raft_client_factory(id, floor.clone(), lease.clone(), pre_votes.clone());
         let openraft = raft_config.to_openraft()?;
         restore_machine(&mut machine, &mut log).await.map_err(|error| failed(error.to_string()))?;
+        let builder = machine.snapshot_builder();
         let raft = openraft::Raft::new(self.config.node.0, openraft, network, log, machine);
         let supervisor = PanicSupervisor::default();
         let raft =
@@ -129,6 +138,7 @@ impl Host {
             flow: flow.clone(),
             log: compacted,
             requests: snapshot_requests.clone(),
+            builder,
         };
         // The compactor calls into the machine too: if that panics, the group must stop.
         supervisor.supervise_spawned_tasks(async { drop(RaftRuntime::spawn(compactor.run())) }).await;
@@ -156,6 +166,17 @@ impl Host {
             self.transport.clone(),
             raft.server_metrics(),
         ));
+        let value_reader = ValueReader {
+            group: id,
+            node: self.config.node,
+            shared: shared.clone(),
+            transport: self.transport.clone(),
+            server_metrics: raft.server_metrics(),
+        };
+        if shared.is_tiered() {
+            let maintenance = maintain_values(raft.clone(), value_reader.clone(), raft_config.clone());
+            supervisor.supervise_spawned_tasks(async { drop(RaftRuntime::spawn(maintenance)) }).await;
+        }
         let group = AnyGroup::from_replica(Arc::new(SharedReplicaState {
             id,
             node: self.config.node,
@@ -175,6 +196,7 @@ impl Host {
                 quiescence.clone(),
                 self.leadership_queries.clone(),
             ),
+            value_reader,
             quiescence,
             server_metrics: raft.server_metrics(),
             raft,
@@ -353,6 +375,17 @@ impl Host {
                 _ = group.wait_until_stopped() => {}
             }
         });
+    }
+}
+
+/// Reclaims and scrubs a replica's value files until it stops.
+async fn maintain_values(raft: Raft, reader: ValueReader, config: RaftConfig) {
+    let reclaimer = ValueReclaimer::new(reader.clone(), &config);
+    tokio::select! {
+        biased;
+        _ = wait_for_stop_reason(&raft) => {}
+        () = reclaimer.run() => {}
+        () = scrub_values(&reader.shared) => {}
     }
 }
 

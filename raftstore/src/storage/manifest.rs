@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! manifest   version u8 (1) · number u64 · meta (see codec) · parts u32 · values u64 · pieces u64 · bytes u64
+//!            version 2, for a snapshot that refers to value files, adds: their values' bytes u64 · count u32 · numbers u32
 //! ```
 
 use crate::codec::{DecodeError, decode_snapshot_meta, encode_snapshot_meta, take_u8, take_u32, take_u64};
@@ -10,9 +11,10 @@ use bytes::{BufMut, Bytes};
 use proto::GroupId;
 
 const VERSION: u8 = 1;
+const VALUE_FILES_VERSION: u8 = 2;
 
 /// Describes a complete snapshot.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct SnapshotManifest {
     /// Rises with each snapshot of the group.
     pub(crate) number: u64,
@@ -23,31 +25,52 @@ pub(crate) struct SnapshotManifest {
     pub(crate) pieces: u64,
     /// Bytes in all chunks.
     pub(crate) bytes: u64,
+    /// The value files that the chunks refer to.
+    pub(crate) value_files: Vec<u32>,
+    /// The bytes of the values that they refer to.
+    pub(crate) value_file_bytes: u64,
 }
 
 impl SnapshotManifest {
     pub(crate) fn encode(&self, into: &mut Vec<u8>) {
-        into.put_u8(VERSION);
+        into.put_u8(if self.value_files.is_empty() { VERSION } else { VALUE_FILES_VERSION });
         into.put_u64_le(self.number);
         encode_snapshot_meta(into, &self.meta);
         into.put_u32_le(self.parts);
         into.put_u64_le(self.values);
         into.put_u64_le(self.pieces);
         into.put_u64_le(self.bytes);
+        if !self.value_files.is_empty() {
+            into.put_u64_le(self.value_file_bytes);
+            into.put_u32_le(self.value_files.len() as u32);
+            self.value_files.iter().for_each(|number| into.put_u32_le(*number));
+        }
     }
 
     pub(crate) fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
-        if take_u8(from, "manifest")? != VERSION {
+        let version = take_u8(from, "manifest")?;
+        if version != VERSION && version != VALUE_FILES_VERSION {
             return Err(DecodeError { what: "manifest", why: "unknown version" });
         }
-        Ok(Self {
+        let mut manifest = Self {
             number: take_u64(from, "manifest")?,
             meta: decode_snapshot_meta(from)?,
             parts: take_u32(from, "manifest")?,
             values: take_u64(from, "manifest")?,
             pieces: take_u64(from, "manifest")?,
             bytes: take_u64(from, "manifest")?,
-        })
+            ..Self::default()
+        };
+        if version == VALUE_FILES_VERSION {
+            manifest.value_file_bytes = take_u64(from, "manifest")?;
+            for _ in 0..take_u32(from, "manifest")? {
+                manifest.value_files.push(take_u32(from, "manifest")?);
+            }
+            if manifest.value_files.is_empty() {
+                return Err(DecodeError { what: "manifest", why: "no value file" });
+            }
+        }
+        Ok(manifest)
     }
 }
 
@@ -79,6 +102,7 @@ mod tests {
             values: 3,
             pieces: 4,
             bytes: 5,
+            ..SnapshotManifest::default()
         };
         let mut bytes = Vec::new();
         manifest.encode(&mut bytes);
@@ -88,6 +112,11 @@ mod tests {
             2, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0,
         ];
         assert_eq!(bytes, want);
+        assert_eq!(SnapshotManifest::decode(&mut bytes.into()).as_ref(), Ok(&manifest));
+        let (manifest, mut bytes) =
+            (SnapshotManifest { value_files: vec![9], value_file_bytes: 6, ..manifest }, Vec::new());
+        manifest.encode(&mut bytes);
+        assert_eq!(bytes, [&[2], &want[1..], &[6, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 9, 0, 0, 0]].concat());
         assert_eq!(SnapshotManifest::decode(&mut bytes.into()), Ok(manifest));
     }
 

@@ -11,6 +11,8 @@ use crate::config::StorageConfig;
 use crate::disk::{Disk, DiskError};
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
+use crate::values::file::ValueDirectory;
+use crate::values::store::ValueStore;
 use proto::GroupId;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -43,6 +45,7 @@ pub(crate) struct SharedStorage {
     pub(crate) open_segments: OpenSegmentCache,
     pub(crate) counters: StorageCounters,
     pub(crate) reserve: Arc<DiskReserve>,
+    pub(crate) values: Arc<ValueStore>,
     /// The source of each group's data size.
     machines: OnceLock<MachineSizeGetter>,
     groups: Mutex<BTreeMap<GroupId, Arc<GroupStorage>>>,
@@ -67,15 +70,23 @@ impl SharedStorage {
         config: StorageConfig,
         queue: Arc<LogWriteQueue>,
         bin: Arc<TableRemovalQueue>,
+        values: Arc<ValueDirectory>,
         groups: BTreeMap<GroupId, Arc<GroupStorage>>,
         next_snapshot: u64,
     ) -> Arc<Self> {
         Arc::new_cyclic(|shared: &Weak<Self>| {
-            let shared = Weak::clone(shared);
+            let (shared, stopped) = (Weak::clone(shared), Weak::clone(shared));
             let data_bytes = move || shared.upgrade().map_or(0, |shared| shared.largest_data_bytes());
+            let reserve = DiskReserve::new(Arc::clone(&disk), config.clone(), data_bytes);
+            let stop = move |error| {
+                if let Some(shared) = stopped.upgrade() {
+                    shared.stop_with_error(error);
+                }
+            };
             Self {
                 open_segments: OpenSegmentCache::new(Arc::clone(&disk)),
-                reserve: DiskReserve::new(Arc::clone(&disk), config.clone(), data_bytes),
+                values: ValueStore::new(values, Arc::clone(&reserve), stop),
+                reserve,
                 machines: OnceLock::new(),
                 disk,
                 config,

@@ -128,12 +128,6 @@ impl SnapshotStore {
         rx.await.unwrap_or(Err(StorageError::Closed))
     }
 
-    /// The last indexes of superseded snapshots that are still being read: a follower that receives one needs the log after
-    /// it.
-    pub(crate) fn indexes_in_use(&self) -> Vec<u64> {
-        self.superseded_snapshots_in_use().iter().map(|stored| stored.last_index()).collect()
-    }
-
     /// Stops sending the superseded snapshots that end before `index`.
     pub(crate) fn stop_sending_snapshots_before(&self, index: u64) {
         for stored in self.superseded_snapshots_in_use().iter().filter(|stored| stored.last_index() < index) {

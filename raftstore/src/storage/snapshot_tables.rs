@@ -4,7 +4,9 @@ use super::manifest::{SnapshotManifest, snapshot_part_table_name};
 use crate::disk::{Disk, ExpectedSyncFrequency, OpenTableHandle};
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
+use crate::machine::tiered::ChunkSplitter;
 use crate::types::SnapshotMeta;
+use crate::values::file::ValueFiles;
 use proto::GroupId;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +19,8 @@ pub(crate) struct SnapshotHandle {
     pub(crate) meta: SnapshotMeta,
     /// The bytes of all chunks.
     pub(crate) bytes: u64,
+    /// Set on the way to a peer, if the chunks refer to value files.
+    pub(crate) splitter: Option<ChunkSplitter>,
     stored: Arc<StoredSnapshot>,
 }
 
@@ -24,6 +28,7 @@ pub(crate) struct SnapshotHandle {
 pub(crate) struct StoredSnapshot {
     manifest: SnapshotManifest,
     tables: Arc<SnapshotTables>,
+    value_files: ValueFiles,
     /// Set once no more of it may be sent to peers.
     withdrawn: watch::Sender<bool>,
 }
@@ -41,10 +46,18 @@ impl StoredSnapshot {
 }
 
 impl SnapshotHandle {
-    pub(crate) fn new(manifest: SnapshotManifest, tables: Arc<SnapshotTables>) -> Self {
+    pub(crate) fn new(
+        manifest: SnapshotManifest,
+        tables: Arc<SnapshotTables>,
+        value_files: ValueFiles,
+    ) -> Self {
         let (meta, bytes) = (manifest.meta.clone(), manifest.bytes);
-        let stored = StoredSnapshot { manifest, tables, withdrawn: watch::Sender::new(false) };
-        Self { meta, bytes, stored: Arc::new(stored) }
+        let stored = StoredSnapshot { manifest, tables, value_files, withdrawn: watch::Sender::new(false) };
+        Self { meta, bytes, splitter: None, stored: Arc::new(stored) }
+    }
+
+    pub(crate) fn value_files(&self) -> &ValueFiles {
+        &self.stored.value_files
     }
 
     pub(crate) fn manifest(&self) -> &SnapshotManifest {
@@ -165,7 +178,7 @@ impl fmt::Debug for SnapshotTables {
     }
 }
 
-/// Tables for the log writer to remove, oldest first. Any left here when the storage closes are removed when it is opened
+/// Tables and value files for the log writer to remove, oldest first. Any left here when the storage closes are removed when it is opened
 /// again.
 pub(crate) struct TableRemovalQueue {
     tables: Mutex<Vec<String>>,

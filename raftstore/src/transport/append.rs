@@ -27,6 +27,7 @@ use super::message::{APPEND_OVERHEAD, AppendHeader, decode_append_reply, encode_
 use super::progress::ProgressTimer;
 use super::queue::{LaneCallQueue, ReplyResult, StreamCallHandle};
 use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejected_error};
+use super::snapshot_holds::SnapshotHolds;
 use super::window::PeerAppendWindow;
 use crate::codec::ENTRY_OVERHEAD;
 use crate::mutation::{Mutation, is_on};
@@ -61,13 +62,17 @@ pub(crate) struct AppendStreamContext {
 
 /// The index below which followers of one group are no longer served from this node's log.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ReplicationLogFloor(Arc<watch::Sender<u64>>);
+pub(crate) struct ReplicationLogFloor {
+    index: Arc<watch::Sender<u64>>,
+    /// What the floor should not pass.
+    pub(crate) snapshot_holds: SnapshotHolds,
+}
 
 impl ReplicationLogFloor {
     /// Closes the open streams to followers below `index`. Streams opened later are not rejected: openraft knows by then
     /// what was purged.
     pub(crate) fn raise_log_floor(&self, index: u64) {
-        self.0.send_replace(index);
+        self.index.send_replace(index);
     }
 }
 
@@ -175,7 +180,7 @@ where
     let call = appender.queue.open_stream(appender.group).map_err(|failure| rpc_error(&failure))?;
     let timeout = timeout.max(appender.config.progress_timeout());
     let state = OutboundAppendStream {
-        floor: appender.floor.0.subscribe(),
+        floor: appender.floor.index.subscribe(),
         matched: None,
         progress: ProgressTimer::new(appender.queue.clone(), timeout),
         pacer: CommitNoticePacer::new(appender.requests.clone()),

@@ -53,7 +53,7 @@ proto::settings! {
         /// Most concurrent snapshot transfers to or from one peer. Raise it to repair many small groups sooner, at the
         /// cost of disk bandwidth.
         pub snapshots_max: usize = 2; range = 1..,
-        /// Timeout for installing a received snapshot, in ms, as `raft.snapshot_install_timeout_ms`.
+        /// Timeout for installing a received snapshot, in ms for each GiB or part of one.
         pub install_timeout_ms: u64 = 600_000; range = 1..,
         /// Most calls in flight to one peer; more are refused unsent. Raise it for very many concurrent clients.
         pub calls_max: usize = 4_096; range = 1..,

@@ -262,6 +262,7 @@ impl<D: SnapshotChunkSource> NetSnapshot<TypeConfig> for RaftPeerClient<D> {
         };
         let OpenraftSnapshot { meta, snapshot } = snapshot;
         let pieces = snapshot.chunk_reader();
+        let _hold = self.floor.snapshot_holds.hold(meta.last_log_id.map_or(0, |id| id.index()));
         // From here on it is held by its reader alone.
         drop(snapshot);
         tokio::select! {

@@ -102,7 +102,8 @@ impl SnapshotReceiver {
                 }
             }
         };
-        let install = tokio::time::timeout(config.install_timeout(), sink.install_snapshot(vote, meta));
+        let time = config.install_timeout().saturating_mul(1 + (self.bytes >> 30) as u32);
+        let install = tokio::time::timeout(time, sink.install_snapshot(vote, meta));
         let response = self.with_progress_reports(install).await;
         response.map_err(|_| io::Error::other("snapshot was not installed in time"))?.map(Some)
     }

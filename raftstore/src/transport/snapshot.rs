@@ -33,6 +33,11 @@ pub(crate) trait SnapshotChunkReader: Send {
     fn wait_for_withdrawal(&self) -> BoxFuture<'static, ()>;
 }
 
+/// Why a [`SnapshotChunkReader`] cannot go on, although a later snapshot will be readable. Any other error stops the node.
+#[derive(Debug, thiserror::Error)]
+#[error("the snapshot cannot be sent yet: {0}")]
+pub(crate) struct SnapshotUnavailable(pub(crate) String);
+
 type TransferResult<T> = Result<T, StreamingError<TypeConfig>>;
 
 /// A transfer's dependencies other than the snapshot.
@@ -171,5 +176,8 @@ fn protocol_error(why: String) -> StreamingError<TypeConfig> {
 }
 
 fn snapshot_read_error(error: &io::Error) -> StreamingError<TypeConfig> {
+    if error.get_ref().is_some_and(|error| error.is::<SnapshotUnavailable>()) {
+        return rpc_rejected_error(error.to_string()).into();
+    }
     StorageError::read_snapshot(None, ErrorSourceOf::<TypeConfig>::from_error(error)).into()
 }

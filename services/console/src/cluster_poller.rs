@@ -11,7 +11,9 @@ use crate::stored_traffic::QUERY_ROUTE;
 use crate::write_probe::{WriteProbe, WriteProbeTimeline};
 use cluster_health::map::ControllerMapJson;
 use cluster_health::status::NodeStatus;
-use cluster_health::{ChunkStorageStatus, LatencyHistogram, NodeHttpFetcher, ScrapedMetrics};
+use cluster_health::{
+    ChunkStorageStatus, LatencyHistogram, NodeHttpFetcher, ScrapedMetrics, ValueStorageStatus,
+};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proto::NodeId;
@@ -47,6 +49,8 @@ pub(crate) struct ClusterViewSnapshot {
     pub(crate) fleet: ClusterView,
     pub(crate) history: TrafficHistory,
     pub(crate) events: RecentClusterEvents,
+    /// By the last traffic poll of each node.
+    pub(crate) values: BTreeMap<NodeId, ValueStorageStatus>,
     /// The results of the write probe of `flotilla dev`.
     pub(crate) write_probe: Option<WriteProbeTimeline>,
 }
@@ -59,6 +63,7 @@ pub(crate) struct ClusterPoller {
     map: Arc<ControllerMapJson>,
     reports: BTreeMap<NodeId, Arc<NodeStatus>>,
     chunk_storage: BTreeMap<NodeId, ChunkStorageStatus>,
+    values: BTreeMap<NodeId, ValueStorageStatus>,
     /// Consecutive failed polls of each node.
     failures: BTreeMap<NodeId, u32>,
     history: TrafficHistory,
@@ -92,7 +97,7 @@ enum PollTarget {
 enum PollResponse {
     Map(ControllerMapJson),
     Status(NodeStatus),
-    Traffic(LatencyHistogram),
+    Traffic(LatencyHistogram, Option<ValueStorageStatus>),
     ChunkStorage(ChunkStorageStatus),
 }
 
@@ -157,6 +162,7 @@ impl ClusterPoller {
             map: Arc::default(),
             reports: BTreeMap::new(),
             chunk_storage: BTreeMap::new(),
+            values: BTreeMap::new(),
             failures: BTreeMap::new(),
             history: TrafficHistory::default(),
             moments: RecentClusterEvents::default(),
@@ -213,7 +219,8 @@ impl ClusterPoller {
                     self.reports.remove(&node);
                 }
             }
-            (PollTarget::Traffic(node), Some(PollResponse::Traffic(traffic))) => {
+            (PollTarget::Traffic(node), Some(PollResponse::Traffic(traffic, values))) => {
+                self.values.extend(values.map(|values| (node, values)));
                 self.history.record_sample(node.0, self.now_ms(), traffic);
             }
             (PollTarget::ChunkStorage(node), Some(PollResponse::ChunkStorage(status))) => {
@@ -238,6 +245,7 @@ impl ClusterPoller {
             fleet,
             history,
             events: moments,
+            values: self.values.clone(),
             write_probe: strokes,
         })));
     }
@@ -268,7 +276,8 @@ async fn poll_target(
         PollTarget::Status(node) => PollResponse::Status(reader.fetch_status(address(node)?).await.ok()?),
         PollTarget::Traffic(node) => {
             let page = reader.get_bytes(address(node)?, "/metrics").await.ok()?;
-            PollResponse::Traffic(parse_traffic(str::from_utf8(&page).ok()?))
+            let page = str::from_utf8(&page).ok()?;
+            PollResponse::Traffic(parse_traffic(page), parse_value_storage(page))
         }
         PollTarget::ChunkStorage(node) => {
             PollResponse::ChunkStorage(reader.get_json(address(node)?, ChunkStorageStatus::PATH).await.ok()?)
@@ -284,6 +293,12 @@ fn parse_traffic(page: &str) -> LatencyHistogram {
     let is_used = |total: &&str| !total.ends_with(" 0") && !total.contains(QUERY_ROUTE);
     let lines = Vec::from_iter(routes.filter(|route| route.last().is_some_and(is_used)).flatten().copied());
     ScrapedMetrics::parse_prometheus_text(&lines.join("\n")).request_latencies()
+}
+
+fn parse_value_storage(page: &str) -> Option<ValueStorageStatus> {
+    let lines =
+        Vec::from_iter(page.lines().filter(|line| line.starts_with(ValueStorageStatus::METRIC_PREFIX)));
+    ValueStorageStatus::from_metrics(&ScrapedMetrics::parse_prometheus_text(&lines.join("\n")))
 }
 
 /// The nodes on the `known` map, or else those that the client knows; this node first.

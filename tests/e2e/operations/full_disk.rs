@@ -118,16 +118,18 @@ async fn a_node_fills_its_disk() {
         let count = known.fill(&cluster, &format!("r{round}")).await;
         assert!(count >= 20, "round {round}: {count} values");
         known.check(&cluster).await;
-        cluster
-            .cli()
-            .run(&["kv", "put", "more", "than there is room for"])
-            .await
-            .expect(1, &["disk is full at /"]);
-        let status = cluster.nodes()[0].get_json("/v1/status").await.expect("a status");
-        assert!(
-            status["refuses_data"][0].as_str().is_some_and(|why| why.contains("disk is full")),
-            "{status}"
-        );
+        // A snapshot moves values from the log to files, after which a little more fits.
+        for refill in 0.. {
+            let put = cluster.cli().run(&["kv", "put", "more", "than there is room for"]).await;
+            let status = cluster.nodes()[0].get_json("/v1/status").await.expect("a status");
+            let refusal = status["refuses_data"][0].as_str();
+            if put.code() != Some(0) && refusal.is_some_and(|why| why.contains("disk is full")) {
+                put.expect(1, &["disk is full at /"]);
+                break;
+            }
+            assert!(refill < 20, "the disk never stays full: {status}");
+            known.fill(&cluster, &format!("r{round}-{refill}")).await;
+        }
         if round == 1 {
             cluster.node(1).kill().await;
             cluster.start_all().await;

@@ -2,7 +2,8 @@
 //!
 //! [`kinds`] writes and reads the data, the other modules hold the procedures, and neither knows the other. A procedure waits
 //! only for what the manual tells an operator to wait for. After each, all contents have their checksums, `flotilla status` and
-//! `flotilla damage list` exit with 0, and every kind writes more. Tokens are required, repair is slow, and grace periods are short.
+//! `flotilla damage list` exit with 0, and every kind writes more. Tokens are required, repair is slow, grace periods are short, and values
+//! are on disk.
 
 mod backups;
 mod disasters;
@@ -121,6 +122,8 @@ async fn the_upgrade_loses_nothing() {
     ledger.verify_and_write(&installation, "starting the new build").await;
     kinds::check_s3_refusals(&installation).await;
     kafka::check_unfinished_upgrade(&installation).await;
+    let has_value_files = || installation.cluster.directory().join("n1/values").exists();
+    assert!(!has_value_files(), "the previous release could not open the directory");
     installation.command(&["upgrade", "finish"]).await;
     kafka::await_cluster_id(&installation).await;
     ledger.verify_and_write(&installation, "finishing the upgrade").await;

@@ -18,8 +18,9 @@ use tests::{Member, Process, Program, Shim, SmallDisks, poll};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::Instant;
 
-/// Segments, snapshots and logs so small that each of a run's minutes has several of each.
-const SETTINGS: [&str; 5] = [
+/// Segments, snapshots and logs so small that each of a run's minutes has several of each, and room for a hundred values.
+const SETTINGS: [&str; 6] = [
+    "value_memory_bytes_max=2400",
     "insecure=true",
     "storage.segment_bytes=1048576",
     "storage.slack_bytes=1048576",

@@ -110,6 +110,9 @@ pub(crate) struct Worker {
     pub(crate) rest_max: Duration,
 }
 
+/// Long enough to move to disk.
+const VALUE_BYTES: usize = 24;
+
 impl Worker {
     /// Sends requests until `stop` is set.
     pub(crate) async fn work(mut self, stop: watch::Receiver<bool>) -> Result<()> {
@@ -119,7 +122,8 @@ impl Worker {
                 break;
             }
             let slot = self.keys.draw(&mut chance);
-            let operation = draw(&slot, format!("{}.{count},", self.process), &mut chance);
+            let operation =
+                draw(&slot, format!("{:_>VALUE_BYTES$}", format!("{}.{count},", self.process)), &mut chance);
             let deadline = DEADLINES_MS[chance.random_range(0..DEADLINES_MS.len())];
             self.journal.invoke(self.process, operation.clone())?;
             let event = self

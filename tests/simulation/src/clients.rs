@@ -296,7 +296,8 @@ impl Workload {
 
     /// A value that no other caller writes.
     pub fn value(&self, who: impl Display, caller: u64) -> String {
-        format!("{who}.{caller}.{} ", self.next.fetch_add(1, Ordering::Relaxed))
+        let width = self.fleet.plan.value_memory_bytes.map_or(0, |_| crate::plan::EVICTABLE_VALUE_BYTES);
+        format!("{:_>width$}", format!("{who}.{caller}.{} ", self.next.fetch_add(1, Ordering::Relaxed)))
     }
 
     /// Another process.

@@ -4,7 +4,10 @@ use crate::trace::Trace;
 use crate::wire::Plug;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use raftstore::{Disk, DiskError, DiskSpace, ExpectedSyncFrequency, NumberKeyedTable, SimulatedDisk};
+use raftstore::{
+    Disk, DiskError, DiskSpace, ExpectedSyncFrequency, FileRange, NumberKeyedTable, SimulatedDisk,
+    ValueFolder,
+};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -133,12 +136,56 @@ impl Disk for TracedDisk {
         self.disk.set_ballast(bytes)
     }
 
+    fn value_folder(&self) -> Option<Arc<dyn ValueFolder>> {
+        Some(Arc::new(TracedValueFolder { folder: self.disk.value_folder()?, disk: self.clone() }))
+    }
+
     fn drive(&self, name: &str, task: BoxFuture<'static, ()>) -> Result<(), DiskError> {
         self.disk.drive(name, task)
     }
 
     fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         self.disk.offload(work)
+    }
+}
+
+#[derive(Debug)]
+struct TracedValueFolder {
+    folder: Arc<dyn ValueFolder>,
+    disk: TracedDisk,
+}
+
+impl ValueFolder for TracedValueFolder {
+    fn list(&self) -> Result<Vec<(String, u64)>, DiskError> {
+        self.folder.list()
+    }
+
+    fn write<'a>(
+        &'a self,
+        file: &'a str,
+        offset: u64,
+        bytes: &'a [u8],
+    ) -> BoxFuture<'a, Result<(), DiskError>> {
+        Box::pin(async move {
+            let written = self.folder.write(file, offset, bytes).await;
+            drop(self.disk.plug.runs().await);
+            self.disk.note("write", file, bytes, written)
+        })
+    }
+
+    fn prefetch<'a>(&'a self, ranges: &'a [FileRange<'a>]) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            self.folder.prefetch(ranges).await;
+            drop(self.disk.plug.runs().await);
+        })
+    }
+
+    fn read(&self, file: &str, offset: u64, into: &mut [u8]) -> Result<(), DiskError> {
+        self.folder.read(file, offset, into)
+    }
+
+    fn remove(&self, file: &str) -> Result<(), DiskError> {
+        self.disk.note("remove", file, &[], self.folder.remove(file))
     }
 }
 

@@ -218,6 +218,7 @@ impl Fleet {
                 if !self.plan.is_full() {
                     node.stop_latency_monitor();
                 }
+                node.limit_value_memory(self.plan.value_memory_bytes.unwrap_or(u64::MAX));
                 let running = Running { node, plug, refused, refused_since: None };
                 (Presence::Up(Box::new(running)), Ok(()))
             }

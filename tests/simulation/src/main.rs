@@ -102,7 +102,7 @@ fn run(cli: &Cli, seed: u64) -> anyhow::Result<bool> {
         services::run(Scenario { seed, duration, pause_kinds: cli.pauses.clone() }, cli.trace)?
     } else {
         let plan = Plan { lying_disks: cli.lying_disks, mutation, ..Plan::new(seed, duration) };
-        simulation::run::run(plan.with_varied_replicas(), cli.trace, recorder.clone())?
+        simulation::run::run(plan.with_varied_replicas().with_varied_memory(), cli.trace, recorder.clone())?
     };
     let panics = std::mem::take(&mut *PANICS.lock().unwrap_or_else(PoisonError::into_inner));
     report.violations.extend(panics.into_iter().map(|panic| Violation::new(Check::Panic, panic)));

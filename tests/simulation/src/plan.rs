@@ -12,6 +12,9 @@ pub const SHARDS: u32 = 16;
 /// The large values of a shard that is heavy: several times what a copy hands out in one step.
 const HEAVY_VALUES: u32 = 24;
 
+/// Where memory is short, clients pad their values to this: shorter ones would never leave it.
+pub const EVICTABLE_VALUE_BYTES: usize = 24;
+
 /// Whose random numbers: each part draws from a stream of its own, so that a change to one leaves the others
 /// alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +45,8 @@ pub enum Stream {
     PartialFault,
     /// That of changes to the number of replicas.
     Replication,
+    /// That of the room for values.
+    Memory,
 }
 
 impl Stream {
@@ -86,6 +91,8 @@ pub struct Plan {
     pub keys: usize,
     /// How many large values one shard holds beside them; 0 where copies take one step.
     pub heavy_values: u32,
+    /// How many bytes of values a node keeps in memory; `None` for all.
+    pub value_memory_bytes: Option<u64>,
     /// The longest pause of a caller between two calls, in milliseconds.
     pub pause_ms_max: u64,
     /// How links behave where no fault is.
@@ -135,6 +142,18 @@ impl Plan {
             9 => Self { nodes: 5, replica_changes: &[1, 5, 3, 5], ..self },
             _ => self,
         }
+    }
+
+    /// Gives the nodes of even seeds room for at most a hundred values, and mostly for far fewer. Runs with a mutation have that only
+    /// if it concerns value files.
+    #[must_use]
+    pub fn with_varied_memory(self) -> Self {
+        use Mutation::{CacheOutdatedValue, ReuseOutdatedValue, SkipValueFileSync};
+        let is_short = self.mutation.map_or(self.seed.is_multiple_of(2), |mutation| {
+            matches!(mutation, SkipValueFileSync | CacheOutdatedValue | ReuseOutdatedValue)
+        });
+        let values = 100 >> Stream::Memory.rng(self.seed, 0).random_range(0..=6);
+        Self { value_memory_bytes: is_short.then_some(values * EVICTABLE_VALUE_BYTES as u64), ..self }
     }
 
     /// Whether groups always have replicas enough to do without one.
@@ -198,6 +217,7 @@ impl Plan {
             walkers: rng.random_range(1..=3),
             keys: rng.random_range(4..=24),
             heavy_values: if heavy { HEAVY_VALUES } else { 0 },
+            value_memory_bytes: None,
             pause_ms_max: rng.random_range(20..=200),
             link,
             sync_delay: Duration::from_micros(rng.random_range(0..=5_000)),

@@ -258,10 +258,10 @@ fn records_move_with_their_time() {
     copy.time_ms = rig.time_ms;
     assert_eq!(copy.of_lease(LeaseCommand::Look(lease)), Ok((lease, TTL_MS - 4_000)));
     let (there_ms, here_ms) = (rig.time_ms, 50_000);
-    let own = rig.machine.shards[&S0].keys_in_space(SpaceId::SYSTEM).unwrap().entries();
-    let times = own.iter().filter_map(|(key, entry)| {
-        let before = super::super::records::scheduled_action(key, &entry.value)?.0;
-        let record = rebase_record_time(key, &entry.value, there_ms, here_ms).unwrap();
+    let own = rig.machine.shards[&S0].keys_in_space(SpaceId::SYSTEM).unwrap().keys_from(Unbounded);
+    let times = own.map(|it| (it.key, it.entry.value.in_memory())).filter_map(|(key, value)| {
+        let before = super::super::records::scheduled_action(key, value)?.0;
+        let record = rebase_record_time(key, value, there_ms, here_ms).unwrap();
         let after = super::super::records::scheduled_action(key, &record).unwrap().0;
         Some((before as i64 - there_ms as i64, after as i64 - here_ms as i64))
     });

@@ -57,6 +57,8 @@ pub(super) enum MemoryHeadroom {
 pub(super) struct MemoryPressureTracker {
     /// The part of the usage that requests will give back. It counts as free, so that readers do not stop writers.
     pub(super) request_bytes: u64,
+    /// The part that values will give back when they move to disk. It counts as free for new data, but not for requests.
+    pub(super) evictable_bytes: u64,
     room: MemoryHeadroom,
     /// The non-data usage when new data was first rejected; cleared once the kernel also reports plenty of free memory.
     overhead_bytes: Option<u64>,
@@ -76,7 +78,7 @@ impl MemoryPressureTracker {
         let (left, reserve) = (bound.free_bytes(), bound.headroom_bytes());
         let was_short = self.room == MemoryHeadroom::None;
         let before = if was_short && self.began_in_recovery { MemoryHeadroom::Scarce } else { self.room };
-        let room = classify_headroom(before, self.usable_bytes(bound, data), reserve);
+        let room = classify_headroom(before, self.usable_bytes(bound, data) + self.evictable_bytes, reserve);
         // However much is reusable, the real usage must not reach the limit.
         let is_at_the_limit = left < if was_short { reserve / 2 } else { reserve / 4 };
         self.room = if is_at_the_limit { MemoryHeadroom::None } else { room };
@@ -96,8 +98,10 @@ impl MemoryPressureTracker {
     /// follower keeps up with a leader that has the same limit and stops a little later.
     pub(super) fn follower_spare_bytes(&self, bound: &MemoryLimitUsage, data: u64) -> u64 {
         let reserve = bound.headroom_bytes();
-        let usable = self.usable_bytes(bound, data).saturating_sub(reserve - reserve / 4);
-        usable.min(bound.free_bytes().saturating_sub(reserve / 2))
+        let usable =
+            (self.usable_bytes(bound, data) + self.evictable_bytes).saturating_sub(reserve - reserve / 4);
+        let unreserved = bound.free_bytes().checked_sub(reserve / 2);
+        usable.min(unreserved.map_or(0, |bytes| bytes + self.evictable_bytes))
     }
 
     /// The free memory, what requests use, and what the allocator has kept of deleted keys.
@@ -143,6 +147,15 @@ mod tests {
                 MemoryPressureTracker { request_bytes: (taken - 180) << 20, ..Default::default() };
             let bound = MemoryLimitUsage { what: "test", limit: 256 << 20, taken: taken << 20 };
             assert_eq!(tracker.update_headroom(&bound, 130 << 20, false), room);
+        }
+    }
+
+    /// Nor does that of values which can move to disk.
+    #[test]
+    fn values_do_not_stop_writers() {
+        for (taken, room) in [(200, MemoryHeadroom::Plenty), (245, MemoryHeadroom::None)] {
+            let mut tracker = MemoryPressureTracker { evictable_bytes: 100 << 20, ..Default::default() };
+            assert_eq!(tracker.update_headroom(&usage(taken), 130 << 20, false), room);
         }
     }
 

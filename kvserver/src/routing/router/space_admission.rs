@@ -123,7 +123,7 @@ fn check_space_limits(
         if !is_served || item.stamp.is_some_and(|stamp| machine.has_answered(shard, &stamp)) {
             return Ok(());
         }
-        let present = machine.get_in(shard, space, key).map(|record| record.value.len());
+        let present = machine.value_length(shard, space, key);
         let length = value.len() + present.filter(|_| grows).unwrap_or_default();
         rules.check_value_size(length)?;
         let (before, after) = (present.map_or(0, |length| key.len() + length), key.len() + length);

@@ -215,7 +215,7 @@ fn poll_machine(audience: &mut WatcherRegistry, machine: &KvMachine, most: usize
     let mut questions = audience.pending_queries(GROUP);
     questions.truncate(most);
     let cursors: Vec<ShardWatchCursor> = questions.iter().map(|(_, cursor)| *cursor).collect();
-    let found = collect_changes(machine, &cursors, Some(&audience.combined_key_filter()), usize::MAX);
+    let (found, _) = collect_changes(machine, &cursors, Some(&audience.combined_key_filter()), usize::MAX);
     assert!(audience.dispatch_results(GROUP, questions.into_iter().zip(found)).is_empty());
 }
 

@@ -5,7 +5,7 @@ use crate::fleet::eventually;
 use crate::settings::Settings;
 use kvserver::machine::{ShardSummary, StoreUsage};
 use proto::{GroupId, ShardState};
-use raftstore::{GroupStatus, RaftConfig};
+use raftstore::{Disk, RaftConfig};
 
 /// What the records of clients may add meanwhile, in bytes.
 const CLIENTS_BYTES: u64 = 1 << 20;
@@ -43,8 +43,8 @@ async fn a_shard_that_left_takes_no_memory() {
     world.finish().await;
 }
 
-/// After a shard has left, its source frees the disk space although no writes trigger a snapshot: each replica's snapshot
-/// and log take at most the clients' records plus twice the minimum log size for a snapshot.
+/// After a shard has left, its source frees the disk space although no writes trigger a snapshot: each replica's snapshot,
+/// value files and log take at most the clients' records plus twice the minimum log size for a snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_shard_that_left_takes_no_disk() {
     const LEAST_LOG: u64 = 1 << 20;
@@ -58,18 +58,23 @@ async fn a_shard_that_left_takes_no_disk() {
     for _ in 0..2 {
         world.fill(route.shard, 128, 90 << 10).await;
     }
-    let replicas = |group: u64| -> Vec<GroupStatus> {
-        let status = |node| world.watch(node).unwrap().status(GroupId(group)).unwrap();
-        world.fleet.up().into_iter().map(status).collect()
+    // For each replica, the bytes of its snapshot with the value files, and of its log.
+    let replicas = |group: u64| -> Vec<(u64, u64)> {
+        let sizes = |node| {
+            let status = world.watch(node).unwrap().status(GroupId(group)).unwrap();
+            let files = world.fleet.disk(node).value_folder().unwrap().list().unwrap();
+            let own = files.iter().filter(|(name, _)| name.starts_with(&format!("values-g{group}-")));
+            (status.snapshot_bytes + own.map(|(_, bytes)| bytes).sum::<u64>(), status.log_bytes)
+        };
+        world.fleet.up().into_iter().map(sizes).collect()
     };
-    let hold_it = |group: u64| replicas(group).iter().all(|replica| replica.snapshot_bytes >= filled / 2);
+    let hold_it = |group: u64| replicas(group).iter().all(|(stored, _)| *stored >= filled / 2);
     assert!(filled / 2 > BOUND, "a snapshot that holds it is beyond the bound");
     eventually("snapshots hold it", async || hold_it(route.from).then_some(())).await;
     world.move_shard(route.shard, route.to).await;
     world.arrived(route.shard, route.to).await;
     eventually("its room is given back", async || {
-        let taken =
-            replicas(route.from).into_iter().map(|replica| replica.snapshot_bytes + replica.log_bytes);
+        let taken = replicas(route.from).into_iter().map(|(stored, log)| stored + log);
         (taken.max() <= Some(BOUND)).then_some(())
     })
     .await;

@@ -332,7 +332,7 @@ mod tests {
     }
 
     fn manifest() -> SnapshotManifest {
-        SnapshotManifest { number: 7, meta: Default::default(), parts: 2, values: 3, pieces: 4, bytes: 5 }
+        SnapshotManifest { number: 7, parts: 2, values: 3, pieces: 4, bytes: 5, ..Default::default() }
     }
 
     fn every_operation() -> Vec<LogWriteOperation> {

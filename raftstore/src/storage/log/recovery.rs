@@ -19,6 +19,7 @@ use crate::disk::Disk;
 use crate::error::StorageError;
 use crate::storage::manifest::parse_table_name;
 use crate::storage::snapshot_tables::{SnapshotHandle, SnapshotTables, TableRemovalQueue};
+use crate::values::file::ValueDirectory;
 use proto::GroupId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -52,6 +53,7 @@ pub(crate) struct SegmentInfo {
 pub(crate) fn replay_log(
     disk: &Arc<dyn Disk>,
     bin: &Arc<TableRemovalQueue>,
+    values: &Arc<ValueDirectory>,
     config: &StorageConfig,
 ) -> Result<LogRecoveryResult, StorageError> {
     let tables = disk.tables()?;
@@ -64,7 +66,7 @@ pub(crate) fn replay_log(
     }
     replay.check_durable_mark(disk.read_mark()?)?;
     replay.check_log_consistency()?;
-    replay.finish_replay(disk, bin, &tables)
+    replay.finish_replay(disk, bin, values, &tables)
 }
 
 #[derive(Debug, Default)]
@@ -199,10 +201,12 @@ impl LogReplayState {
         self,
         disk: &Arc<dyn Disk>,
         bin: &Arc<TableRemovalQueue>,
+        values: &Arc<ValueDirectory>,
         tables: &[String],
     ) -> Result<LogRecoveryResult, StorageError> {
         trim_tail_caches(self.groups.values(), self.tail_bytes_max);
         let (mut current, mut next_snapshot) = (BTreeSet::new(), 1);
+        let mut unowned_files = values.list()?;
         for group in self.groups.values() {
             let mut state = group.lock_state();
             let GroupLogState { view, durable, .. } = &mut *state;
@@ -215,7 +219,8 @@ impl LogReplayState {
                     manifest.number,
                     manifest.parts,
                 );
-                let snapshot = SnapshotHandle::new(manifest.clone(), Arc::new(owned));
+                let files = values.adopt(group.id, &manifest.value_files, &mut unowned_files);
+                let snapshot = SnapshotHandle::new(manifest.clone(), Arc::new(owned), files);
                 snapshot.check_parts_exist(tables)?;
                 current.insert((group.id, manifest.number));
                 // An empty snapshot has no tables that would reveal its number.
@@ -232,6 +237,7 @@ impl LogReplayState {
                 disk.remove(name)?;
             }
         }
+        bin.schedule_removal(unowned_files.into_keys());
         Ok(LogRecoveryResult { groups: self.groups, next_snapshot, log: self.end })
     }
 }

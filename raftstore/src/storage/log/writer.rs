@@ -27,6 +27,7 @@ use crate::pause::ProcessPauseStopwatch;
 use crate::storage::increment_by;
 use crate::storage::shared::SharedStorage;
 use crate::types::LogId;
+use crate::values::location::parse_value_file_name;
 use proto::GroupId;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -494,7 +495,13 @@ impl LogWriter {
             return;
         }
         let (disk, tables) = (Arc::clone(&self.shared.disk), self.shared.bin.take_all());
-        let work = async move { Ok(tables.iter().try_for_each(|table| disk.remove(table))?) };
+        let values = Arc::clone(&self.shared.values);
+        let work = async move {
+            tables.iter().try_for_each(|name| match parse_value_file_name(name) {
+                Some(_) => values.remove_file(name),
+                None => Ok(disk.remove(name)?),
+            })
+        };
         self.removing.start_disk_task(&self.shared, work);
     }
 

@@ -5,9 +5,12 @@ use super::{PIECE_BYTES_MAX, SnapshotHandle, SnapshotStore};
 use crate::capacity::reserve::SnapshotSpaceGuard;
 use crate::disk::{OpenTableHandle, run_blocking_io};
 use crate::error::StorageError;
+use crate::mutation::{Mutation, is_on};
 use crate::storage::manifest::SnapshotManifest;
 use crate::storage::snapshot_tables::SnapshotTables;
 use crate::types::SnapshotMeta;
+use crate::values::file::ValueFile;
+use crate::values::file_set::ValueReferences;
 use std::sync::Arc;
 
 /// Chunks are buffered up to this size: 1 MiB for each trip to the disk's thread.
@@ -23,6 +26,7 @@ pub(crate) struct SnapshotWriter {
     /// unusable.
     part: Option<OpenSnapshotPart>,
     reservation: Arc<SnapshotSpaceGuard>,
+    references: ValueReferences,
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +48,7 @@ impl SnapshotWriter {
             packer,
             part: Some(OpenSnapshotPart::default()),
             reservation: Arc::new(loan),
+            references: ValueReferences::default(),
         }
     }
 
@@ -64,7 +69,21 @@ impl SnapshotWriter {
         if self.packer.buffered_bytes() < BUFFER_BYTES { Ok(()) } else { self.flush_values(false).await }
     }
 
-    /// Makes the snapshot durable, beside the current one. Until [`SnapshotStore::make_current`] makes it current,
+    /// Makes value files durable, in the space that is reserved for this snapshot.
+    ///
+    /// # Errors
+    /// As [`append_chunk`](Self::append_chunk).
+    pub(crate) async fn flush_value_files(&self, files: Vec<Arc<ValueFile>>) -> Result<(), StorageError> {
+        self.store.check_writable()?;
+        self.store.handle.shared.values.flush(files, Some(self.reservation.clone())).await
+    }
+
+    /// Names the value files that the chunks refer to.
+    pub(crate) fn set_references(&mut self, references: ValueReferences) {
+        self.references = references;
+    }
+
+    /// Makes the snapshot and its value files durable, beside the current one. Until [`SnapshotStore::make_current`] makes it current,
     /// dropping its last handle removes it.
     ///
     /// [`SnapshotStore::make_current`]: super::SnapshotStore::install
@@ -75,6 +94,10 @@ impl SnapshotWriter {
         mut self,
         meta: SnapshotMeta,
     ) -> Result<SnapshotHandle, StorageError> {
+        let ValueReferences { files, bytes: value_file_bytes } = std::mem::take(&mut self.references);
+        if !is_on(Mutation::SkipValueFileSync) {
+            self.flush_value_files(files.values().cloned().collect()).await?;
+        }
         self.flush_values(true).await?;
         let manifest = SnapshotManifest {
             number: self.tables.number,
@@ -83,8 +106,10 @@ impl SnapshotWriter {
             values: self.packer.value_count(),
             pieces: self.packer.pieces,
             bytes: self.packer.bytes,
+            value_files: files.keys().copied().collect(),
+            value_file_bytes,
         };
-        Ok(SnapshotHandle::new(manifest, self.tables))
+        Ok(SnapshotHandle::new(manifest, self.tables, files))
     }
 
     /// Writes the buffered values; at the `end`, all of them, and syncs.

@@ -11,6 +11,7 @@ use crate::cluster_view::{ClusterView, GroupView, LAG_ENTRIES_MIN, NodeView, Rep
 use crate::format;
 use crate::write_probe::{self, WINDOW_MS, WriteProbeTimeline};
 use cluster_health::ResourceShortage;
+use cluster_health::ValueStorageStatus;
 use maud::{Markup, html};
 use proto::{GroupId, NodeId, shard_of};
 use service_host::NodeState;
@@ -165,6 +166,14 @@ fn render_cluster_table(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
             cells_for(&|node| Some(format::format_bytes(node.report.as_ref()?.disk_room?.room_bytes))),
         ),
     ];
+    if scene.values.values().any(ValueStorageStatus::is_in_use) {
+        let of = |node: &NodeView| node.report.as_ref().and(scene.values.get(&node.id));
+        rows.extend([
+            ("values in memory", cells_for(&|node| Some(format::format_bytes(of(node)?.memory_bytes)))),
+            ("values only on disk", cells_for(&|node| Some(format::format_bytes(of(node)?.cold_bytes)))),
+            ("hit rate", cells_for(&|node| of(node)?.format_hit_rate())),
+        ]);
+    }
     if !fleet.chunk_storage.is_empty() {
         let of = |node: &NodeView| fleet.chunk_storage.get(&node.id);
         rows.extend([

@@ -64,6 +64,11 @@ impl Installation {
             "access.public=balancer".into(),
         ]);
         shape.settings.extend(shape.program.path.is_none().then(|| kafka::LONG_SESSIONS.into()));
+        // Nearly every value is read from a file, and many are in snapshots.
+        let value_files = ["value_memory_bytes_max=16384", "raft.snapshot_log_bytes_min=262144"];
+        shape
+            .settings
+            .splice(..0, value_files.into_iter().filter(|_| shape.program.path.is_none()).map(Into::into));
         let mut cluster = Cluster::prepare(&shape);
         let admin = require_tokens(&mut cluster).await;
         let mut installation = Self {

@@ -3,14 +3,17 @@
 use super::installation::{Installation, send_until};
 use super::ledger::Ledger;
 use super::nodes;
-use crate::support::until_some;
+use crate::support::{until, until_some};
+use serde_json::json;
 use std::fs;
 use tests::SmallDisks;
 
 /// The limit of the nodes that run out of memory.
 pub const MEMORY_BYTES: usize = 256 << 20;
 
-const FILLER_BYTES: usize = 500_000;
+/// Only keys fill memory. A request has so many, of this length.
+const FILLER_KEYS: usize = 125;
+const FILLER_BYTES: usize = 4_000;
 
 pub async fn run_out_of_bytes(installation: &mut Installation, ledger: &mut Ledger, disks: &SmallDisks) {
     let fillers =
@@ -30,21 +33,29 @@ pub async fn run_out_of_inodes(installation: &mut Installation, ledger: &mut Led
 }
 
 pub async fn run_out_of_memory(installation: &mut Installation, ledger: &mut Ledger) {
-    let mut count = 0;
-    loop {
-        let put = || installation.request(&format!("PUT /v1/kv/filler/{count}")).body(vec![7; FILLER_BYTES]);
-        let (status, body) = send_until(put, |status| status < 300 || status == 507).await;
-        count += 1;
-        if status == 507 {
-            assert!(String::from_utf8_lossy(&body).contains("memory"), "{body:?}");
+    for count in 0.. {
+        let put = |number| json!({"op": "put", "key": format!("filler/{count}/{number:-<FILLER_BYTES$}"), "value": ""});
+        let batch = json!({"operations": Vec::from_iter((0..FILLER_KEYS).map(put))}).to_string();
+        let request = || {
+            installation
+                .request("POST /v1/batch")
+                .header("content-type", "application/json")
+                .body(batch.clone())
+        };
+        let (_, body) = send_until(request, |status| status < 300).await;
+        let answers = String::from_utf8_lossy(&body);
+        if answers.contains(r#""status":507"#) {
+            assert!(answers.contains("MiB by keys, which cannot move to disk"), "{answers}");
             break;
         }
-        assert!(count * FILLER_BYTES < MEMORY_BYTES, "the limit does not hold");
+        assert!(count * FILLER_KEYS * FILLER_BYTES < MEMORY_BYTES, "the limit does not hold");
     }
     read_delete_and_restart(installation, ledger).await;
-    for number in 0..count {
-        installation.delete(&format!("/v1/kv/filler/{number}")).await;
-    }
+    until("the keys are deleted", async || {
+        let deleted = installation.send("DELETE /v1/kv?prefix=filler/", "").await;
+        String::from_utf8_lossy(&deleted).contains(r#""complete":true"#)
+    })
+    .await;
 }
 
 /// Waits until every node refuses new data, for a reason that contains `why`.

@@ -15,6 +15,7 @@ mod prefix_deletion;
 mod rate_limits;
 mod session;
 mod time;
+mod value_files;
 
 use cluster::MUTATION;
 use raftstore::mutation::Mutation;
@@ -29,6 +30,9 @@ fn guarantees_left_out_are_noticed() {
         (Mutation::ReadBesideTransactions, "session::a_client_sees_its_transactions"),
         (Mutation::LoseTimeInRestarts, "time::a_rolling_restart_lends_no_time"),
         (Mutation::CountOnDroppedReplicas, "membership::a_voter_is_there"),
+        (Mutation::SkipValueFileSync, "value_files::power_loss::power_loss_at_any_step_loses_nothing"),
+        (Mutation::CacheOutdatedValue, "value_files::a_slow_read_is_overtaken_by_a_write"),
+        (Mutation::ReuseOutdatedValue, "value_files::a_follower_reuses_its_files"),
     ] {
         let mut program = Command::new(std::env::current_exe().unwrap());
         let ended = program

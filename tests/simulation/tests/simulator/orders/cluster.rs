@@ -22,6 +22,14 @@ pub const MUTATION: &str = "FLOTILLA_MUTATION";
 
 const FOUNDERS: [u64; 3] = [1, 2, 3];
 
+/// Leaves out the guarantee that [`MUTATION`] names, if any.
+pub fn turn_on_mutation() {
+    if let Ok(name) = std::env::var(MUTATION) {
+        let mutation = Mutation::ALL.into_iter().find(|mutation| mutation.name() == name);
+        raftstore::mutation::turn_on(mutation.unwrap());
+    }
+}
+
 /// How large the cluster is.
 #[derive(Clone, Copy)]
 pub struct ClusterShape {
@@ -32,6 +40,8 @@ pub struct ClusterShape {
     /// The round trip between nodes, in place of those delays, unless it is zero.
     pub peer_round_trip: Duration,
     pub sync_delay: Duration,
+    /// How many bytes of values a node keeps in memory; `None` for all.
+    pub value_memory_bytes: Option<u64>,
     /// Changes each node's settings.
     pub configure: fn(&mut NodeConfig),
 }
@@ -45,6 +55,7 @@ impl Default for ClusterShape {
             delays,
             peer_round_trip: Duration::ZERO,
             sync_delay: Duration::ZERO,
+            value_memory_bytes: None,
             configure: |_| {},
         }
     }
@@ -63,10 +74,7 @@ pub struct Cluster {
 impl Cluster {
     /// Three nodes that are ready.
     pub async fn start(shape: ClusterShape) -> Self {
-        if let Ok(name) = std::env::var(MUTATION) {
-            let mutation = Mutation::ALL.into_iter().find(|mutation| mutation.name() == name);
-            raftstore::mutation::turn_on(mutation.unwrap());
-        }
+        turn_on_mutation();
         raftstore::seed(7);
         let network = SimulatedNetwork::new();
         let (delay_min, delay_max) = shape.delays;
@@ -108,7 +116,12 @@ impl Cluster {
         (self.shape.configure)(&mut config);
         let network = self.network.host(&host(node));
         let parts = node::dependencies(self.disks[&node].clone(), network.clone(), network, self.clock);
-        async move { node::start_store(config, parts, 3).await.unwrap() }
+        let value_memory_bytes = self.shape.value_memory_bytes;
+        async move {
+            let node = node::start_store(config, parts, 3).await.unwrap();
+            node.limit_value_memory(value_memory_bytes.unwrap_or(u64::MAX));
+            node
+        }
     }
 
     /// Starts a node, on the disk that it had before.

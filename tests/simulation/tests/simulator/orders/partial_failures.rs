@@ -73,7 +73,7 @@ fn large_value() -> &'static str {
 }
 
 /// Sends a backup's request through the node `via` to the replica of `group` on `node`.
-async fn send_backup_request(
+pub(super) async fn send_backup_request(
     cluster: &Cluster,
     via: u64,
     (node, group): (u64, u64),

@@ -1,0 +1,54 @@
+//! Converts between the chunks of a stored snapshot, which refer to this replica's value files, and those that travel.
+
+use super::bounds::VALUE_BYTES_MAX;
+use super::chunk::{self, ChunkWriter, MachineStateRecord};
+use super::value::{INLINE_BYTES_MAX, StoredValue, VersionedValue};
+use super::value_id::ValueId;
+use proto::SpaceId;
+use raftstore::{PartialChunk, ValueLocation};
+
+/// Replaces each value that can leave memory by the location that `store` returns for it.
+pub(super) fn move_values_to_files(
+    received: &[u8],
+    mut store: impl FnMut(ValueId<'_>, &[u8]) -> ValueLocation,
+) -> Result<Vec<u8>, String> {
+    let records = chunk::decode_records(received)?;
+    let mut piece = ChunkWriter::continuing(&records, usize::MAX);
+    for record in records {
+        match record? {
+            (space, MachineStateRecord::Key { shard, key, value, version, created, modified })
+                if space != SpaceId::SYSTEM
+                    && (INLINE_BYTES_MAX + 1..=VALUE_BYTES_MAX).contains(&value.len()) =>
+            {
+                let id = ValueId { shard, space, key, version, modified, length: value.len() };
+                let head = store(id, value);
+                let entry = VersionedValue { value: StoredValue::OnDisk(head), version, created, modified };
+                piece.push_reference((shard, space, key), &entry, (head, &[]));
+            }
+            (space, record) => piece.push_key(space, &record),
+        }
+    }
+    Ok(piece.into_bytes())
+}
+
+/// The reverse: chunks of about `bytes_max` once their values are read.
+pub(super) fn split_for_sending(stored: &[u8], bytes_max: usize) -> Result<Vec<PartialChunk>, String> {
+    let mut records = chunk::decode_stored_records(stored)?;
+    let (mut chunks, mut piece) = (Vec::new(), ChunkWriter::continuing(&records, bytes_max));
+    while let Some((space, record)) = records.next().transpose()? {
+        if !piece.has_capacity(record.payload_bytes()) {
+            chunks.push(
+                std::mem::replace(&mut piece, ChunkWriter::continuing(&records, bytes_max))
+                    .into_partial_chunk(),
+            );
+        }
+        match record {
+            MachineStateRecord::KeyInFile { shard, key, .. } => {
+                piece.push_entry((shard, space, key), &record.to_entry(space)?);
+            }
+            _ => piece.push_key(space, &record),
+        }
+    }
+    chunks.push(piece.into_partial_chunk());
+    Ok(chunks)
+}

@@ -1,0 +1,206 @@
+//! Values in files: nothing that a command, a reader or a copy sees depends on where they are.
+
+use super::*;
+use raftstore::{ColdValue, PartialChunk, ValueAddress, ValueCaching, ValueLocation};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+/// A replica's value files: an address is a position in the list.
+#[derive(Default)]
+struct Files(Vec<Bytes>);
+
+impl Files {
+    fn append(&mut self, value: &[u8]) -> ValueLocation {
+        self.0.push(Bytes::copy_from_slice(value));
+        ValueLocation {
+            address: ValueAddress::from_bits(self.0.len() as u64 - 1).unwrap(),
+            length: value.len() as u32,
+        }
+    }
+
+    fn read(&self, value: &ColdValue) -> Bytes {
+        self.0[value.location.address.to_bits() as usize].clone()
+    }
+
+    fn fill(&self, chunk: &PartialChunk) -> Vec<u8> {
+        chunk.fill(&Vec::from_iter(chunk.gaps.iter().map(|(_, value)| self.read(value))))
+    }
+
+    fn digest(&self, machine: &KvMachine) -> u64 {
+        machine.digest_with(&|value| Some(self.read(&value))).unwrap()
+    }
+
+    /// Moves the hand until `machine` has at most `bytes` of values in memory.
+    fn evict_to(&mut self, machine: &mut KvMachine, bytes: u64) {
+        while machine.value_usage().memory_bytes > bytes {
+            for value in machine.evict_values(100, Some(&mut |value| self.append(value))).appended {
+                machine.rewrite_value(&value, &self.read(&value), &mut |value| self.append(value));
+            }
+        }
+    }
+}
+
+fn put(rig: &mut MachineHarness, key: &str, value: &[u8]) {
+    rig.apply(S0, None, Operation::Put { key: key.as_bytes(), value, expect: WritePrecondition::Any });
+}
+
+/// What a read lacks.
+fn lacking(machine: &KvMachine, operation: &Operation<'_>) -> Vec<ColdValue> {
+    let mut reads = ValueReads::default();
+    machine.begin_read(SpaceId::DEFAULT, operation, 1, &mut reads).unwrap();
+    reads.cold.into_iter().map(|(_, value)| value).collect()
+}
+
+fn load_stored(chunks: &[Vec<u8>]) -> KvMachine {
+    let mut machine = KvMachine::new();
+    chunks.iter().for_each(|chunk| machine.load_with_files(chunk).unwrap());
+    check_invariants(&machine);
+    machine
+}
+
+/// While values leave, return and move, also by reads that are out of date, a machine answers like one that keeps them in memory.
+/// So does its snapshot: loaded here, sent to a replica without files, and stored by one that has some of the values.
+#[test]
+fn values_are_the_same_wherever_they_are() {
+    for seed in 0..12 {
+        let (mut rng, mut files) = (StdRng::seed_from_u64(seed), Files::default());
+        let (mut rig, mut plain) = (MachineHarness::new(), MachineHarness::new());
+        let known = GroupKnownSpaces { last: SpaceId(1), live: [SpaceId(1)].into() };
+        let command = proto::encode(&Command::Spaces(known));
+        assert_eq!(rig.apply_bytes(&command), plain.apply_bytes(&command));
+        let (mut copy, mut stored, mut in_flight) =
+            (rig.machine.copy_begin(), Vec::new(), Vec::<ColdValue>::new());
+        let (mut follower, mut follower_files, mut reused) = (KvMachine::new(), Files::default(), 0);
+        for step in 0..1_500 {
+            let (key, value) = (
+                &[rng.random_range(0..8)],
+                &vec![step as u8; [0, 5, 22, 23, 40, 40][rng.random_range(0..6)]],
+            );
+            let (space, shard, expect) =
+                (SpaceId(rng.random_range(0..2)), ShardId(rng.random_range(0..2)), WritePrecondition::Any);
+            let operation = match rng.random_range(0..16) {
+                0..3 => Operation::Put { key, value, expect },
+                3..5 => Operation::Append { key, value, expect },
+                5 => Operation::Delete { key, expect },
+                6..8 => {
+                    let mut append = |value: &[u8]| files.append(value);
+                    let append: Option<raftstore::ValueAppender<'_>> =
+                        if rng.random_bool(0.8) { Some(&mut append) } else { None };
+                    in_flight.extend(rig.machine.evict_values(rng.random_range(0..20_000), append).appended);
+                    continue;
+                }
+                8 => {
+                    in_flight.extend(rig.machine.select_values(&[], 400, &mut |_| rng.random_bool(0.2)).0);
+                    continue;
+                }
+                9..13 if !in_flight.is_empty() => {
+                    let value = in_flight.swap_remove(rng.random_range(0..in_flight.len()));
+                    match rng.random_bool(0.5) {
+                        true => rig.machine.cache_value(&value, &files.read(&value)),
+                        false => rig
+                            .machine
+                            .rewrite_value(&value, &files.read(&value), &mut |value| files.append(value)),
+                    }
+                    continue;
+                }
+                _ => {
+                    let (chunk, _) =
+                        rig.machine.copy_next_to_files(copy, 1_500, &mut |value| files.append(value));
+                    stored.push(chunk.bytes);
+                    if chunk.remaining > 0 {
+                        continue;
+                    }
+                    let digest = plain.machine.digest();
+                    assert_eq!(files.digest(&load_stored(&stored)), digest);
+                    let split = rig.machine.chunk_splitter();
+                    let sent = Vec::from_iter(
+                        stored.drain(..).flat_map(|it| split(&it, 200).unwrap()).map(|it| files.fill(&it)),
+                    );
+                    assert_eq!(loaded(&sent).digest(), digest);
+                    let mut store = |value: &[u8], present: Option<ValueLocation>| {
+                        present.inspect(|_| reused += 1).unwrap_or_else(|| follower_files.append(value))
+                    };
+                    follower = load_stored(&Vec::from_iter(
+                        sent.iter().map(|it| follower.move_values_to_files(it, &mut store).unwrap()),
+                    ));
+                    assert_eq!(
+                        (follower_files.digest(&follower), follower.value_usage().memory_bytes),
+                        (digest, 0)
+                    );
+                    rig.machine.copy_end(copy);
+                    copy = rig.machine.copy_begin();
+                    continue;
+                }
+            };
+            assert_eq!(
+                rig.apply_in(space, shard, None, operation.clone()),
+                plain.apply_in(space, shard, None, operation)
+            );
+            assert_eq!(files.digest(&rig.machine), plain.machine.digest(), "seed {seed}, step {step}");
+        }
+        assert!(reused > 0 && rig.machine.value_usage().cold_bytes() > 0, "seed {seed}");
+    }
+}
+
+/// A chunk whose gaps are filled is byte for byte what a machine without files makes.
+#[test]
+fn filled_chunks_are_ordinary_chunks() {
+    let (mut rig, mut files, copy) = (MachineHarness::new(), Files::default(), proto::ShardCopyId(1));
+    (0..9).for_each(|number| put(&mut rig, &number.to_string(), &vec![number; 60 * usize::from(number)]));
+    let append = Operation::Append { key: b"7", value: b"tail", expect: WritePrecondition::Any };
+    let mut plain = MachineHarness::over(loaded(&copy_chunks(&mut rig.machine, 1 << 20)));
+    files.evict_to(&mut rig.machine, 0);
+    for rig in [&mut rig, &mut plain] {
+        rig.apply(S0, None, append.clone());
+        rig.machine.shard_copy_begin(S0, copy).unwrap();
+    }
+    for _ in 0..10 {
+        let (step, expected) = (
+            rig.machine.partial_copy_next(copy, 700).unwrap().0,
+            plain.machine.shard_copy_next(copy, 700).unwrap(),
+        );
+        assert_eq!((files.fill(&step.chunk), step.remaining), (expected.bytes, expected.remaining));
+    }
+}
+
+/// The record of a value in a file keeps its layout, and is refused wherever chunks arrive, with or without its chunk's flag.
+#[test]
+fn references_stay_on_their_node() {
+    let (mut rig, mut files) = (MachineHarness::new(), Files::default());
+    put(&mut rig, "k", &[7; 30]);
+    let copy = rig.machine.copy_begin();
+    let (chunk, locations) = rig.machine.copy_next_to_files(copy, 1 << 20, &mut |value| files.append(value));
+    let record = [12, 0, 1, b'k', 0, 30, 0, 1, 1, 1];
+    assert!(
+        chunk.bytes[0] == 0x82 && chunk.bytes.windows(record.len()).any(|bytes| bytes == record),
+        "{chunk:?}"
+    );
+    assert_eq!((locations.len(), rig.machine.value_usage().unwritten_bytes), (1, 0));
+    for bytes in [chunk.bytes.clone(), [&[2], &chunk.bytes[1..]].concat()] {
+        assert!(KvMachine::new().load(&bytes).is_err() && check_piece(&bytes).is_err());
+        assert!(rig.machine.move_values_to_files(&bytes, &mut |value, _| files.append(value)).is_err());
+    }
+}
+
+/// Values that are read stay in memory while as many others as fit are written and listed. A value returns at its second read.
+#[test]
+fn scans_and_loads_leave_the_hot_set() {
+    let (mut rig, mut files) = (MachineHarness::new(), Files::default());
+    let hot = Vec::from_iter((0..10).map(|number| format!("{number}-hot")));
+    hot.iter().for_each(|key| put(&mut rig, key, &[1; 100]));
+    for number in 0..300 {
+        assert!(
+            hot.iter().all(|key| lacking(&rig.machine, &Operation::Get { key: key.as_bytes() }).is_empty())
+        );
+        put(&mut rig, &number.to_string(), &[2; 100]);
+        files.evict_to(&mut rig.machine, 2_000);
+    }
+    files.evict_to(&mut rig.machine, 0);
+    let scan =
+        Operation::Scan { prefix: b"", after: Some(b""), start: b"", limit: 1_000, bytes_max: 1 << 20 };
+    let caching =
+        |operation| Vec::from_iter(lacking(&rig.machine, operation).iter().map(|value| value.caching));
+    assert_eq!([caching(&scan), caching(&scan)].concat(), [ValueCaching::IfRoom; 620]);
+    let get = Operation::Get { key: b"17" };
+    assert_eq!([caching(&get), caching(&get)].concat(), [ValueCaching::IfRoom, ValueCaching::Always]);
+}

@@ -1,0 +1,226 @@
+//! Moves the machine's values between memory and its replica's files, as raftstore asks.
+//!
+//! Must never change what a command or a reader can observe, so copies are not told of it.
+
+use super::copy::MachineMetadata;
+use super::index::IndexEntry;
+use super::shard::Shard;
+use super::value::{StoredValue, VersionedValue};
+use super::value_id::ValueId;
+use super::{KvMachine, chunk, stored_chunk};
+use proto::{ShardId, SpaceId};
+use raftstore::mutation::{Mutation, is_on};
+use raftstore::{
+    ChunkSplitter, ColdValue, EvictionStep, LoadError, MachineCopyId, SnapshotChunk, TieredMachine,
+    ValueAppender, ValueDeduplicator, ValueLocation, ValueUsage,
+};
+use std::ops::Bound;
+
+/// The most keys that one step of a pass looks at, and the most values that it selects.
+const PASSED_KEYS_MAX: usize = 2_048;
+const SELECTED_MAX: usize = 256;
+
+/// What the clock's hand is charged for passing a space of a shard, and at least for a value, in bytes of evicted values.
+const SWEEP_COST: u64 = 128;
+
+/// Where the clock's hand stands: before this key, in the order of a copy.
+#[derive(Debug, Default)]
+pub(super) struct ClockHand {
+    shard: u32,
+    space: u32,
+    key: Vec<u8>,
+}
+
+impl KvMachine {
+    /// The entry of a key in a shard in any state.
+    pub(super) fn find_entry(&self, shard: ShardId, space: SpaceId, key: &[u8]) -> Option<IndexEntry<'_>> {
+        self.shards.get(&shard)?.find(space, key)
+    }
+
+    /// Runs `change`, which must keep the bytes, on the value of a key, if that exists.
+    pub(super) fn move_value(
+        &mut self,
+        (shard, space, key): (ShardId, SpaceId, &[u8]),
+        change: impl FnOnce(&mut StoredValue),
+    ) {
+        if let Some(shard) = self.shards.get_mut(&shard) {
+            self.values -= shard.values;
+            shard.change_keys(space, |keys| keys.move_value(key, change));
+            self.values += shard.values;
+        }
+    }
+
+    /// The same, if the key still has that location. A location is never used twice, so it still has those bytes.
+    fn move_cold_value(&mut self, cold: &ColdValue, change: impl FnOnce(&mut StoredValue)) {
+        let id = ValueId::decode(&cold.id).expect("the id was made by this machine");
+        self.move_value((id.shard, id.space, id.key), |value| {
+            if value.written_parts().0 == Some(cold.location)
+                || is_on(Mutation::CacheOutdatedValue) && value.len() == cold.location.length as usize
+            {
+                change(value);
+            }
+        });
+    }
+
+    /// The keys from a position on, in the order of a copy.
+    fn entries_from<'a>(
+        &'a self,
+        (first, first_space, from): (ShardId, SpaceId, &'a [u8]),
+    ) -> impl Iterator<Item = (ShardId, SpaceId, IndexEntry<'a>)> {
+        self.shards.range(first..).flat_map(move |(&id, shard)| {
+            let spaces = shard.key_maps_from_space(if id == first { first_space } else { SpaceId::DEFAULT });
+            spaces.flat_map(move |(space, keys)| {
+                let from = if (id, space) == (first, first_space) {
+                    Bound::Included(from)
+                } else {
+                    Bound::Unbounded
+                };
+                keys.keys_from(from).map(move |found| (id, space, found))
+            })
+        })
+    }
+}
+
+impl TieredMachine for KvMachine {
+    fn value_usage(&self) -> ValueUsage {
+        self.values
+    }
+
+    fn evict_values(&mut self, bytes_max: u64, mut append: Option<ValueAppender<'_>>) -> EvictionStep {
+        let (mut step, mut budget, hand) =
+            (EvictionStep::default(), bytes_max.max(1), std::mem::take(&mut self.hand));
+        for (&id, shard) in self.shards.range_mut(ShardId(hand.shard)..) {
+            let from = if id.0 == hand.shard {
+                (SpaceId(hand.space), &hand.key[..])
+            } else {
+                (SpaceId::DEFAULT, &[][..])
+            };
+            self.values -= shard.values;
+            let stopped = sweep_shard(shard, from, &mut budget, |space, key, entry| {
+                let cost = (entry.value.len() as u64).max(SWEEP_COST);
+                match (&entry.value, &mut append) {
+                    (StoredValue::Unwritten(bytes), Some(append)) => {
+                        entry.value = StoredValue::OnDisk(append(bytes))
+                    }
+                    (StoredValue::Appended(_), Some(_)) => {
+                        step.appended.extend(ValueId::cold_value(id, space, key, entry))
+                    }
+                    _ => entry.value.uncache(),
+                }
+                cost
+            });
+            self.values += shard.values;
+            if let Some((space, key)) = stopped {
+                self.hand = ClockHand { shard: id.0, space: space.0, key };
+                return step;
+            }
+        }
+        step.is_round_complete = true;
+        step
+    }
+
+    fn select_values(
+        &self,
+        cursor: &[u8],
+        bytes_max: u64,
+        select: &mut dyn FnMut(ValueLocation) -> bool,
+    ) -> (Vec<ColdValue>, Option<Vec<u8>>) {
+        let from = ValueId::decode(cursor)
+            .map_or((ShardId(0), SpaceId::DEFAULT, &[][..]), |id| (id.shard, id.space, id.key));
+        let (mut selected, mut bytes) = (Vec::new(), 0);
+        for (passed, (shard, space, IndexEntry { key, entry, .. })) in self.entries_from(from).enumerate() {
+            let id = || ValueId::new(shard, space, key, entry).encode();
+            if passed == PASSED_KEYS_MAX || selected.len() == SELECTED_MAX || bytes >= bytes_max.max(1) {
+                return (selected, Some(id()));
+            }
+            if let Some(location) = entry.value.written_parts().0.filter(|location| select(*location)) {
+                bytes += entry.value.len() as u64;
+                selected.push(ColdValue::new(id(), location));
+            }
+        }
+        (selected, None)
+    }
+
+    fn find_value(&self, id: &[u8]) -> Option<(Option<ValueLocation>, &[u8])> {
+        let id = ValueId::decode(id)?;
+        let found = self.find_entry(id.shard, id.space, id.key).filter(|found| id.names(found.entry))?;
+        Some(found.entry.value.parts())
+    }
+
+    fn describe_value(&self, id: &[u8]) -> String {
+        ValueId::decode(id).map(|id| id.to_string()).unwrap_or_default()
+    }
+
+    fn cache_value(&mut self, value: &ColdValue, bytes: &[u8]) {
+        self.move_cold_value(value, |value| value.cache(bytes));
+    }
+
+    fn rewrite_value(&mut self, value: &ColdValue, bytes: &[u8], append: ValueAppender<'_>) {
+        self.move_cold_value(value, |value| {
+            let location = match value.written_parts().1 {
+                [] => append(bytes),
+                tail => append(&[bytes, tail].concat()),
+            };
+            value.move_to(location);
+        });
+    }
+
+    fn copy_next_to_files(
+        &mut self,
+        copy: MachineCopyId,
+        bytes_max: usize,
+        append: ValueAppender<'_>,
+    ) -> (SnapshotChunk, Vec<ValueLocation>) {
+        let now = MachineMetadata { time_ms: self.time_ms, spaces: &self.spaces };
+        let mut piece = chunk::ChunkWriter::referring_to_files(bytes_max, append);
+        let remaining = self.copies.running_snapshot_copy(copy).fill_chunk(now, &self.shards, &mut piece);
+        let (bytes, references) = piece.into_referring_chunk();
+        for (shard, space, key, location) in &references.appended {
+            self.move_value((*shard, *space, &bytes[key.clone()]), |value| value.move_to(*location));
+        }
+        (SnapshotChunk { bytes, remaining }, references.locations)
+    }
+
+    fn move_values_to_files(&self, chunk: &[u8], store: ValueDeduplicator<'_>) -> Result<Vec<u8>, LoadError> {
+        let present = |id: ValueId<'_>| {
+            let found = self.find_entry(id.shard, id.space, id.key)?;
+            let is_same = id.names(found.entry) || is_on(Mutation::ReuseOutdatedValue);
+            found
+                .entry
+                .value
+                .written_parts()
+                .0
+                .filter(|location| is_same && location.length as usize == id.length)
+        };
+        stored_chunk::move_values_to_files(chunk, |id, value| store(value, present(id))).map_err(LoadError)
+    }
+
+    fn chunk_splitter(&self) -> ChunkSplitter {
+        |chunk, bytes_max| stored_chunk::split_for_sending(chunk, bytes_max).map_err(LoadError)
+    }
+
+    fn load_with_files(&mut self, chunk: &[u8]) -> Result<(), LoadError> {
+        chunk::decode_stored_records(chunk).and_then(|records| self.load_records(records)).map_err(LoadError)
+    }
+}
+
+/// Moves the hand through a shard; returns where `budget` ran out, if it did.
+fn sweep_shard(
+    shard: &mut Shard,
+    (first, from): (SpaceId, &[u8]),
+    budget: &mut u64,
+    mut evict: impl FnMut(SpaceId, &[u8], &mut VersionedValue) -> u64,
+) -> Option<(SpaceId, Vec<u8>)> {
+    let mut next = Some(first);
+    while let Some(first_left) = next {
+        let (space, _) = shard.key_maps_from_space(first_left).next()?;
+        let from = if space == first { from } else { &[] };
+        let stopped =
+            shard.change_keys(space, |keys| keys.sweep(from, budget, |key, entry| evict(space, key, entry)));
+        if let Some(key) = stopped {
+            return Some((space, key));
+        }
+        (*budget, next) = (budget.saturating_sub(SWEEP_COST), space.0.checked_add(1).map(SpaceId));
+    }
+    None
+}

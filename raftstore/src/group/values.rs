@@ -1,0 +1,60 @@
+//! Reading the values that a [tiered machine](crate::TieredMachine) has in files, in two steps: pin them while the machine is read,
+//! and read them afterwards.
+
+use super::Group;
+use crate::machine::Machine;
+use crate::machine::tiered::{ColdValue, PartialChunk};
+use crate::storage::increment_by;
+use crate::values::chunk::PinnedChunk;
+use crate::values::read::{PinnedValue, ValueReadError};
+use crate::values::store::WAITING_REPLY_BYTES_MAX;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+impl<M: Machine + ?Sized> Group<M> {
+    /// Keeps a value readable. Call it inside the read of the machine that found the value.
+    ///
+    /// # Panics
+    /// Perhaps, if it is called later.
+    pub fn pin_value(&self, value: ColdValue) -> PinnedValue {
+        self.inner.shared.values.pin(value)
+    }
+
+    /// As [`pin_value`](Self::pin_value), for the gaps of a chunk.
+    pub fn pin_chunk(&self, chunk: PartialChunk) -> PinnedChunk {
+        PinnedChunk {
+            values: chunk.gaps.iter().map(|(_, value)| self.pin_value(value.clone())).collect(),
+            chunk,
+        }
+    }
+
+    /// Reads values from this node's disk, and those that it has lost from other replicas. Has no timeout.
+    pub fn read_values<'a>(
+        &'a self,
+        values: &'a [PinnedValue],
+    ) -> BoxFuture<'a, Vec<Result<Bytes, ValueReadError>>> {
+        self.inner.value_reader.read_boxed(values)
+    }
+
+    /// Accounts for `bytes` of replies while they wait for values; `None` if a slow disk has collected too many on this node.
+    pub fn reserve_waiting_replies(&self, bytes: usize) -> Option<impl Send + use<M>> {
+        let waiting = self.inner.shared.values.store.waiting_replies.clone();
+        waiting.try_acquire_many_owned(bytes.min(WAITING_REPLY_BYTES_MAX / 2) as u32).ok()
+    }
+
+    /// The whole chunk; see [`read_values`](Self::read_values).
+    ///
+    /// # Errors
+    /// If no replica has one of its values any more.
+    pub async fn read_chunk(&self, pinned: &PinnedChunk) -> Result<Vec<u8>, ValueReadError> {
+        let values: Result<Vec<Bytes>, _> = self.read_values(&pinned.values).await.into_iter().collect();
+        Ok(pinned.chunk.fill(&values?))
+    }
+
+    /// Counts the values that clients have read from memory and from disk, for [`ValueStats`](crate::ValueStats).
+    pub fn count_value_reads(&self, hits: u64, misses: u64) {
+        let counters = &self.inner.shared.values.store.counters;
+        increment_by(&counters.hits, hits);
+        increment_by(&counters.misses, misses);
+    }
+}

@@ -1,0 +1,183 @@
+//! What a machine does to keep values in files. It chooses the cold ones and moves them; [`crate::values`] decides when.
+
+use super::{LoadError, MachineCopyId, SnapshotChunk};
+use crate::values::location::{HEADER_BYTES, ValueLocation};
+use std::ops::{AddAssign, SubAssign};
+
+/// Appends a value to a write buffer, and returns where it can be read from then on. Does no I/O.
+pub type ValueAppender<'a> = &'a mut dyn FnMut(&[u8]) -> ValueLocation;
+
+/// Like a [`ValueAppender`], but may return the given location, which has the same bytes.
+pub type ValueDeduplicator<'a> = &'a mut dyn FnMut(&[u8], Option<ValueLocation>) -> ValueLocation;
+
+/// Turns a chunk that refers to files into chunks for [`Machine::load`](crate::Machine::load), of about the given size once filled.
+pub type ChunkSplitter = fn(&[u8], usize) -> Result<Vec<PartialChunk>, LoadError>;
+
+/// Where the values are that can leave memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ValueUsage {
+    /// The memory that eviction can free.
+    pub memory_bytes: u64,
+    /// The part of that which no file has.
+    pub unwritten_bytes: u64,
+    /// The bytes of the values in files, whether or not they are in memory too.
+    pub file_bytes: u64,
+    /// How many those are.
+    pub file_values: u64,
+}
+
+/// A value that must be read from a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ColdValue {
+    /// Names its key and revision, in the machine's encoding; equal on all replicas.
+    pub id: Vec<u8>,
+    /// Where its first bytes are. What was appended since is in memory.
+    pub location: ValueLocation,
+    /// Whether it returns to memory once it is read.
+    pub caching: ValueCaching,
+}
+
+/// Whether a value that was read from a file returns to memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ValueCaching {
+    /// No: it is read for a copy.
+    Never,
+    /// If no other value has to leave for it.
+    IfRoom,
+    /// Yes: it is read repeatedly.
+    Always,
+}
+
+/// A chunk of a copy without the bytes that are only in files.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PartialChunk {
+    /// The rest of the chunk.
+    pub bytes: Vec<u8>,
+    /// The missing values in order, each with the offset in `bytes` at which it belongs.
+    pub gaps: Vec<(usize, ColdValue)>,
+}
+
+/// The result of [`TieredMachine::evict_values`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct EvictionStep {
+    /// Whether the clock's hand has passed the last key, and starts over.
+    pub is_round_complete: bool,
+    /// Values with bytes appended in memory, which leave only through [`TieredMachine::rewrite_value`].
+    pub appended: Vec<ColdValue>,
+}
+
+/// A machine whose values can be in files. None of these calls changes its replicated state, and each does a bounded amount of work.
+pub trait TieredMachine {
+    /// From running counters.
+    fn value_usage(&self) -> ValueUsage;
+
+    /// Frees about `bytes_max` of the values that were not used since the previous round. Without `append`, only values that a file
+    /// has can leave.
+    fn evict_values(&mut self, bytes_max: u64, append: Option<ValueAppender<'_>>) -> EvictionStep;
+
+    /// Shows `select` the locations of some keys from `cursor` on, which is empty at first. Returns the selected values, about
+    /// `bytes_max` at most, and the next cursor unless the last key was passed.
+    fn select_values(
+        &self,
+        cursor: &[u8],
+        bytes_max: u64,
+        select: &mut dyn FnMut(ValueLocation) -> bool,
+    ) -> (Vec<ColdValue>, Option<Vec<u8>>);
+
+    /// The value that an [id](ColdValue::id) from any replica names, if its key has that revision here: the part that must be read,
+    /// and the bytes after it.
+    fn find_value(&self, id: &[u8]) -> Option<(Option<ValueLocation>, &[u8])>;
+
+    /// The key of an id, for an operator.
+    fn describe_value(&self, id: &[u8]) -> String;
+
+    /// Keeps in memory the `bytes` that were read for `value`, unless its key has left that location.
+    fn cache_value(&mut self, value: &ColdValue, bytes: &[u8]);
+
+    /// Moves `value` to a new location, given the `bytes` at the old one, unless its key has left that.
+    fn rewrite_value(&mut self, value: &ColdValue, bytes: &[u8], append: ValueAppender<'_>);
+
+    /// Like [`Machine::copy_next`](crate::Machine::copy_next), but the chunk refers to files, and `append` gets the values that none
+    /// has yet. Also returns every location in the chunk.
+    fn copy_next_to_files(
+        &mut self,
+        copy: MachineCopyId,
+        bytes_max: usize,
+        append: ValueAppender<'_>,
+    ) -> (SnapshotChunk, Vec<ValueLocation>);
+
+    /// Turns another replica's chunk into one that refers to files.
+    ///
+    /// # Errors
+    /// If it is no chunk for [`Machine::load`](crate::Machine::load).
+    fn move_values_to_files(&self, chunk: &[u8], store: ValueDeduplicator<'_>) -> Result<Vec<u8>, LoadError>;
+
+    /// The reverse, which needs no machine.
+    fn chunk_splitter(&self) -> ChunkSplitter;
+
+    /// Like [`Machine::load`](crate::Machine::load), for a chunk that may refer to files.
+    ///
+    /// # Errors
+    /// If the bytes are not a valid chunk; the machine is then unusable.
+    fn load_with_files(&mut self, chunk: &[u8]) -> Result<(), LoadError>;
+}
+
+impl ValueUsage {
+    /// The bytes of the values that are only in files.
+    pub fn cold_bytes(&self) -> u64 {
+        self.file_bytes - (self.memory_bytes - self.unwritten_bytes)
+    }
+
+    /// The bytes of the live records in files.
+    pub(crate) fn record_bytes(&self) -> u64 {
+        self.file_bytes + HEADER_BYTES as u64 * self.file_values
+    }
+}
+
+impl AddAssign for ValueUsage {
+    #[inline]
+    fn add_assign(&mut self, other: Self) {
+        self.memory_bytes += other.memory_bytes;
+        self.unwritten_bytes += other.unwritten_bytes;
+        self.file_bytes += other.file_bytes;
+        self.file_values += other.file_values;
+    }
+}
+
+impl SubAssign for ValueUsage {
+    #[inline]
+    fn sub_assign(&mut self, other: Self) {
+        self.memory_bytes -= other.memory_bytes;
+        self.unwritten_bytes -= other.unwritten_bytes;
+        self.file_bytes -= other.file_bytes;
+        self.file_values -= other.file_values;
+    }
+}
+
+impl ColdValue {
+    /// One that stays on disk once it is read.
+    pub fn new(id: Vec<u8>, location: ValueLocation) -> Self {
+        Self { id, location, caching: ValueCaching::Never }
+    }
+}
+
+impl PartialChunk {
+    /// The whole chunk, given the values of its gaps in order.
+    pub fn fill(&self, values: &[impl AsRef<[u8]>]) -> Vec<u8> {
+        assert_eq!(values.len(), self.gaps.len(), "each gap has one value");
+        let missing: usize = values.iter().map(|value| value.as_ref().len()).sum();
+        let (mut chunk, mut from) = (Vec::with_capacity(self.bytes.len() + missing), 0);
+        for ((at, _), value) in self.gaps.iter().zip(values) {
+            chunk.extend_from_slice(&self.bytes[from..*at]);
+            chunk.extend_from_slice(value.as_ref());
+            from = *at;
+        }
+        chunk.extend_from_slice(&self.bytes[from..]);
+        chunk
+    }
+}

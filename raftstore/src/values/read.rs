@@ -1,0 +1,177 @@
+//! Reads values from their files. Neighbouring records share a read, and the disk is told of all reads before the first waits.
+
+use super::file::ValueFile;
+use super::location::{HEADER_BYTES, ValueLocation};
+use crate::disk::{DiskError, FileRange, ValueFolder, run_blocking_io};
+use crate::machine::tiered::ColdValue;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use std::sync::Arc;
+
+/// A thread reads about this many bytes, or this many ranges, at a time.
+const JOB_BYTES: usize = 256 << 10;
+const JOB_RANGES_MAX: usize = 64;
+
+/// The most permits of one caller: one for each job, or for a job's worth of bytes. It takes them all at once, so few callers hold part
+/// of their values while they wait.
+const PERMITS_PER_CALLER_MAX: usize = 16;
+
+/// Records that are at most this far apart share a read.
+const GAP_BYTES_MAX: u64 = 4 << 10;
+
+/// A value that stays readable, whatever happens to its key, until this is dropped.
+#[derive(Clone, Debug)]
+pub struct PinnedValue {
+    pub(super) file: Arc<ValueFile>,
+    pub(super) value: ColdValue,
+}
+
+/// Why a value could not be read. The node keeps running, and a retry may succeed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("value cannot be read from disk: {0}")]
+pub struct ValueReadError(pub(crate) String);
+
+/// One read, with the records in it by their position in the caller's list.
+struct RecordRun {
+    file: Arc<ValueFile>,
+    offset: u64,
+    length: usize,
+    records: Vec<(usize, ValueLocation)>,
+}
+
+type ReadResult = Result<Bytes, ValueReadError>;
+
+impl PinnedValue {
+    /// Reads the value on this thread, and only from this node. For tests and tools.
+    ///
+    /// # Errors
+    /// If the disk fails or the value is damaged.
+    pub fn read_blocking(&self) -> Result<Bytes, ValueReadError> {
+        self.read_buffered().map_or_else(|| read_or_report(&self.file, self.value.location), Ok)
+    }
+
+    fn read_buffered(&self) -> Option<Bytes> {
+        self.file.buffered_record(self.value.location).map(|record| record.slice(HEADER_BYTES..))
+    }
+}
+
+/// Reads values from this node's files, and reports the files that are damaged.
+pub(crate) async fn read_pinned(values: &[PinnedValue]) -> Vec<ReadResult> {
+    let mut results: Vec<Option<ReadResult>> = values.iter().map(|it| it.read_buffered().map(Ok)).collect();
+    let missing = (0..values.len()).filter(|at| results[*at].is_none()).collect();
+    let jobs = into_jobs(into_runs(values, missing));
+    if let Some(directory) = jobs.first().map(|runs| runs[0].file.directory.clone()) {
+        let bytes: usize = jobs.iter().flatten().map(|run| run.length).sum();
+        let threads = jobs.len().max(bytes / JOB_BYTES).min(PERMITS_PER_CALLER_MAX);
+        let permit = directory.read_jobs.clone().acquire_many_owned(threads as u32).await;
+        // The jobs hold it: a caller that gives up must not let a hanging disk collect threads.
+        let permit = Arc::new(permit.expect("the semaphore is never closed"));
+        let mut started = Vec::new();
+        for runs in jobs {
+            // Allocated here, so that the disk's threads keep no memory.
+            let (buffer, permit) = (vec![0; runs.iter().map(|run| run.length).sum()], permit.clone());
+            started.push(run_blocking_io(&directory.disk, async move {
+                let _permit = permit;
+                read_runs(&runs, buffer).await
+            }));
+        }
+        let mut done = stream::iter(started).buffered(threads);
+        while let Some(job) = done.next().await {
+            job.into_iter().flatten().for_each(|(at, result)| results[at] = Some(result));
+        }
+    }
+    let lost = || Err(ValueReadError("the thread that read it was lost".into()));
+    results.into_iter().map(|result| result.unwrap_or_else(lost)).collect()
+}
+
+/// Reads and verifies one value. Blocks.
+pub(crate) fn read_value(
+    folder: &dyn ValueFolder,
+    file: &str,
+    at: ValueLocation,
+) -> Result<Bytes, DiskError> {
+    let mut record = vec![0; at.record_bytes()];
+    folder.read(file, at.offset(), &mut record)?;
+    match at.is_intact(&record) {
+        true => Ok(Bytes::from(record).slice(HEADER_BYTES..)),
+        false => {
+            Err(DiskError::damaged(file, format!("the checksum at byte {} does not match", at.offset())))
+        }
+    }
+}
+
+fn read_or_report(file: &ValueFile, at: ValueLocation) -> ReadResult {
+    file.directory.folder().and_then(|folder| read_value(folder, &file.name, at)).map_err(|error| {
+        if error.is_damage() {
+            file.report_damage(&error);
+        }
+        ValueReadError(error.to_string())
+    })
+}
+
+fn into_runs(values: &[PinnedValue], mut positions: Vec<usize>) -> Vec<RecordRun> {
+    positions.sort_unstable_by_key(|at| values[*at].value.location.address.to_bits());
+    let mut runs: Vec<RecordRun> = Vec::new();
+    for at in positions {
+        let (file, location) = (&values[at].file, values[at].value.location);
+        let (offset, length) = (location.offset(), location.record_bytes());
+        let is_near = |run: &&mut RecordRun| {
+            run.file.number == file.number
+                && run.length < JOB_BYTES
+                && offset <= run.offset + run.length as u64 + GAP_BYTES_MAX
+        };
+        match runs.last_mut().filter(is_near) {
+            Some(run) => {
+                run.length = run.length.max((offset - run.offset) as usize + length);
+                run.records.push((at, location));
+            }
+            None => {
+                runs.push(RecordRun { file: file.clone(), offset, length, records: vec![(at, location)] })
+            }
+        }
+    }
+    runs
+}
+
+fn into_jobs(runs: Vec<RecordRun>) -> Vec<Vec<RecordRun>> {
+    let (mut jobs, mut bytes) = (Vec::<Vec<RecordRun>>::new(), 0);
+    for run in runs {
+        bytes += run.length;
+        match jobs.last_mut().filter(|job| bytes <= JOB_BYTES && job.len() < JOB_RANGES_MAX) {
+            Some(job) => job.push(run),
+            None => {
+                bytes = run.length;
+                jobs.push(vec![run]);
+            }
+        }
+    }
+    jobs
+}
+
+/// Blocks.
+async fn read_runs(runs: &[RecordRun], mut buffer: Vec<u8>) -> Vec<(usize, ReadResult)> {
+    if let Ok(folder) = runs[0].file.directory.folder() {
+        let ranges =
+            runs.iter().map(|run| FileRange { file: &run.file.name, offset: run.offset, length: run.length });
+        folder.prefetch(&Vec::from_iter(ranges)).await;
+        let mut rest = &mut buffer[..];
+        for run in runs {
+            let (into, later) = rest.split_at_mut(run.length);
+            if let Err(error) = folder.read(&run.file.name, run.offset, into) {
+                tracing::debug!(file = run.file.name, %error, "a read failed; its values are read one by one");
+            }
+            rest = later;
+        }
+    }
+    let (mut buffer, mut results) = (Bytes::from(buffer), Vec::new());
+    for run in runs {
+        let bytes = buffer.split_to(run.length);
+        for &(at, location) in &run.records {
+            let from = (location.offset() - run.offset) as usize;
+            let record = bytes.slice(from..from + location.record_bytes());
+            let intact = location.is_intact(&record).then(|| record.slice(HEADER_BYTES..));
+            results.push((at, intact.map_or_else(|| read_or_report(&run.file, location), Ok)));
+        }
+    }
+    results
+}

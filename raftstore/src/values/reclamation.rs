@@ -1,0 +1,321 @@
+//! Gives back the space of dead values, and replaces damaged files.
+//!
+//! ```text
+//!  too many dead bytes, or damage ─▶ count each file's live bytes ─▶ copy what lives in the emptiest ─▶ snapshot ─▶ removal
+//! ```
+//!
+//! Both passes go through the machine's keys, so dead values are never read, and a damaged file needs no parsing. The snapshot alone
+//! decides which files are released: a wrong count costs time, never data.
+
+use super::file_set::FLUSH_BYTES;
+use super::location::ValueLocation;
+use super::read::{PinnedValue, read_pinned};
+use super::repair::{SilentMembers, ValueReader};
+use crate::config::RaftConfig;
+use crate::consensus::state_machine::SharedStateMachine;
+use crate::storage::increment_by;
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Dead values may take this fraction of the group's data; a smaller one while the disk is nearly full.
+const DEAD_SHARE: u64 = 2;
+const LOW_SPACE_DEAD_SHARE: u64 = 16;
+
+/// They may always take this fraction of the smallest log that is worth a snapshot.
+const DEAD_LOG_SHARE: u64 = 4;
+
+/// One round copies at most this fraction of the data, or one file.
+const COPIED_SHARE: u64 = 4;
+
+/// How much is copied at a time.
+const BATCH_BYTES: u64 = 256 << 10;
+
+/// A round that is not urgent rests for this multiple of the time that it works.
+const REST_FACTOR: u32 = 3;
+
+/// Shorter rests are added up, because timers are coarse.
+const REST_MIN: Duration = Duration::from_millis(4);
+
+/// The pause between two checks, and the longest after rounds that released nothing.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(32);
+
+/// How many unreadable values a round names in the log.
+const NAMED_MAX: u64 = 10;
+
+/// One replica's reclamation; see the [module](self).
+pub(crate) struct ValueReclaimer {
+    reader: ValueReader,
+    dead_bytes_min: u64,
+}
+
+/// A file, by the last count.
+#[derive(Clone, Copy, Debug)]
+struct FileOccupancy {
+    number: u32,
+    bytes: u64,
+    live_bytes: u64,
+    is_damaged: bool,
+}
+
+/// How far a replica's files are above their bound.
+#[derive(Clone, Copy, Debug)]
+struct DeadSpace {
+    bytes: u64,
+    bytes_max: u64,
+    data_bytes: u64,
+    has_damage: bool,
+}
+
+/// Makes a round rest between its steps.
+struct DutyCycle {
+    is_urgent: bool,
+    working_since: Instant,
+}
+
+impl ValueReclaimer {
+    pub(crate) fn new(reader: ValueReader, config: &RaftConfig) -> Self {
+        Self { reader, dead_bytes_min: config.snapshot_log_bytes_min / DEAD_LOG_SHARE }
+    }
+
+    /// Never returns.
+    pub(crate) async fn run(&self) {
+        let (shared, store) = (&self.reader.shared, &self.reader.shared.values.store);
+        let (mut applied, mut damage) = (shared.watch_applied_index(), store.directory.damage.subscribe());
+        let (mut low, mut pause) = (store.reserve.watch_low_space(), CHECK_INTERVAL);
+        loop {
+            sleep(pause).await;
+            applied.mark_unchanged();
+            let dead = self.measure();
+            if !dead.has_damage {
+                shared.values.unreadable.store(0, Ordering::Relaxed);
+            }
+            if dead.has_damage || dead.bytes > dead.bytes_max {
+                let has_released = self.reclaim(dead).await;
+                pause = if has_released { CHECK_INTERVAL } else { (pause * 2).min(RETRY_INTERVAL_MAX) };
+                continue;
+            }
+            pause = CHECK_INTERVAL;
+            // The senders live in what this task shares.
+            tokio::select! {
+                biased;
+                Ok(()) = applied.changed() => {}
+                Ok(()) = damage.changed() => {}
+                Ok(()) = low.changed() => {}
+            }
+        }
+    }
+
+    fn measure(&self) -> DeadSpace {
+        let shared = &self.reader.shared;
+        let (usage, data_bytes) = (shared.value_usage(), shared.size().disk_bytes);
+        let bytes_max = match shared.values.store.reserve.is_space_low() {
+            true => (data_bytes / LOW_SPACE_DEAD_SHARE).max(self.dead_bytes_min / LOW_SPACE_DEAD_SHARE),
+            false => (data_bytes / DEAD_SHARE).max(self.dead_bytes_min),
+        };
+        let files = shared.values.lock_files();
+        let has_damage = files.files().values().any(|file| file.is_damaged());
+        DeadSpace {
+            bytes: files.bytes().saturating_sub(usage.record_bytes()),
+            bytes_max,
+            data_bytes,
+            has_damage,
+        }
+    }
+
+    /// One round; returns whether it released a file.
+    async fn reclaim(&self, dead: DeadSpace) -> bool {
+        let (shared, store) = (&self.reader.shared, &self.reader.shared.values.store);
+        // A repair waits for no other replica's round.
+        let turn = if dead.has_damage { None } else { Some(store.reclaiming.lock().await) };
+        let dead = self.measure();
+        let is_urgent = dead.has_damage || dead.bytes / 2 > dead.bytes_max || store.reserve.is_space_low();
+        let (mut duty, installed) = (DutyCycle::new(is_urgent), shared.installed_snapshot_count());
+        let (files, room_bytes) = (self.count_live_bytes(&mut duty).await, store.measure_room().await);
+        if shared.is_loading() || shared.installed_snapshot_count() != installed {
+            return false;
+        }
+        let victims = choose_victims(files, dead, room_bytes);
+        victims.keys().for_each(|number| shared.values.lock_files().seal(*number));
+        let emptied = self.evacuate(&victims, &mut duty).await.unwrap_or_else(|| {
+            victims.iter().filter(|(_, live_bytes)| **live_bytes == 0).map(|(number, _)| *number).collect()
+        });
+        drop(turn);
+        if emptied.is_empty() {
+            return false;
+        }
+        shared.values.wants_snapshot.send_replace(true);
+        drop(shared.values.wants_snapshot.subscribe().wait_for(|wants| !wants).await);
+        let files = shared.values.lock_files();
+        let released = emptied.iter().filter(|number| !files.files().contains_key(number)).count();
+        tracing::debug!(group = %self.reader.group, released, dead_bytes = dead.bytes, "value files reclaimed");
+        released > 0
+    }
+
+    async fn count_live_bytes(&self, duty: &mut DutyCycle) -> Vec<FileOccupancy> {
+        let (mut live, mut cursor) = (BTreeMap::<u32, u64>::new(), Some(Vec::new()));
+        while let Some(from) = cursor {
+            let mut count = |location: ValueLocation| {
+                *live.entry(location.file()).or_default() += location.record_bytes() as u64;
+                false
+            };
+            (_, cursor) = select_pinned(&self.reader.shared, &from, &mut count);
+            duty.rest().await;
+        }
+        let files = self.reader.shared.values.lock_files();
+        Vec::from_iter(files.files().iter().map(|(&number, file)| FileOccupancy {
+            number,
+            bytes: file.bytes(),
+            live_bytes: live.get(&number).copied().unwrap_or(0),
+            is_damaged: file.is_damaged(),
+        }))
+    }
+
+    /// Copies the live values of `victims`. Returns the files that are empty now; `None` if the disk is full.
+    async fn evacuate(&self, victims: &BTreeMap<u32, u64>, duty: &mut DutyCycle) -> Option<BTreeSet<u32>> {
+        let (shared, silent) = (&self.reader.shared, SilentMembers::default());
+        let (mut emptied, mut unreadable) = (BTreeSet::from_iter(victims.keys().copied()), 0);
+        let mut cursor = victims.values().any(|live_bytes| *live_bytes > 0).then(Vec::new);
+        while let Some(from) = cursor {
+            shared.values.flush(FLUSH_BYTES).await.ok()?;
+            let values;
+            (values, cursor) =
+                select_pinned(shared, &from, &mut |location| victims.contains_key(&location.file()));
+            for pinned in self.relocate(values, &silent).await {
+                emptied.remove(&pinned.file.number);
+                // One whose key has changed meanwhile is no loss.
+                let name = shared.read_values(|machine| {
+                    machine.find_value(&pinned.value.id).map(|_| machine.describe_value(&pinned.value.id))
+                });
+                let Some(key) = name.flatten() else { continue };
+                unreadable += 1;
+                if unreadable <= NAMED_MAX {
+                    let (group, file) = (self.reader.group, &pinned.file.name);
+                    tracing::error!(%group, file, key, "value is unreadable and no other replica sent it; start them, or write or delete the key");
+                }
+            }
+            duty.rest().await;
+        }
+        shared.values.unreadable.store(unreadable, Ordering::Relaxed);
+        shared.values.flush(1).await.ok()?;
+        Some(emptied)
+    }
+
+    /// Copies `values` to the active file; returns those that could not be read.
+    async fn relocate(&self, values: Vec<PinnedValue>, silent: &SilentMembers) -> Vec<PinnedValue> {
+        let (mut copies, mut cold, mut failed) = (Vec::<(PinnedValue, Bytes)>::new(), Vec::new(), Vec::new());
+        for pinned in values {
+            match self.reader.copy_from_memory(&pinned.value) {
+                Some(bytes) => copies.push((pinned, bytes)),
+                None => cold.push(pinned),
+            }
+        }
+        let (mut results, counters) = (read_pinned(&cold).await, &self.reader.shared.values.store.counters);
+        increment_by(&counters.repaired, self.reader.replace_failures(&cold, &mut results, silent).await);
+        for (pinned, result) in cold.into_iter().zip(results) {
+            match result {
+                Ok(bytes) => copies.push((pinned, bytes)),
+                Err(_) => failed.push(pinned),
+            }
+        }
+        if !copies.is_empty() {
+            self.reader.shared.update_values(|machine, files| {
+                for (pinned, bytes) in &copies {
+                    machine.rewrite_value(&pinned.value, bytes, &mut |value| files.append(value));
+                    increment_by(&counters.relocated_bytes, bytes.len() as u64);
+                }
+            });
+        }
+        failed
+    }
+}
+
+/// One step of a pass through the machine's values; returns the selected ones and the next cursor.
+pub(super) fn select_pinned(
+    shared: &SharedStateMachine,
+    cursor: &[u8],
+    select: &mut dyn FnMut(ValueLocation) -> bool,
+) -> (Vec<PinnedValue>, Option<Vec<u8>>) {
+    let step = shared.read_values(|machine| {
+        let (values, next) = machine.select_values(cursor, BATCH_BYTES, select);
+        (values.into_iter().map(|value| shared.values.pin(value)).collect(), next)
+    });
+    step.unwrap_or_default()
+}
+
+/// The files to empty, with their live bytes: the damaged ones, then the emptiest, as far as the copies fit into `room_bytes`.
+fn choose_victims(mut files: Vec<FileOccupancy>, dead: DeadSpace, room_bytes: u64) -> BTreeMap<u32, u64> {
+    // Damage may be beyond repair, so those files count against no limit but the disk's.
+    files.sort_by_key(|file| (!file.is_damaged, file.live_bytes * 1_024 / file.bytes.max(1)));
+    let (mut victims, mut dead_bytes, mut copied_bytes, mut repaired_bytes) =
+        (BTreeMap::new(), dead.bytes, 0, 0);
+    let is_due = dead.bytes > dead.bytes_max;
+    for file in files {
+        let is_worth_it = file.live_bytes <= file.bytes / 2
+            || file.live_bytes < file.bytes && dead_bytes > dead.bytes_max / 3 * 2;
+        let is_within_round =
+            copied_bytes == 0 || copied_bytes + file.live_bytes <= dead.data_bytes / COPIED_SHARE;
+        let fits = repaired_bytes + copied_bytes + file.live_bytes <= room_bytes;
+        if fits && (file.is_damaged || is_due && is_worth_it && is_within_round) {
+            victims.insert(file.number, file.live_bytes);
+            *(if file.is_damaged { &mut repaired_bytes } else { &mut copied_bytes }) += file.live_bytes;
+            dead_bytes = dead_bytes.saturating_sub(file.bytes.saturating_sub(file.live_bytes));
+        }
+    }
+    victims
+}
+
+impl DutyCycle {
+    fn new(is_urgent: bool) -> Self {
+        Self { is_urgent, working_since: Instant::now() }
+    }
+
+    async fn rest(&mut self) {
+        let rest = self.working_since.elapsed() * REST_FACTOR;
+        if self.is_urgent || rest < REST_MIN {
+            return tokio::task::yield_now().await;
+        }
+        sleep(rest).await;
+        self.working_since = Instant::now();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The victims among files of 100 bytes with these live bytes; a negative number is a damaged file.
+    fn victims(live: &[i64], room_bytes: u64) -> Vec<u32> {
+        let file = |(number, live): (u32, &i64)| FileOccupancy {
+            number,
+            bytes: 100,
+            live_bytes: live.unsigned_abs(),
+            is_damaged: *live < 0,
+        };
+        let data_bytes: u64 = live.iter().map(|live| live.unsigned_abs()).sum();
+        let bytes = 100 * live.len() as u64 - data_bytes;
+        let dead = DeadSpace { bytes, bytes_max: data_bytes / DEAD_SHARE, data_bytes, has_damage: false };
+        choose_victims((0..).zip(live).map(file).collect(), dead, room_bytes).into_keys().collect()
+    }
+
+    /// The emptiest files go first, full ones never, and a round copies no more than its share or than the disk has room for.
+    #[test]
+    fn the_emptiest_files_are_reclaimed() {
+        assert_eq!(victims(&[100, 10, 90, 0, 40, 100], 1_000), [1, 3, 4]);
+        assert_eq!(victims(&[100, 10, 90, 0, 40, 100], 10), [1, 3]);
+        assert_eq!(victims(&[100, 10, 90, 0, 40, 100], 0), [3]);
+        assert_eq!(victims(&[60; 8], 1_000), [0, 1]);
+        assert_eq!(victims(&[60], 1_000), [0], "one file may exceed the share");
+        assert!(victims(&[100, 100, 40], 1_000).is_empty(), "the bound holds");
+    }
+
+    /// A damaged file is replaced however full it is, and keeps no other from being reclaimed.
+    #[test]
+    fn damaged_files_are_always_replaced() {
+        assert_eq!(victims(&[100, -100, 40], 1_000), [1]);
+        assert_eq!(victims(&[-100, 10, 10, 100], 1_000), [0, 1, 2]);
+    }
+}

@@ -1,0 +1,98 @@
+//! What all replicas of a node share for their values: the directory, the memory and the disk's space.
+
+use super::file::{SpaceCheck, ValueDirectory, ValueFile};
+use super::memory::ValueMemory;
+use super::stats::ValueCounters;
+use crate::capacity::reserve::{DiskReserve, SnapshotSpaceGuard};
+use crate::disk::run_blocking_io;
+use crate::error::StorageError;
+use std::fmt;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// The most memory of replies that wait for values.
+pub(crate) const WAITING_REPLY_BYTES_MAX: usize = 16 << 20;
+
+/// See the [module](self).
+pub(crate) struct ValueStore {
+    pub(super) directory: Arc<ValueDirectory>,
+    pub(super) reserve: Arc<DiskReserve>,
+    pub(crate) memory: ValueMemory,
+    pub(crate) counters: ValueCounters,
+    /// The memory of replies that wait for values, in bytes.
+    pub(crate) waiting_replies: Arc<Semaphore>,
+    /// Held while a replica copies values to reclaim space, so that the room which it has measured stays its own.
+    pub(super) reclaiming: tokio::sync::Mutex<()>,
+    /// Stops the storage.
+    stop: Box<dyn Fn(StorageError) + Send + Sync>,
+}
+
+impl ValueStore {
+    pub(crate) fn new(
+        directory: Arc<ValueDirectory>,
+        reserve: Arc<DiskReserve>,
+        stop: impl Fn(StorageError) + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        let (memory, counters) = (ValueMemory::default(), ValueCounters::default());
+        Arc::new(Self {
+            directory,
+            reserve,
+            memory,
+            counters,
+            waiting_replies: Arc::new(Semaphore::new(WAITING_REPLY_BYTES_MAX)),
+            reclaiming: Default::default(),
+            stop: Box::new(stop),
+        })
+    }
+
+    /// Lets values move to files from now on, if the disk can have any.
+    pub(crate) fn enable(&self) {
+        if self.directory.is_supported() {
+            self.memory.enable();
+        }
+    }
+
+    /// See [`DiskReserve::room_for_values`]; none if it cannot be measured.
+    pub(super) async fn measure_room(&self) -> u64 {
+        let reserve = self.reserve.clone();
+        run_blocking_io(&self.directory.disk, async move { reserve.room_for_values() })
+            .await
+            .flatten()
+            .unwrap_or(0)
+    }
+
+    /// Removes a file that has lost its last owner. Blocks.
+    pub(crate) fn remove_file(&self, name: &str) -> Result<(), StorageError> {
+        Ok(self.directory.folder()?.remove(name)?)
+    }
+
+    /// Makes `files` durable, within a snapshot's `loan` if there is one.
+    ///
+    /// # Errors
+    /// If the disk is full, the bytes stay in their buffers. Any other failure stops the storage.
+    pub(crate) async fn flush(
+        &self,
+        files: Vec<Arc<ValueFile>>,
+        loan: Option<Arc<SnapshotSpaceGuard>>,
+    ) -> Result<(), StorageError> {
+        let reserve = self.reserve.clone();
+        let check_space: SpaceCheck = Arc::new(move |bytes| match &loan {
+            Some(loan) => loan.ensure_space(bytes),
+            None => reserve.ensure_value_space(bytes),
+        });
+        for file in files {
+            file.flush(&check_space).await.inspect_err(|error| {
+                if !error.is_full() {
+                    (self.stop)(error.clone());
+                }
+            })?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for ValueStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ValueStore").field(&self.directory).field(&self.memory).finish()
+    }
+}

@@ -1,0 +1,119 @@
+//! Snapshots between replicas. On the wire a chunk has its values, as if no replica had files: the sender reads them in, and the
+//! receiver moves them out to files of its own. Neither holds more than a few chunks.
+
+use super::file_set::{FLUSH_BYTES, ValueFileSet, ValueReferences};
+use super::location::ValueLocation;
+use super::read::{PinnedValue, ValueReadError, read_pinned};
+use crate::consensus::state_machine::SharedStateMachine;
+use crate::locks::lock_mutex;
+use crate::machine::tiered::{ChunkSplitter, PartialChunk};
+use crate::storage::snapshot::{SnapshotHandle, SnapshotReader, SnapshotWriter};
+use crate::transport::{SnapshotChunkReader, SnapshotUnavailable};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// The size of a chunk with its values.
+const CHUNK_BYTES: usize = 512 << 10;
+
+/// Reads a snapshot that refers to files.
+pub(crate) struct OutgoingChunks {
+    snapshot: SnapshotHandle,
+    stored: SnapshotReader,
+    split: ChunkSplitter,
+    pending: VecDeque<PartialChunk>,
+}
+
+/// Stores the values of a snapshot that is being received.
+pub(crate) struct IncomingValues {
+    shared: Arc<SharedStateMachine>,
+    files: ValueFileSet,
+    references: ValueReferences,
+}
+
+impl OutgoingChunks {
+    pub(crate) fn new(snapshot: SnapshotHandle, split: ChunkSplitter) -> Self {
+        Self { stored: snapshot.open_reader(), snapshot, split, pending: VecDeque::new() }
+    }
+
+    async fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
+        let files = self.snapshot.value_files();
+        let chunk = loop {
+            if let Some(chunk) = self.pending.pop_front() {
+                break chunk;
+            }
+            // Repair replaces this snapshot. Until then, each attempt would send all of it up to the damage.
+            if let Some(file) = files.values().find(|file| file.is_damaged()) {
+                return Err(unavailable(&format_args!("{} is being repaired", file.name)));
+            }
+            let Some(stored) = self.stored.next().await? else { return Ok(None) };
+            self.pending = (self.split)(&stored, CHUNK_BYTES).map_err(io::Error::other)?.into();
+        };
+        let mut values = Vec::new();
+        for (_, value) in &chunk.gaps {
+            let file = files.get(&value.location.file());
+            let file =
+                file.ok_or_else(|| io::Error::other("a snapshot refers to a file that it does not own"))?;
+            values.push(PinnedValue { file: file.clone(), value: value.clone() });
+        }
+        let values: Result<Vec<Bytes>, ValueReadError> = read_pinned(&values).await.into_iter().collect();
+        Ok(Some(chunk.fill(&values.map_err(|error| unavailable(&error))?).into()))
+    }
+}
+
+fn unavailable(why: &dyn std::fmt::Display) -> io::Error {
+    io::Error::other(SnapshotUnavailable(why.to_string()))
+}
+
+impl SnapshotChunkReader for OutgoingChunks {
+    fn next(&mut self) -> BoxFuture<'_, io::Result<Option<Bytes>>> {
+        Box::pin(self.next_chunk())
+    }
+
+    fn wait_for_withdrawal(&self) -> BoxFuture<'static, ()> {
+        Box::pin(self.snapshot.wait_for_withdrawal())
+    }
+}
+
+impl IncomingValues {
+    /// `None` if the replica keeps its values in memory.
+    pub(crate) fn new(shared: &Arc<SharedStateMachine>) -> Option<Self> {
+        shared.uses_value_files().then(|| Self {
+            shared: shared.clone(),
+            files: shared.values.lock_files().with_files(Default::default()),
+            references: ValueReferences::default(),
+        })
+    }
+
+    /// Adds a chunk to `writer`. A value that the replica has in an intact file is not written again, so catching up needs space
+    /// only for what has changed.
+    pub(crate) async fn append_chunk(&mut self, chunk: &[u8], writer: &mut SnapshotWriter) -> io::Result<()> {
+        let Self { shared, files, references } = self;
+        let stored = shared.read_values(|machine| {
+            let own = shared.values.lock_files();
+            machine.move_values_to_files(chunk, &mut |value, present: Option<ValueLocation>| match present
+                .filter(|location| !own.file_of(*location).is_damaged())
+            {
+                Some(location) => references.add(location, &own),
+                None => references.add(files.append(value), files),
+            })
+        });
+        let stored = stored.expect("only a tiered machine uses value files").map_err(io::Error::other)?;
+        if files.unflushed_bytes() >= FLUSH_BYTES {
+            writer.flush_value_files(files.unflushed_files()).await.inspect_err(|error| {
+                if error.is_full() {
+                    *lock_mutex(&shared.values.overflow) = Some((files.bytes(), Instant::now()));
+                    tracing::warn!("the leader's snapshot does not fit on the disk beside this replica's values; make room, or replace the data directory");
+                }
+            })?;
+        }
+        Ok(writer.append_chunk(stored).await?)
+    }
+
+    pub(crate) fn finish(self) -> ValueReferences {
+        self.references
+    }
+}
