@@ -8,7 +8,7 @@ values  Three nodes with a memory limit receive ten times that limit in values. 
 keys    Puts beside a cluster of 10,000 keys, in alternating rounds, and the time from the start of a killed node until it is
         ready, with its files dropped from the page cache.
 
-Each part takes about ten minutes. `values` needs fio, and four times --gib of disk space.
+Each part takes ten to fifteen minutes. `values` needs fio, and four times --gib of disk space.
 """
 
 from __future__ import annotations
@@ -120,7 +120,6 @@ def measure_speed(cluster: harness.Cluster, in_memory: harness.Cluster, keys: in
         flags = [f"--value-bytes={VALUE_BYTES}", f"--rate={PUTS_PER_SECOND}", "--seconds=10"]
         return load(of, "p99_ms", "put", keys, *flags)
 
-    hot_gets(cluster)  # Brings the hot set back to memory.
     compare("hot gets/s, and in memory", lambda: hot_gets(cluster), lambda: hot_gets(in_memory))
     hits, misses = total(cluster, "flotilla_value_hits_total"), total(cluster, "flotilla_value_misses_total")
     compare("cold gets/s, and fio", cold_gets, lambda: fio_reads_per_second(cluster))
@@ -136,9 +135,8 @@ def measure_speed(cluster: harness.Cluster, in_memory: harness.Cluster, keys: in
 def measure_values(cluster: harness.Cluster, in_memory: harness.Cluster, options: argparse.Namespace) -> bool:
     """Returns whether all nodes stayed within their limit."""
     keys, limit = int(options.gib * 1024 * MIB) // VALUE_BYTES, options.limit_mib * MIB
-    # Both have the limit, because it also makes the allocator return memory sooner.
-    for each in (cluster, in_memory):
-        each.start_nodes([f"memory_bytes_max={limit}"])
+    cluster.start_nodes([f"memory_bytes_max={limit}"])
+    in_memory.start_nodes()
     fill(cluster, keys, VALUE_BYTES)
     fill(in_memory, HOT_KEYS, VALUE_BYTES)
     measure_speed(cluster, in_memory, keys)
