@@ -3,7 +3,7 @@
 use crate::ScrapedMetrics;
 use serde::Serialize;
 
-/// See the [module](self). Counts are since the node started.
+/// Where a node's values are. Counts are since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ValueStorageStatus {
