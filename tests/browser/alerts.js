@@ -91,6 +91,8 @@ test("alert rules are managed in the console, and Overview says what is wrong", 
   });
 
   await t.test("a rule is deleted", async () => {
+    // The live update after the last edit would move the buttons during the click.
+    await page.goto(`${url(1)}/alerts/copy`);
     const { command } = await act(page, "Delete");
     await assert.rejects(api("GET", `${RULES}/copy`), /404/);
     await assert.rejects(sh(command), { code: 3 });
