@@ -4,7 +4,7 @@ use crate::backup::find_space_id;
 use crate::kv::single::{append_formatted_record, record_json};
 use crate::offline::{OfflineArgs, OfflineReport, to_failure};
 use bytes::Bytes;
-use kvserver::offline::{StoppedCluster, ValueCheck};
+use kvserver::offline::{StoppedCluster, ValueVerificationMode};
 use proto::{DEFAULT_SPACE, SpaceId};
 use serde_json::json;
 use service_cli::Failure;
@@ -63,8 +63,10 @@ enum InspectCommand {
 /// Runs the command, by default with its scratch copy in the folder `temporary`.
 pub(crate) async fn run(args: InspectArgs, temporary: PathBuf) -> Result<(), Failure> {
     let InspectArgs { directory, space, offline, command } = args;
-    let (output, values) =
-        (offline.output, if command.is_some() { ValueCheck::WhenRead } else { ValueCheck::All });
+    let (output, values) = (
+        offline.output,
+        if command.is_some() { ValueVerificationMode::WhenRead } else { ValueVerificationMode::All },
+    );
     let inspect = async |cluster: StoppedCluster| {
         let Some(command) = command else {
             let report = OfflineReport::new(&cluster);

@@ -4,7 +4,7 @@ mod report;
 
 pub(crate) use report::OfflineReport;
 
-use kvserver::offline::{OfflineError, StoppedCluster, ValueCheck};
+use kvserver::offline::{OfflineError, StoppedCluster, ValueVerificationMode};
 use proto::{GroupId, SpaceId, is_space_name};
 use service_cli::Failure;
 use service_cli::arguments::parse_group;
@@ -35,7 +35,7 @@ impl OfflineArgs {
         &self,
         directories: &[PathBuf],
         default_scratch: &Path,
-        values: ValueCheck,
+        values: ValueVerificationMode,
         work: impl AsyncFnOnce(StoppedCluster) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let mut signals = ShutdownSignalReceiver::install_handlers()?;

@@ -74,7 +74,7 @@ pub(crate) use leases::{attached_keys_prefix, parse_attached_key};
 pub use lifecycle::DeferredFreeQueue;
 pub(crate) use offline::{TransactionPhase, TransactionTrace};
 pub(crate) use ranges::KeyRange;
-pub(crate) use reads::ValueReads;
+pub(crate) use reads::PendingColdReads;
 pub(crate) use records::{BULK_ID_BITS, BULK_PREPARE_MS, last_change_key};
 pub use recreation::RecreatedEntry;
 pub(crate) use recreation::recreation_piece;

@@ -21,7 +21,7 @@ pub use recovered_group::{RecoveredGroup, RecoveredKey};
 pub use replicas::GroupSource;
 pub use shards::{ShardSource, StaleReason};
 pub use transactions::ResolvedTransaction;
-pub use values::ValueCheck;
+pub use values::ValueVerificationMode;
 
 use crate::machine::{KvMachine, TransactionTrace};
 use crate::service::SpaceJson;
@@ -69,7 +69,7 @@ impl StoppedCluster {
         scratch: &Path,
         space_names: &[(SpaceId, String)],
         only_group: Option<GroupId>,
-        values: ValueCheck,
+        values: ValueVerificationMode,
     ) -> Result<Self, OfflineError> {
         let mut problems = Vec::new();
         let mut nodes = directories::open_all(directories, scratch, &mut problems).await?;
@@ -203,7 +203,7 @@ impl StoppedCluster {
     async fn survey_groups(
         &mut self,
         only_group: Option<GroupId>,
-        values: ValueCheck,
+        values: ValueVerificationMode,
     ) -> Result<Vec<(GroupId, TransactionTrace)>, OfflineError> {
         let groups: BTreeSet<GroupId> =
             self.nodes.iter().flat_map(|node| node.disk.replicas()).map(|it| it.group).collect();

@@ -18,7 +18,7 @@ pub(crate) use local::LocalReplicas;
 use crate::audit::needs_author;
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
 use crate::machine::{
-    KvMachine, StoreUsage, TransactionLockKey, ValueReads, decode_transaction_step, encode_authored,
+    KvMachine, PendingColdReads, StoreUsage, TransactionLockKey, decode_transaction_step, encode_authored,
 };
 use crate::rejection::{from_propose_error, from_read_error, too_stale_error};
 use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier, RoutedReplies};
@@ -257,7 +257,7 @@ impl Replica {
     ) -> PartialReplies {
         let ReplicaSizeLimits { shards, answer_bytes_max, .. } = self.bounds;
         let (mut left, mut reads, mut replies) =
-            (answer_bytes_max, ValueReads::default(), PartialReplies::default());
+            (answer_bytes_max, PendingColdReads::default(), PartialReplies::default());
         let stuck: BTreeSet<_> =
             awaited.iter().filter(|(shard, of)| machine.is_prepared(*shard, *of)).collect();
         let query = |(at, operation)| {

@@ -30,8 +30,8 @@ use crate::capacity::reserve::DiskReserve;
 use crate::config::StorageConfig;
 use crate::disk::{Disk, run_blocking_io};
 use crate::error::StorageError;
-use crate::values::file::ValueDirectory;
-use crate::values::store::ValueStore;
+use crate::values::file::SharedValueFileState;
+use crate::values::store::NodeValueState;
 use log::GroupLog;
 use log::queue::LogWriteQueue;
 use log::recovery::{LogRecoveryResult, replay_log};
@@ -68,8 +68,9 @@ impl NodeStorage {
         let woken = Arc::clone(&queue);
         let bin = Arc::new(TableRemovalQueue::new(move || woken.wake_writer()));
         let removals = Arc::clone(&bin);
-        let values =
-            ValueDirectory::new(Arc::clone(&disk), move |file| removals.schedule_removal([file].into_iter()));
+        let values = SharedValueFileState::new(Arc::clone(&disk), move |file| {
+            removals.schedule_removal([file].into_iter())
+        });
         let work = {
             let (disk, bin, values, config) =
                 (Arc::clone(&disk), Arc::clone(&bin), Arc::clone(&values), config.clone());
@@ -145,7 +146,7 @@ impl NodeStorage {
         &self.handle.shared.reserve
     }
 
-    pub(crate) fn value_store(&self) -> &Arc<ValueStore> {
+    pub(crate) fn value_store(&self) -> &Arc<NodeValueState> {
         &self.handle.shared.values
     }
 

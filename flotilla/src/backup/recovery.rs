@@ -12,7 +12,7 @@ use super::storage::StorageArgs;
 use super::{print_summary, summarize_backup, write_snapshot};
 use crate::offline::{OfflineArgs, OfflineReport, check_outside, to_failure};
 use crate::token::read_or_create_recovery_key;
-use kvserver::offline::{RecoveredGroup, StaleReason, StoppedCluster, ValueCheck};
+use kvserver::offline::{RecoveredGroup, StaleReason, StoppedCluster, ValueVerificationMode};
 use proto::SpaceId;
 use raftstore::CHUNKS_FOLDER;
 use serde_json::json;
@@ -72,7 +72,7 @@ pub(crate) async fn run(args: RecoverArgs) -> Result<(), Failure> {
     }
     let draft = PartialBackupGuard::new(place)?;
     let work = async |cluster| Box::pin(write_backup(&args, cluster, draft)).await;
-    args.offline.with_cluster(&args.directories, &scratch, ValueCheck::All, work).await
+    args.offline.with_cluster(&args.directories, &scratch, ValueVerificationMode::All, work).await
 }
 
 async fn write_backup(

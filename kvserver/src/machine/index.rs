@@ -25,12 +25,12 @@ const LEAF_SWEEP_COST: u64 = 64;
 /// See the [module](self). No branch or leaf is empty.
 #[derive(Debug, Default)]
 pub(super) struct KeyIndex {
-    root: Parent<Parent<Leaf>>,
+    root: InnerNode<InnerNode<Leaf>>,
     len: usize,
 }
 
 #[derive(Debug)]
-struct Parent<T> {
+struct InnerNode<T> {
     /// One fewer than `children`: the keys of child `n + 1` are at least separator `n`, and those before it are less.
     separators: PackedKeys,
     children: Vec<T>,
@@ -38,7 +38,7 @@ struct Parent<T> {
 
 /// A place in the index, until a key is inserted or removed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Position {
+pub(super) struct IndexPosition {
     branch: usize,
     leaf: usize,
     /// May be the leaf's length where a key is absent.
@@ -55,18 +55,18 @@ pub(super) struct IndexEntry<'a> {
 }
 
 /// Keys in ascending order.
-pub(super) struct KeysFrom<'a> {
+pub(super) struct IndexRangeIter<'a> {
     index: &'a KeyIndex,
-    next: Position,
+    next: IndexPosition,
 }
 
-impl<T> Default for Parent<T> {
+impl<T> Default for InnerNode<T> {
     fn default() -> Self {
         Self { separators: PackedKeys::default(), children: Vec::new() }
     }
 }
 
-impl<T> Parent<T> {
+impl<T> InnerNode<T> {
     fn with_child(child: T) -> Self {
         Self { separators: PackedKeys::default(), children: vec![child] }
     }
@@ -98,18 +98,18 @@ impl KeyIndex {
     }
 
     /// The key's position, or else where it belongs.
-    pub(super) fn locate(&self, key: &[u8]) -> Result<Position, Position> {
+    pub(super) fn locate(&self, key: &[u8]) -> Result<IndexPosition, IndexPosition> {
         let branch = self.root.separators.count_up_to(key);
-        let Some(parent) = self.root.children.get(branch) else { return Err(Position::default()) };
+        let Some(parent) = self.root.children.get(branch) else { return Err(IndexPosition::default()) };
         let leaf = parent.separators.count_up_to(key);
-        let at = |slot| Position { branch, leaf, slot };
+        let at = |slot| IndexPosition { branch, leaf, slot };
         parent.children[leaf].keys.search(key).map(at).map_err(at)
     }
 
     /// As [`locate`](Self::locate), but faster for a key that follows all others.
-    pub(super) fn locate_from_end(&self, key: &[u8]) -> Result<Position, Position> {
+    pub(super) fn locate_from_end(&self, key: &[u8]) -> Result<IndexPosition, IndexPosition> {
         match self.last_position() {
-            Some(last) if self.at(last).key < key => Err(Position { slot: last.slot + 1, ..last }),
+            Some(last) if self.at(last).key < key => Err(IndexPosition { slot: last.slot + 1, ..last }),
             _ => self.locate(key),
         }
     }
@@ -118,27 +118,27 @@ impl KeyIndex {
         self.locate(key).ok().map(|position| self.at(position))
     }
 
-    pub(super) fn at(&self, position: Position) -> IndexEntry<'_> {
+    pub(super) fn at(&self, position: IndexPosition) -> IndexEntry<'_> {
         IndexEntry::new(self.leaf(position), position.slot)
     }
 
-    pub(super) fn first_position(&self) -> Option<Position> {
-        (self.len > 0).then(Position::default)
+    pub(super) fn first_position(&self) -> Option<IndexPosition> {
+        (self.len > 0).then(IndexPosition::default)
     }
 
-    pub(super) fn last_position(&self) -> Option<Position> {
-        self.position_before(Position { branch: self.root.children.len(), leaf: 0, slot: 0 })
+    pub(super) fn last_position(&self) -> Option<IndexPosition> {
+        self.position_before(IndexPosition { branch: self.root.children.len(), leaf: 0, slot: 0 })
     }
 
-    pub(super) fn keys_from(&self, from: Bound<&[u8]>) -> KeysFrom<'_> {
+    pub(super) fn keys_from(&self, from: Bound<&[u8]>) -> IndexRangeIter<'_> {
         let next = match from {
-            Bound::Unbounded => Position::default(),
+            Bound::Unbounded => IndexPosition::default(),
             Bound::Included(key) => self.locate(key).unwrap_or_else(|absent| absent),
             Bound::Excluded(key) => {
-                self.locate(key).map_or_else(|absent| absent, |at| Position { slot: at.slot + 1, ..at })
+                self.locate(key).map_or_else(|absent| absent, |at| IndexPosition { slot: at.slot + 1, ..at })
             }
         };
-        KeysFrom { index: self, next }
+        IndexRangeIter { index: self, next }
     }
 
     /// The keys below `end`, or all, in descending order.
@@ -150,14 +150,18 @@ impl KeyIndex {
         std::iter::successors(first, |at| self.position_before(*at)).map(|at| self.at(at))
     }
 
-    pub(super) fn update<T>(&mut self, at: Position, change: impl FnOnce(&mut VersionedValue) -> T) -> T {
+    pub(super) fn update<T>(
+        &mut self,
+        at: IndexPosition,
+        change: impl FnOnce(&mut VersionedValue) -> T,
+    ) -> T {
         self.leaf_mut(at).update(at.slot, |_, entry| change(entry))
     }
 
     /// Inserts an absent key where it belongs.
-    pub(super) fn insert(&mut self, at: Position, key: &[u8], entry: VersionedValue) {
+    pub(super) fn insert(&mut self, at: IndexPosition, key: &[u8], entry: VersionedValue) {
         if self.len == 0 {
-            self.root = Parent::with_child(Parent::with_child(Leaf::default()));
+            self.root = InnerNode::with_child(InnerNode::with_child(Leaf::default()));
         }
         self.len += 1;
         let is_last_branch = at.branch + 1 == self.root.children.len();
@@ -181,7 +185,7 @@ impl KeyIndex {
         }
     }
 
-    pub(super) fn remove(&mut self, at: Position) -> VersionedValue {
+    pub(super) fn remove(&mut self, at: IndexPosition) -> VersionedValue {
         self.len -= 1;
         let branch = &mut self.root.children[at.branch];
         let entry = branch.children[at.leaf].remove(at.slot);
@@ -222,27 +226,27 @@ impl KeyIndex {
                 Some(slot) => (leaf.update(slot, &mut evict), slot + 1),
                 None => (LEAF_SWEEP_COST, leaf.len()),
             };
-            (*budget, next) = (budget.saturating_sub(cost), Position { slot, ..at });
+            (*budget, next) = (budget.saturating_sub(cost), IndexPosition { slot, ..at });
         }
     }
 
-    fn leaf(&self, at: Position) -> &Leaf {
+    fn leaf(&self, at: IndexPosition) -> &Leaf {
         &self.root.children[at.branch].children[at.leaf]
     }
 
-    fn leaf_mut(&mut self, at: Position) -> &mut Leaf {
+    fn leaf_mut(&mut self, at: IndexPosition) -> &mut Leaf {
         &mut self.root.children[at.branch].children[at.leaf]
     }
 
     /// The first key at or after `at`.
-    fn position_from(&self, at: Position) -> Option<Position> {
+    fn position_from(&self, at: IndexPosition) -> Option<IndexPosition> {
         let leaves = &self.root.children.get(at.branch)?.children;
         if at.slot < leaves[at.leaf].len() {
             Some(at)
         } else if at.leaf + 1 < leaves.len() {
-            Some(Position { leaf: at.leaf + 1, slot: 0, ..at })
+            Some(IndexPosition { leaf: at.leaf + 1, slot: 0, ..at })
         } else {
-            (at.branch + 1 < self.root.children.len()).then_some(Position {
+            (at.branch + 1 < self.root.children.len()).then_some(IndexPosition {
                 branch: at.branch + 1,
                 leaf: 0,
                 slot: 0,
@@ -250,14 +254,14 @@ impl KeyIndex {
         }
     }
 
-    fn position_before(&self, at: Position) -> Option<Position> {
+    fn position_before(&self, at: IndexPosition) -> Option<IndexPosition> {
         if at.slot > 0 {
-            return Some(Position { slot: at.slot - 1, ..at });
+            return Some(IndexPosition { slot: at.slot - 1, ..at });
         }
         let branch = if at.leaf > 0 { at.branch } else { at.branch.checked_sub(1)? };
         let leaves = &self.root.children[branch].children;
         let leaf = if at.leaf > 0 { at.leaf } else { leaves.len() } - 1;
-        Some(Position { branch, leaf, slot: leaves[leaf].len() - 1 })
+        Some(IndexPosition { branch, leaf, slot: leaves[leaf].len() - 1 })
     }
 }
 
@@ -272,12 +276,12 @@ impl<'a> IndexEntry<'a> {
     }
 }
 
-impl<'a> Iterator for KeysFrom<'a> {
+impl<'a> Iterator for IndexRangeIter<'a> {
     type Item = IndexEntry<'a>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let at = self.index.position_from(self.next)?;
-        self.next = Position { slot: at.slot + 1, ..at };
+        self.next = IndexPosition { slot: at.slot + 1, ..at };
         Some(self.index.at(at))
     }
 }

@@ -3,7 +3,7 @@
 //! Owns the effect of a change on a key, and the size accounting. The caller supplies revisions, which belong to the shard
 //! and count changes in all its spaces.
 
-use super::index::{IndexEntry, KeyIndex, KeysFrom, Position};
+use super::index::{IndexEntry, IndexPosition, IndexRangeIter, KeyIndex};
 use super::usage::SpaceUsage;
 use super::value::{StoredValue, VersionedValue};
 use proto::{Revision, Version, WritePrecondition};
@@ -36,7 +36,7 @@ impl SpaceShardKeyMap {
     }
 
     /// The keys from a bound on, in order.
-    pub(super) fn keys_from(&self, from: Bound<&[u8]>) -> KeysFrom<'_> {
+    pub(super) fn keys_from(&self, from: Bound<&[u8]>) -> IndexRangeIter<'_> {
         self.index.keys_from(from)
     }
 
@@ -168,7 +168,7 @@ impl SpaceShardKeyMap {
         })
     }
 
-    fn update<T>(&mut self, at: Position, change: impl FnOnce(&mut VersionedValue) -> T) -> T {
+    fn update<T>(&mut self, at: IndexPosition, change: impl FnOnce(&mut VersionedValue) -> T) -> T {
         self.index.update(at, |entry| {
             self.bytes -= entry.value.len() as u64;
             self.values -= entry.value.usage();
@@ -179,13 +179,13 @@ impl SpaceShardKeyMap {
         })
     }
 
-    fn insert(&mut self, at: Position, key: &[u8], entry: VersionedValue) {
+    fn insert(&mut self, at: IndexPosition, key: &[u8], entry: VersionedValue) {
         self.bytes += (key.len() + entry.value.len()) as u64;
         self.values += entry.value.usage();
         self.index.insert(at, key, entry);
     }
 
-    fn remove(&mut self, at: Position) -> VersionedValue {
+    fn remove(&mut self, at: IndexPosition) -> VersionedValue {
         let key_bytes = self.index.at(at).key.len();
         let entry = self.index.remove(at);
         self.bytes -= (key_bytes + entry.value.len()) as u64;

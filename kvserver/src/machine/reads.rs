@@ -15,14 +15,14 @@ const SCAN_USE_BYTES_MAX: usize = 64 << 10;
 
 /// What the replies of some reads lack.
 #[derive(Debug, Default)]
-pub(crate) struct ValueReads {
+pub(crate) struct PendingColdReads {
     /// Each goes before the value of the record with that position in its reply.
     pub(crate) cold: Vec<(usize, ColdValue)>,
     /// The values that are whole in memory.
     pub(crate) hits: u64,
 }
 
-impl ValueReads {
+impl PendingColdReads {
     /// The record at `position` of a reply, with the part of its value that is in memory.
     fn take<'a>(
         &mut self,
@@ -77,13 +77,13 @@ impl KvMachine {
     /// Looks up a key of a space; `None` if it is absent or its shard is not served here.
     pub fn get_in<'a>(&'a self, shard: ShardId, space: SpaceId, key: &[u8]) -> Option<Record<'a>> {
         let found = self.served_shard(shard).ok()?.find(space, key)?;
-        Some(ValueReads::in_memory(|reads| reads.take((shard, space), found, 0, true)))
+        Some(PendingColdReads::in_memory(|reads| reads.take((shard, space), found, 0, true)))
     }
 
     /// One page of the keys of `default` over all shards that are served here, in byte order, as a
     /// [`Reply::Share`].
     pub fn scan(&self, range: &ScanParams<'_>) -> Reply<'_> {
-        ValueReads::in_memory(|reads| self.scan_space(SpaceId::DEFAULT, range, reads))
+        PendingColdReads::in_memory(|reads| self.scan_space(SpaceId::DEFAULT, range, reads))
     }
 
     /// Answers a read in `default`; see [`query_in`](Self::query_in).
@@ -101,7 +101,7 @@ impl KvMachine {
     /// # Panics
     /// If `shards` is 0.
     pub fn query_in(&self, space: SpaceId, operation: &Operation<'_>, shards: u32) -> OperationResult<'_> {
-        ValueReads::in_memory(|reads| self.begin_read(space, operation, shards, reads))
+        PendingColdReads::in_memory(|reads| self.begin_read(space, operation, shards, reads))
     }
 
     /// As [`query_in`](Self::query_in), but adds to `reads` what the reply lacks.
@@ -110,7 +110,7 @@ impl KvMachine {
         space: SpaceId,
         operation: &Operation<'_>,
         shards: u32,
-        reads: &mut ValueReads,
+        reads: &mut PendingColdReads,
     ) -> OperationResult<'_> {
         if space != SpaceId::DEFAULT {
             self.check_space_readable(space)?;
@@ -170,7 +170,7 @@ impl KvMachine {
         Some(partial_record(shard, space, self.find_entry(shard, space, key)?))
     }
 
-    fn scan_space(&self, space: SpaceId, range: &ScanParams<'_>, reads: &mut ValueReads) -> Reply<'_> {
+    fn scan_space(&self, space: SpaceId, range: &ScanParams<'_>, reads: &mut PendingColdReads) -> Reply<'_> {
         let is_served = |shard: &Shard| matches!(shard.state, ShardState::Serving { .. });
         let served = || self.shards.iter().filter(|(_, shard)| is_served(shard));
         let page = scan::scan_page(

@@ -5,7 +5,7 @@
 //! number for each record.
 
 use super::bounds::{SCAN_BYTES_MAX, SCAN_RECORDS_MAX};
-use super::index::{IndexEntry, KeysFrom};
+use super::index::{IndexEntry, IndexRangeIter};
 use super::keys::SpaceShardKeyMap;
 use proto::ShardId;
 use std::cmp::Ordering;
@@ -64,11 +64,11 @@ impl<'a> ScanPage<'a> {
 struct ShardScanIterator<'a> {
     shard: ShardId,
     next: IndexEntry<'a>,
-    rest: KeysFrom<'a>,
+    rest: IndexRangeIter<'a>,
 }
 
 impl<'a> ShardScanIterator<'a> {
-    fn new(shard: ShardId, mut rest: KeysFrom<'a>, prefix: &[u8]) -> Option<Self> {
+    fn new(shard: ShardId, mut rest: IndexRangeIter<'a>, prefix: &[u8]) -> Option<Self> {
         Some(Self { shard, next: rest.next().filter(|it| it.key.starts_with(prefix))?, rest })
     }
 

@@ -2,7 +2,7 @@
 
 use super::directories::StoppedNode;
 use super::error::OfflineError;
-use super::values::{ValueCheck, ValueDamage};
+use super::values::{ValueDamage, ValueVerificationMode};
 use crate::machine::{KvMachine, ShardSummary, TransactionTrace};
 use crate::startup::stored_map::load_stored_map;
 use proto::{GroupId, NodeId, ShardId};
@@ -32,7 +32,7 @@ pub struct GroupSource {
 pub(super) async fn load_most_advanced(
     nodes: &[StoppedNode],
     group: GroupId,
-    values: ValueCheck,
+    values: ValueVerificationMode,
     problems: &mut Vec<String>,
 ) -> Result<Option<(GroupSource, KvMachine, Vec<TransactionTrace>)>, OfflineError> {
     let position = |replica: &OfflineReplica| (replica.term, replica.last_index);
@@ -55,8 +55,8 @@ pub(super) async fn load_most_advanced(
         let is_put_off = known_damage.is_some();
         let mut value_damage = match (known_damage, values) {
             (Some(damage), _) => damage,
-            (None, ValueCheck::All) => ValueDamage::find(&machine, &node.disk.values(group)).await,
-            (None, ValueCheck::WhenRead) => ValueDamage::default(),
+            (None, ValueVerificationMode::All) => ValueDamage::find(&machine, &node.disk.values(group)).await,
+            (None, ValueVerificationMode::WhenRead) => ValueDamage::default(),
         };
         if value_damage.is_too_large_to_repair() && !is_put_off && !candidates.is_empty() {
             problems

@@ -16,7 +16,7 @@ use crate::types::{
     AppendEntriesRequest, SnapshotMeta, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, TypeConfig, Vote, VoteRequest, VoteResponse,
 };
-use crate::values::transfer::{IncomingValues, OutgoingChunks};
+use crate::values::transfer::{IncomingValues, InliningSnapshotReader};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, lazy, ready};
 use futures_util::stream::{BoxStream, StreamExt};
@@ -300,7 +300,7 @@ impl SnapshotSink for IncomingSnapshot {
 impl SnapshotChunkSource for SnapshotHandle {
     fn chunk_reader(&self) -> Box<dyn SnapshotChunkReader> {
         match self.splitter {
-            Some(split) => Box::new(OutgoingChunks::new(self.clone(), split)),
+            Some(split) => Box::new(InliningSnapshotReader::new(self.clone(), split)),
             None => Box::new(self.open_reader()),
         }
     }

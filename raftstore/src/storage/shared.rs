@@ -11,8 +11,8 @@ use crate::config::StorageConfig;
 use crate::disk::{Disk, DiskError};
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
-use crate::values::file::ValueDirectory;
-use crate::values::store::ValueStore;
+use crate::values::file::SharedValueFileState;
+use crate::values::store::NodeValueState;
 use proto::GroupId;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -45,7 +45,7 @@ pub(crate) struct SharedStorage {
     pub(crate) open_segments: OpenSegmentCache,
     pub(crate) counters: StorageCounters,
     pub(crate) reserve: Arc<DiskReserve>,
-    pub(crate) values: Arc<ValueStore>,
+    pub(crate) values: Arc<NodeValueState>,
     /// The source of each group's data size.
     machines: OnceLock<MachineSizeGetter>,
     groups: Mutex<BTreeMap<GroupId, Arc<GroupStorage>>>,
@@ -70,7 +70,7 @@ impl SharedStorage {
         config: StorageConfig,
         queue: Arc<LogWriteQueue>,
         bin: Arc<TableRemovalQueue>,
-        values: Arc<ValueDirectory>,
+        values: Arc<SharedValueFileState>,
         groups: BTreeMap<GroupId, Arc<GroupStorage>>,
         next_snapshot: u64,
     ) -> Arc<Self> {
@@ -85,7 +85,7 @@ impl SharedStorage {
             };
             Self {
                 open_segments: OpenSegmentCache::new(Arc::clone(&disk)),
-                values: ValueStore::new(values, Arc::clone(&reserve), stop),
+                values: NodeValueState::new(values, Arc::clone(&reserve), stop),
                 reserve,
                 machines: OnceLock::new(),
                 disk,

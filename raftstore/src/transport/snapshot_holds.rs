@@ -10,7 +10,7 @@ use tokio::time::Instant;
 const GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-struct Hold {
+struct SnapshotLogHold {
     /// The snapshot's last index.
     index: u64,
     /// `None` during the transfer.
@@ -19,7 +19,7 @@ struct Hold {
 
 /// One group's holds.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SnapshotHolds(Arc<Mutex<Vec<Hold>>>);
+pub(crate) struct SnapshotHolds(Arc<Mutex<Vec<SnapshotLogHold>>>);
 
 /// Held during a transfer.
 pub(super) struct SnapshotHoldGuard<'a> {
@@ -29,7 +29,7 @@ pub(super) struct SnapshotHoldGuard<'a> {
 
 impl SnapshotHolds {
     pub(super) fn hold(&self, index: u64) -> SnapshotHoldGuard<'_> {
-        lock_mutex(&self.0).push(Hold { index, until: None });
+        lock_mutex(&self.0).push(SnapshotLogHold { index, until: None });
         SnapshotHoldGuard { holds: self, index }
     }
 

@@ -4,7 +4,7 @@
 use super::file_set::FLUSH_BYTES;
 use super::read::read_pinned;
 use super::stats::ValueStats;
-use super::store::ValueStore;
+use super::store::NodeValueState;
 use crate::consensus::state_machine::SharedStateMachine;
 use crate::locks::lock_mutex;
 use crate::storage::increment_by;
@@ -24,13 +24,13 @@ const STALL_PAUSE: Duration = Duration::from_secs(1);
 
 /// See the [module](self).
 pub(crate) struct ValueEvictor {
-    store: Arc<ValueStore>,
+    store: Arc<NodeValueState>,
     /// The hand is in the first.
     machines: Mutex<VecDeque<Weak<SharedStateMachine>>>,
 }
 
 impl ValueEvictor {
-    pub(crate) fn new(store: Arc<ValueStore>) -> Arc<Self> {
+    pub(crate) fn new(store: Arc<NodeValueState>) -> Arc<Self> {
         Arc::new(Self { store, machines: Mutex::default() })
     }
 
@@ -55,7 +55,7 @@ impl ValueEvictor {
 
     /// Blocks while a machine is busy.
     pub(crate) fn stats(&self) -> ValueStats {
-        let ValueStore { directory, memory, counters, .. } = &*self.store;
+        let NodeValueState { directory, memory, counters, .. } = &*self.store;
         let mut stats = ValueStats {
             is_enabled: memory.is_enabled(),
             memory_bytes: memory.used_bytes(),

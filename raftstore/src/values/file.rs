@@ -22,7 +22,7 @@ pub(crate) type ValueFiles = BTreeMap<u32, Arc<ValueFile>>;
 pub(crate) type SpaceCheck = Arc<dyn Fn(u64) -> Result<(), StorageError> + Send + Sync>;
 
 /// What a node's value files share.
-pub(crate) struct ValueDirectory {
+pub(crate) struct SharedValueFileState {
     pub(super) disk: Arc<dyn Disk>,
     /// `None` if the disk has none, and then no file is ever made.
     folder: Option<Arc<dyn ValueFolder>>,
@@ -39,7 +39,7 @@ pub(crate) struct ValueDirectory {
 
 /// A file that is removed when this is dropped, unless the storage has closed. Its current snapshot outlives the storage.
 pub(crate) struct ValueFile {
-    pub(super) directory: Arc<ValueDirectory>,
+    pub(super) directory: Arc<SharedValueFileState>,
     pub(super) name: String,
     pub(super) number: u32,
     tail: Mutex<FileTail>,
@@ -58,7 +58,7 @@ struct FileTail {
     buffered: Vec<u8>,
 }
 
-impl ValueDirectory {
+impl SharedValueFileState {
     pub(crate) fn new(disk: Arc<dyn Disk>, remove: impl Fn(String) + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
             folder: disk.value_folder(),
@@ -221,9 +221,9 @@ impl Drop for ValueFile {
     }
 }
 
-impl fmt::Debug for ValueDirectory {
+impl fmt::Debug for SharedValueFileState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ValueDirectory").field(&self.bytes).finish()
+        f.debug_tuple("SharedValueFileState").field(&self.bytes).finish()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The value files that a machine or an incoming snapshot owns, of which one takes new values.
 
-use super::file::{ValueDirectory, ValueFile, ValueFiles};
+use super::file::{SharedValueFileState, ValueFile, ValueFiles};
 use super::location::ValueLocation;
 use super::read::PinnedValue;
 use crate::machine::tiered::ColdValue;
@@ -17,7 +17,7 @@ pub(crate) const FLUSH_BYTES: u64 = 1 << 20;
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct ValueFileSet {
-    directory: Arc<ValueDirectory>,
+    directory: Arc<SharedValueFileState>,
     group: GroupId,
     file_bytes_min: u64,
     files: ValueFiles,
@@ -36,7 +36,7 @@ pub(crate) struct ValueReferences {
 }
 
 impl ValueFileSet {
-    pub(crate) fn new(directory: Arc<ValueDirectory>, group: GroupId, file_bytes_min: u64) -> Self {
+    pub(crate) fn new(directory: Arc<SharedValueFileState>, group: GroupId, file_bytes_min: u64) -> Self {
         Self { directory, group, file_bytes_min, files: ValueFiles::new(), active: None, written: Vec::new() }
     }
 

@@ -15,7 +15,7 @@ const SLACK_BYTES_MIN: u64 = 64 << 10;
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(crate) struct ValueMemory {
+pub(crate) struct ValueMemoryTracker {
     used_bytes: AtomicU64,
     /// The limit is the smaller of these: one follows the free memory, the other is configured.
     budget_bytes: AtomicU64,
@@ -28,7 +28,7 @@ pub(crate) struct ValueMemory {
     relieved: Notify,
 }
 
-impl Default for ValueMemory {
+impl Default for ValueMemoryTracker {
     fn default() -> Self {
         Self {
             used_bytes: AtomicU64::new(0),
@@ -42,7 +42,7 @@ impl Default for ValueMemory {
     }
 }
 
-impl ValueMemory {
+impl ValueMemoryTracker {
     pub(super) fn enable(&self) {
         self.is_enabled.store(true, Ordering::Relaxed);
         self.wake_waiters();
@@ -153,7 +153,7 @@ mod tests {
     /// New data waits only well above the limit, and not for an eviction that frees nothing.
     #[test]
     fn new_data_waits_only_for_eviction_that_works() {
-        let memory = ValueMemory::default();
+        let memory = ValueMemoryTracker::default();
         memory.set_budget(64 << 20);
         memory.record_change(0, 81 << 20);
         assert!(memory.has_room() && memory.excess_bytes() == 0, "values cannot leave yet");

@@ -4,7 +4,7 @@
 
 use super::file_set::ValueFileSet;
 use super::read::PinnedValue;
-use super::store::ValueStore;
+use super::store::NodeValueState;
 use crate::config::RaftConfig;
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
@@ -25,7 +25,7 @@ const OVERFLOW_TTL: Duration = Duration::from_secs(60);
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct ReplicaValues {
-    pub(crate) store: Arc<ValueStore>,
+    pub(crate) store: Arc<NodeValueState>,
     /// Every file that the machine refers to.
     files: Mutex<ValueFileSet>,
     /// What the machine's values count for in the node's memory.
@@ -39,7 +39,7 @@ pub(crate) struct ReplicaValues {
 }
 
 impl ReplicaValues {
-    pub(crate) fn new(store: Arc<ValueStore>, group: GroupId, config: &RaftConfig) -> Self {
+    pub(crate) fn new(store: Arc<NodeValueState>, group: GroupId, config: &RaftConfig) -> Self {
         let files = ValueFileSet::new(
             store.directory.clone(),
             group,

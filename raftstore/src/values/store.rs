@@ -1,7 +1,7 @@
 //! What all replicas of a node share for their values: the directory, the memory and the disk's space.
 
-use super::file::{SpaceCheck, ValueDirectory, ValueFile};
-use super::memory::ValueMemory;
+use super::file::{SharedValueFileState, SpaceCheck, ValueFile};
+use super::memory::ValueMemoryTracker;
 use super::stats::ValueCounters;
 use crate::capacity::reserve::{DiskReserve, SnapshotSpaceGuard};
 use crate::disk::run_blocking_io;
@@ -14,10 +14,10 @@ use tokio::sync::Semaphore;
 pub(crate) const WAITING_REPLY_BYTES_MAX: usize = 16 << 20;
 
 /// See the [module](self).
-pub(crate) struct ValueStore {
-    pub(super) directory: Arc<ValueDirectory>,
+pub(crate) struct NodeValueState {
+    pub(super) directory: Arc<SharedValueFileState>,
     pub(super) reserve: Arc<DiskReserve>,
-    pub(crate) memory: ValueMemory,
+    pub(crate) memory: ValueMemoryTracker,
     pub(crate) counters: ValueCounters,
     /// The memory of replies that wait for values, in bytes.
     pub(crate) waiting_replies: Arc<Semaphore>,
@@ -27,13 +27,13 @@ pub(crate) struct ValueStore {
     stop: Box<dyn Fn(StorageError) + Send + Sync>,
 }
 
-impl ValueStore {
+impl NodeValueState {
     pub(crate) fn new(
-        directory: Arc<ValueDirectory>,
+        directory: Arc<SharedValueFileState>,
         reserve: Arc<DiskReserve>,
         stop: impl Fn(StorageError) + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let (memory, counters) = (ValueMemory::default(), ValueCounters::default());
+        let (memory, counters) = (ValueMemoryTracker::default(), ValueCounters::default());
         Arc::new(Self {
             directory,
             reserve,
@@ -91,8 +91,8 @@ impl ValueStore {
     }
 }
 
-impl fmt::Debug for ValueStore {
+impl fmt::Debug for NodeValueState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ValueStore").field(&self.directory).field(&self.memory).finish()
+        f.debug_tuple("NodeValueState").field(&self.directory).field(&self.memory).finish()
     }
 }

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 const CHUNK_BYTES: usize = 512 << 10;
 
 /// Reads a snapshot that refers to files.
-pub(crate) struct OutgoingChunks {
+pub(crate) struct InliningSnapshotReader {
     snapshot: SnapshotHandle,
     stored: SnapshotReader,
     split: ChunkSplitter,
@@ -34,7 +34,7 @@ pub(crate) struct IncomingValues {
     references: ValueReferences,
 }
 
-impl OutgoingChunks {
+impl InliningSnapshotReader {
     pub(crate) fn new(snapshot: SnapshotHandle, split: ChunkSplitter) -> Self {
         Self { stored: snapshot.open_reader(), snapshot, split, pending: VecDeque::new() }
     }
@@ -68,7 +68,7 @@ fn unavailable(why: &dyn std::fmt::Display) -> io::Error {
     io::Error::other(SnapshotUnavailable(why.to_string()))
 }
 
-impl SnapshotChunkReader for OutgoingChunks {
+impl SnapshotChunkReader for InliningSnapshotReader {
     fn next(&mut self) -> BoxFuture<'_, io::Result<Option<Bytes>>> {
         Box::pin(self.next_chunk())
     }

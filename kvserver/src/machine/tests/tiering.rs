@@ -7,9 +7,9 @@ use rand::{RngExt, SeedableRng};
 
 /// A replica's value files: an address is a position in the list.
 #[derive(Default)]
-struct Files(Vec<Bytes>);
+struct FakeValueFiles(Vec<Bytes>);
 
-impl Files {
+impl FakeValueFiles {
     fn append(&mut self, value: &[u8]) -> ValueLocation {
         self.0.push(Bytes::copy_from_slice(value));
         ValueLocation {
@@ -46,7 +46,7 @@ fn put(rig: &mut MachineHarness, key: &str, value: &[u8]) {
 
 /// What a read lacks.
 fn lacking(machine: &KvMachine, operation: &Operation<'_>) -> Vec<ColdValue> {
-    let mut reads = ValueReads::default();
+    let mut reads = PendingColdReads::default();
     machine.begin_read(SpaceId::DEFAULT, operation, 1, &mut reads).unwrap();
     reads.cold.into_iter().map(|(_, value)| value).collect()
 }
@@ -63,14 +63,14 @@ fn load_stored(chunks: &[Vec<u8>]) -> KvMachine {
 #[test]
 fn values_are_the_same_wherever_they_are() {
     for seed in 0..12 {
-        let (mut rng, mut files) = (StdRng::seed_from_u64(seed), Files::default());
+        let (mut rng, mut files) = (StdRng::seed_from_u64(seed), FakeValueFiles::default());
         let (mut rig, mut plain) = (MachineHarness::new(), MachineHarness::new());
         let known = GroupKnownSpaces { last: SpaceId(1), live: [SpaceId(1)].into() };
         let command = proto::encode(&Command::Spaces(known));
         assert_eq!(rig.apply_bytes(&command), plain.apply_bytes(&command));
         let (mut copy, mut stored, mut in_flight) =
             (rig.machine.copy_begin(), Vec::new(), Vec::<ColdValue>::new());
-        let (mut follower, mut follower_files, mut reused) = (KvMachine::new(), Files::default(), 0);
+        let (mut follower, mut follower_files, mut reused) = (KvMachine::new(), FakeValueFiles::default(), 0);
         for step in 0..1_500 {
             let (key, value) = (
                 &[rng.random_range(0..8)],
@@ -145,7 +145,8 @@ fn values_are_the_same_wherever_they_are() {
 /// A chunk whose gaps are filled is byte for byte what a machine without files makes.
 #[test]
 fn filled_chunks_are_ordinary_chunks() {
-    let (mut rig, mut files, copy) = (MachineHarness::new(), Files::default(), proto::ShardCopyId(1));
+    let (mut rig, mut files, copy) =
+        (MachineHarness::new(), FakeValueFiles::default(), proto::ShardCopyId(1));
     (0..9).for_each(|number| put(&mut rig, &number.to_string(), &vec![number; 60 * usize::from(number)]));
     let append = Operation::Append { key: b"7", value: b"tail", expect: WritePrecondition::Any };
     let mut plain = MachineHarness::over(loaded(&copy_chunks(&mut rig.machine, 1 << 20)));
@@ -166,7 +167,7 @@ fn filled_chunks_are_ordinary_chunks() {
 /// The record of a value in a file keeps its layout, and is refused wherever chunks arrive, with or without its chunk's flag.
 #[test]
 fn references_stay_on_their_node() {
-    let (mut rig, mut files) = (MachineHarness::new(), Files::default());
+    let (mut rig, mut files) = (MachineHarness::new(), FakeValueFiles::default());
     put(&mut rig, "k", &[7; 30]);
     let copy = rig.machine.copy_begin();
     let (chunk, locations) = rig.machine.copy_next_to_files(copy, 1 << 20, &mut |value| files.append(value));
@@ -185,7 +186,7 @@ fn references_stay_on_their_node() {
 /// Values that are read stay in memory while as many others as fit are written and listed. A value returns at its second read.
 #[test]
 fn scans_and_loads_leave_the_hot_set() {
-    let (mut rig, mut files) = (MachineHarness::new(), Files::default());
+    let (mut rig, mut files) = (MachineHarness::new(), FakeValueFiles::default());
     let hot = Vec::from_iter((0..10).map(|number| format!("{number}-hot")));
     hot.iter().for_each(|key| put(&mut rig, key, &[1; 100]));
     for number in 0..300 {

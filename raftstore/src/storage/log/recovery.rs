@@ -19,7 +19,7 @@ use crate::disk::Disk;
 use crate::error::StorageError;
 use crate::storage::manifest::parse_table_name;
 use crate::storage::snapshot_tables::{SnapshotHandle, SnapshotTables, TableRemovalQueue};
-use crate::values::file::ValueDirectory;
+use crate::values::file::SharedValueFileState;
 use proto::GroupId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub(crate) struct SegmentInfo {
 pub(crate) fn replay_log(
     disk: &Arc<dyn Disk>,
     bin: &Arc<TableRemovalQueue>,
-    values: &Arc<ValueDirectory>,
+    values: &Arc<SharedValueFileState>,
     config: &StorageConfig,
 ) -> Result<LogRecoveryResult, StorageError> {
     let tables = disk.tables()?;
@@ -201,7 +201,7 @@ impl LogReplayState {
         self,
         disk: &Arc<dyn Disk>,
         bin: &Arc<TableRemovalQueue>,
-        values: &Arc<ValueDirectory>,
+        values: &Arc<SharedValueFileState>,
         tables: &[String],
     ) -> Result<LogRecoveryResult, StorageError> {
         trim_tail_caches(self.groups.values(), self.tail_bytes_max);

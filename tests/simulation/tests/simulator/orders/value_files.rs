@@ -23,7 +23,7 @@ const NODES: [u64; 3] = [1, 2, 3];
 const LOG_BYTES: u64 = 64 << 10;
 
 /// A cluster, and what its keys must hold.
-struct Store {
+struct TieredCluster {
     cluster: Cluster,
     client: Client,
     expected: BTreeMap<String, Vec<u8>>,
@@ -37,7 +37,7 @@ fn value(number: usize, round: usize) -> Vec<u8> {
     format!("{:.<VALUE_BYTES$}", format!("{number}/{round}")).into_bytes()
 }
 
-impl Store {
+impl TieredCluster {
     async fn start(groups: u32) -> Self {
         let cluster = Cluster::start(ClusterShape {
             groups,
@@ -108,7 +108,7 @@ impl Store {
 /// Appends, conditions, watches, moves and restarts work on values that are on disk, and memory stays within its limit.
 #[tokio::test(start_paused = true)]
 async fn everything_works_on_cold_values() {
-    let mut store = Store::start(2).await;
+    let mut store = TieredCluster::start(2).await;
     // A watch that begins at a lagging replica would report the first writes too.
     store.verify().await;
     let token = store.client.watch(WatchTarget::prefix("key/")).await.unwrap().token().to_owned();
@@ -160,7 +160,7 @@ async fn everything_works_on_cold_values() {
 /// memory do not wait for it.
 #[tokio::test(start_paused = true)]
 async fn a_slow_read_is_overtaken_by_a_write() {
-    let mut store = Store::start(1).await;
+    let mut store = TieredCluster::start(1).await;
     let leader = store.leader().await;
     store.cluster.node(leader).limit_value_memory(0);
     store.until("all values are on disk", || store.stats(leader).memory_bytes == 0).await;
@@ -182,7 +182,7 @@ async fn a_slow_read_is_overtaken_by_a_write() {
 /// A follower that needs a snapshot writes only the values that have changed, and keeps none that has.
 #[tokio::test(start_paused = true)]
 async fn a_follower_reuses_its_files() {
-    let mut store = Store::start(1).await;
+    let mut store = TieredCluster::start(1).await;
     let (leader, follower) = (store.leader().await, store.leader().await % 3 + 1);
     store.verify().await;
     store.cluster.stop_node(follower).await;
@@ -207,7 +207,7 @@ async fn a_follower_reuses_its_files() {
 /// The files stay within 1.5 times the data once overwrites and deletes have ended, although the log has ended too.
 #[tokio::test(start_paused = true)]
 async fn dead_values_give_their_space_back() {
-    let mut store = Store::start(1).await;
+    let mut store = TieredCluster::start(1).await;
     for round in 1..4 {
         store.write((0..KEYS).filter(|number| number % 7 != round), round).await;
     }
@@ -229,7 +229,7 @@ async fn dead_values_give_their_space_back() {
 /// Clients never see damage while another replica has the value. Damaged and missing files are replaced.
 #[tokio::test(start_paused = true)]
 async fn damaged_values_are_fetched_from_other_replicas() {
-    let mut store = Store::start(1).await;
+    let mut store = TieredCluster::start(1).await;
     let (leader, follower) = (store.leader().await, store.leader().await % 3 + 1);
     store.damage_files(leader);
     store.verify().await;
@@ -251,7 +251,7 @@ async fn damaged_values_are_fetched_from_other_replicas() {
 /// gets it then.
 #[tokio::test(start_paused = true)]
 async fn a_lost_value_is_reported_and_can_be_replaced() {
-    let mut store = Store::start(1).await;
+    let mut store = TieredCluster::start(1).await;
     let (leader, emptied) = (store.leader().await, store.leader().await % 3 + 1);
     let holders = NODES.into_iter().filter(|node| *node != emptied);
     store.cluster.stop_node(emptied).await;
@@ -306,14 +306,14 @@ async fn a_lost_value_is_reported_and_can_be_replaced() {
 /// A replica that missed everything catches up with one snapshot, although the leader makes many while that is sent and installed.
 #[tokio::test(start_paused = true)]
 async fn a_slow_follower_catches_up_under_writes() {
-    let mut store = Store::start(1).await;
+    let mut store = TieredCluster::start(1).await;
     let follower = store.leader().await;
     store.cluster.stop_node(follower).await;
     for round in 1..4 {
         store.write(0..KEYS, round).await;
     }
     let leader = store.cluster.leader(follower % 3 + 1).await.0.unwrap();
-    let status = |store: &Store, node| store.cluster.node(node).watch().status(GroupId(1));
+    let status = |store: &TieredCluster, node| store.cluster.node(node).watch().status(GroupId(1));
     store.until("the leader has compacted", || status(&store, leader).unwrap().log_bytes < LOG_BYTES).await;
     store.cluster.disk(follower).set_sync_delay(Duration::from_millis(50));
     store.cluster.start_node(follower).await;

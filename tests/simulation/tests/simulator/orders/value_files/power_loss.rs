@@ -20,7 +20,7 @@ const VALUE_BYTES: usize = 200;
 
 type Contents = BTreeMap<u8, Vec<u8>>;
 
-struct Replica {
+struct SingleReplica {
     host: Arc<Host>,
     group: Group<KvMachine>,
 }
@@ -47,7 +47,7 @@ fn command(step: usize, contents: &mut Contents) -> Bytes {
     proto::encode(&Command::Write(Write { shard: ShardId(0), stamp: None, operation })).into()
 }
 
-impl Replica {
+impl SingleReplica {
     async fn start(disk: &SimulatedDisk, memory_bytes: u64) -> Self {
         let raft = RaftConfig { snapshot_log_bytes_min: 6_000, log_bytes_kept: 0, ..RaftConfig::default() };
         Self::start_with(disk, raft, Some(memory_bytes)).await
@@ -128,14 +128,14 @@ async fn power_loss_at_any_step_loses_nothing() {
     for (memory_bytes, stride) in [(4 * VALUE_BYTES as u64, 1), (u64::MAX, 3)] {
         for operations in (0..).step_by(stride) {
             let disk = SimulatedDisk::new();
-            let replica = Replica::start(&disk, memory_bytes).await;
+            let replica = SingleReplica::start(&disk, memory_bytes).await;
             let outcomes = [InterruptedOperationOutcome::Lost, InterruptedOperationOutcome::Done];
             disk.die_at(operations, outcomes[(operations / 2 % 2) as usize]);
             let possible = replica.work().await;
             let (stats, was_cut) = (replica.host.value_stats(), disk.is_dead());
             let disk = disk.crash(operations);
             drop(replica.host.shutdown().await);
-            let replica = Replica::start(&disk, u64::MAX).await;
+            let replica = SingleReplica::start(&disk, u64::MAX).await;
             assert!(possible.contains(&replica.contents().await), "after {operations} operations");
             let on_disk =
                 || disk.value_folder().unwrap().list().unwrap().iter().map(|(_, bytes)| bytes).sum::<u64>();
@@ -160,7 +160,7 @@ async fn power_loss_at_any_step_loses_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_write_of_values_is_repeated() {
     let disk = SimulatedDisk::new();
-    let replica = Replica::start(&disk, u64::MAX).await;
+    let replica = SingleReplica::start(&disk, u64::MAX).await;
     let mut expected = Contents::new();
     for step in 0..usize::from(KEYS) / 2 {
         replica.group.propose(command(step, &mut expected)).await.unwrap();
@@ -174,14 +174,14 @@ async fn a_failed_write_of_values_is_repeated() {
     let [expected, _] = replica.work().await;
     let disk = disk.crash(1);
     drop(replica.host.shutdown().await);
-    assert_eq!(Replica::start(&disk, u64::MAX).await.contents().await, expected);
+    assert_eq!(SingleReplica::start(&disk, u64::MAX).await.contents().await, expected);
 }
 
 /// Damage to a value that nobody reads is found within an hour or so of a start.
 #[tokio::test(start_paused = true)]
 async fn the_scrub_finds_damage() {
     let disk = SimulatedDisk::new();
-    let replica = Replica::start(&disk, 0).await;
+    let replica = SingleReplica::start(&disk, 0).await;
     replica.group.propose(command(0, &mut Contents::new())).await.unwrap();
     sleep(Duration::from_secs(10)).await;
     assert!(disk.damage_value_file("values-g1-00000001", 9));
@@ -198,7 +198,7 @@ async fn value_files_are_enabled_during_a_snapshot() {
         snapshot_bytes_per_second_max: 1 << 20,
         ..RaftConfig::default()
     };
-    let replica = Replica::start_with(&SimulatedDisk::new(), raft, None).await;
+    let replica = SingleReplica::start_with(&SimulatedDisk::new(), raft, None).await;
     for key in 0..KEYS {
         let operation =
             Operation::Put { key: &[key], value: &vec![key; 64 << 10], expect: WritePrecondition::Any };
