@@ -1,8 +1,8 @@
 //! Scans keys in order, page by page. Each page is a separate read: a key changed between pages may appear in either state,
 //! but no key appears twice and no key that exists throughout is missed.
 
+use crate::json_scan::JsonScanState;
 use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation, copy_to_bytes};
-use crate::partial_scan::PartialScanState;
 use crate::scan_meter::metered;
 use crate::sync::SyncBoxFuture;
 use crate::{Client, Error};
@@ -65,7 +65,7 @@ pub struct Page {
 impl Client {
     /// Lists the keys of `range` in byte order, page by page.
     pub fn scan(&self, range: Range) -> Scan {
-        Scan { client: self.clone(), range, ended: false, partial: None }
+        Scan { client: self.clone(), range, ended: false, json: None }
     }
 
     /// Reads the last `limit` keys with `prefix` in descending order, only those below `before` if it is given. The keys
@@ -124,7 +124,7 @@ pub struct Scan {
     client: Client,
     range: Range,
     ended: bool,
-    partial: Option<Box<PartialScanState>>,
+    json: Option<Box<JsonScanState>>,
 }
 
 impl Scan {
@@ -133,10 +133,14 @@ impl Scan {
     /// earlier values.
     #[must_use]
     pub fn allow_partial(mut self) -> Self {
-        let next = self.range.after.as_ref().map(|after| [&after[..], &[0]].concat());
-        let start = next.unwrap_or_default().max(self.range.start.to_vec());
-        self.partial
-            .get_or_insert_with(|| Box::new(PartialScanState { start, ..PartialScanState::default() }));
+        self.json_state().allows_partial = true;
+        self
+    }
+
+    /// Leaves the records' values empty, so that no node reads them from disk. A page then has at most 1,000 records.
+    #[must_use]
+    pub fn keys_only(mut self) -> Self {
+        self.json_state().is_keys_only = true;
         self
     }
 
@@ -144,15 +148,23 @@ impl Scan {
     #[must_use]
     pub fn skip_shards(self, shards: &ShardSet) -> Self {
         let mut scan = self.allow_partial();
-        if let Some(partial) = &mut scan.partial {
-            partial.missing = partial.missing.iter().chain(shards.iter()).collect();
-        }
+        let state = scan.json_state();
+        state.missing = state.missing.iter().chain(shards.iter()).collect();
         scan
+    }
+
+    /// Has the remaining pages read from the JSON listing.
+    fn json_state(&mut self) -> &mut JsonScanState {
+        self.json.get_or_insert_with(|| {
+            let next = self.range.after.as_ref().map(|after| [&after[..], &[0]].concat());
+            let start = next.unwrap_or_default().max(self.range.start.to_vec());
+            Box::new(JsonScanState { start, ..JsonScanState::default() })
+        })
     }
 
     /// The shards that any page so far has left out.
     pub fn missing_shards(&self) -> ShardSet {
-        self.partial.as_ref().map(|partial| partial.missing.clone()).unwrap_or_default()
+        self.json.as_ref().map(|json| json.missing.clone()).unwrap_or_default()
     }
 
     /// The next page; `None` after the last one.
@@ -171,8 +183,8 @@ impl Scan {
         if limit == 0 {
             return Err(Error::rejected(Code::BadRequest, "page_records must be at least 1: 0"));
         }
-        let (page, node_cursor) = if let Some(partial) = &mut self.partial {
-            let (records, node_cursor) = Box::pin(partial.read_page(&self.client, &prefix, limit)).await?;
+        let (page, node_cursor) = if let Some(json) = &mut self.json {
+            let (records, node_cursor) = Box::pin(json.read_page(&self.client, &prefix, limit)).await?;
             let cursor = records.last().filter(|_| node_cursor.is_some()).map(|record| record.key.clone());
             (Page { records, cursor }, node_cursor)
         } else {
@@ -183,8 +195,8 @@ impl Scan {
         if !self.page_follows_cursor(&page.records) {
             return Err(Error::unavailable("page is out of order"));
         }
-        if let Some(partial) = &mut self.partial {
-            partial.cursor = node_cursor;
+        if let Some(json) = &mut self.json {
+            json.cursor = node_cursor;
         }
         self.ended = page.cursor.is_none();
         self.range.after.clone_from(&page.cursor);

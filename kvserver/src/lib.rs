@@ -45,6 +45,7 @@ mod rejection;
 mod replica;
 mod request;
 mod routing;
+mod scan_projection;
 pub mod service;
 mod stages;
 mod startup;

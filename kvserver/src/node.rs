@@ -29,8 +29,8 @@ use crate::reconcile::replica_reconciler::{ReplicaReconciler, expected_groups};
 use crate::reconcile::space_driver::SpaceListPropagator;
 use crate::replica::{BACKUP_SERVICE, LocalReplicas, ReplicaSizeLimits};
 use crate::routing::router::{
-    AUTHORED_BATCH_SERVICE, BATCH_SERVICE, GroupRequestRouter, NodesWithoutTracing, SPACE_BATCH_SERVICE,
-    TRACED_SERVICE,
+    AUTHORED_BATCH_SERVICE, BATCH_SERVICE, GroupRequestRouter, KEYS_ONLY_SCAN_SERVICE, NodesWithoutTracing,
+    SPACE_BATCH_SERVICE, TRACED_SERVICE,
 };
 use crate::routing::routes::RoutingTable;
 use crate::routing::shard_traffic::ShardTrafficCounters;
@@ -867,9 +867,11 @@ impl PeerRequestHandler for PeerRpcHandler {
         let source = self.source.clone();
         async move {
             match service {
-                BATCH_SERVICE | SPACE_BATCH_SERVICE | AUTHORED_BATCH_SERVICE | TRACED_SERVICE => {
-                    router.serve_forwarded_batch(service, &body, deadline).await
-                }
+                BATCH_SERVICE
+                | SPACE_BATCH_SERVICE
+                | KEYS_ONLY_SCAN_SERVICE
+                | AUTHORED_BATCH_SERVICE
+                | TRACED_SERVICE => router.serve_forwarded_batch(service, &body, deadline).await,
                 SPACE_USAGE_SERVICE => Ok(Bytes::from(proto::encode(&local_space_reports(&router.replicas)))),
                 CONTROLLER_SERVICE => {
                     let members = |group| confirmed_group_members(&router.replicas, &controller, group);

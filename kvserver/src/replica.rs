@@ -208,9 +208,9 @@ impl Replica {
         operations: impl ExactSizeIterator<Item = &'a Operation<'a>> + Clone + Send,
         terms: BatchRoutingOptions<'_>,
     ) -> (Vec<EncodedReply>, Duration) {
-        let (count, space, travels) = (operations.len(), terms.space, !terms.forward);
+        let (count, space) = (operations.len(), terms.space);
         let of = operations.clone();
-        let answer = move |machine: &KvMachine| self.execute_reads(machine, space, of.clone(), &[], travels);
+        let answer = move |machine: &KvMachine| self.execute_reads(machine, of.clone(), &[], terms);
         let (replies, lag) = if let Consistency::Stale { lag_ms_max } = terms.consistency {
             match terms.after {
                 Some(after) => Box::pin(self.read_after_writes(operations, after, terms, answer)).await,
@@ -231,8 +231,7 @@ impl Replica {
                 Ok(Ok(replies)) => Ok(replies),
                 Ok(Err(holders)) => {
                     let holders = holders.as_slice();
-                    let again =
-                        move |machine: &KvMachine| self.execute_reads(machine, space, of, holders, travels);
+                    let again = move |machine: &KvMachine| self.execute_reads(machine, of, holders, terms);
                     Box::pin(self.read_after_transactions(holders, terms, again)).await
                 }
                 Err(error) => Err(error),
@@ -250,11 +249,11 @@ impl Replica {
     fn execute_reads<'a>(
         &self,
         machine: &KvMachine,
-        space: SpaceId,
         operations: impl Iterator<Item = &'a Operation<'a>>,
         awaited: &[(ShardId, TransactionId)],
-        travels: bool,
+        terms: BatchRoutingOptions<'_>,
     ) -> PartialReplies {
+        let (space, travels) = (terms.space, !terms.forward);
         let ReplicaSizeLimits { shards, answer_bytes_max, .. } = self.bounds;
         let (mut left, mut reads, mut replies) =
             (answer_bytes_max, PendingColdReads::default(), PartialReplies::default());
@@ -267,7 +266,7 @@ impl Replica {
                 return Err(locked_too_long_error());
             }
             reads.cold.clear();
-            let answer = machine.begin_read(space, operation, shards, &mut reads);
+            let answer = machine.begin_read(space, operation, terms.projection, shards, &mut reads);
             let cold_bytes: usize = reads.cold.iter().map(|(_, cold)| cold.location.length as usize).sum();
             left = charge_reply_budget(
                 encoded_bytes_max(&answer) + cold_bytes,

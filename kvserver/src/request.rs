@@ -2,6 +2,7 @@
 
 use crate::encoded::EncodedReply;
 use crate::machine::WriteAuthor;
+use crate::scan_projection::ScanProjection;
 use proto::{Consistency, DEFAULT_SPACE, Error, Item, Revision, ShardId, SpaceId, Spaces, WriteToken};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -85,13 +86,24 @@ pub(crate) struct BatchRoutingOptions<'a> {
     pub(crate) after: Option<&'a ReadAfterWriteBarrier>,
     /// The author of the writes, if they change an audited space. The router sets it.
     pub(crate) author: Option<&'a WriteAuthor>,
+    /// For the batch's scan. The router sets it.
+    pub(crate) projection: ScanProjection,
 }
 
 impl BatchRoutingOptions<'_> {
     /// For linearizable items that may go to another node.
     pub(crate) fn new(space: SpaceId, deadline: Instant, request_id: u128) -> Self {
-        let consistency = Consistency::Linearizable;
-        Self { deadline, consistency, request_id, space, forward: true, after: None, author: None }
+        let (consistency, projection) = (Consistency::Linearizable, ScanProjection::default());
+        Self {
+            deadline,
+            consistency,
+            request_id,
+            space,
+            forward: true,
+            after: None,
+            author: None,
+            projection,
+        }
     }
 
     /// The options for forwarding. The other node does not get the write tokens, so reads that have any become linearizable.

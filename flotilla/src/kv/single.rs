@@ -187,7 +187,8 @@ pub(crate) async fn print_scan(
 ) -> Result<(), Failure> {
     let mut left = limit.unwrap_or(u64::MAX);
     let page_records = range.page_records.min(u32::try_from(left).unwrap_or(u32::MAX)).max(1);
-    let mut scan = partial.scan(client, Range { page_records, ..range });
+    let scan = partial.scan(client, Range { page_records, ..range });
+    let mut scan = if keys_only { scan.keys_only() } else { scan };
     while left > 0
         && let Some(page) = scan.next_page().await?
     {

@@ -11,6 +11,7 @@ use crate::http::reply_memory::ReplyBound;
 use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, Route, limited_handler};
 use crate::partial_scan::PartialScan;
+use crate::scan_projection::ScanProjection;
 use crate::service::{Operation, Record, Reply};
 use bytes::Bytes;
 use http_routes::RoutePermission::Keys;
@@ -73,8 +74,11 @@ const CURSOR: ParameterDoc = ParameterDoc::optional_query(
     "The previous page's cursor; use it with the same prefix and start.",
     string_schema,
 );
-const KEYS_ONLY: ParameterDoc =
-    ParameterDoc::optional_query("keys-only", "", || json!({"type": "boolean", "default": false}));
+const KEYS_ONLY: ParameterDoc = ParameterDoc::optional_query(
+    "keys-only",
+    "Leave out the values, which are then not read from disk.",
+    || json!({"type": "boolean", "default": false}),
+);
 const PARTIAL: ParameterDoc = ParameterDoc::optional_query(
     "partial",
     "Leave out the shards whose groups do not answer, and name them.",
@@ -168,8 +172,9 @@ async fn read_page(context: &RequestContext<'_>) -> Result<Response, Problem> {
     };
     let skipped = String::from_utf8_lossy(query.param_bytes("skip-shards").unwrap_or_default())
         .parse::<proto::ShardSet>();
+    let projection = if keys_only { ScanProjection::KeysOnly } else { ScanProjection::KeysAndValues };
     let (skipped, scanning) =
-        (skipped.map_err(Problem::bad_request)?, context.execute_items(deadline, items));
+        (skipped.map_err(Problem::bad_request)?, projection.scope(context.execute_items(deadline, items)));
     let (mut answers, missing_shards) = if query.parse_bool_param("partial")? {
         let (answers, missing) = Box::pin(PartialScan::allow(skipped, deadline, scanning)).await;
         (answers?, Some(missing.iter().map(|shard| shard.0).collect()))

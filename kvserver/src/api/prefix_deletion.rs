@@ -12,6 +12,7 @@ use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, Route, limited_handler};
+use crate::scan_projection::ScanProjection;
 use crate::service::{Operation, Reply};
 use access::{PermissionTarget, Reservation, display_key};
 use bytes::Bytes;
@@ -195,11 +196,12 @@ impl PrefixDeleter<'_> {
         let scan =
             Operation::Scan { prefix: self.prefix.clone(), after, start: Bytes::new(), limit, bytes_max };
         let scan = self.context.execute_items(self.step_deadline(), SessionlessBatch::new(vec![scan]));
-        let (results, mut memory) = self.context.counted_scan(bytes_max, scan).await?;
+        let (results, mut memory) =
+            self.context.counted_scan(bytes_max, ScanProjection::KeysOnly.scope(scan)).await?;
         let Some(Reply::Page { records, more }) = results?.answers.pop().transpose()? else {
             return Err(Problem::internal("unexpected reply type for a scan", FailureOutcome::None));
         };
-        // Copies, which do not keep the values in memory.
+        // Copies, which do not keep the whole reply in memory.
         let keys = Vec::from_iter(records.iter().map(|record| Bytes::copy_from_slice(&record.key)));
         memory.shrink_to(keys.iter().map(Bytes::len).sum());
         Ok((keys, more, memory))

@@ -6,6 +6,7 @@ use super::index::IndexEntry;
 use super::scan::{self, ScanPage, ScanParams};
 use super::shard::Shard;
 use super::value_id::ValueId;
+use crate::scan_projection::ScanProjection;
 use proto::{Code, Error, Operation, OperationResult, Record, Reply, ShardId, ShardSet, ShardState, SpaceId};
 use raftstore::{ColdValue, ValueCaching};
 
@@ -40,7 +41,7 @@ impl PendingColdReads {
             }
             None => self.hits += 1,
         }
-        Record { key, value: entry.value.parts().1, version: entry.version, revision: entry.modified }
+        record_with_value(found, entry.value.parts().1)
     }
 
     fn take_page<'a>(
@@ -51,6 +52,9 @@ impl PendingColdReads {
     ) -> (Vec<Record<'a>>, bool) {
         let mut bytes = 0;
         let records = page.entries.into_iter().enumerate().map(|(position, (shard, found))| {
+            if page.projection == ScanProjection::KeysOnly {
+                return record_with_value(found, &[]);
+            }
             bytes += found.entry.value.len();
             self.take((shard, space), found, position, is_first && bytes <= SCAN_USE_BYTES_MAX)
         });
@@ -83,7 +87,9 @@ impl KvMachine {
     /// One page of the keys of `default` over all shards that are served here, in byte order, as a
     /// [`Reply::Share`].
     pub fn scan(&self, range: &ScanParams<'_>) -> Reply<'_> {
-        PendingColdReads::in_memory(|reads| self.scan_space(SpaceId::DEFAULT, range, reads))
+        PendingColdReads::in_memory(|reads| {
+            self.scan_space(SpaceId::DEFAULT, range, ScanProjection::KeysAndValues, reads)
+        })
     }
 
     /// Answers a read in `default`; see [`query_in`](Self::query_in).
@@ -101,7 +107,9 @@ impl KvMachine {
     /// # Panics
     /// If `shards` is 0.
     pub fn query_in(&self, space: SpaceId, operation: &Operation<'_>, shards: u32) -> OperationResult<'_> {
-        PendingColdReads::in_memory(|reads| self.begin_read(space, operation, shards, reads))
+        PendingColdReads::in_memory(|reads| {
+            self.begin_read(space, operation, ScanProjection::KeysAndValues, shards, reads)
+        })
     }
 
     /// As [`query_in`](Self::query_in), but adds to `reads` what the reply lacks.
@@ -109,6 +117,7 @@ impl KvMachine {
         &self,
         space: SpaceId,
         operation: &Operation<'_>,
+        projection: ScanProjection,
         shards: u32,
         reads: &mut PendingColdReads,
     ) -> OperationResult<'_> {
@@ -131,11 +140,14 @@ impl KvMachine {
                 let (limit, bytes_max) = (limit as usize, bytes_max as usize);
                 let range = ScanParams { prefix, after, start, limit, bytes_max };
                 let Some(id) = proto::shard_of_prefix(prefix, shards) else {
-                    return Ok(self.scan_space(space, &range, reads));
+                    return Ok(self.scan_space(space, &range, projection, reads));
                 };
                 let keys = self.served_shard(id)?.keys_in_space(space).map(|keys| (id, keys));
-                let (records, more) =
-                    reads.take_page(space, scan::scan_page(keys.into_iter(), &range), after.is_none());
+                let (records, more) = reads.take_page(
+                    space,
+                    scan::scan_page(keys.into_iter(), &range, projection),
+                    after.is_none(),
+                );
                 Ok(Reply::Page { records, more })
             }
             Operation::Last { prefix, before, limit, bytes_max } => {
@@ -170,12 +182,19 @@ impl KvMachine {
         Some(partial_record(shard, space, self.find_entry(shard, space, key)?))
     }
 
-    fn scan_space(&self, space: SpaceId, range: &ScanParams<'_>, reads: &mut PendingColdReads) -> Reply<'_> {
+    fn scan_space(
+        &self,
+        space: SpaceId,
+        range: &ScanParams<'_>,
+        projection: ScanProjection,
+        reads: &mut PendingColdReads,
+    ) -> Reply<'_> {
         let is_served = |shard: &Shard| matches!(shard.state, ShardState::Serving { .. });
         let served = || self.shards.iter().filter(|(_, shard)| is_served(shard));
         let page = scan::scan_page(
             served().filter_map(|(id, shard)| Some((*id, shard.keys_in_space(space)?))),
             range,
+            projection,
         );
         let (records, more) = reads.take_page(space, page, range.after.is_none());
         Reply::Share { shards: served().map(|(id, _)| *id).collect::<ShardSet>(), records, more }
@@ -188,7 +207,9 @@ pub(super) fn partial_record(
     found: IndexEntry<'_>,
 ) -> (Record<'_>, Option<ColdValue>) {
     let IndexEntry { key, entry, .. } = found;
-    let record =
-        Record { key, value: entry.value.parts().1, version: entry.version, revision: entry.modified };
-    (record, ValueId::cold_value(shard, space, key, entry))
+    (record_with_value(found, entry.value.parts().1), ValueId::cold_value(shard, space, key, entry))
+}
+
+fn record_with_value<'a>(found: IndexEntry<'a>, value: &'a [u8]) -> Record<'a> {
+    Record { key: found.key, value, version: found.entry.version, revision: found.entry.modified }
 }

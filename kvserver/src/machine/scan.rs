@@ -7,6 +7,7 @@
 use super::bounds::{SCAN_BYTES_MAX, SCAN_RECORDS_MAX};
 use super::index::{IndexEntry, IndexRangeIter};
 use super::keys::SpaceShardKeyMap;
+use crate::scan_projection::ScanProjection;
 use proto::ShardId;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -44,13 +45,17 @@ impl<'a> ScanParams<'a> {
 pub(super) struct ScanPage<'a> {
     pub(super) entries: Vec<(ShardId, IndexEntry<'a>)>,
     pub(super) more: bool,
+    pub(super) projection: ScanProjection,
     bytes: usize,
 }
 
 impl<'a> ScanPage<'a> {
     /// Adds a key, unless the page is full; returns whether it did.
     fn push(&mut self, shard: ShardId, found: IndexEntry<'a>, limit: usize, bytes_max: usize) -> bool {
-        self.bytes += found.key.len() + found.entry.value.len();
+        self.bytes += found.key.len();
+        if self.projection == ScanProjection::KeysAndValues {
+            self.bytes += found.entry.value.len();
+        }
         self.more = self.entries.len() >= limit.min(SCAN_RECORDS_MAX)
             || (!self.entries.is_empty() && self.bytes > bytes_max.min(SCAN_BYTES_MAX));
         if !self.more {
@@ -122,13 +127,14 @@ pub(super) fn scan_page_reverse<'a>(
 pub(super) fn scan_page<'a>(
     shards: impl Iterator<Item = (ShardId, &'a SpaceShardKeyMap)>,
     range: &ScanParams<'_>,
+    projection: ScanProjection,
 ) -> ScanPage<'a> {
     let mut heap: BinaryHeap<ShardScanIterator<'a>> = shards
         .filter_map(|(shard, keys)| {
             ShardScanIterator::new(shard, keys.keys_from(range.lower_bound()), range.prefix)
         })
         .collect();
-    let mut page = ScanPage::default();
+    let mut page = ScanPage { projection, ..ScanPage::default() };
     while let Some(mut cursor) = heap.peek_mut()
         && page.push(cursor.shard, cursor.next, range.limit, range.bytes_max)
     {

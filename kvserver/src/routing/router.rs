@@ -16,7 +16,9 @@ mod space_admission;
 pub(crate) mod tests;
 mod traced;
 
-pub(crate) use envelope::{AUTHORED_BATCH_SERVICE, BATCH_SERVICE, SPACE_BATCH_SERVICE, TRACED_SERVICE};
+pub(crate) use envelope::{
+    AUTHORED_BATCH_SERVICE, BATCH_SERVICE, KEYS_ONLY_SCAN_SERVICE, SPACE_BATCH_SERVICE, TRACED_SERVICE,
+};
 pub(crate) use traced::NodesWithoutTracing;
 
 use crate::audit;
@@ -506,7 +508,7 @@ impl GroupRequestRouter {
     ) -> Result<Bytes, CallRejection> {
         let malformed =
             || CallRejection::Unsupported(format!("message for service {service} holds no batch"));
-        let ForwardedBatch { trace, author, space, group, batch } =
+        let ForwardedBatch { trace, author, projection, space, group, batch } =
             ForwardedBatch::decode(service, body).ok_or_else(malformed)?;
         let request: BatchRequest<'_> =
             proto::decode(batch).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
@@ -520,6 +522,7 @@ impl GroupRequestRouter {
             consistency: request.consistency,
             forward: false,
             author: author.as_ref(),
+            projection,
             ..terms
         };
         let items: Vec<&Item<'_>> = request.items.iter().collect();

@@ -47,7 +47,7 @@ fn put(rig: &mut MachineHarness, key: &str, value: &[u8]) {
 /// What a read lacks.
 fn lacking(machine: &KvMachine, operation: &Operation<'_>) -> Vec<ColdValue> {
     let mut reads = PendingColdReads::default();
-    machine.begin_read(SpaceId::DEFAULT, operation, 1, &mut reads).unwrap();
+    machine.begin_read(SpaceId::DEFAULT, operation, Default::default(), 1, &mut reads).unwrap();
     reads.cold.into_iter().map(|(_, value)| value).collect()
 }
 

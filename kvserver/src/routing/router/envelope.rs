@@ -4,11 +4,13 @@
 //! ```text
 //!   BATCH_SERVICE             group u64 · batch
 //!   SPACE_BATCH_SERVICE       space u32 · group u64 · batch
+//!   KEYS_ONLY_SCAN_SERVICE    space u32 · group u64 · batch
 //!   AUTHORED_BATCH_SERVICE    WriteAuthor message · space u32 · group u64 · batch
 //!   TRACED_SERVICE            format u8 · service u8 · traceparent, 55 bytes · length u16 · tracestate · one of the above
 //! ```
 
 use crate::machine::WriteAuthor;
+use crate::scan_projection::ScanProjection;
 use bytes::Bytes;
 use proto::{GroupId, SpaceId, VERSION};
 use traces::TraceContext;
@@ -18,6 +20,9 @@ pub(crate) const BATCH_SERVICE: u8 = 16;
 
 /// For batches in another space.
 pub(crate) const SPACE_BATCH_SERVICE: u8 = 19;
+
+/// For scans without values; from level 4 on.
+pub(crate) const KEYS_ONLY_SCAN_SERVICE: u8 = 60;
 
 /// For batches that change an audited space.
 pub(crate) const AUTHORED_BATCH_SERVICE: u8 = 27;
@@ -36,6 +41,7 @@ const TRACEPARENT_BYTES: usize = 55;
 pub(super) struct ForwardedBatch<'a> {
     pub(super) trace: Option<TraceContext>,
     pub(super) author: Option<WriteAuthor>,
+    pub(super) projection: ScanProjection,
     pub(super) space: SpaceId,
     pub(super) group: GroupId,
     pub(super) batch: &'a [u8],
@@ -60,19 +66,24 @@ impl<'a> ForwardedBatch<'a> {
         }
         match service {
             BATCH_SERVICE => {}
-            SPACE_BATCH_SERVICE | AUTHORED_BATCH_SERVICE => {
+            SPACE_BATCH_SERVICE | KEYS_ONLY_SCAN_SERVICE | AUTHORED_BATCH_SERVICE => {
                 space = SpaceId(u32::from_le_bytes(take_array(&mut body)?))
             }
             _ => return None,
         }
         let group = GroupId(u64::from_le_bytes(take_array(&mut body)?));
-        Some(Self { trace, author, space, group, batch: body })
+        let projection = match service {
+            KEYS_ONLY_SCAN_SERVICE => ScanProjection::KeysOnly,
+            _ => ScanProjection::KeysAndValues,
+        };
+        Some(Self { trace, author, projection, space, group, batch: body })
     }
 }
 
 /// The service and the message for a batch, in the oldest layout that holds its fields.
 pub(super) fn encode_forwarded_batch(
     author: Option<&WriteAuthor>,
+    projection: ScanProjection,
     space: SpaceId,
     group: GroupId,
     batch: &[u8],
@@ -81,6 +92,9 @@ pub(super) fn encode_forwarded_batch(
     let (service, message) = match (author, space) {
         (Some(author), _) => {
             (AUTHORED_BATCH_SERVICE, [&proto::encode(author), space_bytes, group, batch].concat())
+        }
+        (None, _) if projection == ScanProjection::KeysOnly => {
+            (KEYS_ONLY_SCAN_SERVICE, [space_bytes, group, batch].concat())
         }
         (None, SpaceId::DEFAULT) => (BATCH_SERVICE, [group, batch].concat()),
         (None, _) => (SPACE_BATCH_SERVICE, [space_bytes, group, batch].concat()),
@@ -103,31 +117,39 @@ fn take_array<const N: usize>(body: &mut &[u8]) -> Option<[u8; N]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ScanProjection::{KeysAndValues, KeysOnly};
 
     const GROUP: GroupId = GroupId(258);
     const GROUP_AND_BATCH: &[u8] = b"\x02\x01\0\0\0\0\0\0x";
 
-    /// The four layouts are stable, and decoding rejects a message that ends before its batch.
+    /// The layouts are stable, and decoding rejects a message that ends before its batch.
     #[test]
     fn golden_envelopes() {
         let author = WriteAuthor { token: "t".into(), at_ms: 5, spaces: vec![SpaceId(2)] };
         let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let context = parent.parse::<TraceContext>().unwrap().with_state("a=1");
-        for (author, space, service, head) in [
-            (None, SpaceId::DEFAULT, 16, &[][..]),
-            (None, SpaceId(258), 19, &[2, 1, 0, 0]),
-            (Some(author), SpaceId(2), 27, &[1, 1, b't', 5, 1, 2, 2, 0, 0, 0]),
+        for (author, projection, space, service, head) in [
+            (None, KeysAndValues, SpaceId::DEFAULT, 16, &[][..]),
+            (None, KeysOnly, SpaceId::DEFAULT, 60, &[0, 0, 0, 0]),
+            (None, KeysAndValues, SpaceId(258), 19, &[2, 1, 0, 0]),
+            (Some(author), KeysAndValues, SpaceId(2), 27, &[1, 1, b't', 5, 1, 2, 2, 0, 0, 0]),
         ] {
             let plain = [head, GROUP_AND_BATCH].concat();
             assert_eq!(
-                encode_forwarded_batch(author.as_ref(), space, GROUP, b"x"),
+                encode_forwarded_batch(author.as_ref(), projection, space, GROUP, b"x"),
                 (service, plain.clone().into())
             );
             let traced = [&[1, service], parent.as_bytes(), b"\x03\x00a=1", &plain].concat();
             assert_eq!(wrap_with_trace(&context, service, &plain), traced);
             for (service, message, trace) in [(service, plain, None), (24, traced, Some(context.clone()))] {
-                let expected =
-                    ForwardedBatch { trace, author: author.clone(), space, group: GROUP, batch: b"x" };
+                let expected = ForwardedBatch {
+                    trace,
+                    author: author.clone(),
+                    projection,
+                    space,
+                    group: GROUP,
+                    batch: b"x",
+                };
                 assert_eq!(ForwardedBatch::decode(service, &message), Some(expected));
                 for length in 0..message.len() - 1 {
                     assert_eq!(

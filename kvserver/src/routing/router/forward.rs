@@ -116,8 +116,13 @@ impl GroupRequestRouter {
             request_id: terms.request_id,
             items: items.iter().map(|&item| item.clone()).collect(),
         };
-        let (service, body) =
-            envelope::encode_forwarded_batch(terms.author, terms.space, group, &proto::encode(&request));
+        let (service, body) = envelope::encode_forwarded_batch(
+            terms.author,
+            terms.projection,
+            terms.space,
+            group,
+            &proto::encode(&request),
+        );
         let (began, time) = (Instant::now(), left + HOP_GRACE);
         let call = async {
             match stages::begin_forward_span(group, leader) {
@@ -318,8 +323,13 @@ mod tests {
             request_id: u128::MAX,
             items,
         };
-        let (_, message) =
-            envelope::encode_forwarded_batch(None, SpaceId::DEFAULT, GroupId(1), &proto::encode(&request));
+        let (_, message) = envelope::encode_forwarded_batch(
+            None,
+            Default::default(),
+            SpaceId::DEFAULT,
+            GroupId(1),
+            &proto::encode(&request),
+        );
         assert!(message.len() + 64 <= FRAME_RESERVED_BYTES);
     }
 

@@ -266,15 +266,9 @@ impl RouterHarness {
 }
 
 fn request_options(time: Duration, consistency: Consistency) -> BatchRoutingOptions<'static> {
-    let (deadline, space) = (Instant::now() + time, SpaceId::DEFAULT);
     BatchRoutingOptions {
-        deadline,
         consistency,
-        request_id: 7,
-        space,
-        forward: true,
-        after: None,
-        author: None,
+        ..BatchRoutingOptions::new(SpaceId::DEFAULT, Instant::now() + time, 7)
     }
 }
 

@@ -1,5 +1,4 @@
-//! Reads the pages of a scan that may leave out shards. They come from the JSON listing, because a batch's reply has no room for
-//! the missing shards.
+//! Reads the pages of a scan that leaves out values or shards. They come from the JSON listing, because a batch can express neither.
 
 use crate::failover::RetryAndTimeoutPolicy;
 use crate::wire::{decode_json_bytes, url_escape};
@@ -17,11 +16,13 @@ const PAGE_RECORDS_MAX: u32 = 1_000;
 const NODE_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
-pub(crate) struct PartialScanState {
+pub(crate) struct JsonScanState {
     /// The node's cursor; `None` before the first page and after the last.
     pub(crate) cursor: Option<String>,
     /// The listing's start, which all its pages must name.
     pub(crate) start: Vec<u8>,
+    pub(crate) is_keys_only: bool,
+    pub(crate) allows_partial: bool,
     pub(crate) missing: ShardSet,
 }
 
@@ -29,12 +30,14 @@ pub(crate) struct PartialScanState {
 struct PageJson {
     keys: Vec<KeyJson>,
     cursor: Option<String>,
+    #[serde(default)]
     missing_shards: Vec<u32>,
 }
 
 #[derive(Deserialize)]
 struct KeyJson {
     key: String,
+    #[serde(default)]
     value: String,
     version: u64,
     revision: u64,
@@ -42,7 +45,7 @@ struct KeyJson {
     b64: bool,
 }
 
-impl PartialScanState {
+impl JsonScanState {
     /// The next page's records, and the cursor that follows them.
     pub(crate) async fn read_page(
         &mut self,
@@ -55,10 +58,15 @@ impl PartialScanState {
             Consistency::Stale { lag_ms_max: None } => "&consistency=stale",
             _ => "",
         };
+        let partial = if self.allows_partial {
+            format!("&partial=true&skip-shards={}", self.missing)
+        } else {
+            String::new()
+        };
+        let keys_only = if self.is_keys_only { "&keys-only=true" } else { "" };
         let path = format!(
-            "/v1/spaces/{}/kv?partial=true&skip-shards={}&prefix={}&start={}&limit={}&timeout={}{consistency}{}",
+            "/v1/spaces/{}/kv?prefix={}&start={}&limit={}&timeout={}{consistency}{partial}{keys_only}{}",
             client.options.space.checked_name()?,
-            self.missing,
             url_escape(prefix),
             url_escape(&self.start),
             limit.min(PAGE_RECORDS_MAX),
