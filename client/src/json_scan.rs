@@ -55,7 +55,9 @@ impl JsonScanState {
     ) -> Result<(Vec<Record>, Option<String>), Error> {
         let timeout = (client.options.deadline * 3 / 4).min(NODE_TIMEOUT_MAX);
         let consistency = match client.options.consistency {
-            Consistency::Stale { lag_ms_max: None } => "&consistency=stale",
+            Consistency::Stale { lag_ms_max: None } if client.options.following.is_none() => {
+                "&consistency=stale"
+            }
             _ => "",
         };
         let partial = if self.allows_partial {

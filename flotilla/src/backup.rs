@@ -367,9 +367,9 @@ fn print_summary(
     manifest: &BackupManifest,
     damage: Option<BackupDamage>,
 ) -> Result<(), Failure> {
-    let json = with_missing_shards(with_file_bytes(json, manifest), manifest);
+    let json = with_missing_keys(with_file_bytes(json, manifest), manifest);
     let printed = output.write_text_or_json(text, with_damage(json, damage.as_ref()));
-    if let Some(missing) = manifest.describe_missing_shards() {
+    if let Some(missing) = manifest.describe_missing_keys() {
         let damaged = damage.map(|damage| format!("\n{damage}")).unwrap_or_default();
         return Err(Failure::Exit(damage::EXIT_CODE, missing + &damaged));
     }
@@ -384,10 +384,13 @@ fn with_damage(mut summary: Value, damage: Option<&BackupDamage>) -> Value {
     summary
 }
 
-/// The JSON object `summary`, with the backup's missing shards if it is partial.
-pub(crate) fn with_missing_shards(mut summary: Value, manifest: &BackupManifest) -> Value {
+/// The JSON object `summary`, with the backup's missing shards and lost values if it has any.
+pub(crate) fn with_missing_keys(mut summary: Value, manifest: &BackupManifest) -> Value {
     if manifest.is_partial() {
         summary["missing_shards"] = json!(manifest.missing_shards);
+    }
+    if let Some(count) = manifest.lost_values {
+        summary["lost_values"] = json!(count);
     }
     summary
 }
@@ -574,7 +577,8 @@ async fn check_backup(folder: &BackupPath, output: OutputFormat) -> Result<(), F
     }
     let (_, damage) = StoredFiles::from_chain(&chain, inventory).await?;
     let key = describe_recovery_key(manifest);
-    let verdict = if damage.is_some() || manifest.is_partial() { "readable" } else { "good" };
+    let verdict =
+        if damage.is_some() || manifest.describe_missing_keys().is_some() { "readable" } else { "good" };
     let text = format!(
         "{keys} keys{} as of {taken}, in {} {verdict} backups{key}",
         describe_files(manifest),

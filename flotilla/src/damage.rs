@@ -1,4 +1,4 @@
-//! `flotilla damage …`: lists the data that has lost chunks, and gives it up.
+//! `flotilla damage …`: lists the data that has lost chunks or values, and gives it up.
 
 use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
 use crate::kv::{ask_confirmation, require_terminal};
@@ -16,6 +16,9 @@ use tokio::time::{Instant, sleep};
 
 const DAMAGE_PATH: &str = "/v1/services/data/damage";
 
+/// The kinds under which lost values are listed.
+const VALUE_KINDS: [&str; 3] = ["keys", "redis", DamagedItem::METADATA_KIND];
+
 /// The items of one request, each of which the node checks with all other nodes.
 const GIVE_UP_BATCH: usize = 16;
 
@@ -23,10 +26,10 @@ const GIVE_UP_BATCH: usize = 16;
 const REVIEW_WAIT_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// List and give up data that has lost every copy of a chunk.
+/// List and give up data that has lost every copy of a chunk or a value.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DamageCommand {
-    /// List the damaged files, topic offsets, and time ranges of logs and metrics
+    /// List the damaged keys, files, topic offsets, and time ranges of logs and metrics
     #[command(
         visible_alias = "ls",
         after_help = "Exit codes:\n  0  nothing is damaged\n  1  something is, or the request failed\n  2  the command line is wrong"
@@ -35,8 +38,8 @@ pub(crate) enum DamageCommand {
     List(DamageFilter),
     /// Delete damaged data for good, so that the rest works again
     ///
-    /// A file is deleted whole, a topic loses the listed offsets, and logs and metrics lose one segment. Nothing is deleted while a
-    /// node that may have a copy does not answer.
+    /// A key or a file is deleted whole, a topic loses the listed offsets, and logs and metrics lose one segment. Nothing is deleted while a
+    /// node that may have a copy does not answer. Items of the kind metadata are deleted only if you name them or their kind.
     #[command(after_long_help = "Example:\n  flotilla damage give-up --kind logs")]
     GiveUp {
         #[command(flatten)]
@@ -52,7 +55,7 @@ pub(crate) enum DamageCommand {
 pub(crate) struct DamageFilter {
     /// Only the items with these names, as `damage list` shows them
     names: Vec<String>,
-    /// Only this kind of data, such as files, topics, logs or metrics
+    /// Only this kind of data, such as keys, redis, files, topics, logs or metrics
     #[arg(long)]
     kind: Option<String>,
 }
@@ -89,9 +92,15 @@ async fn list(admin: &AdminConnectionArgs, filter: &DamageFilter) -> Result<Exit
 }
 
 async fn give_up(admin: &AdminConnectionArgs, filter: &DamageFilter, yes: bool) -> Result<(), Failure> {
-    let (items, _) = fetch_items(admin, filter).await?;
+    let (mut items, _) = fetch_items(admin, filter).await?;
     if let Some(name) = filter.names.iter().find(|name| items.iter().all(|item| item.name != **name)) {
         return Err(Failure::Failed(format!("`flotilla damage list` has no item of this name: {name}")));
+    }
+    let is_kept = |item: &mut DamagedItem| filter.is_empty() && item.kind == DamagedItem::METADATA_KIND;
+    if let kept @ 1.. = items.extract_if(.., is_kept).count() {
+        print_note(&format!(
+            "{kept} items of metadata are kept, because other data may go with them; --kind metadata gives them up"
+        ));
     }
     if !yes && !items.is_empty() {
         require_terminal(format!("{} damaged items", items.len()))?;
@@ -148,12 +157,24 @@ async fn fetch_items(
 ) -> Result<(Vec<DamagedItem>, u64), Failure> {
     filter.check_kind()?;
     let (mut request, mut items) = (AdminRequest::new_get(DAMAGE_PATH), Vec::new());
+    let mut has_lost_metadata = false;
     loop {
-        let page: DamagePage = admin::get_if_served(admin, request).await?.ok_or_else(|| {
+        let page = match admin::get_if_served(admin, request).await {
+            // The search for lost chunks reads metadata. Its failure must not hide what has to be given up first.
+            Err(error) if has_lost_metadata && !items.is_empty() => {
+                print_note(&format!(
+                    "the list is incomplete; repeat the command once no metadata is lost: {error}"
+                ));
+                return Ok((items, 0));
+            }
+            page => page?,
+        };
+        let page: DamagePage = page.ok_or_else(|| {
             Failure::Failed(
                 "the node runs a release that does not look for damage: upgrade it, or ask another".into(),
             )
         })?;
+        has_lost_metadata |= page.items.iter().any(|item| item.kind == DamagedItem::METADATA_KIND);
         items.extend(page.items.into_iter().filter(|item| filter.selects(item)));
         let Some(cursor) = page.cursor else { return Ok((items, page.lost_chunks)) };
         request = AdminRequest::new_get(DAMAGE_PATH).with_param("after", cursor);
@@ -180,7 +201,7 @@ impl DamageFilter {
     fn check_kind(&self) -> Result<(), Failure> {
         let mut kinds = services::all_data_kinds();
         kinds.retain(|kind| kind.spaces().iter().any(|space| space.names_blobs));
-        let names = Vec::from_iter(kinds.iter().map(|kind| kind.name()));
+        let names = Vec::from_iter(kinds.iter().map(|kind| kind.name()).chain(VALUE_KINDS));
         match &self.kind {
             Some(kind) if !names.contains(&kind.as_str()) => {
                 Err(Failure::Usage(format!("--kind is one of {}, not {kind}", names.join(", "))))

@@ -115,6 +115,10 @@ impl RunningNode {
                 missing = missing.or_else(|| waits.endpoint_wait_reason(&self.services));
                 missing = missing.or(self.services.stored_data().missing_copies().await);
             }
+            missing = missing.or_else(|| match self.node.value_stats().files_under_repair {
+                0 => None,
+                files => Some(format!("{files} damaged or missing value files are being replaced")),
+            });
             if self.readiness.set_unmet_condition(missing) {
                 return;
             }

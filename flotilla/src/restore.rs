@@ -200,7 +200,7 @@ async fn restore_until_last_step(
     let chain = StoredBackup::open_backup(args.storage.resolve(&args.folder)?.interruptible()?)?
         .lock_with_ancestors()?;
     let manifest = &chain[0].manifest;
-    if let Some(missing) = manifest.describe_missing_shards() {
+    if let Some(missing) = manifest.describe_missing_keys() {
         tracing::warn!("{missing}");
     }
     let selection = SpaceSelection::new(&manifest.spaces, &args.space, args.new_name.as_deref())?;
@@ -295,7 +295,7 @@ async fn restore_until_last_step(
     let keys = if selection.is_some() || args.without_files { selected_keys } else { manifest.keys };
     let (taken, restored) = (
         &manifest.taken,
-        backup::with_missing_shards(json!({"keys": keys, "taken": manifest.taken}), manifest),
+        backup::with_missing_keys(json!({"keys": keys, "taken": manifest.taken}), manifest),
     );
     Ok(match (args.output, wants_files) {
         (OutputFormat::Text, true) => {

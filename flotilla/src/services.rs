@@ -101,9 +101,15 @@ pub(crate) fn create_service_hooks(
             let guard = guard.clone();
             Box::pin(async move { guard.admit(head).await })
         });
+        let api = service.clone();
+        let lost_values: Arc<service_host::LostValueSource> = Arc::new(move |query| {
+            let api = api.clone();
+            Box::pin(async move { api.lost_values(query).await })
+        });
         let environment = HostEnvironment::default()
             .with_tracer(tracer)
             .with_guard(guard)
+            .with_lost_values(lost_values)
             .with_cut_off_signal(service.cut_off_signal())
             .with_request_memory(service.request_memory())
             .with_clock_skew(clock_skew)

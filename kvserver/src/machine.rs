@@ -85,6 +85,7 @@ pub use scan::ScanParams;
 pub use shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused, ShardCopyStep};
 pub use transactions::TransactionRecoveryTask;
 pub use usage::{SpaceUsage, StoreUsage};
+pub(crate) use value_id::ValueId;
 
 use bounds::{HISTORY_BYTES_MAX, SHARDS_MAX};
 use bytes::Bytes;

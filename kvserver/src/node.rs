@@ -7,6 +7,7 @@ mod give_up;
 mod last_change;
 mod leases;
 mod load_meter;
+mod lost_values;
 mod memory;
 mod process;
 mod rate_limit_sync;
@@ -27,6 +28,7 @@ use crate::reconcile::idle_node::IdleNodeWorkAssigner;
 use crate::reconcile::membership_driver::MembershipDriver;
 use crate::reconcile::replica_reconciler::{ReplicaReconciler, expected_groups};
 use crate::reconcile::space_driver::SpaceListPropagator;
+use crate::replica::lost_values::LOST_VALUE_SERVICE;
 use crate::replica::{BACKUP_SERVICE, LocalReplicas, ReplicaSizeLimits};
 use crate::routing::router::{
     AUTHORED_BATCH_SERVICE, BATCH_SERVICE, GroupRequestRouter, KEYS_ONLY_SCAN_SERVICE, NodesWithoutTracing,
@@ -883,6 +885,7 @@ impl PeerRequestHandler for PeerRpcHandler {
                 rate_limit_sync::RATE_LEDGER_SERVICE => {
                     rate_limit_sync::serve_report(router.authenticator.rate_limiter(), &body)
                 }
+                LOST_VALUE_SERVICE => router.replicas.serve_loss_request(&body).await,
                 MOVE_SERVICE => source.serve_request(&body).await,
                 WATCH_SERVICE => watching::dispatcher::serve_watch_poll(&router, &body, deadline).await,
                 FILTERED_WATCH_SERVICE => {

@@ -229,6 +229,11 @@ impl StoppedCluster {
         Ok(all_traces)
     }
 
+    /// How many keys are left out because no directory has their values.
+    pub fn lost_value_count(&self) -> u64 {
+        self.groups.values().map(|source| source.value_damage.lost().count() as u64).sum()
+    }
+
     fn signing_key_in(&self, machine: &KvMachine, files: &OfflineValues) -> Option<[u8; SECRET_BYTES]> {
         let (space, _) = self.named_spaces.named(SIGNING_SPACE)?;
         let record = machine.partial_record(self.shard_of(SIGNING_KEY_NAME), space, SIGNING_KEY_NAME)?;

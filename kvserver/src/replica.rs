@@ -8,6 +8,7 @@ mod appends;
 mod backup;
 mod cold_reads;
 mod local;
+pub(crate) mod lost_values;
 mod stall;
 mod waiting_writers;
 mod write_pause;

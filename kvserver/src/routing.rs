@@ -14,6 +14,7 @@
 
 mod backup;
 mod hot_keys;
+mod leader_call;
 pub(crate) mod merge;
 pub(crate) mod retry;
 pub(crate) mod router;

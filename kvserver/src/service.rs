@@ -57,7 +57,7 @@ use futures_util::future::BoxFuture;
 use proto::request::{self, ClusterTopology, Request, SessionlessBatch, TopologyGroup, TopologyNode};
 use proto::{
     ClusterMap, Code, Consistency, ControllerChange, ControllerReply, Epoch, Error, FormatLevel, GroupId,
-    Limits, NodeId, ShardMap,
+    Limits, LostValuePage, LostValueQuery, NodeId, ShardMap,
 };
 use shardctrler::{ClusterAttributes, ClusterChange, ExecuteError, ShardMovePlan};
 use std::sync::Arc;
@@ -218,6 +218,14 @@ pub trait NodeApi: Send + Sync + 'static {
         _deadline: Instant,
     ) -> BoxFuture<'_, Result<proto::ShardSet, Error>> {
         Box::pin(async { Err(Error::new(Code::BadRequest, "this node recreates no shard")) })
+    }
+
+    /// The keys whose values no replica can read from its disk.
+    ///
+    /// # Errors
+    /// If a group's leader does not answer, or a loss is not confirmed.
+    fn lost_values(&self, _query: LostValueQuery) -> BoxFuture<'_, Result<LostValuePage, Error>> {
+        Box::pin(async { Ok(LostValuePage::default()) })
     }
 
     /// The keys on which this node executes the most operations, the hottest first.

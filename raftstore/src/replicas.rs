@@ -31,7 +31,7 @@ pub(crate) trait HostedReplica: Send + Sync {
     /// Answers a follower that asks for the state's size, and for a snapshot in place of the entries after an index.
     fn serve_catch_up(&self, snapshot_after: Option<u64>) -> Bytes;
     /// Answers a member whose disk has lost a value.
-    fn serve_value(&self, id: Bytes) -> BoxFuture<'static, Result<Bytes, CallRejection>>;
+    fn serve_value(&self, question: Bytes) -> BoxFuture<'static, Result<Bytes, CallRejection>>;
     /// About how many bytes a copy of the machine would take, once it has recovered.
     fn data_bytes(&self) -> Option<u64>;
     fn member_addresses(&self) -> BTreeMap<NodeId, RaftMemberAddresses>;

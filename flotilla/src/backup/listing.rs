@@ -73,7 +73,7 @@ fn backup_json(backup: &StoredBackup) -> Value {
         "since": manifest.since.as_ref().map(|since| since.folder.to_string_lossy()),
     });
     super::with_damage(
-        super::with_missing_shards(super::with_file_bytes(listed, manifest), manifest),
+        super::with_missing_keys(super::with_file_bytes(listed, manifest), manifest),
         manifest.damage.as_ref(),
     )
 }

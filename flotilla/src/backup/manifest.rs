@@ -22,6 +22,7 @@ use service_cli::Failure;
 use std::collections::HashMap;
 use std::fs::{File, TryLockError};
 use std::io;
+use std::num::NonZeroU64;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
@@ -85,6 +86,9 @@ pub(crate) struct BackupManifest {
     /// The shards whose keys it lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) missing_shards: Vec<u32>,
+    /// How many keys it lacks because their values were lost, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lost_values: Option<NonZeroU64>,
     /// The id of the recovery key that opens its signing key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) recovery_key: Option<String>,
@@ -111,11 +115,15 @@ impl BackupManifest {
         self.missing_shards.iter().copied().filter(|shard| *shard < SHARDS_MAX).map(ShardId).collect()
     }
 
-    /// A sentence that names the missing shards, if there are any.
-    pub(crate) fn describe_missing_shards(&self) -> Option<String> {
+    /// Says which shards and how many other keys it lacks, if any.
+    pub(crate) fn describe_missing_keys(&self) -> Option<String> {
         let (count, all, shards) = (self.missing_shards.len(), self.shards, self.missing_shard_set());
-        self.is_partial()
-            .then(|| format!("the backup is partial, and lacks {count} of {all} shards: {shards}"))
+        let shards = self
+            .is_partial()
+            .then(|| format!("the backup is partial, and lacks {count} of {all} shards: {shards}"));
+        let values =
+            self.lost_values.map(|count| format!("the backup lacks {count} keys whose values were lost"));
+        shards.into_iter().chain(values).reduce(|shards, values| format!("{shards}; {values}"))
     }
 
     pub(super) fn pack_names(&self) -> impl Iterator<Item = &String> {

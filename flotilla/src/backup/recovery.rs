@@ -20,6 +20,7 @@ use service_cli::Failure;
 use service_cli::arguments::{parent_folder, to_millis};
 use service_host::{CLOCK_KEY, CLOCK_SPACE, RESTORE_SPACE, unix_time_of_stopped_clock_ms};
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -34,7 +35,7 @@ Exit codes:
   0  the backup has every shard and chunk, though shards may be stale
   1  failed
   2  the command line is wrong
-  3  the backup restores, but lacks shards, chunks, the names of spaces, or damaged writes
+  3  the backup restores, but lacks shards, values, chunks, the names of spaces, or damaged writes
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
 /// Turn the data directories of stopped nodes into a backup, without a quorum.
@@ -103,8 +104,15 @@ async fn write_backup(
     let (name, shards) = (cluster.nodes[0].disk.identity.cluster.clone(), cluster.shards.len() as u32);
     let rate_limits = cluster.map.as_ref().map(|map| (&map.attributes).into()).unwrap_or_default();
     let cluster_id = cluster.nodes.iter().find_map(|node| node.cluster_id).map(|id| id.to_string());
-    let known =
-        BackupManifest { cluster_id, rate_limits, cluster: name, shards, ..BackupManifest::default() };
+    let lost_values = NonZeroU64::new(cluster.lost_value_count());
+    let known = BackupManifest {
+        cluster_id,
+        rate_limits,
+        cluster: name,
+        shards,
+        lost_values,
+        ..BackupManifest::default()
+    };
     let manifest = write_snapshot(
         (snapshot, ChunkSource::Folders(&folders)),
         known,

@@ -11,14 +11,14 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'
 
 /// See the [module](self).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub(super) struct ValueId<'a> {
-    pub(super) shard: ShardId,
-    pub(super) space: SpaceId,
-    pub(super) key: &'a [u8],
-    pub(super) version: Version,
+pub(crate) struct ValueId<'a> {
+    pub(crate) shard: ShardId,
+    pub(crate) space: SpaceId,
+    pub(crate) key: &'a [u8],
+    pub(crate) version: Version,
     /// A shard never uses a revision twice.
-    pub(super) modified: Revision,
-    pub(super) length: usize,
+    pub(crate) modified: Revision,
+    pub(crate) length: usize,
 }
 
 impl<'a> ValueId<'a> {
@@ -48,7 +48,7 @@ impl<'a> ValueId<'a> {
         proto::encode(self)
     }
 
-    pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
         proto::decode(bytes).ok()
     }
 

@@ -29,7 +29,8 @@ use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{Reply, Request};
 use proto::{
     ClusterMap, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, FormatLevel, GroupId,
-    GroupView, LeaseId, Limits, NodeId, Revision, ShardId, ShardMap, ShardSet, SpaceId, SpaceLookupStatus,
+    GroupView, LeaseId, Limits, LostValuePage, LostValueQuery, NodeId, Revision, ShardId, ShardMap, ShardSet,
+    SpaceId, SpaceLookupStatus,
 };
 use raftstore::{DiskSpaceMeasurement, Host, RaftMemberAddresses};
 use shardctrler::{ClusterAttributes, ClusterChange, ControllerHandle, ExecuteError, ShardMovePlan};
@@ -322,6 +323,10 @@ impl NodeApi for NodeService {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ShardSet, Error>> {
         self.forward_recreation(request, deadline).boxed()
+    }
+
+    fn lost_values(&self, query: LostValueQuery) -> BoxFuture<'_, Result<LostValuePage, Error>> {
+        self.query_lost_values(query).boxed()
     }
 
     fn hot_keys(&self) -> Vec<HotKey> {

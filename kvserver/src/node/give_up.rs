@@ -8,9 +8,7 @@ use crate::service::{NodeApi, RecreationRequest, RecreationStep};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::{Code, Error, GroupId, NodeId, Revision, ShardSet, SpaceId};
-use raftstore::CallError;
 use shardctrler::ClusterChange;
-use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -97,33 +95,14 @@ impl NodeService {
         Ok(waiting)
     }
 
-    /// Asks each member of `group` once, the likely leader first.
     async fn call_successor(
         &self,
         group: GroupId,
         request: Bytes,
         deadline: Instant,
     ) -> Result<ShardSet, Error> {
-        let (router, map) = (&self.router, self.router.routes.cluster_map()?);
-        let (mut tried, mut why) = (BTreeSet::new(), "it is not on the map".to_owned());
-        while let Some(node) = router.routes.next_node_to_try(&map, group, &tried) {
-            tried.insert(node);
-            let reply = if node == router.host.node() {
-                serve_recreation(&router.replicas, &self.controller, &request).await.map_err(CallError::from)
-            } else {
-                let address = RoutingTable::peer_address(&map, node).unwrap_or_default();
-                let time = deadline.saturating_duration_since(Instant::now());
-                router.host.call(node, &address, RECREATION_SERVICE, request.clone(), time).await
-            };
-            why = match reply.map(|reply| proto::decode::<Result<ShardSet, Error>>(&reply)) {
-                Ok(Ok(Err(error))) if !matches!(error.code, Code::BadRequest | Code::InsufficientStorage) => {
-                    error.message
-                }
-                Ok(Ok(result)) => return result,
-                Ok(Err(error)) => error.to_string(),
-                Err(error) => error.to_string(),
-            };
-        }
-        Err(Error::new(Code::Unavailable, format!("{group} does not answer: {why}")))
+        let local = Box::pin(serve_recreation(&self.router.replicas, &self.controller, &request));
+        let is_final = |code: &Code| matches!(code, Code::BadRequest | Code::InsufficientStorage);
+        self.router.call_leader(group, (RECREATION_SERVICE, &request), local, is_final, deadline).await
     }
 }

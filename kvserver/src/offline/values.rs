@@ -97,7 +97,7 @@ impl ValueDamage {
         }
     }
 
-    fn lost(&self) -> impl Iterator<Item = &ColdValue> {
+    pub(super) fn lost(&self) -> impl Iterator<Item = &ColdValue> {
         self.0.iter().filter(|(_, copy)| copy.is_none()).map(|(value, _)| value)
     }
 }

@@ -57,7 +57,11 @@ impl Replica {
             let answer = &mut answers[places[0].0];
             *answer = match heads {
                 Ok(heads) => with_heads(answer, places, heads),
-                Err(error) => EncodedReply::from_error(Error::new(Code::Unavailable, error.to_string())),
+                // Not `Unavailable`, for which routers would look for another leader.
+                Err(error) => EncodedReply::from_error(Error::new(
+                    Code::Internal,
+                    format!("{error}; see `flotilla damage list`"),
+                )),
             };
         }
         answers

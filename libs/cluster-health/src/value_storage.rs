@@ -75,7 +75,7 @@ impl ValueStorageStatus {
         let (what, advice) = match *self {
             Self { unreadable: count @ 1.., .. } => (
                 format!("damaged values that no other replica has sent ({count})"),
-                "start the nodes that are down; its log names the keys, which a write or a delete replaces",
+                "start the nodes that are down; `flotilla damage list` names the keys",
             ),
             Self { damaged_files: count @ 1.., .. } => (
                 format!("damaged value files that it is replacing ({count})"),

@@ -5,7 +5,7 @@
 //! | readiness | [`missing_copies`](DataKind::missing_copies) |
 //! | drain, node removal | [`check_node_removable`](DataKind::check_node_removable) |
 //! | `status`, `doctor` | [`findings`](DataKind::findings) |
-//! | `damage list`, `damage give-up` | [`blobs_of`](DataKind::blobs_of), [`describe`](DataKind::describe), [`give_up`](DataKind::give_up) |
+//! | `damage list`, `damage give-up` | [`blobs_of`](DataKind::blobs_of), [`describe`](DataKind::describe), [`give_up`](DataKind::give_up); for a lost value, [`describe_lost_value`](DataKind::describe_lost_value), [`owner_of_lost_value`](DataKind::owner_of_lost_value) |
 //! | backup, restore | [`spaces`](DataKind::spaces), [`blobs_of`](DataKind::blobs_of), [`describe`](DataKind::describe), [`restore_plan`](DataKind::restore_plan) |
 //! | `group give-up` | [`central_keys`](DataKind::central_keys), [`blobs_of`](DataKind::blobs_of), [`repair_lost_shards`](DataKind::repair_lost_shards) |
 //! | space removal | [`spaces`](DataKind::spaces), then [`blobs_of`](DataKind::blobs_of) to find what has lost its owner |
@@ -89,6 +89,21 @@ pub trait DataKind: Send + Sync + 'static {
     /// do nothing if the key has changed since it was read.
     fn give_up<'a>(&'a self, _host: &'a Host, _damaged: &'a DamagedKey) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(ready(Err(Error::new(Code::BadRequest, format!("{} cannot be given up", self.name())))))
+    }
+
+    /// What the user calls the data of a key whose value is lost. `None` unless the key is this kind's, and the kind works on once
+    /// the key and its [owner](Self::owner_of_lost_value) are deleted.
+    fn describe_lost_value(&self, _space: &str, _key: &[u8]) -> Option<String> {
+        None
+    }
+
+    /// The key in the space of `client` that must be deleted together with such a key, as it was read.
+    fn owner_of_lost_value<'a>(
+        &'a self,
+        _client: &'a Client,
+        _key: &'a [u8],
+    ) -> BoxFuture<'a, Result<Option<Record>, Error>> {
+        Box::pin(ready(Ok(None)))
     }
 
     /// Why the next node may not be taken down yet, with a count of what is missing. Polled after the node starts, until every

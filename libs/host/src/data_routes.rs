@@ -29,14 +29,20 @@ const GIVE_UP_ITEMS_MAX: usize = 100;
 pub(crate) fn data_routes(data: &Arc<StoredData>) -> Routes {
     Routes::new()
         .route("GET /data", Read, report, "getStoredData", "List the kinds of stored data and their findings")
-        .route("GET /data/damage", Read, list_damage, "listDamage", "List the data that has lost chunks")
+        .route(
+            "GET /data/damage",
+            Read,
+            list_damage,
+            "listDamage",
+            "List the data that has lost chunks or values",
+        )
         .extend_route_doc(|doc| doc.with_details("It shows names, so it needs the role `backup` or `admin`."))
         .route(
             "POST /data/damage/give-up",
             Admin,
             give_up,
             "giveUpDamage",
-            "Delete data that has lost chunks",
+            "Delete data that has lost chunks or values",
         )
         .extend_route_doc(|doc| {
             doc.with_details("It fails while a node that may have a copy does not answer.")

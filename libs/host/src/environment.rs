@@ -8,11 +8,17 @@ use crate::settings::CustomSetting;
 use crate::sockets::{Sockets, SystemSockets};
 use access::RequestMemory;
 use client::Transport;
+use futures_util::future::BoxFuture;
+use proto::{Error, LostValuePage, LostValueQuery};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use tokio::sync::watch;
 use traces::Tracer;
+
+/// Asks the node for the keys whose values no replica can read.
+pub type LostValueSource =
+    dyn Fn(LostValueQuery) -> BoxFuture<'static, Result<LostValuePage, Error>> + Send + Sync;
 
 /// The host's clock, sockets, request guard and tracer. The default is this machine's clock and sockets, no guard and no
 /// traces.
@@ -31,6 +37,7 @@ pub struct HostEnvironment {
     pub(crate) transport: Option<Arc<dyn Transport>>,
     /// `None` in a host without a disk.
     pub(crate) chunk_storage: Option<chunks::Environment>,
+    pub(crate) lost_values: Arc<LostValueSource>,
 }
 
 impl HostEnvironment {
@@ -88,6 +95,12 @@ impl HostEnvironment {
         Self { transport: Some(transport), ..self }
     }
 
+    /// `flotilla damage` includes the keys that `lost_values` reports.
+    #[must_use]
+    pub fn with_lost_values(self, lost_values: Arc<LostValueSource>) -> Self {
+        Self { lost_values, ..self }
+    }
+
     /// Gives the services [`Host::chunks`](crate::Host::chunks), on the disk and the cluster of `chunk_storage`.
     #[must_use]
     pub fn with_chunk_storage(self, chunk_storage: chunks::Environment) -> Self {
@@ -109,6 +122,7 @@ impl Default for HostEnvironment {
             sockets: Arc::new(SystemSockets),
             transport: None,
             chunk_storage: None,
+            lost_values: Arc::new(|_| Box::pin(async { Ok(LostValuePage::default()) })),
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::clock::ClusterClock;
 use crate::connect_hint::{ConnectHint, Endpoint};
 use crate::cut_off::CutOffSignal;
 use crate::descriptors::ConnectionKind;
-use crate::environment::HostEnvironment;
+use crate::environment::{HostEnvironment, LostValueSource};
 use crate::guard::Guard;
 use crate::log_tail::LogTail;
 use crate::metrics::{NodeMetrics, OperationMetrics};
@@ -393,6 +393,10 @@ impl Host {
     /// The request guard of HTTP listeners.
     pub(crate) fn request_guard(&self) -> Option<&Guard> {
         self.node.environment.guard.as_deref()
+    }
+
+    pub(crate) fn lost_value_source(&self) -> &LostValueSource {
+        &*self.node.environment.lost_values
     }
 
     pub(crate) fn tracer(&self) -> &Tracer {

@@ -117,7 +117,7 @@ pub use connect_hint::{ConnectHint, Endpoint};
 pub use connection::Connection;
 pub use data_kind::{DamagedKey, DataFinding, DataKind, DataSpace};
 pub use descriptors::{ConnectionKind, descriptor_reserve};
-pub use environment::HostEnvironment;
+pub use environment::{HostEnvironment, LostValueSource};
 pub use error::{Failure, PageNotFound, root_cause};
 pub use guard::Guard;
 pub use host::{ConsolePage, ConsolePageRequest, Host, NodeContext, ServiceConsolePage};

@@ -2,10 +2,13 @@
 //! `flotilla status`, `doctor` and `damage`.
 
 pub(crate) mod damage;
+mod lost_chunks;
+mod lost_values;
 
 use crate::data_kind::{DataFinding, DataKind, DataSpace};
 use crate::host::Host;
 use chunks::{Blob, BlobOwners, ChunkCensus};
+use damage::DamagePage;
 use futures_util::future::join_all;
 use proto::{Error, NodeId};
 use schemars::JsonSchema;
@@ -92,6 +95,30 @@ impl StoredData {
             findings: join_all(examining).await.into_iter().flatten().collect(),
             chunks: own.chunks().map(|chunks| chunks.cached_census()).unwrap_or_default(),
         }
+    }
+
+    /// The damaged data behind the cursor `after`. Lost values come first, because the search for lost chunks reads values.
+    pub(crate) async fn list_damage(&self, own: &Host, after: Option<&str>) -> Result<DamagePage, Error> {
+        if after.is_some_and(|after| !lost_values::is_value_id(after)) {
+            return self.list_lost_chunks(own, after).await;
+        }
+        let page = self.list_lost_values(own, after).await?;
+        if page.cursor.is_some() { Ok(page) } else { self.list_lost_chunks(own, None).await }
+    }
+
+    /// Gives up those of the items `ids` that are still damaged, once every node has confirmed the loss. Returns their ids.
+    pub(crate) async fn give_up(&self, own: &Host, ids: Vec<String>) -> Result<Vec<String>, Error> {
+        let (values, chunks): (Vec<_>, _) = ids.into_iter().partition(|id| lost_values::is_value_id(id));
+        let mut given_up = Vec::new();
+        for id in values {
+            if self.give_up_lost_value(own, &id).await? {
+                given_up.push(id);
+            }
+        }
+        if !chunks.is_empty() {
+            given_up.extend(self.give_up_lost_chunks(own, chunks).await?);
+        }
+        Ok(given_up)
     }
 
     fn spaces(&self) -> impl Iterator<Item = DataSpace> {

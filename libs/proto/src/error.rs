@@ -43,7 +43,7 @@ pub enum Code {
     TooStale,
     /// The node is starting or stopping.
     Unavailable,
-    /// A disk or an invariant failed on this node; the node stops.
+    /// A disk or an invariant failed on this node.
     Internal,
     /// The idempotency key belongs to a different request, so this one was not executed.
     IdempotencyKeyReused,

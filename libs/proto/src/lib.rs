@@ -31,6 +31,7 @@ mod lease;
 mod level;
 mod lifecycle;
 mod limits;
+mod lost_value;
 mod operation;
 mod optimistic;
 mod rate_limit;
@@ -68,6 +69,7 @@ pub use lifecycle::{
     AfterChunkAction, MoveCommand, MoveStep, MoveStepError, ShardCopyId, ShardLifecycleResult, ShardState,
 };
 pub use limits::Limits;
+pub use lost_value::{LostValue, LostValuePage, LostValueQuery};
 pub use operation::{
     Command, Operation, OperationResult, Record, Reply, SessionStamp, Write, WritePrecondition,
 };

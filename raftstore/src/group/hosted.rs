@@ -44,9 +44,9 @@ impl HostedReplica for AnyGroup {
         self.inner.serve_catch_up(snapshot_after)
     }
 
-    fn serve_value(&self, id: Bytes) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
+    fn serve_value(&self, question: Bytes) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
         let reader = self.inner.value_reader.clone();
-        async move { reader.serve(&id).await }.boxed()
+        async move { reader.serve(question).await }.boxed()
     }
 
     fn data_bytes(&self) -> Option<u64> {

@@ -7,6 +7,7 @@ use crate::machine::tiered::{ColdValue, PartialChunk};
 use crate::storage::increment_by;
 use crate::values::chunk::PinnedChunk;
 use crate::values::read::{PinnedValue, ValueReadError};
+use crate::values::scrub::find_unreadable;
 use crate::values::store::WAITING_REPLY_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -34,6 +35,15 @@ impl<M: Machine + ?Sized> Group<M> {
         values: &'a [PinnedValue],
     ) -> BoxFuture<'a, Vec<Result<Bytes, ValueReadError>>> {
         self.inner.value_reader.read_boxed(values)
+    }
+
+    /// One step of a pass through the values in files that are known to be damaged; `cursor` is empty at first. Returns those that
+    /// no running replica sends, and the next cursor unless the pass is complete.
+    pub fn find_unreadable_values<'a>(
+        &'a self,
+        cursor: &'a [u8],
+    ) -> BoxFuture<'a, (Vec<ColdValue>, Option<Vec<u8>>)> {
+        find_unreadable(&self.inner.value_reader, cursor)
     }
 
     /// Accounts for `bytes` of replies while they wait for values; `None` if a slow disk has collected too many on this node.

@@ -171,7 +171,7 @@ impl Host {
             node: self.config.node,
             shared: shared.clone(),
             transport: self.transport.clone(),
-            server_metrics: raft.server_metrics(),
+            metrics: raft.metrics(),
         };
         if shared.is_tiered() {
             let maintenance = maintain_values(raft.clone(), value_reader.clone(), raft_config.clone());

@@ -81,7 +81,7 @@ pub trait TieredMachine {
     fn evict_values(&mut self, bytes_max: u64, append: Option<ValueAppender<'_>>) -> EvictionStep;
 
     /// Shows `select` the locations of some keys from `cursor` on, which is empty at first. Returns the selected values, about
-    /// `bytes_max` at most, and the next cursor unless the last key was passed.
+    /// `bytes_max` at most, and the next cursor unless the last key was passed. A value's id is a cursor at its key.
     fn select_values(
         &self,
         cursor: &[u8],

@@ -73,9 +73,11 @@ impl ValueEvictor {
             let usage = machine.value_usage();
             stats.cold_bytes += usage.cold_bytes();
             stats.live_file_bytes += usage.record_bytes();
-            stats.damaged_files +=
-                machine.values.lock_files().files().values().filter(|file| file.is_damaged()).count() as u64;
-            stats.unreadable += machine.values.unreadable.load(Ordering::Relaxed);
+            let damaged_files = machine.values.lock_files().damaged_files().count() as u64;
+            let unreadable = machine.values.unreadable.load(Ordering::Relaxed);
+            stats.damaged_files += damaged_files;
+            stats.files_under_repair += if unreadable == 0 { damaged_files } else { 0 };
+            stats.unreadable += unreadable;
         }
         stats
     }

@@ -50,6 +50,11 @@ impl ValueFileSet {
         &self.files
     }
 
+    /// The numbers of the files that must be replaced.
+    pub(crate) fn damaged_files(&self) -> impl Iterator<Item = u32> {
+        self.files.values().filter(|file| file.is_damaged()).map(|file| file.number)
+    }
+
     /// The file of a location that the owner has.
     pub(crate) fn file_of(&self, location: ValueLocation) -> &Arc<ValueFile> {
         self.files.get(&location.file()).expect("a value file is kept as long as a key refers to it")

@@ -6,6 +6,7 @@ use crate::disk::{DiskError, FileRange, ValueFolder, run_blocking_io};
 use crate::machine::tiered::ColdValue;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 /// A thread reads about this many bytes, or this many ranges, at a time.
@@ -28,8 +29,11 @@ pub struct PinnedValue {
 
 /// Why a value could not be read. The node keeps running, and a retry may succeed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("value cannot be read from disk: {0}")]
-pub struct ValueReadError(pub(crate) String);
+#[error("value cannot be read from disk: {why}")]
+pub struct ValueReadError {
+    pub(super) why: String,
+    pub(super) is_lost: bool,
+}
 
 /// One read, with the records in it by their position in the caller's list.
 struct RecordRun {
@@ -40,6 +44,13 @@ struct RecordRun {
 }
 
 type ReadResult = Result<Bytes, ValueReadError>;
+
+impl ValueReadError {
+    /// Whether every replica that was to be asked has confirmed that it has no intact copy.
+    pub fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+}
 
 impl PinnedValue {
     /// Reads the value on this thread, and only from this node. For tests and tools.
@@ -80,7 +91,7 @@ pub(crate) async fn read_pinned(values: &[PinnedValue]) -> Vec<ReadResult> {
             job.into_iter().flatten().for_each(|(at, result)| results[at] = Some(result));
         }
     }
-    let lost = || Err(ValueReadError("the thread that read it was lost".into()));
+    let lost = || Err(ValueReadError { why: "the thread that read it has failed".into(), is_lost: false });
     results.into_iter().map(|result| result.unwrap_or_else(lost)).collect()
 }
 
@@ -105,7 +116,9 @@ fn read_or_report(file: &ValueFile, at: ValueLocation) -> ReadResult {
         if error.is_damage() {
             file.report_damage(&error);
         }
-        ValueReadError(error.to_string())
+        let is_forbidden =
+            matches!(&error, DiskError::Io { error, .. } if error.kind() == ErrorKind::PermissionDenied);
+        ValueReadError { why: error.to_string(), is_lost: error.is_damage() && !is_forbidden }
     })
 }
 

@@ -13,9 +13,11 @@ use super::read::{PinnedValue, read_pinned};
 use super::repair::{SilentMembers, ValueReader};
 use crate::config::RaftConfig;
 use crate::consensus::state_machine::SharedStateMachine;
+use crate::locks::lock_mutex;
 use crate::storage::increment_by;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -50,6 +52,8 @@ const NAMED_MAX: u64 = 10;
 pub(crate) struct ValueReclaimer {
     reader: ValueReader,
     dead_bytes_min: u64,
+    /// The id of the last value that the last round could not read.
+    last_unreadable: Mutex<Option<Vec<u8>>>,
 }
 
 /// A file, by the last count.
@@ -78,7 +82,11 @@ struct DutyCycle {
 
 impl ValueReclaimer {
     pub(crate) fn new(reader: ValueReader, config: &RaftConfig) -> Self {
-        Self { reader, dead_bytes_min: config.snapshot_log_bytes_min / DEAD_LOG_SHARE }
+        Self {
+            reader,
+            dead_bytes_min: config.snapshot_log_bytes_min / DEAD_LOG_SHARE,
+            last_unreadable: Mutex::default(),
+        }
     }
 
     /// Never returns.
@@ -87,7 +95,7 @@ impl ValueReclaimer {
         let (mut applied, mut damage) = (shared.watch_applied_index(), store.directory.damage.subscribe());
         let (mut low, mut pause) = (store.reserve.watch_low_space(), CHECK_INTERVAL);
         loop {
-            sleep(pause).await;
+            self.pause(pause).await;
             applied.mark_unchanged();
             let dead = self.measure();
             if !dead.has_damage {
@@ -109,6 +117,19 @@ impl ValueReclaimer {
         }
     }
 
+    /// Ends early once an unreadable value is overwritten or given up, so that the node soon stops reporting it.
+    async fn pause(&self, duration: Duration) {
+        let Some(id) = lock_mutex(&self.last_unreadable).take() else { return sleep(duration).await };
+        let until = Instant::now() + duration;
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let is_gone = self.reader.shared.read_values(|machine| machine.find_value(&id).is_none());
+            if is_gone == Some(true) || Instant::now() >= until {
+                return;
+            }
+        }
+    }
+
     fn measure(&self) -> DeadSpace {
         let shared = &self.reader.shared;
         let (usage, data_bytes) = (shared.value_usage(), shared.size().disk_bytes);
@@ -117,7 +138,7 @@ impl ValueReclaimer {
             false => (data_bytes / DEAD_SHARE).max(self.dead_bytes_min),
         };
         let files = shared.values.lock_files();
-        let has_damage = files.files().values().any(|file| file.is_damaged());
+        let has_damage = files.damaged_files().next().is_some();
         DeadSpace {
             bytes: files.bytes().saturating_sub(usage.record_bytes()),
             bytes_max,
@@ -194,8 +215,9 @@ impl ValueReclaimer {
                 unreadable += 1;
                 if unreadable <= NAMED_MAX {
                     let (group, file) = (self.reader.group, &pinned.file.name);
-                    tracing::error!(%group, file, key, "value is unreadable and no other replica sent it; start them, or write or delete the key");
+                    tracing::error!(%group, file, key, "value is unreadable and no other replica sent it; start them, or see `flotilla damage list`");
                 }
+                *lock_mutex(&self.last_unreadable) = Some(pinned.value.id);
             }
             duty.rest().await;
         }

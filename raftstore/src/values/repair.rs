@@ -1,17 +1,18 @@
 //! Reads a replica's values, and fetches those that its disk has lost from the group's other members.
 //!
 //! ```text
-//! question   group u64 · the value's id
-//! answer     the whole value; nothing if the member has no such revision of the key
+//! question   group u64 · the last index that the sender has purged u64 · the value's id
+//! answer     the whole value; nothing if the member has no intact copy and cannot get one from the sender's log
 //! ```
 
 use super::read::{PinnedValue, ValueReadError, read_pinned};
+use crate::codec::take_u64;
 use crate::consensus::state_machine::SharedStateMachine;
 use crate::locks::lock_mutex;
 use crate::machine::tiered::{ColdValue, ValueCaching};
 use crate::services;
 use crate::transport::{CallError, CallRejection, PeerTransport};
-use crate::types::ServerMetricsReceiver;
+use crate::types::MetricsReceiver;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
@@ -37,7 +38,7 @@ pub(crate) struct ValueReader {
     pub(crate) node: NodeId,
     pub(crate) shared: Arc<SharedStateMachine>,
     pub(crate) transport: Arc<PeerTransport>,
-    pub(crate) server_metrics: ServerMetricsReceiver,
+    pub(crate) metrics: MetricsReceiver,
 }
 
 impl ValueReader {
@@ -78,12 +79,15 @@ impl ValueReader {
         let (mut fetched, mut replaced) = (stream::iter(Vec::from_iter(fetches)).buffered(FETCHES_MAX), 0);
         while let Some((at, copy)) = fetched.next().await {
             match (copy, &mut results[at]) {
-                (Some(bytes), result) => (*result, replaced) = (Ok(bytes), replaced + 1),
-                (None, Err(ValueReadError(why))) => {
+                (Ok(bytes), result) => (*result, replaced) = (Ok(bytes), replaced + 1),
+                (Err(undecided), Err(ValueReadError { why, is_lost })) => {
                     let key = self.shared.read_values(|machine| machine.describe_value(&values[at].value.id));
                     *why = format!("{why}, and no other replica sent key {}", key.unwrap_or_default());
+                    if let Some(node) = undecided {
+                        (*why, *is_lost) = (format!("{why}; {node} may still have it"), false);
+                    }
                 }
-                (None, Ok(_)) => {}
+                (Err(_), Ok(_)) => {}
             }
         }
         replaced
@@ -98,47 +102,73 @@ impl ValueReader {
         copy.flatten()
     }
 
-    async fn fetch(&self, value: &ColdValue, silent: &SilentMembers) -> Option<Bytes> {
+    /// The error names a member that has not confirmed the loss, if there is one.
+    async fn fetch(&self, value: &ColdValue, silent: &SilentMembers) -> Result<Bytes, Option<NodeId>> {
         if let Some(bytes) = self.copy_from_memory(value) {
-            return Some(bytes);
+            return Ok(bytes);
         }
-        let membership = self.server_metrics.borrow_watched().membership_config.clone();
-        let members = Vec::from_iter(membership.membership().nodes().map(|(node, _)| NodeId(*node)));
-        let (question, length) =
-            (Bytes::from([&self.group.0.to_le_bytes(), &value.id[..]].concat()), value.location.length);
+        let (members, purged) = {
+            let metrics = self.metrics.borrow_watched();
+            let members = metrics.membership_config.membership().nodes().map(|(node, _)| NodeId(*node));
+            (
+                Vec::from_iter(members.filter(|node| *node != self.node)),
+                metrics.purged.map_or(0, |id| id.index()),
+            )
+        };
+        let question =
+            Bytes::from([&self.group.0.to_le_bytes(), &purged.to_le_bytes(), &value.id[..]].concat());
+        let (length, mut undecided) = (value.location.length as usize, None);
         for node in members {
-            if node == self.node || lock_mutex(silent).contains(&node) {
-                continue;
-            }
-            match self
-                .transport
-                .call_peer_service(node, "", services::VALUE, question.clone(), REPLY_TIMEOUT)
-                .await
-            {
-                Ok(whole) if whole.len() >= length as usize => return Some(whole.slice(..length as usize)),
-                Ok(_) | Err(CallError::Refused(CallRejection::Unavailable(_))) => {}
-                Err(error) => {
-                    tracing::debug!(group = %self.group, %node, %error, "a member did not send a value");
-                    lock_mutex(silent).insert(node);
-                }
+            match self.call_member(node, question.clone(), silent).await {
+                Some(whole) if whole.len() >= length => return Ok(whole.slice(..length)),
+                Some(_) => {}
+                None => undecided = Some(node),
             }
         }
-        None
+        Err(undecided)
     }
 
-    /// Answers another member from this node alone.
+    async fn call_member(&self, node: NodeId, question: Bytes, silent: &SilentMembers) -> Option<Bytes> {
+        if lock_mutex(silent).contains(&node) {
+            return None;
+        }
+        let answer =
+            self.transport.call_peer_service(node, "", services::VALUE, question, REPLY_TIMEOUT).await;
+        if let Err(error) = &answer {
+            tracing::debug!(group = %self.group, %node, %error, "a member did not send a value");
+            if !matches!(error, CallError::Refused(CallRejection::Unavailable(_))) {
+                lock_mutex(silent).insert(node);
+            }
+        }
+        answer.ok()
+    }
+
+    /// Answers another member from this node alone; `question` begins after the group.
     ///
     /// # Errors
-    /// If the value cannot be read here either.
-    pub(crate) async fn serve(&self, id: &[u8]) -> Result<Bytes, CallRejection> {
+    /// If this replica cannot send the value now, but may have it later.
+    pub(crate) async fn serve(&self, mut question: Bytes) -> Result<Bytes, CallRejection> {
+        let purged = take_u64(&mut question, "question")
+            .map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         let found = self.shared.read_values(|machine| {
-            let (location, rest) = machine.find_value(id)?;
-            let pin = |location| self.shared.values.pin(ColdValue::new(id.to_vec(), location));
-            Some((location.map(pin), rest.to_vec()))
+            let (location, rest) = machine.find_value(&question).ok_or_else(|| self.shared.is_loading())?;
+            let pin = |location| self.shared.values.pin(ColdValue::new(question.to_vec(), location));
+            Ok((location.map(pin), rest.to_vec()))
         });
-        let Some((pinned, rest)) = found.flatten() else { return Ok(Bytes::new()) };
-        let head = read_pinned(pinned.as_slice()).await.pop().transpose();
-        let head = head.map_err(|error| CallRejection::Unavailable(error.to_string()))?;
-        Ok([&head.unwrap_or_default()[..], &rest].concat().into())
+        let follows_log = self.metrics.borrow_watched().last_log_index.unwrap_or(0) >= purged;
+        let (pinned, rest) = match found {
+            Some(Ok(parts)) => parts,
+            Some(Err(is_loading)) if is_loading || follows_log => {
+                return Err(CallRejection::Unavailable(
+                    "the replica is at another revision of the key".into(),
+                ));
+            }
+            Some(Err(_)) | None => return Ok(Bytes::new()),
+        };
+        match read_pinned(pinned.as_slice()).await.pop().transpose() {
+            Ok(head) => Ok([&head.unwrap_or_default()[..], &rest].concat().into()),
+            Err(error) if error.is_lost => Ok(Bytes::new()),
+            Err(error) => Err(CallRejection::Unavailable(error.to_string())),
+        }
     }
 }

@@ -2,7 +2,11 @@
 
 use super::read::read_pinned;
 use super::reclamation::select_pinned;
+use super::repair::ValueReader;
 use crate::consensus::state_machine::SharedStateMachine;
+use crate::machine::tiered::ColdValue;
+use futures_util::future::BoxFuture;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -29,4 +33,22 @@ pub(crate) async fn scrub_values(shared: &SharedStateMachine) {
         }
         sleep(INTERVAL).await;
     }
+}
+
+/// See [`Group::find_unreadable_values`](crate::Group::find_unreadable_values).
+pub(crate) fn find_unreadable<'a>(
+    reader: &'a ValueReader,
+    cursor: &'a [u8],
+) -> BoxFuture<'a, (Vec<ColdValue>, Option<Vec<u8>>)> {
+    Box::pin(async move {
+        let damaged = BTreeSet::from_iter(reader.shared.values.lock_files().damaged_files());
+        if damaged.is_empty() {
+            return (Vec::new(), None);
+        }
+        let (values, next) =
+            select_pinned(&reader.shared, cursor, &mut |location| damaged.contains(&location.file()));
+        let results = reader.read_boxed(&values).await;
+        let failed = values.into_iter().zip(results).filter(|(_, result)| result.is_err());
+        (failed.map(|(pinned, _)| pinned.value).collect(), next)
+    })
 }

@@ -45,10 +45,10 @@ pub use service_recipes::now_ms;
 
 use node::RedisNodeState;
 use service_host::{
-    ConnectHint, CustomSetting, Host, Listener, ListenerSettings, Parts, RestorePlan, Right, Service,
-    Settings,
+    ConnectHint, CustomSetting, DataKind, Host, Listener, ListenerSettings, Parts, RestorePlan, Right,
+    Service, Settings,
 };
-use service_keyspace::RedisRestorePlan;
+use service_keyspace::{RedisData, RedisRestorePlan};
 use std::sync::Arc;
 
 #[doc(hidden)]
@@ -91,6 +91,10 @@ impl Service for RedisService {
 
     fn custom_settings(&self) -> Vec<CustomSetting> {
         vec![sentinel::settings::ADVERTISE, sentinel::settings::MASTER_NAME, redelivery_mode::REDELIVERY]
+    }
+
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        vec![Box::new(RedisData::default())]
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {

@@ -8,7 +8,7 @@ use crate::request::{BatchRoutingOptions, ITEMS_MAX, RoutedReplies};
 use crate::routing::routes::RoutingTable;
 use crate::stages::{self, RequestStage};
 use futures_util::future::join_all;
-use proto::{BatchRequest, ClusterMap, Code, Consistency, Error, FailureOutcome, GroupId, Item, NodeId};
+use proto::{BatchRequest, ClusterMap, Code, Consistency, FailureOutcome, GroupId, Item, NodeId};
 use raftstore::{CallError, CallRejection};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -64,7 +64,7 @@ impl GroupRequestRouter {
                     self.routes.learn_from_error(group, &code);
                     declined.push(at);
                 }
-                all.answers[at] = with_earlier_cause(answer, &all.answers[at]);
+                all.answers[at] = answer;
             }
             open = declined;
             if open.is_empty() {
@@ -243,21 +243,6 @@ fn try_elsewhere_code(answer: &EncodedReply) -> Option<Code> {
     declines.then_some(refusal.code)
 }
 
-/// `answer`, which also tells why an earlier node was unavailable if it is a mere redirect. That node may be the leader.
-fn with_earlier_cause(answer: EncodedReply, earlier: &EncodedReply) -> EncodedReply {
-    let Some(redirect) = answer.decode_error().filter(|error| matches!(error.code, Code::NotLeader { .. }))
-    else {
-        return answer;
-    };
-    match earlier.decode_error().filter(|error| error.code == Code::Unavailable) {
-        Some(cause) => {
-            let message = format!("{}, and another was unavailable: {}", redirect.message, cause.message);
-            EncodedReply::from_error(Error { message, ..redirect })
-        }
-        None => answer,
-    }
-}
-
 /// Cuts items into messages of at most `bytes_max` of keys and values; a larger item travels alone.
 fn split_into_messages<'i, 'a>(items: &'i [&'a Item<'a>], bytes_max: usize) -> Vec<&'i [&'a Item<'a>]> {
     let mut messages = Vec::with_capacity(1);
@@ -279,7 +264,7 @@ mod tests {
     use super::*;
     use crate::request::FRAME_RESERVED_BYTES;
     use proto::{
-        ClientSessionId, Operation, Reply, Sequence, SessionStamp, SpaceId, Version, WritePrecondition,
+        ClientSessionId, Error, Operation, Reply, Sequence, SessionStamp, SpaceId, Version, WritePrecondition,
     };
 
     fn put(value: &[u8]) -> Item<'_> {

@@ -26,6 +26,7 @@ mod command_table;
 mod consumer_groups;
 #[cfg(test)]
 mod cost_tests;
+mod data_kind;
 mod deadline;
 mod decimal;
 mod dispatch;
@@ -115,6 +116,7 @@ pub use budget::ReplyMemory;
 pub use channels::{SHARDED, channel_access_error, sharded_topic};
 pub use collections::{InProcessRedisClient, KeyWatcher, build_command, reply_to_problem};
 pub use command_table::{COMMANDS, CommandEffect, CommandSpec, find_command, matches_arity};
+pub use data_kind::RedisData;
 pub use dispatch::{check_keys, find_publish_command};
 pub use engine::{CommandEngine, SharedBatchKey};
 pub use error::{

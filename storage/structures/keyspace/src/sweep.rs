@@ -223,7 +223,7 @@ async fn remove_dead_items(
 }
 
 /// The key of the list's first item, if this is the head of the list `id`.
-fn list_start(head: &KeyHeadRecord, id: u64) -> Option<Vec<u8>> {
+pub(crate) fn list_start(head: &KeyHeadRecord, id: u64) -> Option<Vec<u8>> {
     match &head.value {
         StringOrCollection::Collection(many) if many.id == id && many.kind == CollectionType::List => {
             Some(many.first_item_key())

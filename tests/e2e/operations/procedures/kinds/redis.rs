@@ -20,7 +20,7 @@ pub struct Databases;
 
 impl Kind for Databases {
     fn names(&self) -> &'static [&'static str] {
-        &[]
+        &["redis"]
     }
 
     fn label(&self) -> &'static str {
