@@ -2,13 +2,14 @@
 //!
 //! Owns the validation of copies. Records arrive in the order they were emitted, so each replaces the one at its position. A
 //! record that cannot come next is rejected, because chunks were lost, reordered or corrupted. It must never panic on input,
-//! nor allocate out of proportion to it. Counters and the idle order are updated record by record.
+//! nor allocate out of proportion to it.
 
 use super::KvMachine;
 use super::bounds::{COUNTER_MAX, KEY_BYTES_MAX, SHARDS_MAX, VALUE_BYTES_MAX};
 use super::chunk::{self, ChunkReader, MachineStateRecord};
 use super::copy::{CopyPositionInShard, CopyTracker};
 use super::events::ShardKeyEvent;
+use super::keys::SpaceShardKeyMap;
 use super::records;
 use super::session::{ClientSession, rebase_active_s};
 use super::shard::Shard;
@@ -17,19 +18,54 @@ use proto::{Revision, ShardId, ShardState, SpaceId, Version};
 use raftstore::mutation::{Mutation, is_on};
 use std::borrow::Cow;
 
+type RecordInSpace<'a> = (SpaceId, MachineStateRecord<'a>);
+
 impl KvMachine {
     /// Loads all records of a chunk of a whole-machine copy.
-    pub(super) fn load_records(&mut self, records: ChunkReader<'_>) -> Result<(), String> {
+    pub(super) fn load_records(&mut self, mut records: ChunkReader<'_>) -> Result<(), String> {
         if !self.copies.has_no_copies() {
             return Err("the machine is itself being copied".into());
         }
-        for record in records {
-            let (space, record) = record?;
-            if !self.injected_bug_skips_record(space, &record) {
-                self.load_record(space, record)?;
-            }
+        let mut next = records.next().transpose()?;
+        while let Some((space, record)) = next {
+            // That mutation decides record by record.
+            let run = user_key(space, &record).filter(|_| !is_on(Mutation::RestoreSnapshotWithoutTail));
+            next = match run {
+                Some((shard, _)) => self.load_key_run(shard, (space, record), &mut records)?,
+                None => {
+                    if !self.injected_bug_skips_record(space, &record) {
+                        self.load_record(space, record)?;
+                    }
+                    records.next().transpose()?
+                }
+            };
         }
         Ok(())
+    }
+
+    /// Loads the key `first` and those that follow it in the same shard and space, with one update of the shard's counters.
+    /// Returns the record after them.
+    fn load_key_run<'a>(
+        &mut self,
+        id: ShardId,
+        first: RecordInSpace<'a>,
+        rest: &mut ChunkReader<'a>,
+    ) -> Result<Option<RecordInSpace<'a>>, String> {
+        self.require_shard(id)?;
+        let (space, mut next) = (first.0, Some(first));
+        let load = |keys: &mut SpaceShardKeyMap| {
+            while let Some((of, record)) = &next
+                && let Some((shard, key)) = user_key(*of, record)
+                && (shard, *of) == (id, space)
+            {
+                let entry = record.to_entry(space)?;
+                check_entry(space, key, &entry)?;
+                keys.restore_copied_key(key, entry)?;
+                next = rest.next().transpose()?;
+            }
+            Ok(next)
+        };
+        self.update_shard(id, |shard, _| shard.change_keys(space, load))
     }
 
     fn load_record(&mut self, space: SpaceId, record: MachineStateRecord<'_>) -> Result<(), String> {
@@ -126,6 +162,17 @@ impl KvMachine {
             self.update_shard(id, |shard, copies| load_shard_record(id, shard, space, record, copies))?;
         }
         Ok(())
+    }
+}
+
+/// The shard and the key of a present key that is no system record, and so is in no other index.
+fn user_key<'a>(space: SpaceId, record: &MachineStateRecord<'a>) -> Option<(ShardId, &'a [u8])> {
+    match *record {
+        _ if space == SpaceId::SYSTEM => None,
+        MachineStateRecord::Key { shard, key, .. } | MachineStateRecord::KeyInFile { shard, key, .. } => {
+            Some((shard, key))
+        }
+        _ => None,
     }
 }
 

@@ -24,6 +24,7 @@ use crate::values::file::ValueFiles;
 use crate::values::file_set::ValueFileSet;
 use crate::values::replica::ReplicaValues;
 use bytes::Bytes;
+use futures_util::future::join;
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -327,9 +328,16 @@ impl SharedStateMachine {
     async fn install_snapshot(&self, meta: &SnapshotMeta, snapshot: &SnapshotHandle) -> io::Result<()> {
         self.free_machine_for(snapshot);
         let mut machine = (self.factory)();
-        let mut pieces = snapshot.open_reader();
-        while let Some(piece) = pieces.next().await? {
-            load_chunk(&mut *machine, snapshot.manifest(), &piece).map_err(io::Error::other)?;
+        let mut reader = snapshot.open_reader();
+        let mut chunks = reader.next_batch().await?;
+        while !chunks.is_empty() {
+            // The read is polled first, so the disk's thread works while this one loads.
+            let load = async {
+                chunks.iter().try_for_each(|chunk| load_chunk(&mut *machine, snapshot.manifest(), chunk))
+            };
+            let (next, loaded) = join(reader.next_batch(), load).await;
+            loaded.map_err(io::Error::other)?;
+            chunks = next?;
         }
         let mut state = self.lock_write();
         self.time.resync_to(machine.time_ms());

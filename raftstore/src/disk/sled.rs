@@ -33,6 +33,7 @@
 
 mod ballast;
 mod data_dir;
+mod descriptor_cache;
 mod inode_ballast;
 mod journal;
 mod journal_pair;

@@ -1,12 +1,12 @@
 //! The folder `values` of a data directory. It is created with its first file.
 
+use super::descriptor_cache::DescriptorCache;
 use super::inode_ballast::InodeBallast;
 use super::{LockedDataDir, data_dir, io_error_for, open_file};
 use crate::disk::{DiskError, FileRange, ValueFolder};
 use crate::locks::lock_mutex;
 use futures_util::future::{BoxFuture, FutureExt, lazy};
 use rustix::fs::{Advice, fadvise};
-use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::num::NonZeroU64;
@@ -14,17 +14,13 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-/// The most files that stay open for reading. Opening another costs a few microseconds.
-const OPEN_FILES_MAX: usize = 32;
-
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct RealValueFolder {
     path: PathBuf,
     /// `None` if the folder is only read.
     owner: Option<(Arc<LockedDataDir>, Arc<InodeBallast>)>,
-    /// The oldest first.
-    open: Mutex<VecDeque<(String, Arc<File>)>>,
+    open: Mutex<DescriptorCache>,
 }
 
 impl RealValueFolder {
@@ -34,7 +30,7 @@ impl RealValueFolder {
 
     /// The folder of a stopped node.
     pub(crate) fn read_only(directory: &Path) -> Self {
-        Self { path: directory.join("values"), owner: None, open: Mutex::default() }
+        Self { path: directory.join("values"), owner: None, open: Mutex::new(DescriptorCache::for_process()) }
     }
 
     fn owner(&self) -> Result<&(Arc<LockedDataDir>, Arc<InodeBallast>), DiskError> {
@@ -42,16 +38,13 @@ impl RealValueFolder {
     }
 
     fn open_for_reading(&self, name: &str) -> io::Result<Arc<File>> {
-        if let Some((_, file)) = lock_mutex(&self.open).iter().find(|(open, _)| open == name) {
-            return Ok(file.clone());
+        if let Some(file) = lock_mutex(&self.open).get(name) {
+            return Ok(file);
         }
         let file = Arc::new(File::open(self.path.join(name))?);
         fadvise(&*file, 0, None, Advice::Random)?;
-        let mut open = lock_mutex(&self.open);
-        if open.len() == OPEN_FILES_MAX {
-            open.pop_front();
-        }
-        open.push_back((name.to_owned(), file.clone()));
+        let closed = lock_mutex(&self.open).insert(name, file.clone());
+        drop(closed);
         Ok(file)
     }
 
@@ -112,11 +105,7 @@ impl ValueFolder for RealValueFolder {
 
     fn remove(&self, file: &str) -> Result<(), DiskError> {
         self.owner()?;
-        let closed: VecDeque<_>;
-        {
-            let mut open = lock_mutex(&self.open);
-            (closed, *open) = open.drain(..).partition(|(name, _)| name == file);
-        }
+        let closed = lock_mutex(&self.open).remove(file);
         drop(closed);
         let path = self.path.join(file);
         match fs::remove_file(&path) {

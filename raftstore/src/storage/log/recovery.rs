@@ -22,7 +22,9 @@ use crate::storage::snapshot_tables::{SnapshotHandle, SnapshotTables, TableRemov
 use crate::values::file::SharedValueFileState;
 use proto::GroupId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::panic::resume_unwind;
 use std::sync::Arc;
+use std::{mem, thread};
 
 /// The result of recovery.
 #[derive(Debug)]
@@ -60,13 +62,36 @@ pub(crate) fn replay_log(
     let mut segments: Vec<u64> = tables.iter().filter_map(|name| parse_segment_name(name)).collect();
     segments.sort_unstable();
     let mut replay = LogReplayState { tail_bytes_max: config.tail_bytes_max, ..LogReplayState::default() };
-    for &segment in &segments {
-        let reader = RecordReader::new(disk.open(&segment_name(segment))?);
-        replay.replay_segment(segment, reader)?;
-    }
+    for_each_segment(&**disk, &segments, |segment, reader| replay.replay_segment(segment, reader))?;
     replay.check_durable_mark(disk.read_mark()?)?;
     replay.check_log_consistency()?;
     replay.finish_replay(disk, bin, values, &tables)
+}
+
+/// Opens the `segments` for `visit` in order. sled takes longer to open a table than to read it, so a real disk has the next one
+/// opened meanwhile.
+fn for_each_segment(
+    disk: &dyn Disk,
+    segments: &[u64],
+    mut visit: impl FnMut(u64, RecordReader) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
+    let (open, is_real) = (|segment: u64| disk.open(&segment_name(segment)), disk.directory().is_some());
+    thread::scope(|scope| {
+        // Without a thread, the segment is opened in its turn.
+        let spawn = |segment| {
+            thread::Builder::new().name("log-open".into()).spawn_scoped(scope, move || open(segment)).ok()
+        };
+        let mut ahead = None;
+        for (at, &segment) in segments.iter().enumerate() {
+            let next = segments.get(at + 1).copied().filter(|_| is_real).and_then(spawn);
+            let table = match mem::replace(&mut ahead, next) {
+                Some(opening) => opening.join().unwrap_or_else(|panic| resume_unwind(panic)),
+                None => open(segment),
+            };
+            visit(segment, RecordReader::new(table?))?;
+        }
+        Ok(())
+    })
 }
 
 #[derive(Debug, Default)]

@@ -43,8 +43,7 @@ impl SnapshotReader {
         let given_up = || StorageError::Refused("an earlier read of the snapshot was given up".into());
         let mut progress = self.progress.take().ok_or_else(given_up)?;
         let piece = loop {
-            if let Some(piece) = progress.unpacker.pop_chunk() {
-                progress.pieces += 1;
+            if let Some(piece) = progress.pop_chunk() {
                 break Some(piece);
             }
             if progress.unpacker.next_value_number() == self.snapshot.manifest().values {
@@ -65,6 +64,12 @@ impl SnapshotReader {
         Ok(piece)
     }
 
+    /// As [`next`](Self::next), with all further chunks that were read ahead; empty after the last.
+    pub(crate) async fn next_batch(&mut self) -> Result<Vec<Bytes>, StorageError> {
+        let first = self.next().await?;
+        Ok(first.into_iter().chain(std::iter::from_fn(|| self.progress.as_mut()?.pop_chunk())).collect())
+    }
+
     /// See [`SnapshotHandle::wait_for_withdrawal`].
     pub(crate) fn wait_for_withdrawal(&self) -> impl Future<Output = ()> + Send + use<> {
         self.snapshot.wait_for_withdrawal()
@@ -83,6 +88,10 @@ impl SnapshotReader {
 }
 
 impl SnapshotReadCursor {
+    fn pop_chunk(&mut self) -> Option<Bytes> {
+        self.unpacker.pop_chunk().inspect(|_| self.pieces += 1)
+    }
+
     /// Reads at least one value.
     fn read_next_values(&mut self, snapshot: &SnapshotHandle) -> Result<(), StorageError> {
         let tables = snapshot.tables();
