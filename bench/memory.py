@@ -28,7 +28,7 @@ from statistics import median
 
 import harness
 
-ROUNDS = 3
+ROUNDS = 5
 MIB = 1 << 20
 VALUE_BYTES = 4096
 HOT_KEYS = 10_000
@@ -120,6 +120,7 @@ def measure_speed(cluster: harness.Cluster, in_memory: harness.Cluster, keys: in
         flags = [f"--value-bytes={VALUE_BYTES}", f"--rate={PUTS_PER_SECOND}", "--seconds=10"]
         return load(of, "p99_ms", "put", keys, *flags)
 
+    hot_gets(cluster)  # Brings the hot set into memory.
     compare("hot gets/s, and in memory", lambda: hot_gets(cluster), lambda: hot_gets(in_memory))
     hits, misses = total(cluster, "flotilla_value_hits_total"), total(cluster, "flotilla_value_misses_total")
     compare("cold gets/s, and fio", cold_gets, lambda: fio_reads_per_second(cluster))
@@ -130,13 +131,16 @@ def measure_speed(cluster: harness.Cluster, in_memory: harness.Cluster, keys: in
     compare("p99 ms of puts, and in memory", lambda: put_p99_ms(cluster, keys), lambda: put_p99_ms(in_memory, HOT_KEYS))
     evicted = total(cluster, "flotilla_value_evicted_bytes_total") - evicted
     print(f"  the nodes evicted {evicted / MIB:,.0f} MiB meanwhile")
+    if total(in_memory, "flotilla_value_misses_total") > 0:
+        raise AssertionError("the baseline has read from disk: raise --limit-mib")
 
 
 def measure_values(cluster: harness.Cluster, in_memory: harness.Cluster, options: argparse.Namespace) -> bool:
     """Returns whether all nodes stayed within their limit."""
     keys, limit = int(options.gib * 1024 * MIB) // VALUE_BYTES, options.limit_mib * MIB
-    cluster.start_nodes([f"memory_bytes_max={limit}"])
-    in_memory.start_nodes()
+    # Both have the limit, because it also makes the allocator return memory sooner.
+    for each in (cluster, in_memory):
+        each.start_nodes([f"memory_bytes_max={limit}"])
     fill(cluster, keys, VALUE_BYTES)
     fill(in_memory, HOT_KEYS, VALUE_BYTES)
     measure_speed(cluster, in_memory, keys)
