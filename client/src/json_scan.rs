@@ -55,10 +55,13 @@ impl JsonScanState {
     ) -> Result<(Vec<Record>, Option<String>), Error> {
         let timeout = (client.options.deadline * 3 / 4).min(NODE_TIMEOUT_MAX);
         let consistency = match client.options.consistency {
-            Consistency::Stale { lag_ms_max: None } if client.options.following.is_none() => {
-                "&consistency=stale"
+            _ if client.options.following.is_some() => String::new(),
+            Consistency::Stale { lag_ms_max: None } => "&consistency=stale".to_owned(),
+            // A replica that lags would count as a group that is down.
+            Consistency::Stale { lag_ms_max: Some(ms) } if !self.allows_partial => {
+                format!("&consistency=stale&max-lag={ms}")
             }
-            _ => "",
+            _ => String::new(),
         };
         let partial = if self.allows_partial {
             format!("&partial=true&skip-shards={}", self.missing)

@@ -137,7 +137,8 @@ impl Scan {
         self
     }
 
-    /// Leaves the records' values empty, so that no node reads them from disk. A page then has at most 1,000 records.
+    /// Leaves the records' values empty, so that no node reads them from disk. A page then has at most 1,000 records, and the
+    /// range's bounds travel in a URL, whose length the node limits.
     #[must_use]
     pub fn keys_only(mut self) -> Self {
         self.json_state().is_keys_only = true;

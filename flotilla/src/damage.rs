@@ -157,14 +157,12 @@ async fn fetch_items(
 ) -> Result<(Vec<DamagedItem>, u64), Failure> {
     filter.check_kind()?;
     let (mut request, mut items) = (AdminRequest::new_get(DAMAGE_PATH), Vec::new());
-    let mut has_lost_metadata = false;
+
     loop {
         let page = match admin::get_if_served(admin, request).await {
-            // The search for lost chunks reads metadata. Its failure must not hide what has to be given up first.
-            Err(error) if has_lost_metadata && !items.is_empty() => {
-                print_note(&format!(
-                    "the list is incomplete; repeat the command once no metadata is lost: {error}"
-                ));
+            // Lost metadata fails the search for lost chunks, which must not hide what has to be given up first.
+            Err(error) if !items.is_empty() => {
+                print_note(&format!("the list is incomplete: {error}"));
                 return Ok((items, 0));
             }
             page => page?,
@@ -174,7 +172,7 @@ async fn fetch_items(
                 "the node runs a release that does not look for damage: upgrade it, or ask another".into(),
             )
         })?;
-        has_lost_metadata |= page.items.iter().any(|item| item.kind == DamagedItem::METADATA_KIND);
+
         items.extend(page.items.into_iter().filter(|item| filter.selects(item)));
         let Some(cursor) = page.cursor else { return Ok((items, page.lost_chunks)) };
         request = AdminRequest::new_get(DAMAGE_PATH).with_param("after", cursor);

@@ -177,6 +177,9 @@ pub(crate) async fn delete(
     Ok(output.write_text_or_json("deleted", json!({"revision": revision.0, "token": client.token()}))?)
 }
 
+/// Bounds of this size fit every node's limit on headers. With longer ones, a listing of keys reads the values too.
+const URL_BOUNDS_BYTES_MAX: usize = 1_024;
+
 /// Lists page by page, so that the first lines come at once and memory stays bounded.
 pub(crate) async fn print_scan(
     client: &Client,
@@ -187,8 +190,9 @@ pub(crate) async fn print_scan(
 ) -> Result<(), Failure> {
     let mut left = limit.unwrap_or(u64::MAX);
     let page_records = range.page_records.min(u32::try_from(left).unwrap_or(u32::MAX)).max(1);
+    let fits_url = range.prefix.len() + range.start.len() <= URL_BOUNDS_BYTES_MAX;
     let scan = partial.scan(client, Range { page_records, ..range });
-    let mut scan = if keys_only { scan.keys_only() } else { scan };
+    let mut scan = if keys_only && fits_url { scan.keys_only() } else { scan };
     while left > 0
         && let Some(page) = scan.next_page().await?
     {

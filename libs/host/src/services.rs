@@ -134,6 +134,7 @@ impl Services {
         other_kinds: Vec<Box<dyn DataKind>>,
     ) -> (Self, Vec<ServiceRoute>) {
         let services = Vec::from_iter(services);
+        let service_spaces = services.iter().map(|(service, _)| service.name()).collect();
         let declared_settings = DeclaredSettings::new(&environment, &services);
         let node = SharedNodeState::new(context, environment);
         let hints = services
@@ -181,7 +182,7 @@ impl Services {
         node.publish_pages(pages);
         let parts: Arc<[Arc<PartStatusTracker>]> =
             assembled.iter().flat_map(MountedService::part_trackers).collect();
-        let stored_data = Arc::new(StoredData::new(kinds));
+        let stored_data = Arc::new(StoredData::new(kinds, service_spaces));
         let views = status_routes(parts.clone(), node.clone(), std::mem::take(&mut list.endpoints));
         table.extend(views.mount_routes(&format!("/v1/{OWN_NAME}"), &own));
         table.extend(chunk_routes(&stored_data).mount_routes(&format!("/v1/{OWN_NAME}"), &own));

@@ -21,6 +21,8 @@ use tokio::time::timeout;
 pub struct StoredData {
     /// Each with the host of the service that declares it.
     kinds: Vec<(Host, Box<dyn DataKind>)>,
+    /// Each service's own space, which no kind needs to declare.
+    service_spaces: Vec<&'static str>,
 }
 
 /// The state of the cluster's stored data.
@@ -54,10 +56,10 @@ impl DataReport {
 impl StoredData {
     /// # Panics
     /// If two kinds share a name.
-    pub(crate) fn new(kinds: Vec<(Host, Box<dyn DataKind>)>) -> Self {
+    pub(crate) fn new(kinds: Vec<(Host, Box<dyn DataKind>)>, service_spaces: Vec<&'static str>) -> Self {
         let names = BTreeSet::from_iter(kinds.iter().map(|(_, kind)| kind.name()));
         assert!(names.len() == kinds.len(), "each kind of data needs a name of its own: {names:?}");
-        Self { kinds }
+        Self { kinds, service_spaces }
     }
 
     /// Why the next node may not be taken down yet.

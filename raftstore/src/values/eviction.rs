@@ -74,10 +74,10 @@ impl ValueEvictor {
             stats.cold_bytes += usage.cold_bytes();
             stats.live_file_bytes += usage.record_bytes();
             let damaged_files = machine.values.lock_files().damaged_files().count() as u64;
-            let unreadable = machine.values.unreadable.load(Ordering::Relaxed);
+
             stats.damaged_files += damaged_files;
-            stats.files_under_repair += if unreadable == 0 { damaged_files } else { 0 };
-            stats.unreadable += unreadable;
+            stats.files_under_repair += if machine.values.is_repair_stalled() { 0 } else { damaged_files };
+            stats.unreadable += machine.values.unreadable.load(Ordering::Relaxed);
         }
         stats
     }

@@ -100,9 +100,11 @@ impl ValueReclaimer {
             let dead = self.measure();
             if !dead.has_damage {
                 shared.values.unreadable.store(0, Ordering::Relaxed);
+                shared.values.repair_rounds.store(0, Ordering::Relaxed);
             }
             if dead.has_damage || dead.bytes > dead.bytes_max {
                 let has_released = self.reclaim(dead).await;
+                increment_by(&shared.values.repair_rounds, dead.has_damage.into());
                 pause = if has_released { CHECK_INTERVAL } else { (pause * 2).min(RETRY_INTERVAL_MAX) };
                 continue;
             }
@@ -221,7 +223,12 @@ impl ValueReclaimer {
             }
             duty.rest().await;
         }
-        shared.values.unreadable.store(unreadable, Ordering::Relaxed);
+        // A round that had no room for a damaged file must not withdraw the report of its values.
+        if unreadable > 0
+            || shared.values.lock_files().damaged_files().all(|file| victims.contains_key(&file))
+        {
+            shared.values.unreadable.store(unreadable, Ordering::Relaxed);
+        }
         shared.values.flush(1).await.ok()?;
         Some(emptied)
     }

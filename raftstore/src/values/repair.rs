@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! question   group u64 · the last index that the sender has purged u64 · the value's id
-//! answer     the whole value; nothing if the member has no intact copy and cannot get one from the sender's log
+//! answer     the whole value; nothing if the member's copy is damaged too, or if it is empty and needs a snapshot
 //! ```
 
 use super::read::{PinnedValue, ValueReadError, read_pinned};
@@ -155,10 +155,11 @@ impl ValueReader {
             let pin = |location| self.shared.values.pin(ColdValue::new(question.to_vec(), location));
             Ok((location.map(pin), rest.to_vec()))
         });
-        let follows_log = self.metrics.borrow_watched().last_log_index.unwrap_or(0) >= purged;
+        // An entry that is not applied yet may hold the value, and an earlier revision the bytes that were appended to.
+        let may_have_bytes = purged == 0 || self.metrics.borrow_watched().last_log_index.is_some();
         let (pinned, rest) = match found {
             Some(Ok(parts)) => parts,
-            Some(Err(is_loading)) if is_loading || follows_log => {
+            Some(Err(is_loading)) if is_loading || may_have_bytes => {
                 return Err(CallRejection::Unavailable(
                     "the replica is at another revision of the key".into(),
                 ));

@@ -22,6 +22,9 @@ const FILE_BYTES_SHARE: u64 = 16;
 /// How long the next snapshot is assumed to need more than the last one that filled the disk.
 const OVERFLOW_TTL: Duration = Duration::from_secs(60);
 
+/// A repair counts as stalled after this many rounds, which take at least a quarter of a minute if they fail.
+const REPAIR_ROUNDS_MAX: u64 = 4;
+
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct ReplicaValues {
@@ -32,6 +35,8 @@ pub(crate) struct ReplicaValues {
     memory_bytes: AtomicU64,
     /// Damaged values for which the last repair found no intact copy.
     pub(super) unreadable: AtomicU64,
+    /// The rounds of reclamation since a file has been damaged.
+    pub(super) repair_rounds: AtomicU64,
     /// How much a snapshot had written when the disk was full, and when.
     pub(super) overflow: Mutex<Option<(u64, Instant)>>,
     /// Set by reclamation, which needs a snapshot to release files, and cleared once the compactor has made a whole one since.
@@ -50,6 +55,7 @@ impl ReplicaValues {
             files: Mutex::new(files),
             memory_bytes: AtomicU64::new(0),
             unreadable: AtomicU64::new(0),
+            repair_rounds: AtomicU64::new(0),
             overflow: Mutex::default(),
             wants_snapshot: watch::Sender::new(false),
         }
@@ -69,6 +75,11 @@ impl ReplicaValues {
         lock_mutex(&self.overflow)
             .filter(|(_, at)| at.elapsed() < OVERFLOW_TTL)
             .map_or(0, |(bytes, _)| bytes + bytes / 4)
+    }
+
+    /// Whether damaged files may stay until an operator acts.
+    pub(super) fn is_repair_stalled(&self) -> bool {
+        self.repair_rounds.load(Ordering::Relaxed) >= REPAIR_ROUNDS_MAX || self.store.reserve.is_space_low()
     }
 
     pub(crate) fn memory_bytes(&self) -> u64 {

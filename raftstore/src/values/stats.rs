@@ -28,7 +28,7 @@ pub struct ValueStats {
     pub relocated_bytes: u64,
     /// Damaged files that are not replaced yet.
     pub damaged_files: u64,
-    /// Those of them whose replica has not met an unreadable value, so that its repair ends by itself.
+    /// Those of them whose repair has neither failed repeatedly nor run out of disk space.
     pub files_under_repair: u64,
     /// Damaged values that were replaced by intact copies.
     pub repaired: u64,

@@ -1,9 +1,13 @@
 //! Data larger than memory, on real disks.
 
-use crate::support::{ClusterExt, RunExt, ShapeExt, content, flotilla, one_node, output, until};
+use crate::support::{
+    ClusterExt, NodeExt, RedisConnection, RunExt, ShapeExt, assert_file, content, flotilla, one_node, output,
+    put_file, start_redis, until,
+};
 use client::Client;
 use std::fs;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use tests::{Cluster, Shape};
 
@@ -24,6 +28,21 @@ async fn verify(client: &Client, numbers: Range<usize>) {
 fn value_files(cluster: &Cluster, node: u64) -> Vec<PathBuf> {
     let files = fs::read_dir(cluster.directory().join(format!("n{node}/values"))).into_iter().flatten();
     files.map(|file| file.expect("a file").path()).collect()
+}
+
+/// The file that holds `bytes`, and where.
+fn find_value(cluster: &Cluster, node: u64, bytes: &[u8]) -> Option<(usize, PathBuf)> {
+    let position =
+        |file: PathBuf| Some((fs::read(&file).ok()?.windows(bytes.len()).position(|it| it == bytes)?, file));
+    value_files(cluster, node).into_iter().find_map(position)
+}
+
+/// Returns whether a file had these `bytes`.
+fn damage_value(cluster: &Cluster, node: u64, bytes: &[u8]) -> bool {
+    let Some((at, file)) = find_value(cluster, node, bytes) else { return false };
+    let file = fs::File::options().write(true).open(file).expect("it opens");
+    file.write_all_at(&[bytes[0] ^ 1], at as u64).expect("it is written");
+    true
 }
 
 /// Without a setting, a node holds twice its memory limit, comes back with it after a kill, and never exceeds the limit.
@@ -57,29 +76,20 @@ async fn recovery_reads_around_damaged_values() {
     let mut cluster = Cluster::start(Shape::default().with(&["raft.snapshot_log_bytes_min=65536"])).await;
     let (client, precious) = (cluster.patient_client().await, content(7, 4_000));
     client.put("precious", &precious).await.expect("it is written");
-    let holder = |cluster: &Cluster, node| {
-        let position = |file: PathBuf| {
-            Some((fs::read(&file).ok()?.windows(precious.len()).position(|bytes| bytes == precious)?, file))
-        };
-        value_files(cluster, node).into_iter().find_map(position)
-    };
     until("every snapshot refers to it", async || {
         client.put("k0", value(0)).await.expect("it is written");
         let mut has_snapshots = true;
         for node in cluster.nodes() {
             let status = node.get_json("/v1/status").await.unwrap_or_default();
-            has_snapshots &=
-                !status["groups"][1]["snapshot"].is_null() && holder(&cluster, node.id()).is_some();
+            has_snapshots &= !status["groups"][1]["snapshot"].is_null()
+                && find_value(&cluster, node.id(), &precious).is_some();
         }
         has_snapshots
     })
     .await;
     cluster.kill_all().await;
     for node in [1, 2] {
-        let (at, file) = holder(&cluster, node).expect("a file has it");
-        let mut bytes = fs::read(&file).expect("it is read");
-        bytes[at] ^= 1;
-        fs::write(file, bytes).expect("it is written");
+        assert!(damage_value(&cluster, node, &precious));
     }
     let run =
         async |words: &str| output(flotilla().current_dir(cluster.directory()).args(words.split(' '))).await;
@@ -91,6 +101,8 @@ async fn recovery_reads_around_damaged_values() {
     );
     assert!(run("inspect n1 get precious").await.stderr.contains("checksum"));
     run("recover n1 --to alone").await;
+    let checked = run("backup check alone").await;
+    assert!(checked.code() == Some(3) && checked.stderr.contains("lacks 1 keys"), "{}", checked.stderr);
     run("recover n1 n2 n3 --to backup").await;
     let new = Cluster::start(one_node()).await;
     new.cli().text(&format!("restore {}/backup", cluster.directory().display())).await;
@@ -99,4 +111,93 @@ async fn recovery_reads_around_damaged_values() {
     let new = Cluster::start(one_node()).await;
     new.cli().text(&format!("restore {}/alone", cluster.directory().display())).await;
     assert_eq!(new.cli().text("kv list --keys-only").await, "k0\n");
+}
+
+/// A node that has lost its value files is ready only once it has the values again, so all nodes can lose them in turn.
+#[tokio::test(flavor = "multi_thread")]
+async fn readiness_waits_for_the_repair() {
+    let mut cluster = Cluster::start(Shape::default().with(&["raft.snapshot_log_bytes_min=65536"])).await;
+    let client = cluster.patient_client().await;
+    for number in 0..10 {
+        client.put(format!("k{number}"), value(number)).await.expect("it is written");
+    }
+    for node in 1..=3 {
+        let running = &*cluster.node(node);
+        until("a snapshot refers to value files", async || {
+            let status = running.get_json("/v1/status").await.unwrap_or_default();
+            !status["groups"][1]["snapshot"].is_null()
+        })
+        .await;
+        cluster.node(node).kill().await;
+        fs::remove_dir_all(cluster.directory().join(format!("n{node}/values"))).expect("it has value files");
+        cluster.node(node).start_and_wait().await;
+    }
+    verify(&client, 0..10).await;
+}
+
+/// `flotilla damage` names lost values and gives them up: a Redis key whole, and metadata only on request.
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_values_are_named_and_given_up() {
+    let (cluster, ports) = start_redis(one_node().with(&["value_memory_bytes_max=1"])).await;
+    let (client, mut redis) =
+        (cluster.patient_client().await, RedisConnection::open(&ports.address(0)).await);
+    let doomed = ["plain", "string", "field", "file"].map(|word| word.repeat(40));
+    let (node, photo) = (cluster.api(1), content(1, 100_000));
+    client.put("a b", &doomed[0]).await.expect("it is written");
+    assert_eq!(redis.call(&format!("MSET name {} kept 1", doomed[1])).await, "+OK");
+    assert_eq!(redis.integer(&format!("HSET cart lost {} other 1", doomed[2])).await, 2);
+    put_file(&node, "lost", doomed[3].as_bytes()).await;
+    put_file(&node, "kept", &photo).await;
+    for value in &doomed {
+        until("the value is on disk", async || damage_value(&cluster, 1, value.as_bytes())).await;
+    }
+    until("a read meets the damage", async || node.get("/v1/kv/a%20b?timeout=500").await.status == 500).await;
+    let list = async || cluster.flotilla(1, "damage list").await.text();
+    until("all are listed", async || list().await.lines().count() == 5).await;
+    let text = list().await;
+    for (kind, name) in [
+        ("keys", "default/a%20b"),
+        ("redis", "database 0, key name"),
+        ("redis", "database 0, key cart"),
+        ("metadata", "lost"),
+    ] {
+        assert!(text.lines().any(|line| line.starts_with(kind) && line.ends_with(name)), "{text}");
+    }
+    until("status reports the loss", async || cluster.cli().run("status").await.code() == Some(1)).await;
+    assert_eq!(cluster.cli().text("kv list --keys-only").await, "a b\n");
+
+    assert!(cluster.cli().text("damage give-up --yes").await.ends_with("3 items are given up\n"));
+    assert_eq!(client.get("a b").await.expect("it is read"), None);
+    assert_eq!(redis.call("KEYS *").await, "kept");
+    assert_eq!((redis.integer("HSET cart new 1").await, redis.integer("HLEN cart").await), (1, 1));
+    assert_eq!(list().await.lines().count(), 2);
+    cluster.flotilla(0, "damage give-up --kind metadata --yes").await;
+    cluster.flotilla(0, "damage list").await;
+    until("status is content", async || cluster.cli().run("status").await.code() == Some(0)).await;
+    node.get("/v1/files/photos/lost").await.expect(404);
+    assert_file(&node, "kept", &photo).await;
+}
+
+/// A lost part of a value that was never committed goes without the Redis key that it was meant for.
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_garbage_costs_no_redis_key() {
+    let (cluster, ports) = start_redis(one_node().with(&["value_memory_bytes_max=1"])).await;
+    let (records, mut redis) =
+        (cluster.patient_client().await.space("redis"), RedisConnection::open(&ports.address(0)).await);
+    assert_eq!(redis.integer("HSET cart kept 1").await, 1);
+    let stored = records.scan(client::Range::default()).collect(2).await.expect("the head and its item");
+    let collection = &stored[1].key[..stored[0].key.len() + 9];
+    let (part, doomed) = ([collection, b"v12345678\0\0"].concat(), content(3, 200));
+    records
+        .put([b"xeeeeeeeeeeee", &collection[6..], b"v12345678"].concat(), "")
+        .await
+        .expect("the marker is written");
+    records.put(part, &doomed).await.expect("the part is written");
+    until("the value is on disk", async || damage_value(&cluster, 1, &doomed)).await;
+    until("a read meets the damage", async || {
+        cluster.api(1).get("/v1/spaces/redis/kv?timeout=500").await.status == 500
+    })
+    .await;
+    assert!(cluster.cli().text("damage give-up --yes").await.ends_with("1 items are given up\n"));
+    assert_eq!(redis.call("HGET cart kept").await, "1");
 }

@@ -62,7 +62,9 @@ impl StoredData {
         let LostValue { space, key, bytes, .. } = value;
         let (kind, name) =
             self.find_kind(value).map(|(kind, name)| (kind.name(), name)).unwrap_or_else(|| {
-                let kind = if self.is_declared(space) { DamagedItem::METADATA_KIND } else { "keys" };
+                let service = space.split_once('.').map_or(&**space, |(service, _)| service);
+                let is_metadata = self.is_declared(space) || self.service_spaces.contains(&service);
+                let kind = if is_metadata { DamagedItem::METADATA_KIND } else { "keys" };
                 (kind, format!("{space}/{}", percent_encode(key, ESCAPED)))
             });
         DamagedItem {

@@ -1,11 +1,13 @@
 //! Redis keys in `flotilla damage`. A key that has lost any of its records is given up whole, because its head counts its items.
 //! The sweep then removes the remaining items.
 
+use crate::gc_marker::MARKERS;
 use crate::head::KeyHeadRecord;
 use crate::key_layout::{decode_head_key, is_redis_head, split_item_key};
+use crate::overflow_ref::PARTS;
 use crate::restore::RedisRestorePlan;
 use crate::sweep::list_start;
-use client::{Client, Record, Value};
+use client::{Client, Range, Record, Value};
 use futures_util::future::BoxFuture;
 use proto::{Error, IntoError};
 use service_host::{DataKind, DataSpace, RestorePlan};
@@ -45,6 +47,11 @@ impl DataKind for RedisData {
     ) -> BoxFuture<'a, Result<Option<Record>, Error>> {
         Box::pin(async move {
             let Some((place, id, name)) = split_item_key(key) else { return Ok(None) };
+            if name.starts_with(&[PARTS])
+                && is_uncommitted_part(client, key).await.map_err(IntoError::into_error)?
+            {
+                return Ok(None);
+            }
             // A popped item waits for the sweep, and is no longer part of its list.
             let is_live_item = |head: KeyHeadRecord| {
                 head.collection_id() == Some(id)
@@ -61,4 +68,20 @@ impl DataKind for RedisData {
             }))
         })
     }
+}
+
+/// Whether `part` was written ahead of a commit that has not happened, and which would have deleted its marker.
+async fn is_uncommitted_part(client: &Client, part: &[u8]) -> Result<bool, client::Error> {
+    let Some((_, id, name)) = split_item_key(part) else { return Ok(false) };
+    let marks_it = |marker: &Record| {
+        split_item_key(&marker.key)
+            .is_some_and(|(_, of, value)| of == id && !value.is_empty() && name.starts_with(value))
+    };
+    let mut markers = client.scan(Range::prefix(MARKERS)).keys_only();
+    while let Some(page) = markers.next_page().await? {
+        if page.records.iter().any(marks_it) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

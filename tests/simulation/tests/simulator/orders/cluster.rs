@@ -159,6 +159,13 @@ impl Cluster {
         &self.disks[&node]
     }
 
+    /// Restarts a node on an empty disk.
+    pub async fn replace_disk(&mut self, node: u64) {
+        self.stop_node(node).await;
+        self.disks.insert(node, empty_disk(self.shape.sync_delay));
+        self.start_node(node).await;
+    }
+
     pub fn node(&self, node: u64) -> &Node {
         &self.nodes[&node]
     }

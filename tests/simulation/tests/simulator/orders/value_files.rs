@@ -1,5 +1,6 @@
 //! Nodes with room for a hundred values, which keep the others in files.
 
+mod lost_values;
 mod power_loss;
 
 use super::cluster::{Cluster, ClusterShape};
@@ -100,6 +101,26 @@ impl TieredCluster {
             .for_each(|(file, _)| assert!(self.cluster.disk(node).damage_value_file(file, 9)));
     }
 
+    /// Damages every record that holds `value`.
+    fn damage_values(&self, node: u64, value: &[u8]) {
+        let (disk, folder) = (self.cluster.disk(node), self.cluster.disk(node).value_folder().unwrap());
+        for (file, bytes) in self.files(node) {
+            let mut content = vec![0; bytes as usize];
+            folder.read(&file, 0, &mut content).unwrap();
+            for (at, _) in content.windows(value.len()).enumerate().filter(|(_, bytes)| *bytes == value) {
+                assert!(disk.damage_value_file(&file, at as u64));
+            }
+        }
+    }
+
+    /// Moves all values of the `nodes` to their disks, and keeps them there.
+    async fn evict_all(&self, nodes: &[u64]) {
+        nodes.iter().for_each(|node| self.cluster.node(*node).limit_value_memory(0));
+        // By then snapshots and reclamation have ended too.
+        sleep(Duration::from_secs(20)).await;
+        assert!(nodes.iter().all(|node| self.stats(*node).memory_bytes == 0));
+    }
+
     async fn leader(&self) -> u64 {
         self.cluster.leader(1).await.0.unwrap()
     }
@@ -154,6 +175,28 @@ async fn everything_works_on_cold_values() {
             "{stats:?}"
         );
     }
+}
+
+/// Listing keys and deleting by prefix read no value, whichever node gets the request.
+#[tokio::test(start_paused = true)]
+async fn scans_of_keys_read_no_value() {
+    let store = TieredCluster::start(2).await;
+    store.evict_all(&NODES).await;
+    let range = Range { page_records: 70, after: Some(key(9).into()), ..Range::prefix("key/") };
+    let mut expected = store.client.scan(range.clone()).collect(usize::MAX).await.unwrap();
+    expected.iter_mut().for_each(|record| record.value.clear());
+    let misses = NODES.map(|node| store.stats(node).misses);
+    let scan = || store.client.scan(range.clone()).keys_only();
+    for scan in [scan(), scan().allow_partial()] {
+        assert_eq!(scan.collect(usize::MAX).await.unwrap(), expected);
+    }
+    for node in NODES {
+        let path = format!("/v1/kv?prefix=key/0{node}");
+        let (_, page) = store.cluster.ask_node(node, Method::GET, &format!("{path}&keys-only"), "").await;
+        assert_eq!(page["keys"].as_array().map(Vec::len), Some(100), "{page}");
+        assert_eq!(store.cluster.ask_node(node, Method::DELETE, &path, "").await.1["deleted"], 100);
+    }
+    assert_eq!(NODES.map(|node| store.stats(node).misses), misses);
 }
 
 /// A read returns what the key held when it began, however slow the disk, and must not bring that back after a write. Reads from
@@ -263,15 +306,7 @@ async fn a_lost_value_is_reported_and_can_be_replaced() {
         store.write(0..KEYS, round).await;
     }
     sleep(Duration::from_secs(20)).await;
-    for node in holders {
-        let (disk, folder) = (store.cluster.disk(node), store.cluster.disk(node).value_folder().unwrap());
-        for (file, bytes) in store.files(node) {
-            let mut content = vec![0; bytes as usize];
-            folder.read(&file, 0, &mut content).unwrap();
-            let found = content.windows(VALUE_BYTES).position(|bytes| bytes == [b'!'; VALUE_BYTES]);
-            assert!(found.is_none_or(|at| disk.damage_value_file(&file, at as u64)));
-        }
-    }
+    holders.for_each(|node| store.damage_values(node, &[b'!'; VALUE_BYTES]));
     store.cluster.start_node(emptied).await;
     let error = store.client.get("lost").await.unwrap_err().to_string();
     assert!(error.contains("no other replica sent key lost in"), "{error}");
