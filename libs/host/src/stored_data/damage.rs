@@ -40,7 +40,7 @@ impl DamagedItem {
 
 /// Why nothing is given up while a node does not answer.
 pub(super) fn unconfirmed_loss_error(error: Error) -> Error {
-    let advice = "start that node, with an empty directory if its disk is lost or it cannot catch up, or drain and remove it";
+    let advice = "start that node, with an empty directory if its disk is lost, or drain and remove it";
     Error {
         message: format!("the data may still exist, so it is kept: {}; {advice}", error.message),
         ..error
