@@ -2,7 +2,7 @@
 
 use super::frontend::NodeService;
 use crate::machine::ValueId;
-use crate::replica::lost_values::{GroupLossReply, GroupLossRequest, LOSS_PAGE_TIME, LOST_VALUE_SERVICE};
+use crate::replica::lost_values::{LOSS_PAGE_TIME, LOST_VALUE_SERVICE, LostValueReply, LostValueRequest};
 use crate::request::space_name;
 use crate::routing::router::BatchRouter;
 use bytes::Bytes;
@@ -28,7 +28,7 @@ impl NodeService {
             LostValueQuery::Confirm { space, key } => {
                 match self.lookup_space_id(&space).zip(self.router.group_of(&key)) {
                     Some((space, group)) => {
-                        self.query_group(group, GroupLossRequest::Confirm { space, key }).await
+                        self.query_group(group, LostValueRequest::Confirm { space, key }).await
                     }
                     None => Ok(LostValuePage::default()),
                 }
@@ -51,7 +51,7 @@ impl NodeService {
         let began = Instant::now();
         for &group in groups.range(first..) {
             let cursor = if group == first { from.clone() } else { Vec::new() };
-            let mut page = self.query_group(group, GroupLossRequest::List { cursor }).await?;
+            let mut page = self.query_group(group, LostValueRequest::List { cursor }).await?;
             if page.cursor.is_some() || !page.values.is_empty() || began.elapsed() >= LOSS_PAGE_TIME {
                 let next = page.cursor.map_or((GroupId(group.0 + 1), Vec::new()), |within| (group, within));
                 page.cursor = Some(proto::encode(&next));
@@ -62,12 +62,12 @@ impl NodeService {
     }
 
     /// Leaves out the keys of removed spaces, which their group has yet to free.
-    async fn query_group(&self, group: GroupId, request: GroupLossRequest) -> Result<LostValuePage, Error> {
+    async fn query_group(&self, group: GroupId, request: LostValueRequest) -> Result<LostValuePage, Error> {
         let (request, deadline) =
             (Bytes::from(proto::encode(&(group, request))), Instant::now() + GROUP_TIMEOUT);
         let local = Box::pin(self.router.replicas.serve_loss_request(&request));
         let is_final = |code: &Code| !matches!(code, Code::NotLeader { .. } | Code::NoLeader);
-        let GroupLossReply { ids, cursor } =
+        let LostValueReply { ids, cursor } =
             self.router.call_leader(group, (LOST_VALUE_SERVICE, &request), local, is_final, deadline).await?;
         let (mut page, spaces) = (LostValuePage::default(), self.router.spaces.space_list());
         for id in &ids {

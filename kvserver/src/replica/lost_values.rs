@@ -12,7 +12,7 @@ use raftstore::{CallRejection, ColdValue, TieredMachine};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The peer service for a group's id and a [`GroupLossRequest`], from level 4 on; the reply is a `Result<GroupLossReply, Error>`.
+/// The peer service for a group's id and a [`LostValueRequest`], from level 4 on; the reply is a `Result<LostValueReply, Error>`.
 pub(crate) const LOST_VALUE_SERVICE: u8 = 61;
 
 /// A page ends after this time, or once its ids have this size.
@@ -21,13 +21,13 @@ const PAGE_BYTES: usize = 32 << 10;
 
 /// One group's part of a [`proto::LostValueQuery`].
 #[derive(Debug, Encode, Decode)]
-pub(crate) enum GroupLossRequest {
+pub(crate) enum LostValueRequest {
     List { cursor: Vec<u8> },
     Confirm { space: SpaceId, key: Vec<u8> },
 }
 
 #[derive(Debug, Default, Encode, Decode)]
-pub(crate) struct GroupLossReply {
+pub(crate) struct LostValueReply {
     /// Each is a [`ValueId`].
     pub(crate) ids: Vec<Vec<u8>>,
     /// `None` after the group's last key.
@@ -40,8 +40,8 @@ impl LocalReplicas {
             proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         let reply = match (self.get(group), request) {
             (None, _) => Err(not_leader_error(group, None)),
-            (Some(replica), GroupLossRequest::List { cursor }) => replica.list_lost_values(cursor).await,
-            (Some(replica), GroupLossRequest::Confirm { space, key }) => {
+            (Some(replica), LostValueRequest::List { cursor }) => replica.list_lost_values(cursor).await,
+            (Some(replica), LostValueRequest::Confirm { space, key }) => {
                 replica.confirm_lost_value(space, &key).await
             }
         };
@@ -50,10 +50,10 @@ impl LocalReplicas {
 }
 
 impl Replica {
-    async fn list_lost_values(&self, cursor: Vec<u8>) -> Result<GroupLossReply, Error> {
+    async fn list_lost_values(&self, cursor: Vec<u8>) -> Result<LostValueReply, Error> {
         self.group.read(|_| ()).await.map_err(from_read_error)?;
         let (mut page, mut bytes, began) =
-            (GroupLossReply { ids: Vec::new(), cursor: Some(cursor) }, 0, Instant::now());
+            (LostValueReply { ids: Vec::new(), cursor: Some(cursor) }, 0, Instant::now());
         while let Some(from) = page.cursor.take_if(|_| began.elapsed() < LOSS_PAGE_TIME) {
             let mut values;
             (values, page.cursor) = self.group.find_unreadable_values(&from).await;
@@ -62,7 +62,7 @@ impl Replica {
             checked.ok_or_else(|| not_leader_error(self.group.id(), None))?;
             for ColdValue { id, .. } in values {
                 if bytes >= PAGE_BYTES {
-                    return Ok(GroupLossReply { cursor: Some(id), ..page });
+                    return Ok(LostValueReply { cursor: Some(id), ..page });
                 }
                 bytes += id.len();
                 page.ids.push(id);
@@ -72,7 +72,7 @@ impl Replica {
         Ok(page)
     }
 
-    async fn confirm_lost_value(&self, space: SpaceId, key: &[u8]) -> Result<GroupLossReply, Error> {
+    async fn confirm_lost_value(&self, space: SpaceId, key: &[u8]) -> Result<LostValueReply, Error> {
         let pin = |machine: &KvMachine| {
             let (get, mut reads) = (Operation::Get { key }, PendingColdReads::default());
             match machine.begin_read(space, &get, ScanProjection::default(), self.bounds.shards, &mut reads) {
@@ -81,11 +81,11 @@ impl Replica {
             }
         };
         let Some((id, pinned)) = self.group.read(pin).await.map_err(from_read_error)?? else {
-            return Ok(GroupLossReply::default());
+            return Ok(LostValueReply::default());
         };
         match self.group.read_values(&[pinned]).await.remove(0) {
-            Ok(_) => Ok(GroupLossReply::default()),
-            Err(error) if error.is_lost() => Ok(GroupLossReply { ids: vec![id], cursor: None }),
+            Ok(_) => Ok(LostValueReply::default()),
+            Err(error) if error.is_lost() => Ok(LostValueReply { ids: vec![id], cursor: None }),
             Err(error) => Err(Error::new(Code::Unavailable, error.to_string())),
         }
     }
@@ -104,13 +104,13 @@ mod tests {
     /// The encodings are stable.
     #[test]
     fn golden_messages() {
-        let request = |request: GroupLossRequest| proto::encode(&(GroupId(7), request));
-        assert_eq!(request(GroupLossRequest::List { cursor: vec![9] }), [1, 7, 0, 1, 9]);
+        let request = |request: LostValueRequest| proto::encode(&(GroupId(7), request));
+        assert_eq!(request(LostValueRequest::List { cursor: vec![9] }), [1, 7, 0, 1, 9]);
         assert_eq!(
-            request(GroupLossRequest::Confirm { space: SpaceId(3), key: vec![9] }),
+            request(LostValueRequest::Confirm { space: SpaceId(3), key: vec![9] }),
             [1, 7, 1, 3, 1, 9]
         );
-        let reply = GroupLossReply { ids: vec![vec![8]], cursor: Some(vec![9]) };
+        let reply = LostValueReply { ids: vec![vec![8]], cursor: Some(vec![9]) };
         assert_eq!(proto::encode(&Ok::<_, Error>(reply)), [1, 0, 1, 1, 8, 1, 1, 9]);
     }
 }

@@ -22,7 +22,7 @@ const FILE_BYTES_SHARE: u64 = 16;
 /// How long the next snapshot is assumed to need more than the last one that filled the disk.
 const OVERFLOW_TTL: Duration = Duration::from_secs(60);
 
-/// A repair counts as stalled after this many rounds, which take at least a quarter of a minute if they fail.
+/// A repair counts as stalled after this many rounds.
 const REPAIR_ROUNDS_MAX: u64 = 4;
 
 /// See the [module](self).

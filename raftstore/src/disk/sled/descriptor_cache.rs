@@ -1,4 +1,4 @@
-//! The value files that stay open for reading. Opening and closing one costs about as much CPU time as reading a value.
+//! The value files that stay open for reading, so that a cold read seldom has to open one.
 
 use rustix::process::{Resource, getrlimit};
 use std::collections::{HashMap, VecDeque};

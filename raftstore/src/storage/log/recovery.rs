@@ -68,7 +68,7 @@ pub(crate) fn replay_log(
     replay.finish_replay(disk, bin, values, &tables)
 }
 
-/// Opens the `segments` for `visit` in order. sled takes longer to open a table than to read it, so a real disk has the next one
+/// Opens the `segments` for `visit` in order. sled recovers each table that it opens, so a real disk has the next one
 /// opened meanwhile.
 fn for_each_segment(
     disk: &dyn Disk,
