@@ -49,6 +49,11 @@ const SLOW_SYNC_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The smallest segment that is rotated early: the next segment's table takes this much.
 const EARLY_ROTATION_BYTES_MIN: u64 = 4 << 20;
 
+/// A segment with at most this fraction live is compacted once this fraction of the slack is dead. A few entries of an idle group
+/// hold all later segments, and a start reads them all.
+const SPARSE_SEGMENT_SHARE: u64 = 64;
+const SPARSE_SLACK_SHARE: u64 = 8;
+
 /// Slow syncs since the last warning.
 #[derive(Debug, Default)]
 struct SlowSyncTracker {
@@ -479,8 +484,12 @@ impl LogWriter {
     fn compact_oldest_segment(&mut self) {
         let total: u64 = self.log.segments.iter().map(|segment| segment.bytes).sum();
         let slack_bytes = if self.shared.reserve.is_space_low() { 0 } else { self.shared.config.slack_bytes };
-        let bound = 2 * self.log.ledger.live_bytes() + slack_bytes;
         let Some(oldest) = self.log.segments.front().filter(|_| self.log.segments.len() > 1) else { return };
+        let (ledger, sparse_bytes_max) = (&self.log.ledger, oldest.bytes / SPARSE_SEGMENT_SHARE);
+        let bound = match ledger.segment_usage(oldest.number).bytes <= sparse_bytes_max {
+            true => ledger.live_bytes() + slack_bytes / SPARSE_SLACK_SHARE,
+            false => 2 * ledger.live_bytes() + slack_bytes,
+        };
         if total > bound && self.emptying.is_idle() {
             self.emptying.start_disk_task(
                 &self.shared,

@@ -227,3 +227,22 @@ fn a_carry_yields_to_a_truncation_beside_it_and_before_it() {
         });
     }
 }
+
+/// One small entry of an idle group does not keep the slack filled with another group's purged entries.
+#[test]
+fn an_idle_group_holds_few_dead_segments() {
+    run_on_simulated_disk(|disk| async move {
+        let storage = open(&disk, StorageConfig { slack_bytes: 100_000, ..config() }).await.unwrap();
+        let (mut idle, mut busy) = (storage.group_log(G2), storage.group_log(G1));
+        append_synced(&mut idle, vec![entry(1, 0, 10)]).await;
+        for index in 0..75 {
+            append_synced(&mut busy, vec![entry(1, index, 1_000)]).await;
+        }
+        busy.purge(id(1, 73)).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(storage.stats().segments, 1);
+        storage.close().await.unwrap();
+        let storage = open(&disk, config()).await.unwrap();
+        assert_eq!(all_entries(&storage.group_log(G2)).await, entries(1, 0..1, 10));
+    });
+}
