@@ -4,7 +4,7 @@ use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
 use crate::kv::{ask_confirmation, require_terminal};
 use crate::services;
 use clap::Subcommand;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::escape::escape_line;
@@ -32,7 +32,7 @@ pub(crate) enum DamageCommand {
     /// List the damaged keys, files, topic offsets, and time ranges of logs and metrics
     #[command(
         visible_alias = "ls",
-        after_help = "Exit codes:\n  0  nothing is damaged\n  1  something is, or the request failed\n  2  the command line is wrong"
+        after_help = "Exit codes:\n  0  nothing is damaged\n  1  something is, the list is incomplete, or the request failed\n  2  the command line is wrong"
     )]
     #[command(after_long_help = "Example:\n  flotilla damage list --kind files")]
     List(DamageFilter),
@@ -60,6 +60,16 @@ pub(crate) struct DamageFilter {
     kind: Option<String>,
 }
 
+#[derive(Default, Serialize)]
+struct DamageListing {
+    /// Those that the filter selects.
+    items: Vec<DamagedItem>,
+    /// The number of all; `None` if the listing ended early.
+    lost_chunks: Option<u64>,
+    /// What could not be searched, and why.
+    skipped: Vec<String>,
+}
+
 #[derive(Deserialize)]
 struct GivenUpItems {
     ids: Vec<String>,
@@ -70,29 +80,27 @@ pub(crate) async fn run(args: AdminCommandArgs<DamageCommand>) -> Result<ExitCod
     let AdminCommandArgs { admin, command } = args;
     match command {
         DamageCommand::List(filter) => list(&admin, &filter).await,
-        DamageCommand::GiveUp { filter, yes } => {
-            give_up(&admin, &filter, yes).await.map(|()| ExitCode::SUCCESS)
-        }
+        DamageCommand::GiveUp { filter, yes } => give_up(&admin, &filter, yes).await,
     }
 }
 
 async fn list(admin: &AdminConnectionArgs, filter: &DamageFilter) -> Result<ExitCode, Failure> {
-    let (items, lost_chunks) = fetch_items(admin, filter).await?;
-    let has_unnamed = items.is_empty() && lost_chunks > 0 && filter.is_empty();
-    admin::print_response(admin, &json!({ "items": items, "lost_chunks": lost_chunks }).to_string(), || {
-        Ok(match &items[..] {
-            [] if has_unnamed => {
+    let listing = fetch_listing(admin, filter).await?;
+    admin::print_response(admin, &json!(listing).to_string(), || {
+        Ok(match (&listing.items[..], listing.lost_chunks) {
+            ([], _) if !listing.skipped.is_empty() => String::new(),
+            ([], Some(lost_chunks @ 1..)) if filter.is_empty() => {
                 format!("{lost_chunks} chunks are lost, but no data that this build knows needs them\n")
             }
-            [] => "no data is known to be damaged\n".to_owned(),
-            items => format_items(items),
+            ([], _) => "no data is known to be damaged\n".to_owned(),
+            (items, _) => format_items(items),
         })
     })?;
-    Ok(if items.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(1) })
+    Ok(ExitCode::from(u8::from(!listing.items.is_empty() || !listing.skipped.is_empty())))
 }
 
-async fn give_up(admin: &AdminConnectionArgs, filter: &DamageFilter, yes: bool) -> Result<(), Failure> {
-    let (mut items, _) = fetch_items(admin, filter).await?;
+async fn give_up(admin: &AdminConnectionArgs, filter: &DamageFilter, yes: bool) -> Result<ExitCode, Failure> {
+    let DamageListing { mut items, skipped, .. } = fetch_listing(admin, filter).await?;
     if let Some(name) = filter.names.iter().find(|name| items.iter().all(|item| item.name != **name)) {
         return Err(Failure::Failed(format!("`flotilla damage list` has no item of this name: {name}")));
     }
@@ -120,10 +128,10 @@ async fn give_up(admin: &AdminConnectionArgs, filter: &DamageFilter, yes: bool) 
         })?;
         given_up.extend(batch.iter().filter(|item| done.ids.contains(&item.id)).cloned());
     }
-    if filter.is_empty() && !given_up.is_empty() {
+    if filter.is_empty() && skipped.is_empty() && !given_up.is_empty() {
         wait_until_nothing_is_lost(admin).await?;
     }
-    admin::print_response(admin, &json!({ "items": given_up }).to_string(), || {
+    admin::print_response(admin, &json!({ "items": given_up, "skipped": skipped }).to_string(), || {
         let table = if given_up.is_empty() { String::new() } else { format_items(&given_up) };
         Ok(match items.len() - given_up.len() {
             0 => format!("{table}{} items are given up\n", given_up.len()),
@@ -132,7 +140,9 @@ async fn give_up(admin: &AdminConnectionArgs, filter: &DamageFilter, yes: bool) 
                 given_up.len()
             ),
         })
-    })
+    })?;
+    // Named items were all found, whatever else was skipped.
+    Ok(ExitCode::from(u8::from(filter.names.is_empty() && !skipped.is_empty())))
 }
 
 /// So that `flotilla status` agrees when this command ends.
@@ -150,20 +160,15 @@ async fn wait_until_nothing_is_lost(admin: &AdminConnectionArgs) -> Result<(), F
     Ok(())
 }
 
-/// The items that `filter` selects, and the number of all lost chunks.
-async fn fetch_items(
-    admin: &AdminConnectionArgs,
-    filter: &DamageFilter,
-) -> Result<(Vec<DamagedItem>, u64), Failure> {
+async fn fetch_listing(admin: &AdminConnectionArgs, filter: &DamageFilter) -> Result<DamageListing, Failure> {
     filter.check_kind()?;
-    let (mut request, mut items) = (AdminRequest::new_get(DAMAGE_PATH), Vec::new());
-
+    let (mut request, mut listing) = (AdminRequest::new_get(DAMAGE_PATH), DamageListing::default());
     loop {
         let page = match admin::get_if_served(admin, request).await {
             // Lost metadata fails the search for lost chunks, which must not hide what has to be given up first.
-            Err(error) if !items.is_empty() => {
-                print_note(&format!("the list is incomplete: {error}"));
-                return Ok((items, 0));
+            Err(error) if !listing.items.is_empty() => {
+                listing.skip(format!("the remaining data: {error}"));
+                return Ok(listing);
             }
             page => page?,
         };
@@ -172,9 +177,11 @@ async fn fetch_items(
                 "the node runs a release that does not look for damage: upgrade it, or ask another".into(),
             )
         })?;
-
-        items.extend(page.items.into_iter().filter(|item| filter.selects(item)));
-        let Some(cursor) = page.cursor else { return Ok((items, page.lost_chunks)) };
+        page.skipped.into_iter().for_each(|what| listing.skip(what));
+        listing.items.extend(page.items.into_iter().filter(|item| filter.selects(item)));
+        let Some(cursor) = page.cursor else {
+            return Ok(DamageListing { lost_chunks: Some(page.lost_chunks), ..listing });
+        };
         request = AdminRequest::new_get(DAMAGE_PATH).with_param("after", cursor);
     }
 }
@@ -183,6 +190,13 @@ fn format_items(items: &[DamagedItem]) -> String {
     let row =
         |item: &DamagedItem| vec![item.kind.clone(), format_bytes(item.lost_bytes), escape_line(&item.name)];
     format_table(&["KIND", "LOST", "NAME"], items.iter().map(row))
+}
+
+impl DamageListing {
+    fn skip(&mut self, what: String) {
+        print_note(&format!("the list leaves out {what}"));
+        self.skipped.push(what);
+    }
 }
 
 impl DamageFilter {

@@ -37,7 +37,7 @@ impl NodeService {
         }
     }
 
-    /// A cursor holds a group and the cursor within it.
+    /// A cursor holds a group and the cursor within it. A group that fails must not hide the damage in the others.
     async fn list_lost_values(
         &self,
         groups: BTreeSet<GroupId>,
@@ -51,8 +51,13 @@ impl NodeService {
         let began = Instant::now();
         for &group in groups.range(first..) {
             let cursor = if group == first { from.clone() } else { Vec::new() };
-            let mut page = self.query_group(group, LostValueRequest::List { cursor }).await?;
-            if page.cursor.is_some() || !page.values.is_empty() || began.elapsed() >= LOSS_PAGE_TIME {
+            let mut page = LostValuePage::default();
+            match self.query_group(group, LostValueRequest::List { cursor }).await {
+                Ok(listed) => page = listed,
+                Err(error) if error.code == Code::BadRequest => return Err(error),
+                Err(error) => page.skipped = Some(format!("the values of {group}: {}", error.message)),
+            }
+            if page != LostValuePage::default() || began.elapsed() >= LOSS_PAGE_TIME {
                 let next = page.cursor.map_or((GroupId(group.0 + 1), Vec::new()), |within| (group, within));
                 page.cursor = Some(proto::encode(&next));
                 return Ok(page);

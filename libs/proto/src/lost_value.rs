@@ -26,7 +26,9 @@ pub enum LostValueQuery {
 pub struct LostValuePage {
     /// It may be empty although more pages follow.
     pub values: Vec<LostValue>,
-    /// `None` on the last page of a listing, which has no values.
+    /// Why a listing leaves out the rest of a group.
+    pub skipped: Option<String>,
+    /// `None` on the last page of a listing, which is empty.
     pub cursor: Option<Vec<u8>>,
 }
 

@@ -14,6 +14,9 @@ pub struct DamagePage {
     pub lost_chunks: u64,
     /// It may be empty although more pages follow.
     pub items: Vec<DamagedItem>,
+    /// What could not be searched, and why.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<String>,
     /// The parameter `after` for the next page; absent on the last.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,

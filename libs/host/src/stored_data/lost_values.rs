@@ -31,6 +31,7 @@ impl StoredData {
         let page = own.lost_value_source()(LostValueQuery::List { cursor }).await?;
         Ok(DamagePage {
             items: page.values.iter().map(|value| self.describe(value)).collect(),
+            skipped: page.skipped,
             cursor: page.cursor.map(|cursor| format_id(ID_PREFIX, &cursor)),
             ..DamagePage::default()
         })

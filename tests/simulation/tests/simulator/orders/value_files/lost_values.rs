@@ -113,3 +113,20 @@ async fn a_member_that_is_behind_confirms_no_loss() {
     assert!(deletion.commit().await.unwrap().held);
     store.verify().await;
 }
+
+/// A group without a leader is named, and the listing goes on to the next.
+#[tokio::test(start_paused = true)]
+async fn a_listing_skips_groups_without_a_leader() {
+    let mut store = TieredCluster::start(2).await;
+    for node in [2, 3] {
+        store.cluster.stop_node(node).await;
+    }
+    sleep(Duration::from_secs(10)).await;
+    let (mut skipped, mut next) = (Vec::new(), Some(Vec::new()));
+    while let Some(cursor) = next {
+        let page = store.cluster.node(1).api().lost_values(LostValueQuery::List { cursor }).await.unwrap();
+        skipped.extend(page.skipped.map(|why| why.split(':').next().unwrap().to_owned()));
+        next = page.cursor;
+    }
+    assert_eq!(skipped, ["the values of g1", "the values of g2"]);
+}
