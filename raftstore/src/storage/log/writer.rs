@@ -49,7 +49,7 @@ const SLOW_SYNC_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The smallest segment that is rotated early: the next segment's table takes this much.
 const EARLY_ROTATION_BYTES_MIN: u64 = 4 << 20;
 
-/// A segment with at most this fraction live is compacted once this fraction of the slack is dead. A few entries of an idle group
+/// A segment whose live entries take at most this fraction of a full one is compacted once this fraction of the slack is dead. A few entries of an idle group
 /// hold all later segments, and a start reads them all.
 const SPARSE_SEGMENT_SHARE: u64 = 64;
 const SPARSE_SLACK_SHARE: u64 = 8;
@@ -485,7 +485,8 @@ impl LogWriter {
         let total: u64 = self.log.segments.iter().map(|segment| segment.bytes).sum();
         let slack_bytes = if self.shared.reserve.is_space_low() { 0 } else { self.shared.config.slack_bytes };
         let Some(oldest) = self.log.segments.front().filter(|_| self.log.segments.len() > 1) else { return };
-        let (ledger, sparse_bytes_max) = (&self.log.ledger, oldest.bytes / SPARSE_SEGMENT_SHARE);
+        let (ledger, sparse_bytes_max) =
+            (&self.log.ledger, self.shared.config.segment_bytes / SPARSE_SEGMENT_SHARE);
         let bound = match ledger.segment_usage(oldest.number).bytes <= sparse_bytes_max {
             true => ledger.live_bytes() + slack_bytes / SPARSE_SLACK_SHARE,
             false => 2 * ledger.live_bytes() + slack_bytes,

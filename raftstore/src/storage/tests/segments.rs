@@ -232,9 +232,12 @@ fn a_carry_yields_to_a_truncation_beside_it_and_before_it() {
 #[test]
 fn an_idle_group_holds_few_dead_segments() {
     run_on_simulated_disk(|disk| async move {
+        let storage = open(&disk, config()).await.unwrap();
+        append_synced(&mut storage.group_log(G2), vec![entry(1, 0, 10)]).await;
+        // The restart leaves the entry in a short segment.
+        storage.close().await.unwrap();
         let storage = open(&disk, StorageConfig { slack_bytes: 100_000, ..config() }).await.unwrap();
-        let (mut idle, mut busy) = (storage.group_log(G2), storage.group_log(G1));
-        append_synced(&mut idle, vec![entry(1, 0, 10)]).await;
+        let mut busy = storage.group_log(G1);
         for index in 0..75 {
             append_synced(&mut busy, vec![entry(1, index, 1_000)]).await;
         }
