@@ -590,7 +590,7 @@ fn take_reply(
     let last = answers.nth(count - 1).expect("the batch has an answer for each item");
     let reply = match (values.flatten(), last) {
         (Some(values), _) => Some(values),
-        (None, Ok(reply)) => AnyOperationReply::from_wire(operation, reply),
+        (None, Ok(reply)) => AnyOperationReply::from_wire(operation, reply, message),
         (None, Err(error)) => return Err(AttemptFailure::from_reply_error(error)),
     };
     reply.ok_or_else(|| AttemptFailure::no_answer("answer is of another kind than its operation"))

@@ -139,6 +139,7 @@ mod tls_mismatch;
 mod topics;
 mod transaction;
 mod transport;
+pub mod tree;
 mod watch;
 mod wire;
 

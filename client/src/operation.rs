@@ -5,6 +5,8 @@ use proto::request::item::{Operation as Item, Record};
 use proto::{Code, OperationResult, Revision, Version, WritePrecondition};
 use std::sync::Arc;
 use std::time::Duration;
+use trees::layout::Root;
+use trees::{Refusal, TreeOutcome, TreePage};
 
 /// The overhead of an operation in a batch, in addition to its keys and values: stamp, tags and lengths, rounded up.
 const OVERHEAD_BYTES: usize = 64;
@@ -161,6 +163,8 @@ pub(crate) enum AnyOperationReply {
     LeaseRenewed(Duration),
     /// For each key of [`AnyBatchOperation::Gets`], the result of its read; `None` if that failed.
     Values(Vec<Option<Option<Value>>>),
+    TreeOutcome(Result<TreeOutcome, Refusal>),
+    TreePage(Box<TreePage>),
 }
 
 impl AnyOperationReply {
@@ -169,7 +173,12 @@ impl AnyOperationReply {
         match self {
             Self::Item(Reply::Written(written)) => Some(written.revision),
             Self::Item(Reply::Deleted(deleted)) => Some(deleted.revision),
-            Self::Item(Reply::Value(_)) | Self::Page { .. } | Self::LeaseRenewed(_) | Self::Values(_) => None,
+            Self::Item(Reply::Value(_))
+            | Self::Page { .. }
+            | Self::LeaseRenewed(_)
+            | Self::Values(_)
+            | Self::TreeOutcome(_)
+            | Self::TreePage(_) => None,
         }
     }
 
@@ -186,9 +195,9 @@ impl AnyOperationReply {
         values.iter().any(Option::is_some).then_some(Self::Values(values))
     }
 
-    /// The reply, copied out of the message that it came in; `None` where it does not answer `operation`.
-    pub(crate) fn from_wire(operation: &Operation, reply: proto::Reply<'_>) -> Option<Self> {
-        use proto::Operation::{Append, Delete, Get, Last, Lease, Put, Scan};
+    /// The reply, copied out of its `message` unless it is a tree's page; `None` where it does not answer `operation`.
+    pub(crate) fn from_wire(operation: &Operation, reply: proto::Reply<'_>, message: &Bytes) -> Option<Self> {
+        use proto::Operation::{Append, Delete, Get, Last, Lease, Put, Scan, Transact};
         Some(match (operation.as_wire(), reply) {
             (Get { .. }, proto::Reply::Value { value, version, revision }) => {
                 Self::Item(Reply::Value(Some(Value { bytes: copy_to_bytes(value), version, revision })))
@@ -198,6 +207,10 @@ impl AnyOperationReply {
             }
             (Delete { .. }, proto::Reply::Deleted { revision }) => {
                 Self::Item(Reply::Deleted(Deleted { revision }))
+            }
+            (Transact { .. }, reply) => Self::TreeOutcome(TreeOutcome::from_reply(&reply)?),
+            (read @ Last { prefix, .. }, reply) if read.is_tree_query() => {
+                Self::TreePage(Box::new(TreePage::decode(Root::parse(prefix)?, &reply, message)?))
             }
             (Scan { .. } | Last { .. }, proto::Reply::Page { records, more }) => {
                 Self::Page { records: records.into_iter().map(owned_record).collect(), more }

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 const DAMAGE_PATH: &str = "/v1/services/data/damage";
 
 /// The kinds under which lost values are listed.
-const VALUE_KINDS: [&str; 3] = ["keys", "redis", DamagedItem::METADATA_KIND];
+const VALUE_KINDS: [&str; 4] = ["keys", "redis", "trees", DamagedItem::METADATA_KIND];
 
 /// The items of one request, each of which the node checks with all other nodes.
 const GIVE_UP_BATCH: usize = 16;

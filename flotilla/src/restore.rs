@@ -16,6 +16,7 @@ mod sequences;
 mod signing_key;
 mod spaces;
 mod stages;
+mod tree_loads;
 
 use crate::admin::AdminConnectionArgs;
 use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
@@ -65,6 +66,8 @@ are not touched. The space must be missing or empty, unless --into-existing is g
 Files and topics are restored together, and only into a cluster that has neither, even with --into-existing. --space flotilla-files
 or --space flotilla-log restores only them. Persistent pub/sub topics also need --space pubsub, with them or afterwards.
 Logs and metrics come with them. They are added to the cluster's own, unless those have the same origin.
+
+A tree is replaced whole, and serves no client meanwhile. Its keys keep their revisions, and it continues far above them.
 
 An interrupted restore resumes when it is started again. Restored keys get the versions of new keys. Expiring keys, records,
 logs, metrics and open uploads keep the time that they had left, however old the backup is.
@@ -327,6 +330,7 @@ async fn write_contents(
     // Keep what clients have written to a new cluster meanwhile, and its tokens, one of which this command may be using.
     let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
     stages::restore_stages((chain, contents), (expect, &target.gap), run).await?;
+    tree_loads::restore_trees((chain, contents), client, run).await?;
     put_keys((chain, contents), client, (expect, &target.gap), (note, run)).await
 }
 

@@ -57,6 +57,7 @@ mod system_writes;
 mod tests;
 mod tiering;
 mod transactions;
+mod tree_store;
 mod usage;
 mod value;
 mod value_id;
@@ -105,6 +106,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use tiering::ClockHand;
+use tree_store::ShardTreeStore;
 
 #[doc(hidden)]
 pub use crate::compat::machine_names::*;
@@ -402,6 +404,9 @@ fn execute_write(
         Operation::Lease { word, .. } => {
             return leases::execute_lease_operation(id, shard, word, (now_ms, copies));
         }
+        Operation::Transact { .. } if operation.is_tree_command() => {
+            return ShardTreeStore { id, shard, space, now_ms, copies }.execute(operation);
+        }
         Operation::Expire { .. } => return leases::apply_due_expirations(id, shard, (now_ms, copies)),
         _ => {}
     }
@@ -432,7 +437,7 @@ fn decode_command(command: &[u8]) -> Result<DecodedCommand<'_>, String> {
 }
 
 /// Decodes the transaction step of an operation, if it has one. A node must do this before it proposes the operation,
-/// because the machine stops at an undecodable step.
+/// because the machine stops at an undecodable step or tree command.
 ///
 /// # Errors
 /// The reason why this build cannot decode the step.
@@ -440,6 +445,9 @@ pub(crate) fn decode_transaction_step<'a>(
     operation: &Operation<'a>,
 ) -> Result<Option<TransactionStep<'a>>, String> {
     match operation {
+        Operation::Transact { .. } if operation.is_tree_command() => {
+            trees::TreeCommand::decode(operation).map(|_| None)
+        }
         Operation::Transact { step, .. } => proto::decode(step).map(Some).map_err(|error| error.to_string()),
         _ => Ok(None),
     }

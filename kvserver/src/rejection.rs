@@ -16,7 +16,9 @@ pub(crate) fn check_size_limits(limits: &Limits, operation: &Operation<'_>) -> R
     };
     let listed = match *operation {
         Operation::Scan { prefix, after, start, limit, .. } => Some(([prefix, start], after, limit)),
-        Operation::Last { prefix, before, limit, .. } => Some(([prefix, b""], before, limit)),
+        Operation::Last { prefix, before, limit, .. } if !operation.is_tree_query() => {
+            Some(([prefix, b""], before, limit))
+        }
         _ => None,
     };
     if let Some((bounds, cursor, limit)) = listed {

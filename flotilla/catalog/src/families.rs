@@ -34,13 +34,14 @@ macro_rules! family {
     };
 }
 
-const FAMILIES: [Family; 7] = [
+const FAMILIES: [Family; 8] = [
     family!(
         "discovery",
         ["registry", "dns", "consul", "balancer", "members"],
         None,
         ["registry", "dns", "consul", "balancer", "members"]
     ),
+    family!("etcd", ["trees", "etcd"], None, ["etcd"]),
     family!("files", ["files", "s3", "tftp", "web"], Some("flotilla-files"), ["web"]),
     family!(
         "jobs",

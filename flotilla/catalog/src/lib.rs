@@ -17,7 +17,7 @@ use service_host::{DataKind, Service};
 /// goes last.
 pub const PORT_ORDER: &[&str] = &[
     "sample", "dns", "consul", "balancer", "web", "members", "redis", "pubsub", "chat", "s3", "tftp",
-    "kafka", "syslog", "graphite", "statsd",
+    "kafka", "syslog", "graphite", "statsd", "etcd",
 ];
 
 /// Every service, in start order.
@@ -74,6 +74,10 @@ pub fn all_services() -> Vec<Box<dyn Service>> {
         Box::new(service_graphite::service()),
         #[cfg(feature = "telemetry")]
         Box::new(service_statsd::service()),
+        #[cfg(feature = "etcd")]
+        Box::new(service_trees::service()),
+        #[cfg(feature = "etcd")]
+        Box::new(service_etcd::service()),
         #[cfg(feature = "lab")]
         Box::new(service_lab::service()),
         #[cfg(feature = "lab")]

@@ -39,12 +39,15 @@ pub(super) enum RestoreCounter {
     BlobRecords,
     Chunks,
     Stage(RestoreStage),
+    /// No count, but the id of the loads of trees.
+    TreeLoadId,
 }
 
 impl RestoreCounter {
     fn key(self) -> String {
         match self {
             Self::BlobRecords => "count/blob-records".to_owned(),
+            Self::TreeLoadId => "tree-load".to_owned(),
             Self::Chunks => "count/chunks".to_owned(),
             Self::Stage(stage) => format!("count/{stage:?}"),
         }

@@ -17,6 +17,7 @@ pub(super) enum SpaceHandling {
     /// Not one by one: they are the blobs' records, or a plan merges them.
     Separate,
     Staged,
+    Trees,
     Ordinary,
 }
 
@@ -183,6 +184,7 @@ impl RestoredSpace {
     fn new(name: &str, all: &[SpaceJson], plans: &[Box<dyn RestorePlan>]) -> Self {
         let handling = match backup::is_bulk_space(all, name) {
             _ if is_written_separately(name, plans) => SpaceHandling::Separate,
+            _ if name == trees::SPACE => SpaceHandling::Trees,
             true => SpaceHandling::Staged,
             false => SpaceHandling::Ordinary,
         };

@@ -46,6 +46,11 @@ impl SpaceSelection {
                 "files and topics have fixed spaces: --as cannot rename or replace them".to_owned(),
             ));
         }
+        if new_name.is_some_and(|new_name| new_name == trees::SPACE || names.contains(trees::SPACE)) {
+            return Err(Failure::Usage(
+                "trees have a fixed space: --as cannot rename or replace it".to_owned(),
+            ));
+        }
         // Files and topics share the chunks, so either brings the other.
         let has_blobs = names.iter().any(|name| names_blobs(name));
         if !has_blobs && let Some(name) = names.iter().find(|name| is_fixed(name)) {

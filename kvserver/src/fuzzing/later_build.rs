@@ -15,6 +15,7 @@ pub fn is_of_a_later_build(command: &Command<'_>) -> bool {
         }
         Command::Write(write) | Command::WriteIn { write, .. } => {
             matches!(write.operation, Operation::Transact { step, .. } if proto::decode::<TransactionStep<'_>>(step).is_err())
+                && trees::TreeCommand::decode(&write.operation).is_err()
         }
         _ => false,
     }

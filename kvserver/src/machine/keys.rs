@@ -110,7 +110,12 @@ impl SpaceShardKeyMap {
 
     /// Removes a key unconditionally; returns whether it existed.
     pub(super) fn remove_unconditionally(&mut self, key: &[u8]) -> bool {
-        self.delete_if(key, WritePrecondition::Any).is_ok()
+        self.take(key).is_some()
+    }
+
+    /// Removes a key, and returns its entry.
+    pub(super) fn take(&mut self, key: &[u8]) -> Option<VersionedValue> {
+        self.index.locate(key).ok().map(|at| self.remove(at))
     }
 
     /// Removes and returns the first key.

@@ -19,6 +19,7 @@ use super::records::{
 use super::revision_floor::lease_number_floor;
 use super::shard::Shard;
 use super::system_writes::set_system_record;
+use super::tree_store::ShardTreeStore;
 use super::{KvMachine, execute_write};
 use proto::{
     LEASE_TTL_MS_MAX, LeaseCommand, LeaseDependency, LeaseId, Operation, ShardId, SpaceId, WritePrecondition,
@@ -207,6 +208,12 @@ pub(super) fn apply_due_expirations(
             DueExpiration::Lease(lease) => end_lease(id, shard, lease, &mut left, (now_ms, copies)),
             DueExpiration::Key(space, key) => {
                 remove_expired_key(id, shard, (space, &key), (now_ms, copies));
+            }
+            DueExpiration::TreeTimer(space, key) => {
+                left = left.saturating_sub(trees::fire_timer(
+                    &mut ShardTreeStore { id, shard, space, now_ms, copies },
+                    &key,
+                ));
             }
             DueExpiration::AbortedTransaction(transaction) => {
                 set_system_record(id, shard, &transaction_record_key(DECIDED, transaction), None, copies);

@@ -3,6 +3,7 @@
 use super::KvMachine;
 use super::absence::AbsenceQuery;
 use super::index::IndexEntry;
+use super::records::{TREE_STATE, space_record_key};
 use super::scan::{self, ScanPage, ScanParams};
 use super::shard::Shard;
 use super::value_id::ValueId;
@@ -150,6 +151,9 @@ impl KvMachine {
                 );
                 Ok(Reply::Page { records, more })
             }
+            Operation::Last { prefix: root, .. } if operation.is_tree_query() => {
+                self.read_tree((proto::shard_of(root, shards), space), root, operation, reads)
+            }
             Operation::Last { prefix, before, limit, bytes_max } => {
                 let Some(id) = proto::shard_of_prefix(prefix, shards) else {
                     let why =
@@ -180,6 +184,22 @@ impl KvMachine {
         key: &[u8],
     ) -> Option<(Record<'_>, Option<ColdValue>)> {
         Some(partial_record(shard, space, self.find_entry(shard, space, key)?))
+    }
+
+    fn read_tree(
+        &self,
+        (id, space): (ShardId, SpaceId),
+        root: &[u8],
+        query: &Operation<'_>,
+        reads: &mut PendingColdReads,
+    ) -> OperationResult<'_> {
+        let (shard, mut bytes) = (self.served_shard(id)?, 0);
+        let state = shard.system_record(&space_record_key(TREE_STATE, space, root));
+        trees::answer(query, (shard.keys_in_space(space), state), |found, position| {
+            let is_use = bytes <= SCAN_USE_BYTES_MAX;
+            bytes += found.entry.value.len();
+            reads.take((id, space), found, position, is_use).value
+        })
     }
 
     fn scan_space(

@@ -34,6 +34,10 @@ pub(super) const SEQUENCE: u8 = b's';
 pub(super) const LAST_CHANGE: u8 = b'w';
 /// Followed by a prepared transaction's id. The value is its [`WriteAuthor`].
 pub(super) const AUTHOR: u8 = b'u';
+/// Followed by a tree's space and root. The value is a [`trees::TreeState`].
+pub(super) const TREE_STATE: u8 = b'r';
+/// Followed by a tree's space and the key of one of its timers. The value is the time at which that is due.
+pub(super) const TREE_TIMER: u8 = b't';
 
 /// How long a coordinator has to finish a transaction before its shards' leaders do. Not part of the format.
 const COORDINATOR_GRACE_MS: u64 = 1_000;
@@ -77,6 +81,8 @@ pub(super) enum DueExpiration {
     Key(SpaceId, Box<[u8]>),
     /// An aborted transaction's record is deleted, because no step of it can still arrive.
     AbortedTransaction(TransactionId),
+    /// A tree ends a lease, or compacts or purges its history.
+    TreeTimer(SpaceId, Box<[u8]>),
 }
 
 /// Cross-shard work that the shard's leader performs.
@@ -136,17 +142,22 @@ pub(super) fn encode_space_key((space, key): (SpaceId, &[u8])) -> Vec<u8> {
 
 /// The key prefix of one kind of record for the keys of a space.
 pub(super) fn space_record_prefix(kind: u8, space: SpaceId) -> Vec<u8> {
-    [vec![kind], encode_space_key((space, b""))].concat()
+    space_record_key(kind, space, b"")
+}
+
+/// The key of one kind of record for a key of a space.
+pub(super) fn space_record_key(kind: u8, space: SpaceId, key: &[u8]) -> Vec<u8> {
+    [&[kind][..], &space.0.to_be_bytes(), key].concat()
 }
 
 /// The key, in [`SpaceId::SYSTEM`], of the record of a key's last change.
 pub(crate) fn last_change_key(space: SpaceId, key: &[u8]) -> Vec<u8> {
-    [&space_record_prefix(LAST_CHANGE, space), key].concat()
+    space_record_key(LAST_CHANGE, space, key)
 }
 
 /// The key of a sequence's last number.
 pub(super) fn sequence_counter_key(tally: &SequenceAdvance<'_>) -> Vec<u8> {
-    [vec![SEQUENCE], encode_space_key((tally.space, tally.prefix))].concat()
+    space_record_key(SEQUENCE, tally.space, tally.prefix)
 }
 
 /// The key that transactions lock to rely on a lease.
@@ -166,7 +177,9 @@ pub(super) fn parse_space_key(bytes: &[u8]) -> Option<(SpaceId, &[u8])> {
 /// The space that a record refers to, if the record must be freed together with that space.
 pub(super) fn space_freeing_record(key: &[u8]) -> Option<SpaceId> {
     match key.split_first()? {
-        (&(EXPIRY | SEQUENCE | LAST_CHANGE), place) => parse_space_key(place).map(|(space, _)| space),
+        (&(EXPIRY | SEQUENCE | LAST_CHANGE | TREE_STATE | TREE_TIMER), place) => {
+            parse_space_key(place).map(|(space, _)| space)
+        }
         _ => None,
     }
 }
@@ -201,6 +214,10 @@ pub(super) fn scheduled_action(key: &[u8], record: &[u8]) -> Option<(u64, Schedu
             proto::decode::<LeaseTimer>(record).ok()?.expires_ms,
             ScheduledAction::Due(DueExpiration::Lease(lease()?)),
         ),
+        TREE_TIMER => {
+            let (space, key) = parse_space_key(rest)?;
+            (parse_be_u64(record)?, ScheduledAction::Due(DueExpiration::TreeTimer(space, key.into())))
+        }
         ENDED => (parse_be_u64(record)?, ScheduledAction::Open(CrossShardWork::Ended(lease()?))),
         EXPIRY => match proto::decode(record).ok()? {
             KeyExpiryRule::Until(until_ms) => {
@@ -221,7 +238,9 @@ pub(super) fn rebase_record_time(key: &[u8], record: &[u8], there_ms: u64, here_
         None => here_ms.saturating_sub(there_ms - at_ms),
     };
     Some(match *key.first()? {
-        PREPARED | ENDED => encode_prepared_record(here(parse_be_u64(record)?), record.get(8..)?),
+        PREPARED | ENDED | TREE_TIMER => {
+            encode_prepared_record(here(parse_be_u64(record)?), record.get(8..)?)
+        }
         DECIDED => {
             let decision: TransactionDecisionRecord = proto::decode(record).ok()?;
             proto::encode(&TransactionDecisionRecord { since_ms: here(decision.since_ms), ..decision })
@@ -259,7 +278,8 @@ fn is_valid_record(key: &[u8], record: &[u8]) -> bool {
         ATTACHED_SHARD => rest.len() == 12 && record.is_empty(),
         ATTACHED => record.is_empty() && rest.get(8..).is_some_and(is_user_space_key),
         EXPIRY => proto::decode::<KeyExpiryRule>(record).is_ok() && is_user_space_key(rest),
-        SEQUENCE => record.len() == 8 && is_user_space_key(rest),
+        TREE_STATE => trees::TreeState::decode(record).is_some() && is_user_space_key(rest),
+        SEQUENCE | TREE_TIMER => record.len() == 8 && is_user_space_key(rest),
         LAST_CHANGE => proto::decode::<LastWriterRecord>(record).is_ok() && is_user_space_key(rest),
         AUTHOR => rest.len() == 16 && proto::decode::<WriteAuthor>(record).is_ok(),
         _ => false,

@@ -81,6 +81,7 @@ impl KvMachine {
                 leases::is_lease_locked(locks, *lease)
             }
             (Operation::Conclude { .. } | Operation::Lease { .. } | Operation::Expire { .. }, _) => false,
+            _ if write.operation.is_tree_command() => false,
             _ => write
                 .operation
                 .key()

@@ -48,6 +48,8 @@ pub(crate) struct SpaceAdmissionRules {
     access: SpaceAccessMode,
     /// Whether only nodes and admins may write there.
     pub(crate) is_protected: bool,
+    /// Whether it is the space of trees.
+    holds_trees: bool,
     /// The prefixes of its keys that belong to the consumers of topics.
     pub(crate) consumer_state_prefixes: &'static [&'static str],
 }
@@ -90,6 +92,17 @@ impl SpaceAdmissionRules {
             }
         })?;
         match operation {
+            Operation::Put { .. } | Operation::Append { .. } | Operation::Delete { .. }
+                if self.holds_trees =>
+            {
+                Err(Error::new(
+                    Code::Forbidden,
+                    format!(
+                        "the keys of {} are the records of trees, and change only through those",
+                        trees::SPACE
+                    ),
+                ))
+            }
             Operation::Put { value, .. } | Operation::Append { value, .. } => {
                 self.check_value_size(value.len())
             }
@@ -182,6 +195,7 @@ impl SpaceDirectory {
                 limits: known.limits,
                 access: known.access,
                 is_protected,
+                holds_trees: known.name == trees::SPACE,
                 consumer_state_prefixes: consumer_state_prefixes(&known.name),
             });
         }

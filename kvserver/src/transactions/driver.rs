@@ -27,6 +27,8 @@ const TIME_LAG_MAX: Duration = Duration::from_secs(5);
 const TASKS_PER_SHARD_MAX: usize = 64;
 const CONCURRENT_TASKS_MAX: usize = 256;
 
+const TREE_STEPS_PER_ROUND_MAX: usize = 256;
+
 /// The two kinds of round, kept apart so that expiry does not wait for recovery, which waits for other groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ExpiryOrRecoveryRound {
@@ -93,16 +95,15 @@ async fn run_maintenance_round(
     replica: Arc<Replica>,
     round: ExpiryOrRecoveryRound,
 ) -> (GroupId, ExpiryOrRecoveryRound) {
-    let now_ms = round.time_ms(&shards, &replica);
     match round {
         ExpiryOrRecoveryRound::Expiry => {
-            let due = replica.group.read_stale(|machine: &KvMachine| machine.due_shards(now_ms));
-            shards.expire_due(&due).await;
+            expire_due(&shards, &replica).await;
             if let Err(error) = replica.group.propose_time(TIME_LAG_MAX).await {
                 tracing::debug!(group = %replica.group.id(), %error, "cannot log the current time");
             }
         }
         ExpiryOrRecoveryRound::Recovery => {
+            let now_ms = round.time_ms(&shards, &replica);
             let draw = random().random_range(0.0..1.0);
             let errands = |machine: &KvMachine| machine.errands(now_ms, TASKS_PER_SHARD_MAX, draw);
             let errands = replica.group.read_stale(errands);
@@ -112,6 +113,18 @@ async fn run_maintenance_round(
         }
     }
     (replica.group.id(), round)
+}
+
+/// A tree's purge must keep up with its writers, so it takes several steps in a round.
+async fn expire_due(shards: &InternalShardClient, Replica { group, .. }: &Replica) {
+    for _ in 0..TREE_STEPS_PER_ROUND_MAX {
+        let now_ms = group.time_ms();
+        shards.expire_due(&group.read_stale(|machine| machine.due_shards(now_ms))).await;
+        let now_ms = group.time_ms();
+        if !group.leads() || !group.read_stale(|machine| machine.has_due_tree_timer(now_ms)) {
+            return;
+        }
+    }
 }
 
 /// One round of a group's recovery tasks. It waits for an unresponsive group only once, because that would delay all tasks

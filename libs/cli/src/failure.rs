@@ -97,6 +97,12 @@ impl Failure {
     }
 }
 
+impl From<client::tree::TreeError> for Failure {
+    fn from(error: client::tree::TreeError) -> Self {
+        error.into_call_error().into()
+    }
+}
+
 impl From<client::Error> for Failure {
     fn from(error: client::Error) -> Self {
         match (ConnectionAdvice::for_error(&error), error) {

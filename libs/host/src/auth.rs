@@ -99,6 +99,16 @@ impl ConnectionAuth {
         Ok(())
     }
 
+    /// For protocols with credentials in each request: checks that `caller` may use the listener, and counts the request against
+    /// the rate limits.
+    ///
+    /// # Errors
+    /// [`Code::Unauthorized`], [`Code::Forbidden`] or [`Code::Overloaded`].
+    pub fn authorize_request(&self, caller: &Caller) -> Result<(), Error> {
+        self.policy.permission.check_caller(caller, || DEFAULT_SPACE)?;
+        self.policy.check_rate_limit(caller)
+    }
+
     /// Whether the caller is admitted.
     pub fn is_good(&self) -> bool {
         self.caller.borrow().is_some()
@@ -141,7 +151,7 @@ impl ConnectionAuth {
     }
 
     /// Completes when the token of `caller` is revoked.
-    pub(crate) fn wait_for_revocation(&self, caller: Caller) -> impl Future<Output = ()> + Send + use<> {
+    pub fn wait_for_revocation(&self, caller: Caller) -> impl Future<Output = ()> + Send + use<> {
         self.policy.access.authenticator.revoked(caller)
     }
 

@@ -6,6 +6,7 @@ use crate::data_kind::{DataFinding, DataKind, DataSpace};
 use crate::host::Host;
 use crate::lost_shards::CentralKey;
 use crate::service::Service;
+use crate::tree_data::TreeData;
 use chunks::{ChunkCensus, RESTORE_SPACE};
 use futures_util::future::BoxFuture;
 use proto::{Code, Error, NodeId};
@@ -21,7 +22,7 @@ pub fn all_data_kinds(services: &[Box<dyn Service>]) -> Vec<Box<dyn DataKind>> {
 }
 
 pub(crate) fn builtin_kinds() -> Vec<Box<dyn DataKind>> {
-    vec![Box::new(KeyData), Box::new(ChunkData), Box::new(SettingsData)]
+    vec![Box::new(KeyData), Box::new(ChunkData), Box::new(SettingsData), Box::new(TreeData)]
 }
 
 /// Keys, and the cluster's own spaces. Raft keeps their copies, so the node answers for those before it asks any kind.

@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tls::MaybeTlsStream;
+use tls::{ClientAuthority, MaybeTlsStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
@@ -31,6 +31,9 @@ const CHUNK_BYTES: usize = 1 << 10;
 /// The longest authentication line, longer than any token. Otherwise each unauthenticated connection could buffer a
 /// service's full line limit.
 const AUTH_LINE_BYTES_MAX: usize = 1 << 10;
+
+/// No request of HTTP/1.1 begins like this.
+const HTTP2_PREFACE_START: &[u8] = b"PRI ";
 
 /// An accepted socket, with or without TLS.
 pub(crate) type Socket = MaybeTlsStream<Box<dyn StreamSocket>>;
@@ -105,6 +108,21 @@ impl Connection {
     /// Whether the connection uses TLS; known after the first read.
     pub fn is_secure(&self) -> bool {
         self.wire.stream.as_ref().is_some_and(|(stream, _)| stream.is_secure())
+    }
+
+    /// Whether the client has presented a valid certificate at a listener [with HTTP/2](crate::Listener::with_http2).
+    pub fn has_client_certificate(&self) -> bool {
+        self.wire.stream.as_ref().is_some_and(|(stream, _)| stream.has_client_certificate())
+    }
+
+    /// Offers HTTP/2 to a new connection, and returns whether the client speaks it. What it reads is read again.
+    pub(crate) async fn detect_http2(&mut self, authority: Option<&ClientAuthority>) -> io::Result<bool> {
+        self.wire.stream().offer_http2(authority);
+        let until = Instant::now() + self.line_timeout;
+        while self.arrived.len() < HTTP2_PREFACE_START.len()
+            && timeout_at(until, self.read_more()).await?? > 0
+        {}
+        Ok(self.arrived.starts_with(HTTP2_PREFACE_START))
     }
 
     /// The longest message that the settings allow, in bytes.

@@ -106,6 +106,15 @@ pub trait DataKind: Send + Sync + 'static {
         Box::pin(ready(Ok(None)))
     }
 
+    /// Gives up such a key, if deleting it is not the way to do that. Returns whether it did.
+    fn discard_lost_value<'a>(
+        &'a self,
+        _client: &'a Client,
+        _key: &'a [u8],
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(ready(Ok(false)))
+    }
+
     /// Why the next node may not be taken down yet, with a count of what is missing. Polled after the node starts, until every
     /// kind has answered `None`.
     fn missing_copies<'a>(&'a self, _host: &'a Host) -> BoxFuture<'a, Option<String>> {

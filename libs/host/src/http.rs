@@ -58,6 +58,11 @@ pub struct HttpPeer {
     pub caller: Caller,
 }
 
+/// In the extensions of each request whose client [has a certificate](Connection::has_client_certificate).
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct VerifiedCertificate;
+
 impl<S: Send + Sync> FromRequestParts<S> for HttpPeer {
     type Rejection = ExtensionRejection;
 
@@ -257,9 +262,13 @@ async fn serve_http_connection(
     let (pass, holder) = (connection.pass(), connection.holder().clone());
     let visitor =
         HttpPeer { peer: connection.peer(), local: connection.local()?, caller: connection.caller() };
+    let has_certificate = connection.has_client_certificate();
     let answer = service_fn(|mut request: Request<Incoming>| {
         holder.download().restart();
         request.extensions_mut().insert(holder.clone());
+        if has_certificate {
+            request.extensions_mut().insert(VerifiedCertificate);
+        }
         let (host, state, visitor, pass) = (host.clone(), state.clone(), visitor.clone(), pass.clone());
         async move {
             let began = Instant::now();

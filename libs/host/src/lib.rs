@@ -92,6 +92,7 @@ mod status;
 mod stored_data;
 mod supervisor;
 mod task;
+mod tree_data;
 mod unread_input;
 mod websocket_close;
 
@@ -122,7 +123,7 @@ pub use error::{Failure, PageNotFound, root_cause};
 pub use guard::Guard;
 pub use host::{ConsolePage, ConsolePageRequest, Host, NodeContext, ServiceConsolePage};
 pub use host::{HealthProblem, NavGroup, NodeSurvey, SearchHit, SearchRequest, SearchResults};
-pub use http::{HttpPeer, ListenerRoutes};
+pub use http::{HttpPeer, ListenerRoutes, VerifiedCertificate};
 pub use http_client::external_http_client;
 pub use http_routes::{
     BodyContentDoc, BodyFormats, DocumentedInput, DocumentedOutput, LongPoll, ParameterDoc, Problem,

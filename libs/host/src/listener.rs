@@ -18,7 +18,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::{MaybeTlsStream, TlsListenerAudience};
+use tls::{ClientAuthority, MaybeTlsStream, TlsListenerAudience};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
@@ -170,6 +170,31 @@ impl Listener {
     /// The same for HTTP, where a token belongs to a request and not to the connection.
     pub(crate) fn with_request_auth(self, http_routes: Vec<ListenerRouteDoc>) -> Self {
         Self { auth_method: AuthMethod::EachRequest, http_routes, ..self }
+    }
+
+    /// Passes the connections of an HTTP listener that speak HTTP/2 to `serve`, which must
+    /// [authorize each request](ConnectionAuth::authorize_request). With TLS, clients may present a certificate from `authority`.
+    ///
+    /// # Panics
+    /// If this is a UDP listener.
+    #[must_use]
+    pub fn with_http2<F, S>(self, authority: Option<ClientAuthority>, serve: F) -> Self
+    where
+        F: Fn(Host, Connection) -> S + Send + Sync + 'static,
+        S: Future<Output = Result<(), Failure>> + Send + 'static,
+    {
+        let ProtocolHandler::Tcp(serve_http1) = self.protocol else { panic!("HTTP/2 needs TCP") };
+        let serve = Arc::new(serve);
+        let serve = move |host, mut connection: Connection| -> Served {
+            let (serve, serve_http1, authority) = (serve.clone(), serve_http1.clone(), authority.clone());
+            Box::pin(async move {
+                match connection.detect_http2(authority.as_ref()).await? {
+                    true => serve(host, connection).await,
+                    false => serve_http1(host, connection).await,
+                }
+            })
+        };
+        Self { protocol: ProtocolHandler::Tcp(Arc::new(serve)), ..self }
     }
 
     /// For protocols that cannot carry a token: the listener opens only if the operator allows anonymous access.

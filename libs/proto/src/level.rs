@@ -47,6 +47,9 @@ impl FormatLevel {
     /// Values in files of the node, to which its snapshots refer.
     pub const VALUE_FILES: Self = Self(4);
 
+    /// Trees: keyspaces with one revision order and a history.
+    pub const TREES: Self = Self(4);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::CLUSTER_SETTINGS;
 }

@@ -71,7 +71,8 @@ pub use lifecycle::{
 pub use limits::Limits;
 pub use lost_value::{LostValue, LostValuePage, LostValueQuery};
 pub use operation::{
-    Command, Operation, OperationResult, Record, Reply, SessionStamp, Write, WritePrecondition,
+    Command, Operation, OperationResult, Record, Reply, SessionStamp, TREE_COMMAND_MARK, Write,
+    WritePrecondition,
 };
 pub use optimistic::{
     ConditionalSequenceAdvance, OptimisticTransactionReply, RangeAndSequenceDependenciesRef, RangeCondition,

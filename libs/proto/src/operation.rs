@@ -7,6 +7,9 @@ use crate::{
 };
 use bincode::{BorrowDecode, Encode};
 
+/// The first byte of a step that is a [tree command](Operation::is_tree_command). No version of a message may ever be this.
+pub const TREE_COMMAND_MARK: u8 = 0xA2;
+
 /// The precondition of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, bincode::Decode)]
 pub enum WritePrecondition {
@@ -75,7 +78,7 @@ pub enum Operation<'a> {
         /// The most bytes of keys and values to return. At least one record is returned if any exists.
         bytes_max: u32,
     },
-    /// Runs a step of a transaction. Only nodes send this.
+    /// Runs a step of a transaction, which only nodes send, or a [tree command](Self::is_tree_command).
     Transact {
         /// A key of the shard.
         key: &'a [u8],
@@ -105,7 +108,7 @@ pub enum Operation<'a> {
         /// A key of the shard.
         key: &'a [u8],
     },
-    /// Lists the last keys with a prefix in one shard, in descending order.
+    /// Lists the last keys with a prefix in one shard, in descending order, or runs a [tree query](Self::is_tree_query).
     Last {
         /// The prefix, which must determine the shard, as `{room}/` does.
         prefix: &'a [u8],
@@ -155,6 +158,8 @@ impl<'a> Operation<'a> {
     /// The lowest cluster level at which all nodes can decode this operation.
     pub fn level(&self) -> FormatLevel {
         match self {
+            Self::Transact { .. } if self.is_tree_command() => FormatLevel::TREES,
+            Self::Last { .. } if self.is_tree_query() => FormatLevel::TREES,
             Self::Put { expect, .. } | Self::Append { expect, .. } | Self::Delete { expect, .. } => {
                 if matches!(expect, WritePrecondition::Exactly { .. }) {
                     FormatLevel::SPACES
@@ -184,7 +189,9 @@ impl<'a> Operation<'a> {
 
     /// Whether clients may send it, and not only nodes.
     pub fn is_for_callers(&self) -> bool {
-        !self.is_internal() || matches!(self, Self::Lease { word: LeaseCommand::KeepAlive(_), .. })
+        !self.is_internal()
+            || self.is_tree_command()
+            || matches!(self, Self::Lease { word: LeaseCommand::KeepAlive(_), .. })
     }
 
     /// Whether it acts on a shard's internal records of leases and transactions.
@@ -193,6 +200,16 @@ impl<'a> Operation<'a> {
             self,
             Self::Transact { .. } | Self::Conclude { .. } | Self::Lease { .. } | Self::Expire { .. }
         )
+    }
+
+    /// Whether it carries a write to a tree. This enum is released and cannot grow, so trees use forms that earlier builds refuse.
+    pub fn is_tree_command(&self) -> bool {
+        matches!(self, Self::Transact { step: [TREE_COMMAND_MARK, ..], .. })
+    }
+
+    /// Whether it carries a read of a tree.
+    pub fn is_tree_query(&self) -> bool {
+        matches!(self, Self::Last { limit: 0, before: Some([crate::VERSION, ..]), .. })
     }
 
     /// Whether it changes nothing, and so never enters the log.

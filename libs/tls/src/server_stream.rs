@@ -8,6 +8,7 @@
 //! `https`.
 
 use crate::config::{Tls, TlsListenerAudience};
+use crate::grpc::{self, ClientAuthority};
 use crate::plain_http::PlaintextRejectionState;
 use rustls::ServerConfig;
 use std::io::{self, IoSlice};
@@ -85,6 +86,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     /// Whether the connection is encrypted.
     pub fn is_secure(&self) -> bool {
         matches!(self.phase, TlsDetectionState::Secure(_))
+    }
+
+    /// Lets the client choose HTTP/2, and present a certificate from `authority`. Call it before the first read or write.
+    pub fn offer_http2(&mut self, authority: Option<&ClientAuthority>) {
+        if let TlsDetectionState::New { config, .. } = &mut self.phase {
+            *config = Arc::new(grpc::server_config(config, authority));
+        }
+    }
+
+    /// Whether the handshake has verified a certificate of the client.
+    pub fn has_client_certificate(&self) -> bool {
+        matches!(&self.phase, TlsDetectionState::Secure(secure) if secure.get_ref().1.peer_certificates().is_some())
     }
 
     fn poll_handshake_done(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

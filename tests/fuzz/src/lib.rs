@@ -18,7 +18,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 27] = [
+pub const TARGETS: [Target; 29] = [
     Target { name: "backup", check: backup::read_entries, samples: backup::sample_entries },
     Target { name: "batch", check: batch::check, samples: batch::samples },
     Target {
@@ -35,6 +35,7 @@ pub const TARGETS: [Target; 27] = [
         // A byte replaced and sealed again, a value cut short, one that goes on.
         samples: || vec![vec![0, 0x82, 9, 0, 1], vec![7, 0, 40, 0, 0], vec![5, 0x81, 0, 0, 9]],
     },
+    Target { name: "etcd", check: service_etcd::fuzzing::check, samples: service_etcd::fuzzing::samples },
     Target { name: "http", check: |input| drop(http::ask(input)), samples: http::samples },
     Target { name: "http1", check: service_http1::fuzzing::read, samples: http::samples },
     Target { name: "import", check: import::check_round_trip, samples: import::sample_files },
@@ -96,6 +97,7 @@ pub const TARGETS: [Target; 27] = [
         check: service_tftp::fuzzing::check,
         samples: || vec![b"\0\x01boot\0octet\0tsize\x000\0".to_vec(), b"\0\x03\0\x01data".to_vec()],
     },
+    Target { name: "trees", check: trees::fuzzing::check, samples: trees::fuzzing::samples },
     Target { name: "websocket", check: service_bus::fuzzing::check, samples: service_bus::fuzzing::samples },
     Target { name: "wire", check: |input| drop(wire::talk(input)), samples: wire::samples },
 ];

@@ -25,12 +25,16 @@ const CORE: &[(&str, &[&str])] = &[
     ("cluster-health", &["proto"]),
     ("tls", &[]),
     ("traces", &["proto"]),
+    ("trees", &["proto"]),
     ("raftstore", &["proto"]),
-    ("flotilla-client", &["proto", "tls", "traces"]),
+    ("flotilla-client", &["proto", "tls", "traces", "trees"]),
     ("chunks", &["access", "flotilla-client", "proto"]),
     ("record-batch", &[]),
     ("shardctrler", &["raftstore", "proto"]),
-    ("kvserver", &["access", "cluster-health", "http-routes", "raftstore", "shardctrler", "proto", "traces"]),
+    (
+        "kvserver",
+        &["access", "cluster-health", "http-routes", "raftstore", "shardctrler", "proto", "traces", "trees"],
+    ),
     ("bench", &["flotilla-client"]),
     // The checker judges the product, so it shares no code with it.
     ("checker", &[]),

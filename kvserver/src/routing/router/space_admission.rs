@@ -116,6 +116,10 @@ fn check_space_limits(
         let (key, value, grows) = match item.operation {
             Operation::Put { key, value, .. } => (key, value, false),
             Operation::Append { key, value, .. } => (key, value, true),
+            // A tree's root exists, so this counts no key.
+            Operation::Transact { key, adds_data: true, step } if item.operation.is_tree_command() => {
+                (key, step, true)
+            }
             _ => return Ok(()),
         };
         let shard = proto::shard_of(key, shards);

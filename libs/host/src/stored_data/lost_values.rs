@@ -5,7 +5,7 @@ use super::damage::{DamagePage, DamagedItem, format_id, parse_id, unconfirmed_lo
 use crate::data_kind::DataKind;
 use crate::host::Host;
 use chunks::BlobOwners;
-use client::Record;
+use client::{Client, Record};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use proto::{Error, IntoError, LostValue, LostValueQuery, WritePrecondition};
 
@@ -43,20 +43,29 @@ impl StoredData {
         let query = LostValueQuery::Confirm { space: space.to_owned(), key: key.to_vec() };
         let confirmed = own.lost_value_source()(query).await.map_err(unconfirmed_loss_error)?;
         let Some(value) = confirmed.values.first() else { return Ok(false) };
-        let client = own.client().space(space);
-        let mut deletion = client.transaction().when(&key, value.unchanged).delete(&key);
-        if let Some((kind, _)) = self.find_kind(value)
-            && let Some(Record { key: owner, version, revision, .. }) =
-                kind.owner_of_lost_value(&client, &key).await?
-        {
-            deletion = deletion.when(&owner, WritePrecondition::Exactly { version, revision }).delete(&owner);
-        }
-        let is_deleted = deletion.commit().await.map_err(IntoError::into_error)?.held;
+        let is_deleted = self.delete_lost_value(&own.client().space(space), value).await?;
         if is_deleted {
             let DamagedItem { kind, name, .. } = self.describe(value);
             tracing::warn!(node = %own.node(), kind, name, "gave up a key whose value is lost");
         }
         Ok(is_deleted)
+    }
+
+    async fn delete_lost_value(&self, client: &Client, value: &LostValue) -> Result<bool, Error> {
+        let key = &value.key;
+        let mut deletion = client.transaction().when(key, value.unchanged).delete(key);
+        if let Some((kind, _)) = self.find_kind(value) {
+            if kind.discard_lost_value(client, key).await? {
+                return Ok(true);
+            }
+            if let Some(Record { key: owner, version, revision, .. }) =
+                kind.owner_of_lost_value(client, key).await?
+            {
+                deletion =
+                    deletion.when(&owner, WritePrecondition::Exactly { version, revision }).delete(&owner);
+            }
+        }
+        Ok(deletion.commit().await.map_err(IntoError::into_error)?.held)
     }
 
     fn describe(&self, value: &LostValue) -> DamagedItem {

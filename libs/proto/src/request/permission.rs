@@ -68,6 +68,9 @@ impl<'a> RequiredPermission<'a> {
             Operation::Lease { word: LeaseCommand::KeepAlive(lease), .. } => {
                 Self::Lease(lease, LeaseAccessKind::Use)
             }
+            Operation::Transact { key, .. } if item.is_tree_command() => {
+                KeyAccessTarget::for_prefix(space, key).to_write_permission("change", stay)
+            }
             // The node refuses the remaining items from any caller, as a bad request.
             Operation::Lease { .. } => Self::NewLease { near: None },
             Operation::Transact { key, .. } | Operation::Conclude { key, .. } | Operation::Expire { key } => {

@@ -79,7 +79,12 @@ impl Installation {
             clock_environment: Vec::new(),
             turn: Cell::new(0),
         };
-        installation.node_ids().into_iter().for_each(|id| installation.enable_services(id));
+        for id in installation.node_ids() {
+            installation.enable_services(id);
+            if shape.program.path.is_none() {
+                installation.enable_service(id, "etcd");
+            }
+        }
         installation
     }
 
@@ -138,11 +143,16 @@ impl Installation {
         }
     }
 
-    /// Turns on the services that are off by default, on ports of the node's own.
+    /// Turns on the previous release's services that are off by default, on ports of the node's own.
     pub fn enable_services(&mut self, id: u64) {
         for service in ["s3", "balancer", "chat", "pubsub", "redis", "kafka"] {
-            self.service_addresses.insert((id, service), self.cluster.node(id).enable(service));
+            self.enable_service(id, service);
         }
+    }
+
+    /// Turns on one service.
+    pub fn enable_service(&mut self, id: u64, service: &'static str) {
+        self.service_addresses.insert((id, service), self.cluster.node(id).enable(service));
     }
 
     pub fn node_ids(&self) -> Vec<u64> {

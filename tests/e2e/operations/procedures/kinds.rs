@@ -14,13 +14,14 @@ mod rule_files;
 mod settings;
 mod telemetry;
 mod topics;
+mod trees;
 mod versions;
 
 pub use keys::USER_SPACE;
 pub use kind::{Items, Kind};
 pub use public_reads::check_s3_refusals;
 
-pub const ALL: [&dyn Kind; 18] = [
+pub const ALL: [&dyn Kind; 19] = [
     &keys::Keys,
     &files::Files,
     &versions::Versions,
@@ -33,6 +34,7 @@ pub const ALL: [&dyn Kind; 18] = [
     &settings::Settings,
     &redis::Databases,
     &caches::Caches,
+    &trees::Trees,
     &rooms::Rooms,
     &documents::SCHEDULES,
     &documents::BATCHES,

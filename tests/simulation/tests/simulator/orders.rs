@@ -15,6 +15,7 @@ mod prefix_deletion;
 mod rate_limits;
 mod session;
 mod time;
+mod trees;
 mod value_files;
 
 use cluster::MUTATION;

@@ -1,0 +1,145 @@
+//! Reads keys at one revision, over as many pages as that takes, and the versions of one key.
+
+use super::{PAGE_BYTES, Tree, TreeError};
+use bytes::Bytes;
+use trees::{KeyRange, Position, QueryKind, Refusal, TreeEntry, TreePage, TreeQuery, TreeState};
+
+/// What a first page allows for each key. Small pages share a batch with other calls.
+const EXPECTED_ENTRY_BYTES: u64 = 8 << 10;
+
+/// How [`Tree::range`] reads. By default: all keys with their values, at the current revision.
+#[derive(Clone, Copy, Debug)]
+#[must_use]
+pub struct RangeOptions {
+    at: Option<Position>,
+    may_be_compacted: bool,
+    limit: u64,
+    has_values: bool,
+    counts_all: bool,
+}
+
+/// Keys as they were at one revision.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RangeResult {
+    /// The tree when the read began.
+    pub state: TreeState,
+    /// In key order.
+    pub entries: Vec<TreeEntry>,
+    /// The number of entries, or [of all keys](RangeOptions::count_all) in the range.
+    pub count: u64,
+}
+
+impl Default for RangeOptions {
+    fn default() -> Self {
+        Self { at: None, may_be_compacted: false, limit: u64::MAX, has_values: true, counts_all: false }
+    }
+}
+
+impl RangeOptions {
+    /// Reads a past revision.
+    pub fn at_revision(self, revision: u64) -> Self {
+        Self { at: Some(Position::end_of(revision)), may_be_compacted: false, ..self }
+    }
+
+    /// Reads at a position that was readable a moment ago, such as one within the caller's last transaction. It stays so for
+    /// 30 s after a compaction.
+    pub fn at_position(self, position: Position) -> Self {
+        Self { at: Some(position), may_be_compacted: true, ..self }
+    }
+
+    /// Returns only the first keys.
+    pub fn limit(self, limit: u64) -> Self {
+        Self { limit, ..self }
+    }
+
+    /// Whether to read the values.
+    pub fn with_values(self, has_values: bool) -> Self {
+        Self { has_values, ..self }
+    }
+
+    /// Also counts the keys beyond the limit.
+    pub fn count_all(self) -> Self {
+        Self { counts_all: true, ..self }
+    }
+}
+
+impl Tree {
+    /// A key's current version.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<TreeEntry>, TreeError> {
+        Ok(self.range(KeyRange::Key(key.as_ref()), RangeOptions::default()).await?.entries.pop())
+    }
+
+    /// Reads keys at one revision.
+    pub async fn range(
+        &self,
+        range: KeyRange<&[u8]>,
+        options: RangeOptions,
+    ) -> Result<RangeResult, TreeError> {
+        let RangeOptions { at, may_be_compacted, limit, has_values, counts_all } = options;
+        let bytes_max = match range {
+            KeyRange::Key(_) => 0,
+            _ => limit.saturating_mul(EXPECTED_ENTRY_BYTES).min(PAGE_BYTES.into()) as u32,
+        };
+        let kind = QueryKind::Range { range, at, limit, counts_all };
+        let mut page = self.query_past(TreeQuery { kind, has_values, cursor: None }, bytes_max).await?;
+        let at = at.unwrap_or(Position::end_of(page.state.revision));
+        if !may_be_compacted {
+            page.state.check_revision(at.revision)?;
+        }
+        let mut result = RangeResult { state: page.state, entries: Vec::new(), count: 0 };
+        while page.state.incarnation == result.state.incarnation {
+            result.entries.extend(page.rows.into_iter().map(|row| row.entry));
+            result.count += page.count;
+            let limit = limit.saturating_sub(result.entries.len() as u64);
+            let Some(cursor) = page.cursor.filter(|_| limit > 0 || counts_all) else { return Ok(result) };
+            let query = TreeQuery {
+                kind: QueryKind::Range { range, at: Some(at), limit, counts_all },
+                has_values,
+                cursor: Some(&cursor),
+            };
+            page = self.query_past(query, PAGE_BYTES).await?;
+        }
+        Err(Refusal::Compacted.into())
+    }
+
+    /// A stale replica may lack a revision that is not in the future at all.
+    async fn query_past(&self, query: TreeQuery<'_>, bytes_max: u32) -> Result<TreePage, TreeError> {
+        match self.query(query, bytes_max).await {
+            Err(TreeError::Refused(Refusal::FutureRevision)) => {
+                Box::pin(self.monotonic().query(query, bytes_max)).await
+            }
+            page => page,
+        }
+    }
+
+    /// Up to `limit` retained versions of a key with its deletions, the newest first, from revision `newest` back.
+    pub async fn history(
+        &self,
+        key: &[u8],
+        newest: Option<u64>,
+        limit: usize,
+    ) -> Result<Vec<TreeEntry>, TreeError> {
+        let (mut versions, mut cursor) = (Vec::new(), None::<Bytes>);
+        let at = Position::end_of(newest.unwrap_or(u64::MAX));
+        while versions.len() < limit {
+            let kind = QueryKind::History { key, at, limit: (limit - versions.len()) as u64 };
+            let page = self
+                .query(TreeQuery { kind, has_values: true, cursor: cursor.as_deref() }, PAGE_BYTES)
+                .await?;
+            let compacted = page.state.compacted;
+            for entry in page.rows.into_iter().map(|row| row.entry).filter(|_| at.revision >= compacted) {
+                let modified = entry.counters.modified;
+                versions.extend((modified >= compacted || !entry.is_deletion()).then_some(entry));
+                if modified <= compacted {
+                    return Ok(versions);
+                }
+            }
+            cursor = page.cursor.filter(|_| at.revision >= compacted);
+            if cursor.is_none() {
+                break;
+            }
+        }
+        Ok(versions)
+    }
+}

@@ -1,0 +1,106 @@
+//! Trees as a kind of data. They belong to the state machine, so every build knows them.
+
+use crate::data_kind::{DataKind, DataSpace};
+use crate::lost_shards::LostShards;
+use crate::restore_plan::RestorePlan;
+use client::Client;
+use client::tree::{Counter, Instruction, KeyRange, SPACE, TreeCommand, TreeError};
+use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
+use proto::{Error, FormatLevel, IntoError};
+use trees::layout::{Root, VersionKey};
+
+pub(crate) struct TreeData;
+
+/// It only says which level trees need: the restore loads them itself.
+#[derive(Default)]
+struct TreeRestorePlan {
+    has_trees: bool,
+}
+
+impl DataKind for TreeData {
+    fn name(&self) -> &'static str {
+        "trees"
+    }
+
+    fn spaces(&self) -> Vec<DataSpace> {
+        vec![DataSpace::new(SPACE).required("it holds all trees; `flotilla tree delete` removes one")]
+    }
+
+    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
+        Some(Box::<TreeRestorePlan>::default())
+    }
+
+    fn repair_lost_shards<'a>(
+        &'a self,
+        client: &'a Client,
+        lost: &'a LostShards,
+    ) -> BoxFuture<'a, Result<Vec<String>, Error>> {
+        Box::pin(open_recreated_trees(client, lost).map_err(IntoError::into_error))
+    }
+
+    fn describe_lost_value(&self, space: &str, key: &[u8]) -> Option<String> {
+        let (root, version) = parse_version(key).filter(|_| space == SPACE)?;
+        Some(format!(
+            "tree {}, key {} at revision {}",
+            root.name(),
+            version.key().escape_ascii(),
+            version.counters().modified
+        ))
+    }
+
+    fn discard_lost_value<'a>(
+        &'a self,
+        client: &'a Client,
+        key: &'a [u8],
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(discard_version(client, key).map_err(IntoError::into_error))
+    }
+}
+
+impl RestorePlan for TreeRestorePlan {
+    fn covers(&self, space: &str) -> bool {
+        space == SPACE
+    }
+
+    fn collect(&mut self, space: &str, is_restored: bool, _key: &[u8], _value: &[u8]) {
+        self.has_trees |= is_restored && space == SPACE;
+    }
+
+    fn format_level(&self) -> FormatLevel {
+        if self.has_trees { FormatLevel::TREES } else { FormatLevel::FIRST }
+    }
+}
+
+/// A backup has a tree's records but not its state, so readers would not find it.
+async fn open_recreated_trees(client: &Client, lost: &LostShards) -> Result<Vec<String>, TreeError> {
+    let mut damage = Vec::new();
+    for tree in client.trees().await? {
+        if lost.contain(tree.routing_key()) {
+            let revision = tree.execute(&TreeCommand::Open).await?.revision;
+            damage.push(format!(
+                "the tree {} is as the backup has it, and continues at revision {revision}",
+                tree.name()
+            ));
+        }
+    }
+    Ok(damage)
+}
+
+/// Removing the record would bring an older version back. So this deletes the key if the version is current, and compacts it away.
+async fn discard_version(client: &Client, record: &[u8]) -> Result<bool, TreeError> {
+    let Some((root, version)) = parse_version(record) else { return Ok(false) };
+    let (tree, key) = (client.tree(root.name())?, version.key());
+    tree.execute_if(
+        &key,
+        (Counter::Modified, version.counters().modified),
+        Instruction::Delete(KeyRange::Key(&key)),
+    )
+    .await?;
+    tree.execute(&TreeCommand::CompactAll).await.map(|_| true)
+}
+
+fn parse_version(record: &[u8]) -> Option<(Root<'_>, VersionKey<'_>)> {
+    let (root, _) = Root::split(record)?;
+    Some((root, root.parse_version(record)?))
+}

@@ -1,0 +1,295 @@
+//! The writes to a tree, as they stand in the log. Variants are only added at the end.
+
+use crate::entry::KeyCounters;
+use crate::key_range::KeyRange;
+use crate::layout::Root;
+use crate::{INSTRUCTIONS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use bincode::{BorrowDecode, Decode, Encode};
+use proto::{Code, Error, Operation, TREE_COMMAND_MARK};
+use std::cmp::Ordering;
+
+/// The highest revision or version that a load may bring. It is the highest floor of a shard.
+const LOADED_COUNTER_MAX: u64 = 7 << 50;
+
+/// The shortest retention but 0.
+const RETENTION_MS_MIN: u64 = 1_000;
+
+/// A write. Each creates the tree if it is missing, except those that continue a load or a deletion.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[non_exhaustive]
+pub enum TreeCommand<'a> {
+    /// Does nothing more.
+    Open,
+    /// Runs instructions as one revision. All conditions see the tree as it was before.
+    Transaction(Vec<Instruction<'a>>),
+    /// Discards the history before this revision.
+    Compact(u64),
+    /// Adds an empty revision and compacts up to it, which also discards the values that the last changes replaced.
+    CompactAll,
+    /// Sets [`TreeState::retention_ms`](crate::TreeState::retention_ms).
+    SetRetention(u64),
+    /// Grants a lease.
+    GrantLease {
+        /// Any id but 0.
+        lease: i64,
+        /// How long it lasts without a renewal.
+        ttl_ms: u64,
+    },
+    /// Restarts a lease's TTL.
+    RenewLease(i64),
+    /// Asks how long a lease still lasts. It is a write because only the log carries the time.
+    InspectLease(i64),
+    /// Ends a lease, and deletes its keys in one revision.
+    RevokeLease(i64),
+    /// Closes the tree to clients and empties it. Until it is empty, this and each load are refused as [not serving](crate::Refusal::NotServing).
+    BeginLoad {
+        /// Names the load; not 0. The same id continues it.
+        load: u64,
+        /// Whether the tree may have keys.
+        replaces: bool,
+    },
+    /// Stores items without history.
+    Load {
+        /// Its id.
+        load: u64,
+        /// A later one replaces an earlier one.
+        items: Vec<LoadedItem<'a>>,
+    },
+    /// Starts the leases' TTLs, and opens the tree to clients.
+    FinishLoad {
+        /// Its id.
+        load: u64,
+        /// The tree continues at this revision, or above those of all items. All before it is compacted.
+        revision: u64,
+        /// The new retention, if it changes.
+        retention_ms: Option<u64>,
+    },
+    /// Starts to remove the tree with its history.
+    Delete,
+}
+
+/// A step of a transaction. Branches only skip forward, so nesting needs no recursion.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[non_exhaustive]
+pub enum Instruction<'a> {
+    /// Goes on if all comparisons hold.
+    If {
+        /// The comparisons.
+        all: Vec<Comparison<'a>>,
+        /// How many instructions to skip otherwise.
+        else_skip: usize,
+    },
+    /// Skips so many instructions.
+    Skip(usize),
+    /// Writes a key.
+    Put {
+        /// The key.
+        key: &'a [u8],
+        /// Its value.
+        value: &'a [u8],
+        /// Its lease, or 0; `None` keeps the one that it has.
+        lease: Option<i64>,
+    },
+    /// Deletes keys.
+    Delete(KeyRange<&'a [u8]>),
+    /// Refuses the transaction unless this key exists.
+    RequireKey(&'a [u8]),
+    /// Refuses the transaction unless this revision can be read.
+    RequireRevision(u64),
+    /// Refuses the transaction if one of these keys has changed. A client compares values itself, and adds this.
+    RequireUnchanged {
+        /// The keys.
+        range: KeyRange<&'a [u8]>,
+        /// The revision at which they were read.
+        since: u64,
+    },
+}
+
+/// A condition on a counter of each key in a range. If the range has none, the counter is 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct Comparison<'a> {
+    /// The keys.
+    pub range: KeyRange<&'a [u8]>,
+    /// The left side.
+    pub counter: Counter,
+    /// How it must relate to the right side.
+    pub relation: Relation,
+    /// The right side.
+    pub operand: i64,
+}
+
+/// A field of [`KeyCounters`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub enum Counter {
+    /// [`KeyCounters::version`].
+    Version,
+    /// [`KeyCounters::created`].
+    Created,
+    /// [`KeyCounters::modified`].
+    Modified,
+    /// [`KeyCounters::lease`].
+    Lease,
+}
+
+/// The operator of a comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub enum Relation {
+    /// `=`
+    Equal,
+    /// `>`
+    Greater,
+    /// `<`
+    Less,
+    /// `!=`
+    NotEqual,
+}
+
+/// What an import or a restore brings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[non_exhaustive]
+pub enum LoadedItem<'a> {
+    /// A key; with version 0, its removal.
+    Key {
+        /// The key.
+        key: &'a [u8],
+        /// Its value.
+        value: &'a [u8],
+        /// Its counters. Its lease must be loaded too, before or after it.
+        counters: KeyCounters,
+    },
+    /// A lease.
+    Lease {
+        /// Its id.
+        lease: i64,
+        /// Its TTL.
+        ttl_ms: u64,
+    },
+}
+
+impl<'a> TreeCommand<'a> {
+    /// The `step` of the [`Operation::Transact`] that carries it. That operation's key is the tree's root.
+    ///
+    /// # Errors
+    /// If it exceeds a limit.
+    pub fn encode(&self) -> Result<Vec<u8>, Error> {
+        self.check_limits()?;
+        let mut step = Vec::with_capacity(512);
+        step.push(TREE_COMMAND_MARK);
+        proto::encode_into(self, &mut step);
+        Ok(step)
+    }
+
+    /// The command that `operation` carries, and its tree.
+    ///
+    /// # Errors
+    /// Why it must not enter a log.
+    pub fn decode(operation: &Operation<'a>) -> Result<(Root<'a>, Self), String> {
+        let Operation::Transact { key, adds_data, step: [TREE_COMMAND_MARK, message @ ..] } = *operation
+        else {
+            return Err("the operation is no tree command".into());
+        };
+        let command: Self = proto::decode(message).map_err(|error| error.to_string())?;
+        command.check_limits().map_err(|error| error.message)?;
+        if adds_data != command.adds_data() {
+            return Err("the tree command misstates whether it adds data".into());
+        }
+        Ok((Root::parse(key).ok_or("the tree command names no tree")?, command))
+    }
+
+    /// Whether a node that is short of memory or disk refuses it.
+    pub fn adds_data(&self) -> bool {
+        match self {
+            Self::Transaction(program) => program.iter().any(|step| matches!(step, Instruction::Put { .. })),
+            _ => matches!(self, Self::GrantLease { .. } | Self::Load { .. }),
+        }
+    }
+
+    fn check_limits(&self) -> Result<(), Error> {
+        let check_retention =
+            |ms| require(ms == 0 || ms >= RETENTION_MS_MIN, "the retention must be 0 or at least 1 s");
+        match *self {
+            Self::Transaction(ref program) => {
+                check_size(Code::BatchTooLarge, "number of instructions", program.len(), INSTRUCTIONS_MAX)?;
+                program.iter().try_for_each(|step| match step {
+                    Instruction::Put { key, value, .. } => check_entry(key, value),
+                    _ => Ok(()),
+                })
+            }
+            Self::Load { ref items, .. } => {
+                check_size(Code::BatchTooLarge, "number of items", items.len(), INSTRUCTIONS_MAX)?;
+                items.iter().try_for_each(LoadedItem::check_limits)
+            }
+            Self::GrantLease { lease, .. } => require(lease != 0, "a lease's id must not be 0"),
+            Self::BeginLoad { load, .. } => require(load != 0, "a load's id must not be 0"),
+            Self::FinishLoad { revision, retention_ms, .. } => {
+                require(revision <= LOADED_COUNTER_MAX, "the revision is out of range")?;
+                retention_ms.map_or(Ok(()), check_retention)
+            }
+            Self::SetRetention(retention_ms) => check_retention(retention_ms),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl LoadedItem<'_> {
+    fn check_limits(&self) -> Result<(), Error> {
+        let Self::Key { key, value, counters } = self else { return Ok(()) };
+        let is_plausible = counters.created <= counters.modified
+            && counters.modified > 0
+            && counters.modified.max(counters.version) < LOADED_COUNTER_MAX;
+        require(is_plausible, "a key's revisions or its version are out of range")?;
+        check_entry(key, value)
+    }
+}
+
+impl Comparison<'_> {
+    /// One that no tree meets.
+    pub const NEVER: Self =
+        Self { range: KeyRange::Key(b""), counter: Counter::Version, relation: Relation::Less, operand: 0 };
+
+    /// Whether it holds, given the counters of the keys in its range.
+    pub fn holds_for(&self, mut keys: impl Iterator<Item = KeyCounters>) -> bool {
+        let holds = |key: KeyCounters| {
+            let counter = match self.counter {
+                Counter::Version => key.version.cast_signed(),
+                Counter::Created => key.created.cast_signed(),
+                Counter::Modified => key.modified.cast_signed(),
+                Counter::Lease => key.lease,
+            };
+            self.relation.holds_for(counter.cmp(&self.operand))
+        };
+        holds(keys.next().unwrap_or_default()) && keys.all(holds)
+    }
+}
+
+impl Relation {
+    /// Whether it holds if the left side has this order to the right.
+    pub fn holds_for(self, order: Ordering) -> bool {
+        match self {
+            Self::Equal => order.is_eq(),
+            Self::Greater => order.is_gt(),
+            Self::Less => order.is_lt(),
+            Self::NotEqual => order.is_ne(),
+        }
+    }
+}
+
+fn check_entry(key: &[u8], value: &[u8]) -> Result<(), Error> {
+    require(!key.is_empty(), "key is empty")?;
+    check_size(Code::KeyTooLarge, "length of a key", key.len(), KEY_BYTES_MAX)?;
+    check_size(Code::ValueTooLarge, "length of a value", value.len(), VALUE_BYTES_MAX)
+}
+
+fn check_size(code: Code, what: &str, size: usize, limit: usize) -> Result<(), Error> {
+    if size <= limit {
+        Ok(())
+    } else {
+        Err(Error::new(code, format!("the {what} is {size}, limit in a tree is {limit}")))
+    }
+}
+
+fn require(holds: bool, why: &str) -> Result<(), Error> {
+    if holds { Ok(()) } else { Err(Error::new(Code::BadRequest, why)) }
+}

@@ -1,0 +1,188 @@
+//! A tree in memory, and the check that tests/fuzz runs on it.
+
+use crate::command::{Instruction, LoadedItem, TreeCommand};
+use crate::entry::KeyCounters;
+use crate::key_range::KeyRange;
+use crate::layout::Root;
+use crate::outcome::{Refusal, TreeOutcome};
+use crate::page::TreePage;
+use crate::query::{QueryKind, TreeQuery, answer};
+use crate::reader::TreeReader;
+use crate::state::{TreePhase, TreeState};
+use crate::store::{OrderedRecords, RawRecord, TreeStore};
+use crate::writer::{apply, fire_timer};
+use bytes::Bytes;
+use proto::Operation;
+use std::collections::BTreeMap;
+
+pub(crate) const ROOT: &[u8] = b"{t}";
+
+type Records = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// A shard with one tree.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct MemoryShard {
+    pub(crate) records: Records,
+    pub(crate) state: Option<Vec<u8>>,
+    pub(crate) timers: BTreeMap<Vec<u8>, u64>,
+    pub(crate) now_ms: u64,
+    pub(crate) revision: u64,
+    pub(crate) has_predecessor: bool,
+}
+
+/// Runs each message of `input`, which follows its length in one byte, as a command and as a query.
+///
+/// # Panics
+/// If the tree's counters disagree with its records.
+pub fn check(mut input: &[u8]) {
+    let mut shard = MemoryShard::default();
+    while let Some((message, rest)) =
+        input.split_first().and_then(|(length, rest)| rest.split_at_checked((*length).into()))
+    {
+        input = rest;
+        for adds_data in [false, true] {
+            if let Ok((root, command)) =
+                TreeCommand::decode(&Operation::Transact { key: ROOT, adds_data, step: message })
+            {
+                shard.apply(root, &command).ok();
+            }
+        }
+        shard.answer(message, 100);
+        shard.advance(10_000);
+        shard.assert_consistent();
+    }
+}
+
+/// Valid inputs.
+pub fn samples() -> Vec<Vec<u8>> {
+    let counters = KeyCounters { created: 2, modified: 3, version: 2, lease: 7 };
+    let commands = [
+        TreeCommand::BeginLoad { load: 1, replaces: true },
+        TreeCommand::Load { load: 1, items: vec![LoadedItem::Key { key: b"k", value: b"v", counters }] },
+        TreeCommand::FinishLoad { load: 1, revision: 5, retention_ms: None },
+        TreeCommand::GrantLease { lease: 7, ttl_ms: 25_000 },
+        TreeCommand::Transaction(vec![
+            Instruction::Put { key: b"k\0", value: b"v", lease: Some(7) },
+            Instruction::Delete(KeyRange::Key(b"k")),
+        ]),
+        TreeCommand::Compact(6),
+    ];
+    let queries = [
+        QueryKind::Range { range: KeyRange::ALL, at: None, limit: 1, counts_all: true },
+        QueryKind::Changes { range: KeyRange::Prefix(b"k"), from: 6, has_previous: true },
+    ];
+    let queries = queries.map(|kind| proto::encode(&TreeQuery { kind, has_values: true, cursor: None }));
+    let messages = commands.iter().flat_map(TreeCommand::encode).chain(queries);
+    vec![messages.flat_map(|message| [vec![message.len() as u8], message]).flatten().collect()]
+}
+
+impl MemoryShard {
+    /// Passes the result through its encoding.
+    pub(crate) fn apply(
+        &mut self,
+        root: Root<'_>,
+        command: &TreeCommand<'_>,
+    ) -> Result<TreeOutcome, Refusal> {
+        let (version, revision, length) = TreeOutcome::to_counters(apply(self, root, command));
+        TreeOutcome::from_reply(&proto::Reply::Written { version, revision, length })
+            .expect("an outcome decodes")
+    }
+
+    pub(crate) fn answer(&self, query: &[u8], bytes_max: u32) -> Option<TreePage> {
+        let operation = Operation::Last { prefix: ROOT, before: Some(query), limit: 0, bytes_max };
+        let reply =
+            answer(&operation, (Some(&self.records), self.state.as_deref()), |value, _| value).ok()?;
+        let message = Bytes::from(proto::encode(&reply));
+        Some(
+            TreePage::decode(Root::parse(ROOT)?, &proto::decode(&message).ok()?, &message)
+                .expect("a page decodes"),
+        )
+    }
+
+    /// Returns how many timers fired.
+    pub(crate) fn advance(&mut self, ms: u64) -> usize {
+        self.now_ms += ms;
+        let mut fired = 0;
+        while let Some((timer, _)) = self.timers.iter().find(|(_, due_ms)| **due_ms <= self.now_ms) {
+            fire_timer(self, &timer.clone());
+            fired += 1;
+        }
+        fired
+    }
+
+    pub(crate) fn assert_consistent(&self) {
+        let Some(state) = &self.state else {
+            return assert!(self.records.is_empty() && self.timers.is_empty());
+        };
+        let state = TreeState::decode(state).expect("the state is valid");
+        assert_eq!(
+            state.bytes,
+            self.records.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>()
+        );
+        if state.phase == TreePhase::Serving {
+            let tree =
+                TreeReader { records: Some(&self.records), root: Root::parse(ROOT).expect("it is valid") };
+            assert_eq!(
+                (state.keys, state.leases),
+                (tree.current_keys(KeyRange::ALL).count() as u64, tree.leases().count() as u64)
+            );
+            assert!(state.revision <= self.revision);
+        }
+    }
+}
+
+impl OrderedRecords for Records {
+    type Handle<'a> = &'a [u8];
+
+    fn records_from<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = RawRecord<'a, &'a [u8]>> + use<'a> {
+        self.range(key.to_vec()..).map(|(key, value)| RawRecord {
+            key,
+            short_value: value,
+            value_bytes: value.len(),
+            handle: &value[..],
+        })
+    }
+}
+
+impl TreeStore for MemoryShard {
+    type Records = Records;
+
+    fn records(&self) -> Option<&Records> {
+        Some(&self.records)
+    }
+
+    fn set_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<usize> {
+        let old = self.records.remove(key);
+        self.records.extend(value.map(|value| (key.to_vec(), value.to_vec())));
+        old.map(|old| old.len())
+    }
+
+    fn state(&self, _root: &[u8]) -> Option<&[u8]> {
+        self.state.as_deref()
+    }
+
+    fn set_state(&mut self, _root: &[u8], state: Option<&[u8]>) {
+        self.state = state.map(<[u8]>::to_vec);
+    }
+
+    fn timer_left_ms(&self, timer: &[u8]) -> Option<u64> {
+        Some(self.timers.get(timer)?.saturating_sub(self.now_ms))
+    }
+
+    fn set_timer(&mut self, timer: &[u8], after_ms: Option<u64>) {
+        self.timers.remove(timer);
+        self.timers.extend(after_ms.map(|ms| (timer.to_vec(), self.now_ms.saturating_add(ms))));
+    }
+
+    fn shard_revision(&self) -> u64 {
+        self.revision
+    }
+
+    fn has_predecessor(&self) -> bool {
+        self.has_predecessor
+    }
+
+    fn publish(&mut self, _root: &[u8], tree_revision: u64) {
+        self.revision = tree_revision.max(self.revision + 1);
+    }
+}

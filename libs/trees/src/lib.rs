@@ -1,0 +1,59 @@
+//! Trees: keyspaces with one revision counter and a history, as etcd's clients expect.
+//!
+//! A tree is a set of [records](layout) in one shard. They are ordinary keys of [`SPACE`], so snapshots, moves, backups and value
+//! files carry them like any other. A *version* is one write or deletion of a key. Its counters are in its record's key, so no
+//! command reads a value, which may be on disk.
+//!
+//! ```text
+//!   client ── TreeCommand ──▶ log ──▶ apply ──▶ TreeOutcome: three numbers, which the session keeps
+//!          ── TreeQuery ─────────────▶ answer ─▶ TreePage: versions, at any retained Position
+//! ```
+//!
+//! A client that wants more of a write, such as previous values, reads at its position afterwards. So *compaction* only hides
+//! history, and the *purge* that removes it follows after [`PURGE_DELAY_MS`].
+//!
+//! Everything here is pure. A command's time grows with the keys that it compares or deletes; purges and queries take bounded steps.
+
+mod command;
+mod entry;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
+mod key_range;
+pub mod layout;
+mod outcome;
+mod page;
+mod query;
+mod reader;
+mod state;
+mod store;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use command::{Comparison, Counter, Instruction, LoadedItem, Relation, TreeCommand};
+pub use entry::{KeyCounters, Position, TreeChange, TreeEntry};
+pub use key_range::KeyRange;
+pub use outcome::{Refusal, TreeOutcome};
+pub use page::TreePage;
+pub use query::{QueryKind, TreeQuery, answer};
+pub use state::{TreePhase, TreeState};
+pub use store::{OrderedRecords, RawRecord, TreeStore};
+pub use writer::{apply, fire_timer};
+
+/// The space of all trees. Only tree commands write there.
+pub const SPACE: &str = "flotilla-trees";
+
+/// The longest key. Twice this fits a record's key.
+pub const KEY_BYTES_MAX: usize = 8_000;
+
+/// The longest value.
+pub const VALUE_BYTES_MAX: usize = 3 << 19;
+
+/// The most instructions in a transaction, and items in a load.
+pub const INSTRUCTIONS_MAX: usize = 1 << 14;
+
+/// How long compacted history stays readable for requests that are under way.
+pub const PURGE_DELAY_MS: u64 = 30_000;
+
+/// How long a new tree keeps its history.
+pub const RETENTION_MS_DEFAULT: u64 = 3_600_000;

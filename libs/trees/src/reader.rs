@@ -1,0 +1,117 @@
+//! Finds versions among a tree's records.
+
+use crate::entry::{KeyCounters, Position};
+use crate::key_range::KeyRange;
+use crate::layout::{Root, VersionKey};
+use crate::store::{OrderedRecords, RawRecord};
+use std::ops::Range;
+
+/// After passing this many versions of one key, a search is cheaper than further steps.
+const STEPS_BEFORE_SEEK: usize = 8;
+
+pub(crate) type Record<'a, R> = RawRecord<'a, <R as OrderedRecords>::Handle<'a>>;
+pub(crate) type Version<'a, R> = (VersionKey<'a>, Record<'a, R>);
+
+pub(crate) struct TreeReader<'a, 'r, R> {
+    pub(crate) records: Option<&'a R>,
+    pub(crate) root: Root<'r>,
+}
+
+/// A key that has any version.
+pub(crate) struct ScannedKey<'a, R: OrderedRecords + 'a> {
+    pub(crate) newest: Version<'a, R>,
+    /// The version at the scan's position, unless the key was absent then.
+    pub(crate) live: Option<Version<'a, R>>,
+}
+
+impl<R> Clone for TreeReader<'_, '_, R> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<R> Copy for TreeReader<'_, '_, R> {}
+
+impl<'a, 'r, R: OrderedRecords> TreeReader<'a, 'r, R> {
+    /// Runs on into other trees.
+    pub(crate) fn records_from(self, key: &[u8]) -> impl Iterator<Item = Record<'a, R>> + use<'a, 'r, R> {
+        let mut records = self.records.map(|records| records.records_from(key));
+        std::iter::from_fn(move || records.as_mut()?.next())
+    }
+
+    pub(crate) fn records_under(self, prefix: Vec<u8>) -> impl Iterator<Item = Record<'a, R>> {
+        self.records_from(&prefix).take_while(move |record| record.key.starts_with(&prefix))
+    }
+
+    pub(crate) fn record(self, key: &[u8]) -> Option<Record<'a, R>> {
+        self.records_from(key).next().filter(|record| record.key == key)
+    }
+
+    pub(crate) fn versions_from(self, bound: &[u8]) -> impl Iterator<Item = Version<'a, R>> + use<'a, 'r, R> {
+        self.records_from(bound).map_while(move |record| Some((self.root.parse_version(record.key)?, record)))
+    }
+
+    /// The versions of `key` up to `at`, the newest first.
+    pub(crate) fn versions_of(self, key: &[u8], at: Position) -> impl Iterator<Item = Version<'a, R>> {
+        self.versions_from(&self.root.version_bound(key, at))
+            .take_while(move |(version, _)| version.key() == key)
+    }
+
+    /// `None` if the key is absent.
+    pub(crate) fn current(self, key: &[u8]) -> Option<KeyCounters> {
+        let (newest, _) = self.versions_of(key, Position::LATEST).next()?;
+        (!newest.is_deletion()).then(|| newest.counters())
+    }
+
+    pub(crate) fn current_keys(self, range: KeyRange<&[u8]>) -> impl Iterator<Item = VersionKey<'a>> {
+        self.scan(self.root.version_range(range), Position::LATEST).filter_map(|key| Some(key.live?.0))
+    }
+
+    /// The keys whose records are in `bounds`. Each takes bounded time, however many versions it has.
+    pub(crate) fn scan(
+        self,
+        bounds: Range<Vec<u8>>,
+        at: Position,
+    ) -> impl Iterator<Item = ScannedKey<'a, R>> {
+        let mut versions = self.versions_from(&bounds.start);
+        let mut next = versions.next();
+        std::iter::from_fn(move || {
+            let newest = next.filter(|(_, record)| record.key < &bounds.end[..])?;
+            let (mut visible, mut steps) = (Some(newest).filter(|(version, _)| version.position() <= at), 0);
+            loop {
+                next = versions.next();
+                let Some((older, _)) = next.filter(|(it, _)| it.escaped_key == newest.0.escaped_key) else {
+                    break;
+                };
+                visible = visible.or(next.filter(|_| older.position() <= at));
+                steps += 1;
+                // No version is at the very start, so that bound follows them all.
+                let target = if visible.is_some() { Position::start_of(0) } else { at };
+                if steps >= STEPS_BEFORE_SEEK && target < older.position() {
+                    versions = self.versions_from(&self.root.sibling_bound(older, target));
+                }
+            }
+            Some(ScannedKey { newest, live: visible.filter(|(version, _)| !version.is_deletion()) })
+        })
+    }
+
+    /// The changes from the record `bound` on, each with its record's key.
+    pub(crate) fn changes_from(
+        self,
+        bound: &[u8],
+    ) -> impl Iterator<Item = ((Position, &'a [u8]), &'a [u8])> + use<'a, 'r, R> {
+        self.records_from(bound)
+            .map_while(move |record| Some((self.root.parse_change(record.key)?, record.key)))
+    }
+
+    pub(crate) fn lease_ttl_ms(self, lease: i64) -> Option<u64> {
+        let record = self.record(&self.root.lease_key(lease))?;
+        self.root.parse_lease(record.key, record.short_value).map(|(_, ttl_ms)| ttl_ms)
+    }
+
+    /// Each with its TTL in ms.
+    pub(crate) fn leases(self) -> impl Iterator<Item = (i64, u64)> {
+        self.records_under(self.root.lease_prefix())
+            .filter_map(move |record| self.root.parse_lease(record.key, record.short_value))
+    }
+}

@@ -1,0 +1,61 @@
+//! What a tree needs of its shard.
+
+/// A record, as far as it is known without a disk.
+#[derive(Clone, Copy, Debug)]
+pub struct RawRecord<'a, H> {
+    /// Its key.
+    pub key: &'a [u8],
+    /// The value if it has at most 16 bytes. Nothing may depend on this for a longer one.
+    pub short_value: &'a [u8],
+    /// The value's length.
+    pub value_bytes: usize,
+    /// What the store needs to read the value.
+    pub handle: H,
+}
+
+/// The records of all trees of a shard.
+pub trait OrderedRecords {
+    /// See [`RawRecord::handle`].
+    type Handle<'a>: Copy
+    where
+        Self: 'a;
+
+    /// The records from `key` on, in order.
+    fn records_from<'a>(
+        &'a self,
+        key: &[u8],
+    ) -> impl Iterator<Item = RawRecord<'a, Self::Handle<'a>>> + use<'a, Self>;
+}
+
+/// A shard while it applies one command.
+pub trait TreeStore {
+    /// Its records.
+    type Records: OrderedRecords;
+
+    /// `None` if there are none.
+    fn records(&self) -> Option<&Self::Records>;
+
+    /// Writes or removes a record; returns the length of the value that it had.
+    fn set_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<usize>;
+
+    /// The encoded [`TreeState`](crate::TreeState) of the tree with this root.
+    fn state(&self, root: &[u8]) -> Option<&[u8]>;
+
+    /// Writes or removes it.
+    fn set_state(&mut self, root: &[u8], state: Option<&[u8]>);
+
+    /// The time until a timer is due, if it is set.
+    fn timer_left_ms(&self, timer: &[u8]) -> Option<u64>;
+
+    /// Sets or stops a timer. The shard [fires](crate::fire_timer) it from then on, until it is set again or stopped.
+    fn set_timer(&mut self, timer: &[u8], after_ms: Option<u64>);
+
+    /// The shard's own revision, which no tree's exceeds.
+    fn shard_revision(&self) -> u64;
+
+    /// Whether the shard replaces another, whose trees may have counted up to its revision.
+    fn has_predecessor(&self) -> bool;
+
+    /// Ends a command that wrote records: raises the shard's revision, at least to the tree's, and tells those who watch `root`.
+    fn publish(&mut self, root: &[u8], tree_revision: u64);
+}

@@ -1,0 +1,200 @@
+//! Applies commands and timers to a tree. A refused command changes no key.
+
+mod compaction;
+mod leases;
+mod loading;
+mod transaction;
+
+use crate::RETENTION_MS_DEFAULT;
+use crate::command::TreeCommand;
+use crate::entry::{KeyCounters, Position};
+use crate::layout::{Root, RootRecord};
+use crate::outcome::{Refusal, TreeOutcome};
+use crate::reader::TreeReader;
+use crate::state::{TreePhase, TreeState};
+use crate::store::TreeStore;
+use bincode::{Decode, Encode};
+
+/// The most changes or records that one step of a purge or a deletion removes: about a millisecond's work.
+const REMOVED_PER_STEP_MAX: usize = 1_024;
+
+/// A timer's key is the root and this, encoded.
+#[derive(Clone, Copy, Encode, Decode)]
+enum Timer {
+    Lease(i64),
+    Age,
+    /// Removes compacted history, or all records of a tree that is cleared or deleted.
+    Purge,
+}
+
+/// A tree during one command.
+struct TreeWriter<'w, S> {
+    store: &'w mut S,
+    root: Root<'w>,
+    state: TreeState,
+    /// The state as the store has it.
+    stored: Option<TreeState>,
+    /// The versions written for the next revision.
+    changes: u64,
+    has_written: bool,
+}
+
+/// Applies a command that was [decoded](TreeCommand::decode).
+///
+/// # Errors
+/// Why the tree refused it.
+pub fn apply(
+    store: &mut impl TreeStore,
+    root: Root<'_>,
+    command: &TreeCommand<'_>,
+) -> Result<TreeOutcome, Refusal> {
+    let mut tree = TreeWriter::new(store, root);
+    match command {
+        _ if tree.stored.is_some() => {}
+        TreeCommand::Load { .. } | TreeCommand::FinishLoad { .. } => return Err(Refusal::Superseded),
+        TreeCommand::Delete if tree.reader().record(root.key()).is_none() => return Err(Refusal::NoTree),
+        _ => tree.open(),
+    }
+    let result = tree.execute(command);
+    let revision = tree.commit();
+    result.map(|(has_succeeded, amount)| TreeOutcome { revision, has_succeeded, amount })
+}
+
+/// Does what a due timer stands for; returns about how many keys that took.
+pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
+    if store.timer_left_ms(key) != Some(0) {
+        return 0;
+    }
+    store.set_timer(key, None);
+    let Some((root, timer)) = Root::split(key) else { return 0 };
+    let mut tree = TreeWriter::new(store, root);
+    let (Some(state), Ok(timer)) = (tree.stored, proto::decode(timer)) else { return 0 };
+    match (timer, state.phase) {
+        (Timer::Lease(lease), TreePhase::Serving) => tree.end_lease(lease),
+        (Timer::Age, TreePhase::Serving) => tree.compact_by_age(),
+        (Timer::Purge, TreePhase::Serving) => tree.purge_step(),
+        (Timer::Purge, TreePhase::Clearing | TreePhase::Deleting) => tree.clear_step(),
+        _ => {}
+    }
+    let work = if matches!(timer, Timer::Purge) { REMOVED_PER_STEP_MAX } else { tree.changes as usize };
+    tree.commit();
+    work
+}
+
+impl<'w, S: TreeStore> TreeWriter<'w, S> {
+    fn new(store: &'w mut S, root: Root<'w>) -> Self {
+        let stored = store.state(root.key()).and_then(TreeState::decode);
+        let state = stored.unwrap_or(TreeState {
+            revision: 1,
+            retention_ms: RETENTION_MS_DEFAULT,
+            ..TreeState::default()
+        });
+        Self { store, root, state, stored, changes: 0, has_written: false }
+    }
+
+    /// Returns [`TreeOutcome::has_succeeded`] and [`TreeOutcome::amount`].
+    fn execute(&mut self, command: &TreeCommand<'_>) -> Result<(bool, u64), Refusal> {
+        match *command {
+            TreeCommand::Open => {}
+            TreeCommand::BeginLoad { load, replaces } => self.begin_load(load, replaces)?,
+            TreeCommand::Load { load, ref items } => self.load(load, items)?,
+            TreeCommand::FinishLoad { load, revision, retention_ms } => {
+                self.finish_load(load, revision, retention_ms)?
+            }
+            TreeCommand::Delete => self.begin_clearing(TreePhase::Deleting),
+            _ if self.state.phase != TreePhase::Serving => return Err(Refusal::NotServing),
+            TreeCommand::Transaction(ref program) => {
+                return Ok((self.run_transaction(program)?, self.changes));
+            }
+            TreeCommand::Compact(revision) => self.compact(revision)?,
+            TreeCommand::CompactAll => self.skip_to(self.state.revision + 1),
+            TreeCommand::SetRetention(retention_ms) => self.set_retention(retention_ms),
+            TreeCommand::GrantLease { lease, ttl_ms } => return Ok((true, self.grant_lease(lease, ttl_ms)?)),
+            TreeCommand::RenewLease(lease) => return Ok((true, self.renew_lease(lease)?)),
+            TreeCommand::InspectLease(lease) => return Ok((true, self.lease_left_ms(lease)?)),
+            TreeCommand::RevokeLease(lease) => self.lease_left_ms(lease).map(|_| self.end_lease(lease))?,
+        }
+        Ok((true, self.changes))
+    }
+
+    /// Returns the tree's revision.
+    fn commit(mut self) -> u64 {
+        if self.changes > 0 {
+            self.state.revision += 1;
+            self.start_age_timer();
+        }
+        let root = self.root.key();
+        if self.state.phase == TreePhase::Deleting && self.reader().record(root).is_none() {
+            self.store.set_state(root, None);
+        } else if self.stored != Some(self.state) {
+            self.store.set_state(root, Some(&proto::encode(&self.state)));
+        }
+        if self.has_written {
+            self.store.publish(root, self.state.revision);
+        }
+        self.state.revision
+    }
+
+    fn reader(&self) -> TreeReader<'_, 'w, S::Records> {
+        TreeReader { records: self.store.records(), root: self.root }
+    }
+
+    /// Adds a version to the next revision. `new` is `None` for a deletion, and `old` for a creation.
+    fn write_version(
+        &mut self,
+        key: &[u8],
+        step: u16,
+        old: Option<KeyCounters>,
+        new: Option<(KeyCounters, &[u8])>,
+    ) {
+        let (at, (counters, value)) = (Position { revision: self.state.revision + 1, step }, new.unzip());
+        self.set_record(&self.root.version_key(key, at, counters), Some(value.unwrap_or_default()));
+        self.set_record(&self.root.change_key(at, key), Some(&[]));
+        self.update_key_indexes(key, old, counters);
+        self.changes += 1;
+    }
+
+    /// Keeps the count of keys and the attachments to leases.
+    fn update_key_indexes(&mut self, key: &[u8], old: Option<KeyCounters>, new: Option<KeyCounters>) {
+        self.state.keys =
+            self.state.keys.saturating_add(new.is_some().into()).saturating_sub(old.is_some().into());
+        let [old, new] = [old, new].map(|counters| counters.unwrap_or_default().lease);
+        for (lease, value) in [(old, None), (new, Some(&[][..]))] {
+            if lease != 0 && old != new {
+                self.set_record(&self.root.attachment_key(lease, key), value);
+            }
+        }
+    }
+
+    fn write_root_record(&mut self) {
+        let record = RootRecord {
+            is_complete: self.state.phase == TreePhase::Serving,
+            retention_ms: self.state.retention_ms,
+        };
+        self.set_record(self.root.key(), Some(&record.encode()));
+    }
+
+    /// Returns whether the record existed.
+    fn set_record(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
+        let old = self.store.set_record(key, value);
+        let [removed, added] = [old, value.map(<[u8]>::len)]
+            .map(|length| length.map_or(0, |length| (key.len() + length) as u64));
+        self.state.bytes = self.state.bytes.saturating_add(added).saturating_sub(removed);
+        self.has_written |= value.is_some();
+        old.is_some()
+    }
+
+    fn set_timer(&mut self, timer: Timer, after_ms: Option<u64>) {
+        self.store.set_timer(&self.timer_key(timer), after_ms);
+    }
+
+    fn timer_left_ms(&self, timer: Timer) -> Option<u64> {
+        self.store.timer_left_ms(&self.timer_key(timer))
+    }
+
+    fn timer_key(&self, timer: Timer) -> Vec<u8> {
+        let mut key = self.root.key().to_vec();
+        proto::encode_into(&timer, &mut key);
+        key
+    }
+}

@@ -1,0 +1,51 @@
+//! A tree's leases. In a serving tree, each has a record with its TTL and a timer.
+
+use super::{Timer, TreeWriter};
+use crate::key_range::KeyRange;
+use crate::outcome::Refusal;
+use crate::store::TreeStore;
+
+impl<S: TreeStore> TreeWriter<'_, S> {
+    pub(super) fn grant_lease(&mut self, lease: i64, ttl_ms: u64) -> Result<u64, Refusal> {
+        if self.reader().lease_ttl_ms(lease).is_some() {
+            return Err(Refusal::LeaseExists);
+        }
+        self.write_lease(lease, ttl_ms);
+        self.renew_lease(lease)
+    }
+
+    pub(super) fn write_lease(&mut self, lease: i64, ttl_ms: u64) {
+        if !self.set_record(&self.root.lease_key(lease), Some(&ttl_ms.to_be_bytes())) {
+            self.state.leases = self.state.leases.saturating_add(1);
+        }
+    }
+
+    pub(super) fn renew_lease(&mut self, lease: i64) -> Result<u64, Refusal> {
+        let ttl_ms = self.reader().lease_ttl_ms(lease).ok_or(Refusal::LeaseNotFound)?;
+        self.set_timer(Timer::Lease(lease), Some(ttl_ms));
+        Ok(ttl_ms)
+    }
+
+    pub(super) fn renew_all_leases(&mut self) {
+        for (lease, ttl_ms) in Vec::from_iter(self.reader().leases()) {
+            self.set_timer(Timer::Lease(lease), Some(ttl_ms));
+        }
+    }
+
+    pub(super) fn lease_left_ms(&self, lease: i64) -> Result<u64, Refusal> {
+        self.timer_left_ms(Timer::Lease(lease)).ok_or(Refusal::LeaseNotFound)
+    }
+
+    pub(super) fn end_lease(&mut self, lease: i64) {
+        let prefix = self.root.attachment_key(lease, &[]);
+        let keys = Vec::from_iter(
+            self.reader().records_under(prefix.clone()).map(|record| record.key[prefix.len()..].to_vec()),
+        );
+        for key in keys {
+            self.delete(KeyRange::Key(&key), 1);
+        }
+        self.set_record(&self.root.lease_key(lease), None);
+        self.set_timer(Timer::Lease(lease), None);
+        self.state.leases = self.state.leases.saturating_sub(1);
+    }
+}

@@ -1,0 +1,111 @@
+//! What the calls at one port of a node share.
+
+use crate::hub::{WatchHub, WatchMetrics};
+use crate::messages::{HeaderResponse, ResponseHeader};
+use crate::settings::{AuthorityFile, CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, Port, TXN_OPS_MAX};
+use crate::status::Status;
+use access::{Caller, MemoryAccount, MemoryClass, PermissionTarget};
+use client::tree::{Tree, TreeState};
+use client::{Client, Consistency};
+use service_host::{Host, Right};
+use service_recipes::stable_hash;
+use std::ops::Deref;
+use std::sync::OnceLock;
+use std::time::Duration;
+use tls::ClientAuthority;
+
+/// The time for one call to the cluster; etcd's, at its defaults.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// Patroni distrusts a node whose term goes back, as a tree's would when it moves to another group.
+const HEADER_TERM: u64 = 1;
+
+pub(crate) struct EtcdEndpoint {
+    pub(crate) host: Host,
+    pub(crate) port: Port,
+    /// Its reads are linearizable, and come from this node's replica if it has one.
+    pub(crate) tree: Tree,
+    stale_tree: Tree,
+    pub(crate) hub: WatchHub,
+    pub(crate) client_authority: Option<ClientAuthority>,
+    pub(crate) progress_interval: Duration,
+    pub(crate) txn_ops_max: usize,
+    pub(crate) request_memory: MemoryAccount,
+    pub(crate) response_memory: MemoryAccount,
+    cluster_id: OnceLock<u64>,
+}
+
+/// The endpoint, for a caller who may at least read.
+pub(crate) struct Call<'a> {
+    pub(crate) endpoint: &'a EtcdEndpoint,
+    pub(crate) caller: &'a Caller,
+    /// Whether its streams must end when the node loses touch with the tree's leader.
+    pub(crate) requires_leader: bool,
+}
+
+/// The id in the headers of a tree's responses.
+pub(crate) fn cluster_id(client: &Client, tree: &str) -> u64 {
+    stable_hash(format!("{}/{tree}", client.cached_cluster().name).as_bytes(), 0)
+}
+
+impl EtcdEndpoint {
+    pub(crate) fn new(host: &Host, port: Port, metrics: WatchMetrics) -> Self {
+        let tree = host.space().with_deadline(REQUEST_TIMEOUT).and_then(|client| client.tree(port.tree));
+        let tree = tree
+            .expect("the timeout and the name are valid")
+            .create_if_missing()
+            .with_consistency(Consistency::Follower);
+        Self {
+            host: host.clone(),
+            port,
+            stale_tree: tree.with_consistency(Consistency::Stale { lag_ms_max: None }),
+            hub: WatchHub::new(tree.clone(), host.memory(), metrics),
+            tree,
+            client_authority: host.custom_setting::<AuthorityFile>(&CLIENT_AUTHORITY).0,
+            progress_interval: Duration::from_millis(host.custom_setting(&PROGRESS_INTERVAL_MS)),
+            txn_ops_max: host.custom_setting(&TXN_OPS_MAX),
+            request_memory: host.memory().account("etcd requests", MemoryClass::Write),
+            response_memory: host.memory().account("etcd responses", MemoryClass::Read),
+            cluster_id: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn reader(&self, is_serializable: bool) -> &Tree {
+        if is_serializable { &self.stale_tree } else { &self.tree }
+    }
+
+    pub(crate) async fn serving_state(&self, is_serializable: bool) -> Result<TreeState, Status> {
+        let state = self.reader(is_serializable).state().await?;
+        Ok(state.check_serving().map(|()| state)?)
+    }
+
+    pub(crate) fn header(&self, revision: u64) -> Option<ResponseHeader> {
+        let cluster_id = *self.cluster_id.get_or_init(|| cluster_id(self.host.client(), self.port.tree));
+        Some(ResponseHeader {
+            cluster_id,
+            member_id: self.host.node().0,
+            revision: revision.cast_signed(),
+            raft_term: HEADER_TERM,
+        })
+    }
+
+    pub(crate) fn header_response(&self, revision: u64) -> HeaderResponse {
+        HeaderResponse { header: self.header(revision) }
+    }
+}
+
+impl Call<'_> {
+    /// The tree, if the caller may change it.
+    pub(crate) fn writer(&self) -> Result<&Tree, Status> {
+        self.caller.may(Right::Write, PermissionTarget::Service(self.host.name()))?;
+        Ok(&self.tree)
+    }
+}
+
+impl Deref for Call<'_> {
+    type Target = EtcdEndpoint;
+
+    fn deref(&self) -> &EtcdEndpoint {
+        self.endpoint
+    }
+}

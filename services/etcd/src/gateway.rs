@@ -1,0 +1,152 @@
+//! The same methods as JSON over HTTP/1.1, and the paths that probes ask.
+
+use crate::auth::ConnectionTrust;
+use crate::cluster::{CLUSTER_VERSION, SERVER_VERSION};
+use crate::endpoint::{Call, EtcdEndpoint};
+use crate::exchange::{Requests, ResponseSink, Responses};
+use crate::framing::Encoding;
+use crate::methods::{METHODS, Method, MethodKind, unknown_method};
+use crate::status::Status;
+use access::{BudgetHolder, Caller, attach_guard};
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
+use serde_json::json;
+use service_host::{ListenerRoutes, LongPoll, RequestAuthorizer, ReservedBody, VerifiedCertificate};
+use std::convert::Infallible;
+use std::future::ready;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+const REFERENCE: &str = "https://etcd.io/docs/v3.5/dev-guide/api_grpc_gateway/";
+
+/// The responses of a call, and then its error if it has one.
+struct ResponseChannel(mpsc::Sender<Result<Bytes, Status>>);
+
+pub(crate) fn routes(endpoint: &Arc<EtcdEndpoint>) -> ListenerRoutes<()> {
+    let mut routes = ListenerRoutes::new(REFERENCE)
+        .route(
+            "GET /version",
+            async || Json(json!({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION})),
+            "The release of etcd whose API this is",
+        )
+        .route("GET /health", report_health, "Whether a read succeeds")
+        .route("GET /readyz", report_health, "Whether a read succeeds")
+        .route("GET /livez", async || "ok\n", "Whether the node runs");
+    for method in METHODS {
+        for path in method.gateway_paths {
+            let handler =
+                move |State(endpoint), authorizer, request| serve_call(method, endpoint, authorizer, request);
+            routes = routes.route(&format!("POST /v3/{path}"), handler, method.name());
+        }
+    }
+    routes.map_router(|router| {
+        router.fallback(async |uri: Uri| unknown_method(uri.path())).with_state(endpoint.clone())
+    })
+}
+
+async fn report_health(
+    State(endpoint): State<Arc<EtcdEndpoint>>,
+    authorizer: RequestAuthorizer,
+    uri: Uri,
+) -> Result<Response, Status> {
+    authorizer.check_rate_limit()?;
+    let is_serializable =
+        uri.query().is_some_and(|query| query.split('&').any(|it| it == "serializable=true"));
+    let (status, reason) = match endpoint.serving_state(is_serializable).await {
+        Ok(_) => (StatusCode::OK, "".into()),
+        Err(status) => (StatusCode::SERVICE_UNAVAILABLE, status.message),
+    };
+    Ok((status, Json(json!({"health": status.is_success().to_string(), "reason": reason}))).into_response())
+}
+
+async fn serve_call(
+    method: &'static Method,
+    endpoint: Arc<EtcdEndpoint>,
+    authorizer: RequestAuthorizer,
+    request: Request,
+) -> Result<Response, Status> {
+    let mut caller = Caller::Nobody;
+    if method.kind != MethodKind::Login {
+        let has_certificate = request.extensions().get::<VerifiedCertificate>().is_some();
+        let trust = ConnectionTrust { has_certificate, allows_anonymous: authorizer.allows_anonymous() };
+        caller = trust.identify(&endpoint, request.headers())?;
+        authorizer.authorize(&caller)?;
+    }
+    let mut responses = run_call(method, endpoint, (caller, authorizer), request).boxed();
+    let body = match responses.next().await.transpose()? {
+        Some(first) if method.kind == MethodKind::Stream => {
+            Body::from_stream(stream::once(ready(Ok(first))).chain(responses).map(to_line))
+        }
+        only => only.unwrap_or_default().into(),
+    };
+    let waits =
+        matches!(method.kind, MethodKind::Blocking | MethodKind::Stream).then_some(Extension(LongPoll));
+    Ok(([(CONTENT_TYPE, "application/json")], Extension(ReservedBody), waits, body).into_response())
+}
+
+/// The call runs while its responses are polled, and ends when they are dropped.
+fn run_call(
+    method: &'static Method,
+    endpoint: Arc<EtcdEndpoint>,
+    (caller, authorizer): (Caller, RequestAuthorizer),
+    request: Request,
+) -> impl Stream<Item = Result<Bytes, Status>> {
+    let (sender, mut receiver) = mpsc::channel(1);
+    let serving = async move {
+        let requires_leader = request.headers().get("grpc-metadata-hasleader").is_some_and(|it| it == "true");
+        let account = endpoint
+            .response_memory
+            .with_holder(&request.extensions().get::<BudgetHolder>().cloned().unwrap_or_default());
+        let body = request.into_body().into_data_stream().map_err(|_| Status::CANCELLED).fuse().boxed();
+        let (call, channel) =
+            (Call { endpoint: &endpoint, caller: &caller, requires_leader }, ResponseChannel(sender));
+        let requests = Requests::new(body, Encoding::Json, &endpoint.request_memory);
+        let responses = Responses { sink: &channel, encoding: Encoding::Json, account: &account };
+        if let Err(status) =
+            method.serve(&call, (requests, responses), authorizer.revoked(caller.clone())).await
+        {
+            channel.0.send(Err(status)).await.expect("the receiver is dropped together with this future");
+        }
+    };
+    stream::select(
+        serving.into_stream().filter_map(|()| ready(None)),
+        stream::poll_fn(move |context| receiver.poll_recv(context)),
+    )
+}
+
+/// Some clients take each chunk of the body for one message.
+fn to_line(response: Result<Bytes, Status>) -> Result<Bytes, Infallible> {
+    Ok(match response {
+        Ok(message) => {
+            Bytes::from_owner(attach_guard([b"{\"result\":", &message[..], b"}\n"].concat(), message))
+        }
+        Err(status) => {
+            let http = status.http_status();
+            let error = json!({"grpc_code": status.code as u16, "http_code": http.as_u16(), "message": status.message, "http_status": http.canonical_reason()});
+            format!("{}\n", json!({ "error": error })).into()
+        }
+    })
+}
+
+impl ResponseSink for ResponseChannel {
+    fn send(&self, message: Bytes) -> BoxFuture<'_, Result<(), Status>> {
+        Box::pin(async { self.0.send(Ok(message)).await.map_err(|_| Status::CANCELLED) })
+    }
+}
+
+impl IntoResponse for Status {
+    fn into_response(self) -> Response {
+        (
+            self.http_status(),
+            Json(json!({"error": self.message, "code": self.code as u16, "message": self.message})),
+        )
+            .into_response()
+    }
+}

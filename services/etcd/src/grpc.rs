@@ -1,0 +1,259 @@
+//! gRPC on one HTTP/2 connection. Its calls run in the connection's task, so replies that are ready together leave in one write.
+
+use crate::auth::ConnectionTrust;
+use crate::endpoint::{Call, EtcdEndpoint};
+use crate::exchange::{Requests, ResponseSink, Responses};
+use crate::framing::Encoding;
+use crate::methods::{METHODS, Method, MethodKind, unknown_method};
+use crate::status::{GrpcCode, Status};
+use access::{BudgetHolder, Caller, MemoryAccount};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, FuturesUnordered};
+use h2::server::SendResponse;
+use h2::{Ping, PingPong, RecvStream, SendStream};
+use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use service_host::{Connection, ConnectionAuth, Failure, OperationMetrics};
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+pub(crate) const GRPC_CONTENT_TYPE: &str = "application/grpc";
+pub(crate) const STATUS_HEADER: HeaderName = HeaderName::from_static("grpc-status");
+pub(crate) const MESSAGE_HEADER: HeaderName = HeaderName::from_static("grpc-message");
+
+const ESCAPED_IN_MESSAGE: &AsciiSet = &CONTROLS.add(b'%');
+
+const CALLS_MAX: u32 = 1 << 14;
+const HEADER_BYTES_MAX: u32 = 16 << 10;
+
+/// What a client may send before it is read, on one stream and on all.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
+
+/// Pings keep an idle watch open, and find a dead client. A client also has this long to show its credentials.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+const PING_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What the calls of a connection share.
+struct GrpcConnection {
+    endpoint: Arc<EtcdEndpoint>,
+    auth: ConnectionAuth,
+    trust: ConnectionTrust,
+    is_authenticated: AtomicBool,
+    holder: BudgetHolder,
+    response_memory: MemoryAccount,
+    /// For each of [`METHODS`].
+    metrics: Vec<OnceLock<OperationMetrics>>,
+}
+
+/// The response to one call. The lock lets the call's future send, and wait for a reset meanwhile.
+struct GrpcResponse<'a> {
+    stream: Mutex<(SendResponse<Bytes>, Option<SendStream<Bytes>>)>,
+    holder: &'a BudgetHolder,
+}
+
+pub(crate) async fn serve(endpoint: Arc<EtcdEndpoint>, mut socket: Connection) -> Result<(), Failure> {
+    socket.outlast();
+    let shared = GrpcConnection::new(endpoint, &socket);
+    let handshake = h2::server::Builder::new()
+        .max_concurrent_streams(CALLS_MAX)
+        // A client that closes cancels all its calls at once.
+        .max_pending_accept_reset_streams(CALLS_MAX as usize)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .handshake(socket);
+    let mut connection = timeout(PING_INTERVAL, handshake).await??;
+    let mut liveness = pin!(shared.check_liveness(connection.ping_pong().expect("it is taken once")));
+    let (mut calls, mut stopping, mut is_stopping) =
+        (FuturesUnordered::new(), shared.endpoint.host.stopping(), false);
+    loop {
+        tokio::select! {
+            biased;
+            Some(()) = calls.next() => {}
+            accepted = connection.accept() => {
+                let Some((request, response)) = accepted.transpose()? else { return Ok(()) };
+                calls.push(shared.serve_call(request, response));
+            }
+            ended = &mut liveness => return ended,
+            () = &mut stopping, if !is_stopping => {
+                is_stopping = true;
+                connection.graceful_shutdown();
+            }
+        }
+    }
+}
+
+/// The next piece of a body, whose room in the window is free again.
+pub(crate) fn poll_piece(
+    body: &mut RecvStream,
+    context: &mut Context<'_>,
+) -> Poll<Option<Result<Bytes, h2::Error>>> {
+    let piece = ready!(body.poll_data(context));
+    Poll::Ready(piece.map(|piece| {
+        piece.and_then(|piece| body.flow_control().release_capacity(piece.len()).map(|()| piece))
+    }))
+}
+
+impl GrpcConnection {
+    fn new(endpoint: Arc<EtcdEndpoint>, socket: &Connection) -> Self {
+        let (auth, holder) = (socket.pass(), socket.holder().clone());
+        let trust = ConnectionTrust {
+            has_certificate: socket.has_client_certificate(),
+            allows_anonymous: auth.is_good(),
+        };
+        Self {
+            is_authenticated: AtomicBool::new(!trust.needs_token(&endpoint)),
+            response_memory: endpoint.response_memory.with_holder(&holder),
+            metrics: METHODS.iter().map(|_| OnceLock::new()).collect(),
+            endpoint,
+            auth,
+            trust,
+            holder,
+        }
+    }
+
+    async fn check_liveness(&self, mut pings: PingPong) -> Result<(), Failure> {
+        loop {
+            sleep(PING_INTERVAL).await;
+            if !self.is_authenticated.load(Ordering::Relaxed) {
+                return Err("the client has shown no credentials".into());
+            }
+            timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await??;
+        }
+    }
+
+    async fn serve_call(&self, request: Request<RecvStream>, response: SendResponse<Bytes>) {
+        let (began, response) =
+            (Instant::now(), GrpcResponse { stream: Mutex::new((response, None)), holder: &self.holder });
+        let (head, body) = request.into_parts();
+        if !head
+            .headers
+            .get(CONTENT_TYPE)
+            .is_some_and(|it| it.as_bytes().starts_with(GRPC_CONTENT_TYPE.as_bytes()))
+        {
+            let status =
+                Status::fixed(GrpcCode::InvalidArgument, "HTTP/2 serves only gRPC here; use HTTP/1.1");
+            return response.finish(StatusCode::UNSUPPORTED_MEDIA_TYPE, Err(status));
+        }
+        let Some((method, metrics)) =
+            METHODS.iter().zip(&self.metrics).find(|(it, _)| it.grpc_path == head.uri.path())
+        else {
+            return response.finish(StatusCode::OK, Err(unknown_method(head.uri.path())));
+        };
+        let (caller, requires_leader) =
+            (self.admit(method, &head.headers), head.headers.get("hasleader").is_some_and(|it| it == "true"));
+        drop(head);
+        let serving = async {
+            let call = Call { endpoint: &self.endpoint, caller: &caller?, requires_leader };
+            let requests = Requests::new(pieces(body), Encoding::Protobuf, &call.request_memory);
+            let responses =
+                Responses { sink: &response, encoding: Encoding::Protobuf, account: &self.response_memory };
+            method
+                .serve(&call, (requests, responses), async {
+                    Box::pin(self.auth.wait_for_revocation(call.caller.clone())).await
+                })
+                .await
+        };
+        let result = tokio::select! {
+            biased;
+            result = serving => result,
+            () = poll_fn(|context| response.poll_reset(context)) => Err(Status::CANCELLED),
+        };
+        let is_error = result.as_ref().is_err_and(|status| status.code != GrpcCode::Cancelled);
+        metrics
+            .get_or_init(|| self.endpoint.host.operation_metrics(method.name()))
+            .record(is_error, method.latency(began));
+        response.finish(StatusCode::OK, result);
+    }
+
+    fn admit(&self, method: &Method, headers: &HeaderMap) -> Result<Caller, Status> {
+        if method.kind == MethodKind::Login {
+            return Ok(Caller::Nobody);
+        }
+        let caller = self.trust.identify(&self.endpoint, headers)?;
+        self.auth.authorize_request(&caller)?;
+        self.is_authenticated.store(true, Ordering::Relaxed);
+        Ok(caller)
+    }
+}
+
+impl GrpcResponse<'_> {
+    fn poll_reset(&self, context: &mut Context<'_>) -> Poll<()> {
+        match &mut *self.stream.lock() {
+            (_, Some(body)) => body.poll_reset(context).map(drop),
+            (head, None) => head.poll_reset(context).map(drop),
+        }
+    }
+
+    /// Sends as much of `rest` as the client's window takes, and returns how much that was.
+    fn poll_send(&self, rest: &mut Bytes, context: &mut Context<'_>) -> Poll<Result<usize, h2::Error>> {
+        let (head, body) = &mut *self.stream.lock();
+        let body = match body {
+            Some(body) => body,
+            None => body.insert(head.send_response(response_head(StatusCode::OK, HeaderMap::new()), false)?),
+        };
+        body.reserve_capacity(rest.len());
+        while body.capacity() == 0 {
+            ready!(body.poll_capacity(context)).ok_or(h2::Reason::CANCEL)??;
+        }
+        let length = body.capacity().min(rest.len());
+        Poll::Ready(body.send_data(rest.split_to(length), false).map(|()| length))
+    }
+
+    fn finish(self, http_status: StatusCode, result: Result<(), Status>) {
+        let mut trailers = HeaderMap::with_capacity(3);
+        trailers.insert(
+            STATUS_HEADER,
+            result
+                .as_ref()
+                .map_or_else(|status| (status.code as u16).into(), |()| HeaderValue::from_static("0")),
+        );
+        if let Err(status) = result {
+            let message = utf8_percent_encode(&status.message, ESCAPED_IN_MESSAGE).to_string();
+            trailers.insert(MESSAGE_HEADER, message.try_into().expect("it is printable ASCII"));
+        }
+        let sent = match self.stream.into_inner() {
+            (_, Some(mut body)) => body.send_trailers(trailers),
+            (mut head, None) => head.send_response(response_head(http_status, trailers), true).map(drop),
+        };
+        if let Err(error) = sent {
+            tracing::trace!(%error, "a client has left before the end of its call");
+        }
+    }
+}
+
+impl ResponseSink for GrpcResponse<'_> {
+    fn send(&self, mut message: Bytes) -> BoxFuture<'_, Result<(), Status>> {
+        Box::pin(async move {
+            while !message.is_empty() {
+                // A closed window must count as a stall, or its client could hold memory for ever.
+                let sending =
+                    poll_fn(|context| self.poll_send(&mut message, context).map_err(io::Error::other));
+                self.holder.download().measure(sending).await.map_err(|_| Status::CANCELLED)?;
+            }
+            Ok(())
+        })
+    }
+}
+
+fn pieces(mut body: RecvStream) -> BoxStream<'static, Result<Bytes, Status>> {
+    stream::poll_fn(move |context| poll_piece(&mut body, context).map_err(Status::from)).boxed()
+}
+
+fn response_head(status: StatusCode, mut headers: HeaderMap) -> Response<()> {
+    let mut response = Response::new(());
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(GRPC_CONTENT_TYPE));
+    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    response
+}

@@ -1,0 +1,113 @@
+//! Follows a tree once for all watchers of a node.
+//!
+//! The *feed* reads each change, keeps the recent ones, and *marks* the watchers that they concern. A watcher without a mark has seen
+//! everything up to the feed's *head*. A marked one reads from the recent changes or, if it is further behind, from the tree. So no
+//! watcher has a queue, and a slow one costs the others nothing.
+
+mod registry;
+mod subscription;
+
+pub(crate) use subscription::{Delivery, Subscription};
+
+use access::{MemoryAccount, MemoryClass, RequestMemory};
+use client::tree::{KeyRange, Tree, TreeError};
+use parking_lot::Mutex;
+use registry::{FeedHead, WatchRegistry};
+use service_host::prometheus_client::metrics::counter::Counter;
+use service_host::prometheus_client::metrics::gauge::Gauge;
+use service_host::{Host, count_scans};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+const RECENT_BYTES_MAX: usize = 8 << 20;
+
+/// How often the feed of a quiet tree checks that it still reaches the leader.
+const IDLE_READ_INTERVAL: Duration = Duration::from_secs(2);
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(crate) struct WatchHub {
+    tree: Tree,
+    registry: Mutex<WatchRegistry>,
+    activated: Notify,
+    feed_memory: MemoryAccount,
+    metrics: WatchMetrics,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct WatchMetrics {
+    pub(crate) streams: Gauge,
+    pub(crate) watchers: Gauge,
+    pub(crate) events: Counter,
+    pub(crate) history_reads: Counter,
+}
+
+impl WatchMetrics {
+    pub(crate) fn register(host: &Host) -> Self {
+        let metrics = Self::default();
+        host.register_metric("watch_streams", "Open watch streams", metrics.streams.clone());
+        host.register_metric("watchers", "Watchers on those streams", metrics.watchers.clone());
+        host.register_metric("events", "Changes passed to watchers", metrics.events.clone());
+        host.register_metric(
+            "history_reads",
+            "Reads for watchers that were behind the recent changes",
+            metrics.history_reads.clone(),
+        );
+        metrics
+    }
+}
+
+impl WatchHub {
+    pub(crate) fn new(tree: Tree, memory: &RequestMemory, metrics: WatchMetrics) -> Self {
+        let registry = Mutex::new(WatchRegistry::new(memory.cache_bytes(RECENT_BYTES_MAX)));
+        Self {
+            tree,
+            registry,
+            activated: Notify::new(),
+            feed_memory: memory.account("etcd watches", MemoryClass::Read),
+            metrics,
+        }
+    }
+
+    /// Runs for ever, and reads only while there are subscriptions.
+    pub(crate) async fn run_feed(&self) {
+        loop {
+            if self.head().is_none() {
+                self.activated.notified().await;
+            } else if let Err(error) = self.follow().await {
+                tracing::debug!(tree = self.tree.name(), %error, "the feed of watchers is interrupted");
+                self.skip_to_present().await;
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+
+    fn head(&self) -> Option<FeedHead> {
+        self.registry.lock().head()
+    }
+
+    async fn follow(&self) -> Result<(), TreeError> {
+        let mut wakeups = self.tree.wakeups().await?;
+        while let Some(head) = self.head() {
+            let (batch, memory) =
+                count_scans(&self.feed_memory, self.tree.changes(KeyRange::ALL, head.revision + 1, true))
+                    .await;
+            let is_current = self.registry.lock().publish(head, batch?);
+            drop(memory);
+            if is_current && let Ok(woken) = timeout(IDLE_READ_INTERVAL, wakeups.next()).await {
+                woken?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves what the feed cannot read to the watchers that need it. It may be purged, too large, or have a lost value.
+    async fn skip_to_present(&self) {
+        let state = self.tree.state().await.ok().filter(|state| state.check_serving().is_ok());
+        match state {
+            Some(state) => self.registry.lock().skip_to(FeedHead::of(&state)),
+            None => self.registry.lock().report_outage(),
+        }
+    }
+}

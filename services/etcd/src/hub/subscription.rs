@@ -1,0 +1,198 @@
+//! The watchers of one stream. It works in *rounds*: each takes the head and the marks of one moment, and delivers nothing beyond
+//! that head. So after a round, a progress notification at its head neither overtakes an event nor falls behind one.
+
+use super::WatchHub;
+use super::registry::FeedHead;
+use crate::status::Status;
+use bytes::Bytes;
+use client::tree::{KeyRange, Refusal, TreeChange, TreeError, TreeState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// The size of a delivery, unless it has only one revision.
+const DELIVERY_BYTES_MAX: usize = 256 << 10;
+
+pub(crate) struct Subscription<'a> {
+    hub: &'a WatchHub,
+    stream: u64,
+    wakeup: Arc<Notify>,
+    watchers: BTreeMap<i64, Watcher>,
+    /// That of the round.
+    head: Option<FeedHead>,
+    /// What is left of the round.
+    marks: BTreeMap<i64, u64>,
+    /// The watchers that the round has left short of its head.
+    behind: BTreeSet<i64>,
+}
+
+struct Watcher {
+    range: KeyRange<Bytes>,
+    has_previous: bool,
+    incarnation: u64,
+    /// It gets nothing before this.
+    next_revision: u64,
+}
+
+pub(crate) enum Delivery {
+    /// Whole revisions up to `through`; perhaps none.
+    Changes { changes: Vec<Arc<TreeChange>>, through: u64 },
+    /// The watcher cannot go on, and could start again at this revision.
+    Compacted(u64),
+}
+
+impl<'a> Subscription<'a> {
+    pub(crate) fn new(hub: &'a WatchHub) -> Self {
+        let wakeup = Arc::new(Notify::new());
+        let stream = hub.registry.lock().add_stream(wakeup.clone());
+        hub.metrics.streams.inc();
+        Self {
+            hub,
+            stream,
+            wakeup,
+            watchers: BTreeMap::new(),
+            head: None,
+            marks: BTreeMap::new(),
+            behind: BTreeSet::new(),
+        }
+    }
+
+    /// Makes the feed reach `state`, which was just read.
+    pub(crate) fn follow(&self, state: &TreeState) {
+        self.hub.registry.lock().activate(FeedHead::of(state));
+        self.hub.activated.notify_one();
+    }
+
+    /// Adds a watcher with an unused `id`, between rounds.
+    pub(crate) fn add(
+        &mut self,
+        id: i64,
+        range: KeyRange<&[u8]>,
+        from: u64,
+        has_previous: bool,
+        state: &TreeState,
+    ) {
+        self.follow(state);
+        let range = range.map(Bytes::copy_from_slice);
+        self.hub.registry.lock().add_watcher((self.stream, id), range.clone(), from);
+        self.watchers
+            .insert(id, Watcher { range, has_previous, incarnation: state.incarnation, next_revision: from });
+        self.hub.metrics.watchers.inc();
+    }
+
+    pub(crate) fn remove(&mut self, id: i64) {
+        if let Some(watcher) = self.watchers.remove(&id) {
+            self.hub.registry.lock().remove_watcher((self.stream, id), watcher.range);
+            self.hub.metrics.watchers.dec();
+        }
+    }
+
+    /// Waits until a round may have something. Cancel-safe.
+    pub(crate) async fn wait(&self) {
+        self.wakeup.notified().await;
+    }
+
+    /// Lets [`wait`](Self::wait) return once the feed has passed the round's head.
+    pub(crate) fn wake_at_next_head(&self) {
+        self.hub.registry.lock().wake_after(self.stream, self.head);
+    }
+
+    /// Fails if the caller `requires_leader`, and the feed has failed to reach one.
+    pub(crate) fn begin_round(&mut self, requires_leader: bool) -> Result<(), Status> {
+        let mut registry = self.hub.registry.lock();
+        self.head = registry.head();
+        self.behind.clear();
+        let inbox = registry.inbox(self.stream);
+        self.marks = std::mem::take(&mut inbox.marks);
+        if requires_leader && inbox.has_outage { Err(Status::NO_LEADER) } else { Ok(()) }
+    }
+
+    /// The next watcher of the round, and what it gets. After an error the subscription is useless.
+    pub(crate) async fn next_delivery(&mut self) -> Result<Option<(i64, Delivery)>, Status> {
+        let Some((head, (id, marked))) = self.head.zip(self.marks.pop_first()) else { return Ok(None) };
+        let watcher = self.watchers.get_mut(&id).expect("a watcher is removed with its mark");
+        let from = marked.max(watcher.next_revision);
+        let delivery = match watcher.read_recent(self.hub, from, head.revision) {
+            Some(delivery) => delivery,
+            None => Box::pin(watcher.read_history(self.hub, from, head.revision)).await?,
+        };
+        if let Delivery::Changes { changes, through } = &delivery {
+            watcher.next_revision = from.max(through + 1);
+            self.hub.metrics.events.inc_by(changes.len() as u64);
+            if *through < head.revision {
+                self.behind.insert(id);
+                self.hub.registry.lock().inbox(self.stream).mark(id, through + 1);
+            }
+        }
+        Ok(Some((id, delivery)))
+    }
+
+    /// After a round: its revision, if watcher `id` has everything up to it and started no later. A client resumes from there.
+    pub(crate) fn progress_of(&self, id: i64) -> Option<u64> {
+        let revision = self.head?.revision;
+        (!self.behind.contains(&id) && self.watchers.get(&id)?.next_revision <= revision + 1)
+            .then_some(revision)
+    }
+
+    /// The same for all watchers, if the round has reached `state`.
+    pub(crate) fn progress_since(&self, state: &TreeState) -> Option<u64> {
+        let head = self.head.filter(|head| *head >= FeedHead::of(state) && self.behind.is_empty())?;
+        self.watchers
+            .values()
+            .all(|watcher| watcher.next_revision <= head.revision + 1)
+            .then_some(head.revision)
+    }
+
+    /// The revision of the last round.
+    pub(crate) fn revision(&self) -> u64 {
+        self.head.map_or(0, |head| head.revision)
+    }
+}
+
+impl Drop for Subscription<'_> {
+    fn drop(&mut self) {
+        while let Some((&id, _)) = self.watchers.first_key_value() {
+            self.remove(id);
+        }
+        self.hub.registry.lock().remove_stream(self.stream);
+        self.hub.metrics.streams.dec();
+    }
+}
+
+impl Watcher {
+    fn read_recent(&self, hub: &WatchHub, from: u64, mut through: u64) -> Option<Delivery> {
+        let (registry, mut changes, mut bytes) = (hub.registry.lock(), Vec::<Arc<TreeChange>>::new(), 0);
+        let recent =
+            registry.recent(self.incarnation, from)?.take_while(move |change| change.revision() <= through);
+        for change in recent.filter(|change| self.range.contains(&change.entry.key)) {
+            bytes += change.memory_bytes();
+            if bytes > DELIVERY_BYTES_MAX
+                && changes.last().is_some_and(|last| last.revision() < change.revision())
+            {
+                through = change.revision() - 1;
+                break;
+            }
+            changes.push(change.clone());
+        }
+        Some(Delivery::Changes { changes, through })
+    }
+
+    async fn read_history(&self, hub: &WatchHub, from: u64, through: u64) -> Result<Delivery, TreeError> {
+        hub.metrics.history_reads.inc();
+        match hub.tree.changes(self.range.borrowed(), from, self.has_previous).await {
+            Ok(batch) if batch.state.incarnation == self.incarnation => {
+                let changes = batch
+                    .changes
+                    .into_iter()
+                    .take_while(|change| change.revision() <= through)
+                    .map(Arc::new)
+                    .collect();
+                Ok(Delivery::Changes { changes, through: through.min(batch.next_revision - 1) })
+            }
+            Ok(_) | Err(TreeError::Refused(Refusal::Compacted)) => {
+                Ok(Delivery::Compacted(hub.tree.state().await?.compacted.max(1)))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,298 @@
+//! `flotilla etcd import`: copies an etcd at one revision, follows its changes, and opens the tree once the source is at rest.
+
+mod source;
+
+use crate::messages::{
+    Empty, KeyValue, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest, RangeRequest, RangeResponse,
+    WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use crate::settings::MAIN_PORT;
+use axum::http::Method;
+use bytes::Bytes;
+use client::tree::{Refusal, Tree, TreeError, TreeLoader};
+use serde_json::json;
+use service_cli::arguments::parse_wait;
+use service_cli::terminal::print_note;
+use service_cli::{Failure, ResourceFlags};
+use service_host::send_change;
+use source::{ImportSource, ResponseStream, SourceArgs};
+use std::io::IsTerminal;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The lowest key, and the end of a range that has none.
+const NUL: Bytes = Bytes::from_static(&[0]);
+
+/// Pages grow towards this size, because etcd counts all remaining keys for each.
+const PAGE_BYTES: usize = 16 << 20;
+const PAGE_KEYS_FIRST: i64 = 64;
+const PAGE_KEYS_MAX: i64 = 1_024;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A watch that delivers nothing for this long, although the source is ahead, is opened again.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long the source must be at rest after the operator has asked for the switch.
+const IDLE_AFTER_ENTER: Duration = Duration::from_secs(2);
+
+/// Move from etcd to flotilla's etcd endpoint.
+#[derive(Debug, clap::Args)]
+pub(crate) struct EtcdArgs {
+    #[command(subcommand)]
+    action: EtcdAction,
+    #[command(flatten)]
+    flags: ResourceFlags,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum EtcdAction {
+    /// Copy a running etcd with its revisions and leases, and follow it until the switch
+    ///
+    /// The source is only read, and the tree serves no client until the command has succeeded. When it says that it follows, stop
+    /// the source's writers and press Enter. History, users and roles are not copied, and leases restart their TTLs.
+    #[command(after_long_help = "Example:\n  flotilla etcd import old.internal:2379 --switch-when-idle 30s")]
+    Import(ImportArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct ImportArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// The tree to fill
+    #[arg(long, value_name = "NAME", default_value = MAIN_PORT.tree)]
+    tree: String,
+    /// Delete the keys that the tree has; its revision may go back
+    #[arg(long)]
+    replace: bool,
+    /// Switch once no key of the source has changed for this long; required without a terminal
+    #[arg(long, value_name = "TIME", value_parser = parse_wait)]
+    switch_when_idle: Option<Duration>,
+}
+
+struct Import {
+    source: ImportSource,
+    loader: TreeLoader,
+    /// The source's revision that the loader has.
+    revision: i64,
+    watch: Option<ResponseStream>,
+}
+
+pub(crate) async fn run(
+    EtcdArgs { action: EtcdAction::Import(args), flags }: EtcdArgs,
+) -> Result<(), Failure> {
+    if args.switch_when_idle.is_none() && !std::io::stdin().is_terminal() {
+        return Err(Failure::Usage("without a terminal, --switch-when-idle must say when to switch".into()));
+    }
+    let (mut source, client) = (ImportSource::new(&args.source)?, flags.connect().await?);
+    let tree = client.tree(&args.tree)?;
+    send_change(
+        &client,
+        (Method::PUT, "trees", &format!("/{}", args.tree)),
+        "{}".into(),
+        "run the command again",
+    )
+    .await
+    .map_err(Failure::from_error)?;
+    let header = count_keys(&mut source).await?.header.unwrap_or_default();
+    if header.cluster_id == crate::endpoint::cluster_id(&client, &args.tree) {
+        return Err(Failure::Failed(
+            "the source is this tree, or that of a cluster with the same name".into(),
+        ));
+    }
+    let loader = match tree.begin_load(rand::random_range(1..u64::MAX), args.replace).await {
+        Err(TreeError::Refused(Refusal::NotEmpty)) => {
+            return Err(Failure::Failed(format!("the tree {} has keys; --replace deletes them", args.tree)));
+        }
+        loader => loader?,
+    };
+    let import = Import { source, loader, revision: header.revision, watch: None };
+    import.run(&tree, args.switch_when_idle).await.map_err(|failure| {
+        Failure::Failed(format!("{failure}; while `flotilla tree list` shows the tree as loading, it serves no client: import again, or delete it"))
+    })?;
+    let state = tree.state().await?;
+    let text = format!(
+        "{} keys and {} leases are imported; the tree {} serves at revision {}",
+        state.keys, state.leases, args.tree, state.revision
+    );
+    Ok(flags.output.write_text_or_json(
+        text,
+        json!({"keys": state.keys, "leases": state.leases, "revision": state.revision}),
+    )?)
+}
+
+impl Import {
+    async fn run(mut self, tree: &Tree, idle: Option<Duration>) -> Result<(), Failure> {
+        self.copy_keys().await?;
+        print_note(&format!("copied revision {}; following the source's changes", self.revision));
+        if idle.is_none() {
+            self.follow_until_enter().await?;
+        }
+        let expected = loop {
+            self.follow_until_idle(idle.unwrap_or(IDLE_AFTER_ENTER)).await?;
+            self.copy_leases().await?;
+            // With no change since, the lease of every key was in the list.
+            let counted = count_keys(&mut self.source).await?;
+            if counted.header.unwrap_or_default().revision == self.revision {
+                break counted.count.cast_unsigned();
+            }
+        };
+        self.loader.flush().await?;
+        let copied = tree.state().await?.keys;
+        if copied != expected {
+            return Err(Failure::Failed(format!(
+                "the source has {expected} keys, but its changes led to {copied}"
+            )));
+        }
+        // An empty revision, so that a watcher who has seen all of the source can go on.
+        self.loader.finish(self.revision.cast_unsigned() + 1, None).await?;
+        Ok(())
+    }
+
+    async fn copy_keys(&mut self) -> Result<(), Failure> {
+        let mut request = RangeRequest {
+            key: NUL,
+            range_end: NUL,
+            limit: PAGE_KEYS_FIRST,
+            revision: self.revision,
+            ..Default::default()
+        };
+        loop {
+            let RangeResponse { kvs, .. } = self.source.call("KV/Range", &request).await?;
+            let Some(last) = kvs.last() else { return Ok(()) };
+            request.key = [&last.key[..], &NUL].concat().into();
+            let is_small = kvs.iter().map(|kv| kv.value.len()).sum::<usize>() < PAGE_BYTES;
+            request.limit =
+                if is_small { PAGE_KEYS_MAX.min(2 * request.limit) } else { (request.limit + 1) / 2 };
+            self.load(kvs).await?;
+        }
+    }
+
+    async fn follow_until_enter(&mut self) -> Result<(), Failure> {
+        print_note("stop the source's writers, then press Enter to switch");
+        let (sender, mut entered) = oneshot::channel();
+        // The runtime would wait for a blocking task before the process could exit.
+        std::thread::Builder::new()
+            .name("stdin".into())
+            .spawn(move || sender.send(std::io::stdin().read_line(&mut String::new())))?;
+        loop {
+            self.catch_up().await?;
+            match timeout(POLL_INTERVAL, &mut entered).await {
+                Ok(Ok(Ok(1..))) => break,
+                Ok(_) => return Err(Failure::Failed("the input ended before the switch".into())),
+                Err(_) => {}
+            }
+        }
+        print_note(&format!(
+            "switching once no key of the source has changed for {} s",
+            IDLE_AFTER_ENTER.as_secs()
+        ));
+        Ok(())
+    }
+
+    async fn follow_until_idle(&mut self, idle: Duration) -> Result<(), Failure> {
+        let mut idle_since = Instant::now();
+        loop {
+            let asked = Instant::now();
+            // A source that was down only seemed idle.
+            if self.catch_up().await? || self.source.reconnected_since(asked) {
+                idle_since = Instant::now();
+            } else if asked - idle_since >= idle {
+                return Ok(());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Applies the changes up to the source's present; returns whether there were any.
+    async fn catch_up(&mut self) -> Result<bool, Failure> {
+        let probe: RangeResponse = self
+            .source
+            .call("KV/Range", &RangeRequest { key: NUL, count_only: true, ..Default::default() })
+            .await?;
+        let (before, present) = (self.revision, probe.header.unwrap_or_default().revision);
+        if present < before {
+            return Err(Failure::Failed(format!(
+                "the source has gone back from revision {before} to {present}"
+            )));
+        }
+        while self.revision < present {
+            let response = self.next_watch_response().await?;
+            if response.canceled {
+                let why = if response.compact_revision > 0 {
+                    "it has compacted changes that were not copied yet"
+                } else {
+                    &response.cancel_reason
+                };
+                return Err(Failure::from_error(format!("the source ended the watch: {why}")));
+            }
+            let changed = Vec::from_iter(response.events.into_iter().filter_map(|event| event.kv));
+            self.revision = changed.last().map_or(self.revision, |kv| kv.mod_revision);
+            self.load(changed).await?;
+        }
+        Ok(self.revision > before)
+    }
+
+    async fn next_watch_response(&mut self) -> Result<WatchResponse, Failure> {
+        if let Some(watch) = &mut self.watch {
+            if let Ok(Ok(response)) = timeout(WATCH_TIMEOUT, watch.next()).await {
+                return Ok(response);
+            }
+            print_note(&format!(
+                "the source's watch was interrupted; resuming after revision {}",
+                self.revision
+            ));
+            self.source.disconnect();
+            sleep(POLL_INTERVAL).await;
+        }
+        let create = WatchCreateRequest {
+            key: NUL,
+            range_end: NUL,
+            start_revision: self.revision + 1,
+            ..Default::default()
+        };
+        let (created, watch) = self
+            .source
+            .open("Watch/Watch", &WatchRequest { create_request: Some(create), ..Default::default() })
+            .await?;
+        self.watch = Some(watch);
+        Ok(created)
+    }
+
+    async fn copy_leases(&mut self) -> Result<(), Failure> {
+        let LeaseLeasesResponse { leases, .. } = self.source.call("Lease/LeaseLeases", &Empty {}).await?;
+        for id in leases.into_iter().map(|lease| lease.id) {
+            let lease: LeaseResponse = self
+                .source
+                .call("Lease/LeaseTimeToLive", &LeaseTimeToLiveRequest { id, keys: false })
+                .await?;
+            // One that has just ended has no TTL, and ends here at the switch.
+            self.loader.add_lease(id, lease.granted_ttl.max(0).cast_unsigned().saturating_mul(1_000)).await?;
+        }
+        Ok(())
+    }
+
+    /// A deletion has version 0, in etcd's events as in a load.
+    async fn load(&mut self, kvs: Vec<KeyValue>) -> Result<(), Failure> {
+        for kv in kvs {
+            if kv.key.len() > trees::KEY_BYTES_MAX || kv.value.len() > trees::VALUE_BYTES_MAX {
+                return Err(Failure::Failed(format!(
+                    "a key exceeds {} bytes, or its value {}: {}",
+                    trees::KEY_BYTES_MAX,
+                    trees::VALUE_BYTES_MAX,
+                    access::display_key(&kv.key)
+                )));
+            }
+            let counters = kv.counters();
+            self.loader.add_key(kv.key, kv.value, counters).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn count_keys(source: &mut ImportSource) -> Result<RangeResponse, Failure> {
+    source
+        .call("KV/Range", &RangeRequest { key: NUL, range_end: NUL, count_only: true, ..Default::default() })
+        .await
+}

@@ -1,0 +1,159 @@
+//! Builds a transaction's response from the tree's history: each operation reads at its own position in the revision. A plain put or
+//! deletion needs no read, and the other operations read concurrently.
+
+use super::range;
+use super::transaction::{Condition, Operation, Step, Transaction};
+use crate::messages::{
+    DeleteRangeResponse, KeyValue, PutResponse, ResponseHeader, ResponseOp, TxnResponse, if_positive,
+    key_range,
+};
+use crate::status::Status;
+use client::tree::{KeyRange, Position, RangeOptions, Tree, TreeOutcome, TreeState};
+use futures_util::future::{BoxFuture, join_all, try_join_all};
+
+pub(super) struct ResultReader<'a> {
+    tree: &'a Tree,
+    /// The revision before the transaction.
+    base: u64,
+    /// How many versions it wrote.
+    changes: u64,
+    /// Judges the revisions that ranges name, unless the state machine has.
+    state: Option<TreeState>,
+}
+
+impl<'a> ResultReader<'a> {
+    pub(super) fn after_write(tree: &'a Tree, outcome: TreeOutcome) -> Self {
+        Self {
+            tree,
+            base: outcome.revision - u64::from(outcome.amount > 0),
+            changes: outcome.amount,
+            state: None,
+        }
+    }
+
+    pub(super) fn at_state(tree: &'a Tree, state: TreeState) -> Self {
+        Self { tree, base: state.revision, changes: 0, state: Some(state) }
+    }
+
+    /// Evaluates the conditions unless it is known whether the transaction `has_succeeded`.
+    pub(super) async fn read(
+        &self,
+        transaction: &Transaction<'_>,
+        has_succeeded: Option<bool>,
+    ) -> Result<TxnResponse, Status> {
+        let lone_write = has_succeeded
+            .and_then(|succeeded| Some((succeeded, self.lone_write(branch(transaction, succeeded))?)));
+        let mut response = match lone_write {
+            Some((succeeded, response)) => TxnResponse { header: None, succeeded, responses: vec![response] },
+            None => self.read_transaction(transaction, has_succeeded).await?,
+        };
+        self.set_headers(&mut response.responses, &mut false);
+        Ok(response)
+    }
+
+    /// The response of a branch whose outcome says it all.
+    fn lone_write(&self, steps: &[Step<'_>]) -> Option<ResponseOp> {
+        let mut response = ResponseOp::default();
+        match steps {
+            [Step { operation: Operation::Put(put), .. }] if !put.prev_kv => {
+                response.response_put = Some(PutResponse::default())
+            }
+            [Step { operation: Operation::Delete(delete), .. }] if !delete.prev_kv => {
+                response.response_delete_range =
+                    Some(DeleteRangeResponse { deleted: self.changes.cast_signed(), ..Default::default() });
+            }
+            _ => return None,
+        }
+        Some(response)
+    }
+
+    fn read_transaction<'f>(
+        &'f self,
+        transaction: &'f Transaction<'_>,
+        has_succeeded: Option<bool>,
+    ) -> BoxFuture<'f, Result<TxnResponse, Status>> {
+        Box::pin(async move {
+            let succeeded = match has_succeeded {
+                Some(succeeded) => succeeded,
+                None => !try_join_all(transaction.conditions.iter().map(|it| self.evaluate(it)))
+                    .await?
+                    .contains(&false),
+            };
+            let responses =
+                join_all(branch(transaction, succeeded).iter().map(|step| self.read_step(step))).await;
+            Ok(TxnResponse {
+                header: Some(ResponseHeader::default()),
+                succeeded,
+                responses: responses.into_iter().collect::<Result<_, _>>()?,
+            })
+        })
+    }
+
+    async fn evaluate(&self, condition: &Condition<'_>) -> Result<bool, Status> {
+        let options = RangeOptions::default()
+            .at_position(Position::end_of(self.base))
+            .with_values(matches!(condition, Condition::Value { .. }));
+        Ok(condition.holds_for(&self.tree.range(condition.range(), options).await?.entries))
+    }
+
+    async fn read_step(&self, step: &Step<'_>) -> Result<ResponseOp, Status> {
+        let at = match self.changes {
+            0 => Position::end_of(self.base),
+            _ => Position { revision: self.base + 1, step: step.offset as u16 },
+        };
+        let (before, mut response) = (RangeOptions::default().at_position(at), ResponseOp::default());
+        match &step.operation {
+            Operation::Range(request) => {
+                let named = if_positive(request.revision);
+                self.state.zip(named).map_or(Ok(()), |(state, revision)| state.check_revision(revision))?;
+                response.response_range =
+                    Some(range::read(self.tree, request, Some(named.map_or(at, Position::end_of))).await?.0);
+            }
+            Operation::Put(put) if put.prev_kv => {
+                let previous = self.tree.range(KeyRange::Key(&put.key), before).await?.entries.pop();
+                response.response_put =
+                    Some(PutResponse { header: None, prev_kv: previous.map(KeyValue::from) });
+            }
+            Operation::Put(_) => response.response_put = Some(PutResponse::default()),
+            Operation::Delete(delete) => {
+                let options = if delete.prev_kv { before } else { before.limit(0).count_all() };
+                let read = self.tree.range(key_range(&delete.key, &delete.range_end), options).await?;
+                let prev_kvs = read.entries.into_iter().map(KeyValue::from).collect();
+                response.response_delete_range =
+                    Some(DeleteRangeResponse { header: None, deleted: read.count.cast_signed(), prev_kvs });
+            }
+            Operation::Nested(nested) => {
+                response.response_txn = Some(self.read_transaction(nested, None).await?)
+            }
+        }
+        Ok(response)
+    }
+
+    /// An operation's header has the new revision from the transaction's first change on.
+    fn set_headers(&self, responses: &mut [ResponseOp], has_changed: &mut bool) {
+        for response in responses {
+            let (header, changes) = match response {
+                ResponseOp { response_range: Some(range), .. } => (&mut range.header, false),
+                ResponseOp { response_put: Some(put), .. } => (&mut put.header, true),
+                ResponseOp { response_delete_range: Some(delete), .. } => {
+                    (&mut delete.header, delete.deleted > 0)
+                }
+                ResponseOp { response_txn, .. } => {
+                    response_txn
+                        .iter_mut()
+                        .for_each(|nested| self.set_headers(&mut nested.responses, has_changed));
+                    continue;
+                }
+            };
+            *has_changed |= changes;
+            *header = Some(ResponseHeader {
+                revision: self.base.cast_signed() + i64::from(*has_changed),
+                ..Default::default()
+            });
+        }
+    }
+}
+
+fn branch<'t, 'a>(transaction: &'t Transaction<'a>, has_succeeded: bool) -> &'t [Step<'a>] {
+    if has_succeeded { &transaction.success } else { &transaction.failure }
+}

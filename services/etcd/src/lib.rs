@@ -1,0 +1,100 @@
+//! etcd's v3 API on a [tree](client::tree): gRPC, and the JSON gateway on the same port.
+//!
+//! ```text
+//!   grpc ────┐                        ┌─▶ kv, lease, election, cluster ─▶ tree
+//!            ├─▶ Exchange ─▶ methods ─┤                                    │ one feed for each node
+//!   gateway ─┘                        └─▶ watch ◀── Subscription ◀── WatchHub
+//! ```
+//!
+//! A node keeps nothing but its clients' watchers, so any node serves any request. The manual's page on etcd lists the differences.
+
+mod auth;
+mod cluster;
+mod election;
+mod endpoint;
+mod exchange;
+mod framing;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+mod gateway;
+mod grpc;
+mod hub;
+mod import;
+mod json;
+mod kv;
+mod lease;
+mod messages;
+mod methods;
+mod page;
+mod settings;
+mod status;
+mod watch;
+
+use endpoint::EtcdEndpoint;
+use service_cli::{CliCommand, CommandHelpGroup};
+use service_host::{
+    ConnectHint, CustomSetting, Host, Listener, Parts, Right, Service, Settings, Task, with_state,
+};
+use settings::{EVENTS_PORT, MAIN_PORT};
+use std::sync::Arc;
+
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    Etcd
+}
+
+struct Etcd;
+
+impl Service for Etcd {
+    fn name(&self) -> &'static str {
+        "etcd"
+    }
+
+    fn description(&self) -> &'static str {
+        "Serves etcd's v3 API on the tree `etcd`. With events=host:port in `listen`, a second port serves the tree `etcd-events`."
+    }
+
+    fn required_services(&self) -> &'static [&'static str] {
+        &["trees"]
+    }
+
+    fn settings(&self) -> Settings {
+        Settings::listening("127.0.0.1:2379")
+    }
+
+    fn custom_settings(&self) -> Vec<CustomSetting> {
+        settings::ALL.into()
+    }
+
+    fn commands(&self) -> Vec<CliCommand> {
+        vec![CliCommand::new("etcd", CommandHelpGroup::Services, "Import a running etcd", import::run)]
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener(MAIN_PORT.listener, "etcd", |at| {
+            format!(r#"{} -d '{{"key":"Zm9v"}}'"#, at.curl("/v3/kv/range"))
+        })]
+    }
+
+    fn parts(&self, host: &Host) -> Parts {
+        let metrics = hub::WatchMetrics::register(host);
+        let mut parts = Parts::new().routes(page::routes(&metrics)).page(page::console_page());
+        for port in
+            [MAIN_PORT].into_iter().chain(host.names_door(EVENTS_PORT.listener).then_some(EVENTS_PORT))
+        {
+            let endpoint = Arc::new(EtcdEndpoint::new(host, port, metrics.clone()));
+            let background = with_state(&endpoint, async |endpoint, _| {
+                tokio::join!(endpoint.hub.run_feed(), cluster::advertise(&endpoint));
+                Ok(())
+            });
+            let listener =
+                Listener::self_authenticating_http(port.listener, Right::Read, gateway::routes(&endpoint))
+                    .with_http2(endpoint.client_authority.clone(), move |_, connection| {
+                        grpc::serve(endpoint.clone(), connection)
+                    });
+            parts =
+                parts.listener(listener).task(Task::on_every_node(port.tree, background).survive_pauses());
+        }
+        parts
+    }
+}

@@ -1,0 +1,164 @@
+//! The API's methods, with their paths in gRPC and at the gateway.
+
+use crate::endpoint::Call;
+use crate::exchange::{Requests, Responses};
+use crate::framing::{Encoding, check_transaction_parts};
+use crate::messages::Message;
+use crate::status::{GrpcCode, Status};
+use crate::{auth, cluster, election, kv, lease, watch};
+use futures_util::future::BoxFuture;
+use service_host::count_scans;
+use tokio::time::Instant;
+
+type Handler =
+    for<'a> fn(&'a Call<'a>, &'a mut Requests, &'a Responses<'a>) -> BoxFuture<'a, Result<(), Status>>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MethodKind {
+    Unary,
+    /// Unary, and open to callers without credentials.
+    Login,
+    /// Unary, but it waits for other clients.
+    Blocking,
+    /// It has many responses.
+    Stream,
+}
+
+pub(crate) struct Method {
+    pub(crate) grpc_path: &'static str,
+    /// Below `/v3/`.
+    pub(crate) gateway_paths: &'static [&'static str],
+    pub(crate) kind: MethodKind,
+    handler: Handler,
+}
+
+macro_rules! method {
+    (Stream, $grpc:literal, $gateway:expr, $handler:path) => {
+        Method {
+            grpc_path: $grpc,
+            gateway_paths: &$gateway,
+            kind: MethodKind::Stream,
+            handler: |call, requests, responses| Box::pin($handler(call, requests, responses)),
+        }
+    };
+    ($kind:ident, $grpc:literal, $gateway:expr, $handler:path) => {
+        Method {
+            grpc_path: $grpc,
+            gateway_paths: &$gateway,
+            kind: MethodKind::$kind,
+            handler: |call, requests, responses| {
+                Box::pin(async move {
+                    let request = read_request($grpc, requests, responses.encoding).await?;
+                    respond(MethodKind::$kind, $handler(call, request), responses).await
+                })
+            },
+        }
+    };
+}
+
+pub(crate) static METHODS: &[Method] = &[
+    method!(Unary, "/etcdserverpb.KV/Range", ["kv/range"], kv::range),
+    method!(Unary, "/etcdserverpb.KV/Put", ["kv/put"], kv::put),
+    method!(Unary, "/etcdserverpb.KV/Txn", ["kv/txn"], kv::txn),
+    method!(Unary, "/etcdserverpb.KV/DeleteRange", ["kv/deleterange"], kv::delete_range),
+    method!(Unary, "/etcdserverpb.KV/Compact", ["kv/compaction"], kv::compact),
+    method!(Stream, "/etcdserverpb.Watch/Watch", ["watch"], watch::serve),
+    method!(Unary, "/etcdserverpb.Lease/LeaseGrant", ["lease/grant"], lease::grant),
+    method!(Unary, "/etcdserverpb.Lease/LeaseRevoke", ["lease/revoke", "kv/lease/revoke"], lease::revoke),
+    method!(Stream, "/etcdserverpb.Lease/LeaseKeepAlive", ["lease/keepalive"], lease::keep_alive),
+    method!(
+        Unary,
+        "/etcdserverpb.Lease/LeaseTimeToLive",
+        ["lease/timetolive", "kv/lease/timetolive"],
+        lease::time_to_live
+    ),
+    method!(Unary, "/etcdserverpb.Lease/LeaseLeases", ["lease/leases", "kv/lease/leases"], lease::list),
+    method!(Unary, "/etcdserverpb.Cluster/MemberList", ["cluster/member/list"], cluster::list_members),
+    method!(Unary, "/etcdserverpb.Maintenance/Status", ["maintenance/status"], cluster::status),
+    method!(Unary, "/etcdserverpb.Maintenance/Alarm", ["maintenance/alarm"], cluster::alarm),
+    method!(Unary, "/etcdserverpb.Maintenance/Defragment", ["maintenance/defragment"], cluster::defragment),
+    method!(Blocking, "/etcdserverpb.Maintenance/Hash", ["maintenance/hash"], cluster::hash),
+    method!(Blocking, "/etcdserverpb.Maintenance/HashKV", ["maintenance/hashkv"], cluster::hash),
+    method!(Login, "/etcdserverpb.Auth/Authenticate", ["auth/authenticate"], auth::authenticate),
+    method!(Unary, "/etcdserverpb.Auth/AuthStatus", ["auth/status"], auth::status),
+    method!(Blocking, "/v3lockpb.Lock/Lock", ["lock/lock"], election::lock),
+    method!(Unary, "/v3lockpb.Lock/Unlock", ["lock/unlock"], election::unlock),
+    method!(Blocking, "/v3electionpb.Election/Campaign", ["election/campaign"], election::campaign),
+    method!(Unary, "/v3electionpb.Election/Proclaim", ["election/proclaim"], election::proclaim),
+    method!(Unary, "/v3electionpb.Election/Leader", ["election/leader"], election::leader),
+    method!(Stream, "/v3electionpb.Election/Observe", ["election/observe"], election::observe),
+    method!(Unary, "/v3electionpb.Election/Resign", ["election/resign"], election::resign),
+];
+
+/// Parts of the lowercase paths of etcd's other methods, and the commands that replace them.
+const REPLACEMENTS: [(&str, &str); 5] = [
+    ("snapshot", "backup"),
+    ("member", "node"),
+    ("leader", "group"),
+    ("downgrade", "upgrade"),
+    ("auth/", "token"),
+];
+
+impl Method {
+    pub(crate) fn name(&self) -> &'static str {
+        self.grpc_path.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// Serves a call until its end, or until its token is `revoked`.
+    pub(crate) async fn serve(
+        &self,
+        call: &Call<'_>,
+        (mut requests, responses): (Requests, Responses<'_>),
+        revoked: impl Future<Output = ()>,
+    ) -> Result<(), Status> {
+        let serving = call.host.traced(self.name(), (self.handler)(call, &mut requests, &responses));
+        match self.kind {
+            // Clients repeat a call after this error, so it must not interrupt a write.
+            MethodKind::Unary | MethodKind::Login => serving.await,
+            MethodKind::Blocking | MethodKind::Stream => tokio::select! {
+                biased;
+                () = revoked => Err(Status::INVALID_TOKEN),
+                served = serving => served,
+            },
+        }
+    }
+
+    /// The latency to record for a call that `began` then.
+    pub(crate) fn latency(&self, began: Instant) -> Option<std::time::Duration> {
+        matches!(self.kind, MethodKind::Unary | MethodKind::Login).then(|| began.elapsed())
+    }
+}
+
+pub(crate) fn unknown_method(path: &str) -> Status {
+    let message = match REPLACEMENTS.iter().find(|(part, _)| path.to_ascii_lowercase().contains(part)) {
+        Some((_, command)) => format!("flotilla does not implement {path}: use `flotilla {command}`"),
+        None => format!("unknown method {path}"),
+    };
+    Status::new(GrpcCode::Unimplemented, message)
+}
+
+async fn read_request<M: Message>(
+    path: &str,
+    requests: &mut Requests,
+    encoding: Encoding,
+) -> Result<M, Status> {
+    let message = requests.only_encoded().await?;
+    if encoding == Encoding::Protobuf && path.ends_with("/Txn") {
+        check_transaction_parts(&message)?;
+    }
+    encoding.decode(message)
+}
+
+/// A call that blocks keeps little of what it reads, so that is not counted.
+async fn respond<M: Message>(
+    kind: MethodKind,
+    handling: impl Future<Output = Result<M, Status>>,
+    responses: &Responses<'_>,
+) -> Result<(), Status> {
+    let handling = std::pin::pin!(handling);
+    let (response, memory) = match kind {
+        MethodKind::Unary => count_scans(responses.account, handling).await,
+        _ => (handling.await, responses.account.empty()),
+    };
+    responses.send_reserved(response?, memory).await
+}

@@ -1,0 +1,155 @@
+//! gRPC statuses. Clients compare the text as well as the code, so both are those of etcd's package `rpctypes`.
+
+use axum::http::StatusCode;
+use client::tree::{Refusal, TreeError};
+use proto::{Code, FailureOutcome, IntoError};
+use std::borrow::Cow;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GrpcCode {
+    Cancelled = 1,
+    Unknown = 2,
+    InvalidArgument = 3,
+    NotFound = 5,
+    PermissionDenied = 7,
+    ResourceExhausted = 8,
+    FailedPrecondition = 9,
+    OutOfRange = 11,
+    Unimplemented = 12,
+    Internal = 13,
+    Unavailable = 14,
+    Unauthenticated = 16,
+}
+
+/// Why a call failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Status {
+    pub(crate) code: GrpcCode,
+    pub(crate) message: Cow<'static, str>,
+}
+
+impl Status {
+    pub(crate) const EMPTY_KEY: Self =
+        Self::fixed(GrpcCode::InvalidArgument, "etcdserver: key is not provided");
+    pub(crate) const KEY_NOT_FOUND: Self =
+        Self::fixed(GrpcCode::InvalidArgument, "etcdserver: key not found");
+    pub(crate) const VALUE_PROVIDED: Self =
+        Self::fixed(GrpcCode::InvalidArgument, "etcdserver: value is provided");
+    pub(crate) const LEASE_PROVIDED: Self =
+        Self::fixed(GrpcCode::InvalidArgument, "etcdserver: lease is provided");
+    pub(crate) const TOO_MANY_OPS: Self =
+        Self::fixed(GrpcCode::InvalidArgument, "etcdserver: too many operations in txn request");
+    pub(crate) const DUPLICATE_KEY: Self =
+        Self::fixed(GrpcCode::InvalidArgument, "etcdserver: duplicate key given in txn request");
+    pub(crate) const INVALID_SORT: Self =
+        Self::fixed(GrpcCode::InvalidArgument, "etcdserver: invalid sort option");
+    pub(crate) const TOO_LARGE: Self =
+        Self::fixed(GrpcCode::InvalidArgument, "etcdserver: request is too large");
+    pub(crate) const COMPACTED: Self =
+        Self::fixed(GrpcCode::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
+    pub(crate) const FUTURE_REVISION: Self =
+        Self::fixed(GrpcCode::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
+    pub(crate) const NO_SPACE: Self =
+        Self::fixed(GrpcCode::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
+    pub(crate) const TOO_MANY_REQUESTS: Self =
+        Self::fixed(GrpcCode::ResourceExhausted, "etcdserver: too many requests");
+    pub(crate) const LEASE_NOT_FOUND: Self =
+        Self::fixed(GrpcCode::NotFound, "etcdserver: requested lease not found");
+    pub(crate) const LEASE_EXISTS: Self =
+        Self::fixed(GrpcCode::FailedPrecondition, "etcdserver: lease already exists");
+    pub(crate) const TTL_TOO_LARGE: Self =
+        Self::fixed(GrpcCode::OutOfRange, "etcdserver: too large lease TTL");
+    pub(crate) const USER_EMPTY: Self =
+        Self::fixed(GrpcCode::InvalidArgument, "etcdserver: user name is empty");
+    pub(crate) const AUTH_FAILED: Self = Self::fixed(
+        GrpcCode::InvalidArgument,
+        "etcdserver: authentication failed, invalid user ID or password",
+    );
+    pub(crate) const AUTH_NOT_ENABLED: Self =
+        Self::fixed(GrpcCode::FailedPrecondition, "etcdserver: authentication is not enabled");
+    pub(crate) const INVALID_TOKEN: Self =
+        Self::fixed(GrpcCode::Unauthenticated, "etcdserver: invalid auth token");
+    pub(crate) const PERMISSION_DENIED: Self =
+        Self::fixed(GrpcCode::PermissionDenied, "etcdserver: permission denied");
+    pub(crate) const NO_LEADER: Self = Self::fixed(GrpcCode::Unavailable, "etcdserver: no leader");
+    pub(crate) const TIMEOUT: Self = Self::fixed(GrpcCode::Unavailable, "etcdserver: request timed out");
+    pub(crate) const CANCELLED: Self = Self::fixed(GrpcCode::Cancelled, "context canceled");
+
+    pub(crate) const fn fixed(code: GrpcCode, message: &'static str) -> Self {
+        Self { code, message: Cow::Borrowed(message) }
+    }
+
+    pub(crate) fn new(code: GrpcCode, message: impl ToString) -> Self {
+        Self { code, message: message.to_string().into() }
+    }
+
+    /// The gateway's status.
+    pub(crate) fn http_status(&self) -> StatusCode {
+        match self.code {
+            GrpcCode::Cancelled => StatusCode::REQUEST_TIMEOUT,
+            GrpcCode::Unknown | GrpcCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+            GrpcCode::InvalidArgument | GrpcCode::OutOfRange | GrpcCode::FailedPrecondition => {
+                StatusCode::BAD_REQUEST
+            }
+            GrpcCode::NotFound => StatusCode::NOT_FOUND,
+            GrpcCode::PermissionDenied => StatusCode::FORBIDDEN,
+            GrpcCode::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+            GrpcCode::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+            GrpcCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            GrpcCode::Unauthenticated => StatusCode::UNAUTHORIZED,
+        }
+    }
+}
+
+impl From<Refusal> for Status {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Compacted => Self::COMPACTED,
+            Refusal::FutureRevision => Self::FUTURE_REVISION,
+            Refusal::LeaseNotFound => Self::LEASE_NOT_FOUND,
+            Refusal::LeaseExists => Self::LEASE_EXISTS,
+            Refusal::KeyNotFound => Self::KEY_NOT_FOUND,
+            _ => Self::new(GrpcCode::Unavailable, format_args!("flotilla: {refusal}")),
+        }
+    }
+}
+
+impl From<proto::Error> for Status {
+    fn from(error: proto::Error) -> Self {
+        // etcd's texts have no room for the cause.
+        tracing::debug!(%error, "a request to the etcd endpoint failed");
+        let own = |code| Self::new(code, format_args!("flotilla: {}", error.message));
+        match error.code {
+            _ if error.outcome == FailureOutcome::Unknown => Self::TIMEOUT,
+            Code::ValueTooLarge => Self::TOO_LARGE,
+            Code::BatchTooLarge | Code::KeyTooLarge => own(GrpcCode::InvalidArgument),
+            Code::BadRequest => own(GrpcCode::FailedPrecondition),
+            Code::InsufficientStorage => Self::NO_SPACE,
+            Code::Overloaded => Self::TOO_MANY_REQUESTS,
+            Code::Unauthorized => Self::INVALID_TOKEN,
+            Code::Forbidden => Self::PERMISSION_DENIED,
+            _ => Self::TIMEOUT,
+        }
+    }
+}
+
+impl From<TreeError> for Status {
+    fn from(error: TreeError) -> Self {
+        match error {
+            TreeError::Refused(refusal) => refusal.into(),
+            TreeError::Call(error) => error.into(),
+        }
+    }
+}
+
+impl From<client::Error> for Status {
+    fn from(error: client::Error) -> Self {
+        error.into_error().into()
+    }
+}
+
+impl From<h2::Error> for Status {
+    fn from(error: h2::Error) -> Self {
+        Self::new(GrpcCode::Cancelled, error)
+    }
+}

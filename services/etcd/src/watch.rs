@@ -1,0 +1,291 @@
+//! The service `Watch`: one stream, with any number of watchers.
+
+use crate::endpoint::Call;
+use crate::exchange::{Requests, Responses};
+use crate::hub::{Delivery, Subscription};
+use crate::messages::{Event, WatchCreateRequest, WatchRequest, WatchResponse, key_range};
+use crate::status::{GrpcCode, Status};
+use access::Reservation;
+use client::tree::{KeyRange, TreeChange, TreeState};
+use futures_util::FutureExt;
+use http_routes::UNCOUNTED_BYTES_MAX;
+use prost::Message;
+use service_host::count_scans;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The id of a response that concerns no watcher, or all.
+const NO_WATCH_ID: i64 = -1;
+
+/// The size of a fragment, unless it has only one event.
+const FRAGMENT_BYTES_MAX: usize = 1 << 20;
+
+/// How many waiting requests share one read of the tree's state.
+const REQUEST_BATCH_MAX: usize = 256;
+
+/// The memory of a watcher beside its keys.
+const WATCHER_BYTES: usize = 512;
+
+/// Clients open a failed stream again at once.
+const FAILURE_DELAY: Duration = Duration::from_millis(200);
+
+struct WatchStream<'a> {
+    call: &'a Call<'a>,
+    responses: &'a Responses<'a>,
+    subscription: Subscription<'a>,
+    watchers: BTreeMap<i64, WatchOptions>,
+    watcher_memory: Reservation,
+    next_id: i64,
+    /// What the reply to a progress request must have reached.
+    progress_wanted: Option<TreeState>,
+    /// When notifications are due next; `None` if no watcher has asked for them.
+    notify_at: Option<Instant>,
+}
+
+#[derive(Clone, Copy)]
+struct WatchOptions {
+    /// By the events' kind.
+    is_filtered: [bool; 2],
+    has_previous: bool,
+    is_fragmented: bool,
+    wants_progress: bool,
+    /// Since the last notifications.
+    has_had_events: bool,
+    memory_bytes: usize,
+}
+
+pub(crate) async fn serve(
+    call: &Call<'_>,
+    requests: &mut Requests,
+    responses: &Responses<'_>,
+) -> Result<(), Status> {
+    let (subscription, watcher_memory) = (Subscription::new(&call.hub), call.response_memory.empty());
+    let mut stream = WatchStream {
+        call,
+        responses,
+        subscription,
+        watchers: BTreeMap::new(),
+        watcher_memory,
+        next_id: 0,
+        progress_wanted: None,
+        notify_at: None,
+    };
+    let result = stream.run(requests).await;
+    if result.as_ref().is_err_and(|status| status.code == GrpcCode::Unavailable) {
+        sleep(FAILURE_DELAY).await;
+    }
+    result
+}
+
+impl WatchStream<'_> {
+    /// Watchers outlive the client's side of the stream, which a gateway's client closes at once.
+    async fn run(&mut self, requests: &mut Requests) -> Result<(), Status> {
+        let mut is_open = true;
+        while is_open || !self.watchers.is_empty() || self.progress_wanted.is_some() {
+            tokio::select! {
+                request = requests.next(), if is_open => match request? {
+                    Some(request) => Box::pin(self.handle_requests(request, requests)).await?,
+                    None => is_open = false,
+                },
+                () = self.subscription.wait() => {}
+                Some(()) = async { sleep_until(self.notify_at?).map(Some).await } => {}
+            }
+            Box::pin(self.run_round()).await?;
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(())
+    }
+
+    /// The state is read after the requests arrived, so a watcher that starts now misses no write that its client has seen.
+    async fn handle_requests(&mut self, first: WatchRequest, requests: &mut Requests) -> Result<(), Status> {
+        let mut batch = vec![first];
+        while batch.len() < REQUEST_BATCH_MAX
+            && let Some(request) = requests.next().now_or_never().transpose()?.flatten()
+        {
+            batch.push(request);
+        }
+        let mut state = None;
+        if batch.iter().any(|request| request.cancel_request.is_none()) {
+            let failure = |status| {
+                if self.call.requires_leader && status == Status::TIMEOUT {
+                    Status::NO_LEADER
+                } else {
+                    status
+                }
+            };
+            state = Some(self.call.serving_state(false).await.map_err(failure)?);
+        }
+        for request in batch {
+            match (request, &state) {
+                (WatchRequest { cancel_request: Some(cancel), .. }, _) => {
+                    self.cancel(cancel.watch_id, 0).await?
+                }
+                (WatchRequest { create_request: Some(create), .. }, Some(state)) => {
+                    self.create(&create, state).await?
+                }
+                (WatchRequest { progress_request: Some(_), .. }, Some(state)) => {
+                    self.subscription.follow(state);
+                    self.progress_wanted = Some(*state);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    async fn create(&mut self, request: &WatchCreateRequest, state: &TreeState) -> Result<(), Status> {
+        let range = key_range(if request.key.is_empty() { &[0] } else { &request.key }, &request.range_end);
+        let created = WatchResponse { created: true, ..self.response(NO_WATCH_ID, state.revision) };
+        let watch_id = match self.register(request, range) {
+            Ok(watch_id) => watch_id,
+            Err(reason) => {
+                return self
+                    .responses
+                    .send(WatchResponse { canceled: true, cancel_reason: reason.into(), ..created })
+                    .await;
+            }
+        };
+        self.responses.send(WatchResponse { watch_id, ..created }).await?;
+        let from = if request.start_revision == 0 {
+            state.revision + 1
+        } else {
+            request.start_revision.max(0).cast_unsigned()
+        };
+        if from < state.compacted {
+            return self.cancel(watch_id, state.compacted).await;
+        }
+        self.subscription.add(watch_id, range, from, request.prev_kv, state);
+        if request.progress_notify {
+            self.notify_at.get_or_insert_with(|| Instant::now() + self.call.progress_interval);
+        }
+        Ok(())
+    }
+
+    /// Returns the watcher's id, or etcd's reason for refusing it.
+    fn register(
+        &mut self,
+        request: &WatchCreateRequest,
+        range: KeyRange<&[u8]>,
+    ) -> Result<i64, &'static str> {
+        if !range.contains(range.start()) {
+            return Err("mvcc: watcher range is empty");
+        }
+        let mut id = request.watch_id;
+        if id == 0 {
+            id = (self.next_id..i64::MAX)
+                .find(|id| !self.watchers.contains_key(id))
+                .expect("far fewer watchers fit in memory");
+            self.next_id = id + 1;
+        } else if self.watchers.contains_key(&id) {
+            return Err("mvcc: duplicate watch ID provided on the WatchStream");
+        }
+        let options = WatchOptions {
+            is_filtered: [0, 1].map(|kind| request.filters.contains(&kind)),
+            has_previous: request.prev_kv,
+            is_fragmented: request.fragment,
+            wants_progress: request.progress_notify,
+            has_had_events: false,
+            memory_bytes: WATCHER_BYTES + request.key.len() + request.range_end.len(),
+        };
+        self.watcher_memory.try_grow(options.memory_bytes).map_err(|_| "etcdserver: too many requests")?;
+        self.watchers.insert(id, options);
+        Ok(id)
+    }
+
+    /// `compacted` is 0 if the client asked for it.
+    async fn cancel(&mut self, id: i64, compacted: u64) -> Result<(), Status> {
+        let Some(options) = self.watchers.remove(&id) else { return Ok(()) };
+        self.subscription.remove(id);
+        drop(self.watcher_memory.split(options.memory_bytes));
+        let response = self.response(id, if compacted == 0 { self.subscription.revision() } else { 0 });
+        self.responses
+            .send(WatchResponse { canceled: true, compact_revision: compacted.cast_signed(), ..response })
+            .await
+    }
+
+    async fn run_round(&mut self) -> Result<(), Status> {
+        self.subscription.begin_round(self.call.requires_leader)?;
+        loop {
+            let (next, memory) = count_scans(self.responses.account, self.subscription.next_delivery()).await;
+            match next? {
+                Some((id, Delivery::Changes { changes, through })) => {
+                    self.send_events(id, changes, through, memory).await?
+                }
+                Some((id, Delivery::Compacted(revision))) => self.cancel(id, revision).await?,
+                None => return self.send_progress().await,
+            }
+        }
+    }
+
+    /// `memory` covers the changes if they come from the tree, and is empty for the hub's.
+    async fn send_events(
+        &mut self,
+        id: i64,
+        changes: Vec<Arc<TreeChange>>,
+        through: u64,
+        mut memory: Reservation,
+    ) -> Result<(), Status> {
+        let options = self.watchers.get_mut(&id).expect("the subscription has the same watchers");
+        let events = Vec::from_iter(changes.into_iter().filter_map(|change| options.to_event(&change)));
+        options.has_had_events |= !events.is_empty();
+        let bytes_max = if options.is_fragmented { FRAGMENT_BYTES_MAX } else { usize::MAX };
+        let mut rest = events.into_iter().peekable();
+        while let Some(first) = rest.next() {
+            let (mut bytes, mut events) = (first.encoded_len(), vec![first]);
+            while let Some(event) = rest.next_if(|event| bytes + event.encoded_len() <= bytes_max) {
+                bytes += event.encoded_len();
+                events.push(event);
+            }
+            if memory.units() == 0 && bytes > UNCOUNTED_BYTES_MAX {
+                memory = self.responses.account.reserve_without_deadline(bytes..=bytes).await;
+            }
+            let response =
+                WatchResponse { events, fragment: rest.peek().is_some(), ..self.response(id, through) };
+            self.responses
+                .send_reserved(response, memory.split(if rest.peek().is_some() { bytes } else { usize::MAX }))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn send_progress(&mut self) -> Result<(), Status> {
+        let mut notifications = Vec::new();
+        if self.notify_at.is_some_and(|at| at <= Instant::now()) {
+            self.notify_at = Some(Instant::now() + self.call.progress_interval);
+            for (&id, options) in &mut self.watchers {
+                if !std::mem::take(&mut options.has_had_events) && options.wants_progress {
+                    notifications.extend(self.subscription.progress_of(id).map(|revision| (id, revision)));
+                }
+            }
+        }
+        match self.progress_wanted.map(|state| self.subscription.progress_since(&state)) {
+            Some(Some(revision)) => {
+                notifications.extend(self.progress_wanted.take().map(|_| (NO_WATCH_ID, revision)))
+            }
+            Some(None) => self.subscription.wake_at_next_head(),
+            None => {}
+        }
+        for (id, revision) in notifications {
+            self.responses.send(self.response(id, revision)).await?;
+        }
+        Ok(())
+    }
+
+    fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {
+        WatchResponse { header: self.call.header(revision), watch_id, ..Default::default() }
+    }
+}
+
+impl WatchOptions {
+    fn to_event(self, change: &TreeChange) -> Option<Event> {
+        let (is_deletion, previous) =
+            (change.entry.is_deletion(), change.previous.as_ref().filter(|_| self.has_previous));
+        (!self.is_filtered[usize::from(is_deletion)]).then(|| Event {
+            kind: is_deletion.into(),
+            kv: Some(change.entry.clone().into()),
+            prev_kv: previous.cloned().map(Into::into),
+        })
+    }
+}

@@ -1,0 +1,98 @@
+//! `flotilla tree`.
+
+use crate::json::TreeSummary;
+use axum::http::Method;
+use client::Client;
+use serde_json::{Value, json};
+use service_cli::arguments::{parse_duration, to_millis};
+use service_cli::output::{OutputFormat, write_line};
+use service_cli::terminal::{format_table, print_text};
+use service_cli::{Failure, ResourceFlags};
+use service_host::send_change;
+
+/// List, configure and delete trees, the versioned keyspaces of the etcd endpoint.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TreeArgs {
+    #[command(subcommand)]
+    action: TreeAction,
+    #[command(flatten)]
+    flags: ResourceFlags,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum TreeAction {
+    /// List the trees with their revisions and sizes
+    #[command(visible_alias = "ls", after_long_help = "Example:\n  flotilla tree list")]
+    List,
+    /// Show one tree, or exit with 3 if it does not exist
+    #[command(after_long_help = "Example:\n  flotilla tree show etcd")]
+    Show {
+        /// The tree
+        name: String,
+    },
+    /// Set how long a tree keeps its history, and create it if it is missing
+    #[command(after_long_help = "Example:\n  flotilla tree set etcd --retention 24h")]
+    Set {
+        /// The tree
+        name: String,
+        /// The age at which history is compacted, or `forever`
+        #[arg(long, value_name = "TIME", value_parser = parse_retention_ms)]
+        retention: u64,
+    },
+    /// Delete a tree with its keys, leases and history
+    #[command(visible_alias = "rm", after_long_help = "Example:\n  flotilla tree delete etcd --yes")]
+    Delete {
+        /// The tree
+        name: String,
+        /// Confirm that all its data goes
+        #[arg(long, required = true)]
+        yes: bool,
+    },
+}
+
+pub(crate) async fn run(TreeArgs { action, flags }: TreeArgs) -> Result<(), Failure> {
+    let client = flags.connect().await?;
+    let trees = match action {
+        TreeAction::List => fetch_trees(&client).await?,
+        TreeAction::Show { name } => {
+            let found = fetch_trees(&client).await?.into_iter().find(|tree| tree.name == name);
+            vec![found.ok_or_else(|| Failure::Missing(format!("tree {name} does not exist")))?]
+        }
+        TreeAction::Set { name, retention } => {
+            let tree =
+                change_tree(&client, Method::PUT, &name, json!({"retention_ms": retention}).to_string())
+                    .await?;
+            vec![serde_json::from_value(tree).map_err(Failure::from_error)?]
+        }
+        TreeAction::Delete { name, .. } => {
+            change_tree(&client, Method::DELETE, &name, String::new()).await?;
+            return Ok(flags
+                .output
+                .write_text_or_json(format!("deleting the tree {name}"), json!({"name": name}))?);
+        }
+    };
+    match flags.output {
+        OutputFormat::Text => {
+            let header = TreeSummary::COLUMNS.map(str::to_uppercase);
+            print_text(&format_table(
+                &header.each_ref().map(String::as_str),
+                trees.iter().map(TreeSummary::to_row),
+            ))
+        }
+        OutputFormat::Json => Ok(trees.iter().try_for_each(|tree| write_line(&json!(tree).to_string()))?),
+    }
+}
+
+async fn fetch_trees(client: &Client) -> Result<Vec<TreeSummary>, Failure> {
+    serde_json::from_slice(&client.get_from_any_node("/v1/trees").await?).map_err(Failure::from_error)
+}
+
+async fn change_tree(client: &Client, method: Method, name: &str, body: String) -> Result<Value, Failure> {
+    let path = format!("/{}", client.tree(name)?.name());
+    let sent = send_change(client, (method, "trees", &path), body.into(), "see `flotilla tree list`").await;
+    sent.map_err(|error| error.downcast().map_or_else(Failure::from_error, |failure| *failure))
+}
+
+fn parse_retention_ms(text: &str) -> Result<u64, String> {
+    if text == "forever" { Ok(0) } else { parse_duration(text).map(to_millis) }
+}

@@ -1,0 +1,111 @@
+//! Trees and their versions as JSON.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use client::Client;
+use client::tree::{Refusal, TreeEntry, TreeError, TreeState};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use service_cli::terminal::{format_bytes, format_duration_ms};
+
+/// A tree.
+#[derive(Deserialize, Serialize, JsonSchema)]
+pub(crate) struct TreeSummary {
+    pub(crate) name: String,
+    /// `serving`; `clearing` and `loading` during an import or a restore; or `deleting`.
+    phase: String,
+    revision: u64,
+    /// The oldest revision that can be read; 0 if all can.
+    compacted: u64,
+    keys: u64,
+    leases: u64,
+    /// Its size with the history.
+    bytes: u64,
+    /// The age at which history is compacted; 0 for never.
+    retention_ms: u64,
+}
+
+/// One version of a key.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct TreeVersion {
+    key: String,
+    /// Absent for a deletion, and in a listing of keys only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    /// Whether key and value are base64, because one of them is not UTF-8.
+    b64: bool,
+    /// The revision of this version.
+    revision: u64,
+    /// The revision that created the key.
+    created: u64,
+    /// The key's writes since then; 0 for a deletion.
+    version: u64,
+    /// The key's lease, in hexadecimal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<String>,
+}
+
+impl TreeSummary {
+    pub(crate) const COLUMNS: [&str; 8] =
+        ["tree", "phase", "revision", "compacted", "keys", "leases", "size", "retention"];
+
+    pub(crate) fn new(name: &str, state: TreeState) -> Self {
+        let TreeState { revision, compacted, keys, leases, bytes, retention_ms, .. } = state;
+        Self {
+            name: name.to_owned(),
+            phase: state.phase.name().to_owned(),
+            revision,
+            compacted,
+            keys,
+            leases,
+            bytes,
+            retention_ms,
+        }
+    }
+
+    pub(crate) async fn list(client: &Client) -> Result<Vec<Self>, TreeError> {
+        let mut all = Vec::new();
+        for tree in client.trees().await? {
+            match tree.state().await {
+                Err(TreeError::Refused(Refusal::NoTree)) => {}
+                state => all.push(Self::new(tree.name(), state?)),
+            }
+        }
+        Ok(all)
+    }
+
+    pub(crate) fn to_row(&self) -> Vec<String> {
+        let mut row = vec![self.name.clone(), self.phase.clone()];
+        row.extend([self.revision, self.compacted, self.keys, self.leases].map(|number| number.to_string()));
+        row.extend([
+            format_bytes(self.bytes),
+            if self.retention_ms == 0 { "forever".into() } else { format_duration_ms(self.retention_ms) },
+        ]);
+        row
+    }
+}
+
+impl TreeVersion {
+    pub(crate) fn new(entry: &TreeEntry, has_value: bool) -> Self {
+        let b64 = str::from_utf8(&entry.key).is_err() || str::from_utf8(&entry.value).is_err();
+        let to_text = |bytes: &[u8]| {
+            if b64 { STANDARD.encode(bytes) } else { String::from_utf8_lossy(bytes).into_owned() }
+        };
+        let (counters, value) =
+            (entry.counters, (has_value && !entry.is_deletion()).then(|| to_text(&entry.value)));
+        Self {
+            key: to_text(&entry.key),
+            value,
+            b64,
+            revision: counters.modified,
+            created: counters.created,
+            version: counters.version,
+            lease: format_lease(entry),
+        }
+    }
+}
+
+/// As etcdctl writes it.
+pub(crate) fn format_lease(entry: &TreeEntry) -> Option<String> {
+    (entry.counters.lease != 0).then(|| format!("{:x}", entry.counters.lease))
+}
