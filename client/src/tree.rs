@@ -186,6 +186,13 @@ impl Tree {
         Ok(records.iter().map(|record| record.key.slice(prefix.len()..)).collect())
     }
 
+    /// The numbers of its [write blocks](TreeCommand::SetWriteBlock).
+    pub async fn write_blocks(&self) -> Result<Vec<u64>, TreeError> {
+        let prefix = self.root().write_block_prefix();
+        let records = self.client.scan(Range::prefix(&prefix)).collect(usize::MAX).await?;
+        Ok(records.iter().filter_map(|it| it.key.last_chunk().copied()).map(u64::from_be_bytes).collect())
+    }
+
     fn root(&self) -> Root<'_> {
         Root::parse(&self.root).expect("its name was checked")
     }

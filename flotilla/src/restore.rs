@@ -280,7 +280,8 @@ async fn restore_until_last_step(
         spaces.remove_restore_space().await?;
         return Err(full);
     }
-    revisions::raise_revisions(&chain[0], &args.nodes, args.revisions_above).await?;
+    let has_trees = contents.tree_space().is_some();
+    revisions::raise_revisions(&chain[0], &args.nodes, args.revisions_above, has_trees).await?;
     spaces.create_spaces_without_rules(&wanted).await?;
     sequences::raise_sequences(&chain, &client, &wanted).await?;
     let selected_keys =

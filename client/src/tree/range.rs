@@ -7,6 +7,9 @@ use trees::{KeyRange, Position, QueryKind, Refusal, TreeEntry, TreePage, TreeQue
 /// What a first page allows for each key. Small pages share a batch with other calls.
 const EXPECTED_ENTRY_BYTES: u64 = 8 << 10;
 
+/// The least that a page asks for if it counts keys. That keeps many counts out of one batch, which a replica reads under one lock.
+const COUNTING_PAGE_BYTES: u32 = 64 << 10;
+
 /// How [`Tree::range`] reads. By default: all keys with their values, at the current revision.
 #[derive(Clone, Copy, Debug)]
 #[must_use]
@@ -79,7 +82,10 @@ impl Tree {
         let RangeOptions { at, may_be_compacted, limit, has_values, counts_all } = options;
         let bytes_max = match range {
             KeyRange::Key(_) => 0,
-            _ => limit.saturating_mul(EXPECTED_ENTRY_BYTES).min(PAGE_BYTES.into()) as u32,
+            _ => {
+                let least = if counts_all { COUNTING_PAGE_BYTES } else { 0 };
+                limit.saturating_mul(EXPECTED_ENTRY_BYTES).clamp(least.into(), PAGE_BYTES.into()) as u32
+            }
         };
         let kind = QueryKind::Range { range, at, limit, counts_all };
         let mut page = self.query_past(TreeQuery { kind, has_values, cursor: None }, bytes_max).await?;

@@ -11,6 +11,7 @@ const WITHOUT_VERBS: &[(&str, &str, &str)] = &[
     ("bench", ALL_VERBS, "its subcommands are benchmarks"),
     ("controller", ALL_VERBS, "it is the group g0"),
     ("damage", "show create delete", "`list` takes names, and `give-up` deletes the data, not the finding"),
+    ("etcd", ALL_VERBS, "etcd clients manage its keys"),
     ("file upload", "show create", "`put` starts them, and `list` shows all that is known"),
     ("inspect", "create delete", "it only reads"),
     ("lab", "show create delete", "its subcommands are demonstrations"),
@@ -27,6 +28,7 @@ const WITHOUT_VERBS: &[(&str, &str, &str)] = &[
     ("setting", "create delete", "the services define them"),
     ("shard", "create delete", "their number is fixed"),
     ("topic group", "create", "its first consumer creates it"),
+    ("tree", "create", "`set` and its first write create it"),
     ("upgrade", "list create delete", "it is a state of the cluster"),
     ("worker", "create delete", "a worker is a running process"),
 ];

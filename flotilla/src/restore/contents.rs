@@ -47,6 +47,11 @@ pub(super) struct RestoreContents {
 }
 
 impl RestoreContents {
+    /// The id of the trees' space in the backup, if it is restored.
+    pub(super) fn tree_space(&self) -> Option<u32> {
+        self.spaces.iter().find(|(_, space)| space.handling == SpaceHandling::Trees).map(|(id, _)| *id)
+    }
+
     /// Reads the keys of the `selected` spaces once, and warns of what the restore will lack.
     pub(super) async fn read(chain: &[StoredBackup], selected: &[&SpaceJson]) -> Result<Self, Failure> {
         let manifest = &chain[0].manifest;

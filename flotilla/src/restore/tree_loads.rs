@@ -4,13 +4,11 @@
 //! clients may have written since.
 
 use super::checkpoint::{RestoreCounter, RestoreOwnershipClaim};
-use super::contents::{RestoreContents, SpaceHandling};
+use super::contents::RestoreContents;
 use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
 use bytes::Bytes;
 use client::Client;
 use client::tree::{Refusal, Tree, TreeError, TreeLoader};
-use proto::Revision;
-use raftstore::{SystemClock, WallClockSource};
 use rand::RngExt;
 use service_cli::Failure;
 use tokio::task::coop::consume_budget;
@@ -30,10 +28,7 @@ pub(super) async fn restore_trees(
     client: &Client,
     run: &RestoreOwnershipClaim,
 ) -> Result<(), Failure> {
-    let Some((&space, _)) = contents.spaces.iter().find(|(_, space)| space.handling == SpaceHandling::Trees)
-    else {
-        return Ok(());
-    };
+    let Some(space) = contents.tree_space() else { return Ok(()) };
     let (mut entries, mut current) = (backup::merge_chain(chain)?, None::<TreeRestore>);
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
@@ -42,14 +37,14 @@ pub(super) async fn restore_trees(
         };
         let Some((root, rest)) = Root::split(&place.key) else { return Err(foreign_key_error(&place.key)) };
         if rest.is_empty() {
-            finish(current.take(), &chain[0]).await?;
+            finish(current.take()).await?;
             let record = RootRecord::decode(&value).ok_or_else(|| foreign_key_error(&place.key))?;
             current = begin(client.tree(root.name())?, record, run).await?;
         } else if let Some(current) = current.as_mut().filter(|it| it.tree.routing_key() == root.key()) {
             current.add_record(root, &place.key, value).await?;
         }
     }
-    finish(current, &chain[0]).await
+    finish(current).await
 }
 
 /// `None` if the tree is left as it is.
@@ -82,15 +77,10 @@ async fn begin(
     }
 }
 
-/// The tree continues above the backup's cluster, and above what it replaces: its incarnation exceeds all of that one's revisions.
-async fn finish(restore: Option<TreeRestore>, backup: &StoredBackup) -> Result<(), Failure> {
+/// The shards were raised before the load, so its incarnation exceeds the revisions of the backup's cluster and of the replaced tree.
+async fn finish(restore: Option<TreeRestore>) -> Result<(), Failure> {
     let Some(TreeRestore { tree, loader, retention_ms, .. }) = restore else { return Ok(()) };
-    let Revision(floor) = kvserver::revision_floor(
-        Revision(backup.manifest.highest_revision),
-        backup.manifest.taken_ms,
-        SystemClock.now_ms(),
-    );
-    loader.finish(floor.max(tree.state().await?.incarnation + 1), Some(retention_ms)).await?;
+    loader.finish(tree.state().await?.incarnation + 1, Some(retention_ms)).await?;
     Ok(())
 }
 

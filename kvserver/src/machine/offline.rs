@@ -8,6 +8,7 @@ use super::records::{
     ALIVE, DECIDED, LeaseTimer, PREPARED, TransactionDecisionRecord, decode_prepared_step, parse_be_u64,
     parse_transaction_id,
 };
+use super::tree_store::ShardTreeStore;
 use super::value_id::ValueId;
 use super::{KvMachine, author, execute_write};
 use proto::{
@@ -112,9 +113,13 @@ impl KvMachine {
 
     /// Deletes the key of a value that cannot be read.
     pub(crate) fn delete_unreadable(&mut self, value: &ColdValue) {
-        if let Some(ValueId { shard, space, key, .. }) = ValueId::decode(&value.id) {
-            self.write_offline(shard, space, &Operation::Delete { key, expect: WritePrecondition::Any });
-        }
+        let Some(ValueId { shard: id, space, key, .. }) = ValueId::decode(&value.id) else { return };
+        let (now_ms, deletion) = (self.time_ms, Operation::Delete { key, expect: WritePrecondition::Any });
+        self.update_shard(id, |shard, copies| {
+            if !trees::discard_version(&mut ShardTreeStore { id, shard, space, now_ms, copies }, key) {
+                execute_write(id, shard, space, &deletion, (now_ms, copies));
+            }
+        });
     }
 
     /// A shard's leases, each with the milliseconds that it has left.

@@ -74,13 +74,15 @@ pub(super) fn lease_number_floor(shard: &Shard) -> u64 {
     if revision >= REVISION_FLOOR_MIN { revision / u64::from(SHARDS_MAX) } else { 0 }
 }
 
-/// Raises a shard's revision to `floor`, unless it is there. Earlier watch positions are then compacted.
+/// Raises a shard's revision to `floor`, and returns false if it is there already. Earlier watch positions are then compacted.
 pub(super) fn raise_shard_revision(
     id: ShardId,
     shard: &mut Shard,
     floor: Revision,
     copies: &mut CopyTracker,
-) {
+) -> bool {
+    let before = shard.events.shard_revision();
     shard.events.skip_to(floor.min(Revision(REVISION_FLOOR_MAX)));
     copies.record_change(id, &CopyPositionInShard::Tail, true, true);
+    shard.events.shard_revision() > before
 }

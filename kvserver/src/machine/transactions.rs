@@ -21,6 +21,7 @@ use super::records::{
 use super::revision_floor::raise_shard_revision;
 use super::shard::Shard;
 use super::system_writes::set_system_record;
+use super::tree_store::raise_trees;
 use super::{KvMachine, execute_write, leases};
 use proto::{
     Code, Error, KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, Operation, Revision,
@@ -377,7 +378,9 @@ fn apply_transaction_part(
     part.ties.iter().for_each(|tie| leases::record_attached_shard(id, shard, tie, copies));
     for tally in &part.tallies {
         if tally.space == SpaceId::SYSTEM {
-            raise_shard_revision(id, shard, Revision(tally.next), copies);
+            if raise_shard_revision(id, shard, Revision(tally.next), copies) {
+                raise_trees(id, shard, (now_ms, copies));
+            }
             continue;
         }
         let number = tally.next.to_be_bytes();

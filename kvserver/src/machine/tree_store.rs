@@ -6,7 +6,9 @@ use super::events::KeyEventKind;
 use super::index::IndexEntry;
 use super::keys::SpaceShardKeyMap;
 use super::outcome::WriteOutcome;
-use super::records::{DueExpiration, TREE_STATE, TREE_TIMER, parse_be_u64, space_record_key};
+use super::records::{
+    DueExpiration, TREE_STATE, TREE_TIMER, parse_be_u64, parse_space_key, space_record_key,
+};
 use super::revision_floor::REVISION_FLOOR_MIN;
 use super::shard::Shard;
 use super::system_writes::set_system_record;
@@ -14,6 +16,7 @@ use super::value::INLINE_BYTES_MAX;
 use proto::{Operation, Revision, ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
 use std::ops::Bound;
+use trees::layout::Root;
 use trees::{OrderedRecords, RawRecord, TreeCommand, TreeOutcome, TreeStore};
 
 /// The trees of one space and shard, during one command.
@@ -31,6 +34,16 @@ impl KvMachine {
         let mut due =
             self.serving_shards().filter_map(|(_, shard)| shard.derived.due_expirations(now_ms).next());
         due.any(|due| matches!(due, DueExpiration::TreeTimer(..)))
+    }
+}
+
+/// Makes the trees of a shard whose revision was raised continue above it.
+pub(super) fn raise_trees(id: ShardId, shard: &mut Shard, (now_ms, copies): (u64, &mut CopyTracker)) {
+    let states = Vec::from_iter(shard.system_records_under(&[TREE_STATE]).map(|(key, _)| key[1..].to_vec()));
+    for (space, root) in states.iter().filter_map(|key| parse_space_key(key)) {
+        if let Some(root) = Root::parse(root) {
+            trees::continue_above_shard(&mut ShardTreeStore { id, shard, space, now_ms, copies }, root);
+        }
     }
 }
 

@@ -114,10 +114,11 @@ impl NodeService {
         if !batch.items.iter().all(|item| item.operation.is_for_callers()) {
             return Err(Error::new(Code::BadRequest, "only nodes ask shards to take part in transactions"));
         }
-        if name == trees::SPACE {
+        if batch.items.iter().any(|item| item.operation.is_tree_command() || item.operation.is_tree_query()) {
+            if name != trees::SPACE {
+                return Err(Error::new(Code::BadRequest, format!("trees are in the space {}", trees::SPACE)));
+            }
             self.require_cluster_level(FormatLevel::TREES)?;
-        } else if batch.items.iter().any(|item| item.operation.is_tree_command()) {
-            return Err(Error::new(Code::BadRequest, format!("trees are in the space {}", trees::SPACE)));
         }
         let time = Duration::from_millis(u64::from(batch.deadline_ms)).min(self.batch_time_max);
         let (deadline, after) = (Instant::now() + time, ReadAfterWriteBarrier::from_tokens(&after));

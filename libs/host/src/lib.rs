@@ -147,7 +147,7 @@ pub use restore_plan::{
     RestoreGap, RestorePlan, RestorePreview, RestoreStage, RestoreTarget, time_without_pauses_ms,
 };
 pub use routes::{BODY_BYTES_MAX, Routes};
-pub use scan_memory::count_scans;
+pub use scan_memory::{count_scans, count_scans_times};
 pub use service::{Parts, Service};
 pub use services::Services;
 pub use settings::{CustomSetting, ListenerSettings, Settings};

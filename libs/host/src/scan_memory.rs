@@ -10,14 +10,29 @@ use tokio::sync::Mutex;
 /// A record exists as stored, as decoded, and in a response that escapes it.
 const COPIES: usize = 4;
 
-struct ScanMemory(Mutex<Reservation>);
+struct ScanMemory {
+    reserved: Mutex<Reservation>,
+    copies: usize,
+}
 
 /// Runs `work`, whose scans reserve from `account` before each page, and fail if there is no room. Returns that memory, for as
 /// long as the result lives. `work` must not wait for an event.
-pub async fn count_scans<F: Future>(account: &MemoryAccount, work: F) -> (F::Output, Reservation) {
-    let memory = Arc::new(ScanMemory(Mutex::new(account.empty())));
+pub fn count_scans<F: Future>(
+    account: &MemoryAccount,
+    work: F,
+) -> impl Future<Output = (F::Output, Reservation)> {
+    count_scans_times(COPIES, account, work)
+}
+
+/// The same for work that has this many `copies` of each record.
+pub async fn count_scans_times<F: Future>(
+    copies: usize,
+    account: &MemoryAccount,
+    work: F,
+) -> (F::Output, Reservation) {
+    let memory = Arc::new(ScanMemory { reserved: Mutex::new(account.empty()), copies });
     let output = with_scan_meter(memory.clone(), work).await;
-    (output, memory.0.lock().await.split(usize::MAX))
+    (output, memory.reserved.lock().await.split(usize::MAX))
 }
 
 impl ScanMeter for ScanMemory {
@@ -27,9 +42,9 @@ impl ScanMeter for ScanMemory {
         to: usize,
     ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + Sync + '_>> {
         Box::pin(async move {
-            let mut memory = self.0.lock().await;
-            drop(memory.split(COPIES * from.saturating_sub(to)));
-            memory.grow(COPIES * to.saturating_sub(from)).await.map_err(client_rejection)
+            let mut memory = self.reserved.lock().await;
+            drop(memory.split(self.copies * from.saturating_sub(to)));
+            memory.grow(self.copies * to.saturating_sub(from)).await.map_err(client_rejection)
         })
     }
 }

@@ -209,7 +209,7 @@ impl<'a> Operation<'a> {
 
     /// Whether it carries a read of a tree.
     pub fn is_tree_query(&self) -> bool {
-        matches!(self, Self::Last { limit: 0, before: Some([crate::VERSION, ..]), .. })
+        matches!(self, Self::Last { limit: 0, before: Some(_), .. })
     }
 
     /// Whether it changes nothing, and so never enters the log.

@@ -66,6 +66,13 @@ pub enum TreeCommand<'a> {
     },
     /// Starts to remove the tree with its history.
     Delete,
+    /// Sets or removes a write block. While any is set, the tree refuses the commands that [add data](Self::adds_data).
+    SetWriteBlock {
+        /// Any number.
+        block: u64,
+        /// False to remove it.
+        is_set: bool,
+    },
 }
 
 /// A step of a transaction. Branches only skip forward, so nesting needs no recursion.

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | | complete (1), retention (8) | what a backup must know of the tree |
 //! | `a` lease (8) key | | the key is attached to the lease |
+//! | `b` block (8) | | a write block |
 //! | `c` position (10) key | | a change, in the order of watches and of the purge |
 //! | `k` escaped key `00 00` inverted position (10) counters, their length (1) | the value | a version, the newest first; a deletion has no counters |
 //! | `l` lease (8) | TTL in ms (8) | a lease |
@@ -17,6 +18,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 const ATTACHMENT: u8 = b'a';
+const WRITE_BLOCK: u8 = b'b';
 const CHANGE: u8 = b'c';
 const VERSION: u8 = b'k';
 const LEASE: u8 = b'l';
@@ -95,6 +97,11 @@ impl<'a> Root<'a> {
     /// The record that attaches `key` to a lease; for the empty key, the prefix of all such records.
     pub fn attachment_key(self, lease: i64, key: &[u8]) -> Vec<u8> {
         [self.0, &[ATTACHMENT], &lease.to_be_bytes(), key].concat()
+    }
+
+    /// The prefix of the write blocks' records, which the block's number follows.
+    pub fn write_block_prefix(self) -> Vec<u8> {
+        [self.0, &[WRITE_BLOCK]].concat()
     }
 
     /// `None` unless this record is a version.

@@ -38,7 +38,7 @@ pub use page::TreePage;
 pub use query::{QueryKind, TreeQuery, answer};
 pub use state::{TreePhase, TreeState};
 pub use store::{OrderedRecords, RawRecord, TreeStore};
-pub use writer::{apply, fire_timer};
+pub use writer::{apply, continue_above_shard, discard_version, fire_timer};
 
 /// The space of all trees. Only tree commands write there.
 pub const SPACE: &str = "flotilla-trees";

@@ -10,7 +10,8 @@ pub struct TreeOutcome {
     pub revision: u64,
     /// False if a transaction's first [`Instruction::If`](crate::Instruction::If) did not hold.
     pub has_succeeded: bool,
-    /// How many versions it wrote; for the grant, renewal or inspection of a lease, the milliseconds left.
+    /// How many versions it wrote; for the grant, renewal or inspection of a lease, the milliseconds left; for a write block, 1 if
+    /// it was set before.
     pub amount: u64,
 }
 
@@ -51,10 +52,13 @@ pub enum Refusal {
     /// Another load or a deletion has taken over.
     #[error("another import, restore or deletion has taken over the tree")]
     Superseded = 12,
+    /// See [`TreeCommand::SetWriteBlock`](crate::TreeCommand::SetWriteBlock).
+    #[error("an operator has blocked writes to the tree")]
+    WritesBlocked = 13,
 }
 
 impl Refusal {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::NoTree,
         Self::NotServing,
         Self::Compacted,
@@ -66,6 +70,7 @@ impl Refusal {
         Self::NotEmpty,
         Self::Loaded,
         Self::Superseded,
+        Self::WritesBlocked,
     ];
 }
 

@@ -17,7 +17,10 @@ const SCANNED_MAX: usize = 1 << 17;
 /// The most bytes in a page with more than one version.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// A range with fewer versions is searched for its next change, if the history to pass is longer than this.
+/// After passing this many changes of other keys, a query looks at the versions of its range instead.
+const SKIPPED_BEFORE_PROBE: usize = 64;
+
+/// It goes on with the changes if the range has more versions than this.
 const PROBED_MAX: usize = 1 << 10;
 
 /// A read. It travels encoded, as the `before` of an [`Operation::Last`] whose limit is 0 and whose prefix is the tree's root.
@@ -107,11 +110,7 @@ pub fn answer<'a, R: OrderedRecords>(
         QueryKind::Range { range, at, limit, counts_all } => {
             run.read_range(range, at.unwrap_or(Position::LATEST), limit, counts_all)
         }
-        QueryKind::Changes { range, from, has_previous } => {
-            let is_far_behind = cursor.is_none() && state.revision.saturating_sub(from) > PROBED_MAX as u64;
-            let from = if is_far_behind { run.skip_unchanged(range, from) } else { from };
-            run.read_changes(range, from, has_previous)
-        }
+        QueryKind::Changes { range, from, has_previous } => run.read_changes(range, from, has_previous),
         QueryKind::History { key, at, limit } => run.read_history(key, at, limit),
     };
     Ok(run.page.finish(cursor))
@@ -159,34 +158,47 @@ impl<'a, R: OrderedRecords, F: FnMut(R::Handle<'a>, usize) -> &'a [u8]> QueryRun
     }
 
     fn read_changes(&mut self, range: KeyRange<&[u8]>, from: u64, has_previous: bool) -> Option<&'a [u8]> {
-        let first = self.tree.root.change_key(Position::start_of(from), &[]);
-        for (scanned, ((at, key), cursor)) in
-            self.tree.changes_from(self.cursor.unwrap_or(&first)).enumerate()
-        {
-            if scanned == SCANNED_MAX {
+        let (first, mut skipped) = (self.tree.root.change_key(Position::start_of(from), &[]), 0);
+        for (scanned, (change, cursor)) in self.tree.changes_from(self.cursor.unwrap_or(&first)).enumerate() {
+            let is_wanted = range.contains(change.1);
+            if scanned == SCANNED_MAX || is_wanted && !self.try_push_change(change, has_previous) {
                 return Some(cursor);
             }
-            if !range.contains(key) {
-                continue;
-            }
-            let mut versions = self.tree.versions_of(key, at);
-            let Some((_, record)) = versions.next() else { continue };
-            let previous = versions.next().filter(|(version, _)| has_previous && !version.is_deletion());
-            if !self.page.try_push(record, previous.map(|(_, record)| record)) {
-                return Some(cursor);
+            skipped += usize::from(!is_wanted);
+            if !is_wanted
+                && skipped == SKIPPED_BEFORE_PROBE
+                && let Some(rest) = self.probe_changes(range, change)
+            {
+                let root = self.tree.root;
+                let is_left_over = |record: &&'a [u8]| {
+                    root.parse_change(record).is_some_and(|it| !self.try_push_change(it, has_previous))
+                };
+                return rest.into_iter().find(is_left_over);
             }
         }
         None
     }
 
-    /// A revision from `from` on before which `range` did not change. Thousands of watchers of single keys may resume at once.
-    fn skip_unchanged(&self, range: KeyRange<&[u8]>, from: u64) -> u64 {
-        let bounds = self.tree.root.version_range(range);
-        let versions =
-            self.tree.versions_from(&bounds.start).take_while(|(_, record)| record.key < &bounds.end[..]);
-        let mut revisions = versions.map(|(version, _)| version.position().revision).fuse();
-        let first = revisions.by_ref().take(PROBED_MAX).filter(|revision| *revision >= from).min();
-        if revisions.next().is_some() { from } else { first.unwrap_or(u64::MAX) }
+    fn try_push_change(&mut self, (at, key): (Position, &[u8]), has_previous: bool) -> bool {
+        let mut versions = self.tree.versions_of(key, at);
+        let Some((_, record)) = versions.next() else { return true };
+        let previous = versions.next().filter(|(version, _)| has_previous && !version.is_deletion());
+        self.page.try_push(record, previous.map(|(_, record)| record))
+    }
+
+    /// The records of the changes of `range` that follow `after`, unless it has many versions. Without this, thousands of watchers
+    /// of single keys would each pass the whole history when they resume, or when a lease takes all their keys.
+    fn probe_changes(&self, range: KeyRange<&[u8]>, after: (Position, &[u8])) -> Option<Vec<&'a [u8]>> {
+        let (tree, bounds) = (self.tree, self.tree.root.version_range(range));
+        let versions = tree.versions_from(&bounds.start).take_while(|(_, it)| it.key < &bounds.end[..]);
+        let versions = Vec::from_iter(versions.map(|(version, _)| version).take(PROBED_MAX + 1));
+        (versions.len() <= PROBED_MAX).then(|| {
+            let later = versions.iter().filter(|version| (version.position(), &version.key()[..]) > after);
+            let records = later.filter_map(|it| tree.record(&tree.root.change_key(it.position(), &it.key())));
+            let mut keys = Vec::from_iter(records.map(|record| record.key));
+            keys.sort_unstable();
+            keys
+        })
     }
 
     fn read_history(&mut self, key: &[u8], at: Position, limit: u64) -> Option<&'a [u8]> {

@@ -22,6 +22,8 @@ pub struct TreeState {
     pub keys: u64,
     /// The number of leases.
     pub leases: u64,
+    /// The number of [write blocks](crate::TreeCommand::SetWriteBlock).
+    pub write_blocks: u64,
     /// The size of its records, with the history.
     pub bytes: u64,
     /// History is compacted at this age; 0 keeps it until a client compacts it.

@@ -281,3 +281,53 @@ fn golden_formats() {
     let lines = String::from_iter(all.map(|bytes| format!("{}\n", bytes.escape_ascii())));
     assert!(lines == include_str!("golden.txt"), "\n{lines}");
 }
+
+/// A version whose value is lost takes its key and its attachment with it, and brings no older one back. An old one changes nothing.
+#[test]
+fn a_discarded_version_is_a_deletion() {
+    let mut shard = MemoryShard::default();
+    shard.run(TreeCommand::GrantLease { lease: 7, ttl_ms: 9 }).unwrap();
+    let revisions =
+        [("a", 0), ("a", 7), ("b", 0), ("b", 0)].map(|(key, lease)| shard.put(key, lease).unwrap());
+    let root = layout::Root::parse(ROOT).unwrap();
+    for record in Vec::from_iter(shard.records.keys().cloned()) {
+        let revision = root.parse_version(&record).map(|version| version.counters().modified);
+        if revision.is_none_or(|revision| revisions[1..3].contains(&revision)) {
+            assert_eq!(discard_version(&mut shard, &record), revision.is_some());
+        }
+    }
+    shard.assert_consistent();
+    assert_eq!(Vec::from_iter(shard.keys_at(KeyRange::ALL, revisions[3]).unwrap().into_keys()), [b"b"]);
+    assert!(!shard.records.contains_key(&root.attachment_key(7, b"a")));
+}
+
+/// Write blocks refuse new data until the last is removed, and let deletions and renewals pass.
+#[test]
+fn write_blocks_refuse_new_data() {
+    let mut shard = MemoryShard::default();
+    shard.run(TreeCommand::GrantLease { lease: 7, ttl_ms: 9 }).unwrap();
+    shard.put("k", 0).unwrap();
+    for (block, is_set, was_set) in [(0, true, 0), (0, true, 1), (1, true, 0), (0, false, 1), (2, false, 0)] {
+        assert_eq!(shard.run(TreeCommand::SetWriteBlock { block, is_set }).unwrap().amount, was_set);
+        assert_eq!(shard.put("k", 0), Err(Refusal::WritesBlocked));
+    }
+    shard.run(TreeCommand::RenewLease(7)).unwrap();
+    shard.run(TreeCommand::Transaction(vec![Instruction::Delete(KeyRange::ALL)])).unwrap();
+    shard.run(TreeCommand::SetWriteBlock { block: 1, is_set: false }).unwrap();
+    assert_eq!(shard.put("k", 0), Ok(4));
+}
+
+/// A watcher of a few keys gets the same changes whether it passes those of the others or not, also from the middle of a revision.
+#[test]
+fn a_narrow_range_skips_the_changes_of_other_keys() {
+    let (mut shard, keys) = (MemoryShard::default(), Vec::from_iter((0..400).map(|key| format!("{key:03}"))));
+    for _ in 0..3 {
+        keys.iter().rev().for_each(|key| assert!(shard.put(key, 0).is_ok()));
+        shard.run(TreeCommand::Transaction(vec![Instruction::Delete(KeyRange::ALL)])).unwrap();
+    }
+    for (prefix, from) in [("0", 2), ("21", 2), ("217", 402), ("399", 403), ("4", 2)] {
+        let mut expected = shard.changes(KeyRange::ALL, from).unwrap();
+        expected.retain(|change| change.entry.key.starts_with(prefix.as_bytes()));
+        assert_eq!(shard.changes(KeyRange::Prefix(prefix.as_bytes()), from).unwrap(), expected, "{prefix}");
+    }
+}

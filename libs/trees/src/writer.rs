@@ -81,6 +81,30 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
     work
 }
 
+/// Makes a serving tree continue above its shard, whose revision was raised because a lost copy may have counted further.
+pub fn continue_above_shard(store: &mut impl TreeStore, root: Root<'_>) {
+    let mut tree = TreeWriter::new(store, root);
+    if tree.stored.is_some_and(|state| state.phase == TreePhase::Serving) {
+        tree.begin_incarnation();
+        tree.commit();
+    }
+}
+
+/// Turns a version whose value is lost into a deletion: without its record, an older version would count as current. Returns false
+/// if `record` is no version of a tree. The history is wrong afterwards, so this is only for the making of a backup.
+pub fn discard_version(store: &mut impl TreeStore, record: &[u8]) -> bool {
+    let Some((root, _)) = Root::split(record) else { return false };
+    let mut tree = TreeWriter::new(store, root);
+    let Some(version) = tree.stored.and(root.parse_version(record)) else { return false };
+    let key = version.key();
+    let was_current = tree.reader().current(&key).filter(|current| *current == version.counters());
+    tree.set_record(record, None);
+    tree.set_record(&root.version_key(&key, version.position(), None), Some(&[]));
+    tree.update_key_indexes(&key, was_current, None);
+    tree.commit();
+    true
+}
+
 impl<'w, S: TreeStore> TreeWriter<'w, S> {
     fn new(store: &'w mut S, root: Root<'w>) -> Self {
         let stored = store.state(root.key()).and_then(TreeState::decode);
@@ -103,6 +127,10 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
             }
             TreeCommand::Delete => self.begin_clearing(TreePhase::Deleting),
             _ if self.state.phase != TreePhase::Serving => return Err(Refusal::NotServing),
+            _ if self.state.write_blocks > 0 && command.adds_data() => return Err(Refusal::WritesBlocked),
+            TreeCommand::SetWriteBlock { block, is_set } => {
+                return Ok((true, self.set_write_block(block, is_set).into()));
+            }
             TreeCommand::Transaction(ref program) => {
                 return Ok((self.run_transaction(program)?, self.changes));
             }
@@ -115,6 +143,15 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
             TreeCommand::RevokeLease(lease) => self.lease_left_ms(lease).map(|_| self.end_lease(lease))?,
         }
         Ok((true, self.changes))
+    }
+
+    /// Returns whether it was set before.
+    fn set_write_block(&mut self, block: u64, is_set: bool) -> bool {
+        let key = [&self.root.write_block_prefix()[..], &block.to_be_bytes()].concat();
+        let was_set = self.set_record(&key, is_set.then_some(&[]));
+        self.state.write_blocks =
+            self.state.write_blocks.saturating_add(is_set.into()).saturating_sub(was_set.into());
+        was_set
     }
 
     /// Returns the tree's revision.

@@ -40,6 +40,20 @@ fn counters_continue_above_the_floor() {
     assert_eq!(pieces.iter().map(|piece| highest_revision(piece).unwrap()).max(), Some(Revision(second)));
 }
 
+/// A move that is reverted leaves a tree behind the revisions that its lost copy has issued. It continues above the floor, once.
+#[test]
+fn trees_continue_above_the_floor() {
+    let mut harness = MachineHarness::new();
+    let put = trees::Instruction::Put { key: b"k", value: b"v", lease: None };
+    let step = trees::TreeCommand::Transaction(vec![put]).encode().unwrap();
+    let write = Operation::Transact { key: b"{t}", adds_data: true, step: &step };
+    assert_eq!(written(&harness.write(write.clone())).1, 2);
+    for revision in [2, 3] {
+        raise(&mut harness, REVISION_FLOOR_MIN);
+        assert_eq!(written(&harness.write(write.clone())).1, REVISION_FLOOR_MIN + revision);
+    }
+}
+
 /// A copy has the floor, wherever it was when the shard was raised.
 #[test]
 fn copies_have_the_floor() {

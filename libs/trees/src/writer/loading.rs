@@ -25,6 +25,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
                 phase: if found.is_complete { TreePhase::Serving } else { TreePhase::Loading },
                 keys: tree.current_keys(KeyRange::ALL).count() as u64,
                 leases: tree.leases().count() as u64,
+                write_blocks: tree.records_under(self.root.write_block_prefix()).count() as u64,
                 bytes: tree
                     .records_under(self.root.key().to_vec())
                     .map(|it| (it.key.len() + it.value_bytes) as u64)
@@ -33,11 +34,15 @@ impl<S: TreeStore> TreeWriter<'_, S> {
                 ..self.state
             };
         }
+        self.begin_incarnation();
+        self.write_root_record();
+    }
+
+    pub(super) fn begin_incarnation(&mut self) {
         self.state.incarnation = self.store.shard_revision() + 1;
         if self.store.has_predecessor() {
             self.continue_at(self.state.incarnation);
         }
-        self.write_root_record();
     }
 
     pub(super) fn begin_load(&mut self, load: u64, replaces: bool) -> Result<(), Refusal> {
@@ -108,6 +113,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     fn continue_at(&mut self, revision: u64) {
         self.skip_to(revision);
         (self.state.purged, self.state.purge_target) = (revision, revision);
+        self.set_timer(Timer::Purge, Some(0));
         self.renew_all_leases();
     }
 

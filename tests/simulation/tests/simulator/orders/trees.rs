@@ -22,7 +22,7 @@ async fn start() -> (Cluster, Client, Tree) {
     })
     .await;
     sleep(Duration::from_secs(8)).await;
-    assert_eq!(cluster.ask(Method::POST, "/v1/spaces", &format!(r#"{{"name":"{SPACE}"}}"#)).await.0, 201);
+    assert_eq!(cluster.ask(Method::POST, "/v1/spaces", &format!(r#"{{"name":"{SPACE}"}}"#)).await.0, 200);
     let client = cluster.connect(1).await.with_deadline(Duration::from_secs(60)).unwrap();
     let tree = client.tree("t").unwrap().create_if_missing();
     (cluster, client, tree)
