@@ -2,12 +2,12 @@
 
 use crate::endpoint::{Call, EtcdEndpoint};
 use crate::messages::{
-    AlarmRequest, Empty, HashKvRequest, HashKvResponse, HeaderResponse, KeyValue, Member, MemberListRequest,
-    MemberListResponse, StatusResponse, if_positive,
+    AlarmMember, AlarmRequest, AlarmResponse, Empty, HashKvRequest, HashKvResponse, HeaderResponse, KeyValue,
+    Member, MemberListRequest, MemberListResponse, StatusResponse, if_positive,
 };
 use crate::settings::{ADVERTISE, AdvertisedAddress, MAIN_PORT};
 use crate::status::{GrpcCode, Status};
-use client::tree::{KeyRange, RangeOptions};
+use client::tree::{KeyRange, RangeOptions, TreeCommand};
 use client::{Consistency, NodeId};
 use futures_util::future::try_join_all;
 use prost::Message;
@@ -18,7 +18,12 @@ use std::time::Duration;
 pub(crate) const SERVER_VERSION: &str = "3.5.16";
 pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
 
+const ALARM_GET: i32 = 0;
 const ALARM_ACTIVATE: i32 = 1;
+const ALARM_DEACTIVATE: i32 = 2;
+
+const NO_ALARM: i32 = 0;
+const NO_SPACE_ALARM: i32 = 1;
 
 const HASHED_KEYS_PER_PAGE: u64 = 32;
 
@@ -61,8 +66,11 @@ pub(crate) async fn status(call: &Call<'_>, _: Empty) -> Result<StatusResponse, 
     let (state, cluster) = (call.reader(true).state().await?, call.host.client().cluster().await?);
     let group = cluster.group(cluster.group_of(cluster.shard_of(call.tree.routing_key())));
     let leader = group.and_then(|group| group.leader);
-    let errors =
-        [leader.is_none().then_some(Status::NO_LEADER), state.check_serving().err().map(Status::from)];
+    let errors = [
+        leader.is_none().then_some(Status::NO_LEADER),
+        state.check_serving().err().map(Status::from),
+        (state.write_blocks > 0).then_some(Status::fixed(GrpcCode::ResourceExhausted, "alarm:NOSPACE")),
+    ];
     Ok(StatusResponse {
         header: call.header(state.revision),
         version: SERVER_VERSION.into(),
@@ -76,15 +84,20 @@ pub(crate) async fn status(call: &Call<'_>, _: Empty) -> Result<StatusResponse, 
     })
 }
 
-/// There is never an alarm to list or to disarm.
-pub(crate) async fn alarm(call: &Call<'_>, request: AlarmRequest) -> Result<HeaderResponse, Status> {
-    if request.action == ALARM_ACTIVATE {
-        return Err(Status::fixed(
-            GrpcCode::Unimplemented,
-            "flotilla has no alarms: it accepts writes whenever it has room",
-        ));
-    }
-    Ok(call.header_response(call.tree.state().await?.revision))
+/// Only an operator raises an alarm. `NOSPACE` is a write block of the tree, whose number is the member's id.
+pub(crate) async fn alarm(call: &Call<'_>, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+    let members = match (request.action, request.alarm) {
+        (ALARM_GET, NO_ALARM | NO_SPACE_ALARM) => call.tree.write_blocks().await?,
+        (ALARM_ACTIVATE | ALARM_DEACTIVATE, NO_SPACE_ALARM) => {
+            let (block, is_set) = (request.member_id, request.action == ALARM_ACTIVATE);
+            let outcome = call.writer()?.execute(&TreeCommand::SetWriteBlock { block, is_set }).await?;
+            Vec::from_iter((is_set || outcome.amount > 0).then_some(block))
+        }
+        (ALARM_GET | ALARM_DEACTIVATE, _) | (ALARM_ACTIVATE, NO_ALARM) => Vec::new(),
+        _ => return Err(Status::fixed(GrpcCode::Unimplemented, "flotilla has only the alarm NOSPACE")),
+    };
+    let alarms = members.into_iter().map(|member_id| AlarmMember { member_id, alarm: NO_SPACE_ALARM });
+    Ok(AlarmResponse { header: call.header(call.tree.state().await?.revision), alarms: alarms.collect() })
 }
 
 /// Space comes back by itself, so a scheduled defragmentation has nothing to do.

@@ -12,8 +12,8 @@ use crate::messages::{
 use crate::status::{GrpcCode, Status};
 use bytes::Bytes;
 use client::tree::{
-    Counter, Instruction, KeyRange, Position, RangeOptions, RangeResult, Tree, TreeCommand, TreeEntry,
-    TreeState,
+    Comparison, Counter, Instruction, KeyRange, Position, RangeOptions, RangeResult, Relation, Tree,
+    TreeCommand, TreeEntry, TreeState,
 };
 
 /// The TTL of the lease that a request without one gets.
@@ -57,13 +57,21 @@ pub(crate) async fn campaign(
     let (tree, prefix) = (call.writer()?, [&name[..], b"/"].concat());
     let suffix = format!("{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
     let key = Bytes::from([&prefix, suffix.as_bytes()].concat());
-    let put =
-        TreeCommand::Transaction(vec![Instruction::Put { key: &key, value: &value, lease: Some(lease) }]);
+    let is_new = Comparison {
+        range: KeyRange::Key(&key[..]),
+        counter: Counter::Created,
+        relation: Relation::Equal,
+        operand: 0,
+    };
+    let put = Instruction::Put { key: &key, value: &value, lease: Some(lease) };
+    let program = vec![Instruction::If { all: vec![is_new], else_skip: 0 }, put];
+    let outcome = tree.execute(&TreeCommand::Transaction(program)).await?;
+    // A key that was there may hold the lock already.
     let mut guard = WithdrawalGuard {
-        modified: tree.execute(&put).await?.revision,
+        modified: outcome.revision,
         tree: tree.clone(),
         key: key.clone(),
-        is_waiting: false,
+        is_waiting: outcome.has_succeeded,
     };
     loop {
         let RangeResult { state, entries, .. } =

@@ -11,6 +11,7 @@ use service_host::{Host, Right};
 use service_recipes::stable_hash;
 use std::ops::Deref;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tls::ClientAuthority;
 
@@ -33,6 +34,8 @@ pub(crate) struct EtcdEndpoint {
     pub(crate) request_memory: MemoryAccount,
     pub(crate) response_memory: MemoryAccount,
     cluster_id: OnceLock<u64>,
+    /// The highest revision in a response of this node.
+    served_revision: AtomicU64,
 }
 
 /// The endpoint, for a caller who may at least read.
@@ -67,6 +70,7 @@ impl EtcdEndpoint {
             request_memory: host.memory().account("etcd requests", MemoryClass::Write),
             response_memory: host.memory().account("etcd responses", MemoryClass::Read),
             cluster_id: OnceLock::new(),
+            served_revision: AtomicU64::new(0),
         }
     }
 
@@ -74,12 +78,22 @@ impl EtcdEndpoint {
         if is_serializable { &self.stale_tree } else { &self.tree }
     }
 
+    /// A serializable read must reach this. A member of etcd applies a write before it answers, so its clients read their writes.
+    pub(crate) fn served_revision(&self) -> u64 {
+        self.served_revision.load(Ordering::Relaxed)
+    }
+
     pub(crate) async fn serving_state(&self, is_serializable: bool) -> Result<TreeState, Status> {
-        let state = self.reader(is_serializable).state().await?;
+        let floor = self.served_revision();
+        let mut state = self.reader(is_serializable).state().await?;
+        if is_serializable && state.revision < floor {
+            state = Box::pin(self.tree.state()).await?;
+        }
         Ok(state.check_serving().map(|()| state)?)
     }
 
     pub(crate) fn header(&self, revision: u64) -> Option<ResponseHeader> {
+        self.served_revision.fetch_max(revision, Ordering::Relaxed);
         let cluster_id = *self.cluster_id.get_or_init(|| cluster_id(self.host.client(), self.port.tree));
         Some(ResponseHeader {
             cluster_id,

@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use http_routes::UNCOUNTED_BYTES_MAX;
+use service_host::count_scans_times;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -94,6 +95,16 @@ impl Requests {
 }
 
 impl Responses<'_> {
+    /// Runs `reading`, and reserves memory for what it reads and for a response with that.
+    pub(crate) fn count_reads<F: Future>(
+        &self,
+        reading: F,
+    ) -> impl Future<Output = (F::Output, Reservation)> {
+        // JSON is longer by a third, and is built in two steps.
+        let copies = if self.encoding == Encoding::Json { 4 } else { 2 };
+        count_scans_times(copies, self.account, reading)
+    }
+
     /// Sends a small message.
     pub(crate) async fn send(&self, message: impl Message) -> Result<(), Status> {
         self.send_reserved(message, self.account.empty()).await

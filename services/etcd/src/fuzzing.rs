@@ -1,5 +1,6 @@
 //! The check that tests/fuzz runs on the framing and the decoding of requests.
 
+use crate::authority::FrameScanner;
 use crate::framing::{Encoding, MessageBuffer, check_transaction_parts, grpc_frame};
 use crate::kv::transaction::Transaction;
 use crate::messages::{Message, TxnRequest, WatchRequest};
@@ -8,12 +9,21 @@ use bytes::Bytes;
 const TRANSACTION: &str = r#"{"compare":[{"key":"YQ==","target":"MOD","modRevision":"7"}],"success":[{"request_put":{"key":"YQ==",
     "lease":5}},{"request_txn":{"failure":[{"request_delete_range":{"key":"Yg==","range_end":"AA=="}}]}}]}"#;
 
-/// Reads `input` as a stream of requests in both encodings.
+/// HTTP/2's preface, and the head of a frame with 64 bytes of headers.
+const HEADERS_START: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x40\x01\x04\0\0\0\x01";
+
+/// Reads `input` as HTTP/2's headers, and as a stream of requests in both encodings.
 ///
 /// # Panics
 /// If the messages depend on how the stream is cut, or one changes on its way through JSON.
 pub fn check(input: &[u8]) {
     check_transaction_parts(&input.repeat(1 + trees::INSTRUCTIONS_MAX / input.len().max(1))).ok();
+    let [whole, in_pieces] = [usize::MAX, 3].map(|piece_bytes| {
+        let (mut stream, mut scanner) = ([HEADERS_START, input].concat(), FrameScanner::new());
+        stream.chunks_mut(piece_bytes).for_each(|piece| scanner.mend(piece));
+        stream
+    });
+    assert_eq!(whole, in_pieces);
     for encoding in [Encoding::Protobuf, Encoding::Json] {
         let messages = split(encoding, input, usize::MAX);
         assert_eq!(messages, split(encoding, input, 3));

@@ -1,6 +1,7 @@
 //! gRPC on one HTTP/2 connection. Its calls run in the connection's task, so replies that are ready together leave in one write.
 
 use crate::auth::ConnectionTrust;
+use crate::authority::AuthorityMendingStream;
 use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, ResponseSink, Responses};
 use crate::framing::Encoding;
@@ -51,6 +52,8 @@ struct GrpcConnection {
     trust: ConnectionTrust,
     is_authenticated: AtomicBool,
     holder: BudgetHolder,
+    /// Each call that is sending has a clone. They share the holder's pace, which starts anew when a call finds no other.
+    senders: Arc<()>,
     response_memory: MemoryAccount,
     /// For each of [`METHODS`].
     metrics: Vec<OnceLock<OperationMetrics>>,
@@ -59,7 +62,7 @@ struct GrpcConnection {
 /// The response to one call. The lock lets the call's future send, and wait for a reset meanwhile.
 struct GrpcResponse<'a> {
     stream: Mutex<(SendResponse<Bytes>, Option<SendStream<Bytes>>)>,
-    holder: &'a BudgetHolder,
+    connection: &'a GrpcConnection,
 }
 
 pub(crate) async fn serve(endpoint: Arc<EtcdEndpoint>, mut socket: Connection) -> Result<(), Failure> {
@@ -72,7 +75,7 @@ pub(crate) async fn serve(endpoint: Arc<EtcdEndpoint>, mut socket: Connection) -
         .max_header_list_size(HEADER_BYTES_MAX)
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .handshake(socket);
+        .handshake(AuthorityMendingStream::new(socket));
     let mut connection = timeout(PING_INTERVAL, handshake).await??;
     let mut liveness = pin!(shared.check_liveness(connection.ping_pong().expect("it is taken once")));
     let (mut calls, mut stopping, mut is_stopping) =
@@ -120,6 +123,7 @@ impl GrpcConnection {
             auth,
             trust,
             holder,
+            senders: Arc::default(),
         }
     }
 
@@ -135,7 +139,7 @@ impl GrpcConnection {
 
     async fn serve_call(&self, request: Request<RecvStream>, response: SendResponse<Bytes>) {
         let (began, response) =
-            (Instant::now(), GrpcResponse { stream: Mutex::new((response, None)), holder: &self.holder });
+            (Instant::now(), GrpcResponse { stream: Mutex::new((response, None)), connection: self });
         let (head, body) = request.into_parts();
         if !head
             .headers
@@ -236,11 +240,15 @@ impl GrpcResponse<'_> {
 impl ResponseSink for GrpcResponse<'_> {
     fn send(&self, mut message: Bytes) -> BoxFuture<'_, Result<(), Status>> {
         Box::pin(async move {
+            let sender = Arc::clone(&self.connection.senders);
+            if Arc::strong_count(&sender) == 2 {
+                self.connection.holder.download().restart();
+            }
             while !message.is_empty() {
                 // A closed window must count as a stall, or its client could hold memory for ever.
                 let sending =
                     poll_fn(|context| self.poll_send(&mut message, context).map_err(io::Error::other));
-                self.holder.download().measure(sending).await.map_err(|_| Status::CANCELLED)?;
+                self.connection.holder.download().measure(sending).await.map_err(|_| Status::CANCELLED)?;
             }
             Ok(())
         })

@@ -4,6 +4,7 @@
 //! everything up to the feed's *head*. A marked one reads from the recent changes or, if it is further behind, from the tree. So no
 //! watcher has a queue, and a slow one costs the others nothing.
 
+mod recent;
 mod registry;
 mod subscription;
 
@@ -15,7 +16,7 @@ use parking_lot::Mutex;
 use registry::{FeedHead, WatchRegistry};
 use service_host::prometheus_client::metrics::counter::Counter;
 use service_host::prometheus_client::metrics::gauge::Gauge;
-use service_host::{Host, count_scans};
+use service_host::{Host, count_scans_times};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -90,9 +91,12 @@ impl WatchHub {
     async fn follow(&self) -> Result<(), TreeError> {
         let mut wakeups = self.tree.wakeups().await?;
         while let Some(head) = self.head() {
-            let (batch, memory) =
-                count_scans(&self.feed_memory, self.tree.changes(KeyRange::ALL, head.revision + 1, true))
-                    .await;
+            let (batch, memory) = count_scans_times(
+                1,
+                &self.feed_memory,
+                self.tree.changes(KeyRange::ALL, head.revision + 1, true),
+            )
+            .await;
             let is_current = self.registry.lock().publish(head, batch?);
             drop(memory);
             if is_current && let Ok(woken) = timeout(IDLE_READ_INTERVAL, wakeups.next()).await {

@@ -28,7 +28,11 @@ const WRITE_BYTES_MAX: usize = trees::VALUE_BYTES_MAX + (24 << 10);
 
 pub(crate) async fn range(call: &Call<'_>, request: RangeRequest) -> Result<RangeResponse, Status> {
     range::check(&request)?;
-    let (response, revision) = range::read(call.reader(request.serializable), &request, None).await?;
+    let floor = call.served_revision();
+    let (mut response, mut revision) = range::read(call.reader(request.serializable), &request, None).await?;
+    if request.serializable && revision < floor {
+        (response, revision) = Box::pin(range::read(&call.tree, &request, None)).await?;
+    }
     Ok(RangeResponse { header: call.header(revision), ..response })
 }
 
@@ -95,7 +99,7 @@ async fn write(
 async fn commit(call: &Call<'_>, transaction: &mut Transaction<'_>) -> Result<TreeOutcome, Status> {
     let (tree, deadline) = (call.writer()?, Instant::now() + REQUEST_TIMEOUT);
     loop {
-        let values = ValueSnapshot::read(tree, transaction).await?;
+        let values = ValueSnapshot::read(call, transaction).await?;
         match tree.execute(&TreeCommand::Transaction(values.compile(transaction))).await {
             Err(TreeError::Refused(Refusal::Changed)) if Instant::now() < deadline => {}
             Err(TreeError::Refused(Refusal::Changed)) => return Err(Status::TIMEOUT),

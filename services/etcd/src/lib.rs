@@ -9,6 +9,7 @@
 //! A node keeps nothing but its clients' watchers, so any node serves any request. The manual's page on etcd lists the differences.
 
 mod auth;
+mod authority;
 mod cluster;
 mod election;
 mod endpoint;

@@ -207,6 +207,16 @@ messages! {
     }
     AlarmRequest {
         action: i32 = 1 (int32) in ["GET", "ACTIVATE", "DEACTIVATE"];
+        member_id as "memberID": u64 = 2 (uint64);
+        alarm: i32 = 3 (int32) in ["NONE", "NOSPACE", "CORRUPT"];
+    }
+    AlarmMember {
+        member_id as "memberID": u64 = 1 (uint64);
+        alarm: i32 = 2 (int32) in ["NONE", "NOSPACE", "CORRUPT"];
+    }
+    AlarmResponse {
+        header: Option<ResponseHeader> = 1 (message);
+        alarms: Vec<AlarmMember> = 2 (message, repeated);
     }
     StatusResponse {
         header: Option<ResponseHeader> = 1 (message);
@@ -289,6 +299,13 @@ pub(crate) fn key_range<'a>(key: &'a [u8], range_end: &'a [u8]) -> KeyRange<&'a 
 /// A revision or a limit of a request, for which 0 and less mean none.
 pub(crate) fn if_positive(number: i64) -> Option<u64> {
     (number > 0).then_some(number.cast_unsigned())
+}
+
+impl RangeRequest {
+    /// The revision that must be readable if this is part of a transaction. There, a negative one counts as compacted.
+    pub(crate) fn required_revision(&self) -> Option<u64> {
+        (self.revision != 0).then(|| self.revision.max(0).cast_unsigned())
+    }
 }
 
 impl From<TreeEntry> for KeyValue {

@@ -7,7 +7,6 @@ use crate::messages::Message;
 use crate::status::{GrpcCode, Status};
 use crate::{auth, cluster, election, kv, lease, watch};
 use futures_util::future::BoxFuture;
-use service_host::count_scans;
 use tokio::time::Instant;
 
 type Handler =
@@ -157,7 +156,7 @@ async fn respond<M: Message>(
 ) -> Result<(), Status> {
     let handling = std::pin::pin!(handling);
     let (response, memory) = match kind {
-        MethodKind::Unary => count_scans(responses.account, handling).await,
+        MethodKind::Unary => responses.count_reads(handling).await,
         _ => (handling.await, responses.account.empty()),
     };
     responses.send_reserved(response?, memory).await

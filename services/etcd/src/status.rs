@@ -109,6 +109,7 @@ impl From<Refusal> for Status {
             Refusal::LeaseNotFound => Self::LEASE_NOT_FOUND,
             Refusal::LeaseExists => Self::LEASE_EXISTS,
             Refusal::KeyNotFound => Self::KEY_NOT_FOUND,
+            Refusal::WritesBlocked => Self::NO_SPACE,
             _ => Self::new(GrpcCode::Unavailable, format_args!("flotilla: {refusal}")),
         }
     }

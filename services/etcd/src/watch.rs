@@ -3,14 +3,13 @@
 use crate::endpoint::Call;
 use crate::exchange::{Requests, Responses};
 use crate::hub::{Delivery, Subscription};
-use crate::messages::{Event, WatchCreateRequest, WatchRequest, WatchResponse, key_range};
+use crate::messages::{Event, WatchCreateRequest, WatchRequest, WatchResponse, if_positive, key_range};
 use crate::status::{GrpcCode, Status};
 use access::Reservation;
 use client::tree::{KeyRange, TreeChange, TreeState};
 use futures_util::FutureExt;
 use http_routes::UNCOUNTED_BYTES_MAX;
 use prost::Message;
-use service_host::count_scans;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,7 +137,7 @@ impl WatchStream<'_> {
     async fn create(&mut self, request: &WatchCreateRequest, state: &TreeState) -> Result<(), Status> {
         let range = key_range(if request.key.is_empty() { &[0] } else { &request.key }, &request.range_end);
         let created = WatchResponse { created: true, ..self.response(NO_WATCH_ID, state.revision) };
-        let watch_id = match self.register(request, range) {
+        let watch_id = match self.register(request, range).await {
             Ok(watch_id) => watch_id,
             Err(reason) => {
                 return self
@@ -148,11 +147,7 @@ impl WatchStream<'_> {
             }
         };
         self.responses.send(WatchResponse { watch_id, ..created }).await?;
-        let from = if request.start_revision == 0 {
-            state.revision + 1
-        } else {
-            request.start_revision.max(0).cast_unsigned()
-        };
+        let from = if_positive(request.start_revision).unwrap_or(state.revision + 1);
         if from < state.compacted {
             return self.cancel(watch_id, state.compacted).await;
         }
@@ -164,11 +159,14 @@ impl WatchStream<'_> {
     }
 
     /// Returns the watcher's id, or etcd's reason for refusing it.
-    fn register(
+    async fn register(
         &mut self,
         request: &WatchCreateRequest,
         range: KeyRange<&[u8]>,
     ) -> Result<i64, &'static str> {
+        if request.start_revision < 0 {
+            return Err("etcdserver: mvcc: required revision has been compacted");
+        }
         if !range.contains(range.start()) {
             return Err("mvcc: watcher range is empty");
         }
@@ -189,7 +187,7 @@ impl WatchStream<'_> {
             has_had_events: false,
             memory_bytes: WATCHER_BYTES + request.key.len() + request.range_end.len(),
         };
-        self.watcher_memory.try_grow(options.memory_bytes).map_err(|_| "etcdserver: too many requests")?;
+        self.watcher_memory.grow(options.memory_bytes).await.map_err(|_| "etcdserver: too many requests")?;
         self.watchers.insert(id, options);
         Ok(id)
     }
@@ -208,7 +206,7 @@ impl WatchStream<'_> {
     async fn run_round(&mut self) -> Result<(), Status> {
         self.subscription.begin_round(self.call.requires_leader)?;
         loop {
-            let (next, memory) = count_scans(self.responses.account, self.subscription.next_delivery()).await;
+            let (next, memory) = self.responses.count_reads(self.subscription.next_delivery()).await;
             match next? {
                 Some((id, Delivery::Changes { changes, through })) => {
                     self.send_events(id, changes, through, memory).await?

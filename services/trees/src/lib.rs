@@ -7,7 +7,7 @@ mod page;
 mod routes;
 
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{ConsolePage, Host, Parts, Service};
+use service_host::{ConsolePage, Host, NavGroup, Parts, Service};
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -39,8 +39,10 @@ impl Service for Trees {
     }
 
     fn parts(&self, _host: &Host) -> Parts {
-        Parts::new()
-            .routes(routes::routes())
-            .page(ConsolePage::new("Trees", page::render).count_scans(routes::MEMORY_ACCOUNT))
+        Parts::new().routes(routes::routes()).page(
+            ConsolePage::new("Trees", page::render)
+                .in_group(NavGroup::Data)
+                .count_scans(routes::MEMORY_ACCOUNT),
+        )
     }
 }

@@ -1,8 +1,9 @@
 //! The feed's head, the recent changes and the watchers' marks. They change together, under one lock.
 
+use super::recent::RecentChanges;
 use bytes::Bytes;
 use client::tree::{ChangeBatch, KeyRange, TreeChange, TreeState};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Notify;
 
@@ -20,10 +21,8 @@ pub(super) struct FeedHead {
 pub(super) struct WatchRegistry {
     /// `None` while no stream needs the feed.
     head: Option<FeedHead>,
-    /// All changes from `recent_from` up to the head, and perhaps some before.
-    recent: VecDeque<Arc<TreeChange>>,
-    recent_from: u64,
-    recent_bytes: usize,
+    /// They reach up to the head.
+    recent: RecentChanges,
     recent_bytes_max: usize,
     by_key: BTreeSet<(Bytes, WatcherId)>,
     by_range: BTreeSet<(KeyRange<Bytes>, WatcherId)>,
@@ -120,7 +119,7 @@ impl WatchRegistry {
             return false;
         }
         self.mark_concerned(&batch.changes, base.revision + 1);
-        batch.changes.into_iter().for_each(|change| self.remember(change));
+        batch.changes.into_iter().for_each(|change| self.recent.push(change, self.recent_bytes_max));
         self.move_head(FeedHead { revision: batch.next_revision - 1, ..base });
         batch.next_revision > batch.state.revision
     }
@@ -135,7 +134,7 @@ impl WatchRegistry {
         {
             inbox(&mut self.streams, stream).mark(watcher, from);
         }
-        (self.recent, self.recent_bytes, self.recent_from) = (VecDeque::new(), 0, head.revision + 1);
+        self.recent = RecentChanges::starting_at(head.revision + 1);
         self.move_head(head);
     }
 
@@ -146,14 +145,9 @@ impl WatchRegistry {
         }
     }
 
-    /// The changes from revision `from` on; `None` unless all are here.
-    pub(super) fn recent(
-        &self,
-        incarnation: u64,
-        from: u64,
-    ) -> Option<impl Iterator<Item = &Arc<TreeChange>>> {
-        let has_all = self.head?.incarnation == incarnation && from >= self.recent_from;
-        has_all.then(|| self.recent.range(self.recent.partition_point(|change| change.revision() < from)..))
+    /// `None` unless they are of this incarnation.
+    pub(super) fn recent(&self, incarnation: u64) -> Option<&RecentChanges> {
+        (self.head?.incarnation == incarnation).then_some(&self.recent)
     }
 
     fn move_head(&mut self, head: FeedHead) {
@@ -180,22 +174,6 @@ impl WatchRegistry {
             if first.is_some_and(|(key, _)| range.contains(key)) {
                 inbox(&mut self.streams, *stream).mark(*watcher, from);
             }
-        }
-    }
-
-    fn remember(&mut self, mut change: TreeChange) {
-        // Their bytes would keep the whole reply in which they came.
-        for entry in [&mut change.entry].into_iter().chain(&mut change.previous) {
-            entry.value = [&entry.key[..], &entry.value].concat().into();
-            entry.key = entry.value.split_to(entry.key.len());
-        }
-        self.recent_bytes += change.memory_bytes();
-        self.recent.push_back(Arc::new(change));
-        while self.recent_bytes > self.recent_bytes_max
-            && let Some(oldest) = self.recent.pop_front()
-        {
-            self.recent_bytes -= oldest.memory_bytes();
-            self.recent_from = oldest.revision() + 1;
         }
     }
 }

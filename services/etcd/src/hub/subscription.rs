@@ -1,14 +1,16 @@
 //! The watchers of one stream. It works in *rounds*: each takes the head and the marks of one moment, and delivers nothing beyond
 //! that head. So after a round, a progress notification at its head neither overtakes an event nor falls behind one.
 
-use super::WatchHub;
 use super::registry::FeedHead;
+use super::{RETRY_INTERVAL, WatchHub};
 use crate::status::Status;
 use bytes::Bytes;
 use client::tree::{KeyRange, Refusal, TreeChange, TreeError, TreeState};
+use client::{Code, Error};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Notify;
+use tokio::time::sleep;
 
 /// The size of a delivery, unless it has only one revision.
 const DELIVERY_BYTES_MAX: usize = 256 << 10;
@@ -162,9 +164,8 @@ impl Drop for Subscription<'_> {
 impl Watcher {
     fn read_recent(&self, hub: &WatchHub, from: u64, mut through: u64) -> Option<Delivery> {
         let (registry, mut changes, mut bytes) = (hub.registry.lock(), Vec::<Arc<TreeChange>>::new(), 0);
-        let recent =
-            registry.recent(self.incarnation, from)?.take_while(move |change| change.revision() <= through);
-        for change in recent.filter(|change| self.range.contains(&change.entry.key)) {
+        let recent = registry.recent(self.incarnation)?.changes(self.range.borrowed(), from)?;
+        for change in recent.take_while(move |change| change.revision() <= through) {
             bytes += change.memory_bytes();
             if bytes > DELIVERY_BYTES_MAX
                 && changes.last().is_some_and(|last| last.revision() < change.revision())
@@ -177,6 +178,7 @@ impl Watcher {
         Some(Delivery::Changes { changes, through })
     }
 
+    /// A shortage of memory must not fail the stream: clients take that error as final for all its watchers.
     async fn read_history(&self, hub: &WatchHub, from: u64, through: u64) -> Result<Delivery, TreeError> {
         hub.metrics.history_reads.inc();
         match hub.tree.changes(self.range.borrowed(), from, self.has_previous).await {
@@ -191,6 +193,14 @@ impl Watcher {
             }
             Ok(_) | Err(TreeError::Refused(Refusal::Compacted)) => {
                 Ok(Delivery::Compacted(hub.tree.state().await?.compacted.max(1)))
+            }
+            Err(TreeError::Call(Error::Rejected { code: Code::Overloaded, .. })) => {
+                sleep(RETRY_INTERVAL).await;
+                Ok(Delivery::Changes { changes: Vec::new(), through: through.min(from.saturating_sub(1)) })
+            }
+            Err(TreeError::Call(error @ Error::Rejected { code: Code::BatchTooLarge, .. })) => {
+                tracing::warn!(tree = hub.tree.name(), from, %error, "a revision is too large for a watcher, which is told to list again");
+                Ok(Delivery::Compacted(hub.tree.state().await?.revision))
             }
             Err(error) => Err(error),
         }

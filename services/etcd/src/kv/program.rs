@@ -1,37 +1,39 @@
 //! Turns a transaction into a tree's instructions. The state machine reads no values, so those that matter are read here first,
 //! and the program requires that they have not changed.
 
+use super::range::read_all;
 use super::transaction::{Condition, Operation, Step, Transaction};
-use crate::messages::{if_positive, key_range};
-use client::tree::{Comparison, Instruction, KeyRange, RangeOptions, Tree, TreeEntry, TreeError};
-use futures_util::future::try_join_all;
+use crate::endpoint::Call;
+use crate::messages::key_range;
+use access::Reservation;
+use client::tree::{Comparison, Instruction, KeyRange, RangeOptions, TreeEntry, TreeError};
+use service_host::count_scans_times;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The ranges whose values a transaction compares or keeps, each with the revision at which it was read.
 #[derive(Default)]
-pub(super) struct ValueSnapshot<'a>(BTreeMap<KeyRange<&'a [u8]>, (u64, Vec<TreeEntry>)>);
+pub(super) struct ValueSnapshot<'a> {
+    ranges: BTreeMap<KeyRange<&'a [u8]>, (u64, Vec<TreeEntry>)>,
+    _memory: Option<Reservation>,
+}
 
 impl<'a> ValueSnapshot<'a> {
-    pub(super) async fn read(tree: &Tree, transaction: &Transaction<'a>) -> Result<Self, TreeError> {
+    pub(super) async fn read(call: &Call<'_>, transaction: &Transaction<'a>) -> Result<Self, TreeError> {
         let mut ranges = BTreeSet::new();
         collect_value_ranges(transaction, &mut ranges);
         if ranges.is_empty() {
             return Ok(Self::default());
         }
-        let reads = Vec::from_iter(ranges.iter().map(|range| tree.range(*range, RangeOptions::default())));
-        let results = try_join_all(reads).await?;
-        Ok(Self(
-            ranges
-                .into_iter()
-                .zip(results.into_iter().map(|read| (read.state.revision, read.entries)))
-                .collect(),
-        ))
+        let reads = ranges.iter().map(|range| call.tree.range(*range, RangeOptions::default())).collect();
+        let (results, memory) = Box::pin(count_scans_times(1, &call.request_memory, read_all(reads))).await;
+        let contents = results?.into_iter().map(|read| (read.state.revision, read.entries));
+        Ok(Self { ranges: ranges.into_iter().zip(contents).collect(), _memory: Some(memory) })
     }
 
     /// Also sets the steps' offsets.
     pub(super) fn compile(&self, transaction: &mut Transaction<'a>) -> Vec<Instruction<'_>> {
         let mut program = Vec::from_iter(
-            self.0.iter().map(|(&range, &(since, _))| Instruction::RequireUnchanged { range, since }),
+            self.ranges.iter().map(|(&range, &(since, _))| Instruction::RequireUnchanged { range, since }),
         );
         self.compile_transaction(transaction, &mut program);
         program
@@ -46,7 +48,7 @@ impl<'a> ValueSnapshot<'a> {
         let comparisons = transaction.conditions.iter().filter_map(|condition| match condition {
             Condition::Counter(comparison) => Some(*comparison),
             Condition::Value { range, .. } => {
-                (!condition.holds_for(&self.0[range].1)).then_some(Comparison::NEVER)
+                (!condition.holds_for(&self.ranges[range].1)).then_some(Comparison::NEVER)
             }
         });
         let all = comparisons.collect();
@@ -71,14 +73,14 @@ impl<'a> ValueSnapshot<'a> {
             step.offset = program.len();
             match step.operation {
                 Operation::Range(request) => {
-                    program.extend(if_positive(request.revision).map(Instruction::RequireRevision))
+                    program.extend(request.required_revision().map(Instruction::RequireRevision))
                 }
                 Operation::Put(put) => {
                     let key = &put.key[..];
                     program.extend(
                         (put.ignore_value || put.ignore_lease).then_some(Instruction::RequireKey(key)),
                     );
-                    let kept = put.ignore_value.then(|| self.0[&KeyRange::Key(key)].1.first()).flatten();
+                    let kept = put.ignore_value.then(|| self.ranges[&KeyRange::Key(key)].1.first()).flatten();
                     let value = kept.map_or(&put.value, |entry| &entry.value);
                     program.push(Instruction::Put {
                         key,

@@ -2,8 +2,15 @@
 
 use crate::messages::{KeyValue, RangeRequest, RangeResponse, if_positive, key_range};
 use crate::status::Status;
-use client::tree::{Position, RangeOptions, Tree};
+use client::tree::{KeyRange, Position, RangeOptions, Tree};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use std::cmp::Ordering;
+
+/// The reads of one request that are in flight. Each reserves memory for a whole page.
+const CONCURRENT_READS_MAX: usize = 16;
+
+/// Up to this limit, a sorted or filtered range reads only the values that it returns.
+const DEFERRED_VALUES_MAX: u64 = 128;
 
 const DESCEND: i32 = 2;
 const BY_KEY: i32 = 0;
@@ -32,9 +39,7 @@ pub(super) async fn read(
     request: &RangeRequest,
     at: Option<Position>,
 ) -> Result<(RangeResponse, u64), Status> {
-    let options = RangeOptions::default()
-        .count_all()
-        .with_values(!request.keys_only || request.sort_target == BY_VALUE);
+    let options = RangeOptions::default().count_all();
     let options = match (at, if_positive(request.revision)) {
         (Some(at), _) => options.at_position(at),
         (None, Some(revision)) => options.at_revision(revision),
@@ -48,6 +53,11 @@ pub(super) async fn read(
     ];
     let needs_all = request.sort_target != BY_KEY || request.sort_order == DESCEND || filters != [0; 4];
     let limit = if_positive(request.limit).unwrap_or(u64::MAX);
+    let has_values = !request.keys_only || request.sort_target == BY_VALUE;
+    // Locks and queues take the first of many keys.
+    let defers_values =
+        needs_all && has_values && request.sort_target != BY_VALUE && limit <= DEFERRED_VALUES_MAX;
+    let options = options.with_values(has_values && !defers_values);
     let options = match request.count_only {
         true => options.limit(0),
         false if needs_all => options,
@@ -60,8 +70,27 @@ pub(super) async fn read(
         matching = kvs.len() as u64;
         kvs.truncate(limit.min(matching) as usize);
     }
+    if defers_values {
+        let revision = if_positive(request.revision).unwrap_or(read.state.revision);
+        Box::pin(add_values(tree, &mut kvs, at.unwrap_or(Position::end_of(revision)))).await?;
+    }
     let more = !request.count_only && matching > limit;
     Ok((RangeResponse { header: None, kvs, more, count: read.count.cast_signed() }, read.state.revision))
+}
+
+/// The results in order, or the first error in that order.
+pub(super) async fn read_all<T, E>(reads: Vec<impl Future<Output = Result<T, E>>>) -> Result<Vec<T>, E> {
+    stream::iter(reads).buffered(CONCURRENT_READS_MAX).try_collect().await
+}
+
+async fn add_values(tree: &Tree, kvs: &mut [KeyValue], at: Position) -> Result<(), Status> {
+    let options = RangeOptions::default().at_position(at);
+    let reads = read_all(kvs.iter().map(|kv| tree.range(KeyRange::Key(&kv.key), options)).collect()).await?;
+    for (kv, mut read) in kvs.iter_mut().zip(reads) {
+        // Only a tree that was replaced meanwhile can lack it.
+        kv.value = read.entries.pop().ok_or(Status::COMPACTED)?.value;
+    }
+    Ok(())
 }
 
 fn filter_and_sort(kvs: &mut Vec<KeyValue>, request: &RangeRequest) {

@@ -1,7 +1,7 @@
 //! Builds a transaction's response from the tree's history: each operation reads at its own position in the revision. A plain put or
 //! deletion needs no read, and the other operations read concurrently.
 
-use super::range;
+use super::range::{self, read_all};
 use super::transaction::{Condition, Operation, Step, Transaction};
 use crate::messages::{
     DeleteRangeResponse, KeyValue, PutResponse, ResponseHeader, ResponseOp, TxnResponse, if_positive,
@@ -9,7 +9,7 @@ use crate::messages::{
 };
 use crate::status::Status;
 use client::tree::{KeyRange, Position, RangeOptions, Tree, TreeOutcome, TreeState};
-use futures_util::future::{BoxFuture, join_all, try_join_all};
+use futures_util::future::BoxFuture;
 
 pub(super) struct ResultReader<'a> {
     tree: &'a Tree,
@@ -75,17 +75,13 @@ impl<'a> ResultReader<'a> {
         Box::pin(async move {
             let succeeded = match has_succeeded {
                 Some(succeeded) => succeeded,
-                None => !try_join_all(transaction.conditions.iter().map(|it| self.evaluate(it)))
+                None => !read_all(transaction.conditions.iter().map(|it| self.evaluate(it)).collect())
                     .await?
                     .contains(&false),
             };
-            let responses =
-                join_all(branch(transaction, succeeded).iter().map(|step| self.read_step(step))).await;
-            Ok(TxnResponse {
-                header: Some(ResponseHeader::default()),
-                succeeded,
-                responses: responses.into_iter().collect::<Result<_, _>>()?,
-            })
+            let steps = branch(transaction, succeeded).iter().map(|step| self.read_step(step));
+            let responses = read_all(steps.collect()).await?;
+            Ok(TxnResponse { header: Some(ResponseHeader::default()), succeeded, responses })
         })
     }
 
@@ -105,7 +101,9 @@ impl<'a> ResultReader<'a> {
         match &step.operation {
             Operation::Range(request) => {
                 let named = if_positive(request.revision);
-                self.state.zip(named).map_or(Ok(()), |(state, revision)| state.check_revision(revision))?;
+                self.state
+                    .zip(request.required_revision())
+                    .map_or(Ok(()), |(state, revision)| state.check_revision(revision))?;
                 response.response_range =
                     Some(range::read(self.tree, request, Some(named.map_or(at, Position::end_of))).await?.0);
             }
