@@ -26,6 +26,8 @@ pub(crate) struct LocalCluster {
     /// The nodes' HTTP addresses, as `host:port`.
     pub(crate) http: Vec<String>,
     pub(crate) pids: Vec<u32>,
+    /// A free address for each node, for one service.
+    service_addresses: Vec<String>,
 }
 
 /// Each node's share of this machine's processors, at least one.
@@ -57,11 +59,10 @@ impl LocalCluster {
     /// There are no free ports.
     pub(crate) fn new(executable: &Path, dir: &Path, settings: &[String]) -> Result<Self> {
         let share = format!("worker_threads={}", worker_threads());
-        let ports: [u16; 2 * NODES] = ports::find_free_ports()?;
+        let ports: [u16; 3 * NODES] = ports::find_free_ports()?;
         let address = |port: &u16| format!("127.0.0.1:{port}");
-        let (peers, http) = ports.split_at(NODES);
-        let peers: Vec<String> = peers.iter().map(address).collect();
-        let http: Vec<String> = http.iter().map(address).collect();
+        let [peers, http, service_addresses] =
+            [0, 1, 2].map(|kind| Vec::from_iter(ports[kind * NODES..][..NODES].iter().map(address)));
         let nodes = peers.iter().zip(&http).zip(1..);
         let members: Vec<String> =
             nodes.clone().map(|((peer, http), node)| format!("{node}={peer}/{http}")).collect();
@@ -77,7 +78,16 @@ impl LocalCluster {
         };
         let arguments = nodes.map(of).collect();
         let (executable, credentials) = (executable.to_owned(), Credentials::default());
-        Ok(Self { executable, credentials, arguments, http, pids: Vec::new() })
+        Ok(Self { executable, credentials, arguments, http, pids: Vec::new(), service_addresses })
+    }
+
+    /// Runs one service from the next start on, and returns its addresses.
+    pub(crate) fn enable(&mut self, service: &str) -> Vec<String> {
+        for (arguments, address) in self.arguments.iter_mut().zip(&self.service_addresses) {
+            let settings = ["enabled=true".to_owned(), format!("listen={address}")];
+            arguments.extend(settings.map(|setting| format!("--set=services.{service}.{setting}").into()));
+        }
+        self.service_addresses.clone()
     }
 
     /// Adds a configuration file for the next start of a node, indexed from 0.

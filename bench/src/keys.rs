@@ -8,7 +8,7 @@ use rand_distr::{Distribution as _, Zipf};
 use std::hash::{BuildHasher, Hasher, RandomState};
 
 /// The prefix of benchmark keys, except for shared append keys and those of the move benchmark.
-const PREFIX: &str = "bench/";
+pub(crate) const PREFIX: &str = "bench/";
 
 /// The exponent of the skewed distribution, as in YCSB: one key in 100,000 takes about a twelfth of the operations.
 const SKEW: f64 = 0.99;

@@ -10,6 +10,7 @@ mod etcd;
 mod etcd_client;
 mod flotilla;
 mod http;
+mod kubernetes;
 mod redis;
 mod store;
 
@@ -63,6 +64,12 @@ pub struct PeersArgs {
     /// Number of keys, accessed uniformly.
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     keys: u64,
+    /// The number of watchers in the workload `watch`, each on a stream of its own.
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    watchers: u32,
+    /// Drive flotilla through its etcd endpoint, with the same client as etcd.
+    #[arg(long)]
+    etcd_endpoint: bool,
     /// The etcd to start, 3.4 or newer.
     #[arg(long, value_name = "PATH", default_value = "etcd")]
     etcd: PathBuf,
@@ -97,8 +104,12 @@ enum ComparisonWorkload {
     Txn,
     /// Keeps leases alive.
     KeepAlive,
-    /// Changes a key and waits until 100 watchers have received the change.
+    /// Changes a key and waits until all watchers have received the change.
     Watch,
+    /// Kubernetes' transaction: a put on condition of the key's revision. Only through etcd's API.
+    Update,
+    /// Lists all keys in pages of 500. Only through etcd's API.
+    List,
 }
 
 impl ComparisonWorkload {
@@ -115,6 +126,7 @@ impl ComparisonWorkload {
 #[derive(Debug)]
 enum RunningSystem {
     Flotilla(LocalCluster),
+    EtcdEndpoint(etcd::EtcdCluster),
     Etcd(etcd::EtcdCluster),
     Redis(redis::RedisServer),
 }
@@ -122,7 +134,7 @@ enum RunningSystem {
 impl RunningSystem {
     fn name(&self) -> &'static str {
         match self {
-            Self::Flotilla(_) => "flotilla",
+            Self::Flotilla(_) | Self::EtcdEndpoint(_) => "flotilla",
             Self::Etcd(_) => "etcd",
             Self::Redis(_) => "redis",
         }
@@ -131,7 +143,7 @@ impl RunningSystem {
     fn pids(&self) -> &[u32] {
         match self {
             Self::Flotilla(cluster) => &cluster.pids,
-            Self::Etcd(cluster) => &cluster.pids,
+            Self::EtcdEndpoint(cluster) | Self::Etcd(cluster) => &cluster.pids,
             Self::Redis(server) => &server.pids,
         }
     }
@@ -140,7 +152,7 @@ impl RunningSystem {
     async fn connect(&self) -> Result<SystemClients> {
         let connected = match self {
             Self::Flotilla(cluster) => flotilla::connect(cluster).await,
-            Self::Etcd(cluster) => cluster.connect().await,
+            Self::EtcdEndpoint(cluster) | Self::Etcd(cluster) => cluster.connect().await,
             Self::Redis(server) => server.connect().await,
         };
         connected.with_context(|| format!("cannot connect to {}", self.name()))
@@ -225,7 +237,10 @@ async fn start_systems(
     servers: &mut ServerProcesses,
 ) -> Result<Vec<RunningSystem>> {
     let dir = servers.dir.clone();
-    let mut peers = vec![RunningSystem::Flotilla(LocalCluster::start(servers, flotilla, &dir, &[]).await?)];
+    let mut peers = vec![match args.etcd_endpoint {
+        true => RunningSystem::EtcdEndpoint(etcd::EtcdCluster::start_flotilla(servers, flotilla).await?),
+        false => RunningSystem::Flotilla(LocalCluster::start(servers, flotilla, &dir, &[]).await?),
+    }];
     if args.vs.contains(&ComparedSystem::Etcd) {
         peers.push(RunningSystem::Etcd(etcd::EtcdCluster::start(servers, &args.etcd).await?));
     }
@@ -283,14 +298,23 @@ async fn measure_system(
     workload: ComparisonWorkload,
     in_flight: u32,
 ) -> Result<Option<RoundSample>> {
-    use ComparisonWorkload::{Get, HttpGet, HttpPut, KeepAlive, Put, Txn, Watch};
+    use ComparisonWorkload::{Get, HttpGet, HttpPut, KeepAlive, List, Put, Txn, Update, Watch};
     let connections = peer.connect().await?;
     let natives = &connections.natives;
     let workers = match workload {
         Txn | KeepAlive | Watch if matches!(peer, RunningSystem::Redis(_)) => return Ok(None),
         Txn => coordination::transaction_workers(natives, in_flight),
         KeepAlive => coordination::lease_renewal_workers(natives, in_flight).await?,
-        Watch => coordination::watch_workers(natives, in_flight).await?,
+        Watch => coordination::watch_workers(natives, in_flight, args.watchers).await?,
+        Update | List => {
+            let Some(clients) = kubernetes::etcd_clients(natives) else { return Ok(None) };
+            let value = vec![b'x'; usize::try_from(args.value_bytes)?];
+            let workers = match workload {
+                Update => kubernetes::update_workers(&clients, in_flight, &value).await?,
+                _ => kubernetes::list_workers(&clients, in_flight, args.keys),
+            };
+            return collect_sample(workers, peer, disk, args).await.map(Some);
+        }
         Put | Get | HttpPut | HttpGet => {
             let keys = KeyGenerator::new(args.keys, KeyDistribution::Uniform)?;
             let mut workers = Vec::new();
@@ -340,7 +364,10 @@ mod tests {
     fn workloads_have_one_name() {
         let names: Vec<String> =
             ComparisonWorkload::value_variants().iter().copied().map(value_name).collect();
-        assert_eq!(names, ["put", "get", "http-put", "http-get", "txn", "keep-alive", "watch"]);
+        assert_eq!(
+            names,
+            ["put", "get", "http-put", "http-get", "txn", "keep-alive", "watch", "update", "list"]
+        );
     }
 
     /// A run whose first server cannot be started fails, says what to do, and leaves no directory behind.

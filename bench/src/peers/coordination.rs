@@ -11,9 +11,6 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// The number of watchers of each change.
-const WATCHERS: u32 = 100;
-
 /// How long leases last that are kept alive.
 const TTL: Duration = Duration::from_secs(60);
 
@@ -49,8 +46,12 @@ pub(super) async fn lease_renewal_workers(
 }
 
 /// Workers whose changes go to all watchers.
-pub(super) async fn watch_workers(natives: &[NativeClient], workers: u32) -> Result<Vec<CoordinationWorker>> {
-    let audience = WatcherGroup::start(natives, workers).await?;
+pub(super) async fn watch_workers(
+    natives: &[NativeClient],
+    workers: u32,
+    watchers: u32,
+) -> Result<Vec<CoordinationWorker>> {
+    let audience = WatcherGroup::start(natives, workers, watchers).await?;
     let pairs = natives.iter().cycle().zip(0..usize::try_from(workers)?);
     Ok(pairs
         .map(|(native, worker)| CoordinationWorker::Notify(native.clone(), worker, audience.clone()))
@@ -67,6 +68,7 @@ pub(super) enum GrantedLease {
 pub(super) struct WatcherGroup {
     /// Per worker, how many watchers have received its last change. Closed when a watch fails.
     received: Arc<Vec<Semaphore>>,
+    watchers: u32,
     _listening: JoinSet<()>,
 }
 
@@ -83,10 +85,10 @@ impl GrantedLease {
 
 impl WatcherGroup {
     /// Starts the watchers of the workers' keys, using the system's native clients.
-    async fn start(natives: &[NativeClient], workers: u32) -> Result<Arc<Self>> {
+    async fn start(natives: &[NativeClient], workers: u32, watchers: u32) -> Result<Arc<Self>> {
         let deliveries: Arc<Vec<Semaphore>> = Arc::new((0..workers).map(|_| Semaphore::new(0)).collect());
         let mut listening = JoinSet::new();
-        for native in natives.iter().cycle().take(usize::try_from(WATCHERS)?) {
+        for native in natives.iter().cycle().take(usize::try_from(watchers)?) {
             let deliveries = deliveries.clone();
             match native {
                 NativeClient::Flotilla(client) => {
@@ -100,7 +102,7 @@ impl WatcherGroup {
                 NativeClient::Redis(_) => bail!("Redis has no watches"),
             }
         }
-        Ok(Arc::new(Self { received: deliveries, _listening: listening }))
+        Ok(Arc::new(Self { received: deliveries, watchers, _listening: listening }))
     }
 }
 
@@ -140,7 +142,7 @@ impl BenchWorker for CoordinationWorker {
             Self::Notify(native, worker, audience) => {
                 native.put(&format!("{PREFIX}{worker}"), b"x").await?;
                 let received = &audience.received[*worker];
-                received.acquire_many(WATCHERS).await.context("a watch has failed")?.forget();
+                received.acquire_many(audience.watchers).await.context("a watch has failed")?.forget();
             }
         }
         Ok(0)

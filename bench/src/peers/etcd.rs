@@ -1,10 +1,10 @@
-//! Three nodes of etcd. Requests go to the leader directly, over several connections.
+//! Three nodes of etcd, or of flotilla's etcd endpoint. Requests go to the leader directly, over several connections.
 
 use super::CONNECTIONS;
 use super::etcd_client::EtcdClient;
 use super::http::{HttpApiDialect, HttpEndpoint};
 use super::store::{NativeClient, SystemClients};
-use crate::cluster::NODES;
+use crate::cluster::{LocalCluster, NODES, worker_threads};
 use crate::ports;
 use crate::servers::{START_TIME, ServerCommand, ServerProcesses};
 use anyhow::{Context, Result};
@@ -22,6 +22,8 @@ pub(super) struct EtcdCluster {
     pub(super) pids: Vec<u32>,
     /// The client addresses, as `host:port`.
     clients: Vec<String>,
+    /// How they differ from the defaults.
+    settings: String,
 }
 
 impl EtcdCluster {
@@ -52,11 +54,23 @@ impl EtcdCluster {
             arguments.extend(["--data-dir".into(), data.into()]);
             pids.push(servers.start(ServerCommand { name, path: executable, arguments, advice: ADVICE })?);
         }
-        let cluster =
-            Self { pids, clients: clients.iter().map(|port| format!("127.0.0.1:{port}")).collect() };
-        let leader = async || cluster.leader().await;
-        servers.poll_until("etcd has a leader", START_TIME, leader).await?;
-        Ok(cluster)
+        let clients = clients.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        Self { pids, clients, settings: "a quota of 8 GiB".into() }.wait_for_leader(servers).await
+    }
+
+    /// Starts flotilla's nodes with the etcd endpoint.
+    pub(super) async fn start_flotilla(servers: &mut ServerProcesses, executable: &Path) -> Result<Self> {
+        let mut cluster = LocalCluster::new(executable, &servers.dir, &[])?;
+        let clients = cluster.enable("etcd");
+        cluster.spawn(servers)?;
+        cluster.wait_until_ready(servers, START_TIME).await?;
+        let settings = format!("worker_threads={}", worker_threads());
+        Self { pids: cluster.pids, clients, settings }.wait_for_leader(servers).await
+    }
+
+    async fn wait_for_leader(self, servers: &mut ServerProcesses) -> Result<Self> {
+        servers.poll_until("etcd's API names a leader", START_TIME, async || self.leader().await).await?;
+        Ok(self)
     }
 
     /// The leader's address and version.
@@ -80,7 +94,8 @@ impl EtcdCluster {
             natives,
             http: Some(HttpEndpoint { dialect: HttpApiDialect::Etcd, address: leader.to_owned() }),
             about: format!(
-                "{version}, {NODES} nodes, default settings but a quota of 8 GiB; gRPC over {CONNECTIONS} connections to the leader, linearizable reads; HTTP: the leader's JSON gateway"
+                "{version}, {NODES} nodes, default settings but {}; gRPC over {CONNECTIONS} connections to the leader, linearizable reads; HTTP: the leader's JSON gateway",
+                self.settings
             ),
         })
     }

@@ -12,12 +12,15 @@ use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 use wire::{
-    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, StatusRequest, StatusResponse,
+    Compare, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, StatusRequest, StatusResponse,
     TxnRequest, TxnResponse,
 };
 
 /// How long a connection may take to be made.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
+
+/// `Compare.target` for the revision of the last change.
+const TARGET_MOD: i32 = 2;
 
 /// etcd's keys and values, over one connection.
 #[derive(Clone)]
@@ -49,22 +52,64 @@ impl EtcdClient {
         Ok(())
     }
 
-    /// Whether the key exists, by a linearizable read.
-    pub(super) async fn get(&self, key: &str) -> Result<bool> {
-        let request = RangeRequest { key: key.into(), serializable: false };
-        let answer: RangeResponse = call_unary(&self.channel, "/etcdserverpb.KV/Range", request).await?;
-        Ok(!answer.kvs.is_empty())
+    /// The key's last revision if it exists, by a linearizable read.
+    pub(super) async fn get(&self, key: &str) -> Result<Option<i64>> {
+        let answer = self.range(RangeRequest { key: key.into(), ..Default::default() }).await?;
+        Ok(answer.kvs.first().map(|kv| kv.mod_revision))
+    }
+
+    /// Reads the keys with a prefix in pages of one revision, and returns their number.
+    pub(super) async fn list(&self, prefix: &str, page_keys: i64) -> Result<usize> {
+        let (range_end, mut count) = (prefix_end(prefix)?, 0);
+        let mut request =
+            RangeRequest { key: prefix.into(), range_end, limit: page_keys, ..Default::default() };
+        loop {
+            let page = self.range(request.clone()).await?;
+            count += page.kvs.len();
+            let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(count) };
+            request.key = [&last.key[..], &[0]].concat();
+            if request.revision == 0 {
+                request.revision = page.header.context("a page without a header")?.revision;
+            }
+        }
     }
 
     /// Writes keys in one transaction.
     pub(super) async fn transact(&self, keys: &[String]) -> Result<()> {
-        let put = |key: &String| PutRequest { key: key.clone().into(), value: b"x".to_vec() };
-        let put = |key| RequestOp { request_put: Some(put(key)) };
-        let request = TxnRequest { success: keys.iter().map(put).collect() };
-        let answer: TxnResponse = call_unary(&self.channel, "/etcdserverpb.KV/Txn", request).await?;
-        ensure!(answer.succeeded, "a transaction without conditions did not hold");
-        Ok(())
+        let success = keys.iter().map(|key| put_operation(key, b"x")).collect();
+        self.commit(TxnRequest { success, ..Default::default() }).await.map(drop)
     }
+
+    /// Kubernetes' update: a put if the key was last changed at `revision`, or else a read. Returns the new revision.
+    pub(super) async fn update(&self, key: &str, value: &[u8], revision: i64) -> Result<i64> {
+        let read = RangeRequest { key: key.into(), ..Default::default() };
+        self.commit(TxnRequest {
+            compare: vec![Compare { target: TARGET_MOD, key: key.into(), mod_revision: Some(revision) }],
+            success: vec![put_operation(key, value)],
+            failure: vec![RequestOp { request_range: Some(read), request_put: None }],
+        })
+        .await
+    }
+
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
+        call_unary(&self.channel, "/etcdserverpb.KV/Range", request).await
+    }
+
+    async fn commit(&self, request: TxnRequest) -> Result<i64> {
+        let answer: TxnResponse = call_unary(&self.channel, "/etcdserverpb.KV/Txn", request).await?;
+        ensure!(answer.succeeded, "the conditions of a transaction did not hold");
+        Ok(answer.header.context("a response without a header")?.revision)
+    }
+}
+
+fn put_operation(key: &str, value: &[u8]) -> RequestOp {
+    RequestOp { request_put: Some(PutRequest { key: key.into(), value: value.into() }), request_range: None }
+}
+
+fn prefix_end(prefix: &str) -> Result<Vec<u8>> {
+    let mut end = prefix.as_bytes().to_vec();
+    *end.last_mut().context("a prefix has a last byte")? += 1;
+    Ok(end)
 }
 
 async fn call_unary<Q, A>(channel: &Channel, method: &'static str, request: Q) -> Result<A>
@@ -72,7 +117,7 @@ where
     Q: prost::Message + 'static,
     A: prost::Message + Default + 'static,
 {
-    let mut grpc = Grpc::new(channel.clone());
+    let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
     grpc.ready().await?;
     let answer = grpc
         .unary(tonic::Request::new(request), PathAndQuery::from_static(method), ProstCodec::default())

@@ -74,7 +74,7 @@ impl NativeClient {
     async fn get(&mut self, key: &str) -> Result<bool> {
         match self {
             Self::Flotilla(client) => Ok(client.get(key).await?.is_some()),
-            Self::Etcd(kv) => kv.get(key).await,
+            Self::Etcd(kv) => Ok(kv.get(key).await?.is_some()),
             Self::Redis(connection) => {
                 let value: Option<Vec<u8>> = ::redis::cmd("GET").arg(key).query_async(connection).await?;
                 Ok(value.is_some())

@@ -4,7 +4,7 @@ use super::wire::{
     KeepAliveRequest, KeepAliveResponse, LeaseGrantRequest, LeaseGrantResponse, WatchCreateRequest,
     WatchRequest, WatchResponse,
 };
-use super::{EtcdClient, call_unary};
+use super::{EtcdClient, call_unary, prefix_end};
 use anyhow::{Context, Result, ensure};
 use futures_util::stream::{iter, pending, unfold};
 use futures_util::{Stream, StreamExt};
@@ -47,9 +47,7 @@ impl EtcdClient {
 
     /// Watches all keys that start so, from now on.
     pub(in crate::peers) async fn watch(&self, prefix: &str) -> Result<EtcdWatch> {
-        let mut range_end = prefix.as_bytes().to_vec();
-        *range_end.last_mut().context("a prefix has a last byte")? += 1;
-        let create_request = Some(WatchCreateRequest { key: prefix.into(), range_end });
+        let create_request = Some(WatchCreateRequest { key: prefix.into(), range_end: prefix_end(prefix)? });
         // The watch ends when the request stream does.
         let requests = iter([WatchRequest { create_request }]).chain(pending());
         let mut watch = EtcdWatch(open_stream(&self.channel, "/etcdserverpb.Watch/Watch", requests).await?);

@@ -8,6 +8,8 @@ use prost::Message;
 pub(super) struct ResponseHeader {
     #[prost(uint64, tag = "2")]
     pub(super) member_id: u64,
+    #[prost(int64, tag = "3")]
+    pub(super) revision: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -28,6 +30,12 @@ pub(super) struct PutResponse {
 pub(super) struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) range_end: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    pub(super) limit: i64,
+    #[prost(int64, tag = "4")]
+    pub(super) revision: i64,
     /// Whether the node may answer from what it has, without asking the others whether that is all.
     #[prost(bool, tag = "7")]
     pub(super) serializable: bool,
@@ -35,33 +43,57 @@ pub(super) struct RangeRequest {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct RangeResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
     pub(super) kvs: Vec<KeyValue>,
+    #[prost(bool, tag = "3")]
+    pub(super) more: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct KeyValue {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) key: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    pub(super) mod_revision: i64,
     #[prost(bytes = "vec", tag = "5")]
     pub(super) value: Vec<u8>,
 }
 
-/// A transaction without conditions.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct TxnRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) compare: Vec<Compare>,
     #[prost(message, repeated, tag = "2")]
     pub(super) success: Vec<RequestOp>,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) failure: Vec<RequestOp>,
+}
+
+/// A test for equality.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Compare {
+    #[prost(int32, tag = "2")]
+    pub(super) target: i32,
+    #[prost(bytes = "vec", tag = "3")]
+    pub(super) key: Vec<u8>,
+    #[prost(int64, optional, tag = "6")]
+    pub(super) mod_revision: Option<i64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct RequestOp {
+    #[prost(message, optional, tag = "1")]
+    pub(super) request_range: Option<RangeRequest>,
     #[prost(message, optional, tag = "2")]
     pub(super) request_put: Option<PutRequest>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct TxnResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<ResponseHeader>,
     #[prost(bool, tag = "2")]
     pub(super) succeeded: bool,
 }
@@ -145,11 +177,14 @@ mod tests {
     fn requests() {
         let put = PutRequest { key: b"k".into(), value: b"v".into() };
         assert_eq!(put.encode_to_vec(), b"\x0a\x01k\x12\x01v");
-        let range = RangeRequest { key: b"k".into(), serializable: false };
+        let range = RangeRequest { key: b"k".into(), ..Default::default() };
         assert_eq!(range.encode_to_vec(), b"\x0a\x01k", "linearizable is the default");
         let stale = RangeRequest { serializable: true, ..range };
         assert_eq!(stale.encode_to_vec(), b"\x0a\x01k\x38\x01");
-        let txn = TxnRequest { success: vec![RequestOp { request_put: Some(put) }] };
+        let txn = TxnRequest {
+            success: vec![RequestOp { request_put: Some(put), request_range: None }],
+            ..Default::default()
+        };
         assert_eq!(txn.encode_to_vec(), b"\x12\x08\x12\x06\x0a\x01k\x12\x01v");
         assert_eq!(LeaseGrantRequest { ttl_s: 60 }.encode_to_vec(), b"\x08\x3c");
         let create_request = Some(WatchCreateRequest { key: b"k".into(), range_end: b"l".into() });
@@ -165,7 +200,10 @@ mod tests {
         assert_eq!((status.version.as_str(), status.leader), ("3.5", 7));
         assert_eq!(status.header.expect("a header").member_id, 7);
         let range = RangeResponse::decode(&[&header[..], b"\x12\x06\x0a\x01k\x2a\x01v\x20\x01"].concat()[..]);
-        assert_eq!(range.expect("a good answer").kvs, [KeyValue { key: b"k".into(), value: b"v".into() }]);
+        assert_eq!(
+            range.expect("a good answer").kvs,
+            [KeyValue { key: b"k".into(), mod_revision: 0, value: b"v".into() }]
+        );
         assert!(RangeResponse::decode(&b"\x12\x09\x0a"[..]).is_err());
     }
 }
