@@ -5,6 +5,7 @@
 mod cluster;
 mod docs;
 mod edge;
+mod etcd;
 mod host;
 mod jobs;
 mod keys;

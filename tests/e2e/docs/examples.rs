@@ -9,7 +9,7 @@ use tokio::process::{Child, Command};
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// The ports of a dev cluster, and two for the gossip peers.
-const PORTS: u16 = 172;
+const PORTS: u16 = Ports::DEV_CLUSTER + 2;
 
 /// Where node 1 of a dev cluster receives heartbeats.
 const HEARTBEAT_PORT: u16 = 61;

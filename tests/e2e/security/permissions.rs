@@ -208,10 +208,19 @@ async fn send(method: Method, url: &str, token: Option<&str>, body: String) -> R
 }
 
 async fn http_result(response: Response) -> &'static str {
-    match response.status().as_u16() {
+    let (status, body) =
+        (response.status().as_u16(), async || response.text().await.expect("a whole answer"));
+    match status {
         // Consul's own answer on its ACL paths, which only a caller with a valid token gets.
-        401 if response.text().await.expect("a whole answer").contains("ACL support disabled") => "ok",
-        401 => "401",
+        401 => {
+            if body().await.contains("ACL support disabled") {
+                "ok"
+            } else {
+                "401"
+            }
+        }
+        // etcd's answer to a request without credentials.
+        400 if body().await.contains("user name is empty") => "401",
         403 => "403",
         405 => "405",
         _ => "ok",

@@ -2,12 +2,12 @@
 
 use super::kind::{Items, Kind, content, list, text};
 use crate::operations::procedures::installation::{Installation, send_successfully, send_until};
+use crate::support::Api;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::LocalBoxFuture;
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
-use tests::Api;
 
 const LEASE: u64 = 7;
 

@@ -1,0 +1,199 @@
+"""Runs etcd's clients against the etcd endpoint, each part on a new cluster: programs.py FLOTILLA WORK_FOLDER [PART...]"""
+
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import harness
+from postgres import PatroniMember
+from servers import PATH, etcdctl, etcdctl_command, start_etcd, start_flotilla
+
+BINARY, WORK = (Path(argument).resolve() for argument in sys.argv[1:3])
+CONDA = WORK / "kubernetes/bin"
+IS_FULL = os.environ.get("FLOTILLA_FULL_ROUNDS") == "1"
+
+
+def new_cluster(size=3):
+    return harness.Cluster(BINARY, {"http": 9810, "peer": 9813, "etcd": 9816}, size)
+
+
+def check_etcdctl():
+    with new_cluster() as cluster:
+        start_flotilla(cluster)
+        nodes = cluster.addresses("etcd")
+        assert etcdctl(nodes, "put", "a", "1") == "OK\n"
+        assert etcdctl(nodes, "txn", stdin='value("a") = "1"\n\nput a 2\n\nget a\n\n') == "SUCCESS\n\nOK\n"
+        assert [etcdctl(nodes, "get", "a", *flag) for flag in ([], ["--rev=2"])] == ["a\n2\n", "a\n1\n"]
+        assert follow(cluster, 6, "watch", "a", "--rev=2") == "PUT a 1 PUT a 2"
+        assert etcdctl(nodes, "compaction", "3") == "compacted revision 3\n"
+        assert "required revision has been compacted" in etcdctl(nodes, "get", "a", "--rev=2", status=1)
+        lease = etcdctl(nodes, "lease", "grant", "600").split()[1]
+        etcdctl(nodes, "put", "b", "1", f"--lease={lease}")
+        assert "keepalived with TTL(600)" in etcdctl(nodes, "lease", "keep-alive", "--once", lease)
+        assert "attached keys([b])" in etcdctl(nodes, "lease", "timetolive", "--keys", lease)
+        assert lease in etcdctl(nodes, "lease", "list")
+        etcdctl(nodes, "lease", "revoke", lease)
+        assert etcdctl(nodes, "del", "", "--from-key") == "1\n"
+        assert etcdctl(nodes, "lock", "name", "echo", "held") == "held\n"
+        assert re.fullmatch(r"office/\w+ me", follow(cluster, 2, "elect", "office", "me"))
+        harness.wait_for("all are members", lambda: etcdctl(nodes, "member", "list").count("started") == 3)
+        assert etcdctl(nodes[:1], "endpoint", "health", "--cluster").count("is healthy") == 3
+        statuses = [it["Status"] for it in json.loads(etcdctl(nodes, "endpoint", "status", "-w=json"))]
+        assert sum(it["leader"] == it["header"]["member_id"] for it in statuses) == 1, statuses
+        hashes = json.loads(etcdctl(nodes, "endpoint", "hashkv", "--rev=4", "-w=json"))
+        assert len({it["HashKV"]["hash"] for it in hashes}) == 1, hashes
+        assert etcdctl(nodes, "alarm", "list") == ""
+        assert etcdctl(nodes, "defrag").count("Finished") == 3
+        assert "flotilla backup" in etcdctl(nodes[:1], "snapshot", "save", str(cluster.folder / "db"), status=1)
+        assert "flotilla token" in etcdctl(nodes, "user", "list", status=1)
+        if IS_FULL:
+            print(*etcdctl(nodes, "check", "perf").splitlines()[-4:], sep="\n")
+
+
+def follow(cluster, lines, *words):
+    """The first lines of a command that does not end."""
+    process = cluster.start(*etcdctl_command(cluster.addresses("etcd"), *words), stdout=subprocess.PIPE, text=True)
+    printed = " ".join(process.popen.stdout.readline().strip() for _ in range(lines))
+    process.stop(signal.SIGINT)
+    return printed
+
+
+def check_credentials():
+    """A token or a certificate admits a client over TLS, and nothing else does."""
+    with new_cluster(size=1) as cluster:
+        for folder in ("nodes", "clients", "strangers"):
+            subprocess.run([BINARY, "cert", cluster.folder / folder, "own=127.0.0.1"], check=True, capture_output=True)
+        settings = ["tls.mode=accept", "tls.certificate=nodes/own.pem", "tls.key=nodes/own-key.pem"]
+        settings += ["tls.authority=nodes/authority.pem", "services.etcd.client_authority=clients/authority.pem"]
+        start_flotilla(cluster, settings, "required")
+
+        def run(flags, *words, status=0):
+            trust = f"--cacert={cluster.folder}/nodes/authority.pem"
+            return etcdctl([f"https://{cluster.address('etcd')}"], trust, *flags, *words, status=status)
+
+        def certificate(folder):
+            return [f"--cert={cluster.folder}/{folder}/own.pem", f"--key={cluster.folder}/{folder}/own-key.pem"]
+
+        def login(name, *flags):
+            return [f"--user=any:{cluster.command('token', 'create', name, *flags).strip()}"]
+
+        run(certificate("clients"), "put", "a", "1")
+        reader, writer = (login(role, f"--role={role}", "--service=etcd") for role in ("read", "write"))
+        run(writer, "put", "a", "2")
+        assert "permission denied" in run(reader, "put", "a", "3", status=1)
+        assert "permission denied" in run(login("other", "--role=write", "--service=redis"), "get", "a", status=1)
+        assert "user name is empty" in run([], "put", "a", "3", status=1)
+        assert "authentication failed" in run(["--user=any:wrong"], "put", "a", "3", status=1)
+        for folder in ("strangers", "nodes"):
+            run(certificate(folder), "put", "a", "3", "--command-timeout=1s", status=1)
+        assert run(reader, "get", "a") == "a\n2\n"
+
+
+def check_import():
+    """Keys keep their revisions and leases, with the changes during the import."""
+    with new_cluster() as cluster:
+        start_flotilla(cluster)
+        source, nodes = [start_etcd(cluster)], cluster.addresses("etcd")
+        lease = etcdctl(source, "lease", "grant", "600").split()[1]
+        for key in "abab":
+            etcdctl(source, "put", key, key, f"--lease={lease}")
+        etcdctl(source, "put", "large", stdin="x" * 1_500_000)
+        words = ["etcd", "import", source[0], "--switch-when-idle=10s"]
+        importer = cluster.start(BINARY, *words, "--nodes", cluster.address("http"), stderr=subprocess.PIPE, text=True)
+        assert "following" in importer.popen.stderr.readline()
+        etcdctl(source, "txn", stdin="\ndel a\nput c 1\n\n\n")
+        assert "being imported" in etcdctl(nodes, "put", "early", "1", status=1)
+        assert importer.popen.wait() == 0, importer.popen.stderr.read()
+        old, new = (json.loads(etcdctl(at, "get", "", "--from-key", "-w=json")) for at in (source, nodes))
+        assert (new["kvs"], new["header"]["revision"]) == (old["kvs"], old["header"]["revision"] + 1)
+        assert "--replace" in cluster.try_command(*words).stderr
+        etcdctl(nodes, "lease", "revoke", lease)
+        assert etcdctl(nodes, "get", "", "--from-key", "--keys-only").split() == ["c", "large"]
+
+
+def check_recipes():
+    with new_cluster() as cluster:
+        start_flotilla(cluster)
+        subprocess.run([WORK / "clientv3", "recipes", *cluster.addresses("etcd")], check=True)
+
+
+def check_differences():
+    for seed in range(1, 6 if IS_FULL else 2):
+        with new_cluster() as cluster:
+            start_flotilla(cluster)
+            addresses = [start_etcd(cluster), cluster.address("etcd", 1 + seed % 3)]
+            subprocess.run([WORK / "clientv3", "compare", *addresses, str(seed), "100" if IS_FULL else "30"], check=True)
+
+
+def check_traefik_and_coredns():
+    """Both follow a change, also after a node has died."""
+    if not CONDA.exists():
+        print("Traefik and CoreDNS: skipped, because micromamba is not installed to fetch them")
+        return
+    with new_cluster() as cluster:
+        start_flotilla(cluster)
+        nodes, web, dns = cluster.addresses("etcd"), harness.free_port(), harness.free_port()
+        etcdctl(nodes, "put", "traefik/http/routers/app/service", "app")
+        etcdctl(nodes, "put", "traefik/http/services/app/loadbalancer/servers/0/url", cluster.url("", 3))
+        flags = [f"--providers.etcd.endpoints={','.join(nodes)}", f"--entrypoints.web.address=127.0.0.1:{web}"]
+        cluster.start(CONDA / "traefik", *flags, "--global.checknewversion=false", "--global.sendanonymoususage=false")
+        endpoints = " ".join(f"http://{node}" for node in nodes)
+        (cluster.folder / "Corefile").write_text(f"test:{dns} {{\nbind 127.0.0.1\netcd {{\nendpoint {endpoints}\n}}\n}}\n")
+        cluster.start(CONDA / "coredns")
+
+        def follow_change(number):
+            host, address = f"app{number}.test", f"127.0.2.{number}"
+            etcdctl(nodes, "put", "traefik/http/routers/app/rule", f"Host(`{host}`)")
+            etcdctl(nodes, "put", "/skydns/test/app", json.dumps({"host": address}))
+            harness.retry(lambda: harness.fetch("GET", f"http://127.0.0.1:{web}/readyz", headers={"Host": host}))
+            dig = ["dig", "+short", "@127.0.0.1", "-p", str(dns), "app.test"]
+            harness.wait_for(address, lambda: subprocess.run(dig, capture_output=True).stdout.split() == [address.encode()])
+
+        follow_change(1)
+        for node in (1, 2):
+            cluster.nodes[node].stop()
+            follow_change(node + 1)
+            cluster.nodes[node].restart()
+            harness.wait_for("the node is back", cluster.is_ready)
+
+
+def check_patroni():
+    """The replica takes over, with the data, when the primary's machine dies together with a node."""
+    with new_cluster() as cluster:
+        start_flotilla(cluster)
+        store = {"etcd3": {"hosts": cluster.addresses("etcd")}}
+        members = [PatroniMember(cluster, name, store) for name in ("one", "two")]
+        primary = harness.wait_for("a primary", lambda: next((it for it in members if it.has_role("primary")), None))
+        replica = members[1 - members.index(primary)]
+        primary.sql("create table kept as select 7 as number")
+        harness.wait_for("a replica", lambda: replica.has_role("replica") and replica.sql("table kept") == "7")
+        primary.kill()
+        cluster.nodes[1].stop()
+        harness.wait_for("the failover", lambda: replica.has_role("primary"))
+        harness.wait_for("a write", lambda: replica.sql("update kept set number = number + 1 returning *") == "8")
+        assert etcdctl(cluster.addresses("etcd")[1:], "get", "/service/db/leader").split()[1] == replica.name
+
+
+def check_python_etcd3():
+    """The tests that are left out fail against etcd too, but for the last: `flotilla backup` replaces snapshots."""
+    left_out = "get_key_serializable get_prefix_serializable member_list lock_expire lock_refresh lock_acquire_none"
+    left_out += " user_pwd_auth test_snapshot"
+    with harness.Cluster(BINARY, {"http": 9810, "peer": 9813, "etcd": 2379}, size=1) as cluster:
+        start_flotilla(cluster)
+        environment = {"PATH": PATH, "ETCDCTL_API": "3", "TEST_ETCD_VERSION": "v3.4.23"}
+        environment["PYTHON_ETCD_HTTP_URL"] = "http://127.0.0.1:2379"
+        words = ["--quiet", "--timeout=120", "--tb=short", "-Wignore", "-pno:cacheprovider", "tests/test_etcd3.py"]
+        words += ["-k", f"not ({' or '.join(left_out.split())})"]
+        subprocess.run([sys.executable, "-m", "pytest", *words], cwd=WORK / "etcd3", env=environment, check=True)
+
+
+PARTS = {name.removeprefix("check_"): part for name, part in globals().items() if name.startswith("check_")}
+
+if __name__ == "__main__":
+    for name in sys.argv[3:] or PARTS:
+        PARTS[name]()
+        print(f"etcd: {name} passed", flush=True)

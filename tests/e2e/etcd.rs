@@ -1,0 +1,9 @@
+//! The etcd endpoint and its trees. `tests/clients/etcd` runs etcd's own clients, and compares with etcd itself.
+
+mod cluster;
+mod gateway;
+mod grpc;
+mod histories;
+mod procedures;
+mod requests;
+mod robustness;

@@ -1,0 +1,263 @@
+//! Clients write, read and watch through all nodes, which are killed, paused and cut off, while the tree is compacted and moved.
+//!
+//! The checker judges the history of the keys. The events of one watcher, whom compaction never passes, give the order of revisions.
+//! Every response, and all that the other watchers got, must agree with that order. `FLOTILLA_TEST_FAULT_SECONDS` adds rounds.
+
+use super::cluster::EtcdCluster;
+use super::gateway::{Event, Gateway, WatchStream, all_keys, events, list, number, revision, text};
+use crate::support::{ClusterExt, until};
+use checker::{Answer, Limits, Operation, Recorder, Verdict, check};
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tests::{Dice, Fault, rounds};
+use tokio::time::{Instant, sleep, timeout};
+
+const KEYS: u64 = 12;
+
+/// After this a client gives up on a node.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Keys = BTreeMap<String, String>;
+
+#[derive(Default)]
+struct Workload {
+    nodes: Vec<Gateway>,
+    recorder: Recorder,
+    calls: Cell<u64>,
+    successes: Cell<usize>,
+    /// The highest revision of any response.
+    highest: Cell<u64>,
+    /// The events that acknowledged writes must have caused, without previous values.
+    writes: RefCell<Vec<(u64, String, Option<String>)>>,
+    /// All keys, as they were read at a revision.
+    snapshots: RefCell<Vec<(u64, Keys)>>,
+    /// How far the first watcher has got.
+    anchor: Cell<u64>,
+    is_over: Cell<bool>,
+}
+
+/// What one watcher got without being told of a compaction: all events after the first revision, up to the second.
+#[derive(Default)]
+struct WatchSpan {
+    after: u64,
+    through: u64,
+    events: Vec<Event>,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_are_linearizable_and_watches_complete() {
+    let mut dice = Dice::roll("writes_are_linearizable_and_watches_complete");
+    let mut etcd = EtcdCluster::start_three(2).await;
+    let load = Workload { nodes: etcd.gateways.clone(), ..Workload::default() };
+    let mut roll = || Dice::from_seed(dice.draw());
+    let (clients, background) = (join_all((0..5).map(|_| load.run_client(roll()))), load.run_upkeep(roll()));
+    let watchers = join_all((0..4).map(|watcher| load.run_watcher(watcher == 0, roll())));
+    let faults = async {
+        inject_faults(&mut etcd, &load, &mut dice).await;
+        load.is_over.set(true);
+    };
+    let writing = async {
+        tokio::join!(clients, background, faults);
+        load.nodes[0].retry("kv/put", json!({"key": "end"})).await;
+    };
+    let ((), spans) = tokio::join!(writing, watchers);
+
+    assert_eq!(check(&load.recorder.history(), &Limits::default()), Verdict::Linearizable);
+    let [WatchSpan { after: 1, events: order, .. }] = &spans[0][..] else {
+        panic!("compaction has passed the anchor")
+    };
+    load.check_against(order);
+    for span in spans.iter().flatten() {
+        let expected = order.iter().filter(|event| (span.after + 1..=span.through).contains(&event.revision));
+        assert!(span.events.iter().eq(expected), "the events from {} to {}", span.after, span.through);
+    }
+    assert!(spans.iter().any(|spans| spans.len() > 1), "no watcher has met a compaction");
+}
+
+async fn inject_faults(etcd: &mut EtcdCluster, load: &Workload, dice: &mut Dice) {
+    let topology = etcd.cluster.patient_client().await.cluster().await.expect("it answers");
+    let (end, shard) = (Instant::now() + Fault::test_duration(0), u64::from(topology.shard_of(b"{etcd}").0));
+    for round in 0.. {
+        for fault in Fault::ALL {
+            load.await_progress().await;
+            let group = etcd.cluster.owner(shard).await;
+            let victim = if round % 2 == 0 { etcd.cluster.leader(group).await } else { dice.within(1..4) };
+            let victims = BTreeSet::from([victim]);
+            fault
+                .inject(&victims, &mut etcd.cluster, &etcd.network, async || load.await_progress().await)
+                .await;
+            etcd.cluster.move_shard(shard, 3 - group).await;
+        }
+        etcd.network.slow_down(Duration::from_millis(15));
+        load.await_progress().await;
+        etcd.network.slow_down(Duration::ZERO);
+        if round + 1 >= rounds(6, 1) && Instant::now() >= end {
+            break;
+        }
+    }
+    etcd.kill_and_restart_all().await;
+    load.await_progress().await;
+}
+
+impl Workload {
+    async fn await_progress(&self) {
+        let target = self.successes.get() + rounds(150, 30);
+        until("requests succeed", async || self.successes.get() >= target).await;
+    }
+
+    /// `None` if the outcome is unknown. No response may be older than one that arrived before its request was sent.
+    async fn call(&self, dice: &mut Dice, method: &str, request: Value) -> Option<Value> {
+        let (floor, node) = (self.highest.get(), &self.nodes[dice.within(0..3) as usize]);
+        let response = node.try_call(method, request, CALL_TIMEOUT).await.ok()?;
+        assert!(revision(&response) >= floor, "{method} has gone back from revision {floor}: {response}");
+        self.highest.update(|highest| highest.max(revision(&response)));
+        self.successes.update(|count| count + 1);
+        Some(response)
+    }
+
+    async fn run_client(&self, mut dice: Dice) {
+        while !self.is_over.get() {
+            sleep(Duration::from_millis(rounds(5, 40))).await;
+            let id = self.calls.replace(self.calls.get() + 1);
+            let (key, value) = (format!("k{}", dice.within(0..KEYS)), format!("v{id:0200}"));
+            let put = json!({"key": key, "value": value, "prev_kv": true});
+            let version = dice.within(0..3);
+            let (operation, method, request) = match dice.within(0..5) {
+                0 => (Operation::get(&key), "kv/range", json!({"key": key})),
+                1 => (Operation::put(&key, &value), "kv/put", put),
+                2 => (Operation::delete(&key), "kv/deleterange", json!({"key": key})),
+                _ => {
+                    let compare = json!([{"key": key, "version": version}]);
+                    let request = json!({"compare": compare, "success": [{"request_put": put}], "failure": [{"request_range": {"key": key}}]});
+                    (Operation::compare_and_set(&key, version, &value), "kv/txn", request)
+                }
+            };
+            let ticket = self.recorder.invoke(id, operation.clone());
+            let Some(response) = self.call(&mut dice, method, request).await else { continue };
+            let answer = to_answer(&operation, &response);
+            let written = match answer {
+                Answer::Written { .. } => Some(Some(value)),
+                Answer::Deleted { found: Some(true) } => Some(None),
+                _ => None,
+            };
+            self.writes.borrow_mut().extend(written.map(|value| (revision(&response), key, value)));
+            ticket.ok(answer);
+        }
+    }
+
+    /// Lets leases expire with two keys each, reads all keys now and in the past, and compacts.
+    async fn run_upkeep(&self, mut dice: Dice) {
+        for lease in (1_u64..).take_while(|_| !self.is_over.get()) {
+            sleep(Duration::from_millis(200)).await;
+            self.call(&mut dice, "lease/grant", json!({"ID": lease, "TTL": 2})).await;
+            let puts = ["a", "b"]
+                .map(|half| json!({"request_put": {"key": format!("leased/{lease}{half}"), "lease": lease}}));
+            self.call(&mut dice, "kv/txn", json!({"success": puts})).await;
+            for at in [0, self.anchor.get()] {
+                let mut request = all_keys();
+                request["revision"] = at.into();
+                let Some(response) = self.call(&mut dice, "kv/range", request).await else { continue };
+                let keys = list(&response["kvs"]).iter().map(|kv| (text(&kv["key"]), text(&kv["value"])));
+                self.snapshots
+                    .borrow_mut()
+                    .push((if at == 0 { revision(&response) } else { at }, keys.collect()));
+            }
+            self.call(&mut dice, "kv/compaction", json!({"revision": self.anchor.get()})).await;
+        }
+    }
+
+    /// Changes nodes all the time, and resumes where its last event or notification left it. All but the anchor also dawdle.
+    async fn run_watcher(&self, is_anchor: bool, mut dice: Dice) -> Vec<WatchSpan> {
+        let mut spans = vec![WatchSpan { after: 1, through: 1, events: Vec::new() }];
+        loop {
+            let span = spans.last_mut().expect("there is one");
+            if span.events.last().is_some_and(|event| event.key == "end") || !is_anchor && self.is_over.get()
+            {
+                return spans;
+            }
+            sleep(Duration::from_millis(if is_anchor { 20 } else { dice.within(0..4).pow(3) * 30 })).await;
+            let (node, responses) = (&self.nodes[dice.within(0..3) as usize], dice.within(1..40));
+            let opening = node.try_watch(span.through + 1, json!({"progress_notify": true}));
+            let Ok(Some(mut stream)) = timeout(CALL_TIMEOUT, opening).await else { continue };
+            let compacted = span.follow(&mut stream, responses).await;
+            if is_anchor {
+                self.anchor.set(span.through);
+            }
+            if let Some(first) = compacted {
+                assert!(first > span.through + 1, "{first} is compacted, but not {}", span.through + 1);
+                spans.push(WatchSpan { after: first - 1, through: first - 1, events: Vec::new() });
+            }
+        }
+    }
+
+    fn check_against(&self, order: &[Event]) {
+        let mut states = vec![Keys::new(); 2];
+        for changes in order.chunk_by(|one, next| one.revision == next.revision) {
+            assert_eq!(changes[0].revision, states.len() as u64, "a revision is missing or repeated");
+            let mut keys = states[states.len() - 1].clone();
+            for Event { revision, key, value, previous } in changes {
+                assert_eq!(keys.remove(key), *previous, "{key} before revision {revision}");
+                keys.extend(value.clone().map(|value| (key.clone(), value)));
+            }
+            assert_eq!(
+                changes.len(),
+                if changes[0].key.starts_with("leased/") { 2 } else { 1 },
+                "{changes:?}"
+            );
+            states.push(keys);
+        }
+        let changes =
+            BTreeSet::from_iter(order.iter().map(|it| (it.revision, it.key.clone(), it.value.clone())));
+        assert_eq!(
+            self.writes.borrow().iter().find(|write| !changes.contains(write)),
+            None,
+            "it has no event"
+        );
+        for (revision, keys) in &*self.snapshots.borrow() {
+            assert_eq!(*keys, states[*revision as usize], "at revision {revision}");
+        }
+        assert!(
+            order.iter().any(|event| event.key.starts_with("leased/") && event.value.is_none()),
+            "no lease has ended"
+        );
+    }
+}
+
+impl WatchSpan {
+    /// Takes some responses, and asks for progress after each. Returns the revision to go on with if the watcher is cancelled.
+    async fn follow(&mut self, stream: &mut WatchStream, responses: u64) -> Option<u64> {
+        for _ in 0..responses {
+            let response = timeout(CALL_TIMEOUT, stream.next()).await.ok()??;
+            if response["canceled"] == true {
+                return Some(number(&response["compact_revision"]));
+            }
+            let changes = events(&response);
+            let (first, last) = match (changes.first(), changes.last()) {
+                (Some(first), Some(last)) => (first.revision - 1, last.revision),
+                _ => (revision(&response), revision(&response)),
+            };
+            assert!(first >= self.through, "after revision {}: {response}", self.through);
+            self.through = last;
+            self.events.extend(changes);
+            stream.request_progress().await?;
+        }
+        None
+    }
+}
+
+fn to_answer(operation: &Operation, response: &Value) -> Answer {
+    let written = |put: &Value| Answer::Written { version: Some(number(&put["prev_kv"]["version"]) + 1) };
+    match (operation, &response["kvs"][0], &response["responses"][0]) {
+        (Operation::Get { .. }, Value::Null, _) => Answer::Absent,
+        (Operation::Get { .. }, kv, _) => Answer::value(text(&kv["value"]), number(&kv["version"])),
+        (Operation::Put { .. }, ..) => written(response),
+        (Operation::Delete { .. }, ..) => Answer::Deleted { found: Some(response["deleted"] == 1) },
+        (.., result) if response["succeeded"] == true => written(&result["response_put"]),
+        (.., result) => {
+            Answer::Mismatch { actual: Some(number(&result["response_range"]["kvs"][0]["version"])) }
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Trees through HTTP and the command line, and what a restore does to their clients. `operations::procedures` has the rest.
+
+use super::cluster::EtcdCluster;
+use super::gateway::{list, number, revision};
+use crate::support::{ClusterExt, in_time, until};
+use serde_json::{Value, json};
+
+fn column<'a>(rows: &'a Value, field: &str) -> Vec<&'a Value> {
+    list(rows).iter().map(|row| &row[field]).collect()
+}
+
+/// HTTP reads keys at any revision, a key's versions and the changes, until they are compacted by age.
+#[tokio::test(flavor = "multi_thread")]
+async fn http_reads_a_tree_and_its_history() {
+    let (etcd, node) = EtcdCluster::start_one().await;
+    for (key, value) in [("a", "one"), ("b", "two"), ("a", "three")] {
+        node.put(key, value).await;
+    }
+    node.delete("b").await;
+    let api = etcd.cluster.api(1).below("/v1/trees/etcd");
+    let first = api.get("/keys?revision=3&limit=1").await.json();
+    let second =
+        api.get(&format!("/keys?cursor={}", first["cursor"].as_str().expect("a cursor"))).await.json();
+    assert_eq!([column(&first["keys"], "value"), column(&second["keys"], "value")], [["one"], ["two"]]);
+    assert_eq!(column(&api.get("/history?key=a").await.json(), "value"), ["three", "one"]);
+    let changes = api.get("/changes?from=4").await.json();
+    assert!(
+        column(&changes["changes"], "previous").iter().map(|it| &it["value"]).eq(["one", "two"]),
+        "{changes}"
+    );
+    assert_eq!(changes["next"], 6);
+    api.get("/keys?revision=6").await.expect(400);
+    api.get("/keys?limit=1001").await.expect(400);
+
+    let cli = etcd.cluster.cli();
+    cli.text("tree set etcd --retention 1s").await;
+    until("the history is compacted", async || api.get("/changes?from=4").await.status == 410).await;
+    assert_eq!(cli.json("tree show etcd").await["keys"], 1);
+    cli.text("tree delete etcd --yes").await;
+    cli.expect(3, "tree show etcd").await;
+}
+
+/// After a restore into the same cluster, revisions go on above all earlier ones. Open and resumed watches are told to list again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_compacts_every_watch() {
+    let (etcd, node) = EtcdCluster::start_one().await;
+    let (cli, backup) = (etcd.cluster.cli(), etcd.cluster.path("backup"));
+    let saved = node.put("k", "saved").await;
+    cli.text(&format!("backup {backup}")).await;
+    let lost = node.put("k", "lost").await;
+    node.put("other", "lost").await;
+    let mut open = node.watch(0).await;
+    cli.text(&format!("restore {backup} --space flotilla-trees --into-existing")).await;
+
+    let restored = node.read_all().await;
+    assert_eq!(
+        restored["kvs"],
+        json!([{"key": "k", "value": "saved", "create_revision": saved, "mod_revision": saved, "version": 1}])
+    );
+    assert!(revision(&restored) > 1 << 46);
+    // A stream that fails while the tree is loaded is resumed, as the next one is.
+    if let Some(response) = in_time(open.next()).await {
+        assert!(number(&response["compact_revision"]) > lost + 1, "{response}");
+    }
+    assert_eq!(node.watch(lost + 2).await.response().await["compact_revision"], revision(&restored));
+    let stale = json!({"compare": [{"key": "k", "target": "MOD", "mod_revision": lost}], "success": [{"request_put": {"key": "k"}}]});
+    assert!(node.call("kv/txn", stale).await["succeeded"].is_null());
+    let mut watch = node.watch(revision(&restored) + 1).await;
+    let written = node.put("k", "new").await;
+    assert_eq!(watch.revisions_through(written).await, [written]);
+}
