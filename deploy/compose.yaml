@@ -39,6 +39,8 @@ x-settings: &settings
   FLOTILLA_SERVICES_CONSUL_LISTEN: 0.0.0.0:8500
   FLOTILLA_SERVICES_DNS_ENABLED: "true"
   FLOTILLA_SERVICES_DNS_LISTEN: 0.0.0.0:8600
+  FLOTILLA_SERVICES_ETCD_ENABLED: "true"
+  FLOTILLA_SERVICES_ETCD_LISTEN: 0.0.0.0:2379
   FLOTILLA_SERVICES_GRAPHITE_ENABLED: "true"
   FLOTILLA_SERVICES_GRAPHITE_LISTEN: 0.0.0.0:2003
   FLOTILLA_SERVICES_KAFKA_ENABLED: "true"
@@ -93,6 +95,7 @@ services:
       - 127.0.0.1:7251:2003/udp # graphite
       - 127.0.0.1:7261:8125 # statsd
       - 127.0.0.1:7261:8125/udp # statsd
+      - 127.0.0.1:7271:2379 # etcd
     volumes: ["n1:/var/lib/flotilla"]
   n2:
     <<: *node
@@ -117,6 +120,7 @@ services:
       - 127.0.0.1:7252:2003/udp
       - 127.0.0.1:7262:8125
       - 127.0.0.1:7262:8125/udp
+      - 127.0.0.1:7272:2379
     volumes: ["n2:/var/lib/flotilla"]
   n3:
     <<: *node
@@ -141,6 +145,7 @@ services:
       - 127.0.0.1:7253:2003/udp
       - 127.0.0.1:7263:8125
       - 127.0.0.1:7263:8125/udp
+      - 127.0.0.1:7273:2379
     volumes: ["n3:/var/lib/flotilla"]
 
   # Runs programs, schedules, MapReduce jobs and streams. Programs see this container, not the host.

@@ -16,6 +16,7 @@ spec:
         - { port: http }
         - { port: s3 }
         - { port: kafka }
+        - { port: etcd }
         - { port: redis }
         - { port: consul }
         - { port: pubsub }

@@ -10,6 +10,7 @@ spec:
     - { name: http, port: 7101, targetPort: http }
     - { name: s3, port: 9000, targetPort: s3 }
     - { name: kafka, port: 9092, targetPort: kafka }
+    - { name: etcd, port: 2379, targetPort: etcd }
     - { name: redis, port: 6379, targetPort: redis }
     - { name: consul, port: 8500, targetPort: consul }
     - { name: pubsub, port: 7304, targetPort: pubsub }
@@ -41,3 +42,4 @@ spec:
     - { name: http, port: 7101, targetPort: http }
     - { name: peer, port: 7201, targetPort: peer }
     - { name: kafka, port: 9092, targetPort: kafka }
+    - { name: etcd, port: 2379, targetPort: etcd }

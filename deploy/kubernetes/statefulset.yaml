@@ -73,6 +73,8 @@ spec:
             # - { name: FLOTILLA_SERVICES_KAFKA_ENABLED, value: "true" }
             # - { name: FLOTILLA_SERVICES_KAFKA_LISTEN, value: "0.0.0.0:9092" }
             # - { name: FLOTILLA_SERVICES_KAFKA_ADVERTISE, value: "flotilla-$(FLOTILLA_NODE).flotilla-nodes:9092" }
+            # - { name: FLOTILLA_SERVICES_ETCD_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_ETCD_LISTEN, value: "0.0.0.0:2379" }
             # - { name: FLOTILLA_SERVICES_REDIS_ENABLED, value: "true" }
             # - { name: FLOTILLA_SERVICES_REDIS_LISTEN, value: "0.0.0.0:6379" }
             # - { name: FLOTILLA_SERVICES_CONSUL_ENABLED, value: "true" }
@@ -100,6 +102,7 @@ spec:
             - { name: peer, containerPort: 7201 }
             - { name: s3, containerPort: 9000 }
             - { name: kafka, containerPort: 9092 }
+            - { name: etcd, containerPort: 2379 }
             - { name: redis, containerPort: 6379 }
             - { name: consul, containerPort: 8500 }
             - { name: pubsub, containerPort: 7304 }
