@@ -15,7 +15,7 @@ use service_cli::{Failure, NodesFlag};
 pub(super) const REVISIONS_ABOVE_MAX: u64 = 6 << 50;
 
 /// Raises all shards above the backup's cluster and `above`. The backup's own cluster has never stopped counting, so it keeps its
-/// watches unless `above` is given, or the restore `has_trees`, which return to the past. A repetition only raises the shards further.
+/// watches unless `above` is given. A repetition only raises the shards further.
 ///
 /// # Errors
 /// If a shard cannot be raised.
@@ -23,11 +23,9 @@ pub(super) async fn raise_revisions(
     backup: &StoredBackup,
     nodes: &NodesFlag,
     above: Option<u64>,
-    has_trees: bool,
 ) -> Result<(), Failure> {
     let manifest = &backup.manifest;
     if above.is_none()
-        && !has_trees
         && manifest.cluster_id.is_some()
         && manifest.cluster_id == fetch_cluster_id(nodes).await?
     {

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, mem};
 use tokio::time::Instant;
-use value_budget::ValueMemoryBudget;
+use value_budget::{RecentlyEvicted, ValueMemoryBudget};
 
 /// Each queue and cache may use the memory limit divided by this.
 const SHARES: u64 = 32;
@@ -112,7 +112,7 @@ impl MemoryMonitor {
 
     /// Polls memory, pauses or resumes the intake of new data, and tells values, followers and requests how much they may take.
     pub(crate) async fn run(self, host: Arc<Host>, replicas: Arc<LocalReplicas>, requests: RequestMemory) {
-        let mut estimator = RequestUsageEstimator::default();
+        let (mut estimator, mut evicted) = (RequestUsageEstimator::default(), RecentlyEvicted::default());
         let (measured, of_values, intake) = (replicas.clone(), host.clone(), host.intake());
         let looking = Arc::new(move || {
             (self.least_headroom_limit(), measured.data_memory_bytes(), of_values.value_stats())
@@ -142,6 +142,7 @@ impl MemoryMonitor {
                 (data.saturating_sub(value_bytes), mem::replace(&mut sampled_at, Instant::now()).elapsed());
             host.set_value_memory_budget(value_budget.update(&bound, key_bytes, value_bytes, elapsed));
             stand.evictable_bytes = value_bytes.saturating_sub(value_budget::least_bytes(&bound));
+            stand.evicted_bytes = evicted.update(key_bytes, value_bytes, elapsed);
             let before = mem::replace(&mut room, stand.update_headroom(&bound, data, is_recovering));
             requests.fit_into(stand.usable_bytes(&bound, data));
             // A replica that catches up must not take the memory of one that is still on disk.

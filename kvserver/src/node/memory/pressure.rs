@@ -59,6 +59,8 @@ pub(super) struct MemoryPressureTracker {
     pub(super) request_bytes: u64,
     /// The part that values will give back when they move to disk. It counts as free for new data, but not for requests.
     pub(super) evictable_bytes: u64,
+    /// What values have given back lately, which the usage may not show yet. It only keeps a node from beginning to refuse data.
+    pub(super) evicted_bytes: u64,
     room: MemoryHeadroom,
     /// The non-data usage when new data was first rejected; cleared once the kernel also reports plenty of free memory.
     overhead_bytes: Option<u64>,
@@ -78,7 +80,8 @@ impl MemoryPressureTracker {
         let (left, reserve) = (bound.free_bytes(), bound.headroom_bytes());
         let was_short = self.room == MemoryHeadroom::None;
         let before = if was_short && self.began_in_recovery { MemoryHeadroom::Scarce } else { self.room };
-        let room = classify_headroom(before, self.usable_bytes(bound, data) + self.evictable_bytes, reserve);
+        let of_values = self.evictable_bytes + if was_short { 0 } else { self.evicted_bytes };
+        let room = classify_headroom(before, self.usable_bytes(bound, data) + of_values, reserve);
         // However much is reusable, the real usage must not reach the limit.
         let is_at_the_limit = left < if was_short { reserve / 2 } else { reserve / 4 };
         self.room = if is_at_the_limit { MemoryHeadroom::None } else { room };
@@ -156,6 +159,15 @@ mod tests {
         for (taken, room) in [(200, MemoryHeadroom::Plenty), (245, MemoryHeadroom::None)] {
             let mut tracker = MemoryPressureTracker { evictable_bytes: 100 << 20, ..Default::default() };
             assert_eq!(tracker.update_headroom(&usage(taken), 130 << 20, false), room);
+        }
+    }
+
+    /// Nor does a burst that has displaced the values, short of the limit itself.
+    #[test]
+    fn a_burst_does_not_stop_writers() {
+        for (taken, room) in [(200, MemoryHeadroom::Plenty), (245, MemoryHeadroom::None)] {
+            let mut tracker = MemoryPressureTracker { evicted_bytes: 100 << 20, ..Default::default() };
+            assert_eq!(tracker.update_headroom(&usage(taken), 30 << 20, false), room);
         }
     }
 

@@ -20,6 +20,9 @@ const LEAST_BYTES_MAX: u64 = 64 << 20;
 /// Within the band, the budget stays this far above what values take: eviction frees a little more than it must.
 const HOLD_MARGIN_BYTES: u64 = 2 << 20;
 
+/// A shortage that lasts is real, so what was evicted counts less and less.
+const EVICTED_DECAY_TIME: Duration = Duration::from_secs(30);
+
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct ValueMemoryBudget {
@@ -48,6 +51,29 @@ impl ValueMemoryBudget {
         };
         let bytes_max = (bound.limit / 3 * DATA_THIRDS).saturating_sub(key_bytes);
         *self.bytes.insert(bytes.min(bytes_max).max(least_bytes(bound)))
+    }
+}
+
+/// The memory that values have left lately, and that keys have not taken since.
+///
+/// When queues or a snapshot take memory for some seconds, values give way, often without lowering the usage: the allocator keeps
+/// their pages. That is no reason to refuse data, since as much fitted a moment ago.
+#[derive(Debug, Default)]
+pub(super) struct RecentlyEvicted {
+    bytes: u64,
+    /// Of the last sample.
+    key_bytes: u64,
+    value_bytes: u64,
+}
+
+impl RecentlyEvicted {
+    /// Its size after a sample that was taken `elapsed` after the last.
+    pub(super) fn update(&mut self, key_bytes: u64, value_bytes: u64, elapsed: Duration) -> u64 {
+        let kept = self.bytes as f64 * (1.0 - elapsed.div_duration_f64(EVICTED_DECAY_TIME)).max(0.0);
+        let taken = value_bytes + key_bytes.saturating_sub(self.key_bytes);
+        *self =
+            Self { bytes: (kept as u64 + self.value_bytes).saturating_sub(taken), key_bytes, value_bytes };
+        self.bytes
     }
 }
 
@@ -81,6 +107,16 @@ mod tests {
     fn keys_displace_values() {
         let samples = [(300, 100, 100), (384, 180, 102), (384, 190, 94), (500, 300, 20)];
         assert_eq!(budgets(512, samples), [102, 94, 86, 8]);
+    }
+
+    /// What values give up counts for a while, unless values or keys take it again.
+    #[test]
+    fn evicted_memory_counts_for_a_while() {
+        let mut evicted = RecentlyEvicted::default();
+        let samples =
+            [(40, 100, 0), (40, 10, 0), (50, 20, 0), (50, 20, 15), (90, 20, 0), (90, 8, 0), (90, 8, 60)];
+        let sizes = samples.map(|(keys, values, s)| evicted.update(keys, values, Duration::from_secs(s)));
+        assert_eq!(sizes, [0, 90, 70, 35, 0, 12, 0]);
     }
 
     /// A large node leaves a third to the page cache.
