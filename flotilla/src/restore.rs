@@ -280,8 +280,7 @@ async fn restore_until_last_step(
         spaces.remove_restore_space().await?;
         return Err(full);
     }
-    let has_trees = contents.tree_space().is_some();
-    revisions::raise_revisions(&chain[0], &args.nodes, args.revisions_above, has_trees).await?;
+    revisions::raise_revisions(&chain[0], &args.nodes, args.revisions_above).await?;
     spaces.create_spaces_without_rules(&wanted).await?;
     sequences::raise_sequences(&chain, &client, &wanted).await?;
     let selected_keys =
@@ -381,6 +380,9 @@ async fn require_empty(
     while let Some((name, is_empty)) = scans.next().await {
         if !is_empty? {
             return Err(Failure::Failed(match selection {
+                Some(_) if name == trees::SPACE => {
+                    "the cluster has trees: --into-existing replaces those that the backup has".to_owned()
+                }
                 Some(_) => format!(
                     "the space {name} holds keys: --into-existing writes the backup's keys among them, --as NAME into another space"
                 ),

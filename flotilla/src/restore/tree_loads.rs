@@ -77,7 +77,7 @@ async fn begin(
     }
 }
 
-/// The shards were raised before the load, so its incarnation exceeds the revisions of the backup's cluster and of the replaced tree.
+/// The load's incarnation exceeds its shard's revision. That is above the replaced tree's, and was raised above any other cluster's.
 async fn finish(restore: Option<TreeRestore>) -> Result<(), Failure> {
     let Some(TreeRestore { tree, loader, retention_ms, .. }) = restore else { return Ok(()) };
     loader.finish(tree.state().await?.incarnation + 1, Some(retention_ms)).await?;

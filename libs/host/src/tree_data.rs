@@ -1,14 +1,20 @@
 //! Trees as a kind of data. They belong to the state machine, so every build knows them.
 
-use crate::data_kind::{DataKind, DataSpace};
+use crate::data_kind::{DataFinding, DataKind, DataSpace};
+use crate::host::Host;
 use crate::lost_shards::LostShards;
 use crate::restore_plan::RestorePlan;
 use client::Client;
-use client::tree::{Counter, Instruction, KeyRange, SPACE, TreeCommand, TreeError};
+use client::tree::{Counter, Instruction, KeyRange, Refusal, SPACE, TreeCommand, TreeError, TreePhase};
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use proto::{Error, FormatLevel, IntoError};
+use std::time::Duration;
+use tokio::time::timeout;
 use trees::layout::{Root, VersionKey};
+
+/// A cluster that is slower than this has other findings.
+const FINDINGS_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) struct TreeData;
 
@@ -37,6 +43,13 @@ impl DataKind for TreeData {
         lost: &'a LostShards,
     ) -> BoxFuture<'a, Result<Vec<String>, Error>> {
         Box::pin(open_recreated_trees(client, lost).map_err(IntoError::into_error))
+    }
+
+    fn findings<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<Vec<DataFinding>, Error>> {
+        Box::pin(async {
+            let found = timeout(FINDINGS_TIMEOUT, find_closed_trees(host.client())).await;
+            Ok(found.ok().and_then(Result::ok).unwrap_or_default())
+        })
     }
 
     fn describe_lost_value(&self, space: &str, key: &[u8]) -> Option<String> {
@@ -70,6 +83,28 @@ impl RestorePlan for TreeRestorePlan {
     fn format_level(&self) -> FormatLevel {
         if self.has_trees { FormatLevel::TREES } else { FormatLevel::FIRST }
     }
+}
+
+async fn find_closed_trees(client: &Client) -> Result<Vec<DataFinding>, TreeError> {
+    let mut findings = Vec::new();
+    for tree in client.trees().await? {
+        let (name, state) = match tree.state().await {
+            Err(TreeError::Refused(Refusal::NoTree)) => continue,
+            state => (tree.name(), state?),
+        };
+        if matches!(state.phase, TreePhase::Clearing | TreePhase::Loading) {
+            findings.push(DataFinding::warning(
+                format!("the tree {name} is being imported or restored, so it serves no client, and backups lack it"),
+                "if the command has ended, run it again, or `flotilla tree delete` the tree",
+            ));
+        } else if state.write_blocks > 0 {
+            findings.push(DataFinding::warning(
+                format!("the tree {name} refuses new data, because an operator has raised an alarm"),
+                "`etcdctl alarm disarm` ends it",
+            ));
+        }
+    }
+    Ok(findings)
 }
 
 /// A backup has a tree's records but not its state, so readers would not find it.

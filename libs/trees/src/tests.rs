@@ -331,3 +331,15 @@ fn a_narrow_range_skips_the_changes_of_other_keys() {
         assert_eq!(shard.changes(KeyRange::Prefix(prefix.as_bytes()), from).unwrap(), expected, "{prefix}");
     }
 }
+
+/// A shard that is raised during a load lets the load go on, and gives it an incarnation above the floor.
+#[test]
+fn a_load_notices_a_raised_shard() {
+    let mut shard = MemoryShard::default();
+    shard.run(TreeCommand::BeginLoad { load: 1, replaces: true }).unwrap();
+    (shard.revision, shard.has_predecessor) = (1 << 46, true);
+    continue_above_shard(&mut shard, layout::Root::parse(ROOT).unwrap());
+    assert!(shard.tree().incarnation > 1 << 46);
+    let finish = TreeCommand::FinishLoad { load: 1, revision: 9, retention_ms: None };
+    assert_eq!(shard.run(finish).unwrap().revision, 9, "an import keeps its source's revision");
+}

@@ -81,10 +81,11 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
     work
 }
 
-/// Makes a serving tree continue above its shard, whose revision was raised because a lost copy may have counted further.
+/// Makes a tree continue above its shard, whose revision was raised because a lost copy may have counted further. A tree that is
+/// being loaded only gets the new incarnation, from which a restore takes its first revision.
 pub fn continue_above_shard(store: &mut impl TreeStore, root: Root<'_>) {
     let mut tree = TreeWriter::new(store, root);
-    if tree.stored.is_some_and(|state| state.phase == TreePhase::Serving) {
+    if tree.stored.is_some() {
         tree.begin_incarnation();
         tree.commit();
     }

@@ -83,11 +83,18 @@ impl EtcdEndpoint {
         self.served_revision.load(Ordering::Relaxed)
     }
 
+    /// A linearizable read is below `floor` only if the tree was deleted or imported. Serializable reads could never reach that.
+    pub(crate) fn lower_served_revision(&self, floor: u64, current: u64) {
+        let lower = |served| if served == floor { current.min(floor) } else { served };
+        self.served_revision.update(Ordering::Relaxed, Ordering::Relaxed, lower);
+    }
+
     pub(crate) async fn serving_state(&self, is_serializable: bool) -> Result<TreeState, Status> {
         let floor = self.served_revision();
         let mut state = self.reader(is_serializable).state().await?;
         if is_serializable && state.revision < floor {
             state = Box::pin(self.tree.state()).await?;
+            self.lower_served_revision(floor, state.revision);
         }
         Ok(state.check_serving().map(|()| state)?)
     }

@@ -12,6 +12,7 @@ pub(crate) use subscription::{Delivery, Subscription};
 
 use access::{MemoryAccount, MemoryClass, RequestMemory};
 use client::tree::{KeyRange, Tree, TreeError};
+use client::{Code, Error};
 use parking_lot::Mutex;
 use registry::{FeedHead, WatchRegistry};
 use service_host::prometheus_client::metrics::counter::Counter;
@@ -27,6 +28,9 @@ const RECENT_BYTES_MAX: usize = 8 << 20;
 const IDLE_READ_INTERVAL: Duration = Duration::from_secs(2);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How often a read that finds no memory is repeated. Each attempt waits for some seconds, unless it can never fit.
+const SHORTAGES_MAX: u32 = 5;
 
 pub(crate) struct WatchHub {
     tree: Tree,
@@ -89,7 +93,7 @@ impl WatchHub {
     }
 
     async fn follow(&self) -> Result<(), TreeError> {
-        let mut wakeups = self.tree.wakeups().await?;
+        let (mut wakeups, mut shortages) = (self.tree.wakeups().await?, 0);
         while let Some(head) = self.head() {
             let (batch, memory) = count_scans_times(
                 1,
@@ -97,6 +101,13 @@ impl WatchHub {
                 self.tree.changes(KeyRange::ALL, head.revision + 1, true),
             )
             .await;
+            // Giving up would make every watcher read for itself.
+            let is_short =
+                matches!(batch, Err(TreeError::Call(Error::Rejected { code: Code::Overloaded, .. })));
+            shortages = if is_short { shortages + 1 } else { 0 };
+            if (1..=SHORTAGES_MAX).contains(&shortages) {
+                continue;
+            }
             let is_current = self.registry.lock().publish(head, batch?);
             drop(memory);
             if is_current && let Ok(woken) = timeout(IDLE_READ_INTERVAL, wakeups.next()).await {
@@ -108,10 +119,9 @@ impl WatchHub {
 
     /// Leaves what the feed cannot read to the watchers that need it. It may be purged, too large, or have a lost value.
     async fn skip_to_present(&self) {
-        let state = self.tree.state().await.ok().filter(|state| state.check_serving().is_ok());
-        match state {
-            Some(state) => self.registry.lock().skip_to(FeedHead::of(&state)),
-            None => self.registry.lock().report_outage(),
+        match self.tree.state().await {
+            Ok(state) => self.registry.lock().skip_to(FeedHead::of(&state)),
+            Err(_) => self.registry.lock().report_outage(),
         }
     }
 }

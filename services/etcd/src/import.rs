@@ -107,6 +107,10 @@ pub(crate) async fn run(
         }
         loader => loader?,
     };
+    print_note(&format!(
+        "the tree {} serves no client until an import succeeds, or it is deleted",
+        args.tree
+    ));
     let import = Import { source, loader, revision: header.revision, watch: None };
     import.run(&tree, args.switch_when_idle).await.map_err(|failure| {
         Failure::Failed(format!("{failure}; while `flotilla tree list` shows the tree as loading, it serves no client: import again, or delete it"))

@@ -32,6 +32,7 @@ pub(crate) async fn range(call: &Call<'_>, request: RangeRequest) -> Result<Rang
     let (mut response, mut revision) = range::read(call.reader(request.serializable), &request, None).await?;
     if request.serializable && revision < floor {
         (response, revision) = Box::pin(range::read(&call.tree, &request, None)).await?;
+        call.lower_served_revision(floor, revision);
     }
     Ok(RangeResponse { header: call.header(revision), ..response })
 }

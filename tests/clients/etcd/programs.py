@@ -104,7 +104,7 @@ def check_import():
         etcdctl(source, "put", "large", stdin="x" * 1_500_000)
         words = ["etcd", "import", source[0], "--switch-when-idle=10s"]
         importer = cluster.start(BINARY, *words, "--nodes", cluster.address("http"), stderr=subprocess.PIPE, text=True)
-        assert "following" in importer.popen.stderr.readline()
+        assert any("following" in line for line in importer.popen.stderr)
         etcdctl(source, "txn", stdin="\ndel a\nput c 1\n\n\n")
         assert "being imported" in etcdctl(nodes, "put", "early", "1", status=1)
         assert importer.popen.wait() == 0, importer.popen.stderr.read()

@@ -2,7 +2,7 @@
 
 use super::cluster::EtcdCluster;
 use super::gateway::{list, number, revision};
-use crate::support::{ClusterExt, in_time, until};
+use crate::support::{ClusterExt, RunExt, in_time, until};
 use serde_json::{Value, json};
 
 fn column<'a>(rows: &'a Value, field: &str) -> Vec<&'a Value> {
@@ -57,7 +57,7 @@ async fn a_restore_compacts_every_watch() {
         restored["kvs"],
         json!([{"key": "k", "value": "saved", "create_revision": saved, "mod_revision": saved, "version": 1}])
     );
-    assert!(revision(&restored) > 1 << 46);
+    assert!(revision(&restored) > lost + 2);
     // A stream that fails while the tree is loaded is resumed, as the next one is.
     if let Some(response) = in_time(open.next()).await {
         assert!(number(&response["compact_revision"]) > lost + 1, "{response}");
@@ -68,4 +68,20 @@ async fn a_restore_compacts_every_watch() {
     let mut watch = node.watch(revision(&restored) + 1).await;
     let written = node.put("k", "new").await;
     assert_eq!(watch.revisions_through(written).await, [written]);
+}
+
+/// `doctor` names a tree whose import was interrupted. Once that is deleted, the endpoint serves again.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_import_is_reported() {
+    let (etcd, node) = EtcdCluster::start_one().await;
+    drop(etcd.tree().await.begin_load(1, true).await.expect("it begins"));
+    let refusal = node.refusal("kv/put", json!({"key": "k"})).await;
+    assert_eq!(refusal, (14, "flotilla: the tree is being imported, restored or deleted".into()));
+    let cli = etcd.cluster.cli();
+    until("doctor names it", async || {
+        cli.run("doctor").await.text().contains("the tree etcd is being imported")
+    })
+    .await;
+    cli.text("tree delete etcd --yes").await;
+    assert_eq!(node.put("k", "v").await, 2);
 }

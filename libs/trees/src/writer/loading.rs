@@ -40,7 +40,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
 
     pub(super) fn begin_incarnation(&mut self) {
         self.state.incarnation = self.store.shard_revision() + 1;
-        if self.store.has_predecessor() {
+        if self.store.has_predecessor() && self.state.phase == TreePhase::Serving {
             self.continue_at(self.state.incarnation);
         }
     }

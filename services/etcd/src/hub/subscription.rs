@@ -2,7 +2,7 @@
 //! that head. So after a round, a progress notification at its head neither overtakes an event nor falls behind one.
 
 use super::registry::FeedHead;
-use super::{RETRY_INTERVAL, WatchHub};
+use super::{SHORTAGES_MAX, WatchHub};
 use crate::status::Status;
 use bytes::Bytes;
 use client::tree::{KeyRange, Refusal, TreeChange, TreeError, TreeState};
@@ -10,7 +10,6 @@ use client::{Code, Error};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Notify;
-use tokio::time::sleep;
 
 /// The size of a delivery, unless it has only one revision.
 const DELIVERY_BYTES_MAX: usize = 256 << 10;
@@ -34,6 +33,8 @@ struct Watcher {
     incarnation: u64,
     /// It gets nothing before this.
     next_revision: u64,
+    /// How many reads of the history in a row have found no memory.
+    shortages: u32,
 }
 
 pub(crate) enum Delivery {
@@ -77,8 +78,16 @@ impl<'a> Subscription<'a> {
         self.follow(state);
         let range = range.map(Bytes::copy_from_slice);
         self.hub.registry.lock().add_watcher((self.stream, id), range.clone(), from);
-        self.watchers
-            .insert(id, Watcher { range, has_previous, incarnation: state.incarnation, next_revision: from });
+        self.watchers.insert(
+            id,
+            Watcher {
+                range,
+                has_previous,
+                incarnation: state.incarnation,
+                next_revision: from,
+                shortages: 0,
+            },
+        );
         self.hub.metrics.watchers.inc();
     }
 
@@ -179,8 +188,9 @@ impl Watcher {
     }
 
     /// A shortage of memory must not fail the stream: clients take that error as final for all its watchers.
-    async fn read_history(&self, hub: &WatchHub, from: u64, through: u64) -> Result<Delivery, TreeError> {
+    async fn read_history(&mut self, hub: &WatchHub, from: u64, through: u64) -> Result<Delivery, TreeError> {
         hub.metrics.history_reads.inc();
+        let shortages = std::mem::take(&mut self.shortages);
         match hub.tree.changes(self.range.borrowed(), from, self.has_previous).await {
             Ok(batch) if batch.state.incarnation == self.incarnation => {
                 let changes = batch
@@ -194,13 +204,17 @@ impl Watcher {
             Ok(_) | Err(TreeError::Refused(Refusal::Compacted)) => {
                 Ok(Delivery::Compacted(hub.tree.state().await?.compacted.max(1)))
             }
-            Err(TreeError::Call(Error::Rejected { code: Code::Overloaded, .. })) => {
-                sleep(RETRY_INTERVAL).await;
+            Err(TreeError::Call(Error::Rejected { code: Code::Overloaded, .. }))
+                if shortages < SHORTAGES_MAX =>
+            {
+                self.shortages = shortages + 1;
                 Ok(Delivery::Changes { changes: Vec::new(), through: through.min(from.saturating_sub(1)) })
             }
-            Err(TreeError::Call(error @ Error::Rejected { code: Code::BatchTooLarge, .. })) => {
-                tracing::warn!(tree = hub.tree.name(), from, %error, "a revision is too large for a watcher, which is told to list again");
-                Ok(Delivery::Compacted(hub.tree.state().await?.revision))
+            Err(TreeError::Call(
+                error @ Error::Rejected { code: Code::Overloaded | Code::BatchTooLarge, .. },
+            )) => {
+                tracing::warn!(tree = hub.tree.name(), from, %error, "cancelling a watcher as compacted: its next events find no memory");
+                Ok(Delivery::Compacted(from + 1))
             }
             Err(error) => Err(error),
         }

@@ -113,9 +113,10 @@ impl ImportSource {
             };
             self.disconnect();
             if !self.has_answered || status.code == GrpcCode::Unknown || began.elapsed() > RETRY_TIME {
+                let (address, advice) = (&self.address, self.advice(&status));
                 return Err(Failure::from_error(format!(
-                    "the source {} failed: {}",
-                    self.address, status.message
+                    "the source {address} failed: {}{advice}",
+                    status.message
                 )));
             }
             sleep(RETRY_INTERVAL).await;
@@ -129,6 +130,19 @@ impl ImportSource {
 
     pub(super) fn reconnected_since(&self, time: Instant) -> bool {
         self.disconnected_at >= Some(time)
+    }
+
+    fn advice(&self, status: &Status) -> &'static str {
+        match (status.code, &self.tls) {
+            _ if status.message == Status::USER_EMPTY.message => "; name a user with --source-user",
+            (GrpcCode::Cancelled, None) if !self.has_answered => {
+                "; if it uses TLS, begin its address with https://"
+            }
+            (GrpcCode::Unavailable, Some(_)) if !self.has_answered => {
+                "; check that it uses TLS, with a certificate from --source-ca-file"
+            }
+            _ => "",
+        }
     }
 
     async fn try_open<M: Message>(
