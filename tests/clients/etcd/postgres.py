@@ -49,7 +49,11 @@ class PatroniMember:
     def sql(self, statement):
         """Empty if it fails."""
         flags = ["-qAt", "--host=127.0.0.1", f"--port={self.port}", "--username=superuser", "--dbname=postgres"]
-        return subprocess.run([self.programs / "psql", *flags, "-c", statement], capture_output=True).stdout.decode().strip()
+        return (
+            subprocess.run([self.programs / "psql", *flags, "-c", statement], capture_output=True, check=False)
+            .stdout.decode()
+            .strip()
+        )
 
     def kill(self):
         self.process.stop()

@@ -66,7 +66,9 @@ def check_credentials():
     """A token or a certificate admits a client over TLS, and nothing else does."""
     with new_cluster(size=1) as cluster:
         for folder in ("nodes", "clients", "strangers"):
-            subprocess.run([BINARY, "cert", cluster.folder / folder, "own=127.0.0.1"], check=True, capture_output=True)
+            subprocess.run(
+                [BINARY, "cert", cluster.folder / folder, "own=127.0.0.1"], check=True, capture_output=True, check=False
+            )
         settings = ["tls.mode=accept", "tls.certificate=nodes/own.pem", "tls.key=nodes/own-key.pem"]
         settings += ["tls.authority=nodes/authority.pem", "services.etcd.client_authority=clients/authority.pem"]
         start_flotilla(cluster, settings, "required")
@@ -126,7 +128,9 @@ def check_differences():
         with new_cluster() as cluster:
             start_flotilla(cluster)
             addresses = [start_etcd(cluster), cluster.address("etcd", 1 + seed % 3)]
-            subprocess.run([WORK / "clientv3", "compare", *addresses, str(seed), "100" if IS_FULL else "30"], check=True)
+            subprocess.run(
+                [WORK / "clientv3", "compare", *addresses, str(seed), "100" if IS_FULL else "30"], check=True
+            )
 
 
 def check_traefik_and_coredns():
@@ -142,7 +146,9 @@ def check_traefik_and_coredns():
         flags = [f"--providers.etcd.endpoints={','.join(nodes)}", f"--entrypoints.web.address=127.0.0.1:{web}"]
         cluster.start(CONDA / "traefik", *flags, "--global.checknewversion=false", "--global.sendanonymoususage=false")
         endpoints = " ".join(f"http://{node}" for node in nodes)
-        (cluster.folder / "Corefile").write_text(f"test:{dns} {{\nbind 127.0.0.1\netcd {{\nendpoint {endpoints}\n}}\n}}\n")
+        (cluster.folder / "Corefile").write_text(
+            f"test:{dns} {{\nbind 127.0.0.1\netcd {{\nendpoint {endpoints}\n}}\n}}\n"
+        )
         cluster.start(CONDA / "coredns")
 
         def follow_change(number):
@@ -151,7 +157,10 @@ def check_traefik_and_coredns():
             etcdctl(nodes, "put", "/skydns/test/app", json.dumps({"host": address}))
             harness.retry(lambda: harness.fetch("GET", f"http://127.0.0.1:{web}/readyz", headers={"Host": host}))
             dig = ["dig", "+short", "@127.0.0.1", "-p", str(dns), "app.test"]
-            harness.wait_for(address, lambda: subprocess.run(dig, capture_output=True).stdout.split() == [address.encode()])
+            harness.wait_for(
+                address,
+                lambda: subprocess.run(dig, capture_output=True, check=False).stdout.split() == [address.encode()],
+            )
 
         follow_change(1)
         for node in (1, 2):
