@@ -66,9 +66,7 @@ def check_credentials():
     """A token or a certificate admits a client over TLS, and nothing else does."""
     with new_cluster(size=1) as cluster:
         for folder in ("nodes", "clients", "strangers"):
-            subprocess.run(
-                [BINARY, "cert", cluster.folder / folder, "own=127.0.0.1"], check=True, capture_output=True, check=False
-            )
+            subprocess.run([BINARY, "cert", cluster.folder / folder, "own=127.0.0.1"], check=True, capture_output=True)
         settings = ["tls.mode=accept", "tls.certificate=nodes/own.pem", "tls.key=nodes/own-key.pem"]
         settings += ["tls.authority=nodes/authority.pem", "services.etcd.client_authority=clients/authority.pem"]
         start_flotilla(cluster, settings, "required")
