@@ -11,7 +11,7 @@ const MARKUP = "<img src=x onerror=alert(1)>";
 test("trees", BOUNDED, async (t) => {
   const { url, port } = await dev(t, ["--only", "etcd,console"]);
   const { page, faults } = await open(`${url(1)}/trees`);
-  const follow = (/** @type {string} */ name) => page.locator("main").getByRole("link", { name, exact: true }).click();
+  const follow = (/** @type {string} */ name) => page.locator("tbody").getByRole("link", { name, exact: true }).click();
   const column = (/** @type {number} */ number) => page.locator(`tbody td:nth-child(${number})`).allTextContents();
   const put = (/** @type {string} */ value) =>
     eventually(async () => {
@@ -34,7 +34,7 @@ test("trees", BOUNDED, async (t) => {
   });
 
   await t.test("the etcd tab lists each node's endpoint", async () => {
-    await page.goto(`${url(2)}/etcd`);
+    await page.goto(`${url(2)}/trees/etcd`);
     await eventually(async () => assert.deepEqual(await column(2), [171, 172, 173].map((above) => `127.0.0.1:${port + above}`)));
     await audit(page, "etcd");
   });

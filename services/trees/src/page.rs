@@ -13,6 +13,9 @@ use service_host::html::{
 };
 use service_host::{ConsolePageRequest, Failure, Host, Markup, PageNotFound};
 
+/// Precedes a tree's name, which may equal that of a tab.
+const TREE_PATH: &str = "tree/";
+
 const KEYS_PER_PAGE: usize = 100;
 const VERSIONS_PER_PAGE: usize = 20;
 
@@ -23,7 +26,9 @@ pub(crate) async fn render(host: Host, request: ConsolePageRequest) -> Result<Ma
     if request.path.is_empty() {
         return Ok(live_region("trees", render_trees(&TreeSummary::list(host.client()).await?)));
     }
-    let tree = host.client().tree(&request.path).map_err(|error| PageNotFound::new(error.to_string()))?;
+    let name =
+        request.path.strip_prefix(TREE_PATH).ok_or_else(|| PageNotFound::new("there is no such page"))?;
+    let tree = host.client().tree(name).map_err(|error| PageNotFound::new(error.to_string()))?;
     let parameter = |name| request.query.get(name).map(String::as_str).filter(|text| !text.is_empty());
     let malformed = |name| PageNotFound::new(format!("the {name} is malformed"));
     let revision = parameter("revision").map(str::parse).transpose().map_err(|_| malformed("revision"))?;
@@ -57,7 +62,7 @@ fn render_trees(trees: &[TreeSummary]) -> Markup {
         html! {
             @for tree in trees {
                 tr data-name=(tree.name) {
-                    td { a href={ "/trees/" (tree.name) } { (tree.name) } }
+                    td { a href=(tree_url(&tree.name)) { (tree.name) } }
                     @for cell in &tree.to_row()[1..] { td { (cell) } }
                 }
             }
@@ -66,7 +71,7 @@ fn render_trees(trees: &[TreeSummary]) -> Markup {
 }
 
 async fn render_keys(tree: &Tree, prefix: &str, from: ListPosition) -> Result<Markup, TreeError> {
-    let (path, chosen) = (format!("/trees/{}", tree.name()), from.revision);
+    let (path, chosen) = (tree_url(tree.name()), from.revision);
     let page = list_keys(tree, prefix.as_bytes(), from, KEYS_PER_PAGE, false).await?;
     Ok(html! {
         (breadcrumbs(&[("Trees", "/trees")], tree.name()))
@@ -93,7 +98,7 @@ async fn render_keys(tree: &Tree, prefix: &str, from: ListPosition) -> Result<Ma
 async fn render_history(tree: &Tree, key: &[u8], newest: Option<u64>) -> Result<Markup, TreeError> {
     let versions = tree.history(key, newest, VERSIONS_PER_PAGE + 1).await?;
     Ok(html! {
-        (breadcrumbs(&[("Trees", "/trees"), (tree.name(), &format!("/trees/{}", tree.name()))], &escape_line(key)))
+        (breadcrumbs(&[("Trees", "/trees"), (tree.name(), &tree_url(tree.name()))], &escape_line(key)))
         (render_table("Versions", &["value", "size", "revision", "version", "lease"], html! {
             @for entry in versions.iter().take(VERSIONS_PER_PAGE) {
                 tr {
@@ -122,5 +127,9 @@ fn render_counters(entry: &TreeEntry) -> Markup {
 }
 
 fn history_url(tree: &Tree, key: &[u8]) -> String {
-    format!("/trees/{}?key={}", tree.name(), URL_SAFE_NO_PAD.encode(key))
+    format!("{}?key={}", tree_url(tree.name()), URL_SAFE_NO_PAD.encode(key))
+}
+
+fn tree_url(name: &str) -> String {
+    format!("/trees/{TREE_PATH}{name}")
 }

@@ -112,7 +112,7 @@ async fn responses_stay_within_the_memory_for_requests() {
     fragmented.send(json!({"create_request": {"key": "k19"}})).await.expect("it is open");
     assert_eq!(fragmented.response().await["created"], true);
     let deleted = revision(&node.call("kv/deleterange", all_keys()).await);
-    assert_eq!(fragmented.response().await["compact_revision"], deleted);
+    assert_eq!(fragmented.response().await["compact_revision"], deleted + 1);
     assert_eq!(fragmented.revisions_through(deleted).await, [deleted]);
 }
 

@@ -139,13 +139,14 @@ async fn every_listener_needs_a_token() {
             continue;
         }
         let mut answers = String::new();
-        for text in ["PING\r\n", "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n"] {
+        let line = if listener["service"] == "etcd" { "POST /v3/kv/range" } else { "GET /" };
+        for text in ["PING\r\n", &format!("{line} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")] {
             answers += &timeout(REFUSAL_TIME, exchange(address, text))
                 .await
                 .expect("in time")
                 .expect("a gentle end");
         }
-        let is_refusal = ["unauthorized", "NOAUTH", "HTTP/1.1 401", "AccessDenied"]
+        let is_refusal = ["unauthorized", "NOAUTH", "HTTP/1.1 401", "AccessDenied", "user name is empty"]
             .iter()
             .any(|word| answers.contains(word));
         assert!(

@@ -79,9 +79,11 @@ impl Installation {
             clock_environment: Vec::new(),
             turn: Cell::new(0),
         };
+        let is_previous_release =
+            std::env::var_os("FLOTILLA_OLD").is_some_and(|old| shape.program.path == Some(old.into()));
         for id in installation.node_ids() {
             installation.enable_services(id);
-            if shape.program.path.is_none() {
+            if !is_previous_release {
                 installation.enable_service(id, "etcd");
             }
         }
