@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -58,7 +57,7 @@ def follow(cluster, lines, *words):
     """The first lines of a command that does not end."""
     process = cluster.start(*etcdctl_command(cluster.addresses("etcd"), *words), stdout=subprocess.PIPE, text=True)
     printed = " ".join(process.popen.stdout.readline().strip() for _ in range(lines))
-    process.stop(signal.SIGINT)
+    process.stop()
     return printed
 
 
