@@ -200,6 +200,7 @@ def check_python_etcd3():
 PARTS = {name.removeprefix("check_"): part for name, part in globals().items() if name.startswith("check_")}
 
 if __name__ == "__main__":
-    for name in sys.argv[3:] or PARTS:
+    # python-etcd3's tests take over a minute, and need the port 2379.
+    for name in sys.argv[3:] or [name for name in PARTS if IS_FULL or name != "python_etcd3"]:
         PARTS[name]()
         print(f"etcd: {name} passed", flush=True)
