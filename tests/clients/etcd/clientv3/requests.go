@@ -119,6 +119,25 @@ func (g *generator) txn(depth int) *pb.TxnRequest {
 	return request
 }
 
+// etcd panics if a put keeps the value or the lease of a key that its own transaction has deleted.
+func withoutKeepingDeleted(request *pb.TxnRequest) *pb.TxnRequest {
+	hasDeletion := false
+	var visit func(*pb.TxnRequest)
+	visit = func(txn *pb.TxnRequest) {
+		for _, branch := range [][]*pb.RequestOp{txn.GetSuccess(), txn.GetFailure()} {
+			for _, operation := range branch {
+				hasDeletion = hasDeletion || operation.GetRequestDeleteRange() != nil
+				if put := operation.GetRequestPut(); put != nil && hasDeletion {
+					put.IgnoreValue, put.IgnoreLease = false, false
+				}
+				visit(operation.GetRequestTxn())
+			}
+		}
+	}
+	visit(request)
+	return request
+}
+
 func (g *generator) request() message {
 	switch kind := g.Intn(30); {
 	case kind < 8:
@@ -126,7 +145,7 @@ func (g *generator) request() message {
 	case kind < 14:
 		return g.rangeRequest()
 	case kind < 23:
-		return g.txn(2)
+		return withoutKeepingDeleted(g.txn(2))
 	case kind == 23:
 		return g.deleteRange()
 	case kind < 27:
