@@ -25,18 +25,18 @@ const HUFFMAN_FILLER: u8 = 0xFC;
 /// The server's side of an HTTP/2 connection, from its first byte.
 pub(crate) struct AuthorityMendingStream<S> {
     socket: S,
-    scanner: FrameScanner,
+    scanner: Http2FrameScanner,
 }
 
-pub(crate) struct FrameScanner {
+pub(crate) struct Http2FrameScanner {
     head: Vec<u8>,
     payload_left: usize,
-    field: FieldState,
+    field: HpackFieldState,
 }
 
 /// Where the scanner is among the pseudo-headers at the start of a frame.
 #[derive(Clone, Copy)]
-enum FieldState {
+enum HpackFieldState {
     Start,
     /// The further bytes of an index or of a table size.
     Number,
@@ -44,16 +44,16 @@ enum FieldState {
         is_authority: bool,
     },
     LongLength {
-        value: ValueState,
+        value: HpackValueState,
         shift: u32,
     },
-    Value(ValueState),
+    Value(HpackValueState),
     /// The rest of the frame does not matter.
     Done,
 }
 
 #[derive(Clone, Copy)]
-struct ValueState {
+struct HpackValueState {
     left: usize,
     is_huffman: bool,
     step: MendingStep,
@@ -69,13 +69,13 @@ enum MendingStep {
 
 impl<S> AuthorityMendingStream<S> {
     pub(crate) fn new(socket: S) -> Self {
-        Self { socket, scanner: FrameScanner::new() }
+        Self { socket, scanner: Http2FrameScanner::new() }
     }
 }
 
-impl FrameScanner {
+impl Http2FrameScanner {
     pub(crate) fn new() -> Self {
-        Self { head: Vec::new(), payload_left: PREFACE_BYTES, field: FieldState::Done }
+        Self { head: Vec::new(), payload_left: PREFACE_BYTES, field: HpackFieldState::Done }
     }
 
     pub(crate) fn mend(&mut self, mut bytes: &mut [u8]) {
@@ -86,7 +86,7 @@ impl FrameScanner {
                     bytes = &mut bytes[1..];
                     continue;
                 }
-                (left, FieldState::Done) => left.min(bytes.len()),
+                (left, HpackFieldState::Done) => left.min(bytes.len()),
                 (_, field) => {
                     self.field = field.next(byte);
                     1
@@ -102,13 +102,13 @@ impl FrameScanner {
         if let Some(&[high, middle, low, kind, flags, ..]) = self.head.first_chunk::<FRAME_HEAD_BYTES>() {
             self.payload_left = u32::from_be_bytes([0, high, middle, low]) as usize;
             let has_fields = kind == HEADERS_FRAME && flags & PADDED_OR_PRIORITY == 0;
-            self.field = if has_fields { FieldState::Start } else { FieldState::Done };
+            self.field = if has_fields { HpackFieldState::Start } else { HpackFieldState::Done };
             self.head.clear();
         }
     }
 }
 
-impl FieldState {
+impl HpackFieldState {
     fn next(self, byte: &mut u8) -> Self {
         let (has_top_bit, low_bits) = (*byte >= 0x80, usize::from(*byte & 0x7F));
         match self {
@@ -124,7 +124,7 @@ impl FieldState {
             Self::Number => Self::Start,
             Self::Length { is_authority } => {
                 let step = if is_authority { MendingStep::FirstByte } else { MendingStep::Keep };
-                let value = ValueState { left: low_bits, is_huffman: has_top_bit, step };
+                let value = HpackValueState { left: low_bits, is_huffman: has_top_bit, step };
                 if low_bits == 0x7F { Self::LongLength { value, shift: 0 } } else { value.or_next_field() }
             }
             Self::LongLength { shift: 21.., .. } | Self::Done => Self::Done,
@@ -133,15 +133,15 @@ impl FieldState {
                 if has_top_bit { Self::LongLength { value, shift: shift + 7 } } else { Self::Value(value) }
             }
             Self::Value(value) => {
-                ValueState { left: value.left - 1, step: value.mend(byte), ..value }.or_next_field()
+                HpackValueState { left: value.left - 1, step: value.mend(byte), ..value }.or_next_field()
             }
         }
     }
 }
 
-impl ValueState {
-    fn or_next_field(self) -> FieldState {
-        if self.left == 0 { FieldState::Start } else { FieldState::Value(self) }
+impl HpackValueState {
+    fn or_next_field(self) -> HpackFieldState {
+        if self.left == 0 { HpackFieldState::Start } else { HpackFieldState::Value(self) }
     }
 
     fn mend(self, byte: &mut u8) -> MendingStep {
@@ -221,7 +221,7 @@ mod tests {
             (b"\x83\xff\xdd\xc0", b"\x83\xff\xdd\xc0"),
         ] {
             for piece_bytes in [1, 7, usize::MAX] {
-                let (mut bytes, mut scanner) = (stream(sent), FrameScanner::new());
+                let (mut bytes, mut scanner) = (stream(sent), Http2FrameScanner::new());
                 bytes.chunks_mut(piece_bytes).for_each(|piece| scanner.mend(piece));
                 assert_eq!(bytes, stream(mended));
             }

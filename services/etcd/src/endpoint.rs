@@ -2,7 +2,7 @@
 
 use crate::hub::{WatchHub, WatchMetrics};
 use crate::messages::{HeaderResponse, ResponseHeader};
-use crate::settings::{AuthorityFile, CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, Port, TXN_OPS_MAX};
+use crate::settings::{AuthorityFile, CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, TXN_OPS_MAX, TreePort};
 use crate::status::Status;
 use access::{Caller, MemoryAccount, MemoryClass, PermissionTarget};
 use client::tree::{Tree, TreeState};
@@ -23,7 +23,7 @@ const HEADER_TERM: u64 = 1;
 
 pub(crate) struct EtcdEndpoint {
     pub(crate) host: Host,
-    pub(crate) port: Port,
+    pub(crate) port: TreePort,
     /// Its reads are linearizable, and come from this node's replica if it has one.
     pub(crate) tree: Tree,
     stale_tree: Tree,
@@ -52,7 +52,7 @@ pub(crate) fn cluster_id(client: &Client, tree: &str) -> u64 {
 }
 
 impl EtcdEndpoint {
-    pub(crate) fn new(host: &Host, port: Port, metrics: WatchMetrics) -> Self {
+    pub(crate) fn new(host: &Host, port: TreePort, metrics: WatchMetrics) -> Self {
         let tree = host.space().with_deadline(REQUEST_TIMEOUT).and_then(|client| client.tree(port.tree));
         let tree = tree
             .expect("the timeout and the name are valid")

@@ -1,6 +1,6 @@
 //! The check that tests/fuzz runs on the framing and the decoding of requests.
 
-use crate::authority::FrameScanner;
+use crate::authority::Http2FrameScanner;
 use crate::framing::{Encoding, MessageBuffer, check_transaction_parts, grpc_frame};
 use crate::kv::transaction::Transaction;
 use crate::messages::{Message, TxnRequest, WatchRequest};
@@ -19,7 +19,7 @@ const HEADERS_START: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x40\x01\x04\
 pub fn check(input: &[u8]) {
     check_transaction_parts(&input.repeat(1 + trees::INSTRUCTIONS_MAX / input.len().max(1))).ok();
     let [whole, in_pieces] = [usize::MAX, 3].map(|piece_bytes| {
-        let (mut stream, mut scanner) = ([HEADERS_START, input].concat(), FrameScanner::new());
+        let (mut stream, mut scanner) = ([HEADERS_START, input].concat(), Http2FrameScanner::new());
         stream.chunks_mut(piece_bytes).for_each(|piece| scanner.mend(piece));
         stream
     });

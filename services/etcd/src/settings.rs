@@ -7,13 +7,13 @@ use tls::ClientAuthority;
 
 /// A listener, and the tree that it serves.
 #[derive(Clone, Copy)]
-pub(crate) struct Port {
+pub(crate) struct TreePort {
     pub(crate) listener: &'static str,
     pub(crate) tree: &'static str,
 }
 
-pub(crate) const MAIN_PORT: Port = Port { listener: "clients", tree: "etcd" };
-pub(crate) const EVENTS_PORT: Port = Port { listener: "events", tree: "etcd-events" };
+pub(crate) const MAIN_PORT: TreePort = TreePort { listener: "clients", tree: "etcd" };
+pub(crate) const EVENTS_PORT: TreePort = TreePort { listener: "events", tree: "etcd-events" };
 
 pub(crate) const ALL: [CustomSetting; 4] = [ADVERTISE, CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, TXN_OPS_MAX];
 

@@ -26,14 +26,14 @@ pub(super) struct WatchRegistry {
     recent_bytes_max: usize,
     by_key: BTreeSet<(Bytes, WatcherId)>,
     by_range: BTreeSet<(KeyRange<Bytes>, WatcherId)>,
-    streams: BTreeMap<u64, Inbox>,
+    streams: BTreeMap<u64, StreamMarks>,
     /// The streams to wake when the head moves.
     awaiting_head: BTreeSet<u64>,
     last_stream: u64,
 }
 
 #[derive(Default)]
-pub(super) struct Inbox {
+pub(super) struct StreamMarks {
     /// For each marked watcher, the first revision that it may lack.
     pub(super) marks: BTreeMap<i64, u64>,
     pub(super) has_outage: bool,
@@ -46,7 +46,7 @@ impl FeedHead {
     }
 }
 
-impl Inbox {
+impl StreamMarks {
     pub(super) fn mark(&mut self, watcher: i64, from: u64) {
         self.marks.entry(watcher).and_modify(|marked| *marked = from.min(*marked)).or_insert(from);
         self.wakeup.notify_one();
@@ -62,13 +62,13 @@ impl WatchRegistry {
         self.head
     }
 
-    pub(super) fn inbox(&mut self, stream: u64) -> &mut Inbox {
+    pub(super) fn inbox(&mut self, stream: u64) -> &mut StreamMarks {
         inbox(&mut self.streams, stream)
     }
 
     pub(super) fn add_stream(&mut self, wakeup: Arc<Notify>) -> u64 {
         self.last_stream += 1;
-        self.streams.insert(self.last_stream, Inbox { wakeup, ..Inbox::default() });
+        self.streams.insert(self.last_stream, StreamMarks { wakeup, ..StreamMarks::default() });
         self.last_stream
     }
 
@@ -178,6 +178,6 @@ impl WatchRegistry {
     }
 }
 
-fn inbox(streams: &mut BTreeMap<u64, Inbox>, stream: u64) -> &mut Inbox {
+fn inbox(streams: &mut BTreeMap<u64, StreamMarks>, stream: u64) -> &mut StreamMarks {
     streams.get_mut(&stream).expect("a stream outlives its watchers")
 }
