@@ -5,8 +5,8 @@ use proto::request::item::{Operation as Item, Record};
 use proto::{Code, OperationResult, Revision, Version, WritePrecondition};
 use std::sync::Arc;
 use std::time::Duration;
-use trees::layout::Root;
-use trees::{Refusal, TreeOutcome, TreePage};
+use trees::layout::TreeRoot;
+use trees::{TreeOutcome, TreePage, TreeRefusal};
 
 /// The overhead of an operation in a batch, in addition to its keys and values: stamp, tags and lengths, rounded up.
 const OVERHEAD_BYTES: usize = 64;
@@ -163,7 +163,7 @@ pub(crate) enum AnyOperationReply {
     LeaseRenewed(Duration),
     /// For each key of [`AnyBatchOperation::Gets`], the result of its read; `None` if that failed.
     Values(Vec<Option<Option<Value>>>),
-    TreeOutcome(Result<TreeOutcome, Refusal>),
+    TreeOutcome(Result<TreeOutcome, TreeRefusal>),
     TreePage(Box<TreePage>),
 }
 
@@ -210,7 +210,7 @@ impl AnyOperationReply {
             }
             (Transact { .. }, reply) => Self::TreeOutcome(TreeOutcome::from_reply(&reply)?),
             (read @ Last { prefix, .. }, reply) if read.is_tree_query() => {
-                Self::TreePage(Box::new(TreePage::decode(Root::parse(prefix)?, &reply, message)?))
+                Self::TreePage(Box::new(TreePage::decode(TreeRoot::parse(prefix)?, &reply, message)?))
             }
             (Scan { .. } | Last { .. }, proto::Reply::Page { records, more }) => {
                 Self::Page { records: records.into_iter().map(owned_record).collect(), more }

@@ -21,8 +21,8 @@ pub use changes::{ChangeBatch, TreeWatch};
 pub use loader::TreeLoader;
 pub use range::{RangeOptions, RangeResult};
 pub use trees::{
-    Comparison, Counter, Instruction, KeyCounters, KeyRange, Position, Refusal, Relation, SPACE, TreeChange,
-    TreeCommand, TreeEntry, TreeOutcome, TreePhase, TreeState,
+    Comparison, HistoryPosition, Instruction, KeyCounterField, KeyCounters, KeyRange, Relation, SPACE,
+    TreeChange, TreeCommand, TreeEntry, TreeOutcome, TreePhase, TreeRefusal, TreeState,
 };
 
 use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation, panic_on_unexpected_reply};
@@ -31,7 +31,7 @@ use crate::{Client, Error, Range};
 use bytes::Bytes;
 use proto::request::item;
 use proto::{Code, Consistency, IntoError};
-use trees::layout::Root;
+use trees::layout::TreeRoot;
 use trees::{QueryKind, TreePage, TreeQuery};
 
 /// The size of a page that may have many versions.
@@ -50,7 +50,7 @@ pub struct Tree {
 pub enum TreeError {
     /// The tree answered, and did nothing.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] TreeRefusal),
     /// The call itself failed.
     #[error(transparent)]
     Call(#[from] Error),
@@ -85,12 +85,29 @@ impl Client {
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Vec::new(),
                 records => records?,
             };
-            let Some((root, _)) = records.first().and_then(|record| Root::split(&record.key)) else { break };
+            let Some((root, _)) = records.first().and_then(|record| TreeRoot::split(&record.key)) else {
+                break;
+            };
             trees.push(self.tree(root.name())?);
             start = root.end().into();
         }
         trees.sort_by(|one, other| one.name().cmp(other.name()));
         Ok(trees)
+    }
+
+    /// The [trees](Self::trees) with their states. One that no command has opened since its shard was given up is left out.
+    ///
+    /// # Errors
+    /// As a scan.
+    pub async fn tree_states(&self) -> Result<Vec<(Tree, TreeState)>, TreeError> {
+        let mut states = Vec::new();
+        for tree in self.trees().await? {
+            match tree.state().await {
+                Err(TreeError::Refused(TreeRefusal::NoTree)) => {}
+                state => states.push((tree, state?)),
+            }
+        }
+        Ok(states)
     }
 }
 
@@ -105,7 +122,7 @@ impl Tree {
         &self.root
     }
 
-    /// A handle whose reads create the tree, in place of [`Refusal::NoTree`].
+    /// A handle whose reads create the tree, in place of [`TreeRefusal::NoTree`].
     #[must_use]
     pub fn create_if_missing(self) -> Self {
         Self { is_created_by_reads: true, ..self }
@@ -137,15 +154,10 @@ impl Tree {
     pub async fn execute_if(
         &self,
         key: &[u8],
-        (counter, expected): (Counter, u64),
+        (counter, expected): (KeyCounterField, u64),
         action: Instruction<'_>,
     ) -> Result<TreeOutcome, TreeError> {
-        let all = vec![Comparison {
-            range: KeyRange::Key(key),
-            counter,
-            relation: Relation::Equal,
-            operand: expected.cast_signed(),
-        }];
+        let all = vec![Comparison::equals(key, counter, expected)];
         self.execute(&TreeCommand::Transaction(vec![Instruction::If { all, else_skip: 1 }, action])).await
     }
 
@@ -176,7 +188,7 @@ impl Tree {
         let key = self.root().lease_key(lease);
         let found =
             self.client.get(&key).await?.and_then(|value| self.root().parse_lease(&key, &value.bytes));
-        Ok(found.ok_or(Refusal::LeaseNotFound)?.1)
+        Ok(found.ok_or(TreeRefusal::LeaseNotFound)?.1)
     }
 
     /// The keys of a lease. A long list is not that of one moment.
@@ -193,8 +205,8 @@ impl Tree {
         Ok(records.iter().filter_map(|it| it.key.last_chunk().copied()).map(u64::from_be_bytes).collect())
     }
 
-    fn root(&self) -> Root<'_> {
-        Root::parse(&self.root).expect("its name was checked")
+    fn root(&self) -> TreeRoot<'_> {
+        TreeRoot::parse(&self.root).expect("its name was checked")
     }
 
     /// A handle that reads nothing older than this one has: stale reads may go to different replicas.
@@ -213,7 +225,7 @@ impl Tree {
             bytes_max,
         };
         let page = match self.read_page(read.clone(), bytes_max).await {
-            Err(TreeError::Refused(Refusal::NoTree)) if self.is_created_by_reads => {
+            Err(TreeError::Refused(TreeRefusal::NoTree)) if self.is_created_by_reads => {
                 self.execute(&TreeCommand::Open).await?;
                 self.monotonic().read_page(read, bytes_max).await?
             }
@@ -232,7 +244,7 @@ impl Tree {
         };
         let kept_bytes = |page: &TreePage| page.rows.iter().map(TreeChange::memory_bytes).sum();
         metered(bytes_max, kept_bytes, reading).await.map_err(|error| match error {
-            Error::NotFound | Error::Rejected { code: Code::UnknownSpace, .. } => Refusal::NoTree.into(),
+            Error::NotFound | Error::Rejected { code: Code::UnknownSpace, .. } => TreeRefusal::NoTree.into(),
             error => error.into(),
         })
     }
@@ -248,9 +260,9 @@ impl TreeError {
     pub fn into_call_error(self) -> Error {
         match self {
             TreeError::Call(error) => error,
-            TreeError::Refused(refusal @ Refusal::NotServing) => Error::unavailable(refusal.to_string()),
+            TreeError::Refused(refusal @ TreeRefusal::NotServing) => Error::unavailable(refusal.to_string()),
             TreeError::Refused(
-                refusal @ (Refusal::NoTree | Refusal::KeyNotFound | Refusal::LeaseNotFound),
+                refusal @ (TreeRefusal::NoTree | TreeRefusal::KeyNotFound | TreeRefusal::LeaseNotFound),
             ) => Error::rejected(Code::NotFound, refusal.to_string()),
             TreeError::Refused(refusal) => Error::rejected(Code::BadRequest, refusal.to_string()),
         }

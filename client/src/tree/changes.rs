@@ -3,7 +3,7 @@
 use super::{PAGE_BYTES, RangeOptions, Tree, TreeError};
 use crate::{Watch, WatchTarget};
 use bytes::Bytes;
-use trees::{KeyRange, QueryKind, Refusal, TreeChange, TreeQuery, TreeState};
+use trees::{KeyRange, QueryKind, TreeChange, TreeQuery, TreeRefusal, TreeState};
 
 /// The changes of whole revisions.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ impl Tree {
                 .query(TreeQuery { kind, has_values: true, cursor: cursor.as_deref() }, PAGE_BYTES)
                 .await?;
             if *incarnation.get_or_insert(page.state.incarnation) != page.state.incarnation {
-                return Err(Refusal::Compacted.into());
+                return Err(TreeRefusal::Compacted.into());
             }
             let next_revision = from.max(page.complete_revision() + 1);
             changes.extend(page.rows);
@@ -95,12 +95,12 @@ impl TreeWatch {
     /// Waits for the changes of one or more revisions. Dropping the future loses nothing.
     ///
     /// # Errors
-    /// [`Refusal::Compacted`] if the watch has fallen behind the history, or the tree was replaced. After others it can continue.
+    /// [`TreeRefusal::Compacted`] if the watch has fallen behind the history, or the tree was replaced. After others it can continue.
     pub async fn next(&mut self) -> Result<Vec<TreeChange>, TreeError> {
         loop {
             let batch = self.tree.changes(self.range.borrowed(), self.next_revision, true).await?;
             if batch.state.incarnation != self.incarnation {
-                return Err(Refusal::Compacted.into());
+                return Err(TreeRefusal::Compacted.into());
             }
             self.next_revision = batch.next_revision;
             if !batch.changes.is_empty() {

@@ -3,7 +3,7 @@
 use super::{Tree, TreeError};
 use bytes::Bytes;
 use std::time::Duration;
-use trees::{KeyCounters, LoadedItem, Refusal, TreeCommand};
+use trees::{KeyCounters, LoadedItem, TreeCommand, TreeRefusal};
 
 /// The size of one command, unless it has a single key.
 const BATCH_BYTES_MAX: usize = 512 << 10;
@@ -27,7 +27,7 @@ impl Tree {
     /// Empties the tree for the load with the id `load`, or continues that load. See [`TreeCommand::BeginLoad`].
     pub async fn begin_load(&self, load: u64, replaces: bool) -> Result<TreeLoader, TreeError> {
         let mut begun = self.execute(&TreeCommand::BeginLoad { load, replaces }).await;
-        while begun == Err(Refusal::NotServing.into()) {
+        while begun == Err(TreeRefusal::NotServing.into()) {
             tokio::time::sleep(CLEARING_POLL_INTERVAL).await;
             // Beginning again would take the tree back from a later load.
             begun = self.execute(&TreeCommand::Load { load, items: Vec::new() }).await;

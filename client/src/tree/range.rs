@@ -2,7 +2,7 @@
 
 use super::{PAGE_BYTES, Tree, TreeError};
 use bytes::Bytes;
-use trees::{KeyRange, Position, QueryKind, Refusal, TreeEntry, TreePage, TreeQuery, TreeState};
+use trees::{HistoryPosition, KeyRange, QueryKind, TreeEntry, TreePage, TreeQuery, TreeRefusal, TreeState};
 
 /// What a first page allows for each key. Small pages share a batch with other calls.
 const EXPECTED_ENTRY_BYTES: u64 = 8 << 10;
@@ -14,7 +14,7 @@ const COUNTING_PAGE_BYTES: u32 = 64 << 10;
 #[derive(Clone, Copy, Debug)]
 #[must_use]
 pub struct RangeOptions {
-    at: Option<Position>,
+    at: Option<HistoryPosition>,
     may_be_compacted: bool,
     limit: u64,
     has_values: bool,
@@ -42,12 +42,12 @@ impl Default for RangeOptions {
 impl RangeOptions {
     /// Reads a past revision.
     pub fn at_revision(self, revision: u64) -> Self {
-        Self { at: Some(Position::end_of(revision)), may_be_compacted: false, ..self }
+        Self { at: Some(HistoryPosition::end_of(revision)), may_be_compacted: false, ..self }
     }
 
     /// Reads at a position that was readable a moment ago, such as one within the caller's last transaction. It stays so for
     /// 30 s after a compaction.
-    pub fn at_position(self, position: Position) -> Self {
+    pub fn at_position(self, position: HistoryPosition) -> Self {
         Self { at: Some(position), may_be_compacted: true, ..self }
     }
 
@@ -89,7 +89,7 @@ impl Tree {
         };
         let kind = QueryKind::Range { range, at, limit, counts_all };
         let mut page = self.query_past(TreeQuery { kind, has_values, cursor: None }, bytes_max).await?;
-        let at = at.unwrap_or(Position::end_of(page.state.revision));
+        let at = at.unwrap_or(HistoryPosition::end_of(page.state.revision));
         if !may_be_compacted {
             page.state.check_revision(at.revision)?;
         }
@@ -106,13 +106,13 @@ impl Tree {
             };
             page = self.query_past(query, PAGE_BYTES).await?;
         }
-        Err(Refusal::Compacted.into())
+        Err(TreeRefusal::Compacted.into())
     }
 
     /// A stale replica may lack a revision that is not in the future at all.
     async fn query_past(&self, query: TreeQuery<'_>, bytes_max: u32) -> Result<TreePage, TreeError> {
         match self.query(query, bytes_max).await {
-            Err(TreeError::Refused(Refusal::FutureRevision)) => {
+            Err(TreeError::Refused(TreeRefusal::FutureRevision)) => {
                 Box::pin(self.monotonic().query(query, bytes_max)).await
             }
             page => page,
@@ -127,7 +127,7 @@ impl Tree {
         limit: usize,
     ) -> Result<Vec<TreeEntry>, TreeError> {
         let (mut versions, mut cursor) = (Vec::new(), None::<Bytes>);
-        let at = Position::end_of(newest.unwrap_or(u64::MAX));
+        let at = HistoryPosition::end_of(newest.unwrap_or(u64::MAX));
         while versions.len() < limit {
             let kind = QueryKind::History { key, at, limit: (limit - versions.len()) as u64 };
             let page = self

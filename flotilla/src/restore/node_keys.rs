@@ -33,7 +33,7 @@ impl NodeKeyFilter {
             // Its key is restored apart from the others.
             CLOCK_SPACE => true,
             // The first request to the etcd endpoint creates its tree, even a health check.
-            trees::SPACE => trees::layout::Root::parse(key).is_some(),
+            trees::SPACE => trees::layout::TreeRoot::parse(key).is_some(),
             chunks::SPACE => key.starts_with(b"nodes/"),
             // Running workers register here, such as those of `flotilla dev`.
             "work" if key.starts_with(b"workers/") => true,

@@ -8,11 +8,11 @@ use super::contents::RestoreContents;
 use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
 use bytes::Bytes;
 use client::Client;
-use client::tree::{Refusal, Tree, TreeError, TreeLoader};
+use client::tree::{Tree, TreeError, TreeLoader, TreeRefusal};
 use rand::RngExt;
 use service_cli::Failure;
 use tokio::task::coop::consume_budget;
-use trees::layout::{Root, RootRecord};
+use trees::layout::{RootRecord, TreeRoot};
 
 /// One tree, whose records arrive in order.
 struct TreeRestore {
@@ -35,7 +35,9 @@ pub(super) async fn restore_trees(
         let Some(KeyOrSequenceValue::Key { value, .. }) = held.filter(|_| place.space == space) else {
             continue;
         };
-        let Some((root, rest)) = Root::split(&place.key) else { return Err(foreign_key_error(&place.key)) };
+        let Some((root, rest)) = TreeRoot::split(&place.key) else {
+            return Err(foreign_key_error(&place.key));
+        };
         if rest.is_empty() {
             finish(current.take()).await?;
             let record = RootRecord::decode(&value).ok_or_else(|| foreign_key_error(&place.key))?;
@@ -67,7 +69,7 @@ async fn begin(
     // This also fails if another run has taken over.
     run.save_count(RestoreCounter::TreeLoadId, load).await?;
     match tree.begin_load(load, true).await {
-        Err(TreeError::Refused(Refusal::Loaded)) => Ok(None),
+        Err(TreeError::Refused(TreeRefusal::Loaded)) => Ok(None),
         loader => Ok(Some(TreeRestore {
             loader: loader?,
             tree,
@@ -85,7 +87,12 @@ async fn finish(restore: Option<TreeRestore>) -> Result<(), Failure> {
 }
 
 impl TreeRestore {
-    async fn add_record(&mut self, root: Root<'_>, record: &[u8], value: Vec<u8>) -> Result<(), TreeError> {
+    async fn add_record(
+        &mut self,
+        root: TreeRoot<'_>,
+        record: &[u8],
+        value: Vec<u8>,
+    ) -> Result<(), TreeError> {
         if let Some((lease, ttl_ms)) = root.parse_lease(record, &value) {
             return self.loader.add_lease(lease, ttl_ms).await;
         }

@@ -16,7 +16,7 @@ use super::value::INLINE_BYTES_MAX;
 use proto::{Operation, Revision, ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
 use std::ops::Bound;
-use trees::layout::Root;
+use trees::layout::TreeRoot;
 use trees::{OrderedRecords, RawRecord, TreeCommand, TreeOutcome, TreeStore};
 
 /// The trees of one space and shard, during one command.
@@ -41,7 +41,7 @@ impl KvMachine {
 pub(super) fn raise_trees(id: ShardId, shard: &mut Shard, (now_ms, copies): (u64, &mut CopyTracker)) {
     let states = Vec::from_iter(shard.system_records_under(&[TREE_STATE]).map(|(key, _)| key[1..].to_vec()));
     for (space, root) in states.iter().filter_map(|key| parse_space_key(key)) {
-        if let Some(root) = Root::parse(root) {
+        if let Some(root) = TreeRoot::parse(root) {
             trees::continue_above_shard(&mut ShardTreeStore { id, shard, space, now_ms, copies }, root);
         }
     }

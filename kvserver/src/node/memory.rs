@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, mem};
 use tokio::time::Instant;
-use value_budget::{RecentlyEvicted, ValueMemoryBudget};
+use value_budget::{RecentEvictionTracker, ValueMemoryBudget};
 
 /// Each queue and cache may use the memory limit divided by this.
 const SHARES: u64 = 32;
@@ -112,7 +112,8 @@ impl MemoryMonitor {
 
     /// Polls memory, pauses or resumes the intake of new data, and tells values, followers and requests how much they may take.
     pub(crate) async fn run(self, host: Arc<Host>, replicas: Arc<LocalReplicas>, requests: RequestMemory) {
-        let (mut estimator, mut evicted) = (RequestUsageEstimator::default(), RecentlyEvicted::default());
+        let (mut estimator, mut evicted) =
+            (RequestUsageEstimator::default(), RecentEvictionTracker::default());
         let (measured, of_values, intake) = (replicas.clone(), host.clone(), host.intake());
         let looking = Arc::new(move || {
             (self.least_headroom_limit(), measured.data_memory_bytes(), of_values.value_stats())

@@ -5,16 +5,11 @@ use crate::host::Host;
 use crate::lost_shards::LostShards;
 use crate::restore_plan::RestorePlan;
 use client::Client;
-use client::tree::{Counter, Instruction, KeyRange, Refusal, SPACE, TreeCommand, TreeError, TreePhase};
+use client::tree::{Instruction, KeyCounterField, KeyRange, SPACE, TreeCommand, TreeError, TreePhase};
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use proto::{Error, FormatLevel, IntoError};
-use std::time::Duration;
-use tokio::time::timeout;
-use trees::layout::{Root, VersionKey};
-
-/// A cluster that is slower than this has other findings.
-const FINDINGS_TIMEOUT: Duration = Duration::from_millis(500);
+use trees::layout::{TreeRoot, VersionKey};
 
 pub(crate) struct TreeData;
 
@@ -46,10 +41,7 @@ impl DataKind for TreeData {
     }
 
     fn findings<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<Vec<DataFinding>, Error>> {
-        Box::pin(async {
-            let found = timeout(FINDINGS_TIMEOUT, find_closed_trees(host.client())).await;
-            Ok(found.ok().and_then(Result::ok).unwrap_or_default())
-        })
+        Box::pin(find_closed_trees(host.client()).map_err(IntoError::into_error))
     }
 
     fn describe_lost_value(&self, space: &str, key: &[u8]) -> Option<String> {
@@ -87,11 +79,8 @@ impl RestorePlan for TreeRestorePlan {
 
 async fn find_closed_trees(client: &Client) -> Result<Vec<DataFinding>, TreeError> {
     let mut findings = Vec::new();
-    for tree in client.trees().await? {
-        let (name, state) = match tree.state().await {
-            Err(TreeError::Refused(Refusal::NoTree)) => continue,
-            state => (tree.name(), state?),
-        };
+    for (tree, state) in client.tree_states().await? {
+        let name = tree.name();
         if matches!(state.phase, TreePhase::Clearing | TreePhase::Loading) {
             findings.push(DataFinding::warning(
                 format!("the tree {name} is being imported or restored, so it serves no client, and backups lack it"),
@@ -128,14 +117,14 @@ async fn discard_version(client: &Client, record: &[u8]) -> Result<bool, TreeErr
     let (tree, key) = (client.tree(root.name())?, version.key());
     tree.execute_if(
         &key,
-        (Counter::Modified, version.counters().modified),
+        (KeyCounterField::Modified, version.counters().modified),
         Instruction::Delete(KeyRange::Key(&key)),
     )
     .await?;
     tree.execute(&TreeCommand::CompactAll).await.map(|_| true)
 }
 
-fn parse_version(record: &[u8]) -> Option<(Root<'_>, VersionKey<'_>)> {
-    let (root, _) = Root::split(record)?;
+fn parse_version(record: &[u8]) -> Option<(TreeRoot<'_>, VersionKey<'_>)> {
+    let (root, _) = TreeRoot::split(record)?;
     Some((root, root.parse_version(record)?))
 }

@@ -2,7 +2,7 @@
 
 use crate::entry::KeyCounters;
 use crate::key_range::KeyRange;
-use crate::layout::Root;
+use crate::layout::TreeRoot;
 use crate::{INSTRUCTIONS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use bincode::{BorrowDecode, Decode, Encode};
 use proto::{Code, Error, Operation, TREE_COMMAND_MARK};
@@ -41,7 +41,7 @@ pub enum TreeCommand<'a> {
     InspectLease(i64),
     /// Ends a lease, and deletes its keys in one revision.
     RevokeLease(i64),
-    /// Closes the tree to clients and empties it. Until it is empty, this and each load are refused as [not serving](crate::Refusal::NotServing).
+    /// Closes the tree to clients and empties it. Until it is empty, this and each load are refused as [not serving](crate::TreeRefusal::NotServing).
     BeginLoad {
         /// Names the load; not 0. The same id continues it.
         load: u64,
@@ -118,7 +118,7 @@ pub struct Comparison<'a> {
     /// The keys.
     pub range: KeyRange<&'a [u8]>,
     /// The left side.
-    pub counter: Counter,
+    pub counter: KeyCounterField,
     /// How it must relate to the right side.
     pub relation: Relation,
     /// The right side.
@@ -128,7 +128,7 @@ pub struct Comparison<'a> {
 /// A field of [`KeyCounters`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[non_exhaustive]
-pub enum Counter {
+pub enum KeyCounterField {
     /// [`KeyCounters::version`].
     Version,
     /// [`KeyCounters::created`].
@@ -192,7 +192,7 @@ impl<'a> TreeCommand<'a> {
     ///
     /// # Errors
     /// Why it must not enter a log.
-    pub fn decode(operation: &Operation<'a>) -> Result<(Root<'a>, Self), String> {
+    pub fn decode(operation: &Operation<'a>) -> Result<(TreeRoot<'a>, Self), String> {
         let Operation::Transact { key, adds_data, step: [TREE_COMMAND_MARK, message @ ..] } = *operation
         else {
             return Err("the operation is no tree command".into());
@@ -202,7 +202,7 @@ impl<'a> TreeCommand<'a> {
         if adds_data != command.adds_data() {
             return Err("the tree command misstates whether it adds data".into());
         }
-        Ok((Root::parse(key).ok_or("the tree command names no tree")?, command))
+        Ok((TreeRoot::parse(key).ok_or("the tree command names no tree")?, command))
     }
 
     /// Whether a node that is short of memory or disk refuses it.
@@ -251,19 +251,33 @@ impl LoadedItem<'_> {
     }
 }
 
-impl Comparison<'_> {
+impl<'a> Comparison<'a> {
     /// One that no tree meets.
-    pub const NEVER: Self =
-        Self { range: KeyRange::Key(b""), counter: Counter::Version, relation: Relation::Less, operand: 0 };
+    pub const NEVER: Self = Self {
+        range: KeyRange::Key(b""),
+        counter: KeyCounterField::Version,
+        relation: Relation::Less,
+        operand: 0,
+    };
+
+    /// That a counter of `key` has the value `expected`.
+    pub fn equals(key: &'a [u8], counter: KeyCounterField, expected: u64) -> Self {
+        Self {
+            range: KeyRange::Key(key),
+            counter,
+            relation: Relation::Equal,
+            operand: expected.cast_signed(),
+        }
+    }
 
     /// Whether it holds, given the counters of the keys in its range.
     pub fn holds_for(&self, mut keys: impl Iterator<Item = KeyCounters>) -> bool {
         let holds = |key: KeyCounters| {
             let counter = match self.counter {
-                Counter::Version => key.version.cast_signed(),
-                Counter::Created => key.created.cast_signed(),
-                Counter::Modified => key.modified.cast_signed(),
-                Counter::Lease => key.lease,
+                KeyCounterField::Version => key.version.cast_signed(),
+                KeyCounterField::Created => key.created.cast_signed(),
+                KeyCounterField::Modified => key.modified.cast_signed(),
+                KeyCounterField::Lease => key.lease,
             };
             self.relation.holds_for(counter.cmp(&self.operand))
         };

@@ -5,14 +5,14 @@ use bytes::Bytes;
 
 /// A point in a tree's history. Unlike a revision, it can lie within a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct Position {
+pub struct HistoryPosition {
     /// The revision.
     pub revision: u64,
     /// How many instructions of its transaction have passed.
     pub step: u16,
 }
 
-impl Position {
+impl HistoryPosition {
     pub(crate) const LATEST: Self = Self::end_of(u64::MAX);
 
     /// Before the first change of `revision`.
@@ -67,8 +67,8 @@ impl TreeEntry {
     }
 
     /// Where it was written.
-    pub fn position(&self) -> Position {
-        Position { revision: self.counters.modified, step: self.step }
+    pub fn position(&self) -> HistoryPosition {
+        HistoryPosition { revision: self.counters.modified, step: self.step }
     }
 
     /// About how much memory it takes.

@@ -3,8 +3,8 @@
 use crate::command::{Instruction, LoadedItem, TreeCommand};
 use crate::entry::KeyCounters;
 use crate::key_range::KeyRange;
-use crate::layout::Root;
-use crate::outcome::{Refusal, TreeOutcome};
+use crate::layout::TreeRoot;
+use crate::outcome::{TreeOutcome, TreeRefusal};
 use crate::page::TreePage;
 use crate::query::{QueryKind, TreeQuery, answer};
 use crate::reader::TreeReader;
@@ -80,9 +80,9 @@ impl MemoryShard {
     /// Passes the result through its encoding.
     pub(crate) fn apply(
         &mut self,
-        root: Root<'_>,
+        root: TreeRoot<'_>,
         command: &TreeCommand<'_>,
-    ) -> Result<TreeOutcome, Refusal> {
+    ) -> Result<TreeOutcome, TreeRefusal> {
         let (version, revision, length) = TreeOutcome::to_counters(apply(self, root, command));
         TreeOutcome::from_reply(&proto::Reply::Written { version, revision, length })
             .expect("an outcome decodes")
@@ -94,7 +94,7 @@ impl MemoryShard {
             answer(&operation, (Some(&self.records), self.state.as_deref()), |value, _| value).ok()?;
         let message = Bytes::from(proto::encode(&reply));
         Some(
-            TreePage::decode(Root::parse(ROOT)?, &proto::decode(&message).ok()?, &message)
+            TreePage::decode(TreeRoot::parse(ROOT)?, &proto::decode(&message).ok()?, &message)
                 .expect("a page decodes"),
         )
     }
@@ -120,8 +120,10 @@ impl MemoryShard {
             self.records.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>()
         );
         if state.phase == TreePhase::Serving {
-            let tree =
-                TreeReader { records: Some(&self.records), root: Root::parse(ROOT).expect("it is valid") };
+            let tree = TreeReader {
+                records: Some(&self.records),
+                root: TreeRoot::parse(ROOT).expect("it is valid"),
+            };
             assert_eq!(
                 (state.keys, state.leases),
                 (tree.current_keys(KeyRange::ALL).count() as u64, tree.leases().count() as u64)

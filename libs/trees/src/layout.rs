@@ -11,7 +11,7 @@
 //!
 //! Numbers are big-endian, except the counters, which are bincode's. Escaping turns `00` into `00 FF`, and keeps the order.
 
-use crate::entry::{KeyCounters, Position};
+use crate::entry::{HistoryPosition, KeyCounters};
 use crate::key_range::KeyRange;
 use bincode::config::standard;
 use std::borrow::Cow;
@@ -31,7 +31,7 @@ const VERSION_SUFFIX_BYTES: usize = KEY_END.len() + POSITION_BYTES + 3 * 9 + 1;
 
 /// The prefix of all records of one tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Root<'a>(&'a [u8]);
+pub struct TreeRoot<'a>(&'a [u8]);
 
 /// The value of the record whose key is the root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub struct VersionKey<'a> {
     counters: &'a [u8],
 }
 
-impl<'a> Root<'a> {
+impl<'a> TreeRoot<'a> {
     /// The root that a record's key begins with, and the rest. A tree is named like a space.
     pub fn split(record: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (root, rest) = record.split_at(record.iter().position(|byte| *byte == b'}')? + 1);
@@ -112,27 +112,32 @@ impl<'a> Root<'a> {
         Some(VersionKey { escaped_key: rest.strip_suffix(&KEY_END)?, inverted_position, counters })
     }
 
-    pub(crate) fn change_key(self, at: Position, key: &[u8]) -> Vec<u8> {
+    pub(crate) fn change_key(self, at: HistoryPosition, key: &[u8]) -> Vec<u8> {
         [self.0, &[CHANGE], &encode_position(at), key].concat()
     }
 
-    pub(crate) fn parse_change(self, record: &[u8]) -> Option<(Position, &[u8])> {
+    pub(crate) fn parse_change(self, record: &[u8]) -> Option<(HistoryPosition, &[u8])> {
         let (position, key) = self.strip(CHANGE, record)?.split_first_chunk()?;
         Some((decode_position(*position), key))
     }
 
     /// The versions of `key` up to `at` begin here.
-    pub(crate) fn version_bound(self, key: &[u8], at: Position) -> Vec<u8> {
+    pub(crate) fn version_bound(self, key: &[u8], at: HistoryPosition) -> Vec<u8> {
         with_position(self.escape(key), at)
     }
 
     /// The same for the key of another version.
-    pub(crate) fn sibling_bound(self, sibling: VersionKey<'_>, at: Position) -> Vec<u8> {
+    pub(crate) fn sibling_bound(self, sibling: VersionKey<'_>, at: HistoryPosition) -> Vec<u8> {
         with_position([self.0, &[VERSION], sibling.escaped_key].concat(), at)
     }
 
     /// `counters` is `None` for a deletion.
-    pub(crate) fn version_key(self, key: &[u8], at: Position, counters: Option<KeyCounters>) -> Vec<u8> {
+    pub(crate) fn version_key(
+        self,
+        key: &[u8],
+        at: HistoryPosition,
+        counters: Option<KeyCounters>,
+    ) -> Vec<u8> {
         let mut record = self.version_bound(key, at);
         let length = counters.map_or(0, |KeyCounters { created, version, lease, .. }| {
             bincode::encode_into_std_write((created, version, lease), &mut record, standard())
@@ -215,28 +220,28 @@ impl<'a> VersionKey<'a> {
         KeyCounters { created, modified: self.position().revision, version, lease }
     }
 
-    pub(crate) fn position(self) -> Position {
+    pub(crate) fn position(self) -> HistoryPosition {
         invert(decode_position(*self.inverted_position))
     }
 }
 
-fn with_position(mut escaped: Vec<u8>, at: Position) -> Vec<u8> {
+fn with_position(mut escaped: Vec<u8>, at: HistoryPosition) -> Vec<u8> {
     escaped.extend_from_slice(&KEY_END);
     escaped.extend_from_slice(&encode_position(invert(at)));
     escaped
 }
 
-fn invert(at: Position) -> Position {
-    Position { revision: !at.revision, step: !at.step }
+fn invert(at: HistoryPosition) -> HistoryPosition {
+    HistoryPosition { revision: !at.revision, step: !at.step }
 }
 
-fn encode_position(at: Position) -> [u8; POSITION_BYTES] {
+fn encode_position(at: HistoryPosition) -> [u8; POSITION_BYTES] {
     let mut bytes = [0; POSITION_BYTES];
     bytes[..8].copy_from_slice(&at.revision.to_be_bytes());
     bytes[8..].copy_from_slice(&at.step.to_be_bytes());
     bytes
 }
 
-fn decode_position([revision @ .., high, low]: [u8; POSITION_BYTES]) -> Position {
-    Position { revision: u64::from_be_bytes(revision), step: u16::from_be_bytes([high, low]) }
+fn decode_position([revision @ .., high, low]: [u8; POSITION_BYTES]) -> HistoryPosition {
+    HistoryPosition { revision: u64::from_be_bytes(revision), step: u16::from_be_bytes([high, low]) }
 }

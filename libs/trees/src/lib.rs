@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   client ── TreeCommand ──▶ log ──▶ apply ──▶ TreeOutcome: three numbers, which the session keeps
-//!          ── TreeQuery ─────────────▶ answer ─▶ TreePage: versions, at any retained Position
+//!          ── TreeQuery ─────────────▶ answer ─▶ TreePage: versions, at any retained HistoryPosition
 //! ```
 //!
 //! A client that wants more of a write, such as previous values, reads at its position afterwards. So *compaction* only hides
@@ -30,10 +30,10 @@ mod store;
 mod tests;
 mod writer;
 
-pub use command::{Comparison, Counter, Instruction, LoadedItem, Relation, TreeCommand};
-pub use entry::{KeyCounters, Position, TreeChange, TreeEntry};
+pub use command::{Comparison, Instruction, KeyCounterField, LoadedItem, Relation, TreeCommand};
+pub use entry::{HistoryPosition, KeyCounters, TreeChange, TreeEntry};
 pub use key_range::KeyRange;
-pub use outcome::{Refusal, TreeOutcome};
+pub use outcome::{TreeOutcome, TreeRefusal};
 pub use page::TreePage;
 pub use query::{QueryKind, TreeQuery, answer};
 pub use state::{TreePhase, TreeState};

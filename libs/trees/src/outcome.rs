@@ -18,7 +18,7 @@ pub struct TreeOutcome {
 /// Why a tree did nothing. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Refusal {
+pub enum TreeRefusal {
     /// No command has opened the tree since its shard was created or given up.
     #[error("the tree does not exist")]
     NoTree = 2,
@@ -57,7 +57,7 @@ pub enum Refusal {
     WritesBlocked = 13,
 }
 
-impl Refusal {
+impl TreeRefusal {
     const ALL: [Self; 12] = [
         Self::NoTree,
         Self::NotServing,
@@ -76,7 +76,7 @@ impl Refusal {
 
 impl TreeOutcome {
     /// The three numbers of the [`Reply::Written`] that carries `result`.
-    pub fn to_counters(result: Result<Self, Refusal>) -> (Version, Revision, u64) {
+    pub fn to_counters(result: Result<Self, TreeRefusal>) -> (Version, Revision, u64) {
         match result {
             Ok(Self { revision, has_succeeded, amount }) => {
                 (Version(has_succeeded.into()), Revision(revision), amount)
@@ -86,7 +86,7 @@ impl TreeOutcome {
     }
 
     /// `None` if it is no reply to a tree command.
-    pub fn from_reply(reply: &Reply<'_>) -> Option<Result<Self, Refusal>> {
+    pub fn from_reply(reply: &Reply<'_>) -> Option<Result<Self, TreeRefusal>> {
         let Reply::Written { version: Version(status), revision: Revision(revision), length: amount } =
             *reply
         else {
@@ -94,7 +94,7 @@ impl TreeOutcome {
         };
         match status {
             0 | 1 => Some(Ok(Self { revision, has_succeeded: status == 1, amount })),
-            _ => Refusal::ALL.into_iter().find(|refusal| *refusal as u64 == status).map(Err),
+            _ => TreeRefusal::ALL.into_iter().find(|refusal| *refusal as u64 == status).map(Err),
         }
     }
 }

@@ -6,7 +6,7 @@
 //! | each other | a version's record | its value, or nothing | the value's length | 1 if the record before replaced it |
 
 use crate::entry::{TreeChange, TreeEntry};
-use crate::layout::Root;
+use crate::layout::TreeRoot;
 use crate::state::TreeState;
 use crate::store::RawRecord;
 use bytes::Bytes;
@@ -39,7 +39,7 @@ pub(crate) struct PageBuilder<'a, F> {
 
 impl TreePage {
     /// Shares the memory of `message`, from which `reply` was decoded. `None` if it is malformed.
-    pub fn decode(root: Root<'_>, reply: &Reply<'_>, message: &Bytes) -> Option<Self> {
+    pub fn decode(root: TreeRoot<'_>, reply: &Reply<'_>, message: &Bytes) -> Option<Self> {
         let Reply::Page { records, .. } = reply else { return None };
         let (header, records) = records.split_first()?;
         let mut rows: Vec<TreeChange> = Vec::with_capacity(records.len());
@@ -68,7 +68,7 @@ impl TreePage {
 
     /// For a page of changes: the last revision that has none after the cursor.
     pub fn complete_revision(&self) -> u64 {
-        let next = self.cursor.as_ref().and_then(|cursor| Root::split(cursor)?.0.parse_change(cursor));
+        let next = self.cursor.as_ref().and_then(|cursor| TreeRoot::split(cursor)?.0.parse_change(cursor));
         next.map_or(self.state.revision, |(at, _)| at.revision.saturating_sub(1))
     }
 }

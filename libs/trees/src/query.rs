@@ -1,9 +1,9 @@
 //! Reads of a tree. Each does a bounded amount of work, and returns a cursor for the rest.
 
-use crate::entry::Position;
+use crate::entry::HistoryPosition;
 use crate::key_range::KeyRange;
-use crate::layout::Root;
-use crate::outcome::Refusal;
+use crate::layout::TreeRoot;
+use crate::outcome::TreeRefusal;
 use crate::page::PageBuilder;
 use crate::reader::TreeReader;
 use crate::state::TreeState;
@@ -45,7 +45,7 @@ pub enum QueryKind<'a> {
         /// The keys.
         range: KeyRange<&'a [u8]>,
         /// `None` for the current revision.
-        at: Option<Position>,
+        at: Option<HistoryPosition>,
         /// The most keys to return.
         limit: u64,
         /// Whether to count those beyond the limit.
@@ -65,7 +65,7 @@ pub enum QueryKind<'a> {
         /// The key.
         key: &'a [u8],
         /// The newest position.
-        at: Position,
+        at: HistoryPosition,
         /// The most versions to return.
         limit: u64,
     },
@@ -76,7 +76,7 @@ impl QueryKind<'_> {
     ///
     /// # Errors
     /// Why it cannot.
-    pub fn check(&self, state: &TreeState) -> Result<(), Refusal> {
+    pub fn check(&self, state: &TreeState) -> Result<(), TreeRefusal> {
         let revision = match *self {
             Self::State => return Ok(()),
             Self::Range { at: Some(at), .. } => at.revision,
@@ -101,14 +101,14 @@ pub fn answer<'a, R: OrderedRecords>(
         decode(operation).ok_or_else(|| Error::new(Code::BadRequest, "the tree query is malformed"))?;
     let (encoded, state) = state
         .zip(state.and_then(TreeState::decode))
-        .ok_or_else(|| Error::new(Code::NotFound, Refusal::NoTree.to_string()))?;
+        .ok_or_else(|| Error::new(Code::NotFound, TreeRefusal::NoTree.to_string()))?;
     let page = PageBuilder::new(encoded, bytes_max.min(PAGE_BYTES_MAX), has_values, read_value);
     let mut run = QueryRun { tree: TreeReader { records, root }, cursor, page };
     let cursor = match kind {
         _ if kind.check(&state).is_err() => None,
         QueryKind::State => None,
         QueryKind::Range { range, at, limit, counts_all } => {
-            run.read_range(range, at.unwrap_or(Position::LATEST), limit, counts_all)
+            run.read_range(range, at.unwrap_or(HistoryPosition::LATEST), limit, counts_all)
         }
         QueryKind::Changes { range, from, has_previous } => run.read_changes(range, from, has_previous),
         QueryKind::History { key, at, limit } => run.read_history(key, at, limit),
@@ -116,11 +116,11 @@ pub fn answer<'a, R: OrderedRecords>(
     Ok(run.page.finish(cursor))
 }
 
-fn decode<'q>(operation: &Operation<'q>) -> Option<(Root<'q>, TreeQuery<'q>, usize)> {
+fn decode<'q>(operation: &Operation<'q>) -> Option<(TreeRoot<'q>, TreeQuery<'q>, usize)> {
     let Operation::Last { prefix, before: Some(query), limit: 0, bytes_max } = *operation else {
         return None;
     };
-    Some((Root::parse(prefix)?, proto::decode(query).ok()?, bytes_max as usize))
+    Some((TreeRoot::parse(prefix)?, proto::decode(query).ok()?, bytes_max as usize))
 }
 
 /// Each read returns its next cursor, which is the key of a record.
@@ -135,7 +135,7 @@ impl<'a, R: OrderedRecords, F: FnMut(R::Handle<'a>, usize) -> &'a [u8]> QueryRun
     fn read_range(
         &mut self,
         range: KeyRange<&[u8]>,
-        at: Position,
+        at: HistoryPosition,
         mut limit: u64,
         counts_all: bool,
     ) -> Option<&'a [u8]> {
@@ -158,7 +158,7 @@ impl<'a, R: OrderedRecords, F: FnMut(R::Handle<'a>, usize) -> &'a [u8]> QueryRun
     }
 
     fn read_changes(&mut self, range: KeyRange<&[u8]>, from: u64, has_previous: bool) -> Option<&'a [u8]> {
-        let (first, mut skipped) = (self.tree.root.change_key(Position::start_of(from), &[]), 0);
+        let (first, mut skipped) = (self.tree.root.change_key(HistoryPosition::start_of(from), &[]), 0);
         for (scanned, (change, cursor)) in self.tree.changes_from(self.cursor.unwrap_or(&first)).enumerate() {
             let is_wanted = range.contains(change.1);
             if scanned == SCANNED_MAX || is_wanted && !self.try_push_change(change, has_previous) {
@@ -179,7 +179,7 @@ impl<'a, R: OrderedRecords, F: FnMut(R::Handle<'a>, usize) -> &'a [u8]> QueryRun
         None
     }
 
-    fn try_push_change(&mut self, (at, key): (Position, &[u8]), has_previous: bool) -> bool {
+    fn try_push_change(&mut self, (at, key): (HistoryPosition, &[u8]), has_previous: bool) -> bool {
         let mut versions = self.tree.versions_of(key, at);
         let Some((_, record)) = versions.next() else { return true };
         let previous = versions.next().filter(|(version, _)| has_previous && !version.is_deletion());
@@ -188,7 +188,11 @@ impl<'a, R: OrderedRecords, F: FnMut(R::Handle<'a>, usize) -> &'a [u8]> QueryRun
 
     /// The records of the changes of `range` that follow `after`, unless it has many versions. Without this, thousands of watchers
     /// of single keys would each pass the whole history when they resume, or when a lease takes all their keys.
-    fn probe_changes(&self, range: KeyRange<&[u8]>, after: (Position, &[u8])) -> Option<Vec<&'a [u8]>> {
+    fn probe_changes(
+        &self,
+        range: KeyRange<&[u8]>,
+        after: (HistoryPosition, &[u8]),
+    ) -> Option<Vec<&'a [u8]>> {
         let (tree, bounds) = (self.tree, self.tree.root.version_range(range));
         let versions = tree.versions_from(&bounds.start).take_while(|(_, it)| it.key < &bounds.end[..]);
         let versions = Vec::from_iter(versions.map(|(version, _)| version).take(PROBED_MAX + 1));
@@ -201,7 +205,7 @@ impl<'a, R: OrderedRecords, F: FnMut(R::Handle<'a>, usize) -> &'a [u8]> QueryRun
         })
     }
 
-    fn read_history(&mut self, key: &[u8], at: Position, limit: u64) -> Option<&'a [u8]> {
+    fn read_history(&mut self, key: &[u8], at: HistoryPosition, limit: u64) -> Option<&'a [u8]> {
         let resumed = self.cursor.and_then(|cursor| self.tree.root.parse_version(cursor));
         let mut versions =
             self.tree.versions_of(key, resumed.map_or(at, |version| version.position())).zip(0..);

@@ -1,8 +1,8 @@
 //! Finds versions among a tree's records.
 
-use crate::entry::{KeyCounters, Position};
+use crate::entry::{HistoryPosition, KeyCounters};
 use crate::key_range::KeyRange;
-use crate::layout::{Root, VersionKey};
+use crate::layout::{TreeRoot, VersionKey};
 use crate::store::{OrderedRecords, RawRecord};
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ pub(crate) type Version<'a, R> = (VersionKey<'a>, Record<'a, R>);
 
 pub(crate) struct TreeReader<'a, 'r, R> {
     pub(crate) records: Option<&'a R>,
-    pub(crate) root: Root<'r>,
+    pub(crate) root: TreeRoot<'r>,
 }
 
 /// A key that has any version.
@@ -52,26 +52,26 @@ impl<'a, 'r, R: OrderedRecords> TreeReader<'a, 'r, R> {
     }
 
     /// The versions of `key` up to `at`, the newest first.
-    pub(crate) fn versions_of(self, key: &[u8], at: Position) -> impl Iterator<Item = Version<'a, R>> {
+    pub(crate) fn versions_of(self, key: &[u8], at: HistoryPosition) -> impl Iterator<Item = Version<'a, R>> {
         self.versions_from(&self.root.version_bound(key, at))
             .take_while(move |(version, _)| version.key() == key)
     }
 
     /// `None` if the key is absent.
     pub(crate) fn current(self, key: &[u8]) -> Option<KeyCounters> {
-        let (newest, _) = self.versions_of(key, Position::LATEST).next()?;
+        let (newest, _) = self.versions_of(key, HistoryPosition::LATEST).next()?;
         (!newest.is_deletion()).then(|| newest.counters())
     }
 
     pub(crate) fn current_keys(self, range: KeyRange<&[u8]>) -> impl Iterator<Item = VersionKey<'a>> {
-        self.scan(self.root.version_range(range), Position::LATEST).filter_map(|key| Some(key.live?.0))
+        self.scan(self.root.version_range(range), HistoryPosition::LATEST).filter_map(|key| Some(key.live?.0))
     }
 
     /// The keys whose records are in `bounds`. Each takes bounded time, however many versions it has.
     pub(crate) fn scan(
         self,
         bounds: Range<Vec<u8>>,
-        at: Position,
+        at: HistoryPosition,
     ) -> impl Iterator<Item = ScannedKey<'a, R>> {
         let mut versions = self.versions_from(&bounds.start);
         let mut next = versions.next();
@@ -86,7 +86,7 @@ impl<'a, 'r, R: OrderedRecords> TreeReader<'a, 'r, R> {
                 visible = visible.or(next.filter(|_| older.position() <= at));
                 steps += 1;
                 // No version is at the very start, so that bound follows them all.
-                let target = if visible.is_some() { Position::start_of(0) } else { at };
+                let target = if visible.is_some() { HistoryPosition::start_of(0) } else { at };
                 if steps >= STEPS_BEFORE_SEEK && target < older.position() {
                     versions = self.versions_from(&self.root.sibling_bound(older, target));
                 }
@@ -99,7 +99,7 @@ impl<'a, 'r, R: OrderedRecords> TreeReader<'a, 'r, R> {
     pub(crate) fn changes_from(
         self,
         bound: &[u8],
-    ) -> impl Iterator<Item = ((Position, &'a [u8]), &'a [u8])> + use<'a, 'r, R> {
+    ) -> impl Iterator<Item = ((HistoryPosition, &'a [u8]), &'a [u8])> + use<'a, 'r, R> {
         self.records_from(bound)
             .map_while(move |record| Some((self.root.parse_change(record.key)?, record.key)))
     }

@@ -1,6 +1,6 @@
 //! A tree's counters. The shard keeps them in a system record, which moves with it but is in no backup.
 
-use crate::outcome::Refusal;
+use crate::outcome::TreeRefusal;
 use bincode::{Decode, Encode};
 
 /// How often per retention period the revision is noted. History is kept for up to one such part longer.
@@ -78,24 +78,24 @@ impl TreeState {
     /// Checks that clients may use the tree.
     ///
     /// # Errors
-    /// [`Refusal::NotServing`].
-    pub fn check_serving(&self) -> Result<(), Refusal> {
-        if self.phase == TreePhase::Serving { Ok(()) } else { Err(Refusal::NotServing) }
+    /// [`TreeRefusal::NotServing`].
+    pub fn check_serving(&self) -> Result<(), TreeRefusal> {
+        if self.phase == TreePhase::Serving { Ok(()) } else { Err(TreeRefusal::NotServing) }
     }
 
     /// Checks that a new request may read at `revision`.
     ///
     /// # Errors
-    /// [`Refusal::Compacted`] or [`Refusal::FutureRevision`].
-    pub fn check_revision(&self, revision: u64) -> Result<(), Refusal> {
-        if revision < self.compacted { Err(Refusal::Compacted) } else { self.check_unpurged(revision) }
+    /// [`TreeRefusal::Compacted`] or [`TreeRefusal::FutureRevision`].
+    pub fn check_revision(&self, revision: u64) -> Result<(), TreeRefusal> {
+        if revision < self.compacted { Err(TreeRefusal::Compacted) } else { self.check_unpurged(revision) }
     }
 
     /// The same for a request that is under way.
-    pub(crate) fn check_unpurged(&self, revision: u64) -> Result<(), Refusal> {
+    pub(crate) fn check_unpurged(&self, revision: u64) -> Result<(), TreeRefusal> {
         match revision {
-            _ if revision < self.purged => Err(Refusal::Compacted),
-            _ if revision > self.revision => Err(Refusal::FutureRevision),
+            _ if revision < self.purged => Err(TreeRefusal::Compacted),
+            _ if revision > self.revision => Err(TreeRefusal::FutureRevision),
             _ => Ok(()),
         }
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 type Keys = BTreeMap<Vec<u8>, (KeyCounters, Vec<u8>)>;
 
 impl MemoryShard {
-    fn run(&mut self, command: TreeCommand<'_>) -> Result<TreeOutcome, Refusal> {
+    fn run(&mut self, command: TreeCommand<'_>) -> Result<TreeOutcome, TreeRefusal> {
         let step = command.encode().unwrap();
         let (root, decoded) = TreeCommand::decode(&Operation::Transact {
             key: ROOT,
@@ -21,7 +21,7 @@ impl MemoryShard {
         self.apply(root, &decoded)
     }
 
-    fn put(&mut self, key: impl AsRef<[u8]>, lease: i64) -> Result<u64, Refusal> {
+    fn put(&mut self, key: impl AsRef<[u8]>, lease: i64) -> Result<u64, TreeRefusal> {
         let put = Instruction::Put { key: key.as_ref(), value: b"v", lease: Some(lease) };
         self.run(TreeCommand::Transaction(vec![put])).map(|outcome| outcome.revision)
     }
@@ -31,11 +31,11 @@ impl MemoryShard {
     }
 
     /// Reads small pages until the end.
-    fn read(&self, kind: QueryKind<'_>) -> Result<Vec<TreeChange>, Refusal> {
+    fn read(&self, kind: QueryKind<'_>) -> Result<Vec<TreeChange>, TreeRefusal> {
         let (mut rows, mut cursor) = (Vec::new(), None::<bytes::Bytes>);
         loop {
             let query = TreeQuery { kind, has_values: true, cursor: cursor.as_deref() };
-            let page = self.answer(&proto::encode(&query), 300).ok_or(Refusal::NoTree)?;
+            let page = self.answer(&proto::encode(&query), 300).ok_or(TreeRefusal::NoTree)?;
             kind.check(&page.state)?;
             rows.extend(page.rows);
             cursor = page.cursor;
@@ -45,10 +45,10 @@ impl MemoryShard {
         }
     }
 
-    fn keys_at(&self, range: KeyRange<&[u8]>, revision: u64) -> Result<Keys, Refusal> {
+    fn keys_at(&self, range: KeyRange<&[u8]>, revision: u64) -> Result<Keys, TreeRefusal> {
         let rows = self.read(QueryKind::Range {
             range,
-            at: Some(Position::end_of(revision)),
+            at: Some(HistoryPosition::end_of(revision)),
             limit: u64::MAX,
             counts_all: false,
         })?;
@@ -56,7 +56,7 @@ impl MemoryShard {
         Ok(rows.iter().map(|row| (row.entry.key.to_vec(), contents(&row.entry))).collect())
     }
 
-    fn changes(&self, range: KeyRange<&[u8]>, from: u64) -> Result<Vec<TreeChange>, Refusal> {
+    fn changes(&self, range: KeyRange<&[u8]>, from: u64) -> Result<Vec<TreeChange>, TreeRefusal> {
         self.read(QueryKind::Changes { range, from, has_previous: true })
     }
 }
@@ -146,9 +146,9 @@ fn history_matches_the_model() {
 #[test]
 fn a_lease_ends_in_one_revision() {
     let (mut shard, grant) = (MemoryShard::default(), TreeCommand::GrantLease { lease: -7, ttl_ms: 5_000 });
-    assert_eq!(shard.put("k", -7), Err(Refusal::LeaseNotFound));
+    assert_eq!(shard.put("k", -7), Err(TreeRefusal::LeaseNotFound));
     shard.run(grant.clone()).unwrap();
-    assert_eq!(shard.run(grant), Err(Refusal::LeaseExists));
+    assert_eq!(shard.run(grant), Err(TreeRefusal::LeaseExists));
     (0..3_000).for_each(|key| assert!(shard.put(key.to_string(), -7).is_ok()));
     let revision = shard.put("5", 0).unwrap();
     shard.advance(4_000);
@@ -162,7 +162,7 @@ fn a_lease_ends_in_one_revision() {
         Vec::from_iter(shard.changes(KeyRange::Key(key), 8).unwrap().iter().map(TreeChange::revision))
     };
     assert_eq!([b"5", b"6", b"x"].map(|key| revisions(key)), [vec![revision], vec![8, revision + 1], vec![]]);
-    assert_eq!(shard.run(TreeCommand::RenewLease(-7)), Err(Refusal::LeaseNotFound));
+    assert_eq!(shard.run(TreeCommand::RenewLease(-7)), Err(TreeRefusal::LeaseNotFound));
     shard.run(TreeCommand::CompactAll).unwrap();
     assert_eq!((shard.advance(PURGE_DELAY_MS), shard.records.len()), (7, 2), "the purge takes steps");
 }
@@ -195,14 +195,14 @@ fn a_change_is_noticed_after_its_purge() {
     shard.run(guard.clone()).unwrap();
     shard.put("k", 0).unwrap();
     shard.run(TreeCommand::Transaction(vec![Instruction::Delete(KeyRange::Key(b"k"))])).unwrap();
-    assert_eq!(shard.run(guard.clone()), Err(Refusal::Changed));
+    assert_eq!(shard.run(guard.clone()), Err(TreeRefusal::Changed));
     shard.run(TreeCommand::CompactAll).unwrap();
     shard.advance(PURGE_DELAY_MS - 1);
     assert_eq!(shard.keys_at(KeyRange::ALL, since + 1).unwrap().len(), 2, "for a request that is under way");
     shard.advance(1);
     assert_eq!(
         (shard.run(guard), shard.keys_at(KeyRange::ALL, since)),
-        (Err(Refusal::Changed), Err(Refusal::Compacted))
+        (Err(TreeRefusal::Changed), Err(TreeRefusal::Compacted))
     );
 }
 
@@ -213,8 +213,8 @@ fn a_load_replaces_the_tree() {
     shard.run(TreeCommand::GrantLease { lease: 1, ttl_ms: 1 << 40 }).unwrap();
     (0..1_000).for_each(|key| assert!(shard.put(key.to_string(), 1).is_ok()));
     let (begin, before) = (|load, replaces| TreeCommand::BeginLoad { load, replaces }, shard.tree());
-    assert_eq!(shard.run(begin(1, false)), Err(Refusal::NotEmpty));
-    assert_eq!(shard.run(begin(1, true)), Err(Refusal::NotServing));
+    assert_eq!(shard.run(begin(1, false)), Err(TreeRefusal::NotEmpty));
+    assert_eq!(shard.run(begin(1, true)), Err(TreeRefusal::NotServing));
     shard.advance(0);
     shard.run(begin(2, false)).unwrap();
     let counters = KeyCounters { created: 5, modified: 9, version: 3, lease: 4 };
@@ -230,22 +230,22 @@ fn a_load_replaces_the_tree() {
         item(b"k", 9, 3),
         LoadedItem::Lease { lease: 4, ttl_ms: 10 },
     ];
-    assert_eq!(shard.run(TreeCommand::Load { load: 1, items: items.clone() }), Err(Refusal::Superseded));
+    assert_eq!(shard.run(TreeCommand::Load { load: 1, items: items.clone() }), Err(TreeRefusal::Superseded));
     shard.run(TreeCommand::Load { load: 2, items }).unwrap();
     shard.advance(1_000);
     assert_eq!(
         (shard.put("k", 0), shard.keys_at(KeyRange::ALL, 9)),
-        (Err(Refusal::NotServing), Err(Refusal::NotServing))
+        (Err(TreeRefusal::NotServing), Err(TreeRefusal::NotServing))
     );
     shard.run(TreeCommand::FinishLoad { load: 2, revision: 0, retention_ms: None }).unwrap();
-    assert_eq!(shard.run(begin(2, true)), Err(Refusal::Loaded));
+    assert_eq!(shard.run(begin(2, true)), Err(TreeRefusal::Loaded));
     assert_eq!(shard.keys_at(KeyRange::ALL, 10), Ok([(b"k".to_vec(), (counters, b"v".to_vec()))].into()));
-    assert_eq!(shard.changes(KeyRange::ALL, 9), Err(Refusal::Compacted));
+    assert_eq!(shard.changes(KeyRange::ALL, 9), Err(TreeRefusal::Compacted));
     assert!(shard.tree().incarnation > before.revision);
     shard.advance(10);
     assert_eq!((shard.tree().keys, shard.tree().revision), (0, 11));
     shard.run(TreeCommand::Delete).unwrap();
-    assert_eq!((shard.run(TreeCommand::Delete), &shard.state), (Err(Refusal::NoTree), &None));
+    assert_eq!((shard.run(TreeCommand::Delete), &shard.state), (Err(TreeRefusal::NoTree), &None));
     shard.assert_consistent();
 }
 
@@ -261,7 +261,7 @@ fn a_recreated_tree_repeats_no_revision() {
         assert!(shard.run(TreeCommand::Open).unwrap().revision > 1 << 46);
         assert_eq!(
             (shard.tree().keys, shard.changes(KeyRange::ALL, revision + 1)),
-            (keys, Err(Refusal::Compacted))
+            (keys, Err(TreeRefusal::Compacted))
         );
         shard.advance(10);
         assert_eq!(shard.tree().keys, 0);
@@ -289,7 +289,7 @@ fn a_discarded_version_is_a_deletion() {
     shard.run(TreeCommand::GrantLease { lease: 7, ttl_ms: 9 }).unwrap();
     let revisions =
         [("a", 0), ("a", 7), ("b", 0), ("b", 0)].map(|(key, lease)| shard.put(key, lease).unwrap());
-    let root = layout::Root::parse(ROOT).unwrap();
+    let root = layout::TreeRoot::parse(ROOT).unwrap();
     for record in Vec::from_iter(shard.records.keys().cloned()) {
         let revision = root.parse_version(&record).map(|version| version.counters().modified);
         if revision.is_none_or(|revision| revisions[1..3].contains(&revision)) {
@@ -309,7 +309,7 @@ fn write_blocks_refuse_new_data() {
     shard.put("k", 0).unwrap();
     for (block, is_set, was_set) in [(0, true, 0), (0, true, 1), (1, true, 0), (0, false, 1), (2, false, 0)] {
         assert_eq!(shard.run(TreeCommand::SetWriteBlock { block, is_set }).unwrap().amount, was_set);
-        assert_eq!(shard.put("k", 0), Err(Refusal::WritesBlocked));
+        assert_eq!(shard.put("k", 0), Err(TreeRefusal::WritesBlocked));
     }
     shard.run(TreeCommand::RenewLease(7)).unwrap();
     shard.run(TreeCommand::Transaction(vec![Instruction::Delete(KeyRange::ALL)])).unwrap();
@@ -338,7 +338,7 @@ fn a_load_notices_a_raised_shard() {
     let mut shard = MemoryShard::default();
     shard.run(TreeCommand::BeginLoad { load: 1, replaces: true }).unwrap();
     (shard.revision, shard.has_predecessor) = (1 << 46, true);
-    continue_above_shard(&mut shard, layout::Root::parse(ROOT).unwrap());
+    continue_above_shard(&mut shard, layout::TreeRoot::parse(ROOT).unwrap());
     assert!(shard.tree().incarnation > 1 << 46);
     let finish = TreeCommand::FinishLoad { load: 1, revision: 9, retention_ms: None };
     assert_eq!(shard.run(finish).unwrap().revision, 9, "an import keeps its source's revision");

@@ -7,9 +7,9 @@ mod transaction;
 
 use crate::RETENTION_MS_DEFAULT;
 use crate::command::TreeCommand;
-use crate::entry::{KeyCounters, Position};
-use crate::layout::{Root, RootRecord};
-use crate::outcome::{Refusal, TreeOutcome};
+use crate::entry::{HistoryPosition, KeyCounters};
+use crate::layout::{RootRecord, TreeRoot};
+use crate::outcome::{TreeOutcome, TreeRefusal};
 use crate::reader::TreeReader;
 use crate::state::{TreePhase, TreeState};
 use crate::store::TreeStore;
@@ -30,7 +30,7 @@ enum Timer {
 /// A tree during one command.
 struct TreeWriter<'w, S> {
     store: &'w mut S,
-    root: Root<'w>,
+    root: TreeRoot<'w>,
     state: TreeState,
     /// The state as the store has it.
     stored: Option<TreeState>,
@@ -45,14 +45,14 @@ struct TreeWriter<'w, S> {
 /// Why the tree refused it.
 pub fn apply(
     store: &mut impl TreeStore,
-    root: Root<'_>,
+    root: TreeRoot<'_>,
     command: &TreeCommand<'_>,
-) -> Result<TreeOutcome, Refusal> {
+) -> Result<TreeOutcome, TreeRefusal> {
     let mut tree = TreeWriter::new(store, root);
     match command {
         _ if tree.stored.is_some() => {}
-        TreeCommand::Load { .. } | TreeCommand::FinishLoad { .. } => return Err(Refusal::Superseded),
-        TreeCommand::Delete if tree.reader().record(root.key()).is_none() => return Err(Refusal::NoTree),
+        TreeCommand::Load { .. } | TreeCommand::FinishLoad { .. } => return Err(TreeRefusal::Superseded),
+        TreeCommand::Delete if tree.reader().record(root.key()).is_none() => return Err(TreeRefusal::NoTree),
         _ => tree.open(),
     }
     let result = tree.execute(command);
@@ -66,7 +66,7 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
         return 0;
     }
     store.set_timer(key, None);
-    let Some((root, timer)) = Root::split(key) else { return 0 };
+    let Some((root, timer)) = TreeRoot::split(key) else { return 0 };
     let mut tree = TreeWriter::new(store, root);
     let (Some(state), Ok(timer)) = (tree.stored, proto::decode(timer)) else { return 0 };
     match (timer, state.phase) {
@@ -83,7 +83,7 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
 
 /// Makes a tree continue above its shard, whose revision was raised because a lost copy may have counted further. A tree that is
 /// being loaded only gets the new incarnation, from which a restore takes its first revision.
-pub fn continue_above_shard(store: &mut impl TreeStore, root: Root<'_>) {
+pub fn continue_above_shard(store: &mut impl TreeStore, root: TreeRoot<'_>) {
     let mut tree = TreeWriter::new(store, root);
     if tree.stored.is_some() {
         tree.begin_incarnation();
@@ -94,7 +94,7 @@ pub fn continue_above_shard(store: &mut impl TreeStore, root: Root<'_>) {
 /// Turns a version whose value is lost into a deletion: without its record, an older version would count as current. Returns false
 /// if `record` is no version of a tree. The history is wrong afterwards, so this is only for the making of a backup.
 pub fn discard_version(store: &mut impl TreeStore, record: &[u8]) -> bool {
-    let Some((root, _)) = Root::split(record) else { return false };
+    let Some((root, _)) = TreeRoot::split(record) else { return false };
     let mut tree = TreeWriter::new(store, root);
     let Some(version) = tree.stored.and(root.parse_version(record)) else { return false };
     let key = version.key();
@@ -107,7 +107,7 @@ pub fn discard_version(store: &mut impl TreeStore, record: &[u8]) -> bool {
 }
 
 impl<'w, S: TreeStore> TreeWriter<'w, S> {
-    fn new(store: &'w mut S, root: Root<'w>) -> Self {
+    fn new(store: &'w mut S, root: TreeRoot<'w>) -> Self {
         let stored = store.state(root.key()).and_then(TreeState::decode);
         let state = stored.unwrap_or(TreeState {
             revision: 1,
@@ -118,7 +118,7 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
     }
 
     /// Returns [`TreeOutcome::has_succeeded`] and [`TreeOutcome::amount`].
-    fn execute(&mut self, command: &TreeCommand<'_>) -> Result<(bool, u64), Refusal> {
+    fn execute(&mut self, command: &TreeCommand<'_>) -> Result<(bool, u64), TreeRefusal> {
         match *command {
             TreeCommand::Open => {}
             TreeCommand::BeginLoad { load, replaces } => self.begin_load(load, replaces)?,
@@ -127,8 +127,10 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
                 self.finish_load(load, revision, retention_ms)?
             }
             TreeCommand::Delete => self.begin_clearing(TreePhase::Deleting),
-            _ if self.state.phase != TreePhase::Serving => return Err(Refusal::NotServing),
-            _ if self.state.write_blocks > 0 && command.adds_data() => return Err(Refusal::WritesBlocked),
+            _ if self.state.phase != TreePhase::Serving => return Err(TreeRefusal::NotServing),
+            _ if self.state.write_blocks > 0 && command.adds_data() => {
+                return Err(TreeRefusal::WritesBlocked);
+            }
             TreeCommand::SetWriteBlock { block, is_set } => {
                 return Ok((true, self.set_write_block(block, is_set).into()));
             }
@@ -185,7 +187,8 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
         old: Option<KeyCounters>,
         new: Option<(KeyCounters, &[u8])>,
     ) {
-        let (at, (counters, value)) = (Position { revision: self.state.revision + 1, step }, new.unzip());
+        let (at, (counters, value)) =
+            (HistoryPosition { revision: self.state.revision + 1, step }, new.unzip());
         self.set_record(&self.root.version_key(key, at, counters), Some(value.unwrap_or_default()));
         self.set_record(&self.root.change_key(at, key), Some(&[]));
         self.update_key_indexes(key, old, counters);

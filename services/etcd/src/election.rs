@@ -12,7 +12,7 @@ use crate::messages::{
 use crate::status::{GrpcCode, Status};
 use bytes::Bytes;
 use client::tree::{
-    Comparison, Counter, Instruction, KeyRange, Position, RangeOptions, RangeResult, Relation, Tree,
+    Comparison, HistoryPosition, Instruction, KeyCounterField, KeyRange, RangeOptions, RangeResult, Tree,
     TreeCommand, TreeEntry, TreeState,
 };
 
@@ -57,12 +57,7 @@ pub(crate) async fn campaign(
     let (tree, prefix) = (call.writer()?, [&name[..], b"/"].concat());
     let suffix = format!("{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
     let key = Bytes::from([&prefix, suffix.as_bytes()].concat());
-    let is_new = Comparison {
-        range: KeyRange::Key(&key[..]),
-        counter: Counter::Created,
-        relation: Relation::Equal,
-        operand: 0,
-    };
+    let is_new = Comparison::equals(&key, KeyCounterField::Created, 0);
     let put = Instruction::Put { key: &key, value: &value, lease: Some(lease) };
     let program = vec![Instruction::If { all: vec![is_new], else_skip: 0 }, put];
     let outcome = tree.execute(&TreeCommand::Transaction(program)).await?;
@@ -95,7 +90,8 @@ pub(crate) async fn campaign(
 pub(crate) async fn proclaim(call: &Call<'_>, request: ProclaimRequest) -> Result<HeaderResponse, Status> {
     let LeaderKey { key, rev, lease, .. } = request.leader.ok_or(NO_LEADER_KEY)?;
     let put = Instruction::Put { key: &key, value: &request.value, lease: (lease != 0).then_some(lease) };
-    let outcome = call.writer()?.execute_if(&key, (Counter::Created, rev.cast_unsigned()), put).await?;
+    let outcome =
+        call.writer()?.execute_if(&key, (KeyCounterField::Created, rev.cast_unsigned()), put).await?;
     if outcome.has_succeeded { Ok(call.header_response(outcome.revision)) } else { Err(NOT_LEADER) }
 }
 
@@ -103,7 +99,10 @@ pub(crate) async fn resign(call: &Call<'_>, request: ProclaimRequest) -> Result<
     let LeaderKey { key, rev, .. } = request.leader.ok_or(NO_LEADER_KEY)?;
     let deletion = Instruction::Delete(KeyRange::Key(&key));
     Ok(call.header_response(
-        call.writer()?.execute_if(&key, (Counter::Created, rev.cast_unsigned()), deletion).await?.revision,
+        call.writer()?
+            .execute_if(&key, (KeyCounterField::Created, rev.cast_unsigned()), deletion)
+            .await?
+            .revision,
     ))
 }
 
@@ -145,8 +144,10 @@ async fn read_leader(
     prefix: &[u8],
     revision: Option<u64>,
 ) -> Result<(Option<TreeEntry>, TreeState), Status> {
-    let options =
-        revision.map(Position::end_of).into_iter().fold(RangeOptions::default(), RangeOptions::at_position);
+    let options = revision
+        .map(HistoryPosition::end_of)
+        .into_iter()
+        .fold(RangeOptions::default(), RangeOptions::at_position);
     let read = call.tree.range(KeyRange::Prefix(prefix), options).await?;
     Ok((read.entries.into_iter().min_by_key(|entry| entry.counters.created), read.state))
 }
@@ -179,7 +180,7 @@ impl Drop for WithdrawalGuard {
     fn drop(&mut self) {
         let (true, Ok(runtime)) = (self.is_waiting, tokio::runtime::Handle::try_current()) else { return };
         let (tree, key, unchanged) =
-            (self.tree.clone(), self.key.clone(), (Counter::Modified, self.modified));
+            (self.tree.clone(), self.key.clone(), (KeyCounterField::Modified, self.modified));
         runtime.spawn(async move {
             if let Err(error) =
                 tree.execute_if(&key, unchanged, Instruction::Delete(KeyRange::Key(&key))).await

@@ -7,6 +7,7 @@ use crate::status::Status;
 use access::{Caller, MemoryAccount, MemoryClass, PermissionTarget};
 use client::tree::{Tree, TreeState};
 use client::{Client, Consistency};
+use futures_util::TryFutureExt;
 use service_host::{Host, Right};
 use service_recipes::stable_hash;
 use std::ops::Deref;
@@ -78,24 +79,29 @@ impl EtcdEndpoint {
         if is_serializable { &self.stale_tree } else { &self.tree }
     }
 
-    /// A serializable read must reach this. A member of etcd applies a write before it answers, so its clients read their writes.
-    pub(crate) fn served_revision(&self) -> u64 {
-        self.served_revision.load(Ordering::Relaxed)
-    }
-
-    /// A linearizable read is below `floor` only if the tree was deleted or imported. Serializable reads could never reach that.
-    pub(crate) fn lower_served_revision(&self, floor: u64, current: u64) {
-        let lower = |served| if served == floor { current.min(floor) } else { served };
+    /// Runs `read`, which returns its revision. A member of etcd applies a write before it answers, so its clients read their
+    /// writes: a serializable read that is behind this node's responses is repeated.
+    pub(crate) async fn read<'a, T, F: Future<Output = Result<(T, u64), Status>>>(
+        &'a self,
+        is_serializable: bool,
+        read: impl Fn(&'a Tree) -> F,
+    ) -> Result<(T, u64), Status> {
+        let floor = self.served_revision.load(Ordering::Relaxed);
+        let (result, revision) = read(self.reader(is_serializable)).await?;
+        if !is_serializable || revision >= floor {
+            return Ok((result, revision));
+        }
+        let (result, revision) = Box::pin(read(&self.tree)).await?;
+        // This is below the floor only if the tree was deleted or imported. Serializable reads could never reach it then.
+        let lower = |served| if served == floor { revision.min(floor) } else { served };
         self.served_revision.update(Ordering::Relaxed, Ordering::Relaxed, lower);
+        Ok((result, revision))
     }
 
     pub(crate) async fn serving_state(&self, is_serializable: bool) -> Result<TreeState, Status> {
-        let floor = self.served_revision();
-        let mut state = self.reader(is_serializable).state().await?;
-        if is_serializable && state.revision < floor {
-            state = Box::pin(self.tree.state()).await?;
-            self.lower_served_revision(floor, state.revision);
-        }
+        let (state, _) = self
+            .read(is_serializable, |tree| tree.state().map_ok(|state| (state, state.revision)).err_into())
+            .await?;
         Ok(state.check_serving().map(|()| state)?)
     }
 

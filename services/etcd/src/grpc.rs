@@ -22,7 +22,7 @@ use service_host::{Connection, ConnectionAuth, Failure, OperationMetrics};
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -52,8 +52,8 @@ struct GrpcConnection {
     trust: ConnectionTrust,
     is_authenticated: AtomicBool,
     holder: BudgetHolder,
-    /// Each call that is sending has a clone. They share the holder's pace, which starts anew when a call finds no other.
-    senders: Arc<()>,
+    /// The calls that are sending. They share the holder's pace, which starts anew when a call finds no other.
+    sending_calls: AtomicUsize,
     response_memory: MemoryAccount,
     /// For each of [`METHODS`].
     metrics: Vec<OnceLock<OperationMetrics>>,
@@ -123,7 +123,7 @@ impl GrpcConnection {
             auth,
             trust,
             holder,
-            senders: Arc::default(),
+            sending_calls: AtomicUsize::new(0),
         }
     }
 
@@ -240,10 +240,11 @@ impl GrpcResponse<'_> {
 impl ResponseSink for GrpcResponse<'_> {
     fn send(&self, mut message: Bytes) -> BoxFuture<'_, Result<(), Status>> {
         Box::pin(async move {
-            let sender = Arc::clone(&self.connection.senders);
-            if Arc::strong_count(&sender) == 2 {
+            let sending_calls = &self.connection.sending_calls;
+            if sending_calls.fetch_add(1, Ordering::Relaxed) == 0 {
                 self.connection.holder.download().restart();
             }
+            scopeguard::defer! { sending_calls.fetch_sub(1, Ordering::Relaxed); }
             while !message.is_empty() {
                 // A closed window must count as a stall, or its client could hold memory for ever.
                 let sending =

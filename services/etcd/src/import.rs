@@ -9,7 +9,7 @@ use crate::messages::{
 use crate::settings::MAIN_PORT;
 use axum::http::Method;
 use bytes::Bytes;
-use client::tree::{Refusal, Tree, TreeError, TreeLoader};
+use client::tree::{Tree, TreeError, TreeLoader, TreeRefusal};
 use serde_json::json;
 use service_cli::arguments::parse_wait;
 use service_cli::terminal::print_note;
@@ -102,7 +102,7 @@ pub(crate) async fn run(
         ));
     }
     let loader = match tree.begin_load(rand::random_range(1..u64::MAX), args.replace).await {
-        Err(TreeError::Refused(Refusal::NotEmpty)) => {
+        Err(TreeError::Refused(TreeRefusal::NotEmpty)) => {
             return Err(Failure::Failed(format!("the tree {} has keys; --replace deletes them", args.tree)));
         }
         loader => loader?,

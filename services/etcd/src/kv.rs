@@ -17,7 +17,7 @@ use crate::messages::{
     PutResponse, RangeRequest, RangeResponse, ResponseOp, TxnRequest, TxnResponse, if_positive,
 };
 use crate::status::Status;
-use client::tree::{Refusal, TreeCommand, TreeError, TreeOutcome};
+use client::tree::{TreeCommand, TreeError, TreeOutcome, TreeRefusal};
 use program::ValueSnapshot;
 use results::ResultReader;
 use tokio::time::Instant;
@@ -28,12 +28,8 @@ const WRITE_BYTES_MAX: usize = trees::VALUE_BYTES_MAX + (24 << 10);
 
 pub(crate) async fn range(call: &Call<'_>, request: RangeRequest) -> Result<RangeResponse, Status> {
     range::check(&request)?;
-    let floor = call.served_revision();
-    let (mut response, mut revision) = range::read(call.reader(request.serializable), &request, None).await?;
-    if request.serializable && revision < floor {
-        (response, revision) = Box::pin(range::read(&call.tree, &request, None)).await?;
-        call.lower_served_revision(floor, revision);
-    }
+    let (response, revision) =
+        call.read(request.serializable, |tree| range::read(tree, &request, None)).await?;
     Ok(RangeResponse { header: call.header(revision), ..response })
 }
 
@@ -102,8 +98,8 @@ async fn commit(call: &Call<'_>, transaction: &mut Transaction<'_>) -> Result<Tr
     loop {
         let values = ValueSnapshot::read(call, transaction).await?;
         match tree.execute(&TreeCommand::Transaction(values.compile(transaction))).await {
-            Err(TreeError::Refused(Refusal::Changed)) if Instant::now() < deadline => {}
-            Err(TreeError::Refused(Refusal::Changed)) => return Err(Status::TIMEOUT),
+            Err(TreeError::Refused(TreeRefusal::Changed)) if Instant::now() < deadline => {}
+            Err(TreeError::Refused(TreeRefusal::Changed)) => return Err(Status::TIMEOUT),
             outcome => return Ok(outcome?),
         }
     }

@@ -7,7 +7,7 @@ use crate::messages::{
     LeaseTimeToLiveRequest,
 };
 use crate::status::Status;
-use client::tree::{Refusal, TreeCommand, TreeError};
+use client::tree::{TreeCommand, TreeError, TreeRefusal};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 
@@ -72,7 +72,7 @@ pub(crate) async fn time_to_live(
         })
     };
     match inspecting.await {
-        Err(TreeError::Refused(Refusal::LeaseNotFound)) => ended_lease(call, id, -1).await,
+        Err(TreeError::Refused(TreeRefusal::LeaseNotFound)) => ended_lease(call, id, -1).await,
         response => Ok(response?),
     }
 }
@@ -93,7 +93,7 @@ async fn renew(call: &Call<'_>, id: i64) -> Result<LeaseResponse, Status> {
             ttl: to_seconds(outcome.amount),
             ..Default::default()
         }),
-        Err(TreeError::Refused(Refusal::LeaseNotFound)) => Box::pin(ended_lease(call, id, 0)).await,
+        Err(TreeError::Refused(TreeRefusal::LeaseNotFound)) => Box::pin(ended_lease(call, id, 0)).await,
         Err(error) => Err(error.into()),
     }
 }

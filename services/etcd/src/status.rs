@@ -1,7 +1,7 @@
 //! gRPC statuses. Clients compare the text as well as the code, so both are those of etcd's package `rpctypes`.
 
 use axum::http::StatusCode;
-use client::tree::{Refusal, TreeError};
+use client::tree::{TreeError, TreeRefusal};
 use proto::{Code, FailureOutcome, IntoError};
 use std::borrow::Cow;
 
@@ -101,15 +101,15 @@ impl Status {
     }
 }
 
-impl From<Refusal> for Status {
-    fn from(refusal: Refusal) -> Self {
+impl From<TreeRefusal> for Status {
+    fn from(refusal: TreeRefusal) -> Self {
         match refusal {
-            Refusal::Compacted => Self::COMPACTED,
-            Refusal::FutureRevision => Self::FUTURE_REVISION,
-            Refusal::LeaseNotFound => Self::LEASE_NOT_FOUND,
-            Refusal::LeaseExists => Self::LEASE_EXISTS,
-            Refusal::KeyNotFound => Self::KEY_NOT_FOUND,
-            Refusal::WritesBlocked => Self::NO_SPACE,
+            TreeRefusal::Compacted => Self::COMPACTED,
+            TreeRefusal::FutureRevision => Self::FUTURE_REVISION,
+            TreeRefusal::LeaseNotFound => Self::LEASE_NOT_FOUND,
+            TreeRefusal::LeaseExists => Self::LEASE_EXISTS,
+            TreeRefusal::KeyNotFound => Self::KEY_NOT_FOUND,
+            TreeRefusal::WritesBlocked => Self::NO_SPACE,
             _ => Self::new(GrpcCode::Unavailable, format_args!("flotilla: {refusal}")),
         }
     }

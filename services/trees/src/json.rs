@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::Client;
-use client::tree::{Refusal, TreeEntry, TreeError, TreeState};
+use client::tree::{TreeEntry, TreeError, TreeState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_cli::terminal::{format_bytes, format_duration_ms};
@@ -64,14 +64,7 @@ impl TreeSummary {
     }
 
     pub(crate) async fn list(client: &Client) -> Result<Vec<Self>, TreeError> {
-        let mut all = Vec::new();
-        for tree in client.trees().await? {
-            match tree.state().await {
-                Err(TreeError::Refused(Refusal::NoTree)) => {}
-                state => all.push(Self::new(tree.name(), state?)),
-            }
-        }
-        Ok(all)
+        Ok(client.tree_states().await?.iter().map(|(tree, state)| Self::new(tree.name(), *state)).collect())
     }
 
     pub(crate) fn to_row(&self) -> Vec<String> {

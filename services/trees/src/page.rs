@@ -4,7 +4,7 @@ use crate::json::{TreeSummary, format_lease};
 use crate::listing::{ListPosition, list_keys};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use client::tree::{Refusal, Tree, TreeEntry, TreeError};
+use client::tree::{Tree, TreeEntry, TreeError, TreeRefusal};
 use maud::html;
 use service_cli::escape::escape_line;
 use service_cli::terminal::format_bytes;
@@ -42,7 +42,7 @@ pub(crate) async fn render(host: Host, request: ConsolePageRequest) -> Result<Ma
         }
     };
     match page {
-        Err(TreeError::Refused(refusal)) if refusal != Refusal::NotServing => {
+        Err(TreeError::Refused(refusal)) if refusal != TreeRefusal::NotServing => {
             Err(PageNotFound::new(refusal.to_string()).into())
         }
         page => Ok(page?),

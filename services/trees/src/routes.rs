@@ -7,7 +7,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use client::tree::{KeyRange, Refusal, TreeChange, TreeCommand, TreeError};
+use client::tree::{KeyRange, TreeChange, TreeCommand, TreeError, TreeRefusal};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Admin, Read, Write};
@@ -179,7 +179,7 @@ async fn get_changes(
         .await
         .map_err(to_problem)?;
     if query.from < batch.state.compacted {
-        return Err(to_problem(Refusal::Compacted.into()));
+        return Err(to_problem(TreeRefusal::Compacted.into()));
     }
     let to_json = |change: &TreeChange| TreeKeyChange {
         current: TreeVersion::new(&change.entry, true),
@@ -210,7 +210,7 @@ fn check_limit(limit: Option<usize>) -> Result<usize, Problem> {
 
 fn to_problem(error: TreeError) -> Problem {
     match error {
-        TreeError::Refused(Refusal::Compacted) => {
+        TreeError::Refused(TreeRefusal::Compacted) => {
             Problem::new_with_code(StatusCode::GONE, "compacted", error.to_string())
         }
         _ => error.into(),

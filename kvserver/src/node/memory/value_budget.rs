@@ -59,14 +59,14 @@ impl ValueMemoryBudget {
 /// When queues or a snapshot take memory for some seconds, values give way, often without lowering the usage: the allocator keeps
 /// their pages. That is no reason to refuse data, since as much fitted a moment ago.
 #[derive(Debug, Default)]
-pub(super) struct RecentlyEvicted {
+pub(super) struct RecentEvictionTracker {
     bytes: u64,
     /// Of the last sample.
     key_bytes: u64,
     value_bytes: u64,
 }
 
-impl RecentlyEvicted {
+impl RecentEvictionTracker {
     /// Its size after a sample that was taken `elapsed` after the last.
     pub(super) fn update(&mut self, key_bytes: u64, value_bytes: u64, elapsed: Duration) -> u64 {
         let kept = self.bytes as f64 * (1.0 - elapsed.div_duration_f64(EVICTED_DECAY_TIME)).max(0.0);
@@ -112,7 +112,7 @@ mod tests {
     /// What values give up counts for a while, unless values or keys take it again.
     #[test]
     fn evicted_memory_counts_for_a_while() {
-        let mut evicted = RecentlyEvicted::default();
+        let mut evicted = RecentEvictionTracker::default();
         let samples =
             [(40, 100, 0), (40, 10, 0), (50, 20, 0), (50, 20, 15), (90, 20, 0), (90, 8, 0), (90, 8, 60)];
         let sizes = samples.map(|(keys, values, s)| evicted.update(keys, values, Duration::from_secs(s)));

@@ -2,15 +2,15 @@
 
 use super::{REMOVED_PER_STEP_MAX, Timer, TreeWriter};
 use crate::PURGE_DELAY_MS;
-use crate::entry::Position;
-use crate::outcome::Refusal;
+use crate::entry::HistoryPosition;
+use crate::outcome::TreeRefusal;
 use crate::state::AGE_MARKS;
 use crate::store::TreeStore;
 
 impl<S: TreeStore> TreeWriter<'_, S> {
-    pub(super) fn compact(&mut self, revision: u64) -> Result<(), Refusal> {
+    pub(super) fn compact(&mut self, revision: u64) -> Result<(), TreeRefusal> {
         if revision == self.state.compacted {
-            return Err(Refusal::Compacted);
+            return Err(TreeRefusal::Compacted);
         }
         self.state.check_revision(revision).map(|()| self.raise_compacted(revision))
     }
@@ -54,7 +54,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     pub(super) fn purge_step(&mut self) {
         self.state.purged = self.state.purge_target;
         let (tree, mut doomed) = (self.reader(), Vec::new());
-        let changes = tree.changes_from(&self.root.change_key(Position::start_of(0), &[]));
+        let changes = tree.changes_from(&self.root.change_key(HistoryPosition::start_of(0), &[]));
         for ((at, key), change) in
             changes.take_while(|((at, _), _)| at.revision < self.state.purged).take(REMOVED_PER_STEP_MAX)
         {

@@ -2,13 +2,13 @@
 
 use super::{Timer, TreeWriter};
 use crate::key_range::KeyRange;
-use crate::outcome::Refusal;
+use crate::outcome::TreeRefusal;
 use crate::store::TreeStore;
 
 impl<S: TreeStore> TreeWriter<'_, S> {
-    pub(super) fn grant_lease(&mut self, lease: i64, ttl_ms: u64) -> Result<u64, Refusal> {
+    pub(super) fn grant_lease(&mut self, lease: i64, ttl_ms: u64) -> Result<u64, TreeRefusal> {
         if self.reader().lease_ttl_ms(lease).is_some() {
-            return Err(Refusal::LeaseExists);
+            return Err(TreeRefusal::LeaseExists);
         }
         self.write_lease(lease, ttl_ms);
         self.renew_lease(lease)
@@ -20,8 +20,8 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         }
     }
 
-    pub(super) fn renew_lease(&mut self, lease: i64) -> Result<u64, Refusal> {
-        let ttl_ms = self.reader().lease_ttl_ms(lease).ok_or(Refusal::LeaseNotFound)?;
+    pub(super) fn renew_lease(&mut self, lease: i64) -> Result<u64, TreeRefusal> {
+        let ttl_ms = self.reader().lease_ttl_ms(lease).ok_or(TreeRefusal::LeaseNotFound)?;
         self.set_timer(Timer::Lease(lease), Some(ttl_ms));
         Ok(ttl_ms)
     }
@@ -32,8 +32,8 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         }
     }
 
-    pub(super) fn lease_left_ms(&self, lease: i64) -> Result<u64, Refusal> {
-        self.timer_left_ms(Timer::Lease(lease)).ok_or(Refusal::LeaseNotFound)
+    pub(super) fn lease_left_ms(&self, lease: i64) -> Result<u64, TreeRefusal> {
+        self.timer_left_ms(Timer::Lease(lease)).ok_or(TreeRefusal::LeaseNotFound)
     }
 
     pub(super) fn end_lease(&mut self, lease: i64) {

@@ -7,10 +7,10 @@
 
 use super::{REMOVED_PER_STEP_MAX, Timer, TreeWriter};
 use crate::command::LoadedItem;
-use crate::entry::{KeyCounters, Position};
+use crate::entry::{HistoryPosition, KeyCounters};
 use crate::key_range::KeyRange;
 use crate::layout::RootRecord;
-use crate::outcome::Refusal;
+use crate::outcome::TreeRefusal;
 use crate::state::{TreePhase, TreeState};
 use crate::store::TreeStore;
 
@@ -45,10 +45,10 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         }
     }
 
-    pub(super) fn begin_load(&mut self, load: u64, replaces: bool) -> Result<(), Refusal> {
+    pub(super) fn begin_load(&mut self, load: u64, replaces: bool) -> Result<(), TreeRefusal> {
         if load != self.state.load {
             if !replaces && self.state.phase == TreePhase::Serving && self.state.keys > 0 {
-                return Err(Refusal::NotEmpty);
+                return Err(TreeRefusal::NotEmpty);
             }
             self.begin_clearing(TreePhase::Clearing);
             self.state.load = load;
@@ -56,7 +56,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         self.check_loading(load)
     }
 
-    pub(super) fn load(&mut self, load: u64, items: &[LoadedItem<'_>]) -> Result<(), Refusal> {
+    pub(super) fn load(&mut self, load: u64, items: &[LoadedItem<'_>]) -> Result<(), TreeRefusal> {
         self.check_loading(load)?;
         for item in items {
             match *item {
@@ -72,7 +72,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         load: u64,
         revision: u64,
         retention_ms: Option<u64>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), TreeRefusal> {
         self.check_loading(load)?;
         self.state.phase = TreePhase::Serving;
         self.state.retention_ms = retention_ms.unwrap_or(self.state.retention_ms);
@@ -117,18 +117,22 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         self.renew_all_leases();
     }
 
-    fn check_loading(&self, load: u64) -> Result<(), Refusal> {
+    fn check_loading(&self, load: u64) -> Result<(), TreeRefusal> {
         match self.state.phase {
-            _ if load != self.state.load || load == 0 => Err(Refusal::Superseded),
+            _ if load != self.state.load || load == 0 => Err(TreeRefusal::Superseded),
             TreePhase::Loading => Ok(()),
-            TreePhase::Serving => Err(Refusal::Loaded),
-            TreePhase::Clearing | TreePhase::Deleting => Err(Refusal::NotServing),
+            TreePhase::Serving => Err(TreeRefusal::Loaded),
+            TreePhase::Clearing | TreePhase::Deleting => Err(TreeRefusal::NotServing),
         }
     }
 
     fn load_key(&mut self, key: &[u8], value: &[u8], counters: KeyCounters) {
         let record = |counters: KeyCounters| {
-            self.root.version_key(key, Position { revision: counters.modified, step: 1 }, Some(counters))
+            self.root.version_key(
+                key,
+                HistoryPosition { revision: counters.modified, step: 1 },
+                Some(counters),
+            )
         };
         let (old, new) = (self.reader().current(key), Some(counters).filter(|it| it.version > 0));
         for (record, value) in [(old.map(record), None), (new.map(record), Some(value))] {

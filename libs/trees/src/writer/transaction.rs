@@ -2,15 +2,15 @@
 
 use super::TreeWriter;
 use crate::command::{Comparison, Instruction};
-use crate::entry::{KeyCounters, Position};
+use crate::entry::{HistoryPosition, KeyCounters};
 use crate::key_range::KeyRange;
 use crate::layout::VersionKey;
-use crate::outcome::Refusal;
+use crate::outcome::TreeRefusal;
 use crate::store::TreeStore;
 
 impl<S: TreeStore> TreeWriter<'_, S> {
     /// Returns whether its first condition held.
-    pub(super) fn run_transaction(&mut self, program: &[Instruction<'_>]) -> Result<bool, Refusal> {
+    pub(super) fn run_transaction(&mut self, program: &[Instruction<'_>]) -> Result<bool, TreeRefusal> {
         let (path, has_succeeded) = self.choose_path(program);
         path.iter().try_for_each(|at| self.check_keys_and_leases(&program[*at]))?;
         // etcd reports these last.
@@ -55,23 +55,23 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         (path, first_result.unwrap_or(true))
     }
 
-    fn check_keys_and_leases(&self, instruction: &Instruction<'_>) -> Result<(), Refusal> {
+    fn check_keys_and_leases(&self, instruction: &Instruction<'_>) -> Result<(), TreeRefusal> {
         let tree = self.reader();
         match *instruction {
             Instruction::Put { lease: Some(lease), .. }
                 if lease != 0 && tree.lease_ttl_ms(lease).is_none() =>
             {
-                Err(Refusal::LeaseNotFound)
+                Err(TreeRefusal::LeaseNotFound)
             }
-            Instruction::RequireKey(key) if tree.current(key).is_none() => Err(Refusal::KeyNotFound),
+            Instruction::RequireKey(key) if tree.current(key).is_none() => Err(TreeRefusal::KeyNotFound),
             Instruction::RequireUnchanged { range, since } => {
                 // A purged deletion leaves no trace.
                 let is_known = self.state.check_unpurged(since).is_ok();
-                let mut keys = tree.scan(self.root.version_range(range), Position::LATEST);
+                let mut keys = tree.scan(self.root.version_range(range), HistoryPosition::LATEST);
                 if is_known && keys.all(|key| key.newest.0.position().revision <= since) {
                     Ok(())
                 } else {
-                    Err(Refusal::Changed)
+                    Err(TreeRefusal::Changed)
                 }
             }
             _ => Ok(()),

@@ -5,7 +5,7 @@ use super::registry::FeedHead;
 use super::{SHORTAGES_MAX, WatchHub};
 use crate::status::Status;
 use bytes::Bytes;
-use client::tree::{KeyRange, Refusal, TreeChange, TreeError, TreeState};
+use client::tree::{KeyRange, TreeChange, TreeError, TreeRefusal, TreeState};
 use client::{Code, Error};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -201,7 +201,7 @@ impl Watcher {
                     .collect();
                 Ok(Delivery::Changes { changes, through: through.min(batch.next_revision - 1) })
             }
-            Ok(_) | Err(TreeError::Refused(Refusal::Compacted)) => {
+            Ok(_) | Err(TreeError::Refused(TreeRefusal::Compacted)) => {
                 Ok(Delivery::Compacted(hub.tree.state().await?.compacted.max(1)))
             }
             Err(TreeError::Call(Error::Rejected { code: Code::Overloaded, .. }))

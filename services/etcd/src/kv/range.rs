@@ -2,7 +2,7 @@
 
 use crate::messages::{KeyValue, RangeRequest, RangeResponse, if_positive, key_range};
 use crate::status::Status;
-use client::tree::{KeyRange, Position, RangeOptions, Tree};
+use client::tree::{HistoryPosition, KeyRange, RangeOptions, Tree};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::cmp::Ordering;
 
@@ -37,7 +37,7 @@ pub(super) fn check(request: &RangeRequest) -> Result<(), Status> {
 pub(super) async fn read(
     tree: &Tree,
     request: &RangeRequest,
-    at: Option<Position>,
+    at: Option<HistoryPosition>,
 ) -> Result<(RangeResponse, u64), Status> {
     let options = RangeOptions::default().count_all();
     let options = match (at, if_positive(request.revision)) {
@@ -72,7 +72,7 @@ pub(super) async fn read(
     }
     if defers_values {
         let revision = if_positive(request.revision).unwrap_or(read.state.revision);
-        Box::pin(add_values(tree, &mut kvs, at.unwrap_or(Position::end_of(revision)))).await?;
+        Box::pin(add_values(tree, &mut kvs, at.unwrap_or(HistoryPosition::end_of(revision)))).await?;
     }
     let more = !request.count_only && matching > limit;
     Ok((RangeResponse { header: None, kvs, more, count: read.count.cast_signed() }, read.state.revision))
@@ -83,7 +83,7 @@ pub(super) async fn read_all<T, E>(reads: Vec<impl Future<Output = Result<T, E>>
     stream::iter(reads).buffered(CONCURRENT_READS_MAX).try_collect().await
 }
 
-async fn add_values(tree: &Tree, kvs: &mut [KeyValue], at: Position) -> Result<(), Status> {
+async fn add_values(tree: &Tree, kvs: &mut [KeyValue], at: HistoryPosition) -> Result<(), Status> {
     let options = RangeOptions::default().at_position(at);
     let reads = read_all(kvs.iter().map(|kv| tree.range(KeyRange::Key(&kv.key), options)).collect()).await?;
     for (kv, mut read) in kvs.iter_mut().zip(reads) {

@@ -8,7 +8,7 @@ use crate::messages::{
     key_range,
 };
 use crate::status::Status;
-use client::tree::{KeyRange, Position, RangeOptions, Tree, TreeOutcome, TreeState};
+use client::tree::{HistoryPosition, KeyRange, RangeOptions, Tree, TreeOutcome, TreeState};
 use futures_util::future::BoxFuture;
 
 pub(super) struct ResultReader<'a> {
@@ -87,15 +87,15 @@ impl<'a> ResultReader<'a> {
 
     async fn evaluate(&self, condition: &Condition<'_>) -> Result<bool, Status> {
         let options = RangeOptions::default()
-            .at_position(Position::end_of(self.base))
+            .at_position(HistoryPosition::end_of(self.base))
             .with_values(matches!(condition, Condition::Value { .. }));
         Ok(condition.holds_for(&self.tree.range(condition.range(), options).await?.entries))
     }
 
     async fn read_step(&self, step: &Step<'_>) -> Result<ResponseOp, Status> {
         let at = match self.changes {
-            0 => Position::end_of(self.base),
-            _ => Position { revision: self.base + 1, step: step.offset as u16 },
+            0 => HistoryPosition::end_of(self.base),
+            _ => HistoryPosition { revision: self.base + 1, step: step.offset as u16 },
         };
         let (before, mut response) = (RangeOptions::default().at_position(at), ResponseOp::default());
         match &step.operation {
@@ -104,8 +104,9 @@ impl<'a> ResultReader<'a> {
                 self.state
                     .zip(request.required_revision())
                     .map_or(Ok(()), |(state, revision)| state.check_revision(revision))?;
-                response.response_range =
-                    Some(range::read(self.tree, request, Some(named.map_or(at, Position::end_of))).await?.0);
+                response.response_range = Some(
+                    range::read(self.tree, request, Some(named.map_or(at, HistoryPosition::end_of))).await?.0,
+                );
             }
             Operation::Put(put) if put.prev_kv => {
                 let previous = self.tree.range(KeyRange::Key(&put.key), before).await?.entries.pop();

@@ -5,7 +5,7 @@ use crate::messages::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, key_range,
 };
 use crate::status::{GrpcCode, Status};
-use client::tree::{Comparison, Counter, KeyRange, Relation, TreeEntry};
+use client::tree::{Comparison, KeyCounterField, KeyRange, Relation, TreeEntry};
 use std::collections::BTreeSet;
 
 pub(crate) struct Transaction<'a> {
@@ -175,11 +175,11 @@ impl<'a> Condition<'a> {
         let relation = *relations.get(compare.result as usize).ok_or(UNKNOWN)?;
         let range = key_range(&compare.key, &compare.range_end);
         let (counter, operand) = match compare.target {
-            0 => (Counter::Version, compare.version),
-            1 => (Counter::Created, compare.create_revision),
-            2 => (Counter::Modified, compare.mod_revision),
+            0 => (KeyCounterField::Version, compare.version),
+            1 => (KeyCounterField::Created, compare.create_revision),
+            2 => (KeyCounterField::Modified, compare.mod_revision),
             3 => return Ok(Self::Value { range, relation, operand: &compare.value }),
-            4 => (Counter::Lease, compare.lease),
+            4 => (KeyCounterField::Lease, compare.lease),
             _ => return Err(UNKNOWN),
         };
         Ok(Self::Counter(Comparison { range, counter, relation, operand }))

@@ -1,7 +1,7 @@
 //! Trees on nodes that keep few values in memory and take snapshots all the time.
 
 use super::cluster::{Cluster, ClusterShape};
-use client::tree::{Instruction, KeyRange, RangeOptions, Refusal, SPACE, Tree, TreeCommand};
+use client::tree::{Instruction, KeyRange, RangeOptions, SPACE, Tree, TreeCommand, TreeRefusal};
 use client::{Client, Code, Error};
 use futures_util::future::join_all;
 use hyper::Method;
@@ -90,7 +90,7 @@ async fn writes_and_watches_survive_moves_and_failures() {
     sleep(Duration::from_secs(70)).await;
     let read = tree.range(KeyRange::ALL, RangeOptions::default()).await.unwrap();
     assert!(read.entries == keys && read.state.bytes < 4_000, "{:?}", read.state);
-    assert_eq!(tree.watch(KeyRange::ALL, 2).await.unwrap_err(), Refusal::Compacted.into());
+    assert_eq!(tree.watch(KeyRange::ALL, 2).await.unwrap_err(), TreeRefusal::Compacted.into());
     for group in [1, 2].map(GroupId) {
         let digests = [1, 2, 3].map(|node| cluster.node(node).watch().digest(group).unwrap());
         assert_eq!(digests, [digests[0]; 3]);
