@@ -15,14 +15,15 @@
 
 mod changes;
 mod loader;
+mod lookup;
 mod range;
 
-pub use changes::{ChangeBatch, TreeWatch};
+pub use changes::{ChangeBatch, ChangeDetail, TreeWatch};
 pub use loader::TreeLoader;
 pub use range::{RangeOptions, RangeResult};
 pub use trees::{
-    Comparison, HistoryPosition, Instruction, KeyCounterField, KeyCounters, KeyRange, Relation, SPACE,
-    TreeChange, TreeCommand, TreeEntry, TreeOutcome, TreePhase, TreeRefusal, TreeState,
+    Comparison, HistoryPosition, Instruction, KeyCounterField, KeyCounters, KeyLookup, KeyRange, Relation,
+    SPACE, TreeChange, TreeCommand, TreeEntry, TreeOutcome, TreePhase, TreeRefusal, TreeState, znodes,
 };
 
 use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation, panic_on_unexpected_reply};
@@ -136,7 +137,7 @@ impl Tree {
 
     /// Its revision, size and phase.
     pub async fn state(&self) -> Result<TreeState, TreeError> {
-        Ok(self.query(TreeQuery { kind: QueryKind::State, has_values: false, cursor: None }, 0).await?.state)
+        Ok(self.query(&TreeQuery { kind: QueryKind::State, has_values: false, cursor: None }, 0).await?.state)
     }
 
     /// Writes a key without a lease, and returns the new revision.
@@ -217,10 +218,10 @@ impl Tree {
         }
     }
 
-    async fn query(&self, query: TreeQuery<'_>, bytes_max: u32) -> Result<TreePage, TreeError> {
+    async fn query(&self, query: &TreeQuery<'_>, bytes_max: u32) -> Result<TreePage, TreeError> {
         let read = AnyBatchOperation::Last {
             prefix: self.root.clone(),
-            before: Some(proto::encode(&query).into()),
+            before: Some(proto::encode(query).into()),
             limit: 0,
             bytes_max,
         };

@@ -17,6 +17,18 @@ pub struct ChangeBatch {
     pub next_revision: u64,
 }
 
+/// How much of a change is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ChangeDetail {
+    /// The new version, without its value.
+    Key,
+    /// The new version.
+    Value,
+    /// That, and the version that it replaced.
+    PreviousValue,
+}
+
 /// Each change of some keys, once and in order, with the version that it replaced.
 #[derive(Debug)]
 pub struct TreeWatch {
@@ -33,13 +45,14 @@ impl Tree {
         &self,
         range: KeyRange<&[u8]>,
         from: u64,
-        has_previous: bool,
+        detail: ChangeDetail,
     ) -> Result<ChangeBatch, TreeError> {
+        let (has_values, has_previous) = (detail != ChangeDetail::Key, detail == ChangeDetail::PreviousValue);
         let (tree, kind) = (self.monotonic(), QueryKind::Changes { range, from, has_previous });
         let (mut changes, mut cursor, mut incarnation) = (Vec::new(), None::<Bytes>, None);
         loop {
             let page = tree
-                .query(TreeQuery { kind, has_values: true, cursor: cursor.as_deref() }, PAGE_BYTES)
+                .query(&TreeQuery { kind: kind.clone(), has_values, cursor: cursor.as_deref() }, PAGE_BYTES)
                 .await?;
             if *incarnation.get_or_insert(page.state.incarnation) != page.state.incarnation {
                 return Err(TreeRefusal::Compacted.into());
@@ -98,7 +111,10 @@ impl TreeWatch {
     /// [`TreeRefusal::Compacted`] if the watch has fallen behind the history, or the tree was replaced. After others it can continue.
     pub async fn next(&mut self) -> Result<Vec<TreeChange>, TreeError> {
         loop {
-            let batch = self.tree.changes(self.range.borrowed(), self.next_revision, true).await?;
+            let batch = self
+                .tree
+                .changes(self.range.borrowed(), self.next_revision, ChangeDetail::PreviousValue)
+                .await?;
             if batch.state.incarnation != self.incarnation {
                 return Err(TreeRefusal::Compacted.into());
             }

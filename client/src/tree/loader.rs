@@ -18,7 +18,7 @@ const CLEARING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct TreeLoader {
     tree: Tree,
     load: u64,
-    keys: Vec<(Bytes, Bytes, KeyCounters)>,
+    keys: Vec<(Bytes, Bytes, KeyCounters, Bytes)>,
     leases: Vec<LoadedItem<'static>>,
     bytes: usize,
 }
@@ -37,15 +37,16 @@ impl Tree {
 }
 
 impl TreeLoader {
-    /// Adds or replaces a key; with version 0, removes it.
+    /// Adds or replaces a key; with version 0, removes it. For `attributes`, see [`TreeEntry`](super::TreeEntry).
     pub async fn add_key(
         &mut self,
         key: Bytes,
         value: Bytes,
         counters: KeyCounters,
+        attributes: Bytes,
     ) -> Result<(), TreeError> {
-        self.make_room(key.len() + value.len()).await?;
-        self.keys.push((key, value, counters));
+        self.make_room(key.len() + value.len() + attributes.len()).await?;
+        self.keys.push((key, value, counters, attributes));
         Ok(())
     }
 
@@ -58,10 +59,11 @@ impl TreeLoader {
 
     /// Stores what was added.
     pub async fn flush(&mut self) -> Result<(), TreeError> {
-        let keys = self.keys.iter().map(|(key, value, counters)| LoadedItem::Key {
+        let keys = self.keys.iter().map(|(key, value, counters, attributes)| LoadedItem::Key {
             key,
             value,
             counters: *counters,
+            attributes,
         });
         let items = keys.chain(self.leases.iter().copied()).collect();
         self.tree.execute(&TreeCommand::Load { load: self.load, items }).await?;

@@ -88,7 +88,7 @@ impl Tree {
             }
         };
         let kind = QueryKind::Range { range, at, limit, counts_all };
-        let mut page = self.query_past(TreeQuery { kind, has_values, cursor: None }, bytes_max).await?;
+        let mut page = self.query_past(&TreeQuery { kind, has_values, cursor: None }, bytes_max).await?;
         let at = at.unwrap_or(HistoryPosition::end_of(page.state.revision));
         if !may_be_compacted {
             page.state.check_revision(at.revision)?;
@@ -104,13 +104,17 @@ impl Tree {
                 has_values,
                 cursor: Some(&cursor),
             };
-            page = self.query_past(query, PAGE_BYTES).await?;
+            page = self.query_past(&query, PAGE_BYTES).await?;
         }
         Err(TreeRefusal::Compacted.into())
     }
 
     /// A stale replica may lack a revision that is not in the future at all.
-    async fn query_past(&self, query: TreeQuery<'_>, bytes_max: u32) -> Result<TreePage, TreeError> {
+    pub(super) async fn query_past(
+        &self,
+        query: &TreeQuery<'_>,
+        bytes_max: u32,
+    ) -> Result<TreePage, TreeError> {
         match self.query(query, bytes_max).await {
             Err(TreeError::Refused(TreeRefusal::FutureRevision)) => {
                 Box::pin(self.monotonic().query(query, bytes_max)).await
@@ -131,7 +135,7 @@ impl Tree {
         while versions.len() < limit {
             let kind = QueryKind::History { key, at, limit: (limit - versions.len()) as u64 };
             let page = self
-                .query(TreeQuery { kind, has_values: true, cursor: cursor.as_deref() }, PAGE_BYTES)
+                .query(&TreeQuery { kind, has_values: true, cursor: cursor.as_deref() }, PAGE_BYTES)
                 .await?;
             let compacted = page.state.compacted;
             for entry in page.rows.into_iter().map(|row| row.entry).filter(|_| at.revision >= compacted) {

@@ -103,7 +103,8 @@ impl TreeRestore {
         if version.is_deletion() {
             Ok(())
         } else {
-            self.loader.add_key(self.last_key.clone(), value.into(), version.counters()).await
+            let attributes = Bytes::copy_from_slice(version.attributes());
+            self.loader.add_key(self.last_key.clone(), value.into(), version.counters(), attributes).await
         }
     }
 }

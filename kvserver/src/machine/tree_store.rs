@@ -70,7 +70,7 @@ impl TreeStore for ShardTreeStore<'_> {
         self.shard.keys_in_space(self.space)
     }
 
-    /// All records of a command get the shard's next revision, which [`publish`](Self::publish) then uses up.
+    /// All records of a revision get the shard's next revision, which [`publish`](Self::publish) then uses up.
     fn set_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<usize> {
         let revision = Revision(self.shard_revision() + 1);
         let old = self.shard.change_keys(self.space, |keys| {

@@ -112,15 +112,16 @@ async fn open_recreated_trees(client: &Client, lost: &LostShards) -> Result<Vec<
 }
 
 /// Removing the record would bring an older version back. So this deletes the key if the version is current, and compacts it away.
+/// A znode only loses its data, since its parent and its children need it.
 async fn discard_version(client: &Client, record: &[u8]) -> Result<bool, TreeError> {
     let Some((root, version)) = parse_version(record) else { return Ok(false) };
     let (tree, key) = (client.tree(root.name())?, version.key());
-    tree.execute_if(
-        &key,
-        (KeyCounterField::Modified, version.counters().modified),
-        Instruction::Delete(KeyRange::Key(&key)),
-    )
-    .await?;
+    let discard = if version.attributes().is_empty() {
+        Instruction::Delete(KeyRange::Key(&key[..]))
+    } else {
+        Instruction::Put { key: &key, value: &[], lease: None }
+    };
+    tree.execute_if(&key, (KeyCounterField::Modified, version.counters().modified), discard).await?;
     tree.execute(&TreeCommand::CompactAll).await.map(|_| true)
 }
 

@@ -3,6 +3,7 @@
 use crate::entry::KeyCounters;
 use crate::key_range::KeyRange;
 use crate::layout::TreeRoot;
+use crate::znodes::{ZnodeCommand, ZnodeOperation};
 use crate::{INSTRUCTIONS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use bincode::{BorrowDecode, Decode, Encode};
 use proto::{Code, Error, Operation, TREE_COMMAND_MARK};
@@ -73,6 +74,8 @@ pub enum TreeCommand<'a> {
         /// False to remove it.
         is_set: bool,
     },
+    /// What ZooKeeper's clients ask for.
+    Znodes(ZnodeCommand<'a>),
 }
 
 /// A step of a transaction. Branches only skip forward, so nesting needs no recursion.
@@ -165,6 +168,8 @@ pub enum LoadedItem<'a> {
         value: &'a [u8],
         /// Its counters. Its lease must be loaded too, before or after it.
         counters: KeyCounters,
+        /// See [`TreeEntry::attributes`](crate::TreeEntry::attributes).
+        attributes: &'a [u8],
     },
     /// A lease.
     Lease {
@@ -209,6 +214,7 @@ impl<'a> TreeCommand<'a> {
     pub fn adds_data(&self) -> bool {
         match self {
             Self::Transaction(program) => program.iter().any(|step| matches!(step, Instruction::Put { .. })),
+            Self::Znodes(command) => command.adds_data(),
             _ => matches!(self, Self::GrantLease { .. } | Self::Load { .. }),
         }
     }
@@ -229,6 +235,18 @@ impl<'a> TreeCommand<'a> {
                 items.iter().try_for_each(LoadedItem::check_limits)
             }
             Self::GrantLease { lease, .. } => require(lease != 0, "a lease's id must not be 0"),
+            Self::Znodes(ZnodeCommand::OpenSession { session, .. }) => {
+                require(session > 0, "a session's id must be positive")
+            }
+            Self::Znodes(ZnodeCommand::Write { ref requests, .. }) => {
+                let operations = requests.iter().map(|request| request.len().max(1)).sum();
+                check_size(Code::BatchTooLarge, "number of operations", operations, INSTRUCTIONS_MAX)?;
+                requests.iter().flatten().try_for_each(|operation| match operation {
+                    ZnodeOperation::Create { data: Some(data), .. }
+                    | ZnodeOperation::SetData { data: Some(data), .. } => check_value(data),
+                    _ => Ok(()),
+                })
+            }
             Self::BeginLoad { load, .. } => require(load != 0, "a load's id must not be 0"),
             Self::FinishLoad { revision, retention_ms, .. } => {
                 require(revision <= LOADED_COUNTER_MAX, "the revision is out of range")?;
@@ -242,11 +260,14 @@ impl<'a> TreeCommand<'a> {
 
 impl LoadedItem<'_> {
     fn check_limits(&self) -> Result<(), Error> {
-        let Self::Key { key, value, counters } = self else { return Ok(()) };
+        let Self::Key { key, value, counters, attributes } = self else { return Ok(()) };
         let is_plausible = counters.created <= counters.modified
             && counters.modified > 0
             && counters.modified.max(counters.version) < LOADED_COUNTER_MAX;
         require(is_plausible, "a key's revisions or its version are out of range")?;
+        // They take the room that escaping would.
+        let fits = attributes.is_empty() || attributes.len() <= KEY_BYTES_MAX && !key.contains(&0);
+        require(fits, "a key's attributes are too long")?;
         check_entry(key, value)
     }
 }
@@ -300,6 +321,10 @@ impl Relation {
 fn check_entry(key: &[u8], value: &[u8]) -> Result<(), Error> {
     require(!key.is_empty(), "key is empty")?;
     check_size(Code::KeyTooLarge, "length of a key", key.len(), KEY_BYTES_MAX)?;
+    check_value(value)
+}
+
+fn check_value(value: &[u8]) -> Result<(), Error> {
     check_size(Code::ValueTooLarge, "length of a value", value.len(), VALUE_BYTES_MAX)
 }
 

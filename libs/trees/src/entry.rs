@@ -45,8 +45,15 @@ pub struct KeyCounters {
     pub lease: i64,
 }
 
+impl KeyCounters {
+    /// Those of the next write.
+    pub(crate) fn written_at(self, modified: u64) -> Self {
+        Self { modified, version: self.version.saturating_add(1), ..self }
+    }
+}
+
 /// One version of a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TreeEntry {
     /// The key.
@@ -57,6 +64,8 @@ pub struct TreeEntry {
     pub value_bytes: usize,
     /// Its counters.
     pub counters: KeyCounters,
+    /// What the state machine knows of a [znode](crate::znodes) or a session; empty for other keys.
+    pub attributes: Bytes,
     pub(crate) step: u16,
 }
 
@@ -73,7 +82,7 @@ impl TreeEntry {
 
     /// About how much memory it takes.
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Self>() + self.key.len() + self.value.len()
+        size_of::<Self>() + self.key.len() + self.value.len() + self.attributes.len()
     }
 }
 

@@ -6,11 +6,12 @@ use crate::key_range::KeyRange;
 use crate::layout::TreeRoot;
 use crate::outcome::{TreeOutcome, TreeRefusal};
 use crate::page::TreePage;
-use crate::query::{QueryKind, TreeQuery, answer};
+use crate::query::{KeyLookup, QueryKind, TreeQuery, answer};
 use crate::reader::TreeReader;
 use crate::state::{TreePhase, TreeState};
 use crate::store::{OrderedRecords, RawRecord, TreeStore};
 use crate::writer::{apply, fire_timer};
+use crate::znodes::{AclEntry, Credentials, SessionTicket, ZnodeCommand, ZnodeKind, ZnodeOperation};
 use bytes::Bytes;
 use proto::Operation;
 use std::collections::BTreeMap;
@@ -56,9 +57,19 @@ pub fn check(mut input: &[u8]) {
 /// Valid inputs.
 pub fn samples() -> Vec<Vec<u8>> {
     let counters = KeyCounters { created: 2, modified: 3, version: 2, lease: 7 };
+    let create = |path, kind| ZnodeOperation::Create {
+        path,
+        data: Some(b"v"),
+        acl: Vec::new(),
+        kind,
+        is_sequential: false,
+    };
     let commands = [
         TreeCommand::BeginLoad { load: 1, replaces: true },
-        TreeCommand::Load { load: 1, items: vec![LoadedItem::Key { key: b"k", value: b"v", counters }] },
+        TreeCommand::Load {
+            load: 1,
+            items: vec![LoadedItem::Key { key: b"k", value: b"v", counters, attributes: b"" }],
+        },
         TreeCommand::FinishLoad { load: 1, revision: 5, retention_ms: None },
         TreeCommand::GrantLease { lease: 7, ttl_ms: 25_000 },
         TreeCommand::Transaction(vec![
@@ -66,10 +77,31 @@ pub fn samples() -> Vec<Vec<u8>> {
             Instruction::Delete(KeyRange::Key(b"k")),
         ]),
         TreeCommand::Compact(6),
+        TreeCommand::Znodes(ZnodeCommand::OpenSession {
+            session: 9,
+            password_hash: [1; 20],
+            timeout_ms: 4_000,
+            ttl_ms: 25_000,
+        }),
+        TreeCommand::Znodes(ZnodeCommand::Write {
+            ticket: SessionTicket { session: 9, epoch: 7 },
+            credentials: Credentials::default(),
+            now_ms: 5,
+            requests: vec![
+                vec![create("/a", ZnodeKind::Ttl(15_000)), create("/a/b", ZnodeKind::Ephemeral)],
+                vec![ZnodeOperation::SetAcl { path: "/a", acl: vec![AclEntry::open(); 2], version: 0 }],
+                vec![ZnodeOperation::SetData { path: "/a", data: None, version: -1 }],
+                vec![
+                    ZnodeOperation::Check { path: "/a", version: 1 },
+                    ZnodeOperation::Delete { path: "/a", version: 1 },
+                ],
+            ],
+        }),
     ];
     let queries = [
         QueryKind::Range { range: KeyRange::ALL, at: None, limit: 1, counts_all: true },
         QueryKind::Changes { range: KeyRange::Prefix(b"k"), from: 6, has_previous: true },
+        QueryKind::Keys(vec![KeyLookup { key: b"//a", at: None, has_value: true }]),
     ];
     let queries = queries.map(|kind| proto::encode(&TreeQuery { kind, has_values: true, cursor: None }));
     let messages = commands.iter().flat_map(TreeCommand::encode).chain(queries);

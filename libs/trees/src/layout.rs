@@ -6,7 +6,7 @@
 //! | `a` lease (8) key | | the key is attached to the lease |
 //! | `b` block (8) | | a write block |
 //! | `c` position (10) key | | a change, in the order of watches and of the purge |
-//! | `k` escaped key `00 00` inverted position (10) counters, their length (1) | the value | a version, the newest first; a deletion has no counters |
+//! | `k` escaped key `00 00` inverted position (10) counters, attributes, the length of both (2) | the value | a version, the newest first; a deletion has no counters |
 //! | `l` lease (8) | TTL in ms (8) | a lease |
 //!
 //! Numbers are big-endian, except the counters, which are bincode's. Escaping turns `00` into `00 FF`, and keeps the order.
@@ -26,8 +26,8 @@ const LEASE: u8 = b'l';
 const KEY_END: [u8; 2] = [0, 0];
 const POSITION_BYTES: usize = 10;
 
-/// What follows the key in a version's record, at most.
-const VERSION_SUFFIX_BYTES: usize = KEY_END.len() + POSITION_BYTES + 3 * 9 + 1;
+/// What follows the key in a version's record, at most, without attributes.
+const VERSION_SUFFIX_BYTES: usize = KEY_END.len() + POSITION_BYTES + 3 * 9 + 2;
 
 /// The prefix of all records of one tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +48,7 @@ pub struct RootRecord {
 pub struct VersionKey<'a> {
     pub(crate) escaped_key: &'a [u8],
     inverted_position: &'a [u8; POSITION_BYTES],
+    /// With the attributes behind them.
     counters: &'a [u8],
 }
 
@@ -106,8 +107,8 @@ impl<'a> TreeRoot<'a> {
 
     /// `None` unless this record is a version.
     pub fn parse_version(self, record: &[u8]) -> Option<VersionKey<'_>> {
-        let (length, rest) = self.strip(VERSION, record)?.split_last()?;
-        let (rest, counters) = rest.split_at(rest.len().checked_sub(usize::from(*length))?);
+        let (rest, length) = self.strip(VERSION, record)?.split_last_chunk()?;
+        let (rest, counters) = rest.split_at(rest.len().checked_sub(u16::from_be_bytes(*length).into())?);
         let (rest, inverted_position) = rest.split_last_chunk()?;
         Some(VersionKey { escaped_key: rest.strip_suffix(&KEY_END)?, inverted_position, counters })
     }
@@ -131,19 +132,22 @@ impl<'a> TreeRoot<'a> {
         with_position([self.0, &[VERSION], sibling.escaped_key].concat(), at)
     }
 
-    /// `counters` is `None` for a deletion.
+    /// `new` has the counters and the attributes, and is `None` for a deletion.
     pub(crate) fn version_key(
         self,
         key: &[u8],
         at: HistoryPosition,
-        counters: Option<KeyCounters>,
+        new: Option<(KeyCounters, &[u8])>,
     ) -> Vec<u8> {
         let mut record = self.version_bound(key, at);
-        let length = counters.map_or(0, |KeyCounters { created, version, lease, .. }| {
+        let start = record.len();
+        if let Some((KeyCounters { created, version, lease, .. }, attributes)) = new {
             bincode::encode_into_std_write((created, version, lease), &mut record, standard())
-                .expect("writing to memory does not fail")
-        });
-        record.push(length as u8);
+                .expect("writing to memory does not fail");
+            record.extend_from_slice(attributes);
+        }
+        let length = u16::try_from(record.len() - start).expect("the size of attributes is limited");
+        record.extend_from_slice(&length.to_be_bytes());
         record
     }
 
@@ -218,6 +222,12 @@ impl<'a> VersionKey<'a> {
         let ((created, version, lease), _) =
             bincode::decode_from_slice(self.counters, standard()).unwrap_or_default();
         KeyCounters { created, modified: self.position().revision, version, lease }
+    }
+
+    /// See [`TreeEntry::attributes`](crate::TreeEntry::attributes).
+    pub fn attributes(self) -> &'a [u8] {
+        let decoded = bincode::decode_from_slice::<(u64, u64, i64), _>(self.counters, standard());
+        decoded.map_or(&[], |(_, length)| &self.counters[length..])
     }
 
     pub(crate) fn position(self) -> HistoryPosition {

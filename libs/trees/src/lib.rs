@@ -1,8 +1,8 @@
-//! Trees: keyspaces with one revision counter and a history, as etcd's clients expect.
+//! Trees: keyspaces with one revision counter and a history, as etcd's clients expect. [`znodes`] adds ZooKeeper's model.
 //!
 //! A tree is a set of [records](layout) in one shard. They are ordinary keys of [`SPACE`], so snapshots, moves, backups and value
-//! files carry them like any other. A *version* is one write or deletion of a key. Its counters are in its record's key, so no
-//! command reads a value, which may be on disk.
+//! files carry them like any other. A *version* is one write or deletion of a key. Its counters and *attributes* are in its record's
+//! key, so no command reads a value, which may be on disk.
 //!
 //! ```text
 //!   client ── TreeCommand ──▶ log ──▶ apply ──▶ TreeOutcome: three numbers, which the session keeps
@@ -29,13 +29,14 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod writer;
+pub mod znodes;
 
 pub use command::{Comparison, Instruction, KeyCounterField, LoadedItem, Relation, TreeCommand};
 pub use entry::{HistoryPosition, KeyCounters, TreeChange, TreeEntry};
 pub use key_range::KeyRange;
 pub use outcome::{TreeOutcome, TreeRefusal};
 pub use page::TreePage;
-pub use query::{QueryKind, TreeQuery, answer};
+pub use query::{KeyLookup, QueryKind, TreeQuery, answer};
 pub use state::{TreePhase, TreeState};
 pub use store::{OrderedRecords, RawRecord, TreeStore};
 pub use writer::{apply, continue_above_shard, discard_version, fire_timer};

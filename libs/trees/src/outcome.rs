@@ -11,7 +11,7 @@ pub struct TreeOutcome {
     /// False if a transaction's first [`Instruction::If`](crate::Instruction::If) did not hold.
     pub has_succeeded: bool,
     /// How many versions it wrote; for the grant, renewal or inspection of a lease, the milliseconds left; for a write block, 1 if
-    /// it was set before.
+    /// it was set before; for writes to znodes, a [`ZnodeBatchOutcome`](crate::znodes::ZnodeBatchOutcome).
     pub amount: u64,
 }
 
@@ -55,10 +55,13 @@ pub enum TreeRefusal {
     /// See [`TreeCommand::SetWriteBlock`](crate::TreeCommand::SetWriteBlock).
     #[error("an operator has blocked writes to the tree")]
     WritesBlocked = 13,
+    /// See [`SessionTicket::epoch`](crate::znodes::SessionTicket::epoch).
+    #[error("another connection has resumed the session")]
+    SessionMoved = 14,
 }
 
 impl TreeRefusal {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::NoTree,
         Self::NotServing,
         Self::Compacted,
@@ -71,6 +74,7 @@ impl TreeRefusal {
         Self::Loaded,
         Self::Superseded,
         Self::WritesBlocked,
+        Self::SessionMoved,
     ];
 }
 

@@ -3,7 +3,7 @@
 //! | Record | `key` | `value` | `version` | `revision` |
 //! |---|---|---|---|---|
 //! | the first | the cursor, if any | the tree's state | the count | |
-//! | each other | a version's record | its value, or nothing | the value's length | 1 if the record before replaced it |
+//! | each other | a version's record; nothing for a key that was looked up and is absent | its value, or nothing | the value's length | 1 if the record before replaced it |
 
 use crate::entry::{TreeChange, TreeEntry};
 use crate::layout::TreeRoot;
@@ -33,7 +33,7 @@ pub struct TreePage {
 pub(crate) struct PageBuilder<'a, F> {
     records: Vec<Record<'a>>,
     bytes_left: usize,
-    has_values: bool,
+    pub(crate) has_values: bool,
     read_value: F,
 }
 
@@ -44,6 +44,10 @@ impl TreePage {
         let (header, records) = records.split_first()?;
         let mut rows: Vec<TreeChange> = Vec::with_capacity(records.len());
         for record in records {
+            if record.key.is_empty() {
+                rows.push(TreeChange { entry: TreeEntry::default(), previous: None });
+                continue;
+            }
             let version = root.parse_version(record.key)?;
             let key = match version.key() {
                 Cow::Borrowed(key) => message.slice_ref(key),
@@ -55,6 +59,7 @@ impl TreePage {
                 value,
                 value_bytes,
                 counters: version.counters(),
+                attributes: message.slice_ref(version.attributes()),
                 step: version.position().step,
             };
             match record.revision {
@@ -103,6 +108,16 @@ impl<'a, F> PageBuilder<'a, F> {
             let (version, revision) = (Version(row.value_bytes as u64), Revision(is_previous.into()));
             self.records.push(Record { key: row.key, value, version, revision });
         }
+        true
+    }
+
+    /// The same for a key that is absent.
+    pub(crate) fn try_push_absent(&mut self) -> bool {
+        if self.bytes_left < ROW_OVERHEAD_BYTES && self.records.len() > 1 {
+            return false;
+        }
+        self.bytes_left = self.bytes_left.saturating_sub(ROW_OVERHEAD_BYTES);
+        self.records.push(Record { key: &[], value: &[], version: Version(0), revision: Revision(0) });
         true
     }
 

@@ -24,7 +24,7 @@ const SKIPPED_BEFORE_PROBE: usize = 64;
 const PROBED_MAX: usize = 1 << 10;
 
 /// A read. It travels encoded, as the `before` of an [`Operation::Last`] whose limit is 0 and whose prefix is the tree's root.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct TreeQuery<'a> {
     /// What it reads.
     pub kind: QueryKind<'a>,
@@ -35,7 +35,7 @@ pub struct TreeQuery<'a> {
 }
 
 /// What a query reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[non_exhaustive]
 pub enum QueryKind<'a> {
     /// Only the tree's state, in any phase.
@@ -69,6 +69,19 @@ pub enum QueryKind<'a> {
         /// The most versions to return.
         limit: u64,
     },
+    /// A row for each of the first lookups, as many as fit. There is no cursor.
+    Keys(Vec<KeyLookup<'a>>),
+}
+
+/// The read of one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct KeyLookup<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// `None` for the current revision.
+    pub at: Option<HistoryPosition>,
+    /// Whether to read its value.
+    pub has_value: bool,
 }
 
 impl QueryKind<'_> {
@@ -79,6 +92,13 @@ impl QueryKind<'_> {
     pub fn check(&self, state: &TreeState) -> Result<(), TreeRefusal> {
         let revision = match *self {
             Self::State => return Ok(()),
+            Self::Keys(ref lookups) => {
+                state.check_serving()?;
+                return lookups
+                    .iter()
+                    .filter_map(|it| it.at)
+                    .try_for_each(|at| state.check_unpurged(at.revision));
+            }
             Self::Range { at: Some(at), .. } => at.revision,
             Self::Changes { from, .. } => from.min(state.revision),
             Self::Range { at: None, .. } | Self::History { .. } => state.revision,
@@ -112,6 +132,10 @@ pub fn answer<'a, R: OrderedRecords>(
         }
         QueryKind::Changes { range, from, has_previous } => run.read_changes(range, from, has_previous),
         QueryKind::History { key, at, limit } => run.read_history(key, at, limit),
+        QueryKind::Keys(lookups) => {
+            run.read_keys(&lookups);
+            None
+        }
     };
     Ok(run.page.finish(cursor))
 }
@@ -203,6 +227,20 @@ impl<'a, R: OrderedRecords, F: FnMut(R::Handle<'a>, usize) -> &'a [u8]> QueryRun
             keys.sort_unstable();
             keys
         })
+    }
+
+    fn read_keys(&mut self, lookups: &[KeyLookup<'_>]) {
+        for &KeyLookup { key, at, has_value } in lookups {
+            self.page.has_values = has_value;
+            let found = self.tree.versions_of(key, at.unwrap_or(HistoryPosition::LATEST)).next();
+            let has_fitted = match found.filter(|(version, _)| !version.is_deletion()) {
+                Some((_, record)) => self.page.try_push(record, None),
+                None => self.page.try_push_absent(),
+            };
+            if !has_fitted {
+                return;
+            }
+        }
     }
 
     fn read_history(&mut self, key: &[u8], at: HistoryPosition, limit: u64) -> Option<&'a [u8]> {

@@ -58,9 +58,13 @@ impl<'a, 'r, R: OrderedRecords> TreeReader<'a, 'r, R> {
     }
 
     /// `None` if the key is absent.
-    pub(crate) fn current(self, key: &[u8]) -> Option<KeyCounters> {
+    pub(crate) fn current_version(self, key: &[u8]) -> Option<VersionKey<'a>> {
         let (newest, _) = self.versions_of(key, HistoryPosition::LATEST).next()?;
-        (!newest.is_deletion()).then(|| newest.counters())
+        (!newest.is_deletion()).then_some(newest)
+    }
+
+    pub(crate) fn current(self, key: &[u8]) -> Option<KeyCounters> {
+        self.current_version(key).map(VersionKey::counters)
     }
 
     pub(crate) fn current_keys(self, range: KeyRange<&[u8]>) -> impl Iterator<Item = VersionKey<'a>> {

@@ -56,6 +56,6 @@ pub trait TreeStore {
     /// Whether the shard replaces another, whose trees may have counted up to its revision.
     fn has_predecessor(&self) -> bool;
 
-    /// Ends a command that wrote records: raises the shard's revision, at least to the tree's, and tells those who watch `root`.
+    /// Ends a revision, or a command that wrote records: raises the shard's revision, at least to the tree's, and tells those who watch `root`.
     fn publish(&mut self, root: &[u8], tree_revision: u64);
 }

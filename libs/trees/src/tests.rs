@@ -1,5 +1,7 @@
 //! A tree in memory, against a model that keeps every revision whole.
 
+mod znodes;
+
 use crate::fuzzing::{MemoryShard, ROOT};
 use crate::*;
 use proto::Operation;
@@ -34,7 +36,7 @@ impl MemoryShard {
     fn read(&self, kind: QueryKind<'_>) -> Result<Vec<TreeChange>, TreeRefusal> {
         let (mut rows, mut cursor) = (Vec::new(), None::<bytes::Bytes>);
         loop {
-            let query = TreeQuery { kind, has_values: true, cursor: cursor.as_deref() };
+            let query = TreeQuery { kind: kind.clone(), has_values: true, cursor: cursor.as_deref() };
             let page = self.answer(&proto::encode(&query), 300).ok_or(TreeRefusal::NoTree)?;
             kind.check(&page.state)?;
             rows.extend(page.rows);
@@ -222,6 +224,7 @@ fn a_load_replaces_the_tree() {
         key,
         value: b"v",
         counters: KeyCounters { modified, version, ..counters },
+        attributes: b"",
     };
     let items = vec![
         item(b"k", 6, 2),
@@ -275,6 +278,12 @@ fn golden_formats() {
     let mut shard = MemoryShard::default();
     shard.run(TreeCommand::GrantLease { lease: 7, ttl_ms: 9 }).unwrap();
     shard.put("k\0", 7).unwrap();
+    let ticket = shard.open_session(9);
+    let acl = vec![crate::znodes::AclEntry::open(); 2];
+    let kind = crate::znodes::ZnodeKind::Ttl(8);
+    let create =
+        crate::znodes::ZnodeOperation::Create { path: "/a", data: None, acl, kind, is_sequential: true };
+    shard.write(ticket, vec![vec![create]]).unwrap();
     let records = shard.records.into_iter().map(|(key, value)| [key, b"=".into(), value].concat());
     let all =
         fuzzing::samples().into_iter().chain(records).chain(shard.state).chain(shard.timers.into_keys());

@@ -3,7 +3,10 @@
 mod compaction;
 mod leases;
 mod loading;
+mod sessions;
 mod transaction;
+mod znode_plan;
+mod znodes;
 
 use crate::RETENTION_MS_DEFAULT;
 use crate::command::TreeCommand;
@@ -13,18 +16,20 @@ use crate::outcome::{TreeOutcome, TreeRefusal};
 use crate::reader::TreeReader;
 use crate::state::{TreePhase, TreeState};
 use crate::store::TreeStore;
-use bincode::{Decode, Encode};
+use bincode::{BorrowDecode, Encode};
 
 /// The most changes or records that one step of a purge or a deletion removes: about a millisecond's work.
 const REMOVED_PER_STEP_MAX: usize = 1_024;
 
 /// A timer's key is the root and this, encoded.
-#[derive(Clone, Copy, Encode, Decode)]
-enum Timer {
+#[derive(Clone, Copy, Encode, BorrowDecode)]
+enum Timer<'a> {
     Lease(i64),
     Age,
     /// Removes compacted history, or all records of a tree that is cleared or deleted.
     Purge,
+    /// Ends the container or TTL node at this path.
+    Znode(&'a str),
 }
 
 /// A tree during one command.
@@ -71,6 +76,7 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
     let (Some(state), Ok(timer)) = (tree.stored, proto::decode(timer)) else { return 0 };
     match (timer, state.phase) {
         (Timer::Lease(lease), TreePhase::Serving) => tree.end_lease(lease),
+        (Timer::Znode(path), TreePhase::Serving) => tree.expire_znode(path),
         (Timer::Age, TreePhase::Serving) => tree.compact_by_age(),
         (Timer::Purge, TreePhase::Serving) => tree.purge_step(),
         (Timer::Purge, TreePhase::Clearing | TreePhase::Deleting) => tree.clear_step(),
@@ -91,13 +97,18 @@ pub fn continue_above_shard(store: &mut impl TreeStore, root: TreeRoot<'_>) {
     }
 }
 
-/// Turns a version whose value is lost into a deletion: without its record, an older version would count as current. Returns false
-/// if `record` is no version of a tree. The history is wrong afterwards, so this is only for the making of a backup.
+/// Turns a version whose value is lost into a deletion: without its record, an older version would count as current. A znode
+/// keeps its place, without its data. Returns false if `record` is no version of a tree. The history is wrong afterwards, so this is only for the making of a backup.
 pub fn discard_version(store: &mut impl TreeStore, record: &[u8]) -> bool {
     let Some((root, _)) = TreeRoot::split(record) else { return false };
     let mut tree = TreeWriter::new(store, root);
     let Some(version) = tree.stored.and(root.parse_version(record)) else { return false };
     let key = version.key();
+    if !version.attributes().is_empty() {
+        tree.set_record(record, Some(&[]));
+        tree.commit();
+        return true;
+    }
     let was_current = tree.reader().current(&key).filter(|current| *current == version.counters());
     tree.set_record(record, None);
     tree.set_record(&root.version_key(&key, version.position(), None), Some(&[]));
@@ -137,6 +148,7 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
             TreeCommand::Transaction(ref program) => {
                 return Ok((self.run_transaction(program)?, self.changes));
             }
+            TreeCommand::Znodes(ref command) => return Ok((true, self.run_session_command(command)?)),
             TreeCommand::Compact(revision) => self.compact(revision)?,
             TreeCommand::CompactAll => self.skip_to(self.state.revision + 1),
             TreeCommand::SetRetention(retention_ms) => self.set_retention(retention_ms),
@@ -160,8 +172,7 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
     /// Returns the tree's revision.
     fn commit(mut self) -> u64 {
         if self.changes > 0 {
-            self.state.revision += 1;
-            self.start_age_timer();
+            self.finish_revision();
         }
         let root = self.root.key();
         if self.state.phase == TreePhase::Deleting && self.reader().record(root).is_none() {
@@ -170,28 +181,40 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
             self.store.set_state(root, Some(&proto::encode(&self.state)));
         }
         if self.has_written {
-            self.store.publish(root, self.state.revision);
+            self.publish();
         }
         self.state.revision
+    }
+
+    fn finish_revision(&mut self) {
+        (self.state.revision, self.changes) = (self.state.revision + 1, 0);
+        self.start_age_timer();
+    }
+
+    /// Each revision is published by itself: a larger step would cost the shard's other watchers their position.
+    fn publish(&mut self) {
+        self.store.publish(self.root.key(), self.state.revision);
+        self.has_written = false;
     }
 
     fn reader(&self) -> TreeReader<'_, 'w, S::Records> {
         TreeReader { records: self.store.records(), root: self.root }
     }
 
-    /// Adds a version to the next revision. `new` is `None` for a deletion, and `old` for a creation.
+    /// Adds a version to the next revision. `new` has its counters, attributes and value, and is `None` for a deletion, as `old` is
+    /// for a creation.
     fn write_version(
         &mut self,
         key: &[u8],
         step: u16,
         old: Option<KeyCounters>,
-        new: Option<(KeyCounters, &[u8])>,
+        new: Option<(KeyCounters, &[u8], &[u8])>,
     ) {
-        let (at, (counters, value)) =
-            (HistoryPosition { revision: self.state.revision + 1, step }, new.unzip());
-        self.set_record(&self.root.version_key(key, at, counters), Some(value.unwrap_or_default()));
+        let at = HistoryPosition { revision: self.state.revision + 1, step };
+        let (new, value) = new.map(|(counters, attributes, value)| ((counters, attributes), value)).unzip();
+        self.set_record(&self.root.version_key(key, at, new), Some(value.unwrap_or_default()));
         self.set_record(&self.root.change_key(at, key), Some(&[]));
-        self.update_key_indexes(key, old, counters);
+        self.update_key_indexes(key, old, new.map(|(counters, _)| counters));
         self.changes += 1;
     }
 
@@ -225,15 +248,15 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
         old.is_some()
     }
 
-    fn set_timer(&mut self, timer: Timer, after_ms: Option<u64>) {
+    fn set_timer(&mut self, timer: Timer<'_>, after_ms: Option<u64>) {
         self.store.set_timer(&self.timer_key(timer), after_ms);
     }
 
-    fn timer_left_ms(&self, timer: Timer) -> Option<u64> {
+    fn timer_left_ms(&self, timer: Timer<'_>) -> Option<u64> {
         self.store.timer_left_ms(&self.timer_key(timer))
     }
 
-    fn timer_key(&self, timer: Timer) -> Vec<u8> {
+    fn timer_key(&self, timer: Timer<'_>) -> Vec<u8> {
         let mut key = self.root.key().to_vec();
         proto::encode_into(&timer, &mut key);
         key

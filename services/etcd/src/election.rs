@@ -3,7 +3,6 @@
 
 use crate::endpoint::Call;
 use crate::exchange::{Requests, Responses};
-use crate::hub::{Delivery, Subscription};
 use crate::lease;
 use crate::messages::{
     CampaignRequest, CampaignResponse, HeaderResponse, LeaderKey, LeaderRequest, LeaderResponse,
@@ -12,9 +11,10 @@ use crate::messages::{
 use crate::status::{GrpcCode, Status};
 use bytes::Bytes;
 use client::tree::{
-    Comparison, HistoryPosition, Instruction, KeyCounterField, KeyRange, RangeOptions, RangeResult, Tree,
-    TreeCommand, TreeEntry, TreeState,
+    ChangeDetail, Comparison, HistoryPosition, Instruction, KeyCounterField, KeyRange, RangeOptions,
+    RangeResult, Tree, TreeCommand, TreeEntry, TreeState,
 };
+use tree_watches::{Delivery, Subscription};
 
 /// The TTL of the lease that a request without one gets.
 const SESSION_TTL_S: i64 = 60;
@@ -161,7 +161,7 @@ async fn next_change(
 ) -> Result<Option<u64>, Status> {
     let mut subscription = Subscription::new(&call.hub);
     for (id, range) in (0..).zip(ranges) {
-        subscription.add(id, *range, after + 1, false, state);
+        subscription.add(id, *range, after + 1, ChangeDetail::Key, state);
     }
     loop {
         subscription.wait().await;

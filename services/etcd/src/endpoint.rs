@@ -1,11 +1,10 @@
 //! What the calls at one port of a node share.
 
-use crate::hub::{WatchHub, WatchMetrics};
 use crate::messages::{HeaderResponse, ResponseHeader};
 use crate::settings::{AuthorityFile, CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, TXN_OPS_MAX, TreePort};
 use crate::status::Status;
 use access::{Caller, MemoryAccount, MemoryClass, PermissionTarget};
-use client::tree::{Tree, TreeState};
+use client::tree::{ChangeDetail, Tree, TreeState};
 use client::{Client, Consistency};
 use futures_util::TryFutureExt;
 use service_host::{Host, Right};
@@ -15,6 +14,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tls::ClientAuthority;
+use tree_watches::{WatchHub, WatchMetrics};
 
 /// The time for one call to the cluster; etcd's, at its defaults.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
@@ -63,7 +63,12 @@ impl EtcdEndpoint {
             host: host.clone(),
             port,
             stale_tree: tree.with_consistency(Consistency::Stale { lag_ms_max: None }),
-            hub: WatchHub::new(tree.clone(), host.memory(), metrics),
+            hub: WatchHub::new(
+                tree.clone(),
+                ChangeDetail::PreviousValue,
+                (host.memory(), "etcd watches"),
+                metrics,
+            ),
             tree,
             client_authority: host.custom_setting::<AuthorityFile>(&CLIENT_AUTHORITY).0,
             progress_interval: Duration::from_millis(host.custom_setting(&PROGRESS_INTERVAL_MS)),

@@ -289,7 +289,7 @@ impl Import {
                 )));
             }
             let counters = kv.counters();
-            self.loader.add_key(kv.key, kv.value, counters).await?;
+            self.loader.add_key(kv.key, kv.value, counters, Bytes::new()).await?;
         }
         Ok(())
     }

@@ -19,7 +19,6 @@ mod framing;
 pub mod fuzzing;
 mod gateway;
 mod grpc;
-mod hub;
 mod import;
 mod json;
 mod kv;
@@ -78,7 +77,7 @@ impl Service for Etcd {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let metrics = hub::WatchMetrics::register(host);
+        let metrics = tree_watches::WatchMetrics::register(host);
         let mut parts = Parts::new().routes(page::routes(&metrics)).page(page::console_page());
         for port in
             [MAIN_PORT].into_iter().chain(host.names_door(EVENTS_PORT.listener).then_some(EVENTS_PORT))

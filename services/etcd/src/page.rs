@@ -1,6 +1,5 @@
 //! `/v1/etcd`, with one node's figures, and the console's page, with those of all.
 
-use crate::hub::WatchMetrics;
 use crate::methods::METHODS;
 use crate::settings::MAIN_PORT;
 use axum::Json;
@@ -10,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::html::{live_region, render_table};
 use service_host::{ConsolePage, Failure, Host, Markup, Right, Routes};
+use tree_watches::WatchMetrics;
 
 /// What one node's etcd endpoint does.
 #[derive(Deserialize, Serialize, JsonSchema)]

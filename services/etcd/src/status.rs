@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use client::tree::{TreeError, TreeRefusal};
 use proto::{Code, FailureOutcome, IntoError};
 use std::borrow::Cow;
+use tree_watches::FeedOutage;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GrpcCode {
@@ -140,6 +141,12 @@ impl From<TreeError> for Status {
             TreeError::Refused(refusal) => refusal.into(),
             TreeError::Call(error) => error.into(),
         }
+    }
+}
+
+impl From<FeedOutage> for Status {
+    fn from(_: FeedOutage) -> Self {
+        Self::NO_LEADER
     }
 }
 

@@ -2,11 +2,10 @@
 
 use crate::endpoint::Call;
 use crate::exchange::{Requests, Responses};
-use crate::hub::{Delivery, Subscription};
 use crate::messages::{Event, WatchCreateRequest, WatchRequest, WatchResponse, if_positive, key_range};
 use crate::status::{GrpcCode, Status};
 use access::Reservation;
-use client::tree::{KeyRange, TreeChange, TreeState};
+use client::tree::{ChangeDetail, KeyRange, TreeChange, TreeState};
 use futures_util::FutureExt;
 use http_routes::UNCOUNTED_BYTES_MAX;
 use prost::Message;
@@ -14,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
+use tree_watches::{Delivery, Subscription};
 
 /// The id of a response that concerns no watcher, or all.
 const NO_WATCH_ID: i64 = -1;
@@ -151,7 +151,8 @@ impl WatchStream<'_> {
         if from < state.compacted {
             return self.cancel(watch_id, state.compacted).await;
         }
-        self.subscription.add(watch_id, range, from, request.prev_kv, state);
+        let detail = if request.prev_kv { ChangeDetail::PreviousValue } else { ChangeDetail::Value };
+        self.subscription.add(watch_id, range, from, detail, state);
         if request.progress_notify {
             self.notify_at.get_or_insert_with(|| Instant::now() + self.call.progress_interval);
         }

@@ -22,7 +22,7 @@ impl Service for Trees {
     }
 
     fn description(&self) -> &'static str {
-        "Reads and manages trees, the versioned keyspaces of the etcd endpoint, under /v1/trees."
+        "Reads and manages trees, the versioned keyspaces of the etcd and ZooKeeper endpoints, under /v1/trees."
     }
 
     fn commands(&self) -> Vec<CliCommand> {

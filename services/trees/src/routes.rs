@@ -7,7 +7,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use client::tree::{KeyRange, TreeChange, TreeCommand, TreeError, TreeRefusal};
+use client::tree::{ChangeDetail, KeyRange, TreeChange, TreeCommand, TreeError, TreeRefusal};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Admin, Read, Write};
@@ -175,7 +175,7 @@ async fn get_changes(
     let batch = host
         .client()
         .tree(&name)?
-        .changes(KeyRange::Prefix(&prefix), query.from, true)
+        .changes(KeyRange::Prefix(&prefix), query.from, ChangeDetail::PreviousValue)
         .await
         .map_err(to_problem)?;
     if query.from < batch.state.compacted {

@@ -36,11 +36,17 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         self.timer_left_ms(Timer::Lease(lease)).ok_or(TreeRefusal::LeaseNotFound)
     }
 
-    pub(super) fn end_lease(&mut self, lease: i64) {
+    pub(super) fn attached_keys(&self, lease: i64) -> Vec<Vec<u8>> {
         let prefix = self.root.attachment_key(lease, &[]);
-        let keys = Vec::from_iter(
-            self.reader().records_under(prefix.clone()).map(|record| record.key[prefix.len()..].to_vec()),
-        );
+        self.reader()
+            .records_under(prefix.clone())
+            .map(|record| record.key[prefix.len()..].to_vec())
+            .collect()
+    }
+
+    pub(super) fn end_lease(&mut self, lease: i64) {
+        let keys = self.attached_keys(lease);
+        self.delete_ephemerals(&keys);
         for key in keys {
             self.delete(KeyRange::Key(&key), 1);
         }

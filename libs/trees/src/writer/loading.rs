@@ -9,7 +9,7 @@ use super::{REMOVED_PER_STEP_MAX, Timer, TreeWriter};
 use crate::command::LoadedItem;
 use crate::entry::{HistoryPosition, KeyCounters};
 use crate::key_range::KeyRange;
-use crate::layout::RootRecord;
+use crate::layout::{RootRecord, VersionKey};
 use crate::outcome::TreeRefusal;
 use crate::state::{TreePhase, TreeState};
 use crate::store::TreeStore;
@@ -60,7 +60,9 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         self.check_loading(load)?;
         for item in items {
             match *item {
-                LoadedItem::Key { key, value, counters } => self.load_key(key, value, counters),
+                LoadedItem::Key { key, value, counters, attributes } => {
+                    self.load_key(key, value, counters, attributes)
+                }
                 LoadedItem::Lease { lease, ttl_ms } => self.write_lease(lease, ttl_ms),
             }
         }
@@ -98,6 +100,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         );
         for (key, lease) in &doomed {
             self.set_record(key, None);
+            self.stop_znode_timer(key);
             lease.inspect(|(lease, _)| self.set_timer(Timer::Lease(*lease), None));
         }
         let has_more = doomed.len() == REMOVED_PER_STEP_MAX;
@@ -115,6 +118,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         (self.state.purged, self.state.purge_target) = (revision, revision);
         self.set_timer(Timer::Purge, Some(0));
         self.renew_all_leases();
+        self.restart_znode_timers();
     }
 
     fn check_loading(&self, load: u64) -> Result<(), TreeRefusal> {
@@ -126,16 +130,18 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         }
     }
 
-    fn load_key(&mut self, key: &[u8], value: &[u8], counters: KeyCounters) {
-        let record = |counters: KeyCounters| {
-            self.root.version_key(
-                key,
-                HistoryPosition { revision: counters.modified, step: 1 },
-                Some(counters),
-            )
+    fn load_key(&mut self, key: &[u8], value: &[u8], counters: KeyCounters, attributes: &[u8]) {
+        let record = |counters: KeyCounters, attributes| {
+            let at = HistoryPosition { revision: counters.modified, step: 1 };
+            self.root.version_key(key, at, Some((counters, attributes)))
         };
-        let (old, new) = (self.reader().current(key), Some(counters).filter(|it| it.version > 0));
-        for (record, value) in [(old.map(record), None), (new.map(record), Some(value))] {
+        let (current, new) = (self.reader().current_version(key), Some(counters).filter(|it| it.version > 0));
+        let old = current.map(VersionKey::counters);
+        let records = [
+            (current.map(|it| record(it.counters(), it.attributes())), None),
+            (new.map(|new| record(new, attributes)), Some(value)),
+        ];
+        for (record, value) in records {
             if let Some(record) = record {
                 self.set_record(&record, value);
             }

@@ -22,7 +22,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         for at in path {
             let step = u16::try_from(at + 1).expect("a program's length was checked");
             match program[at] {
-                Instruction::Put { key, value, lease } => self.put(key, value, lease, step),
+                Instruction::Put { key, value, lease } => self.put(key, (value, None), lease, step),
                 Instruction::Delete(range) => self.delete(range, step),
                 _ => {}
             }
@@ -78,16 +78,20 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         }
     }
 
-    fn put(&mut self, key: &[u8], value: &[u8], lease: Option<i64>, step: u16) {
-        let (old, modified) = (self.reader().current(key), self.state.revision + 1);
+    /// Without `attributes` or `lease`, the key keeps those that it has.
+    pub(super) fn put(
+        &mut self,
+        key: &[u8],
+        (value, attributes): (&[u8], Option<&[u8]>),
+        lease: Option<i64>,
+        step: u16,
+    ) {
+        let (current, modified) = (self.reader().current_version(key), self.state.revision + 1);
+        let old = current.map(VersionKey::counters);
+        let attributes = attributes.or(current.map(VersionKey::attributes)).unwrap_or_default().to_vec();
         let base = old.unwrap_or(KeyCounters { created: modified, ..KeyCounters::default() });
-        let new = KeyCounters {
-            modified,
-            version: base.version.saturating_add(1),
-            lease: lease.unwrap_or(base.lease),
-            ..base
-        };
-        self.write_version(key, step, old, Some((new, value)));
+        let new = KeyCounters { lease: lease.unwrap_or(base.lease), ..base.written_at(modified) };
+        self.write_version(key, step, old, Some((new, &attributes, value)));
     }
 
     pub(super) fn delete(&mut self, range: KeyRange<&[u8]>, step: u16) {

@@ -1,7 +1,9 @@
 //! Trees on nodes that keep few values in memory and take snapshots all the time.
 
 use super::cluster::{Cluster, ClusterShape};
-use client::tree::{Instruction, KeyRange, RangeOptions, SPACE, Tree, TreeCommand, TreeRefusal};
+use client::tree::{
+    ChangeDetail, Instruction, KeyRange, RangeOptions, SPACE, Tree, TreeCommand, TreeRefusal,
+};
 use client::{Client, Code, Error};
 use futures_util::future::join_all;
 use hyper::Method;
@@ -133,7 +135,7 @@ async fn limits_hold() {
     }
     move_to_other_group(&cluster, &client, &tree).await;
     cluster.restart_node(1).await;
-    let change = tree.changes(KeyRange::ALL, 3, true).await.unwrap().changes.remove(0);
+    let change = tree.changes(KeyRange::ALL, 3, ChangeDetail::PreviousValue).await.unwrap().changes.remove(0);
     assert!([change.previous.unwrap().value, change.entry.value] == values);
     assert!(tree.history(&key, None, 5).await.unwrap().iter().map(|it| &it.value).eq(values.iter().rev()));
     let records = client.space(SPACE);

@@ -31,8 +31,9 @@ impl RecentChanges {
     pub(super) fn push(&mut self, mut change: TreeChange, bytes_max: usize) {
         // Their bytes would keep the whole reply in which they came.
         for entry in [&mut change.entry].into_iter().chain(&mut change.previous) {
-            entry.value = [&entry.key[..], &entry.value].concat().into();
+            entry.value = [&entry.key[..], &entry.attributes, &entry.value].concat().into();
             entry.key = entry.value.split_to(entry.key.len());
+            entry.attributes = entry.value.split_to(entry.attributes.len());
         }
         self.bytes += change.memory_bytes() + OVERHEAD_BYTES;
         self.index.insert((change.entry.key.clone(), self.first_number + self.changes.len()));

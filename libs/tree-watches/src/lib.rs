@@ -8,10 +8,10 @@ mod recent;
 mod registry;
 mod subscription;
 
-pub(crate) use subscription::{Delivery, Subscription};
+pub use subscription::{Delivery, FeedOutage, Subscription};
 
 use access::{MemoryAccount, MemoryClass, RequestMemory};
-use client::tree::{KeyRange, Tree, TreeError};
+use client::tree::{ChangeDetail, KeyRange, Tree, TreeError};
 use client::{Code, Error};
 use parking_lot::Mutex;
 use registry::{FeedHead, WatchRegistry};
@@ -32,24 +32,31 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a read that finds no memory is repeated. Each attempt waits for some seconds, unless it can never fit.
 const SHORTAGES_MAX: u32 = 5;
 
-pub(crate) struct WatchHub {
+/// A node's feed of one tree, and its watchers.
+pub struct WatchHub {
     tree: Tree,
+    detail: ChangeDetail,
     registry: Mutex<WatchRegistry>,
     activated: Notify,
     feed_memory: MemoryAccount,
     metrics: WatchMetrics,
 }
 
+/// What the hubs of one service count.
 #[derive(Clone, Default)]
-pub(crate) struct WatchMetrics {
-    pub(crate) streams: Gauge,
-    pub(crate) watchers: Gauge,
-    pub(crate) events: Counter,
-    pub(crate) history_reads: Counter,
+pub struct WatchMetrics {
+    /// Open [`Subscription`]s.
+    pub streams: Gauge,
+    /// Their watchers.
+    pub watchers: Gauge,
+    /// The changes passed to those.
+    pub events: Counter,
+    history_reads: Counter,
 }
 
 impl WatchMetrics {
-    pub(crate) fn register(host: &Host) -> Self {
+    /// Exports them as the metrics of the service of `host`.
+    pub fn register(host: &Host) -> Self {
         let metrics = Self::default();
         host.register_metric("watch_streams", "Open watch streams", metrics.streams.clone());
         host.register_metric("watchers", "Watchers on those streams", metrics.watchers.clone());
@@ -64,19 +71,26 @@ impl WatchMetrics {
 }
 
 impl WatchHub {
-    pub(crate) fn new(tree: Tree, memory: &RequestMemory, metrics: WatchMetrics) -> Self {
+    /// The feed reads as much `detail` as any watcher may need, and counts that in the memory account `account`.
+    pub fn new(
+        tree: Tree,
+        detail: ChangeDetail,
+        (memory, account): (&RequestMemory, &'static str),
+        metrics: WatchMetrics,
+    ) -> Self {
         let registry = Mutex::new(WatchRegistry::new(memory.cache_bytes(RECENT_BYTES_MAX)));
         Self {
             tree,
+            detail,
             registry,
             activated: Notify::new(),
-            feed_memory: memory.account("etcd watches", MemoryClass::Read),
+            feed_memory: memory.account(account, MemoryClass::Read),
             metrics,
         }
     }
 
     /// Runs for ever, and reads only while there are subscriptions.
-    pub(crate) async fn run_feed(&self) {
+    pub async fn run_feed(&self) {
         loop {
             if self.head().is_none() {
                 self.activated.notified().await;
@@ -98,7 +112,7 @@ impl WatchHub {
             let (batch, memory) = count_scans_times(
                 1,
                 &self.feed_memory,
-                self.tree.changes(KeyRange::ALL, head.revision + 1, true),
+                self.tree.changes(KeyRange::ALL, head.revision + 1, self.detail),
             )
             .await;
             // Giving up would make every watcher read for itself.

@@ -1,12 +1,14 @@
 //! The watchers of one stream. It works in *rounds*: each takes the head and the marks of one moment, and delivers nothing beyond
 //! that head. So after a round, a progress notification at its head neither overtakes an event nor falls behind one.
 
+use super::recent::RecentChanges;
 use super::registry::FeedHead;
 use super::{SHORTAGES_MAX, WatchHub};
-use crate::status::Status;
+use access::Reservation;
 use bytes::Bytes;
-use client::tree::{KeyRange, TreeChange, TreeError, TreeRefusal, TreeState};
+use client::tree::{ChangeDetail, KeyRange, TreeChange, TreeError, TreeRefusal, TreeState};
 use client::{Code, Error};
+use service_host::count_scans_times;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -14,7 +16,11 @@ use tokio::sync::Notify;
 /// The size of a delivery, unless it has only one revision.
 const DELIVERY_BYTES_MAX: usize = 256 << 10;
 
-pub(crate) struct Subscription<'a> {
+/// With more marks than this in a round, one read of all keys is cheaper than a read for each watcher.
+const OWN_READS_MAX: usize = 64;
+
+/// The watchers of one client's stream or connection.
+pub struct Subscription<'a> {
     hub: &'a WatchHub,
     stream: u64,
     wakeup: Arc<Notify>,
@@ -25,11 +31,20 @@ pub(crate) struct Subscription<'a> {
     marks: BTreeMap<i64, u64>,
     /// The watchers that the round has left short of its head.
     behind: BTreeSet<i64>,
+    /// `None` until the round has tried to read one.
+    shared_page: Option<Option<SharedPage>>,
+}
+
+/// Changes of all keys, for the many watchers of a round that the recent changes cannot serve.
+struct SharedPage {
+    changes: RecentChanges,
+    head: FeedHead,
+    _memory: Reservation,
 }
 
 struct Watcher {
     range: KeyRange<Bytes>,
-    has_previous: bool,
+    detail: ChangeDetail,
     incarnation: u64,
     /// It gets nothing before this.
     next_revision: u64,
@@ -37,15 +52,26 @@ struct Watcher {
     shortages: u32,
 }
 
-pub(crate) enum Delivery {
-    /// Whole revisions up to `through`; perhaps none.
-    Changes { changes: Vec<Arc<TreeChange>>, through: u64 },
+/// The feed has failed to reach the tree's leader.
+#[derive(Clone, Copy, Debug)]
+pub struct FeedOutage;
+
+/// What a round has for one watcher.
+pub enum Delivery {
+    /// Whole revisions; perhaps none.
+    Changes {
+        /// In the order in which they were made.
+        changes: Vec<Arc<TreeChange>>,
+        /// The watcher has everything up to this revision.
+        through: u64,
+    },
     /// The watcher cannot go on, and could start again at this revision.
     Compacted(u64),
 }
 
 impl<'a> Subscription<'a> {
-    pub(crate) fn new(hub: &'a WatchHub) -> Self {
+    /// One without watchers.
+    pub fn new(hub: &'a WatchHub) -> Self {
         let wakeup = Arc::new(Notify::new());
         let stream = hub.registry.lock().add_stream(wakeup.clone());
         hub.metrics.streams.inc();
@@ -57,22 +83,23 @@ impl<'a> Subscription<'a> {
             head: None,
             marks: BTreeMap::new(),
             behind: BTreeSet::new(),
+            shared_page: None,
         }
     }
 
     /// Makes the feed reach `state`, which was just read.
-    pub(crate) fn follow(&self, state: &TreeState) {
+    pub fn follow(&self, state: &TreeState) {
         self.hub.registry.lock().activate(FeedHead::of(state));
         self.hub.activated.notify_one();
     }
 
     /// Adds a watcher with an unused `id`, between rounds.
-    pub(crate) fn add(
+    pub fn add(
         &mut self,
         id: i64,
         range: KeyRange<&[u8]>,
         from: u64,
-        has_previous: bool,
+        detail: ChangeDetail,
         state: &TreeState,
     ) {
         self.follow(state);
@@ -80,18 +107,13 @@ impl<'a> Subscription<'a> {
         self.hub.registry.lock().add_watcher((self.stream, id), range.clone(), from);
         self.watchers.insert(
             id,
-            Watcher {
-                range,
-                has_previous,
-                incarnation: state.incarnation,
-                next_revision: from,
-                shortages: 0,
-            },
+            Watcher { range, detail, incarnation: state.incarnation, next_revision: from, shortages: 0 },
         );
         self.hub.metrics.watchers.inc();
     }
 
-    pub(crate) fn remove(&mut self, id: i64) {
+    /// Removes a watcher, if there is one with this `id`.
+    pub fn remove(&mut self, id: i64) {
         if let Some(watcher) = self.watchers.remove(&id) {
             self.hub.registry.lock().remove_watcher((self.stream, id), watcher.range);
             self.hub.metrics.watchers.dec();
@@ -99,31 +121,55 @@ impl<'a> Subscription<'a> {
     }
 
     /// Waits until a round may have something. Cancel-safe.
-    pub(crate) async fn wait(&self) {
+    pub async fn wait(&self) {
         self.wakeup.notified().await;
     }
 
     /// Lets [`wait`](Self::wait) return once the feed has passed the round's head.
-    pub(crate) fn wake_at_next_head(&self) {
+    pub fn wake_at_next_head(&self) {
         self.hub.registry.lock().wake_after(self.stream, self.head);
     }
 
-    /// Fails if the caller `requires_leader`, and the feed has failed to reach one.
-    pub(crate) fn begin_round(&mut self, requires_leader: bool) -> Result<(), Status> {
+    /// Takes the head and the marks of this moment.
+    ///
+    /// # Errors
+    /// If the caller `requires_leader`, and the feed has failed to reach one.
+    pub fn begin_round(&mut self, requires_leader: bool) -> Result<(), FeedOutage> {
         let mut registry = self.hub.registry.lock();
         self.head = registry.head();
         self.behind.clear();
+        self.shared_page = None;
         let inbox = registry.inbox(self.stream);
         self.marks = std::mem::take(&mut inbox.marks);
-        if requires_leader && inbox.has_outage { Err(Status::NO_LEADER) } else { Ok(()) }
+        if requires_leader && inbox.has_outage { Err(FeedOutage) } else { Ok(()) }
     }
 
-    /// The next watcher of the round, and what it gets. After an error the subscription is useless.
-    pub(crate) async fn next_delivery(&mut self) -> Result<Option<(i64, Delivery)>, Status> {
-        let Some((head, (id, marked))) = self.head.zip(self.marks.pop_first()) else { return Ok(None) };
+    /// The next watcher of the round, and what it gets.
+    ///
+    /// # Errors
+    /// If the history cannot be read. The subscription is useless then.
+    pub async fn next_delivery(&mut self) -> Result<Option<(i64, Delivery)>, TreeError> {
+        let Some((head, (id, marked))) = self.head.zip(self.marks.pop_first()) else {
+            self.shared_page = None;
+            return Ok(None);
+        };
         let watcher = self.watchers.get_mut(&id).expect("a watcher is removed with its mark");
         let from = marked.max(watcher.next_revision);
-        let delivery = match watcher.read_recent(self.hub, from, head.revision) {
+        let mut found =
+            watcher.read_recent(self.hub.registry.lock().recent(watcher.incarnation), from, head.revision);
+        // A page with values could take much memory for as long as a slow client takes for the round.
+        if found.is_none() && self.hub.detail == ChangeDetail::Key {
+            if self.shared_page.is_none() && self.marks.len() > OWN_READS_MAX {
+                self.shared_page = Some(Box::pin(SharedPage::read(self.hub, from)).await);
+            }
+            let page = self.shared_page.as_ref().and_then(Option::as_ref);
+            let page =
+                page.filter(|it| it.head.incarnation == watcher.incarnation && it.head.revision >= from);
+            found = page.and_then(|it| {
+                watcher.read_recent(Some(&it.changes), from, head.revision.min(it.head.revision))
+            });
+        }
+        let delivery = match found {
             Some(delivery) => delivery,
             None => Box::pin(watcher.read_history(self.hub, from, head.revision)).await?,
         };
@@ -139,14 +185,14 @@ impl<'a> Subscription<'a> {
     }
 
     /// After a round: its revision, if watcher `id` has everything up to it and started no later. A client resumes from there.
-    pub(crate) fn progress_of(&self, id: i64) -> Option<u64> {
+    pub fn progress_of(&self, id: i64) -> Option<u64> {
         let revision = self.head?.revision;
         (!self.behind.contains(&id) && self.watchers.get(&id)?.next_revision <= revision + 1)
             .then_some(revision)
     }
 
     /// The same for all watchers, if the round has reached `state`.
-    pub(crate) fn progress_since(&self, state: &TreeState) -> Option<u64> {
+    pub fn progress_since(&self, state: &TreeState) -> Option<u64> {
         let head = self.head.filter(|head| *head >= FeedHead::of(state) && self.behind.is_empty())?;
         self.watchers
             .values()
@@ -155,7 +201,7 @@ impl<'a> Subscription<'a> {
     }
 
     /// The revision of the last round.
-    pub(crate) fn revision(&self) -> u64 {
+    pub fn revision(&self) -> u64 {
         self.head.map_or(0, |head| head.revision)
     }
 }
@@ -170,10 +216,23 @@ impl Drop for Subscription<'_> {
     }
 }
 
+impl SharedPage {
+    /// After a failure each watcher reads for itself, and meets the error there.
+    async fn read(hub: &WatchHub, from: u64) -> Option<Self> {
+        hub.metrics.history_reads.inc();
+        let (batch, memory) =
+            count_scans_times(2, &hub.feed_memory, hub.tree.changes(KeyRange::ALL, from, hub.detail)).await;
+        let (batch, mut changes) = (batch.ok()?, RecentChanges::starting_at(from));
+        batch.changes.into_iter().for_each(|change| changes.push(change, usize::MAX));
+        let head = FeedHead { incarnation: batch.state.incarnation, revision: batch.next_revision - 1 };
+        Some(Self { changes, head, _memory: memory })
+    }
+}
+
 impl Watcher {
-    fn read_recent(&self, hub: &WatchHub, from: u64, mut through: u64) -> Option<Delivery> {
-        let (registry, mut changes, mut bytes) = (hub.registry.lock(), Vec::<Arc<TreeChange>>::new(), 0);
-        let recent = registry.recent(self.incarnation)?.changes(self.range.borrowed(), from)?;
+    fn read_recent(&self, recent: Option<&RecentChanges>, from: u64, mut through: u64) -> Option<Delivery> {
+        let (mut changes, mut bytes) = (Vec::<Arc<TreeChange>>::new(), 0);
+        let recent = recent?.changes(self.range.borrowed(), from)?;
         for change in recent.take_while(move |change| change.revision() <= through) {
             bytes += change.memory_bytes();
             if bytes > DELIVERY_BYTES_MAX
@@ -191,7 +250,7 @@ impl Watcher {
     async fn read_history(&mut self, hub: &WatchHub, from: u64, through: u64) -> Result<Delivery, TreeError> {
         hub.metrics.history_reads.inc();
         let shortages = std::mem::take(&mut self.shortages);
-        match hub.tree.changes(self.range.borrowed(), from, self.has_previous).await {
+        match hub.tree.changes(self.range.borrowed(), from, self.detail).await {
             Ok(batch) if batch.state.incarnation == self.incarnation => {
                 let changes = batch
                     .changes

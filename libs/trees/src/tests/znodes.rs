@@ -1,0 +1,208 @@
+//! Znodes and sessions in the state machine. The comparison with ZooKeeper itself is an end-to-end test.
+
+use crate::fuzzing::{MemoryShard, ROOT};
+use crate::znodes::*;
+use crate::*;
+
+impl MemoryShard {
+    pub(super) fn open_session(&mut self, session: i64) -> SessionTicket {
+        let open =
+            ZnodeCommand::OpenSession { session, password_hash: [7; 20], timeout_ms: 1, ttl_ms: 1 << 30 };
+        SessionTicket { session, epoch: self.run(TreeCommand::Znodes(open)).unwrap().revision }
+    }
+
+    pub(super) fn write(
+        &mut self,
+        ticket: SessionTicket,
+        requests: Vec<Vec<ZnodeOperation<'_>>>,
+    ) -> Result<ZnodeBatchOutcome, TreeRefusal> {
+        let write = ZnodeCommand::Write { ticket, credentials: Credentials::default(), now_ms: 5, requests };
+        let outcome = self.run(TreeCommand::Znodes(write)).map(ZnodeBatchOutcome::decode);
+        self.assert_consistent();
+        outcome
+    }
+
+    fn succeed(&mut self, ticket: SessionTicket, operations: Vec<ZnodeOperation<'_>>) {
+        assert_eq!(self.write(ticket, vec![operations]).unwrap().failure, None);
+    }
+
+    fn znode(&self, path: &str) -> Option<Znode> {
+        let [data, directory] = [data_key(path), directory_key(path)].map(|key| {
+            let lookup = KeyLookup { key: &key, at: None, has_value: false };
+            Some(self.read(QueryKind::Keys(vec![lookup])).unwrap().remove(0).entry)
+                .filter(|it| !it.is_deletion())
+        });
+        let data = data.as_ref().map(|it| (it.counters, &it.attributes[..]));
+        Znode::decode(path, data, directory.as_ref().map(|it| &it.attributes[..]))
+    }
+
+    /// What a restore makes of it.
+    fn restored(&self) -> Self {
+        let (mut restored, rows) =
+            (Self { revision: 1 << 46, ..Self::default() }, self.changes(KeyRange::ALL, 2).unwrap());
+        let keys = rows.iter().map(|TreeChange { entry, .. }| LoadedItem::Key {
+            key: &entry.key,
+            value: &entry.value,
+            counters: entry.counters,
+            attributes: &entry.attributes,
+        });
+        let root = layout::TreeRoot::parse(ROOT).unwrap();
+        let leases = self.records.iter().filter_map(|(key, value)| root.parse_lease(key, value));
+        let items = keys.chain(leases.map(|(lease, ttl_ms)| LoadedItem::Lease { lease, ttl_ms })).collect();
+        restored.run(TreeCommand::BeginLoad { load: 1, replaces: true }).unwrap();
+        restored.run(TreeCommand::Load { load: 1, items }).unwrap();
+        restored.run(TreeCommand::FinishLoad { load: 1, revision: 1 << 46, retention_ms: None }).unwrap();
+        restored
+    }
+}
+
+fn create(path: &str, kind: ZnodeKind) -> ZnodeOperation<'_> {
+    ZnodeOperation::Create {
+        path,
+        data: Some(b"v"),
+        acl: Vec::new(),
+        kind,
+        is_sequential: path.ends_with('-'),
+    }
+}
+
+fn delete(path: &str) -> ZnodeOperation<'_> {
+    ZnodeOperation::Delete { path, version: -1 }
+}
+
+/// Each request is one revision, also one that changes nothing. The first that fails leaves no trace, and ends the batch.
+#[test]
+fn a_batch_stops_at_its_first_failure() {
+    let mut shard = MemoryShard::default();
+    let (ticket, plain) = (shard.open_session(1), |path| create(path, ZnodeKind::Persistent));
+    let requests = vec![
+        vec![plain("/a"), plain("/a/s-"), delete("/a/s-0000000000"), plain("/a/s-")],
+        vec![],
+        vec![plain("/a/s-"), plain("/b"), delete("/a")],
+        vec![plain("/c")],
+    ];
+    let outcome = shard.write(ticket, requests).unwrap();
+    assert_eq!((outcome.revision, outcome.succeeded), (ticket.epoch + 2, 2));
+    assert_eq!(outcome.failure, Some((2, ZnodeError::NotEmpty)));
+    assert_eq!(shard.znode("/a/s-0000000001").unwrap().counters.created, outcome.position(0, 3).revision);
+    let ZnodeDirectory { children, sequence, .. } = shard.znode("/a").unwrap().directory;
+    assert_eq!((children, sequence, shard.znode("/b"), shard.znode("/c")), (1, 2, None, None));
+}
+
+/// A session with 50,000 znodes ends in one revision, which also updates their parent, and leaves no record behind.
+#[test]
+fn a_session_ends_in_one_revision() {
+    let mut shard = MemoryShard::default();
+    let ticket = shard.open_session(1);
+    shard
+        .succeed(ticket, vec![create("/a", ZnodeKind::Persistent), create("/a/kept", ZnodeKind::Persistent)]);
+    for _ in 0..4 {
+        shard.succeed(ticket, vec![create("/a/e-", ZnodeKind::Ephemeral); 12_500]);
+    }
+    let acl = vec![AclEntry::open(); 2];
+    shard.succeed(ticket, vec![ZnodeOperation::SetAcl { path: "/a/e-0000000001", acl, version: 0 }]);
+    let before = shard.tree().revision;
+    assert_eq!(
+        shard.run(TreeCommand::Znodes(ZnodeCommand::CloseSession(ticket))).unwrap().revision,
+        before + 1
+    );
+    let ZnodeDirectory { children, sequence, children_revision, .. } = shard.znode("/a").unwrap().directory;
+    assert_eq!((children, sequence, children_revision), (1, 50_001, before + 1));
+    assert_eq!((shard.tree().keys, shard.tree().leases), (4, 0), "two znodes and two directories");
+    assert_eq!(shard.write(ticket, vec![]), Err(TreeRefusal::LeaseNotFound));
+}
+
+/// What an earlier connection has sent takes no effect once its session has moved.
+#[test]
+fn a_resumed_session_fences_its_earlier_connection() {
+    let mut shard = MemoryShard::default();
+    let old = shard.open_session(1);
+    let epoch = shard.run(TreeCommand::Znodes(ZnodeCommand::ResumeSession(1))).unwrap().revision;
+    assert_eq!(
+        shard.write(old, vec![vec![create("/a", ZnodeKind::Persistent)]]),
+        Err(TreeRefusal::SessionMoved)
+    );
+    for command in [ZnodeCommand::RenewSession(old), ZnodeCommand::CloseSession(old)] {
+        assert_eq!(shard.run(TreeCommand::Znodes(command)), Err(TreeRefusal::SessionMoved));
+    }
+    shard.succeed(SessionTicket { epoch, ..old }, vec![create("/a", ZnodeKind::Persistent)]);
+}
+
+/// A container waits for its first child, and a TTL node for its last write and its last child. Neither ends early.
+#[test]
+fn containers_and_ttl_nodes_end_in_time() {
+    let mut shard = MemoryShard::default();
+    let (ticket, ttl) = (shard.open_session(1), ZnodeKind::Ttl(1_000));
+    shard.succeed(ticket, vec![create("/c", ZnodeKind::Container), create("/t", ttl), create("/u", ttl)]);
+    shard.succeed(
+        ticket,
+        vec![create("/u/x", ZnodeKind::Persistent), create("/t/x", ZnodeKind::Persistent), delete("/t/x")],
+    );
+    shard.advance(999);
+    shard.succeed(ticket, vec![ZnodeOperation::SetData { path: "/t", data: None, version: 0 }]);
+    let mut present_after = |ms, operations: Vec<_>| {
+        shard.succeed(ticket, operations);
+        shard.advance(ms);
+        ["/c", "/t", "/u"].map(|path| shard.znode(path).is_some())
+    };
+    assert_eq!(present_after(999, vec![]), [true; 3]);
+    assert_eq!(present_after(1, vec![]), [true, false, true]);
+    assert_eq!(present_after(2 * CONTAINER_GRACE_MS, vec![delete("/u/x")]), [true, false, false]);
+    let visit = || vec![create("/c/x", ZnodeKind::Ephemeral), delete("/c/x")];
+    assert!(
+        present_after(CONTAINER_GRACE_MS - 1, visit())[0]
+            && present_after(CONTAINER_GRACE_MS - 1, visit())[0]
+    );
+    assert_eq!(present_after(1, vec![]), [false; 3]);
+}
+
+/// A restored tree has its znodes as they were. Its sessions cannot go on, but expire, and so do its containers and TTL nodes.
+#[test]
+fn a_restored_tree_ends_what_has_to_end() {
+    let mut shard = MemoryShard::default();
+    let ticket = shard.open_session(1);
+    let kinds = [("/c", ZnodeKind::Container), ("/c/e", ZnodeKind::Ephemeral), ("/t", ZnodeKind::Ttl(9))];
+    kinds.iter().for_each(|(path, kind)| shard.succeed(ticket, vec![create(path, *kind)]));
+    let mut restored = shard.restored();
+    kinds.iter().for_each(|(path, _)| assert_eq!(restored.znode(path), shard.znode(path)));
+    assert_eq!(restored.write(ticket, vec![]), Err(TreeRefusal::LeaseNotFound));
+    assert_eq!(
+        restored.run(TreeCommand::Znodes(ZnodeCommand::ResumeSession(1))),
+        Err(TreeRefusal::LeaseNotFound)
+    );
+    for (ms, path) in [(9, "/t"), (1 << 30, "/c/e"), (CONTAINER_GRACE_MS, "/c")] {
+        assert!(restored.znode(path).is_some());
+        restored.advance(ms);
+        assert_eq!(restored.znode(path), None);
+    }
+    shard.run(TreeCommand::Delete).unwrap();
+    shard.assert_consistent();
+}
+
+/// A znode whose data is lost keeps its place, so its children keep their parent.
+#[test]
+fn a_discarded_value_leaves_its_znode() {
+    let mut shard = MemoryShard::default();
+    let ticket = shard.open_session(1);
+    shard.succeed(ticket, vec![create("/a", ZnodeKind::Persistent), create("/a/b", ZnodeKind::Persistent)]);
+    let (before, record) =
+        (shard.znode("/a"), shard.records.keys().find(|it| it.starts_with(b"{t}k//a\0")).cloned());
+    assert!(discard_version(&mut shard, record.as_ref().unwrap()));
+    shard.assert_consistent();
+    assert_eq!((shard.znode("/a"), &shard.records[&record.unwrap()]), (before, &Vec::new()));
+}
+
+/// No invalid path has the key of a valid one, and a key gives its path back.
+#[test]
+fn keys_stand_for_one_path() {
+    let valid = ["/", "/a", "/a/b", "/root", "/dir:", "/.../\u{d7ff}"];
+    for path in valid {
+        assert!(is_valid_path(path), "{path}");
+        assert_eq!(ZnodeKey::parse(&data_key(path)), Some(ZnodeKey::Data(path.into())));
+        assert_eq!(ZnodeKey::parse(&directory_key(path)), Some(ZnodeKey::Directory(path.into())));
+    }
+    for path in ["", "a", "root", "//", "//a", "/a/", "/a//b", "/.", "/a/..", "/\0", "/\u{85}", "/\u{1f600}"]
+    {
+        assert!(!is_valid_path(path) && !valid.map(data_key).contains(&data_key(path)), "{path}");
+    }
+}

@@ -1,0 +1,190 @@
+//! The writes of ZooKeeper's clients, as they stand in the log. Variants are only added at the end.
+
+use super::{AclEntry, Credentials, ZnodeKind};
+use crate::entry::HistoryPosition;
+use crate::outcome::TreeOutcome;
+use bincode::{BorrowDecode, Decode, Encode};
+
+/// A session, as one connection holds it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct SessionTicket {
+    /// The session's id, which is that of its lease.
+    pub session: i64,
+    /// The revision at which the connection opened or resumed it. This fences the delayed writes of earlier connections.
+    pub epoch: u64,
+}
+
+/// A command for a session. It is refused as [`LeaseNotFound`](crate::TreeRefusal::LeaseNotFound) if that has ended, and as
+/// [`SessionMoved`](crate::TreeRefusal::SessionMoved) if another connection has it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[non_exhaustive]
+pub enum ZnodeCommand<'a> {
+    /// Begins a session. The outcome's revision is its epoch.
+    OpenSession {
+        /// Any positive number.
+        session: i64,
+        /// See [`SessionAttributes`](super::SessionAttributes).
+        password_hash: [u8; 20],
+        /// See [`SessionAttributes`](super::SessionAttributes).
+        timeout_ms: u32,
+        /// How long it lasts without a renewal.
+        ttl_ms: u64,
+    },
+    /// Renews a session and gives it a new epoch. The caller has checked the password.
+    ResumeSession(i64),
+    /// Restarts a session's TTL.
+    RenewSession(SessionTicket),
+    /// Ends a session, and deletes its znodes in one revision.
+    CloseSession(SessionTicket),
+    /// Runs requests in order, each as one revision, up to the first that fails. See [`ZnodeBatchOutcome`].
+    Write {
+        /// Whose they are.
+        ticket: SessionTicket,
+        /// What ACLs are checked against.
+        credentials: Credentials,
+        /// The time for `ctime` and `mtime`.
+        now_ms: i64,
+        /// The operations of each take effect together or not at all.
+        requests: Vec<Vec<ZnodeOperation<'a>>>,
+    },
+}
+
+/// A write, or a part of a `multi`. A `version` of -1 matches any.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[non_exhaustive]
+pub enum ZnodeOperation<'a> {
+    /// Creates a znode.
+    Create {
+        /// Its path, without the sequence number.
+        path: &'a str,
+        /// Its data.
+        data: Option<&'a [u8]>,
+        /// Its ACL; empty for an open one.
+        acl: Vec<AclEntry>,
+        /// Its kind.
+        kind: ZnodeKind,
+        /// Whether its parent's sequence number is appended to the path.
+        is_sequential: bool,
+    },
+    /// Deletes a znode without children.
+    Delete {
+        /// Its path.
+        path: &'a str,
+        /// The version that it must have.
+        version: i32,
+    },
+    /// Replaces a znode's data.
+    SetData {
+        /// Its path.
+        path: &'a str,
+        /// The new data.
+        data: Option<&'a [u8]>,
+        /// The version that it must have.
+        version: i32,
+    },
+    /// Replaces a znode's ACL.
+    SetAcl {
+        /// Its path.
+        path: &'a str,
+        /// The new ACL; empty for an open one.
+        acl: Vec<AclEntry>,
+        /// The version that its ACL must have.
+        version: i32,
+    },
+    /// Changes nothing.
+    Check {
+        /// A znode that must exist.
+        path: &'a str,
+        /// The version that it must have.
+        version: i32,
+    },
+    /// Stands for an invalid operation, whose error counts only if those before it succeed.
+    Fail(ZnodeError),
+}
+
+/// Why an operation failed. The numbers are those of ZooKeeper's codes, without their sign.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub enum ZnodeError {
+    /// A path, a flag or a TTL is invalid.
+    BadArguments = 8,
+    /// The znode or its parent does not exist.
+    NoNode = 101,
+    /// An ACL forbids it.
+    NoAuth = 102,
+    /// The version differs.
+    BadVersion = 103,
+    /// The parent is ephemeral.
+    NoChildrenForEphemerals = 108,
+    /// The znode exists.
+    NodeExists = 110,
+    /// The znode has children.
+    NotEmpty = 111,
+    /// The ACL is invalid or too long.
+    InvalidAcl = 114,
+}
+
+/// What a [`ZnodeCommand::Write`] did.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ZnodeBatchOutcome {
+    /// The tree's revision afterwards.
+    pub revision: u64,
+    /// How many requests succeeded.
+    pub succeeded: u16,
+    /// If the next request failed: the index of the operation, and why.
+    pub failure: Option<(u16, ZnodeError)>,
+}
+
+impl ZnodeCommand<'_> {
+    /// A session does not count: a client needs one to make room.
+    pub(crate) fn adds_data(&self) -> bool {
+        let Self::Write { requests, .. } = self else { return false };
+        requests.iter().flatten().any(|operation| {
+            matches!(
+                operation,
+                ZnodeOperation::Create { .. }
+                    | ZnodeOperation::SetData { .. }
+                    | ZnodeOperation::SetAcl { .. }
+            )
+        })
+    }
+}
+
+impl ZnodeError {
+    const ALL: [Self; 8] = [
+        Self::BadArguments,
+        Self::NoNode,
+        Self::NoAuth,
+        Self::BadVersion,
+        Self::NoChildrenForEphemerals,
+        Self::NodeExists,
+        Self::NotEmpty,
+        Self::InvalidAcl,
+    ];
+}
+
+impl ZnodeBatchOutcome {
+    /// Unpacks the outcome of that command.
+    pub fn decode(TreeOutcome { revision, amount, .. }: TreeOutcome) -> Self {
+        let error = ZnodeError::ALL.into_iter().find(|error| *error as u64 == amount >> 32);
+        Self {
+            revision,
+            succeeded: amount as u16,
+            failure: error.map(|error| ((amount >> 16) as u16, error)),
+        }
+    }
+
+    /// Right after an operation of a request that succeeded.
+    pub fn position(&self, request: usize, operation: usize) -> HistoryPosition {
+        HistoryPosition {
+            revision: self.revision - u64::from(self.succeeded) + request as u64 + 1,
+            step: operation as u16 + 1,
+        }
+    }
+
+    /// [`TreeOutcome::amount`].
+    pub(crate) fn encode(succeeded: usize, failure: Option<(u16, ZnodeError)>) -> u64 {
+        succeeded as u64 | failure.map_or(0, |(index, error)| u64::from(index) << 16 | (error as u64) << 32)
+    }
+}
