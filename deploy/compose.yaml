@@ -61,6 +61,8 @@ x-settings: &settings
   FLOTILLA_SERVICES_SYSLOG_LISTEN: 0.0.0.0:5514
   FLOTILLA_SERVICES_WEB_ENABLED: "true"
   FLOTILLA_SERVICES_WEB_LISTEN: 0.0.0.0:8081
+  FLOTILLA_SERVICES_ZOOKEEPER_ENABLED: "true"
+  FLOTILLA_SERVICES_ZOOKEEPER_LISTEN: 0.0.0.0:2181
   # With Jaeger the nodes trace every request; without it, none.
   FLOTILLA_TRACES_ENDPOINT: ${COMPOSE_PROFILES:+http://jaeger:4318}
   FLOTILLA_TRACES_SHARE: 1
@@ -96,6 +98,7 @@ services:
       - 127.0.0.1:7261:8125 # statsd
       - 127.0.0.1:7261:8125/udp # statsd
       - 127.0.0.1:7271:2379 # etcd
+      - 127.0.0.1:7281:2181 # zookeeper
     volumes: ["n1:/var/lib/flotilla"]
   n2:
     <<: *node
@@ -121,6 +124,7 @@ services:
       - 127.0.0.1:7262:8125
       - 127.0.0.1:7262:8125/udp
       - 127.0.0.1:7272:2379
+      - 127.0.0.1:7282:2181
     volumes: ["n2:/var/lib/flotilla"]
   n3:
     <<: *node
@@ -146,6 +150,7 @@ services:
       - 127.0.0.1:7263:8125
       - 127.0.0.1:7263:8125/udp
       - 127.0.0.1:7273:2379
+      - 127.0.0.1:7283:2181
     volumes: ["n3:/var/lib/flotilla"]
 
   # Runs programs, schedules, MapReduce jobs and streams. Programs see this container, not the host.

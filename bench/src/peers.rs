@@ -1,4 +1,4 @@
-//! Compares flotilla with etcd and Redis: three nodes each of the first two and one Redis, on the same machine and disk,
+//! Compares flotilla with etcd, Redis and ZooKeeper: one Redis and three nodes of each other, on the same machine and disk,
 //! each driven through its native client.
 //!
 //! Machine performance drifts, so the systems alternate within each round, rounds repeat, and ratios are computed per round.
@@ -13,6 +13,8 @@ mod http;
 mod kubernetes;
 mod redis;
 mod store;
+mod zookeeper;
+mod zookeeper_client;
 
 use crate::cleanup::BenchOutcome;
 use crate::cluster::LocalCluster;
@@ -27,12 +29,12 @@ use crate::report::Report;
 use crate::servers::ServerProcesses;
 use crate::table::Table;
 use crate::value_name;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use comparison::{RoundSample, SystemRow};
 use serde_json::json;
 use std::path::{Path, PathBuf};
-use store::{StoreWorker, SystemClients};
+use store::{NativeClient, StoreWorker, SystemClients};
 
 /// How many connections a client of a single server spreads its operations over.
 const CONNECTIONS: usize = 16;
@@ -76,6 +78,9 @@ pub struct PeersArgs {
     /// The Redis to start.
     #[arg(long, value_name = "PATH", default_value = "redis-server")]
     redis: PathBuf,
+    /// The class path of the ZooKeeper to start.
+    #[arg(long, value_name = "PATH", default_value = "/usr/share/java/zookeeper.jar")]
+    zookeeper: PathBuf,
     #[command(flatten)]
     trial: HarnessArgs,
 }
@@ -87,6 +92,8 @@ enum ComparedSystem {
     Etcd,
     /// One Redis that syncs every write before it answers.
     Redis,
+    /// Three servers of ZooKeeper, alone. flotilla is driven through its ZooKeeper endpoint, and neither's reads are linearizable.
+    Zookeeper,
 }
 
 /// The operation that a benchmark repeats.
@@ -110,6 +117,8 @@ enum ComparisonWorkload {
     Update,
     /// Lists all keys in pages of 500. Only through etcd's API.
     List,
+    /// Creates znodes below one parent. Only through ZooKeeper's protocol.
+    Create,
 }
 
 impl ComparisonWorkload {
@@ -129,12 +138,15 @@ enum RunningSystem {
     EtcdEndpoint(etcd::EtcdCluster),
     Etcd(etcd::EtcdCluster),
     Redis(redis::RedisServer),
+    ZooKeeperEndpoint(zookeeper::ZooKeeperEnsemble),
+    ZooKeeper(zookeeper::ZooKeeperEnsemble),
 }
 
 impl RunningSystem {
     fn name(&self) -> &'static str {
         match self {
-            Self::Flotilla(_) | Self::EtcdEndpoint(_) => "flotilla",
+            Self::Flotilla(_) | Self::EtcdEndpoint(_) | Self::ZooKeeperEndpoint(_) => "flotilla",
+            Self::ZooKeeper(_) => "zookeeper",
             Self::Etcd(_) => "etcd",
             Self::Redis(_) => "redis",
         }
@@ -145,6 +157,7 @@ impl RunningSystem {
             Self::Flotilla(cluster) => &cluster.pids,
             Self::EtcdEndpoint(cluster) | Self::Etcd(cluster) => &cluster.pids,
             Self::Redis(server) => &server.pids,
+            Self::ZooKeeperEndpoint(ensemble) | Self::ZooKeeper(ensemble) => &ensemble.pids,
         }
     }
 
@@ -154,6 +167,7 @@ impl RunningSystem {
             Self::Flotilla(cluster) => flotilla::connect(cluster).await,
             Self::EtcdEndpoint(cluster) | Self::Etcd(cluster) => cluster.connect().await,
             Self::Redis(server) => server.connect().await,
+            Self::ZooKeeperEndpoint(ensemble) | Self::ZooKeeper(ensemble) => ensemble.connect().await,
         };
         connected.with_context(|| format!("cannot connect to {}", self.name()))
     }
@@ -236,6 +250,15 @@ async fn start_systems(
     flotilla: &Path,
     servers: &mut ServerProcesses,
 ) -> Result<Vec<RunningSystem>> {
+    if args.vs.contains(&ComparedSystem::Zookeeper) {
+        ensure!(args.vs.len() == 1 && !args.etcd_endpoint, "--vs zookeeper goes with no other system");
+        return Ok(vec![
+            RunningSystem::ZooKeeperEndpoint(
+                zookeeper::ZooKeeperEnsemble::start_flotilla(servers, flotilla).await?,
+            ),
+            RunningSystem::ZooKeeper(zookeeper::ZooKeeperEnsemble::start(servers, &args.zookeeper).await?),
+        ]);
+    }
     let dir = servers.dir.clone();
     let mut peers = vec![match args.etcd_endpoint {
         true => RunningSystem::EtcdEndpoint(etcd::EtcdCluster::start_flotilla(servers, flotilla).await?),
@@ -298,11 +321,22 @@ async fn measure_system(
     workload: ComparisonWorkload,
     in_flight: u32,
 ) -> Result<Option<RoundSample>> {
-    use ComparisonWorkload::{Get, HttpGet, HttpPut, KeepAlive, List, Put, Txn, Update, Watch};
+    use ComparisonWorkload::{Create, Get, HttpGet, HttpPut, KeepAlive, List, Put, Txn, Update, Watch};
     let connections = peer.connect().await?;
     let natives = &connections.natives;
     let workers = match workload {
-        Txn | KeepAlive | Watch if matches!(peer, RunningSystem::Redis(_)) => return Ok(None),
+        Txn | KeepAlive | Watch
+            if matches!(natives[0], NativeClient::Redis(_) | NativeClient::ZooKeeper(_)) =>
+        {
+            return Ok(None);
+        }
+        Create => {
+            let workers =
+                zookeeper_client::create_workers(natives, in_flight, usize::try_from(args.value_bytes)?)
+                    .await?;
+            let Some(workers) = workers else { return Ok(None) };
+            return collect_sample(workers, peer, disk, args).await.map(Some);
+        }
         Txn => coordination::transaction_workers(natives, in_flight),
         KeepAlive => coordination::lease_renewal_workers(natives, in_flight).await?,
         Watch => coordination::watch_workers(natives, in_flight, args.watchers).await?,
@@ -366,7 +400,7 @@ mod tests {
             ComparisonWorkload::value_variants().iter().copied().map(value_name).collect();
         assert_eq!(
             names,
-            ["put", "get", "http-put", "http-get", "txn", "keep-alive", "watch", "update", "list"]
+            ["put", "get", "http-put", "http-get", "txn", "keep-alive", "watch", "update", "list", "create"]
         );
     }
 

@@ -17,6 +17,7 @@ spec:
         - { port: s3 }
         - { port: kafka }
         - { port: etcd }
+        - { port: zookeeper }
         - { port: redis }
         - { port: consul }
         - { port: pubsub }

@@ -11,6 +11,7 @@ spec:
     - { name: s3, port: 9000, targetPort: s3 }
     - { name: kafka, port: 9092, targetPort: kafka }
     - { name: etcd, port: 2379, targetPort: etcd }
+    - { name: zookeeper, port: 2181, targetPort: zookeeper }
     - { name: redis, port: 6379, targetPort: redis }
     - { name: consul, port: 8500, targetPort: consul }
     - { name: pubsub, port: 7304, targetPort: pubsub }
@@ -43,3 +44,4 @@ spec:
     - { name: peer, port: 7201, targetPort: peer }
     - { name: kafka, port: 9092, targetPort: kafka }
     - { name: etcd, port: 2379, targetPort: etcd }
+    - { name: zookeeper, port: 2181, targetPort: zookeeper }

@@ -75,6 +75,8 @@ spec:
             # - { name: FLOTILLA_SERVICES_KAFKA_ADVERTISE, value: "flotilla-$(FLOTILLA_NODE).flotilla-nodes:9092" }
             # - { name: FLOTILLA_SERVICES_ETCD_ENABLED, value: "true" }
             # - { name: FLOTILLA_SERVICES_ETCD_LISTEN, value: "0.0.0.0:2379" }
+            # - { name: FLOTILLA_SERVICES_ZOOKEEPER_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_ZOOKEEPER_LISTEN, value: "0.0.0.0:2181" }
             # - { name: FLOTILLA_SERVICES_REDIS_ENABLED, value: "true" }
             # - { name: FLOTILLA_SERVICES_REDIS_LISTEN, value: "0.0.0.0:6379" }
             # - { name: FLOTILLA_SERVICES_CONSUL_ENABLED, value: "true" }
@@ -103,6 +105,7 @@ spec:
             - { name: s3, containerPort: 9000 }
             - { name: kafka, containerPort: 9092 }
             - { name: etcd, containerPort: 2379 }
+            - { name: zookeeper, containerPort: 2181 }
             - { name: redis, containerPort: 6379 }
             - { name: consul, containerPort: 8500 }
             - { name: pubsub, containerPort: 7304 }

@@ -69,7 +69,7 @@ enum BenchCommand {
     #[command(after_help = format!("{EXIT_CODES}\n  {SIGNAL_EXIT_KEYS}"))]
     #[command(after_long_help = "Example:\n  flotilla bench agree --callers 16 --output json")]
     Agree(bench::CoordinationArgs),
-    /// Start flotilla, etcd and Redis on this machine and benchmark each in turn; ignores --nodes
+    /// Start flotilla and etcd, Redis or ZooKeeper on this machine and benchmark each in turn; ignores --nodes
     #[command(after_help = format!("{PEERS_EXAMPLES}\n\n{EXIT_CODES}\n  {SIGNAL_EXIT_SERVERS}"))]
     Peers(bench::PeersArgs),
     /// Start local clusters with larger values and more keys, groups, clients or watchers: how throughput, memory and recovery

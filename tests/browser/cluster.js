@@ -22,7 +22,7 @@ assert(binary, "the flotilla binary's path is missing");
 // Below the ephemeral port range.
 const PORTS = { first: 20_000, last: 31_000 };
 // Above its base port, `flotilla dev` takes a block of ten for HTTP, for the peers and for each listener.
-const PORT_BLOCKS = Array.from({ length: 18 }, (_, block) => 10 * block);
+const PORT_BLOCKS = Array.from({ length: 19 }, (_, block) => 10 * block);
 // How much of its log a failed start reports.
 const LOG_LENGTH_MAX = 4000;
 

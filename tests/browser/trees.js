@@ -1,15 +1,29 @@
 // @ts-check
-// Browser tests of /trees and its etcd tab: node trees.js BINARY, with Chromium's path in CHROMIUM. `run` provides both.
+// Browser tests of /trees and its tabs: node trees.js BINARY, with Chromium's path in CHROMIUM. `run` provides both.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { connect } from "node:net";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
 import { BOUNDED, audit, eventually, open } from "./page.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 
+/** Sends a handshake, a `create` and `closeSession`, and waits for their replies. */
+async function createZnode(/** @type {number} */ port, /** @type {string} */ path, /** @type {string} */ data) {
+  const number = (/** @type {number} */ value) => Buffer.from(Int32Array.of(value).buffer).reverse();
+  const sized = (/** @type {Buffer} */ bytes) => Buffer.concat([number(bytes.length), bytes]);
+  const frame = (/** @type {(number | string)[]} */ ...fields) =>
+    sized(Buffer.concat(fields.map((field) => (typeof field === "string" ? sized(Buffer.from(field)) : number(field)))));
+  const socket = connect(port, "127.0.0.1").resume();
+  socket.write(Buffer.concat([frame(0, 0, 0, 4000, 0, 0, ""), frame(1, 1, path, data, 1, 31, "world", "anyone", 0), frame(2, -11)]));
+  await once(socket, "close");
+  assert(socket.bytesRead > 60);
+}
+
 test("trees", BOUNDED, async (t) => {
-  const { url, port } = await dev(t, ["--only", "etcd,console"]);
+  const { url, port } = await dev(t, ["--only", "etcd,zookeeper,console"]);
   const { page, faults } = await open(`${url(1)}/trees`);
   const follow = (/** @type {string} */ name) => page.locator("tbody").getByRole("link", { name, exact: true }).click();
   const column = (/** @type {number} */ number) => page.locator(`tbody td:nth-child(${number})`).allTextContents();
@@ -37,6 +51,19 @@ test("trees", BOUNDED, async (t) => {
     await page.goto(`${url(2)}/trees/etcd`);
     await eventually(async () => assert.deepEqual(await column(2), [171, 172, 173].map((above) => `127.0.0.1:${port + above}`)));
     await audit(page, "etcd");
+  });
+
+  await t.test("the ZooKeeper tab browses the znodes, with names and data as text", async () => {
+    await eventually(() => createZnode(port + 181, `/${MARKUP}`, MARKUP));
+    await page.goto(`${url(2)}/trees/zookeeper`);
+    assert.deepEqual(await column(1), [MARKUP, "zookeeper"]);
+    await audit(page, "zookeeper");
+    await follow(MARKUP);
+    assert.equal(await page.locator("main pre").textContent(), MARKUP);
+    await audit(page, "zookeeper-znode");
+    await page.getByLabel("Path").fill("/zookeeper");
+    await page.keyboard.press("Enter");
+    await eventually(async () => assert.deepEqual(await column(1), ["config", "quota"]));
   });
 
   assert.deepEqual(faults, []);

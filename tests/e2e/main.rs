@@ -16,3 +16,4 @@ mod security;
 mod storage;
 mod support;
 mod telemetry;
+mod zookeeper;

@@ -20,6 +20,7 @@ mod shell;
 mod wait;
 mod websocket;
 mod word_list;
+pub mod zookeeper;
 
 pub use api::{Api, Payload, Reply};
 pub use chunks::{MIB, assert_file, chunks_of, content, put_file};

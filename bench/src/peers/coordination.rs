@@ -78,7 +78,7 @@ impl GrantedLease {
         Ok(match native {
             NativeClient::Flotilla(client) => Self::Flotilla(client.lease(TTL).await?),
             NativeClient::Etcd(kv) => Self::Etcd(kv.grant(TTL).await?),
-            NativeClient::Redis(_) => bail!("Redis has no leases"),
+            NativeClient::Redis(_) | NativeClient::ZooKeeper(_) => bail!("this system has no leases"),
         })
     }
 }
@@ -99,7 +99,9 @@ impl WatcherGroup {
                     let watch = kv.watch(PREFIX).await?;
                     listening.spawn(async move { consume_etcd_watch(watch, &deliveries).await });
                 }
-                NativeClient::Redis(_) => bail!("Redis has no watches"),
+                NativeClient::Redis(_) | NativeClient::ZooKeeper(_) => {
+                    bail!("this system has no such watches")
+                }
             }
         }
         Ok(Arc::new(Self { received: deliveries, watchers, _listening: listening }))

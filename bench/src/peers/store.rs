@@ -2,6 +2,7 @@
 
 use super::etcd_client::EtcdClient;
 use super::http::{HttpConnection, HttpEndpoint};
+use super::zookeeper_client::ZooKeeperSession;
 use crate::keys::{KeyGenerator, random_value, shared_key};
 use crate::measure::BenchWorker;
 use crate::workload::stored_bytes;
@@ -43,6 +44,7 @@ pub(super) enum NativeClient {
     Flotilla(Client),
     Etcd(EtcdClient),
     Redis(MultiplexedConnection),
+    ZooKeeper(ZooKeeperSession),
 }
 
 impl NativeClient {
@@ -50,6 +52,7 @@ impl NativeClient {
         match self {
             Self::Flotilla(client) => Ok(client.put(key, value).await.map(drop)?),
             Self::Etcd(kv) => kv.put(key, value).await,
+            Self::ZooKeeper(session) => session.put(key, value).await,
             Self::Redis(connection) => {
                 Ok(::redis::cmd("SET").arg(key).arg(value).query_async(connection).await?)
             }
@@ -66,7 +69,7 @@ impl NativeClient {
                 Ok(())
             }
             Self::Etcd(kv) => kv.transact(keys).await,
-            Self::Redis(_) => bail!("Redis takes no part in this"),
+            Self::Redis(_) | Self::ZooKeeper(_) => bail!("this system takes no part in this"),
         }
     }
 
@@ -75,6 +78,7 @@ impl NativeClient {
         match self {
             Self::Flotilla(client) => Ok(client.get(key).await?.is_some()),
             Self::Etcd(kv) => Ok(kv.get(key).await?.is_some()),
+            Self::ZooKeeper(session) => session.get(key).await,
             Self::Redis(connection) => {
                 let value: Option<Vec<u8>> = ::redis::cmd("GET").arg(key).query_async(connection).await?;
                 Ok(value.is_some())

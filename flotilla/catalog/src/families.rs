@@ -34,7 +34,7 @@ macro_rules! family {
     };
 }
 
-const FAMILIES: [Family; 8] = [
+const FAMILIES: [Family; 9] = [
     family!(
         "discovery",
         ["registry", "dns", "consul", "balancer", "members"],
@@ -64,6 +64,7 @@ const FAMILIES: [Family; 8] = [
         are_spaces_attached: true,
         ..family!("topics", ["topics", "kafka"], Some("flotilla-log"), ["flotilla-kafka", "flotilla-topics"])
     },
+    family!("zookeeper", ["zookeeper"], None, []),
 ];
 
 /// The feature that this build lacks to interpret the keys of `space`.

@@ -16,8 +16,23 @@ use service_host::{DataKind, Service};
 /// The service of each listen address in a full build. `flotilla dev` assigns ports in this order in every build, so a new one
 /// goes last.
 pub const PORT_ORDER: &[&str] = &[
-    "sample", "dns", "consul", "balancer", "web", "members", "redis", "pubsub", "chat", "s3", "tftp",
-    "kafka", "syslog", "graphite", "statsd", "etcd",
+    "sample",
+    "dns",
+    "consul",
+    "balancer",
+    "web",
+    "members",
+    "redis",
+    "pubsub",
+    "chat",
+    "s3",
+    "tftp",
+    "kafka",
+    "syslog",
+    "graphite",
+    "statsd",
+    "etcd",
+    "zookeeper",
 ];
 
 /// Every service, in start order.
@@ -78,6 +93,8 @@ pub fn all_services() -> Vec<Box<dyn Service>> {
         Box::new(service_trees::service()),
         #[cfg(feature = "etcd")]
         Box::new(service_etcd::service()),
+        #[cfg(feature = "zookeeper")]
+        Box::new(service_zookeeper::service()),
         #[cfg(feature = "lab")]
         Box::new(service_lab::service()),
         #[cfg(feature = "lab")]

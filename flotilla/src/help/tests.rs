@@ -12,6 +12,7 @@ const WITHOUT_VERBS: &[(&str, &str, &str)] = &[
     ("controller", ALL_VERBS, "it is the group g0"),
     ("damage", "show create delete", "`list` takes names, and `give-up` deletes the data, not the finding"),
     ("etcd", ALL_VERBS, "etcd clients manage its keys"),
+    ("zookeeper", ALL_VERBS, "ZooKeeper clients manage its znodes"),
     ("file upload", "show create", "`put` starts them, and `list` shows all that is known"),
     ("inspect", "create delete", "it only reads"),
     ("lab", "show create delete", "its subcommands are demonstrations"),

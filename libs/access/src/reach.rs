@@ -14,7 +14,7 @@ use std::fmt;
 const LIVE: &str = "(live)";
 
 /// The services whose clients see keys, which key scopes do not limit.
-const KEY_VALUE_SERVICES: [&str; 4] = ["redis", "consul", "etcd", "trees"];
+const KEY_VALUE_SERVICES: [&str; 5] = ["redis", "consul", "etcd", "trees", "zookeeper"];
 
 /// The permission checks of a node's services.
 pub trait ServiceAdmission: fmt::Debug + Send + Sync {

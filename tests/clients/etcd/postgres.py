@@ -13,6 +13,20 @@ from pathlib import Path
 import harness
 
 
+def fail_over(cluster, store):
+    """The replica takes over, with the data, when the primary's machine dies together with a node. Returns the replica."""
+    members = [PatroniMember(cluster, name, store) for name in ("one", "two")]
+    primary = harness.wait_for("a primary", lambda: next((it for it in members if it.has_role("primary")), None))
+    replica = members[1 - members.index(primary)]
+    primary.sql("create table kept as select 7 as number")
+    harness.wait_for("a replica", lambda: replica.has_role("replica") and replica.sql("table kept") == "7")
+    primary.kill()
+    cluster.nodes[1].stop()
+    harness.wait_for("the failover", lambda: replica.has_role("primary"))
+    harness.wait_for("a write", lambda: replica.sql("update kept set number = number + 1 returning *") == "8")
+    return replica
+
+
 class PatroniMember:
     """`store` is the section of Patroni's configuration that names its store."""
 

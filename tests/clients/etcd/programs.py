@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import harness
-from postgres import PatroniMember
+from postgres import fail_over
 from servers import PATH, etcdctl, etcdctl_command, start_etcd, start_flotilla
 
 BINARY, WORK = (Path(argument).resolve() for argument in sys.argv[1:3])
@@ -168,19 +168,9 @@ def check_traefik_and_coredns():
 
 
 def check_patroni():
-    """The replica takes over, with the data, when the primary's machine dies together with a node."""
     with new_cluster() as cluster:
         start_flotilla(cluster)
-        store = {"etcd3": {"hosts": cluster.addresses("etcd")}}
-        members = [PatroniMember(cluster, name, store) for name in ("one", "two")]
-        primary = harness.wait_for("a primary", lambda: next((it for it in members if it.has_role("primary")), None))
-        replica = members[1 - members.index(primary)]
-        primary.sql("create table kept as select 7 as number")
-        harness.wait_for("a replica", lambda: replica.has_role("replica") and replica.sql("table kept") == "7")
-        primary.kill()
-        cluster.nodes[1].stop()
-        harness.wait_for("the failover", lambda: replica.has_role("primary"))
-        harness.wait_for("a write", lambda: replica.sql("update kept set number = number + 1 returning *") == "8")
+        replica = fail_over(cluster, {"etcd3": {"hosts": cluster.addresses("etcd")}})
         assert etcdctl(cluster.addresses("etcd")[1:], "get", "/service/db/leader").split()[1] == replica.name
 
 

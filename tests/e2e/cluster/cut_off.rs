@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 /// The services whose ports close, and those whose ports stay open.
-const CLOSING: [&str; 6] = ["kafka", "redis", "s3", "pubsub", "chat", "etcd"];
+const CLOSING: [&str; 7] = ["kafka", "redis", "s3", "pubsub", "chat", "etcd", "zookeeper"];
 const STAYING: [&str; 7] = ["consul", "syslog", "dns", "web", "balancer", "graphite", "statsd"];
 
 const RELP_OPEN: &str = "1 open 30 relp_version=0\ncommands=syslog\n";

@@ -15,7 +15,7 @@ use tokio::process::Command;
 const DEFAULT_PORT: u16 = 7100;
 
 /// The ports of one cluster, with room for services that are added later.
-const PORTS: u16 = 190;
+const PORTS: u16 = 200;
 
 /// How many pages run at the same time, each on a cluster of its own.
 const LANES: usize = 3;

@@ -1,5 +1,6 @@
 //! Access tokens, from a cluster's first token to the audit log.
 
+use crate::support::zookeeper::{self, ZooKeeperConnection};
 use crate::support::{
     Api, ClusterExt, NodeExt, RunExt, ScratchDir, SecuredCluster, ShapeExt, Shell, exchange, one_node, until,
 };
@@ -9,6 +10,7 @@ use tests::{Cluster, Ports, Run, Shape, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use zookeeper_wire::ErrorCode;
 
 /// How long a listener may take to reject a client.
 const REFUSAL_TIME: Duration = Duration::from_secs(10);
@@ -136,6 +138,11 @@ async fn every_listener_needs_a_token() {
                 let read = timeout(REFUSAL_TIME, stream.read(&mut [0; 4])).await.expect("in time");
                 assert_eq!(read.expect("a gentle end") > 0, is_answered, "API {key}");
             }
+            continue;
+        }
+        if listener["service"] == "zookeeper" {
+            let mut connection = ZooKeeperConnection::open(address).await;
+            assert_eq!(connection.result(zookeeper::get("/", false)).await, Err(ErrorCode::AUTH_REQUIRED));
             continue;
         }
         let mut answers = String::new();

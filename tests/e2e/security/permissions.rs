@@ -8,6 +8,7 @@ mod operations;
 
 use crate::support::kafka::RawClient;
 use crate::support::permission_table::{Case, Endpoint, cases, example_path};
+use crate::support::zookeeper::{self, ZooKeeperConnection};
 use crate::support::{SecuredCluster, exchange};
 use futures_util::future::join_all;
 use reqwest::header::{ALLOW, CONTENT_TYPE};
@@ -239,6 +240,11 @@ async fn door_result(door: &Value, protocol: &str, token: Option<&str>) -> &'sta
         "kafka" => {
             let authenticated = RawClient::authenticate(address, token.unwrap_or_default()).await;
             return if authenticated.is_ok() { "ok" } else { "401" };
+        }
+        "zookeeper" => {
+            let mut connection = ZooKeeperConnection::open(address).await;
+            let login = token.map_or_else(zookeeper::sync, |token| zookeeper::auth("token", token));
+            return if connection.result(login).await.is_ok() { "ok" } else { "401" };
         }
         "lines" => (auth, &[("unauthorized: ", "401"), ("forbidden: ", "403"), ("", "ok")]),
         "redis" => (

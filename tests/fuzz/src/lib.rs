@@ -36,6 +36,11 @@ pub const TARGETS: [Target; 29] = [
         samples: || vec![vec![0, 0x82, 9, 0, 1], vec![7, 0, 40, 0, 0], vec![5, 0x81, 0, 0, 9]],
     },
     Target { name: "etcd", check: service_etcd::fuzzing::check, samples: service_etcd::fuzzing::samples },
+    Target {
+        name: "zookeeper",
+        check: service_zookeeper::fuzzing::check,
+        samples: service_zookeeper::fuzzing::samples,
+    },
     Target { name: "http", check: |input| drop(http::ask(input)), samples: http::samples },
     Target { name: "http1", check: service_http1::fuzzing::read, samples: http::samples },
     Target { name: "import", check: import::check_round_trip, samples: import::sample_files },

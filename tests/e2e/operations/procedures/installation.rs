@@ -84,7 +84,7 @@ impl Installation {
         for id in installation.node_ids() {
             installation.enable_services(id);
             if !is_previous_release {
-                installation.enable_service(id, "etcd");
+                installation.enable_tree_services(id);
             }
         }
         installation
@@ -153,6 +153,11 @@ impl Installation {
     }
 
     /// Turns on one service.
+    /// The previous release lacks them.
+    pub fn enable_tree_services(&mut self, id: u64) {
+        ["etcd", "zookeeper"].into_iter().for_each(|service| self.enable_service(id, service));
+    }
+
     pub fn enable_service(&mut self, id: u64, service: &'static str) {
         self.service_addresses.insert((id, service), self.cluster.node(id).enable(service));
     }

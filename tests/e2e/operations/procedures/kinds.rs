@@ -16,12 +16,13 @@ mod telemetry;
 mod topics;
 mod trees;
 mod versions;
+mod znodes;
 
 pub use keys::USER_SPACE;
 pub use kind::{Items, Kind};
 pub use public_reads::check_s3_refusals;
 
-pub const ALL: [&dyn Kind; 19] = [
+pub const ALL: [&dyn Kind; 20] = [
     &keys::Keys,
     &files::Files,
     &versions::Versions,
@@ -35,6 +36,7 @@ pub const ALL: [&dyn Kind; 19] = [
     &redis::Databases,
     &caches::Caches,
     &trees::Trees,
+    &znodes::Znodes,
     &rooms::Rooms,
     &documents::SCHEDULES,
     &documents::BATCHES,

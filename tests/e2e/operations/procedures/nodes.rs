@@ -63,7 +63,7 @@ pub async fn add(installation: &mut Installation, id: u64) {
     let seeds = installation.node_ids();
     installation.cluster.add(id, &seeds).set("spread_groups=false");
     installation.enable_services(id);
-    installation.enable_service(id, "etcd");
+    installation.enable_tree_services(id);
     installation.cluster.node(id).start();
     installation.ready().await;
 }

@@ -38,7 +38,7 @@ pub async fn upgrade_there_and_back(old: Program) -> (Installation, Ledger) {
         }
     }
     for id in installation.node_ids() {
-        installation.enable_service(id, "etcd");
+        installation.enable_tree_services(id);
         nodes::restart(&mut installation, id, |cluster| cluster.node(id).set(kafka::LONG_SESSIONS)).await;
     }
     (installation, ledger)

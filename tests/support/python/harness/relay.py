@@ -1,4 +1,4 @@
-"""A cluster whose peer traffic passes a relay, which can cut one node off. It does not work with TLS."""
+"""A cluster whose peer traffic passes a relay, which can cut one node off or slow all down. It does not work with TLS."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ class RelayedCluster(Cluster):
     def __init__(self, binary: str | Path, ports: dict[str, int]) -> None:
         super().__init__(binary, ports)
         self.victim = multiprocessing.RawValue("b")
+        self.delay_s = multiprocessing.RawValue("d")
         relay = multiprocessing.get_context("fork").Process(target=self._run_relay)
         relay.start()
         self.cleanup.callback(relay.kill)
@@ -41,6 +42,10 @@ class RelayedCluster(Cluster):
 
     def heal(self) -> None:
         self.victim.value = 0
+
+    def slow_down(self, delay_s: float) -> None:
+        """Holds each piece of all peer traffic for so long."""
+        self.delay_s.value = delay_s
 
     def _run_relay(self) -> None:
         for node in self.ids:
@@ -66,6 +71,8 @@ class RelayedCluster(Cluster):
             while data := data or source.recv(1 << 16):
                 while self.victim.value in nodes:
                     time.sleep(0.05)
+                if self.delay_s.value:
+                    time.sleep(self.delay_s.value)
                 target.sendall(data)
                 data = b""
         with suppress(OSError):

@@ -1,0 +1,71 @@
+//! What the connections of a node share.
+
+use crate::settings::{
+    SESSION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN, SUPER_DIGEST, SessionTimeout, SuperDigest,
+};
+use crate::statistics::NodeStatistics;
+use access::{MemoryAccount, MemoryClass};
+use client::Consistency;
+use client::tree::{ChangeDetail, Tree, TreeCommand, TreeError, TreeRefusal, TreeState};
+use service_host::Host;
+use std::time::Duration;
+use tree_watches::{WatchHub, WatchMetrics};
+
+pub(crate) const TREE: &str = "zookeeper";
+
+/// How long a new tree keeps its history. No client can read the past, so only watchers that are behind need it.
+pub(crate) const RETENTION_MS: u64 = 300_000;
+
+/// The time for one call to the cluster. After that the connection closes, and its client tries another node.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) struct ZooKeeperEndpoint {
+    pub(crate) host: Host,
+    /// Its reads are linearizable, and come from this node's replica if it has one.
+    pub(crate) tree: Tree,
+    /// Its reads ask no other node, and may be behind.
+    pub(crate) stale_tree: Tree,
+    pub(crate) hub: WatchHub,
+    pub(crate) statistics: NodeStatistics,
+    pub(crate) super_digest: Option<String>,
+    pub(crate) request_memory: MemoryAccount,
+    pub(crate) response_memory: MemoryAccount,
+    timeout_ms_min: u32,
+    timeout_ms_max: u32,
+}
+
+impl ZooKeeperEndpoint {
+    pub(crate) fn new(host: &Host) -> Self {
+        let tree = host.space().with_deadline(CALL_TIMEOUT).and_then(|client| client.tree(TREE));
+        let tree = tree.expect("the timeout and the name are valid").with_consistency(Consistency::Follower);
+        let feed_memory = (host.memory(), "zookeeper watches");
+        Self {
+            host: host.clone(),
+            stale_tree: tree.with_consistency(Consistency::Stale { lag_ms_max: None }),
+            hub: WatchHub::new(tree.clone(), ChangeDetail::Key, feed_memory, WatchMetrics::register(host)),
+            tree,
+            statistics: NodeStatistics::register(host),
+            super_digest: host.custom_setting::<SuperDigest>(&SUPER_DIGEST).0,
+            request_memory: host.memory().account("zookeeper requests", MemoryClass::Write),
+            response_memory: host.memory().account("zookeeper responses", MemoryClass::Read),
+            timeout_ms_min: host.custom_setting::<SessionTimeout>(&SESSION_TIMEOUT_MS_MIN).0,
+            timeout_ms_max: host.custom_setting::<SessionTimeout>(&SESSION_TIMEOUT_MS_MAX).0,
+        }
+    }
+
+    /// The tree's present state, if it serves clients. The first call creates the tree.
+    pub(crate) async fn open_tree(&self) -> Result<TreeState, TreeError> {
+        let state = match self.tree.state().await {
+            Err(TreeError::Refused(TreeRefusal::NoTree)) => {
+                self.tree.execute(&TreeCommand::SetRetention(RETENTION_MS)).await?;
+                self.tree.state().await?
+            }
+            state => state?,
+        };
+        Ok(state.check_serving().map(|()| state)?)
+    }
+
+    pub(crate) fn negotiate_timeout_ms(&self, requested: i32) -> u32 {
+        u32::try_from(requested).unwrap_or(0).min(self.timeout_ms_max).max(self.timeout_ms_min)
+    }
+}

@@ -1,0 +1,106 @@
+//! ZooKeeper's client protocol on a [tree](client::tree), whose state machine knows [znodes and sessions](trees::znodes).
+//!
+//! ```text
+//!   FramedSocket ─▶ connection ─┬─▶ writes ─▶ one command for a run of writes ─▶ tree
+//!        ▲                      ├─▶ reads ──▶ one query for a run of reads ────▶ this node's replica
+//!        │                      └─▶ session, credentials
+//!        └── events up to a reply's zxid, then the reply ◀── WatchSet ◀── the node's WatchHub
+//! ```
+//!
+//! A connection does one of these at a time, so its requests take effect in order, and its zxids never go back. A node keeps nothing
+//! but its clients' watches, which they set again after a reconnect. The manual's page on ZooKeeper lists the differences.
+
+mod connection;
+mod credentials;
+mod endpoint;
+mod four_letter_words;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+mod import;
+mod operations;
+mod page;
+mod reads;
+mod session;
+mod settings;
+mod socket;
+mod statistics;
+mod watches;
+mod writes;
+mod znode_reader;
+
+use endpoint::ZooKeeperEndpoint;
+use service_cli::{CliCommand, CommandHelpGroup};
+use service_host::{
+    ConnectHint, CustomSetting, Host, Listener, ListenerSettings, Parts, Right, Service, Settings, Task,
+    with_state,
+};
+use std::sync::Arc;
+
+const LISTENER: &str = "clients";
+
+/// Makes the service for the binary's catalog.
+pub fn service() -> impl Service {
+    ZooKeeper
+}
+
+struct ZooKeeper;
+
+impl Service for ZooKeeper {
+    fn name(&self) -> &'static str {
+        "zookeeper"
+    }
+
+    fn description(&self) -> &'static str {
+        "Serves ZooKeeper's client protocol on the tree `zookeeper`."
+    }
+
+    fn required_services(&self) -> &'static [&'static str] {
+        &["trees"]
+    }
+
+    fn settings(&self) -> Settings {
+        let settings = Settings::listening("127.0.0.1:2181");
+        let doors = settings.doors.map(|doors| ListenerSettings {
+            connections_max: 10_000,
+            message_bytes_max: zookeeper_wire::REQUEST_BYTES_MAX,
+            ..doors
+        });
+        Settings { doors, ..settings }
+    }
+
+    fn custom_settings(&self) -> Vec<CustomSetting> {
+        settings::ALL.into()
+    }
+
+    fn commands(&self) -> Vec<CliCommand> {
+        vec![CliCommand::new(
+            "zookeeper",
+            CommandHelpGroup::Services,
+            "Import a running ZooKeeper",
+            import::run,
+        )]
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener(LISTENER, "ZooKeeper", |at| at.send_line("srvr"))]
+    }
+
+    fn has_node_keys(&self) -> bool {
+        false
+    }
+
+    fn parts(&self, host: &Host) -> Parts {
+        let endpoint = Arc::new(ZooKeeperEndpoint::new(host));
+        let feed = with_state(&endpoint, async |endpoint, _| {
+            endpoint.hub.run_feed().await;
+            Ok(())
+        });
+        let listener = Listener::tcp(LISTENER, Right::Read, move |_, socket| {
+            connection::serve(endpoint.clone(), socket)
+        });
+        Parts::new()
+            .listener(listener.asking_itself())
+            .task(Task::on_every_node("watches", feed).survive_pauses())
+            .page(page::console_page())
+    }
+}

@@ -1,0 +1,154 @@
+//! A connection's hold on its session.
+//!
+//! A session must outlast its client's last request by its timeout, but a write to the log for each request would be too dear. So the
+//! lease lasts longer by the *slack*, and no request is answered unless a renewal was sent within the slack before it.
+
+use crate::endpoint::ZooKeeperEndpoint;
+use crate::socket::FramedSocket;
+use bytes::Bytes;
+use client::tree::{Tree, TreeCommand, TreeError};
+use rand::RngExt;
+use service_host::Failure;
+use sha1::{Digest, Sha1};
+use std::time::Duration;
+use subtle::ConstantTimeEq;
+use tokio::time::Instant;
+use trees::znodes::{SessionAttributes, SessionTicket, ZnodeCommand, session_key};
+use zookeeper_wire::{ConnectRequest, ConnectResponse};
+
+/// ZooKeeper's default tick, to which it rounds expiries up.
+const SLACK_MAX: Duration = Duration::from_secs(2);
+
+const PASSWORD_BYTES: usize = 16;
+
+pub(crate) struct Session {
+    pub(crate) id: i64,
+    /// The tree's, at the time of the handshake.
+    pub(crate) incarnation: u64,
+    /// The newest revision that the client may have seen. No read is older.
+    pub(crate) floor: u64,
+    timeout_ms: u32,
+    password: Bytes,
+    hold: SessionHold,
+}
+
+/// A connection writes nothing to the log until its client has shown a token.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SessionHold {
+    /// The session is not stored yet.
+    New,
+    /// The client has shown its password.
+    Claimed,
+    /// `renewed` is when the last renewal was sent.
+    Held { epoch: u64, renewed: Instant },
+}
+
+impl Session {
+    /// `None` if the session has expired, or the password is wrong.
+    pub(crate) async fn negotiate(
+        endpoint: &ZooKeeperEndpoint,
+        request: &ConnectRequest,
+    ) -> Result<Option<Self>, Failure> {
+        let state = endpoint.open_tree().await?;
+        let mut session = Self {
+            id: request.session,
+            incarnation: state.incarnation,
+            floor: state.revision,
+            timeout_ms: endpoint.negotiate_timeout_ms(request.timeout_ms),
+            password: Bytes::copy_from_slice(&request.password),
+            hold: SessionHold::New,
+        };
+        if request.session != 0 {
+            return Ok(session.claim(&endpoint.tree).await?.then_some(session));
+        }
+        if request.last_zxid > state.revision.cast_signed() {
+            let (seen, revision) = (request.last_zxid, state.revision);
+            return Err(format!(
+                "the client has seen zxid {seen:#x}, but the tree is at {revision:#x}; restart the client"
+            )
+            .into());
+        }
+        let mut random = raftstore::random();
+        // ZooKeeper's clients take a negative owner for that of a container or a TTL node.
+        session.id = random.random_range(1..i64::MAX);
+        session.password = random.random::<[u8; PASSWORD_BYTES]>().to_vec().into();
+        Ok(Some(session))
+    }
+
+    /// The answer to `request`, given what [`negotiate`](Self::negotiate) returned.
+    pub(crate) fn response(session: Option<&Self>, request: &ConnectRequest) -> ConnectResponse {
+        ConnectResponse {
+            timeout_ms: session.map_or(0, |it| it.timeout_ms.cast_signed()),
+            session: session.map_or(0, |it| it.id),
+            password: session.map_or(Bytes::from_static(&[0; PASSWORD_BYTES]), |it| it.password.clone()),
+            is_read_only: request.allows_read_only.map(|_| false),
+        }
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        Duration::from_millis(self.timeout_ms.into())
+    }
+
+    /// Whether the session runs out without this connection renewing it.
+    pub(crate) fn is_only_claimed(&self) -> bool {
+        self.hold == SessionHold::Claimed
+    }
+
+    /// It matches nothing until the session is held.
+    pub(crate) fn ticket(&self) -> SessionTicket {
+        SessionTicket {
+            session: self.id,
+            epoch: if let SessionHold::Held { epoch, .. } = self.hold { epoch } else { 0 },
+        }
+    }
+
+    /// Stores or resumes the session, or renews it if that is due. A renewal also bounds how stale the connection's reads are.
+    pub(crate) async fn keep_alive(
+        &mut self,
+        tree: &Tree,
+        socket: &mut FramedSocket<'_>,
+    ) -> Result<(), TreeError> {
+        let (sent, ttl) = (Instant::now(), self.timeout() + self.slack());
+        let command = match self.hold {
+            SessionHold::Held { renewed, .. } if sent - renewed < self.slack() => return Ok(()),
+            SessionHold::Held { .. } => ZnodeCommand::RenewSession(self.ticket()),
+            SessionHold::Claimed => ZnodeCommand::ResumeSession(self.id),
+            SessionHold::New => ZnodeCommand::OpenSession {
+                session: self.id,
+                password_hash: Sha1::digest(&self.password).into(),
+                timeout_ms: self.timeout_ms,
+                ttl_ms: ttl.as_millis() as u64,
+            },
+        };
+        self.floor = Box::pin(tree.execute(&TreeCommand::Znodes(command))).await?.revision;
+        let epoch = if let SessionHold::Held { epoch, .. } = self.hold { epoch } else { self.floor };
+        (self.hold, socket.send_deadline) = (SessionHold::Held { epoch, renewed: sent }, Some(sent + ttl));
+        Ok(())
+    }
+
+    pub(crate) async fn close(&mut self, tree: &Tree) -> Result<(), TreeError> {
+        if self.hold != SessionHold::New {
+            self.floor =
+                tree.execute(&TreeCommand::Znodes(ZnodeCommand::CloseSession(self.ticket()))).await?.revision;
+        }
+        Ok(())
+    }
+
+    /// Whether the session goes on, and has this password.
+    async fn claim(&mut self, tree: &Tree) -> Result<bool, TreeError> {
+        let stored = tree.get(session_key(self.id)).await?;
+        let stored = stored.and_then(|entry| proto::decode::<SessionAttributes>(&entry.attributes).ok());
+        let is_claimed = |it: &SessionAttributes| {
+            it.incarnation == self.incarnation
+                && it.password_hash.ct_eq(&Sha1::digest(&self.password)[..]).into()
+        };
+        let Some(stored) = stored.filter(is_claimed) else { return Ok(false) };
+        (self.timeout_ms, self.hold) = (stored.timeout_ms, SessionHold::Claimed);
+        Ok(true)
+    }
+
+    /// An idle client pings after a third of its timeout, so each ping renews.
+    fn slack(&self) -> Duration {
+        SLACK_MAX.min(self.timeout() / 4)
+    }
+}

@@ -1,0 +1,53 @@
+//! The service's settings.
+
+use crate::credentials::is_digest_id;
+use service_host::CustomSetting;
+use std::str::FromStr;
+
+/// The longest session timeout that can be set: a day.
+const TIMEOUT_MS_MAX: u32 = 24 * 3_600_000;
+
+pub(crate) const ALL: [CustomSetting; 3] = [SESSION_TIMEOUT_MS_MIN, SESSION_TIMEOUT_MS_MAX, SUPER_DIGEST];
+
+pub(crate) const SESSION_TIMEOUT_MS_MIN: CustomSetting = CustomSetting::new::<SessionTimeout>(
+    "session_timeout_ms_min",
+    "4000",
+    "A new session gets at least this timeout, in ms, even if the maximum is lower.",
+);
+
+pub(crate) const SESSION_TIMEOUT_MS_MAX: CustomSetting = CustomSetting::new::<SessionTimeout>(
+    "session_timeout_ms_max",
+    "40000",
+    "A new session gets at most this timeout, in ms.",
+);
+
+pub(crate) const SUPER_DIGEST: CustomSetting = CustomSetting::new::<SuperDigest>(
+    "super_digest",
+    "",
+    "The digest id, USER:BASE64, of a user to whom no ACL applies. Those who may read settings see it, so use a long random password.",
+);
+
+pub(crate) struct SessionTimeout(pub(crate) u32);
+
+pub(crate) struct SuperDigest(pub(crate) Option<String>);
+
+impl FromStr for SessionTimeout {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let timeout_ms = text.parse().ok().filter(|ms| (100..=TIMEOUT_MS_MAX).contains(ms));
+        timeout_ms.map(Self).ok_or_else(|| format!("must be from 100 to {TIMEOUT_MS_MAX}, not {text}"))
+    }
+}
+
+impl FromStr for SuperDigest {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "" => Ok(Self(None)),
+            _ if is_digest_id(text) && text.ends_with('=') => Ok(Self(Some(text.into()))),
+            _ => Err("must be USER:BASE64, with the SHA-1 of USER:PASSWORD"),
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Sends a run of writes as one command, in which each is a revision of its own. The outcome says only how many succeeded, so
+//! sequence numbers and most `Stat`s are read afterwards, at the position of their operation.
+
+use crate::connection::{ClientConnection, QueuedRequest};
+use crate::operations::{CompiledWrite, is_write};
+use crate::znode_reader::{StoredZnode, ZnodeLookup, read_znodes};
+use client::tree::{TreeCommand, TreeError, TreeRefusal};
+use proto::Code;
+use service_host::{Failure, PermissionTarget, Right};
+use std::cmp::Ordering;
+use trees::INSTRUCTIONS_MAX;
+use trees::znodes::{
+    ZnodeBatchOutcome, ZnodeCommand, ZnodeError, ZnodeKind, ZnodeOperation, parent_path, sequential_path,
+};
+use zookeeper_wire::{ErrorCode, Request, Response, Stat};
+
+pub(crate) const BATCH_REQUESTS_MAX: usize = 256;
+
+/// The size of a command, unless it has one request.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+
+/// The opcodes that mark a creation's result in a `multi`, without and with a `Stat`.
+const CREATE_OPCODE: i32 = 1;
+const CREATE2_OPCODE: i32 = 15;
+
+/// Builds the responses of a command's successful requests.
+struct ResponseBuilder {
+    /// What [`result_lookup`] named, in order.
+    znodes: std::vec::IntoIter<Option<StoredZnode>>,
+    session: i64,
+    now_ms: i64,
+}
+
+impl ClientConnection<'_> {
+    /// Answers the first writes of the queue, up to one that fails. It may answer none, and take fewer the next time.
+    pub(crate) async fn answer_writes(&mut self, queue: &[QueuedRequest]) -> Result<(), Failure> {
+        let now_ms = self.endpoint.host.cluster_time().await?.agreed_unix_ms().cast_signed();
+        let (ticket, credentials, requests) =
+            (self.session.ticket(), self.credentials.clone(), self.compile(queue));
+        let count = requests.len();
+        let command = TreeCommand::Znodes(ZnodeCommand::Write { ticket, credentials, now_ms, requests });
+        let outcome = match self.endpoint.tree.execute(&command).await {
+            // Some of them may be deletions, which make room.
+            Err(error) if is_out_of_room(&error) && count > 1 => {
+                self.write_batch_max = 1;
+                return Ok(());
+            }
+            Err(error) if is_out_of_room(&error) => {
+                return self.reply(&queue[0], self.session.floor, Err(ErrorCode::QUOTA_EXCEEDED)).await;
+            }
+            outcome => ZnodeBatchOutcome::decode(outcome?),
+        };
+        // The requests behind a failure are sent again, so a run of failures must not be sent whole each time.
+        let succeeded = usize::from(outcome.succeeded);
+        let base = if outcome.failure.is_some() { succeeded } else { self.write_batch_max };
+        self.write_batch_max = (2 * base).clamp(1, BATCH_REQUESTS_MAX);
+        let TreeCommand::Znodes(ZnodeCommand::Write { requests, .. }) = &command else {
+            unreachable!("it is a write")
+        };
+        let znodes = self.read_results(&requests[..succeeded], &outcome).await?.into_iter();
+        let mut builder = ResponseBuilder { znodes, session: ticket.session, now_ms };
+        for (index, (queued, operations)) in queue.iter().zip(&requests[..succeeded]).enumerate() {
+            let revision = outcome.position(index, 0).revision;
+            let response =
+                queued.request.as_ref().and_then(|request| builder.build(request, operations, revision));
+            self.reply(queued, revision, Ok(response.ok_or("a znode is missing right after its write")?))
+                .await?;
+        }
+        if let Some((failed, error)) = outcome.failure {
+            let queued = &queue[succeeded];
+            self.reply(
+                queued,
+                outcome.revision,
+                failure_result(queued.request.as_ref(), failed.into(), error),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    fn compile<'q>(&self, queue: &'q [QueuedRequest]) -> Vec<Vec<ZnodeOperation<'q>>> {
+        let target = PermissionTarget::Service(self.endpoint.host.name());
+        let may_write = self.auth.caller().may(Right::Write, target).is_ok();
+        let (mut requests, mut bytes, mut operations) = (Vec::new(), 0, 0);
+        for queued in queue.iter().take(self.write_batch_max) {
+            let Some(request) = queued.request.as_ref().filter(|request| is_write(request)) else { break };
+            let write = CompiledWrite::new(request, &self.credentials, may_write);
+            bytes += queued.frame_bytes + write.growth_bytes;
+            operations += write.operations.len().max(1);
+            if !requests.is_empty() && (bytes > BATCH_BYTES_MAX || operations > INSTRUCTIONS_MAX) {
+                break;
+            }
+            requests.push(write.operations);
+        }
+        requests
+    }
+
+    async fn read_results(
+        &mut self,
+        requests: &[Vec<ZnodeOperation<'_>>],
+        outcome: &ZnodeBatchOutcome,
+    ) -> Result<Vec<Option<StoredZnode>>, Failure> {
+        let mut lookups = Vec::new();
+        for (request, operations) in requests.iter().enumerate() {
+            lookups.extend(operations.iter().enumerate().filter_map(|(index, operation)| {
+                let at = Some(outcome.position(request, index));
+                Some(ZnodeLookup { path: result_lookup(operation)?, at, has_data: false })
+            }));
+        }
+        if lookups.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (state, znodes) =
+            Box::pin(read_znodes(&self.endpoint.stale_tree, &lookups, lookups.len())).await?;
+        if state.incarnation == self.session.incarnation {
+            Ok(znodes)
+        } else {
+            Err("the tree was restored or imported".into())
+        }
+    }
+}
+
+impl ResponseBuilder {
+    fn build(
+        &mut self,
+        request: &Request,
+        operations: &[ZnodeOperation<'_>],
+        revision: u64,
+    ) -> Option<Response> {
+        let mut parts =
+            request.operations().iter().zip(operations).map(|(part, it)| self.build_part(part, it, revision));
+        match request {
+            Request::Multi { .. } => {
+                parts.map(|part| part.map(Ok)).collect::<Option<_>>().map(Response::Multi)
+            }
+            _ => parts.next()?.map(|(_, response)| response),
+        }
+    }
+
+    /// With the opcode that it has in a `multi`.
+    fn build_part(
+        &mut self,
+        request: &Request,
+        operation: &ZnodeOperation<'_>,
+        revision: u64,
+    ) -> Option<(i32, Response)> {
+        let stored = match result_lookup(operation) {
+            Some(_) => Some(self.znodes.next()??),
+            None => None,
+        };
+        let &ZnodeOperation::Create { path, data, kind, .. } = operation else {
+            return Some((request.opcode(), stored.map_or(Response::Empty, |it| Response::Stat(it.stat()))));
+        };
+        let path = match stored {
+            Some(parent) => sequential_path(path, parent.znode.directory.sequence.wrapping_sub(1)),
+            None => path.to_owned(),
+        };
+        let zxid = revision.cast_signed();
+        let stat = Stat {
+            czxid: zxid,
+            mzxid: zxid,
+            pzxid: zxid,
+            ctime: self.now_ms,
+            mtime: self.now_ms,
+            ephemeral_owner: if kind == ZnodeKind::Ephemeral { self.session } else { 0 },
+            data_length: data.map_or(0, |data| data.len() as i32),
+            ..Stat::default()
+        };
+        Some(match request {
+            Request::Create { .. } => (CREATE_OPCODE, Response::Path(path)),
+            _ => (CREATE2_OPCODE, Response::Created(path, stat)),
+        })
+    }
+}
+
+/// The znode that must be read for an operation's result.
+fn result_lookup<'a>(operation: &ZnodeOperation<'a>) -> Option<&'a str> {
+    match *operation {
+        ZnodeOperation::Create { path, is_sequential: true, .. } => parent_path(path),
+        ZnodeOperation::SetData { path, .. } | ZnodeOperation::SetAcl { path, .. } => Some(path),
+        _ => None,
+    }
+}
+
+/// A `multi` that fails has a result for each operation, and no error of its own.
+fn failure_result(
+    request: Option<&Request>,
+    failed: usize,
+    error: ZnodeError,
+) -> Result<Response, ErrorCode> {
+    let Some(Request::Multi { operations }) = request else { return Err(ErrorCode::of(error)) };
+    let codes = (0..operations.0.len()).map(|index| match index.cmp(&failed) {
+        Ordering::Less => Err(ErrorCode::ROLLED_BACK),
+        Ordering::Equal => Err(ErrorCode::of(error)),
+        Ordering::Greater => Err(ErrorCode::RUNTIME_INCONSISTENCY),
+    });
+    Ok(Response::Multi(codes.collect()))
+}
+
+fn is_out_of_room(error: &TreeError) -> bool {
+    matches!(
+        error,
+        TreeError::Refused(TreeRefusal::WritesBlocked)
+            | TreeError::Call(client::Error::Rejected { code: Code::InsufficientStorage, .. })
+    )
+}

@@ -1,0 +1,118 @@
+//! Reads znodes from the tree's keys.
+
+use bytes::Bytes;
+use client::tree::{
+    HistoryPosition, KeyLookup, KeyRange, RangeOptions, Tree, TreeEntry, TreeError, TreeState,
+};
+use trees::znodes::{
+    BUILT_IN_PATHS, PATH_BYTES_MAX, Znode, ZnodeKind, built_in_children, children_prefix, data_key,
+    descendants_prefix, directory_key,
+};
+use zookeeper_wire::Stat;
+
+#[derive(Clone, Copy)]
+pub(crate) struct ZnodeLookup<'a> {
+    pub(crate) path: &'a str,
+    /// `None` for the current revision.
+    pub(crate) at: Option<HistoryPosition>,
+    pub(crate) has_data: bool,
+}
+
+pub(crate) struct StoredZnode {
+    pub(crate) znode: Znode,
+    /// Empty unless it was asked for.
+    pub(crate) data: Bytes,
+    data_bytes: usize,
+}
+
+/// Each of the first znodes, or `None` for an absent one: `required` of them, or more.
+pub(crate) async fn read_znodes(
+    tree: &Tree,
+    lookups: &[ZnodeLookup<'_>],
+    required: usize,
+) -> Result<(TreeState, Vec<Option<StoredZnode>>), TreeError> {
+    // No znode has a longer path, nor the empty one.
+    let paths = lookups.iter().map(|it| if it.path.len() <= PATH_BYTES_MAX { it.path } else { "" });
+    let keys = Vec::from_iter(paths.map(|path| [data_key(path), directory_key(path)]));
+    let key_lookups =
+        lookups.iter().zip(&keys).flat_map(|(&ZnodeLookup { at, has_data, .. }, [data, directory])| {
+            [
+                KeyLookup { key: data, at, has_value: has_data },
+                KeyLookup { key: directory, at, has_value: false },
+            ]
+        });
+    let read = tree.look_up(&Vec::from_iter(key_lookups), 2 * required).await?;
+    let znodes = read
+        .entries
+        .as_chunks()
+        .0
+        .iter()
+        .zip(lookups)
+        .map(|(entries, it)| StoredZnode::decode(it.path, entries));
+    Ok((read.state, znodes.collect()))
+}
+
+/// Up to `limit` names of a znode's children, in byte order from `first` on.
+pub(crate) async fn read_children(
+    tree: &Tree,
+    (path, revision): (&str, u64),
+    first: &str,
+    limit: usize,
+) -> Result<Vec<String>, TreeError> {
+    let prefix = children_prefix(path);
+    // No UTF-8 has this byte.
+    let [start, end] = [first.as_bytes(), &[u8::MAX]].map(|name| [&prefix, name].concat());
+    let read = tree.range(KeyRange::Between(&start, &end), keys_at(revision).limit(limit as u64)).await?;
+    let stored =
+        read.entries.iter().map(|entry| String::from_utf8_lossy(&entry.key[prefix.len()..]).into_owned());
+    let built_in =
+        built_in_children(path).iter().filter(|name| **name >= first).map(|name| (*name).to_owned());
+    let mut names = Vec::from_iter(stored.chain(built_in));
+    names.sort();
+    names.dedup();
+    names.truncate(limit);
+    Ok(names)
+}
+
+/// The number of znodes below `path`.
+pub(crate) async fn count_descendants(tree: &Tree, path: &str, revision: u64) -> Result<u64, TreeError> {
+    let prefix = descendants_prefix(path);
+    let mut count =
+        tree.range(KeyRange::Prefix(&prefix), keys_at(revision).limit(0).count_all()).await?.count;
+    for key in BUILT_IN_PATHS.map(data_key).iter().filter(|key| key.starts_with(&prefix)) {
+        count += u64::from(tree.range(KeyRange::Key(key), keys_at(revision)).await?.entries.is_empty());
+    }
+    Ok(count)
+}
+
+impl StoredZnode {
+    pub(crate) fn stat(&self) -> Stat {
+        let Znode { counters, attributes, directory, .. } = &self.znode;
+        let num_children = directory.children.cast_signed();
+        Stat {
+            czxid: counters.created.cast_signed(),
+            mzxid: counters.modified.cast_signed(),
+            ctime: attributes.created_ms,
+            mtime: attributes.modified_ms,
+            version: self.znode.version(),
+            // Each child that was created and is gone counts twice.
+            cversion: directory.sequence.wrapping_mul(2).wrapping_sub(num_children),
+            aversion: directory.acl_version,
+            ephemeral_owner: if attributes.kind == ZnodeKind::Ephemeral { counters.lease } else { 0 },
+            data_length: self.data_bytes as i32,
+            num_children,
+            pzxid: self.znode.children_revision().cast_signed(),
+        }
+    }
+
+    fn decode(path: &str, entries: &[TreeEntry; 2]) -> Option<Self> {
+        let [data, directory] = entries.each_ref().map(|entry| Some(entry).filter(|it| !it.is_deletion()));
+        let key = data.map(|entry| (entry.counters, &entry.attributes[..]));
+        let znode = Znode::decode(path, key, directory.map(|entry| &entry.attributes[..]))?;
+        Some(Self { znode, data: entries[0].value.clone(), data_bytes: entries[0].value_bytes })
+    }
+}
+
+fn keys_at(revision: u64) -> RangeOptions {
+    RangeOptions::default().at_position(HistoryPosition::end_of(revision)).with_values(false)
+}

@@ -1,0 +1,194 @@
+"""Runs ZooKeeper's clients against the endpoint, each part on a new cluster: programs.py FLOTILLA WORK_FOLDER [PART...]"""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import harness
+from kazoo.client import KazooClient
+from postgres import fail_over
+
+BINARY, WORK = (Path(argument).resolve() for argument in sys.argv[1:3])
+HERE = Path(__file__).resolve().parent
+IS_FULL = os.environ.get("FLOTILLA_FULL_ROUNDS") == "1"
+PORTS = {"http": 9840, "peer": 9843, "zookeeper": 9846}
+
+JARS = "zookeeper curator-client curator-framework curator-recipes curator-x-discovery guava slf4j-nop"
+JARS += " jackson-core jackson-databind jackson-annotations"
+JAVA = ["java", "-XX:TieredStopAtLevel=1", "-cp", ":".join(f"/usr/share/java/{jar}.jar" for jar in JARS.split())]
+
+
+def start(cluster, settings=(), tokens=None):
+    """Returns the connect string."""
+    cluster.start_test_nodes(settings, tokens)
+    cluster.wait_until("the endpoint listens", lambda: all(map(ask_mode, cluster.addresses("zookeeper"))))
+    return ",".join(cluster.addresses("zookeeper"))
+
+
+def ask_mode(address):
+    """The answer to `srvr`; empty if there is none."""
+    host, port = address.split(":")
+    try:
+        with socket.create_connection((host, port), timeout=5) as connection:
+            connection.sendall(b"srvr")
+            return connection.makefile().read()
+    except OSError:
+        return ""
+
+
+def check_zkcli():
+    script = {
+        "create /shop": "Created /shop",
+        "create -e /shop/a 127.0.0.1:7102": "Created /shop/a",
+        "ls -w /shop": "[a]",
+        "deleteall /shop": "type:NodeChildrenChanged path:/shop",
+        "create /a one": "Created /a",
+        "create -s -e /a/s": "Created /a/s0000000000",
+        "create -c /c": "Created /c",
+        "addWatch /a": "",
+        "set /a two": "type:NodeDataChanged path:/a",
+        "get -s /a": "dataVersion = 1",
+        "ls -R /": "/zookeeper/quota",
+        "getAllChildrenNumber /": "\n6\n",
+        "getEphemerals /a": "[/a/s0000000000]",
+        "removewatches /a": "WatchRemoved",
+        "addauth digest ada:one": "",
+        "whoami": "digest: ada",
+        "setAcl /a auth::cdrwa": "",
+        "getAcl /a": "'digest,'ada:",
+        "sync /a": "Sync is OK",
+        "delete /a": "Node not empty: /a",
+        "deleteall /a": "",
+        "stat /a": "Node does not exist: /a",
+    }
+    with harness.Cluster(BINARY, PORTS, size=1) as cluster:
+        words = ["/usr/share/zookeeper/bin/zkCli.sh", "-server", start(cluster), "-waitforconnection"]
+        options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True, "timeout": harness.TIMEOUT_S}
+        printed = subprocess.run(words, input="\n".join([*script, "quit\n"]), check=False, **options).stdout
+        assert all(expected in printed for expected in script.values()), printed
+
+
+def check_curator():
+    with harness.Cluster(BINARY, PORTS) as cluster:
+        subprocess.run([*JAVA, HERE / "Recipes.java", start(cluster)], check=True, timeout=300)
+
+
+def check_lock_under_faults():
+    """Curator's lock keeps changing hands, and never has two holders with valid sessions."""
+    with harness.RelayedCluster(BINARY, PORTS) as cluster:
+        addresses, turns = start(cluster), cluster.folder / "turns"
+        with turns.open("w") as output:
+            holders = cluster.start(*JAVA, HERE / "LockHolders.java", addresses, stdout=output)
+
+        def await_turns():
+            goal = len(turns.read_text().split()) + 10
+            harness.wait_for("turns", lambda: len(turns.read_text().split()) >= goal or holders.popen.poll())
+            assert holders.popen.poll() is None
+
+        def pause(process):
+            process.send_signal(signal.SIGSTOP)
+            # Longer than a session.
+            time.sleep(6)
+            process.send_signal(signal.SIGCONT)
+
+        def cut_off(node):
+            cluster.cut_off(node)
+            time.sleep(6)
+            await_turns()
+            cluster.heal()
+
+        def slow_down(_node):
+            cluster.slow_down(0.05)
+            await_turns()
+            cluster.slow_down(0)
+
+        def find_leader():
+            return next((it for it in cluster.ids if "leader" in ask_mode(cluster.address("zookeeper", it))), None)
+
+        faults = [lambda node: cluster.nodes[node].restart(), lambda node: pause(cluster.nodes[node]), cut_off]
+        for fault in [*faults, slow_down, lambda _node: pause(holders)] * (4 if IS_FULL else 1):
+            await_turns()
+            fault(harness.wait_for("a leader", find_leader))
+            harness.wait_for("the nodes are ready", cluster.is_ready)
+        await_turns()
+        sessions = turns.read_text().split()
+        assert len(set(sessions)) > 4, "no session has expired"
+        print(f"zookeeper: {len(sessions)} turns by {len(set(sessions))} sessions")
+
+
+def check_tls_and_tokens():
+    with harness.Cluster(BINARY, PORTS, size=1) as cluster:
+        subprocess.run([BINARY, "cert", cluster.folder / "tls", "own=127.0.0.1"], check=True, capture_output=True)
+        settings = ["tls.mode=accept", "tls.certificate=tls/own.pem", "tls.key=tls/own-key.pem"]
+        address = start(cluster, [*settings, "tls.authority=tls/authority.pem"], "required")
+        token = cluster.command("token", "create", "app", "--role=write", "--service=zookeeper").strip()
+        authority = str(cluster.folder / "tls/authority.pem")
+        client = KazooClient(address, use_ssl=True, ca=authority, auth_data=[("token", token)])
+        client.start(harness.TIMEOUT_S)
+        client.create("/a", b"x" * 500_000)
+        assert len(client.get("/a")[0]) == 500_000
+        client.stop()
+
+
+def check_clickhouse():
+    """Two replicas of a table get each other's rows, and drop a repeated insert, also once a node is dead."""
+    with harness.Cluster(BINARY, PORTS) as cluster:
+        start(cluster)
+        one, two = (start_clickhouse(cluster, name) for name in ("one", "two"))
+        one("insert into t values ('2020-01-01', 1)")
+        harness.wait_for("the row arrives", lambda: two("select sum(n) from t") == "1")
+        cluster.nodes[1].stop()
+        for replica, number in [(two, 1), (two, 2), (one, 2), (one, 4)]:
+            harness.retry(lambda: replica(f"insert into t values ('2020-01-01', {number})"))  # noqa: B023 (called at once)
+        harness.wait_for("the rows arrive", lambda: [it("select sum(n) from t") for it in (one, two)] == ["7", "7"])
+
+
+def start_clickhouse(cluster, name):
+    """Returns what runs a query there."""
+    folder, ports = cluster.folder / name, {it: harness.free_port() for it in ("http", "tcp", "interserver_http")}
+    settings = {f"{listener}_port": port for listener, port in ports.items()}
+    settings |= {"listen_host": "127.0.0.1", "interserver_http_host": "127.0.0.1", "path": f"{folder}/"}
+    nodes = (f"<node><host>127.0.0.1</host><port>{cluster.port_of('zookeeper', it)}</port></node>" for it in cluster.ids)
+    settings |= {"zookeeper": "".join(nodes), "logger": "<console>1</console><level>error</level>"}
+    user = "<password/><networks><ip>127.0.0.1</ip></networks><profile>default</profile><quota>default</quota>"
+    settings |= {"users": f"<default>{user}</default>", "profiles": "<default/>", "quotas": "<default/>"}
+    settings["mark_cache_size"] = 1 << 30
+    folder.mkdir()
+    (folder / "config.xml").write_text(f"<yandex>{''.join(f'<{k}>{v}</{k}>' for k, v in settings.items())}</yandex>")
+    cluster.start(harness.installed("clickhouse-server"), f"--config-file={folder}/config.xml")
+
+    def query(text):
+        return harness.fetch("POST", f"http://127.0.0.1:{ports['http']}/", text.encode()).decode().strip()
+
+    cluster.wait_until("ClickHouse is ready", lambda: harness.is_ok(f"http://127.0.0.1:{ports['http']}/ping"))
+    query(f"create table t (d Date, n UInt32) engine = ReplicatedMergeTree('/tables/t', '{name}', d, n, 8192)")
+    return query
+
+
+def check_patroni():
+    with harness.Cluster(BINARY, PORTS) as cluster:
+        fail_over(cluster, {"zookeeper": {"hosts": start(cluster).split(",")}})
+
+
+def check_kazoo():
+    """The tests that are left out need the servers' own TLS ports, read-only mode or reconfiguration, or no server."""
+    modules = "barrier cache client connection counter election interrupt lease lock partitioner party queue watchers"
+    words = ["--quiet", "--timeout=120", "--tb=short", "-Wignore", "-pno:cacheprovider", "-pkazoo_cluster"]
+    words += ["-oaddopts=", "-olog_cli=false", "-k"]
+    words.append("not (TestClientConstructor or TestSSLClient or TestReconfig or TestReadOnlyMode or update_host_list)")
+    words += [f"kazoo/tests/test_{module}.py" for module in (modules.split() if IS_FULL else ["client", "watchers"])]
+    environment = {"CI": "true", "ZOOKEEPER_VERSION": "3.8.0", "FLOTILLA": str(BINARY), "PYTHONPATH": str(HERE)}
+    subprocess.run([sys.executable, "-B", "-m", "pytest", *words], cwd=WORK / "kazoo", env=environment, check=True)
+
+
+PARTS = {name.removeprefix("check_"): part for name, part in globals().items() if name.startswith("check_")}
+
+if __name__ == "__main__":
+    for name in sys.argv[3:] or PARTS:
+        began = time.monotonic()
+        PARTS[name]()
+        print(f"zookeeper: {name} passed in {time.monotonic() - began:.0f} s", flush=True)

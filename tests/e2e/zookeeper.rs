@@ -1,0 +1,10 @@
+//! The ZooKeeper endpoint. `tests/clients/zookeeper` runs ZooKeeper's own clients, and the comparison with ZooKeeper itself.
+
+mod cluster;
+mod differences;
+mod histories;
+mod procedures;
+mod random_requests;
+mod requests;
+mod sessions;
+mod watches;

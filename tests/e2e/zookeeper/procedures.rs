@@ -1,0 +1,126 @@
+//! Tokens, restores and imports, as the endpoint's clients see them. `operations::procedures` has the rest.
+
+use super::cluster::ZooKeeperCluster;
+use crate::support::zookeeper::*;
+use crate::support::{ClusterExt, RunExt, SecuredCluster, exchange, in_time, one_node, output};
+use serde_json::json;
+use zookeeper_wire::create_mode::{EPHEMERAL, PERSISTENT, PERSISTENT_SEQUENTIAL};
+use zookeeper_wire::{ErrorCode, Request, Response};
+
+/// A client stores nothing, not even its session, until it shows a token. A reader's token writes nothing, and a revoked one is closed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_admits_a_client() {
+    let mut secured = SecuredCluster::prepare(&one_node()).await;
+    let address = &secured.cluster.enable("zookeeper").address(0);
+    secured.start_all().await;
+    let token = async |role: &str| {
+        secured.create_token(json!({"name": role, "role": role, "services": ["zookeeper"]})).await
+    };
+    let (reader, writer) = (token("read").await, token("write").await);
+    let wrong = format!("any:fl_write_{}", "0".repeat(64));
+    for (login, refusal) in [
+        (auth("digest", "ada:one"), ErrorCode::AUTH_REQUIRED),
+        (auth("digest", &wrong), ErrorCode::AUTH_FAILED),
+    ] {
+        let mut stranger = ZooKeeperConnection::open(address).await;
+        let result = match stranger.result(login).await {
+            Ok(_) => stranger.result(get("/", false)).await,
+            refused => refused,
+        };
+        assert!(result == Err(refusal) && stranger.is_closed().await);
+    }
+    assert_eq!(secured.admin_json(1, "GET /v1/trees/zookeeper", "").await["leases"], 0);
+    assert!(exchange(address, "mntr").await.expect("an answer").contains("needs a token"));
+    assert!(
+        exchange(address, format!("auth {reader}\nmntr\n"))
+            .await
+            .expect("an answer")
+            .contains("zk_znode_count")
+    );
+
+    let (mut reading, mut writing) =
+        (ZooKeeperConnection::open(address).await, ZooKeeperConnection::open(address).await);
+    writing.send(&auth("digest", &format!("any:{writer}")));
+    writing.send(&create("/a", vec![0; 100_000], EPHEMERAL));
+    for _ in 0..2 {
+        in_time(writing.receive()).await.expect("a reply").result.expect("it is admitted");
+    }
+    reading.succeed(auth("token", &reader)).await;
+    assert_eq!(reading.result(delete("/a")).await, Err(ErrorCode::NO_AUTH));
+    assert!(reading.stat("/a").await.is_some());
+    secured.cli().text("token revoke read").await;
+    assert!(in_time(reading.receive_any()).await.is_err());
+
+    // A session's password alone neither renews it nor takes it from its connection.
+    let mut claimant = ZooKeeperConnection::connect(address, &writing.resumption(0)).await;
+    assert_eq!(claimant.result(Request::Ping {}).await, Err(ErrorCode::AUTH_REQUIRED));
+    writing.succeed(delete("/a")).await;
+}
+
+/// A restore ends every session, since its locks may be lost or back. Zxids go on above all earlier ones.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_ends_the_sessions() {
+    let (nodes, mut client) = ZooKeeperCluster::start_one().await;
+    let (cli, backup) = (nodes.cluster.cli(), nodes.cluster.path("backup"));
+    client.succeed(create("/a", "saved", PERSISTENT)).await;
+    let saved = client.succeed(get("/a", false)).await;
+    cli.text(&format!("backup {backup}")).await;
+    let lost = client.succeed(set("/a", "lost", 0)).await.stat().expect("a stat").mzxid;
+    cli.text(&format!("restore {backup} --space flotilla-trees --into-existing")).await;
+    assert!(in_time(client.call(&get("/a", false))).await.is_err());
+    assert_eq!(
+        ZooKeeperConnection::connect(nodes.address(1), &client.resumption(lost)).await.session.timeout_ms,
+        0
+    );
+    let reply = in_time(nodes.open(1).await.call(&get("/a", false))).await.expect("a reply");
+    assert!(reply.zxid > lost && reply.result == Ok(saved));
+}
+
+/// An import needs to read every ACL, refuses itself as its source and a tree with znodes, and keeps the sequence counters.
+/// Locks at the source do not disturb it.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_copies_the_persistent_znodes() {
+    let ((source, mut old), (target, mut new)) =
+        tokio::join!(ZooKeeperCluster::start_one(), ZooKeeperCluster::start_one());
+    old.succeed(auth("digest", "ada:one")).await;
+    old.succeed(Request::Create { path: "/a".into(), data: None, acl: creator_only(), flags: PERSISTENT })
+        .await;
+    old.succeed(multi(vec![create("/a/e", "", EPHEMERAL), create("/a/", "kept", PERSISTENT_SEQUENTIAL)]))
+        .await;
+    new.succeed(create("/b", "", PERSISTENT)).await;
+    let cli = target.cluster.cli();
+    for (words, refusal) in [
+        (format!("{} --replace", target.address(1)), "own endpoint"),
+        (source.address(1).to_owned(), "--replace deletes them"),
+        (format!("{} --replace", source.address(1)), "ACL hides /a"),
+    ] {
+        let refused = cli.expect(1, &format!("zookeeper import {words}")).await.stderr;
+        assert!(refused.contains(refusal), "{refused}");
+    }
+    let mut import = cli.command(&format!("zookeeper import {} --source-user ada", source.address(1)));
+    let locking = async {
+        loop {
+            old.succeed(multi(vec![create("/lock", "", EPHEMERAL), delete("/lock")])).await;
+        }
+    };
+    let printed = tokio::select! {
+        run = output(import.env("ZOOKEEPER_PASSWORD", "one")) => run.text(),
+        () = locking => unreachable!("it never ends"),
+    };
+    let mut old = source.open(1).await;
+    old.succeed(auth("digest", "ada:one")).await;
+    assert!(printed.contains("2 znodes are imported"), "{printed}");
+
+    let mut new = target.open(1).await;
+    assert_eq!(new.result(get("/a", false)).await, Err(ErrorCode::NO_AUTH));
+    new.succeed(auth("digest", "ada:one")).await;
+    assert_eq!(
+        new.succeed(get("/a/0000000001", false)).await,
+        old.succeed(get("/a/0000000001", false)).await
+    );
+    assert_eq!(
+        new.succeed(create("/a/", "", PERSISTENT_SEQUENTIAL)).await,
+        Response::Path("/a/0000000002".into())
+    );
+    assert_eq!((new.stat("/a").await.map(|stat| stat.num_children), new.stat("/b").await), (Some(2), None));
+}
