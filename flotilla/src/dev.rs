@@ -250,7 +250,7 @@ fn ready_message(args: &DevArgs, configs: &[Config], data: &Path, parts: &[PartS
         ));
     }
     let settings = &services[0].0;
-    for name in args.only.iter().filter(|name| settings[*name].doors.is_none()) {
+    for name in args.only.iter().filter(|name| *name != "console" && settings[*name].doors.is_none()) {
         text.push_str(&format!("{name}: {}/v1/{name}\n", urls[0]));
     }
     if settings["console"].is_enabled {

@@ -3,7 +3,7 @@
 use crate::entry::KeyCounters;
 use crate::key_range::KeyRange;
 use crate::layout::TreeRoot;
-use crate::znodes::{ZnodeCommand, ZnodeOperation};
+use crate::znodes::{BATCH_REQUESTS_MAX, ZnodeCommand, ZnodeOperation};
 use crate::{INSTRUCTIONS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use bincode::{BorrowDecode, Decode, Encode};
 use proto::{Code, Error, Operation, TREE_COMMAND_MARK};
@@ -15,7 +15,7 @@ const LOADED_COUNTER_MAX: u64 = 7 << 50;
 /// The shortest retention but 0.
 const RETENTION_MS_MIN: u64 = 1_000;
 
-/// A write. Each creates the tree if it is missing, except those that continue a load or a deletion.
+/// A write. Each creates the tree if it is missing, except those that continue a load, a deletion or a session.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 #[non_exhaustive]
 pub enum TreeCommand<'a> {
@@ -239,7 +239,8 @@ impl<'a> TreeCommand<'a> {
                 require(session > 0, "a session's id must be positive")
             }
             Self::Znodes(ZnodeCommand::Write { ref requests, .. }) => {
-                let operations = requests.iter().map(|request| request.len().max(1)).sum();
+                check_size(Code::BatchTooLarge, "number of requests", requests.len(), BATCH_REQUESTS_MAX)?;
+                let operations = requests.iter().map(Vec::len).sum();
                 check_size(Code::BatchTooLarge, "number of operations", operations, INSTRUCTIONS_MAX)?;
                 requests.iter().flatten().try_for_each(|operation| match operation {
                     ZnodeOperation::Create { data: Some(data), .. }

@@ -124,7 +124,7 @@ impl<'a> TreeRoot<'a> {
 
     /// The versions of `key` up to `at` begin here.
     pub(crate) fn version_bound(self, key: &[u8], at: HistoryPosition) -> Vec<u8> {
-        with_position(self.escape(key), at)
+        with_position(self.escape(key, 0), at)
     }
 
     /// The same for the key of another version.
@@ -139,7 +139,8 @@ impl<'a> TreeRoot<'a> {
         at: HistoryPosition,
         new: Option<(KeyCounters, &[u8])>,
     ) -> Vec<u8> {
-        let mut record = self.version_bound(key, at);
+        let attribute_bytes = new.map_or(0, |(_, attributes)| attributes.len());
+        let mut record = with_position(self.escape(key, attribute_bytes), at);
         let start = record.len();
         if let Some((KeyCounters { created, version, lease, .. }, attributes)) = new {
             bincode::encode_into_std_write((created, version, lease), &mut record, standard())
@@ -153,11 +154,11 @@ impl<'a> TreeRoot<'a> {
 
     /// The records of all versions of these keys.
     pub(crate) fn version_range(self, range: KeyRange<&[u8]>) -> Range<Vec<u8>> {
-        let start = self.escape(range.start());
+        let start = self.escape(range.start(), 0);
         let end = match range {
             KeyRange::Key(_) => [&start[..], &[0, 1]].concat(),
             KeyRange::From(_) => [self.0, &[VERSION + 1]].concat(),
-            KeyRange::Between(_, end) => self.escape(end),
+            KeyRange::Between(_, end) => self.escape(end, 0),
             KeyRange::Prefix(_) => {
                 let last = start.iter().rposition(|byte| *byte < u8::MAX).expect("it begins with the root");
                 [&start[..last], &[start[last] + 1]].concat()
@@ -166,8 +167,9 @@ impl<'a> TreeRoot<'a> {
         start..end
     }
 
-    fn escape(self, key: &[u8]) -> Vec<u8> {
-        let mut record = Vec::with_capacity(self.0.len() + 1 + key.len() + VERSION_SUFFIX_BYTES);
+    fn escape(self, key: &[u8], attribute_bytes: usize) -> Vec<u8> {
+        let mut record =
+            Vec::with_capacity(self.0.len() + 1 + key.len() + VERSION_SUFFIX_BYTES + attribute_bytes);
         record.extend_from_slice(self.0);
         record.push(VERSION);
         for part in key.split_inclusive(|byte| *byte == 0) {

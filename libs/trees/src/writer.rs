@@ -16,6 +16,7 @@ use crate::outcome::{TreeOutcome, TreeRefusal};
 use crate::reader::TreeReader;
 use crate::state::{TreePhase, TreeState};
 use crate::store::TreeStore;
+use crate::znodes::ZnodeCommand;
 use bincode::{BorrowDecode, Encode};
 
 /// The most changes or records that one step of a purge or a deletion removes: about a millisecond's work.
@@ -58,6 +59,10 @@ pub fn apply(
         _ if tree.stored.is_some() => {}
         TreeCommand::Load { .. } | TreeCommand::FinishLoad { .. } => return Err(TreeRefusal::Superseded),
         TreeCommand::Delete if tree.reader().record(root.key()).is_none() => return Err(TreeRefusal::NoTree),
+        // The connections that outlive a deletion must not bring the tree back.
+        TreeCommand::Znodes(command) if !matches!(command, ZnodeCommand::OpenSession { .. }) => {
+            return Err(TreeRefusal::NoTree);
+        }
         _ => tree.open(),
     }
     let result = tree.execute(command);

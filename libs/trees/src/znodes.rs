@@ -11,9 +11,11 @@
 
 mod acl;
 mod command;
+mod outcome;
 
 pub use acl::{ACL_BYTES_MAX, AclEntry, Credentials, Permissions};
-pub use command::{SessionTicket, ZnodeBatchOutcome, ZnodeCommand, ZnodeError, ZnodeOperation};
+pub use command::{SessionTicket, ZnodeCommand, ZnodeError, ZnodeOperation};
+pub use outcome::{BATCH_REQUESTS_MAX, ZnodeBatchOutcome};
 
 use crate::entry::KeyCounters;
 use bincode::{Decode, Encode};

@@ -11,7 +11,6 @@ use crate::reads::is_read;
 use crate::session::Session;
 use crate::socket::FramedSocket;
 use crate::watches::{EventRecipient, WatchSet};
-use crate::writes::BATCH_REQUESTS_MAX;
 use access::MemoryAccount;
 use futures_util::FutureExt;
 use service_host::{Connection, ConnectionAuth, Failure};
@@ -22,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
-use trees::znodes::Credentials;
+use trees::znodes::{BATCH_REQUESTS_MAX, Credentials};
 use zookeeper_wire::{ConnectRequest, ErrorCode, Request, Response};
 
 /// The time for the handshake's request.

@@ -13,8 +13,9 @@ use tree_watches::{WatchHub, WatchMetrics};
 
 pub(crate) const TREE: &str = "zookeeper";
 
-/// How long a new tree keeps its history. No client can read the past, so only watchers that are behind need it.
-pub(crate) const RETENTION_MS: u64 = 300_000;
+/// How long a new tree keeps its history. No client can read the past, so only watchers that are behind need it, and they have
+/// until the purge. A deletion frees no memory before that.
+pub(crate) const RETENTION_MS: u64 = 10_000;
 
 /// The time for one call to the cluster. After that the connection closes, and its client tries another node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,7 +45,7 @@ impl ZooKeeperEndpoint {
             stale_tree: tree.with_consistency(Consistency::Stale { lag_ms_max: None }),
             hub: WatchHub::new(tree.clone(), ChangeDetail::Key, feed_memory, WatchMetrics::register(host)),
             tree,
-            statistics: NodeStatistics::register(host),
+            statistics: NodeStatistics::new(host),
             super_digest: host.custom_setting::<SuperDigest>(&SUPER_DIGEST).0,
             request_memory: host.memory().account("zookeeper requests", MemoryClass::Write),
             response_memory: host.memory().account("zookeeper responses", MemoryClass::Read),

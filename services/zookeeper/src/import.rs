@@ -57,7 +57,7 @@ struct ImportArgs {
     /// Delete the znodes that the endpoint has; its zxid may go back
     #[arg(long)]
     replace: bool,
-    /// Walk the source once, and accept a copy that mixes several moments
+    /// Accept a copy that mixes several moments of a source that changes
     #[arg(long)]
     allow_changes: bool,
 }
@@ -89,9 +89,12 @@ pub(crate) async fn run(
     .map_err(Failure::from_error)?;
     let mut source = ImportSource::new(args.source)?;
     check_target(&tree, source.open().await?, args.replace).await?;
+    // What the source hides, or flotilla cannot store, must show before the tree is emptied.
+    let first = walk(&mut source, None).await?;
+    print_note(&format!("the source has {} persistent znodes", first.len() - 1));
     let loader = tree.begin_load(raftstore::random().random_range(1..u64::MAX), true).await?;
     print_note("the endpoint serves no client until an import succeeds, or its tree is deleted");
-    let (znodes, zxid) = Import { source, loader, copied: WalkResult::new() }.run(args.allow_changes).await.map_err(|failure| {
+    let (znodes, zxid) = Import { source, loader, copied: WalkResult::new() }.run(&first, args.allow_changes).await.map_err(|failure| {
         Failure::Failed(format!("{failure}; while `flotilla tree list` shows the tree {TREE} as loading, it serves no client: import again, or delete it"))
     })?;
     let text = format!("{znodes} znodes are imported; the endpoint serves at zxid {zxid:#x}");
@@ -113,17 +116,14 @@ async fn check_target(tree: &Tree, source_session: i64, replaces: bool) -> Resul
 }
 
 impl Import {
-    /// Returns the number of znodes below the root, and the tree's revision.
-    async fn run(mut self, allows_changes: bool) -> Result<(usize, u64), Failure> {
-        let mut changed = self.walk().await?.filter(|_| !allows_changes);
-        for _ in 1..WALKS_MAX {
-            if changed.is_some() {
-                print_note(&format!(
-                    "copied {} znodes; checking that the source has not changed",
-                    self.copied.len() - 1
-                ));
-                changed = self.walk().await?;
-            }
+    /// `first` is what the source had before. Returns the number of znodes below the root, and the tree's revision.
+    async fn run(mut self, first: &WalkResult, allows_changes: bool) -> Result<(usize, u64), Failure> {
+        self.copy().await?;
+        let mut changed = find_change(first, &self.copied).filter(|_| !allows_changes);
+        for _ in 2..WALKS_MAX {
+            let Some(path) = &changed else { break };
+            print_note(&format!("the source has changed at {}; walking it again", escape_line(path)));
+            changed = find_change(&self.copy().await?, &self.copied);
         }
         if let Some(path) = changed {
             let path = escape_line(path);
@@ -135,63 +135,14 @@ impl Import {
         Ok((self.copied.len() - 1, self.loader.finish(self.source.last_zxid() + 1, None).await?))
     }
 
-    /// Brings the loader's data up to date. Returns a path that differs from the last walk, if any does.
-    async fn walk(&mut self) -> Result<Option<String>, Failure> {
-        let (mut found, mut unvisited) = (WalkResult::new(), vec!["/".to_owned()]);
-        self.source.sync().await?;
-        while !unvisited.is_empty() {
-            let paths = unvisited.split_off(unvisited.len().saturating_sub(WINDOW_ZNODES));
-            let znodes = self.source.read(&paths).await?;
-            for (path, znode) in paths.into_iter().zip(znodes) {
-                let Some(SourceZnode { data, stat, acl, children }) =
-                    znode.filter(|it| !is_ephemeral(&it.stat))
-                else {
-                    continue;
-                };
-                check_limits(&path, &acl)?;
-                let children = children.iter().map(|name| format!("{}/{name}", path.trim_end_matches('/')));
-                unvisited.extend(children.filter(|path| path != SYSTEM_PATH));
-                // `cversion` counts creations and deletions.
-                let sequence = stat.cversion.wrapping_add(stat.num_children).cast_unsigned() / 2;
-                let stat = Stat { cversion: sequence.cast_signed(), num_children: 0, ..stat };
-                if self.copied.get(&path).is_none_or(|(old, _)| old.mzxid != stat.mzxid) {
-                    self.load_data(&path, &stat, data).await?;
-                }
-                if let Some((parent, _)) = parent_path(&path).and_then(|parent| found.get_mut(parent)) {
-                    parent.num_children += 1;
-                }
-                found.insert(path, (stat, acl));
-            }
-        }
+    /// Brings the loader's data up to date, and returns what it had before.
+    async fn copy(&mut self) -> Result<WalkResult, Failure> {
+        let found = walk(&mut self.source, Some((&mut self.loader, &self.copied))).await?;
         for (path, (stat, _)) in self.copied.iter().filter(|(path, _)| !found.contains_key(*path)) {
             let removal = KeyCounters { modified: stat.mzxid.cast_unsigned(), ..KeyCounters::default() };
             self.loader.add_key(data_key(path).into(), Bytes::new(), removal, Bytes::new()).await?;
         }
-        // Ephemeral children may come and go. The last walk gives the sequence numbers.
-        let comparable = |(stat, _): &(Stat, _)| Stat { pzxid: 0, cversion: 0, ..*stat };
-        let changed =
-            found.iter().find(|(path, it)| self.copied.get(*path).map(comparable) != Some(comparable(it)));
-        let changed = changed.map(|(path, _)| path.clone());
-        self.copied = found;
-        Ok(changed)
-    }
-
-    async fn load_data(&mut self, path: &str, stat: &Stat, data: Option<Bytes>) -> Result<(), Failure> {
-        // Only a root that was never written has no zxid, and needs no key.
-        if stat.mzxid == 0 {
-            return Ok(());
-        }
-        let (created, modified) = (stat.czxid.cast_unsigned(), stat.mzxid.cast_unsigned());
-        let counters =
-            KeyCounters { created, modified, version: u64::from(stat.version.cast_unsigned()) + 1, lease: 0 };
-        let attributes = ZnodeAttributes {
-            kind: ZnodeKind::Persistent,
-            created_ms: stat.ctime,
-            modified_ms: stat.mtime,
-            is_null: data.is_none(),
-        };
-        let attributes = proto::encode(&attributes).into();
-        Ok(self.loader.add_key(data_key(path).into(), data.unwrap_or_default(), counters, attributes).await?)
+        Ok(std::mem::replace(&mut self.copied, found))
     }
 
     async fn load_directories(&mut self) -> Result<(), Failure> {
@@ -231,6 +182,71 @@ impl Import {
         }
         Ok(())
     }
+}
+
+/// Lists the source. With a `target`, it loads the data that differs from what that loader has.
+async fn walk(
+    source: &mut ImportSource,
+    mut target: Option<(&mut TreeLoader, &WalkResult)>,
+) -> Result<WalkResult, Failure> {
+    let (mut found, mut unvisited) = (WalkResult::new(), vec!["/".to_owned()]);
+    source.sync().await?;
+    while !unvisited.is_empty() {
+        let paths = unvisited.split_off(unvisited.len().saturating_sub(WINDOW_ZNODES));
+        let znodes = source.read(&paths).await?;
+        for (path, znode) in paths.into_iter().zip(znodes) {
+            let Some(SourceZnode { data, stat, acl, children }) = znode.filter(|it| !is_ephemeral(&it.stat))
+            else {
+                continue;
+            };
+            check_limits(&path, &acl)?;
+            let children = children.iter().map(|name| format!("{}/{name}", path.trim_end_matches('/')));
+            unvisited.extend(children.filter(|path| path != SYSTEM_PATH));
+            // `cversion` counts creations and deletions.
+            let sequence = stat.cversion.wrapping_add(stat.num_children).cast_unsigned() / 2;
+            let stat = Stat { cversion: sequence.cast_signed(), num_children: 0, ..stat };
+            if let Some((loader, copied)) = &mut target
+                && copied.get(&path).is_none_or(|(old, _)| old.mzxid != stat.mzxid)
+            {
+                load_data(loader, &path, &stat, data).await?;
+            }
+            if let Some((parent, _)) = parent_path(&path).and_then(|parent| found.get_mut(parent)) {
+                parent.num_children += 1;
+            }
+            found.insert(path, (stat, acl));
+        }
+    }
+    Ok(found)
+}
+
+/// A path that differs between two walks. Ephemeral children may come and go, so the last walk gives the sequence numbers.
+fn find_change(earlier: &WalkResult, later: &WalkResult) -> Option<String> {
+    let comparable = |(stat, _): &(Stat, _)| Stat { pzxid: 0, cversion: 0, ..*stat };
+    let changed = later.iter().find(|(path, it)| earlier.get(*path).map(comparable) != Some(comparable(it)));
+    changed.map(|(path, _)| path.clone())
+}
+
+async fn load_data(
+    loader: &mut TreeLoader,
+    path: &str,
+    stat: &Stat,
+    data: Option<Bytes>,
+) -> Result<(), Failure> {
+    // Only a root that was never written has no zxid, and needs no key.
+    if stat.mzxid == 0 {
+        return Ok(());
+    }
+    let (created, modified) = (stat.czxid.cast_unsigned(), stat.mzxid.cast_unsigned());
+    let counters =
+        KeyCounters { created, modified, version: u64::from(stat.version.cast_unsigned()) + 1, lease: 0 };
+    let attributes = ZnodeAttributes {
+        kind: ZnodeKind::Persistent,
+        created_ms: stat.ctime,
+        modified_ms: stat.mtime,
+        is_null: data.is_none(),
+    };
+    let attributes = proto::encode(&attributes).into();
+    Ok(loader.add_key(data_key(path).into(), data.unwrap_or_default(), counters, attributes).await?)
 }
 
 /// ZooKeeper 3.5 shows containers and TTL nodes with owners of their own kind.

@@ -1,7 +1,6 @@
 //! What a node counts of its clients, for its metrics and the four-letter words.
 
 use parking_lot::Mutex;
-use service_host::prometheus_client::metrics::gauge::Gauge;
 use service_host::{BatchCounts, Host, OperationMetrics};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,7 +13,6 @@ use zookeeper_wire::{ErrorCode, Request};
 pub(crate) struct NodeStatistics {
     host: Host,
     registry: Mutex<ConnectionRegistry>,
-    connection_count: Gauge,
     /// For each of [`Request::NAMES`].
     operations: Vec<OnceLock<OperationMetrics>>,
     latency: Mutex<LatencySummary>,
@@ -54,17 +52,10 @@ struct ConnectionRegistry {
 }
 
 impl NodeStatistics {
-    pub(crate) fn register(host: &Host) -> Self {
-        let connection_count = Gauge::default();
-        host.register_metric(
-            "session_connections",
-            "Connections of ZooKeeper's clients",
-            connection_count.clone(),
-        );
+    pub(crate) fn new(host: &Host) -> Self {
         Self {
             host: host.clone(),
             registry: Mutex::default(),
-            connection_count,
             operations: Request::NAMES.iter().map(|_| OnceLock::new()).collect(),
             latency: Mutex::default(),
         }
@@ -77,7 +68,6 @@ impl NodeStatistics {
         let registry = &mut *self.registry.lock();
         registry.last_id += 1;
         registry.open.insert(registry.last_id, added.clone());
-        self.connection_count.inc();
         (registry.last_id, added)
     }
 
@@ -85,7 +75,6 @@ impl NodeStatistics {
         let mut registry = self.registry.lock();
         if let Some(TrafficCounts { received, sent, .. }) = registry.open.remove(&id).map(|it| it.counts()) {
             registry.closed.add(TrafficCounts { received, sent, ..TrafficCounts::default() });
-            self.connection_count.dec();
         }
     }
 

@@ -1,4 +1,4 @@
-//! Sends a run of writes as one command, in which each is a revision of its own. The outcome says only how many succeeded, so
+//! Sends a run of writes as one command, in which each is a revision of its own. The outcome says only which succeeded, so
 //! sequence numbers and most `Stat`s are read afterwards, at the position of their operation.
 
 use crate::connection::{ClientConnection, QueuedRequest};
@@ -10,11 +10,10 @@ use service_host::{Failure, PermissionTarget, Right};
 use std::cmp::Ordering;
 use trees::INSTRUCTIONS_MAX;
 use trees::znodes::{
-    ZnodeBatchOutcome, ZnodeCommand, ZnodeError, ZnodeKind, ZnodeOperation, parent_path, sequential_path,
+    BATCH_REQUESTS_MAX, ZnodeBatchOutcome, ZnodeCommand, ZnodeError, ZnodeKind, ZnodeOperation, parent_path,
+    sequential_path,
 };
 use zookeeper_wire::{ErrorCode, Request, Response, Stat};
-
-pub(crate) const BATCH_REQUESTS_MAX: usize = 256;
 
 /// The size of a command, unless it has one request.
 const BATCH_BYTES_MAX: usize = 256 << 10;
@@ -32,7 +31,7 @@ struct ResponseBuilder {
 }
 
 impl ClientConnection<'_> {
-    /// Answers the first writes of the queue, up to one that fails. It may answer none, and take fewer the next time.
+    /// Answers the first writes of the queue. It may answer none, and take fewer the next time.
     pub(crate) async fn answer_writes(&mut self, queue: &[QueuedRequest]) -> Result<(), Failure> {
         let now_ms = self.endpoint.host.cluster_time().await?.agreed_unix_ms().cast_signed();
         let (ticket, credentials, requests) =
@@ -50,30 +49,25 @@ impl ClientConnection<'_> {
             }
             outcome => ZnodeBatchOutcome::decode(outcome?),
         };
-        // The requests behind a failure are sent again, so a run of failures must not be sent whole each time.
-        let succeeded = usize::from(outcome.succeeded);
-        let base = if outcome.failure.is_some() { succeeded } else { self.write_batch_max };
-        self.write_batch_max = (2 * base).clamp(1, BATCH_REQUESTS_MAX);
+        // The requests that did not run are sent again, so a run of them must not be sent whole each time.
+        let base = if outcome.answered() < count { outcome.answered() } else { self.write_batch_max };
+        self.write_batch_max = BATCH_REQUESTS_MAX.min(2 * base);
         let TreeCommand::Znodes(ZnodeCommand::Write { requests, .. }) = &command else {
             unreachable!("it is a write")
         };
-        let znodes = self.read_results(&requests[..succeeded], &outcome).await?.into_iter();
+        let answered = &requests[..outcome.answered()];
+        let znodes = self.read_results(answered, &outcome).await?.into_iter();
         let mut builder = ResponseBuilder { znodes, session: ticket.session, now_ms };
-        for (index, (queued, operations)) in queue.iter().zip(&requests[..succeeded]).enumerate() {
+        for (index, (queued, operations)) in queue.iter().zip(answered).enumerate() {
+            let request = queued.request.as_ref().expect("it is a write");
             let revision = outcome.position(index, 0).revision;
-            let response =
-                queued.request.as_ref().and_then(|request| builder.build(request, operations, revision));
-            self.reply(queued, revision, Ok(response.ok_or("a znode is missing right after its write")?))
-                .await?;
-        }
-        if let Some((failed, error)) = outcome.failure {
-            let queued = &queue[succeeded];
-            self.reply(
-                queued,
-                outcome.revision,
-                failure_result(queued.request.as_ref(), failed.into(), error),
-            )
-            .await?;
+            let result = match outcome.failure(index) {
+                Some((failed, error)) => failure_result(request, failed, error),
+                None => Ok(builder
+                    .build(request, operations, revision)
+                    .ok_or("a znode is missing right after its write")?),
+            };
+            self.reply(queued, revision, result).await?;
         }
         Ok(())
     }
@@ -86,7 +80,7 @@ impl ClientConnection<'_> {
             let Some(request) = queued.request.as_ref().filter(|request| is_write(request)) else { break };
             let write = CompiledWrite::new(request, &self.credentials, may_write);
             bytes += queued.frame_bytes + write.growth_bytes;
-            operations += write.operations.len().max(1);
+            operations += write.operations.len();
             if !requests.is_empty() && (bytes > BATCH_BYTES_MAX || operations > INSTRUCTIONS_MAX) {
                 break;
             }
@@ -101,7 +95,9 @@ impl ClientConnection<'_> {
         outcome: &ZnodeBatchOutcome,
     ) -> Result<Vec<Option<StoredZnode>>, Failure> {
         let mut lookups = Vec::new();
-        for (request, operations) in requests.iter().enumerate() {
+        for (request, operations) in
+            requests.iter().enumerate().filter(|(index, _)| outcome.failure(*index).is_none())
+        {
             lookups.extend(operations.iter().enumerate().filter_map(|(index, operation)| {
                 let at = Some(outcome.position(request, index));
                 Some(ZnodeLookup { path: result_lookup(operation)?, at, has_data: false })
@@ -183,12 +179,8 @@ fn result_lookup<'a>(operation: &ZnodeOperation<'a>) -> Option<&'a str> {
 }
 
 /// A `multi` that fails has a result for each operation, and no error of its own.
-fn failure_result(
-    request: Option<&Request>,
-    failed: usize,
-    error: ZnodeError,
-) -> Result<Response, ErrorCode> {
-    let Some(Request::Multi { operations }) = request else { return Err(ErrorCode::of(error)) };
+fn failure_result(request: &Request, failed: usize, error: ZnodeError) -> Result<Response, ErrorCode> {
+    let Request::Multi { operations } = request else { return Err(ErrorCode::of(error)) };
     let codes = (0..operations.0.len()).map(|index| match index.cmp(&failed) {
         Ordering::Less => Err(ErrorCode::ROLLED_BACK),
         Ordering::Equal => Err(ErrorCode::of(error)),

@@ -152,7 +152,8 @@ def start_clickhouse(cluster, name):
     folder, ports = cluster.folder / name, {it: harness.free_port() for it in ("http", "tcp", "interserver_http")}
     settings = {f"{listener}_port": port for listener, port in ports.items()}
     settings |= {"listen_host": "127.0.0.1", "interserver_http_host": "127.0.0.1", "path": f"{folder}/"}
-    nodes = (f"<node><host>127.0.0.1</host><port>{cluster.port_of('zookeeper', it)}</port></node>" for it in cluster.ids)
+    node_ports = [cluster.port_of("zookeeper", node) for node in cluster.ids]
+    nodes = (f"<node><host>127.0.0.1</host><port>{port}</port></node>" for port in node_ports)
     settings |= {"zookeeper": "".join(nodes), "logger": "<console>1</console><level>error</level>"}
     user = "<password/><networks><ip>127.0.0.1</ip></networks><profile>default</profile><quota>default</quota>"
     settings |= {"users": f"<default>{user}</default>", "profiles": "<default/>", "quotas": "<default/>"}
@@ -182,6 +183,8 @@ def check_kazoo():
     words.append("not (TestClientConstructor or TestSSLClient or TestReconfig or TestReadOnlyMode or update_host_list)")
     words += [f"kazoo/tests/test_{module}.py" for module in (modules.split() if IS_FULL else ["client", "watchers"])]
     environment = {"CI": "true", "ZOOKEEPER_VERSION": "3.8.0", "FLOTILLA": str(BINARY), "PYTHONPATH": str(HERE)}
+    # Two tests count the objects of all classes called TreeNode, and the plugin of hypothesis has one.
+    environment |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "pytest_timeout"}
     subprocess.run([sys.executable, "-B", "-m", "pytest", *words], cwd=WORK / "kazoo", env=environment, check=True)
 
 

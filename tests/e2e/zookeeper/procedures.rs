@@ -97,7 +97,9 @@ async fn an_import_copies_the_persistent_znodes() {
         let refused = cli.expect(1, &format!("zookeeper import {words}")).await.stderr;
         assert!(refused.contains(refusal), "{refused}");
     }
-    let mut import = cli.command(&format!("zookeeper import {} --source-user ada", source.address(1)));
+    assert!(new.stat("/b").await.is_some(), "a refused import changes nothing");
+    let mut import =
+        cli.command(&format!("zookeeper import {} --replace --source-user ada", source.address(1)));
     let locking = async {
         loop {
             old.succeed(multi(vec![create("/lock", "", EPHEMERAL), delete("/lock")])).await;

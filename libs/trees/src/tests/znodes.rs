@@ -23,7 +23,7 @@ impl MemoryShard {
     }
 
     fn succeed(&mut self, ticket: SessionTicket, operations: Vec<ZnodeOperation<'_>>) {
-        assert_eq!(self.write(ticket, vec![operations]).unwrap().failure, None);
+        assert_eq!(self.write(ticket, vec![operations]).unwrap().failure(0), None);
     }
 
     fn znode(&self, path: &str) -> Option<Znode> {
@@ -70,21 +70,28 @@ fn delete(path: &str) -> ZnodeOperation<'_> {
     ZnodeOperation::Delete { path, version: -1 }
 }
 
-/// Each request is one revision, also one that changes nothing. The first that fails leaves no trace, and ends the batch.
+/// Each request is one revision, also one that changes nothing. One that fails leaves no trace, and one that fails otherwise ends the batch.
 #[test]
-fn a_batch_stops_at_its_first_failure() {
+fn a_batch_goes_on_after_failures_of_one_kind() {
     let mut shard = MemoryShard::default();
     let (ticket, plain) = (shard.open_session(1), |path| create(path, ZnodeKind::Persistent));
-    let requests = vec![
-        vec![plain("/a"), plain("/a/s-"), delete("/a/s-0000000000"), plain("/a/s-")],
-        vec![],
-        vec![plain("/a/s-"), plain("/b"), delete("/a")],
-        vec![plain("/c")],
-    ];
-    let outcome = shard.write(ticket, requests).unwrap();
-    assert_eq!((outcome.revision, outcome.succeeded), (ticket.epoch + 2, 2));
-    assert_eq!(outcome.failure, Some((2, ZnodeError::NotEmpty)));
+    let failing = || vec![plain("/a/s-"), plain("/b"), delete("/a")];
+    let first = vec![plain("/a"), plain("/a/s-"), delete("/a/s-0000000000"), plain("/a/s-")];
+    let outcome = shard
+        .write(ticket, vec![first, failing(), vec![], failing(), vec![plain("/a")], vec![plain("/c")]])
+        .unwrap();
+    let results = (0..outcome.answered())
+        .map(|at| (outcome.position(at, 0).revision - ticket.epoch, outcome.failure(at)));
+    let failure = Some((2, ZnodeError::NotEmpty));
+    assert_eq!(Vec::from_iter(results), [(1, None), (1, failure), (2, None), (2, failure)]);
     assert_eq!(shard.znode("/a/s-0000000001").unwrap().counters.created, outcome.position(0, 3).revision);
+    for (request, answered) in [(vec![plain("/a")], 38), (vec![], BATCH_REQUESTS_MAX)] {
+        let outcome = shard.write(ticket, vec![request; BATCH_REQUESTS_MAX]).unwrap();
+        assert_eq!(
+            (outcome.answered(), outcome.position(answered - 1, 0).revision),
+            (answered, shard.tree().revision)
+        );
+    }
     let ZnodeDirectory { children, sequence, .. } = shard.znode("/a").unwrap().directory;
     assert_eq!((children, sequence, shard.znode("/b"), shard.znode("/c")), (1, 2, None, None));
 }
@@ -176,7 +183,7 @@ fn a_restored_tree_ends_what_has_to_end() {
         assert_eq!(restored.znode(path), None);
     }
     shard.run(TreeCommand::Delete).unwrap();
-    shard.assert_consistent();
+    assert_eq!((shard.write(ticket, vec![]), shard.state), (Err(TreeRefusal::NoTree), None));
 }
 
 /// A znode whose data is lost keeps its place, so its children keep their parent.

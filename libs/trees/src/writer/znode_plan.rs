@@ -12,13 +12,16 @@ use crate::znodes::{
 };
 use std::collections::BTreeMap;
 
+/// Up to this many planned versions need no index. That covers any single operation.
+const SEARCHED_MAX: usize = 4;
+
 /// One revision in the making.
 pub(super) struct ZnodePlan<'a, 'r, 'v, R> {
     tree: TreeReader<'a, 'r, R>,
     revision: u64,
     step: u16,
     writes: PlannedWrites<'v>,
-    /// The index of each key's last planned version.
+    /// The index of each key's last planned version, once there are more than [`SEARCHED_MAX`].
     latest: BTreeMap<Vec<u8>, usize>,
 }
 
@@ -215,9 +218,9 @@ impl<'a, 'r, 'v, R: OrderedRecords> ZnodePlan<'a, 'r, 'v, R> {
 
     /// A key's counters and attributes.
     fn read(&self, key: &[u8]) -> Option<(KeyCounters, &[u8])> {
-        match self.latest.get(key) {
+        match self.find_planned(key) {
             Some(index) => {
-                self.writes.versions[*index].new.as_ref().map(|(counters, it)| (*counters, &it[..]))
+                self.writes.versions[index].new.as_ref().map(|(counters, it)| (*counters, &it[..]))
             }
             None => self.tree.current_version(key).map(|version| (version.counters(), version.attributes())),
         }
@@ -256,13 +259,25 @@ impl<'a, 'r, 'v, R: OrderedRecords> ZnodePlan<'a, 'r, 'v, R> {
         new: Option<(KeyCounters, Vec<u8>)>,
         value: &'v [u8],
     ) {
+        let same_step =
+            self.find_planned(&key).filter(|index| self.writes.versions[*index].step == self.step);
         let versions = &mut self.writes.versions;
-        match self.latest.get(&key).filter(|index| versions[**index].step == self.step) {
-            Some(index) => (versions[*index].new, versions[*index].value) = (new, value),
-            None => {
-                self.latest.insert(key.clone(), versions.len());
-                versions.push(PlannedVersion { key, step: self.step, old, new, value });
-            }
+        if let Some(index) = same_step {
+            (versions[index].new, versions[index].value) = (new, value);
+            return;
+        }
+        versions.push(PlannedVersion { key, step: self.step, old, new, value });
+        if versions.len() > SEARCHED_MAX {
+            let first = if self.latest.is_empty() { 0 } else { versions.len() - 1 };
+            self.latest.extend((first..versions.len()).map(|index| (versions[index].key.clone(), index)));
+        }
+    }
+
+    fn find_planned(&self, key: &[u8]) -> Option<usize> {
+        if self.latest.is_empty() {
+            self.writes.versions.iter().rposition(|version| version.key == key)
+        } else {
+            self.latest.get(key).copied()
         }
     }
 }

@@ -16,18 +16,24 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         now_ms: i64,
         requests: &[Vec<ZnodeOperation<'_>>],
     ) -> u64 {
-        for (succeeded, operations) in requests.iter().enumerate() {
+        let mut outcome = ZnodeBatchOutcome::default();
+        for operations in requests {
             let mut plan = self.plan();
-            for (operation, index) in operations.iter().zip(0..) {
-                if let Err(error) = plan.add(operation, index + 1, (session, credentials, now_ms)) {
-                    return ZnodeBatchOutcome::encode(succeeded, Some((index, error)));
-                }
+            let failure = operations.iter().enumerate().find_map(|(index, operation)| {
+                plan.add(operation, index as u16 + 1, (session, credentials, now_ms))
+                    .err()
+                    .map(|error| (index, error))
+            });
+            match failure {
+                Some((index, error)) if outcome.try_push_failure(index, error) => continue,
+                Some(_) => break,
+                None => outcome.push_success(),
             }
             self.apply_plan(plan.finish());
             self.finish_revision();
             self.publish();
         }
-        ZnodeBatchOutcome::encode(requests.len(), None)
+        outcome.packed
     }
 
     /// Deletes those of a lease's keys that are znodes.

@@ -1,8 +1,6 @@
 //! The writes of ZooKeeper's clients, as they stand in the log. Variants are only added at the end.
 
 use super::{AclEntry, Credentials, ZnodeKind};
-use crate::entry::HistoryPosition;
-use crate::outcome::TreeOutcome;
 use bincode::{BorrowDecode, Decode, Encode};
 
 /// A session, as one connection holds it.
@@ -36,7 +34,7 @@ pub enum ZnodeCommand<'a> {
     RenewSession(SessionTicket),
     /// Ends a session, and deletes its znodes in one revision.
     CloseSession(SessionTicket),
-    /// Runs requests in order, each as one revision, up to the first that fails. See [`ZnodeBatchOutcome`].
+    /// Runs requests in order, as many as its [outcome](super::ZnodeBatchOutcome) can report. Each that succeeds is one revision.
     Write {
         /// Whose they are.
         ticket: SessionTicket,
@@ -124,18 +122,6 @@ pub enum ZnodeError {
     InvalidAcl = 114,
 }
 
-/// What a [`ZnodeCommand::Write`] did.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ZnodeBatchOutcome {
-    /// The tree's revision afterwards.
-    pub revision: u64,
-    /// How many requests succeeded.
-    pub succeeded: u16,
-    /// If the next request failed: the index of the operation, and why.
-    pub failure: Option<(u16, ZnodeError)>,
-}
-
 impl ZnodeCommand<'_> {
     /// A session does not count: a client needs one to make room.
     pub(crate) fn adds_data(&self) -> bool {
@@ -148,43 +134,5 @@ impl ZnodeCommand<'_> {
                     | ZnodeOperation::SetAcl { .. }
             )
         })
-    }
-}
-
-impl ZnodeError {
-    const ALL: [Self; 8] = [
-        Self::BadArguments,
-        Self::NoNode,
-        Self::NoAuth,
-        Self::BadVersion,
-        Self::NoChildrenForEphemerals,
-        Self::NodeExists,
-        Self::NotEmpty,
-        Self::InvalidAcl,
-    ];
-}
-
-impl ZnodeBatchOutcome {
-    /// Unpacks the outcome of that command.
-    pub fn decode(TreeOutcome { revision, amount, .. }: TreeOutcome) -> Self {
-        let error = ZnodeError::ALL.into_iter().find(|error| *error as u64 == amount >> 32);
-        Self {
-            revision,
-            succeeded: amount as u16,
-            failure: error.map(|error| ((amount >> 16) as u16, error)),
-        }
-    }
-
-    /// Right after an operation of a request that succeeded.
-    pub fn position(&self, request: usize, operation: usize) -> HistoryPosition {
-        HistoryPosition {
-            revision: self.revision - u64::from(self.succeeded) + request as u64 + 1,
-            step: operation as u16 + 1,
-        }
-    }
-
-    /// [`TreeOutcome::amount`].
-    pub(crate) fn encode(succeeded: usize, failure: Option<(u16, ZnodeError)>) -> u64 {
-        succeeded as u64 | failure.map_or(0, |(index, error)| u64::from(index) << 16 | (error as u64) << 32)
     }
 }

@@ -205,7 +205,7 @@ fn parse_znode(
         _ if results.contains(&Err(ErrorCode::NO_NODE)) => Ok(None),
         _ => Err(Failure::Failed(match results.into_iter().find_map(Result::err) {
             Some(ErrorCode::NO_AUTH) | None => format!(
-                "the source's ACL hides {} or its digests; name a user with all permissions, such as its super user, with --source-user",
+                "the source's ACL hides {} or its digests; name a user with all permissions, such as its super user, with --source-user, and check its password",
                 escape_line(path)
             ),
             Some(code) => format!("the source answers a read of {} with {code}", escape_line(path)),
