@@ -18,7 +18,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 29] = [
+pub const TARGETS: [Target; 30] = [
     Target { name: "backup", check: backup::read_entries, samples: backup::sample_entries },
     Target { name: "batch", check: batch::check, samples: batch::samples },
     Target {
