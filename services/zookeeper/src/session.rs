@@ -33,12 +33,12 @@ pub(crate) struct Session {
 }
 
 /// A connection writes nothing to the log until its client has shown a token.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 enum SessionHold {
     /// The session is not stored yet.
     New,
-    /// The client has shown its password.
-    Claimed,
+    /// The client has shown its password, while the session had this epoch.
+    Claimed { epoch: u64 },
     /// `renewed` is when the last renewal was sent.
     Held { epoch: u64, renewed: Instant },
 }
@@ -91,7 +91,7 @@ impl Session {
 
     /// Whether the session runs out without this connection renewing it.
     pub(crate) fn is_only_claimed(&self) -> bool {
-        self.hold == SessionHold::Claimed
+        matches!(self.hold, SessionHold::Claimed { .. })
     }
 
     /// It matches nothing until the session is held.
@@ -112,7 +112,9 @@ impl Session {
         let command = match self.hold {
             SessionHold::Held { renewed, .. } if sent - renewed < self.slack() => return Ok(()),
             SessionHold::Held { .. } => ZnodeCommand::RenewSession(self.ticket()),
-            SessionHold::Claimed => ZnodeCommand::ResumeSession(self.id),
+            SessionHold::Claimed { epoch } => {
+                ZnodeCommand::ResumeSession(SessionTicket { session: self.id, epoch })
+            }
             SessionHold::New => ZnodeCommand::OpenSession {
                 session: self.id,
                 password_hash: Sha1::digest(&self.password).into(),
@@ -127,7 +129,7 @@ impl Session {
     }
 
     pub(crate) async fn close(&mut self, tree: &Tree) -> Result<(), TreeError> {
-        if self.hold != SessionHold::New {
+        if matches!(self.hold, SessionHold::Held { .. }) {
             self.floor =
                 tree.execute(&TreeCommand::Znodes(ZnodeCommand::CloseSession(self.ticket()))).await?.revision;
         }
@@ -136,19 +138,20 @@ impl Session {
 
     /// Whether the session goes on, and has this password.
     async fn claim(&mut self, tree: &Tree) -> Result<bool, TreeError> {
-        let stored = tree.get(session_key(self.id)).await?;
-        let stored = stored.and_then(|entry| proto::decode::<SessionAttributes>(&entry.attributes).ok());
+        let Some(entry) = tree.get(session_key(self.id)).await? else { return Ok(false) };
+        let stored = proto::decode::<SessionAttributes>(&entry.attributes).ok();
         let is_claimed = |it: &SessionAttributes| {
             it.incarnation == self.incarnation
                 && it.password_hash.ct_eq(&Sha1::digest(&self.password)[..]).into()
         };
         let Some(stored) = stored.filter(is_claimed) else { return Ok(false) };
-        (self.timeout_ms, self.hold) = (stored.timeout_ms, SessionHold::Claimed);
+        (self.timeout_ms, self.hold) =
+            (stored.timeout_ms, SessionHold::Claimed { epoch: entry.counters.modified });
         Ok(true)
     }
 
     /// An idle client pings after a third of its timeout, so each ping renews.
-    fn slack(&self) -> Duration {
+    pub(crate) fn slack(&self) -> Duration {
         SLACK_MAX.min(self.timeout() / 4)
     }
 }

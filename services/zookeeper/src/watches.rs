@@ -12,6 +12,7 @@ use access::Reservation;
 use client::tree::{ChangeDetail, HistoryPosition, KeyRange, TreeEntry, TreeState};
 use service_host::{Failure, count_scans_times};
 use std::collections::{BTreeSet, HashMap};
+use tokio::time::Instant;
 use tree_watches::{Delivery, Subscription};
 use trees::znodes::{
     Credentials, Permissions, ZnodeDirectory, ZnodeKey, data_key, descendants_prefix, directory_key,
@@ -180,6 +181,7 @@ impl<'a> WatchSet<'a> {
     }
 
     async fn follow(&mut self, target: Option<u64>, to: &mut EventRecipient<'_, '_>) -> Result<(), Failure> {
+        let began = Instant::now();
         loop {
             if target.is_none_or(|target| target > self.complete) {
                 self.collect_round().await?;
@@ -187,8 +189,8 @@ impl<'a> WatchSet<'a> {
             let through = self.complete.min(target.unwrap_or(u64::MAX));
             while self.pending.first().is_some_and(|(at, _)| at.revision <= through) {
                 self.send_next_events(through, to).await?;
-                // A request waits behind the events, and the client's pings behind that.
-                if target.is_some() {
+                // The client's pings wait behind a backlog. That it takes the events shows that it lives.
+                if began.elapsed() >= to.session.slack() {
                     to.session.keep_alive(&self.endpoint.tree, to.socket).await?;
                 }
             }

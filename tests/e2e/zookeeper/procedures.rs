@@ -54,7 +54,14 @@ async fn a_token_admits_a_client() {
     // A session's password alone neither renews it nor takes it from its connection.
     let mut claimant = ZooKeeperConnection::connect(address, &writing.resumption(0)).await;
     assert_eq!(claimant.result(Request::Ping {}).await, Err(ErrorCode::AUTH_REQUIRED));
-    writing.succeed(delete("/a")).await;
+    writing.succeed(set("/a", "first", 0)).await;
+
+    // A connection whose token is delayed until the session has moved on does not take it back.
+    let mut delayed = ZooKeeperConnection::connect(address, &writing.resumption(0)).await;
+    let mut latest = ZooKeeperConnection::connect(address, &writing.resumption(0)).await;
+    latest.succeed(auth("token", &writer)).await;
+    assert!(in_time(delayed.call(&auth("token", &writer))).await.is_err());
+    latest.succeed(set("/a", "second", 1)).await;
 }
 
 /// A restore ends every session, since its locks may be lost or back. Zxids go on above all earlier ones.

@@ -124,12 +124,14 @@ fn a_session_ends_in_one_revision() {
 fn a_resumed_session_fences_its_earlier_connection() {
     let mut shard = MemoryShard::default();
     let old = shard.open_session(1);
-    let epoch = shard.run(TreeCommand::Znodes(ZnodeCommand::ResumeSession(1))).unwrap().revision;
+    let epoch = shard.run(TreeCommand::Znodes(ZnodeCommand::ResumeSession(old))).unwrap().revision;
     assert_eq!(
         shard.write(old, vec![vec![create("/a", ZnodeKind::Persistent)]]),
         Err(TreeRefusal::SessionMoved)
     );
-    for command in [ZnodeCommand::RenewSession(old), ZnodeCommand::CloseSession(old)] {
+    for command in
+        [ZnodeCommand::ResumeSession(old), ZnodeCommand::RenewSession(old), ZnodeCommand::CloseSession(old)]
+    {
         assert_eq!(shard.run(TreeCommand::Znodes(command)), Err(TreeRefusal::SessionMoved));
     }
     shard.succeed(SessionTicket { epoch, ..old }, vec![create("/a", ZnodeKind::Persistent)]);
@@ -174,7 +176,7 @@ fn a_restored_tree_ends_what_has_to_end() {
     kinds.iter().for_each(|(path, _)| assert_eq!(restored.znode(path), shard.znode(path)));
     assert_eq!(restored.write(ticket, vec![]), Err(TreeRefusal::LeaseNotFound));
     assert_eq!(
-        restored.run(TreeCommand::Znodes(ZnodeCommand::ResumeSession(1))),
+        restored.run(TreeCommand::Znodes(ZnodeCommand::ResumeSession(ticket))),
         Err(TreeRefusal::LeaseNotFound)
     );
     for (ms, path) in [(9, "/t"), (1 << 30, "/c/e"), (CONTAINER_GRACE_MS, "/c")] {

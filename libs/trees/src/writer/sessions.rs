@@ -1,7 +1,6 @@
 //! The sessions of ZooKeeper's clients. Each is a lease with one key, whose revision says which connection holds it.
 
 use super::TreeWriter;
-use crate::entry::KeyCounters;
 use crate::outcome::TreeRefusal;
 use crate::store::TreeStore;
 use crate::znodes::{SessionAttributes, SessionTicket, ZnodeCommand, session_key};
@@ -16,10 +15,10 @@ impl<S: TreeStore> TreeWriter<'_, S> {
                     SessionAttributes { password_hash, timeout_ms, incarnation: self.state.incarnation };
                 self.put(&session_key(session), (&[], Some(&proto::encode(&attributes))), Some(session), 1);
             }
-            ZnodeCommand::ResumeSession(session) => {
-                self.find_session(session)?;
-                self.renew_lease(session)?;
-                self.put(&session_key(session), (&[], None), None, 1);
+            ZnodeCommand::ResumeSession(ticket) => {
+                self.check_ticket(ticket)?;
+                self.renew_lease(ticket.session)?;
+                self.put(&session_key(ticket.session), (&[], None), None, 1);
             }
             ZnodeCommand::RenewSession(ticket) => {
                 self.check_ticket(ticket)?;
@@ -38,18 +37,14 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     }
 
     fn check_ticket(&self, SessionTicket { session, epoch }: SessionTicket) -> Result<(), TreeRefusal> {
-        if self.find_session(session)?.modified == epoch { Ok(()) } else { Err(TreeRefusal::SessionMoved) }
-    }
-
-    fn find_session(&self, session: i64) -> Result<KeyCounters, TreeRefusal> {
         let is_current = |attributes| {
             proto::decode(attributes)
                 .is_ok_and(|it: SessionAttributes| it.incarnation == self.state.incarnation)
         };
-        let found = self.reader().current_version(&session_key(session));
-        Ok(found
-            .filter(|version| is_current(version.attributes()))
-            .ok_or(TreeRefusal::LeaseNotFound)?
-            .counters())
+        match self.reader().current_version(&session_key(session)).filter(|it| is_current(it.attributes())) {
+            None => Err(TreeRefusal::LeaseNotFound),
+            Some(version) if version.counters().modified == epoch => Ok(()),
+            Some(_) => Err(TreeRefusal::SessionMoved),
+        }
     }
 }

@@ -28,8 +28,9 @@ pub enum ZnodeCommand<'a> {
         /// How long it lasts without a renewal.
         ttl_ms: u64,
     },
-    /// Renews a session and gives it a new epoch. The caller has checked the password.
-    ResumeSession(i64),
+    /// Renews a session and gives it a new epoch. The caller has checked the password, at the epoch that it names: a connection that
+    /// was delayed since then must not take the session back.
+    ResumeSession(SessionTicket),
     /// Restarts a session's TTL.
     RenewSession(SessionTicket),
     /// Ends a session, and deletes its znodes in one revision.
