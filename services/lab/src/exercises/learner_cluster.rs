@@ -8,9 +8,12 @@ use service_cli::credentials::process_credentials;
 use service_cli::escape::escape_line;
 use service_cli::{Failure, NodesFlag, readyz};
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// How long one node may take to answer. Exercises pause nodes, so a check must not wait long for them.
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
+
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct LearnerCluster {
     pub(super) client: Client,
@@ -61,13 +64,17 @@ impl LearnerCluster {
         send_within(self.timeout, request.header(name, value).body(body.to_owned())).await
     }
 
-    /// An earlier exercise may have left a node paused or cut off.
+    /// An earlier exercise may have left a node paused or cut off, and during an election none is ready.
     async fn url_at_ready_node(&self, path: &str) -> Result<String, Failure> {
-        let answers = self.ask_each_node("/readyz").await;
-        let ready = answers.iter().position(|answer| matches!(answer, Some((StatusCode::OK, _))));
-        let ready =
-            ready.ok_or_else(|| Failure::from_error("no node is ready; `flotilla status` says why"))?;
-        Ok(process_credentials().url(&self.addresses[ready], path))
+        let deadline = Instant::now() + self.timeout;
+        loop {
+            let answers = self.ask_each_node("/readyz").await;
+            match answers.iter().position(|answer| matches!(answer, Some((StatusCode::OK, _)))) {
+                Some(ready) => return Ok(process_credentials().url(&self.addresses[ready], path)),
+                None if Instant::now() < deadline => sleep(READY_POLL_INTERVAL).await,
+                None => return Err(Failure::from_error("no node is ready; `flotilla status` says why")),
+            }
+        }
     }
 }
 
