@@ -5,11 +5,13 @@ use crate::support::kafka::{
     EncodedFields, RawClient, batch, consumer_join_request, fetch_request, produce_request,
 };
 use crate::support::s3::S3Key;
+use crate::support::zookeeper::{self, ZooKeeperConnection};
 use crate::support::{Api, Reply, exchange};
 use bytes::Buf;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tests::eventually;
+use zookeeper_wire::{ErrorCode, Response, create_mode};
 
 const TABLE: &str = include_str!("../operations.txt");
 
@@ -131,7 +133,30 @@ async fn send(protocol: &str, address: &str, caller: &TestCaller, request: &str,
             };
             Ok(eventually("the coordinator is ready", attempt).await)
         }
+        "zookeeper" => zookeeper_verdict(address, &caller.token, verb, target).await,
         _ => panic!("unknown protocol: {protocol}"),
+    }
+}
+
+async fn zookeeper_verdict(address: &str, token: &str, name: &str, path: &str) -> Verdict {
+    let request = match name {
+        "getData" => zookeeper::get(path, false),
+        "create" => zookeeper::create(path, "", create_mode::PERSISTENT),
+        "setData" => zookeeper::set(path, "", -1),
+        "multi" => zookeeper::multi(vec![zookeeper::set(path, "", -1)]),
+        _ => panic!("unknown request: {name}"),
+    };
+    let mut connection = ZooKeeperConnection::open(address).await;
+    let result = match connection.result(zookeeper::auth("token", token)).await {
+        Ok(_) => connection.result(request).await,
+        refused => refused,
+    };
+    let code =
+        if let Ok(Response::Multi(results)) = &result { results[0].clone().err() } else { result.err() };
+    match code {
+        None => Ok(true),
+        Some(ErrorCode::AUTH_FAILED | ErrorCode::NO_AUTH) => Ok(false),
+        Some(code) => Err(code.to_string()),
     }
 }
 
