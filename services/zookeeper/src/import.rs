@@ -88,10 +88,13 @@ pub(crate) async fn run(
     .await
     .map_err(Failure::from_error)?;
     let mut source = ImportSource::new(args.source)?;
-    check_target(&tree, source.open().await?, args.replace).await?;
+    let source_session = source.open().await?;
+    check_target(&tree, source_session, args.replace).await?;
     // What the source hides, or flotilla cannot store, must show before the tree is emptied.
     let first = walk(&mut source, None).await?;
     print_note(&format!("the source has {} persistent znodes", first.len() - 1));
+    // The endpoint has served its clients during the walk.
+    check_target(&tree, source_session, args.replace).await?;
     let loader = tree.begin_load(raftstore::random().random_range(1..u64::MAX), true).await?;
     print_note("the endpoint serves no client until an import succeeds, or its tree is deleted");
     let (znodes, zxid) = Import { source, loader, copied: WalkResult::new() }.run(&first, args.allow_changes).await.map_err(|failure| {
