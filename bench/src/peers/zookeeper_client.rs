@@ -22,7 +22,7 @@ type Call = (Request, oneshot::Sender<Result<Response, ErrorCode>>);
 pub(super) struct ZooKeeperSession(mpsc::UnboundedSender<Call>);
 
 /// Creates persistent znodes with new names. All workers use one parent.
-pub(super) struct CreateWorker {
+pub(super) struct ZnodeCreateWorker {
     session: ZooKeeperSession,
     prefix: String,
     created: u64,
@@ -77,7 +77,7 @@ pub(super) async fn create_workers(
     natives: &[NativeClient],
     workers: u32,
     value_bytes: usize,
-) -> Result<Option<Vec<CreateWorker>>> {
+) -> Result<Option<Vec<ZnodeCreateWorker>>> {
     let sessions =
         natives.iter().filter_map(|it| if let NativeClient::ZooKeeper(it) = it { Some(it) } else { None });
     let Some(first) = sessions.clone().next() else { return Ok(None) };
@@ -86,7 +86,7 @@ pub(super) async fn create_workers(
     else {
         anyhow::bail!("a creation returned no path");
     };
-    let workers = sessions.cycle().zip(0..workers).map(|(session, worker)| CreateWorker {
+    let workers = sessions.cycle().zip(0..workers).map(|(session, worker)| ZnodeCreateWorker {
         session: session.clone(),
         prefix: format!("{parent}/{worker}-"),
         created: 0,
@@ -96,7 +96,7 @@ pub(super) async fn create_workers(
     Ok(Some(workers.collect()))
 }
 
-impl BenchWorker for CreateWorker {
+impl BenchWorker for ZnodeCreateWorker {
     type Operation = (String, Vec<u8>);
 
     fn next_operation(&mut self) -> Self::Operation {

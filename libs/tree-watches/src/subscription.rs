@@ -32,11 +32,11 @@ pub struct Subscription<'a> {
     /// The watchers that the round has left short of its head.
     behind: BTreeSet<i64>,
     /// `None` until the round has tried to read one.
-    shared_page: Option<Option<SharedPage>>,
+    catch_up_page: Option<Option<CatchUpPage>>,
 }
 
 /// Changes of all keys, for the many watchers of a round that the recent changes cannot serve.
-struct SharedPage {
+struct CatchUpPage {
     changes: RecentChanges,
     head: FeedHead,
     _memory: Reservation,
@@ -83,7 +83,7 @@ impl<'a> Subscription<'a> {
             head: None,
             marks: BTreeMap::new(),
             behind: BTreeSet::new(),
-            shared_page: None,
+            catch_up_page: None,
         }
     }
 
@@ -138,7 +138,7 @@ impl<'a> Subscription<'a> {
         let mut registry = self.hub.registry.lock();
         self.head = registry.head();
         self.behind.clear();
-        self.shared_page = None;
+        self.catch_up_page = None;
         let inbox = registry.inbox(self.stream);
         self.marks = std::mem::take(&mut inbox.marks);
         if requires_leader && inbox.has_outage { Err(FeedOutage) } else { Ok(()) }
@@ -150,7 +150,7 @@ impl<'a> Subscription<'a> {
     /// If the history cannot be read. The subscription is useless then.
     pub async fn next_delivery(&mut self) -> Result<Option<(i64, Delivery)>, TreeError> {
         let Some((head, (id, marked))) = self.head.zip(self.marks.pop_first()) else {
-            self.shared_page = None;
+            self.catch_up_page = None;
             return Ok(None);
         };
         let watcher = self.watchers.get_mut(&id).expect("a watcher is removed with its mark");
@@ -159,10 +159,10 @@ impl<'a> Subscription<'a> {
             watcher.read_recent(self.hub.registry.lock().recent(watcher.incarnation), from, head.revision);
         // A page with values could take much memory for as long as a slow client takes for the round.
         if found.is_none() && self.hub.detail == ChangeDetail::Key {
-            if self.shared_page.is_none() && self.marks.len() > OWN_READS_MAX {
-                self.shared_page = Some(Box::pin(SharedPage::read(self.hub, from)).await);
+            if self.catch_up_page.is_none() && self.marks.len() > OWN_READS_MAX {
+                self.catch_up_page = Some(Box::pin(CatchUpPage::read(self.hub, from)).await);
             }
-            let page = self.shared_page.as_ref().and_then(Option::as_ref);
+            let page = self.catch_up_page.as_ref().and_then(Option::as_ref);
             let page =
                 page.filter(|it| it.head.incarnation == watcher.incarnation && it.head.revision >= from);
             found = page.and_then(|it| {
@@ -216,7 +216,7 @@ impl Drop for Subscription<'_> {
     }
 }
 
-impl SharedPage {
+impl CatchUpPage {
     /// After a failure each watcher reads for itself, and meets the error there.
     async fn read(hub: &WatchHub, from: u64) -> Option<Self> {
         hub.metrics.history_reads.inc();

@@ -1,6 +1,6 @@
 //! One connection of a client. It neither pings nor reconnects by itself.
 
-use crate::jute::{Jute, Malformed, take_frame};
+use crate::jute::{Jute, MalformedMessage, take_frame};
 use crate::request::Request;
 use crate::response::{EVENT_XID, ErrorCode, Response, WatchEvent};
 use crate::session::{ConnectRequest, ConnectResponse};
@@ -89,7 +89,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ZooKeeperClient<S> {
             return Ok(None);
         }
         let (_, opcode) =
-            self.inflight.pop_front().filter(|(expected, _)| *expected == xid).ok_or(Malformed)?;
+            self.inflight.pop_front().filter(|(expected, _)| *expected == xid).ok_or(MalformedMessage)?;
         let result = if code == 0 { Ok(Response::read_body(opcode, frame)?) } else { Err(ErrorCode(code)) };
         Ok(Some(Reply { zxid, result }))
     }
@@ -121,8 +121,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameStream<S> {
     }
 }
 
-impl From<Malformed> for io::Error {
-    fn from(error: Malformed) -> Self {
+impl From<MalformedMessage> for io::Error {
+    fn from(error: MalformedMessage) -> Self {
         Self::new(io::ErrorKind::InvalidData, error)
     }
 }

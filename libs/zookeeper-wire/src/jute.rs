@@ -6,24 +6,24 @@ use trees::znodes::{AclEntry, Permissions};
 /// A message ends too early, or has an impossible length or type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the message is malformed")]
-pub struct Malformed;
+pub struct MalformedMessage;
 
 pub(crate) trait Jute: Sized {
     fn write(&self, output: &mut BytesMut);
 
-    fn read(input: &mut Bytes) -> Result<Self, Malformed>;
+    fn read(input: &mut Bytes) -> Result<Self, MalformedMessage>;
 }
 
 /// Removes the first frame from `input`, if all of it is there.
 ///
 /// # Errors
 /// If its length is negative or exceeds `bytes_max`.
-pub fn take_frame(input: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, Malformed> {
+pub fn take_frame(input: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, MalformedMessage> {
     let Some(length) = input.first_chunk().map(|length| u32::from_be_bytes(*length) as usize) else {
         return Ok(None);
     };
     if length > bytes_max {
-        return Err(Malformed);
+        return Err(MalformedMessage);
     }
     Ok((input.len() >= 4 + length).then(|| {
         input.advance(4);
@@ -45,8 +45,8 @@ impl Jute for i32 {
         output.put_i32(*self);
     }
 
-    fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        input.try_get_i32().map_err(|_| Malformed)
+    fn read(input: &mut Bytes) -> Result<Self, MalformedMessage> {
+        input.try_get_i32().map_err(|_| MalformedMessage)
     }
 }
 
@@ -55,8 +55,8 @@ impl Jute for i64 {
         output.put_i64(*self);
     }
 
-    fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        input.try_get_i64().map_err(|_| Malformed)
+    fn read(input: &mut Bytes) -> Result<Self, MalformedMessage> {
+        input.try_get_i64().map_err(|_| MalformedMessage)
     }
 }
 
@@ -65,8 +65,8 @@ impl Jute for bool {
         output.put_u8((*self).into());
     }
 
-    fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        input.try_get_u8().map(|byte| byte != 0).map_err(|_| Malformed)
+    fn read(input: &mut Bytes) -> Result<Self, MalformedMessage> {
+        input.try_get_u8().map(|byte| byte != 0).map_err(|_| MalformedMessage)
     }
 }
 
@@ -76,7 +76,7 @@ impl Jute for Option<Bytes> {
         output.put_slice(self.as_deref().unwrap_or_default());
     }
 
-    fn read(input: &mut Bytes) -> Result<Self, Malformed> {
+    fn read(input: &mut Bytes) -> Result<Self, MalformedMessage> {
         Ok(read_length(input)?.map(|length| input.split_to(length)))
     }
 }
@@ -88,7 +88,7 @@ impl Jute for String {
         output.put_slice(self.as_bytes());
     }
 
-    fn read(input: &mut Bytes) -> Result<Self, Malformed> {
+    fn read(input: &mut Bytes) -> Result<Self, MalformedMessage> {
         Ok(Self::from_utf8_lossy(&Option::<Bytes>::read(input)?.unwrap_or_default()).into_owned())
     }
 }
@@ -100,7 +100,7 @@ impl<T: Jute> Jute for Vec<T> {
         self.iter().for_each(|item| item.write(output));
     }
 
-    fn read(input: &mut Bytes) -> Result<Self, Malformed> {
+    fn read(input: &mut Bytes) -> Result<Self, MalformedMessage> {
         (0..read_length(input)?.unwrap_or(0)).map(|_| T::read(input)).collect()
     }
 }
@@ -111,7 +111,7 @@ impl<A: Jute, B: Jute> Jute for (A, B) {
         self.1.write(output);
     }
 
-    fn read(input: &mut Bytes) -> Result<Self, Malformed> {
+    fn read(input: &mut Bytes) -> Result<Self, MalformedMessage> {
         Ok((A::read(input)?, B::read(input)?))
     }
 }
@@ -123,7 +123,7 @@ impl Jute for AclEntry {
         self.id.write(output);
     }
 
-    fn read(input: &mut Bytes) -> Result<Self, Malformed> {
+    fn read(input: &mut Bytes) -> Result<Self, MalformedMessage> {
         Ok(Self {
             permissions: Permissions(Jute::read(input)?),
             scheme: Jute::read(input)?,
@@ -139,17 +139,19 @@ pub(crate) fn write_multi_header(output: &mut BytesMut, part: Option<(i32, i32)>
 }
 
 /// The opcode of the next part of a `multi`.
-pub(crate) fn read_multi_header(input: &mut Bytes) -> Result<Option<i32>, Malformed> {
+pub(crate) fn read_multi_header(input: &mut Bytes) -> Result<Option<i32>, MalformedMessage> {
     let (opcode, (is_done, _code)) = <(i32, (bool, i32))>::read(input)?;
     Ok((!is_done).then_some(opcode))
 }
 
 /// Every item takes at least a byte.
-fn read_length(input: &mut Bytes) -> Result<Option<usize>, Malformed> {
+fn read_length(input: &mut Bytes) -> Result<Option<usize>, MalformedMessage> {
     match i32::read(input)? {
         -1 => Ok(None),
-        length => {
-            usize::try_from(length).ok().filter(|length| *length <= input.len()).map(Some).ok_or(Malformed)
-        }
+        length => usize::try_from(length)
+            .ok()
+            .filter(|length| *length <= input.len())
+            .map(Some)
+            .ok_or(MalformedMessage),
     }
 }

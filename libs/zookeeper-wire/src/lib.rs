@@ -18,7 +18,7 @@ mod response;
 mod session;
 
 pub use client::{Reply, ZooKeeperClient};
-pub use jute::{Malformed, take_frame, write_frame};
+pub use jute::{MalformedMessage, take_frame, write_frame};
 pub use request::{MultiOperations, Request};
 pub use response::{ErrorCode, EventKind, MultiResult, Response, Stat, WatchEvent};
 pub use session::{ConnectRequest, ConnectResponse};

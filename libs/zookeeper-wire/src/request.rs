@@ -1,6 +1,6 @@
 //! What a client asks within its session.
 
-use crate::jute::{Jute, Malformed, read_multi_header, write_frame, write_multi_header};
+use crate::jute::{Jute, MalformedMessage, read_multi_header, write_frame, write_multi_header};
 use bytes::{Bytes, BytesMut};
 use trees::znodes::AclEntry;
 
@@ -39,7 +39,7 @@ macro_rules! requests {
                 }
             }
 
-            fn read_body(opcode: i32, input: &mut Bytes) -> Result<Self, Malformed> {
+            fn read_body(opcode: i32, input: &mut Bytes) -> Result<Self, MalformedMessage> {
                 Ok(match opcode {
                     $($opcode => Self::$variant { $($field: Jute::read(input)?),* },)*
                     _ => Self::Unknown(opcode),
@@ -99,7 +99,7 @@ impl Request {
     ///
     /// # Errors
     /// If the frame has no header.
-    pub fn decode(mut frame: Bytes) -> Result<(i32, Result<Self, Malformed>), Malformed> {
+    pub fn decode(mut frame: Bytes) -> Result<(i32, Result<Self, MalformedMessage>), MalformedMessage> {
         let (xid, opcode) = Jute::read(&mut frame)?;
         Ok((xid, Self::read_body(opcode, &mut frame)))
     }
@@ -122,11 +122,11 @@ impl Jute for MultiOperations {
         write_multi_header(output, None);
     }
 
-    fn read(input: &mut Bytes) -> Result<Self, Malformed> {
+    fn read(input: &mut Bytes) -> Result<Self, MalformedMessage> {
         let mut operations = Vec::new();
         while let Some(opcode) = read_multi_header(input)? {
             if !MULTI_OPCODES.contains(&opcode) {
-                return Err(Malformed);
+                return Err(MalformedMessage);
             }
             operations.push(Request::read_body(opcode, input)?);
         }

@@ -1,6 +1,6 @@
 //! What a server sends within a session: replies, and the events of watches.
 
-use crate::jute::{Jute, Malformed, read_multi_header, write_frame, write_multi_header};
+use crate::jute::{Jute, MalformedMessage, read_multi_header, write_frame, write_multi_header};
 use bytes::{Bytes, BytesMut};
 use trees::znodes::{AclEntry, ZnodeError};
 
@@ -135,7 +135,7 @@ impl Response {
         });
     }
 
-    pub(crate) fn read_body(opcode: i32, input: &mut Bytes) -> Result<Self, Malformed> {
+    pub(crate) fn read_body(opcode: i32, input: &mut Bytes) -> Result<Self, MalformedMessage> {
         Ok(match opcode {
             1 | 9 => Self::Path(Jute::read(input)?),
             15 | 19 | 21 => Self::Created(Jute::read(input)?, Jute::read(input)?),
@@ -187,11 +187,11 @@ impl WatchEvent {
         });
     }
 
-    pub(crate) fn read_body(input: &mut Bytes) -> Result<Self, Malformed> {
+    pub(crate) fn read_body(input: &mut Bytes) -> Result<Self, MalformedMessage> {
         let (number, _state) = <(i32, i32)>::read(input)?;
         let kinds =
             [EventKind::Created, EventKind::Deleted, EventKind::DataChanged, EventKind::ChildrenChanged];
-        let kind = kinds.into_iter().find(|kind| *kind as i32 == number).ok_or(Malformed)?;
+        let kind = kinds.into_iter().find(|kind| *kind as i32 == number).ok_or(MalformedMessage)?;
         Ok(Self { kind, path: Jute::read(input)? })
     }
 }
@@ -203,7 +203,7 @@ impl Jute for Stat {
         ((self.ephemeral_owner, self.data_length), (self.num_children, self.pzxid)).write(output);
     }
 
-    fn read(input: &mut Bytes) -> Result<Self, Malformed> {
+    fn read(input: &mut Bytes) -> Result<Self, MalformedMessage> {
         let ((czxid, mzxid), (ctime, mtime)) = Jute::read(input)?;
         let (version, (cversion, aversion)) = Jute::read(input)?;
         let ((ephemeral_owner, data_length), (num_children, pzxid)) = Jute::read(input)?;
@@ -239,12 +239,12 @@ fn write_results(results: &[MultiResult], output: &mut BytesMut) {
     write_multi_header(output, None);
 }
 
-fn read_results(input: &mut Bytes) -> Result<Vec<MultiResult>, Malformed> {
+fn read_results(input: &mut Bytes) -> Result<Vec<MultiResult>, MalformedMessage> {
     let mut results = Vec::new();
     while let Some(opcode) = read_multi_header(input)? {
         results.push(match opcode {
             FAILED_OPCODE => Err(ErrorCode(Jute::read(input)?)),
-            14 | 22 => return Err(Malformed),
+            14 | 22 => return Err(MalformedMessage),
             _ => Ok((opcode, Response::read_body(opcode, input)?)),
         });
     }

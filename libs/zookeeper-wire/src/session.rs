@@ -1,6 +1,6 @@
 //! The first exchange of a connection, which opens or resumes a session.
 
-use crate::jute::{Jute, Malformed, write_frame};
+use crate::jute::{Jute, MalformedMessage, write_frame};
 use bytes::{Bytes, BytesMut};
 
 const PROTOCOL_VERSION: i32 = 0;
@@ -50,7 +50,7 @@ impl ConnectRequest {
     ///
     /// # Errors
     /// If that is too short.
-    pub fn decode(mut frame: Bytes) -> Result<Self, Malformed> {
+    pub fn decode(mut frame: Bytes) -> Result<Self, MalformedMessage> {
         let (_version, last_zxid) = <(i32, i64)>::read(&mut frame)?;
         let (timeout_ms, (session, password)) = <(i32, (i64, Option<Bytes>))>::read(&mut frame)?;
         let (password, allows_read_only) = (password.unwrap_or_default(), bool::read(&mut frame).ok());
@@ -71,7 +71,7 @@ impl ConnectResponse {
     ///
     /// # Errors
     /// If that is too short.
-    pub fn decode(mut frame: Bytes) -> Result<Self, Malformed> {
+    pub fn decode(mut frame: Bytes) -> Result<Self, MalformedMessage> {
         let (_version, (timeout_ms, (session, password))) =
             <(i32, (i32, (i64, Option<Bytes>)))>::read(&mut frame)?;
         let (password, is_read_only) = (password.unwrap_or_default(), bool::read(&mut frame).ok());

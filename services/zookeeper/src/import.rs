@@ -5,7 +5,7 @@
 mod source;
 
 use crate::endpoint::{RETENTION_MS, TREE};
-use crate::znode_reader::count_descendants;
+use crate::znode_reader::{child_path, count_descendants};
 use axum::http::Method;
 use bytes::Bytes;
 use client::tree::{KeyCounters, Tree, TreeLoader, TreePhase};
@@ -63,13 +63,13 @@ struct ImportArgs {
 }
 
 /// The znodes that a walk has found, by path. Their `num_children` leave out ephemeral ones, and `cversion` is the sequence number.
-type WalkResult = BTreeMap<String, (Stat, Vec<AclEntry>)>;
+type SourceListing = BTreeMap<String, (Stat, Vec<AclEntry>)>;
 
-struct Import {
+struct ZnodeImport {
     source: ImportSource,
     loader: TreeLoader,
     /// The loader has the data of these.
-    copied: WalkResult,
+    copied: SourceListing,
 }
 
 pub(crate) async fn run(
@@ -97,7 +97,7 @@ pub(crate) async fn run(
     check_target(&tree, source_session, args.replace).await?;
     let loader = tree.begin_load(raftstore::random().random_range(1..u64::MAX), true).await?;
     print_note("the endpoint serves no client until an import succeeds, or its tree is deleted");
-    let (znodes, zxid) = Import { source, loader, copied: WalkResult::new() }.run(&first, args.allow_changes).await.map_err(|failure| {
+    let (znodes, zxid) = ZnodeImport { source, loader, copied: SourceListing::new() }.run(&first, args.allow_changes).await.map_err(|failure| {
         Failure::Failed(format!("{failure}; while `flotilla tree list` shows the tree {TREE} as loading, it serves no client: import again, or delete it"))
     })?;
     let text = format!("{znodes} znodes are imported; the endpoint serves at zxid {zxid:#x}");
@@ -118,9 +118,9 @@ async fn check_target(tree: &Tree, source_session: i64, replaces: bool) -> Resul
     Ok(())
 }
 
-impl Import {
+impl ZnodeImport {
     /// `first` is what the source had before. Returns the number of znodes below the root, and the tree's revision.
-    async fn run(mut self, first: &WalkResult, allows_changes: bool) -> Result<(usize, u64), Failure> {
+    async fn run(mut self, first: &SourceListing, allows_changes: bool) -> Result<(usize, u64), Failure> {
         self.copy().await?;
         let mut changed = find_change(first, &self.copied).filter(|_| !allows_changes);
         for _ in 2..WALKS_MAX {
@@ -139,7 +139,7 @@ impl Import {
     }
 
     /// Brings the loader's data up to date, and returns what it had before.
-    async fn copy(&mut self) -> Result<WalkResult, Failure> {
+    async fn copy(&mut self) -> Result<SourceListing, Failure> {
         let found = walk(&mut self.source, Some((&mut self.loader, &self.copied))).await?;
         for (path, (stat, _)) in self.copied.iter().filter(|(path, _)| !found.contains_key(*path)) {
             let removal = KeyCounters { modified: stat.mzxid.cast_unsigned(), ..KeyCounters::default() };
@@ -190,9 +190,9 @@ impl Import {
 /// Lists the source. With a `target`, it loads the data that differs from what that loader has.
 async fn walk(
     source: &mut ImportSource,
-    mut target: Option<(&mut TreeLoader, &WalkResult)>,
-) -> Result<WalkResult, Failure> {
-    let (mut found, mut unvisited) = (WalkResult::new(), vec!["/".to_owned()]);
+    mut target: Option<(&mut TreeLoader, &SourceListing)>,
+) -> Result<SourceListing, Failure> {
+    let (mut found, mut unvisited) = (SourceListing::new(), vec!["/".to_owned()]);
     source.sync().await?;
     while !unvisited.is_empty() {
         let paths = unvisited.split_off(unvisited.len().saturating_sub(WINDOW_ZNODES));
@@ -203,7 +203,7 @@ async fn walk(
                 continue;
             };
             check_limits(&path, &acl)?;
-            let children = children.iter().map(|name| format!("{}/{name}", path.trim_end_matches('/')));
+            let children = children.iter().map(|name| child_path(&path, name));
             unvisited.extend(children.filter(|path| path != SYSTEM_PATH));
             // `cversion` counts creations and deletions.
             let sequence = stat.cversion.wrapping_add(stat.num_children).cast_unsigned() / 2;
@@ -223,7 +223,7 @@ async fn walk(
 }
 
 /// A path that differs between two walks. Ephemeral children may come and go, so the last walk gives the sequence numbers.
-fn find_change(earlier: &WalkResult, later: &WalkResult) -> Option<String> {
+fn find_change(earlier: &SourceListing, later: &SourceListing) -> Option<String> {
     let comparable = |(stat, _): &(Stat, _)| Stat { pzxid: 0, cversion: 0, ..*stat };
     let changed = later.iter().find(|(path, it)| earlier.get(*path).map(comparable) != Some(comparable(it)));
     changed.map(|(path, _)| path.clone())

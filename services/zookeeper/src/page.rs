@@ -2,7 +2,7 @@
 
 use crate::credentials::display_acl;
 use crate::endpoint::TREE;
-use crate::znode_reader::{StoredZnode, ZnodeLookup, read_children, read_znodes};
+use crate::znode_reader::{StoredZnode, ZnodeLookup, child_path, lineage, read_children, read_znodes};
 use client::tree::{TreeError, TreeRefusal};
 use maud::html;
 use service_cli::escape::escape_multiline;
@@ -11,7 +11,7 @@ use service_host::html::{
     ROWS_PER_PAGE, breadcrumbs, copyable, empty_state, facts, format_time, render_table, url_encode,
 };
 use service_host::{ConsolePage, ConsolePageRequest, Failure, Host, Markup, PageNotFound};
-use trees::znodes::{AclEntry, ZnodeKind, parent_path};
+use trees::znodes::{AclEntry, ZnodeKind};
 
 /// How much of a znode's data is shown.
 const PREVIEW_BYTES: usize = 4 << 10;
@@ -38,7 +38,7 @@ async fn render(host: Host, request: ConsolePageRequest) -> Result<Markup, Failu
     let first = parameter("from").unwrap_or_default();
     let mut names = read_children(&tree, (path, state.revision), first, ROWS_PER_PAGE + 1).await?;
     let next = names.drain(names.len().min(ROWS_PER_PAGE)..).next();
-    let paths = Vec::from_iter(names.iter().map(|name| format!("{}/{name}", path.trim_end_matches('/'))));
+    let paths = Vec::from_iter(names.iter().map(|name| child_path(path, name)));
     let at = Some(client::tree::HistoryPosition::end_of(state.revision));
     let lookups = Vec::from_iter(paths.iter().map(|path| ZnodeLookup { path, at, has_data: false }));
     let (_, children) = read_znodes(&tree, &lookups, lookups.len()).await?;
@@ -69,8 +69,7 @@ async fn render(host: Host, request: ConsolePageRequest) -> Result<Markup, Failu
 }
 
 fn render_lineage(path: &str) -> Markup {
-    let ancestors = std::iter::successors(Some(path), |path| parent_path(path).filter(|_| *path != "/"));
-    let mut links = Vec::from_iter(ancestors.skip(1).map(|path| (last_name(path), znode_url(path))));
+    let mut links = Vec::from_iter(lineage(path).skip(1).map(|path| (last_name(path), znode_url(path))));
     links.reverse();
     breadcrumbs(&Vec::from_iter(links.iter().map(|(name, url)| (*name, &url[..]))), last_name(path))
 }

@@ -29,12 +29,12 @@ pub(crate) struct Session {
     pub(crate) floor: u64,
     timeout_ms: u32,
     password: Bytes,
-    hold: SessionHold,
+    ownership: SessionOwnership,
 }
 
 /// A connection writes nothing to the log until its client has shown a token.
 #[derive(Clone, Copy)]
-enum SessionHold {
+enum SessionOwnership {
     /// The session is not stored yet.
     New,
     /// The client has shown its password, while the session had this epoch.
@@ -56,7 +56,7 @@ impl Session {
             floor: state.revision,
             timeout_ms: endpoint.negotiate_timeout_ms(request.timeout_ms),
             password: Bytes::copy_from_slice(&request.password),
-            hold: SessionHold::New,
+            ownership: SessionOwnership::New,
         };
         if request.session != 0 {
             return Ok(session.claim(&endpoint.tree).await?.then_some(session));
@@ -91,14 +91,14 @@ impl Session {
 
     /// Whether the session runs out without this connection renewing it.
     pub(crate) fn is_only_claimed(&self) -> bool {
-        matches!(self.hold, SessionHold::Claimed { .. })
+        matches!(self.ownership, SessionOwnership::Claimed { .. })
     }
 
     /// It matches nothing until the session is held.
     pub(crate) fn ticket(&self) -> SessionTicket {
         SessionTicket {
             session: self.id,
-            epoch: if let SessionHold::Held { epoch, .. } = self.hold { epoch } else { 0 },
+            epoch: if let SessionOwnership::Held { epoch, .. } = self.ownership { epoch } else { 0 },
         }
     }
 
@@ -109,13 +109,13 @@ impl Session {
         socket: &mut FramedSocket<'_>,
     ) -> Result<(), TreeError> {
         let (sent, ttl) = (Instant::now(), self.timeout() + self.slack());
-        let command = match self.hold {
-            SessionHold::Held { renewed, .. } if sent - renewed < self.slack() => return Ok(()),
-            SessionHold::Held { .. } => ZnodeCommand::RenewSession(self.ticket()),
-            SessionHold::Claimed { epoch } => {
+        let command = match self.ownership {
+            SessionOwnership::Held { renewed, .. } if sent - renewed < self.slack() => return Ok(()),
+            SessionOwnership::Held { .. } => ZnodeCommand::RenewSession(self.ticket()),
+            SessionOwnership::Claimed { epoch } => {
                 ZnodeCommand::ResumeSession(SessionTicket { session: self.id, epoch })
             }
-            SessionHold::New => ZnodeCommand::OpenSession {
+            SessionOwnership::New => ZnodeCommand::OpenSession {
                 session: self.id,
                 password_hash: Sha1::digest(&self.password).into(),
                 timeout_ms: self.timeout_ms,
@@ -123,13 +123,15 @@ impl Session {
             },
         };
         self.floor = Box::pin(tree.execute(&TreeCommand::Znodes(command))).await?.revision;
-        let epoch = if let SessionHold::Held { epoch, .. } = self.hold { epoch } else { self.floor };
-        (self.hold, socket.send_deadline) = (SessionHold::Held { epoch, renewed: sent }, Some(sent + ttl));
+        let epoch =
+            if let SessionOwnership::Held { epoch, .. } = self.ownership { epoch } else { self.floor };
+        (self.ownership, socket.send_deadline) =
+            (SessionOwnership::Held { epoch, renewed: sent }, Some(sent + ttl));
         Ok(())
     }
 
     pub(crate) async fn close(&mut self, tree: &Tree) -> Result<(), TreeError> {
-        if matches!(self.hold, SessionHold::Held { .. }) {
+        if matches!(self.ownership, SessionOwnership::Held { .. }) {
             self.floor =
                 tree.execute(&TreeCommand::Znodes(ZnodeCommand::CloseSession(self.ticket()))).await?.revision;
         }
@@ -145,8 +147,8 @@ impl Session {
                 && it.password_hash.ct_eq(&Sha1::digest(&self.password)[..]).into()
         };
         let Some(stored) = stored.filter(is_claimed) else { return Ok(false) };
-        (self.timeout_ms, self.hold) =
-            (stored.timeout_ms, SessionHold::Claimed { epoch: entry.counters.modified });
+        (self.timeout_ms, self.ownership) =
+            (stored.timeout_ms, SessionOwnership::Claimed { epoch: entry.counters.modified });
         Ok(true)
     }
 

@@ -8,7 +8,7 @@ use service_host::{Connection, Failure};
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
-use zookeeper_wire::{Malformed, REQUEST_BYTES_MAX, take_frame};
+use zookeeper_wire::{MalformedMessage, REQUEST_BYTES_MAX, take_frame};
 
 /// The longest frame of a client that has shown no token yet.
 const ANONYMOUS_FRAME_BYTES_MAX: usize = 4 << 10;
@@ -54,14 +54,14 @@ impl<'a> FramedSocket<'a> {
     }
 
     /// The next frame that has arrived whole. An error consumes nothing.
-    pub(crate) fn take_frame(&mut self, is_admitted: bool) -> Result<Option<Bytes>, Malformed> {
+    pub(crate) fn take_frame(&mut self, is_admitted: bool) -> Result<Option<Bytes>, MalformedMessage> {
         let bytes_max = if is_admitted {
             self.connection.message_bytes_max().min(REQUEST_BYTES_MAX)
         } else {
             ANONYMOUS_FRAME_BYTES_MAX
         };
         if self.input.first_chunk().is_some_and(|length| u32::from_be_bytes(*length) < HEADER_BYTES) {
-            return Err(Malformed);
+            return Err(MalformedMessage);
         }
         let frame = take_frame(&mut self.input, bytes_max)?;
         if frame.is_some() {

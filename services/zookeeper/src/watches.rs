@@ -7,7 +7,7 @@
 use crate::endpoint::ZooKeeperEndpoint;
 use crate::session::Session;
 use crate::socket::FramedSocket;
-use crate::znode_reader::{ZnodeLookup, read_znodes};
+use crate::znode_reader::{ZnodeLookup, lineage, read_znodes};
 use access::Reservation;
 use client::tree::{ChangeDetail, HistoryPosition, KeyRange, TreeEntry, TreeState};
 use service_host::{Failure, count_scans_times};
@@ -16,7 +16,6 @@ use tokio::time::Instant;
 use tree_watches::{Delivery, Subscription};
 use trees::znodes::{
     Credentials, Permissions, ZnodeDirectory, ZnodeKey, data_key, descendants_prefix, directory_key,
-    parent_path,
 };
 use zookeeper_wire::{EventKind, WatchEvent};
 
@@ -266,11 +265,9 @@ impl<'a> WatchSet<'a> {
     }
 
     fn has_persistent_watch(&self, event: &WatchEvent) -> bool {
-        let mut lineage =
-            std::iter::successors(Some(&event.path[..]), |path| parent_path(path).filter(|_| *path != "/"));
         self.contains(&event.path, WatchKinds::PERSISTENT)
             || event.kind != EventKind::ChildrenChanged
-                && lineage.any(|path| self.contains(path, WatchKinds::RECURSIVE))
+                && lineage(&event.path).any(|path| self.contains(path, WatchKinds::RECURSIVE))
     }
 }
 

@@ -6,7 +6,7 @@ use client::tree::{
 };
 use trees::znodes::{
     BUILT_IN_PATHS, PATH_BYTES_MAX, Znode, ZnodeKind, built_in_children, children_prefix, data_key,
-    descendants_prefix, directory_key,
+    descendants_prefix, directory_key, parent_path,
 };
 use zookeeper_wire::Stat;
 
@@ -83,6 +83,16 @@ pub(crate) async fn count_descendants(tree: &Tree, path: &str, revision: u64) ->
         count += u64::from(tree.range(KeyRange::Key(key), keys_at(revision)).await?.entries.is_empty());
     }
     Ok(count)
+}
+
+/// The path of the child `name`.
+pub(crate) fn child_path(parent: &str, name: &str) -> String {
+    format!("{}/{name}", parent.trim_end_matches('/'))
+}
+
+/// `path`, and then its ancestors up to the root.
+pub(crate) fn lineage(path: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(path), |path| parent_path(path).filter(|_| *path != "/"))
 }
 
 impl StoredZnode {
