@@ -336,6 +336,9 @@ impl KvMachine {
     fn apply_command(&mut self, at: ApplyContext, command: &[u8]) -> CommandApplyResult {
         let DecodedCommand { author, command, step } =
             decode_command(command).unwrap_or_else(|why| raftstore::panic_unreadable_command(at, &why));
+        if at.time_ms.saturating_sub(self.time_ms) >= bounds::OUTAGE_GAP_MS {
+            self.report_outage_to_trees();
+        }
         self.time_ms = self.time_ms.max(at.time_ms);
         self.expire_sessions();
         match command {
@@ -466,6 +469,10 @@ impl Machine for KvMachine {
 
     fn apply_unanswered(&mut self, at: ApplyContext, command: &[u8]) {
         self.apply_command(at, command);
+    }
+
+    fn apply_leader_change(&mut self) {
+        self.report_outage_to_trees();
     }
 
     fn time_ms(&self) -> u64 {

@@ -72,6 +72,9 @@ pub trait Machine: Any + Send + Sync {
         drop(self.apply(at, command));
     }
 
+    /// Applies the blank entry with which a new leader begins its term. Like a command, it must change every replica alike.
+    fn apply_leader_change(&mut self) {}
+
     /// The latest time applied or loaded, from which time resumes; 0 if there was none, or if the machine does not use time.
     fn time_ms(&self) -> u64;
 

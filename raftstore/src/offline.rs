@@ -186,7 +186,7 @@ impl OfflineDisk {
                     reader.read_run(group, run).map_err(|error| error.into_storage_error(run.segment))?
                 {
                     match entry.payload {
-                        Payload::Blank => {}
+                        Payload::Blank => machine.apply_leader_change(),
                         Payload::Membership(changed) => membership = changed,
                         Payload::Normal(data) => {
                             let (time_ms, commands) =

@@ -44,6 +44,9 @@ pub const EVICTED_PER_COMMAND_MAX: usize = 4;
 /// How many keys of dropped spaces one command may free: a fraction of a millisecond's work.
 pub const FREED_PER_COMMAND_MAX: usize = 1024;
 
+/// A group with timers logs its time more often than this, so such a gap between its commands shows that it could take no writes.
+pub(crate) const OUTAGE_GAP_MS: u64 = 7_000;
+
 /// The most deleted keys of one shard whose last change is kept; the oldest deletion goes first.
 pub const DELETIONS_AUDITED_MAX: usize = 1024;
 

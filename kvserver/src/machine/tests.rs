@@ -12,6 +12,7 @@ mod sessions;
 mod spaces;
 mod tiering;
 mod transactions;
+mod tree_store;
 mod writes;
 
 use super::idle_sessions::IdleSessions;

@@ -35,14 +35,34 @@ impl KvMachine {
             self.serving_shards().filter_map(|(_, shard)| shard.derived.due_expirations(now_ms).next());
         due.any(|due| matches!(due, DueExpiration::TreeTimer(..)))
     }
+
+    /// Tells the served trees that their clients may have been unable to write since the last command.
+    pub(super) fn report_outage_to_trees(&mut self) {
+        let has_trees = |(_, shard): &(_, &Shard)| shard.system_records_under(&[TREE_STATE]).next().is_some();
+        let now_ms = self.time_ms;
+        for id in Vec::from_iter(self.serving_shards().filter(has_trees).map(|(id, _)| id)) {
+            self.update_shard(id, |shard, copies| {
+                for_each_tree(id, shard, (now_ms, copies), |store, root| trees::report_outage(store, root));
+            });
+        }
+    }
 }
 
 /// Makes the trees of a shard whose revision was raised continue above it.
-pub(super) fn raise_trees(id: ShardId, shard: &mut Shard, (now_ms, copies): (u64, &mut CopyTracker)) {
+pub(super) fn raise_trees(id: ShardId, shard: &mut Shard, context: (u64, &mut CopyTracker)) {
+    for_each_tree(id, shard, context, |store, root| trees::continue_above_shard(store, root));
+}
+
+fn for_each_tree(
+    id: ShardId,
+    shard: &mut Shard,
+    (now_ms, copies): (u64, &mut CopyTracker),
+    change: fn(&mut ShardTreeStore<'_>, TreeRoot<'_>),
+) {
     let states = Vec::from_iter(shard.system_records_under(&[TREE_STATE]).map(|(key, _)| key[1..].to_vec()));
     for (space, root) in states.iter().filter_map(|key| parse_space_key(key)) {
         if let Some(root) = TreeRoot::parse(root) {
-            trees::continue_above_shard(&mut ShardTreeStore { id, shard, space, now_ms, copies }, root);
+            change(&mut ShardTreeStore { id, shard, space, now_ms, copies }, root);
         }
     }
 }

@@ -5,6 +5,7 @@
 //! idempotent.
 
 use super::InternalShardClient;
+use crate::machine::bounds::OUTAGE_GAP_MS;
 use crate::machine::{KvMachine, TransactionRecoveryTask};
 use crate::replica::Replica;
 use futures_util::{StreamExt, stream};
@@ -22,6 +23,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The greatest age of the last command in a group with expiring leases or keys. They may last this much longer if a leader
 /// fails and a freshly started replica takes over.
 const TIME_LAG_MAX: Duration = Duration::from_secs(5);
+
+const _: () = assert!(
+    TIME_LAG_MAX.as_millis() + 2 * POLL_INTERVAL.as_millis() < OUTAGE_GAP_MS as u128,
+    "a quiet group must not pass for one that was down"
+);
 
 /// The most recovery tasks per shard in one round, and per group at a time.
 const TASKS_PER_SHARD_MAX: usize = 64;

@@ -39,7 +39,7 @@ pub use page::TreePage;
 pub use query::{KeyLookup, QueryKind, TreeQuery, answer};
 pub use state::{TreePhase, TreeState};
 pub use store::{OrderedRecords, RawRecord, TreeStore};
-pub use writer::{apply, continue_above_shard, discard_version, fire_timer};
+pub use writer::{apply, continue_above_shard, discard_version, fire_timer, report_outage};
 
 /// The space of all trees. Only tree commands write there.
 pub const SPACE: &str = "flotilla-trees";

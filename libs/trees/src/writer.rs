@@ -31,6 +31,8 @@ enum Timer<'a> {
     Purge,
     /// Ends the container or TTL node at this path.
     Znode(&'a str),
+    /// Extends the leases. It is due when the outage began, and so fires before those that ran out during it.
+    Outage,
 }
 
 /// A tree during one command.
@@ -82,6 +84,7 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
     match (timer, state.phase) {
         (Timer::Lease(lease), TreePhase::Serving) => tree.end_lease(lease),
         (Timer::Znode(path), TreePhase::Serving) => tree.expire_znode(path),
+        (Timer::Outage, TreePhase::Serving) => tree.extend_leases_after_outage(),
         (Timer::Age, TreePhase::Serving) => tree.compact_by_age(),
         (Timer::Purge, TreePhase::Serving) => tree.purge_step(),
         (Timer::Purge, TreePhase::Clearing | TreePhase::Deleting) => tree.clear_step(),
@@ -90,6 +93,15 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
     let work = if matches!(timer, Timer::Purge) { REMOVED_PER_STEP_MAX } else { tree.changes as usize };
     tree.commit();
     work
+}
+
+/// Notes that clients may have been unable to renew their leases since the store's present time. The leases are extended once the
+/// shard fires timers again.
+pub fn report_outage(store: &mut impl TreeStore, root: TreeRoot<'_>) {
+    let mut tree = TreeWriter::new(store, root);
+    if tree.state.leases > 0 && tree.timer_left_ms(Timer::Outage).is_none() {
+        tree.set_timer(Timer::Outage, Some(0));
+    }
 }
 
 /// Makes a tree continue above its shard, whose revision was raised because a lost copy may have counted further. A tree that is

@@ -297,7 +297,7 @@ impl SharedStateMachine {
                 state.applied
             );
             match payload {
-                Payload::Blank => {}
+                Payload::Blank => state.machine.apply_leader_change(),
                 Payload::Membership(membership) => {
                     state.membership = StoredMembership::new(Some(log_id), membership);
                 }

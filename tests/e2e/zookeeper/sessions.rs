@@ -1,8 +1,8 @@
 //! When a session ends, and how it moves.
 
 use super::cluster::ZooKeeperCluster;
-use crate::support::in_time;
 use crate::support::zookeeper::*;
+use crate::support::{ClusterExt, in_time, until};
 use std::time::Duration;
 use tests::Shape;
 use tokio::time::{Instant, sleep};
@@ -34,7 +34,7 @@ async fn a_silent_session_ends_whole_and_never_early() {
     );
 }
 
-/// Time without a leader does not count: a session survives an outage of all nodes that is longer than its timeout.
+/// A session survives an outage of all nodes that is longer than its timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outage_ends_no_session() {
     let mut nodes = ZooKeeperCluster::start(Shape::default().with_fast_elections()).await;
@@ -50,6 +50,23 @@ async fn an_outage_ends_no_session() {
     });
     assert_eq!(resumed.session.timeout_ms, 8_000);
     resumed.send(&Request::CloseSession {});
+}
+
+/// It also survives a loss of quorum during which all clocks run on.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_loss_of_quorum_ends_no_session() {
+    let mut nodes = ZooKeeperCluster::start(Shape::default().with_fast_elections()).await;
+    let mut client = ZooKeeperConnection::connect(nodes.address(1), &new_session(10_000)).await;
+    client.succeed(create("/e", "", EPHEMERAL)).await;
+    (1..=2).for_each(|node| nodes.cluster.node(node).signal("STOP"));
+    sleep(Duration::from_secs(13)).await;
+    (1..=2).for_each(|node| nodes.cluster.node(node).signal("CONT"));
+    // The end of another session shows that timers fire again.
+    let witness = ZooKeeperConnection::connect(nodes.address(3), &new_session(100)).await.session.session;
+    let tree = nodes.cluster.patient_client().await.tree("zookeeper").expect("a valid name");
+    until("a session ends", async || tree.leases().await.is_ok_and(|all| !all.contains(&witness))).await;
+    let resumed = ZooKeeperConnection::connect(nodes.address(3), &client.resumption(0)).await;
+    assert_eq!(resumed.session.session, client.session.session);
 }
 
 /// Only the password resumes a session. Its earlier connection can then neither write nor close it.

@@ -5,6 +5,9 @@ use crate::key_range::KeyRange;
 use crate::outcome::TreeRefusal;
 use crate::store::TreeStore;
 
+/// After an outage, a client has its lease's TTL to come back, but no more than this: elections must not keep a long lease for ever.
+const OUTAGE_GRACE_MS_MAX: u64 = 60_000;
+
 impl<S: TreeStore> TreeWriter<'_, S> {
     pub(super) fn grant_lease(&mut self, lease: i64, ttl_ms: u64) -> Result<u64, TreeRefusal> {
         if self.reader().lease_ttl_ms(lease).is_some() {
@@ -29,6 +32,15 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     pub(super) fn renew_all_leases(&mut self) {
         for (lease, ttl_ms) in Vec::from_iter(self.reader().leases()) {
             self.set_timer(Timer::Lease(lease), Some(ttl_ms));
+        }
+    }
+
+    pub(super) fn extend_leases_after_outage(&mut self) {
+        for (lease, ttl_ms) in Vec::from_iter(self.reader().leases()) {
+            let grace_ms = Some(ttl_ms.min(OUTAGE_GRACE_MS_MAX));
+            if self.timer_left_ms(Timer::Lease(lease)) < grace_ms {
+                self.set_timer(Timer::Lease(lease), grace_ms);
+            }
         }
     }
 

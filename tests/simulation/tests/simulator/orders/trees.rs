@@ -44,6 +44,13 @@ async fn move_to_other_group(cluster: &Cluster, client: &Client, tree: &Tree) {
     .await;
 }
 
+fn assert_replicas_agree(cluster: &Cluster) {
+    for group in [1, 2].map(GroupId) {
+        let digests = [1, 2, 3].map(|node| cluster.node(node).watch().digest(group).unwrap());
+        assert_eq!(digests, [digests[0]; 3]);
+    }
+}
+
 /// Through moves, restarts, frozen nodes and compaction, each write has one revision of its own, a watch gets each once with
 /// the value before it, and the replicas end equal.
 #[tokio::test(start_paused = true)]
@@ -93,10 +100,7 @@ async fn writes_and_watches_survive_moves_and_failures() {
     let read = tree.range(KeyRange::ALL, RangeOptions::default()).await.unwrap();
     assert!(read.entries == keys && read.state.bytes < 4_000, "{:?}", read.state);
     assert_eq!(tree.watch(KeyRange::ALL, 2).await.unwrap_err(), TreeRefusal::Compacted.into());
-    for group in [1, 2].map(GroupId) {
-        let digests = [1, 2, 3].map(|node| cluster.node(node).watch().digest(group).unwrap());
-        assert_eq!(digests, [digests[0]; 3]);
-    }
+    assert_replicas_agree(&cluster);
 }
 
 /// A lease keeps its deadline through a move, and its keys go in one revision, which a watch gets whole although it spans pages.
@@ -123,6 +127,25 @@ async fn a_lease_moves_with_its_tree() {
         .await
         .unwrap();
     assert_eq!((before.entries.len(), before.count, before.state.keys), (4_000, 5_000, 0));
+}
+
+/// A lease outlasts a loss of quorum of any length, and then ends after one more TTL. The replicas agree on that.
+#[tokio::test(start_paused = true)]
+async fn a_lease_outlasts_a_loss_of_quorum() {
+    let (cluster, _client, tree) = start().await;
+    for outage_s in [4, 60] {
+        tree.execute(&TreeCommand::GrantLease { lease: 9, ttl_ms: 4_000 }).await.unwrap();
+        let put = Instruction::Put { key: b"k", value: b"", lease: Some(9) };
+        let revision = tree.execute(&TreeCommand::Transaction(vec![put])).await.unwrap().revision;
+        (1..=3).for_each(|node| cluster.freeze(node));
+        sleep(Duration::from_secs(outage_s)).await;
+        cluster.heal();
+        let healed = Instant::now();
+        tree.watch(KeyRange::ALL, revision + 1).await.unwrap().next().await.unwrap();
+        assert!((4..12).contains(&healed.elapsed().as_secs()), "{outage_s}: {:?}", healed.elapsed());
+    }
+    sleep(Duration::from_secs(1)).await;
+    assert_replicas_agree(&cluster);
 }
 
 /// The longest key and value fit, also as a previous version on disk. Nothing longer does, nor a write past the tree.

@@ -1,0 +1,50 @@
+//! What trees need of the machine beside their own commands.
+
+use super::*;
+use trees::{TreeCommand, TreeOutcome};
+
+/// The outcome's amount, unless the tree refuses.
+pub(super) fn run_tree_command(harness: &mut MachineHarness, command: &TreeCommand<'_>) -> Option<u64> {
+    let step = &command.encode().unwrap();
+    let answer = harness.write(Operation::Transact { key: b"{t}", adds_data: command.adds_data(), step });
+    let reply = proto::decode::<OperationResult<'_>>(&answer).unwrap().unwrap();
+    TreeOutcome::from_reply(&reply).unwrap().ok().map(|outcome| outcome.amount)
+}
+
+/// A tree with leases of 2 s, 61 s and an hour.
+fn with_leases() -> MachineHarness {
+    let mut harness = MachineHarness::new();
+    for (lease, ttl_ms) in [(1, 2_000), (2, 61_000), (3, 3_600_000)] {
+        run_tree_command(&mut harness, &TreeCommand::GrantLease { lease, ttl_ms }).unwrap();
+    }
+    harness
+}
+
+/// Fires the timers after `ms`, and returns what each lease has left.
+fn expire_after(harness: &mut MachineHarness, ms: u64) -> [Option<u64>; 3] {
+    harness.time_ms += ms;
+    harness.write(Operation::Expire { key: b"own" });
+    [1, 2, 3].map(|lease| run_tree_command(harness, &TreeCommand::InspectLease(lease)))
+}
+
+/// After an election each lease has its TTL or a minute left, once. That holds if the leader fails before it fires a timer, and
+/// its successor starts from a snapshot.
+#[test]
+fn an_election_extends_the_leases() {
+    let mut harness = with_leases();
+    harness.machine.apply_leader_change();
+    harness.time_ms += 3_000;
+    harness.pass_time();
+    let mut harness = MachineHarness::over(loaded(&copy_chunks(&mut harness.machine, 1_000)));
+    harness.machine.apply_leader_change();
+    assert_eq!(expire_after(&mut harness, 1_000), [2_000, 60_000, 3_596_000].map(Some));
+    assert_eq!(expire_after(&mut harness, 2_000), [None, Some(58_000), Some(3_594_000)]);
+}
+
+/// So does the pause of a leader that stays in office. The time between a quiet group's commands is no pause.
+#[test]
+fn a_paused_leader_extends_the_leases() {
+    let mut harness = with_leases();
+    assert_eq!(expire_after(&mut harness, 20_000), [2_000, 60_000, 3_580_000].map(Some));
+    assert_eq!(expire_after(&mut harness, 6_000), [None, Some(54_000), Some(3_574_000)]);
+}
