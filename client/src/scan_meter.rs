@@ -29,8 +29,13 @@ pub fn with_scan_meter<F: Future>(meter: Arc<dyn ScanMeter>, work: F) -> impl Fu
 /// # Errors
 /// The meter's.
 pub async fn meter_kept_bytes(bytes: usize) -> Result<(), Error> {
+    resize_metered(0, bytes).await
+}
+
+/// Counts `to` bytes in place of `from`.
+pub(crate) async fn resize_metered(from: usize, to: usize) -> Result<(), Error> {
     let Ok(meter) = METER.try_with(Arc::clone) else { return Ok(()) };
-    meter.resize(0, bytes).await
+    meter.resize(from, to).await
 }
 
 /// Counts `bytes_max` during `read`, and `kept_bytes` of its page afterwards.

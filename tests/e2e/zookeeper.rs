@@ -3,6 +3,7 @@
 mod cluster;
 mod differences;
 mod histories;
+mod low_memory;
 mod procedures;
 mod random_requests;
 mod requests;

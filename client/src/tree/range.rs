@@ -1,8 +1,11 @@
 //! Reads keys at one revision, over as many pages as that takes, and the versions of one key.
 
 use super::{PAGE_BYTES, Tree, TreeError};
+use crate::scan_meter::resize_metered;
 use bytes::Bytes;
-use trees::{HistoryPosition, KeyRange, QueryKind, TreeEntry, TreePage, TreeQuery, TreeRefusal, TreeState};
+use trees::{
+    HistoryPosition, KeyRange, QueryKind, TreeChange, TreeEntry, TreePage, TreeQuery, TreeRefusal, TreeState,
+};
 
 /// What a first page allows for each key. Small pages share a batch with other calls.
 const EXPECTED_ENTRY_BYTES: u64 = 8 << 10;
@@ -79,7 +82,26 @@ impl Tree {
         range: KeyRange<&[u8]>,
         options: RangeOptions,
     ) -> Result<RangeResult, TreeError> {
-        let RangeOptions { at, may_be_compacted, limit, has_values, counts_all } = options;
+        let mut entries = Vec::new();
+        let keep = |entry: TreeEntry| {
+            // The list may have twice the room that it needs.
+            let bytes = entry.memory_bytes() + size_of::<TreeEntry>();
+            entries.push(entry);
+            bytes
+        };
+        let (state, count) = self.visit_range(range, options, keep).await?;
+        Ok(RangeResult { state, entries, count })
+    }
+
+    /// As [`range`](Self::range), holding one page at a time. `visit` returns how many bytes it keeps of an entry, for the
+    /// [`ScanMeter`](crate::ScanMeter). Returns [`RangeResult::state`] and [`RangeResult::count`].
+    pub async fn visit_range(
+        &self,
+        range: KeyRange<&[u8]>,
+        options: RangeOptions,
+        mut visit: impl FnMut(TreeEntry) -> usize,
+    ) -> Result<(TreeState, u64), TreeError> {
+        let RangeOptions { at, may_be_compacted, mut limit, has_values, counts_all } = options;
         let bytes_max = match range {
             KeyRange::Key(_) => 0,
             _ => {
@@ -93,12 +115,17 @@ impl Tree {
         if !may_be_compacted {
             page.state.check_revision(at.revision)?;
         }
-        let mut result = RangeResult { state: page.state, entries: Vec::new(), count: 0 };
-        while page.state.incarnation == result.state.incarnation {
-            result.entries.extend(page.rows.into_iter().map(|row| row.entry));
-            result.count += page.count;
-            let limit = limit.saturating_sub(result.entries.len() as u64);
-            let Some(cursor) = page.cursor.filter(|_| limit > 0 || counts_all) else { return Ok(result) };
+        let (state, mut count) = (page.state, 0);
+        while page.state.incarnation == state.incarnation {
+            (count, limit) = (count + page.count, limit.saturating_sub(page.rows.len() as u64));
+            let page_bytes = page.rows.iter().map(TreeChange::memory_bytes).sum();
+            let kept_bytes = page.rows.into_iter().map(|row| visit(row.entry)).sum();
+            if kept_bytes != page_bytes {
+                resize_metered(page_bytes, kept_bytes).await?;
+            }
+            let Some(cursor) = page.cursor.filter(|_| limit > 0 || counts_all) else {
+                return Ok((state, count));
+            };
             let query = TreeQuery {
                 kind: QueryKind::Range { range, at: Some(at), limit, counts_all },
                 has_values,

@@ -10,7 +10,7 @@ mod subscription;
 
 pub use subscription::{Delivery, FeedOutage, Subscription};
 
-use access::{MemoryAccount, MemoryClass, RequestMemory};
+use access::{BudgetHolder, FairBudget, MemoryAccount, MemoryClass, RequestMemory, Reservation};
 use client::tree::{ChangeDetail, KeyRange, Tree, TreeError};
 use client::{Code, Error};
 use parking_lot::Mutex;
@@ -18,11 +18,16 @@ use registry::{FeedHead, WatchRegistry};
 use service_host::prometheus_client::metrics::counter::Counter;
 use service_host::prometheus_client::metrics::gauge::Gauge;
 use service_host::{Host, count_scans_times};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 const RECENT_BYTES_MAX: usize = 8 << 20;
+
+/// A tree's watchers may take as much as so many caches, which is a sixteenth of the node's memory, up to these bytes.
+const WATCHER_CACHE_SHARES: usize = 4;
+const WATCHER_BYTES_MAX: usize = 2 << 30;
 
 /// How often the feed of a quiet tree checks that it still reaches the leader.
 const IDLE_READ_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,6 +44,8 @@ pub struct WatchHub {
     registry: Mutex<WatchRegistry>,
     activated: Notify,
     feed_memory: MemoryAccount,
+    /// Apart from the memory for requests: watchers can stay for ever, and reads would wait for them.
+    watcher_budget: Arc<FairBudget>,
     metrics: WatchMetrics,
 }
 
@@ -79,14 +86,22 @@ impl WatchHub {
         metrics: WatchMetrics,
     ) -> Self {
         let registry = Mutex::new(WatchRegistry::new(memory.cache_bytes(RECENT_BYTES_MAX)));
+        let watcher_bytes =
+            WATCHER_CACHE_SHARES * memory.cache_bytes(WATCHER_BYTES_MAX / WATCHER_CACHE_SHARES);
         Self {
             tree,
             detail,
             registry,
             activated: Notify::new(),
             feed_memory: memory.account(account, MemoryClass::Read),
+            watcher_budget: FairBudget::new(account, watcher_bytes),
             metrics,
         }
+    }
+
+    /// An empty reservation, which a connection grows by what each of its watchers takes.
+    pub fn watcher_memory(&self) -> Reservation {
+        self.watcher_budget.try_reserve(&BudgetHolder::default(), 0).expect("nothing always fits")
     }
 
     /// Runs for ever, and reads only while there are subscriptions.

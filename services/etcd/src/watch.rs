@@ -60,7 +60,7 @@ pub(crate) async fn serve(
     requests: &mut Requests,
     responses: &Responses<'_>,
 ) -> Result<(), Status> {
-    let (subscription, watcher_memory) = (Subscription::new(&call.hub), call.response_memory.empty());
+    let (subscription, watcher_memory) = (Subscription::new(&call.hub), call.hub.watcher_memory());
     let mut stream = WatchStream {
         call,
         responses,
@@ -137,7 +137,7 @@ impl WatchStream<'_> {
     async fn create(&mut self, request: &WatchCreateRequest, state: &TreeState) -> Result<(), Status> {
         let range = key_range(if request.key.is_empty() { &[0] } else { &request.key }, &request.range_end);
         let created = WatchResponse { created: true, ..self.response(NO_WATCH_ID, state.revision) };
-        let watch_id = match self.register(request, range).await {
+        let watch_id = match self.register(request, range) {
             Ok(watch_id) => watch_id,
             Err(reason) => {
                 return self
@@ -160,7 +160,7 @@ impl WatchStream<'_> {
     }
 
     /// Returns the watcher's id, or etcd's reason for refusing it.
-    async fn register(
+    fn register(
         &mut self,
         request: &WatchCreateRequest,
         range: KeyRange<&[u8]>,
@@ -188,7 +188,7 @@ impl WatchStream<'_> {
             has_had_events: false,
             memory_bytes: WATCHER_BYTES + request.key.len() + request.range_end.len(),
         };
-        self.watcher_memory.grow(options.memory_bytes).await.map_err(|_| "etcdserver: too many requests")?;
+        self.watcher_memory.try_grow(options.memory_bytes).map_err(|_| "etcdserver: too many requests")?;
         self.watchers.insert(id, options);
         Ok(id)
     }

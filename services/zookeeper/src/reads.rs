@@ -256,9 +256,9 @@ impl SessionReader<'_> {
         let Some(found) = found else { return Ok(Err(ErrorCode::NO_NODE)) };
         let (znode, stat, tree) = (&found.znode, found.stat(), &self.endpoint.stale_tree);
         let may = |permissions| znode.permits(self.credentials, permissions);
-        let children = async || match stat.num_children {
+        let children = async || match znode.directory.children {
             0 => Ok(Vec::new()),
-            _ => Box::pin(read_children(tree, (path, revision), "", usize::MAX)).await,
+            count => Box::pin(read_children(tree, (path, revision), "", count as usize)).await,
         };
         Ok(Ok(match request {
             Request::GetAcl { .. } if may(Permissions::READ | Permissions::ADMIN) => {

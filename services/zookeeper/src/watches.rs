@@ -98,7 +98,7 @@ impl<'a> WatchSet<'a> {
             pending: BTreeSet::new(),
             delivered: 0,
             complete: 0,
-            memory: endpoint.response_memory.empty(),
+            memory: endpoint.hub.watcher_memory(),
         }
     }
 

@@ -62,12 +62,16 @@ pub(crate) async fn read_children(
     let prefix = children_prefix(path);
     // No UTF-8 has this byte.
     let [start, end] = [first.as_bytes(), &[u8::MAX]].map(|name| [&prefix, name].concat());
-    let read = tree.range(KeyRange::Between(&start, &end), keys_at(revision).limit(limit as u64)).await?;
-    let stored =
-        read.entries.iter().map(|entry| String::from_utf8_lossy(&entry.key[prefix.len()..]).into_owned());
     let built_in =
         built_in_children(path).iter().filter(|name| **name >= first).map(|name| (*name).to_owned());
-    let mut names = Vec::from_iter(stored.chain(built_in));
+    let mut names = Vec::from_iter(built_in);
+    let keep_name = |entry: TreeEntry| {
+        let name = &entry.key[prefix.len()..];
+        names.push(String::from_utf8_lossy(name).into_owned());
+        size_of::<String>() + name.len()
+    };
+    tree.visit_range(KeyRange::Between(&start, &end), keys_at(revision).limit(limit as u64), keep_name)
+        .await?;
     names.sort();
     names.dedup();
     names.truncate(limit);

@@ -118,6 +118,10 @@ pub fn multi(operations: Vec<Request>) -> Request {
     Request::Multi { operations: MultiOperations(operations) }
 }
 
+pub fn multi_read(operations: Vec<Request>) -> Request {
+    Request::MultiRead { operations: MultiOperations(operations) }
+}
+
 pub fn sync() -> Request {
     Request::Sync { path: "/".into() }
 }

@@ -38,7 +38,7 @@ impl RequestGenerator {
                     Request::GetData { path: data, watch: false },
                     Request::GetChildren { path: children, watch: false },
                 ];
-                Request::MultiRead { operations: MultiOperations(reads) }
+                multi_read(reads)
             }
             20 if !path.is_empty() => Request::GetAllChildrenNumber { path },
             21 => Request::GetEphemerals { prefix: path },

@@ -9,8 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use zookeeper_wire::create_mode::{PERSISTENT, PERSISTENT_SEQUENTIAL, TTL};
 use zookeeper_wire::{
-    AclEntry, ConnectRequest, ErrorCode, MultiOperations, REQUEST_BYTES_MAX, Request, Response, take_frame,
-    write_frame,
+    AclEntry, ConnectRequest, ErrorCode, REQUEST_BYTES_MAX, Request, Response, take_frame, write_frame,
 };
 
 /// Pipelined requests take effect in order, also around failures: each read shows the writes before it, and none after it.
@@ -70,8 +69,7 @@ async fn a_request_ends_below_one_mebibyte() {
     client.succeed(create("/a", "", PERSISTENT)).await;
     let largest = vec![7; REQUEST_BYTES_MAX - 22];
     client.succeed(set("/a", &largest, -1)).await;
-    let read =
-        client.succeed(Request::MultiRead { operations: MultiOperations(vec![get("/a", false); 3]) }).await;
+    let read = client.succeed(multi_read(vec![get("/a", false); 3])).await;
     let Response::Multi(results) = read else { panic!("no results") };
     assert!(
         results.len() == 3

@@ -1,0 +1,50 @@
+//! Many watches and large directories on a small node.
+
+use super::cluster::ZooKeeperCluster;
+use crate::support::zookeeper::*;
+use crate::support::{ShapeExt, in_time, one_node};
+use zookeeper_wire::create_mode::{PERSISTENT, PERSISTENT_SEQUENTIAL};
+use zookeeper_wire::{ErrorCode, Request, Response};
+
+async fn start_small_node() -> ZooKeeperCluster {
+    ZooKeeperCluster::start(one_node().with(&["memory_bytes_max=536870912"])).await
+}
+
+/// A watch beyond the node's share closes only its own connection, and all others can still read.
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_leave_room_for_reads() {
+    let (nodes, mut watchers) = (start_small_node().await, Vec::new());
+    'filling: loop {
+        let mut watcher = nodes.open(1).await;
+        // 2 MiB in all.
+        (0..100).for_each(|number| {
+            watcher.send(&Request::Exists { path: format!("/{number:04091}"), watch: true });
+        });
+        for _ in 0..100 {
+            let Ok(reply) = in_time(watcher.receive()).await else { break 'filling };
+            assert_eq!(reply.result, Err(ErrorCode::NO_NODE));
+        }
+        watchers.push(watcher);
+    }
+    assert!((15..=16).contains(&watchers.len()), "{}", watchers.len());
+    nodes.open(1).await.succeed(create(&format!("/{:04091}", 0), "", PERSISTENT)).await;
+    for watcher in &mut watchers {
+        watcher.succeed(children("/", false)).await;
+        assert_eq!(watcher.take_events().await.len(), 1);
+    }
+}
+
+/// A listing takes memory for its names, not for their znodes, which would exceed the 128 MiB of one request here.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listing_keeps_only_names() {
+    let nodes = start_small_node().await;
+    let mut client = nodes.open(1).await;
+    client.succeed(create("/q", "", PERSISTENT)).await;
+    for _ in 0..10 {
+        client.succeed(multi(vec![create("/q/", "", PERSISTENT_SEQUENTIAL); 2_000])).await;
+    }
+    let listing = Request::GetChildren { path: "/q".into(), watch: false };
+    let names = Response::Names((0..20_000).map(|number| format!("{number:010}")).collect());
+    let expected = Response::Multi(vec![Ok((listing.opcode(), names)); 15]);
+    assert!(client.succeed(multi_read(vec![listing; 15])).await == expected);
+}
