@@ -100,8 +100,14 @@ async fn shake_hands(
         }
     };
     let mut session = Session::negotiate(endpoint, &request).await?;
-    if let Some(session) = session.as_mut().filter(|_| is_admitted) {
-        session.keep_alive(&endpoint.tree, socket).await?;
+    // A client that has given up on this node may hold its session elsewhere by now.
+    if request.session != 0 && socket.fill().now_or_never().transpose()? == Some(false) {
+        return Ok(None);
+    }
+    match &mut session {
+        Some(session) if is_admitted => session.keep_alive(&endpoint.tree, socket).await?,
+        Some(session) => session.renew_if_claimed(&endpoint.tree, socket).await?,
+        None => {}
     }
     socket.send(|output| Session::response(session.as_ref(), &request).encode(output)).await?;
     socket.flush().await?;

@@ -4,7 +4,7 @@
 
 mod source;
 
-use crate::endpoint::{RETENTION_MS, TREE};
+use crate::endpoint::{RETENTION_MS, TREE, is_tree_absent};
 use crate::znode_reader::{child_path, count_descendants};
 use axum::http::Method;
 use bytes::Bytes;
@@ -78,7 +78,7 @@ pub(crate) async fn run(
     let client = flags.connect().await?;
     let tree = client.tree(TREE)?;
     let settings = json!({"retention_ms": RETENTION_MS}).to_string();
-    let is_new = client.trees().await?.iter().all(|tree| tree.name() != TREE);
+    let is_new = is_tree_absent(&client).await?;
     send_change(
         &client,
         (Method::PUT, "trees", &format!("/{TREE}")),

@@ -32,7 +32,7 @@ pub(crate) struct Session {
     ownership: SessionOwnership,
 }
 
-/// A connection writes nothing to the log until its client has shown a token.
+/// A connection neither stores nor takes a session until its client has shown a token.
 #[derive(Clone, Copy)]
 enum SessionOwnership {
     /// The session is not stored yet.
@@ -127,6 +127,21 @@ impl Session {
             if let SessionOwnership::Held { epoch, .. } = self.ownership { epoch } else { self.floor };
         (self.ownership, socket.send_deadline) =
             (SessionOwnership::Held { epoch, renewed: sent }, Some(sent + ttl));
+        Ok(())
+    }
+
+    /// For a handshake that precedes the client's token. Its reply makes the client trust its locks for most of a timeout, even if
+    /// this node then stalls.
+    pub(crate) async fn renew_if_claimed(
+        &self,
+        tree: &Tree,
+        socket: &mut FramedSocket<'_>,
+    ) -> Result<(), TreeError> {
+        if let SessionOwnership::Claimed { epoch } = self.ownership {
+            socket.send_deadline = Some(Instant::now() + self.timeout());
+            let renewal = ZnodeCommand::RenewSession(SessionTicket { session: self.id, epoch });
+            tree.execute(&TreeCommand::Znodes(renewal)).await?;
+        }
         Ok(())
     }
 

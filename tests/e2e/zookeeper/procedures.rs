@@ -2,8 +2,10 @@
 
 use super::cluster::ZooKeeperCluster;
 use crate::support::zookeeper::*;
-use crate::support::{ClusterExt, RunExt, SecuredCluster, exchange, in_time, one_node, output};
+use crate::support::{ClusterExt, RunExt, SecuredCluster, exchange, in_time, one_node, output, until};
 use serde_json::json;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 use zookeeper_wire::create_mode::{EPHEMERAL, PERSISTENT, PERSISTENT_SEQUENTIAL};
 use zookeeper_wire::{ErrorCode, Request, Response};
 
@@ -51,7 +53,7 @@ async fn a_token_admits_a_client() {
     secured.cli().text("token revoke read").await;
     assert!(in_time(reading.receive_any()).await.is_err());
 
-    // A session's password alone neither renews it nor takes it from its connection.
+    // A session's password alone does not take it from its connection.
     let mut claimant = ZooKeeperConnection::connect(address, &writing.resumption(0)).await;
     assert_eq!(claimant.result(Request::Ping {}).await, Err(ErrorCode::AUTH_REQUIRED));
     writing.succeed(set("/a", "first", 0)).await;
@@ -62,6 +64,17 @@ async fn a_token_admits_a_client() {
     latest.succeed(auth("token", &writer)).await;
     assert!(in_time(delayed.call(&auth("token", &writer))).await.is_err());
     latest.succeed(set("/a", "second", 1)).await;
+
+    // A session lasts for its timeout after the handshake that confirmed it, even if no token follows.
+    let mut holder = ZooKeeperConnection::connect(address, &new_session(8_000)).await;
+    holder.succeed(auth("token", &writer)).await;
+    holder.succeed(create("/lock", "", EPHEMERAL)).await;
+    // More than the slack.
+    sleep(Duration::from_secs(3)).await;
+    let confirmed = Instant::now();
+    assert_eq!(ZooKeeperConnection::connect(address, &holder.resumption(0)).await.session.timeout_ms, 8_000);
+    until("the session ends", async || latest.stat("/lock").await.is_none()).await;
+    assert!(confirmed.elapsed() >= Duration::from_secs(8));
 }
 
 /// A restore ends every session, since its locks may be lost or back. Zxids go on above all earlier ones.

@@ -196,3 +196,30 @@ async fn monitors_get_their_figures() {
         "{metrics}"
     );
 }
+
+/// A `multiRead` shows all of a `multi` or none, also if its data takes several pages.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_multi_read_is_atomic() {
+    let (nodes, mut writer) = ZooKeeperCluster::start_one().await;
+    writer.succeed(multi(vec![create("/a", "", PERSISTENT), create("/b", "", PERSISTENT)])).await;
+    writer.succeed(create("/large", vec![0; 600_000], PERSISTENT)).await;
+    let mut reader = nodes.open(1).await;
+    let writing = async {
+        for version in 0..200 {
+            writer.succeed(multi(vec![set("/a", "", version), set("/b", "", version)])).await;
+        }
+    };
+    let reading = async {
+        let mut version = 0;
+        while version < 200 {
+            let gets = ["/a", "/large", "/large", "/b"].map(|path| get(path, false));
+            let Response::Multi(results) = reader.succeed(multi_read(gets.into())).await else {
+                panic!("it has a result for each operation");
+            };
+            let [a, b] = [0, 3].map(|at| results[at].as_ref().expect("it exists").1.stat().expect("a stat"));
+            assert_eq!((a.version, a.mzxid), (b.version, b.mzxid));
+            version = a.version;
+        }
+    };
+    tokio::join!(writing, reading);
+}

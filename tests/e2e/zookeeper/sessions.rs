@@ -3,8 +3,11 @@
 use super::cluster::ZooKeeperCluster;
 use crate::support::zookeeper::*;
 use crate::support::{ClusterExt, in_time, until};
+use bytes::BytesMut;
 use std::time::Duration;
 use tests::Shape;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 use zookeeper_wire::create_mode::{EPHEMERAL, PERSISTENT};
 use zookeeper_wire::{ConnectRequest, EventKind, Request};
@@ -88,4 +91,19 @@ async fn a_session_moves_by_its_password() {
     }
     let from_the_future = ConnectRequest { last_zxid: 1 << 40, ..new_session(4_000) };
     assert!(in_time(ZooKeeperConnection::try_connect(nodes.address(1), &from_the_future)).await.is_err());
+}
+
+/// A handshake that its client abandoned at a paused node does not take the session from its live connection.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_abandoned_handshake_takes_no_session() {
+    let (mut nodes, mut client) = ZooKeeperCluster::start_one().await;
+    let (mut request, mut reply) = (BytesMut::new(), Vec::new());
+    client.resumption(0).encode(&mut request);
+    nodes.cluster.node(1).signal("STOP");
+    let mut socket = TcpStream::connect(nodes.address(1)).await.expect("the kernel accepts it");
+    socket.write_all(&request).await.expect("it is sent");
+    socket.shutdown().await.expect("it is sent");
+    nodes.cluster.node(1).signal("CONT");
+    assert_eq!(in_time(socket.read_to_end(&mut reply)).await.expect("a gentle end"), 0);
+    client.succeed(create("/e", "", EPHEMERAL)).await;
 }
