@@ -270,6 +270,11 @@ impl<'a> IndexEntry<'a> {
         Self { key: leaf.keys.get(slot), entry: leaf.entry(slot), leaf, slot }
     }
 
+    /// Whether it was used since the clock's hand passed.
+    pub(super) fn is_used(&self) -> bool {
+        self.leaf.is_used(self.slot)
+    }
+
     /// Records a use, which keeps a value in memory for another round of the clock; returns whether this round had one before.
     pub(super) fn mark_used(&self) -> bool {
         self.leaf.mark_used(self.slot)

@@ -176,7 +176,14 @@ impl TieredMachine for KvMachine {
         let remaining = self.copies.running_snapshot_copy(copy).fill_chunk(now, &self.shards, &mut piece);
         let (bytes, references) = piece.into_referring_chunk();
         for (shard, space, key, location) in &references.appended {
-            self.move_value((*shard, *space, &bytes[key.clone()]), |value| value.move_to(*location));
+            let place = (*shard, *space, &bytes[key.clone()]);
+            let is_cold = self.is_cold_tree_record(place);
+            self.move_value(place, |value| {
+                value.move_to(*location);
+                if is_cold {
+                    value.uncache();
+                }
+            });
         }
         (SnapshotChunk { bytes, remaining }, references.locations)
     }

@@ -36,6 +36,17 @@ impl KvMachine {
         due.any(|due| matches!(due, DueExpiration::TreeTimer(..)))
     }
 
+    /// Whether a key is a tree's record that is history, or that no client of this replica has read. Each write to a tree adds a
+    /// value, so these would otherwise take all free memory.
+    pub(super) fn is_cold_tree_record(&self, (shard, space, key): (ShardId, SpaceId, &[u8])) -> bool {
+        let Some((root, _)) = TreeRoot::split(key) else { return false };
+        let has_tree =
+            |shard: &&Shard| shard.system_record(&space_record_key(TREE_STATE, space, root.key())).is_some();
+        let Some(shard) = self.shards.get(&shard).filter(has_tree) else { return false };
+        let found = shard.find(space, key).zip(shard.keys_in_space(space));
+        found.is_some_and(|(found, records)| !found.is_used() || trees::is_superseded(records, root, key))
+    }
+
     /// Tells the served trees that their clients may have been unable to write since the last command.
     pub(super) fn report_outage_to_trees(&mut self) {
         let has_trees = |(_, shard): &(_, &Shard)| shard.system_records_under(&[TREE_STATE]).next().is_some();

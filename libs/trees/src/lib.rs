@@ -37,6 +37,7 @@ pub use key_range::KeyRange;
 pub use outcome::{TreeOutcome, TreeRefusal};
 pub use page::TreePage;
 pub use query::{KeyLookup, QueryKind, TreeQuery, answer};
+pub use reader::is_superseded;
 pub use state::{TreePhase, TreeState};
 pub use store::{OrderedRecords, RawRecord, TreeStore};
 pub use writer::{apply, continue_above_shard, discard_version, fire_timer, report_outage};

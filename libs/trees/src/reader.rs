@@ -24,6 +24,14 @@ pub(crate) struct ScannedKey<'a, R: OrderedRecords + 'a> {
     pub(crate) live: Option<Version<'a, R>>,
 }
 
+/// Whether `record` is a version whose key has a later one.
+pub fn is_superseded(records: &impl OrderedRecords, root: TreeRoot<'_>, record: &[u8]) -> bool {
+    root.parse_version(record).is_some_and(|version| {
+        let mut versions = records.records_from(&root.sibling_bound(version, HistoryPosition::LATEST));
+        versions.next().is_some_and(|newest| newest.key != record)
+    })
+}
+
 impl<R> Clone for TreeReader<'_, '_, R> {
     fn clone(&self) -> Self {
         *self

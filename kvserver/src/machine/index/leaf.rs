@@ -54,9 +54,13 @@ impl Leaf {
         changed
     }
 
+    pub(super) fn is_used(&self, at: usize) -> bool {
+        self.used.load(Ordering::Relaxed) & 1 << at != 0
+    }
+
     /// Returns whether the entry was marked before.
     pub(super) fn mark_used(&self, at: usize) -> bool {
-        let was_used = self.used.load(Ordering::Relaxed) & 1 << at != 0;
+        let was_used = self.is_used(at);
         if !was_used {
             self.used.fetch_or(1 << at, Ordering::Relaxed);
         }

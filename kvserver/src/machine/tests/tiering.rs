@@ -1,9 +1,11 @@
 //! Values in files: nothing that a command, a reader or a copy sees depends on where they are.
 
+use super::tree_store::run_tree_command;
 use super::*;
 use raftstore::{ColdValue, PartialChunk, ValueAddress, ValueCaching, ValueLocation};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use trees::{Instruction, KeyRange, QueryKind, TreeCommand, TreeQuery};
 
 /// A replica's value files: an address is a position in the list.
 #[derive(Default)]
@@ -140,6 +142,24 @@ fn values_are_the_same_wherever_they_are() {
         }
         assert!(reused > 0 && rig.machine.value_usage().cold_bytes() > 0, "seed {seed}");
     }
+}
+
+/// Of a tree, a snapshot leaves in memory only the current versions that were read. Other keys stay, whatever their names.
+#[test]
+fn a_snapshot_evicts_a_trees_history() {
+    let (mut rig, mut files) = (MachineHarness::new(), FakeValueFiles::default());
+    for (key, bytes, is_read) in [(b"a", 100, true), (b"a", 200, true), (b"b", 400, false)] {
+        let write = Instruction::Put { key, value: &vec![0; bytes], lease: None };
+        run_tree_command(&mut rig, &TreeCommand::Transaction(vec![write])).unwrap();
+        let kind = QueryKind::Range { range: KeyRange::Key(key), at: None, limit: 1, counts_all: false };
+        let query = proto::encode(&TreeQuery { kind, has_values: is_read, cursor: None });
+        let read = Operation::Last { prefix: b"{t}", before: Some(&query), limit: 0, bytes_max: 0 };
+        assert!(lacking(&rig.machine, &read).is_empty());
+    }
+    put(&mut rig, "{u}k", &[0; 800]);
+    let (digest, copy) = (rig.machine.digest(), rig.machine.copy_begin());
+    while rig.machine.copy_next_to_files(copy, 1_500, &mut |value| files.append(value)).0.remaining > 0 {}
+    assert_eq!((rig.machine.value_usage().memory_bytes, files.digest(&rig.machine)), (200 + 800, digest));
 }
 
 /// A chunk whose gaps are filled is byte for byte what a machine without files makes.
