@@ -136,7 +136,8 @@ impl KvMachine {
         if id.0 >= SHARDS_MAX {
             return Err(MoveStepError::Invalid { shard: id });
         }
-        match decide_transition(self.lifecycle(id), command)? {
+        let before = self.lifecycle(id);
+        match decide_transition(before, command)? {
             MoveStepEffect::Done => {}
             MoveStepEffect::Enter(state) => {
                 if command.step == MoveStep::Thaw {
@@ -166,6 +167,9 @@ impl KvMachine {
                 }
                 self.set_shard_state(id, state);
             }
+        }
+        if !matches!(before, ShardState::Serving { .. }) {
+            self.report_outage_in_shard(id);
         }
         Ok(())
     }

@@ -49,9 +49,16 @@ impl KvMachine {
 
     /// Tells the served trees that their clients may have been unable to write since the last command.
     pub(super) fn report_outage_to_trees(&mut self) {
-        let has_trees = |(_, shard): &(_, &Shard)| shard.system_records_under(&[TREE_STATE]).next().is_some();
+        for id in Vec::from_iter(self.serving_shards().map(|(id, _)| id)) {
+            self.report_outage_in_shard(id);
+        }
+    }
+
+    /// The same for one shard, if it is served.
+    pub(super) fn report_outage_in_shard(&mut self, id: ShardId) {
         let now_ms = self.time_ms;
-        for id in Vec::from_iter(self.serving_shards().filter(has_trees).map(|(id, _)| id)) {
+        if self.served_shard(id).is_ok_and(|shard| shard.system_records_under(&[TREE_STATE]).next().is_some())
+        {
             self.update_shard(id, |shard, copies| {
                 for_each_tree(id, shard, (now_ms, copies), |store, root| trees::report_outage(store, root));
             });

@@ -31,7 +31,7 @@ enum Timer<'a> {
     Purge,
     /// Ends the container or TTL node at this path.
     Znode(&'a str),
-    /// Extends the leases. It is due when the outage began, and so fires before those that ran out during it.
+    /// Extends the leases. None ends while this is set.
     Outage,
 }
 
@@ -82,6 +82,9 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
     let mut tree = TreeWriter::new(store, root);
     let (Some(state), Ok(timer)) = (tree.stored, proto::decode(timer)) else { return 0 };
     match (timer, state.phase) {
+        (Timer::Lease(_), TreePhase::Serving) if tree.timer_left_ms(Timer::Outage).is_some() => {
+            tree.extend_leases_after_outage()
+        }
         (Timer::Lease(lease), TreePhase::Serving) => tree.end_lease(lease),
         (Timer::Znode(path), TreePhase::Serving) => tree.expire_znode(path),
         (Timer::Outage, TreePhase::Serving) => tree.extend_leases_after_outage(),
@@ -95,11 +98,10 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
     work
 }
 
-/// Notes that clients may have been unable to renew their leases since the store's present time. The leases are extended once the
-/// shard fires timers again.
+/// Notes that clients may have been unable to renew their leases. Those are extended once the shard fires timers again.
 pub fn report_outage(store: &mut impl TreeStore, root: TreeRoot<'_>) {
     let mut tree = TreeWriter::new(store, root);
-    if tree.state.leases > 0 && tree.timer_left_ms(Timer::Outage).is_none() {
+    if tree.state.leases > 0 {
         tree.set_timer(Timer::Outage, Some(0));
     }
 }

@@ -36,6 +36,8 @@ struct Workload {
     snapshots: RefCell<Vec<(u64, Keys)>>,
     /// How far the first watcher has got.
     anchor: Cell<u64>,
+    /// How many keys it has seen go with their leases.
+    expired_keys: Cell<usize>,
     is_over: Cell<bool>,
 }
 
@@ -79,6 +81,10 @@ async fn writes_are_linearizable_and_watches_complete() {
     assert!(spans.iter().any(|spans| spans.len() > 1), "no watcher has met a compaction");
 }
 
+fn is_expiry(event: &Event) -> bool {
+    event.key.starts_with("leased/") && event.value.is_none()
+}
+
 async fn inject_faults(etcd: &mut EtcdCluster, load: &Workload, dice: &mut Dice) {
     let topology = etcd.cluster.patient_client().await.cluster().await.expect("it answers");
     let (end, shard) = (Instant::now() + Fault::test_duration(0), u64::from(topology.shard_of(b"{etcd}").0));
@@ -94,6 +100,9 @@ async fn inject_faults(etcd: &mut EtcdCluster, load: &Workload, dice: &mut Dice)
             etcd.cluster.move_shard(shard, 3 - group).await;
         }
         etcd.network.slow_down(Duration::from_millis(15));
+        // Each election and each move has extended the leases.
+        let expired_keys = load.expired_keys.get();
+        until("a lease ends", async || load.expired_keys.get() > expired_keys).await;
         load.await_progress().await;
         etcd.network.slow_down(Duration::ZERO);
         if round + 1 >= rounds(6, 1) && Instant::now() >= end {
@@ -186,6 +195,7 @@ impl Workload {
             let compacted = span.follow(&mut stream, responses).await;
             if is_anchor {
                 self.anchor.set(span.through);
+                self.expired_keys.set(span.events.iter().filter(|event| is_expiry(event)).count());
             }
             if let Some(first) = compacted {
                 assert!(first > span.through + 1, "{first} is compacted, but not {}", span.through + 1);
@@ -220,10 +230,7 @@ impl Workload {
         for (revision, keys) in &*self.snapshots.borrow() {
             assert_eq!(*keys, states[*revision as usize], "at revision {revision}");
         }
-        assert!(
-            order.iter().any(|event| event.key.starts_with("leased/") && event.value.is_none()),
-            "no lease has ended"
-        );
+        assert!(order.iter().any(is_expiry), "no lease has ended");
     }
 }
 

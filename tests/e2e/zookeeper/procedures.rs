@@ -2,7 +2,7 @@
 
 use super::cluster::ZooKeeperCluster;
 use crate::support::zookeeper::*;
-use crate::support::{ClusterExt, RunExt, SecuredCluster, exchange, in_time, one_node, output, until};
+use crate::support::{ClusterExt, RunExt, SecuredCluster, exchange, in_time, one_node, output};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -73,7 +73,8 @@ async fn a_token_admits_a_client() {
     sleep(Duration::from_secs(3)).await;
     let confirmed = Instant::now();
     assert_eq!(ZooKeeperConnection::connect(address, &holder.resumption(0)).await.session.timeout_ms, 8_000);
-    until("the session ends", async || latest.stat("/lock").await.is_none()).await;
+    latest.succeed(get("/lock", true)).await;
+    assert_eq!(in_time(latest.receive_any()).await.expect("an event"), None);
     assert!(confirmed.elapsed() >= Duration::from_secs(8));
 }
 

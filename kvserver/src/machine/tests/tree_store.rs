@@ -1,6 +1,7 @@
 //! What trees need of the machine beside their own commands.
 
 use super::*;
+use proto::{GroupId, MoveCommand, MoveStep};
 use trees::{TreeCommand, TreeOutcome};
 
 /// The outcome's amount, unless the tree refuses.
@@ -47,4 +48,16 @@ fn a_paused_leader_extends_the_leases() {
     let mut harness = with_leases();
     assert_eq!(expire_after(&mut harness, 20_000), [2_000, 60_000, 3_580_000].map(Some));
     assert_eq!(expire_after(&mut harness, 6_000), [None, Some(54_000), Some(3_574_000)]);
+}
+
+/// So does the end of a move, during which the group went on with its other shards.
+#[test]
+fn a_stalled_move_extends_the_leases() {
+    let mut harness = with_leases();
+    for step in [MoveStep::Freeze { to: GroupId(2) }, MoveStep::Thaw] {
+        harness.apply_bytes(&proto::encode(&Command::Move(MoveCommand { shard: S0, epoch: Epoch(2), step })));
+        harness.time_ms += 3_000;
+    }
+    assert_eq!(expire_after(&mut harness, 0), [2_000, 60_000, 3_594_000].map(Some));
+    assert_eq!(expire_after(&mut harness, 2_000)[0], None);
 }

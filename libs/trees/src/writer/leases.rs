@@ -5,7 +5,7 @@ use crate::key_range::KeyRange;
 use crate::outcome::TreeRefusal;
 use crate::store::TreeStore;
 
-/// After an outage, a client has its lease's TTL to come back, but no more than this: elections must not keep a long lease for ever.
+/// After an outage, a client has its lease's TTL to come back, but no more than this: rare elections must not keep a long lease for ever.
 const OUTAGE_GRACE_MS_MAX: u64 = 60_000;
 
 impl<S: TreeStore> TreeWriter<'_, S> {
@@ -36,6 +36,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     }
 
     pub(super) fn extend_leases_after_outage(&mut self) {
+        self.set_timer(Timer::Outage, None);
         for (lease, ttl_ms) in Vec::from_iter(self.reader().leases()) {
             let grace_ms = Some(ttl_ms.min(OUTAGE_GRACE_MS_MAX));
             if self.timer_left_ms(Timer::Lease(lease)) < grace_ms {

@@ -103,19 +103,19 @@ async fn writes_and_watches_survive_moves_and_failures() {
     assert_replicas_agree(&cluster);
 }
 
-/// A lease keeps its deadline through a move, and its keys go in one revision, which a watch gets whole although it spans pages.
+/// A long lease keeps its deadline through a move, and its keys go in one revision, which a watch gets whole although it spans pages.
 #[tokio::test(start_paused = true)]
 async fn a_lease_moves_with_its_tree() {
     let (cluster, client, tree) = start().await;
     let (granted, keys) = (Instant::now(), Vec::from_iter((0..5_000).map(|key| format!("{key:04}"))));
-    tree.execute(&TreeCommand::GrantLease { lease: 9, ttl_ms: 30_000 }).await.unwrap();
+    tree.execute(&TreeCommand::GrantLease { lease: 9, ttl_ms: 90_000 }).await.unwrap();
     let puts =
         keys.iter().map(|key| Instruction::Put { key: key.as_bytes(), value: &[7; 100], lease: Some(9) });
     let revision = tree.execute(&TreeCommand::Transaction(puts.collect())).await.unwrap().revision;
     sleep(Duration::from_secs(15)).await;
     move_to_other_group(&cluster, &client, &tree).await;
     let changes = tree.watch(KeyRange::ALL, revision + 1).await.unwrap().next().await.unwrap();
-    assert!((30..37).contains(&granted.elapsed().as_secs()), "{:?}", granted.elapsed());
+    assert!((90..97).contains(&granted.elapsed().as_secs()), "{:?}", granted.elapsed());
     assert!(
         changes
             .iter()
