@@ -4,6 +4,7 @@
 //! unreadable, and those get neither request. `checkWatches` is left out: that release finds the watches of other sessions too.
 
 use crate::support::zookeeper::data;
+use crate::support::zookeeper::multi_read;
 use tests::Dice;
 use zookeeper_wire::{AclEntry, MultiOperations, Permissions, Request, create_mode};
 
