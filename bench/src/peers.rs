@@ -13,6 +13,7 @@ mod http;
 mod kubernetes;
 mod redis;
 mod store;
+mod znode_creation;
 mod zookeeper;
 mod zookeeper_client;
 
@@ -332,7 +333,7 @@ async fn measure_system(
         }
         Create => {
             let workers =
-                zookeeper_client::create_workers(natives, in_flight, usize::try_from(args.value_bytes)?)
+                znode_creation::create_workers(natives, in_flight, usize::try_from(args.value_bytes)?)
                     .await?;
             let Some(workers) = workers else { return Ok(None) };
             return collect_sample(workers, peer, disk, args).await.map(Some);

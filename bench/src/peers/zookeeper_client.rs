@@ -1,13 +1,7 @@
-//! A session of ZooKeeper's protocol that workers share, and the worker that creates znodes.
+//! A session of ZooKeeper's protocol that workers share.
 
-use super::store::NativeClient;
-use crate::keys::random_value;
-use crate::measure::BenchWorker;
-use crate::workload::stored_bytes;
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use rand::SeedableRng;
-use rand::rngs::StdRng;
 use std::collections::VecDeque;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -20,15 +14,6 @@ type Call = (Request, oneshot::Sender<Result<Response, ErrorCode>>);
 /// Clones pipeline their requests on one connection, which closes with the last of them.
 #[derive(Clone)]
 pub(super) struct ZooKeeperSession(mpsc::UnboundedSender<Call>);
-
-/// Creates persistent znodes with new names. All workers use one parent.
-pub(super) struct ZnodeCreateWorker {
-    session: ZooKeeperSession,
-    prefix: String,
-    created: u64,
-    value_bytes: usize,
-    random: StdRng,
-}
 
 impl ZooKeeperSession {
     pub(super) async fn connect(address: &str) -> Result<Self> {
@@ -59,7 +44,7 @@ impl ZooKeeperSession {
         }
     }
 
-    async fn create(&self, path: String, data: Bytes, flags: i32) -> Result<Response> {
+    pub(super) async fn create(&self, path: String, data: Bytes, flags: i32) -> Result<Response> {
         Ok(self
             .call(Request::Create { path, data: Some(data), acl: vec![AclEntry::open()], flags })
             .await??)
@@ -69,44 +54,6 @@ impl ZooKeeperSession {
         let (sender, reply) = oneshot::channel();
         self.0.send((request, sender)).ok().context("the connection is closed")?;
         reply.await.context("the connection has failed")
-    }
-}
-
-/// `None` unless the system is driven through ZooKeeper's protocol.
-pub(super) async fn create_workers(
-    natives: &[NativeClient],
-    workers: u32,
-    value_bytes: usize,
-) -> Result<Option<Vec<ZnodeCreateWorker>>> {
-    let sessions =
-        natives.iter().filter_map(|it| if let NativeClient::ZooKeeper(it) = it { Some(it) } else { None });
-    let Some(first) = sessions.clone().next() else { return Ok(None) };
-    let Response::Path(parent) =
-        first.create("/round-".into(), Bytes::new(), create_mode::PERSISTENT_SEQUENTIAL).await?
-    else {
-        anyhow::bail!("a creation returned no path");
-    };
-    let workers = sessions.cycle().zip(0..workers).map(|(session, worker)| ZnodeCreateWorker {
-        session: session.clone(),
-        prefix: format!("{parent}/{worker}-"),
-        created: 0,
-        value_bytes,
-        random: StdRng::seed_from_u64(worker.into()),
-    });
-    Ok(Some(workers.collect()))
-}
-
-impl BenchWorker for ZnodeCreateWorker {
-    type Operation = (String, Vec<u8>);
-
-    fn next_operation(&mut self) -> Self::Operation {
-        self.created += 1;
-        (format!("{}{}", self.prefix, self.created), random_value(&mut self.random, self.value_bytes))
-    }
-
-    async fn execute(&mut self, (path, value): Self::Operation) -> Result<u64> {
-        let bytes = stored_bytes(&path, &value);
-        self.session.create(path, value.into(), create_mode::PERSISTENT).await.map(|_| bytes)
     }
 }
 

@@ -3,16 +3,19 @@
 //! Any failure of the cluster closes it. That is ZooKeeper's one way to say that a write may or may not have taken effect, and makes
 //! the client try another node. There it resumes its session, which fences whatever is still under way here.
 
+mod reads;
+mod writes;
+
 use crate::credentials::authenticate;
 use crate::endpoint::ZooKeeperEndpoint;
 use crate::four_letter_words;
 use crate::operations::is_write;
-use crate::reads::is_read;
 use crate::session::Session;
 use crate::socket::FramedSocket;
 use crate::watches::{EventRecipient, WatchSet};
 use access::MemoryAccount;
 use futures_util::FutureExt;
+use reads::is_read;
 use service_host::{Connection, ConnectionAuth, Failure};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -30,26 +33,26 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most requests that are decoded ahead.
 const QUEUED_MAX: usize = 1 << 10;
 
-pub(crate) struct ClientConnection<'a> {
-    pub(crate) endpoint: &'a ZooKeeperEndpoint,
-    pub(crate) socket: FramedSocket<'a>,
-    pub(crate) auth: ConnectionAuth,
-    pub(crate) credentials: Credentials,
-    pub(crate) session: Session,
-    pub(crate) watches: WatchSet<'a>,
-    pub(crate) response_memory: MemoryAccount,
+struct ClientConnection<'a> {
+    endpoint: &'a ZooKeeperEndpoint,
+    socket: FramedSocket<'a>,
+    auth: ConnectionAuth,
+    credentials: Credentials,
+    session: Session,
+    watches: WatchSet<'a>,
+    response_memory: MemoryAccount,
     /// The most writes in the next command.
-    pub(crate) write_batch_max: usize,
+    write_batch_max: usize,
     peer: SocketAddr,
     /// The opcodes and errors of the requests that the current step has answered, which are the first of the queue.
     answered: Vec<(i32, Option<ErrorCode>)>,
 }
 
-pub(crate) struct QueuedRequest {
-    pub(crate) xid: i32,
+struct QueuedRequest {
+    xid: i32,
     /// `None` if it is malformed.
-    pub(crate) request: Option<Request>,
-    pub(crate) frame_bytes: usize,
+    request: Option<Request>,
+    frame_bytes: usize,
 }
 
 pub(crate) async fn serve(
@@ -133,7 +136,7 @@ async fn pass_rate_limit(
 
 impl ClientConnection<'_> {
     /// Answers the next request of the queue, after the events up to `revision`.
-    pub(crate) async fn reply(
+    async fn reply(
         &mut self,
         queued: &QueuedRequest,
         revision: u64,
@@ -144,7 +147,7 @@ impl ClientConnection<'_> {
     }
 
     /// Sends the events up to a revision, or all that are known.
-    pub(crate) async fn deliver_events(&mut self, through: Option<u64>) -> Result<(), Failure> {
+    async fn deliver_events(&mut self, through: Option<u64>) -> Result<(), Failure> {
         let mut recipient = EventRecipient {
             socket: &mut self.socket,
             session: &mut self.session,
@@ -261,7 +264,7 @@ impl ClientConnection<'_> {
     }
 
     /// The same without events.
-    pub(crate) async fn send_reply(
+    async fn send_reply(
         &mut self,
         queued: &QueuedRequest,
         revision: u64,

@@ -9,7 +9,6 @@ use crate::znode_reader::{child_path, count_descendants};
 use axum::http::Method;
 use bytes::Bytes;
 use client::tree::{KeyCounters, Tree, TreeLoader, TreePhase};
-use rand::RngExt;
 use serde_json::json;
 use service_cli::escape::escape_line;
 use service_cli::terminal::print_note;
@@ -95,7 +94,7 @@ pub(crate) async fn run(
     print_note(&format!("the source has {} persistent znodes", first.len() - 1));
     // The endpoint has served its clients during the walk.
     check_target(&tree, source_session, args.replace).await?;
-    let loader = tree.begin_load(raftstore::random().random_range(1..u64::MAX), true).await?;
+    let loader = tree.begin_load(rand::random_range(1..u64::MAX), true).await?;
     print_note("the endpoint serves no client until an import succeeds, or its tree is deleted");
     let (znodes, zxid) = ZnodeImport { source, loader, copied: SourceListing::new() }.run(&first, args.allow_changes).await.map_err(|failure| {
         Failure::Failed(format!("{failure}; while `flotilla tree list` shows the tree {TREE} as loading, it serves no client: import again, or delete it"))

@@ -19,13 +19,11 @@ pub mod fuzzing;
 mod import;
 mod operations;
 mod page;
-mod reads;
 mod session;
 mod settings;
 mod socket;
 mod statistics;
 mod watches;
-mod writes;
 mod znode_reader;
 
 use endpoint::ZooKeeperEndpoint;

@@ -7,7 +7,6 @@ use crate::endpoint::ZooKeeperEndpoint;
 use crate::socket::FramedSocket;
 use bytes::Bytes;
 use client::tree::{Tree, TreeCommand, TreeError};
-use rand::RngExt;
 use service_host::Failure;
 use sha1::{Digest, Sha1};
 use std::time::Duration;
@@ -68,10 +67,9 @@ impl Session {
             )
             .into());
         }
-        let mut random = raftstore::random();
         // ZooKeeper's clients take a negative owner for that of a container or a TTL node.
-        session.id = random.random_range(1..i64::MAX);
-        session.password = random.random::<[u8; PASSWORD_BYTES]>().to_vec().into();
+        session.id = rand::random_range(1..i64::MAX);
+        session.password = rand::random::<[u8; PASSWORD_BYTES]>().to_vec().into();
         Ok(Some(session))
     }
 

@@ -3,8 +3,7 @@
 //! Later releases hide unreadable znodes from `exists` and from watches, as flotilla does. So only the znodes called `secret` become
 //! unreadable, and those get neither request. `checkWatches` is left out: that release finds the watches of other sessions too.
 
-use crate::support::zookeeper::data;
-use crate::support::zookeeper::multi_read;
+use crate::support::zookeeper::{data, multi_read};
 use tests::Dice;
 use zookeeper_wire::{AclEntry, MultiOperations, Permissions, Request, create_mode};
 

@@ -35,7 +35,7 @@ const CORE: &[(&str, &[&str])] = &[
         "kvserver",
         &["access", "cluster-health", "http-routes", "raftstore", "shardctrler", "proto", "traces", "trees"],
     ),
-    ("bench", &["flotilla-client"]),
+    ("bench", &["flotilla-client", "zookeeper-wire"]),
     // The checker judges the product, so it shares no code with it.
     ("checker", &[]),
 ];

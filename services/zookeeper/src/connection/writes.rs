@@ -1,7 +1,7 @@
 //! Sends a run of writes as one command, in which each is a revision of its own. The outcome says only which succeeded, so
 //! sequence numbers and most `Stat`s are read afterwards, at the position of their operation.
 
-use crate::connection::{ClientConnection, QueuedRequest};
+use super::{ClientConnection, QueuedRequest};
 use crate::operations::{CompiledWrite, is_write};
 use crate::znode_reader::{StoredZnode, ZnodeLookup, read_znodes};
 use client::tree::{TreeCommand, TreeError, TreeRefusal};
@@ -32,7 +32,7 @@ struct ResponseBuilder {
 
 impl ClientConnection<'_> {
     /// Answers the first writes of the queue. It may answer none, and take fewer the next time.
-    pub(crate) async fn answer_writes(&mut self, queue: &[QueuedRequest]) -> Result<(), Failure> {
+    pub(super) async fn answer_writes(&mut self, queue: &[QueuedRequest]) -> Result<(), Failure> {
         let now_ms = self.endpoint.host.cluster_time().await?.agreed_unix_ms().cast_signed();
         let (ticket, credentials, requests) =
             (self.session.ticket(), self.credentials.clone(), self.compile(queue));

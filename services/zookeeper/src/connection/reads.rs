@@ -1,6 +1,6 @@
 //! Answers a run of reads at one revision, from this node's replica, and sets their watches there.
 
-use crate::connection::{ClientConnection, QueuedRequest};
+use super::{ClientConnection, QueuedRequest};
 use crate::credentials::display_acl;
 use crate::endpoint::ZooKeeperEndpoint;
 use crate::session::Session;
@@ -21,7 +21,7 @@ const RESPONSE_COPIES: usize = 2;
 
 type ReadResult = Result<Response, ErrorCode>;
 
-pub(crate) fn is_read(request: &Request) -> bool {
+pub(super) fn is_read(request: &Request) -> bool {
     match request {
         Request::MultiRead { operations } => {
             operations.0.iter().all(|it| matches!(it, Request::GetData { .. } | Request::GetChildren { .. }))
@@ -51,7 +51,7 @@ struct ReadBatch {
 
 impl ClientConnection<'_> {
     /// Answers the first request, and as many reads behind it as come with the same page.
-    pub(crate) async fn answer_reads(&mut self, queue: &[QueuedRequest]) -> Result<(), Failure> {
+    pub(super) async fn answer_reads(&mut self, queue: &[QueuedRequest]) -> Result<(), Failure> {
         let reads = queue.iter().map_while(|it| it.request.as_ref().filter(|request| is_read(request)));
         // A linearizable read may lead a run, whose other reads gain from it.
         let run = reads.enumerate().take_while(|(index, it)| *index == 0 || !is_linearizable(it));
