@@ -9,6 +9,7 @@ use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::process::Command;
+use test_support::rounds;
 
 fn run(name: &str, seed: u64, given: &[(&str, &str)]) -> Timeline {
     let demonstration = DEMONSTRATIONS.iter().find(|it| it.name == name).unwrap();
@@ -61,7 +62,7 @@ fn assert_agreement(timeline: &Timeline) {
 /// The run itself fails if two state machines differ; this checks the drawn logs too.
 #[test]
 fn nodes_agree_whatever_happens() {
-    for (name, seeds) in [("raft", 30), ("paxos", 500)] {
+    for (name, seeds) in [("raft", rounds(30, 8)), ("paxos", rounds(500, 150))] {
         let mut committed = 0.0;
         for seed in 0..seeds {
             let timeline = wild_run(name, seed);
@@ -75,7 +76,7 @@ fn nodes_agree_whatever_happens() {
 /// A hash of many runs of both demonstrations.
 fn digest() -> String {
     let mut hasher = DefaultHasher::new();
-    for seed in 100..115 {
+    for seed in 100..rounds(115, 104) {
         format!("{:?}", ["raft", "paxos"].map(|name| wild_run(name, seed))).hash(&mut hasher);
     }
     format!("digest {:016x}", hasher.finish())

@@ -64,7 +64,7 @@ fn load_stored(chunks: &[Vec<u8>]) -> KvMachine {
 /// So does its snapshot: loaded here, sent to a replica without files, and stored by one that has some of the values.
 #[test]
 fn values_are_the_same_wherever_they_are() {
-    for seed in 0..12 {
+    for seed in 0..test_support::rounds(12, 3) {
         let (mut rng, mut files) = (StdRng::seed_from_u64(seed), FakeValueFiles::default());
         let (mut rig, mut plain) = (MachineHarness::new(), MachineHarness::new());
         let known = GroupKnownSpaces { last: SpaceId(1), live: [SpaceId(1)].into() };
