@@ -3,8 +3,8 @@
 use super::installation::{Installation, send_until};
 use super::ledger::Ledger;
 use super::nodes;
-use crate::support::{until, until_some};
-use serde_json::json;
+use crate::support::until_some;
+use serde_json::{Value, json};
 use std::fs;
 use tests::SmallDisks;
 
@@ -51,11 +51,14 @@ pub async fn run_out_of_memory(installation: &mut Installation, ledger: &mut Led
         assert!(count * FILLER_KEYS * FILLER_BYTES < MEMORY_BYTES, "the limit does not hold");
     }
     read_delete_and_restart(installation, ledger).await;
-    until("the keys are deleted", async || {
-        let deleted = installation.send("DELETE /v1/kv?prefix=filler/", "").await;
-        String::from_utf8_lossy(&deleted).contains(r#""complete":true"#)
-    })
-    .await;
+    // The timeout applies to each request that makes progress: all of them together take minutes on a busy machine.
+    let delete_some = async || {
+        let report = installation.send("DELETE /v1/kv?prefix=filler/", "").await;
+        let report: Value = serde_json::from_slice(&report).expect("a report");
+        let is_complete = report["complete"] == true;
+        (is_complete || report["deleted"].as_u64() > Some(0)).then_some(is_complete)
+    };
+    while !until_some("more keys are deleted", &delete_some).await {}
 }
 
 /// Waits until every node refuses new data, for a reason that contains `why`.
