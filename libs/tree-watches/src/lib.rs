@@ -7,10 +7,12 @@
 mod recent;
 mod registry;
 mod subscription;
+mod watcher_memory;
 
 pub use subscription::{Delivery, FeedOutage, Subscription};
+pub use watcher_memory::WatcherMemory;
 
-use access::{BudgetHolder, FairBudget, MemoryAccount, MemoryClass, RequestMemory, Reservation};
+use access::{MemoryAccount, MemoryClass, RequestMemory};
 use client::tree::{ChangeDetail, KeyRange, Tree, TreeError};
 use client::{Code, Error};
 use parking_lot::Mutex;
@@ -18,16 +20,12 @@ use registry::{FeedHead, WatchRegistry};
 use service_host::prometheus_client::metrics::counter::Counter;
 use service_host::prometheus_client::metrics::gauge::Gauge;
 use service_host::{Host, count_scans_times};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+use watcher_memory::WatcherBudget;
 
 const RECENT_BYTES_MAX: usize = 8 << 20;
-
-/// A tree's watchers may take as much as so many caches, which is a sixteenth of the node's memory, up to these bytes.
-const WATCHER_CACHE_SHARES: usize = 4;
-const WATCHER_BYTES_MAX: usize = 2 << 30;
 
 /// How often the feed of a quiet tree checks that it still reaches the leader.
 const IDLE_READ_INTERVAL: Duration = Duration::from_secs(2);
@@ -44,8 +42,7 @@ pub struct WatchHub {
     registry: Mutex<WatchRegistry>,
     activated: Notify,
     feed_memory: MemoryAccount,
-    /// Apart from the memory for requests: watchers can stay for ever, and reads would wait for them.
-    watcher_budget: Arc<FairBudget>,
+    watcher_budget: WatcherBudget,
     metrics: WatchMetrics,
 }
 
@@ -59,6 +56,7 @@ pub struct WatchMetrics {
     /// The changes passed to those.
     pub events: Counter,
     history_reads: Counter,
+    watcher_bytes: Gauge,
 }
 
 impl WatchMetrics {
@@ -67,6 +65,7 @@ impl WatchMetrics {
         let metrics = Self::default();
         host.register_metric("watch_streams", "Open watch streams", metrics.streams.clone());
         host.register_metric("watchers", "Watchers on those streams", metrics.watchers.clone());
+        host.register_metric("watcher_bytes", "Memory reserved for watchers", metrics.watcher_bytes.clone());
         host.register_metric("events", "Changes passed to watchers", metrics.events.clone());
         host.register_metric(
             "history_reads",
@@ -86,22 +85,20 @@ impl WatchHub {
         metrics: WatchMetrics,
     ) -> Self {
         let registry = Mutex::new(WatchRegistry::new(memory.cache_bytes(RECENT_BYTES_MAX)));
-        let watcher_bytes =
-            WATCHER_CACHE_SHARES * memory.cache_bytes(WATCHER_BYTES_MAX / WATCHER_CACHE_SHARES);
         Self {
             tree,
             detail,
             registry,
             activated: Notify::new(),
             feed_memory: memory.account(account, MemoryClass::Read),
-            watcher_budget: FairBudget::new(account, watcher_bytes),
+            watcher_budget: WatcherBudget::new(memory, metrics.watcher_bytes.clone()),
             metrics,
         }
     }
 
     /// An empty reservation, which a connection grows by what each of its watchers takes.
-    pub fn watcher_memory(&self) -> Reservation {
-        self.watcher_budget.try_reserve(&BudgetHolder::default(), 0).expect("nothing always fits")
+    pub fn watcher_memory(&self) -> WatcherMemory {
+        self.watcher_budget.empty_reservation()
     }
 
     /// Runs for ever, and reads only while there are subscriptions.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
-use tree_watches::{Delivery, Subscription};
+use tree_watches::{Delivery, Subscription, WatcherMemory};
 
 /// The id of a response that concerns no watcher, or all.
 const NO_WATCH_ID: i64 = -1;
@@ -35,7 +35,7 @@ struct WatchStream<'a> {
     responses: &'a Responses<'a>,
     subscription: Subscription<'a>,
     watchers: BTreeMap<i64, WatchOptions>,
-    watcher_memory: Reservation,
+    watcher_memory: WatcherMemory,
     next_id: i64,
     /// What the reply to a progress request must have reached.
     progress_wanted: Option<TreeState>,
@@ -197,7 +197,7 @@ impl WatchStream<'_> {
     async fn cancel(&mut self, id: i64, compacted: u64) -> Result<(), Status> {
         let Some(options) = self.watchers.remove(&id) else { return Ok(()) };
         self.subscription.remove(id);
-        drop(self.watcher_memory.split(options.memory_bytes));
+        self.watcher_memory.release(options.memory_bytes);
         let response = self.response(id, if compacted == 0 { self.subscription.revision() } else { 0 });
         self.responses
             .send(WatchResponse { canceled: true, compact_revision: compacted.cast_signed(), ..response })

@@ -8,12 +8,11 @@ use crate::endpoint::ZooKeeperEndpoint;
 use crate::session::Session;
 use crate::socket::FramedSocket;
 use crate::znode_reader::{ZnodeLookup, lineage, read_znodes};
-use access::Reservation;
 use client::tree::{ChangeDetail, HistoryPosition, KeyRange, TreeEntry, TreeState};
 use service_host::{Failure, count_scans_times};
 use std::collections::{BTreeSet, HashMap};
 use tokio::time::Instant;
-use tree_watches::{Delivery, Subscription};
+use tree_watches::{Delivery, Subscription, WatcherMemory};
 use trees::znodes::{
     Credentials, Permissions, ZnodeDirectory, ZnodeKey, data_key, descendants_prefix, directory_key,
 };
@@ -43,7 +42,7 @@ pub(crate) struct WatchSet<'a> {
     delivered: u64,
     /// Those up to this one were sent or are pending.
     complete: u64,
-    memory: Reservation,
+    memory: WatcherMemory,
 }
 
 /// The connection that gets the events.
@@ -149,7 +148,7 @@ impl<'a> WatchSet<'a> {
         }
         if !set.intersects(WatchKinds::ANY) {
             self.paths.remove(path);
-            drop(self.memory.split(path_memory_bytes(path)));
+            self.memory.release(path_memory_bytes(path));
         }
         if self.paths.is_empty() {
             self.pending.clear();
