@@ -135,6 +135,14 @@ impl Tree {
         Self { client: self.client.with_consistency(consistency), ..self.clone() }
     }
 
+    /// True also if its shard was given up and filled from a backup. It then has its retention, but no state until it is opened.
+    pub async fn exists(&self) -> Result<bool, TreeError> {
+        match self.client.get(&self.root).await {
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(false),
+            root => Ok(root?.is_some()),
+        }
+    }
+
     /// Its revision, size and phase.
     pub async fn state(&self) -> Result<TreeState, TreeError> {
         Ok(self.query(&TreeQuery { kind: QueryKind::State, has_values: false, cursor: None }, 0).await?.state)

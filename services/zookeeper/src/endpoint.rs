@@ -5,8 +5,8 @@ use crate::settings::{
 };
 use crate::statistics::NodeStatistics;
 use access::{MemoryAccount, MemoryClass};
+use client::Consistency;
 use client::tree::{ChangeDetail, Tree, TreeCommand, TreeError, TreeRefusal, TreeState};
-use client::{Client, Consistency};
 use service_host::Host;
 use std::time::Duration;
 use tree_watches::{WatchHub, WatchMetrics};
@@ -35,11 +35,6 @@ pub(crate) struct ZooKeeperEndpoint {
     timeout_ms_max: u32,
 }
 
-/// False also for a tree that a give-up has filled from a backup. That has no state until it is opened, but has its retention.
-pub(crate) async fn is_tree_absent(client: &Client) -> Result<bool, client::Error> {
-    Ok(client.trees().await?.iter().all(|tree| tree.name() != TREE))
-}
-
 impl ZooKeeperEndpoint {
     pub(crate) fn new(host: &Host) -> Self {
         let tree = host.space().with_deadline(CALL_TIMEOUT).and_then(|client| client.tree(TREE));
@@ -63,7 +58,7 @@ impl ZooKeeperEndpoint {
     pub(crate) async fn open_tree(&self) -> Result<TreeState, TreeError> {
         let state = match self.tree.state().await {
             Err(TreeError::Refused(TreeRefusal::NoTree)) => {
-                let is_new = is_tree_absent(self.host.client()).await?;
+                let is_new = !self.tree.exists().await?;
                 let opening =
                     if is_new { TreeCommand::SetRetention(RETENTION_MS) } else { TreeCommand::Open };
                 self.tree.execute(&opening).await?;

@@ -4,7 +4,7 @@
 
 mod source;
 
-use crate::endpoint::{RETENTION_MS, TREE, is_tree_absent};
+use crate::endpoint::{RETENTION_MS, TREE};
 use crate::znode_reader::{child_path, count_descendants};
 use axum::http::Method;
 use bytes::Bytes;
@@ -77,7 +77,7 @@ pub(crate) async fn run(
     let client = flags.connect().await?;
     let tree = client.tree(TREE)?;
     let settings = json!({"retention_ms": RETENTION_MS}).to_string();
-    let is_new = is_tree_absent(&client).await?;
+    let is_new = !tree.exists().await?;
     send_change(
         &client,
         (Method::PUT, "trees", &format!("/{TREE}")),
