@@ -3,7 +3,6 @@
 use super::KvMachine;
 use super::absence::AbsenceQuery;
 use super::index::IndexEntry;
-use super::records::{TREE_STATE, space_record_key};
 use super::scan::{self, ScanPage, ScanParams};
 use super::shard::Shard;
 use super::value_id::ValueId;
@@ -194,7 +193,7 @@ impl KvMachine {
         reads: &mut PendingColdReads,
     ) -> OperationResult<'_> {
         let (shard, mut bytes) = (self.served_shard(id)?, 0);
-        let state = shard.system_record(&space_record_key(TREE_STATE, space, root));
+        let state = shard.tree_state(space, root);
         trees::answer(query, (shard.keys_in_space(space), state), |found, position| {
             let is_use = bytes <= SCAN_USE_BYTES_MAX;
             bytes += found.entry.value.len();

@@ -17,7 +17,7 @@ use proto::{Operation, Revision, ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
 use std::ops::Bound;
 use trees::layout::TreeRoot;
-use trees::{OrderedRecords, RawRecord, TreeCommand, TreeOutcome, TreeStore};
+use trees::{OrderedRecords, RawRecord, TreeCommand, TreeOutcome, TreeState, TreeStore};
 
 /// The trees of one space and shard, during one command.
 pub(super) struct ShardTreeStore<'a> {
@@ -28,7 +28,21 @@ pub(super) struct ShardTreeStore<'a> {
     pub(super) copies: &'a mut CopyTracker,
 }
 
+impl Shard {
+    /// The encoded [`TreeState`] of the tree at `root`.
+    pub(super) fn tree_state(&self, space: SpaceId, root: &[u8]) -> Option<&[u8]> {
+        self.system_record(&space_record_key(TREE_STATE, space, root))
+    }
+}
+
 impl KvMachine {
+    /// The [`TreeState::deletion_bytes`] of all trees.
+    pub(crate) fn tree_deletion_bytes(&self) -> u64 {
+        let records = self.shards.values().flat_map(|shard| shard.system_records_under(&[TREE_STATE]));
+        let states = records.filter_map(|(_, record)| TreeState::decode(record));
+        states.map(|state| state.deletion_bytes).fold(0, u64::saturating_add)
+    }
+
     /// Whether a tree of a served shard has work that is due.
     pub(crate) fn has_due_tree_timer(&self, now_ms: u64) -> bool {
         let mut due =
@@ -40,8 +54,7 @@ impl KvMachine {
     /// value, so these would otherwise take all free memory.
     pub(super) fn is_cold_tree_record(&self, (shard, space, key): (ShardId, SpaceId, &[u8])) -> bool {
         let Some((root, _)) = TreeRoot::split(key) else { return false };
-        let has_tree =
-            |shard: &&Shard| shard.system_record(&space_record_key(TREE_STATE, space, root.key())).is_some();
+        let has_tree = |shard: &&Shard| shard.tree_state(space, root.key()).is_some();
         let Some(shard) = self.shards.get(&shard).filter(has_tree) else { return false };
         let found = shard.find(space, key).zip(shard.keys_in_space(space));
         found.is_some_and(|(found, records)| !found.is_used() || trees::is_superseded(records, root, key))
@@ -132,7 +145,7 @@ impl TreeStore for ShardTreeStore<'_> {
     }
 
     fn state(&self, root: &[u8]) -> Option<&[u8]> {
-        self.shard.system_record(&space_record_key(TREE_STATE, self.space, root))
+        self.shard.tree_state(self.space, root)
     }
 
     fn set_state(&mut self, root: &[u8], state: Option<&[u8]>) {

@@ -116,7 +116,13 @@ impl MemoryMonitor {
             (RequestUsageEstimator::default(), RecentEvictionTracker::default());
         let (measured, of_values, intake) = (replicas.clone(), host.clone(), host.intake());
         let looking = Arc::new(move || {
-            (self.least_headroom_limit(), measured.data_memory_bytes(), of_values.value_stats())
+            let deletion_bytes = measured.tree_deletion_bytes();
+            (
+                self.least_headroom_limit(),
+                measured.data_memory_bytes(),
+                deletion_bytes,
+                of_values.value_stats(),
+            )
         });
         let (mut value_budget, mut sampled_at) = (ValueMemoryBudget::default(), Instant::now());
         let (mut stand, mut room) = (MemoryPressureTracker::default(), MemoryHeadroom::default());
@@ -125,7 +131,10 @@ impl MemoryMonitor {
             let is_recovering =
                 !are_opened || replicas.all().iter().any(|replica| !replica.group.has_recovered());
             // Summing a cgroup's pages can be slow. An error means that the node is stopping.
-            let Ok((bound, data, values)) = tokio::task::spawn_blocking(move || look()).await else { return };
+            let Ok((bound, data, deletion_bytes, values)) = tokio::task::spawn_blocking(move || look()).await
+            else {
+                return;
+            };
             let Some(bound) = bound else {
                 sleep_aligned(POLL_INTERVAL_RANGE.1).await;
                 continue;
@@ -141,7 +150,15 @@ impl MemoryMonitor {
             let value_bytes = if values.is_enabled { values.memory_bytes } else { 0 };
             let (key_bytes, elapsed) =
                 (data.saturating_sub(value_bytes), mem::replace(&mut sampled_at, Instant::now()).elapsed());
-            host.set_value_memory_budget(value_budget.update(&bound, key_bytes, value_bytes, elapsed));
+            stand.deletion_bytes = deletion_bytes;
+            let after_deletions =
+                MemoryLimitUsage { taken: bound.taken.saturating_add(deletion_bytes), ..bound };
+            host.set_value_memory_budget(value_budget.update(
+                &after_deletions,
+                key_bytes,
+                value_bytes,
+                elapsed,
+            ));
             stand.evictable_bytes = value_bytes.saturating_sub(value_budget::least_bytes(&bound));
             stand.evicted_bytes = evicted.update(key_bytes, value_bytes, elapsed);
             let before = mem::replace(&mut room, stand.update_headroom(&bound, data, is_recovering));
@@ -155,14 +172,14 @@ impl MemoryMonitor {
             match room {
                 MemoryHeadroom::None => intake.refuse(
                     ScarceResourceKind::Memory,
-                    describe_shortage(&bound, key_bytes, values.is_enabled),
+                    describe_shortage(&bound, key_bytes, deletion_bytes, values.is_enabled),
                 ),
                 MemoryHeadroom::Scarce | MemoryHeadroom::Plenty => intake.resume(ScarceResourceKind::Memory),
             }
             if (before, room) == (MemoryHeadroom::Plenty, MemoryHeadroom::Scarce) {
-                tracing::warn!(%bound, "memory is running low: new data will be refused once a quarter is left");
+                tracing::warn!(%bound, deletion_bytes, "memory is running low: new data will be refused once a quarter is left");
             }
-            match poll_interval(&bound) {
+            match poll_interval(&after_deletions) {
                 _ if !are_opened => tokio::time::sleep(POLL_INTERVAL_RANGE.0).await,
                 pause if pause == POLL_INTERVAL_RANGE.1 => sleep_aligned(pause).await,
                 pause => tokio::time::sleep(pause).await,
@@ -191,9 +208,18 @@ impl MemoryMonitor {
 }
 
 /// Why new data is refused, and what would help.
-fn describe_shortage(bound: &MemoryLimitUsage, key_bytes: u64, has_value_files: bool) -> String {
+fn describe_shortage(
+    bound: &MemoryLimitUsage,
+    key_bytes: u64,
+    deletion_bytes: u64,
+    has_value_files: bool,
+) -> String {
+    let reserved = match deletion_bytes >> 20 {
+        0 => String::new(),
+        mebibytes => format!("; {mebibytes} MiB more are reserved for deleting the keys of trees"),
+    };
     match has_value_files {
-        true => format!("{bound}, {} MiB by keys, which cannot move to disk", key_bytes >> 20),
+        true => format!("{bound}, {} MiB by keys, which cannot move to disk{reserved}", key_bytes >> 20),
         false => format!("{bound}, and values move to disk only after `flotilla upgrade finish`"),
     }
 }

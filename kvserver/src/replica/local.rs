@@ -1,5 +1,6 @@
 //! The replicas on this node, found by their group.
 
+use crate::machine::KvMachine;
 use crate::replica::Replica;
 use proto::GroupId;
 use std::collections::BTreeMap;
@@ -31,6 +32,12 @@ impl LocalReplicas {
     /// The approximate memory use of all keys and values. Blocks while a replica is busy.
     pub(crate) fn data_memory_bytes(&self) -> u64 {
         self.all().iter().map(|replica| replica.group.memory_bytes()).sum()
+    }
+
+    /// About how much more memory they would take right after all keys of their trees were deleted. Blocks likewise.
+    pub(crate) fn tree_deletion_bytes(&self) -> u64 {
+        let bytes = |replica: &Arc<Replica>| replica.group.read_stale(KvMachine::tree_deletion_bytes);
+        self.all().iter().map(bytes).fold(0, u64::saturating_add)
     }
 
     /// Records that the replicas on the disk have been opened after a start.

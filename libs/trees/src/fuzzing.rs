@@ -160,6 +160,7 @@ impl MemoryShard {
                 (state.keys, state.leases),
                 (tree.current_keys(KeyRange::ALL).count() as u64, tree.leases().count() as u64)
             );
+            assert_eq!(state.deletion_bytes, tree.total_deletion_bytes());
             assert!(state.revision <= self.revision);
         }
     }

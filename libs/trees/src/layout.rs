@@ -55,8 +55,9 @@ pub struct VersionKey<'a> {
 impl<'a> TreeRoot<'a> {
     /// The root that a record's key begins with, and the rest. A tree is named like a space.
     pub fn split(record: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let (root, rest) = record.split_at(record.iter().position(|byte| *byte == b'}')? + 1);
-        (root[0] == b'{' && proto::is_space_name(Self(root).name())).then_some((Self(root), rest))
+        let (root, rest) =
+            record.split_at(record.strip_prefix(b"{")?.iter().position(|byte| *byte == b'}')? + 2);
+        proto::is_space_name(Self(root).name()).then_some((Self(root), rest))
     }
 
     /// `None` unless `key` is a root and nothing more.

@@ -15,6 +15,7 @@
 //! Everything here is pure. A command's time grows with the keys that it compares or deletes; purges and queries take bounded steps.
 
 mod command;
+mod deletion_memory;
 mod entry;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

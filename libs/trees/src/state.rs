@@ -35,6 +35,8 @@ pub struct TreeState {
     pub(crate) age_marks: Option<[u64; AGE_MARKS]>,
     /// The id of the current or last load.
     pub(crate) load: u64,
+    /// About how much memory the history of deleting all its keys would take.
+    pub deletion_bytes: u64,
 }
 
 /// Where a tree is in its life.

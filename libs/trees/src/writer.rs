@@ -10,6 +10,7 @@ mod znodes;
 
 use crate::RETENTION_MS_DEFAULT;
 use crate::command::TreeCommand;
+use crate::deletion_memory::deletion_bytes;
 use crate::entry::{HistoryPosition, KeyCounters};
 use crate::layout::{RootRecord, TreeRoot};
 use crate::outcome::{TreeOutcome, TreeRefusal};
@@ -81,10 +82,11 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
     let Some((root, timer)) = TreeRoot::split(key) else { return 0 };
     let mut tree = TreeWriter::new(store, root);
     let (Some(state), Ok(timer)) = (tree.stored, proto::decode(timer)) else { return 0 };
+    let timer = match timer {
+        Timer::Lease(_) if tree.timer_left_ms(Timer::Outage).is_some() => Timer::Outage,
+        timer => timer,
+    };
     match (timer, state.phase) {
-        (Timer::Lease(_), TreePhase::Serving) if tree.timer_left_ms(Timer::Outage).is_some() => {
-            tree.extend_leases_after_outage()
-        }
         (Timer::Lease(lease), TreePhase::Serving) => tree.end_lease(lease),
         (Timer::Znode(path), TreePhase::Serving) => tree.expire_znode(path),
         (Timer::Outage, TreePhase::Serving) => tree.extend_leases_after_outage(),
@@ -93,7 +95,11 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
         (Timer::Purge, TreePhase::Clearing | TreePhase::Deleting) => tree.clear_step(),
         _ => {}
     }
-    let work = if matches!(timer, Timer::Purge) { REMOVED_PER_STEP_MAX } else { tree.changes as usize };
+    let work = match timer {
+        Timer::Purge => REMOVED_PER_STEP_MAX,
+        Timer::Outage => state.leases as usize,
+        _ => tree.changes as usize,
+    };
     tree.commit();
     work
 }
@@ -129,9 +135,9 @@ pub fn discard_version(store: &mut impl TreeStore, record: &[u8]) -> bool {
         return true;
     }
     let was_current = tree.reader().current(&key).filter(|current| *current == version.counters());
+    tree.update_key_indexes(&key, was_current, None);
     tree.set_record(record, None);
     tree.set_record(&root.version_key(&key, version.position(), None), Some(&[]));
-    tree.update_key_indexes(&key, was_current, None);
     tree.commit();
     true
 }
@@ -231,14 +237,23 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
     ) {
         let at = HistoryPosition { revision: self.state.revision + 1, step };
         let (new, value) = new.map(|(counters, attributes, value)| ((counters, attributes), value)).unzip();
+        self.update_key_indexes(key, old, new);
         self.set_record(&self.root.version_key(key, at, new), Some(value.unwrap_or_default()));
         self.set_record(&self.root.change_key(at, key), Some(&[]));
-        self.update_key_indexes(key, old, new.map(|(counters, _)| counters));
         self.changes += 1;
     }
 
-    /// Keeps the count of keys and the attachments to leases.
-    fn update_key_indexes(&mut self, key: &[u8], old: Option<KeyCounters>, new: Option<KeyCounters>) {
+    /// Keeps the totals over all keys and the attachments to leases. Call it while `old` is still the current version.
+    fn update_key_indexes(
+        &mut self,
+        key: &[u8],
+        old: Option<KeyCounters>,
+        new: Option<(KeyCounters, &[u8])>,
+    ) {
+        let (new, attributes) = new.unzip();
+        let added = attributes.map_or(0, |attributes| deletion_bytes(self.root, key, attributes));
+        let removed = old.map_or(0, |_| self.reader().deletion_bytes_of(key));
+        self.state.deletion_bytes = self.state.deletion_bytes.saturating_add(added).saturating_sub(removed);
         self.state.keys =
             self.state.keys.saturating_add(new.is_some().into()).saturating_sub(old.is_some().into());
         let [old, new] = [old, new].map(|counters| counters.unwrap_or_default().lease);

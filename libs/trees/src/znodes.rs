@@ -33,7 +33,7 @@ pub const BUILT_IN_PATHS: [&str; 4] = ["/", "/zookeeper", "/zookeeper/config", "
 pub(crate) const EXPIRING_LEASE: i64 = i64::MIN;
 
 const ROOT_KEY: &str = "root";
-const DIRECTORY_PREFIX: &str = "dir:";
+pub(crate) const DIRECTORY_PREFIX: &str = "dir:";
 
 /// A znode without its data.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Many watches and large directories on a small node.
+//! Many watches, large directories and mass deletions on a small node.
 
 use super::cluster::ZooKeeperCluster;
 use crate::support::zookeeper::*;
@@ -47,4 +47,34 @@ async fn a_listing_keeps_only_names() {
     let names = Response::Names((0..20_000).map(|number| format!("{number:010}")).collect());
     let expected = Response::Multi(vec![Ok((listing.opcode(), names)); 15]);
     assert!(client.succeed(multi_read(vec![listing; 15])).await == expected);
+}
+
+/// A node that znodes have filled stays within its limit while all are deleted, although each deletion first adds to the history.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_node_has_room_to_delete_all_znodes() {
+    const LIMIT_BYTES: u64 = 256 << 20;
+    let mut nodes =
+        ZooKeeperCluster::start(one_node().with(&[&format!("memory_bytes_max={LIMIT_BYTES}")])).await;
+    let (mut client, parent) = (nodes.open(1).await, format!("/{:03000}", 0));
+    let batch = |number: u64, request: fn(&str) -> Request| {
+        multi((0..50).map(|child| request(&format!("{parent}/{number}-{child}"))).collect())
+    };
+    client.succeed(create(&parent, "", PERSISTENT)).await;
+    let mut batches = 0;
+    let refusal = loop {
+        match client.result(batch(batches, |path| create(path, "", PERSISTENT))).await {
+            Ok(Response::Multi(results)) if results.iter().all(Result::is_ok) => batches += 1,
+            Ok(Response::Multi(mut results)) => break results.remove(0).err(),
+            other => break other.err(),
+        }
+    };
+    assert_eq!(refusal, Some(ErrorCode::QUOTA_EXCEEDED));
+    assert!(batches > 20, "only {batches} batches fit");
+    for number in 0..batches {
+        client.succeed(batch(number, delete)).await;
+    }
+    client.succeed(delete(&parent)).await;
+    let peak = nodes.cluster.node(1).peak_memory_bytes();
+    println!("{batches} batches took at most {} MiB", peak >> 20);
+    assert!(peak < LIMIT_BYTES);
 }

@@ -61,6 +61,8 @@ pub(super) struct MemoryPressureTracker {
     pub(super) evictable_bytes: u64,
     /// What values have given back lately, which the usage may not show yet. It only keeps a node from beginning to refuse data.
     pub(super) evicted_bytes: u64,
+    /// What deleting the keys of all trees would add to the usage. Requests may use it, but new data may not.
+    pub(super) deletion_bytes: u64,
     room: MemoryHeadroom,
     /// The non-data usage when new data was first rejected; cleared once the kernel also reports plenty of free memory.
     overhead_bytes: Option<u64>,
@@ -81,7 +83,8 @@ impl MemoryPressureTracker {
         let was_short = self.room == MemoryHeadroom::None;
         let before = if was_short && self.began_in_recovery { MemoryHeadroom::Scarce } else { self.room };
         let of_values = self.evictable_bytes + if was_short { 0 } else { self.evicted_bytes };
-        let room = classify_headroom(before, self.usable_bytes(bound, data) + of_values, reserve);
+        let usable = (self.usable_bytes(bound, data) + of_values).saturating_sub(self.deletion_bytes);
+        let room = classify_headroom(before, usable, reserve);
         // However much is reusable, the real usage must not reach the limit.
         let is_at_the_limit = left < if was_short { reserve / 2 } else { reserve / 4 };
         self.room = if is_at_the_limit { MemoryHeadroom::None } else { room };
@@ -101,8 +104,9 @@ impl MemoryPressureTracker {
     /// follower keeps up with a leader that has the same limit and stops a little later.
     pub(super) fn follower_spare_bytes(&self, bound: &MemoryLimitUsage, data: u64) -> u64 {
         let reserve = bound.headroom_bytes();
-        let usable =
-            (self.usable_bytes(bound, data) + self.evictable_bytes).saturating_sub(reserve - reserve / 4);
+        let usable = (self.usable_bytes(bound, data) + self.evictable_bytes)
+            .saturating_sub(self.deletion_bytes)
+            .saturating_sub(reserve - reserve / 4);
         let unreserved = bound.free_bytes().checked_sub(reserve / 2);
         usable.min(unreserved.map_or(0, |bytes| bytes + self.evictable_bytes))
     }
@@ -169,6 +173,16 @@ mod tests {
             let mut tracker = MemoryPressureTracker { evicted_bytes: 100 << 20, ..Default::default() };
             assert_eq!(tracker.update_headroom(&usage(taken), 30 << 20, false), room);
         }
+    }
+
+    /// The memory for deleting the keys of trees is withheld from writers and leaders, but not from readers.
+    #[test]
+    fn deletions_keep_their_memory() {
+        let mut tracker = MemoryPressureTracker { deletion_bytes: 100 << 20, ..Default::default() };
+        assert_eq!(tracker.update_headroom(&usage(90), 40 << 20, false), MemoryHeadroom::Scarce);
+        assert_eq!(tracker.update_headroom(&usage(100), 50 << 20, false), MemoryHeadroom::None);
+        assert_eq!(tracker.follower_spare_bytes(&usage(100), 50 << 20), 8 << 20);
+        assert_eq!(tracker.usable_bytes(&usage(100), 50 << 20), 156 << 20);
     }
 
     /// A node warns before it rejects new data, and accepts it again only once there is enough headroom.

@@ -24,6 +24,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
             self.state = TreeState {
                 phase: if found.is_complete { TreePhase::Serving } else { TreePhase::Loading },
                 keys: tree.current_keys(KeyRange::ALL).count() as u64,
+                deletion_bytes: tree.total_deletion_bytes(),
                 leases: tree.leases().count() as u64,
                 write_blocks: tree.records_under(self.root.write_block_prefix()).count() as u64,
                 bytes: tree
@@ -141,12 +142,12 @@ impl<S: TreeStore> TreeWriter<'_, S> {
             (current.map(|it| record(it.counters(), it.attributes())), None),
             (new.map(|new| record(new, attributes)), Some(value)),
         ];
+        self.update_key_indexes(key, old, new.map(|new| (new, attributes)));
         for (record, value) in records {
             if let Some(record) = record {
                 self.set_record(&record, value);
             }
         }
-        self.update_key_indexes(key, old, new);
         self.state.revision = self.state.revision.max(counters.modified);
     }
 }
