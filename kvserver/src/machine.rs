@@ -139,6 +139,8 @@ pub struct KvMachine {
     spaces: GroupKnownSpaces,
     /// The sum over `shards`.
     total: StoreUsage,
+    /// Also a sum over `shards`.
+    tree_deletion_bytes: u128,
     /// Where the values of `shards` are; not replicated.
     values: ValueUsage,
     hand: ClockHand,
@@ -200,6 +202,7 @@ impl KvMachine {
             shards: BTreeMap::new(),
             spaces: GroupKnownSpaces::default(),
             total: StoreUsage::default(),
+            tree_deletion_bytes: 0,
             values: ValueUsage::default(),
             hand: ClockHand::default(),
             idleness: ShardIdleIndex::default(),
@@ -370,8 +373,10 @@ impl KvMachine {
         let shard = self.shards.get_mut(&id).expect("only shards that are known are changed");
         let (usage, idlest) = (shard.usage, shard.oldest_activity());
         self.values -= shard.values;
+        self.tree_deletion_bytes -= shard.derived.tree_deletion_bytes;
         let changed = change(shard, &mut self.copies);
         self.values += shard.values;
+        self.tree_deletion_bytes += shard.derived.tree_deletion_bytes;
         shard.events.trim_history(self.history_bytes_max);
         self.total.replace_part_usage(usage, shard.usage);
         self.idleness.update_idle_times(id, idlest, shard.oldest_activity());
@@ -491,8 +496,9 @@ impl Machine for KvMachine {
         self.total.estimated_bytes_beside_files(self.values)
     }
 
+    /// With the reserve for its trees. So a follower takes a tree only if that fits too, and no deletion counts as growth.
     fn memory_bytes(&self) -> u64 {
-        self.total.estimated_memory_bytes(self.values)
+        self.total.estimated_memory_bytes(self.values).saturating_add(self.tree_deletion_bytes())
     }
 
     fn copy_begin(&mut self) -> MachineCopyId {

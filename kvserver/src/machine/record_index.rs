@@ -3,12 +3,13 @@
 
 use super::locks::TransactionLockTable;
 use super::records::{
-    CrossShardWork, DueExpiration, EXPIRY, LAST_CHANGE, ScheduledAction, scheduled_action,
+    CrossShardWork, DueExpiration, EXPIRY, LAST_CHANGE, ScheduledAction, TREE_STATE, scheduled_action,
     space_freeing_record,
 };
 use proto::request::LastWriterRecord;
 use proto::{Revision, SpaceId};
 use std::collections::{BTreeMap, BTreeSet};
+use trees::TreeState;
 
 /// See the [module](self).
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -26,6 +27,8 @@ pub(super) struct SystemRecordIndex {
     last_changes: BTreeMap<SpaceId, u64>,
     /// The keys of the last-change records of deletions, oldest first.
     deletions: BTreeSet<(Revision, Box<[u8]>)>,
+    /// The sum of the trees' [`TreeState::deletion_bytes`]. No records can make it overflow.
+    pub(super) tree_deletion_bytes: u128,
 }
 
 impl SystemRecordIndex {
@@ -40,6 +43,7 @@ impl SystemRecordIndex {
         if let Some(space) = space_freeing_record(key) {
             *self.spaces.entry(space).or_default() += 1;
         }
+        self.tree_deletion_bytes += tree_deletion_bytes(key, record);
         self.expiring_keys += u64::from(key.first() == Some(&EXPIRY));
         if let Some((space, change)) = decode_last_change(key, record) {
             *self.last_changes.entry(space).or_default() += 1;
@@ -65,6 +69,7 @@ impl SystemRecordIndex {
                 self.spaces.remove(&space);
             }
         }
+        self.tree_deletion_bytes -= tree_deletion_bytes(key, record);
         self.expiring_keys -= u64::from(key.first() == Some(&EXPIRY));
         if let Some((space, change)) = decode_last_change(key, record) {
             self.last_changes.entry(space).and_modify(|count| *count -= 1);
@@ -126,4 +131,9 @@ fn decode_last_change(key: &[u8], record: &[u8]) -> Option<(SpaceId, LastWriterR
     } else {
         None
     }
+}
+
+fn tree_deletion_bytes(key: &[u8], record: &[u8]) -> u128 {
+    let state = (key.first() == Some(&TREE_STATE)).then(|| TreeState::decode(record)).flatten();
+    state.map_or(0, |state| state.deletion_bytes.into())
 }

@@ -17,7 +17,7 @@ use proto::{Operation, Revision, ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
 use std::ops::Bound;
 use trees::layout::TreeRoot;
-use trees::{OrderedRecords, RawRecord, TreeCommand, TreeOutcome, TreeState, TreeStore};
+use trees::{OrderedRecords, RawRecord, TreeCommand, TreeOutcome, TreeStore};
 
 /// The trees of one space and shard, during one command.
 pub(super) struct ShardTreeStore<'a> {
@@ -29,18 +29,16 @@ pub(super) struct ShardTreeStore<'a> {
 }
 
 impl Shard {
-    /// The encoded [`TreeState`] of the tree at `root`.
+    /// The encoded [`trees::TreeState`] of the tree at `root`.
     pub(super) fn tree_state(&self, space: SpaceId, root: &[u8]) -> Option<&[u8]> {
         self.system_record(&space_record_key(TREE_STATE, space, root))
     }
 }
 
 impl KvMachine {
-    /// The [`TreeState::deletion_bytes`] of all trees.
+    /// The [`trees::TreeState::deletion_bytes`] of all trees.
     pub(crate) fn tree_deletion_bytes(&self) -> u64 {
-        let records = self.shards.values().flat_map(|shard| shard.system_records_under(&[TREE_STATE]));
-        let states = records.filter_map(|(_, record)| TreeState::decode(record));
-        states.map(|state| state.deletion_bytes).fold(0, u64::saturating_add)
+        u64::try_from(self.tree_deletion_bytes).unwrap_or(u64::MAX)
     }
 
     /// Whether a tree of a served shard has work that is due.

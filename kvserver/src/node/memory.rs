@@ -117,12 +117,8 @@ impl MemoryMonitor {
         let (measured, of_values, intake) = (replicas.clone(), host.clone(), host.intake());
         let looking = Arc::new(move || {
             let deletion_bytes = measured.tree_deletion_bytes();
-            (
-                self.least_headroom_limit(),
-                measured.data_memory_bytes(),
-                deletion_bytes,
-                of_values.value_stats(),
-            )
+            let data = measured.data_memory_bytes().saturating_sub(deletion_bytes);
+            (self.least_headroom_limit(), data, deletion_bytes, of_values.value_stats())
         });
         let (mut value_budget, mut sampled_at) = (ValueMemoryBudget::default(), Instant::now());
         let (mut stand, mut room) = (MemoryPressureTracker::default(), MemoryHeadroom::default());

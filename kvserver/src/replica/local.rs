@@ -29,12 +29,12 @@ impl LocalReplicas {
         self.all().into_iter().filter(|replica| replica.group.leads() && !replica.group.is_loading_snapshot())
     }
 
-    /// The approximate memory use of all keys and values. Blocks while a replica is busy.
+    /// The approximate memory use of all keys and values, with the reserve for trees. Blocks while a replica is busy.
     pub(crate) fn data_memory_bytes(&self) -> u64 {
         self.all().iter().map(|replica| replica.group.memory_bytes()).sum()
     }
 
-    /// About how much more memory they would take right after all keys of their trees were deleted. Blocks likewise.
+    /// That reserve: what deleting all keys of their trees would add. Blocks likewise.
     pub(crate) fn tree_deletion_bytes(&self) -> u64 {
         let bytes = |replica: &Arc<Replica>| replica.group.read_stale(KvMachine::tree_deletion_bytes);
         self.all().iter().map(bytes).fold(0, u64::saturating_add)

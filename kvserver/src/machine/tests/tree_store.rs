@@ -2,7 +2,7 @@
 
 use super::*;
 use proto::{GroupId, MoveCommand, MoveStep};
-use trees::{TreeCommand, TreeOutcome};
+use trees::{Instruction, KeyRange, TreeCommand, TreeOutcome};
 
 /// The outcome's amount, unless the tree refuses.
 pub(super) fn run_tree_command(harness: &mut MachineHarness, command: &TreeCommand<'_>) -> Option<u64> {
@@ -60,4 +60,19 @@ fn a_stalled_move_extends_the_leases() {
     }
     assert_eq!(expire_after(&mut harness, 0), [2_000, 60_000, 3_594_000].map(Some));
     assert_eq!(expire_after(&mut harness, 2_000)[0], None);
+}
+
+/// Followers admit entries and snapshots by the machine's memory. A snapshot keeps the reserve in it, and a deletion only uses that up.
+#[test]
+fn deleting_keys_does_not_grow_the_machine() {
+    let (mut harness, keys) =
+        (MachineHarness::new(), Vec::from_iter((0..500).map(|key| format!("{key:0300}"))));
+    let puts = keys.iter().map(|key| Instruction::Put { key: key.as_bytes(), value: b"", lease: Some(0) });
+    run_tree_command(&mut harness, &TreeCommand::Transaction(puts.collect())).unwrap();
+    let before = harness.machine.memory_bytes();
+    assert_eq!(loaded(&copy_chunks(&mut harness.machine, 1_000)).memory_bytes(), before);
+    let deletion = TreeCommand::Transaction(vec![Instruction::Delete(KeyRange::ALL)]);
+    assert_eq!(run_tree_command(&mut harness, &deletion), Some(500));
+    assert_eq!(harness.machine.tree_deletion_bytes(), 0);
+    assert!((before / 10 * 9..=before).contains(&harness.machine.memory_bytes()));
 }

@@ -94,7 +94,7 @@ impl MemoryPressureTracker {
         if self.room == MemoryHeadroom::None && !is_recovering {
             self.overhead_bytes =
                 self.overhead_bytes.or(Some(bound.taken.saturating_sub(data + self.request_bytes)));
-        } else if left >= 2 * reserve {
+        } else if left.saturating_sub(self.deletion_bytes) >= 2 * reserve {
             self.overhead_bytes = None;
         }
         self.room
@@ -183,6 +183,11 @@ mod tests {
         assert_eq!(tracker.update_headroom(&usage(100), 50 << 20, false), MemoryHeadroom::None);
         assert_eq!(tracker.follower_spare_bytes(&usage(100), 50 << 20), 8 << 20);
         assert_eq!(tracker.usable_bytes(&usage(100), 50 << 20), 156 << 20);
+        // The allocator keeps the memory of the keys that were deleted and purged.
+        tracker.deletion_bytes = 80 << 20;
+        for _ in 0..2 {
+            assert_eq!(tracker.update_headroom(&usage(120), 40 << 20, false), MemoryHeadroom::Scarce);
+        }
     }
 
     /// A node warns before it rejects new data, and accepts it again only once there is enough headroom.
