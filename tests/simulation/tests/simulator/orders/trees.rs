@@ -44,9 +44,14 @@ async fn move_to_other_group(cluster: &Cluster, client: &Client, tree: &Tree) {
     .await;
 }
 
-fn assert_replicas_agree(cluster: &Cluster) {
+async fn assert_replicas_agree(cluster: &Cluster) {
     for group in [1, 2].map(GroupId) {
-        let digests = [1, 2, 3].map(|node| cluster.node(node).watch().digest(group).unwrap());
+        let digests =
+            eventually_within(TEST_TIMEOUT, "the replicas have applied the same entries", async || {
+                let digests = [1, 2, 3].map(|node| cluster.node(node).watch().digest(group).unwrap());
+                digests.iter().all(|(index, _)| *index == digests[0].0).then_some(digests)
+            })
+            .await;
         assert_eq!(digests, [digests[0]; 3]);
     }
 }
@@ -100,7 +105,7 @@ async fn writes_and_watches_survive_moves_and_failures() {
     let read = tree.range(KeyRange::ALL, RangeOptions::default()).await.unwrap();
     assert!(read.entries == keys && read.state.bytes < 4_000, "{:?}", read.state);
     assert_eq!(tree.watch(KeyRange::ALL, 2).await.unwrap_err(), TreeRefusal::Compacted.into());
-    assert_replicas_agree(&cluster);
+    assert_replicas_agree(&cluster).await;
 }
 
 /// A long lease keeps its deadline through a move, and its keys go in one revision, which a watch gets whole although it spans pages.
@@ -144,8 +149,7 @@ async fn a_lease_outlasts_a_loss_of_quorum() {
         tree.watch(KeyRange::ALL, revision + 1).await.unwrap().next().await.unwrap();
         assert!((4..12).contains(&healed.elapsed().as_secs()), "{outage_s}: {:?}", healed.elapsed());
     }
-    sleep(Duration::from_secs(1)).await;
-    assert_replicas_agree(&cluster);
+    assert_replicas_agree(&cluster).await;
 }
 
 /// The longest key and value fit, also as a previous version on disk. Nothing longer does, nor a write past the tree.
