@@ -5,6 +5,8 @@ on:
     branches: [main]
     tags: ["v*"]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
 
 permissions:
   contents: read
@@ -36,7 +38,7 @@ jobs:
       - run: go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.7
       - run: apt-get update && apt-get install --yes python3-venv
       - run: git config --global --add safe.directory "$PWD"
-      - run: .ci/run
+      - run: .ci/run ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && '--thorough' || '' }}
 
   release:
     if: github.ref_type == 'tag'
