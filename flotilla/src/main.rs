@@ -62,7 +62,7 @@ use service_cli::{
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
-/// Release binaries must not contain mutations: build with `-p flotilla`, separately from the simulator.
+/// Release binaries must not contain mutations.
 const _: () = assert!(!raftstore::mutation::COMPILED || cfg!(debug_assertions), "built with mutations");
 
 /// Returns freed memory to the system, as after a shard moves away; glibc's allocator keeps it. Tests use a counting

@@ -84,7 +84,7 @@ pub(crate) mod machine_names {
     pub type Usage = crate::machine::StoreUsage;
 }
 
-#[cfg(feature = "failpoints")]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
 pub(crate) mod gates_names {
     #[deprecated = "use `closed_gate_path`"]
     pub use crate::moves::failpoint::gates::closed_gate_path as shut;
@@ -100,7 +100,6 @@ pub(crate) mod progress_names {
     pub type Progress = crate::moves::progress::MoveProgressTracker;
 }
 
-#[cfg(feature = "watch")]
 pub(crate) mod watch_names {
     #[deprecated = "use `ReplicaStateSummary`"]
     pub use crate::moves::watch::ReplicaStateSummary as Seen;

@@ -27,7 +27,7 @@ mod controller_rebuild;
 mod cut_off;
 mod encoded;
 mod error;
-#[cfg(feature = "fuzzing")]
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gathering;
 pub mod http;

@@ -24,7 +24,6 @@ pub mod progress;
 pub(crate) mod recreation;
 mod source;
 mod source_client;
-#[cfg(feature = "watch")]
 pub mod watch;
 
 pub(crate) use destination::ShardMoveSupervisor;

@@ -214,7 +214,6 @@ pub struct Node {
     remembered_peers: Option<BTreeMap<NodeId, String>>,
     server: http::Server,
     spread_groups: Arc<AtomicBool>,
-    #[cfg(feature = "watch")]
     latency_monitor: tokio::task::AbortHandle,
     /// The background tasks.
     tasks: JoinSet<()>,
@@ -522,7 +521,7 @@ impl Node {
             controller.clone(),
             spread_groups.clone(),
         ));
-        let _latency_monitor = tasks.spawn(monitor::run(leadership.clone()));
+        let latency_monitor = tasks.spawn(monitor::run(leadership.clone()));
         tasks.spawn(watchdog::run(leadership.clone()));
         tasks.spawn(stall_monitor::run(router.clone(), leadership.clone()));
         let membership_driver =
@@ -546,8 +545,7 @@ impl Node {
             remembered_peers,
             server,
             spread_groups,
-            #[cfg(feature = "watch")]
-            latency_monitor: _latency_monitor,
+            latency_monitor,
             tasks,
         })
     }
@@ -568,7 +566,6 @@ impl Node {
     }
 
     /// This node's replicas, for tests.
-    #[cfg(feature = "watch")]
     pub fn watch(&self) -> crate::moves::watch::TestReplicaInspector {
         crate::moves::watch::TestReplicaInspector::new(
             self.router.replicas.clone(),
@@ -577,7 +574,6 @@ impl Node {
     }
 
     /// Stops this node's latency probes, for simulations whose seeds depend on every message.
-    #[cfg(feature = "watch")]
     pub fn stop_latency_monitor(&self) {
         self.latency_monitor.abort();
     }

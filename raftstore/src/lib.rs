@@ -117,7 +117,7 @@ mod disk;
 mod error;
 mod failover;
 mod failure;
-#[cfg(feature = "fuzzing")]
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod group;
 mod host;

@@ -1,15 +1,15 @@
 //! Deliberate bugs, each of which removes one guarantee, to test that the simulator detects them.
 //!
-//! Without the feature `mutations`, [`is_on`] is a constant. With it, [`turn_on`] selects one for the whole process before
-//! anything else runs. Only the simulator uses the feature; the production binary refuses a release build with it (see
-//! [`COMPILED`]).
+//! In a debug build, or with the feature `mutations`, [`turn_on`] selects one for the whole process before anything else runs.
+//! Only the simulator calls it. In other builds [`is_on`] is a constant, and the production binary refuses a release build with the
+//! feature (see [`COMPILED`]).
 
 use crate::disk::{DiskError, NumberKeyedTable};
 use std::fmt;
 use std::sync::Arc;
 
 /// Whether mutations were compiled in. Released binaries assert at compile time that they were not.
-pub const COMPILED: bool = cfg!(feature = "mutations");
+pub const COMPILED: bool = cfg!(any(debug_assertions, feature = "mutations"));
 
 /// A deliberate bug that removes one guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,17 +107,26 @@ impl fmt::Display for Mutation {
     }
 }
 
-#[cfg(feature = "mutations")]
+#[cfg(any(debug_assertions, feature = "mutations"))]
 pub use enabled::{is_on, turn_on};
 
-#[cfg(feature = "mutations")]
+#[cfg(any(debug_assertions, feature = "mutations"))]
 pub(crate) use enabled::assumes_ack_from;
 
 /// Whether the product lacks this guarantee: never.
-#[cfg(not(feature = "mutations"))]
+#[cfg(not(any(debug_assertions, feature = "mutations")))]
 #[inline(always)]
 pub const fn is_on(_: Mutation) -> bool {
     false
+}
+
+/// Cannot enable a mutation in this build.
+///
+/// # Panics
+/// Always; check [`COMPILED`] first.
+#[cfg(not(any(debug_assertions, feature = "mutations")))]
+pub fn turn_on(mutation: Mutation) {
+    panic!("an optimised build needs the feature `mutations` for the mutation {mutation}");
 }
 
 /// Syncs a table of the log for the log writer, unless a mutation skips or defers the sync.
@@ -133,7 +142,7 @@ pub(crate) async fn sync_log_table(table: &Arc<dyn NumberKeyedTable>) -> Result<
     table.sync().await
 }
 
-#[cfg(feature = "mutations")]
+#[cfg(any(debug_assertions, feature = "mutations"))]
 mod enabled {
     use super::Mutation;
     use proto::NodeId;

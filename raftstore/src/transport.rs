@@ -33,7 +33,7 @@ mod crash_probe;
 mod crossed_pre_votes;
 mod dial;
 mod dissector;
-#[cfg(feature = "mutations")]
+#[cfg(any(debug_assertions, feature = "mutations"))]
 mod forged_acks;
 mod frame;
 mod handshake;

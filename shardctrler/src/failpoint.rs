@@ -1,8 +1,8 @@
 //! Failpoints at which tests pause or kill the controller's leader: just before it proposes a command, and after the commit
 //! but before the reply.
 //!
-//! Inactive without the feature `failpoints`. With it, the leader calls the installed hook at each failpoint, and delays the
-//! reply until the hook returns.
+//! They exist in debug builds and with the feature `failpoints`. The leader calls the installed hook at each failpoint, and
+//! delays the reply until the hook returns.
 
 /// The stage that a command has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,20 +13,20 @@ pub enum Failpoint {
     Committed,
 }
 
-#[cfg(feature = "failpoints")]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
 pub use enabled::*;
 
 /// Calls the hook when the leader `node` reaches `point` with a change.
-#[cfg(feature = "failpoints")]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
 pub(crate) async fn hit_failpoint(node: proto::NodeId, change: &proto::ControllerChange, point: Failpoint) {
     enabled::pause_at_failpoint(node, change, point).await;
 }
 
-/// Does nothing without the feature.
-#[cfg(not(feature = "failpoints"))]
+/// Does nothing in this build.
+#[cfg(not(any(debug_assertions, feature = "failpoints")))]
 pub(crate) async fn hit_failpoint(_: proto::NodeId, _: &proto::ControllerChange, _: Failpoint) {}
 
-#[cfg(feature = "failpoints")]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
 mod enabled {
     use super::Failpoint;
     use proto::{ControllerChange, NodeId};

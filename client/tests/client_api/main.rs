@@ -13,4 +13,4 @@ mod scans;
 mod sync_futures;
 mod traces;
 
-use test_support::fake_cluster::{machine, network};
+use fake_cluster::{machine, network};

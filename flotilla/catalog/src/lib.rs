@@ -5,7 +5,7 @@
 //! to [`PORT_ORDER`].
 
 // A dependency that the list lacks would be built and never run.
-#![warn(unused_crate_dependencies)]
+#![cfg_attr(not(test), warn(unused_crate_dependencies))]
 
 mod families;
 

@@ -1,12 +1,12 @@
 //! Failpoints at which tests pause a move or a transaction, or kill its node: just before and after each logged step.
 //!
-//! Without the `failpoints` feature they do nothing. With it, a test installs a hook that may wait indefinitely. Only the
+//! They exist in debug builds and with the feature `failpoints`. A test installs a hook that may wait indefinitely. Only the
 //! task waits, not its thread, so the node keeps working and can be stopped. Existing failpoint crates block the thread.
 //!
 //! A test with separate node processes uses a directory of `gates` instead, named in the environment. Nothing else below
 //! `main` reads the environment, and release binaries do not have this.
 
-#[cfg(feature = "failpoints")]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
 pub mod gates;
 
 use proto::{NodeId, ShardId};
@@ -66,30 +66,30 @@ pub enum Failpoint {
     TransactionTold,
 }
 
-#[cfg(feature = "failpoints")]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
 pub use enabled::*;
 
 /// Notifies the test that `node` has reached a failpoint for a shard.
-#[cfg(feature = "failpoints")]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
 pub(crate) async fn hit_failpoint(node: NodeId, shard: ShardId, point: Failpoint) {
     enabled::run_hook(node, shard, point).await;
 }
 
-/// Does nothing without the feature.
-#[cfg(not(feature = "failpoints"))]
+/// Does nothing in this build.
+#[cfg(not(any(debug_assertions, feature = "failpoints")))]
 pub(crate) async fn hit_failpoint(_: NodeId, _: ShardId, _: Failpoint) {}
 
 /// Forwards the controller's failpoints to the same hook.
-#[cfg(feature = "failpoints")]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
 pub(super) fn forward_controller_failpoints() {
     enabled::forward_controller_failpoints();
 }
 
-/// Does nothing without the feature.
-#[cfg(not(feature = "failpoints"))]
+/// Does nothing in this build.
+#[cfg(not(any(debug_assertions, feature = "failpoints")))]
 pub(super) fn forward_controller_failpoints() {}
 
-#[cfg(feature = "failpoints")]
+#[cfg(any(debug_assertions, feature = "failpoints"))]
 mod enabled {
     use super::{Failpoint, NodeId, ShardId, gates};
     use futures_util::future::BoxFuture;

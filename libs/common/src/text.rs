@@ -10,7 +10,7 @@
 
 mod encoding;
 mod error;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod lines;
 mod reader;

@@ -20,7 +20,7 @@ mod body;
 mod buffered_stream;
 mod compat;
 mod cookies;
-#[cfg(feature = "fuzzing")]
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod head;
 mod head_writer;

@@ -8,7 +8,7 @@ pub mod backup_entry;
 mod columns;
 mod fault;
 mod format;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod lines;
 mod options;

@@ -23,7 +23,7 @@ mod compat;
 mod controller;
 mod empty_body;
 mod error;
-#[cfg(feature = "fuzzing")]
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod headers;
 mod ids;

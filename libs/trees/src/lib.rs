@@ -17,7 +17,7 @@
 mod command;
 mod deletion_memory;
 mod entry;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod key_range;
 pub mod layout;

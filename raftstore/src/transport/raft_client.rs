@@ -188,7 +188,7 @@ impl<D: SnapshotChunkSource> NetStreamAppend<TypeConfig> for RaftPeerClient<D> {
             requests: self.peer.append_requests.clone(),
             floor: self.floor.clone(),
         };
-        #[cfg(feature = "mutations")]
+        #[cfg(any(debug_assertions, feature = "mutations"))]
         if crate::mutation::assumes_ack_from(self.local.node, self.peer.id) {
             return Box::pin(async move {
                 super::forged_acks::start_stream_with_forged_acks(appender, input, timeout)

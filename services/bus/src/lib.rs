@@ -14,7 +14,7 @@ mod buffer_memory;
 mod bus;
 mod compat;
 mod feed;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod link;
 mod message;

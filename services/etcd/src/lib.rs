@@ -15,7 +15,7 @@ mod election;
 mod endpoint;
 mod exchange;
 mod framing;
-#[cfg(feature = "fuzzing")]
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gateway;
 mod grpc;

@@ -47,7 +47,7 @@ pub(crate) use settings::SETTINGS;
 pub(crate) use store::{GroupFence, required_level, restart_retention, routing_key};
 
 /// Runs the parsers of subscriptions on any bytes.
-#[cfg(feature = "fuzzing")]
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub(crate) fn check_subscription(input: &[u8]) {
     if let Some((topics, _)) = subscription::parse_subscription(input) {
         assert!(topics.concat().len() <= input.len());

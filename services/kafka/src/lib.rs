@@ -25,7 +25,7 @@ mod dispatch;
 mod error_code;
 mod fetch;
 mod find_coordinator;
-#[cfg(feature = "fuzzing")]
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod group;
 mod list_offsets;

@@ -19,7 +19,7 @@ pub(crate) trait FrameInput {
     async fn append_to(&mut self, output: &mut Vec<u8>, count: usize) -> Result<(), Failure>;
 }
 
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 impl FrameInput for &[u8] {
     async fn append_to(&mut self, output: &mut Vec<u8>, count: usize) -> Result<(), Failure> {
         output.extend(self.split_off(..count).ok_or(DecodeError::Truncated)?);

@@ -17,7 +17,7 @@ mod compression;
 mod dashboards;
 mod exposition;
 mod format_level;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod graphite_pattern;
 mod graphs;

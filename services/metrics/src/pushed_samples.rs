@@ -78,7 +78,7 @@ impl fmt::Display for DecodeError {
 }
 
 /// A meter that gives three quarters of `capacity`.
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub(crate) fn test_meter(capacity: usize) -> MemoryMeter {
     use service_host::{MemoryClass, RequestMemory};
     MemoryMeter::new(&RequestMemory::with_capacity(capacity).account("test", MemoryClass::Write))

@@ -20,7 +20,7 @@ mod tests;
 mod text;
 
 pub(crate) use publisher::run_publisher;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub(crate) use {
     families::PushedFamilies, grouping_key::GroupingKey, protobuf::decode_delimited, text::decode_text,
 };

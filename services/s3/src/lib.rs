@@ -31,7 +31,7 @@ mod delete;
 mod dispatch;
 mod error;
 mod form;
-#[cfg(feature = "fuzzing")]
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod headers;
 mod health;

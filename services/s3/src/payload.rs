@@ -4,7 +4,7 @@
 //! `None`. The pieces are slices of the connection's buffers.
 
 mod aws_chunked;
-#[cfg(feature = "fuzzing")]
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 #[cfg(test)]
 mod tests;

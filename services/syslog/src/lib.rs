@@ -15,7 +15,7 @@
 
 mod decoder;
 mod framing;
-#[cfg(feature = "fuzzing")]
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod header;
 mod message;

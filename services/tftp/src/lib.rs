@@ -16,7 +16,7 @@
 mod download;
 mod error;
 mod file_name;
-#[cfg(feature = "fuzzing")]
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 #[cfg(test)]
 mod lossy_network;

@@ -14,7 +14,7 @@ mod connection;
 mod credentials;
 mod endpoint;
 mod four_letter_words;
-#[cfg(feature = "fuzzing")]
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod import;
 mod operations;

@@ -74,6 +74,9 @@ struct Cli {
 struct Mutations(Vec<Mutation>);
 
 fn mutations(name: &str) -> Result<Mutations, String> {
+    if !raftstore::mutation::COMPILED {
+        return Err("an optimised build needs `--features mutations`".to_owned());
+    }
     let named: Vec<Mutation> =
         Mutation::ALL.into_iter().filter(|mutation| name == "all" || name == mutation.name()).collect();
     let names = || Mutation::ALL.map(Mutation::name).join(", ");

@@ -8,4 +8,4 @@ mod rig;
 mod routes;
 mod tasks;
 
-use test_support::fake_cluster::network;
+use fake_cluster::network;

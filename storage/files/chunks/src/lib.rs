@@ -54,7 +54,7 @@ mod disk;
 mod download;
 mod fetch;
 mod format;
-#[cfg(feature = "fuzzing")]
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod handle;
 mod holders;

@@ -45,7 +45,7 @@ mod field_deadlines;
 mod field_expiry_tests;
 mod footprint;
 mod functions;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gc_marker;
 mod geo;

@@ -43,7 +43,7 @@ mod dedup;
 mod directory;
 mod encoding;
 mod filter;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod identity;
 mod json_line;

@@ -25,7 +25,7 @@
 
 mod entry;
 mod extraction;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod label_filter;
 mod line_filter;

@@ -17,7 +17,7 @@
 //! - Exemplars, the minimum and maximum of a histogram, and the start times of points.
 
 mod error;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod json;
 mod logs;

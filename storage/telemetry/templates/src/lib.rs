@@ -24,7 +24,7 @@
 mod builtins;
 mod executor;
 mod functions;
-#[cfg(any(test, feature = "fuzzing"))]
+#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod lexer;
 mod parser;
