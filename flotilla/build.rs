@@ -1,4 +1,6 @@
 //! Passes the commit to the binary: that in `BUILD_COMMIT`, for sources without a repository, or else git's.
+//!
+//! A debug build does not ask git, because each commit would then compile the binary and its tests again.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,6 +15,9 @@ fn main() {
 }
 
 fn checked_out_commit() -> Option<String> {
+    if std::env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some() {
+        return None;
+    }
     // The log changes with each commit, and HEAD only with the branch.
     for file in ["HEAD", "logs/HEAD"] {
         let path = git(&["rev-parse", "--git-path", file])?;

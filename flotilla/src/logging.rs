@@ -116,7 +116,7 @@ mod tests {
     /// A filter on a module that was renamed would match nothing, without an error.
     #[test]
     fn the_dev_filter_names_existing_modules() {
-        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let root = std::path::Path::new("..");
         for (target, _) in DEV_FILTER.split(',').filter_map(|directive| directive.split_once('=')) {
             // `follower` is an explicit target within its module.
             let Some((name, module)) = target.trim_end_matches("::follower").split_once("::") else {

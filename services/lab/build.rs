@@ -1,13 +1,20 @@
 //! Writes the list of the pages in `docs/learn`, each as its name and its text, so that the binary serves them offline.
 
 use std::error::Error;
-use std::path::Path;
 use std::{env, fs};
 
 const FOLDER: &str = "../../docs/learn";
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo::rerun-if-changed={FOLDER}");
+    let out = fs::canonicalize(env::var("OUT_DIR")?)?;
+    println!("cargo::rustc-check-cfg=cfg(reads_checkout)");
+    // See `src/learn/pages.rs`.
+    if env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some() && out.starts_with(fs::canonicalize("../..")?.join("target")) {
+        println!("cargo::rustc-cfg=reads_checkout");
+        println!("cargo::rerun-if-changed=build.rs");
+    } else {
+        println!("cargo::rerun-if-changed={FOLDER}");
+    }
     let mut pages = Vec::new();
     for entry in fs::read_dir(FOLDER).map_err(|error| format!("cannot read {FOLDER}: {error}"))? {
         let path = entry?.path();
@@ -16,5 +23,5 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     pages.sort();
-    Ok(fs::write(Path::new(&env::var("OUT_DIR")?).join("pages.rs"), format!("&{pages:?}"))?)
+    Ok(fs::write(out.join("pages.rs"), format!("&{pages:?}"))?)
 }

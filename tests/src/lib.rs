@@ -29,7 +29,7 @@ mod small_disks;
 mod tool;
 
 pub use appenders::{Appenders, KeyChoice};
-pub use binary::{binary, build};
+pub use binary::{binary, build, examples};
 pub use cluster::{Cluster, Shape};
 pub use fault::Fault;
 pub use http::{get_json, http, is_ready};

@@ -53,7 +53,7 @@ mod tests {
     use crate::config::{ConfigOverrides, load_config};
     use std::fs;
 
-    const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
+    const PAGE: &str = "../docs/reference/configuration.md";
 
     /// The page's generated part follows this line.
     const MARKER: &str = "<!-- generated: UPDATE_DOCS=1 cargo test -p flotilla reference_page -->\n";

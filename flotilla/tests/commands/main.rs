@@ -13,7 +13,7 @@ use std::process::Command;
 use tests::{Program, Run};
 
 fn flotilla() -> Program {
-    Program::at(env!("CARGO_BIN_EXE_flotilla"))
+    Program::at(test_support::profile_folder().join("flotilla"))
 }
 
 /// Runs a command to its end.

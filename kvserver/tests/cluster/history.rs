@@ -133,7 +133,7 @@ pub(crate) fn assert_linearizable(recorder: &Recorder) {
 }
 
 fn file_of(seed: u64) -> PathBuf {
-    Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("history-seed-{seed}.jsonl"))
+    test_support::output_folder().join(format!("history-seed-{seed}.jsonl"))
 }
 
 fn nanoseconds_since(born: Instant) -> u64 {

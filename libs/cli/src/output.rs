@@ -147,7 +147,7 @@ mod tests {
     /// No command bypasses this module to write to stdout or stderr.
     #[test]
     fn all_output_passes_here() {
-        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let root = std::path::Path::new("../..");
         let children =
             |folder| std::fs::read_dir(root.join(folder)).unwrap().map(|entry| entry.unwrap().path());
         let parents = ["libs", "services", "storage/files", "storage/telemetry", "storage/topics"];

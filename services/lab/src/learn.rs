@@ -2,11 +2,13 @@
 
 mod html;
 mod link;
+mod pages;
 mod text;
 
 use crate::output_flags::OutputFlags;
 use crate::terminal::line::text_width;
 use maud::{PreEscaped, html};
+use pages::PAGES;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::escape::escape_line;
@@ -14,9 +16,6 @@ use service_cli::terminal::format_columns;
 use service_host::html::breadcrumbs;
 use service_host::{ConsolePage, Markup, NavGroup, PageNotFound};
 use std::process::ExitCode;
-
-/// Each page's file name without `.md`, and its Markdown.
-const PAGES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/pages.rs"));
 
 const INDEX: &str = "README";
 
@@ -112,7 +111,7 @@ mod tests {
     #[test]
     fn links_lead_to_pages_and_demonstrations_that_exist() {
         assert!(find_page("").is_some(), "the index is embedded");
-        for (name, _) in PAGES {
+        for (name, _) in PAGES.iter() {
             let page = render_page(name).unwrap().into_string();
             let targets = |prefix| {
                 page.split(prefix).skip(1).filter_map(|rest: &str| rest.split(['"', '#', '?']).next())

@@ -6,7 +6,6 @@ use std::process::Stdio;
 use tests::Ports;
 use tokio::process::{Child, Command};
 
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// The ports of a dev cluster, and two for the gossip peers.
 const PORTS: u16 = Ports::DEV_CLUSTER + 2;
@@ -41,24 +40,10 @@ impl ExampleProcess {
     }
 }
 
-/// The folder of the compiled examples. `cargo test --workspace` builds them; a narrower run may not have.
-async fn compiled_examples() -> PathBuf {
-    let test = std::env::current_exe().expect("a running test knows its own executable");
-    let profile = test.ancestors().nth(2).expect("a test lies two levels below the profile's directory");
-    let folder = profile.join("examples");
-    if !folder.join("heartbeat").exists() {
-        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        cargo.args(["build", "--quiet", "-p", "examples", "--examples"]).current_dir(ROOT);
-        cargo.args(profile.ends_with("release").then_some("--release"));
-        assert!(cargo.status().await.expect("cargo can be started").success());
-    }
-    folder
-}
-
 /// Each example reaches the end that its README promises. The tests of the pages in `docs/learn` run the workbench's node.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_example_tells_its_story() {
-    let (folder, ports) = (compiled_examples().await, Ports::take(PORTS));
+    let (folder, ports) = (tests::examples(), Ports::take(PORTS));
     let start = |name: &str, arguments: &[&str]| ExampleProcess::start(folder.join(name), arguments, ports);
     let mut cluster = DevCluster::start_at(ports, &["--only", "members,registry,work"]).await;
 
@@ -82,7 +67,7 @@ async fn each_example_tells_its_story() {
     let locks = async {
         let story = ["Ben holds the lock", "Ben's write is accepted", "Ada's write is refused"];
         start("lock", &[]).expect_success(&story).await;
-        let script = format!("{ROOT}/examples/lock/lock.py");
+        let script = test_support::in_package("../examples/lock/lock.py");
         ExampleProcess::start("python3", &[&script], ports).expect_success(&story).await;
     };
     tokio::join!(heartbeat, job, gossip, client_and_server, locks);

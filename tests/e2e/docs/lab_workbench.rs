@@ -8,13 +8,13 @@ use std::process::Stdio;
 use tests::eventually;
 use tokio::process::Command;
 
-const NODE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../lab/workbench/tests/programs/node.py");
+const NODE: &str = "../lab/workbench/tests/programs/node.py";
 
 /// Tests the Python node with `fault` in `folder`. `flags` start with the workload.
 fn workbench(folder: &Path, flags: &str, fault: &str) -> Command {
     let mut command = flotilla();
     command.args(["lab", "test"]).args(flags.split(' ')).args(["--startup-timeout", "60"]);
-    command.args(["--", "python3", NODE, "echo", fault]).current_dir(folder);
+    command.args(["--", "python3", &test_support::in_package(NODE), "echo", fault]).current_dir(folder);
     command
 }
 

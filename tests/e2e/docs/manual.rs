@@ -60,7 +60,7 @@ async fn the_services_readmes_work() {
 }
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+    std::path::absolute("..").expect("a test runs in its package")
 }
 
 fn read(path: &Path) -> String {

@@ -8,8 +8,8 @@ use std::process::Stdio;
 use tests::{Cluster, Shape, run};
 use tokio::process::Command;
 
-const PAGE: &str = include_str!("../../../docs/rust-client.md");
-const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const PAGE: &str = "../docs/rust-client.md";
+const ROOT: &str = "..";
 
 /// The most crates that the client may need without TLS.
 const CRATES_MAX: usize = 70;
@@ -19,7 +19,7 @@ const EXAMPLES: [&str; 6] = ["basics", "transaction", "watch", "lock", "secured"
 
 /// The page's code blocks in `language`.
 fn blocks(language: &str) -> Vec<&'static str> {
-    let fenced = PAGE.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
+    let fenced = test_support::read_page(PAGE).split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
     fenced.filter(|(info, _)| info.starts_with(language)).map(|(_, code)| code).collect()
 }
 
@@ -38,7 +38,7 @@ impl OutsideCrate {
         let outside = Self(ScratchDir::new());
         let git = r#"git = "https://git.example.com/flotilla""#;
         let dependencies = blocks("toml")[0]
-            .replace(git, &format!(r#"path = "{ROOT}/client", default-features = {default_features}"#));
+            .replace(git, &format!(r#"path = "{}/client", default-features = {default_features}"#, test_support::in_package(ROOT)));
         let package = "[package]\nname = \"examples-of-page\"\nedition = \"2024\"\n[[bin]]\nname = \"page\"\npath = \"main.rs\"";
         outside.0.write("Cargo.toml", format!("{package}\n{dependencies}"));
         for file in ["Cargo.lock", "rust-toolchain.toml"] {

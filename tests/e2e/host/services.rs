@@ -4,7 +4,7 @@ use crate::support::{ClusterExt, DevCluster, RunExt, Shell, exchange, in_time, o
 use serde_json::Value;
 use tests::{Cluster, Shape};
 
-const PAGE: &str = include_str!("../../../docs/services.md");
+const PAGE: &str = "../docs/services.md";
 const SAMPLE: &str = include_str!("../../../services/sample/src/lib.rs");
 
 /// The sample has fewer than 150 lines and behaves as its page says: `flotilla dev` prints its listener's address, and a
@@ -16,7 +16,7 @@ async fn the_page_shows_what_runs() {
     let (ports, listeners_line) = (dev.ports, dev.output.line_with("sample").await);
     assert!((11..14).all(|port| listeners_line.contains(&ports.address(port))), "{listeners_line}");
 
-    let block = PAGE.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next()).expect("commands");
+    let block = test_support::read_page(PAGE).split("```sh\n").nth(1).and_then(|rest| rest.split("```").next()).expect("commands");
     let commands = (1..=3).fold(block.to_owned(), |commands, node| {
         commands.replace(&format!("127.0.0.1:710{node}"), &ports.address(node))
     });

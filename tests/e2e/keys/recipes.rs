@@ -240,7 +240,7 @@ fn has_process(command: &str) -> bool {
 
 /// Runs the two requests of the manual that take the lock `backup`. Returns the lease and the fencing token.
 async fn lock_by_curl(node: &str) -> Option<(u64, u64)> {
-    let page = include_str!("../../../docs/coordination.md");
+    let page = test_support::read_page("../docs/coordination.md");
     let block = page.split("```sh\n").find(|block| block.contains("If-None-Match")).expect("the example");
     let commands = block.split_once("```").expect("its end").0.replace("127.0.0.1:7101", node);
     let folder = ScratchDir::new();

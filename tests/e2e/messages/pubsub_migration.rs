@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 /// Three nodes at format level 2, as the release of commit 26b70b8 left them. The topic `held` has the messages `m1` to `m6`, the first
 /// five with the replies `r1` to `r5`. The subscriber `clerk` has acknowledged 3. In the group `g`, `ann` holds 1, 3 and 5.
-const NODES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v2/pubsub.tar.gz");
+const NODES: &str = "golden/v2/pubsub.tar.gz";
 
 /// How many messages of the busy topic precede the end of the upgrade at least, and as many follow the migration.
 const BUSY_MESSAGES: usize = 15;

@@ -267,7 +267,7 @@ fn damage(file: &Path) {
 /// A cluster with an unfinished upgrade rejects a backup at once; the command names the remedy and does not retry.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_fails_fast_during_an_upgrade() {
-    let nodes = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v1/nodes.tar.gz");
+    let nodes = "golden/v1/nodes.tar.gz";
     let cluster = Cluster::restore(Shape::default(), nodes.as_ref()).await;
     let began = tokio::time::Instant::now();
     cluster.cli().run(&["backup", &cluster.path("backup")]).await.expect(1, &["flotilla upgrade finish"]);

@@ -3,11 +3,11 @@
 use crate::support::{RunExt, Shell, one_node, until_some};
 use tests::Cluster;
 
-const PAGE: &str = include_str!("../../../docs/backup.md");
+const PAGE: &str = "../docs/backup.md";
 
 /// The page's blocks of commands. Those marked `bash` are only for a cluster with tokens.
 fn blocks() -> impl Iterator<Item = &'static str> {
-    let fenced = PAGE.split("```").skip(1).step_by(2);
+    let fenced = test_support::read_page(PAGE).split("```").skip(1).step_by(2);
     fenced.filter_map(|block| block.strip_prefix("sh\n").or_else(|| block.strip_prefix("bash\n")))
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tests::{Cluster, Ports, Program, Shape, TEST_TIMEOUT, eventually, http, run};
 
 /// Where the dashboards and rules lie.
-const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
+const DEPLOY: &str = "../deploy";
 
 /// The prefixes of the nodes' metric series.
 const OURS: [&str; 2] = ["flotilla_", "process_"];

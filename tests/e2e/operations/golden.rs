@@ -4,7 +4,7 @@ use crate::support::ClusterExt;
 use tests::{Cluster, Shape};
 
 /// Three nodes' data directories as the first released build left them, and what it exported of them then.
-const NODES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v1/nodes.tar.gz");
+const NODES: &str = "golden/v1/nodes.tar.gz";
 const KEYS: &str = include_str!("../../golden/v1/export.jsonl");
 
 /// Data directories in the first format open intact: every key has its value, and there is no extra key.

@@ -95,7 +95,7 @@ async fn logs_name_leaders_and_hold_no_dumps() {
 fn log_statements_use_no_debug_formatting() {
     let mut folders: Vec<_> =
         ["client", "flotilla", "kvserver", "libs", "raftstore", "services", "shardctrler", "storage"]
-            .map(|name| Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name))
+            .map(|name| Path::new("..").join(name))
             .into();
     let (mut statement_count, mut dumps) = (0, Vec::new());
     while let Some(folder) = folders.pop() {

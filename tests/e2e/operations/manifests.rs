@@ -11,7 +11,7 @@ const VERSIONS: [&str; 2] = ["1.31", "1.37"];
 #[tokio::test]
 #[ignore = "needs kubernetes-validate from PyPI"]
 async fn manifests_keep_to_the_schema() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/kubernetes");
+    let folder = std::path::absolute("../deploy/kubernetes").expect("a test runs in its package");
     let files = std::fs::read_dir(&folder).expect("the manifests").map(|entry| entry.expect("a file").path());
     let files: Vec<_> = files.collect();
     for version in VERSIONS {

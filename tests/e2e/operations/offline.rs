@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use tests::{Cluster, Run, Shape};
 
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden");
+const GOLDEN: &str = "golden";
 
 fn unpack(archive: &str) -> Cluster {
     let cluster = Cluster::prepare(&Shape::default());

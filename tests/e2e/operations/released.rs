@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tests::run;
 
-const LIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/interfaces.txt");
+const LIST: &str = "released/interfaces.txt";
 
 type Promise = (String, String);
 

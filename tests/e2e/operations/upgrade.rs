@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use tests::{Cluster, Dice, Program, Shape, http, run};
 
 /// Three nodes' data directories as the first released build left them.
-const NODES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v1/nodes.tar.gz");
+const NODES: &str = "golden/v1/nodes.tar.gz";
 
 /// Until the operator finishes the upgrade, a cluster of the first release accepts nothing that its builds could not read:
 /// no space, lease or tag with a revision, and no service starts. Afterwards it accepts all of them.

@@ -5,7 +5,7 @@ use std::process::Command;
 use tests::{Cluster, Program, Shape};
 
 /// The data directory of one node of commit 4e490113, after the writes of [`CASES`].
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v3/redis.tar.gz");
+const FIXTURE: &str = "golden/v3/redis.tar.gz";
 
 /// A write, a read and its reply. `@` and `~` pad a key and a member, and `%` is a value.
 const CASES: [[&str; 3]; 9] = [
@@ -130,6 +130,6 @@ async fn write_redis_fixture() {
     }
     check_cases(&mut redis).await;
     cluster.node(1).stop().await;
-    let packed = Command::new("tar").args(["-czSf", FIXTURE, "n1"]).current_dir(cluster.directory()).status();
+    let packed = Command::new("tar").args(["-czSf", &test_support::in_package(FIXTURE), "n1"]).current_dir(cluster.directory()).status();
     assert!(packed.expect("tar runs").success());
 }

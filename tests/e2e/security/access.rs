@@ -166,7 +166,7 @@ async fn every_listener_needs_a_token() {
 /// The page on security is true: its commands do what it says.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_security_page_is_true() {
-    let page = include_str!("../../../docs/reference/security.md");
+    let page = test_support::read_page("../docs/reference/security.md");
     let blocks = page.split("```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("```\n")?.0));
     let blocks: Vec<&str> = blocks.collect();
     let [first, then] = blocks[..] else { panic!("the page has two blocks of commands: {blocks:?}") };

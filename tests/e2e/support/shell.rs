@@ -60,7 +60,7 @@ impl Shell {
 /// A `PATH` in which `flotilla` is the binary under test, whatever its file is called.
 pub(super) fn search_path() -> String {
     let binary = std::path::absolute(binary()).expect("the binary has a path");
-    let folder = format!("{}/path{}", env!("CARGO_TARGET_TMPDIR"), binary.display());
+    let folder = format!("{}/path{}", test_support::output_folder().display(), binary.display());
     std::fs::create_dir_all(&folder).expect("cargo's folder for tests can be written");
     if let Err(error) = std::os::unix::fs::symlink(binary, format!("{folder}/flotilla")) {
         assert_eq!(error.kind(), ErrorKind::AlreadyExists, "{error}");

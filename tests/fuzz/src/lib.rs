@@ -1,4 +1,6 @@
-//! The fuzz targets. Each crate keeps the checks of its own parsers in a module `fuzzing`, behind the feature of that name.
+//! The fuzz targets. Each crate keeps the checks of its own parsers in a module `fuzzing`, which debug builds have.
+
+#![cfg(debug_assertions)]
 
 mod batch;
 

@@ -2,13 +2,13 @@
 
 use std::process::Command;
 
-const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus.tar.gz");
+const ARCHIVE: &str = "corpus.tar.gz";
 
 /// Every target has a corpus, and finds no fault in it.
 #[test]
 fn the_corpus_shows_no_fault() {
     let corpus = tempfile::tempdir().unwrap();
-    assert!(Command::new("tar").args(["-xzf", ARCHIVE]).current_dir(&corpus).status().unwrap().success());
+    assert!(Command::new("tar").args(["-xzf", ARCHIVE, "-C"]).arg(corpus.path()).status().unwrap().success());
     for target in fuzz::TARGETS {
         let inputs = Vec::from_iter(std::fs::read_dir(corpus.path().join(target.name)).into_iter().flatten());
         assert!(!inputs.is_empty(), "{} has no corpus: run tests/fuzz/run", target.name);

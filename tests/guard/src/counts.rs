@@ -3,11 +3,14 @@
 use anyhow::{Context, Result, bail};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 /// Where the counts are kept.
-pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/counts.txt");
+pub fn path() -> PathBuf {
+    // Without cargo, the program runs in the repository's root.
+    Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| "tests/guard".into())).join("counts.txt")
+}
 
 /// What the columns of a [`Row`] are.
 pub const HEAD: &str = "WORKLOAD        OLD INSTR/OP   NEW INSTR/OP   RATIO";
@@ -40,7 +43,7 @@ impl Counts {
     /// Where it was not counted.
     pub fn of(&self, workload: &str) -> Result<u64> {
         let count = self.per_operation.get(workload).copied();
-        count.with_context(|| format!("{PATH} lacks {workload}: write it anew with --write"))
+        count.with_context(|| format!("counts.txt lacks {workload}: write it anew with --write"))
     }
 }
 
@@ -145,7 +148,7 @@ mod tests {
     /// The file in the repository has a count of each workload, and no other.
     #[test]
     fn the_repository_has_all_counts() {
-        let counts = Counts::read(Path::new(PATH)).unwrap();
+        let counts = Counts::read(&path()).unwrap();
         let mut names = crate::workload::Workload::ALL.map(|workload| workload.name);
         names.sort_unstable();
         assert_eq!(counts.per_operation.keys().map(String::as_str).collect::<Vec<_>>(), names);

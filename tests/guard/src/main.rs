@@ -86,13 +86,13 @@ fn write(counter: &Counter) -> Result<bool> {
     for workload in Workload::ALL {
         counts.per_operation.insert(workload.name.to_owned(), counter.per_operation(workload)?);
     }
-    std::fs::write(counts::PATH, counts.to_string()).context(counts::PATH)?;
+    std::fs::write(counts::path(), counts.to_string()).context("cannot write counts.txt")?;
     write!(io::stdout(), "{counts}")?;
     Ok(true)
 }
 
 fn compare(counter: &Counter, tolerance: f64) -> Result<bool> {
-    let old = Counts::read(Path::new(counts::PATH))?;
+    let old = Counts::read(&counts::path())?;
     if old.with != counter.with() {
         let (old, new) = (&old.with, counter.with());
         writeln!(io::stderr(), "guard: counted with {new}, held against {old}: not all growth need be ours")?;

@@ -4,7 +4,7 @@ use std::process::Command;
 
 /// Runs a workload; what it says.
 fn run(workload: &str) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_guard"));
+    let mut command = Command::new(test_support::profile_folder().join("guard"));
     let output = command
         .args(["--workload", workload, "--operations", "200"])
         .output()

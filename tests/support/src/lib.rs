@@ -4,10 +4,12 @@ pub mod damage;
 mod dice;
 pub mod memory;
 pub mod panics;
+mod paths;
 pub mod read_back;
 mod rounds;
 mod wait;
 
 pub use dice::{Dice, printed_seed};
+pub use paths::{in_package, output_folder, profile_folder, read_page};
 pub use rounds::{rounds, seed_of};
 pub use wait::{TEST_TIMEOUT, eventually, eventually_within};

@@ -78,7 +78,6 @@ fn packages() -> Vec<Value> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)
         .args(["metadata", "--format-version", "1", "--no-deps", "--offline"])
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()
         .expect("cargo can be started");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -283,7 +282,7 @@ fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
 /// No crate compiles another's source: what two need belongs in a library.
 #[test]
 fn no_module_is_included_by_path() {
-    for file in files(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), ".rs") {
+    for file in files(root(), ".rs") {
         let leaves_its_folder = |line: &str| line.starts_with("#[path") && line.contains("../");
         assert!(!read(&file).lines().any(leaves_its_folder), "{}", file.display());
     }

@@ -6,10 +6,12 @@ mod rows;
 mod rustc_wrapper;
 
 use std::path::Path;
+use std::sync::LazyLock;
 
 /// The workspace's root.
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this crate is in the workspace")
+    static PACKAGE: LazyLock<String> = LazyLock::new(|| test_support::in_package("."));
+    Path::new(&*PACKAGE).parent().expect("this crate is in the workspace")
 }
 
 /// The text of a file; a relative path starts at the root.

@@ -43,7 +43,7 @@ fn interpreter(example: &str) -> &'static str {
 #[tokio::test]
 #[ignore = "needs a checkout of Maelstrom, and takes a minute"]
 async fn maelstroms_examples_pass() {
-    let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/maelstrom");
+    let beside = std::path::absolute("../../../shared/maelstrom").expect("a test runs in its package");
     let demos = std::env::var_os("MAELSTROM").map_or(beside, PathBuf::from).join("demo");
     assert!(demos.is_dir(), "set MAELSTROM to a checkout of jepsen-io/maelstrom");
     let check = async |&(example, flags): &(&str, &str)| {

@@ -13,7 +13,7 @@ use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 
-const NODE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/node.py");
+const NODE: &str = "tests/programs/node.py";
 
 /// How many runs share the machine.
 const LANES: usize = 4;
@@ -42,7 +42,7 @@ async fn run_in(folder: &Path, flags: &str, program: &[&str]) -> Result<Value, F
 
 /// Runs our node with `fault` until there is a verdict.
 async fn run_node(folder: &Path, flags: &str, fault: Option<&str>) -> Value {
-    run_script(folder, flags, NODE, fault).await
+    run_script(folder, flags, &test_support::in_package(NODE), fault).await
 }
 
 async fn run_script(folder: &Path, flags: &str, script: &str, fault: Option<&str>) -> Value {

@@ -5,7 +5,7 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
 use service_cli::Failure;
 
-const RAFT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/raft.py");
+const RAFT: &str = "tests/programs/raft.py";
 
 /// In seconds: a wait that only a hung node exceeds.
 const HANG_TIMEOUT: u32 = 60;
@@ -15,7 +15,7 @@ async fn run_step(flags: &str, flaw: &str, timeout: u32) -> Value {
         "{flags} --startup-timeout {HANG_TIMEOUT} --request-timeout {HANG_TIMEOUT} --convergence-timeout {timeout}"
     );
     let folder = tempfile::tempdir().expect("a directory");
-    run_in(folder.path(), &flags, &["python3", RAFT, flaw]).await.expect("the run starts")
+    run_in(folder.path(), &flags, &["python3", &test_support::in_package(RAFT), flaw]).await.expect("the run starts")
 }
 
 /// Each step passes without the work of the next one.
@@ -33,7 +33,7 @@ async fn each_step_can_be_passed() {
         assert_eq!(report["verdict"], "pass", "{report:#}");
     };
     stream::iter(cases).for_each_concurrent(LANES, check).await;
-    let report = run_script(tempfile::tempdir().unwrap().path(), "lin-kv --partitions", RAFT, None).await;
+    let report = run_script(tempfile::tempdir().unwrap().path(), "lin-kv --partitions", &test_support::in_package(RAFT), None).await;
     assert_eq!(report["verdict"], "pass", "{report:#}");
 }
 

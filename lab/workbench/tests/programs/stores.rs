@@ -3,7 +3,7 @@
 use super::{LANES, run_script};
 use futures_util::{StreamExt as _, stream};
 
-const STORE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/store.py");
+const STORE: &str = "tests/programs/store.py";
 
 /// Correct nodes pass, and each broken one fails by the name of its fault with a history of two operations.
 #[tokio::test]
@@ -19,7 +19,7 @@ async fn stores_pass_or_fail_by_name() {
         ("lin-kv --nodes 2 --concurrency 1", Some("old-copy"), Some("stale read")),
     ];
     let check = async |(flags, variant, fault): (&str, Option<&str>, Option<&str>)| {
-        let report = run_script(tempfile::tempdir().unwrap().path(), flags, STORE, variant).await;
+        let report = run_script(tempfile::tempdir().unwrap().path(), flags, &test_support::in_package(STORE), variant).await;
         assert_eq!(report["fault"].as_str(), fault, "{report:#}");
         let events = report["evidence"].as_array().unwrap().len();
         assert_eq!(events, if fault.is_some() { 4 } else { 0 }, "{report:#}");

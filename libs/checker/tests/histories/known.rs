@@ -243,7 +243,7 @@ fn files_hold_histories() {
 /// The format's bytes are those in README.md: its example is read, and written as it is.
 #[test]
 fn the_documented_example_is_the_format() {
-    let page = include_str!("../../README.md");
+    let page = std::fs::read_to_string("README.md").expect("the page exists");
     let (_, behind) = page.split_once("```jsonl\n").expect("the page has an example");
     let (example, _) = behind.split_once("```").expect("the example ends");
     let history = jsonl::read(example.as_bytes()).expect("the example is right");

@@ -12,10 +12,10 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/kafka_faults/main.py");
+const SCRIPT: &str = "clients/kafka_faults/main.py";
 
 /// The last run's history stays here, for the analysis of a failure.
-const HISTORY_FILE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/log_faults.jsonl");
+const HISTORY_FILE: &str = "log_faults.jsonl";
 
 /// Counting the progress after every event would take processor time from the nodes.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -31,11 +31,11 @@ impl Workload {
     pub(crate) fn start(brokers: &[String], seed: u64) -> Self {
         let python = std::env::var_os("FLOTILLA_TEST_KAFKA_PYTHON").unwrap_or_else(|| "python3".into());
         let mut command = Command::new(python);
-        command.args(["-B", SCRIPT, &brokers.join(","), &seed.to_string()]);
+        command.args(["-B", &test_support::in_package(SCRIPT), &brokers.join(","), &seed.to_string()]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut process = command.spawn().expect("Python can be started");
         let (sender, history) = watch::channel(Vec::new());
-        println!("the history is in {HISTORY_FILE}");
+        println!("the history is in {}", test_support::output_folder().join(HISTORY_FILE).display());
         tokio::spawn(collect(process.stdout.take().expect("stdout is a pipe"), sender));
         Self { process, history }
     }
@@ -66,7 +66,7 @@ impl Workload {
 }
 
 async fn collect(output: ChildStdout, history: watch::Sender<Vec<Event>>) {
-    let mut file = BufWriter::new(File::create(HISTORY_FILE).expect("cargo made the folder"));
+    let mut file = BufWriter::new(File::create(test_support::output_folder().join(HISTORY_FILE)).expect("a new file"));
     let mut lines = BufReader::new(output).lines();
     while let Some(line) = lines.next_line().await.expect("the history is text") {
         writeln!(file, "{line}").expect("the history can be saved");

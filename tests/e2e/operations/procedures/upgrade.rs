@@ -11,7 +11,7 @@ use std::process::Command;
 use tests::{Program, Shape};
 
 /// Three data directories of commit 4e490113, and [`CONTENTS`].
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v3/nodes.tar.gz");
+const FIXTURE: &str = "golden/v3/nodes.tar.gz";
 
 /// The fixture's ledger, credentials and time.
 const CONTENTS: &str = "contents.json";

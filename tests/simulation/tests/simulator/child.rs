@@ -7,7 +7,7 @@ use std::process::Command;
 
 /// The process that runs a seed for so many simulated seconds.
 pub fn command(seed: u64, seconds: u64) -> Command {
-    seed_command(Path::new(env!("CARGO_BIN_EXE_simulation")), seed, seconds)
+    seed_command(&test_support::profile_folder().join("simulation"), seed, seconds)
 }
 
 /// Runs that process with `more` arguments.

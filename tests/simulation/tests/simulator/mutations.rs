@@ -138,7 +138,7 @@ fn old_answers_are_noticed() {
 /// The reference names every mutation, as caught.
 #[test]
 fn every_mutation_is_caught_in_the_reference() {
-    let page = include_str!("../../../README.md");
+    let page = test_support::read_page("../README.md");
     for mutation in Mutation::ALL {
         let row = page.lines().find(|line| line.starts_with(&format!("| `{mutation}` | ")));
         let row = row.unwrap_or_else(|| panic!("{mutation} is missing: run the simulator with --page"));
