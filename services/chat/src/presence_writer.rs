@@ -9,6 +9,7 @@ use crate::presence::{PresenceTracker, membership_key, nickname_key};
 use crate::presence_state::{ConnectionPresence, NicknameClaimStatus};
 use client::{Client, Code, Error, Lease, LeaseId, Value, WritePrecondition};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use service_host::sleep_aligned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -63,7 +64,7 @@ async fn run_on_one_lease(presence: &PresenceTracker) -> Result<Infallible, Erro
 
 async fn renew_lease(mut lease: Lease) -> Result<Infallible, Error> {
     loop {
-        sleep(RENEWAL_INTERVAL).await;
+        sleep_aligned(RENEWAL_INTERVAL).await;
         lease.keep_alive().await?;
     }
 }

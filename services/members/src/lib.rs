@@ -34,13 +34,12 @@ use serde::{Deserialize, Serialize};
 use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{
     ConnectHint, ConsolePage, Datagram, Failure, Host, Listener, NavGroup, Parts, Right, Service, Settings,
-    Task, with_state,
+    Task, sleep_aligned, with_state,
 };
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::lookup_host;
-use tokio::time::sleep;
 
 #[doc(hidden)]
 pub use compat::*;
@@ -177,7 +176,7 @@ async fn run_node_gossip(ear: Arc<MembershipServiceState>, host: Host) -> Result
             if let Err(error) = advertise_and_join_peers(&client, &gossip, &name, address).await {
                 tracing::warn!(%error, "cannot list the nodes that gossip; retrying");
             }
-            sleep(ADVERTISE_INTERVAL).await;
+            sleep_aligned(ADVERTISE_INTERVAL).await;
         }
     };
     tokio::select! {

@@ -9,11 +9,11 @@ use crate::{HeartbeatMemberRecord, MEMBERS_PREFIX, MembershipServiceState};
 use client::{Client, Error, WritePrecondition};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, stream};
-use service_host::{Failure, Host};
+use service_host::{Failure, Host, sleep_aligned};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 /// How often due renewals are collected.
 const RENEWAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -41,7 +41,7 @@ pub(crate) async fn publish_heartbeats(ear: &MembershipServiceState, host: &Host
     let tick = async {
         loop {
             ear.arrivals.lock().timestamp_datagram(|| host.pause_count());
-            sleep(RENEWAL_POLL_INTERVAL).await;
+            sleep_aligned(RENEWAL_POLL_INTERVAL).await;
         }
     };
     // A creation needs a lease, which another node may be slow to grant. Extensions must not wait for that.
@@ -77,7 +77,7 @@ async fn write_renewals(
                 busy.remove(&group);
                 continue;
             }
-            () = sleep_until(next_poll) => next_poll = Instant::now() + RENEWAL_POLL_INTERVAL,
+            () = sleep_until(next_poll) => next_poll = sleep_aligned(RENEWAL_POLL_INTERVAL).deadline(),
         }
         let mut by_group: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let may_renew = |id: &str| !busy.contains(&client.group_of(member_key(id)));

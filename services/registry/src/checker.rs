@@ -15,7 +15,7 @@ use crate::keys::CHECKERS;
 use crate::probe::HealthProber;
 use crate::registry::Registry;
 use client::{Client, Code, Error, LeaseId, NodeId, Value};
-use service_host::{Failure, Host};
+use service_host::{Failure, Host, sleep_aligned};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -110,7 +110,7 @@ async fn register_and_renew_checker(
     }
     leases.send_replace(Some(lease.id()));
     while lease.keep_alive().await.is_ok() {
-        sleep(HEARTBEAT).await;
+        sleep_aligned(HEARTBEAT).await;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use crate::sink::LineSink;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use proto::FailureOutcome;
-use service_host::RequestMemory;
+use service_host::{RequestMemory, sleep_aligned};
 use service_lines::LineBatch;
 use service_segments::{kernel_udp_drops, run_blocking};
 use std::collections::BTreeMap;
@@ -17,7 +17,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::sleep;
 
 /// The most memory of waiting lines on a large node, and the fraction of it that one sender may take.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
@@ -142,7 +141,7 @@ impl WaitingBatches {
 pub(crate) async fn count_kernel_drops(sink: &impl LineSink, port: u16) {
     let mut counted = 0;
     loop {
-        sleep(KERNEL_POLL_INTERVAL).await;
+        sleep_aligned(KERNEL_POLL_INTERVAL).await;
         if let Ok(Some(drops)) = run_blocking(move || kernel_udp_drops(port)).await {
             // A socket that was opened again counts from zero.
             sink.count_dropped(UNKNOWN_SENDER, "kernel_buffer", drops.checked_sub(counted).unwrap_or(drops));

@@ -11,7 +11,7 @@ use crate::queue::{ClaimCandidate, TaskQueueMirror};
 use crate::roster::WorkerRecord;
 use crate::work_dir::WorkerDir;
 use client::{Client, Code, Error, Value, WritePrecondition};
-use service_host::Failure;
+use service_host::{Failure, sleep_aligned};
 use service_recipes::{from_json, to_json};
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::convert::Infallible;
@@ -189,7 +189,7 @@ async fn register_worker(bench: &WorkerContext, key: &str, slots: usize) -> Resu
                 written => drop(written?),
             }
         }
-        sleep(LEASE_TTL / 3).await;
+        sleep_aligned(LEASE_TTL / 3).await;
     }
     Ok(())
 }

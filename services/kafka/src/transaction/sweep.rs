@@ -5,10 +5,10 @@ use super::coordinator::TransactionCoordinator;
 use super::store::{TransactionStore, parse_deadline_key, record_key};
 use crate::broker::Broker;
 use futures_util::future::join_all;
+use service_host::sleep_aligned;
 use service_recipes::missing_space_as_empty;
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::time::sleep;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -18,7 +18,7 @@ const TAKEOVER_MS: u64 = 2000;
 /// Runs on every node.
 pub(crate) async fn sweep_forever(broker: &Broker) -> Infallible {
     loop {
-        sleep(SWEEP_INTERVAL).await;
+        sleep_aligned(SWEEP_INTERVAL).await;
         if let Err(error) = sweep(broker).await {
             tracing::debug!(%error, "cannot list the overdue transactions");
         }
