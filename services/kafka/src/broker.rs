@@ -3,6 +3,7 @@
 //! The assignment only saves network hops and keeps a group's members at one node. Nodes may briefly disagree about it, so
 //! nothing may rely on it for safety. Coordinators keep their state in `host.shared()`, so that this file needs none of them.
 
+use crate::connection_count::ConnectionCount;
 use crate::error_code::ErrorCode;
 use client::ClusterTopology;
 use proto::NodeId;
@@ -20,6 +21,7 @@ pub(crate) struct Broker {
     pub(crate) host: Host,
     pub(crate) log: Log,
     pub(crate) group_quota: GroupQuota,
+    pub(crate) connections: ConnectionCount,
     /// `None` until the first view of the cluster has arrived, and while the node is cut off: it then leads and coordinates
     /// nothing.
     view: watch::Sender<Option<Arc<BrokerClusterView>>>,
@@ -56,6 +58,8 @@ pub(crate) struct BrokerClusterView {
     pub(crate) recent_brokers: Vec<BrokerInfo>,
     /// Whether a broker has just failed, and its shards have no new leaders yet. This ends within seconds in any case.
     pub(crate) is_failing_over: bool,
+    /// Whether the broker has no clients and probes rarely. Such a view may be seconds old, so a new client waits for the next.
+    pub(crate) is_idle: bool,
 }
 
 /// A node's broker id; -1, which is Kafka's "no broker", for a node whose id does not fit.
@@ -70,6 +74,7 @@ impl Broker {
             host: host.clone(),
             group_quota: log.group_quota(crate::SPACE),
             log,
+            connections: ConnectionCount::default(),
             view: watch::Sender::new(None),
         }
     }
@@ -85,8 +90,9 @@ impl Broker {
     /// Waits until there is a view that is worth telling clients. A client that asked during a failover would back off after
     /// hearing of the dead broker, or move twice, and a move can reorder the records of a producer that is not idempotent.
     pub(crate) async fn wait_for_settled_view(&self) {
-        let is_settled =
-            |view: &Option<Arc<BrokerClusterView>>| view.as_ref().is_some_and(|view| !view.is_failing_over);
+        let is_settled = |view: &Option<Arc<BrokerClusterView>>| {
+            view.as_ref().is_some_and(|view| !view.is_failing_over && !view.is_idle)
+        };
         drop(self.view.subscribe().wait_for(is_settled).await);
     }
 

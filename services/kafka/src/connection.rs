@@ -48,6 +48,8 @@ pub(crate) async fn serve_connection(
     listener: &'static str,
     connection: Connection,
 ) -> Result<(), Failure> {
+    // Before the wait: an idle broker refreshes its view when it has a connection.
+    let _registered = broker.connections.register();
     broker.wait_for_settled_view().await;
     let (auth, peer, frame_bytes_max) =
         (connection.pass(), connection.peer(), connection.message_bytes_max());

@@ -20,6 +20,7 @@ mod broker;
 mod cluster_id;
 mod codec;
 mod connection;
+mod connection_count;
 mod context;
 mod dispatch;
 mod error_code;

@@ -2,9 +2,13 @@
 //!
 //! Nothing is stored. A registration under a lease would take the lease's time and an election to disappear, while a killed
 //! process refuses the very next probe. A node that is cut off says so, and is not advertised either.
+//!
+//! A broker is *idle* while it has no clients and every node is a responsive broker. It then probes rarely, and once more
+//! before it serves its first client. It is never idle beside a failed node, or each first client could wait for a probe's timeout.
 
 use crate::broker::{Broker, BrokerClusterView, BrokerInfo, ListenerAddress, broker_id};
 use crate::cluster_id::ClusterIdSource;
+use crate::connection_count::ConnectionCount;
 use crate::settings::{ADVERTISE, AdvertisedAddresses, LISTENER, listener_names};
 use axum::Json;
 use axum::extract::State;
@@ -14,7 +18,7 @@ use parking_lot::Mutex;
 use proto::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Failure, Host, Right, Routes};
+use service_host::{Failure, Host, Right, Routes, sleep_aligned};
 use service_recipes::from_json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -24,6 +28,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(300);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
+
+/// An idle broker still needs a view, to expire the groups and transactions that it coordinates.
+const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A broker is dead after this many failed probes in a row. Counting probes, not time, keeps a pause of this process from
 /// condemning the others.
@@ -137,14 +144,31 @@ async fn probe_brokers(
         last_live.extend(live.list().into_iter().map(|broker| (broker.id, (broker, now))));
         last_live.retain(|_, (_, at)| now - *at < FAILED_BROKER_GRACE);
         let cluster_id = id_source.id(&topology.name).filter(|_| still_responsive.contains(&host.node()));
+        let is_idle = broker.connections.is_zero()
+            && cluster_id.is_some()
+            && failover_deadline.is_none()
+            && topology.nodes.iter().all(|node| still_responsive.contains(&node.id));
         broker.set_view(cluster_id.map(|cluster_id| BrokerClusterView {
             topology: topology.clone(),
             cluster_id,
             brokers: live.list(),
             recent_brokers: last_live.values().map(|(broker, _)| broker.clone()).collect(),
             is_failing_over,
+            is_idle,
         }));
-        sleep(if is_failing_over { FAILOVER_PROBE_INTERVAL } else { PROBE_INTERVAL }).await;
+        if is_idle {
+            pause_while_idle(&broker.connections).await;
+        } else {
+            sleep(if is_failing_over { FAILOVER_PROBE_INTERVAL } else { PROBE_INTERVAL }).await;
+        }
+    }
+}
+
+async fn pause_while_idle(connections: &ConnectionCount) {
+    tokio::select! {
+        biased;
+        () = connections.wait_for_connection() => {}
+        () = sleep_aligned(IDLE_PROBE_INTERVAL) => {}
     }
 }
 
@@ -191,6 +215,25 @@ impl LiveBrokers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
+    use std::pin::pin;
+
+    /// A client ends an idle broker's pause at once, whether it connects during the pause or just before it.
+    #[tokio::test(start_paused = true)]
+    async fn a_client_ends_the_idle_pause() {
+        let (connections, start) = (ConnectionCount::default(), Instant::now());
+        proto::timer_grid::set_simulated_origin(start.into_std());
+        let mut pause = pin!(pause_while_idle(&connections));
+        assert!(pause.as_mut().now_or_never().is_none());
+        let (first, second) = (connections.register(), connections.register());
+        pause.await;
+        drop(first);
+        pause_while_idle(&connections).await;
+        assert_eq!((start.elapsed(), connections.is_zero()), (Duration::ZERO, false));
+        drop(second);
+        pause_while_idle(&connections).await;
+        assert_eq!((start.elapsed(), connections.is_zero()), (IDLE_PROBE_INTERVAL, true));
+    }
 
     /// A broker survives one lost probe but not two, and leaves at once if it says so or the cluster drops it.
     #[test]
