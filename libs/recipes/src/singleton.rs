@@ -7,9 +7,12 @@
 //!
 //! A write sent before the task stopped may still take effect. If that matters, make it conditional or include the
 //! [token](SingletonClaim::token). Deleting the key stops the task at the owner's next renewal.
+//!
+//! Renewals and polls follow the [timer grid](proto::timer_grid), so that those of a process's tasks share Raft rounds and log syncs.
 
 use crate::linearizable_client;
 use client::{Client, Code, Error, Revision, Version, WritePrecondition};
+use proto::timer_grid::next_line;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
@@ -86,7 +89,7 @@ impl SingletonTask {
                     tracing::debug!(key = self.key, %error, "cannot read the singleton task's owner")
                 }
             }
-            sleep(RENEW_INTERVAL).await;
+            sleep_until(next_poll(seen.as_ref().map(|renewal| renewal.at))).await;
         }
     }
 
@@ -135,7 +138,7 @@ impl SingletonTask {
 
     /// Renews the key when due, with retries; `None` if this process no longer owns it.
     async fn renew_claim_when_due(&self, turn: &SingletonClaim) -> Option<(ClaimKeyVersion, Instant)> {
-        sleep_until(turn.since + RENEW_INTERVAL).await;
+        sleep_until(next_round(turn.since)).await;
         let mut mark = turn.mark;
         loop {
             if let Ok(Some(changed)) = self.write_claim(mark.unchanged_condition()).await {
@@ -203,6 +206,18 @@ impl ClaimKeyVersion {
     }
 }
 
+/// The time of the first renewal or poll after `moment`; at most [`RENEW_INTERVAL`] later.
+fn next_round(moment: Instant) -> Instant {
+    next_line(moment.into_std(), RENEW_INTERVAL).into()
+}
+
+/// When to read the key again: in the next round, or as soon as the renewal that was first seen at `seen_at` expires.
+fn next_poll(seen_at: Option<Instant>) -> Instant {
+    let now = Instant::now();
+    let (round, expiry) = (next_round(now), seen_at.map(|at| at + LIFETIME));
+    expiry.filter(|expiry| now < *expiry).map_or(round, |expiry| expiry.min(round))
+}
+
 /// Runs `future` until the deadline. Checks the clock before each poll, because timers may fire late after a process pause.
 async fn run_until_deadline<T>(until: Instant, future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
@@ -219,6 +234,20 @@ async fn run_until_deadline<T>(until: Instant, future: impl Future<Output = T>) 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Polls meet on the grid, which delays no takeover. After a takeover has failed, they return to the grid.
+    #[tokio::test(start_paused = true)]
+    async fn the_grid_delays_no_takeover() {
+        let start = Instant::now();
+        proto::timer_grid::set_simulated_origin(start.into_std());
+        sleep(Duration::from_millis(300)).await;
+        let seen_at = Instant::now();
+        assert_eq!(next_poll(None), start + RENEW_INTERVAL);
+        for expected_ms in [2_000, 4_000, 6_000, 8_000, 8_300, 10_000] {
+            sleep_until(next_poll(Some(seen_at))).await;
+            assert_eq!(start.elapsed().as_millis(), expected_ms);
+        }
+    }
 
     /// Work past its deadline is not polled again, even if no timer has fired.
     #[tokio::test(start_paused = true)]
