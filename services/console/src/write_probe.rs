@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use proto::Version;
 use std::collections::VecDeque;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 /// The key that it writes.
@@ -33,6 +34,7 @@ pub(crate) struct WriteProbe {
     marks: Mutex<WriteProbeSamples>,
     /// Held by the node that writes.
     turn: tokio::sync::Mutex<()>,
+    timeline_read: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -56,7 +58,12 @@ pub(crate) struct WriteProbeTimeline {
 
 impl Default for WriteProbe {
     fn default() -> Self {
-        Self { began: Instant::now(), marks: Mutex::default(), turn: tokio::sync::Mutex::default() }
+        Self {
+            began: Instant::now(),
+            marks: Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
+            timeline_read: Notify::new(),
+        }
     }
 }
 
@@ -64,6 +71,7 @@ impl WriteProbe {
     /// Writes through `client` while the timeline was read recently, no other node writes and this node is running.
     pub(crate) async fn run_probe(&self, client: &Client, takes_part: impl Fn() -> bool) {
         loop {
+            self.wait_for_reader().await;
             wait_until(&takes_part).await;
             let _turn = self.turn.lock().await;
             tokio::select! {
@@ -73,15 +81,23 @@ impl WriteProbe {
         }
     }
 
-    /// Runs until it is dropped, which leaves the last write's outcome unknown.
+    /// Returns at once if the timeline was read recently.
+    async fn wait_for_reader(&self) {
+        // Created first, so that it sees a read that follows the check.
+        let read = self.timeline_read.notified();
+        if self.clear_if_idle() {
+            read.await;
+        }
+    }
+
+    fn clear_if_idle(&self) -> bool {
+        self.marks.lock().clear_if_idle(self.now_ms())
+    }
+
+    /// Runs until the probe is idle. Dropping it leaves the last write's outcome unknown.
     async fn write_loop(&self, client: &Client) {
         let mut last = None;
-        loop {
-            if self.marks.lock().clear_if_idle(self.now_ms()) {
-                last = None;
-                sleep(WRITE_INTERVAL).await;
-                continue;
-            }
+        while !self.clear_if_idle() {
             match client.put(KEY, self.now_ms().to_string()).await {
                 Ok(written) => {
                     self.marks.lock().record_write(self.now_ms(), last, written.version);
@@ -100,6 +116,7 @@ impl WriteProbe {
         let now_ms = self.now_ms();
         let mut marks = self.marks.lock();
         marks.last_read_ms = Some(now_ms);
+        self.timeline_read.notify_waiters();
         marks.timeline(now_ms)
     }
 
@@ -163,6 +180,23 @@ impl WriteProbeTimeline {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::time::timeout;
+
+    /// A read wakes the probe on every node, and keeps it awake until the idle timeout.
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_wakes_every_node() {
+        let probe = WriteProbe::default();
+        let wakes = async || timeout(2 * WRITE_INTERVAL, probe.wait_for_reader()).await.is_ok();
+        assert!(!wakes().await);
+        let read = async {
+            sleep(WRITE_INTERVAL).await;
+            probe.read_timeline().writes
+        };
+        assert_eq!(tokio::join!(wakes(), wakes(), read), (true, true, 0));
+        assert!(wakes().await);
+        sleep(Duration::from_millis(IDLE_TIMEOUT_MS)).await;
+        assert!(!wakes().await);
+    }
 
     /// Consecutive replies form one interval, and an election leaves a gap of its length.
     #[test]
