@@ -163,8 +163,7 @@ fn main() -> ExitCode {
 /// Parses the command line and runs its command.
 fn parse_and_run_command() -> Result<ExitCode, Failure> {
     let commands = all_commands();
-    let mut matches =
-        synonyms::parse_command_line(help::root_command(&commands), std::env::args_os().collect());
+    let mut matches = synonyms::parse_command_line(&commands, std::env::args_os().collect());
     let mut invocation = GlobalFlagsAndEnv::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     invocation.environment = collect_env_vars()?;
     backup::StorageArgs::load_environment(|name| std::env::var(name).ok());

@@ -3,13 +3,13 @@
 //!
 //! A tip stays within the resource that the user has named: following it must never change something else of the same name.
 
-use crate::help::VERBS;
+use crate::help::{VERBS, root_command};
 use crate::released_forms::{parse_any_form, takes_value};
 use crate::suggestion::closest_match;
 use clap::ArgMatches;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use service_cli::{escape, terminal};
+use service_cli::{CliCommand, escape, terminal};
 use std::ffi::OsString;
 
 /// The parent command, the foreign words, and our equivalents.
@@ -84,7 +84,11 @@ const FLAGS: [(bool, &[&str], &str); 7] = [
 const LOG_FLAGS: [&str; 6] = ["--verbose", "--quiet", "--debug", "--log-level", "--loglevel", "-q"];
 
 /// Parses the command line, or exits with an error and suggestions.
-pub(crate) fn parse_command_line(mut top: clap::Command, arguments: Vec<OsString>) -> ArgMatches {
+pub(crate) fn parse_command_line(commands: &[CliCommand], arguments: Vec<OsString>) -> ArgMatches {
+    if let Some(matches) = parse_named_command(commands, &arguments) {
+        return matches;
+    }
+    let mut top = root_command(commands);
     let arguments = rewrite_help_topic(arguments);
     parse_any_form(&mut top, &arguments).unwrap_or_else(|mut error| {
         let words: Vec<&str> = arguments.iter().skip(1).filter_map(|argument| argument.to_str()).collect();
@@ -98,6 +102,14 @@ pub(crate) fn parse_command_line(mut top: clap::Command, arguments: Vec<OsString
         }
         error.exit()
     })
+}
+
+/// Parses a valid line with only the first command that it names: completing the definitions of all would take a third of a short
+/// command's time. Help and errors need them all, and yield `None`.
+fn parse_named_command(commands: &[CliCommand], arguments: &[OsString]) -> Option<ArgMatches> {
+    let find = |word: &OsString| commands.iter().find(|command| word == command.definition.get_name());
+    let command = arguments.iter().skip(1).find_map(find)?;
+    root_command(std::slice::from_ref(command)).try_get_matches_from(arguments).ok()
 }
 
 /// `--help kv get` asks for the help of `kv get`.
@@ -196,7 +208,7 @@ mod tests {
     use super::*;
 
     fn top() -> clap::Command {
-        crate::help::root_command(&crate::all_commands())
+        root_command(&crate::all_commands())
     }
 
     fn told(line: &str) -> String {
@@ -205,6 +217,26 @@ mod tests {
         let words: Vec<&str> = line.split(' ').skip(1).collect();
         add_suggestions(&mut error, &words, &top());
         error.to_string()
+    }
+
+    /// One command's definition parses a line as all of them do, or leaves it to them.
+    #[test]
+    fn one_definition_parses_like_all() {
+        let commands = crate::all_commands();
+        for (line, is_parsed) in [
+            ("flotilla kv put status dev", true),
+            ("flotilla --log warn node ls", true),
+            ("flotilla --token-file status kv get k", false),
+            ("flotilla help kv", false),
+            ("flotilla kv --help", false),
+            ("flotilla kv set k v", false),
+        ] {
+            let arguments = Vec::from_iter(line.split(' ').map(OsString::from));
+            let expected = is_parsed.then(|| top().try_get_matches_from(&arguments).unwrap());
+            let [parsed, expected] = [parse_named_command(&commands, &arguments), expected]
+                .map(|matches| matches.map(|mut matches| matches.remove_subcommand()));
+            assert_eq!(parsed, expected, "{line}");
+        }
     }
 
     /// Other programs' words and typos lead to the intended command or flag.
