@@ -1,5 +1,6 @@
 //! One log line for each new leader that a replica learns of, with group and term.
 
+use crate::types::Vote;
 use proto::{GroupId, NodeId};
 
 /// The target of the lines of replicas that do not lead themselves, so that a process with several nodes can leave them out.
@@ -14,14 +15,16 @@ pub(super) struct LeaderChangeLogger {
 }
 
 impl LeaderChangeLogger {
-    /// `term` is that of the leader that the replica remembers from before its start, which is not new.
-    pub(super) fn new(node: NodeId, group: GroupId, term: Option<u64>) -> Self {
+    /// A leader that `stored_vote` names is from before the replica's start, and so is not new.
+    pub(super) fn new(node: NodeId, group: GroupId, stored_vote: Option<Vote>) -> Self {
+        let term = stored_vote.filter(|vote| vote.committed).map(|vote| vote.leader_id.term);
         Self { node, group, term }
     }
 
-    /// Logs `leader` unless the leader of `term` was known before.
-    pub(super) fn log_if_new_leader(&mut self, leader: NodeId, term: u64) {
-        if self.term >= Some(term) {
+    /// Logs the leader that `vote` names, unless it was known before. The vote must be durable, or a restart repeats the line.
+    pub(super) fn log_if_new_leader(&mut self, vote: Vote) {
+        let (leader, term) = (NodeId(vote.leader_id.voted_for), vote.leader_id.term);
+        if !vote.committed || self.term >= Some(term) {
             return;
         }
         self.term = Some(term);

@@ -25,7 +25,7 @@ use crate::mutation::{Mutation, is_on};
 use crate::services;
 use crate::types::{
     LogId, Member, Membership, MembershipNodeRecord, Node, RaftMemberAddresses, ReplicaIncarnationId,
-    TypeConfig,
+    TypeConfig, Vote,
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
@@ -448,13 +448,11 @@ struct MembershipChangeGuard {
 
 /// Activates a replica once peers have confirmed its disk, and lets it campaign once a membership names it; leaves joint
 /// configurations while it leads, and logs new leaders. Ends with the group.
-pub(crate) async fn supervise_replica(group: AnyGroup) {
+///
+/// `stored_vote` is the vote on disk at the start. The metrics lack it until openraft's task has first run.
+pub(crate) async fn supervise_replica(group: AnyGroup, stored_vote: Option<Vote>) {
     let mut metrics = group.inner.raft.server_metrics();
-    let remembered_term = {
-        let metrics = metrics.borrow_watched();
-        metrics.current_leader.map(|_| metrics.vote.leader_id().term)
-    };
-    let mut leader_log = LeaderChangeLogger::new(group.inner.node, group.id(), remembered_term);
+    let mut leader_log = LeaderChangeLogger::new(group.inner.node, group.id(), stored_vote);
     tokio::select! {
         () = group.establish_once_confirmed() => {}
         _ = group.wait_until_stopped() => return,
@@ -464,9 +462,7 @@ pub(crate) async fn supervise_replica(group: AnyGroup) {
     loop {
         let abandoned = {
             let metrics = metrics.borrow_and_update();
-            if let Some(leader) = metrics.current_leader {
-                leader_log.log_if_new_leader(NodeId(leader), metrics.vote.leader_id().term);
-            }
+            leader_log.log_if_new_leader(metrics.vote);
             let membership = metrics.membership_config.membership();
             let own = membership.get_node(&node).is_some_and(|own| own.replica == group.inner.replica);
             if own && !named {

@@ -124,6 +124,7 @@ impl Host {
         let openraft = raft_config.to_openraft()?;
         restore_machine(&mut machine, &mut log).await.map_err(|error| failed(error.to_string()))?;
         let builder = machine.snapshot_builder();
+        let stored_vote = log_state.lock_state().view.vote;
         let raft = openraft::Raft::new(self.config.node.0, openraft, network, log, machine);
         let supervisor = PanicSupervisor::default();
         let raft =
@@ -219,7 +220,7 @@ impl Host {
             formation: self.dispatcher.formation.clone(),
             changes: Arc::default(),
         }));
-        tokio::spawn(membership::supervise_replica(group.clone()));
+        tokio::spawn(membership::supervise_replica(group.clone(), stored_vote));
         self.watch_group_failure(&group, supervisor);
         Self::spawn_recovery_wait(&group);
         Self::spawn_staleness_confirmation(&group);
