@@ -8,6 +8,8 @@ use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+const COPY_ATTEMPTS_MAX: usize = 1_000;
+
 fn config() -> StorageConfig {
     StorageConfig {
         segment_bytes: 1 << 20,
@@ -238,17 +240,37 @@ fn flip(path: &Path, at: u64) {
     file.write_all_at(&byte, at).unwrap();
 }
 
+/// Copies a directory as it was at one instant, which is what a kill leaves. An open storage moves journals into sled and
+/// removes them in the background, so this reads until two passes agree.
 fn copy(from: &Path, to: &Path) {
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let to = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            fs::create_dir_all(&to).unwrap();
-            copy(&entry.path(), &to);
-        } else {
-            fs::copy(entry.path(), &to).unwrap();
+    let read = || match read_tree(from) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        tree => Some(tree.unwrap()),
+    };
+    let read_twice = |_| read().filter(|first| read().as_ref() == Some(first));
+    for (path, content) in (0..COPY_ATTEMPTS_MAX).find_map(read_twice).expect("the files stop changing") {
+        let path = to.join(path.strip_prefix(from).unwrap());
+        match content {
+            Some(bytes) => fs::write(path, bytes).unwrap(),
+            None => fs::create_dir_all(path).unwrap(),
         }
     }
+}
+
+/// The content of every file below `folder`, and `None` for every folder, which sorts before its files. The ballast is
+/// left out: it is large and holds nothing.
+fn read_tree(folder: &Path) -> std::io::Result<BTreeMap<PathBuf, Option<Vec<u8>>>> {
+    let mut tree = BTreeMap::from([(folder.to_owned(), None)]);
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            tree.extend(read_tree(&path)?);
+        } else if !path.ends_with("ballast") {
+            let bytes = fs::read(&path)?;
+            tree.insert(path, Some(bytes));
+        }
+    }
+    Ok(tree)
 }
 
 /// A damaged mark is a refusal when both copies are bad, and no harm when one is.
