@@ -32,7 +32,7 @@ pub(crate) const EXIT_CODES: &str = "Exit codes:
 /// Extra wait beyond the node's own timeout, since its response has the outcome.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Connect timeout per node, so that an unresponsive node does not use up the others' time.
+/// Connect timeout for each of several nodes, so that an unresponsive node does not use up the others' time.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Poll interval while waiting.
@@ -301,13 +301,16 @@ async fn send_to_first_reachable(
         return Err(Failure::Usage("--expect applies only to commands that change the map".into()));
     }
     let credentials = credentials::process_credentials();
+    let addresses = args.nodes.seed_addresses()?;
+    // Connecting includes the TLS handshake, which is slow on a busy machine. A single node has no others to leave time for.
+    let connect_timeout = if addresses.len() > 1 { args.timeout.min(CONNECT_TIME_MAX) } else { args.timeout };
     let http = credentials
         .http()
         .timeout(args.timeout + GRACE)
-        .connect_timeout(args.timeout.min(CONNECT_TIME_MAX))
+        .connect_timeout(connect_timeout)
         .build()
         .map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
-    let nodes = AnyNode::new(ready_node_first(&http, args.nodes.seed_addresses()?, args.timeout).await);
+    let nodes = AnyNode::new(ready_node_first(&http, addresses, args.timeout).await);
     let (http, credentials) = (&http, &credentials);
     let attempt = |node| async move {
         let target = match asking.sends_timeout {
