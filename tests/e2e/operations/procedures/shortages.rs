@@ -51,9 +51,10 @@ pub async fn run_out_of_memory(installation: &mut Installation, ledger: &mut Led
         assert!(count * FILLER_KEYS * FILLER_BYTES < MEMORY_BYTES, "the limit does not hold");
     }
     read_delete_and_restart(installation, ledger).await;
-    // The timeout applies to each request that makes progress: all of them together take minutes on a busy machine.
+    // The timeout applies to each request that makes progress: all of them together take minutes on a busy machine. Without
+    // `limit`, a node reports no progress until the last key is gone.
     let delete_some = async || {
-        let report = installation.send("DELETE /v1/kv?prefix=filler/", "").await;
+        let report = installation.send("DELETE /v1/kv?prefix=filler/&limit=500", "").await;
         let report: Value = serde_json::from_slice(&report).expect("a report");
         let is_complete = report["complete"] == true;
         (is_complete || report["deleted"].as_u64() > Some(0)).then_some(is_complete)
