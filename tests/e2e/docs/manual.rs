@@ -2,6 +2,7 @@
 
 mod learn;
 mod page;
+mod services;
 
 use crate::support::{DevCluster, Shell};
 use futures_util::future::join_all;
@@ -100,7 +101,9 @@ async fn run_page(path: &Path, ports: Ports) -> usize {
     if page.steps.is_empty() {
         return 0;
     }
-    let mut cluster = DevCluster::start_at(ports, &page.dev_arguments).await;
+    let mut arguments = page.dev_arguments.clone();
+    arguments.append(&mut services::dev_arguments(path));
+    let mut cluster = DevCluster::start_at(ports, &arguments).await;
     check_steps(path, &page.steps, cluster.folder.root(), ports).await;
     cluster.stop("TERM").await;
     page.outputs()
