@@ -18,6 +18,9 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// The level at which this build founds a cluster.
+const LATEST_FORMAT_LEVEL: u64 = 4;
+
 /// What clients hold. It outlives a cluster, in its backups and in its disks.
 #[derive(Clone, Default)]
 pub struct Credentials {
@@ -39,6 +42,8 @@ pub struct Installation {
     clock_environment: Vec<(String, String)>,
     /// Requests go to the nodes in turn.
     turn: Cell<usize>,
+    /// The format level, once no upgrade can raise it. Every read and write asks several times, and asking takes a process.
+    final_format_level: Cell<Option<u64>>,
 }
 
 impl Installation {
@@ -78,6 +83,7 @@ impl Installation {
             clock_offset_ms: 0,
             clock_environment: Vec::new(),
             turn: Cell::new(0),
+            final_format_level: Cell::new(None),
         };
         let is_previous_release =
             std::env::var_os("FLOTILLA_OLD").is_some_and(|old| shape.program.path == Some(old.into()));
@@ -192,9 +198,16 @@ impl Installation {
     }
 
     pub async fn format_level(&self) -> u64 {
+        if let Some(level) = self.final_format_level.get() {
+            return level;
+        }
         let printed = self.command(&["upgrade"]).await;
         let level = printed.lines().find_map(|line| line.strip_prefix("the cluster is at level "));
-        level.and_then(|level| level.parse().ok()).unwrap_or_else(|| panic!("no level in {printed}"))
+        let level: u64 =
+            level.and_then(|level| level.parse().ok()).unwrap_or_else(|| panic!("no level in {printed}"));
+        assert!(level <= LATEST_FORMAT_LEVEL, "raise LATEST_FORMAT_LEVEL to {level}");
+        self.final_format_level.set((level == LATEST_FORMAT_LEVEL).then_some(level));
+        level
     }
 
     /// `flotilla ready`.
