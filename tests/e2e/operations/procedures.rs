@@ -104,7 +104,7 @@ async fn full_disks_lose_nothing() {
 /// Nodes that are low on memory serve reads, deletes and restarts, and lose nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn low_memory_loses_nothing() {
-    let settings = vec![format!("memory_bytes_max={}", shortages::MEMORY_BYTES)];
+    let settings = vec![format!("memory_bytes_max={}", shortages::memory_bytes())];
     let (mut installation, mut ledger) = start(Shape { settings, ..Shape::default() }).await;
     for _ in 0..rounds(2, 1) {
         shortages::run_out_of_memory(&mut installation, &mut ledger).await;

@@ -4,16 +4,19 @@ use super::installation::{Installation, send_until};
 use super::ledger::Ledger;
 use super::nodes;
 use crate::support::until_some;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::fs;
-use tests::SmallDisks;
-
-/// The limit of the nodes that run out of memory.
-pub const MEMORY_BYTES: usize = 256 << 20;
+use tests::{SmallDisks, rounds};
 
 /// Only keys fill memory. A request has so many, of this length.
 const FILLER_KEYS: usize = 125;
 const FILLER_BYTES: usize = 4_000;
+
+/// The limit of the nodes that run out of memory. Writes resume at eleven sixteenths of it, which must exceed the 120 MiB that a
+/// busy node may take without any keys.
+pub fn memory_bytes() -> usize {
+    rounds(256 << 20, 192 << 20)
+}
 
 pub async fn run_out_of_bytes(installation: &mut Installation, ledger: &mut Ledger, disks: &SmallDisks) {
     let fillers =
@@ -33,9 +36,10 @@ pub async fn run_out_of_inodes(installation: &mut Installation, ledger: &mut Led
 }
 
 pub async fn run_out_of_memory(installation: &mut Installation, ledger: &mut Ledger) {
+    let padding = "-".repeat(FILLER_BYTES);
     for count in 0.. {
-        let put = |number| json!({"op": "put", "key": format!("filler/{count}/{number:-<FILLER_BYTES$}"), "value": ""});
-        let batch = json!({"operations": Vec::from_iter((0..FILLER_KEYS).map(put))}).to_string();
+        let put = |number| format!(r#"{{"op":"put","key":"filler/{count}/{number}{padding}","value":""}}"#);
+        let batch = format!(r#"{{"operations":[{}]}}"#, Vec::from_iter((0..FILLER_KEYS).map(put)).join(","));
         let request = || {
             installation
                 .request("POST /v1/batch")
@@ -48,7 +52,7 @@ pub async fn run_out_of_memory(installation: &mut Installation, ledger: &mut Led
             assert!(answers.contains("MiB by keys, which cannot move to disk"), "{answers}");
             break;
         }
-        assert!(count * FILLER_KEYS * FILLER_BYTES < MEMORY_BYTES, "the limit does not hold");
+        assert!(count * FILLER_KEYS * FILLER_BYTES < memory_bytes(), "the limit does not hold");
     }
     read_delete_and_restart(installation, ledger).await;
     // The timeout applies to each request that makes progress: all of them together take minutes on a busy machine. Without
