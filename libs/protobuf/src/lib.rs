@@ -1,4 +1,4 @@
-//! Reads and writes the wire format of Protocol Buffers, for the decoders of remote write, Loki, OTLP and the Pushgateway.
+//! Reads and writes the wire format of Protocol Buffers, for remote write, Loki, OTLP and the Pushgateway.
 //!
 //! Fields are read in place, and nothing is allocated. Generated types would take fifty times the size of a body of empty
 //! messages, and would refuse a whole request for one text that is not UTF-8.

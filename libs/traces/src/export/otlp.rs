@@ -1,13 +1,7 @@
-//! OTLP encoding of spans and decoding of responses.
+//! OTLP encoding of spans and decoding of responses. The field numbers are those of OTLP's `trace.proto` and `common.proto`.
 
 use crate::record::{AttributeValue, SpanKind, SpanRecord};
-use opentelemetry_proto::tonic::collector::trace::v1::{
-    ExportTraceServiceRequest, ExportTraceServiceResponse,
-};
-use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value};
-use opentelemetry_proto::tonic::resource::v1::Resource as OtlpResource;
-use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status, span, status};
-use prost::Message;
+use protobuf_wire::{Message, WireValue, write_field};
 
 /// The instrumentation scope's name.
 const SCOPE: &str = "flotilla";
@@ -17,73 +11,102 @@ const PARENT_IS_KNOWN: u32 = 0x100;
 const PARENT_IS_REMOTE: u32 = 0x200;
 const SAMPLED: u32 = 1;
 
+const STATUS_CODE_ERROR: u64 = 2;
+
 /// Encodes the request body for these spans.
 pub(super) fn encode_export_request(resource: &[(&'static str, String)], spans: Vec<SpanRecord>) -> Vec<u8> {
-    let attributes = resource.iter().map(|(name, value)| to_key_value(name, value.clone().into())).collect();
-    let scope = InstrumentationScope {
-        name: SCOPE.to_owned(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        ..Default::default()
-    };
-    let spans = spans.into_iter().map(to_otlp_span).collect();
-    let scope_spans = vec![ScopeSpans { scope: Some(scope), spans, ..Default::default() }];
-    let resource = Some(OtlpResource { attributes, ..Default::default() });
-    let resource_spans = vec![ResourceSpans { resource, scope_spans, ..Default::default() }];
-    ExportTraceServiceRequest { resource_spans }.encode_to_vec()
+    let (mut attributes, mut resource_spans, mut request) = (Vec::new(), Vec::new(), Vec::new());
+    for (name, value) in resource {
+        write_bytes(&mut attributes, 1, &encode_key_value(name, &value.clone().into()));
+    }
+    write_bytes(&mut resource_spans, 1, &attributes);
+    write_bytes(&mut resource_spans, 2, &encode_scope_spans(&spans));
+    write_bytes(&mut request, 1, &resource_spans);
+    request
 }
 
 /// The number of spans that a successful response reports as rejected.
 pub(super) fn rejected_span_count(answer: &[u8]) -> u64 {
+    let partial_success = Message::<2>::read(answer).and_then(|response| response.message::<2>(1));
     // The response body is optional, and may be JSON.
-    let answer = ExportTraceServiceResponse::decode(answer).unwrap_or_default();
-    let refused = answer.partial_success.map_or(0, |partial| partial.rejected_spans);
-    u64::try_from(refused).unwrap_or(0)
+    let rejected = partial_success.and_then(|partial| partial.varint(1)).unwrap_or(0);
+    u64::try_from(rejected.cast_signed()).unwrap_or(0)
 }
 
-fn to_otlp_span(record: SpanRecord) -> Span {
+fn encode_scope_spans(spans: &[SpanRecord]) -> Vec<u8> {
+    let (mut scope, mut out) = (Vec::new(), Vec::new());
+    write_text(&mut scope, 1, SCOPE);
+    write_text(&mut scope, 2, env!("CARGO_PKG_VERSION"));
+    write_bytes(&mut out, 1, &scope);
+    for span in spans {
+        write_bytes(&mut out, 2, &encode_span(span));
+    }
+    out
+}
+
+fn encode_span(record: &SpanRecord) -> Vec<u8> {
     let kind = match record.kind {
-        SpanKind::Internal => span::SpanKind::Internal,
-        SpanKind::Server => span::SpanKind::Server,
-        SpanKind::Client => span::SpanKind::Client,
+        SpanKind::Internal => 1,
+        SpanKind::Server => 2,
+        SpanKind::Client => 3,
     };
     let flags = match record.parent {
         Some(parent) if parent.is_remote => SAMPLED | PARENT_IS_KNOWN | PARENT_IS_REMOTE,
         _ => SAMPLED | PARENT_IS_KNOWN,
     };
-    let status = |message| Status { message, code: status::StatusCode::Error.into() };
-    Span {
-        trace_id: record.trace.0.get().to_be_bytes().to_vec(),
-        span_id: record.span.0.get().to_be_bytes().to_vec(),
-        trace_state: record.state.to_string(),
-        parent_span_id: record
-            .parent
-            .map(|parent| parent.span.0.get().to_be_bytes().to_vec())
-            .unwrap_or_default(),
-        flags,
-        name: record.name.into_owned(),
-        kind: kind.into(),
-        start_time_unix_nano: record.began_ns,
-        end_time_unix_nano: record.ended_ns,
-        attributes: record.attributes.into_iter().map(|(name, value)| to_key_value(name, value)).collect(),
-        status: record.failure.map(status),
-        ..Default::default()
+    let mut out = Vec::new();
+    write_bytes(&mut out, 1, &record.trace.0.get().to_be_bytes());
+    write_bytes(&mut out, 2, &record.span.0.get().to_be_bytes());
+    write_text(&mut out, 3, &record.state.to_string());
+    if let Some(parent) = record.parent {
+        write_bytes(&mut out, 4, &parent.span.0.get().to_be_bytes());
+    }
+    write_text(&mut out, 5, &record.name);
+    write_field(&mut out, 6, WireValue::Varint(kind));
+    write_field(&mut out, 7, WireValue::Fixed64(record.began_ns));
+    write_field(&mut out, 8, WireValue::Fixed64(record.ended_ns));
+    for (name, value) in &record.attributes {
+        write_bytes(&mut out, 9, &encode_key_value(name, value));
+    }
+    if let Some(message) = &record.failure {
+        let mut status = Vec::new();
+        write_text(&mut status, 2, message);
+        write_field(&mut status, 3, WireValue::Varint(STATUS_CODE_ERROR));
+        write_bytes(&mut out, 15, &status);
+    }
+    write_field(&mut out, 16, WireValue::Fixed32(flags));
+    out
+}
+
+fn encode_key_value(name: &str, value: &AttributeValue) -> Vec<u8> {
+    let (mut any_value, mut out) = (Vec::new(), Vec::new());
+    // A member of a `oneof` is written even if it is empty or zero.
+    match value {
+        AttributeValue::Text(text) => write_bytes(&mut any_value, 1, text.as_bytes()),
+        AttributeValue::Number(number) => {
+            write_field(&mut any_value, 3, WireValue::Varint(number.cast_unsigned()))
+        }
+    }
+    write_text(&mut out, 1, name);
+    write_bytes(&mut out, 2, &any_value);
+    out
+}
+
+/// Omits an empty text, which is a field's default.
+fn write_text(out: &mut Vec<u8>, number: u64, text: &str) {
+    if !text.is_empty() {
+        write_bytes(out, number, text.as_bytes());
     }
 }
 
-fn to_key_value(name: &str, value: AttributeValue) -> KeyValue {
-    let value = match value {
-        AttributeValue::Text(text) => any_value::Value::StringValue(text.into_owned()),
-        AttributeValue::Number(number) => any_value::Value::IntValue(number),
-    };
-    let value = Some(AnyValue { value: Some(value) });
-    KeyValue { key: name.to_owned(), value, ..Default::default() }
+fn write_bytes(out: &mut Vec<u8>, number: u64, bytes: &[u8]) {
+    write_field(out, number, WireValue::Bytes(bytes));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{TraceContext, Tracer};
-    use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
 
     /// A collector can decode a span's ids, parent, times and text fields.
     #[tokio::test]
@@ -97,34 +120,30 @@ mod tests {
         span.fail("no room");
         drop(span);
         let body = encode_export_request(&[("service.name", "kv".to_owned())], ended.ready(2));
-        let request = ExportTraceServiceRequest::decode(&body[..]).unwrap();
-        let [of_resource] = &request.resource_spans[..] else { panic!("{request:?}") };
+        let resource_spans = Message::<2>::read(&body).unwrap().message::<3>(1).unwrap();
+        assert_eq!(resource_spans.bytes(1).unwrap(), b"\x0a\x14\x0a\x0cservice.name\x12\x04\x0a\x02kv");
+        let span = resource_spans.message::<3>(2).unwrap().message::<17>(2).unwrap();
+        let bytes = |number| span.bytes(number).unwrap();
         assert_eq!(
-            of_resource.resource.as_ref().unwrap().attributes[0],
-            to_key_value("service.name", "kv".into())
+            [1, 2, 4].map(|number| common::hex::encode(bytes(number))),
+            ["0af7651916cd43dd8448eb211c80319c", "0000000000000009", "b7ad6b7169203331"]
         );
-        let span = &of_resource.scope_spans[0].spans[0];
-        let hex = common::hex::encode;
-        assert_eq!(hex(&span.trace_id), "0af7651916cd43dd8448eb211c80319c");
-        assert_eq!(
-            (hex(&span.span_id), hex(&span.parent_span_id)),
-            ("0000000000000009".into(), "b7ad6b7169203331".into())
-        );
-        assert_eq!((span.name.as_str(), span.trace_state.as_str(), span.flags), ("work", "a=1", 0x301));
-        assert_eq!((span.kind, span.status.as_ref().unwrap().message.as_str()), (2, "no room"));
-        assert_eq!(span.attributes, [to_key_value("count", 3.into())]);
+        assert_eq!([bytes(5), bytes(3)], [&b"work"[..], b"a=1"]);
+        assert_eq!((span.varint(6), span.fixed32(16)), (Ok(2), Ok(0x301)));
+        assert_eq!(bytes(9), b"\x0a\x05count\x12\x02\x18\x03");
+        assert_eq!(bytes(15), b"\x12\x07no room\x18\x02");
         // The span began before the wall clock was read, by as long as the test has taken.
-        assert!(span.start_time_unix_nano > NOW_NS / 2 && span.start_time_unix_nano <= NOW_NS);
-        assert!(span.end_time_unix_nano >= span.start_time_unix_nano);
+        let [began_ns, ended_ns] = [7, 8].map(|number| span.fixed64(number).unwrap());
+        assert!(began_ns > NOW_NS / 2 && began_ns <= NOW_NS);
+        assert!(ended_ns >= began_ns);
     }
 
     /// The count of rejected spans comes from the response; any other body is ignored.
     #[test]
     fn refusals_are_read() {
-        let partial_success =
-            Some(ExportTracePartialSuccess { rejected_spans: 7, error_message: String::new() });
-        assert_eq!(rejected_span_count(&ExportTraceServiceResponse { partial_success }.encode_to_vec()), 7);
-        for nothing in [&b""[..], b"{}", b"\xff\xff"] {
+        assert_eq!(rejected_span_count(b"\x0a\x06\x08\x07\x12\x02no"), 7);
+        let negative = b"\x0a\x0b\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
+        for nothing in [&b""[..], b"{}", b"\xff\xff", negative] {
             assert_eq!(rejected_span_count(nothing), 0);
         }
     }
