@@ -1,23 +1,18 @@
 //! As much of etcd's gRPC interface as is needed: keys and values, transactions, leases, watches, and which node leads.
 
+mod grpc;
 mod streams;
 mod wire;
 
 pub(super) use streams::{EtcdLease, EtcdWatch};
 
 use anyhow::{Context, Result, bail, ensure};
-use hyper::http::uri::PathAndQuery;
-use std::time::Duration;
-use tonic::client::Grpc;
-use tonic::transport::{Channel, Endpoint};
-use tonic_prost::ProstCodec;
+use grpc::GrpcChannel;
+use std::sync::Arc;
 use wire::{
     Compare, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, StatusRequest, StatusResponse,
     TxnRequest, TxnResponse,
 };
-
-/// How long a connection may take to be made.
-const CONNECT_TIME: Duration = Duration::from_secs(5);
 
 /// `Compare.target` for the revision of the last change.
 const TARGET_MOD: i32 = 2;
@@ -25,14 +20,13 @@ const TARGET_MOD: i32 = 2;
 /// etcd's keys and values, over one connection.
 #[derive(Clone)]
 pub(super) struct EtcdClient {
-    channel: Channel,
+    channel: Arc<GrpcChannel>,
 }
 
 impl EtcdClient {
     /// Connects to the node that answers clients at `address`.
     pub(super) async fn connect(address: &str) -> Result<Self> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))?.connect_timeout(CONNECT_TIME);
-        Ok(Self { channel: endpoint.connect().await? })
+        Ok(Self { channel: Arc::new(GrpcChannel::connect(address).await?) })
     }
 
     /// The node's version, where it leads.
@@ -112,15 +106,10 @@ fn prefix_end(prefix: &str) -> Result<Vec<u8>> {
     Ok(end)
 }
 
-async fn call_unary<Q, A>(channel: &Channel, method: &'static str, request: Q) -> Result<A>
+async fn call_unary<Q, A>(channel: &GrpcChannel, method: &'static str, request: Q) -> Result<A>
 where
-    Q: prost::Message + 'static,
-    A: prost::Message + Default + 'static,
+    Q: prost::Message,
+    A: prost::Message + Default,
 {
-    let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
-    grpc.ready().await?;
-    let answer = grpc
-        .unary(tonic::Request::new(request), PathAndQuery::from_static(method), ProstCodec::default())
-        .await?;
-    Ok(answer.into_inner())
+    Ok(A::decode(channel.call_unary(method, &request.encode_to_vec()).await?)?)
 }

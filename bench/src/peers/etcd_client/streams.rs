@@ -1,30 +1,23 @@
 //! etcd's streaming calls: lease renewals and watches.
 
+use super::grpc::GrpcCall;
 use super::wire::{
     KeepAliveRequest, KeepAliveResponse, LeaseGrantRequest, LeaseGrantResponse, WatchCreateRequest,
     WatchRequest, WatchResponse,
 };
 use super::{EtcdClient, call_unary, prefix_end};
 use anyhow::{Context, Result, ensure};
-use futures_util::stream::{iter, pending, unfold};
-use futures_util::{Stream, StreamExt};
-use hyper::http::uri::PathAndQuery;
+use prost::Message;
 use std::time::Duration;
-use tokio::sync::mpsc::{Sender, channel};
-use tonic::client::Grpc;
-use tonic::transport::Channel;
-use tonic::{Request, Streaming};
-use tonic_prost::ProstCodec;
 
 /// A lease, with a stream of its own.
 pub(in crate::peers) struct EtcdLease {
     id: i64,
-    requests: Sender<KeepAliveRequest>,
-    answers: Streaming<KeepAliveResponse>,
+    call: GrpcCall,
 }
 
 /// A watch, with a stream of its own.
-pub(in crate::peers) struct EtcdWatch(Streaming<WatchResponse>);
+pub(in crate::peers) struct EtcdWatch(GrpcCall);
 
 impl EtcdClient {
     /// Grants a lease.
@@ -32,25 +25,17 @@ impl EtcdClient {
         let request = LeaseGrantRequest { ttl_s: i64::try_from(ttl.as_secs())? };
         let granted: LeaseGrantResponse =
             call_unary(&self.channel, "/etcdserverpb.Lease/LeaseGrant", request).await?;
-        let (ask, request_stream) = channel(1);
-        // etcd sends the stream's headers only with its first response.
-        let first = KeepAliveRequest { id: granted.id };
-        let more = unfold(request_stream, async |mut request_stream| {
-            Some((request_stream.recv().await?, request_stream))
-        });
-        let request_stream = iter([first]).chain(more);
-        let mut answers =
-            open_stream(&self.channel, "/etcdserverpb.Lease/LeaseKeepAlive", request_stream).await?;
-        check_keep_alive_reply(&mut answers).await?;
-        Ok(EtcdLease { id: granted.id, requests: ask, answers })
+        let first = KeepAliveRequest { id: granted.id }.encode_to_vec();
+        let mut call = self.channel.open_stream("/etcdserverpb.Lease/LeaseKeepAlive", &first).await?;
+        check_keep_alive_reply(&mut call).await?;
+        Ok(EtcdLease { id: granted.id, call })
     }
 
     /// Watches all keys that start so, from now on.
     pub(in crate::peers) async fn watch(&self, prefix: &str) -> Result<EtcdWatch> {
         let create_request = Some(WatchCreateRequest { key: prefix.into(), range_end: prefix_end(prefix)? });
-        // The watch ends when the request stream does.
-        let requests = iter([WatchRequest { create_request }]).chain(pending());
-        let mut watch = EtcdWatch(open_stream(&self.channel, "/etcdserverpb.Watch/Watch", requests).await?);
+        let request = WatchRequest { create_request }.encode_to_vec();
+        let mut watch = EtcdWatch(self.channel.open_stream("/etcdserverpb.Watch/Watch", &request).await?);
         ensure!(watch.next_response().await?.created, "etcd did not begin a watch");
         Ok(watch)
     }
@@ -59,14 +44,14 @@ impl EtcdClient {
 impl EtcdLease {
     /// Renews the lease.
     pub(in crate::peers) async fn keep_alive(&mut self) -> Result<()> {
-        self.requests.send(KeepAliveRequest { id: self.id }).await?;
-        check_keep_alive_reply(&mut self.answers).await
+        self.call.send(&KeepAliveRequest { id: self.id }.encode_to_vec())?;
+        check_keep_alive_reply(&mut self.call).await
     }
 }
 
-async fn check_keep_alive_reply(answers: &mut Streaming<KeepAliveResponse>) -> Result<()> {
-    let answer = answers.message().await?.context("etcd keeps leases alive no more")?;
-    ensure!(answer.ttl_s > 0, "the lease has ended");
+async fn check_keep_alive_reply(call: &mut GrpcCall) -> Result<()> {
+    let answer = call.receive().await?.context("etcd keeps leases alive no more")?;
+    ensure!(KeepAliveResponse::decode(answer)?.ttl_s > 0, "the lease has ended");
     Ok(())
 }
 
@@ -78,23 +63,8 @@ impl EtcdWatch {
     }
 
     async fn next_response(&mut self) -> Result<WatchResponse> {
-        let answer = self.0.message().await?.context("the watch ended")?;
+        let answer = WatchResponse::decode(self.0.receive().await?.context("the watch ended")?)?;
         ensure!(!answer.canceled, "etcd ended the watch");
         Ok(answer)
     }
-}
-
-async fn open_stream<Q, A>(
-    channel: &Channel,
-    method: &'static str,
-    requests: impl Stream<Item = Q> + Send + 'static,
-) -> Result<Streaming<A>>
-where
-    Q: prost::Message + 'static,
-    A: prost::Message + Default + 'static,
-{
-    let mut grpc = Grpc::new(channel.clone());
-    grpc.ready().await?;
-    let path = PathAndQuery::from_static(method);
-    Ok(grpc.streaming(Request::new(requests), path, ProstCodec::default()).await?.into_inner())
 }
