@@ -12,6 +12,7 @@ mod flotilla;
 mod http;
 mod kubernetes;
 mod redis;
+mod redis_client;
 mod store;
 mod znode_creation;
 mod zookeeper;

@@ -1,18 +1,12 @@
 //! One Redis that syncs each write to its log before replying. It has no replicas, so acknowledged data is on one disk.
 
 use super::CONNECTIONS;
+use super::redis_client::RedisClient;
 use super::store::{NativeClient, SystemClients};
 use crate::ports;
 use crate::servers::{START_TIME, ServerCommand, ServerProcesses};
-use ::redis::AsyncConnectionConfig;
-use ::redis::aio::MultiplexedConnection;
 use anyhow::{Context, Result};
 use std::path::Path;
-use std::time::Duration;
-
-/// Connect and response timeouts, long enough to measure a slow disk.
-const CONNECT_TIME: Duration = Duration::from_secs(5);
-const ANSWER_TIME: Duration = Duration::from_secs(30);
 
 /// What to do where it is missing.
 const ADVICE: &str =
@@ -49,18 +43,13 @@ impl RedisServer {
         Ok(server)
     }
 
-    async fn connection(&self) -> Result<MultiplexedConnection> {
-        let client = ::redis::Client::open(format!("redis://127.0.0.1:{}", self.port))?;
-        let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(CONNECT_TIME))
-            .set_response_timeout(Some(ANSWER_TIME));
-        Ok(client.get_multiplexed_async_connection_with_config(&config).await?)
+    async fn connection(&self) -> Result<RedisClient> {
+        RedisClient::connect(&format!("127.0.0.1:{}", self.port)).await
     }
 
     async fn version(&self) -> Result<String> {
-        let mut connection = self.connection().await?;
-        let info: String = ::redis::cmd("INFO").arg("server").query_async(&mut connection).await?;
-        parse_version(&info).map(str::to_owned).context("Redis does not say its version")
+        let info = self.connection().await?.call(&[b"INFO", b"server"]).await?.unwrap_or_default();
+        parse_version(str::from_utf8(&info)?).map(str::to_owned).context("Redis does not say its version")
     }
 
     pub(super) async fn connect(&self) -> Result<SystemClients> {

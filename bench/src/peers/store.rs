@@ -2,11 +2,11 @@
 
 use super::etcd_client::EtcdClient;
 use super::http::{HttpConnection, HttpEndpoint};
+use super::redis_client::RedisClient;
 use super::zookeeper_client::ZooKeeperSession;
 use crate::keys::{KeyGenerator, random_value, shared_key};
 use crate::measure::BenchWorker;
 use crate::workload::stored_bytes;
-use ::redis::aio::MultiplexedConnection;
 use anyhow::{Context, Result, bail, ensure};
 use client::Client;
 use rand::SeedableRng;
@@ -43,7 +43,7 @@ impl SystemClients {
 pub(super) enum NativeClient {
     Flotilla(Client),
     Etcd(EtcdClient),
-    Redis(MultiplexedConnection),
+    Redis(RedisClient),
     ZooKeeper(ZooKeeperSession),
 }
 
@@ -53,9 +53,7 @@ impl NativeClient {
             Self::Flotilla(client) => Ok(client.put(key, value).await.map(drop)?),
             Self::Etcd(kv) => kv.put(key, value).await,
             Self::ZooKeeper(session) => session.put(key, value).await,
-            Self::Redis(connection) => {
-                Ok(::redis::cmd("SET").arg(key).arg(value).query_async(connection).await?)
-            }
+            Self::Redis(connection) => connection.call(&[b"SET", key.as_bytes(), value]).await.map(drop),
         }
     }
 
@@ -79,10 +77,7 @@ impl NativeClient {
             Self::Flotilla(client) => Ok(client.get(key).await?.is_some()),
             Self::Etcd(kv) => Ok(kv.get(key).await?.is_some()),
             Self::ZooKeeper(session) => session.get(key).await,
-            Self::Redis(connection) => {
-                let value: Option<Vec<u8>> = ::redis::cmd("GET").arg(key).query_async(connection).await?;
-                Ok(value.is_some())
-            }
+            Self::Redis(connection) => Ok(connection.call(&[b"GET", key.as_bytes()]).await?.is_some()),
         }
     }
 }

@@ -1,6 +1,9 @@
 //! `flotilla redis import`: reads a running Redis with `SCAN` and `DUMP`, and writes to the cluster's Redis port.
 
 mod connection;
+mod error;
+mod redis_url;
+mod resp;
 mod source;
 mod target;
 

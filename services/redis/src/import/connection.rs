@@ -1,16 +1,31 @@
 //! Connects to one side of an import. No message repeats a URL, which may hold a password.
 
-use redis::{
-    Client, Connection, ConnectionAddr, IntoConnectionInfo, RedisError, RedisResult, TlsCertificates,
-};
+use super::error::{RedisError, RedisResult};
+use super::redis_url::{RedisUrl, ServerAddress};
+use super::resp::{check_reply, encode_command, read_reply};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use service_cli::Failure;
+use service_keyspace::Reply;
+use std::io::{self, BufReader, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) struct RedisServer {
     side: &'static str,
-    client: Client,
+    url: RedisUrl,
+    tls: Option<Arc<ClientConfig>>,
 }
+
+/// A blocking connection. It is unusable after any error but [`RedisError::Server`].
+pub(super) struct Connection(BufReader<Box<dyn Socket>>);
+
+trait Socket: Read + Write {}
+
+impl<T: Read + Write> Socket for T {}
 
 impl RedisServer {
     /// A password in the URL overrides `password`.
@@ -21,35 +36,25 @@ impl RedisServer {
         ca_file: Option<&Path>,
     ) -> Result<Self, Failure> {
         let invalid = |why: &str| Failure::Usage(format!("the {side}'s URL {why}"));
-        let info = url
-            .into_connection_info()
-            .map_err(|_| invalid("must be redis://HOST:PORT or rediss://HOST:PORT"))?;
-        let mut settings = info.redis_settings().clone();
-        if settings.db() != 0 || url.ends_with("/0") {
+        let mut url =
+            RedisUrl::parse(url).ok_or_else(|| invalid("must be redis://HOST:PORT or rediss://HOST:PORT"))?;
+        if url.names_database {
             return Err(invalid("names a database; use --db instead"));
         }
-        if let (None, Some(password)) = (settings.password(), password) {
-            settings = settings.set_password(password);
+        if url.is_insecure {
+            return Err(Failure::Failed(format!("the {side}'s URL has #insecure; name its CA file instead")));
         }
-        let info = info.set_redis_settings(settings);
-        let client = match ca_file.filter(|_| matches!(info.addr(), ConnectionAddr::TcpTls { .. })) {
-            Some(file) => {
-                let root_cert =
-                    Some(std::fs::read(file).map_err(|error| Failure::on_path("read", file, error))?);
-                Client::build_with_tls(info, TlsCertificates { client_tls: None, root_cert })
-            }
-            None => Client::open(info),
-        };
-        Ok(Self { side, client: client.map_err(Failure::from_error)? })
+        url.password = url.password.or_else(|| password.map(str::to_owned));
+        let tls = url.uses_tls.then(|| load_tls_config(ca_file)).transpose()?.map(Arc::new);
+        Ok(Self { side, url, tls })
     }
 
     /// The first connection.
     pub(super) fn open(&self, timeout: Duration) -> Result<Connection, Failure> {
-        let is_plain = matches!(self.client.get_connection_info().addr(), ConnectionAddr::Tcp(..));
-        let connection =
-            self.connect(timeout).and_then(|mut open| redis::cmd("PING").exec(&mut open).map(|()| open));
+        let is_plain = matches!(self.url.address, ServerAddress::Tcp(..)) && self.tls.is_none();
+        let connection = self.connect(timeout).and_then(|mut open| open.execute(&[b"PING"]).map(|()| open));
         connection.map_err(|error| match self.failure(&error) {
-            failure if is_plain && error.is_connection_dropped() && !error.is_connection_refusal() => {
+            failure if is_plain && error.is_disconnect() => {
                 Failure::Failed(format!("{failure}; if it requires TLS, use rediss://"))
             }
             failure => failure,
@@ -57,19 +62,152 @@ impl RedisServer {
     }
 
     pub(super) fn connect(&self, timeout: Duration) -> RedisResult<Connection> {
-        let connection = self.client.get_connection_with_timeout(timeout)?;
-        connection.set_read_timeout(Some(timeout))?;
-        connection.set_write_timeout(Some(timeout))?;
+        let mut connection = Connection(BufReader::new(self.open_socket(timeout)?));
+        connection.handshake(&self.url)?;
         Ok(connection)
     }
 
     pub(super) fn failure(&self, error: &RedisError) -> Failure {
-        let reason =
-            if error.is_timeout() { "no reply within --timeout".to_owned() } else { error.to_string() };
-        Failure::Failed(format!(
-            "the {} at {}: {reason}",
-            self.side,
-            self.client.get_connection_info().addr()
-        ))
+        Failure::Failed(format!("the {} at {}: {error}", self.side, self.url.address))
+    }
+
+    fn open_socket(&self, timeout: Duration) -> io::Result<Box<dyn Socket>> {
+        match &self.url.address {
+            ServerAddress::Unix(path) => {
+                let socket = UnixStream::connect(path)?;
+                socket.set_read_timeout(Some(timeout))?;
+                socket.set_write_timeout(Some(timeout))?;
+                Ok(Box::new(socket))
+            }
+            ServerAddress::Tcp(host, port) => {
+                let socket = connect_tcp(host, *port, timeout)?;
+                socket.set_read_timeout(Some(timeout))?;
+                socket.set_write_timeout(Some(timeout))?;
+                let Some(config) = self.tls.clone() else { return Ok(Box::new(socket)) };
+                let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
+                let client = ClientConnection::new(config, name).map_err(io::Error::other)?;
+                Ok(Box::new(StreamOwned::new(client, socket)))
+            }
+        }
+    }
+}
+
+impl Connection {
+    /// Runs a command, and fails if the reply is an error.
+    pub(super) fn query(&mut self, words: &[&[u8]]) -> RedisResult<Reply> {
+        self.send(&[encode_command(words)])?;
+        let reply = self.receive()?;
+        check_reply(&reply).map(|()| reply)
+    }
+
+    pub(super) fn execute(&mut self, words: &[&[u8]]) -> RedisResult<()> {
+        self.query(words).map(drop)
+    }
+
+    pub(super) fn select(&mut self, db: u16) -> RedisResult<()> {
+        self.execute(&[b"SELECT", db.to_string().as_bytes()])
+    }
+
+    /// Sends a pipeline of encoded commands.
+    pub(super) fn send(&mut self, commands: &[Vec<u8>]) -> RedisResult<()> {
+        self.0.get_mut().write_all(&commands.concat())?;
+        Ok(self.0.get_mut().flush()?)
+    }
+
+    /// The next reply, which may be an error reply.
+    pub(super) fn receive(&mut self) -> RedisResult<Reply> {
+        read_reply(&mut self.0)
+    }
+
+    fn handshake(&mut self, url: &RedisUrl) -> RedisResult<()> {
+        let [user, password] = [&url.user, &url.password].map(|text| text.as_deref().map(str::as_bytes));
+        let result = match (url.uses_resp3, user, password) {
+            (true, _, None) => self.execute(&[b"HELLO", b"3"]),
+            (true, _, Some(password)) => {
+                self.execute(&[b"HELLO", b"3", b"AUTH", user.unwrap_or(b"default"), password])
+            }
+            (false, _, None) => Ok(()),
+            (false, None, Some(password)) => self.execute(&[b"AUTH", password]),
+            (false, Some(user), Some(password)) => match self.execute(&[b"AUTH", user, password]) {
+                // Redis has users from 6.0.
+                Err(RedisError::Server { detail, .. }) if detail.contains("wrong number of arguments") => {
+                    self.execute(&[b"AUTH", password])
+                }
+                result => result,
+            },
+        };
+        result.map_err(|error| match error {
+            RedisError::Server { code, .. } if url.uses_resp3 && (code == "ERR" || code == "NOPROTO") => {
+                RedisError::Handshake("it refused HELLO 3; remove `protocol` from its URL")
+            }
+            RedisError::Server { .. } => RedisError::Handshake("password authentication failed"),
+            error => error,
+        })
+    }
+}
+
+fn load_tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, Failure> {
+    let Some(file) = ca_file else { return Ok(tls::system_roots_client_config()) };
+    tls::client_config_with_ca(file).map_err(|error| Failure::on_path("read", file, error.why))
+}
+
+/// Tries each address of the host.
+fn connect_tcp(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream> {
+    let mut result = Err(io::Error::other("the host has no address"));
+    for address in (host, port).to_socket_addrs()? {
+        result = result.or_else(|_| TcpStream::connect_timeout(&address, timeout));
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    /// The words that a handshake sends to a server with these replies, and its result.
+    fn handshake(url: &str, replies: &str) -> (String, RedisResult<()>) {
+        let (socket, mut peer) = UnixStream::pair().unwrap();
+        peer.write_all(replies.as_bytes()).unwrap();
+        let server = RedisServer::new("source", url, Some("token"), None).unwrap();
+        let result = Connection(BufReader::new(Box::new(socket))).handshake(&server.url);
+        let sent = io::read_to_string(peer).unwrap();
+        (Vec::from_iter(sent.lines().filter(|line| !line.starts_with(['*', '$']))).join(" "), result)
+    }
+
+    /// A URL's password overrides the given one, and a server without users gets the password alone.
+    #[test]
+    fn credentials_are_sent() {
+        let without_users = "-ERR wrong number of arguments for 'auth' command\r\n+OK\r\n";
+        for (url, replies, expected) in [
+            ("redis://a", "+OK\r\n", "AUTH token"),
+            ("redis://ann:own@a", "+OK\r\n", "AUTH ann own"),
+            ("redis://ann@a", without_users, "AUTH ann token AUTH token"),
+            ("redis://a?protocol=3", "%0\r\n", "HELLO 3 AUTH default token"),
+        ] {
+            let (sent, result) = handshake(url, replies);
+            assert_eq!((sent.as_str(), result.is_ok()), (expected, true));
+        }
+    }
+
+    /// An error does not repeat the password, even if the server does.
+    #[test]
+    fn errors_hide_the_password() {
+        for url in ["redis://a", "redis://a?protocol=3"] {
+            let (_, result) = handshake(url, "-ERR unknown command, with args beginning with: 'token'\r\n");
+            assert!(!result.unwrap_err().to_string().contains("token"));
+        }
+    }
+
+    /// A server that never replies causes a timeout, with TLS or without.
+    #[test]
+    fn a_silent_server_times_out() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        for scheme in ["redis", "rediss"] {
+            let server = RedisServer::new("source", &format!("{scheme}://{address}"), None, None).unwrap();
+            let failure = server.open(Duration::from_millis(20)).err().unwrap();
+            assert_eq!(failure.to_string(), format!("the source at {address}: no reply within --timeout"));
+        }
     }
 }

@@ -1,10 +1,11 @@
 //! Reads the Redis that is imported.
 
-use super::connection::RedisServer;
+use super::connection::{Connection, RedisServer};
+use super::error::{RedisError, RedisResult};
+use super::resp::{UNEXPECTED, as_array, check_reply, encode_command, map_field, to_bytes, to_text};
 use bytes::Bytes;
-use redis::{Cmd, Connection, FromRedisValue, RedisResult, Value, cmd, from_redis_value, pipe};
 use service_cli::Failure;
-use std::collections::HashMap;
+use service_keyspace::Reply;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -45,12 +46,9 @@ impl ImportSource {
         Ok(Self { connection: server.open(timeout)?, server })
     }
 
-    fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Failure> {
-        command.query(&mut self.connection).map_err(|error| self.server.failure(&error))
-    }
-
     pub(super) fn describe(&mut self) -> Result<SourceDescription, Failure> {
-        let info: String = self.query(&cmd("INFO"))?;
+        let info = self.connection.query(&[b"INFO"]).and_then(|reply| to_text(&reply));
+        let info = info.map_err(|error| self.server.failure(&error))?;
         let fields = || info.lines().filter_map(|line| line.split_once(':'));
         let field = |wanted| fields().find_map(|(name, value)| (name == wanted).then_some(value));
         if !info.contains("# Keyspace")
@@ -76,12 +74,11 @@ impl ImportSource {
         pattern: &str,
         mut take: impl FnMut(DumpedKey) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        self.query::<()>(cmd("SELECT").arg(db))?;
-        let mut next = Some(0);
+        self.connection.select(db).map_err(|error| self.server.failure(&error))?;
+        let mut next = Some(Bytes::from("0"));
         while let Some(cursor) = next {
-            let (cursor, names): (u64, Vec<Vec<u8>>) =
-                self.query(cmd("SCAN").arg((cursor, "MATCH", pattern, "COUNT", SCAN_COUNT)))?;
-            next = (cursor != 0).then_some(cursor);
+            let (cursor, names) = self.scan(&cursor, pattern).map_err(|error| self.server.failure(&error))?;
+            next = (cursor != "0").then_some(cursor);
             self.dump(names)
                 .map_err(|error| self.server.failure(&error))?
                 .into_iter()
@@ -90,34 +87,50 @@ impl ImportSource {
         Ok(())
     }
 
+    /// The next cursor, and a page of names.
+    fn scan(&mut self, cursor: &[u8], pattern: &str) -> RedisResult<(Bytes, Vec<Bytes>)> {
+        let count = SCAN_COUNT.to_string();
+        let reply = self.connection.query(&[
+            b"SCAN",
+            cursor,
+            b"MATCH",
+            pattern.as_bytes(),
+            b"COUNT",
+            count.as_bytes(),
+        ])?;
+        let [cursor, names] = as_array(&reply)? else { return Err(UNEXPECTED) };
+        Ok((to_bytes(cursor)?, as_array(names)?.iter().map(to_bytes).collect::<RedisResult<_>>()?))
+    }
+
     /// A transaction makes a value and its TTL fit together. Each key has its own, as Redis Cluster requires.
-    fn dump(&mut self, names: Vec<Vec<u8>>) -> RedisResult<Vec<DumpedKey>> {
+    fn dump(&mut self, names: Vec<Bytes>) -> RedisResult<Vec<DumpedKey>> {
         if names.is_empty() {
             return Ok(Vec::new());
         }
-        let (mut request, requested_at, mut keys) = (pipe(), Instant::now(), Vec::new());
+        let (mut request, requested_at, mut keys) = (Vec::new(), Instant::now(), Vec::new());
         for name in &names {
-            request.cmd("MULTI").cmd("PTTL").arg(name).cmd("DUMP").arg(name).cmd("EXEC");
+            let transaction: [&[&[u8]]; 4] = [&[b"MULTI"], &[b"PTTL", name], &[b"DUMP", name], &[b"EXEC"]];
+            request.extend(transaction.map(encode_command));
         }
-        self.connection.send_packed_command(&request.get_packed_pipeline())?;
+        self.connection.send(&request)?;
         for name in names {
-            let fourth_reply =
-                (0..4).try_fold(Value::Nil, |_, _| self.connection.recv_response()?.extract_error())?;
-            if let (ttl_ms @ -1.., Some(payload)) = from_redis_value::<(i64, Option<Vec<u8>>)>(fourth_reply)?
-            {
-                let ttl = u64::try_from(ttl_ms).ok().map(Duration::from_millis);
-                keys.push(DumpedKey { name: name.into(), payload: payload.into(), ttl, requested_at });
+            let fourth_reply = (0..4).try_fold(Reply::Nothing, |_, _| {
+                let reply = self.connection.receive()?;
+                check_reply(&reply).map(|()| reply)
+            })?;
+            let [Reply::Integer(ttl_ms), payload] = as_array(&fourth_reply)? else { return Err(UNEXPECTED) };
+            if *ttl_ms >= -1 && *payload != Reply::Nothing {
+                let ttl = u64::try_from(*ttl_ms).ok().map(Duration::from_millis);
+                keys.push(DumpedKey { name, payload: to_bytes(payload)?, ttl, requested_at });
             }
         }
         Ok(keys)
     }
 
     /// The name and code of each function library. Redis has them from 7.0.
-    pub(super) fn libraries(&mut self) -> Result<Vec<(String, Vec<u8>)>, Failure> {
+    pub(super) fn libraries(&mut self) -> Result<Vec<(String, Bytes)>, Failure> {
         match list_libraries(&mut self.connection, "*") {
-            Err(error) if error.detail().is_some_and(|detail| detail.starts_with("unknown command")) => {
-                Ok(Vec::new())
-            }
+            Err(RedisError::Server { detail, .. }) if detail.starts_with("unknown command") => Ok(Vec::new()),
             result => result.map_err(|error| self.server.failure(&error)),
         }
     }
@@ -127,12 +140,11 @@ impl ImportSource {
 pub(super) fn list_libraries(
     connection: &mut Connection,
     pattern: &str,
-) -> RedisResult<Vec<(String, Vec<u8>)>> {
-    let parse = |mut library: HashMap<String, Value>| {
-        let mut field = |name| library.remove(name).unwrap_or(Value::Nil);
-        Ok((from_redis_value(field("library_name"))?, from_redis_value(field("library_code"))?))
+) -> RedisResult<Vec<(String, Bytes)>> {
+    let parse = |library| {
+        Ok((to_text(map_field(library, "library_name")?)?, to_bytes(map_field(library, "library_code")?)?))
     };
-    let listed: Vec<_> =
-        cmd("FUNCTION").arg(("LIST", "LIBRARYNAME", pattern, "WITHCODE")).query(connection)?;
-    listed.into_iter().map(parse).collect()
+    let listed =
+        connection.query(&[b"FUNCTION", b"LIST", b"LIBRARYNAME", pattern.as_bytes(), b"WITHCODE"])?;
+    as_array(&listed)?.iter().map(parse).collect()
 }

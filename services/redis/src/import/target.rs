@@ -1,12 +1,13 @@
 //! Writes imported keys to the cluster. Every step replaces whole keys, so it can be repeated after an unknown outcome.
 
-use super::connection::RedisServer;
+use super::connection::{Connection, RedisServer};
+use super::error::{RedisError, RedisResult};
+use super::resp::{check_reply, encode_command, map_field, to_count, to_text};
 use super::source::{DumpedKey, list_libraries};
 use bytes::Bytes;
-use redis::{Cmd, Connection, InfoDict, RedisError, RedisResult, Value, cmd};
 use service_cli::Failure;
 use service_cli::output::write_stderr;
-use service_keyspace::{CommandError, VALUE_BYTES_MAX, dump_to_commands};
+use service_keyspace::{CommandError, Reply, VALUE_BYTES_MAX, dump_to_commands};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -42,21 +43,22 @@ impl ImportTarget {
 
     pub(super) fn select(&mut self, db: u16) -> Result<(), Failure> {
         self.db = db;
-        self.retry(|connection| cmd("SELECT").arg(db).exec(connection))
+        self.retry(|connection| connection.select(db))
     }
 
     pub(super) fn has_keys(&mut self, db: u16) -> Result<bool, Failure> {
         self.select(db)?;
-        Ok(self.retry(|connection| cmd("RANDOMKEY").query::<Value>(connection))? != Value::Nil)
+        Ok(self.retry(|connection| connection.query(&[b"RANDOMKEY"]))? != Reply::Nothing)
     }
 
     /// How many keys the node has evicted from any database; `None` if the selected one never evicts.
     pub(super) fn evicted_keys(&mut self) -> Result<Option<u64>, Failure> {
         self.retry(|connection| {
-            let (_, policy): (String, String) =
-                cmd("CONFIG").arg(("GET", "maxmemory-policy")).query(connection)?;
-            let info: InfoDict = cmd("INFO").arg("stats").query(connection)?;
-            Ok(info.get("evicted_keys").filter(|_| policy != "noeviction"))
+            let config = connection.query(&[b"CONFIG", b"GET", b"maxmemory-policy"])?;
+            let policy = to_text(map_field(&config, "maxmemory-policy")?)?;
+            let info = to_text(&connection.query(&[b"INFO", b"stats"])?)?;
+            let evicted = info.lines().find_map(|line| line.strip_prefix("evicted_keys:")?.parse().ok());
+            Ok(evicted.filter(|_| policy != "noeviction"))
         })
     }
 
@@ -76,11 +78,11 @@ impl ImportTarget {
         }
         let batch = std::mem::take(&mut self.batch);
         let restore = |key: &DumpedKey| {
-            cmd("RESTORE")
-                .arg((&key.name[..], key.remaining_ms().unwrap_or(0), &key.payload[..], "REPLACE"))
-                .take()
+            let ttl_ms = key.remaining_ms().unwrap_or(0).to_string();
+            encode_command(&[b"RESTORE", &key.name, ttl_ms.as_bytes(), &key.payload, b"REPLACE"])
         };
-        let refusals = self.retry(|connection| run_pipeline(connection, batch.iter().map(restore)))?;
+        let refusals =
+            self.retry(|connection| run_pipeline(connection, &Vec::from_iter(batch.iter().map(restore))))?;
         batch.iter().zip(refusals).try_for_each(|(key, refusal)| self.count_key(key, refusal))
     }
 
@@ -96,12 +98,11 @@ impl ImportTarget {
         if commands.iter().flatten().any(|word| word.len() > VALUE_BYTES_MAX) {
             return self.count_key(key, Some("it has a value above 16 MiB".into()));
         }
-        let delete = cmd("DEL").arg(&key.name[..]).take();
         let refusal = self.retry(|connection| {
-            delete.exec(connection)?;
+            connection.execute(&[b"DEL", &key.name])?;
             let refusal = rebuild_key(connection, key, &commands)?;
             if refusal.is_some() {
-                delete.exec(connection)?;
+                connection.execute(&[b"DEL", &key.name])?;
             }
             Ok(refusal)
         })?;
@@ -109,13 +110,14 @@ impl ImportTarget {
     }
 
     pub(super) fn load_library(&mut self, name: &str, code: &[u8], replaces: bool) -> Result<(), Failure> {
-        let load = cmd("FUNCTION").arg("LOAD").arg(replaces.then_some("REPLACE")).arg(code).take();
+        let load: &[&[u8]] =
+            if replaces { &[b"FUNCTION", b"LOAD", b"REPLACE", code] } else { &[b"FUNCTION", b"LOAD", code] };
         let refusal = self.retry(|connection| {
             // As after the import of another database.
             if list_libraries(connection, name)?.iter().any(|(_, loaded)| loaded == code) {
                 return Ok(None);
             }
-            Ok(run_pipeline(connection, [load.clone()].into_iter())?.pop().flatten())
+            Ok(run_pipeline(connection, &[encode_command(load)])?.pop().flatten())
         })?;
         self.libraries += u64::from(refusal.is_none());
         refusal.map_or(Ok(()), |why| self.report_refusal(&format!("library {name}"), &why))
@@ -140,7 +142,7 @@ impl ImportTarget {
             tokio::runtime::Handle::current().block_on(tokio::time::sleep(RETRY_INTERVAL));
             result = self.server.connect(self.timeout).and_then(|connection| {
                 self.connection = connection;
-                cmd("SELECT").arg(self.db).exec(&mut self.connection)?;
+                self.connection.select(self.db)?;
                 step(&mut self.connection)
             });
         }
@@ -157,16 +159,15 @@ fn rebuild_key(
     let (first, rest) = commands.split_at(1);
     for part in [first].into_iter().chain(rest.chunks(PIPELINE_COMMANDS)) {
         let to_command =
-            |words: &Vec<Bytes>| Cmd::new().arg(Vec::from_iter(words.iter().map(|word| &word[..]))).take();
-        if let Some(refusal) =
-            run_pipeline(connection, part.iter().map(to_command))?.into_iter().flatten().next()
-        {
+            |words: &Vec<Bytes>| encode_command(&Vec::from_iter(words.iter().map(|word| &word[..])));
+        let pipeline = Vec::from_iter(part.iter().map(to_command));
+        if let Some(refusal) = run_pipeline(connection, &pipeline)?.into_iter().flatten().next() {
             return Ok(Some(refusal));
         }
         set_ttl(connection, key, STEP_TTL_MS_MIN)?;
     }
     if let Some((length_command, expected)) = expected_length(commands)
-        && !expected.contains(&cmd(length_command).arg(&key.name[..]).query(connection)?)
+        && !expected.contains(&to_count(&connection.query(&[length_command.as_bytes(), &key.name])?)?)
     {
         return Ok(Some("it was evicted or changed while it was written".into()));
     }
@@ -175,8 +176,8 @@ fn rebuild_key(
 
 /// Gives a key what is left of its TTL, if it has one, but at least `ms_min`.
 fn set_ttl(connection: &mut Connection, key: &DumpedKey, ms_min: u64) -> RedisResult<()> {
-    key.remaining_ms()
-        .map_or(Ok(()), |ms| cmd("PEXPIRE").arg((&key.name[..], ms.max(ms_min))).exec(connection))
+    let Some(ms) = key.remaining_ms() else { return Ok(()) };
+    connection.execute(&[b"PEXPIRE", &key.name, ms.max(ms_min).to_string().as_bytes()])
 }
 
 /// The command that counts the items which `commands` leave, and its possible replies. `None` for a string, which takes one step.
@@ -195,23 +196,22 @@ fn expected_length(commands: &[Vec<Bytes>]) -> Option<(&'static str, RangeInclus
 
 /// Not a timeout: a node that only hangs would later run the commands that it holds, amid their repetition.
 fn is_transient(error: &RedisError) -> bool {
-    error.is_io_error() && !error.is_timeout()
-        || matches!(error.code(), Some("TRYAGAIN" | "CLUSTERDOWN" | "UNCERTAIN" | "BUSY" | "LOADING"))
+    match error {
+        RedisError::Io(_) => true,
+        RedisError::Server { code, .. } => {
+            matches!(code.as_str(), "TRYAGAIN" | "CLUSTERDOWN" | "UNCERTAIN" | "BUSY" | "LOADING")
+        }
+        RedisError::Timeout | RedisError::Handshake(_) | RedisError::Protocol(_) => false,
+    }
 }
 
 /// Why each command was refused, if it was. An error that is not the command's own fails the pipeline, once all have ended.
-fn run_pipeline(
-    connection: &mut Connection,
-    commands: impl ExactSizeIterator<Item = Cmd>,
-) -> RedisResult<Vec<Option<String>>> {
-    let count = commands.len();
-    connection.send_packed_command(
-        &Vec::from_iter(commands.map(|command| command.get_packed_command())).concat(),
-    )?;
-    let replies = (0..count).map(|_| connection.recv_response()).collect::<RedisResult<Vec<_>>>()?;
-    let refusal = |reply: Value| match reply.extract_error() {
-        Err(error) if error.code() == Some("ERR") => Ok(Some(error.detail().unwrap_or_default().to_owned())),
-        result => result.map(|_| None),
+fn run_pipeline(connection: &mut Connection, commands: &[Vec<u8>]) -> RedisResult<Vec<Option<String>>> {
+    connection.send(commands)?;
+    let replies = commands.iter().map(|_| connection.receive()).collect::<RedisResult<Vec<_>>>()?;
+    let refusal = |reply| match check_reply(reply) {
+        Err(RedisError::Server { code, detail }) if code == "ERR" => Ok(Some(detail)),
+        result => result.map(|()| None),
     };
-    replies.into_iter().map(refusal).collect()
+    replies.iter().map(refusal).collect()
 }
