@@ -28,10 +28,13 @@ def call(printer: Printer, path: str, function: Json, *outer: Json) -> str:
     # Without `self`, the result's elided lifetimes need a name.
     borrows_self = bool(inputs) and inputs[0][0] == "self" and "borrowed_ref" in inputs[0][1]
     own = (inputs[0][1]["borrowed_ref"]["lifetime"] or "'this") if borrows_self else None
+    # A `self` that is passed by value lends nothing, even if its type has a lifetime.
+    lender = int(not borrows_self and len(inputs) > 1 and inputs[0][0] == "self" and "'" in printer.self_type)
+    own = "'this" if lender else own
     output = replace(printer, elided=own).output(function["sig"])
-    first = replace(printer, elided=own) if "'this" in output else printer
+    lending = replace(printer, elided=own) if "'this" in output else printer
     names = [chr(ord("a") + place) for place in range(len(inputs))]
-    types = [(printer if place else first).type(kind) for place, (_, kind) in enumerate(inputs)]
+    types = [(lending if place == lender else printer).type(kind) for place, (_, kind) in enumerate(inputs)]
     parameters, where = printer.generics(*outer, function["generics"], extra=["'this"] * ("'this" in output))
     explicit = printer.arguments_of(function["generics"], with_lifetimes=False)
     body = f"{path}{explicit and '::' + explicit}({', '.join(names)}){'.await' * header['is_async']}"
@@ -93,7 +96,8 @@ def implementations(outer: Printer, item: Item) -> Iterator[str]:
                 if member.kind == "function":
                     yield call(printer, path, member.inner, block["generics"])
                 else:
-                    kind = replace(printer, elided="'static").type(member.inner["type"])
+                    lasting = replace(outer, elided="'static")
+                    kind = replace(lasting, self_type=lasting.type(block["for"])).type(member.inner["type"])
                     yield f"fn f{parameters}() -> {kind}{where} {{ {path} }}"
             except UnnameableError as error:
                 print(f"{path} is left out: its signature has {error}", file=sys.stderr)
@@ -112,11 +116,13 @@ def implementers(printer: Printer, path: str, item: Item) -> Iterator[str]:
             inputs = (f"{it if it == 'self' else '_'}: {printer.type(kind)}" for it, kind in inner["sig"]["inputs"])
             output = printer.output(inner["sig"])
             body = "async { loop {} }" if output.startswith(" -> impl") else "loop {}"
+            body = "std::iter::empty()" if output.startswith(" -> impl Iterator") else body
             members.append(
                 (f"fn {name}{parameters}({', '.join(inputs)}){output}{where} {{ {body} }}", inner["has_body"])
             )
         elif member.kind == "assoc_type":
-            members.append((f"type {name} = Other::{name};", False))
+            parameters, where = printer.generics(inner["generics"])
+            members.append((f"type {name}{parameters} = Other::{name}{parameters}{where};", False))
         else:
             members.append((f"const {name}: {printer.type(inner['type'])} = Other::{name};", bool(inner["value"])))
     parameters, _ = printer.generics(item.inner["generics"], extra=[f"Other: {trait}"])

@@ -19,7 +19,9 @@ PUBLIC_PATHS = [
     (r"^axum::(json|extension|error)::", "axum::"),
     (r"^futures_core::", "futures_util::"),
     (r"^clap_builder::.*::", "clap::"),
-    (r"^(bytes|jiff|reqwest|regex|rustls|schemars)::.*::", r"\1::"),
+    (r"^(bytes|http_body|jiff|reqwest|regex(?!::regex::bytes)|rustls|schemars)::.*::", r"\1::"),
+    (r"^regex::regex::", "regex::"),
+    (r"^(hyper(::body)?)::(error|incoming)::", r"\1::"),
     (r"^tokio::runtime::task::", "tokio::task::"),
     (r"^rustix::(pid|signal)::", "rustix::process::"),
     (r"^(tokio::(?:sync::(?:mpsc|watch|oneshot|broadcast)|signal::unix|\w+)|http::header)::(.*::)?", r"\1::"),
@@ -161,15 +163,22 @@ class Printer:
                 return binder(value) + "fn" + self.signature([it for _, it in value["sig"]["inputs"]], value["sig"])
             case "qualified_path":
                 cast = f" as {self.path(value['trait'])}" if value["trait"]["path"] else ""
-                return f"<{self.type(value['self_type'])}{cast}>::{value['name']}"
+                arguments = map(self.argument, tagged(value["args"])[1]["args"] if value["args"] else [])
+                return f"<{self.type(value['self_type'])}{cast}>::{value['name']}{angled(list(arguments))}"
         raise ValueError(f"unknown form of type: {kind}")
 
     def trait(self, bound: Json) -> str:
         return binder(bound) + ("?" if bound.get("modifier") == "maybe" else "") + self.path(bound["trait"])
 
     def bounds(self, bounds: list[Json]) -> str:
-        forms = ((form, value) for form, value in map(tagged, bounds) if form != "use")
-        return " + ".join(self.lifetime(value) if form == "outlives" else self.trait(value) for form, value in forms)
+        # Only a trait's method must repeat what it captures, and only there is `Self` a parameter.
+        forms = ((form, value) for form, value in map(tagged, bounds) if form != "use" or {"param": "Self"} in value)
+        return " + ".join(self.bound(form, value) for form, value in forms)
+
+    def bound(self, form: str, value: Json) -> str:
+        if form == "use":
+            return "use" + angled(["Other" if name == "Self" else name for _, name in map(tagged, value)])
+        return self.lifetime(value) if form == "outlives" else self.trait(value)
 
     def generics(self, *scopes: Json, extra: Sequence[str] = ()) -> tuple[str, str]:
         """The parameter list and the `where` clause for nested scopes together."""
