@@ -1,9 +1,9 @@
 //! The programs under test.
 //!
-//! `tests/run` builds them with the tests, and names the binary in `FLOTILLA_TEST_BINARY`. That variable can also name another
+//! `tests/run` builds them with the tests, and says so in `TEST_PROGRAMS_ARE_BUILT`. `FLOTILLA_TEST_BINARY` names another
 //! binary, such as a release on which a new test must fail.
 //!
-//! `cargo test -p tests` builds no other package's programs, and a test must never run stale code. So without the variable, this
+//! `cargo test -p tests` builds no other package's programs, and a test must never run stale code. So without these variables, this
 //! module asks cargo for them. That is the build of all other commands, and compiles only what has changed.
 
 use std::io;
@@ -12,15 +12,13 @@ use std::process::Command;
 use std::sync::OnceLock;
 use test_support::profile_folder;
 
-const VARIABLE: &str = "FLOTILLA_TEST_BINARY";
-
 /// The path of the binary.
 ///
 /// # Panics
 /// If it cannot be built.
 pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    BINARY.get_or_init(|| match std::env::var_os(VARIABLE) {
+    BINARY.get_or_init(|| match std::env::var_os("FLOTILLA_TEST_BINARY") {
         Some(named) => named.into(),
         None => {
             build(&profile_folder()).expect("there is a binary to test");
@@ -34,11 +32,8 @@ pub fn binary() -> &'static Path {
 /// # Panics
 /// If they cannot be built.
 pub fn examples() -> PathBuf {
-    let folder = profile_folder().join("examples");
-    if std::env::var_os(VARIABLE).is_none() || !folder.join("heartbeat").exists() {
-        cargo_build(&profile_folder(), &["-p", "examples", "--examples"]).expect("there are examples to test");
-    }
-    folder
+    cargo_build(&profile_folder(), &["-p", "examples", "--examples"]).expect("there are examples to test");
+    profile_folder().join("examples")
 }
 
 /// Builds the binary into the folder of its profile.
@@ -50,6 +45,9 @@ pub fn build(folder: &Path) -> io::Result<()> {
 }
 
 fn cargo_build(folder: &Path, selection: &[&str]) -> io::Result<()> {
+    if std::env::var_os("TEST_PROGRAMS_ARE_BUILT").is_some() {
+        return Ok(());
+    }
     let profile = match folder.file_name().and_then(|name| name.to_str()) {
         // The one profile whose folder is called otherwise.
         Some("debug") | None => "dev",

@@ -1,5 +1,7 @@
 //! Losing leaders, for real: SIGKILL under load, over and over.
 
+use common::sort::SortIndirect;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -87,7 +89,7 @@ async fn failover_meets_its_target() {
         cluster.start_all().await;
     }
     let medians = [0, 1, 2].map(|path| {
-        pauses.sort_by_key(|pause| pause[path]);
+        pauses.sort_indirect_by_key(|pause| pause[path]);
         pauses[FAILOVER_KILLS / 2][path]
     });
     println!("medians: client, HTTP, controller {:?} ms", medians.map(|it| it.as_millis()));
@@ -151,7 +153,7 @@ async fn a_returning_node_catches_up() {
     let away = (1..=3).find(|node| *node != leader).expect("two followers");
     cluster.node(away).kill().await;
     let written: BTreeMap<String, String> =
-        (0..2_000).map(|number| (format!("k{number:04}"), format!("v{number}"))).collect();
+        (0..2_000).map(|number| (format!("k{number:04}"), format!("v{number}"))).collect_map();
     let puts =
         written.iter().map(|(key, value)| client::Operation::put(key, value, client::WritePrecondition::Any));
     for answer in client.batch(puts).await {

@@ -5,6 +5,7 @@ mod circles;
 mod modules;
 mod source;
 
+use common::btree::CollectBTree;
 use crate::{read, root};
 use circles::Circle;
 use serde_json::Value;
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 /// Every crate of the product may use it.
 const COMMON: &str = "flotilla-common";
@@ -57,7 +59,7 @@ const SERVICE_USERS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates that any crate's tests may use, but no production code; only the lab ships the checker.
-const FOR_TESTS: [&str; 3] = ["checker", "test-support", "tests"];
+const FOR_TESTS: [&str; 5] = ["checker", "fake-cluster", "test-support", "tests", "unified-features"];
 
 /// Dependencies that only one crate may use, so that they can be replaced there.
 const ONE_DOOR: [(&str, &str); 4] = [
@@ -71,11 +73,16 @@ const ONE_DOOR: [(&str, &str); 4] = [
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     let name = |dependency: &Value| dependency["name"].as_str().expect("packages have names").to_owned();
     let named = |(package, on): (String, Vec<Value>)| (package, on.iter().map(name).collect());
-    declared().into_iter().map(named).collect()
+    declared().into_iter().map(named).collect_map()
 }
 
 /// Our crates as cargo describes them.
-fn packages() -> Vec<Value> {
+pub fn packages() -> Vec<Value> {
+    static PACKAGES: LazyLock<Vec<Value>> = LazyLock::new(describe_packages);
+    PACKAGES.clone()
+}
+
+fn describe_packages() -> Vec<Value> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)
         .args(["metadata", "--format-version", "1", "--no-deps", "--offline"])
@@ -92,13 +99,13 @@ fn declared() -> BTreeMap<String, Vec<Value>> {
         let name = package["name"].as_str().expect("packages have names").to_owned();
         (name, package["dependencies"].as_array().expect("dependencies are a list").clone())
     };
-    packages().iter().map(of).collect()
+    packages().iter().map(of).collect_map()
 }
 
-/// Whether `other` is a test-only crate and only a dev-dependency of `package`.
-fn only_tests_use(package: &str, other: &str) -> bool {
+/// Whether `other` is a test-only crate and only a dev-dependency among `declared`.
+fn only_tests_use(declared: &[Value], other: &str) -> bool {
     let is_dev = |it: &Value| it["name"] != other || it["kind"] == "dev";
-    FOR_TESTS.contains(&other) && declared()[package].iter().all(is_dev)
+    FOR_TESTS.contains(&other) && declared.iter().all(is_dev)
 }
 
 /// The files of each crate have no dependency cycles; a file and those in its own folder may use each other.
@@ -132,7 +139,7 @@ fn folders() -> BTreeMap<String, String> {
         let folder = folder.expect("a crate is in a folder of the workspace").to_string_lossy();
         (package["name"].as_str().expect("packages have names").to_owned(), folder.into_owned())
     };
-    packages().iter().map(of).collect()
+    packages().iter().map(of).collect_map()
 }
 
 /// Whether `package` may depend on `other`.
@@ -164,11 +171,10 @@ fn may_depend(package: &str, other: &str, folders: &BTreeMap<String, String>) ->
 /// Our crates depend on each other only as their layers allow, in their tests too.
 #[test]
 fn dependencies_follow_the_layers() {
-    let (dependencies, folders) = (dependencies(), folders());
+    let (dependencies, declared, folders) = (dependencies(), declared(), folders());
     for (package, on) in &dependencies {
-        // A crate's own tests may ask for features of it.
-        for other in on.iter().filter(|name| *name != package && dependencies.contains_key(*name)) {
-            let is_allowed = may_depend(package, other, &folders) || only_tests_use(package, other);
+        for other in on.iter().filter(|name| dependencies.contains_key(*name)) {
+            let is_allowed = may_depend(package, other, &folders) || only_tests_use(&declared[package], other);
             assert!(is_allowed, "forbidden dependency: {package} → {other}");
         }
     }
@@ -203,7 +209,9 @@ fn every_crate_in_services_is_in_the_catalog() {
 /// Only `raftstore` depends on openraft and sled.
 #[test]
 fn only_raftstore_depends_on_openraft_and_sled() {
-    let dependencies = dependencies();
+    let mut dependencies = dependencies();
+    // It has no code.
+    dependencies.remove("unified-features");
     for (behind, owner) in ONE_DOOR {
         let users: Vec<&String> =
             dependencies.iter().filter(|(_, on)| on.contains(behind)).map(|(name, _)| name).collect();
@@ -211,51 +219,23 @@ fn only_raftstore_depends_on_openraft_and_sled() {
     }
 }
 
-/// Only the simulator enables mutations: no default feature includes them, and the release binary asserts at compile time
-/// that they are off.
+/// No default feature and no dependency turns a test hook on, so an optimised build has one only if its command names it. The
+/// binary also asserts at compile time that it has no mutations.
 #[test]
-fn only_the_simulator_enables_mutations() {
-    let asks = |feature: &Value| feature.as_str().is_some_and(|feature| feature.contains("mutations"));
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let asks_for = |on: &[Value]| on.iter().any(|dependency| list(&dependency["features"]).iter().any(asks));
-    let enabled_by: Vec<String> =
-        declared().into_iter().filter(|(_, on)| asks_for(on)).map(|(name, _)| name).collect();
-    assert_eq!(enabled_by, ["simulation"]);
-    let mut offered_by = BTreeSet::new();
+fn optimised_builds_have_no_test_hooks() {
+    let is_hook = |feature: &str| matches!(feature.rsplit('/').next(), Some("failpoints" | "fuzzing" | "mutations"));
+    let has_hook = |features: &Value| features.as_array().unwrap().iter().filter_map(Value::as_str).any(is_hook);
     for package in packages() {
-        let name = package["name"].as_str().expect("packages have names").to_owned();
-        let features = package["features"].as_object().expect("features have names");
-        assert!(!features.get("default").is_some_and(|default| list(default).iter().any(asks)), "{name}");
-        if features.keys().any(|feature| feature == "mutations") {
-            offered_by.insert(name);
+        for (feature, enabled) in package["features"].as_object().unwrap() {
+            assert!(is_hook(feature) || !has_hook(enabled), "{}: {feature}", package["name"]);
+        }
+        for on in package["dependencies"].as_array().unwrap() {
+            assert!(!has_hook(&on["features"]), "{} asks {} for hooks", package["name"], on["name"]);
         }
     }
-    assert_eq!(offered_by, BTreeSet::from(["kvserver".to_owned(), "raftstore".to_owned()]));
+    assert!(!read("Cargo.toml").contains("debug-assertions = true"), "they would bring the hooks");
     let main = read("flotilla/src/main.rs");
-    assert!(
-        main.contains("assert!(!raftstore::mutation::COMPILED || cfg!(debug_assertions)"),
-        "the binary's word"
-    );
-}
-
-/// Only tests enable failpoints, fuzzing or replica inspection: no default feature includes them, and only crates below `tests/` and
-/// dev-dependencies request them.
-#[test]
-fn failpoints_are_for_tests_alone() {
-    let asks = |feature: &Value| {
-        let name = feature.as_str().and_then(|feature| feature.rsplit('/').next());
-        matches!(name, Some("failpoints" | "fuzzing" | "watch"))
-    };
-    let some = |features: &Value| features.as_array().is_some_and(|features| features.iter().any(asks));
-    for package in packages() {
-        assert!(!some(&package["features"]["default"]), "{}", package["name"]);
-        let manifest = package["manifest_path"].as_str().expect("packages have manifests");
-        let is_for_tests = manifest.contains("/tests/");
-        let dependencies = package["dependencies"].as_array().expect("dependencies are a list");
-        for on in dependencies.iter().filter(|on| some(&on["features"])) {
-            assert!(is_for_tests || on["kind"] == "dev", "{} asks {} for them", package["name"], on["name"]);
-        }
-    }
+    assert!(main.contains("assert!(!raftstore::mutation::COMPILED || cfg!(debug_assertions)"));
 }
 
 /// The diagram in the architecture guide shows every top-level folder that holds a crate.
@@ -269,7 +249,7 @@ fn the_guide_shows_every_layer() {
 }
 
 /// The files below a folder of the repository whose names end with `ending`, except build output.
-fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
+pub fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).expect("a folder that can be read");
     let paths = entries.map(|entry| entry.expect("an entry that can be read").path());
     let inside = |path: PathBuf| match path.is_dir() {

@@ -2,7 +2,11 @@
 
 mod architecture;
 mod bounds;
+mod build_cache;
+mod one_build;
+mod probe;
 mod rows;
+mod runner;
 mod rustc_wrapper;
 
 use std::path::Path;

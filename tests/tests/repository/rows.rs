@@ -1,5 +1,6 @@
 //! The scorecard is accurate: every row names existing tests, and the table shows every row.
 
+use common::btree::CollectBTree;
 use crate::read;
 use std::collections::BTreeSet;
 
@@ -41,7 +42,7 @@ fn every_named_test_exists() {
         if let Some(count) = count {
             assert_eq!(count, Ok(rows.len()), "{section}");
         }
-        let names: BTreeSet<&String> = rows.iter().map(|(name, _)| name).collect();
+        let names: BTreeSet<&String> = rows.iter().map(|(name, _)| name).collect_set();
         assert_eq!(names.len(), rows.len(), "{section}: no row stands twice");
         for (name, tests) in rows.iter().filter(|(_, tests)| !tests.starts_with("not yet")) {
             for test in tests.split(',').map(str::trim) {

@@ -1,9 +1,7 @@
 //! `.cargo/rustc-wrapper` matches cargo's arguments. If it stops matching, nothing fails, but the build takes minutes longer.
 
-use crate::{read, root};
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
+use crate::probe::ProbePackage;
+use crate::read;
 
 const MANIFEST: &str = r#"
 package = { name = "probe", edition = "2024" }
@@ -17,20 +15,19 @@ const LIBRARY: &str = r#"
 #[test] #[should_panic] fn overflows() { std::hint::black_box(std::hint::black_box(u8::MAX) + 1); }
 "#;
 
-/// Runs cargo on an optimised package, and returns the compiler's last arguments.
-fn run_cargo(arguments: &[&str]) -> String {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = |name| folder.path().join(name);
-    let compiler = "#!/bin/sh\necho \"$@\" >\"$0.arguments\"\nexec rustc \"$@\"\n";
-    for (name, text) in [("Cargo.toml", MANIFEST), ("lib.rs", LIBRARY), ("compiler", compiler)] {
-        fs::write(path(name), text).expect("the file is written");
-    }
-    fs::set_permissions(path("compiler"), Permissions::from_mode(0o755)).expect("the file is ours");
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(arguments).args(["--quiet", "--offline", "--target-dir=target"]).current_dir(&folder);
-    cargo.env("RUSTC", path("compiler")).env("RUSTC_WRAPPER", root().join(".cargo/rustc-wrapper"));
-    assert!(cargo.status().expect("cargo starts").success());
-    read(path("compiler.arguments"))
+/// Records the arguments of each compilation.
+const COMPILER: &str = "#!/bin/sh\necho \"$@\" >\"$0.arguments\"\nexec rustc \"$@\"\n";
+
+fn optimised_package() -> ProbePackage {
+    let package = ProbePackage::new(&[("Cargo.toml", MANIFEST), ("lib.rs", LIBRARY), ("compiler", COMPILER)]);
+    package.run("chmod", &["+x", "compiler"]);
+    package
+}
+
+/// Runs cargo, and returns the compiler's last arguments.
+fn run_cargo(package: &ProbePackage, arguments: &[&str]) -> String {
+    package.run("env", &[&["RUSTC=./compiler", "cargo", "--offline"], arguments].concat());
+    read(package.path("compiler.arguments"))
 }
 
 /// In an optimised package, the wrapper lowers the level of a debug build's test binary, and of nothing else.
@@ -41,7 +38,7 @@ fn only_debug_test_binaries_lose_their_optimisation() {
         (&["build", "--lib"], false),
         (&["build", "--tests", "--release"], false),
     ] {
-        let arguments = run_cargo(command);
+        let arguments = run_cargo(&optimised_package(), command);
         assert_eq!(arguments.ends_with("-C opt-level=0\n"), is_changed, "{arguments}");
     }
 }
@@ -56,7 +53,26 @@ fn only_debug_builds_have_assertions() {
         (&["build", UNOPTIMISED, "--config=profile.dev.debug-assertions=false"], false),
         (&["build", "--release"], false),
     ] {
-        let arguments = run_cargo(command);
+        let arguments = run_cargo(&optimised_package(), command);
         assert_eq!(arguments.contains("--cfg debug_assertions"), is_debug, "{arguments}");
+    }
+}
+
+/// A crate is compiled incrementally once it has changed.
+#[test]
+fn only_a_second_compilation_is_incremental() {
+    let package = optimised_package();
+    assert!(!run_cargo(&package, &["build"]).contains("incremental="));
+    package.write("lib.rs", "");
+    assert!(run_cargo(&package, &["build"]).contains(" -C incremental="));
+}
+
+/// A new rule in the wrapper compiles everything again, and a new comment nothing.
+#[test]
+fn a_changed_wrapper_compiles_again() {
+    let (package, wrapper) = (optimised_package(), ".cargo/rustc-wrapper");
+    for (line, compiles) in [("", true), ("# a comment\n", false), ("true\n", true)] {
+        package.write(wrapper, &(read(wrapper) + line));
+        assert_eq!(package.run("cargo", &["build", "--offline"]).contains("Compiling"), compiles, "{line}");
     }
 }

@@ -2,7 +2,6 @@
 
 use simulation::report::Report;
 use simulation::sweep::seed_command;
-use std::path::Path;
 use std::process::Command;
 
 /// The process that runs a seed for so many simulated seconds.

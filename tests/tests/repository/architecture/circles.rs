@@ -2,6 +2,7 @@
 //!
 //! A file and those in its own folder belong together, so their uses of each other form no cycle.
 
+use common::btree::CollectBTree;
 use super::modules::{Files, Modules, Path, Uses};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,7 +18,7 @@ impl Circle {
             used.retain(|to, _| !from.starts_with(to) && !to.starts_with(from));
         }
         let ways: BTreeMap<&Path, BTreeSet<&Path>> =
-            uses.keys().map(|from| (from, reached(from, &uses))).collect();
+            uses.keys().map(|from| (from, reached(from, &uses))).collect_map();
         let reaches = |from: &Path, to: &Path| ways.get(from).is_some_and(|reached| reached.contains(to));
         let mut circles: BTreeMap<&Path, Uses> = BTreeMap::new();
         for (from, used) in &uses {
