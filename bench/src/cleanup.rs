@@ -176,7 +176,7 @@ mod tests {
         let gate = OperationGate::open();
         let passed = Arc::new(AtomicBool::new(false));
         let (inner, done) = (gate.clone(), passed.clone());
-        let in_flight = tokio::spawn(async move {
+        let in_flight = common::task::spawn(async move {
             let pass = inner.acquire_permit().await;
             sleep(Duration::from_secs(3)).await;
             done.store(true, Ordering::Relaxed);

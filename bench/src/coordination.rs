@@ -7,6 +7,7 @@ use crate::tasks::join_tasks;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use client::{Client, ClusterTopology, Lease, WritePrecondition};
+use common::task::SpawnBoxed;
 use futures_util::future::try_join_all;
 use serde_json::json;
 use std::time::Duration;
@@ -158,7 +159,7 @@ async fn measure_throughput(
     let mut tasks = JoinSet::new();
     for mut caller in callers {
         let GatedClient { client, gate } = gated.clone();
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             let mut count = 0;
             while Instant::now() < until {
                 let _pass = gate.acquire_permit().await;

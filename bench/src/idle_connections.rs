@@ -4,6 +4,7 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use common::task::SpawnBoxed;
 use futures_util::{StreamExt, stream};
 use std::io;
 use std::time::Duration;
@@ -62,7 +63,7 @@ impl IdleConnections {
         let mut connecting = stream::iter(connecting).buffer_unordered(CONNECT_CONCURRENCY);
         while let Some((stream, address, words)) = connecting.next().await {
             let stream = stream.context("a node takes no more connections")?;
-            standing.spawn(hold_connection(stream, address, words));
+            standing.spawn_boxed(hold_connection(stream, address, words));
         }
         if idle + slow > 0 {
             crate::print_progress(&format!("{idle} idle connections and {slow} slow ones are open"))?;

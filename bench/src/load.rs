@@ -17,6 +17,7 @@ use crate::workload::{LoadGenerator, OperationMix, Workload};
 use anyhow::Result;
 use clap::Args;
 use client::{Client, Config};
+use common::task::SpawnBoxed;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use row::LoadResultRow;
@@ -210,7 +211,7 @@ where
     let mut tasks = JoinSet::new();
     for filler in 0..fillers {
         let put = put.clone();
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             let mut random = StdRng::seed_from_u64(filler.into());
             for number in (filler.into()..keys.count()).step_by(usize::try_from(fillers)?) {
                 put(keys.key(number), keys::random_value(&mut random, value_bytes)).await?;

@@ -6,6 +6,7 @@ use crate::tally::LatencyStats;
 use crate::tasks::{join_tasks, lock};
 use crate::timer::{ThreadTimer, Timer};
 use anyhow::{Context, Result};
+use common::task::SpawnBoxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -123,8 +124,10 @@ async fn measure_with_timer<W: BenchWorker, C>(
     let mut tasks = JoinSet::new();
     for worker in workers {
         match schedule.clone() {
-            None => tasks.spawn(run_closed_loop(worker, tally.clone(), warm_until, until)),
-            Some(schedule) => tasks.spawn(run_open_loop(worker, tally.clone(), timer.clone(), schedule)),
+            None => tasks.spawn_boxed(run_closed_loop(worker, tally.clone(), warm_until, until)),
+            Some(schedule) => {
+                tasks.spawn_boxed(run_open_loop(worker, tally.clone(), timer.clone(), schedule))
+            }
         };
     }
     let spent =

@@ -13,6 +13,7 @@ use crate::tasks::{join_tasks, lock};
 use crate::workload::put_batch;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use common::task::SpawnBoxed;
 use interval::{MoveOperationKind, SharedIntervalStats, monitor_scheduler_delay, wait_for_write_gap};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
@@ -151,11 +152,11 @@ async fn measure_moves(
             tags: tags.clone(),
         };
         match users.len() < usize::try_from(args.clients)? {
-            true => users.spawn(user.load_moving_shard()),
-            false => users.spawn(user.read_other_shards()),
+            true => users.spawn_boxed(user.load_moving_shard()),
+            false => users.spawn_boxed(user.read_other_shards()),
         };
     }
-    let watched = tokio::task::spawn_blocking(move || monitor_scheduler_delay(&current));
+    let watched = common::task::spawn_blocking(move || monitor_scheduler_delay(&current));
     let measured = tokio::select! {
         measured = measure(&shard, args, &stretches) => measured,
         // Clients run until stopped, so one that returns has failed.
@@ -316,7 +317,7 @@ async fn fill_shard(nodes: &[String], args: &MoveArgs, gate: &OperationGate, tag
         let client = crate::connect(nodes).await?;
         let (keys, mut value) = (args.keys(), vec![0; usize::try_from(args.value_bytes)?]);
         let gate = gate.clone();
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             let mut random = StdRng::seed_from_u64(filler);
             let mut numbers = (filler..keys).step_by(usize::try_from(FILLERS)?);
             loop {

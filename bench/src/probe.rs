@@ -44,13 +44,13 @@ impl HardwareBaseline {
     /// The disk's or the network's, or neither ended in time.
     pub(crate) async fn measure(dir: &Path) -> Result<Self> {
         let path = dir.join("sync-probe");
-        let syncing = tokio::task::spawn_blocking(move || time_syncs(&path));
+        let syncing = common::task::spawn_blocking(move || time_syncs(&path));
         let syncs =
             timeout(TIME_MAX, syncing).await.ok().context("syncs of the disk did not end in time")??;
         let trips =
             timeout(TIME_MAX, time_round_trips()).await.ok().context("loopback did not answer in time")?;
         let paths = ["a", "b", "c"].map(|replica| dir.join(format!("replica-probe-{replica}")));
-        let writing = tokio::task::spawn_blocking(move || time_replicated_writes(&paths));
+        let writing = common::task::spawn_blocking(move || time_replicated_writes(&paths));
         let writes = timeout(TIME_MAX, writing).await.ok().context("three syncs did not end in time")??;
         let middle = |times: Vec<Duration>| median(times.iter().map(|time| time.as_secs_f64() * 1e6));
         Ok(Self {
@@ -201,7 +201,7 @@ async fn time_round_trips() -> Result<Vec<Duration>> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let mut stream = TcpStream::connect(listener.local_addr()?).await?;
     stream.set_nodelay(true)?;
-    let echoing = tokio::spawn(async move {
+    let echoing = common::task::spawn(async move {
         let (mut stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
         let mut message = [0; MESSAGE_BYTES];

@@ -24,6 +24,7 @@ use crate::tasks::join_tasks;
 use anyhow::{Context, Result};
 use certificates::Certificates;
 use clap::Args;
+use common::task::SpawnBoxed;
 use expected_value::{ExpectedValue, VALUE_BYTES};
 use failures::FailureLog;
 use futures_util::future::try_join_all;
@@ -173,7 +174,7 @@ async fn run_scenario(
     let current = Arc::new(CurrentStage::begin());
     let mut working = JoinSet::new();
     for user in users {
-        working.spawn(user.run(current.clone()));
+        working.spawn_boxed(user.run(current.clone()));
     }
     let mut table = Table::new(row::COLUMNS);
     report.print_text(&format!("{} cluster\n{}", course.name, table.header()))?;

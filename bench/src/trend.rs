@@ -3,6 +3,7 @@
 //! Values within [`SAME`] count as equal, and a power law is reported only if it explains nearly all the variance.
 
 use crate::plot::PlotLine;
+use common::sort::SortIndirect;
 
 /// Figures within this factor of each other count as the same: runs of a few seconds differ by as much.
 const SAME: f64 = 1.25;
@@ -48,7 +49,7 @@ pub(crate) fn describe_trends(axis: &str, unit: &str, lines: &[PlotLine]) -> Opt
     let clause = |line: &PlotLine| {
         let mut figures: Vec<DataPoint> =
             line.points.iter().map(|point| (point.at as f64, point.median)).collect();
-        figures.sort_by(|one, other| one.0.total_cmp(&other.0));
+        figures.sort_indirect_by(|one, other| one.0.total_cmp(&other.0));
         format!("{} {}", line.name, describe_line(&figures, unit))
     };
     Some(format!("{begin}, {}.", measured().map(clause).collect::<Vec<_>>().join("; ")))

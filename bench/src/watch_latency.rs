@@ -6,6 +6,7 @@ use crate::tally::LatencyStats;
 use crate::tasks::{join_tasks, lock};
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use common::task::SpawnBoxed;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reqwest::Response;
 use serde_json::{Value, json};
@@ -76,7 +77,7 @@ async fn measure(nodes: &[String], args: &WatchArgs, client: &GatedClient) -> Re
     let (sent, mut hearing) = (SendTimes::default(), JoinSet::new());
     let count = args.rate as usize * usize::try_from(args.seconds)?;
     for stream in open_watches(&http, prefix_watch_urls(nodes, args.watchers, "")).await? {
-        hearing.spawn(collect_latencies(stream, sent.clone(), count));
+        hearing.spawn_boxed(collect_latencies(stream, sent.clone(), count));
     }
     let mut ticks = interval(Duration::from_secs(1) / args.rate);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
@@ -86,7 +87,7 @@ async fn measure(nodes: &[String], args: &WatchArgs, client: &GatedClient) -> Re
         let client = client.clone();
         // The key's number is the index of its send time.
         lock(&sent).push(Instant::now());
-        putting.spawn(async move { client.put(format!("{PREFIX}{number}"), "x").await });
+        putting.spawn_boxed(async move { client.put(format!("{PREFIX}{number}"), "x").await });
     }
     join_tasks(putting).await?;
     let heard = timeout(LATE, join_tasks(hearing)).await.context("some changes were never delivered")??;

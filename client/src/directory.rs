@@ -372,7 +372,7 @@ impl NodeRouter {
         detour: Option<Arc<NodeSendQueue>>,
     ) -> JoinHandle<()> {
         let directory = self.clone();
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             if detour.is_some() {
                 tokio::time::sleep(directory.shared.random.random_fraction_of(REFRESH_SPREAD)).await;
             }

@@ -258,7 +258,7 @@ impl NodeHealth {
             }
             state.next_probe_at = Some(began + time_max);
         }
-        tokio::spawn(self.clone().run_probe(began, time_max));
+        common::task::spawn(self.clone().run_probe(began, time_max));
     }
 
     async fn run_probe(self: Arc<Self>, began: Instant, time_max: Duration) {

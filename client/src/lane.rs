@@ -28,6 +28,7 @@ use crate::{Config, Error};
 use bytes::Bytes;
 use common::backoff::Backoff;
 use common::batching::yield_while_queue_grows;
+use common::btree::CollectBTree;
 use proto::request::{self, EncodedBatchReply, Request};
 use proto::{
     BatchReply, BatchRequest, Code, Consistency, FailureOutcome, Item, Limits, OperationResult, SessionStamp,
@@ -328,7 +329,7 @@ impl NodeSendQueue {
         sender: &mut BatchSenderTask,
     ) {
         sender.enter_phase(BatchSenderPhase::Sending { ahead: 0 });
-        let scopes: BTreeSet<_> = batch.iter().filter_map(|waiting| waiting.attempt.shared_scope).collect();
+        let scopes = batch.iter().filter_map(|waiting| waiting.attempt.shared_scope).collect_set();
         if !scopes.is_empty() {
             sleep(stall_time - SLOW_BATCH_THRESHOLD).await;
             tracing::debug!(address = %self.address, ?scopes, "a batch has stalled; its groups are isolated");
@@ -505,7 +506,7 @@ impl BatchSenderTask {
 /// Starts a sender task. Do not hold the lane's lock: a runtime that is shutting down drops the task at once, which takes it.
 fn spawn_sender(driver: Option<BatchSenderTask>) {
     if let Some(driver) = driver {
-        tokio::spawn(driver.send_batches());
+        common::task::spawn(driver.send_batches());
     }
 }
 

@@ -94,7 +94,7 @@ impl Client {
             time_source: None,
         };
         let target = (group, Bytes::copy_from_slice(key));
-        tokio::spawn(probe_until_answered(Arc::downgrade(&self.core), options, target, is_down));
+        common::task::spawn(probe_until_answered(Arc::downgrade(&self.core), options, target, is_down));
         probe
     }
 }

@@ -176,7 +176,12 @@ impl Scan {
         self.read_next_page(false).await
     }
 
-    async fn read_next_page(&mut self, is_kept: bool) -> Result<Option<Page>, Error> {
+    /// Boxed, so that callers' crates do not compile it again.
+    fn read_next_page(&mut self, is_kept: bool) -> SyncBoxFuture<'_, Result<Option<Page>, Error>> {
+        Box::pin(self.advance(is_kept))
+    }
+
+    async fn advance(&mut self, is_kept: bool) -> Result<Option<Page>, Error> {
         if self.ended {
             return Ok(None);
         }

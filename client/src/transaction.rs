@@ -7,6 +7,7 @@ use crate::log::{self, InboxWriteBuffer};
 use crate::space::{SelectedSpaceName, check_name};
 use crate::{Client, Error, Value};
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use proto::request::{self, KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Reply};
 use proto::{Code, KeyExpiry, LEASE_TTL_MS_MAX, LeaseId, OptimisticTransactionReply, WritePrecondition};
 use std::time::Duration;
@@ -246,7 +247,16 @@ impl Transaction {
     ///
     /// # Errors
     /// [`Error::Indeterminate`] if it may have taken effect; [`Error::Unavailable`] or [`Error::Rejected`] if it did not.
-    pub async fn commit(mut self) -> Result<TransactionCommitResult, Error> {
+    pub async fn commit(self) -> Result<TransactionCommitResult, Error> {
+        self.commit_boxed().await
+    }
+
+    /// Boxed, so that callers' crates do not compile it again.
+    fn commit_boxed(self) -> BoxFuture<'static, Result<TransactionCommitResult, Error>> {
+        Box::pin(self.send())
+    }
+
+    async fn send(mut self) -> Result<TransactionCommitResult, Error> {
         let deadline = self.client.options.deadline_from_now();
         if !self.produced.is_empty() {
             for (key, value) in self.produced.into_writes(&self.client).await? {

@@ -30,6 +30,7 @@ use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation, panic_on
 use crate::scan_meter::metered;
 use crate::{Client, Error, Range};
 use bytes::Bytes;
+use common::sort::SortIndirect;
 use proto::request::item;
 use proto::{Code, Consistency, IntoError};
 use trees::layout::TreeRoot;
@@ -92,7 +93,7 @@ impl Client {
             trees.push(self.tree(root.name())?);
             start = root.end().into();
         }
-        trees.sort_by(|one, other| one.name().cmp(other.name()));
+        trees.sort_indirect_by(|one, other| one.name().cmp(other.name()));
         Ok(trees)
     }
 

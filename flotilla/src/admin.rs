@@ -444,7 +444,7 @@ mod tests {
     async fn refusal(status: u16) -> Failure {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let node = listener.local_addr().expect("a bound address").to_string();
-        let answering = tokio::spawn(async move {
+        let answering = common::task::spawn(async move {
             let (mut stream, _) = listener.accept().await.expect("the command connects");
             let read = stream.read(&mut [0; 1 << 12]).await.expect("a request");
             let body = r#"{"code":"c","detail":"it will not do","outcome":"none"}"#;

@@ -25,6 +25,7 @@ use crate::node_access::{build_access, read_first_token};
 use crate::node_lifecycle::RunningNode;
 use crate::services::ServiceStartupContext;
 use access::AuditedSpaces;
+use common::task::SpawnBoxed;
 use control::DevClusterControl;
 use driver::DevNodeDriver;
 use futures_util::future::try_join_all;
@@ -118,7 +119,7 @@ pub(crate) async fn run(
     let (end, ending) = watch::channel(false);
     let mut running = JoinSet::new();
     for (driver, node) in nodes {
-        running.spawn(driver.supervise_node(node, ending.clone()));
+        running.spawn_boxed(driver.supervise_node(node, ending.clone()));
     }
     tokio::select! {
         // A node that exits on its own has failed; shut the others down gracefully.

@@ -8,6 +8,7 @@ use crate::config::ConfigWithSources;
 use crate::status::survey::ClusterStatusCollector;
 use cluster_doctor::{DoctorFinding, FindingSeverity, check_without_status, examine_cluster};
 use cluster_health::NodeHttpFetcher;
+use common::btree::CollectBTree;
 use formation::OwnAddressValidity;
 use kvserver::service::NodeStatus;
 use service_cli::arguments::parse_timeout;
@@ -61,7 +62,7 @@ pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure>
     let surveyor = ClusterStatusCollector::new(&args.nodes, args.timeout)?;
     let (reader, survey) = (surveyor.timed_reader()?, surveyor.collect_settled_reports().await);
     let members = survey.iter().flat_map(|survey| &survey.cluster.nodes).map(|node| node.http.clone());
-    let addresses: BTreeSet<String> = members.chain(surveyor.seeds.iter().cloned()).collect();
+    let addresses: BTreeSet<String> = members.chain(surveyor.seeds.iter().cloned()).collect_set();
     let examining = async {
         let survey = survey?;
         Ok::<_, Failure>((survey.cluster.epoch, examine_cluster(&reader, &survey, &addresses, 1).await))

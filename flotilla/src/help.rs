@@ -7,6 +7,7 @@
 pub(crate) mod tests;
 
 use clap::{Arg, Args, Command};
+use common::sort::SortIndirect;
 use service_cli::{CliCommand, GlobalFlagsAndEnv};
 
 const ABOUT: &str = "A fault-tolerant, sharded key/value store that runs as one binary";
@@ -157,7 +158,7 @@ fn add_verb_aliases(mut command: Command) -> Command {
 /// A line for each command that is not hidden, under its group's heading.
 fn format_command_list(commands: &[CliCommand]) -> String {
     let mut shown: Vec<_> = commands.iter().filter(|command| !command.definition.is_hide_set()).collect();
-    shown.sort_by_key(|command| command.group);
+    shown.sort_indirect_by_key(|command| command.group);
     let width = shown.iter().map(|command| command.definition.get_name().len()).max().unwrap_or_default();
     let mut text = String::new();
     for group in shown.chunk_by(|one, next| one.group == next.group) {

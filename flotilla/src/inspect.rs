@@ -4,6 +4,7 @@ use crate::backup::find_space_id;
 use crate::kv::single::{append_formatted_record, record_json};
 use crate::offline::{OfflineArgs, OfflineReport, to_failure};
 use bytes::Bytes;
+use common::sort::SortIndirect;
 use kvserver::offline::{StoppedCluster, ValueVerificationMode};
 use proto::{DEFAULT_SPACE, SpaceId};
 use serde_json::json;
@@ -123,7 +124,7 @@ async fn print_keys(
         groups.push(cluster.load_group(*group).await.map_err(to_failure)?);
     }
     let mut records = Vec::from_iter(groups.iter().flat_map(|group| group.keys(space, prefix)));
-    records.sort_by_key(|record| record.key);
+    records.sort_indirect_by_key(|record| record.key);
     for page in records.chunks(PAGE_RECORDS) {
         let mut lines = Vec::new();
         for found in page {

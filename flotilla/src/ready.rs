@@ -1,6 +1,7 @@
 //! `flotilla ready`: polls `/readyz` until all nodes are ready or the timeout expires, and reports the result as an exit
 //! code.
 
+use common::task::SpawnBoxed;
 use serde_json::json;
 use service_cli::arguments::parse_wait;
 use service_cli::output::OutputFormat;
@@ -44,7 +45,7 @@ pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Failure> {
     let mut waiting = JoinSet::new();
     for node in &nodes {
         let (http, node) = (http.clone(), node.clone());
-        waiting.spawn(async move {
+        waiting.spawn_boxed(async move {
             wait_until_ready(&http, &node, until).await.map_err(|why| format!("{node} {why}"))
         });
     }
@@ -95,7 +96,7 @@ mod tests {
     async fn node(answers: Vec<&'static str>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("a bound address").to_string();
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             for answer in answers {
                 let (mut stream, _) = listener.accept().await.expect("the command connects");
                 let mut head = [0; 1 << 12];

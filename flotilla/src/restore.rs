@@ -26,6 +26,7 @@ use crate::token::read_recovery_key;
 use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreOwnershipClaim};
 use clap::Args;
 use client::{Client, WritePrecondition};
+use common::btree::CollectBTree;
 use contents::{RestoreContents, SpaceHandling};
 use futures_util::{StreamExt, stream};
 use kvserver::service::SpaceJson;
@@ -39,7 +40,6 @@ use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, NodesFlag};
 use service_host::RestoreGap;
 use spaces::SpaceRuleLifter;
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -404,8 +404,8 @@ async fn put_keys(
     (note, run): (&mut RestoreCheckpoint, &RestoreOwnershipClaim),
 ) -> Result<u64, Failure> {
     let manifest = &chain[0].manifest;
-    let homes: BTreeMap<_, _> =
-        contents.spaces.iter().map(|(id, space)| (*id, (space, client.space(&space.name)))).collect();
+    let homes =
+        contents.spaces.iter().map(|(id, space)| (*id, (space, client.space(&space.name)))).collect_map();
     let (progress, mut puts) =
         (progress_bar(Some(manifest.keys), "keys"), RestoreWriter::new(manifest.taken_ms));
     let (after, mut entries) = (note.resume_position().cloned(), backup::merge_chain(chain)?);

@@ -154,7 +154,7 @@ async fn serve_until_stopped(
 ) -> Result<ExitCode, Failure> {
     let mut signals = ShutdownSignalReceiver::catch_except_hangup()?;
     let (tls, audited_spaces) = (reload.tls(), reload.audited_spaces());
-    tokio::spawn(reload.reload_on_sighup()?);
+    common::task::spawn(reload.reload_on_sighup()?);
     if is_dev_directory(&config.data) {
         let path = config.data.display();
         return Err(Failure::Usage(format!(
@@ -218,7 +218,7 @@ async fn serve_until_stopped(
     tracing::info!(node = %node.node(), cluster = config.cluster, %http, peer = config.peer_listen, "node is up");
     supervisor.notify_started(&http.to_string());
     let (stop, stopped) = watch::channel(false);
-    let mut running = tokio::spawn(node_lifecycle::run_until_stopped(node, stopped, STOP_DEADLINE));
+    let mut running = common::task::spawn(node_lifecycle::run_until_stopped(node, stopped, STOP_DEADLINE));
     let signal = tokio::select! {
         ended = &mut running => return to_exit_result(ended),
         signal = signals.recv() => signal,

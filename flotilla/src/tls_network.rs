@@ -130,7 +130,7 @@ mod tests {
         });
         let (mut listener, _silent) =
             (server.listen("server:1").await.unwrap(), server.listen("server:2").await.unwrap());
-        tokio::spawn(async move { listener.accept().await.unwrap().0.read_u8().await });
+        common::task::spawn(async move { listener.accept().await.unwrap().0.read_u8().await });
 
         let timeout = Duration::from_secs(1);
         client.connect_within("server:1", timeout).await.unwrap();

@@ -56,6 +56,8 @@ use access::{Authenticator, RequestMemory, Token, TokenMode};
 use bytes::Bytes;
 use chunk_lane::CHUNK_SERVICE;
 pub use chunk_lane::ChunkLane;
+use common::btree::CollectBTree;
+use common::task::SpawnBoxed;
 use frontend::NodeService;
 pub use frontend::{NodeRemovalHook, ReadinessHook};
 use futures_util::future::{BoxFuture, FutureExt};
@@ -302,7 +304,7 @@ impl Node {
             let (config, requests) = (memory.cap_config_to_limit(config), memory.request_budget());
             let mut node = Self::start_on_disk(config, disk, requests.clone(), parts, hooks).await?;
             let (host, replicas) = (node.router.host.clone(), node.router.replicas.clone());
-            node.tasks.spawn(memory.run(host, replicas, requests));
+            node.tasks.spawn_boxed(memory.run(host, replicas, requests));
             Ok(node)
         })
     }
@@ -388,8 +390,8 @@ impl Node {
         let start = if is_first { ControllerHandle::start_forming } else { ControllerHandle::start };
         let (controller, mut tasks) = start(host.clone(), group.clone(), settings);
         controller.suppose(vouched);
-        tasks.spawn(level::persist_cluster_level(disk.clone(), controller.clone().found_level()));
-        tasks.spawn(level::enable_value_files_at_level(host.clone(), controller.level()));
+        tasks.spawn_boxed(level::persist_cluster_level(disk.clone(), controller.clone().found_level()));
+        tasks.spawn_boxed(level::enable_value_files_at_level(host.clone(), controller.level()));
         let replicas = Arc::new(LocalReplicas::default());
         let source = Arc::new(MoveSourceServer::new(replicas.clone()));
         let router = Arc::new(GroupRequestRouter {
@@ -417,7 +419,7 @@ impl Node {
             lane.attach(&router);
         }
         let stored_map = Arc::new(MapPersister::new(disk.clone(), controller.clone()));
-        tasks.spawn(stored_map.clone().run());
+        tasks.spawn_boxed(stored_map.clone().run());
         let rebuilder = Arc::new(ControllerRebuilder {
             host: host.clone(),
             controller: controller.clone(),
@@ -467,14 +469,25 @@ impl Node {
             http::Server::bind_with_services(&*clients, address, http, frontend.clone(), beside).await?;
         if authenticator.mode() != TokenMode::Off {
             let (controller, loaded) = (controller.clone(), frontend.loaded_tokens.clone());
-            tasks.spawn(TokenSyncTask { store, authenticator, first, controller, loaded }.run(disk.clone()));
+            tasks.spawn_boxed(
+                TokenSyncTask { store, authenticator, first, controller, loaded }.run(disk.clone()),
+            );
         }
         if let Some(group) = group.filter(|_| is_first) {
             let members = config.members.clone();
-            tasks.spawn(formation::init_controller_members(host.clone(), controller.clone(), group, members));
+            tasks.spawn_boxed(formation::init_controller_members(
+                host.clone(),
+                controller.clone(),
+                group,
+                members,
+            ));
         }
         if let Some(join) = &config.join {
-            tasks.spawn(join::poll_seeds_while_isolated(host.clone(), controller.clone(), join.clone()));
+            tasks.spawn_boxed(join::poll_seeds_while_isolated(
+                host.clone(),
+                controller.clone(),
+                join.clone(),
+            ));
         }
         let (host, controller) = (host.clone(), controller.clone());
         let moves = ShardMoveSupervisor {
@@ -484,30 +497,35 @@ impl Node {
             source,
             progress: frontend.moves.clone(),
         };
-        tasks.spawn(moves.supervise_moves());
-        tasks.spawn(router.clone().poll_space_usage());
-        tasks.spawn(rate_limit_sync::run(router.clone(), controller.attributes()));
-        tasks.spawn(frontend.hub.clone().run());
+        tasks.spawn_boxed(moves.supervise_moves());
+        tasks.spawn_boxed(router.clone().poll_space_usage());
+        tasks.spawn_boxed(rate_limit_sync::run(router.clone(), controller.attributes()));
+        tasks.spawn_boxed(frontend.hub.clone().run());
         if hooks.detects_cut_off {
-            tasks.spawn(cut_off::run_monitor(
+            tasks.spawn_boxed(cut_off::run_monitor(
                 router.clone(),
                 config.raft.clone(),
                 frontend.is_cut_off.clone(),
             ));
         }
-        tasks.spawn(
+        tasks.spawn_boxed(
             RecoveryAndExpiryDriver { shards: InternalShardClient::new(router.clone()) }
                 .run_recovery_and_expiry(),
         );
-        tasks.spawn(release_lost_leases(InternalShardClient::new(router.clone()), controller.attributes()));
-        tasks.spawn(SpaceListPropagator { spaces: controller.spaces(), replicas: replicas.clone() }.run());
+        tasks.spawn_boxed(release_lost_leases(
+            InternalShardClient::new(router.clone()),
+            controller.attributes(),
+        ));
+        tasks.spawn_boxed(
+            SpaceListPropagator { spaces: controller.spaces(), replicas: replicas.clone() }.run(),
+        );
         let renewal = StaleDiskWipeScheduler {
             host: host.clone(),
             controller: controller.clone(),
             replicas: replicas.clone(),
             disk: disk.clone(),
         };
-        tasks.spawn(renewal.schedule_wipe_when_safe());
+        tasks.spawn_boxed(renewal.schedule_wipe_when_safe());
         let spread_groups = Arc::new(AtomicBool::new(false));
         let idle_node = IdleNodeWorkAssigner {
             node: config.node,
@@ -515,18 +533,18 @@ impl Node {
             is_newcomer: is_new && config.join.is_some(),
             spread_groups: spread_groups.clone(),
         };
-        tasks.spawn(idle_node.run());
-        tasks.spawn(load_meter::ShardLoadMeter::run(
+        tasks.spawn_boxed(idle_node.run());
+        tasks.spawn_boxed(load_meter::ShardLoadMeter::run(
             router.clone(),
             controller.clone(),
             spread_groups.clone(),
         ));
-        let latency_monitor = tasks.spawn(monitor::run(leadership.clone()));
-        tasks.spawn(watchdog::run(leadership.clone()));
-        tasks.spawn(stall_monitor::run(router.clone(), leadership.clone()));
+        let latency_monitor = tasks.spawn_boxed(monitor::run(leadership.clone()));
+        tasks.spawn_boxed(watchdog::run(leadership.clone()));
+        tasks.spawn_boxed(stall_monitor::run(router.clone(), leadership.clone()));
         let membership_driver =
             MembershipDriver { controller: controller.clone(), replicas: replicas.clone(), leadership };
-        tasks.spawn(membership_driver.run());
+        tasks.spawn_boxed(membership_driver.run());
         let remembered_peers = known.as_ref().map(|known| known.peers.clone());
         let reconciler = ReplicaReconciler {
             host,
@@ -538,16 +556,8 @@ impl Node {
             known_peers: known,
             disk: disk.clone(),
         };
-        tasks.spawn(reconciler.run());
-        Ok(Self {
-            router,
-            frontend,
-            remembered_peers,
-            server,
-            spread_groups,
-            latency_monitor,
-            tasks,
-        })
+        tasks.spawn_boxed(reconciler.run());
+        Ok(Self { router, frontend, remembered_peers, server, spread_groups, latency_monitor, tasks })
     }
 
     /// Where clients reach this node, with the port that was taken for port 0.
@@ -670,7 +680,7 @@ impl Node {
     pub fn peer_addresses(&self) -> Option<BTreeMap<NodeId, String>> {
         let Ok(map) = self.router.routes.cluster_map() else { return self.remembered_peers.clone() };
         let others = map.nodes.iter().filter(|view| view.node != self.node());
-        Some(others.map(|view| (view.node, view.spec.peer.clone())).collect())
+        Some(others.map(|view| (view.node, view.spec.peer.clone())).collect_map())
     }
 
     /// Whether the node must stop for a reason that a restart does not fix, such as its removal from the cluster.

@@ -27,6 +27,7 @@ use crate::machine::{KvMachine, TransactionTrace};
 use crate::service::SpaceJson;
 use crate::tokens::{RecoveryKey, SEALED_SIGNING_KEY};
 use access::{SECRET_BYTES, SIGNING_KEY_NAME, SIGNING_SPACE};
+use common::btree::CollectBTree;
 use proto::{
     DEFAULT_SPACE, GroupId, GroupKnownSpaces, Operation, ShardId, ShardSet, Space, SpaceAccessMode, SpaceId,
     Spaces, TransactionResolutionMessage, WritePrecondition, shard_of,
@@ -206,7 +207,7 @@ impl StoppedCluster {
         values: ValueVerificationMode,
     ) -> Result<Vec<(GroupId, TransactionTrace)>, OfflineError> {
         let groups: BTreeSet<GroupId> =
-            self.nodes.iter().flat_map(|node| node.disk.replicas()).map(|it| it.group).collect();
+            self.nodes.iter().flat_map(|node| node.disk.replicas()).map(|it| it.group).collect_set();
         let (mut all_traces, mut used_spaces) = (Vec::new(), BTreeSet::new());
         let is_wanted =
             |group: &GroupId| *group != GroupId::CONTROLLER && only_group.is_none_or(|only| only == *group);

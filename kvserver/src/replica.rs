@@ -28,6 +28,7 @@ use appends::InflightValueSizeLimiter;
 use backup::BackupCopyRegistry;
 use bytes::Bytes;
 use cold_reads::PartialReplies;
+use common::btree::CollectBTree;
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
 use proto::{
@@ -258,8 +259,7 @@ impl Replica {
         let ReplicaSizeLimits { shards, answer_bytes_max, .. } = self.bounds;
         let (mut left, mut reads, mut replies) =
             (answer_bytes_max, PendingColdReads::default(), PartialReplies::default());
-        let stuck: BTreeSet<_> =
-            awaited.iter().filter(|(shard, of)| machine.is_prepared(*shard, *of)).collect();
+        let stuck = awaited.iter().filter(|(shard, of)| machine.is_prepared(*shard, *of)).collect_set();
         let query = |(at, operation)| {
             if !stuck.is_empty()
                 && machine.holders(space, operation, shards).iter().any(|it| stuck.contains(it))
@@ -357,8 +357,11 @@ impl Replica {
             unreachable!("only stale reads carry required revisions")
         };
         let shards = self.bounds.shards;
-        let concerned: BTreeSet<ShardId> =
-            operations.clone().filter_map(Operation::key).map(|key| proto::shard_of(key, shards)).collect();
+        let concerned: BTreeSet<ShardId> = operations
+            .clone()
+            .filter_map(Operation::key)
+            .map(|key| proto::shard_of(key, shards))
+            .collect_set();
         // `None` until the writes are applied, then the transactions that locked any of the keys.
         let mut holders: Option<Vec<(ShardId, TransactionId)>> = None;
         let mut applied = self.group.applied();

@@ -53,6 +53,7 @@ pub use upgrade::{NodeBuildJson, UpgradeJson};
 pub use watch::WatchOptions;
 pub(crate) use watch::{WATCH_BEGIN_TIME, wait_for_changes};
 
+use common::task::spawn_blocking;
 use futures_util::future::BoxFuture;
 use proto::request::{self, ClusterTopology, Request, SessionlessBatch, TopologyGroup, TopologyNode};
 use proto::{
@@ -63,7 +64,6 @@ use shardctrler::{ClusterAttributes, ClusterChange, ExecuteError, ShardMovePlan}
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::watch::Receiver;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 #[doc(hidden)]

@@ -38,6 +38,7 @@ use crate::routing::router::{BatchRouter, GroupRequestRouter};
 use crate::routing::stamps::SessionStampAllocator;
 use crate::service::{Answer, BatchWithDeadline, Operation, Reply};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proto::{
     Code, Error, FailureOutcome, GroupId, Item, Revision, ShardId, ShardTransactionStatus, SpaceId,
     TransactionId, TransactionResolutionMessage,
@@ -45,7 +46,7 @@ use proto::{
 use raftstore::random;
 use rand::Rng;
 use relief::ReliefBudget;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -114,7 +115,7 @@ impl InternalShardClient {
         deadline: Instant,
         request_id: u128,
     ) -> Result<(), Error> {
-        let by_group: BTreeMap<_, _> = shards.iter().map(|shard| (self.group_of(*shard), *shard)).collect();
+        let by_group = shards.iter().map(|shard| (self.group_of(*shard), *shard)).collect_map();
         let gets =
             by_group.into_values().map(|shard| Operation::Get { key: self.sample_key_of_shard(shard) });
         let call = BatchWithDeadline::new(gets.collect(), deadline, request_id);

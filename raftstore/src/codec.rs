@@ -258,6 +258,7 @@ pub(crate) fn decode_snapshot_meta(from: &mut Bytes) -> DecodeResult<SnapshotMet
 #[cfg(test)]
 mod tests {
     use super::*;
+    use common::btree::CollectBTree;
     use proptest::prelude::*;
 
     fn id(term: u64, index: u64) -> LogId {
@@ -273,7 +274,7 @@ mod tests {
         };
         Membership::new(
             vec![BTreeSet::from([1, 2]), BTreeSet::from([2, 3])],
-            (1..=4).map(|n| (n, node(n))).collect::<BTreeMap<_, _>>(),
+            (1..=4).map(|n| (n, node(n))).collect_map(),
         )
         .unwrap()
     }

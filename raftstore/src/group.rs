@@ -275,7 +275,7 @@ impl<M: Machine + ?Sized> Group<M> {
         let raft = self.inner.raft.clone();
         // Use a separate task: if the first caller waiting for openraft's core is cancelled, openraft panics in the next
         // one.
-        let stopped = tokio::spawn(async move { raft.shutdown().await });
+        let stopped = common::task::spawn(async move { raft.shutdown().await });
         if let Err(error) = stopped.await.flatten() {
             tracing::warn!(group = %self.inner.id, %error, "group did not stop cleanly");
         }

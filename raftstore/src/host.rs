@@ -129,13 +129,14 @@ impl Host {
         let server = transport.start_server(&config.listen, dispatcher.clone()).await.map_err(|error| {
             FatalNodeError::Listen { address: config.listen.clone(), why: error.to_string() }
         })?;
-        let telling = tokio::spawn(continuity.clone().run_position_reports(replicas.clone()));
-        let remembering = tokio::spawn(dispatcher.witness.clone().save_periodically());
+        let telling = common::task::spawn(continuity.clone().run_position_reports(replicas.clone()));
+        let remembering = common::task::spawn(dispatcher.witness.clone().save_periodically());
         let retrying =
-            tokio::spawn(replicas.clone().retry_on_reconnect(transport.subscribe_new_connections()));
-        let failover = tokio::spawn(dispatcher.crash_monitor.clone().run(transport.subscribe_disconnects()));
+            common::task::spawn(replicas.clone().retry_on_reconnect(transport.subscribe_new_connections()));
+        let failover =
+            common::task::spawn(dispatcher.crash_monitor.clone().run(transport.subscribe_disconnects()));
         let shares_heartbeats = Arc::new(AtomicBool::new(true));
-        let heartbeats = tokio::spawn(send_node_heartbeats(
+        let heartbeats = common::task::spawn(send_node_heartbeats(
             replicas.clone(),
             transport.clone(),
             config.raft.clone(),
@@ -144,7 +145,8 @@ impl Host {
         let (leadership_queries, querying) =
             LeadershipQuerySender::new(transport.clone(), &config.raft, shares_heartbeats.clone());
         let evictor = ValueEvictor::new(storage.value_store().clone());
-        let (querying, evicting) = (tokio::spawn(querying), tokio::spawn(evictor.clone().run()));
+        let (querying, evicting) =
+            (common::task::spawn(querying), common::task::spawn(evictor.clone().run()));
         let tasks = [telling, remembering, retrying, failover, heartbeats, querying, evicting]
             .map(|task| task.abort_handle());
         let host = Self {
@@ -178,7 +180,7 @@ impl Host {
         self.storage.set_data_size_source(move |group| listed.upgrade()?.find_by_group(group)?.data_bytes());
         let intake = self.intake().clone();
         let (node, transport) = (self.config.node, self.transport.clone());
-        tokio::spawn(peer_shortages::report_shortages(
+        common::task::spawn(peer_shortages::report_shortages(
             node,
             replicas,
             transport,
@@ -189,7 +191,7 @@ impl Host {
 
     fn watch_storage_failure(&self) {
         let (mut storage, failure) = (self.storage.watch_failure(), self.failure.clone());
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             // An error means that the storage was closed: nothing failed.
             if let Ok(Some(reason)) = storage.wait_for(Option::is_some).await.as_deref().cloned() {
                 failure.report_fatal(reason.into());

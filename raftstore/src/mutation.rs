@@ -136,7 +136,7 @@ pub(crate) async fn sync_log_table(table: &Arc<dyn NumberKeyedTable>) -> Result<
     }
     if is_on(Mutation::AcknowledgeBeforeSync) {
         let table = Arc::clone(table);
-        tokio::spawn(async move { drop(table.sync().await) });
+        common::task::spawn(async move { drop(table.sync().await) });
         return Ok(());
     }
     table.sync().await

@@ -25,6 +25,7 @@ use crate::types::{LogId, Membership, Payload};
 use crate::values::location::{ValueLocation, value_file_name};
 use crate::values::read::read_value;
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proto::{GroupId, Incarnation, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -88,7 +89,7 @@ impl OfflineValues {
 impl OfflineVoters {
     /// The voters' nodes.
     pub fn nodes(&self) -> BTreeSet<NodeId> {
-        self.0.voter_ids().map(NodeId).collect()
+        self.0.voter_ids().map(NodeId).collect_set()
     }
 
     /// Whether every quorum includes one of `disks`, so that the group committed nothing without them.

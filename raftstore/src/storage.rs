@@ -90,7 +90,7 @@ impl NodeStorage {
         let writer = LogWriter::new(Arc::clone(&shared), log);
         shared.disk.drive("log-writer", Box::pin(writer.run()))?;
         let (ended, queue) = (shared.ended.subscribe(), Arc::clone(&shared.queue));
-        tokio::spawn(Arc::clone(&shared.reserve).maintain_reserve(ended, move || queue.wake_writer()));
+        common::task::spawn(Arc::clone(&shared.reserve).maintain_reserve(ended, move || queue.wake_writer()));
         let storage = Self { handle: Arc::new(StorageCloseGuard { shared }) };
         let stats = storage.stats();
         tracing::info!(

@@ -178,6 +178,7 @@ pub(crate) type TransferLeaderResponse = openraft::raft::TransferLeaderResponse<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use common::btree::CollectBTree;
 
     /// A replica's mailbox is its own, and the same on every node of whatever build.
     #[test]
@@ -189,7 +190,7 @@ mod tests {
         };
         assert_eq!(of(1 << 64 | 2, 3, 4), 0xd55c_cd4a_eb3c_cafb);
         let boxes = [of(1, 1, 0), of(1 << 64, 1, 0), of(1, 2, 0), of(1, 1, 1), of(2, 1, 0), of(1, 1, 2)];
-        let distinct: std::collections::BTreeSet<u64> = boxes.into_iter().collect();
+        let distinct: std::collections::BTreeSet<u64> = boxes.into_iter().collect_set();
         assert_eq!(distinct.len(), boxes.len());
     }
 }

@@ -9,7 +9,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = fs::canonicalize(env::var("OUT_DIR")?)?;
     println!("cargo::rustc-check-cfg=cfg(reads_checkout)");
     // See `src/learn/pages.rs`.
-    if env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some() && out.starts_with(fs::canonicalize("../..")?.join("target")) {
+    if env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some()
+        && out.starts_with(fs::canonicalize("../..")?.join("target"))
+    {
         println!("cargo::rustc-cfg=reads_checkout");
         println!("cargo::rerun-if-changed=build.rs");
     } else {

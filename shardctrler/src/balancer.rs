@@ -22,6 +22,7 @@ use crate::balance_plan::{BalancePlan, BalancerState};
 use crate::cluster_change::{ClusterChange, ClusterCommand};
 use crate::controller::Controller;
 use crate::load::ClusterLoad;
+use common::btree::CollectBTree;
 use layout::{LoadLayout, Resource, ResourceUsage};
 use proto::{ClusterMap, GroupId, GroupView, NodeId, ShardId};
 use search::ReliefSearch;
@@ -123,7 +124,7 @@ impl ShardBalancer {
         search.fixed_shards.extend(self.moved_shards.keys());
         let mut candidates = controller.leader_candidates();
         candidates.retain(|group, _| !self.moved_leaders.contains_key(group));
-        let sources: BTreeSet<NodeId> = lasting.map(|(node, _)| *node).collect();
+        let sources: BTreeSet<NodeId> = lasting.map(|(node, _)| *node).collect_set();
         let Some(plan) = search.relieve_requests(&sources, candidates) else {
             let is_cooling_down = !self.moved_shards.is_empty() || !self.moved_leaders.is_empty();
             self.is_relieving &= is_cooling_down || sources.len() < self.overloaded_since.len();

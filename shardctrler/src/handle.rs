@@ -22,6 +22,7 @@ use crate::liveness::NodeFailureDetector;
 use crate::load::NodeLoadReport;
 use crate::machine::ControllerMachine;
 use bytes::Bytes;
+use common::task::SpawnBoxed;
 use map_sync::FOLLOW_TIME;
 use proto::{
     ClusterMap, ControllerChange, ControllerCommand, ControllerError, ControllerReply, Epoch, FormatLevel,
@@ -186,13 +187,13 @@ impl ControllerHandle {
             load_source: OnceLock::new(),
         });
         let mut tasks = JoinSet::new();
-        tasks.spawn(handle.clone().sync_map_from_replica());
-        tasks.spawn(handle.clone().sync_map_from_peers());
-        tasks.spawn(handle.clone().discover_cluster_level());
-        tasks.spawn(handle.clone().run_heartbeat_loop());
-        tasks.spawn(handle.clone().run_leader_loop());
-        tasks.spawn(handle.clone().run_balancer());
-        tasks.spawn(handle.clone().look_for_successor());
+        tasks.spawn_boxed(handle.clone().sync_map_from_replica());
+        tasks.spawn_boxed(handle.clone().sync_map_from_peers());
+        tasks.spawn_boxed(handle.clone().discover_cluster_level());
+        tasks.spawn_boxed(handle.clone().run_heartbeat_loop());
+        tasks.spawn_boxed(handle.clone().run_leader_loop());
+        tasks.spawn_boxed(handle.clone().run_balancer());
+        tasks.spawn_boxed(handle.clone().look_for_successor());
         (handle, tasks)
     }
 

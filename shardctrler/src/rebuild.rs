@@ -15,6 +15,7 @@ use crate::attributes::AttributedMap;
 use crate::cluster_change::ClusterCommand;
 use crate::controller::Controller;
 use crate::lineage::ControllerLineage;
+use common::btree::CollectBTree;
 use proto::{
     ClusterMap, ControllerError, Epoch, GroupId, GroupState, GroupView, Incarnation, NodeId, NodeState,
     ShardSet, Space, SpaceAccessMode, SpaceId, Spaces,
@@ -70,7 +71,7 @@ impl ClusterSurvey {
         self.replicas()
             .filter(|(_, replica)| replica.is_confirmed_leader)
             .map(|(node, replica)| (replica.group, node))
-            .collect()
+            .collect_map()
     }
 
     /// The highest lineage of which there is any trace.
@@ -116,9 +117,8 @@ impl ClusterSurvey {
     fn has_controller_quorum(&self) -> bool {
         let lineage = self.highest_lineage();
         let current = self.reports.iter().filter(|(_, report)| report.lineage == lineage);
-        let replicas = BTreeMap::from_iter(
-            current.filter_map(|(node, report)| Some((*node, report.controller.as_ref()?))),
-        );
+        let replicas =
+            current.filter_map(|(node, report)| Some((*node, report.controller.as_ref()?))).collect_map();
         let voters =
             replicas.values().max_by_key(|replica| replica.membership_index).map(|replica| &replica.voters);
         self.reports.values().any(|report| report.answering_controller == Some(lineage))
@@ -156,9 +156,10 @@ impl ClusterSurvey {
 
     /// Data groups keep the map's members until their leaders report to the new controller.
     fn update_groups(&self, map: &mut ClusterMap, founder: NodeId) {
-        let own_disk = BTreeMap::from_iter(self.reports.get(&founder).map(|report| (founder, report.disk)));
+        let own_disk = self.reports.get(&founder).map(|report| (founder, report.disk)).collect_map();
         let owners = map.shard_map.runs.iter().map(|run| run.owner);
-        let mut unknown: BTreeSet<GroupId> = owners.chain(map.moves.iter().map(|moving| moving.to)).collect();
+        let mut unknown: BTreeSet<GroupId> =
+            owners.chain(map.moves.iter().map(|moving| moving.to)).collect_set();
         unknown.retain(|id| map.groups.iter().all(|view| view.group != *id));
         map.groups.extend(unknown.into_iter().map(|id| self.unknown_group(id, &own_disk)));
         let leaders = self.leaders();
@@ -176,9 +177,11 @@ impl ClusterSurvey {
     /// A group that was added after the latest map, and to which a shard went. If no node stores it, its voter is a lost disk.
     fn unknown_group(&self, group: GroupId, founder: &BTreeMap<NodeId, Incarnation>) -> GroupView {
         let holders = self.reports.iter().filter(|(_, report)| report.stored_groups.contains(&group));
-        let holders = BTreeMap::from_iter(holders.map(|(node, report)| (*node, report.disk)));
+        let holders = holders.map(|(node, report)| (*node, report.disk)).collect_map();
         let (replicas, voters) = match holders.is_empty() {
-            true => (founder.clone(), founder.keys().map(|node| (*node, Incarnation::default())).collect()),
+            true => {
+                (founder.clone(), founder.keys().map(|node| (*node, Incarnation::default())).collect_map())
+            }
             false => (holders.clone(), holders),
         };
         let (first, learners) = Default::default();

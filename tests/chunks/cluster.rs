@@ -7,6 +7,8 @@ use crate::store::{Store, StoreConnection};
 use bytes::Bytes;
 use chunks::{Blob, BlobOwners, Chunks, Config, Environment, Membership, RESTORE_SPACE};
 use client::Client;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use futures_util::future::join;
 use parking_lot::Mutex;
 use proto::{Epoch, FormatLevel, Incarnation, NodeId, NodeSpec, NodeState, NodeView, Space, SpaceId, Spaces};
@@ -121,7 +123,7 @@ impl SimulatedCluster {
         self.change_map(|nodes| {
             nodes.retain(|view| view.node.0 != node);
             nodes.push(NodeView { node: NodeId(node), spec, state: NodeState::Up });
-            nodes.sort_by_key(|view| view.node);
+            nodes.sort_indirect_by_key(|view| view.node);
         });
         self.start_process(node, Arc::default());
     }
@@ -220,7 +222,7 @@ impl SimulatedCluster {
         let (running, reader) = (chunks.clone(), client.clone());
         let running =
             async move { join(running.run(), running.release_ownerless_blobs(&reader, &FileOwners)).await };
-        let background = tokio::spawn(running).abort_handle();
+        let background = common::task::spawn(running).abort_handle();
         self.nodes.lock().insert(id, SimulatedNode { process, disk, client, chunks, background });
     }
 
@@ -404,7 +406,7 @@ impl SimulatedCluster {
         let records = self.keys(chunks::SPACE).into_iter();
         let garbage = records.filter_map(|(key, value)| chunks::parse_garbage_record(key.as_bytes(), &value));
         let released: Vec<_> = garbage.flatten().collect();
-        assert_eq!(released.len(), BTreeSet::from_iter(&released).len(), "a blob was released twice");
+        assert_eq!(released.len(), released.iter().collect_set().len(), "a blob was released twice");
         assert_eq!(self.settle().await, 0, "a blob has no owner");
     }
 
@@ -428,7 +430,7 @@ impl SimulatedCluster {
             };
             let on_disks =
                 self.files().into_iter().map(|(path, holders)| (path[3..].to_owned(), holders.len()));
-            on_disks.collect::<BTreeSet<_>>() == blobs.iter().flat_map(names).collect()
+            on_disks.collect_set() == blobs.iter().flat_map(names).collect()
         };
         self.wait_until("the chunks match their records", is_settled).await;
         blobs.len()

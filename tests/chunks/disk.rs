@@ -4,6 +4,7 @@
 use crate::process::{Process, World};
 use bytes::Bytes;
 use chunks::{Disk, DiskFile, Inodes};
+use common::btree::CollectBTree;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +58,8 @@ pub(crate) struct DiskState {
 
 impl DiskState {
     pub(crate) fn crash(&mut self, world: &World) {
-        let paths: BTreeSet<String> = self.files.keys().chain(self.durable_files.keys()).cloned().collect();
+        let paths: BTreeSet<String> =
+            self.files.keys().chain(self.durable_files.keys()).cloned().collect_set();
         let survivor = |path: String| {
             let inode = [&self.files, &self.durable_files][world.below(2)].get(&path)?.clone();
             Some((path, inode))

@@ -7,6 +7,7 @@ use crate::nodes::{Engine, EngineNodes, NODES};
 use crate::{SimulatedCluster, run, seeds};
 use chunks::Chunks;
 use client::Client;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use proto::{Code, FailureOutcome, NodeId};
 use service_host::{BudgetHolder, DataKind, MemoryClass, RequestMemory};
@@ -42,7 +43,7 @@ impl Engine for (SegmentStore, LineStore) {
     }
 
     fn spawn_maintenance(self) -> AbortHandle {
-        tokio::spawn(async move { self.1.run_maintenance(NodeId(1)).await }).abort_handle()
+        common::task::spawn(async move { self.1.run_maintenance(NodeId(1)).await }).abort_handle()
     }
 }
 
@@ -207,7 +208,7 @@ async fn check_queries(nodes: &LineNodes, all: &[Line]) {
     let store = nodes.store(nodes.any_node());
     let (usage, sources) = (store.usage().await.unwrap(), store.sources(None).await.unwrap());
     assert_eq!((usage.lines, usage.oldest_ms), (all.len() as u64, all.iter().map(|line| line.time_ms).min()));
-    let programs = BTreeSet::from_iter(all.iter().map(|line| line.program.to_string()));
+    let programs = all.iter().map(|line| line.program.to_string()).collect_set();
     assert_eq!((sources.hosts, sources.programs), (vec!["web1".to_owned()], Vec::from_iter(programs)));
 }
 

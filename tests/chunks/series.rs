@@ -7,6 +7,8 @@ use crate::nodes::{Engine, EngineNodes, NODES};
 use crate::{SimulatedCluster, Victims, run, seeds};
 use chunks::Chunks;
 use client::Client;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use futures_util::future::try_join_all;
 use proto::{Code, NodeId};
 use service_host::{DataKind, MemoryClass, RequestMemory};
@@ -41,7 +43,7 @@ impl Engine for SeriesStore {
     }
 
     fn spawn_maintenance(self) -> AbortHandle {
-        tokio::spawn(async move { self.run_maintenance(NodeId(1)).await }).abort_handle()
+        common::task::spawn(async move { self.run_maintenance(NodeId(1)).await }).abort_handle()
     }
 }
 
@@ -119,7 +121,7 @@ impl SeriesNodes {
         let allows_hours = self.cluster.below(2) == 0;
         let found = self.select(Selection { allows_hours, ..Selection::default() }).await;
         let totals = |mut parts: Vec<(i64, [f64; 5])>| {
-            parts.sort_by_key(|(time_ms, _)| *time_ms);
+            parts.sort_indirect_by_key(|(time_ms, _)| *time_ms);
             let add =
                 |a: [f64; 5], b: [f64; 5]| [a[0] + b[0], a[1] + b[1], a[2].min(b[2]), a[3].max(b[3]), b[4]];
             parts.into_iter().map(|(_, part)| part).reduce(add)
@@ -359,9 +361,11 @@ async fn a_lost_block_stops_nothing_else() {
     }
     let descriptions = |nodes: &SeriesNodes| {
         let manifests = nodes.cluster.keys(SPACE).into_iter().filter(|(key, _)| key.contains("/segment/"));
-        BTreeMap::from_iter(manifests.map(|(key, value)| {
-            (kind.describe(key.as_bytes(), &value), kind.blobs_of(key.as_bytes(), &value).unwrap()[0])
-        }))
+        manifests
+            .map(|(key, value)| {
+                (kind.describe(key.as_bytes(), &value), kind.blobs_of(key.as_bytes(), &value).unwrap()[0])
+            })
+            .collect_map()
     };
     let lost = "samples from 2023-10-25T22:13:20.000Z to 2023-10-25T22:13:20.000Z";
     nodes.cluster.lose_blob(descriptions(&nodes)[lost]).await;

@@ -6,6 +6,7 @@ use client::{
     Client, ClusterTime, ClusterTimeSource, ClusterTopology, LocalTransport, TopologyGroup, TopologyNode,
     Transport, TransportError,
 };
+use common::btree::CollectBTree;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use proto::request::{
@@ -185,7 +186,7 @@ impl Store {
             .iter()
             .map(|(key, _)| key)
             .chain(actions.iter().map(KeyAction::qualified_key));
-        let shards: BTreeSet<_> = keys.map(|key| proto::shard_of(&key.key, SHARDS)).collect();
+        let shards = keys.map(|key| proto::shard_of(&key.key, SHARDS)).collect_set();
         self.cross_shard_transactions += usize::from(shards.len() > 1);
         assert!(actions.len().max(transaction.conditions.len()) <= 1_024, "a node rejects this transaction");
         let read = |action: &KeyAction| {
@@ -243,7 +244,7 @@ impl StoreConnection {
         if store.applies_late {
             let (store, space) = (self.store.clone(), space.to_owned());
             let delay = Duration::from_millis(1 << world.below(12));
-            tokio::spawn(async move {
+            common::task::spawn(async move {
                 sleep(delay).await;
                 store.lock().execute_transaction(&space, transaction);
             });

@@ -6,6 +6,8 @@
 use crate::{Cluster, eventually};
 use checker::{Answer, Limits, Operation, Recorder, Verdict};
 use client::Client;
+use common::sort::SortIndirect;
+use common::task::SpawnBoxed;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -58,7 +60,12 @@ impl Appenders {
                 history: appenders.history.clone(),
             };
             let progress = Arc::<AppendCounts>::default();
-            appenders.tasks.spawn(client.work(key, reads, appenders.round.subscribe(), progress.clone()));
+            appenders.tasks.spawn_boxed(client.work(
+                key,
+                reads,
+                appenders.round.subscribe(),
+                progress.clone(),
+            ));
             appenders.progress.push(progress);
         }
         appenders
@@ -120,7 +127,7 @@ impl Appenders {
 /// Groups tokens by their client, and keeps the order within each group.
 fn by_client<'a>(tokens: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let mut tokens = Vec::from_iter(tokens);
-    tokens.sort_by_key(|token| token.split('.').next());
+    tokens.sort_indirect_by_key(|token| token.split('.').next());
     tokens
 }
 

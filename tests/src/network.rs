@@ -55,14 +55,14 @@ impl ProxiedPeerNetwork {
         for (node, (advertised, hidden)) in (1..).zip(addresses) {
             let listener = TcpListener::bind(advertised).await?;
             let (links, mut dice) = (network.0.subscribe(), Dice::from_seed(seed.wrapping_add(node)));
-            tokio::spawn(async move {
+            common::task::spawn(async move {
                 loop {
                     // A lack of descriptors passes, and must not look like a partition that never heals.
                     let Ok((caller, _)) = listener.accept().await else {
                         tokio::time::sleep(Duration::from_millis(20)).await;
                         continue;
                     };
-                    tokio::spawn(proxy(caller, node, hidden.clone(), links.clone(), dice.draw()));
+                    common::task::spawn(proxy(caller, node, hidden.clone(), links.clone(), dice.draw()));
                 }
             });
         }

@@ -1,7 +1,7 @@
 //! Losing leaders, for real: SIGKILL under load, over and over.
 
-use common::sort::SortIndirect;
 use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;

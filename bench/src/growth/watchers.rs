@@ -3,6 +3,7 @@
 use crate::keys::shared_key;
 use crate::watch_latency::{build_watch_client, open_watches};
 use anyhow::{Result, anyhow};
+use common::task::SpawnBoxed;
 use tokio::task::JoinSet;
 
 /// Streams of events that are read and discarded until this is dropped.
@@ -18,7 +19,7 @@ impl KeyWatchers {
         let urls: Vec<String> = (0..count).zip(nodes.iter().cycle()).map(url).collect();
         let mut readers = JoinSet::new();
         for mut stream in open_watches(&build_watch_client()?, urls).await? {
-            readers.spawn(async move {
+            readers.spawn_boxed(async move {
                 loop {
                     match stream.chunk().await {
                         Ok(Some(_)) => {}

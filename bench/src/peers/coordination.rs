@@ -5,6 +5,7 @@ use super::store::NativeClient;
 use crate::measure::BenchWorker;
 use anyhow::{Context, Result, bail};
 use client::{Lease, WatchTarget};
+use common::task::SpawnBoxed;
 use futures_util::future::try_join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,11 +94,11 @@ impl WatcherGroup {
             match native {
                 NativeClient::Flotilla(client) => {
                     let watch = client.watch(WatchTarget::prefix(PREFIX)).await?;
-                    listening.spawn(async move { consume_flotilla_watch(watch, &deliveries).await });
+                    listening.spawn_boxed(async move { consume_flotilla_watch(watch, &deliveries).await });
                 }
                 NativeClient::Etcd(kv) => {
                     let watch = kv.watch(PREFIX).await?;
-                    listening.spawn(async move { consume_etcd_watch(watch, &deliveries).await });
+                    listening.spawn_boxed(async move { consume_etcd_watch(watch, &deliveries).await });
                 }
                 NativeClient::Redis(_) | NativeClient::ZooKeeper(_) => {
                     bail!("this system has no such watches")

@@ -173,7 +173,7 @@ mod tests {
     async fn gateway(answers: &'static [&'static str]) -> HttpEndpoint {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             let (mut stream, _) = listener.accept().await.expect("a connection");
             for answer in answers {
                 let mut request = Vec::new();

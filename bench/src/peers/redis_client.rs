@@ -31,7 +31,7 @@ impl RedisClient {
     pub(super) async fn connect(address: &str) -> Result<Self> {
         let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
         let (sender, calls) = mpsc::unbounded_channel();
-        tokio::spawn(pipeline(socket, calls));
+        common::task::spawn(pipeline(socket, calls));
         Ok(Self(sender))
     }
 

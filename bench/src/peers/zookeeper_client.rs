@@ -21,7 +21,7 @@ impl ZooKeeperSession {
         socket.set_nodelay(true)?;
         let request = ConnectRequest { timeout_ms: SESSION_TIMEOUT_MS, ..ConnectRequest::default() };
         let (sender, calls) = mpsc::unbounded_channel();
-        tokio::spawn(pipeline(ZooKeeperClient::connect(socket, &request).await?, calls));
+        common::task::spawn(pipeline(ZooKeeperClient::connect(socket, &request).await?, calls));
         Ok(Self(sender))
     }
 

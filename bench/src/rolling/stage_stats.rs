@@ -84,7 +84,7 @@ mod tests {
     async fn operations_belong_to_one_stage() {
         let current = Arc::new(CurrentStage::begin());
         let slow = current.clone();
-        let slow = tokio::spawn(async move {
+        let slow = common::task::spawn(async move {
             let pass = slow.enter().await.expect("a stage goes on");
             sleep(3 * SECOND).await;
             pass.record(3 * SECOND, Err("no answer".to_owned())).expect("a latency");

@@ -219,7 +219,9 @@ impl TransactionBatcher {
         *open = Some(OpenBatch { sender, count: 1, bytes });
         drop(open);
         let (batcher, queue) = (self.clone(), queue.clone());
-        tokio::spawn(async move { batcher.send_batch(&queue, queue.gather(transaction, more).await).await });
+        common::task::spawn(async move {
+            batcher.send_batch(&queue, queue.gather(transaction, more).await).await
+        });
     }
 
     async fn send_batch(&self, queue: &TransactionQueue, mut batch: Vec<QueuedTransaction>) {

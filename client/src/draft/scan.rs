@@ -8,6 +8,7 @@ use crate::scan::Range;
 use crate::sync::lock_ignoring_poison;
 use crate::transaction::Key;
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proto::request::ScannedRangeCondition;
 use proto::request::item::Record;
 use proto::{Code, RangeDigest, SCANNED_KEYS_MAX, ShardId};
@@ -107,7 +108,7 @@ fn lower_bound(range: &Range) -> Bytes {
 /// The first `limit` keys after `writes` are applied to `stored`.
 fn merge_writes(stored: &[Record], writes: &[(Bytes, BufferedWrite)], limit: usize) -> Vec<KeyValue> {
     let mut merged: BTreeMap<&Bytes, Bytes> =
-        stored.iter().map(|record| (&record.key, record.value.clone())).collect();
+        stored.iter().map(|record| (&record.key, record.value.clone())).collect_map();
     for (key, write) in writes {
         if let Some(value) = write.apply_to_value(merged.remove(key)) {
             merged.insert(key, value);

@@ -118,7 +118,7 @@ mod tests {
         };
         let (listener, address) = listener().await;
         let router = Router::new().route("/", post(echo)).route("/stream", get("chunk"));
-        tokio::spawn(axum::serve(listener, router).into_future());
+        common::task::spawn(axum::serve(listener, router).into_future());
         let credentials = Credentials::default().with_token("fl_a_01").unwrap();
         let http = Http::new(&Config { credentials, ..Config::default() }).unwrap();
         let Response { status, epoch, body, .. } = http.send(request(&address, Some("batch"))).await.unwrap();

@@ -4,6 +4,7 @@ use super::record::{BATCH_HEADER_BYTES, Record, partition_for_key};
 use crate::failover::RetryAndTimeoutPolicy;
 use crate::wire::url_escape;
 use crate::{Client, Error};
+use common::btree::CollectBTree;
 use proto::Code;
 use serde::Deserialize;
 use serde_json::json;
@@ -52,7 +53,7 @@ impl Client {
         partitions: u32,
         config: &[(&str, &str)],
     ) -> Result<Topic, Error> {
-        let config: BTreeMap<_, _> = config.iter().copied().collect();
+        let config = config.iter().copied().collect_map();
         let body = json!({"name": name, "partitions": partitions, "config": config}).to_string();
         let answer =
             self.send_http("/v1/topics", Some(body.into()), RetryAndTimeoutPolicy::Idempotent).await?;

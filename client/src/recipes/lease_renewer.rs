@@ -63,7 +63,7 @@ impl AutoRenewedLeaseGuard {
         let (validity_tx, outlook) = watch::channel(LeaseValidity::from_lease(&lease));
         let (end, ended) = oneshot::channel();
         let (id, rests) = (lease.id(), GuardedKey::default());
-        tokio::spawn(run_renewal_loop(client.clone(), lease, rests.clone(), validity_tx, ended));
+        common::task::spawn(run_renewal_loop(client.clone(), lease, rests.clone(), validity_tx, ended));
         Ok(Self { lease: id, outlook, rests, revoke: end })
     }
 

@@ -4,6 +4,7 @@ use super::held::{KeyClaimRequest, acquire_with_new_lease, try_acquire_claim};
 use super::wait_queue::{WAITERS, WaitQueue};
 use super::{Held, HolderInfo, TTL_DEFAULT, default_holder_name, linearizable_client};
 use crate::{Client, Error, LeaseId, Range, Record, Revision};
+use common::btree::CollectBTree;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -78,7 +79,7 @@ impl Semaphore {
         if let Some(own) = held.iter().find(is_own) {
             return Ok(Some((String::from_utf8_lossy(&own.key).into_owned(), own.revision)));
         }
-        let held: BTreeSet<&[u8]> = held.iter().map(|record| &*record.key).collect();
+        let held: BTreeSet<&[u8]> = held.iter().map(|record| &*record.key).collect_set();
         let places = (0..self.places).map(|place| format!("{}{place}", self.prefix));
         for key in places.filter(|key| !held.contains(key.as_bytes())) {
             let aim = KeyClaimRequest { queue: Some(self.new_wait_queue()), ..KeyClaimRequest::for_key(key) };

@@ -79,7 +79,7 @@ async fn what_was_never_sent_has_no_effect() {
     let config = Config { batches_per_node: 1, ..Config::default() };
     let client = network.builder(config).connect().await.unwrap();
     network.state().hung.insert(1);
-    let ahead = tokio::spawn({
+    let ahead = common::task::spawn({
         let client = client.clone();
         async move { client.put("a", "v").await }
     });
@@ -99,7 +99,7 @@ async fn nothing_is_sent_after_its_deadline() {
     let config = Config { batches_per_node: 1, ..Config::default() };
     let client = network.builder(config).connect().await.unwrap();
     network.state().faults.delay_max = Duration::from_secs(1);
-    let ahead = tokio::spawn({
+    let ahead = common::task::spawn({
         let client = client.clone();
         async move { client.put("a", "v").await }
     });

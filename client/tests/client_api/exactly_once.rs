@@ -3,6 +3,7 @@
 
 use crate::machine::SESSION_TTL;
 use crate::network::{Faults, Network};
+use common::btree::CollectBTree;
 use flotilla_client::{Client, Config, Error, FailureOutcome, IDLE_MAX, Version, WritePrecondition};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
@@ -178,7 +179,7 @@ async fn a_forgotten_session_is_replaced() {
         assert_eq!((written.version, written.length), (Version(round), round));
         network.state().machine.forget_sessions();
     }
-    let clients: BTreeSet<_> = network.state().machine.applied.iter().map(|stamp| stamp.client).collect();
+    let clients = network.state().machine.applied.iter().map(|stamp| stamp.client).collect_set();
     assert_eq!(clients.len(), 5, "each time under a session of its own");
 }
 
@@ -203,7 +204,7 @@ async fn an_unsettled_write_is_never_restamped() {
     let client = network.client().await;
     client.append("k", "first").await.unwrap();
     network.state().faults.drop_reply = 1.0;
-    let call = tokio::spawn({
+    let call = common::task::spawn({
         let client = client.clone();
         async move { client.append("k", "<second>").await }
     });
@@ -228,7 +229,7 @@ async fn a_retry_gets_the_cached_reply() {
     client.put("k", "v").await.unwrap();
     network.state().faults.drop_reply = 1.0;
     let healed = network.clone();
-    tokio::spawn(async move {
+    common::task::spawn(async move {
         while healed.state().machine.applied.len() < 3 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

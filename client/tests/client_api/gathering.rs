@@ -1,6 +1,7 @@
 //! Calls are batched behind in-flight batches, within limits; a single call is sent at once.
 
 use crate::network::{Faults, Network};
+use common::btree::CollectBTree;
 use flotilla_client::{
     Bytes, Client, Config, Consistency, Error, Limits, Operation, Range, Reply, Value, Version,
     WritePrecondition,
@@ -29,7 +30,7 @@ async fn many_calls_share_few_batches() {
     let client = network.client().await;
     let calls = (0..1000).map(|number| {
         let client = client.clone();
-        tokio::spawn(async move { client.put(format!("k{number}"), "v").await })
+        common::task::spawn(async move { client.put(format!("k{number}"), "v").await })
     });
     for call in join_all(calls).await {
         call.unwrap().unwrap();
@@ -77,7 +78,7 @@ async fn smaller_batches_wait_for_the_inflight_one() {
     let mut batches_after = async |gets: usize, time: Duration| {
         let client = client.clone();
         let gets = (0..gets).map(|number| Operation::get(format!("k{number}")));
-        calls.push(tokio::spawn(async move { client.batch(gets).await }));
+        calls.push(common::task::spawn(async move { client.batch(gets).await }));
         tokio::time::sleep(time).await;
         network.state().under_way[&1].0
     };
@@ -103,7 +104,7 @@ async fn bounds_hold() {
     network.state().hung.insert(1);
     let calls = (0..400).map(|number| {
         let client = client.clone();
-        tokio::spawn(async move { client.put(format!("k{number}"), "v").await })
+        common::task::spawn(async move { client.put(format!("k{number}"), "v").await })
     });
     let calls: Vec<_> = calls.collect();
     tokio::time::sleep(Duration::from_millis(500)).await;
@@ -227,7 +228,7 @@ async fn reads_of_different_freshness_travel_apart() {
     }
     assert_eq!(state.reads.iter().map(|(_, keys)| keys.len()).sum::<usize>(), 60);
     assert!(state.reads.iter().any(|(_, keys)| keys.len() > 1), "reads of one freshness do share batches");
-    let nodes: std::collections::BTreeSet<u64> = state.batches.iter().map(|(node, _)| *node).collect();
+    let nodes: std::collections::BTreeSet<u64> = state.batches.iter().map(|(node, _)| *node).collect_set();
     assert_eq!(nodes.len(), 3, "stale reads use all replicas");
 }
 

@@ -49,8 +49,9 @@ async fn serve() -> (u16, tokio::task::JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
     let port = listener.local_addr().expect("a bound socket has an address").port();
     let router = Router::new().route("/v1/cluster", get(view(&[port]))).route("/v1/batch", post(batch));
-    let server =
-        tokio::spawn(async move { axum::serve(listener, router).await.expect("serves until it is aborted") });
+    let server = common::task::spawn(async move {
+        axum::serve(listener, router).await.expect("serves until it is aborted")
+    });
     (port, server)
 }
 
@@ -88,7 +89,7 @@ async fn refusing(nodes: &[(u16, &'static str, &'static str)]) -> Client {
             format!(r#"{{"code":"{code}","detail":"{detail}","retryable":false,"outcome":"none"}}"#);
         let refuse = move || async move { (StatusCode::from_u16(status).expect("a status"), problem) };
         let router = Router::new().route("/v1/cluster", get(view(&ports)));
-        tokio::spawn(axum::serve(listener, router.route("/v1/leases", post(refuse))).into_future());
+        common::task::spawn(axum::serve(listener, router.route("/v1/leases", post(refuse))).into_future());
     }
     Client::connect(ports.iter().map(|port| format!("127.0.0.1:{port}"))).await.expect("they are there")
 }

@@ -63,7 +63,7 @@ async fn a_stalled_group_keeps_to_its_share() {
     let (_network, client, [healthy, dead]) = two_groups().await;
     for number in 0..6_000 {
         let (client, key, other) = (client.clone(), dead[number % 100].clone(), healthy[0].clone());
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             loop {
                 match number % 100 {
                     0 => drop(client.scan(Range::prefix("k")).next_page().await),

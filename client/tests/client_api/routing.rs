@@ -78,7 +78,7 @@ async fn a_batch_that_times_out_is_one_failure() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     network.state().faults.item_forgotten = 1.0;
     let puts = (0..20).map(|number| Operation::put(format!("k{number}"), "v", WritePrecondition::Any));
-    let puts = tokio::spawn({
+    let puts = common::task::spawn({
         let (client, puts) = (client.clone(), puts.collect::<Vec<_>>());
         async move { client.batch(puts).await }
     });
@@ -270,7 +270,7 @@ async fn nodes_come_and_go() {
 async fn calls_wait_for_shards_on_their_way() {
     let (network, client) = two_groups().await;
     network.state().moving.insert(1);
-    let call = tokio::spawn({
+    let call = common::task::spawn({
         let client = client.clone();
         async move { client.put(key_of(1), "v").await }
     });

@@ -128,13 +128,13 @@ impl DataKind for Family {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeSet;
+    use common::btree::CollectBTree;
 
     /// A build has the console and the services of its features, and no other.
     #[test]
     fn the_table_names_every_service() {
         let built = FAMILIES.iter().filter(|family| family.is_built).flat_map(|family| family.services);
-        let services = BTreeSet::from_iter(crate::all_services().iter().map(|service| service.name()));
+        let services = crate::all_services().iter().map(|service| service.name()).collect_set();
         assert_eq!(services, built.copied().chain(["console"]).collect());
     }
 
@@ -162,7 +162,7 @@ mod tests {
             for DataSpace { name, .. } in family.spaces() {
                 assert!(family.covers(name), "{name}");
                 let attached = |plans: &[Box<dyn RestorePlan>]| {
-                    BTreeSet::from_iter(plans.iter().flat_map(|plan| plan.attached_spaces(name)))
+                    plans.iter().flat_map(|plan| plan.attached_spaces(name)).collect_set()
                 };
                 assert_eq!(attached(family.restore_plan().as_slice()), attached(&plans), "{name}");
                 for space in

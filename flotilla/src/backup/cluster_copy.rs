@@ -16,6 +16,7 @@ use super::lost_groups::LostGroups;
 use super::pacing::BackupPacer;
 use super::space_list::{self, SpaceListFetcher};
 use client::Client;
+use common::sort::SortIndirect;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -170,7 +171,7 @@ impl ClusterCopier<'_> {
         let possible = |group: client::TopologyGroup| match group.leader {
             leader if group.term == 0 => {
                 let mut nodes = group.replicas;
-                nodes.sort_by_key(|node| Some(*node) != leader);
+                nodes.sort_indirect_by_key(|node| Some(*node) != leader);
                 Ok((group.id, nodes))
             }
             Some(leader) => Ok((group.id, vec![leader])),

@@ -6,6 +6,7 @@
 use super::chunk_client::ChunkClient;
 use super::random_u64;
 use client::Client;
+use common::task::SpawnBoxed;
 use kvserver::service::SpacesJson;
 use service_host::chunks;
 use std::sync::Arc;
@@ -88,7 +89,7 @@ async fn run_with_renewal<T>(
     renewal: impl Future<Output = ()> + Send + 'static,
 ) -> T {
     let mut tasks = JoinSet::new();
-    tasks.spawn(renewal);
+    tasks.spawn_boxed(renewal);
     let output = work.await;
     tasks.shutdown().await;
     output

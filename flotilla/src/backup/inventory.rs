@@ -5,6 +5,7 @@
 
 use super::kinds::blob_owners;
 use super::merge::SortedEntrySource;
+use common::btree::CollectBTree;
 use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use kvserver::SEALED_SIGNING_KEY;
 use kvserver::service::SpaceJson;
@@ -93,7 +94,7 @@ pub(super) async fn for_each_key(
     mut entries: impl SortedEntrySource<Held = KeyOrSequenceValue>,
     mut visit: impl FnMut(&SpaceJson, &[u8], &[u8]),
 ) -> Result<(), Failure> {
-    let spaces: BTreeMap<u32, &SpaceJson> = spaces.iter().map(|space| (space.id, space)).collect();
+    let spaces: BTreeMap<u32, &SpaceJson> = spaces.iter().map(|space| (space.id, space)).collect_map();
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
         if let (Some(space), Some(KeyOrSequenceValue::Key { value, .. })) = (spaces.get(&place.space), held) {

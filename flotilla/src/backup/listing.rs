@@ -4,6 +4,7 @@ use super::manifest::StoredBackup;
 use super::order::RankedBackup;
 use super::path::{BackupPath, MANIFEST};
 use super::retention::DatedBackupsFolder;
+use common::sort::SortIndirect;
 use raftstore::{SystemClock, WallClockSource};
 use serde_json::{Value, json};
 use service_cli::Failure;
@@ -21,7 +22,7 @@ const COLUMNS: [&str; 7] =
 pub(super) fn print_backups(folder: &BackupPath, output: OutputFormat) -> Result<(), Failure> {
     let timeline = DatedBackupsFolder::new(folder, None).list_in_order(SystemClock.now_ms())?;
     let mut backups: Vec<&RankedBackup> = timeline.newest_first().rev().collect();
-    backups.sort_by_key(|ranked| !ranked.is_order_unknown);
+    backups.sort_indirect_by_key(|ranked| !ranked.is_order_unknown);
     let rows = backups.iter().map(|ranked| backup_row(&ranked.backup, ranked.is_order_unknown));
     let text = format_table(&COLUMNS, rows);
     let listed = Vec::from_iter(backups.iter().map(|ranked| backup_json(&ranked.backup)));

@@ -4,6 +4,7 @@
 //! number: each comes before the first numbered backup that found it in the folder, and among themselves they go by their names.
 
 use super::manifest::{BackupOrderPosition, StoredBackup};
+use common::sort::SortIndirect;
 
 /// The dated backups of a folder with their places, the newest first.
 pub(super) struct SortedBackupList(Vec<RankedBackup>);
@@ -32,7 +33,7 @@ impl SortedBackupList {
     /// Orders `backups`. `now` is the name that a backup taken now would have.
     pub(super) fn new(backups: &[StoredBackup], now: &str) -> Self {
         let mut ranked: Vec<_> = backups.iter().map(|backup| rank_backup(backup, backups, now)).collect();
-        ranked.sort_by(|one, other| other.rank.cmp(&one.rank));
+        ranked.sort_indirect_by(|one, other| other.rank.cmp(&one.rank));
         Self(ranked)
     }
 

@@ -5,6 +5,7 @@
 
 use client::Client;
 use cluster_health::ScrapedMetrics;
+use common::task::SpawnBoxed;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -122,7 +123,7 @@ impl ClientActivityMonitor {
         let mut monitor = Self::default();
         for node in &client.cached_cluster().nodes {
             let activity = Arc::<NodeActivity>::default();
-            monitor.samplers.spawn(sample_node(client.clone(), node.http.clone(), activity.clone()));
+            monitor.samplers.spawn_boxed(sample_node(client.clone(), node.http.clone(), activity.clone()));
             monitor.nodes.push(activity);
         }
         monitor

@@ -75,7 +75,7 @@ impl BackupPath {
     pub(crate) fn interruptible(self) -> Result<Self, Failure> {
         if let Some(bucket) = self.bucket.clone() {
             let mut signals = ShutdownSignalReceiver::install_handlers()?;
-            tokio::spawn(async move {
+            common::task::spawn(async move {
                 let signal = signals.recv().await;
                 bucket.abort_operations(format!("ended by {signal}"));
             });

@@ -3,8 +3,8 @@
 use super::manifest::{SEALED_MANIFEST, SUMS, StoredBackup};
 use super::path::{BackupPath, MANIFEST};
 use super::s3::S3Folder;
+use common::btree::CollectBTree;
 use service_cli::Failure;
-use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
@@ -80,7 +80,7 @@ fn finish_interrupted_removal(folder: &BackupPath) -> io::Result<()> {
 
 fn check_has_only_own_files(StoredBackup { folder, manifest, .. }: &StoredBackup) -> Result<(), Failure> {
     let data = manifest.data_file_names().map(String::as_str);
-    let own = BTreeSet::from_iter(data.chain([MANIFEST, SEALED_MANIFEST, SUMS]));
+    let own = data.chain([MANIFEST, SEALED_MANIFEST, SUMS]).collect_set();
     let names = folder.entry_names().map_err(|error| folder.io_failure("list", error))?;
     match names.iter().find(|name| !own.contains(name.as_str()) && !S3Folder::is_lock_name(name)) {
         Some(name) => Err(folder.io_failure("delete", format!("{name:?} is not part of the backup"))),

@@ -6,6 +6,7 @@ use super::order::{RankedBackup, SortedBackupList, is_dated_name};
 use super::path::{BackupPath, MANIFEST};
 use super::removal::{REMOVED, is_absent, remove_unless_in_use};
 use super::s3::S3Folder;
+use common::btree::CollectBTree;
 use jiff::Timestamp;
 use service_cli::Failure;
 use service_cli::arguments::parent_folder;
@@ -177,7 +178,7 @@ impl DatedBackupsFolder {
                 .extend(all.find(|backup| backup.manifest.has_whole_files() && backup.is_intact()).cloned());
         }
         let chains = staying.into_iter().flat_map(|backup| backup.available_chain().0);
-        let needed: BTreeSet<String> = chains.map(|backup| backup.manifest.id).collect();
+        let needed: BTreeSet<String> = chains.map(|backup| backup.manifest.id).collect_set();
         old.retain(|backup| !needed.contains(&backup.manifest.id));
         for backup in old {
             if !remove_unless_in_use(backup, || Ok(()))? {
@@ -490,7 +491,7 @@ mod tests {
             assert_eq!(newest(path), wrong);
             take(path, &day(3), 2);
             assert_eq!(newest(path), day(3));
-            assert_eq!(BTreeSet::from_iter(names(path)), [wrong.to_owned(), day(3)].into());
+            assert_eq!(names(path).collect_set(), [wrong.to_owned(), day(3)].into());
             take(path, &day(4), 2);
             assert_eq!(names(path), [day(3), day(4)]);
         }

@@ -6,6 +6,7 @@
 use super::error::BackupCopyError;
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
 use client::Client;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use kvserver::service::{ControllerMapJson, SpaceJson, SpacesJson};
 use proto::{GroupKnownSpaces, SpaceId};
@@ -107,7 +108,7 @@ pub(super) fn check_matches_known_spaces(
     known: &GroupKnownSpaces,
 ) -> Result<(), BackupCopyError> {
     let ids = listed.iter().map(|space| SpaceId(space.id)).filter(|space| *space != SpaceId::DEFAULT);
-    let listed: BTreeSet<SpaceId> = ids.collect();
+    let listed: BTreeSet<SpaceId> = ids.collect_set();
     match listed.symmetric_difference(&known.live).next() {
         None => Ok(()),
         Some(space) => Err(BackupCopyError::Transient(format!(

@@ -3,6 +3,7 @@
 //! The file is unlinked, so it disappears however the process exits.
 
 use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
+use common::btree::CollectBTree;
 use key_files::backup_entry::{BackupEntryOrTombstone, Encodable, EntrySortKey};
 use service_cli::Failure;
 use std::collections::BTreeMap;
@@ -109,7 +110,7 @@ impl<T: Encodable> EntrySpool<T> {
         is_wanted: impl Fn(u32) -> bool,
     ) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>, Failure> {
         let skipped = self.extents.iter().filter(|(space, _)| !is_wanted(*space));
-        let gaps = Arc::new(BTreeMap::from_iter(skipped.map(|(_, extent)| (extent.start, extent.end))));
+        let gaps = Arc::new(skipped.map(|(_, extent)| (extent.start, extent.end)).collect_map());
         let file = self.file.flush().and_then(|()| self.file.get_ref().try_clone());
         let (file, cleared) = (
             Arc::new(file.map_err(|error| spool_failure(&self.folder, &error))?),

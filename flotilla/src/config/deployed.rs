@@ -1,9 +1,10 @@
 //! Tests that the files under `deploy/` give nodes valid configurations.
 
 use super::{Config, ConfigOverrides, load_config};
+use common::btree::CollectBTree;
 use proto::NodeId;
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 const COMPOSE: &str = include_str!("../../../deploy/compose.yaml");
 const STATEFUL_SET: &str = include_str!("../../../deploy/kubernetes/statefulset.yaml");
@@ -75,7 +76,7 @@ fn compose_runs_a_cluster() {
         assert_eq!((&own.peer, &own.http), (&format!("{name}:7201"), &format!("{name}:7101")));
         assert_eq!(config.http_listen, "0.0.0.0:7101");
         let published = service["ports"].as_array().expect("ports").iter().map(value_text);
-        assert_eq!(published.collect::<BTreeSet<_>>(), ports_as_in_dev(&config));
+        assert_eq!(published.collect_set(), ports_as_in_dev(&config));
         assert_eq!(service["volumes"], serde_json::json!([format!("{name}:/var/lib/flotilla")]));
         assert!(compose["volumes"].get(name).is_some(), "{name} has a volume");
     }
@@ -89,7 +90,7 @@ fn ports_as_in_dev(config: &Config) -> BTreeSet<String> {
         7100 + u16::try_from(config.node).expect("a small number"),
         &mapped,
     );
-    let mut ports = BTreeSet::from([format!("127.0.0.1:710{}:7101", config.node)]);
+    let mut ports = [format!("127.0.0.1:710{}:7101", config.node)].collect_set();
     assert!(config.services.0.iter().all(|(name, service)| service.is_enabled == mapped.contains(name)));
     // That listener is for Kafka's clients in containers.
     let published = config.services.listen_addresses().filter(|it| *it != ("kafka", "0.0.0.0:9092"));
@@ -158,8 +159,7 @@ fn kubernetes_exposes_the_services() {
 #[test]
 fn kubernetes_gives_commands_credentials() {
     let set: Value = serde_saphyr::from_str(STATEFUL_SET).expect("YAML");
-    let variables =
-        BTreeMap::from_iter(pod_environment(&set["spec"]["template"]["spec"]["containers"][0], 1));
+    let variables = pod_environment(&set["spec"]["template"]["spec"]["containers"][0], 1).collect_map();
     assert_eq!(variables["FLOTILLA_CA_FILE"], variables["FLOTILLA_TLS_AUTHORITY"]);
     assert_eq!(variables["FLOTILLA_TOKEN_FILE"], variables["FLOTILLA_ACCESS_FIRST_TOKEN_FILE"]);
 }

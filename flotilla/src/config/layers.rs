@@ -5,6 +5,8 @@ use super::precedence::{self, SettingLayer};
 use super::schema::{ConfigField, list_settings_with_values, section_of};
 use super::{Config, FoundingMembers, otel_variables};
 use crate::suggestion::closest_match;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use common::text::{read_text, read_text_file};
 use serde::Deserialize;
 use service_cli::Failure;
@@ -51,7 +53,7 @@ pub(crate) fn load_config_over(
 ) -> Result<(Config, Vec<String>), Failure> {
     let text = file.map(read_config_file).transpose()?.unwrap_or_default();
     let mut fields = list_settings_with_values(Config::default());
-    fields.sort_by(|one, other| one.path.cmp(&other.path));
+    fields.sort_indirect_by(|one, other| one.path.cmp(&other.path));
     let mut loader = ConfigLoader { fields: &fields, config: defaults, refusal, origins: BTreeMap::new() };
     let loaded = loader.apply_layers(&text, layers).map(|warnings| (loader.config, warnings));
     loaded.map_err(|(origin, message)| {
@@ -265,7 +267,7 @@ fn unknown_field_message(path: &str, fields: &[ConfigField]) -> String {
 /// The section paths, such as `raft`, `services` and `services.redis`.
 fn section_paths(fields: &[ConfigField]) -> BTreeSet<&str> {
     let paths = fields.iter().map(|field| field.path.as_str());
-    paths.flat_map(|path| path.match_indices('.').map(|(at, _)| &path[..at])).collect()
+    paths.flat_map(|path| path.match_indices('.').map(|(at, _)| &path[..at])).collect_set()
 }
 
 /// A warning, not a refusal: container platforms set variables named after services on their own.

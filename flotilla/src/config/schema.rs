@@ -215,6 +215,7 @@ impl SettingVisitor<ServicesConfig> for SettingsWalker<'_> {
 mod tests {
     use super::*;
     use crate::config::{ConfigOverrides, load_config};
+    use common::btree::CollectBTree;
     use std::collections::BTreeSet;
 
     fn set(path: &str, value: impl Into<Value>) -> Result<Config, String> {
@@ -230,7 +231,7 @@ mod tests {
     #[test]
     fn variables_are_distinct() {
         let fields = list_settings_with_values(Config::default());
-        let variables: BTreeSet<String> = fields.iter().map(ConfigField::variable_name).collect();
+        let variables: BTreeSet<String> = fields.iter().map(ConfigField::variable_name).collect_set();
         assert_eq!(variables.len(), fields.len());
         assert!(variables.contains("FLOTILLA_RAFT_HEARTBEAT_INTERVAL_MS"));
         assert!(variables.contains("FLOTILLA_MEMBERS"));

@@ -58,11 +58,12 @@ fn with_dependencies(names: &[String]) -> BTreeSet<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use common::btree::CollectBTree;
 
     /// In `flotilla dev` all services are on, and no ports collide.
     #[test]
     fn ports_are_apart() {
-        let mut ports: BTreeSet<u16> = (7101..=7109).chain(7201..=7209).collect();
+        let mut ports: BTreeSet<u16> = (7101..=7109).chain(7201..=7209).collect_set();
         for node in 1..=9 {
             let services = dev_services_config(7100 + node, &[]);
             assert!(services.0.values().all(|settings| settings.is_enabled));

@@ -3,6 +3,7 @@
 use super::*;
 use crate::status::survey::ReqwestNodeFetcher;
 use cluster_health::NodeHttpFetcher;
+use common::btree::CollectBTree;
 use kvserver::service::{GroupReplicaStatus, NodeStatus, Role};
 use service_host::{Action, NodeState};
 use std::collections::BTreeSet;
@@ -176,7 +177,7 @@ async fn nodes_stop_and_pause() {
     trial.act(1, Action::Stop).await.expect("it is stopped");
     trial.act(2, Action::Pause).await.expect("it is paused");
     trial.act(3, Action::CutOff).await.expect("it is cut off");
-    let distinct: BTreeSet<String> = trial.states().iter().map(|state| format!("{state:?}")).collect();
+    let distinct: BTreeSet<String> = trial.states().iter().map(|state| format!("{state:?}")).collect_set();
     assert_eq!(distinct.len(), 3);
     trial.shutdown().await;
 }

@@ -6,6 +6,7 @@ use crate::node_access::read_first_token;
 use crate::ownership;
 use crate::trace_export;
 use cluster_doctor::{DoctorFinding, FindingSeverity, certificate_expiry_finding};
+use common::btree::CollectBTree;
 use kvserver::memory_bound;
 use kvserver::service::NodeStatus;
 use proto::{NodeId, split_address};
@@ -254,7 +255,7 @@ fn check_certificate_accepted(
     }
     let RaftMemberAddresses { peer, http } = config.own_advertised_address();
     let hosts: BTreeSet<&str> =
-        [&peer, &http].into_iter().filter_map(|at| Some(split_address(at)?.0)).collect();
+        [&peer, &http].into_iter().filter_map(|at| Some(split_address(at)?.0)).collect_set();
     let unnamed = tls.unnamed(hosts);
     if unnamed.is_empty() || own_address == OwnAddressValidity::Wrong {
         return None;

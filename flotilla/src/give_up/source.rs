@@ -10,6 +10,7 @@ use crate::backup::{
 use crate::cluster_identity::fetch_cluster_id;
 use crate::services::all_data_kinds;
 use client::Client;
+use common::btree::CollectBTree;
 use kvserver::machine::RecreatedEntry;
 use kvserver::service::SpaceJson;
 use proto::{SpaceId, Version};
@@ -82,7 +83,7 @@ impl ShardSource {
 
     /// The keys of the `lost` shards in each space of the cluster. A space that the backup lacks shows with none.
     pub(super) async fn count_keys(&self, lost: &LostShards) -> Result<BTreeMap<&str, u64>, Failure> {
-        let mut counts = BTreeMap::from_iter(self.loaded_spaces().into_values().map(|name| (name, 0)));
+        let mut counts = self.loaded_spaces().into_values().map(|name| (name, 0)).collect_map();
         let count = async |space, _, content| {
             *counts.entry(space).or_default() += u64::from(matches!(content, KeyOrSequenceValue::Key { .. }));
             Ok(())
@@ -136,7 +137,7 @@ impl ShardSource {
     /// By id. The blobs' records follow from their owners, and the nodes know the signing key.
     fn loaded_spaces(&self) -> BTreeMap<u32, &str> {
         let all = self.spaces.iter().map(|space| (space.id, space.name.as_str()));
-        all.filter(|(_, name)| ![chunks::SPACE, access::SIGNING_SPACE].contains(name)).collect()
+        all.filter(|(_, name)| ![chunks::SPACE, access::SIGNING_SPACE].contains(name)).collect_map()
     }
 
     /// Visits the backup's entries of the `lost` shards, each with the name of its space.

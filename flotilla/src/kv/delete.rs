@@ -142,7 +142,7 @@ pub(crate) fn require_terminal(what: impl std::fmt::Display) -> Result<(), Failu
 
 /// Asks for confirmation on the terminal.
 pub(crate) async fn ask_confirmation(question: String) -> Result<(), Failure> {
-    let prompt_task = tokio::task::spawn_blocking(move || {
+    let prompt_task = common::task::spawn_blocking(move || {
         write_stderr(&question)?;
         let mut answer = String::new();
         std::io::stdin().read_line(&mut answer).map(|_| answer)

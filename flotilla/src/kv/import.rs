@@ -60,7 +60,7 @@ pub(crate) async fn run(client: &Client, output: OutputFormat, args: ImportArgs)
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let progress = progress_bar(bytes, "bytes");
     let first_line = reading.first_line_number();
-    let thread = tokio::task::spawn_blocking({
+    let thread = common::task::spawn_blocking({
         let source = Box::new(progress.wrap_read(source));
         move || match ImportRecordReader::open_import_file(source, &file, &reading) {
             Ok(records) => send_chunks_to_channel(records, &sender),

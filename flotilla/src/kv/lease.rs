@@ -3,13 +3,13 @@
 use crate::status::survey::ClusterStatusCollector;
 use clap::Subcommand;
 use client::{Client, Error, LeaseId};
+use common::btree::CollectBTree;
 use serde::Deserialize;
 use serde_json::json;
 use service_cli::arguments::parse_duration;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::{format_duration_ms, format_table, print_note};
 use service_cli::{Failure, NodesFlag};
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -122,7 +122,7 @@ async fn list_leases(collector: &ClusterStatusCollector, output: OutputFormat) -
     let reports = collector.collect_settled_reports().await?;
     let leases = reports.statuses().flat_map(|status| &status.leases);
     // During a change of leader, two nodes may report a lease.
-    let leases = BTreeMap::from_iter(leases.map(|lease| (lease.lease, lease)));
+    let leases = leases.map(|lease| (lease.lease, lease)).collect_map();
     let led = Vec::from_iter(reports.statuses().flat_map(|status| status.led_groups()));
     let silent = reports.cluster.groups.iter().filter(|group| !led.contains(&group.id));
     let mut gaps = Vec::from_iter(silent.map(|group| format!("no leader of g{} answered", group.id)));

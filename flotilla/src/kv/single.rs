@@ -29,11 +29,11 @@ impl ValueSourceArgs {
     pub(super) async fn read_value(self) -> Result<Vec<u8>, Failure> {
         match (self.value, self.file) {
             (Some(value), _) if value != "-" => Ok(value.into_encoded_bytes()),
-            (_, file) => {
-                tokio::task::spawn_blocking(move || read_bounded(file.filter(|file| file.as_os_str() != "-")))
-                    .await
-                    .map_err(|error| Failure::Failed(format!("reading the value failed: {error}")))?
-            }
+            (_, file) => common::task::spawn_blocking(move || {
+                read_bounded(file.filter(|file| file.as_os_str() != "-"))
+            })
+            .await
+            .map_err(|error| Failure::Failed(format!("reading the value failed: {error}")))?,
         }
     }
 }

@@ -5,6 +5,7 @@ use super::clock::BackupMoment;
 use super::node_keys::NodeKeyFilter;
 use crate::backup::{self, BackupInventory, StoredBackup, StoredFiles};
 use client::Client;
+use common::btree::CollectBTree;
 use kvserver::service::SpaceJson;
 use proto::FormatLevel;
 use service_cli::Failure;
@@ -61,10 +62,10 @@ impl RestoreContents {
         for warning in plans.iter().filter_map(|plan| plan.partial_restore_warning(&has, &writes)) {
             tracing::warn!("{warning}");
         }
-        let spaces: BTreeMap<_, _> = selected
+        let spaces = selected
             .iter()
             .map(|it| (it.id, RestoredSpace::new(&it.name, &manifest.spaces, &plans)))
-            .collect();
+            .collect_map();
         let (mut stages, mut has_files, mut needs_empty_bulk_spaces) = (BTreeSet::new(), false, false);
         let visit = |space: &SpaceJson, key: &[u8], value: &[u8]| {
             let restored = spaces.get(&space.id);

@@ -1,6 +1,7 @@
 //! Which spaces of a backup a restore writes, and under which names.
 
 use crate::backup::{is_bulk_space, names_blobs, spaces_naming_blobs};
+use common::btree::CollectBTree;
 use kvserver::service::SpaceJson;
 use proto::{DEFAULT_SPACE, is_space_name};
 use service_cli::Failure;
@@ -29,7 +30,7 @@ impl SpaceSelection {
         names: &[String],
         new_name: Option<&str>,
     ) -> Result<Option<Self>, Failure> {
-        let names: BTreeSet<&str> = names.iter().map(String::as_str).collect();
+        let names: BTreeSet<&str> = names.iter().map(String::as_str).collect_set();
         if names.is_empty() {
             return Ok(None);
         }

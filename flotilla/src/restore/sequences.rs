@@ -4,6 +4,7 @@
 
 use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
 use client::{Client, Code, Error};
+use common::btree::CollectBTree;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvserver::service::SpaceJson;
@@ -27,7 +28,7 @@ pub(super) async fn raise_sequences(
         return Ok(());
     }
     let homes: BTreeMap<u32, Client> =
-        spaces.iter().map(|space| (space.id, client.space(&space.name))).collect();
+        spaces.iter().map(|space| (space.id, client.space(&space.name))).collect_map();
     let ends = chain.iter().map(parts_with_sequences).collect::<Result<Vec<_>, _>>()?;
     let (mut entries, mut raising) = (backup::merge_chain(&ends)?, FuturesUnordered::new());
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {

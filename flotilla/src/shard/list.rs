@@ -1,6 +1,7 @@
 //! The tables of `flotilla shard list`.
 
 use cluster_doctor::describe_unplaceable_shard;
+use common::sort::SortIndirect;
 use kvserver::service::{ShardListJson, ShardLoadJson};
 use service_cli::terminal::{format_bytes, format_table};
 use std::cmp::Reverse;
@@ -18,8 +19,8 @@ pub(super) fn format_shard_list(list: &ShardListJson, order: ShardOrder) -> Stri
     let rate = |shard: &ShardLoadJson| shard.reads_per_second + shard.writes_per_second;
     match order {
         ShardOrder::Id => {}
-        ShardOrder::Size => shards.sort_by_key(|shard| Reverse(shard.bytes)),
-        ShardOrder::Rate => shards.sort_by(|one, other| rate(other).total_cmp(&rate(one))),
+        ShardOrder::Size => shards.sort_indirect_by_key(|shard| Reverse(shard.bytes)),
+        ShardOrder::Rate => shards.sort_indirect_by(|one, other| rate(other).total_cmp(&rate(one))),
     }
     let mut text = format_shard_loads(&shards);
     if !list.nodes.is_empty() {

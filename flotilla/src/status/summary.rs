@@ -13,6 +13,7 @@ use cluster_doctor::{
 use cluster_health::ValueStorageStatus;
 use cluster_health::status::{MoveStatus, NodeStatus};
 use cluster_health::{ClusterHealth, GroupAvailability, GroupHealth, ResourceShortage};
+use common::sort::SortIndirect;
 use kvserver::service::{BackupStatusJson, SpaceJson};
 use serde::Serialize;
 use service_cli::terminal::{format_bytes, format_duration_ms, format_table};
@@ -77,7 +78,7 @@ impl ClusterStatusSummary {
     pub(super) fn from_survey(survey: ClusterStatusReports) -> Self {
         let cluster = survey.statuses().next().map(|status| status.cluster.clone()).unwrap_or_default();
         let mut moves: Vec<MoveStatus> = survey.statuses().flat_map(|status| status.moves.clone()).collect();
-        moves.sort_by_key(|of| (of.shard, of.id));
+        moves.sort_indirect_by_key(|of| (of.shard, of.id));
         Self { cluster, health: survey.health(), moves, nodes: survey.reports, ..Self::default() }
     }
 

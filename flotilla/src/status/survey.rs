@@ -4,6 +4,9 @@
 use cluster_doctor::{ClusterStatusReports, NodeStatusReport, TimedFetcher};
 use cluster_health::NodeHttpFetcher;
 use cluster_health::status::ClusterRoutingView;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
+use common::task::SpawnBoxed;
 use futures_util::future::join_all;
 use serde_json::Value;
 use service_cli::cause::RequestFailureCause;
@@ -40,7 +43,7 @@ impl ClusterStatusCollector {
     /// Uses `nodes`, or those of `flotilla dev`, as seeds, with `timeout` per request.
     pub(crate) fn new(nodes: &NodesFlag, timeout: Duration) -> Result<Self, Failure> {
         let reader = ReqwestNodeFetcher::build(credentials::process_credentials().http().timeout(timeout))?;
-        let seeds = BTreeSet::from_iter(nodes.seed_addresses()?);
+        let seeds = nodes.seed_addresses()?.collect_set();
         match seeds.len() {
             ..=NODES_MAX => Ok(Self { reader, seeds, timeout }),
             more => Err(Failure::Usage(format!("--nodes names more than {NODES_MAX} nodes: {more}"))),
@@ -136,7 +139,7 @@ async fn fetch_latest_view(reader: &ReqwestNodeFetcher, seeds: &BTreeSet<String>
     let mut asking = JoinSet::new();
     for seed in seeds {
         let (reader, seed) = (reader.clone(), seed.clone());
-        asking.spawn(async move { reader.get_json::<ClusterRoutingView>(&seed, "/v1/cluster").await });
+        asking.spawn_boxed(async move { reader.get_json::<ClusterRoutingView>(&seed, "/v1/cluster").await });
     }
     let mut latest: Option<ClusterRoutingView> = None;
     let mut until = None;
@@ -163,7 +166,7 @@ fn addresses_to_query(
 ) -> BTreeMap<String, Option<u64>> {
     let nodes = cluster.nodes.iter().take(NODES_MAX).map(|node| (node.http.clone(), Some(node.id)));
     // A seed that is a member's address is known by its id.
-    seeds.iter().map(|seed| (seed.clone(), None)).chain(nodes).collect()
+    seeds.iter().map(|seed| (seed.clone(), None)).chain(nodes).collect_map()
 }
 
 /// Keeps one report per node, sorted by id, unknown ids last. Prefers one with a status, then the advertised address. If the
@@ -174,7 +177,7 @@ fn dedup_reports(cluster: &ClusterRoutingView, mut reports: Vec<NodeStatusReport
         of_ours && cluster.nodes.iter().any(|node| report.id == Some(node.id))
     };
     reports.retain(|report| cluster.nodes.is_empty() || is_member(report));
-    reports.sort_by_key(|report| {
+    reports.sort_indirect_by_key(|report| {
         let is_known = cluster.nodes.iter().any(|node| node.http == report.address);
         (report.id.unwrap_or(u64::MAX), report.status.is_none(), !is_known, report.address.clone())
     });
@@ -188,7 +191,7 @@ fn all_unreachable_message(reports: &[NodeStatusReport]) -> Option<String> {
         reports.iter().filter_map(|report| Some(format!("{}: {}", report.address, report.error.as_ref()?)));
     let errors: Vec<String> = errors.collect();
     let remedies = reports.iter().filter_map(|report| report.error.as_ref()?.remedy);
-    let remedies: BTreeSet<&str> = remedies.map(ConnectionAdvice::advice).collect();
+    let remedies: BTreeSet<&str> = remedies.map(ConnectionAdvice::advice).collect_set();
     let advice = match remedies.is_empty() {
         true => NO_ANSWER_ADVICE.to_owned(),
         false => remedies.into_iter().collect::<Vec<_>>().join("; "),
@@ -207,7 +210,7 @@ mod tests {
     async fn node_at(tasks: &mut JoinSet<()>, epoch: u64) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("a bound address").to_string();
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             let (mut stream, _) = listener.accept().await.expect("the command connects");
             let mut head = [0; 1 << 12];
             let read = stream.read(&mut head).await.expect("a request");

@@ -5,6 +5,7 @@
 use cluster_doctor::{needed_groups, nodes_by_zone};
 use cluster_health::ClusterHealth;
 use cluster_health::status::Role;
+use common::btree::CollectBTree;
 use kvserver::service::{ControllerMapJson, GroupJson};
 use serde::Serialize;
 use service_host::chunks::ChunkCensus;
@@ -61,7 +62,7 @@ impl FailureTolerance {
                 .nodes
                 .iter()
                 .filter(|node| is_down == (node.state == "dead" || !running.contains(&node.id)));
-            BTreeSet::from_iter(nodes.map(|node| node.id))
+            nodes.map(|node| node.id).collect_set()
         };
         let (up, down) = (nodes_where(false), nodes_where(true));
         let mut groups = Vec::from_iter(needed_groups(map).map(|group| LiveVoters::of(group, health)));

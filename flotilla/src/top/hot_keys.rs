@@ -1,5 +1,6 @@
 //! Combines the nodes' hottest keys, and formats them.
 
+use common::sort::SortIndirect;
 use kvserver::service::HotKeyJson;
 use service_cli::escape::escape_line;
 use service_cli::terminal::format_table;
@@ -21,7 +22,7 @@ pub(super) fn merge_hot_keys(of_nodes: impl IntoIterator<Item = HotKeyJson>) -> 
             None => keys.push(next),
         }
     }
-    keys.sort_by(|one, other| other.operations_per_second().total_cmp(&one.operations_per_second()));
+    keys.sort_indirect_by(|one, other| other.operations_per_second().total_cmp(&one.operations_per_second()));
     keys.truncate(KEYS_SHOWN);
     keys
 }

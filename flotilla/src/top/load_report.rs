@@ -4,6 +4,8 @@ use super::hot_keys::hot_keys_table;
 use crate::status::summary::{format_group_names, groups_table};
 use cluster_doctor::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::{LatencyHistogram, MetricSample, ScrapedMetrics};
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use kvserver::service::HotKeyJson;
 use serde::Serialize;
 use service_cli::terminal::{format_bytes, format_table};
@@ -176,7 +178,7 @@ impl ClusterLoadReport {
         let down = self.down.iter().map(|node| (node.id.unwrap_or(u64::MAX), node.table_row()));
         let mut rows: Vec<_> =
             self.nodes.iter().map(|node| (node.id, node.table_row())).chain(down).collect();
-        rows.sort_by_key(|(id, _)| *id);
+        rows.sort_indirect_by_key(|(id, _)| *id);
         text += &format_table(&heads, rows.into_iter().map(|(_, row)| row));
         text += &format!("\n{}", self.groups);
         if !self.shards.is_empty() {
@@ -208,7 +210,7 @@ fn hottest_shards(
     }
     let mut busy: Vec<(u32, (f64, f64))> =
         grown.into_iter().filter(|(_, (reads, writes))| reads + writes > 0.0).collect();
-    busy.sort_by(|(_, one), (_, other)| (other.0 + other.1).total_cmp(&(one.0 + one.1)));
+    busy.sort_indirect_by(|(_, one), (_, other)| (other.0 + other.1).total_cmp(&(one.0 + one.1)));
     let runs = &after.survey.cluster.shard_groups;
     let group = |shard: u32| runs.iter().find(|(first, last, _)| (*first..=*last).contains(&shard));
     let shard = |(id, (reads, writes)): (u32, (f64, f64))| ShardLoad {
@@ -226,7 +228,7 @@ fn shard_operation_counts(metrics: &ScrapedMetrics) -> BTreeMap<(u32, bool), f64
     let of = |sample: &MetricSample| {
         Some(((sample.label("shard").parse().ok()?, sample.label("kind") == "read"), sample.value))
     };
-    samples.filter_map(of).collect()
+    samples.filter_map(of).collect_map()
 }
 
 impl NodeLoad {

@@ -5,6 +5,7 @@ use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, PUT, Route, limited_handler};
 use crate::json_integer::{JsonInteger, deserialize_integer, deserialize_optional_integer};
+use common::btree::CollectBTree;
 use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, Problem};
 use proto::{AddGroupsSpec, ControllerChange, GroupId, Right};
@@ -70,7 +71,9 @@ async fn add_groups(mut context: RequestContext<'_>) -> Result<Response, Problem
     let AddGroupsRequest { count, ids, weight } = controller::parse_body(&mut context).await?;
     let groups = match (count, ids) {
         (Some(_), Some(_)) => return Err(Problem::bad_request("body must hold either count or ids")),
-        (None, Some(ids)) => AddGroupsSpec::Ids(ids.into_iter().map(|JsonInteger(id)| GroupId(id)).collect()),
+        (None, Some(ids)) => {
+            AddGroupsSpec::Ids(ids.into_iter().map(|JsonInteger(id)| GroupId(id)).collect_set())
+        }
         (count, None) => AddGroupsSpec::Count(count.unwrap_or_else(default_one)),
     };
     changing.send_map_change(ControllerChange::GroupAdd { groups, weight }).await

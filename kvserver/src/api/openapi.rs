@@ -54,6 +54,7 @@ fn with_former_names(mut document: Value) -> Value {
 mod tests {
     use super::*;
     use crate::api;
+    use common::btree::CollectBTree;
     use http_routes::RouteTable;
     use serde_json::json;
     use std::collections::BTreeSet;
@@ -80,7 +81,7 @@ mod tests {
             page["paths"].as_object().unwrap().values().flat_map(|path| path.as_object().unwrap());
         let ids: Vec<&str> =
             operations.map(|(_, operation)| operation["operationId"].as_str().unwrap()).collect();
-        assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len(), "{ids:?}");
+        assert_eq!(ids.iter().collect_set().len(), ids.len(), "{ids:?}");
     }
 
     fn references(value: &Value, found: &mut BTreeSet<String>) {

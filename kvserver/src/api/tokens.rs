@@ -19,6 +19,7 @@ use access::{
     AssignableTokenRole, Authenticator, Caller, Grant, NODE_PREFIX, S3Key, SealedLogin, SigningKey,
     TokenMode, TokenRecord, is_token_name, redact_audit_entry,
 };
+use common::btree::CollectBTree;
 use futures_util::FutureExt;
 use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, ParameterDoc, Problem, ResponseDoc, RouteDoc};
@@ -28,7 +29,6 @@ use requests::{ChosenLogins, CreateTokenRequest};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -137,7 +137,7 @@ const LIMIT: ParameterDoc =
 /// Each login as `PROTOCOL:ID`, once.
 fn login_labels<'a>(logins: impl Iterator<Item = &'a SealedLogin>) -> Vec<String> {
     let labels = logins.map(|login| format!("{}:{}", login.protocol.service(), login.id));
-    BTreeSet::from_iter(labels).into_iter().collect()
+    labels.collect_set().into_iter().collect()
 }
 
 fn token_json(name: &str, record: &TokenRecord) -> TokenJson {
@@ -168,10 +168,14 @@ async fn list_tokens(context: RequestContext<'_>) -> Result<Response, Problem> {
     let now_ms = store.majority_wall_clock_ms();
     let logins =
         records.iter().map(|(name, stored)| (name.clone(), login_labels(stored.chosen_logins(now_ms))));
-    let logins = logins.filter(|(_, labels)| !labels.is_empty()).collect();
+    let logins = logins.filter(|(_, labels)| !labels.is_empty()).collect_map();
     let reach =
         records.into_iter().map(|(name, stored)| (name, reach_json(context.server, &stored.record.grant)));
-    Ok(json::json_response(&TokenListJson { listed: TokensJson { tokens }, reach: reach.collect(), logins }))
+    Ok(json::json_response(&TokenListJson {
+        listed: TokensJson { tokens },
+        reach: reach.collect_map(),
+        logins,
+    }))
 }
 
 async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Problem> {

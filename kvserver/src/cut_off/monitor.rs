@@ -4,6 +4,7 @@ use super::detector::{CutOffDetector, TICK_INTERVAL};
 use super::report::{CONTACT_SERVICE, ContactProbe, ContactReport, local_report, serving_groups};
 use crate::routing::router::GroupRequestRouter;
 use crate::routing::routes::RoutingTable;
+use common::btree::CollectBTree;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use proto::{ClusterMap, NodeId};
@@ -78,7 +79,7 @@ impl CutOffMonitor<'_> {
             return Vec::new();
         }
         let leader = self.leader.take().filter(|leader| *leader != node);
-        let peers = leader.map_or_else(|| serving_voters(&map), |leader| BTreeSet::from([leader]));
+        let peers = leader.map_or_else(|| serving_voters(&map), |leader| [leader].collect_set());
         let with_address = |peer| Some((peer, RoutingTable::peer_address(&map, peer)?));
         peers.into_iter().filter(|peer| *peer != node).filter_map(with_address).collect()
     }
@@ -103,7 +104,7 @@ impl CutOffMonitor<'_> {
 fn serving_voters(map: &ClusterMap) -> BTreeSet<NodeId> {
     let groups = serving_groups(map);
     let views = map.groups.iter().filter(|view| groups.contains(&view.group));
-    views.flat_map(|view| view.voters.keys().chain(view.replicas.keys())).copied().collect()
+    views.flat_map(|view| view.voters.keys().chain(view.replicas.keys())).copied().collect_set()
 }
 
 /// Takes the way of forwarded requests, through a third node if need be, but does not wait behind them.

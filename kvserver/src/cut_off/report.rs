@@ -4,6 +4,7 @@
 use crate::routing::router::GroupRequestRouter;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proto::{ClusterMap, GroupId};
 use raftstore::CallRejection;
 use std::collections::BTreeSet;
@@ -53,7 +54,7 @@ pub(super) fn local_report(
 
 /// The groups that serve shards.
 pub(super) fn serving_groups(map: &ClusterMap) -> BTreeSet<GroupId> {
-    map.shard_map.runs.iter().map(|run| run.owner).collect()
+    map.shard_map.runs.iter().map(|run| run.owner).collect_set()
 }
 
 #[cfg(test)]

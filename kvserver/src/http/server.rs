@@ -15,6 +15,7 @@ use crate::http::traffic::{HttpCounterKind, HttpMetrics};
 use crate::service::NodeApi;
 use access::Authenticator;
 use axum::Router;
+use common::task::SpawnBoxed;
 use futures_util::future::BoxFuture;
 use http_routes::{Problem, RouteTable, ServiceRoute};
 use proto::{Code, Error};
@@ -190,7 +191,7 @@ impl Server {
             (authenticator, clock, tracer),
             HttpMetrics::new(&routes),
         ));
-        let accepting = tokio::spawn(accept_loop(listener, server, routes, stopped));
+        let accepting = common::task::spawn(accept_loop(listener, server, routes, stopped));
         tracing::info!("http listens on {local}");
         Ok(Self { address: local, stop, accepting })
     }
@@ -271,7 +272,7 @@ async fn accept_loop(
             Ok((stream, peer)) => {
                 tracing::trace!("accepted {peer}");
                 let peer = peer.parse().ok().map(|peer: SocketAddr| peer.ip());
-                connections.spawn(visit.clone().serve_or_reject(stream, peer, room));
+                connections.spawn_boxed(visit.clone().serve_or_reject(stream, peer, room));
                 refused = false;
             }
             // The client disconnected before the accept.

@@ -135,6 +135,7 @@ impl Drop for ConnectionSlot {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use common::task::SpawnBoxed;
 
     /// The longest-idle connection is evicted for a new one; busy ones stay, and a waiter without a slot times out.
     #[tokio::test(start_paused = true)]
@@ -144,7 +145,7 @@ mod tests {
         busy.activity.begin_request();
         let idle = places.acquire().await.unwrap();
         let (came, next) = (Instant::now(), places.clone());
-        let next = tokio::spawn(async move { next.acquire().await });
+        let next = common::task::spawn(async move { next.acquire().await });
         let leaves = async {
             while !idle.activity.is_evicted() {
                 sleep(Duration::from_millis(1)).await;
@@ -168,7 +169,7 @@ mod tests {
         for number in 0..40 {
             sleep(Duration::from_millis(number % 3)).await;
             let places = places.clone();
-            tasks.spawn(async move {
+            tasks.spawn_boxed(async move {
                 let place = places.acquire().await.expect("somebody leaves in time");
                 while !place.activity.is_evicted() {
                     sleep(Duration::from_millis(1)).await;

@@ -8,6 +8,8 @@ use super::policy::LeaderFitnessProbeResult;
 use super::transfer::{LeaderTransferHandler, spread_by_group, voters_sharing_any_group};
 use crate::service::{MetricKind, MetricsText};
 use bytes::Bytes;
+use common::sort::SortIndirect;
+use common::task::SpawnBoxed;
 use futures_util::future::{join, join_all};
 use proto::{ClusterMap, FormatLevel, GroupView, NodeId, NodeState, NodeView};
 use raftstore::{CallError, CallRejection, RaftRole, StorageStats, sleep_aligned};
@@ -87,7 +89,7 @@ fn report_distances(
         && *controller.level().borrow() >= FormatLevel::CLUSTER_SETTINGS
     {
         *reports = JoinSet::new();
-        reports.spawn(async move {
+        reports.spawn_boxed(async move {
             let change = ClusterChange::SetRoundTrips { node, round_trips_ms };
             if let Err(error) = controller.execute_cluster_change(None, change, REPORT_TIMEOUT).await {
                 tracing::debug!(%error, "the controller has not confirmed this node's round trips");
@@ -212,8 +214,9 @@ async fn step_down_if_slow(leadership: &LeaderTransferHandler, map: &ClusterMap,
     let Some(own) = leadership.lock_policy().latency().filter(|_| !successors.is_empty()) else { return };
     spread_by_group(group, &mut successors);
     let zone = preferred_zone_nodes(leadership, map);
-    successors
-        .sort_by_key(|successor| (Some(successor.node) != view.preferred, !zone.contains(&successor.node)));
+    successors.sort_indirect_by_key(|successor| {
+        (Some(successor.node) != view.preferred, !zone.contains(&successor.node))
+    });
     let candidates: Vec<NodeId> = successors.iter().map(|successor| successor.node).collect();
     let to = match leadership.step_down(group, status.term, &candidates).await {
         Ok(to) => to,

@@ -8,6 +8,7 @@ use super::message::{LEADERSHIP_SERVICE, Request};
 use super::transfer::{LeaderTransferHandler, voters_sharing_any_group};
 use crate::routing::router::GroupRequestRouter;
 use crate::routing::routes::RoutingTable;
+use common::sort::SortIndirect;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use proto::{GroupId, NodeId};
@@ -119,7 +120,7 @@ impl StallMonitor {
         let (host, nearest) = (&self.router.host, self.other_voters(group, leader));
         let voters = voters_sharing_any_group(&map, leader).into_iter().map(|view| view.node);
         let mut voters = Vec::from_iter(voters.filter(|voter| *voter != host.node()));
-        voters.sort_by_key(|voter| (host.is_unreachable(*voter), !nearest.contains(voter)));
+        voters.sort_indirect_by_key(|voter| (host.is_unreachable(*voter), !nearest.contains(voter)));
         voters.truncate(BANDWIDTH_PROBES_MAX);
         voters
     }

@@ -11,6 +11,8 @@ use crate::replica::LocalReplicas;
 use crate::service::LeaderTransferError;
 use bincode::BorrowDecode;
 use bytes::Bytes;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use futures_util::future::join_all;
 use proto::{ClusterMap, ControllerError, Epoch, GroupId, NodeId, NodeState, NodeView};
 use raftstore::{CallError, CallRejection, Group, GroupStatus, Host, Machine, RaftRole};
@@ -270,7 +272,7 @@ impl LeaderTransferHandler {
         });
         spread_by_group(group, &mut candidates);
         // If only the link to the reporter is narrow, a third node serves both of its ends.
-        candidates.sort_by_key(|voter| *voter == reporter);
+        candidates.sort_indirect_by_key(|voter| *voter == reporter);
         let successor = self.step_down(group, status.term, &candidates).await;
         match &successor {
             Ok(to) => tracing::warn!(
@@ -377,7 +379,7 @@ impl LeaderTransferHandler {
 /// The live nodes that vote in a group together with `node`.
 pub(super) fn voters_sharing_any_group(map: &ClusterMap, node: NodeId) -> Vec<&NodeView> {
     let groups = map.groups.iter().filter(|view| view.voters.contains_key(&node));
-    let voters: BTreeSet<&NodeId> = groups.flat_map(|view| view.voters.keys()).collect();
+    let voters: BTreeSet<&NodeId> = groups.flat_map(|view| view.voters.keys()).collect_set();
     let others = map.nodes.iter().filter(|view| view.node != node && voters.contains(&view.node));
     others.filter(|view| view.state != NodeState::Dead && !view.spec.peer.is_empty()).collect()
 }

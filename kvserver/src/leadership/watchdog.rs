@@ -8,6 +8,7 @@
 
 use super::message::Request;
 use super::transfer::LeaderTransferHandler;
+use common::btree::CollectBTree;
 use futures_util::future::{join, join_all};
 use proto::{GroupId, NodeId};
 use raftstore::{GroupStatus, RaftRole, sleep_aligned};
@@ -77,7 +78,7 @@ async fn watch_replication(leadership: &LeaderTransferHandler) {
             .iter()
             .filter(|status| is_stalled(status))
             .flat_map(|status| status.heard.clone())
-            .collect();
+            .collect_set();
         if !peers.is_empty() {
             let timeout = leadership.probe_timeout();
             let probe =

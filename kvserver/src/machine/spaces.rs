@@ -13,6 +13,7 @@ use super::records::{EXPIRY, LAST_CHANGE, SEQUENCE, TREE_STATE, TREE_TIMER, spac
 use super::shard::Shard;
 use super::system_writes::set_system_record;
 use super::usage::SpaceUsage;
+use common::btree::CollectBTree;
 use proto::{
     Code, Error, GroupKnownSpaces, MoveStepError, SPACES_MAX, ShardId, ShardLifecycleResult, ShardState,
     SpaceId, SpaceLookupStatus,
@@ -119,7 +120,7 @@ impl KvMachine {
         };
         self.serving_shards().flat_map(move |(id, shard)| {
             let spaces: BTreeSet<SpaceId> =
-                shard.spaces.keys().copied().chain(shard.derived.referenced_spaces()).collect();
+                shard.spaces.keys().copied().chain(shard.derived.referenced_spaces()).collect_set();
             spaces.into_iter().filter(is_dropped).map(move |space| (id, space))
         })
     }

@@ -10,6 +10,7 @@ use super::source_client::{MoveSourceClient, REQUEST_TIMEOUT};
 use super::{propose_step, propose_steps};
 use crate::replica::{LocalReplicas, Replica};
 use common::backoff::Backoff;
+use common::task::SpawnBoxed;
 use proto::{
     ControllerChange, Epoch, MoveCancellationState, MoveCommand, MoveStep, MoveStepError, MoveView, NodeId,
     ShardCopyId, ShardId, ShardLifecycleResult, ShardState,
@@ -102,7 +103,7 @@ impl ShardMoveSupervisor {
                         copies: 0,
                         failures: 0,
                     };
-                    driven.insert(key, tasks.spawn(drive.run()));
+                    driven.insert(key, tasks.spawn_boxed(drive.run()));
                 }
             }
             while tasks.try_join_next().is_some() {}
@@ -122,7 +123,7 @@ impl ShardMoveSupervisor {
         for replica in self.replicas.all() {
             let mut garbage = replica.group.read_stale(crate::machine::KvMachine::take_garbage);
             if !garbage.is_empty() {
-                tasks.spawn(async move {
+                tasks.spawn_boxed(async move {
                     while !garbage.is_empty() {
                         garbage.free(FREED_RECORDS);
                         sleep(FREE_INTERVAL).await;

@@ -6,6 +6,7 @@ use crate::replica::lost_values::{LOSS_PAGE_TIME, LOST_VALUE_SERVICE, LostValueR
 use crate::request::space_name;
 use crate::routing::router::BatchRouter;
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proto::{Code, Error, FormatLevel, GroupId, LostValue, LostValuePage, LostValueQuery};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +24,8 @@ impl NodeService {
         }
         match query {
             LostValueQuery::List { cursor } => {
-                self.list_lost_values(map.shard_map.runs.iter().map(|run| run.owner).collect(), &cursor).await
+                self.list_lost_values(map.shard_map.runs.iter().map(|run| run.owner).collect_set(), &cursor)
+                    .await
             }
             LostValueQuery::Confirm { space, key } => {
                 match self.lookup_space_id(&space).zip(self.router.group_of(&key)) {

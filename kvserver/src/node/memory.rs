@@ -127,7 +127,8 @@ impl MemoryMonitor {
             let is_recovering =
                 !are_opened || replicas.all().iter().any(|replica| !replica.group.has_recovered());
             // Summing a cgroup's pages can be slow. An error means that the node is stopping.
-            let Ok((bound, data, deletion_bytes, values)) = tokio::task::spawn_blocking(move || look()).await
+            let Ok((bound, data, deletion_bytes, values)) =
+                common::task::spawn_blocking(move || look()).await
             else {
                 return;
             };

@@ -6,6 +6,7 @@ use crate::request::space_name;
 use crate::routing::router::GroupRequestRouter;
 use crate::routing::shard_traffic::ShardTrafficCounters;
 use crate::service::{MetricKind, MetricsText};
+use common::sort::SortIndirect;
 use proto::{GroupId, ShardId, SpaceId};
 use raftstore::{
     DiskSpaceMeasurement, Group, GroupStatus, Host, LATENCY_BUCKETS, LaneStats, RaftRole, RaftRpcCounts,
@@ -208,9 +209,9 @@ fn write_lag_metrics(groups: &[(String, GroupStatus)], into: &mut MetricsText) {
 fn write_shard_metrics(traffic: &ShardTrafficCounters, into: &mut MetricsText) {
     let mut shards: Vec<(ShardId, u64, u64)> = traffic.iter().collect();
     if shards.len() > SHARDS_SHOWN_MAX {
-        shards.sort_by_key(|(shard, reads, writes)| (Reverse(reads + writes), *shard));
+        shards.sort_indirect_by_key(|(shard, reads, writes)| (Reverse(reads + writes), *shard));
         shards.truncate(SHARDS_SHOWN_MAX);
-        shards.sort_by_key(|(shard, ..)| *shard);
+        shards.sort_indirect_by_key(|(shard, ..)| *shard);
     }
     let name = "flotilla_shard_operations_total";
     let help =

@@ -5,6 +5,7 @@ use super::error::OfflineError;
 use super::values::{ValueDamage, ValueVerificationMode};
 use crate::machine::{KvMachine, ShardSummary, TransactionTrace};
 use crate::startup::stored_map::load_stored_map;
+use common::sort::SortIndirect;
 use proto::{GroupId, NodeId, ShardId};
 use raftstore::{OfflineReplica, StorageError};
 use shardctrler::{AttributedMap, ControllerMachine};
@@ -37,7 +38,9 @@ pub(super) async fn load_most_advanced(
 ) -> Result<Option<(GroupSource, KvMachine, Vec<TransactionTrace>)>, OfflineError> {
     let position = |replica: &OfflineReplica| (replica.term, replica.last_index);
     let mut replicas = Vec::from_iter(replicas_of(nodes, group));
-    replicas.sort_by_key(|(at, replica)| Reverse((position(replica), nodes[*at].disk.damage.is_empty())));
+    replicas.sort_indirect_by_key(|(at, replica)| {
+        Reverse((position(replica), nodes[*at].disk.damage.is_empty()))
+    });
     // One that has lost many values is put off, and taken if all others are worse.
     let mut candidates =
         VecDeque::from_iter(replicas.iter().map(|(directory, replica)| (*directory, *replica, None)));
@@ -62,7 +65,9 @@ pub(super) async fn load_most_advanced(
             problems
                 .push(format!("{}: many values of {group} are damaged or missing", node.directory.display()));
             candidates.push_back((directory, replica, Some(value_damage)));
-            candidates.make_contiguous().sort_by_key(|(.., damage)| damage.as_ref().map(ValueDamage::bytes));
+            candidates
+                .make_contiguous()
+                .sort_indirect_by_key(|(.., damage)| damage.as_ref().map(ValueDamage::bytes));
             continue;
         }
         for (other, _) in others {

@@ -5,6 +5,7 @@
 
 use super::shards::ShardSource;
 use crate::machine::{TransactionPhase, TransactionTrace};
+use common::sort::SortIndirect;
 use proto::{GroupId, ShardId, ShardSet, TransactionId};
 
 /// A transaction that was in progress, and its outcome.
@@ -26,7 +27,7 @@ pub(super) fn resolve(
     mut traces: Vec<(GroupId, TransactionTrace)>,
     sources: &[Option<ShardSource>],
 ) -> Vec<ResolvedTransaction> {
-    traces.sort_by_key(|(_, trace)| trace.transaction);
+    traces.sort_indirect_by_key(|(_, trace)| trace.transaction);
     let by_transaction = traces.chunk_by(|(_, one), (_, next)| one.transaction == next.transaction);
     by_transaction.filter_map(|traces| resolve_one(traces, sources)).collect()
 }

@@ -7,13 +7,13 @@
 //! which every build executes alike, on condition of the epoch that it examined: of several new nodes one succeeds, and
 //! a repeated or delayed request changes nothing.
 
+use common::btree::CollectBTree;
 use proto::{
     AddGroupsSpec, ClusterMap, ControllerChange, ControllerError, Epoch, FormatLevel, GroupId, GroupView,
     NodeId, NodeState,
 };
 use raftstore::sleep_aligned;
 use shardctrler::{ControllerHandle, ExecuteError, ShardBalancer, growth_obstacle};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -114,7 +114,7 @@ impl IdleNodeWorkAssigner {
         // Ids are never reused, so the controller refuses this one if any group was ever removed.
         let group = GroupId(data_groups(map).count() as u64 + 1);
         let change =
-            ControllerChange::GroupAdd { groups: AddGroupsSpec::Ids(BTreeSet::from([group])), weight: 1 };
+            ControllerChange::GroupAdd { groups: AddGroupsSpec::Ids([group].collect_set()), weight: 1 };
         match self.controller.execute(expect, change, CONTROLLER_TIMEOUT).await {
             Ok(_) => {
                 tracing::info!(node = %self.node, %group, "added a group so that this node gets a share of the data");

@@ -7,6 +7,8 @@
 
 use crate::leadership::transfer::LeaderTransferHandler;
 use crate::replica::{LocalReplicas, Replica};
+use common::btree::CollectBTree;
+use common::task::SpawnBoxed;
 use proto::{
     ClusterMap, ControllerChange, ControllerReply, Epoch, GroupId, GroupView, Incarnation, MembersReport,
     NodeId, NodeSpec, NodeState,
@@ -169,7 +171,7 @@ fn unresponsive_live_members(map: &ClusterMap, status: &GroupStatus) -> BTreeSet
     let is_up =
         |node: &NodeId| map.nodes.iter().any(|view| view.node == *node && view.state != NodeState::Dead);
     let others = status.members.keys().filter(|node| **node != status.node);
-    others.filter(|node| !status.heard.contains(node) && is_up(node)).copied().collect()
+    others.filter(|node| !status.heard.contains(node) && is_up(node)).copied().collect_set()
 }
 
 /// The result of a membership action.
@@ -202,7 +204,7 @@ impl InflightMembershipSteps {
         group: GroupId,
         step: impl Future<Output = MembershipActionResult> + Send + 'static,
     ) {
-        let task = self.tasks.spawn(async move { (group, step.await) }).id();
+        let task = self.tasks.spawn_boxed(async move { (group, step.await) }).id();
         self.groups.insert(group, task);
     }
 
@@ -351,7 +353,10 @@ fn next_action(
     rested: bool,
 ) -> Option<MembershipAction> {
     let of = |nodes: &[NodeId]| -> BTreeMap<NodeId, Incarnation> {
-        nodes.iter().map(|node| (*node, status.incarnations.get(node).copied().unwrap_or_default())).collect()
+        nodes
+            .iter()
+            .map(|node| (*node, status.incarnations.get(node).copied().unwrap_or_default()))
+            .collect_map()
     };
     let (voters, learners) = (of(&status.voters), of(&status.learners));
     let view = map.groups.iter().find(|view| view.group == status.group);
@@ -387,7 +392,7 @@ fn next_action(
     let present = |members: BTreeMap<NodeId, Incarnation>| -> BTreeMap<NodeId, Incarnation> {
         let is_lost = |node: &NodeId| lost.is_some_and(|lost| lost.contains(node));
         let disk = |(node, disk)| (node, if is_lost(&node) { Incarnation::default() } else { disk });
-        members.into_iter().map(disk).collect()
+        members.into_iter().map(disk).collect_map()
     };
     let (voters, learners) = (present(voters), present(learners));
     let members = ReportedGroupMembership { voters: &voters, learners: &learners, leader: Some(status.node) };
@@ -401,7 +406,7 @@ fn next_action(
                 ConfChange::AddLearner(node, Member { address, incarnation })
             }
             MembershipStep::Promote { node, replacing } => {
-                let mut voters: BTreeSet<NodeId> = voters.keys().copied().collect();
+                let mut voters: BTreeSet<NodeId> = voters.keys().copied().collect_set();
                 voters.insert(node);
                 replacing.map(|replaced| voters.remove(&replaced));
                 ConfChange::ChangeVoters(voters)

@@ -10,6 +10,8 @@ use crate::replica::{LocalReplicas, Replica, ReplicaSizeLimits};
 use crate::startup::cluster_shape::BootstrapClusterShape;
 use crate::startup::known_peers::PersistedPeerList;
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
+use common::btree::CollectBTree;
+use common::task::SpawnBoxed;
 use proto::{ClusterMap, Epoch, GroupId, GroupView, Incarnation, NodeId, ShardId, ShardSet};
 use raftstore::{Disk, FatalNodeError, Group, Host, Member, RaftMemberAddresses, RaftRole};
 use shardctrler::{ControllerHandle, ControllerLineage, ControllerMachine};
@@ -116,7 +118,7 @@ impl ReplicaReconciler {
 
     /// Opens and drops replicas; returns whether nothing is left to do.
     async fn reconcile_replicas(&self, map: &ClusterMap, births: &mut JoinSet<()>) -> bool {
-        let wanted: BTreeSet<GroupId> = expected_groups(map, &self.host).collect();
+        let wanted: BTreeSet<GroupId> = expected_groups(map, &self.host).collect_set();
         let (is_vouched, stored) = (self.host.is_vouched(), self.host.stored_groups());
         let mut done = self.reconcile_controller_replica(map).await;
         for view in map.groups.iter().filter(|view| wanted.contains(&view.group)) {
@@ -138,7 +140,7 @@ impl ReplicaReconciler {
                 continue;
             }
             match self.open_replica(map, view).await {
-                Ok(replica) => drop(births.spawn(async move { replica.bootstrap_shards().await })),
+                Ok(replica) => drop(births.spawn_boxed(async move { replica.bootstrap_shards().await })),
                 Err(fatal) => {
                     tracing::warn!(group = %view.group, %fatal, "replica could not be opened");
                     done = false;
@@ -149,7 +151,7 @@ impl ReplicaReconciler {
         // A replica that was never added to its group has nothing on disk.
         let open = self.replicas.all().into_iter().map(|replica| replica.group.id());
         let stored = self.host.stored_groups().into_iter().filter(|group| *group != GroupId::CONTROLLER);
-        let held: BTreeSet<GroupId> = stored.chain(open).collect();
+        let held: BTreeSet<GroupId> = stored.chain(open).collect_set();
         for group in held.difference(&wanted) {
             // The attributes are never older than the map.
             let is_given_up = self.controller.attributes().borrow().given_up.contains_key(group);
@@ -315,7 +317,7 @@ fn initial_members(map: &ClusterMap, view: &GroupView) -> BTreeMap<NodeId, Membe
     let member = |(node, incarnation): (&NodeId, &Incarnation)| {
         (*node, Member { address: address(node), incarnation: *incarnation })
     };
-    view.first.iter().map(member).collect()
+    view.first.iter().map(member).collect_map()
 }
 
 #[cfg(test)]

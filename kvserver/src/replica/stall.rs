@@ -47,7 +47,7 @@ impl StalledLeaderHandover {
             // A process that was suspended had no chance to append.
             let was_running = pauses.total_paused_time().is_zero();
             if was_running && before.is_some() && before == idle_at && self.try_start_handover() {
-                tokio::spawn(hand_over_leadership(group.clone()));
+                common::task::spawn(hand_over_leadership(group.clone()));
             }
         }
     }

@@ -7,6 +7,7 @@ use crate::machine::decode_transaction_step;
 use crate::request::space_name;
 use crate::service::{HotKey, HotKeyJson};
 use common::escape::escape_controls;
+use common::sort::SortIndirect;
 use proto::{Operation, ShardId, SpaceId, Spaces};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -100,7 +101,7 @@ impl HotKeySketch {
             };
             Some(HotKey { key_start: samples.key_start, json })
         }));
-        keys.sort_by(|one, other| {
+        keys.sort_indirect_by(|one, other| {
             other.json.operations_per_second().total_cmp(&one.json.operations_per_second())
         });
         keys.truncate(REPORTED_KEYS_MAX);

@@ -35,6 +35,7 @@ use crate::stages::{RequestStageTimings, SlowLogRateLimiter};
 use access::Authenticator;
 use bytes::Bytes;
 use common::backoff::{Backoff, jitter};
+use common::btree::CollectBTree;
 use envelope::ForwardedBatch;
 use futures_util::future::join_all;
 use proto::{
@@ -470,7 +471,7 @@ impl GroupRequestRouter {
             (0..items.len()).partition(|&at| !matches!(states[at], Some((_, ShardState::Importing { .. }))));
         let of = |at: &[usize]| -> Vec<&Item<'_>> { at.iter().map(|&at| items[at]).collect() };
         let waiting = async {
-            let shards: BTreeSet<ShardId> = later.iter().filter_map(|&at| shards[at]).collect();
+            let shards: BTreeSet<ShardId> = later.iter().filter_map(|&at| shards[at]).collect_set();
             if !shards.is_empty() {
                 self.wait_for_shards(replica, &shards, terms.deadline).await;
             }

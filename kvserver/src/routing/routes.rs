@@ -5,6 +5,7 @@
 //! and redirects other requests.
 
 use super::stalls::StalledForwards;
+use common::btree::CollectBTree;
 use proto::{ClusterMap, Code, Epoch, Error, GroupId, NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -99,7 +100,7 @@ impl RoutingTable {
         let moved = learnt.moved.values().map(|&(_, to)| (to, false));
         let moving = map.moves.iter().map(|moving| (moving.to, false));
         let owners = map.shard_map.runs.iter().map(|run| (run.owner, true));
-        moved.chain(moving).chain(owners).collect()
+        moved.chain(moving).chain(owners).collect_map()
     }
 
     /// Whether any shard may be moving, as far as this node knows.

@@ -9,6 +9,7 @@ use crate::replica::LocalReplicas;
 use access::{consumer_state_prefixes, display_key, is_protected_space};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use proto::{
     Caller, ClusterMap, Code, Error, GroupId, GroupKnownSpaces, NodeId, NodeState, Operation, Right,
@@ -318,7 +319,10 @@ pub(crate) fn local_space_reports(replicas: &LocalReplicas) -> BTreeMap<GroupId,
         known: machine.spaces().clone(),
         held: machine.space_usage(),
     };
-    replicas.leading_replicas().map(|replica| (replica.group.id(), replica.group.read_stale(of))).collect()
+    replicas
+        .leading_replicas()
+        .map(|replica| (replica.group.id(), replica.group.read_stale(of)))
+        .collect_map()
 }
 
 #[cfg(test)]

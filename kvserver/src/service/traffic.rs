@@ -1,5 +1,6 @@
 //! The JSON of the leaders' zone, rate limits and hot keys.
 
+use common::btree::CollectBTree;
 use proto::RateLimitSubject;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -43,7 +44,9 @@ impl RateLimitsJson {
     /// All limits, those of spaces first.
     pub fn by_subject(&self) -> BTreeMap<RateLimitSubject, u32> {
         let spaces = self.spaces.iter().map(|(name, rate)| (RateLimitSubject::space(name), *rate));
-        spaces.chain(self.tokens.iter().map(|(name, rate)| (RateLimitSubject::token(name), *rate))).collect()
+        spaces
+            .chain(self.tokens.iter().map(|(name, rate)| (RateLimitSubject::token(name), *rate)))
+            .collect_map()
     }
 }
 

@@ -8,6 +8,7 @@ use crate::config::{JoinConfig, NodeConfig};
 use crate::error::{NO_SEED_ANSWERED, StartError};
 use crate::startup::cluster_shape::BootstrapClusterShape;
 use crate::startup::known_peers::PersistedPeerList;
+use common::btree::CollectBTree;
 use proto::{ClusterMap, Epoch, NodeId, NodeState};
 use raftstore::{
     FatalNodeError, HandshakeError, Host, HostConfig, Network, RaftMemberAddresses, SimulatedDisk,
@@ -194,7 +195,7 @@ async fn find_foreign_seed<'a>(
         // Before an upgrade is finished, only the maps tell.
         let Ok(theirs) = fetch_cluster_map(host, seed).await else { continue };
         let disks = |map: &ClusterMap| -> BTreeSet<_> {
-            map.nodes.iter().map(|view| (view.node, view.spec.incarnation)).collect()
+            map.nodes.iter().map(|view| (view.node, view.spec.incarnation)).collect_set()
         };
         if !disks(&ours).is_disjoint(&disks(&theirs)) {
             return Some(None);

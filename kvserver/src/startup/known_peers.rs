@@ -8,6 +8,7 @@
 
 use super::disk_cell::{decode_checksummed, encode_checksummed, run_disk_task};
 use bincode::{Decode, Encode};
+use common::btree::CollectBTree;
 use proto::{ClusterMap, Epoch, NodeId};
 use raftstore::{Disk, DiskError, FatalNodeError};
 use std::collections::BTreeMap;
@@ -46,7 +47,7 @@ impl PersistedPeerList {
     /// came, left or moved, so frequent map changes cause no disk writes.
     pub(crate) fn updated_from(&self, map: &ClusterMap, node: NodeId, named: Epoch) -> Self {
         let others = map.nodes.iter().filter(|view| view.node != node);
-        let peers = others.map(|view| (view.node, view.spec.peer.clone())).collect();
+        let peers = others.map(|view| (view.node, view.spec.peer.clone())).collect_map();
         let first = self.named == Epoch(0);
         Self { named: if first { named } else { self.named }, peers }
     }

@@ -13,6 +13,7 @@
 //! ```
 
 use super::disk_cell::DurableFlag;
+use common::btree::CollectBTree;
 use proto::{ClusterMap, GroupId, Incarnation, NodeId};
 use raftstore::FatalNodeError;
 use shardctrler::{NodeIncarnationStatus, has_quorum};
@@ -147,7 +148,7 @@ impl VoterRecoveryReadinessGate {
 /// Each node's disk. A temporarily dead node still has its disk.
 fn node_incarnations(map: &ClusterMap) -> BTreeMap<NodeId, NodeIncarnationStatus> {
     let disk = |incarnation| NodeIncarnationStatus { incarnation, live: true };
-    map.nodes.iter().map(|view| (view.node, disk(view.spec.incarnation))).collect()
+    map.nodes.iter().map(|view| (view.node, disk(view.spec.incarnation))).collect_map()
 }
 
 #[cfg(test)]
@@ -161,7 +162,7 @@ mod tests {
     type Members<'a> = &'a [(u64, u128)];
 
     fn of(members: Members<'_>) -> BTreeMap<NodeId, Incarnation> {
-        members.iter().map(|&(node, disk)| (NodeId(node), Incarnation(disk))).collect()
+        members.iter().map(|&(node, disk)| (NodeId(node), Incarnation(disk))).collect_map()
     }
 
     fn group(group: u64, replicas: Members<'_>, voters: Members<'_>) -> GroupView {

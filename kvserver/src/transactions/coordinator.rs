@@ -20,6 +20,8 @@ use crate::service::{
     Answer, BULK_ACTIONS_MAX, BULK_BYTES_MAX, BatchWithDeadline, KeyAction, KeyCondition, KeyReadResult,
     Operation, Reply, TRANSACTION_ACTIONS_MAX, Transaction, TransactionResult,
 };
+use common::btree::CollectBTree;
+use common::task::SpawnBoxed;
 use futures_util::future::{TryFutureExt, join, join_all};
 use proto::{
     Code, Error, FailureOutcome, GroupId, Revision, ShardId, ShardTransactionStatus, SpaceId, SpaceLimits,
@@ -200,7 +202,7 @@ impl TransactionCoordinator {
         {
             let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
             while tasks.try_join_next().is_some() {}
-            tasks.spawn(WriterIdentity::run_as_writer(
+            tasks.spawn_boxed(WriterIdentity::run_as_writer(
                 WriterIdentity::current_writer(),
                 gathering::inherit(task),
             ));
@@ -410,7 +412,7 @@ impl TransactionExecution {
             KeyAction::Delete(_) => false,
         };
         let actions = then.iter().chain(otherwise).filter(read).map(KeyAction::qualified_key);
-        conditions.iter().map(|(place, _)| place).chain(actions).cloned().collect()
+        conditions.iter().map(|(place, _)| place).chain(actions).cloned().collect_set()
     }
 
     /// Reads keys linearizably.
@@ -429,7 +431,7 @@ impl TransactionExecution {
         });
         let read = self.unless_batch_waits(join_all(reads)).await?;
         let read: Result<Vec<_>, Error> = read.into_iter().collect();
-        Ok(read?.into_iter().flatten().collect())
+        Ok(read?.into_iter().flatten().collect_map())
     }
 
     /// Awaits reads, but only briefly if other transactions wait for the same reply.
@@ -467,7 +469,8 @@ impl TransactionExecution {
         let results = results.collect();
         let read =
             actions.iter().filter(|action| matches!(action, KeyAction::Get(_))).map(KeyAction::qualified_key);
-        let rests_on: BTreeSet<&SpaceKey> = conditions.iter().map(|(place, _)| place).chain(read).collect();
+        let rests_on: BTreeSet<&SpaceKey> =
+            conditions.iter().map(|(place, _)| place).chain(read).collect_set();
         let guard = |place: &SpaceKey| (place.clone(), unchanged_precondition(seen[place].as_ref()));
         let guards = rests_on.into_iter().map(guard).collect();
         (TransactionResult { held, results }, self.plan_actions(guards, actions))
@@ -602,7 +605,7 @@ impl TransactionExecution {
     fn groups_with_puts(&self, plan: &ConditionalWritePlan) -> BTreeSet<GroupId> {
         let puts = plan.changes.iter().filter(|(_, value, _)| value.is_some());
         let shards = puts.map(|(place, ..)| proto::shard_of(&place.key, self.shards.router.shards));
-        shards.filter_map(|shard| self.shards.group_of(shard)).collect()
+        shards.filter_map(|shard| self.shards.group_of(shard)).collect_set()
     }
 
     async fn commit_plan(

@@ -8,6 +8,7 @@ use super::InternalShardClient;
 use crate::machine::bounds::OUTAGE_GAP_MS;
 use crate::machine::{KvMachine, TransactionRecoveryTask};
 use crate::replica::Replica;
+use common::task::SpawnBoxed;
 use futures_util::{StreamExt, stream};
 use proto::{GroupId, ShardId, ShardTransactionStatus, TransactionResolutionMessage};
 use raftstore::{random, sleep_aligned};
@@ -87,7 +88,11 @@ impl RecoveryAndExpiryDriver {
             for replica in self.shards.router.replicas.leading_replicas() {
                 for round in [ExpiryOrRecoveryRound::Expiry, ExpiryOrRecoveryRound::Recovery] {
                     if round.is_due(&self.shards, &replica) && at_work.insert((replica.group.id(), round)) {
-                        rounds.spawn(run_maintenance_round(self.shards.clone(), replica.clone(), round));
+                        rounds.spawn_boxed(run_maintenance_round(
+                            self.shards.clone(),
+                            replica.clone(),
+                            round,
+                        ));
                     }
                 }
             }

@@ -12,10 +12,10 @@ use crate::service::{
     Answer, KeyReadResult, LeaseRequest, LeaseTtlStatus, Operation, Reply, WriteLeaseOptions,
 };
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proto::{Code, Error, KeyExpiry, LeaseCommand, LeaseId, ShardId, SpaceId, Version, WritePrecondition};
 use raftstore::random;
 use rand::RngExt;
-use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 impl TransactionCoordinator {
@@ -73,7 +73,7 @@ impl TransactionExecution {
         };
         let place = SpaceKey { space, key: key.clone() };
         self.check_operation_limits(&place, &operation.to_wire())?;
-        let seen = self.read_keys(&BTreeSet::from([place.clone()])).await?;
+        let seen = self.read_keys(&[place.clone()].collect_set()).await?;
         let found = seen[&place].as_ref();
         let (value, stay) = match (value, operation) {
             (Some(more), Operation::Append { .. }) => {

@@ -9,6 +9,7 @@ use super::plan::{ConditionalWritePlan, SpaceKey, planned_writes};
 use crate::machine::KeyRange;
 use crate::service::{KeyAction, KeyCondition, SEQUENCE_NUMBER_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proto::request::{RangeAndSequenceDependencies, ScannedRangeCondition, SequenceNumberClaim};
 use proto::{
     Code, Error, OptimisticTransactionReply, RangeDigest, SCANNED_KEYS_MAX, ShardId, SpaceId,
@@ -165,7 +166,7 @@ impl TransactionExecution {
 
     /// Whether a new scan of a range differs from the client's. Only the shards can say that it is unchanged at the commit.
     async fn has_range_changed(&self, range: &ScannedRangeCondition<SpaceId>) -> Result<bool, Error> {
-        let expected: BTreeMap<_, _> = range.digests.iter().copied().collect();
+        let expected = range.digests.iter().copied().collect_map();
         let (mut found, mut after) = (BTreeMap::<ShardId, RangeDigest>::new(), None);
         // One key more than expected shows an insert.
         let mut left = expected.values().map(|digest| digest.keys).sum::<u64>() + 1;
@@ -193,7 +194,7 @@ fn range_conditions_per_shard(
     let ScannedRangeCondition { prefix, start, last, digests } = range;
     let key = KeyRange { space: prefix.space, prefix: &prefix.key, start, last: last.as_deref() }.guard_key();
     let place = SpaceKey { space: SpaceId::SYSTEM, key: Bytes::from(key) };
-    let digests: BTreeMap<_, _> = digests.iter().copied().collect();
+    let digests = digests.iter().copied().collect_map();
     let concerned = proto::shard_of_prefix(&prefix.key, shards).map_or(0..shards, |only| only.0..only.0 + 1);
     let guard = |shard| {
         (

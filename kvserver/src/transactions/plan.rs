@@ -3,11 +3,12 @@
 use super::{InternalShardClient, random_transaction_id};
 use crate::service::{KeyAction, Operation, QualifiedKey};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proto::{
     KeyExpiry, KeyMutation, KeyPrecondition, LeaseDependency, LeaseId, SequenceAdvance, ShardId,
     ShardTransactionPart, SpaceId, TransactionId, TransactionStep, WritePrecondition,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// A key of a known space.
 pub(super) type SpaceKey = QualifiedKey<SpaceId>;
@@ -87,8 +88,7 @@ impl ConditionalWritePlan {
     /// Splits the plan by shard, in a cluster of `shards` shards.
     pub(super) fn split_by_shard(&self, shards: u32) -> BTreeMap<ShardId, ShardTransactionPlan<'_>> {
         let mut parts = BTreeMap::<ShardId, ShardTransactionPlan<'_>>::new();
-        let mut ties: BTreeSet<_> =
-            self.leases.iter().map(|&lease| LeaseDependency { lease, home: None }).collect();
+        let mut ties = self.leases.iter().map(|&lease| LeaseDependency { lease, home: None }).collect_set();
         let shard = |place: &SpaceKey| proto::shard_of(&place.key, shards);
         let guards = self.guards.iter().map(|(place, expect)| (shard(place), place, *expect));
         for (at, place, expect) in

@@ -10,8 +10,8 @@ use super::plan::{ConditionalWritePlan, SpaceKey};
 use crate::request::RequestMetadata;
 use crate::service::{Operation, Record, Reply, SEQUENCE_NUMBER_MAX, SequencedKey, WriteLeaseOptions};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proto::{Code, Error, SequenceCounterState, WritePrecondition};
-use std::collections::BTreeMap;
 use tokio::time::timeout_at;
 
 /// The digits of a number, fixed so that keys sort numerically.
@@ -160,7 +160,7 @@ impl TransactionExecution {
             let place = SpaceKey { space, key: sequence_key_for(&sequence.key, number) };
             let home = proto::shard_of(&place.key, self.shards.router.shards);
             let changes = vec![(place.clone(), Some(value.clone()), terms.stay)];
-            self.check_quota(&changes, &BTreeMap::from([(place.clone(), None)])).await?;
+            self.check_quota(&changes, &[(place.clone(), None)].collect_map()).await?;
             let plan = ConditionalWritePlan {
                 guards: vec![(place.clone(), WritePrecondition::Absent)],
                 changes,

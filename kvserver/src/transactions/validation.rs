@@ -10,6 +10,7 @@ use super::coordinator::{
 use super::plan::SpaceKey;
 use crate::machine::AbsenceQuery;
 use crate::service::{Answer, Operation, Reply};
+use common::btree::CollectBTree;
 use futures_util::future::try_join;
 use proto::{Code, Error, Revision, ShardId, SpaceId, Version};
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ impl TransactionExecution {
         &self,
         keys: &BTreeSet<SpaceKey>,
     ) -> Result<(ReadSet, ShardRevisions), TransactionAttemptFailure> {
-        let shards: BTreeSet<ShardId> = keys.iter().map(|key| self.shard_of(key)).collect();
+        let shards: BTreeSet<ShardId> = keys.iter().map(|key| self.shard_of(key)).collect_set();
         let query = AbsenceQuery { space: SpaceId::SYSTEM, key: &[], since: None };
         let queries = shards.iter().map(|shard| (*shard, query)).collect();
         let (seen, answers) = try_join(self.read_keys(keys), self.ask_shards(queries)).await?;

@@ -18,9 +18,11 @@ use crate::watching::poll::{
 use crate::watching::registry::{WatchQueries, WatcherId, WatcherMessage, WatcherRegistry};
 use crate::watching::selection::WatchSelection;
 use bytes::Bytes;
+use common::btree::CollectBTree;
+use common::task::SpawnBoxed;
 use proto::{Code, Error, GroupId, NodeId, Revision, ShardId, SpaceId};
 use raftstore::{CallError, CallRejection, Group, PinnedValue, sleep_aligned};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -175,7 +177,7 @@ impl WatchDispatcher {
         loop {
             asks.borrow_and_update();
             for group in self.lock_registry().take_unpolled_groups() {
-                readers.spawn(self.clone().run_group_poller(group));
+                readers.spawn_boxed(self.clone().run_group_poller(group));
             }
             let is_watched = self.watcher_count() > 0;
             tokio::select! {
@@ -327,7 +329,7 @@ impl WatchDispatcher {
     ) -> Option<Vec<ShardWatchPollResult>> {
         let map = self.router.routes.cluster_map().ok()?;
         let (group, count) = (question.question.group, question.question.cursors.len());
-        let mut tried = BTreeSet::from([self.router.host.node()]);
+        let mut tried = [self.router.host.node()].collect_set();
         let mut time = WAIT_MAX + WAIT_GRACE;
         while let Some(node) = self.router.routes.next_node_to_try(&map, group, &tried) {
             tried.insert(node);

@@ -14,6 +14,8 @@ use crate::watching::poll::{PolledKeyChange, ShardWatchCursor, ShardWatchPollRes
 use crate::watching::selection::WatchSelection;
 use crate::watching::token::WatchPositions;
 use bytes::Bytes;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use proto::{GroupId, Revision, ShardId, SpaceId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -226,7 +228,7 @@ impl WatcherRegistry {
 
     /// The watched groups without a reader task; the caller must start one for each.
     pub(crate) fn take_unpolled_groups(&mut self) -> Vec<GroupId> {
-        let homes: BTreeSet<GroupId> = self.fronts.values().map(|front| front.group).collect();
+        let homes: BTreeSet<GroupId> = self.fronts.values().map(|front| front.group).collect_set();
         let new: Vec<GroupId> = homes.difference(&self.polled_groups).copied().collect();
         self.polled_groups.extend(&new);
         new
@@ -234,7 +236,7 @@ impl WatcherRegistry {
 
     /// The groups that are polled for these shards.
     pub(crate) fn groups_of_shards(&self, shards: &[ShardId]) -> BTreeSet<GroupId> {
-        shards.iter().filter_map(|shard| Some(self.fronts.get(shard)?.group)).collect()
+        shards.iter().filter_map(|shard| Some(self.fronts.get(shard)?.group)).collect_set()
     }
 
     /// The queries for a group, in order. If there are none, its reader task ends.
@@ -256,7 +258,7 @@ impl WatcherRegistry {
         if questions.is_empty() {
             self.polled_groups.remove(&group);
         }
-        questions.sort_by_key(|(turn, _)| *turn);
+        questions.sort_indirect_by_key(|(turn, _)| *turn);
         questions.into_iter().map(|(_, question)| question).collect()
     }
 
@@ -312,7 +314,7 @@ impl WatcherRegistry {
         let mut answered: Vec<AnsweredWatchQuery> = answered.into_iter().collect();
         self.move_answered_to_back(&answered);
         // Shared changes come before a watcher joins, which would otherwise get them twice.
-        answered.sort_by_key(|((watcher_id, cursor), _)| (cursor.shard, *watcher_id));
+        answered.sort_indirect_by_key(|((watcher_id, cursor), _)| (cursor.shard, *watcher_id));
         let mut astray = BTreeMap::new();
         let mut news = BTreeMap::new();
         let mut lost = BTreeSet::new();
@@ -399,7 +401,7 @@ impl WatcherRegistry {
     pub(crate) fn send_progress(&self) {
         let delivered = self.fronts.iter().filter_map(|(shard, front)| Some((*shard, front.delivered?)));
         let all: Arc<WatchPositions> = Arc::new(delivered.collect());
-        let joining: BTreeSet<WatcherId> = self.joining.keys().map(|(_, id)| *id).collect();
+        let joining: BTreeSet<WatcherId> = self.joining.keys().map(|(_, id)| *id).collect_set();
         for (_, member) in self.members.iter().filter(|(id, _)| !joining.contains(id)) {
             let of_member = match &member.shards[..] {
                 [shard] => {

@@ -2,6 +2,7 @@
 
 use crate::fleet::{Fleet, eventually};
 use crate::settings::{NODES, Settings};
+use common::btree::CollectBTree;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -56,7 +57,7 @@ async fn settled(fleet: &Fleet, epoch: &Value) -> Value {
 }
 
 fn owners(map: &Value) -> BTreeSet<u64> {
-    map["shard_runs"].as_array().unwrap().iter().map(|run| run[2].as_u64().unwrap()).collect()
+    map["shard_runs"].as_array().unwrap().iter().map(|run| run[2].as_u64().unwrap()).collect_set()
 }
 
 /// The controller group is reported like any other: its replicas appear under id 0 in the status and in the metrics, with

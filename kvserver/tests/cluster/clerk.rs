@@ -4,6 +4,7 @@ use crate::fleet::Fleet;
 use crate::history::History;
 use crate::http_client::Answer;
 use crate::request::{Seen, What};
+use common::task::SpawnBoxed;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use reqwest::Method;
@@ -182,7 +183,7 @@ impl Clerks {
         let (stop, mut tasks) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
         for mut clerk in clerks {
             let (stop, keys) = (stop.clone(), keys.to_vec());
-            tasks.spawn(async move {
+            tasks.spawn_boxed(async move {
                 while !stop.load(Ordering::Relaxed) {
                     clerk.anything(&keys).await;
                     sleep(REQUEST_PAUSE).await;

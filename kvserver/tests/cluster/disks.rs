@@ -172,7 +172,7 @@ async fn a_node_becomes_ready_under_load() {
     let writers: Vec<_> = (0..4)
         .map(|writer| {
             let (client, stopped) = (client.clone(), stopped.clone());
-            tokio::spawn(async move {
+            common::task::spawn(async move {
                 for number in (0..).take_while(|_| !*stopped.borrow()) {
                     assert!(client.put(&format!("w{writer}-{number}"), "v").await.is_done());
                 }

@@ -2,6 +2,7 @@
 
 use crate::http_client::NodeHttpClient;
 use crate::settings::{Settings, host};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use kvserver::moves::watch::TestReplicaInspector;
 use kvserver::{Node, NodeConfig, StartError};
@@ -158,7 +159,7 @@ impl Fleet {
         let survived =
             state.disks[&node].crash((self.settings.seed ^ (state.crashes << 8)).wrapping_add(node));
         state.disks.insert(node, survived);
-        let disposal = tokio::spawn(async move {
+        let disposal = common::task::spawn(async move {
             // Its log cannot be closed any more.
             drop(dead.shutdown(Duration::ZERO).await);
             network.power_on(&host(node));
@@ -229,11 +230,11 @@ impl Fleet {
     }
 
     pub(crate) fn http_clients(&self) -> BTreeMap<u64, NodeHttpClient> {
-        self.lock().running.iter().map(|(id, (_, http_client))| (*id, http_client.clone())).collect()
+        self.lock().running.iter().map(|(id, (_, http_client))| (*id, http_client.clone())).collect_map()
     }
 
     pub(crate) fn watches(&self) -> BTreeMap<u64, TestReplicaInspector> {
-        self.lock().running.iter().map(|(id, (node, _))| (*id, node.watch().clone())).collect()
+        self.lock().running.iter().map(|(id, (node, _))| (*id, node.watch().clone())).collect_map()
     }
 
     /// One replica's status, as its node reports it.

@@ -10,12 +10,13 @@
 
 use crate::request::{Seen, What};
 use checker::{Limits, Recorder, Ticket, Verdict, jsonl};
+use common::sort::SortIndirect;
 use futures_util::FutureExt;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
 use std::panic::AssertUnwindSafe;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
@@ -149,9 +150,9 @@ fn check(events: &[Event]) -> Result<(), String> {
         }
     }
     let mut invoked: Vec<&Event> = events.iter().collect();
-    invoked.sort_by_key(|event| event.invoked);
+    invoked.sort_indirect_by_key(|event| event.invoked);
     let mut completed = invoked.clone();
-    completed.sort_by_key(|event| event.completed);
+    completed.sort_indirect_by_key(|event| event.completed);
     let mut completed = completed.into_iter().peekable();
     let mut last: Option<&Event> = None;
     for event in invoked {
@@ -168,7 +169,7 @@ fn check(events: &[Event]) -> Result<(), String> {
 /// The key's value at each version, from 0, by the writes that were answered.
 fn values(events: &[Event]) -> Result<Vec<Option<String>>, String> {
     let mut writes: Vec<&Event> = events.iter().filter(|event| event.what != What::Get).collect();
-    writes.sort_by_key(|event| event.seen.version);
+    writes.sort_indirect_by_key(|event| event.seen.version);
     let mut values = vec![None];
     for (count, write) in writes.into_iter().enumerate() {
         if write.seen.version != count as u64 + 1 {

@@ -4,6 +4,7 @@ use crate::fleet::{Fleet, eventually};
 use crate::http_client::NodeHttpClient;
 use crate::settings::{NODES, SHARDS, Settings, address, at};
 use crate::watching::event;
+use common::btree::CollectBTree;
 use kvserver::{JoinConfig, NodeConfig, StartError};
 use proto::NodeId;
 use raftstore::SimulatedDisk;
@@ -57,7 +58,7 @@ async fn dead_after(http_client: &NodeHttpClient, body: &'static str) {
 }
 
 fn ids(of: &Value) -> BTreeSet<u64> {
-    of.as_array().unwrap().iter().map(|id| id.as_u64().unwrap()).collect()
+    of.as_array().unwrap().iter().map(|id| id.as_u64().unwrap()).collect_set()
 }
 
 /// Waits until all groups, the controller's own among them, have exactly these voters, and no other members.
@@ -101,7 +102,7 @@ impl Writer {
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let (stopped, count) = (stop.clone(), done.clone());
         let (http_client, path, key) = (http_client.clone(), format!("/v1/kv/{key}"), key.to_owned());
-        let task = tokio::spawn(async move {
+        let task = common::task::spawn(async move {
             while !stopped.load(Ordering::Relaxed) {
                 let number = count.load(Ordering::Relaxed);
                 let stamp = format!("{key}-{number}");
@@ -607,7 +608,7 @@ async fn all_come_back(hosts: [&str; 3], configure: impl Fn(NodeConfig) -> NodeC
 
 /// The same, with all new addresses in `members`.
 async fn all_come_back_with_new_members(hosts: [&str; 3]) {
-    let members: BTreeMap<_, _> = NODES.map(NodeId).into_iter().zip(hosts.map(at)).collect();
+    let members = NODES.map(NodeId).into_iter().zip(hosts.map(at)).collect_map();
     all_come_back(hosts, |config| NodeConfig { members: members.clone(), ..config }).await;
 }
 

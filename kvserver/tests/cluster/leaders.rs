@@ -61,7 +61,7 @@ async fn load_does_not_make_a_node_unready() {
     let (stop, mut writers) = (Arc::new(AtomicBool::new(false)), Vec::new());
     for writer in 0..8 {
         let (stop, mut connection) = (stop.clone(), Connection::open(&fleet, leader).await);
-        writers.push(tokio::spawn(async move {
+        writers.push(common::task::spawn(async move {
             while !stop.load(Ordering::Relaxed) {
                 connection.done(Request::put(format!("/v1/kv/w{writer}")), "v").await;
             }

@@ -19,7 +19,7 @@ async fn a_listing_misses_nothing() {
     let stop = Arc::new(AtomicBool::new(false));
     let churn = {
         let (stop, client) = (stop.clone(), fleet.http_client(others(&[leaving])[1]));
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             for round in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
                 let key = format!("stay{:03}-comes-and-goes", round % 120);
                 assert!(client.put(&key, "x").await.is_done());
@@ -34,7 +34,7 @@ async fn a_listing_misses_nothing() {
     loop {
         if listed.len() > 40 && leaver.is_none() {
             let node = fleet.take(leaving);
-            leaver = Some(tokio::spawn(node.shutdown(std::time::Duration::from_secs(5))));
+            leaver = Some(common::task::spawn(node.shutdown(std::time::Duration::from_secs(5))));
         }
         let after = cursor.map(|cursor| format!("&cursor={cursor}")).unwrap_or_default();
         let page = client.get(&format!("/v1/kv?prefix=stay&limit=7{after}")).await;

@@ -102,7 +102,7 @@ async fn callers_do_not_notice_moves() {
     let crowd: Vec<_> = (0..6)
         .map(|name| {
             let key = key_of("log", if name < 4 { moving } else { resting });
-            (name, tokio::spawn(caller(clients.clone(), key, name, stop.clone())))
+            (name, common::task::spawn(caller(clients.clone(), key, name, stop.clone())))
         })
         .collect();
     for round in 0..6 {
@@ -148,7 +148,7 @@ async fn listings_survive_moves() {
     let puts: Vec<Value> = keys.iter().map(|key| json!({"op": "put", "key": key, "value": key})).collect();
     assert_eq!(clients[0].batch(&json!(puts)).await.status, 200);
     let stop = Arc::new(AtomicBool::new(false));
-    let moves = tokio::spawn({
+    let moves = common::task::spawn({
         let (clients, stop) = (clients.clone(), stop.clone());
         async move {
             let mut moved = 0;
@@ -227,7 +227,7 @@ async fn batches_survive_moves() {
     let clients: Vec<NodeHttpClient> = NODES.map(|node| fleet.http_client(node)).into();
     let keys: Vec<String> = (0..SHARDS).map(|shard| key_of("k", shard)).collect();
     let stop = Arc::new(AtomicBool::new(false));
-    let batches = tokio::spawn({
+    let batches = common::task::spawn({
         let (clients, keys, stop) = (clients.clone(), keys.clone(), stop.clone());
         async move {
             let mut sent = 0;

@@ -2,6 +2,7 @@
 
 use crate::fleet::Fleet;
 use crate::settings::{NODES, Settings};
+use common::btree::CollectBTree;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -22,7 +23,7 @@ async fn numbers_have_no_gap() {
         assert!(fleet.http_client(1).put(&format!("{prefix}0000000015"), "mine").await.is_done());
         let writers = NODES.map(|node| {
             let client = fleet.http_client(node);
-            tokio::spawn(async move {
+            common::task::spawn(async move {
                 let mut numbers = Vec::new();
                 for round in 0..EACH {
                     let path = format!("/v1/sequences/{prefix}?timeout=60000");
@@ -50,7 +51,7 @@ async fn numbers_have_no_gap() {
             }
             all.extend(numbers.into_iter().map(|(number, _)| number));
         }
-        let expected: BTreeSet<u64> = (11..=3 * EACH + 11).filter(|number| *number != 15).collect();
+        let expected: BTreeSet<u64> = (11..=3 * EACH + 11).filter(|number| *number != 15).collect_set();
         assert_eq!(all, expected);
         assert_eq!(
             fleet.http_client(2).value(&format!("{prefix}0000000015")).await.as_deref(),

@@ -1,5 +1,6 @@
 //! The settings, names and addresses of a test's nodes.
 
+use common::btree::CollectBTree;
 use kvserver::{HttpConfig, NodeConfig};
 use proto::{GroupId, Limits, NodeId};
 use raftstore::{HostConfig, RaftConfig, RaftMemberAddresses, StorageConfig, TransportConfig};
@@ -126,7 +127,7 @@ pub(crate) fn keys_of_groups(prefix: &str, groups: u32, count: usize) -> BTreeMa
     let group_of =
         |key: &str| GroupId(u64::from(1 + proto::shard_of(key.as_bytes(), SHARDS).0 * groups / SHARDS));
     let mut keys: BTreeMap<GroupId, Vec<String>> =
-        (1..=u64::from(groups)).map(|group| (GroupId(group), Vec::new())).collect();
+        (1..=u64::from(groups)).map(|group| (GroupId(group), Vec::new())).collect_map();
     for number in 0.. {
         let key = format!("{prefix}{number:04}");
         let of = keys.get_mut(&group_of(&key)).unwrap();

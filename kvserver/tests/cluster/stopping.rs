@@ -29,7 +29,7 @@ async fn a_leader_leaves_unnoticed() {
     let leader = fleet.leader(1).await;
     let steady = fleet.http_client(others(&[leader])[0]);
     let (stop, stopped) = tokio::sync::watch::channel(false);
-    let writer = tokio::spawn(async move {
+    let writer = common::task::spawn(async move {
         let (mut longest, mut number) = (Duration::ZERO, 0_u64);
         // One write more once the leader is gone.
         loop {
@@ -49,7 +49,7 @@ async fn a_leader_leaves_unnoticed() {
     let requests: Vec<_> = (0..4)
         .map(|number| {
             let client = fleet.http_client(leader);
-            tokio::spawn(async move {
+            common::task::spawn(async move {
                 let mut acknowledged = Vec::new();
                 for round in 0.. {
                     let path = format!("asked{number}-{round}");
@@ -85,7 +85,7 @@ async fn requests_under_way_are_answered() {
     let requests: Vec<_> = (0..8)
         .map(|number| {
             let client = fleet.http_client(leader);
-            tokio::spawn(async move { client.put(&format!("k{number}"), "v").await })
+            common::task::spawn(async move { client.put(&format!("k{number}"), "v").await })
         })
         .collect();
     eventually("all are under way", async || {

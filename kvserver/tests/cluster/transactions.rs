@@ -92,7 +92,7 @@ async fn a_dead_coordinator_leaves_nothing_held() {
     let writers: Vec<_> = (0..8)
         .map(|writer| {
             let (http_client, keys) = (http_client.clone(), keys.clone());
-            tokio::spawn(async move {
+            common::task::spawn(async move {
                 for round in 0.. {
                     let put = |key| json!({"op": "put", "key": key, "value": format!("{writer} {round}")});
                     let body = json!({"then": [put(&keys[0]), put(&keys[1])]}).to_string();

@@ -55,7 +55,7 @@ impl Connection {
         let stream = fleet.network.host("client").connect(&format!("{}:80", front(node))).await.unwrap();
         let (sender, driver) = handshake(TokioIo::new(stream)).await.unwrap();
         // Ends with its connection; the caller that waits for an answer hears of it.
-        drop(tokio::spawn(driver));
+        drop(common::task::spawn(driver));
         Self(sender)
     }
 

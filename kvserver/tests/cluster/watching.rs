@@ -60,12 +60,12 @@ async fn every_change_is_delivered_once() {
         .map(|first| {
             let mut clients = clients.clone();
             clients.rotate_left(first);
-            tokio::spawn(follow(clients, token.to_owned(), last.clone()))
+            common::task::spawn(follow(clients, token.to_owned(), last.clone()))
         })
         .collect();
     let writer = {
         let clients = [clients[0].clone(), clients[1].clone()];
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             let mut revisions = BTreeMap::new();
             for round in 0..ROUNDS {
                 for number in 0..10 {
@@ -230,7 +230,7 @@ async fn a_watch_passes_by_a_replica_that_is_cut_off() {
     let watch = |token: &str| {
         let (http_client, path) =
             (fleet.http_client(reader), format!("/v1/watch?key=k&wait=30000&from={token}"));
-        tokio::spawn(async move { http_client.get(&path).await })
+        common::task::spawn(async move { http_client.get(&path).await })
     };
     let watching = watch(&token_of(&fleet.http_client(reader), "k").await);
     // It waits at the reader's own replica.

@@ -623,7 +623,7 @@ async fn curl() {
     let url = |key: &str| format!("http://{}/v1/kv/{key}", stand.address);
     let run = async |arguments: Vec<String>| {
         let run = move || std::process::Command::new("curl").args(["-sS", "-f"]).args(arguments).output();
-        let output = tokio::task::spawn_blocking(run).await.unwrap().expect("curl is installed");
+        let output = common::task::spawn_blocking(run).await.unwrap().expect("curl is installed");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         output.stdout
     };

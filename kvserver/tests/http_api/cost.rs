@@ -2,6 +2,7 @@
 
 use crate::Stand;
 use crate::wire::Wire;
+use common::task::SpawnBoxed;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ fn cost_of_a_request() {
         clients.block_on(async {
             let mut connections = tokio::task::JoinSet::new();
             for _ in 0..CONNECTIONS {
-                connections.spawn(async move {
+                connections.spawn_boxed(async move {
                     let mut wire = Wire::connect(address).await;
                     let request = Wire::request(line, &[], body);
                     for _ in 0..REQUESTS {

@@ -13,7 +13,7 @@ const TOO_LARGE: usize = (1 << 20) + 1;
 /// Stops the clock until the result is dropped, or the test has hung for a minute. It does not skip ahead while a thread blocks.
 fn stop_clock() -> mpsc::Sender<()> {
     let (guard, dropped) = mpsc::channel();
-    tokio::task::spawn_blocking(move || dropped.recv_timeout(Duration::from_secs(60)));
+    common::task::spawn_blocking(move || dropped.recv_timeout(Duration::from_secs(60)));
     tokio::time::pause();
     guard
 }

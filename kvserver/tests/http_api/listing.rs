@@ -3,6 +3,7 @@
 use crate::Stand;
 use crate::wire::Wire;
 use bytes::Bytes;
+use common::btree::CollectBTree;
 
 async fn filled(keys: &[(&'static [u8], &'static [u8])]) -> (Stand, Wire) {
     let stand = Stand::new().await;
@@ -51,7 +52,7 @@ async fn pages() {
             }
         }
         assert_eq!(found.len(), count, "{query}: {found:?}");
-        let distinct: std::collections::BTreeSet<_> = found.iter().collect();
+        let distinct = found.iter().collect_set();
         assert_eq!(distinct.len(), count, "{query}: {found:?}");
     }
 }

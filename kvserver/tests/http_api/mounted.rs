@@ -50,7 +50,7 @@ fn talker() -> (Router, Arc<Mutex<Vec<mpsc::Sender<Bytes>>>>) {
 /// Upgrades the connection and echoes until the input ends.
 pub(crate) async fn echo(mut request: Request) -> Response {
     let switched = hyper::upgrade::on(&mut request);
-    tokio::spawn(async move {
+    common::task::spawn(async move {
         let mut line = TokioIo::new(switched.await.unwrap());
         let mut scratch = [0; 64];
         while let Ok(read @ 1..) = line.read(&mut scratch).await {
@@ -173,7 +173,7 @@ async fn idle_streams_resume() {
     let words: Vec<String> = [1, 0, 300, 8 << 20, 2].into_iter().map(|length| "w".repeat(length)).collect();
     let chunks = words.iter().filter(|word| !word.is_empty());
     let expected: String = chunks.map(|word| format!("{:X}\r\n{word}\r\n", word.len())).collect();
-    tokio::spawn(async move {
+    common::task::spawn(async move {
         for word in words {
             sender.send(word.into()).await.unwrap();
         }
@@ -287,7 +287,7 @@ async fn stalled_upgrades_give_way() {
     let flood = async move |mut request: Request| {
         let memory = shared.try_reserve(request.extensions().get().unwrap(), 1).unwrap();
         let switched = hyper::upgrade::on(&mut request);
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             let (_memory, mut line) = (memory, TokioIo::new(switched.await.unwrap()));
             while line.write_all(&[7; 1 << 16]).await.is_ok() {}
         });

@@ -24,7 +24,7 @@ async fn requests_in_flight_are_finished() {
     busy.send(pipelined).await;
     stand.fake.holds(1).await;
     let (address, fake) = (stand.address, stand.fake);
-    let stopping = tokio::spawn(stand.server.shutdown(LONG));
+    let stopping = common::task::spawn(stand.server.shutdown(LONG));
     idle.closed().await;
     patiently(async { while TcpStream::connect(address).await.is_ok() {} }).await;
     fake.release();

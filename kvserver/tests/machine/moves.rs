@@ -5,6 +5,7 @@
 //! that serves all shards and never moves any; every reply must match its reply byte for byte.
 
 use crate::rig::{owning, with_spaces, write_in};
+use common::btree::CollectBTree;
 use kvserver::machine::KvMachine;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -172,7 +173,7 @@ impl World {
     /// The first machine serves all shards but the last, which the second one serves.
     fn new() -> Self {
         let owners: BTreeMap<ShardId, usize> =
-            (0..SHARDS).map(|shard| (ShardId(shard), usize::from(shard + 1 == SHARDS))).collect();
+            (0..SHARDS).map(|shard| (ShardId(shard), usize::from(shard + 1 == SHARDS))).collect_map();
         let new = || with_spaces(KvMachine::new(), SPACES);
         let (mut machines, mut followers) = ([new(), new()], [new(), new()]);
         for at in 0..2 {

@@ -1,6 +1,7 @@
 //! Collects the steps of a timeline: keeps every lane's latest state, and merges what several nodes do alike.
 
 use crate::tally::RunStatistics;
+use common::sort::SortIndirect;
 use lab_timeline::{Cell, CellState, LaneState, LaneStatus, Message, Step, Timeline};
 
 /// Later steps are left out, and the conclusion says so.
@@ -75,7 +76,7 @@ impl TimelineBuilder {
             }
         }
         for mut group in groups {
-            group.sort_by_key(|event| event.lane);
+            group.sort_indirect_by_key(|event| event.lane);
             let each = if group.len() > 1 { "Each of " } else { "" };
             let subject = list(group.iter().map(|event| node_name(event.lane)));
             let sentence = format!("{each}{subject} {}.", group[0].predicate);

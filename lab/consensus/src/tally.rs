@@ -1,5 +1,6 @@
 //! The figures of a run, and the check that all nodes apply the same writes in the same order.
 
+use common::btree::CollectBTree;
 use lab_timeline::Table;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,7 +88,7 @@ impl RunStatistics {
 }
 
 fn figures<const N: usize>(named: [(&str, u64); N]) -> BTreeMap<String, f64> {
-    named.into_iter().map(|(name, count)| (name.to_owned(), count as f64)).collect()
+    named.into_iter().map(|(name, count)| (name.to_owned(), count as f64)).collect_map()
 }
 
 #[cfg(test)]

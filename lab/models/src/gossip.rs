@@ -5,10 +5,10 @@ mod narrator;
 mod network;
 
 use crate::storyboard::{counted, plot, results};
+use common::btree::CollectBTree;
 use lab_timeline::{Arguments, Plot, Timeline};
 use network::{GossipNetwork, NetworkConfig};
 use service_members::GossipTuning;
-use std::collections::BTreeSet;
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
@@ -165,7 +165,7 @@ fn compare_sizes(arguments: &Arguments) -> Plot {
             COMPARED_SIZES.map(|nodes| (nodes as f64, mean_ms(nodes, fan_out))).to_vec(),
         )
     };
-    let fan_outs = BTreeSet::from([chosen, if chosen == 1 { 3 } else { 1 }]);
+    let fan_outs = [chosen, if chosen == 1 { 3 } else { 1 }].collect_set();
     let title = format!("Time until the last node hears the rumour, mean of {COMPARED_RUNS} runs");
     plot(&title, ["nodes", "time (ms)"], fan_outs.into_iter().map(line).collect())
 }

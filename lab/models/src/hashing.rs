@@ -3,6 +3,7 @@
 mod schemes;
 
 use crate::storyboard::{cell, counted, lane, message, node_name, plot, rounded, table};
+use common::btree::CollectBTree;
 use lab_timeline::{Arguments, CellState, LaneState, LaneStatus, Plot, Step, Timeline};
 use proto::SHARDS_DEFAULT;
 use schemes::HashingScheme;
@@ -138,7 +139,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Timeline, String> {
     let outcomes = schemes.map(|scheme| JoinOutcome::new(scheme, &keys, nodes, seed));
     let ideal_percent = rounded(100.0 / (nodes + 1) as f64, 1);
 
-    let mut results = BTreeMap::from([("ideal_moved_percent".to_owned(), ideal_percent)]);
+    let mut results = [("ideal_moved_percent".to_owned(), ideal_percent)].collect_map();
     let mut rows = Vec::new();
     for outcome in &outcomes {
         let name = outcome.scheme.name();

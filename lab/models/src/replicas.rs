@@ -1,6 +1,7 @@
 //! `replicas`: a leader acknowledges each write at once and copies it to read replicas later. A client reads after each of its writes.
 
 use crate::storyboard::{cell, counted, lane, message, plot, results, table};
+use common::sort::SortIndirect;
 use lab_timeline::{Arguments, LaneState, Message, Plot, Step, Timeline};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -71,7 +72,7 @@ impl ReplicationRun {
             let replica = replicas - 1 - (value - 1) % replicas;
             now_ms = run.read(mode, replica, value, now_ms + arguments.integer("read-after")) + THINK_MS;
         }
-        run.events.sort_by_key(|(at_ms, _)| *at_ms);
+        run.events.sort_indirect_by_key(|(at_ms, _)| *at_ms);
         run
     }
 

@@ -1,5 +1,6 @@
 //! Shorthands with which the demonstrations build their timelines.
 
+use common::btree::CollectBTree;
 use lab_timeline::{Cell, LaneState, Message, Plot, Table};
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -53,5 +54,5 @@ pub(crate) fn table(title: &str, columns: &[&str], rows: impl IntoIterator<Item 
 }
 
 pub(crate) fn results<'a>(figures: impl IntoIterator<Item = (&'a str, f64)>) -> BTreeMap<String, f64> {
-    figures.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    figures.into_iter().map(|(name, value)| (name.to_owned(), value)).collect_map()
 }

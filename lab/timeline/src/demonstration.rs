@@ -1,6 +1,7 @@
 //! A demonstration and its parameters, which become flags in the terminal and fields in the console.
 
 use crate::timeline::Timeline;
+use common::btree::CollectBTree;
 use std::collections::BTreeMap;
 
 /// Something that `flotilla lab NAME` shows.
@@ -62,8 +63,7 @@ impl Demonstration {
         seed: u64,
         given: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<Arguments, String> {
-        let mut values =
-            BTreeMap::from_iter(self.parameters.iter().map(|it| (it.name, it.default.to_owned())));
+        let mut values = self.parameters.iter().map(|it| (it.name, it.default.to_owned())).collect_map();
         for (name, value) in given {
             let parameter = self.parameters.iter().find(|parameter| parameter.name == name);
             let parameter =

@@ -7,6 +7,7 @@ use crate::protocol::{self, quote};
 use crate::settings::RunSettings;
 use crate::verdict::{Verdict, Violation};
 use crate::workload::{Threshold, Workload};
+use common::btree::CollectBTree;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -116,8 +117,11 @@ fn thresholds(settings: &RunSettings, workload: &dyn Workload) -> Vec<Threshold>
 /// A node that refuses every write breaks no promise, but it must not pass.
 fn unserved_class(settings: &RunSettings, workload: &dyn Workload, history: &History) -> Option<Verdict> {
     let operations = history.operations.iter();
-    let succeeded: BTreeSet<&str> =
-        operations.clone().filter(|it| it.reply().is_some()).map(|it| workload.request_class(it)).collect();
+    let succeeded: BTreeSet<&str> = operations
+        .clone()
+        .filter(|it| it.reply().is_some())
+        .map(|it| workload.request_class(it))
+        .collect_set();
     let (index, example) =
         operations.clone().enumerate().rfind(|(_, it)| !succeeded.contains(workload.request_class(it)))?;
     let class = workload.request_class(example);

@@ -9,6 +9,8 @@ use crate::settings::RunSettings;
 use crate::verdict::{Verdict, Violation};
 use crate::workload::{RequestContext, Workload};
 use crate::{schedule, seed};
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -87,7 +89,7 @@ impl<'r> RunDriver<'r> {
             let is_setup = !operation.is_final && operation.client >= self.settings.clients();
             self.history.operations.extend((!is_setup).then_some(operation));
         }
-        self.history.operations.sort_by_key(|operation| operation.invoked);
+        self.history.operations.sort_indirect_by_key(|operation| operation.invoked);
     }
 
     /// Sends each node a request that it must acknowledge.
@@ -125,7 +127,7 @@ impl<'r> RunDriver<'r> {
             .iter()
             .enumerate()
             .filter_map(|(client, own)| Some((own.front()?.due, client)))
-            .collect();
+            .collect_set();
         while self.router.now() < time_limit {
             while let Some(&(_, client)) = idle.first().filter(|(due, _)| *due <= self.router.now()) {
                 idle.pop_first();
@@ -160,7 +162,7 @@ impl<'r> RunDriver<'r> {
                     self.send_final_read(node, answered[node])?;
                 }
             }
-            self.history.operations.sort_by_key(|operation| operation.invoked);
+            self.history.operations.sort_indirect_by_key(|operation| operation.invoked);
             if is_last_round || self.workload.has_converged(&self.history) {
                 return Ok(());
             }

@@ -91,9 +91,10 @@ impl NodeProcess {
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let group = ProcessGroupGuard::led_by(&child);
         let (stdin, lines) = mpsc::unbounded_channel();
-        tokio::spawn(write_stdin(child.stdin.take().expect("stdin is piped"), lines));
-        tokio::spawn(read_stdout(child.stdout.take().expect("stdout is piped"), node, events));
-        let task = tokio::spawn(read_stderr(child.stderr.take().expect("stderr is piped"), stderr.clone()));
+        common::task::spawn(write_stdin(child.stdin.take().expect("stdin is piped"), lines));
+        common::task::spawn(read_stdout(child.stdout.take().expect("stdout is piped"), node, events));
+        let task =
+            common::task::spawn(read_stderr(child.stderr.take().expect("stderr is piped"), stderr.clone()));
         Ok(Self { child, group, stdin: Some(stdin), stderr, stderr_task: Some(task) })
     }
 

@@ -12,6 +12,7 @@ use crate::protocol::Message;
 use crate::services::{SERVICE_IDS, Services};
 use crate::settings::RunSettings;
 use crate::verdict::Violation;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use service_cli::Failure;
 use std::collections::BTreeMap;
@@ -85,7 +86,7 @@ impl Router {
             services,
             in_transit: BTreeMap::new(),
             transmissions: 0,
-            held: (0..settings.nodes).map(|node| (node, Vec::new())).collect(),
+            held: (0..settings.nodes).map(|node| (node, Vec::new())).collect_map(),
             budget: Arc::new(Semaphore::new(QUEUED_BYTES_MAX)),
             send_windows: vec![(now, 0); settings.nodes],
             message_rate_max: settings.message_rate_max,

@@ -34,6 +34,7 @@ pub fn check(history: &History, limits: &Limits) -> Verdict<Failure> {
     let calls = history.calls();
     let mut parts: Vec<(&[u8], Part<'_>)> = parts(&calls).into_iter().collect();
     // The easy ones first, so that one hard key does not hide what is certain about another.
+    #[expect(clippy::disallowed_methods, reason = "the checker shares no code with the product")]
     parts.sort_by_key(|(_, part)| part.intervals.len());
     let mut unknown = None;
     for (key, mut part) in parts {

@@ -136,6 +136,7 @@ impl<'m, M: Model> Search<'m, M> {
         is_late: impl Fn() -> bool,
     ) -> Self {
         let mut order: Vec<usize> = (0..intervals.len()).collect();
+        #[expect(clippy::disallowed_methods, reason = "the checker shares no code with the product")]
         order.sort_by_key(|&place| intervals[place].invoked);
         let (answered, open): (Vec<usize>, Vec<usize>) =
             order.into_iter().partition(|&place| intervals[place].answered.is_some());
@@ -382,6 +383,7 @@ impl Events {
         let times: Vec<u64> = spans.iter().flat_map(|&(invoked, answered)| [invoked, answered]).collect();
         let mut order: Vec<usize> = (0..times.len()).collect();
         // Invocations first where times are equal, and in their own order.
+        #[expect(clippy::disallowed_methods, reason = "the checker shares no code with the product")]
         order.sort_by_key(|&event| (times[event], event % 2, event));
         let head = times.len();
         let (mut next, mut previous) = (vec![head; head + 1], vec![head; head + 1]);

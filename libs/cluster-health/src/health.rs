@@ -4,6 +4,7 @@
 //! term. So a group serves only while a quorum has recently confirmed the leader of its newest term.
 
 use crate::status::{DiskSpaceStatus, GroupReplicaStatus, NodeStatus, Role};
+use common::btree::CollectBTree;
 use proto::GroupId;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,7 +85,7 @@ impl ClusterHealth {
         members: impl IntoIterator<Item = (u64, &'a [u64])>,
     ) -> Self {
         let mut groups: BTreeMap<u64, (&[u64], Views<'_>)> =
-            members.into_iter().map(|(id, nodes)| (id, (nodes, Views::new()))).collect();
+            members.into_iter().map(|(id, nodes)| (id, (nodes, Views::new()))).collect_map();
         let mut shortages = BTreeMap::new();
         for status in statuses {
             shortages.extend(ResourceShortage::worst_in_status(status).map(|shortage| (status.id, shortage)));
@@ -183,7 +184,7 @@ fn replica_healths(
 ) -> Vec<ReplicaHealth> {
     let followers = leader.map(|view| view.followers.as_slice()).unwrap_or_default();
     let nodes: BTreeSet<&u64> =
-        views.keys().chain(followers.iter().map(|it| &it.node)).chain(members).collect();
+        views.keys().chain(followers.iter().map(|it| &it.node)).chain(members).collect_set();
     let longest = views.values().map(|view| view.last_index).max().unwrap_or(0);
     let replica = |node: u64| {
         let own = views.get(&node);

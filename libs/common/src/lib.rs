@@ -6,6 +6,7 @@
 pub mod backoff;
 #[cfg(feature = "runtime")]
 pub mod batching;
+pub mod btree;
 #[cfg(feature = "decompression")]
 pub mod decompression;
 pub mod error;
@@ -16,6 +17,9 @@ pub mod hex;
 pub mod pattern;
 #[cfg(feature = "runtime")]
 pub mod resolver;
+pub mod sort;
+#[cfg(feature = "runtime")]
+pub mod task;
 #[cfg(feature = "text")]
 pub mod text;
 #[cfg(feature = "runtime")]

@@ -3,6 +3,8 @@
 use crate::finding::DoctorFinding;
 use cluster_health::ScrapedMetrics;
 use cluster_health::map::{ControllerMapJson, GroupJson};
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -69,7 +71,7 @@ pub(crate) fn check_latency_and_idleness<'a>(
     // A node that is cut off measures no round trip, and would pass for the fastest.
     let metrics = metrics.filter(|(_, metrics)| !metrics.is_cut_off());
     let latencies: BTreeMap<u64, NodeLatency> =
-        metrics.filter_map(|(node, metrics)| Some((node, NodeLatency::from_metrics(metrics)?))).collect();
+        metrics.filter_map(|(node, metrics)| Some((node, NodeLatency::from_metrics(metrics)?))).collect_map();
     let mut findings: Vec<DoctorFinding> =
         latencies.keys().filter_map(|node| check_slow_node(*node, &latencies, map)).collect();
     if findings.is_empty() && latencies.len() > 1 {
@@ -93,7 +95,7 @@ fn check_slow_node(
     let own = *latencies.get(&node)?;
     let faster = latencies.iter().filter(|(_, other)| own.is_far_above(**other));
     let mut faster: Vec<(u64, NodeLatency)> = faster.map(|(node, latency)| (*node, *latency)).collect();
-    faster.sort_by(|(_, one), (_, other)| one.total_ms().total_cmp(&other.total_ms()));
+    faster.sort_indirect_by(|(_, one), (_, other)| one.total_ms().total_cmp(&other.total_ms()));
     let (reference, usual) = faster.get(latencies.len().checked_sub(2)? / 2)?;
     let groups = map.into_iter().flat_map(|map| map.groups.iter().chain(&map.controller));
     let led: Vec<&GroupJson> = groups.filter(|group| group.leader == Some(node)).collect();

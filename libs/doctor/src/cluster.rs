@@ -8,6 +8,7 @@ use crate::{balance, certificates, links};
 use cluster_health::map::ControllerMapJson;
 use cluster_health::status::{NodeStatus, RequestByteLimits};
 use cluster_health::{ClusterHealth, ResourceShortage, ScrapedMetrics, ValueStorageStatus};
+use common::sort::SortIndirect;
 use service_cli::ConnectionAdvice;
 use service_cli::terminal::format_bytes;
 use service_host::{CLOCK_SKEW_MS_MAX, SharedClockSkew};
@@ -104,7 +105,7 @@ fn clock_outliers(clocks: &[(u64, MeasuredClockOffset)], node_count: usize) -> O
         (one.ms - other.ms).abs() - one.within_ms - other.within_ms <= CLOCK_SKEW_MS_MAX.cast_signed()
     };
     let mut sorted: Vec<MeasuredClockOffset> = clocks.iter().map(|(_, clock)| *clock).collect();
-    sorted.sort_by_key(|clock| clock.ms);
+    sorted.sort_indirect_by_key(|clock| clock.ms);
     let majorities = sorted.windows(node_count / 2 + 1);
     let closest = majorities.min_by_key(|clocks| clocks[clocks.len() - 1].ms - clocks[0].ms)?;
     let median = closest[closest.len() / 2];

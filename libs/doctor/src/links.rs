@@ -3,6 +3,7 @@
 use crate::finding::DoctorFinding;
 use cluster_health::ScrapedMetrics;
 use cluster_health::map::ControllerMapJson;
+use common::btree::CollectBTree;
 use std::collections::BTreeMap;
 
 const BROKEN_ADVICE: &str = "let the nodes reach each other's peer_listen, both ways: check firewalls, port forwards and \
@@ -14,7 +15,7 @@ pub(crate) fn check_links<'a>(
     metrics: impl Iterator<Item = (u64, &'a ScrapedMetrics)>,
     map: Option<&ControllerMapJson>,
 ) -> Vec<DoctorFinding> {
-    let metrics: BTreeMap<u64, &ScrapedMetrics> = metrics.collect();
+    let metrics: BTreeMap<u64, &ScrapedMetrics> = metrics.collect_map();
     // From caller and callee to seconds; infinite if the link is broken.
     let mut round_trips = BTreeMap::new();
     for (node, page) in &metrics {

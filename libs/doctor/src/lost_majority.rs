@@ -3,6 +3,7 @@
 use crate::finding::DoctorFinding;
 use cluster_health::status::NodeStatus;
 use cluster_health::{ClusterHealth, GroupHealth};
+use common::btree::CollectBTree;
 use std::collections::BTreeSet;
 
 const CHECK: &str = "disks";
@@ -27,7 +28,7 @@ pub(crate) fn check_lost_majority(health: &ClusterHealth, statuses: &[NodeStatus
     if serves_data || lost.iter().all(|group| group.is_controller()) {
         return None;
     }
-    let nodes: BTreeSet<u64> = lost.iter().flat_map(|group| lacking(group)).collect();
+    let nodes: BTreeSet<u64> = lost.iter().flat_map(|group| lacking(group)).collect_set();
     let describe = |node: &u64| match statuses.iter().any(|status| status.id == *node) {
         true => format!("n{node} runs without its data"),
         false => format!("n{node} does not answer"),

@@ -5,8 +5,9 @@ use crate::fetcher::TimedFetcher;
 use crate::survey::ClusterStatusReports;
 use client::any_node::{AnyNode, FailureKind, RetryPolicy};
 use cluster_health::{NodeHttpFetcher, ScrapedMetrics};
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use service_host::DataReport;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Enough for three reads in a row, each forwarded and then confirmed by a quorum.
@@ -28,7 +29,7 @@ impl QuorumReader {
         survey: &ClusterStatusReports,
         metrics: impl Iterator<Item = (u64, &'a ScrapedMetrics)>,
     ) -> Self {
-        let metrics = BTreeMap::from_iter(metrics);
+        let metrics = metrics.collect_map();
         let round_trips =
             metrics.values().flat_map(|page| page.samples_named("flotilla_peer_round_trip_seconds"));
         // That of a broken link is infinite.
@@ -37,7 +38,7 @@ impl QuorumReader {
         let mut nodes = Vec::from_iter(
             survey.reports.iter().filter_map(|it| Some((it.status.as_ref()?.id, &it.address))),
         );
-        nodes.sort_by_key(|(node, _)| metrics.get(node).is_some_and(|page| page.is_cut_off()));
+        nodes.sort_indirect_by_key(|(node, _)| metrics.get(node).is_some_and(|page| page.is_cut_off()));
         let addresses = nodes.into_iter().map(|(_, address)| address.clone()).collect();
         Self { reader, addresses }
     }

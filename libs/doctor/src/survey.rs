@@ -2,6 +2,7 @@
 
 use cluster_health::ClusterHealth;
 use cluster_health::status::{ClusterRoutingView, NodeStatus};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use serde::Serialize;
 use service_cli::cause::RequestFailureCause;
@@ -56,7 +57,7 @@ impl ClusterStatusReports {
             .into_iter()
             .zip(join_all(reads).await)
             .filter_map(|(node, found)| Some((node, found?)))
-            .collect()
+            .collect_map()
     }
 }
 

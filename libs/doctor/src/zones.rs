@@ -2,6 +2,7 @@
 
 use crate::finding::DoctorFinding;
 use cluster_health::map::{ControllerMapJson, GroupJson};
+use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The zones without which some groups lack a majority of their `members`, with those groups.
@@ -15,14 +16,13 @@ pub fn critical_zones(
             |members: &[u64]| 2 * members.iter().filter(|node| nodes.contains(node)).count() >= members.len();
         (zone, Vec::from_iter(groups.iter().filter(|group| needs_zone(members(group))).map(|group| group.id)))
     });
-    dependents.filter(|(_, groups)| !groups.is_empty()).collect()
+    dependents.filter(|(_, groups)| !groups.is_empty()).collect_map()
 }
 
 /// The controller's group, and those that own or are about to own a shard.
 pub fn needed_groups(map: &ControllerMapJson) -> impl Iterator<Item = &GroupJson> {
-    let owners = BTreeSet::from_iter(
-        map.shard_map.shard_runs.iter().flat_map(|&(_, _, owner, target)| [owner, target]),
-    );
+    let owners =
+        map.shard_map.shard_runs.iter().flat_map(|&(_, _, owner, target)| [owner, target]).collect_set();
     map.controller.iter().chain(map.groups.iter().filter(move |group| owners.contains(&group.id)))
 }
 

@@ -136,7 +136,7 @@ impl ClusterClock {
         let Some(this) = self.this.upgrade().filter(|_| !cache.is_refreshing) else { return };
         cache.is_refreshing = true;
         cache.refreshes_started += 1;
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             let error = this.refresh_reading().await.err();
             if let Some(error) = &error {
                 tracing::debug!(node = %this.node, %error, "the cluster time was not read");

@@ -25,6 +25,7 @@ use crate::aligned_sleep::sleep_aligned;
 use crate::host::Host;
 use crate::settings::CustomSetting;
 use client::{Consistency, WritePrecondition};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use proto::{Error, IntoError, NodeId};
 use records::{NodeReport, StoredSettings};
@@ -105,7 +106,7 @@ impl Survey {
             };
             (node.id, report)
         };
-        let members = BTreeMap::from_iter(join_all(nodes.into_iter().map(report_of)).await);
+        let members = join_all(nodes.into_iter().map(report_of)).await.collect_map();
         Ok(Self { stored, members })
     }
 

@@ -10,6 +10,7 @@ use crate::status::PartStatusTracker;
 use crate::supervisor::catch_panic;
 use access::{BudgetHolder, Caller, ExhaustionLog, MemoryAccount, MemoryClass};
 use bytes::Bytes;
+use common::task::SpawnBoxed;
 use futures_util::future::BoxFuture;
 use http_routes::RoutePermission;
 use proto::Right;
@@ -383,7 +384,12 @@ impl ListenerContext {
             match listener.accept().await {
                 Ok((stream, peer)) => {
                     if let Some(place) = self.try_acquire_slot() {
-                        visitors.spawn(self.clone().serve_connection(serve.clone(), stream, peer, place));
+                        visitors.spawn_boxed(self.clone().serve_connection(
+                            serve.clone(),
+                            stream,
+                            peer,
+                            place,
+                        ));
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => {
@@ -423,7 +429,7 @@ impl ListenerContext {
                         let serving = self.clone().serve_datagram(serve.clone(), datagram, place);
                         match self.dispatch {
                             DatagramDispatch::InOrder => serving.await,
-                            _ => drop(visitors.spawn(serving)),
+                            _ => drop(visitors.spawn_boxed(serving)),
                         }
                     }
                 }

@@ -25,6 +25,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::{Extension, Json, Router};
 use chunks::Chunks;
 use client::ClusterTime;
+use common::task::SpawnBoxed;
 use http_routes::{Problem, ServiceRoute, into_router};
 use parking_lot::Mutex;
 use prometheus_client::encoding::prometheus_text;
@@ -213,11 +214,11 @@ impl Services {
         {
             let mut node_tasks = self.node_tasks.lock();
             if node_tasks.is_empty() {
-                node_tasks.spawn(self.node.clone().watch_clocks());
+                node_tasks.spawn_boxed(self.node.clone().watch_clocks());
                 let own = Host::new(self.node.clone(), OWN_NAME, Settings::default(), false);
-                node_tasks.spawn(keep_report_current(own));
+                node_tasks.spawn_boxed(keep_report_current(own));
                 if let Some(chunks) = self.chunks() {
-                    node_tasks.spawn(maintain_chunks(
+                    node_tasks.spawn_boxed(maintain_chunks(
                         self.node.clone(),
                         chunks.clone(),
                         self.stored_data.clone(),
@@ -326,7 +327,7 @@ impl MountedService {
             // If this fails, the supervisor retries and reports the error.
             let opened = Mutex::new(listener.open_socket(&self.host, &address).await.ok());
             let host = self.host.clone();
-            self.running.spawn(async move {
+            self.running.spawn_boxed(async move {
                 let settings = host.listener_settings().expect("a listener with an address has settings");
                 let serve = async || {
                     let opened = opened.lock().take();
@@ -341,7 +342,7 @@ impl MountedService {
         }
         for (part, task) in std::mem::take(&mut self.tasks) {
             let host = self.host.clone();
-            self.running.spawn(async move { supervise(&part, &host, || task.run(&host, &part)).await });
+            self.running.spawn_boxed(async move { supervise(&part, &host, || task.run(&host, &part)).await });
         }
     }
 

@@ -8,12 +8,12 @@ mod lost_values;
 use crate::data_kind::{DataFinding, DataKind, DataSpace};
 use crate::host::Host;
 use chunks::{Blob, BlobOwners, ChunkCensus};
+use common::btree::CollectBTree;
 use damage::DamagePage;
 use futures_util::future::join_all;
 use proto::{Error, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -57,7 +57,7 @@ impl StoredData {
     /// # Panics
     /// If two kinds share a name.
     pub(crate) fn new(kinds: Vec<(Host, Box<dyn DataKind>)>, service_spaces: Vec<&'static str>) -> Self {
-        let names = BTreeSet::from_iter(kinds.iter().map(|(_, kind)| kind.name()));
+        let names = kinds.iter().map(|(_, kind)| kind.name()).collect_set();
         assert!(names.len() == kinds.len(), "each kind of data needs a name of its own: {names:?}");
         Self { kinds, service_spaces }
     }
@@ -138,7 +138,7 @@ impl StoredData {
 impl BlobOwners for StoredData {
     fn owner_spaces(&self) -> Vec<&'static str> {
         let names = self.spaces().filter(|space| space.names_blobs).map(|space| space.name);
-        Vec::from_iter(BTreeSet::from_iter(names))
+        Vec::from_iter(names.collect_set())
     }
 
     fn is_declared(&self, space: &str) -> bool {

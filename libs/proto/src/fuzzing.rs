@@ -11,7 +11,7 @@ use crate::{
     TransactionResultRef, TransactionStep, Version, Write, WritePrecondition, decode, encode,
 };
 use bincode::Encode;
-use std::collections::BTreeMap;
+use common::btree::CollectBTree;
 
 /// Decodes `bytes` as each kind of message. Each successful result is re-encoded: it must take no more bytes (bincode
 /// accepts overlong integers) and have the same meaning.
@@ -79,8 +79,8 @@ pub fn samples() -> Vec<Vec<u8>> {
         Command::Spaces(GroupKnownSpaces { last: SpaceId(300), live: [SpaceId(2), SpaceId(300)].into() }),
     ];
     commands.iter().for_each(|command| put(&mut all, command));
-    let nodes: BTreeMap<_, _> = (1..=3).map(|node| (NodeId(node), spec())).collect();
-    let on = |node: u64| BTreeMap::from([(NodeId(node), Incarnation(node.into()))]);
+    let nodes = (1..=3).map(|node| (NodeId(node), spec())).collect_map();
+    let on = |node: u64| [(NodeId(node), Incarnation(node.into()))].collect_map();
     let report = MembersReport {
         group: GroupId(1),
         term: 2,

@@ -8,6 +8,7 @@ use bincode::de::read::Reader;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
+use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most spaces at once, beside `default`.
@@ -158,7 +159,7 @@ impl GroupKnownSpaces {
         let is_dropped = |space: &SpaceId| {
             [&*self, other].iter().any(|known| known.standing(*space) == SpaceLookupStatus::Dropped)
         };
-        let live = self.live.union(&other.live).filter(|space| !is_dropped(space)).copied().collect();
+        let live = self.live.union(&other.live).filter(|space| !is_dropped(space)).copied().collect_set();
         *self = Self { last: self.last.max(other.last), live };
     }
 }

@@ -31,7 +31,7 @@ mod tests {
             Some(context.clone())
         );
         let elsewhere = with_trace_context(context, async {
-            tokio::spawn(async { current_trace_context() }).await.unwrap()
+            common::task::spawn(async { current_trace_context() }).await.unwrap()
         });
         assert_eq!((elsewhere.await, current_trace_context()), (None, None));
     }

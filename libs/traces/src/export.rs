@@ -34,7 +34,7 @@ impl Exporter {
     pub fn start(ended: FinishedSpanReceiver, resource: Resource, collector: Arc<dyn Collector>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let sender = SpanBatchSender::new(ended, resource, collector, stopped);
-        Self { stop, task: tokio::spawn(sender.run()) }
+        Self { stop, task: common::task::spawn(sender.run()) }
     }
 
     /// Flushes the remaining spans for at most `within`, then stops. Returns at once if there are none.

@@ -284,7 +284,7 @@ impl DiskRollbackDetector {
         loop {
             // Completes even if the caller is cancelled: on a slow disk no caller would ever wait long enough.
             let (disk, state) = (self.disk.clone(), self.state.clone());
-            let saving = tokio::spawn(async move {
+            let saving = common::task::spawn(async move {
                 save_start_count(&disk, starts).await?;
                 state.send_modify(|state| (state.starts, state.is_counted) = (starts, true));
                 Ok::<_, FatalNodeError>(())
@@ -517,6 +517,7 @@ pub(crate) async fn handle_position_report(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use common::btree::CollectBTree;
 
     const OWN: NodeId = NodeId(1);
 
@@ -536,7 +537,7 @@ mod tests {
     }
 
     fn voters(nodes: &[u64]) -> BTreeSet<NodeId> {
-        nodes.iter().copied().map(NodeId).collect()
+        nodes.iter().copied().map(NodeId).collect_set()
     }
 
     /// All others are waited for, for a time; after that a majority is enough, and less never is.

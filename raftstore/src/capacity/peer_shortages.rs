@@ -16,6 +16,7 @@ use crate::services;
 use crate::transport::PeerTransport;
 use crate::types::RaftMemberAddresses;
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use proto::NodeId;
 use std::collections::BTreeMap;
@@ -63,7 +64,7 @@ impl PeerShortages {
         let mut refusing = lock_mutex(&self.refusing);
         refusing.retain(|_, (_, reported_at)| reported_at.elapsed() < REPORT_TTL);
         self.any.store(!refusing.is_empty(), Ordering::Relaxed);
-        refusing.iter().map(|(&node, (why, _))| (node, Arc::clone(why))).collect()
+        refusing.iter().map(|(&node, (why, _))| (node, Arc::clone(why))).collect_map()
     }
 }
 
@@ -99,7 +100,7 @@ async fn broadcast_shortage(
     word: Bytes,
 ) {
     let members: BTreeMap<NodeId, RaftMemberAddresses> =
-        groups.iter().flat_map(|group| group.member_addresses()).collect();
+        groups.iter().flat_map(|group| group.member_addresses()).collect_map();
     let others = members.iter().filter(|(node, _)| **node != own);
     let requests = others.map(|(&node, address)| {
         let call =

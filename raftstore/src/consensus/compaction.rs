@@ -450,6 +450,7 @@ mod simulation;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use common::btree::CollectBTree;
 
     fn view() -> RaftLogSizeStats {
         RaftLogSizeStats { snapshot: 1_000, purged: 100, applied_entries: 1_000, applied_bytes: 1_000_000 }
@@ -563,7 +564,7 @@ mod tests {
                 assert!(least.zip(most).is_none_or(|(least, most)| least * 5 >= most), "{voters}: {here:?}");
             }
             for round in all.windows(usize::try_from(voters).unwrap_or_default()) {
-                let makers: std::collections::BTreeSet<u64> = round.iter().map(|(_, own)| *own).collect();
+                let makers: std::collections::BTreeSet<u64> = round.iter().map(|(_, own)| *own).collect_set();
                 assert_eq!(makers.len(), round.len(), "{voters} voters: {round:?}");
             }
         }

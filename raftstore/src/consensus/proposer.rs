@@ -131,7 +131,7 @@ impl ProposerHandle {
             carried: None,
             proposals,
         };
-        tokio::spawn(gatherer.run_batching_loop());
+        common::task::spawn(gatherer.run_batching_loop());
         let permits = Arc::new(Semaphore::new(config.proposals_waiting_max));
         Self { group, queue, permits, room, command_bytes_max: config.command_bytes_max }
     }

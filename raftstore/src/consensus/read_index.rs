@@ -51,7 +51,7 @@ impl ReadIndexHandle {
     ) -> Self {
         let confirmer = LeadershipConfirmer::new(group, &raft, queries);
         let (queue, waiting) = mpsc::channel(config.reads_waiting_max);
-        tokio::spawn(run_read_confirmer(
+        common::task::spawn(run_read_confirmer(
             group,
             raft,
             confirmer,

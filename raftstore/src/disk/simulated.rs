@@ -500,7 +500,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn drive(&self, _name: &str, task: BoxFuture<'static, ()>) -> Result<(), DiskError> {
-        drop(tokio::spawn(task));
+        drop(common::task::spawn(task));
         Ok(())
     }
 

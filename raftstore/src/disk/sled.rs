@@ -415,7 +415,7 @@ impl Disk for SledDisk {
     fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let runtime = Handle::current();
-            match tokio::task::spawn_blocking(move || runtime.block_on(work)).await {
+            match common::task::spawn_blocking(move || runtime.block_on(work)).await {
                 Ok(()) => {}
                 // The runtime is shutting down and never started the work. The waiter is about to be dropped too, and must
                 // not mistake this for a disk failure.

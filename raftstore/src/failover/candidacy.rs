@@ -77,6 +77,7 @@ pub(super) type CrashConfirmations = BTreeMap<(NodeId, GroupId), Option<Candidac
 mod tests {
     use super::*;
     use crate::types::{CommittedLeaderId, MembershipNodeRecord, Node, ReplicaIncarnationId};
+    use common::btree::CollectBTree;
     use proto::Incarnation;
 
     const CRASHED: NodeId = NodeId(1);
@@ -87,7 +88,7 @@ mod tests {
             let replica = ReplicaIncarnationId { incarnation: Incarnation(node.into()), generation: 0 };
             (node, Node::new(MembershipNodeRecord { replica, ..MembershipNodeRecord::default() }))
         };
-        let nodes: BTreeMap<u64, Node> = (1..=last_indexes.len() as u64 + 1).map(record).collect();
+        let nodes: BTreeMap<u64, Node> = (1..=last_indexes.len() as u64 + 1).map(record).collect_map();
         let voters = configs.iter().map(|voters| voters.iter().copied().collect()).collect();
         let membership = Membership::new(voters, nodes).unwrap();
         let follower = |(node, index): (u64, &u64)| ReplicaElectionState {

@@ -8,6 +8,7 @@ use crate::services;
 use crate::transport::{CallRejection, PeerTransport};
 use crate::types::{TransferLeaderRequest, Vote};
 use bytes::Bytes;
+use common::task::SpawnBoxed;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -68,7 +69,7 @@ impl LeaderCrashMonitor {
                 continue;
             }
             let check = timeout(FAILOVER_TIME_MAX, self.clone().replace_if_crashed(suspect, followers));
-            if let Some(earlier) = latest.insert(suspect, checks.spawn(check)) {
+            if let Some(earlier) = latest.insert(suspect, checks.spawn_boxed(check)) {
                 earlier.abort();
             }
         }

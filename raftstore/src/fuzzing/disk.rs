@@ -7,9 +7,9 @@ use crate::{
     SimulatedDisk, SimulatedNetwork, StorageConfig, TransportConfig,
 };
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proto::{GroupId, NodeId};
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
@@ -154,7 +154,7 @@ async fn lived() -> SimulatedDisk {
     crate::seed(1);
     let disk = SimulatedDisk::new();
     let host = host(&disk).await.expect("a new node starts");
-    let members = BTreeMap::from([(NODE, RaftMemberAddresses { peer: AT.into(), http: String::new() })]);
+    let members = [(NODE, RaftMemberAddresses { peer: AT.into(), http: String::new() })].collect_map();
     host.form(&members).await.expect("it is alone");
     let group = host.open_group(GROUP, Log::default).await.expect("a group opens");
     group.bootstrap(&members).await.expect("it is alone");

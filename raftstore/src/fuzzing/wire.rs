@@ -6,9 +6,9 @@ use crate::{
     Host, HostConfig, Network, RaftConfig, RaftMemberAddresses, SimulatedClock, SimulatedDisk,
     SimulatedNetwork, StorageConfig, TransportConfig,
 };
+use common::btree::CollectBTree;
 use futures_util::FutureExt;
 use proto::{GroupId, NodeId};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -108,7 +108,7 @@ async fn converse(input: &[u8]) -> Vec<u8> {
     crate::seed(1);
     let network = SimulatedNetwork::new();
     let host = start(NODE, AT, network.host("10.0.0.2")).await;
-    let members = BTreeMap::from([(NODE, RaftMemberAddresses { peer: AT.into(), http: String::new() })]);
+    let members = [(NODE, RaftMemberAddresses { peer: AT.into(), http: String::new() })].collect_map();
     host.form(&members).await.expect("it is alone");
     let group = host.open_group(GROUP, Log::default).await.expect("a group opens");
     group.bootstrap(&members).await.expect("it is alone");

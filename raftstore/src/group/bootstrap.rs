@@ -5,6 +5,7 @@ use crate::error::FatalNodeError;
 use crate::locks::read_lock;
 use crate::machine::Machine;
 use crate::types::{Member, MembershipNodeRecord, Node, RaftMemberAddresses, ReplicaIncarnationId};
+use common::btree::CollectBTree;
 use openraft::errors::{InitializeError, RaftError};
 use proto::{Incarnation, NodeId};
 use std::collections::BTreeMap;
@@ -64,7 +65,7 @@ impl<M: Machine + ?Sized> Group<M> {
             },
         };
         let members: BTreeMap<u64, Node> =
-            members.iter().map(|(id, member)| (id.0, Arc::new(descriptor(member)))).collect();
+            members.iter().map(|(id, member)| (id.0, Arc::new(descriptor(member)))).collect_map();
         match self.inner.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
                 self.inner.established.store(true, Ordering::Release);

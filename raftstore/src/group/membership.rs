@@ -28,6 +28,7 @@ use crate::types::{
     TypeConfig, Vote,
 };
 use bytes::{Bytes, BytesMut};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
@@ -60,7 +61,7 @@ pub(super) struct MembershipView {
 
 impl MembershipView {
     fn voters(&self) -> BTreeSet<NodeId> {
-        self.membership.voter_ids().map(NodeId).collect()
+        self.membership.voter_ids().map(NodeId).collect_set()
     }
 
     fn member(&self, node: NodeId) -> Option<&Node> {
@@ -147,7 +148,7 @@ impl<M: Machine + ?Sized> Group<M> {
     /// progress may have fetched a node's replica id, and adds that replica next.
     pub async fn confirmed_members(&self) -> Option<BTreeSet<NodeId>> {
         let unchanged = self.begin_membership_change(Instant::now() + CONFIRMATION_TIMEOUT).await.ok()?;
-        Some(unchanged.view.membership.nodes().map(|(node, _)| NodeId(*node)).collect())
+        Some(unchanged.view.membership.nodes().map(|(node, _)| NodeId(*node)).collect_set())
     }
 
     /// Which of these members are lost: their nodes have dropped the replicas that the group relies on, and have newer ones.
@@ -169,7 +170,7 @@ impl<M: Machine + ?Sized> Group<M> {
                 && present.generation > known.replica.generation;
             (is_later && !is_on(Mutation::CountOnDroppedReplicas)).then_some(node)
         });
-        join_all(requests).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect_set()
     }
 
     /// Changes a member's address: here at once, because the change may need that very member, and on the other replicas
@@ -249,7 +250,7 @@ impl<M: Machine + ?Sized> Group<M> {
             let leader = self.wait_for_leader(until.saturating_duration_since(Instant::now())).await.ok();
             return Err(MemberError::NotLeader { group, leader });
         }
-        let voters = voters.iter().map(|voter| voter.0).collect();
+        let voters = voters.iter().map(|voter| voter.0).collect_set();
         self.commit_membership_change(change, MembershipChange::ReplaceAllVoters(voters), until).await
     }
 
@@ -371,7 +372,7 @@ impl<M: Machine + ?Sized> Group<M> {
         until: Instant,
     ) -> Result<(), MemberError> {
         let group = self.clone();
-        let made = tokio::spawn(async move { group.execute_membership_change(change, members).await });
+        let made = common::task::spawn(async move { group.execute_membership_change(change, members).await });
         let unknown = |why: String| MemberError::Unknown { group: self.id(), why };
         match timeout_at(until, made).await {
             Ok(Ok(made)) => made,

@@ -3,6 +3,7 @@
 use super::Group;
 use crate::machine::Machine;
 use crate::types::RaftMemberAddresses;
+use common::btree::CollectBTree;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use proto::{GroupId, Incarnation, NodeId};
@@ -117,8 +118,10 @@ impl<M: Machine + ?Sized> Group<M> {
             joint: membership.get_joint_config().len() > 1,
             settled: metrics.membership_config == metrics.committed_membership_config,
             membership_index: metrics.membership_config.log_id().as_ref().map(|id| id.index()),
-            members: members().map(|(&id, member)| (NodeId(id), member.address.clone())).collect(),
-            incarnations: members().map(|(&id, member)| (NodeId(id), member.replica.incarnation)).collect(),
+            members: members().map(|(&id, member)| (NodeId(id), member.address.clone())).collect_map(),
+            incarnations: members()
+                .map(|(&id, member)| (NodeId(id), member.replica.incarnation))
+                .collect_map(),
             last_index: metrics.last_log_index,
             committed_index: metrics.cluster_committed.map(|id| id.index()),
             applied_index: metrics.last_applied.map(|id| id.index()),

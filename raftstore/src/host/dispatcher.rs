@@ -151,7 +151,9 @@ impl InboundDispatcher {
         let witness = self.witness.clone();
         // Continues if the requester cancels, so that its next request finds the write done.
         let served =
-            tokio::spawn(async move { rollback_check::handle_position_report(&witness, from, body).await });
+            common::task::spawn(
+                async move { rollback_check::handle_position_report(&witness, from, body).await },
+            );
         async move { served.await.unwrap_or_else(|error| Err(CallRejection::Unavailable(error.to_string()))) }
             .boxed()
     }

@@ -7,6 +7,7 @@ use crate::services;
 use crate::transport::ClusterClaim;
 use crate::types::RaftMemberAddresses;
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use proto::{ClusterId, Incarnation, NodeId};
 use std::collections::BTreeMap;
@@ -49,7 +50,7 @@ impl Host {
         loop {
             // Poll all of them in each round: one that is down must not block another's reply, and one may have lost its
             // disk since its last reply.
-            let mut met = BTreeMap::from([(self.config.node, own.incarnation)]);
+            let mut met = [(self.config.node, own.incarnation)].collect_map();
             let others = members.iter().filter(|(node, _)| **node != self.config.node);
             let requests = others.map(|(&other, address)| async move {
                 (other, self.fetch_bootstrap_record(other, address).await)

@@ -220,7 +220,7 @@ impl Host {
             formation: self.dispatcher.formation.clone(),
             changes: Arc::default(),
         }));
-        tokio::spawn(membership::supervise_replica(group.clone(), stored_vote));
+        common::task::spawn(membership::supervise_replica(group.clone(), stored_vote));
         self.watch_group_failure(&group, supervisor);
         Self::spawn_recovery_wait(&group);
         Self::spawn_staleness_confirmation(&group);
@@ -344,7 +344,7 @@ impl Host {
 
     fn watch_group_failure(&self, group: &AnyGroup, supervisor: PanicSupervisor) {
         let (group, failure) = (group.clone(), self.failure.clone());
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             let why = tokio::select! {
                 biased;
                 panic = supervisor.wait_for_panic() => Some(format!("a task of it panicked: {panic}")),
@@ -359,7 +359,7 @@ impl Host {
 
     fn spawn_recovery_wait(group: &AnyGroup) {
         let group = group.clone();
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             match group.wait_until_recovered().await {
                 Ok(()) => tracing::debug!(group = %group.id(), "replica has recovered"),
                 Err(error) => tracing::debug!(%error, "replica did not recover"),
@@ -369,7 +369,7 @@ impl Host {
 
     fn spawn_staleness_confirmation(group: &AnyGroup) {
         let group = group.clone();
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             tokio::select! {
                 biased;
                 () = group.confirm_staleness_after_gaps() => {}

@@ -196,7 +196,7 @@ mod tests {
             let tasks: Vec<_> = (0..20)
                 .map(|number| {
                     let (mut receiver, order) = (receiver.clone(), order.clone());
-                    tokio::spawn(async move {
+                    common::task::spawn(async move {
                         receiver.changed().await.unwrap();
                         order.lock().unwrap().push(number);
                         receiver.changed().await.unwrap_err();
@@ -247,7 +247,7 @@ mod tests {
     async fn no_wake_up_is_lost_between_threads() {
         let (sender, mut receiver) = OrderedWatch::channel(0_u32);
         let (answer, mut answered) = OrderedWatch::channel(0_u32);
-        let echo = tokio::spawn(async move {
+        let echo = common::task::spawn(async move {
             while receiver.changed().await.is_ok() {
                 let seen = *receiver.borrow_and_update();
                 answer.send(seen).unwrap();

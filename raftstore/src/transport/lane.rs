@@ -40,7 +40,7 @@ impl PeerLane {
         let queue = LaneCallQueue::new(kind, name, &local.config, local.counters.clone(), local.ids.clone());
         let queue = Arc::new(queue);
         let driver = LaneConnectionTask { local, peer, queue: queue.clone() };
-        Self { queue, task: tokio::spawn(driver.run_reconnect_loop()) }
+        Self { queue, task: common::task::spawn(driver.run_reconnect_loop()) }
     }
 
     /// Fails everything queued and ends the task.

@@ -28,6 +28,7 @@ use crate::codec::DecodeError;
 use crate::network::Stream;
 use crate::runtime::timer_grid::sleep_to_nearest_line;
 use bytes::BufMut;
+use common::task::SpawnBoxed;
 use proto::{GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -291,7 +292,7 @@ impl InboundConnection {
         let (parts, receiver) = mpsc::unbounded_channel();
         let (group, id) = (frame.group, frame.id);
         let (outbox, config) = (self.outbox.clone(), self.local.config.clone());
-        let task = self.tasks.spawn(receive_snapshot::serve_snapshot_transfer(
+        let task = self.tasks.spawn_boxed(receive_snapshot::serve_snapshot_transfer(
             replica, group, id, vote, meta, receiver, outbox, config,
         ));
         self.transfers.insert(id, (parts, task));
@@ -314,7 +315,7 @@ impl InboundConnection {
         F: Future<Output = Result<Vec<u8>, E>> + Send + 'static,
     {
         let (group, id, outbox) = (frame.group, frame.id, self.outbox.clone());
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             match future.await {
                 Ok(payload) => outbox.push_reply_frame(FrameKind::Reply, group, id, Some(hold), |into| {
                     into.put_slice(&payload)
@@ -380,7 +381,7 @@ impl InboundConnection {
         // A short request for a chunk has a long reply, so on that lane the reply keeps the call's slot until it is written.
         let (hold, until_done) = if self.lane == LaneKind::Chunks { (slot, hold) } else { (hold, slot) };
         let hold = Some(Arc::new(hold));
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             // After the deadline the caller no longer waits for a reply.
             if let Ok(result) = tokio::time::timeout(deadline, done).await {
                 match result {

@@ -11,6 +11,7 @@ use super::outbox::ReplyOutbox;
 use crate::codec::DecodeError;
 use crate::locks::lock_mutex;
 use crate::types::AppendEntriesRequest;
+use common::task::SpawnBoxed;
 use futures_util::StreamExt;
 use proto::GroupId;
 use std::collections::VecDeque;
@@ -35,7 +36,7 @@ pub(crate) fn spawn_append_stream(
     outbox: Arc<ReplyOutbox>,
 ) -> InboundAppendStreamHandle {
     let (requests, receiver) = mpsc::channel(STREAM_REQUESTS_MAX);
-    let task = tasks.spawn(serve_append_stream(replica, group, id, receiver, outbox));
+    let task = tasks.spawn_boxed(serve_append_stream(replica, group, id, receiver, outbox));
     InboundAppendStreamHandle { next: 0, requests, task }
 }
 

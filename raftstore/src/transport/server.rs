@@ -17,6 +17,7 @@ use super::stats::add_to_counter;
 use crate::locks::lock_mutex;
 use crate::network::{Listener, Stream};
 use bytes::Bytes;
+use common::task::SpawnBoxed;
 use proto::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -47,7 +48,7 @@ impl TransportServer {
         let (stop, stopped) = oneshot::channel();
         let address = listener.local_address().to_owned();
         let shared = Arc::new(TransportServerState { local, inbound, registry: Mutex::default() });
-        let task = tokio::spawn(accept_connections(shared, listener, stopped));
+        let task = common::task::spawn(accept_connections(shared, listener, stopped));
         Self { address, stop: Mutex::new(Some(stop)), task: tokio::sync::Mutex::new(task) }
     }
 
@@ -105,7 +106,7 @@ async fn accept_connections(
             Some(done) = connections.join_next() => log_task_panic(done),
             accepted = listener.accept() => match accepted {
                 Ok((stream, name)) if connections.len() < shared.local.config.connections_max => {
-                    connections.spawn(shared.clone().handle_connection(stream, name));
+                    connections.spawn_boxed(shared.clone().handle_connection(stream, name));
                     refused = false;
                 }
                 Ok((_, name)) => shared.log_rejection(&name, HandshakeRejection::Busy("too many connections".into())),

@@ -16,6 +16,8 @@ use crate::consensus::state_machine::SharedStateMachine;
 use crate::locks::lock_mutex;
 use crate::storage::increment_by;
 use bytes::Bytes;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
@@ -164,7 +166,11 @@ impl ValueReclaimer {
         let victims = choose_victims(files, dead, room_bytes);
         victims.keys().for_each(|number| shared.values.lock_files().seal(*number));
         let emptied = self.evacuate(&victims, &mut duty).await.unwrap_or_else(|| {
-            victims.iter().filter(|(_, live_bytes)| **live_bytes == 0).map(|(number, _)| *number).collect()
+            victims
+                .iter()
+                .filter(|(_, live_bytes)| **live_bytes == 0)
+                .map(|(number, _)| *number)
+                .collect_set()
         });
         drop(turn);
         if emptied.is_empty() {
@@ -200,7 +206,7 @@ impl ValueReclaimer {
     /// Copies the live values of `victims`. Returns the files that are empty now; `None` if the disk is full.
     async fn evacuate(&self, victims: &BTreeMap<u32, u64>, duty: &mut DutyCycle) -> Option<BTreeSet<u32>> {
         let (shared, silent) = (&self.reader.shared, SilentMembers::default());
-        let (mut emptied, mut unreadable) = (BTreeSet::from_iter(victims.keys().copied()), 0);
+        let (mut emptied, mut unreadable) = (victims.keys().copied().collect_set(), 0);
         let mut cursor = victims.values().any(|live_bytes| *live_bytes > 0).then(Vec::new);
         while let Some(from) = cursor {
             shared.values.flush(FLUSH_BYTES).await.ok()?;
@@ -278,7 +284,7 @@ pub(super) fn select_pinned(
 /// The files to empty, with their live bytes: the damaged ones, then the emptiest, as far as the copies fit into `room_bytes`.
 fn choose_victims(mut files: Vec<FileOccupancy>, dead: DeadSpace, room_bytes: u64) -> BTreeMap<u32, u64> {
     // Damage may be beyond repair, so those files count against no limit but the disk's.
-    files.sort_by_key(|file| (!file.is_damaged, file.live_bytes * 1_024 / file.bytes.max(1)));
+    files.sort_indirect_by_key(|file| (!file.is_damaged, file.live_bytes * 1_024 / file.bytes.max(1)));
     let (mut victims, mut dead_bytes, mut copied_bytes, mut repaired_bytes) =
         (BTreeMap::new(), dead.bytes, 0, 0);
     let is_due = dead.bytes > dead.bytes_max;

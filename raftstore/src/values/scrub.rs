@@ -5,8 +5,8 @@ use super::reclamation::select_pinned;
 use super::repair::ValueReader;
 use crate::consensus::state_machine::SharedStateMachine;
 use crate::machine::tiered::ColdValue;
+use common::btree::CollectBTree;
 use futures_util::future::BoxFuture;
-use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -41,7 +41,7 @@ pub(crate) fn find_unreadable<'a>(
     cursor: &'a [u8],
 ) -> BoxFuture<'a, (Vec<ColdValue>, Option<Vec<u8>>)> {
     Box::pin(async move {
-        let damaged = BTreeSet::from_iter(reader.shared.values.lock_files().damaged_files());
+        let damaged = reader.shared.values.lock_files().damaged_files().collect_set();
         if damaged.is_empty() {
             return (Vec::new(), None);
         }

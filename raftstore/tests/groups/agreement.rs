@@ -2,6 +2,7 @@
 
 use crate::cluster::{AGREEMENT, Cluster, MS, SECOND, Settings, without_effect};
 use bytes::Bytes;
+use common::sort::SortIndirect;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use raftstore::{ProposalStageDurations, ProposeError};
@@ -136,7 +137,7 @@ async fn rejoin() {
     cluster.isolate(first);
     let lost: Vec<Bytes> = (0..3).map(|_| cluster.fresh("lost")).collect();
     let stranded: Vec<_> =
-        lost.iter().map(|command| tokio::spawn(cluster.propose(first, command.clone()))).collect();
+        lost.iter().map(|command| common::task::spawn(cluster.propose(first, command.clone()))).collect();
     cluster.write_all().await;
     let second = cluster.leader().await;
     assert_ne!(first, second);
@@ -161,7 +162,7 @@ async fn backup() {
     cluster.write_all().await;
     let mut stranded = Vec::new();
     let mut strand = |node: u64| {
-        let run = (0..50).map(|_| tokio::spawn(cluster.propose(node, cluster.fresh("stranded"))));
+        let run = (0..50).map(|_| common::task::spawn(cluster.propose(node, cluster.fresh("stranded"))));
         stranded.extend(run);
     };
 
@@ -256,11 +257,11 @@ async fn what_nobody_waits_for_is_not_proposed() {
     let (cluster, leader) = Cluster::with_leader(settings).await;
     cluster.isolate(leader);
     let [first, left, last] = ["first", "left", "last"].map(|writer| cluster.fresh(writer));
-    let first = tokio::spawn(cluster.propose(leader, first));
+    let first = common::task::spawn(cluster.propose(leader, first));
     tokio::task::yield_now().await;
     let leaves = timeout(10 * MS, cluster.group(leader).propose(left.clone())).await;
     assert!(leaves.is_err(), "it waits behind the first");
-    let last = tokio::spawn(cluster.propose(leader, last));
+    let last = common::task::spawn(cluster.propose(leader, last));
     cluster.connect(leader);
     first.await.unwrap().unwrap();
     last.await.unwrap().unwrap();
@@ -288,7 +289,7 @@ async fn what_is_proposed_together_shares_entries() {
     };
     let mut answers: Vec<_> = group.propose_all(commands.clone(), note).collect().await;
     assert_eq!(entries.get(), 3, "how long they took is told once for each entry");
-    answers.sort_by_key(|(place, _)| *place);
+    answers.sort_indirect_by_key(|(place, _)| *place);
     assert_eq!(answers.iter().map(|(place, _)| *place).collect::<Vec<_>>(), (0..11).collect::<Vec<_>>());
     let (_, too_large) = answers.remove(3);
     assert!(matches!(too_large, Err(ProposeError::TooLarge { bytes: 65, bytes_max: 64 })), "{too_large:?}");
@@ -312,9 +313,9 @@ async fn what_has_no_room_to_wait_is_refused() {
     let (cluster, leader) = Cluster::with_leader(settings).await;
     cluster.isolate(leader);
     let [first, waiting] = ["first", "waiting"].map(|writer| cluster.fresh(writer));
-    let first = tokio::spawn(cluster.propose(leader, first));
+    let first = common::task::spawn(cluster.propose(leader, first));
     sleep(MS).await;
-    let waiting = tokio::spawn(cluster.propose(leader, waiting));
+    let waiting = common::task::spawn(cluster.propose(leader, waiting));
     sleep(MS).await;
     let commands: Vec<Bytes> = (0..4).map(|_| cluster.fresh("together")).collect();
     let group = cluster.group(leader);

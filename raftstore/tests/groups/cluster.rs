@@ -4,6 +4,7 @@ use crate::journal::Journal;
 use crate::power::{Death, Rack, host_name};
 use crate::truth::{Told, Truth, recorded};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proto::{GroupId, NodeId};
 use raftstore::{
     FatalNodeError, Group, GroupStatus, Host, HostConfig, Machine, Member, ProposeError, RaftConfig,
@@ -150,7 +151,7 @@ impl Cluster {
     pub fn prepare(settings: Settings) -> Self {
         raftstore::seed(settings.seed);
         let members: BTreeMap<NodeId, RaftMemberAddresses> =
-            (1..=settings.nodes).map(|node| (NodeId(node), address_of(node))).collect();
+            (1..=settings.nodes).map(|node| (NodeId(node), address_of(node))).collect_map();
         Self {
             rack: Rack::new(1..=settings.nodes + 3),
             truths: settings.groups.iter().map(|&group| (group, Arc::new(Truth::default()))).collect(),
@@ -217,14 +218,14 @@ impl Cluster {
                 Ok(group) => groups.insert(id, group),
                 Err(fatal) => {
                     self.rack.pull(node, Death::Abrupt, self.settings.seed);
-                    let formation = tokio::spawn(std::future::ready(()));
+                    let formation = common::task::spawn(std::future::ready(()));
                     Node { host, groups, formation }.bury().await;
                     return Err(fatal);
                 }
             };
         }
         let members = if self.newcomers.contains(&node) { BTreeMap::new() } else { self.members.clone() };
-        let formation = tokio::spawn(form(host.clone(), groups.clone(), members));
+        let formation = common::task::spawn(form(host.clone(), groups.clone(), members));
         self.running.insert(node, Node { host, groups, formation });
         Ok(())
     }
@@ -286,7 +287,7 @@ impl Cluster {
 
     /// The terms of the nodes that run.
     pub fn terms(&self) -> BTreeSet<u64> {
-        self.up().into_iter().map(|node| self.status(node).term).collect()
+        self.up().into_iter().map(|node| self.status(node).term).collect_set()
     }
 
     pub fn snapshots_sent(&self, node: u64) -> u64 {
@@ -397,7 +398,7 @@ impl Cluster {
             let statuses: Vec<GroupStatus> =
                 members.iter().map(|&node| self.node(node).groups[&group].status()).collect();
             let leaders: BTreeSet<(u64, Option<NodeId>)> =
-                statuses.iter().map(|status| (status.term, status.leader)).collect();
+                statuses.iter().map(|status| (status.term, status.leader)).collect_set();
             let (_, leader) = *leaders.first()?;
             let leads = |status: &GroupStatus| status.role == RaftRole::Leader && Some(status.node) == leader;
             (leaders.len() == 1 && statuses.iter().any(leads)).then_some(leader?.0)
@@ -411,7 +412,7 @@ impl Cluster {
     pub async fn leader_of_members(&self, members: &[u64]) -> u64 {
         let agreed = || {
             let known: BTreeSet<Option<NodeId>> =
-                members.iter().map(|&node| self.status(node).leader).collect();
+                members.iter().map(|&node| self.status(node).leader).collect_set();
             let leader = known.first().copied().flatten().filter(|_| known.len() == 1)?;
             let runs = self.running.contains_key(&leader.0);
             (runs && self.status(leader.0).role == RaftRole::Leader).then_some(leader.0)
@@ -513,7 +514,7 @@ impl Cluster {
         assert!(self.truth().len() > ordinal);
         let same = || {
             let digests: BTreeSet<u64> =
-                self.up().iter().map(|&node| self.group(node).read_stale(Journal::digest)).collect();
+                self.up().iter().map(|&node| self.group(node).read_stale(Journal::digest)).collect_set();
             digests.len() == 1
         };
         wait_until("all replicas hold the same", AGREEMENT, same).await;

@@ -6,6 +6,7 @@ use crate::cluster::{
 use crate::journal::Journal;
 use crate::membership::Change;
 use crate::truth::Truth;
+use common::btree::CollectBTree;
 use futures_util::FutureExt;
 use proto::{GroupId, NodeId};
 use raftstore::{DiskFault, FatalNodeError, Group, Host, InterruptedOperationOutcome, MemberError, RaftRole};
@@ -92,7 +93,7 @@ async fn a_removed_member_may_come_back() {
     let away = leader % 3 + 1;
     let members = |without: Option<u64>| -> BTreeSet<NodeId> {
         let nodes = cluster.nodes().into_iter().filter(|&node| Some(node) != without);
-        nodes.map(NodeId).collect()
+        nodes.map(NodeId).collect_set()
     };
     cluster.group(leader).change_voters(&members(Some(away)), AGREEMENT).await.unwrap();
     let host = &cluster.node(away).host;

@@ -3,9 +3,9 @@
 use crate::cluster::{Cluster, G, MS, SECOND, Settings};
 use crate::membership::boot_learner;
 use crate::power::{Death, host_name};
+use common::btree::CollectBTree;
 use proto::{GroupId, NodeId};
 use raftstore::{LinkConfig, RaftRole};
-use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -105,7 +105,7 @@ async fn many_groups_fail_over_together() {
         assert_eq!(leader.term, term + 1);
         leader.node.0
     };
-    assert_eq!(led.iter().map(successor).collect::<BTreeSet<_>>(), [2, 3].into());
+    assert_eq!(led.iter().map(successor).collect_set(), [2, 3].into());
 }
 
 /// A silent member of one group does not delay the failover of another.

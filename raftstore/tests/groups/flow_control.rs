@@ -3,6 +3,7 @@
 use crate::cluster::{AGREEMENT, Cluster, MS, Settings};
 use crate::truth::recorded;
 use bytes::Bytes;
+use common::task::SpawnBoxed;
 use raftstore::{Disk, ProposeError};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -55,7 +56,7 @@ impl Peaks {
         let (bytes, done) = (Arc::new(Mutex::new([0; 3])), Arc::new(AtomicBool::new(false)));
         let disks = cluster.nodes().into_iter().map(|node| cluster.rack.disk(node)).collect::<Vec<_>>();
         let (peaks, ended) = (bytes.clone(), done.clone());
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             while !ended.load(Ordering::Relaxed) {
                 for (peak, disk) in peaks.lock().unwrap().iter_mut().zip(&disks) {
                     *peak = (*peak).max(disk.bytes().unwrap());
@@ -88,7 +89,7 @@ pub async fn write(cluster: &Cluster, leader: u64, numbers: Range<u64>) {
     for _ in 0..32 {
         let group = cluster.group(leader).clone();
         let (truth, next) = (truth.clone(), next.clone());
-        writers.spawn(async move {
+        writers.spawn_boxed(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 if number >= numbers.end {

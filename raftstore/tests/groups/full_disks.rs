@@ -6,6 +6,7 @@ use crate::cluster::{
 };
 use crate::shrinking::{Ballast, LADEN};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proto::NodeId;
 use raftstore::{DiskFault, DiskSpaceMeasurement, Group, ProposeError};
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,7 +116,7 @@ impl Laden {
             groups.insert(node, group);
         }
         let agreed = || {
-            let known: BTreeSet<Option<NodeId>> = groups.values().map(Group::leader).collect();
+            let known: BTreeSet<Option<NodeId>> = groups.values().map(Group::leader).collect_set();
             let NodeId(leader) = known.first().copied().flatten().filter(|_| known.len() == 1)?;
             groups[&leader].leads().then_some(leader)
         };

@@ -143,7 +143,7 @@ async fn a_replaced_leader_answers_no_read() {
     for away_ms in [0, 300, 700, 1_500, 10_000] {
         let (cluster, old) = Cluster::with_leader(Settings::new(3, 55 + away_ms)).await;
         cluster.isolate(old);
-        let lonely = tokio::spawn({
+        let lonely = common::task::spawn({
             let group = cluster.group(old).clone();
             async move { group.read(Journal::len).await }
         });
@@ -156,7 +156,7 @@ async fn a_replaced_leader_answers_no_read() {
         };
         let on_its_own = timeout(SECOND, read(old)).await;
         assert!(!matches!(on_its_own, Ok(Ok(_))), "{on_its_own:?}");
-        let started = tokio::spawn(read(old));
+        let started = common::task::spawn(read(old));
         cluster.heal();
         let back = timeout(AGREEMENT, started).await.unwrap().unwrap();
         assert!(back.is_err() || back == Ok(written), "{back:?} after {written}");
@@ -222,7 +222,7 @@ async fn an_old_answer_confirms_no_read() {
     // the second's reply to the entry arrives after that.
     set_delay(others[0], old, 5 * SECOND);
     set_delay(others[1], old, 5 * SECOND + 200 * MS);
-    let last = tokio::spawn(cluster.propose(old, cluster.fresh("last")));
+    let last = common::task::spawn(cluster.propose(old, cluster.fresh("last")));
     sleep(10 * MS).await;
     for &other in &others {
         set_delay(other, old, 20 * SECOND);
@@ -262,12 +262,12 @@ async fn reads_are_linearizable_under_churn() {
             }
             let mut writes = Vec::new();
             for node in cluster.up() {
-                writes.push(tokio::spawn(cluster.propose(node, cluster.fresh("w"))));
+                writes.push(common::task::spawn(cluster.propose(node, cluster.fresh("w"))));
             }
             let mut reads = Vec::new();
             for node in cluster.up() {
                 let (group, truth) = (cluster.group(node).clone(), cluster.truth().clone());
-                reads.push(tokio::spawn(async move {
+                reads.push(common::task::spawn(async move {
                     sleep(Duration::from_millis(random().random_range(0..100))).await;
                     let before = truth.acknowledged_len();
                     let read = timeout(3 * SECOND, group.read_following(SECOND, Journal::len)).await;
@@ -343,7 +343,7 @@ async fn replication_is_pipelined() {
     let mut proposals = Vec::new();
     for _ in 0..count {
         let proposal = cluster.propose(leader, cluster.fresh("p"));
-        proposals.push(tokio::spawn(async move {
+        proposals.push(common::task::spawn(async move {
             let began = Instant::now();
             proposal.await.map(|_| began.elapsed())
         }));

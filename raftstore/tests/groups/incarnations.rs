@@ -96,7 +96,7 @@ async fn a_lost_replica_acknowledges_nothing() {
         let (mut cluster, leader, lost, away) = led(2410 + seed).await;
         cluster.isolate(away);
         lose(&mut cluster, lost, loss).await;
-        let write = tokio::spawn(cluster.propose(leader, cluster.fresh("unheard")));
+        let write = common::task::spawn(cluster.propose(leader, cluster.fresh("unheard")));
         sleep(2 * ELECTION).await;
         assert!(!write.is_finished(), "only the leader holds it");
         assert_eq!(cluster.len(lost), 0);

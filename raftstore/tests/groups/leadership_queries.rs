@@ -59,7 +59,7 @@ async fn a_replaced_leader_is_not_confirmed() {
         others.iter().for_each(|other| cluster.rack.set_link(*other, old, delay(30 * MS)));
         let group = cluster.group(old).clone();
         let successor = NodeId(others[0]);
-        tokio::spawn(async move { group.hand_over(Some(successor), SECOND).await });
+        common::task::spawn(async move { group.hand_over(Some(successor), SECOND).await });
         while cluster.propose(successor.0, cluster.fresh("w")).await.is_err() {
             sleep(MS).await;
         }
@@ -101,7 +101,7 @@ async fn slow_links_fall_back_on_heartbeats() {
 async fn slow_disks_delay_a_read() {
     let (cluster, leader) = start(Settings::new(3, 940), MS).await;
     cluster.others(leader).iter().for_each(|other| cluster.rack.disk(*other).set_sync_delay(600 * MS));
-    let write = tokio::spawn(cluster.propose(leader, cluster.fresh("w")));
+    let write = common::task::spawn(cluster.propose(leader, cluster.fresh("w")));
     sleep(100 * MS).await;
     let began = Instant::now();
     cluster.group(leader).read(Journal::len).await.unwrap();

@@ -3,6 +3,7 @@
 
 use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, eventually, wait_until};
 use bytes::{Buf, Bytes};
+use common::task::SpawnBoxed;
 use proto::{GroupId, NodeId};
 use raftstore::{
     ApplyContext, Group, LoadError, Machine, MachineCopyId, ReadError, ScarceResourceKind, SnapshotChunk,
@@ -171,7 +172,7 @@ impl Bench {
             self.groups.insert((node, id), host.open_group(id, machine).await.unwrap());
         }
         let intake = host.intake().clone();
-        self.monitors.spawn(async move {
+        self.monitors.spawn_boxed(async move {
             loop {
                 if let Some(spare) = *memory.spare_bytes.lock().unwrap() {
                     let spare = spare.saturating_sub(memory.taken.load(Relaxed));

@@ -1,6 +1,7 @@
 //! Many groups on the same nodes: they share connections, heartbeats and syncs.
 
 use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, eventually};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use proto::GroupId;
 use raftstore::RaftRole;
@@ -98,7 +99,7 @@ async fn all_groups_survive_the_crash_of_a_node() {
             let digest = |node| {
                 cluster.node(node).groups[&group].read_stale(|machine| (machine.len(), machine.digest()))
             };
-            let digests: BTreeSet<(u64, u64)> = cluster.nodes().into_iter().map(digest).collect();
+            let digests: BTreeSet<(u64, u64)> = cluster.nodes().into_iter().map(digest).collect_set();
             (digests.len() == 1 && digests.first()?.0 >= 2).then_some(())
         };
         eventually(&format!("all replicas of {group} hold the same"), 2 * ELECTION, digests).await;

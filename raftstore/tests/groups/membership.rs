@@ -7,6 +7,7 @@ use crate::journal::Journal;
 use crate::persistence::unreliable;
 use crate::power::{Death, host_name};
 use crate::snapshots::write_until_purged;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use proto::{GroupId, NodeId};
 use raftstore::{
@@ -336,10 +337,10 @@ async fn a_joint_configuration_survives_a_crash_of_all() {
         let leader = cluster.leaders()[0];
         let link = LinkConfig { delay_min: 5 * MS, delay_max: 10 * MS, ..LinkConfig::default() };
         cluster.rack.network.set_default_link(link);
-        let swap: BTreeSet<NodeId> = (1..=4).filter(|&node| node != leader % 3 + 1).map(NodeId).collect();
+        let swap: BTreeSet<NodeId> = (1..=4).filter(|&node| node != leader % 3 + 1).map(NodeId).collect_set();
         let change = {
             let (group, swap) = (cluster.group(leader).clone(), swap.clone());
-            tokio::spawn(async move { group.change_voters(&swap, AGREEMENT).await })
+            common::task::spawn(async move { group.change_voters(&swap, AGREEMENT).await })
         };
         wait_until("the change is half-way", AGREEMENT, || (1..=4).any(|node| cluster.status(node).joint))
             .await;
@@ -464,11 +465,11 @@ impl Storm {
     async fn round(&mut self, cluster: &mut Cluster, change: &Change) -> bool {
         let proposed = cluster.up().into_iter().flat_map(|node| [node; 12]);
         let writes: Vec<_> =
-            proposed.map(|node| tokio::spawn(cluster.propose(node, cluster.fresh("w")))).collect();
+            proposed.map(|node| common::task::spawn(cluster.propose(node, cluster.fresh("w")))).collect();
         let requests: Vec<_> = cluster
             .leaders()
             .into_iter()
-            .map(|node| tokio::spawn(change.clone().ask(cluster.group(node).clone(), 2 * SECOND)))
+            .map(|node| common::task::spawn(change.clone().ask(cluster.group(node).clone(), 2 * SECOND)))
             .collect();
         // Without a leader nothing else takes time, and faults would follow each other faster than any election.
         let pause_ms = if requests.is_empty() { 200 } else { random().random_range(0..80) };
@@ -562,7 +563,7 @@ async fn changes_race_with_changes_of_leader() {
             let requests: Vec<_> = cluster
                 .leaders()
                 .into_iter()
-                .map(|leader| tokio::spawn(change.clone().ask(cluster.group(leader).clone(), SECOND)))
+                .map(|leader| common::task::spawn(change.clone().ask(cluster.group(leader).clone(), SECOND)))
                 .collect();
             sleep(Duration::from_micros(random().random_range(0..5_000))).await;
             for leader in cluster.leaders() {

@@ -114,7 +114,7 @@ async fn figure8() {
 async fn propose_and_pause(cluster: &Cluster) -> Vec<u64> {
     let leaders = cluster.leaders();
     for &node in &leaders {
-        tokio::spawn(cluster.propose(node, cluster.fresh("f")));
+        common::task::spawn(cluster.propose(node, cluster.fresh("f")));
     }
     let pause_ms_max = if random().random_range(0..10) == 0 { 1_000 } else { 13 };
     sleep(Duration::from_millis(random().random_range(0..pause_ms_max))).await;
@@ -216,7 +216,8 @@ pub async fn churn(settings: Settings, link: LinkConfig) {
         let mut clients = Vec::new();
         for client in 0..3 {
             for node in cluster.up() {
-                clients.push(tokio::spawn(cluster.propose(node, cluster.fresh(&format!("c{client}")))));
+                clients
+                    .push(common::task::spawn(cluster.propose(node, cluster.fresh(&format!("c{client}")))));
             }
         }
         let run_time = Duration::from_millis(random().random_range(100..1_000));

@@ -5,6 +5,7 @@
 //! bytes is settled at that instant too, by the seed.
 
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use futures_util::future::BoxFuture;
 use raftstore::{
     Disk, DiskError, DiskSpace, ExpectedSyncFrequency, InterruptedOperationOutcome, LinkConfig, LinkCounters,
@@ -83,7 +84,7 @@ impl fmt::Debug for Rack {
 
 impl Rack {
     pub fn new(nodes: impl Iterator<Item = u64>) -> Arc<Self> {
-        let nodes: BTreeSet<u64> = nodes.collect();
+        let nodes: BTreeSet<u64> = nodes.collect_set();
         let disks = nodes.iter().map(|&node| (node, SimulatedDisk::new())).collect();
         let state = Mutex::new(State { disks, ..State::default() });
         Arc::new(Self { network: SimulatedNetwork::new(), nodes, state, points: AtomicU64::new(0) })
@@ -134,7 +135,7 @@ impl Rack {
 
     /// The tables on a node's disk whose names begin with `prefix`.
     pub fn tables(&self, node: u64, prefix: &str) -> BTreeSet<String> {
-        self.disk(node).tables().unwrap().into_iter().filter(|table| table.starts_with(prefix)).collect()
+        self.disk(node).tables().unwrap().into_iter().filter(|table| table.starts_with(prefix)).collect_set()
     }
 
     /// Sets one direction of a link.

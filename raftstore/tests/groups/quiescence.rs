@@ -185,7 +185,7 @@ async fn a_stalled_disk_keeps_its_group_awake() {
     let (cluster, leader) = asleep(Settings::new(3, 335)).await;
     for stalled in [leader % 3 + 1, leader] {
         cluster.rack.disk(stalled).set_sync_delay(10 * SECOND);
-        let write = tokio::spawn(cluster.propose(leader, cluster.fresh("w")));
+        let write = common::task::spawn(cluster.propose(leader, cluster.fresh("w")));
         sleep(DOZE).await;
         assert!(heartbeats_within(&cluster, SECOND).await >= 5, "n{stalled} has stalled");
         cluster.rack.disk(stalled).set_sync_delay(Duration::ZERO);

@@ -20,7 +20,7 @@ async fn a_writer_hardly_notices_a_rolling_restart() {
         let writer = {
             let groups: Vec<_> =
                 cluster.nodes().into_iter().map(|node| cluster.group(node).clone()).collect();
-            tokio::spawn(async move {
+            common::task::spawn(async move {
                 let (began, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
                 let mut number = 0;
                 while began.elapsed() < 2 * SECOND {
@@ -67,7 +67,7 @@ async fn nothing_stays_behind() {
     cluster.write_many(50).await;
     let leader = cluster.leader().await;
     let proposals: Vec<_> =
-        (0..20).map(|_| tokio::spawn(cluster.propose(leader, cluster.fresh("last")))).collect();
+        (0..20).map(|_| common::task::spawn(cluster.propose(leader, cluster.fresh("last")))).collect();
     for node in [leader % 3 + 1, leader, (leader + 1) % 3 + 1] {
         cluster.stop(node).await;
     }
@@ -146,7 +146,7 @@ async fn a_successor_that_dies_does_not_lead() {
     cluster.isolate(lost);
     let began = Instant::now();
     let group = cluster.group(leader).clone();
-    let handed = tokio::spawn(async move { group.hand_over(Some(NodeId(lost)), 10 * SECOND).await });
+    let handed = common::task::spawn(async move { group.hand_over(Some(NodeId(lost)), 10 * SECOND).await });
     cluster.write().await;
     assert!(began.elapsed() < ELECTION, "{:?}", began.elapsed());
     let why = handed.await.unwrap().unwrap_err().to_string();

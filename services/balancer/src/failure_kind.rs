@@ -2,6 +2,7 @@
 //!
 //! A symptom holds a status code at most. Addresses, URLs, bodies and error texts stay in the log and in `/v1/balancer/status`.
 
+use common::sort::SortIndirect;
 use service_http1::reason_phrase;
 use service_registry::{Check, CheckResult};
 use std::collections::BTreeMap;
@@ -71,7 +72,7 @@ pub(crate) fn summarize_failures(symptoms: impl Iterator<Item = BackendFailureKi
     let mut counts = BTreeMap::<BackendFailureKind, usize>::new();
     symptoms.for_each(|symptom| *counts.entry(symptom).or_default() += 1);
     let mut counts = Vec::from_iter(counts);
-    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    counts.sort_indirect_by_key(|(_, count)| std::cmp::Reverse(*count));
     let others: usize = counts.iter().skip(SYMPTOMS_MAX).map(|(_, count)| count).sum();
     let named = counts.iter().take(SYMPTOMS_MAX).map(|(symptom, count)| format!("{count} {symptom}"));
     named.chain((others > 0).then(|| format!("{others} more"))).collect::<Vec<_>>().join(", ")

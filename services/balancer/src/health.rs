@@ -3,6 +3,7 @@
 use crate::backend::Backend;
 use crate::failure_kind::BackendFailureKind;
 use axum::http::{HeaderName, HeaderValue};
+use common::btree::CollectBTree;
 use serde::Deserialize;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, Deserializer, MapAccess, Visitor};
@@ -61,7 +62,7 @@ impl HealthCheckConfig {
         let headers = self.headers.iter().map(|(name, value)| (name.as_str(), value)).chain(host);
         let check = Check {
             http: Some(format!("http://{}{}", backend.address, self.path)),
-            headers: headers.map(|(name, value)| (name.to_owned(), vec![value.clone()])).collect(),
+            headers: headers.map(|(name, value)| (name.to_owned(), vec![value.clone()])).collect_map(),
             timeout_ms: TIMEOUT_MS,
             ..Check::default()
         };

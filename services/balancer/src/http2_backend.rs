@@ -70,7 +70,7 @@ async fn handshake(
     let (sender, connection) = handshake.await.map_err(not_started_error)?;
     let address = backend.address.clone();
     // The task ends when the last sender and the last stream have been dropped.
-    tokio::spawn(async move {
+    common::task::spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(backend = address, %error, "an HTTP/2 connection to a backend broke");
         }

@@ -12,6 +12,7 @@ use crate::route_traffic::RouteTraffic;
 use crate::routed_request::RoutedRequest;
 use axum::http::{Method, Request, Response, request};
 use bytes::Bytes;
+use common::task::SpawnBoxed;
 use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream};
 use service_host::{Connection, Failure};
@@ -64,7 +65,7 @@ pub(crate) async fn serve_connection(
             }
             accepted = connection.accept() => {
                 let Some((request, stream)) = accepted.transpose()? else { return Ok(()) };
-                streams.spawn(serve_stream(balancer.clone(), caller.clone(), request, stream));
+                streams.spawn_boxed(serve_stream(balancer.clone(), caller.clone(), request, stream));
             }
             () = &mut silence => return Err("the client does not answer pings".into()),
         }

@@ -8,6 +8,8 @@ use crate::balancer::BalancerState;
 use crate::status::{BackendState, backend_statuses};
 use crate::summary::{BalancerSummary, RouteSummary, UpstreamSummary};
 use crate::table::RoutingTable;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use maud::html;
 use service_host::html::{
     ActionForm, Listing, Tone, badge, breadcrumbs, empty_state, live_region, render_table, url_encode,
@@ -17,7 +19,6 @@ use service_host::{
     PermissionTarget, Right, SearchHit, SearchRequest, SearchResults,
 };
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::Arc;
 
@@ -68,7 +69,7 @@ fn render_routes(
     BalancerSummary { mut routes, warnings, .. }: BalancerSummary,
 ) -> Markup {
     let (listing, is_empty) = (Listing::new(ROUTES_PATH, request), routes.is_empty());
-    routes.sort_by_key(route_tone);
+    routes.sort_indirect_by_key(route_tone);
     let (routes, pager) = listing.select(routes, |route| &route.route);
     let rows = html! { @for route in &routes {
         tr data-name=(route.route) {
@@ -198,7 +199,7 @@ fn search(table: &RoutingTable, request: &SearchRequest) -> SearchResults {
 
 /// This node's view of the pools that a route or port uses.
 fn problems(table: &RoutingTable) -> Vec<HealthProblem> {
-    let used = BTreeSet::from_iter(table.traffic.values().map(|(pool, _)| pool));
+    let used = table.traffic.values().map(|(pool, _)| pool).collect_set();
     let problems = used.into_iter().filter_map(|pool| {
         let backends = backend_statuses(table, &table.pools[pool]);
         let count = |state| backends.iter().filter(|backend| backend.state == state).count();

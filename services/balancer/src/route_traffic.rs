@@ -2,6 +2,7 @@
 //!
 //! A response costs one atomic addition, and an error two. A task moves the counters into slices, which age out.
 
+use common::btree::CollectBTree;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -99,7 +100,7 @@ impl RouteTraffic {
     fn read_counters(&self, read: impl Fn(&AtomicU64) -> u64) -> TrafficCounts {
         let (client_errors, errors) = (read(&self.client_errors), read(&self.errors));
         let used = self.buckets.iter().map(read).enumerate().filter(|(_, count)| *count > 0);
-        let latency_us = used.map(|(bucket, count)| (bucket_middle_us(bucket), count)).collect();
+        let latency_us = used.map(|(bucket, count)| (bucket_middle_us(bucket), count)).collect_map();
         TrafficCounts { per_second: 0.0, client_errors, errors, latency_us }
     }
 }

@@ -5,6 +5,7 @@ use crate::balancer::BalancerState;
 use crate::document::FORMAT;
 use crate::route_traffic::TrafficCounts;
 use crate::table::{BackendPool, RoutingTable};
+use common::btree::CollectBTree;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -86,7 +87,7 @@ impl BalancerStatus {
                 .pools
                 .iter()
                 .map(|(name, pool)| (name.clone(), backend_statuses(&table, pool)))
-                .collect(),
+                .collect_map(),
             routes: Some(routes.collect()),
         }
     }

@@ -3,11 +3,11 @@
 use crate::document::{ConfigDocument, FORMAT};
 use crate::drain::drain_key;
 use client::{Client, Error, Range, Value};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use service_host::html::format_time;
 use service_recipes::{bad_request, from_json, missing_space_as_empty, scan_prefix, to_json};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -130,7 +130,7 @@ impl ConfigRevisionStore {
     pub(crate) async fn history(&self, current: u64) -> Result<Vec<HistoryEntry>, Error> {
         let records = scan_prefix(&self.client, HISTORY).await?;
         let entries = records.iter().filter_map(|record| from_json::<HistoryEntry>(&record.value));
-        let mut entries = BTreeMap::from_iter(entries.map(|entry| (entry.revision, entry)));
+        let mut entries = entries.map(|entry| (entry.revision, entry)).collect_map();
         let revisions = (current.saturating_sub(REVISIONS_KEPT) + 1..=current).rev();
         Ok(revisions
             .map(|revision| {

@@ -11,6 +11,7 @@ use crate::limit::RateLimiter;
 use crate::route_traffic::RouteTraffic;
 use crate::selection::{BackendSelector, WeightedBackend};
 use crate::trusts::TrustedIpRange;
+use common::sort::SortIndirect;
 use service_http1::strip_port;
 use service_registry::{HealthStatus, InstanceWithHealth};
 use std::collections::{BTreeMap, HashMap};
@@ -117,10 +118,10 @@ impl RoutingTable {
             }
         }
         table.domains = domains.into_iter().collect();
-        table.domains.sort_by_key(|(domain, _)| std::cmp::Reverse(domain.len()));
+        table.domains.sort_indirect_by_key(|(domain, _)| std::cmp::Reverse(domain.len()));
         let lists = table.hosts.values_mut().chain(table.domains.iter_mut().map(|(_, routes)| routes));
         for routes in lists.chain([&mut table.anywhere]) {
-            routes.sort_by_key(|route| std::cmp::Reverse(route.config.path.len()));
+            routes.sort_indirect_by_key(|route| std::cmp::Reverse(route.config.path.len()));
         }
         table
     }

@@ -8,6 +8,7 @@ use crate::quota::SubscriptionQuota;
 use crate::topic_filter::TopicFilter;
 use bytes::Bytes;
 use client::NodeId;
+use common::btree::CollectBTree;
 use parking_lot::Mutex;
 use service_host::Host;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -375,7 +376,7 @@ impl Bus {
     pub fn topics(&self) -> (BTreeMap<Bytes, usize>, usize) {
         let state = self.state.lock();
         let topics = state.topics.iter().map(|(topic, wishes)| (topic.clone(), wishes.len()));
-        (topics.collect(), state.patterns.len())
+        (topics.collect_map(), state.patterns.len())
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) async fn receive_all(
     step: usize,
 ) -> (Vec<Result<Vec<u8>, bool>>, WebSocketEnd) {
     let ((mut client, server), input) = (duplex(step), input.to_vec());
-    tokio::spawn(async move { client.write_all(&input).await });
+    common::task::spawn(async move { client.write_all(&input).await });
     let (account, mut all) = (memory.account("test", MemoryClass::Write), Vec::new());
     let mut socket =
         ClientWebSocket::new(join(server, sink()), BudgetHolder::default(), &account, MESSAGE_BYTES_MAX);

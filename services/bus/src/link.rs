@@ -5,6 +5,7 @@ use crate::feed::{FeedPosition, HEARTBEAT};
 use crate::message::{ForwardedMessage, PART_BYTES_MAX, TaggedPartReader};
 use bytes::{Bytes, BytesMut};
 use client::{NodeId, Request, TopologyNode, Transport};
+use common::task::SpawnBoxed;
 use futures_util::StreamExt;
 use service_host::{Failure, Host, sleep_aligned};
 use std::collections::HashMap;
@@ -44,7 +45,7 @@ pub(crate) async fn maintain_links(host: Host) -> Result<(), Failure> {
         for node in others {
             links.entry(node.id).or_insert_with(|| {
                 let listening = run_link(host.transport(), bus.clone(), host.node(), node.clone());
-                (node.http.clone(), tasks.spawn(listening))
+                (node.http.clone(), tasks.spawn_boxed(listening))
             });
         }
         sleep_aligned(MEMBERSHIP_POLL_INTERVAL).await;

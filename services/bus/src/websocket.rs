@@ -138,7 +138,7 @@ impl WebSocketHandshake {
         serve: impl FnOnce(ClientWebSocket) -> F + Send + 'static,
     ) -> Response {
         let Self { upgrade, accept_key, holder } = self;
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             match upgrade.await {
                 Ok(stream) => {
                     serve(ClientWebSocket::new(TokioIo::new(stream), holder, &account, message_bytes_max))

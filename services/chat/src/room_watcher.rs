@@ -22,7 +22,7 @@ impl RoomStore {
         let permit = self.bus.quota().admit(Right::Write, 0, CACHED_BYTES_MIN + task_bytes)?;
         let feed = Arc::new(RoomEventCache::new(room, permit));
         feeds.insert(room.to_owned(), Arc::downgrade(&feed));
-        tokio::spawn(watch_room(Arc::downgrade(self), Arc::downgrade(&feed)));
+        common::task::spawn(watch_room(Arc::downgrade(self), Arc::downgrade(&feed)));
         Ok(feed)
     }
 }

@@ -6,6 +6,7 @@ use crate::names::{ChatUser, derive_identity, validate_name};
 use crate::presence_state::ConnectionPresence;
 use crate::rooms::{NewChatMessage, PAGE_BYTES_MAX, RoomStore};
 use bytes::Bytes;
+use common::task::SpawnBoxed;
 use service_bus::{Message, QueueLimits, Subscriber, SubscriberEvent, SubscriptionPermit, TopicFilter};
 use service_host::{BudgetHolder, MemoryAccount, MemoryClass, Problem, Reservation, Right};
 use std::collections::{BTreeMap, BTreeSet};
@@ -137,7 +138,7 @@ impl ChatSession {
             size_of_val(&following),
         )?;
         self.leave_room(room);
-        self.joined.insert(room.to_owned(), (tokio::spawn(following).abort_handle(), permit));
+        self.joined.insert(room.to_owned(), (common::task::spawn(following).abort_handle(), permit));
         self.presence.enter_room(room);
         self.subscriber.want(TopicFilter::Topic(Self::typing_topic(room))).await;
         Ok(())
@@ -235,7 +236,7 @@ impl ChatSession {
     fn announce_private_rooms(&mut self) {
         let (rooms, user, notifier) = (self.rooms.clone(), self.presence.clone(), self.notifier.clone());
         self.recovery = JoinSet::new();
-        self.recovery.spawn(async move {
+        self.recovery.spawn_boxed(async move {
             let mut listed = rooms.list_private_rooms(&user.speaker).await;
             while listed.is_err() {
                 sleep(PRESENCE_INTERVAL).await;

@@ -1,5 +1,6 @@
 //! A slow read that pages share and never wait for: they show its last result, and start it again when that is due.
 
+use common::task::SpawnBoxed;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use std::panic::AssertUnwindSafe;
@@ -48,7 +49,7 @@ impl<T: Send + Sync + 'static> CachedCheck<T> {
             self.last.send_replace(None);
         }
         let (check, last, time_max) = (check(), self.last.clone(), self.timeout);
-        running.spawn(async move {
+        running.spawn_boxed(async move {
             let result = match timeout(time_max, AssertUnwindSafe(check).catch_unwind()).await {
                 Ok(Ok(result)) => result.map(Arc::new),
                 Ok(Err(_)) => Err("the check panicked; see the node's log".to_owned()),

@@ -10,6 +10,7 @@ pub(crate) use report::{ListedProblem, ProblemReport};
 use crate::cached_check::{CachedCheck, CheckResult};
 use crate::stored_traffic::{self, StoredTraffic};
 use cluster_doctor::ClusterDiagnosis;
+use common::sort::SortIndirect;
 use parking_lot::Mutex;
 use report::ServiceProblems;
 use service_host::{Caller, Failure, Host, MemoryClass, PermissionTarget, Right, count_scans};
@@ -131,7 +132,7 @@ impl CallerHealthChecks {
             report.is_restricted |= page.admit(&self.caller).is_err();
             report.add_service(page.title(), page.name(), check.result());
         }
-        report.problems.sort_by_key(|problem| problem.tone);
+        report.problems.sort_indirect_by_key(|problem| problem.tone);
         report
     }
 

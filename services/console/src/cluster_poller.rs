@@ -14,6 +14,7 @@ use cluster_health::status::NodeStatus;
 use cluster_health::{
     ChunkStorageStatus, LatencyHistogram, NodeHttpFetcher, ScrapedMetrics, ValueStorageStatus,
 };
+use common::sort::SortIndirect;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proto::NodeId;
@@ -308,6 +309,6 @@ async fn node_addresses(host: &Host, known: &ControllerMapJson) -> Option<Vec<St
     if nodes.is_empty() {
         nodes = host.nodes().await.ok()?.into_iter().map(|node| (node.id, node.http)).collect();
     }
-    nodes.sort_by_key(|(node, _)| *node != host.node());
+    nodes.sort_indirect_by_key(|(node, _)| *node != host.node());
     Some(nodes.into_iter().map(|(_, address)| address).collect())
 }

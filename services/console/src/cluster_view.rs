@@ -4,6 +4,7 @@
 use cluster_health::map::{ControllerMapJson, GroupJson};
 use cluster_health::status::{NodeStatus, Role};
 use cluster_health::{ChunkStorageStatus, ClusterHealth, GroupHealth, ReplicaHealth, ResourceShortage};
+use common::btree::CollectBTree;
 use proto::{GroupId, NodeId};
 use service_host::{NodeState, PlaygroundNode};
 use std::collections::BTreeMap;
@@ -114,7 +115,8 @@ impl ClusterView {
     /// Adds the chunk storage that each node reported last.
     pub(crate) fn with_chunk_storage(mut self, reported: &BTreeMap<NodeId, ChunkStorageStatus>) -> Self {
         let answering = self.nodes.iter().filter(|node| node.report.is_some());
-        self.chunk_storage = answering.filter_map(|node| Some((node.id, *reported.get(&node.id)?))).collect();
+        self.chunk_storage =
+            answering.filter_map(|node| Some((node.id, *reported.get(&node.id)?))).collect_map();
         if !self.chunk_storage.values().any(ChunkStorageStatus::is_in_use) {
             self.chunk_storage.clear();
         }
@@ -182,7 +184,7 @@ impl GroupView {
             };
             (node, shown)
         };
-        let replicas: BTreeMap<NodeId, ReplicaDisplayRole> = health.replicas.iter().map(shown).collect();
+        let replicas: BTreeMap<NodeId, ReplicaDisplayRole> = health.replicas.iter().map(shown).collect_map();
         let takes_part = |node: &&u64| match replicas.get(&NodeId(**node)) {
             _ if is(NodeId(**node), |node| node.unavailable_reason().is_some()) => false,
             None | Some(ReplicaDisplayRole::Stopped | ReplicaDisplayRole::Unreachable) => false,

@@ -1,6 +1,7 @@
 //! Merges the recent log lines of all nodes. Each node keeps its own, and is polled while the log page is open.
 
 use crate::on_demand::{PollResultSender, Poller};
+use common::sort::SortIndirect;
 use futures_util::future::join_all;
 use proto::NodeId;
 use schemars::JsonSchema;
@@ -130,7 +131,7 @@ impl LogCollector {
                 line
             }));
         }
-        new.sort_by_key(|line| line.time_ms);
+        new.sort_indirect_by_key(|line| line.time_ms);
         let is_news = !new.is_empty();
         for LogLineJson { time_ms, level, node, text, .. } in new {
             self.last_id += 1;

@@ -1,5 +1,6 @@
 //! The sidebar and the tabs: the console's own pages and those of the services that run, by group.
 
+use common::sort::SortIndirect;
 use maud::{Markup, html};
 use service_host::{NavGroup, ServiceConsolePage};
 
@@ -31,7 +32,7 @@ impl Navigation {
         let own =
             OWN_PAGES.map(|(group, path, title)| NavEntry { group, tabs: vec![(path.to_owned(), title)] });
         let (mut entries, mut pages) = (Vec::from(own), Vec::from_iter(pages));
-        pages.sort_by_key(|page| page.parent().is_some());
+        pages.sort_indirect_by_key(|page| page.parent().is_some());
         for page in pages {
             let tab = (page_path(page), page.title());
             match entries.iter_mut().find(|entry| entry.contains(&tab.0)) {
@@ -39,7 +40,7 @@ impl Navigation {
                 None => entries.push(NavEntry { group: page.group(), tabs: vec![tab] }),
             }
         }
-        entries.sort_by_key(|entry| entry.group);
+        entries.sort_indirect_by_key(|entry| entry.group);
         Self(entries)
     }
 

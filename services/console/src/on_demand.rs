@@ -42,7 +42,7 @@ impl<G: Poller> OnDemandPoller<G> {
         {
             let mut task = self.task.lock();
             if task.as_ref().is_none_or(JoinHandle::is_finished) {
-                *task = Some(tokio::spawn(self.clone().poll_while_subscribed()));
+                *task = Some(common::task::spawn(self.clone().poll_while_subscribed()));
             }
         }
         if timeout(FIRST_POLL_TIMEOUT, seen.wait_for(Option::is_some)).await.is_err() {

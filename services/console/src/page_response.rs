@@ -9,6 +9,7 @@ use axum::Extension;
 use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
+use common::btree::CollectBTree;
 use futures_util::future::BoxFuture;
 use maud::{Markup, html};
 use service_host::html::live_region;
@@ -97,7 +98,7 @@ pub(crate) fn page_request(caller: Caller, path: &str, uri: &Uri) -> ConsolePage
     ConsolePageRequest {
         caller,
         path: path.to_owned(),
-        query: FormFields::from_uri(uri).text_pairs().collect(),
+        query: FormFields::from_uri(uri).text_pairs().collect_map(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::cluster_view::ClusterView;
 use crate::format;
+use common::btree::CollectBTree;
 use proto::{GroupId, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -47,7 +48,7 @@ impl RecentClusterEvents {
 
     fn detect_node_changes(&mut self, fleet: &ClusterView) -> Vec<String> {
         let now = fleet.nodes.iter().map(|node| (node.id, node.report.is_some()));
-        let before = std::mem::replace(&mut self.answering, now.collect());
+        let before = std::mem::replace(&mut self.answering, now.collect_map());
         let changed = self
             .answering
             .iter()
@@ -75,7 +76,7 @@ impl RecentClusterEvents {
     }
 
     fn detect_shard_moves(&mut self, fleet: &ClusterView) -> Vec<String> {
-        let mut now: BTreeMap<GroupId, u64> = fleet.data_groups().map(|group| (group.id, 0)).collect();
+        let mut now: BTreeMap<GroupId, u64> = fleet.data_groups().map(|group| (group.id, 0)).collect_map();
         for (first, last, group, _) in &fleet.map.shard_map.shard_runs {
             *now.entry(GroupId(*group)).or_default() += u64::from(last - first) + 1;
         }

@@ -132,7 +132,7 @@ async fn run_playground_action(
     let next = if is_going && !is_script { desk.failover_url().await } else { None };
     if node == desk.host.node() && action == Action::Stop {
         // The node stops only after its last response, and this request is still open.
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             if let Err(why) = playground.act(node, action).await {
                 tracing::warn!(%node, why, "node was not stopped");
             }

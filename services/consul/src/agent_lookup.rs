@@ -9,8 +9,9 @@ use crate::check_owner::CheckOwner;
 use crate::rows::{NODE, consul_node_name, consul_service_id, is_maintenance, qualified_instance_name};
 use crate::state::{ConsulApiState, RegistryQueryScope};
 use client::Error;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use service_registry::{CheckId, CheckWithResult, InstanceWithHealth, RegistryCache, RegistrySnapshot};
-use std::collections::BTreeSet;
 
 /// The field that marks an instance whose ID several machines have registered.
 pub(crate) const SHARED: &str = "Shared";
@@ -36,7 +37,7 @@ pub(crate) fn visible_instances<'a>(
     let is_visible =
         |program: &&InstanceWithHealth| [NODE, &caller.node].contains(&consul_node_name(program));
     let mut visible: Vec<&InstanceWithHealth> = programs.iter().filter(is_visible).collect();
-    visible.sort_by_key(|program| {
+    visible.sort_indirect_by_key(|program| {
         (
             caller.owns_entry(&program.more),
             is_agent_entry(&program.more),
@@ -155,9 +156,8 @@ pub(crate) fn visible_machines<'a>(
     known: &'a RegistrySnapshot,
     caller: &CallerMachine,
 ) -> Vec<(&'a str, &'a str, &'a CheckWithResult)> {
-    let machines = BTreeSet::from([NODE, &caller.node])
-        .into_iter()
-        .filter_map(|name| known.machines.get_key_value(name));
+    let machines =
+        [NODE, &caller.node].collect_set().into_iter().filter_map(|name| known.machines.get_key_value(name));
     let checks = machines.flat_map(|(name, machine)| {
         machine.checks.iter().map(move |(id, checked)| (&**name, &**id, checked))
     });

@@ -14,6 +14,7 @@ use crate::rows::{
 use crate::state::{ConsulApiState, RegistryQueryScope};
 use axum::Json;
 use axum::extract::Path;
+use common::sort::SortIndirect;
 use serde_json::{Value, json};
 use service_host::{HttpPeer, ListenerRoutes};
 use service_registry::{InstanceWithHealth, RegistrySnapshot};
@@ -45,7 +46,7 @@ async fn list_nodes(
         let mut names: Vec<&str> = node_names(known)
             .filter(|name| matches_node_meta(&params, name, known) && !is_for_peer(&params))
             .collect();
-        names.sort_by_key(|name| near_node(&params, &caller) != Some(name));
+        names.sort_indirect_by_key(|name| near_node(&params, &caller) != Some(name));
         Ok(json!(filter_rows(
             &params,
             names.into_iter().map(|name| node_row(name, known, visitor.local.ip()))

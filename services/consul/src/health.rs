@@ -9,6 +9,7 @@ use crate::rows::{
 };
 use crate::state::{ConsulApiState, RegistryQueryScope};
 use axum::extract::Path;
+use common::sort::SortIndirect;
 use serde_json::{Value, json};
 use service_host::{HttpPeer, ListenerRoutes};
 use service_registry::{HealthStatus, InstanceWithHealth, RegistrySnapshot};
@@ -176,7 +177,7 @@ async fn list_checks_in_state(
         let mut rows = checks_on_nodes(&params, known, |node| matches_node_meta(&params, node, known));
         rows.retain(|check| status == "any" || check["Status"] == status.as_str());
         if let Some(near) = near_node(&params, &caller) {
-            rows.sort_by_key(|check| check["Node"] != near);
+            rows.sort_indirect_by_key(|check| check["Node"] != near);
         }
         Ok(json!(filter_rows(&params, rows.into_iter())?))
     };

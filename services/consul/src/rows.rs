@@ -1,6 +1,7 @@
 //! Renders the registry's instances and checks as Consul's JSON objects.
 
 use crate::json_fields::format_go_duration;
+use common::btree::CollectBTree;
 use serde_json::{Map, Value, json};
 use service_registry::{
     Check, CheckWithResult, HealthStatus, Instance, InstanceWithHealth, RegisteredMachine, Registration,
@@ -142,7 +143,7 @@ pub(crate) fn node_names(known: &RegistrySnapshot) -> impl Iterator<Item = &str>
     let machines =
         known.machines.iter().filter(|(name, machine)| is_agent_node(name) || !machine.more.is_empty());
     let callers = known.programs.iter().map(consul_node_name).filter(|node| is_agent_node(node));
-    let others: BTreeSet<&str> = machines.map(|(name, _)| name.as_str()).chain(callers).collect();
+    let others: BTreeSet<&str> = machines.map(|(name, _)| name.as_str()).chain(callers).collect_set();
     [NODE].into_iter().chain(others.into_iter().filter(|name| *name != NODE))
 }
 

@@ -4,6 +4,7 @@ use crate::common_params::take_tenancy;
 use crate::json_fields::{JsonBodyFields, is_empty};
 use crate::response::ConsulApiError;
 use crate::rows::TAGS;
+use common::btree::CollectBTree;
 use serde_json::{Map, Value, json};
 use service_registry::{Registration, without_brackets};
 
@@ -20,7 +21,7 @@ pub(crate) fn parse_registration(
     let registration = Registration {
         address: without_brackets(address.as_deref().unwrap_or(default_address)).to_owned(),
         port: fields.take_port("Port")?,
-        tags: tags.iter().filter(|tag| !tag.is_empty()).cloned().collect(),
+        tags: tags.iter().filter(|tag| !tag.is_empty()).cloned().collect_set(),
         meta: fields.take_string_map("Meta")?,
         ttl_ms: 0,
     };

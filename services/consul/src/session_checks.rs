@@ -3,6 +3,7 @@
 use crate::rows::{AT_NODE, NODE, SERF_CHECK_ID, consul_node_name};
 use crate::state::{ConsulApiState, RegistryQueryScope};
 use client::{Error, Transaction};
+use common::btree::CollectBTree;
 use serde_json::Value;
 use service_registry::{
     CheckId, CheckSubject, GuardedCheckSnapshot, HealthStatus, RegistryCache, RegistrySnapshot, SPACE,
@@ -83,7 +84,7 @@ impl SessionCheckRef {
         let ids = subjects
             .chain([CheckSubject::Machine(&self.node)])
             .map(|subject| CheckId::new(subject, &self.name));
-        ids.chain(last_seen.filter(|id| id.service.is_some()).cloned()).collect()
+        ids.chain(last_seen.filter(|id| id.service.is_some()).cloned()).collect_set()
     }
 
     async fn read_first_existing(

@@ -10,6 +10,7 @@ use crate::session_checks::{SessionCheckRef, is_healthy};
 use crate::session_record::{self, SESSIONS, SessionRecord};
 use crate::state::ConsulApiState;
 use client::{Change, ChangeKind, Client, WatchTarget};
+use common::btree::CollectBTree;
 use service_registry::{CheckId, MirrorCursor};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -145,7 +146,7 @@ impl SessionCheckIndex {
     }
 
     fn all_checks(&self) -> ChecksToVerify {
-        self.by_check.keys().map(|check| (check.clone(), None)).collect()
+        self.by_check.keys().map(|check| (check.clone(), None)).collect_map()
     }
 
     /// The sessions' checks among the registry's checks that have changed; all of them for `None`.

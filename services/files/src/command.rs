@@ -212,7 +212,7 @@ async fn run(args: FileArgs) -> Result<(), Failure> {
 
 /// Runs disk work or hashing on a thread of its own, so that other requests continue.
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+    match common::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(value) => value,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         // The runtime is shutting down and will drop this task.

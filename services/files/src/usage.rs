@@ -4,6 +4,7 @@ use crate::wire::{ROOT_URL, percent_encode};
 use axum::extract::{Path, State};
 use axum::response::NoContent;
 use axum::{Extension, Json};
+use common::sort::SortIndirect;
 use proto::Code;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -166,7 +167,7 @@ impl UsageMetrics {
 
 async fn count_buckets(objects: &Objects) -> Result<Vec<BucketSummary>, Error> {
     let mut buckets = summarize_buckets(objects, &Caller::Anybody).await?;
-    buckets.sort_by_key(|bucket| bucket.quota_bytes.is_none());
+    buckets.sort_indirect_by_key(|bucket| bucket.quota_bytes.is_none());
     buckets.truncate(METERED_BUCKETS_MAX);
     for bucket in &buckets {
         let mut has_ended = false;

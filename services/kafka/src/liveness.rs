@@ -13,6 +13,7 @@ use crate::settings::{ADVERTISE, AdvertisedAddresses, LISTENER, listener_names};
 use axum::Json;
 use axum::extract::State;
 use client::{ClusterTopology, TopologyGroup, TopologyNode};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use proto::NodeId;
@@ -103,7 +104,7 @@ fn serving_status(host: &Host, http: &str) -> Result<KafkaBrokerStatus, Failure>
         let (host, port) = advertised.resolve(name, host.door_address(name)?, http)?;
         Some((name.to_owned(), ListenerAddress { host, port }))
     };
-    let mut listeners: BTreeMap<_, _> = listener_names(host).filter_map(resolve).collect();
+    let mut listeners = listener_names(host).filter_map(resolve).collect_map();
     for listener in advertised.listeners().filter(|name| !listeners.contains_key(*name)) {
         tracing::warn!(node = %host.node(), listener, "services.kafka.advertise names a listener that services.kafka.listen lacks");
     }
@@ -204,7 +205,7 @@ impl LiveBrokers {
 
     /// The brokers that answered their last probe.
     fn responsive_nodes(&self) -> BTreeSet<NodeId> {
-        self.0.iter().filter(|(_, (_, failures))| *failures == 0).map(|(node, _)| *node).collect()
+        self.0.iter().filter(|(_, (_, failures))| *failures == 0).map(|(node, _)| *node).collect_set()
     }
 
     fn list(&self) -> Vec<BrokerInfo> {

@@ -81,7 +81,7 @@ impl ProducePipeline {
         let (pipeline, log, (sender, outcomes)) =
             (self.clone(), context.broker.log.clone(), oneshot::channel());
         // The log holds the batches until it answers, so their memory stays reserved after a timeout or a disconnection.
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             let finished =
                 join_all(enqueued.into_iter().map(|enqueued| pipeline.finish(&log, enqueued))).await;
             let (outcomes, unanswered): (Vec<_>, Vec<_>) = finished.into_iter().unzip();

@@ -129,7 +129,7 @@ async fn run_in_child(experiment: &DemonstrationRequest) -> Result<Timeline, Pro
     let complaint = complaint.trim().trim_start_matches("flotilla: ").trim_start_matches("error: ");
     match child.wait().await.map_err(failed)? {
         status if status.success() => {
-            tokio::task::spawn_blocking(move || parse_timeline(&json)).await.map_err(failed)?.map_err(failed)
+            common::task::spawn_blocking(move || parse_timeline(&json)).await.map_err(failed)?.map_err(failed)
         }
         status if status.code() == Some(USAGE_EXIT_CODE) => Err(Problem::bad_request(complaint)),
         status => Err(failed(format!("{status}: {complaint}"))),

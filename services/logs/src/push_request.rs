@@ -82,7 +82,7 @@ impl PushRequest {
         }
         if lines > 0 {
             // In a task, because the append continues if the sender disconnects.
-            let appended = tokio::spawn(append(store, sender.clone(), batch, memory)).await;
+            let appended = common::task::spawn(append(store, sender.clone(), batch, memory)).await;
             appended.map_err(|_| Error::unknown(Code::Unavailable, "the node is stopping"))??;
         }
         Ok((StoredLines { sender, lines, too_long_count, first_too_long }, parsed))

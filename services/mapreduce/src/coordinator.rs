@@ -12,6 +12,9 @@ use crate::record::{
 use crate::scheduling::{CoordinatorAction, JobSnapshot, SchedulableTask, find_plan, next_actions};
 use crate::store::{JobStore, TaskOutputKind, WORK_PREFIX, work_job_name};
 use client::Error;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
+use common::task::SpawnBoxed;
 use service_host::{Failure, Host};
 use service_recipes::SingletonTask;
 use service_work::{JobChangeNotifier, TaskInfo, TaskSpec, WorkClient, WriteFence};
@@ -92,7 +95,7 @@ async fn drive_all_jobs(host: &Host, coordinator: &JobCoordinator) -> Result<(),
         for (id, record) in jobs {
             if !record.end.is_some_and(|end| end.is_tidy) && driven.insert(id.clone()) {
                 let (coordinator, host) = (coordinator.clone(), host.clone());
-                driving.spawn(async move {
+                driving.spawn_boxed(async move {
                     // A spawned task could run once more after a pause, before the host has dropped this one.
                     if host.run_unless_paused(coordinator.drive_with_retries(&id)).await.is_err() {
                         tracing::debug!(id, "this node was paused; it reads the job again");
@@ -138,8 +141,8 @@ impl JobCoordinator {
                 self.store.load_committed_outputs::<StagedOutputFile>(id, TaskOutputKind::Outputs).await?;
             let steps = next_actions(&JobSnapshot {
                 orders: &SchedulableTask::from_tasks(&orders),
-                runs: &runs.iter().map(|(number, runs)| (*number, runs.name.clone())).collect(),
-                outputs: &outputs.keys().copied().collect(),
+                runs: &runs.iter().map(|(number, runs)| (*number, runs.name.clone())).collect_map(),
+                outputs: &outputs.keys().copied().collect_set(),
                 now_ms,
             });
             if !steps.is_empty() {
@@ -274,7 +277,7 @@ impl JobCoordinator {
 fn jobs_to_prune(jobs: &[(String, JobRecord)]) -> Vec<&(String, JobRecord)> {
     let tidy = jobs.iter().filter(|(_, record)| record.end.as_ref().is_some_and(|end| end.is_tidy));
     let mut tidy: Vec<_> = tidy.collect();
-    tidy.sort_by_key(|(_, record)| record.submission_order());
+    tidy.sort_indirect_by_key(|(_, record)| record.submission_order());
     tidy.truncate(tidy.len().saturating_sub(JOBS_KEPT_MAX));
     tidy
 }

@@ -19,6 +19,7 @@ use crate::record::{
 };
 use crate::run_store::{self, MapOutputStore};
 use crate::store::{JobStore, parse_job_id};
+use common::task::spawn_blocking;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use service_work::{AttemptContext, AttemptError, FileClient, OutputStream, StopCause, TaskExecutor};
@@ -26,7 +27,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 /// How often an attempt reports its progress.

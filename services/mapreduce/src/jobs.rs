@@ -11,6 +11,8 @@ use crate::skipped::{SKIPPED_FILES, SkippedFiles};
 use crate::store::{JobStore, work_job_name};
 use client::files::FileUrl;
 use client::{Client, ClusterTime, Error};
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_host::Caller;
@@ -145,7 +147,7 @@ impl MapReduceClient {
         let secret = format!("{:032x}", rand::random::<u128>());
         let time = self.store.cluster_time().await?;
         let (since_ms, cluster_ms) = (time.agreed_unix_ms(), Some(time.latest_ms()));
-        let pinned_inputs = pinned.keys().chain(pinned_topics.keys()).copied().collect();
+        let pinned_inputs = pinned.keys().chain(pinned_topics.keys()).copied().collect_set();
         let record = JobRecord {
             job: job.clone(),
             secret,
@@ -240,7 +242,7 @@ impl MapReduceClient {
     /// As any read.
     pub async fn list(&self) -> Result<Vec<JobStatus>, Error> {
         let mut jobs = self.store.list_jobs().await?;
-        jobs.sort_by_key(|(_, record)| std::cmp::Reverse(record.submission_order()));
+        jobs.sort_indirect_by_key(|(_, record)| std::cmp::Reverse(record.submission_order()));
         let mut all: Vec<JobStatus> =
             jobs.into_iter().map(|(id, record)| build_job_status(&id, record, None)).collect();
         for job in all.iter_mut().filter(|job| job.state == JobState::Running) {

@@ -7,6 +7,7 @@ use crate::job::Job;
 use crate::jobs::{JobStatus, MapReduceClient, PhaseProgress, skipped_files};
 use crate::record::JobState;
 use crate::store::JobStore;
+use common::sort::SortIndirect;
 use maud::html;
 use service_cli::terminal::format_duration_ms;
 use service_host::html::{
@@ -60,7 +61,7 @@ async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, 
 
 async fn search(host: Host, request: SearchRequest) -> Result<SearchResults, Failure> {
     let mut jobs = JobStore::new(host.client()).list_jobs().await?;
-    jobs.sort_by_key(|(_, record)| Reverse(record.submission_order()));
+    jobs.sort_indirect_by_key(|(_, record)| Reverse(record.submission_order()));
     let hits = jobs.iter().map(|(id, record)| {
         SearchHit::new("MapReduce job", job_label(id, &record.job), job_url(SPACE, id, None))
     });

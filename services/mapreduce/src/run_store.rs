@@ -9,6 +9,7 @@
 pub(crate) mod shuffle;
 
 use crate::record::JobRecord;
+use common::btree::CollectBTree;
 use shuffle::ShuffleServer;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -95,7 +96,7 @@ pub(crate) fn local_job_ids(attempt: &Path) -> BTreeSet<String> {
     let names =
         fs::read_dir(runs_root(attempt)).into_iter().flatten().flatten().map(|folder| folder.file_name());
     let id = |name: OsString| Some(name.to_str()?.strip_prefix("job-")?.rsplit_once('-')?.0.to_owned());
-    names.filter_map(id).collect()
+    names.filter_map(id).collect_set()
 }
 
 /// Removes all of a job's data from this machine.

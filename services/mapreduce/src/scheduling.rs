@@ -9,6 +9,7 @@
 //! its runs are lost. A task is complete when its output is committed, however its executions end.
 
 use crate::record::{JobPhase, JobPlan, JobState, PhaseTaskResult, TaskParams};
+use common::btree::CollectBTree;
 use serde_json::Value;
 use service_work::{TaskInfo, TaskState as Task};
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,7 +125,7 @@ pub(crate) fn next_actions(moment: &JobSnapshot<'_>) -> Vec<CoordinatorAction> {
         return schedule_single_task(moment, JobPhase::Plan, None);
     };
     let missing = |all: u32, there: &dyn Fn(u32) -> bool| -> BTreeSet<u32> {
-        (0..all).filter(|number| !there(*number)).collect()
+        (0..all).filter(|number| !there(*number)).collect_set()
     };
     let outputs = missing(plan.output_file_count(), &|number| moment.outputs.contains(&number));
     if outputs.is_empty() {
@@ -177,7 +178,7 @@ impl JobSnapshot<'_> {
             Task::Done { result } => Some(parse_task_result(result).lost),
             _ => None,
         });
-        results.flatten().filter(|(number, name)| self.runs.get(number) == Some(name)).collect()
+        results.flatten().filter(|(number, name)| self.runs.get(number) == Some(name)).collect_map()
     }
 
     fn executions_by_task(&self, step: JobPhase) -> BTreeMap<u32, TaskExecutionSummary<'_>> {

@@ -28,7 +28,7 @@ impl MemberEventBroadcaster {
         let watch = client.watch(WatchTarget::prefix(MEMBERS_PREFIX)).await?;
         let (sender, receiver) = broadcast::channel(EVENTS_UNREAD_MAX);
         *running = Some(sender.downgrade());
-        tokio::spawn(forward_member_events(watch, sender));
+        common::task::spawn(forward_member_events(watch, sender));
         Ok(receiver)
     }
 }

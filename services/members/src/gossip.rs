@@ -70,8 +70,8 @@ impl GossipHandle {
         let socket = Arc::new(UdpSocket::bind(address).await?);
         let (gossip, work) = Self::new(name, socket.local_addr()?).await?;
         let inputs = gossip.inputs.clone().downgrade();
-        tokio::spawn(work);
-        tokio::spawn(async move {
+        common::task::spawn(work);
+        common::task::spawn(async move {
             let mut buffer = vec![0; usize::from(u16::MAX)];
             loop {
                 let received = socket.recv_from(&mut buffer).await;

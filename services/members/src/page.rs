@@ -3,6 +3,7 @@
 use crate::routes::gossip_members;
 use crate::swim::{GossipPeerState, Members};
 use crate::{HeartbeatMemberRecord, MembershipServiceState, advertised_address, list_members};
+use common::sort::SortIndirect;
 use maud::html;
 use service_cli::terminal::format_duration_ms;
 use service_host::html::{Listing, Tone, badge, copyable, empty_state, live_region, render_table};
@@ -79,7 +80,7 @@ fn render_gossip(listing: &Listing<'_>, peers: Members) -> Markup {
         );
     }
     let mut peers = Vec::from_iter(peers);
-    peers.sort_by_key(|(_, (_, state))| *state == GossipPeerState::Alive);
+    peers.sort_indirect_by_key(|(_, (_, state))| *state == GossipPeerState::Alive);
     let (peers, pager) = listing.select(peers, |(name, _)| name);
     html! {
         (render_table("Gossip peers", &["peer", "state", "address"], html! {

@@ -8,6 +8,7 @@ use axum::Json;
 use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
+use common::btree::CollectBTree;
 use futures_util::{Stream, stream};
 use service_host::Right::{Read, Write};
 use service_host::{Host, Problem, Routes};
@@ -52,7 +53,7 @@ fn require_gossip(ear: &MembershipServiceState) -> Result<GossipHandle, Problem>
 async fn get_members(
     State(host): State<Host>,
 ) -> Result<Json<BTreeMap<String, HeartbeatMemberRecord>>, Problem> {
-    Ok(Json(list_members(&host.space()).await?.into_iter().collect()))
+    Ok(Json(list_members(&host.space()).await?.into_iter().collect_map()))
 }
 
 async fn stream_member_events(

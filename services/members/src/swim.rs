@@ -9,6 +9,8 @@
 //! datagram from a losing identity answers with one addressed to the winner, and the sender continues above that number.
 
 use bytes::Bytes;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use foca::{
     AccumulatingRuntime, BroadcastHandler, Codec, Config, Foca, Header, Identity, Invalidates, Message,
     PeriodicParams, PostcardCodec, State, Timer,
@@ -297,10 +299,10 @@ impl SwimStateMachine {
         let mut known: Vec<_> =
             known.filter(|(name, (address, _))| !name.is_empty() && *address != own).collect();
         // Of participants with the same name the last one stays: one that has left must not hide one that is alive.
-        known.sort_by_key(|(_, (_, standing))| {
+        known.sort_indirect_by_key(|(_, (_, standing))| {
             (*standing != GossipPeerState::Gone, *standing == GossipPeerState::Alive)
         });
-        known.into_iter().collect()
+        known.into_iter().collect_map()
     }
 
     /// Advances the clock, and postpones all timers by the length of a pause.
@@ -312,7 +314,7 @@ impl SwimStateMachine {
         }
         let timers = std::mem::take(&mut self.timers).into_iter();
         self.timers =
-            timers.map(|((at, number), timer)| ((at + pause + TICK_DELAY_MAX, number), timer)).collect();
+            timers.map(|((at, number), timer)| ((at + pause + TICK_DELAY_MAX, number), timer)).collect_map();
         if pause > IDENTITY_PAUSE_MAX {
             self.renew_identity(self.foca.identity().incarnation);
         }

@@ -56,7 +56,7 @@ pub(crate) async fn append_pushed(
     let mut reservation = MemoryMeter::detach(pushed.charge);
     reservation.shrink_to(reservation.units() / 2);
     // They stay in the store's queue if the sender leaves.
-    let appending = tokio::spawn(appending.inspect(move |_| drop(reservation)));
+    let appending = common::task::spawn(appending.inspect(move |_| drop(reservation)));
     let stopped = |_| Err(Error::unknown(Code::Unavailable, "the node is stopping"));
     let report = appending.await.unwrap_or_else(stopped).map_err(retry_later)?;
     store.senders().count_dropped(sender, "malformed", pushed.malformed as u64);

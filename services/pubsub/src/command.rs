@@ -7,6 +7,7 @@ use crate::setting::{TopicRetentionSetting, validate_topic_name};
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
+use common::btree::CollectBTree;
 use jiff::SignedDuration;
 use serde_json::json;
 use service_cli::arguments::{parse_bytes, parse_duration, to_millis};
@@ -17,7 +18,6 @@ use service_cli::{CliCommand, CommandHelpGroup, Failure, ResourceFlags};
 use service_host::html::url_encode;
 use service_host::{Command, send_change};
 use service_recipes::to_json;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 const EXIT_CODES: &str = "Exit codes: 0 done, 1 refused or failed, 2 wrong command line, 3 delete found no setting (show exits with 1 \
@@ -170,7 +170,7 @@ async fn execute(client: &Client, command: PubSubCommand, output: OutputFormat) 
 }
 
 fn list(overview: &TopicsOverview, output: OutputFormat) -> String {
-    let stored = BTreeSet::from_iter(overview.kept.iter().map(|kept| &kept.topic));
+    let stored = overview.kept.iter().map(|kept| &kept.topic).collect_set();
     let empty = overview.settings.iter().filter(|(name, _)| !stored.contains(name));
     if output == OutputFormat::Text {
         let settings = empty.map(|(name, setting)| format_setting(name, setting));

@@ -55,7 +55,7 @@ impl PubSubSession {
             size_of_val(&*task) + SUBSCRIPTION_STATE_BYTES,
         )?;
         self.unsubscribe(&name);
-        let following = tokio::spawn(task);
+        let following = common::task::spawn(task);
         self.subscriptions.insert(name.clone(), (wanted, address, permit, following.abort_handle()));
         // This also returns if the task ended immediately.
         is_ready.await.unwrap_or(Ok(())).inspect_err(|_| {

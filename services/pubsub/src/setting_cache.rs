@@ -5,6 +5,7 @@ use crate::message::parse_integer;
 use crate::setting::TopicRetentionSetting;
 use bytes::Bytes;
 use client::{Client, Error, Range, Record, Value, WritePrecondition};
+use common::btree::CollectBTree;
 use service_bus::TopicFilter;
 use service_host::{Host, Problem};
 use service_recipes::Mirror;
@@ -68,7 +69,7 @@ impl TopicSettingCache {
             all.insert(String::from_utf8_lossy(&key[SETTINGS.len()..]).into_owned(), setting.value.clone());
         });
         let all = all.into_iter().filter(|(name, _)| !name.ends_with(ACK_SUFFIX));
-        Ok(all.map(|(name, setting)| (name.clone(), with_ack_timeout(mirror, &name, setting))).collect())
+        Ok(all.map(|(name, setting)| (name.clone(), with_ack_timeout(mirror, &name, setting))).collect_map())
     }
 
     /// Checks the `cached` limits of a topic against the cluster. If they apply, they do so for as long as the returned condition on

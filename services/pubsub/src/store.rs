@@ -11,11 +11,11 @@ use crate::overview::TopicSummary;
 use crate::setting::{TopicRetentionSetting, is_pattern};
 use crate::setting_cache::TopicSettingCache;
 use crate::signals::TopicWakeup;
+use common::btree::CollectBTree;
 use futures_util::future::OptionFuture;
 use service_host::{Caller, Failure, Host, MemoryAccount, Problem, Right};
 use service_keyspace::{InProcessRedisClient, KeyWatcher};
 use service_partitions::AppendWatch;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -282,11 +282,7 @@ impl TopicStore {
         let mut streams = self.streams.summaries().await?;
         streams.retain(|summary| caller.may_access_topic(Right::Read, &summary.topic).is_ok());
         let all = self.logs.summaries(caller).await?.into_iter().chain(streams);
-        Ok(all
-            .map(|summary| (summary.topic.clone(), summary))
-            .collect::<BTreeMap<_, _>>()
-            .into_values()
-            .collect())
+        Ok(all.map(|summary| (summary.topic.clone(), summary)).collect_map().into_values().collect())
     }
 }
 

@@ -14,6 +14,7 @@ use crate::setting::is_pattern;
 use crate::store::{LogIdentity, TopicStore};
 use crate::topics::TopicBroker;
 use axum::http::StatusCode;
+use common::btree::CollectBTree;
 use futures_util::future::try_join_all;
 use service_bus::{OverflowPolicy, QueueLimits, Subscriber, SubscriberEvent, SubscriptionPermit};
 use service_host::Problem;
@@ -263,7 +264,7 @@ impl Subscription {
                 let last = initial_position(&topics.store, &address.with_partition(index), wanted).await?;
                 Ok::<_, Problem>((index, LogPosition { last, log_id: log.id, ..LogPosition::default() }))
             };
-            progress.positions = try_join_all(indexes.clone().map(start)).await?.into_iter().collect();
+            progress.positions = try_join_all(indexes.clone().map(start)).await?.into_iter().collect_map();
             progress.answer(Ok(()));
         }
         // All messages of a later partition are new.

@@ -2,6 +2,7 @@
 //! that it is given are in cluster time.
 
 use crate::setting::ACK_TIMEOUT_MS_DEFAULT;
+use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The default and the highest number of unacknowledged messages of a member.
@@ -110,7 +111,7 @@ impl PrefetchWindow {
     pub(crate) fn plan_fetch(&mut self, pending: &[PendingMessage]) -> FetchPlan {
         let AckTimeouts { ack_ms, own_ms, overdue_ms, .. } = self.timeouts;
         let by_number: BTreeMap<u64, &PendingMessage> =
-            pending.iter().map(|entry| (entry.number, entry)).collect();
+            pending.iter().map(|entry| (entry.number, entry)).collect_map();
         let renewals = self.messages_to_renew(&by_number);
         let is_own = |number: &u64| by_number.get(number).is_some_and(|entry| entry.is_own);
         let gone: Vec<u64> = self.held.extract_if(.., |number| !is_own(number)).collect();

@@ -22,7 +22,7 @@ pub(crate) fn command() -> CliCommand {
         "Import the data of a running Redis",
         async |args: RedisArgs| {
             let RedisVerb::Import(args) = args.verb;
-            tokio::task::spawn_blocking(move || import::run(&args)).await.map_err(Failure::from_error)?
+            common::task::spawn_blocking(move || import::run(&args)).await.map_err(Failure::from_error)?
         },
     )
 }

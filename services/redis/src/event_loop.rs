@@ -103,7 +103,7 @@ impl EventLoops {
         loops.insert(number, sender);
         drop(loops);
         let memory = ReplyMemory::new(node.host.memory(), &BudgetHolder::default());
-        tokio::spawn(memory.scope(event_loop.run(member)));
+        common::task::spawn(memory.scope(event_loop.run(member)));
     }
 }
 

@@ -14,6 +14,7 @@ use crate::slow_log::CommandExcerpt;
 use crate::subscriptions::{ChannelSubscriptions, is_subscription_command, publish};
 use bytes::Bytes;
 use client::{AuditPrincipal, Error};
+use common::sort::SortIndirect;
 use service_bus::BufferMemory;
 use service_host::{ConnectionAuth, OperationMetrics};
 use service_keyspace::{
@@ -562,7 +563,7 @@ impl RedisSession {
         for (at, command) in rest {
             replies.push((at, self.execute_session_command(command).await));
         }
-        replies.sort_by_key(|(at, _)| *at);
+        replies.sort_indirect_by_key(|(at, _)| *at);
         Reply::Array(replies.into_iter().map(|(_, reply)| reply).collect())
     }
 

@@ -3,6 +3,7 @@
 use crate::context::ConnectionContext;
 use crate::sentinel::events::{EVENT_CHANNELS, SentinelEventLog, is_event_channel};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use service_bus::{
     BufferMemory, Bus, Message, OutgoingPayload, OverflowPolicy, QueueLimits, QueuedMessage, Subscriber,
@@ -268,7 +269,8 @@ pub(crate) fn pubsub_command(bus: &Bus, scope: &TopicScope, arguments: &[Bytes])
         TopicFilter::Topic(topic) if !is_internal_topic(topic) => Some((&topic[..], *count)),
         _ => None,
     });
-    let channels: BTreeMap<&[u8], usize> = channels.filter(|(channel, _)| scope.contains(channel)).collect();
+    let channels: BTreeMap<&[u8], usize> =
+        channels.filter(|(channel, _)| scope.contains(channel)).collect_map();
     match arguments {
         [what, pattern @ ..] if is_about(what, "CHANNELS") && pattern.len() < 2 => {
             pattern.iter().try_for_each(|pattern| check_pattern(pattern))?;

@@ -4,6 +4,7 @@ use crate::catalogue::RegistryCache;
 use crate::check_id::CheckId;
 use crate::check_options::CheckDefinition;
 use client::NodeId;
+use common::btree::CollectBTree;
 use service_recipes::{MirrorCursor, stable_hash};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +47,7 @@ impl<H> AssignedCheckRunners<H> {
         let checkers_before = std::mem::replace(&mut self.checkers, catalogue.checker_nodes());
         match changed {
             Some(changed) if checkers_before == self.checkers => changed,
-            _ => catalogue.check_ids().into_iter().chain(self.running.keys().cloned()).collect(),
+            _ => catalogue.check_ids().into_iter().chain(self.running.keys().cloned()).collect_set(),
         }
     }
 }
@@ -72,7 +73,7 @@ mod tests {
     #[test]
     fn checks_are_shared_out() {
         let place = |n: u32| CheckId::new(CheckSubject::Program("web", &n.to_string()), "alive");
-        let all: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
+        let all: BTreeSet<NodeId> = (1..=3).map(NodeId).collect_set();
         let left: BTreeSet<NodeId> = [1, 3].map(NodeId).into();
         let mut counts = BTreeMap::new();
         for n in 0..3000 {

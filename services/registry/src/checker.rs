@@ -15,6 +15,7 @@ use crate::keys::CHECKERS;
 use crate::probe::HealthProber;
 use crate::registry::Registry;
 use client::{Client, Code, Error, LeaseId, NodeId, Value};
+use common::task::SpawnBoxed;
 use service_host::{Failure, Host, sleep_aligned};
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +66,7 @@ async fn run_assigned_checks(host: &Host, context: &CheckRunnerContext) -> Resul
         assignment.reconcile_runners(&context.catalogue, |id, check| {
             let runner = CheckRunner::new(context.clone(), id.clone(), check.clone());
             // After a pause the host starts this task again, but a runner could be polled before that.
-            CheckRunnerGuard(tasks.spawn(host.run_unless_paused(runner.run_check_loop())))
+            CheckRunnerGuard(tasks.spawn_boxed(host.run_unless_paused(runner.run_check_loop())))
         });
         while tasks.try_join_next().is_some() {}
         changes.changed().await?;

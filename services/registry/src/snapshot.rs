@@ -6,6 +6,7 @@ use crate::instance::{Instance, StoredInstance};
 use crate::keys::{CHECKERS, CHECKS, MACHINES, PREFIX, REPORTS, split_key, unescape};
 use crate::machine::{NODE_FIELD, instance_machine_name};
 use client::{NodeId, Record, Revision};
+use common::btree::CollectBTree;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -139,13 +140,13 @@ impl RegistrySnapshotBuilder {
 
     /// The machines that the gathered instances run on.
     pub(crate) fn machines_in_use(&self) -> BTreeSet<String> {
-        self.programs.values().map(InstanceWithHealth::machine_name).collect()
+        self.programs.values().map(InstanceWithHealth::machine_name).collect_set()
     }
 
     /// The nodes that the gathered instances name in Consul's catalog.
     pub(crate) fn catalog_nodes(&self) -> BTreeSet<String> {
         let nodes = self.programs.values().filter_map(|program| program.more.get(NODE_FIELD)?.as_str());
-        nodes.map(str::to_owned).collect()
+        nodes.map(str::to_owned).collect_set()
     }
 
     pub(crate) fn build_snapshot(mut self) -> RegistrySnapshot {

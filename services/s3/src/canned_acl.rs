@@ -4,6 +4,7 @@ use crate::error::{ErrorCode, S3Error};
 use crate::headers::header;
 use crate::owner::OWNER;
 use axum::http::HeaderMap;
+use common::btree::CollectBTree;
 use service_objects::{Attributes, Bucket};
 use std::collections::BTreeMap;
 
@@ -84,7 +85,7 @@ pub(crate) fn new_bucket_attributes(headers: &HeaderMap) -> Result<BTreeMap<Stri
     Ok(attributes
         .into_iter()
         .filter_map(|(name, value)| Some((name.to_owned(), value?.as_bytes().to_vec())))
-        .collect())
+        .collect_map())
 }
 
 /// Checks an `ObjectOwnership` for a bucket with this ACL.

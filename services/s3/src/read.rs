@@ -21,6 +21,7 @@ use axum::http::header::{
 };
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use common::btree::CollectBTree;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use service_host::{ReservedBody, Right};
 use service_objects::Object;
@@ -166,7 +167,7 @@ pub(crate) async fn get_object_attributes(request: &S3Request) -> Result<Respons
     };
     let lists = request.head.headers.get_all(SELECTOR).iter().map(|list| list.to_str().unwrap_or_default());
     // A set, because a request could repeat `ObjectParts` thousands of times.
-    let names: BTreeSet<&str> = lists.flat_map(|list| list.split(',')).map(str::trim).collect();
+    let names: BTreeSet<&str> = lists.flat_map(|list| list.split(',')).map(str::trim).collect_set();
     if names.is_empty() {
         return Err(invalid());
     }

@@ -19,6 +19,7 @@ use crate::store::{
 use crate::timeline::{UnskippedDueTimes, WallClockHistory};
 use crate::times::{ParsedTrigger, ScheduleTrigger};
 use client::{Client, Code, Error, Record, Revision, Value};
+use common::task::SpawnBoxed;
 use futures_util::future::{select_all, try_join_all};
 use service_host::{Failure, Host};
 use service_recipes::{Mirror, from_json, stable_hash, to_json};
@@ -205,7 +206,9 @@ impl ScheduleDriver {
                 let desk = self.clone();
                 // A spawned task could run once more after a pause, before the host has dropped this one.
                 running.entry(name.clone()).or_insert_with(|| {
-                    tasks.spawn(async move { desk.host.run_unless_paused(desk.drive_schedule(&name)).await })
+                    tasks.spawn_boxed(
+                        async move { desk.host.run_unless_paused(desk.drive_schedule(&name)).await },
+                    )
                 });
             }
             while tasks.try_join_next().is_some() {}

@@ -6,6 +6,7 @@
 
 use crate::schedule::{MissedRunPolicy, OverlapPolicy, Schedule};
 use crate::times::format_run_id;
+use common::btree::CollectBTree;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -268,7 +269,7 @@ impl ScheduleDecision {
         }
         let unstarted = self.state.runs.iter().filter(|run| is_unstarted(run)).count();
         if unstarted >= QUEUE_MAX && schedule.missed != MissedRunPolicy::All {
-            let earlier: BTreeSet<&str> = before.runs.iter().map(|run| &*run.id).collect();
+            let earlier: BTreeSet<&str> = before.runs.iter().map(|run| &*run.id).collect_set();
             for run in self.state.runs.extract_if(.., |run| !earlier.contains(&*run.id)) {
                 let why = format!("{unstarted} runs were still waiting for a worker");
                 self.ended.push(run.into_skipped(RunOutcome::Skipped, why, now_ms));

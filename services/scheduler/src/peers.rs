@@ -2,6 +2,7 @@
 //!
 //! A false positive costs only duplicate work: each decision about a schedule is a conditional write.
 
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use service_host::Host;
 use std::collections::BTreeSet;
@@ -28,5 +29,5 @@ pub(crate) async fn find_unresponsive_nodes(
         let answer = timeout(PROBE_TIMEOUT, host.look(&node.http, "/healthz")).await;
         (!matches!(answer, Ok(Ok(_)))).then_some(node.id.0)
     });
-    Ok(join_all(probes).await.into_iter().flatten().collect())
+    Ok(join_all(probes).await.into_iter().flatten().collect_set())
 }

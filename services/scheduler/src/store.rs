@@ -17,6 +17,7 @@ use crate::schedule::{Schedule, check_name};
 use crate::timeline::{UnskippedDueTimes, WallClockHistory};
 use crate::times::{self, ParsedTrigger};
 use client::{Client, Code, Error, Operation, Reply, Transaction, Value, WritePrecondition};
+use common::sort::SortIndirect;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -264,7 +265,7 @@ impl SchedulerClient {
                 .and_then(|value| from_json::<WallClockHistory>(&value.bytes))
                 .is_some_and(|timeline| timeline.has_rewound())
             {
-                records.sort_by_key(|record| record.revision);
+                records.sort_indirect_by_key(|record| record.revision);
             }
         }
         records.reverse();

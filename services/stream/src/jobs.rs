@@ -13,6 +13,7 @@ use crate::source::is_durable_topic;
 use crate::store::delete_prefix;
 use crate::{KIND, SPACE, event_time, result, view};
 use client::{Client, Code, Error, Range, Value};
+use common::sort::SortIndirect;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
@@ -546,7 +547,7 @@ impl StreamJobClient {
             cells.extend(view::merge_layers(plan.window, layers));
         }
         let has_more = cells.len() > limit;
-        cells.sort_by(|((left, begin), _), ((right, other), _)| (other, left).cmp(&(begin, right)));
+        cells.sort_indirect_by(|((left, begin), _), ((right, other), _)| (other, left).cmp(&(begin, right)));
         let results = cells.into_iter().take(limit).map(|((group, from), cell)| {
             let mut result = result::result_to_json(&plan, &group, (from, cell.until), &cell.partials);
             if cell.stage == WindowLifecycleStage::Open && cell.until < i64::MAX {

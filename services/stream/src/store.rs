@@ -10,6 +10,7 @@ use crate::view;
 use crate::window::WindowKind;
 use client::log::Record;
 use client::{Client, Error, Operation, Range, Reply, Transaction, Value, Version, WritePrecondition};
+use common::btree::CollectBTree;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Map, Value as Json};
 use service_recipes::to_json;
@@ -227,7 +228,7 @@ impl<'t> CheckpointStore<'t> {
         if !matches!(self.plan.window, WindowKind::Session { .. }) {
             return self.merge_base_windows(&below, changes.results.clone()).await;
         }
-        let groups: BTreeSet<&str> = changes.results.iter().map(|result| &*result.group).collect();
+        let groups: BTreeSet<&str> = changes.results.iter().map(|result| &*result.group).collect_set();
         let looked: Vec<_> =
             groups.into_iter().map(|group| self.merge_base_sessions(&below, group, changes)).collect();
         let looked: Vec<Vec<EmittedWindowResult>> =
@@ -273,7 +274,7 @@ impl<'t> CheckpointStore<'t> {
         let mut since = view::read_layer_cells(&self.space, &self.keys, group).await?;
         changes.deleted.iter().for_each(|key| drop(since.remove(key)));
         since.extend(changes.cells.iter().filter(|(key, _)| &*key.0 == group).cloned());
-        let begins: BTreeSet<i64> = before.keys().chain(since.keys()).map(|(_, start)| *start).collect();
+        let begins: BTreeSet<i64> = before.keys().chain(since.keys()).map(|(_, start)| *start).collect_set();
         let due: Vec<&EmittedWindowResult> =
             changes.results.iter().filter(|emitted| &*emitted.group == group).collect();
         let mut emitted = Vec::new();

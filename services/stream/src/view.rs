@@ -5,6 +5,8 @@ use crate::machine::{GroupWindowKey, WindowAggregateCell, WindowLifecycleStage};
 use crate::run::StreamCheckpoint;
 use crate::window::WindowKind;
 use client::{Client, Error, Range, Record};
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use std::collections::BTreeMap;
 
 /// The maximum number of cells read for one view.
@@ -31,7 +33,7 @@ pub(crate) fn committed_cells(
             latest.insert(key, (of, WindowAggregateCell { place, ..cell }));
         }
     }
-    latest.into_iter().map(|(key, (_, cell))| (key, cell)).collect()
+    latest.into_iter().map(|(key, (_, cell))| (key, cell)).collect_map()
 }
 
 /// Reads a layer's checkpoint and its cells, for the groups that start with `groups`.
@@ -67,7 +69,7 @@ pub(crate) fn merge_layers(
     layers: impl IntoIterator<Item = (GroupWindowKey, WindowAggregateCell)>,
 ) -> BTreeMap<GroupWindowKey, WindowAggregateCell> {
     let mut all: Vec<(GroupWindowKey, WindowAggregateCell)> = layers.into_iter().collect();
-    all.sort_by(|(left, _), (right, _)| left.cmp(right));
+    all.sort_indirect_by(|(left, _), (right, _)| left.cmp(right));
     let mut joined: Vec<(GroupWindowKey, WindowAggregateCell)> = Vec::with_capacity(all.len());
     for (key, cell) in all {
         let is_session = matches!(window, WindowKind::Session { .. });
@@ -84,7 +86,7 @@ pub(crate) fn merge_layers(
             _ => joined.push((key, cell)),
         }
     }
-    joined.into_iter().collect()
+    joined.into_iter().collect_map()
 }
 
 /// The layers that make up a part's view.

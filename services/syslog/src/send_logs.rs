@@ -86,9 +86,9 @@ async fn run(args: SendLogsArgs) -> Result<(), Failure> {
     let reading = match &cursor_file {
         Some(file) => {
             let journal = JournalReader::start(file.load()?, !args.no_follow, &args.journalctl_arguments)?;
-            tokio::task::spawn_blocking(move || journal.read_into(&sender))
+            common::task::spawn_blocking(move || journal.read_into(&sender))
         }
-        None => tokio::task::spawn_blocking(move || read_text(std::io::stdin().lock(), &sender)),
+        None => common::task::spawn_blocking(move || read_text(std::io::stdin().lock(), &sender)),
     };
     while let Some((body, cursor)) = next_batch(&mut lines).await {
         let posting = poster.post(body.into());

@@ -7,6 +7,7 @@ use axum::response::NoContent;
 use axum::{Extension, Json};
 use client::Range;
 use client::log::undelivered_prefix;
+use common::btree::CollectBTree;
 use proto::FailureOutcome;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -142,7 +143,7 @@ pub(crate) async fn create_topic(
 ) -> Result<Json<TopicDescription>, Problem> {
     caller.may_create_topic(&new.name)?;
     check_topic_name(&new.name).map_err(to_problem)?;
-    let changes = new.config.into_iter().map(|(name, value)| (name, Some(value))).collect();
+    let changes = new.config.into_iter().map(|(name, value)| (name, Some(value))).collect_map();
     let config = change_config(&TopicConfig::default(), &changes).map_err(to_problem)?;
     Topic::authorize_config(&caller, &config)?;
     let (log, partitions) = (Log::of(&host), new.partitions.unwrap_or(1));

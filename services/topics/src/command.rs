@@ -12,6 +12,7 @@ use api::{change, get_json, get_resource, send};
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
+use common::btree::CollectBTree;
 use group::{DeleteGroupsArgs, GroupCommand};
 use service_cli::arguments::parse_timeout;
 use service_cli::output::{OutputFormat, write_line};
@@ -19,7 +20,6 @@ use service_cli::terminal::{format_bytes, format_table, print_note, print_text};
 use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
 use service_host::html::url_encode;
 use service_recipes::to_json;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub(crate) fn commands() -> Vec<CliCommand> {
@@ -142,7 +142,7 @@ async fn run(TopicArgs { nodes, timeout, output, command }: TopicArgs) -> Result
                 return Err(Failure::Usage(format!("a setting cannot be both changed and reset: {name}")));
             }
             let changed = settings.into_iter().map(|(name, value)| (name, Some(value)));
-            let config: BTreeMap<_, _> = changed.chain(reset.into_iter().map(|name| (name, None))).collect();
+            let config = changed.chain(reset.into_iter().map(|name| (name, None))).collect_map();
             if config.is_empty() && partitions.is_none() {
                 return show_config(client, &topic, output).await;
             }

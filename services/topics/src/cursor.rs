@@ -4,6 +4,7 @@
 use crate::lookup::{check_topic_id, read_bounds, to_problem};
 use axum::http::StatusCode;
 use client::log::ReadStart;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
@@ -120,7 +121,11 @@ impl TopicCursor {
 
     /// Where the cursor continues, by partition.
     pub(crate) fn next_offsets(&self) -> BTreeMap<u32, u64> {
-        self.partitions.iter().map(|partition| partition.index).zip(self.offsets.iter().copied()).collect()
+        self.partitions
+            .iter()
+            .map(|partition| partition.index)
+            .zip(self.offsets.iter().copied())
+            .collect_map()
     }
 
     pub(crate) fn empty_page(&self) -> TopicRecordPage {

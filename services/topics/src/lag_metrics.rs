@@ -4,6 +4,7 @@
 
 use crate::lag::{GroupLag, LagByTopic, measure_lag, scan_positions};
 use crate::lookup::to_problem;
+use common::sort::SortIndirect;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use service_host::prometheus_client::encoding::{EncodeMetric, MetricEncoder};
@@ -113,7 +114,7 @@ impl LagMeasurement {
         }
         let measured = series.len();
         series.retain(|series| !series.lag.is_partial);
-        series.sort_by_key(|series| Reverse(series.lag.offsets));
+        series.sort_indirect_by_key(|series| Reverse(series.lag.offsets));
         series.truncate(SERIES_MAX);
         Self { is_complete: !is_truncated && series.len() == measured, series }
     }

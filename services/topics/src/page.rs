@@ -12,6 +12,7 @@ mod summary;
 use crate::lag::{SCANNED_OFFSETS_MAX, measure_lag, scan_positions};
 use crate::lookup::to_problem;
 use axum::http::StatusCode;
+use common::sort::SortIndirect;
 use service_cli::escape::escape_line;
 use service_cli::terminal::format_duration_ms;
 use service_host::html::{Tone, url_encode};
@@ -46,7 +47,7 @@ async fn render(host: Host, request: ConsolePageRequest) -> Result<Markup, Failu
 async fn search(host: Host, request: SearchRequest) -> Result<SearchResults, Failure> {
     let (mut topics, _memory) = with_scan_memory(&host, readable_topics(&host, &request.caller)).await?;
     topics.retain(|topic| request.matches(&topic.name));
-    topics.sort_by_key(|topic| topic.name.len());
+    topics.sort_indirect_by_key(|topic| topic.name.len());
     Ok(topics
         .iter()
         .take(request.limit)

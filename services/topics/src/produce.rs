@@ -167,7 +167,8 @@ async fn produce(
         async move { (partition.index, append.await.map(|appended| appended.base_offset).map_err(to_problem)) }
     });
     // The log holds the batches until it answers, even if the client has gone.
-    let appending = tokio::spawn(join_all(appends.collect::<Vec<_>>()).map(|results| (results, memory)));
+    let appending =
+        common::task::spawn(join_all(appends.collect::<Vec<_>>()).map(|results| (results, memory)));
     let (results, _memory) = appending
         .await
         .map_err(|_| Problem::internal("the append was interrupted", FailureOutcome::Unknown))?;

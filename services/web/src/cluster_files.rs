@@ -6,6 +6,7 @@ use crate::content_type::{COMPRESSED_MIN, gzip_compress, is_compressible};
 use crate::site::{ClusterFile, ContentLocation, SiteFile, UNSENT_BYTES_MAX};
 use bytes::Bytes;
 use client::files::FileUrl;
+use common::task::spawn_blocking;
 use parking_lot::Mutex;
 use service_host::chunks::Chunks;
 use service_host::{Failure, Host, MemoryClass};
@@ -14,7 +15,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 /// How long a lookup is reused, and so how soon a site shows a change.

@@ -15,6 +15,7 @@ use crate::warnings::BoundedWarnings;
 use client::files::FileUrl;
 use client::recipes::Held;
 use client::{Client, Code, Error, Range};
+use common::btree::CollectBTree;
 use service_host::{Failure, ensure_service_space};
 use service_recipes::{RwLock, scan_prefix};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -173,7 +174,7 @@ impl SitePublisher {
             if let Some(folder) = &manifest.folder {
                 authorizer.make_public(folder).await?;
             }
-            let shown = versions.publish(&BTreeSet::from([host.clone()]), &manifest, held.lease()).await?;
+            let shown = versions.publish(&[host.clone()].collect_set(), &manifest, held.lease()).await?;
             Ok::<_, Failure>(RollbackReport {
                 host: host.clone(),
                 version: shown[0].version,

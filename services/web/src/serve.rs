@@ -9,6 +9,7 @@ use crate::routing::{ResponseSource, RoutingDecision};
 use crate::site_request::SiteRequest;
 use crate::sites::{SiteCache, SiteResolution};
 use crate::traffic::TrafficCounters;
+use common::task::spawn_blocking;
 use service_host::OperationMetrics;
 use service_http1::{BufferedStream, Framing, HttpRejection, Request, empty_header_slots};
 use std::io;
@@ -16,7 +17,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split};
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// The buffers of a proxied request, in both directions and for TLS.

@@ -12,6 +12,7 @@ use crate::traffic::{NodeTraffic, TrafficCounters};
 use crate::warnings::BoundedWarnings;
 use client::files::FileUrl;
 use client::{Client, Error, Record};
+use common::btree::CollectBTree;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use service_host::{Failure, Host, PermissionTarget};
@@ -156,7 +157,7 @@ impl SiteCache {
         let read = if only.is_some() { TrafficCounters::totals_and_paths } else { TrafficCounters::totals };
         let selected = sites.iter().filter(|(host, _)| only.is_none_or(|only| only == host.as_str()));
         let counts = selected.map(|(host, served)| (host.clone(), read(&served.traffic)));
-        NodeTraffic { sites: counts.filter(|(_, traffic)| traffic.requests > 0).collect() }
+        NodeTraffic { sites: counts.filter(|(_, traffic)| traffic.requests > 0).collect_map() }
     }
 
     /// Loads each published site and switches to it atomically.

@@ -5,6 +5,7 @@
 
 use crate::routing::{ResponseSource, RoutingDecision};
 use client::{Client, TopologyNode};
+use common::sort::SortIndirect;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
@@ -93,7 +94,7 @@ impl SiteTraffic {
     pub(crate) fn top_missing_paths(&self) -> Vec<(&str, u64)> {
         let mut paths =
             Vec::from_iter(self.missing_paths.iter().map(|(path, count)| (path.as_str(), *count)));
-        paths.sort_by_key(|&(_, count)| Reverse(count));
+        paths.sort_indirect_by_key(|&(_, count)| Reverse(count));
         paths.truncate(SHOWN_PATHS_MAX);
         paths
     }

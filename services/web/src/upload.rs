@@ -14,12 +14,13 @@ use crate::walk::{FILES_MAX, is_servable_path};
 use crate::warnings::BoundedWarnings;
 use axum::body::{Body, BodyDataStream};
 use bytes::Bytes;
+use common::btree::CollectBTree;
+use common::task::spawn_blocking;
 use futures_util::StreamExt;
 use serde::Deserialize;
 use service_host::{Failure, MemoryAccount, MemoryError, Problem, Reservation};
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 const HEADER_BYTES_MAX: usize = 8 << 10;
@@ -77,7 +78,7 @@ async fn publish_files(
     reader: &mut UploadReader,
     memory: &MemoryAccount,
 ) -> Result<PublishReport, Failure> {
-    let hosts = BTreeSet::from([normalize_host(host)?]);
+    let hosts = [normalize_host(host)?].collect_set();
     let mut site = UploadedSite {
         manifest: SiteManifest::default(),
         paths: HashSet::new(),

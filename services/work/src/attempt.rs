@@ -261,7 +261,7 @@ fn spawn_executor(
         }
         hand.work(turn).await
     };
-    tokio::spawn(async move {
+    common::task::spawn(async move {
         work.await.map_err(|trouble| match trouble {
             AttemptError::Again(why) => AttemptError::Again(add_full_disk_path(why, &folder)),
             never => never,

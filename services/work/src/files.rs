@@ -13,6 +13,7 @@ use crate::key_layout;
 use crate::task::{TaskSpec, UploadedFile};
 use bytes::Bytes;
 use client::{Client, ClusterTime, Error, Operation, Range, Reply, Value, WritePrecondition, Written};
+use common::btree::CollectBTree;
 use common::hex;
 use serde::{Deserialize, Serialize};
 use service_recipes::{bad_request, from_json, to_json};
@@ -149,7 +150,7 @@ pub(crate) async fn retain_task_files(client: &Client, orders: &[TaskSpec]) -> R
     let needed: BTreeSet<(&str, String)> = orders
         .iter()
         .flat_map(|order| order.files.iter().map(|file| (&*file.digest, key_layout::job_key(&order.job))))
-        .collect();
+        .collect_set();
     for (digest, of) in needed {
         retain_file(client, digest, &of).await?;
     }

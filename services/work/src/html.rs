@@ -5,6 +5,7 @@ use crate::output::AttemptOutput;
 use crate::task::{TaskInfo, TaskState};
 use crate::work_client::WorkClient;
 use client::Error;
+use common::sort::SortIndirect;
 use maud::{Markup, html};
 use service_host::html::{
     self as components, ActionForm, Listing, Tone, badge, live_region, render_table, url_encode,
@@ -79,7 +80,7 @@ pub fn featured_task(tasks: &[TaskInfo]) -> Option<&TaskInfo> {
 
 fn sort_by_urgency(tasks: &[TaskInfo]) -> Vec<&TaskInfo> {
     let mut sorted = Vec::from_iter(tasks);
-    sorted.sort_by_key(|task| match task.state {
+    sorted.sort_indirect_by_key(|task| match task.state {
         TaskState::Failed { .. } => 0,
         TaskState::Running { .. } => 1,
         TaskState::Waiting => 2,

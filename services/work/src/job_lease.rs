@@ -39,7 +39,7 @@ impl WorkerJobLease {
         let lease = client.lease_near(near, LEASE_TTL).await?;
         let (id, (deadline_sender, deadline)) = (lease.id(), watch::channel(Some(renewal_deadline(&lease))));
         let (end, ended) = oneshot::channel();
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             let mut lease = lease;
             tokio::select! {
                 () = renew_until_lost(&mut lease, &deadline_sender) => {

@@ -10,6 +10,7 @@ use crate::task::{TaskInfo, TaskState};
 use crate::work_client::{JobSummary, JobTaskOverview, WorkClient};
 use crate::{SPACE, summary};
 use client::Error;
+use common::sort::SortIndirect;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use maud::html;
 use service_cli::escape::shell_quote;
@@ -166,7 +167,7 @@ fn render_progress(tasks: &[TaskInfo], roster: &WorkerRoster) -> Markup {
 /// The latest tasks that have ended, each as high as the time from its submission to its end.
 fn render_history(tasks: &[TaskInfo]) -> Markup {
     let mut ended = Vec::from_iter(tasks.iter().filter_map(|task| Some((task.until_ms?, task))));
-    ended.sort_by_key(|(until_ms, _)| *until_ms);
+    ended.sort_indirect_by_key(|(until_ms, _)| *until_ms);
     let latest = &ended[ended.len().saturating_sub(BARS_SHOWN)..];
     let bars = Vec::from_iter(latest.iter().map(|(until_ms, task)| {
         let elapsed_ms = until_ms.saturating_sub(task.since_ms);

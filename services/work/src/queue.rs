@@ -6,6 +6,7 @@
 use crate::key_layout::{QUEUE, TaskId, parse_queue_key};
 use crate::record::TaskQueueEntry;
 use client::{Client, Error, Record, Revision, Version, WritePrecondition};
+use common::btree::CollectBTree;
 use service_recipes::{Mirror, from_json, stable_hash};
 use std::collections::{BTreeSet, VecDeque};
 use tokio::sync::watch;
@@ -98,7 +99,7 @@ fn rank_candidates(
 ) -> VecDeque<ClaimCandidate> {
     let taken =
         items.iter().filter(|(_, item, _)| *item == QueueKeyValue::Taken).map(|(place, ..)| place.clone());
-    let taken: BTreeSet<TaskId> = taken.collect();
+    let taken: BTreeSet<TaskId> = taken.collect_set();
     let mut jobs: Vec<Vec<ClaimCandidate>> = Vec::new();
     for (place, item, revision) in items {
         let QueueKeyValue::Open(version, open) = item else { continue };

@@ -205,7 +205,7 @@ impl JobTaskCaches {
         let (state_sender, receiver) = watch::channel(Ok(None));
         let (state_sender, client, name) = (Arc::new(state_sender), client.clone(), job.to_owned());
         let weak = Arc::downgrade(&state_sender);
-        let task = tokio::spawn(async move {
+        let task = common::task::spawn(async move {
             tokio::select! {
                 error = maintain_cache(&client, &name, &state_sender) => drop(state_sender.send_replace(Err(error))),
                 () = wait_until_idle(&state_sender) => {}

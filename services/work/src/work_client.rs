@@ -20,6 +20,7 @@ use client::{
     Client, Code, Error, Operation, Range, Reply, Transaction, TransactionCommitResult, Value,
     WritePrecondition,
 };
+use common::btree::CollectBTree;
 use futures_util::{TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -137,7 +138,7 @@ impl WorkClient {
         }
         let time = self.root.time().await?;
         // Create the job's key first, so that its files do not look unreferenced.
-        for job in orders.iter().map(|order| &*order.job).collect::<BTreeSet<_>>() {
+        for job in orders.iter().map(|order| &*order.job).collect_set() {
             let absent =
                 self.begin_fenced_transaction().when(key_layout::job_key(job), WritePrecondition::Absent);
             self.commit_idempotent(absent.put(key_layout::job_key(job), time.agreed_unix_ms().to_string()))
@@ -530,7 +531,7 @@ impl WorkClient {
     pub fn let_go_of(transaction: Transaction, name: &str, files: &[&UploadedFile]) -> Transaction {
         let holder = key_layout::file_holder_key(name);
         // A duplicate would change one key twice.
-        let digests: BTreeSet<&str> = files.iter().map(|file| &*file.digest).collect();
+        let digests: BTreeSet<&str> = files.iter().map(|file| &*file.digest).collect_set();
         let uses = digests.into_iter().map(|digest| files::reference_key(digest, &holder));
         uses.fold(transaction.space(SPACE), Transaction::delete)
     }

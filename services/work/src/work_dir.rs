@@ -7,6 +7,7 @@ use crate::executor::AttemptError;
 use crate::files;
 use crate::task::UploadedFile;
 use client::Client;
+use common::task::spawn_blocking;
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions, TryLockError};
 use std::io;
@@ -16,7 +17,6 @@ use std::sync::Arc;
 use tempfile::{Builder, TempDir};
 use tokio::fs;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 
 /// The prefix of a worker folder's name.
 const PREFIX: &str = ".flotilla-worker-";

@@ -11,6 +11,8 @@ use crate::queue::{ClaimCandidate, TaskQueueMirror};
 use crate::roster::WorkerRecord;
 use crate::work_dir::WorkerDir;
 use client::{Client, Code, Error, Value, WritePrecondition};
+use common::btree::CollectBTree;
+use common::task::SpawnBoxed;
 use service_host::{Failure, sleep_aligned};
 use service_recipes::{from_json, to_json};
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -103,7 +105,7 @@ impl Worker {
             space: client.space(SPACE),
             client,
             name,
-            executors: hands.into_iter().map(|hand| (hand.kind(), hand)).collect(),
+            executors: hands.into_iter().map(|hand| (hand.kind(), hand)).collect_map(),
             queue: TaskQueueMirror::new(),
             leases: JobLeaseCache::default(),
             running: AtomicUsize::new(0),
@@ -169,7 +171,7 @@ async fn stay_registered(bench: &WorkerContext, slots: usize) -> Error {
 
 async fn register_worker(bench: &WorkerContext, key: &str, slots: usize) -> Result<(), Error> {
     let space = &bench.space;
-    let kinds: BTreeSet<String> = bench.executors.keys().map(|kind| (*kind).to_owned()).collect();
+    let kinds: BTreeSet<String> = bench.executors.keys().map(|kind| (*kind).to_owned()).collect_set();
     // Check that the space exists before granting a lease.
     space.get(key).await?;
     let mut lease = space.lease_near(key, LEASE_TTL).await?;
@@ -240,7 +242,7 @@ impl AttemptPool {
     fn claim_candidates(&mut self) -> VecDeque<ClaimCandidate> {
         let now = Instant::now();
         self.tried.retain(|_, tried| tried.until.is_none_or(|until| until > now));
-        let kinds = self.context.executors.keys().copied().collect();
+        let kinds = self.context.executors.keys().copied().collect_set();
         let mut free = self.context.queue.claim_candidates(&self.context.name, &kinds);
         free.retain(|free| {
             self.tried
@@ -257,7 +259,7 @@ impl AttemptPool {
         }
         self.tried.insert(free.task_id.clone(), RecentClaimAttempt { expect: free.expect, until: None });
         let bench = self.context.clone();
-        self.running.spawn(async move {
+        self.running.spawn_boxed(async move {
             let TaskId { job, name: task } = &free.task_id;
             match run_attempt(&bench, &free).await {
                 Ok(()) => {}

@@ -5,6 +5,7 @@ use super::{ControllerRpcRequest, ControllerRpcResponse, NodeBuildInfo, NodeHear
 use crate::Controller;
 use crate::cluster_change::ClusterCommand;
 use crate::load::{NodeLoadReport, ShardLoad};
+use common::btree::CollectBTree;
 use damage::damaged;
 use memory::Bound;
 use proptest::prelude::*;
@@ -13,7 +14,6 @@ use proto::{
     GroupId, Incarnation, NodeId, NodeSpec, PlannedMove, ShardId, Space, SpaceId, Spaces,
 };
 use read_back::read_back;
-use std::collections::{BTreeMap, BTreeSet};
 use test_support::{damage, memory, read_back};
 
 /// The memory bound for decoding. Maps cost most: the first pair allocates for eleven.
@@ -25,7 +25,7 @@ fn sample_messages() -> Vec<Vec<u8>> {
         let (peer, http, zone) = (format!("n{node}:1"), format!("n{node}:2"), "z".to_owned());
         (NodeId(node), NodeSpec { peer, http, zone, weight: 1, incarnation })
     };
-    let nodes: BTreeMap<_, _> = (1..=3).map(spec).collect();
+    let nodes = (1..=3).map(spec).collect_map();
     let birth = ControllerCommand {
         expect: None,
         change: ControllerChange::Birth(BootstrapConfig { shards: 16, groups: 2, replicas: 3, nodes }),
@@ -35,7 +35,7 @@ fn sample_messages() -> Vec<Vec<u8>> {
     let map = controller.cluster_map().expect("it is born");
     let space = Space { name: "billing".into(), ..Space::default() };
     let spaces = Spaces { last: SpaceId(300), live: [(SpaceId(3), space)].into() };
-    let groups = BTreeSet::from([GroupId(1), GroupId(400)]);
+    let groups = [GroupId(1), GroupId(400)].collect_set();
     let rebalance = ControllerCommand { expect: Some(Epoch(1)), change: ControllerChange::ShardRebalance };
     let questions = [
         ControllerRpcRequest::Execute(birth),

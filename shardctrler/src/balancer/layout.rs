@@ -2,6 +2,7 @@
 
 use super::shares::{data_groups, shares_by_zone};
 use crate::load::{ClusterLoad, ShardLoad};
+use common::btree::CollectBTree;
 use proto::{ClusterMap, GroupId, GroupView, NodeId, NodeView, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -143,7 +144,7 @@ pub(super) struct LoadLayout<'a> {
 
 impl<'a> LoadLayout<'a> {
     pub(super) fn new(map: &'a ClusterMap, load: &ClusterLoad) -> Self {
-        let holders: BTreeSet<&NodeId> = data_groups(map).flat_map(|view| view.replicas.keys()).collect();
+        let holders: BTreeSet<&NodeId> = data_groups(map).flat_map(|view| view.replicas.keys()).collect_set();
         let node = |view: &'a NodeView| LayoutNode {
             view,
             is_full: load.full_nodes.contains(&view.node),
@@ -151,7 +152,7 @@ impl<'a> LoadLayout<'a> {
         };
         let nodes: Vec<LayoutNode<'a>> =
             map.nodes.iter().filter(|view| holders.contains(&view.node)).map(node).collect();
-        let indexes: BTreeMap<NodeId, usize> = nodes.iter().map(|node| node.view.node).zip(0..).collect();
+        let indexes: BTreeMap<NodeId, usize> = nodes.iter().map(|node| node.view.node).zip(0..).collect_map();
         let group = |view: &'a GroupView| LayoutGroup {
             view,
             replicas: view.replicas.keys().filter_map(|node| indexes.get(node).copied()).collect(),
@@ -160,7 +161,7 @@ impl<'a> LoadLayout<'a> {
             cost: ReplicaCost::default(),
         };
         let mut groups: BTreeMap<GroupId, LayoutGroup<'a>> =
-            data_groups(map).map(|view| (view.group, group(view))).collect();
+            data_groups(map).map(|view| (view.group, group(view))).collect_map();
         let shards: Vec<ReplicaCost> = load.shards.iter().map(ReplicaCost::of_shard).collect();
         for (shard, cost) in (0..).map(ShardId).zip(&shards) {
             if let Some(group) = map.shard_map.run_of(shard).and_then(|run| groups.get_mut(&run.target)) {
@@ -171,8 +172,8 @@ impl<'a> LoadLayout<'a> {
         let mut layout = Self { nodes, groups: groups.into_values().collect(), shards };
         (0..layout.groups.len()).for_each(|group| layout.charge_group(group, 1.0));
         let views = || layout.nodes.iter().map(|node| node.view);
-        let shares = shares_by_zone(views(), map.settings.replicas).into_iter().flatten().collect();
-        let weights = views().map(|view| (view.node, f64::from(view.spec.weight))).collect();
+        let shares = shares_by_zone(views(), map.settings.replicas).into_iter().flatten().collect_map();
+        let weights = views().map(|view| (view.node, f64::from(view.spec.weight))).collect_map();
         layout.set_shares(Resource::Bytes, &shares);
         layout.set_shares(Resource::Requests, &weights);
         layout

@@ -6,6 +6,8 @@
 
 use super::layout::{BalanceStep, LayoutGroup, LoadLayout, Resource, ResourceUsage};
 use crate::balance_plan::BalancePlan;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use proto::{GroupId, NodeId, ShardId, ShardMap};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +45,7 @@ impl<'a> ReliefSearch<'a> {
     pub(super) fn without_blocked_moves(mut self, before: &ShardMap) -> Option<Self> {
         let groups = &self.layout.groups;
         let indexes: BTreeMap<GroupId, usize> =
-            groups.iter().map(|group| group.view.group).zip(0..).collect();
+            groups.iter().map(|group| group.view.group).zip(0..).collect_map();
         let (mut returns, mut has_open_move) = (Vec::new(), false);
         for (target, group) in groups.iter().enumerate() {
             for &shard in &group.shards {
@@ -62,7 +64,7 @@ impl<'a> ReliefSearch<'a> {
     /// Moves shards off the nodes with too many bytes, and swaps replicas where no group is placed well enough for that.
     pub(super) fn relieve_bytes(mut self, may_swap: bool) -> Option<BalancePlan> {
         let resource = Resource::Bytes;
-        let sources = self.layout.nodes_where(resource, ResourceUsage::is_overloaded).collect();
+        let sources = self.layout.nodes_where(resource, ResourceUsage::is_overloaded).collect_set();
         self.relieve(resource, &sources, |search, node| {
             let swap = || search.best_step(resource, node, search.replica_swaps(node));
             search
@@ -112,7 +114,7 @@ impl<'a> ReliefSearch<'a> {
         find_step: impl Fn(&Self, usize) -> Option<BalanceStep>,
     ) {
         let nodes = &self.layout.nodes;
-        let all: BTreeSet<usize> = (0..nodes.len()).collect();
+        let all: BTreeSet<usize> = (0..nodes.len()).collect_set();
         let overloaded =
             all.iter().copied().filter(|node| sources.contains(&nodes[*node].view.node)).collect();
         let mut steps = 0;
@@ -289,6 +291,6 @@ impl<'a> ReliefSearch<'a> {
 fn indexes_by_ascending(values: impl Iterator<Item = Option<f64>>) -> Vec<usize> {
     let mut ranked: Vec<(usize, f64)> =
         values.enumerate().filter_map(|(index, value)| Some((index, value?))).collect();
-    ranked.sort_by(|(_, one), (_, other)| one.total_cmp(other));
+    ranked.sort_indirect_by(|(_, one), (_, other)| one.total_cmp(other));
     ranked.into_iter().map(|(index, _)| index).collect()
 }

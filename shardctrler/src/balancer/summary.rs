@@ -2,6 +2,8 @@
 
 use super::layout::{LayoutNode, LoadLayout, Resource};
 use crate::load::ClusterLoad;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use proto::{ClusterMap, NodeId, ShardId};
 use std::collections::BTreeSet;
 
@@ -55,8 +57,8 @@ impl BalanceSummary {
 /// The shards that fewer than `holders` nodes could take without being overloaded.
 fn unplaceable_shards(layout: &LoadLayout<'_>, resource: Resource, holders: usize) -> BTreeSet<ShardId> {
     let mut limits: Vec<f64> = layout.nodes.iter().map(|node| node.usage(resource).high_watermark).collect();
-    limits.sort_by(|one, other| other.total_cmp(one));
+    limits.sort_indirect_by(|one, other| other.total_cmp(one));
     let limit = limits.into_iter().take(holders).fold(f64::INFINITY, f64::min);
     let shards = (0..).map(ShardId).zip(&layout.shards);
-    shards.filter(|(_, cost)| cost.amount(resource, true) > limit).map(|(shard, _)| shard).collect()
+    shards.filter(|(_, cost)| cost.amount(resource, true) > limit).map(|(shard, _)| shard).collect_set()
 }

@@ -6,6 +6,7 @@ use super::Controller;
 use super::bootstrap::invalid_error;
 use super::state::{ClusterState, NodeRecord};
 use crate::balance_plan::BalancePlan;
+use common::btree::CollectBTree;
 use proto::{
     AddGroupsSpec, BootstrapConfig, ControllerChange, ControllerError, GroupId, GroupState, NodeId, ShardId,
 };
@@ -18,7 +19,7 @@ impl Controller {
 
     /// The nodes that may become each data group's preferred leader.
     pub(crate) fn leader_candidates(&self) -> BTreeMap<GroupId, BTreeSet<NodeId>> {
-        self.state.data_groups().map(|(&id, group)| (id, self.state.leader_candidates(group))).collect()
+        self.state.data_groups().map(|(&id, group)| (id, self.state.leader_candidates(group))).collect_map()
     }
 }
 
@@ -117,8 +118,12 @@ impl ClusterState {
     /// removed or reweighted since `before`.
     fn restore_targets(&mut self, before: &Self, stays: impl Fn(ShardId, bool) -> bool) {
         let role = |state: &Self, group| state.groups.get(&group).map(|group| (group.state, group.weight));
-        let changed: BTreeSet<GroupId> =
-            self.groups.keys().copied().filter(|&group| role(self, group) != role(before, group)).collect();
+        let changed: BTreeSet<GroupId> = self
+            .groups
+            .keys()
+            .copied()
+            .filter(|&group| role(self, group) != role(before, group))
+            .collect_set();
         for ((id, shard), old) in (0..).map(ShardId).zip(&mut self.shards).zip(&before.shards) {
             if shard != old && stays(id, changed.contains(&old.target) || changed.contains(&shard.target)) {
                 shard.clone_from(old);

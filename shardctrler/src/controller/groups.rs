@@ -4,6 +4,7 @@ use super::bootstrap::{check_in_range, invalid_error};
 use super::state::{CONTROLLER_GROUP_ID, ClusterState, GroupLeaderHint, GroupRecord, ShardRecord};
 use crate::bounds::{GROUP_ID_MAX, GROUP_IDS_AHEAD, GROUPS_MAX};
 use crate::placement;
+use common::btree::CollectBTree;
 use proto::{AddGroupsSpec, ControllerError, GroupId, GroupState, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,7 @@ impl ClusterState {
         check_in_range("new groups", requested, GROUPS_MAX as u64)?;
         let last = self.group_last.0;
         let ids = match groups {
-            AddGroupsSpec::Count(_) => (last + 1..=last + requested).map(GroupId).collect(),
+            AddGroupsSpec::Count(_) => (last + 1..=last + requested).map(GroupId).collect_set(),
             AddGroupsSpec::Ids(ids) => ids.clone(),
         };
         let (mut new, mut returning) = (BTreeSet::new(), BTreeSet::new());
@@ -139,7 +140,7 @@ impl ClusterState {
     /// Assigns each serving group its share of shards.
     pub(super) fn assign_shard_targets(&mut self) {
         let serving = self.data_groups().filter(|(_, group)| group.state == GroupState::Serving);
-        let weights = serving.map(|(&id, group)| (id, group.weight)).collect();
+        let weights = serving.map(|(&id, group)| (id, group.weight)).collect_map();
         let held = self
             .shards
             .iter()

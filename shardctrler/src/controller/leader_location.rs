@@ -4,13 +4,14 @@ use super::bootstrap::invalid_error;
 use super::state::{ClusterState, GroupRecord};
 use crate::bounds::ROUND_TRIPS_PER_NODE_MAX;
 use crate::leader_preferences::retain_near_quorum;
+use common::btree::CollectBTree;
 use proto::{ControllerError, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl ClusterState {
     pub(super) fn set_leader_zone(&mut self, zone: Option<&str>) -> Result<(), ControllerError> {
         let zones: BTreeSet<&str> =
-            self.nodes.values().map(|node| &*node.spec.zone).filter(|zone| !zone.is_empty()).collect();
+            self.nodes.values().map(|node| &*node.spec.zone).filter(|zone| !zone.is_empty()).collect_set();
         if let Some(zone) = zone.filter(|zone| !zones.contains(zone)) {
             let zones = Vec::from_iter(zones);
             return Err(invalid_error(format!(

@@ -2,6 +2,7 @@
 
 use super::state::{ClusterState, GroupRecord, NodeRecord};
 use crate::placement::{self, LeaderCandidates};
+use common::btree::CollectBTree;
 use proto::NodeId;
 use std::collections::BTreeSet;
 
@@ -11,10 +12,10 @@ impl ClusterState {
         let groups = self.data_groups().map(|(&id, group)| {
             let candidates = self.leader_candidates(group);
             let by_load = self.attributes.balancer.leaders.get(&id).filter(|node| candidates.contains(node));
-            let nodes = by_load.map_or(candidates, |node| BTreeSet::from([*node]));
+            let nodes = by_load.map_or(candidates, |node| [*node].collect_set());
             (id, LeaderCandidates { current: group.preferred, nodes })
         });
-        let leaders = placement::balance_leaders(&groups.collect());
+        let leaders = placement::balance_leaders(&groups.collect_map());
         for (id, group) in &mut self.groups {
             group.preferred = leaders.get(id).copied();
         }
@@ -29,9 +30,9 @@ impl ClusterState {
         let fit = |node: &NodeId| self.nodes.get(node).is_some_and(NodeRecord::accepts_replicas);
         let live = |node: &NodeId| self.nodes.get(node).is_some_and(|node| !node.dead);
         let choices: [BTreeSet<NodeId>; 3] = [
-            replicas().filter(|node| fit(node) && votes(node)).collect(),
-            replicas().filter(fit).collect(),
-            replicas().filter(live).collect(),
+            replicas().filter(|node| fit(node) && votes(node)).collect_set(),
+            replicas().filter(fit).collect_set(),
+            replicas().filter(live).collect_set(),
         ];
         self.best_located_leaders(
             group,

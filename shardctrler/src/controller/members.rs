@@ -7,6 +7,7 @@ use super::state::{
 };
 use crate::bounds::MEMBERS_MAX;
 use crate::placement;
+use common::btree::CollectBTree;
 use proto::{ControllerError, GroupId, MembersReport, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +58,7 @@ impl ClusterState {
         let is_here = |(node, disk): &(&NodeId, &_)| {
             self.nodes.get(*node).is_some_and(|node| node.spec.incarnation == **disk)
         };
-        let here: BTreeSet<NodeId> = voters.iter().filter(is_here).map(|(node, _)| *node).collect();
+        let here: BTreeSet<NodeId> = voters.iter().filter(is_here).map(|(node, _)| *node).collect_set();
         let Some(first) = leader.filter(|leader| here.contains(leader)).or(here.first().copied()) else {
             return;
         };
@@ -66,12 +67,12 @@ impl ClusterState {
             .into_iter()
             .filter(|(node, _)| here.contains(node))
             .collect();
-        let start = BTreeMap::from([(CONTROLLER_GROUP_ID, BTreeSet::from([first]))]);
+        let start = [(CONTROLLER_GROUP_ID, [first].collect_set())].collect_map();
         let placed = placement::place_group_replicas(&sites, &start, self.settings.replicas as usize);
         let chosen = placed.into_values().flatten();
         let replicas = chosen.filter_map(|node| Some((node, self.nodes.get(&node)?.spec.incarnation)));
         let group =
-            GroupRecord { first: voters.clone(), replicas: replicas.collect(), ..GroupRecord::new(1) };
+            GroupRecord { first: voters.clone(), replicas: replicas.collect_map(), ..GroupRecord::new(1) };
         self.groups.insert(CONTROLLER_GROUP_ID, group);
         self.place_controller_group();
     }

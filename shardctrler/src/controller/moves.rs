@@ -14,6 +14,7 @@
 use super::nodes::stale_error;
 use super::state::{ActiveShardMove, ClusterState, CompletedMove, MoveFailureRecord};
 use crate::bounds::{MOVES_PER_SIDE_MAX, WHY_BYTES_MAX};
+use common::sort::SortIndirect;
 use proto::{ControllerError, Epoch, GroupId, GroupState, MoveCancellationState, ShardId};
 use std::collections::BTreeMap;
 
@@ -110,7 +111,7 @@ impl ClusterState {
         let due =
             ids.zip(&self.shards).filter(|(id, shard)| shard.needs_move() && !self.moves.contains_key(id));
         let mut due: Vec<_> = due.collect();
-        due.sort_by_key(|(id, _)| (self.setbacks.get(id).map_or(0, |setback| setback.count), *id));
+        due.sort_indirect_by_key(|(id, _)| (self.setbacks.get(id).map_or(0, |setback| setback.count), *id));
         let mut start = Vec::new();
         for (id, shard) in due {
             let moved = ActiveShardMove {

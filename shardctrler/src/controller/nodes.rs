@@ -5,6 +5,7 @@ use super::state::{CONTROLLER_GROUP_ID, ClusterState, GroupRecord, NodeRecord};
 use crate::bounds::{FORMER_MAX, NODES_MAX};
 use crate::membership::has_quorum;
 use crate::placement::{self, PlacementNode};
+use common::btree::CollectBTree;
 use proto::{ControllerError, Epoch, GroupId, Incarnation, NodeId, NodeSpec};
 use std::collections::BTreeMap;
 
@@ -176,7 +177,7 @@ impl ClusterState {
         &self,
         fit: impl Fn(&NodeRecord) -> bool,
     ) -> BTreeMap<NodeId, PlacementNode<'_>> {
-        self.nodes.iter().map(|(&id, node)| (id, node.placement_info(fit(node)))).collect()
+        self.nodes.iter().map(|(&id, node)| (id, node.placement_info(fit(node)))).collect_map()
     }
 
     /// Recomputes the placement of the selected groups' replicas.
@@ -187,13 +188,14 @@ impl ClusterState {
     ) {
         let wanted = self.settings.replicas as usize;
         let groups = self.groups.iter().filter(|(id, group)| which(**id, group));
-        let groups = groups.map(|(&id, group)| (id, group.replicas.keys().copied().collect()));
-        let placed = placement::place_group_replicas(&self.placement_nodes(fit), &groups.collect(), wanted);
+        let groups = groups.map(|(&id, group)| (id, group.replicas.keys().copied().collect_set()));
+        let placed =
+            placement::place_group_replicas(&self.placement_nodes(fit), &groups.collect_map(), wanted);
         let nodes = &self.nodes;
         for (id, replicas) in placed {
             if let Some(group) = self.groups.get_mut(&id) {
                 let incarnation = |node: NodeId| Some((node, nodes.get(&node)?.spec.incarnation));
-                group.replicas = replicas.into_iter().filter_map(incarnation).collect();
+                group.replicas = replicas.into_iter().filter_map(incarnation).collect_map();
             }
         }
     }

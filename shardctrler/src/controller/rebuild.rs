@@ -8,6 +8,7 @@ use super::state::{
 use crate::attributes::AttributedMap;
 use crate::bounds::SHARDS_MAX;
 use crate::cluster_change::ClusterCommand;
+use common::btree::CollectBTree;
 use proto::{BootstrapConfig, ControllerError, GroupId, GroupView, MoveView, NodeState, NodeView};
 use std::collections::BTreeMap;
 
@@ -20,7 +21,8 @@ impl Controller {
         ClusterCommand::check_level(rebuilt.extension.level)?;
         let hint =
             |view: &GroupView| (view.group, GroupLeaderHint { term: 0, index: 0, leader: view.leader });
-        let (hints, extension) = (rebuilt.map.groups.iter().map(hint).collect(), rebuilt.extension.clone());
+        let (hints, extension) =
+            (rebuilt.map.groups.iter().map(hint).collect_map(), rebuilt.extension.clone());
         let mut controller =
             Self { state: ClusterState::from_map(rebuilt, group_last), hints, extension, ..Self::default() };
         controller.history.record_map_change(controller.state.epoch, &[], &controller.state.shards);
@@ -65,8 +67,8 @@ impl ClusterState {
             epoch,
             birth: Some(birth),
             settings,
-            nodes: map.nodes.iter().cloned().map(node).collect(),
-            groups: map.groups.iter().cloned().map(group).collect(),
+            nodes: map.nodes.iter().cloned().map(node).collect_map(),
+            groups: map.groups.iter().cloned().map(group).collect_map(),
             group_last,
             shards: shards.take(SHARDS_MAX as usize).collect(),
             moves: moves.collect(),

@@ -6,6 +6,7 @@ use crate::liveness::is_drained_group;
 use crate::membership::NodeIncarnationStatus;
 use crate::placement::CurrentShardPlacement;
 use bincode::{Decode, Encode};
+use common::btree::CollectBTree;
 use proto::{
     BootstrapConfig, ClusterSettings, Epoch, GroupId, GroupState, Incarnation, MoveCancellationState, NodeId,
     NodeSpec, NodeState, ShardId,
@@ -195,7 +196,7 @@ impl ClusterState {
             incarnation: node.spec.incarnation,
             live: !node.dead,
         };
-        self.nodes.iter().map(|(&id, node)| (id, disk(node))).collect()
+        self.nodes.iter().map(|(&id, node)| (id, disk(node))).collect_map()
     }
 
     /// Whether a group is leaving and has no shards or moves left.

@@ -16,6 +16,7 @@ mod spaces;
 use super::*;
 use crate::cluster_change::{ClusterChange, ClusterCommand};
 use crate::membership::{MembershipStep, ReportedGroupMembership, next_membership_step};
+use common::btree::CollectBTree;
 use proto::{
     AddGroupsSpec, BootstrapConfig, Incarnation, MembersReport, MoveCancellationState, MoveView, NodeId,
     NodeSpec, NodeState, ShardMap,
@@ -160,7 +161,7 @@ impl ControllerFixture {
 
     /// The nodes that should hold a group's replicas.
     pub(crate) fn replicas(&self, group: u64) -> BTreeSet<u64> {
-        self.controller.state.groups[&GroupId(group)].replicas.keys().map(|node| node.0).collect()
+        self.controller.state.groups[&GroupId(group)].replicas.keys().map(|node| node.0).collect_set()
     }
 
     /// Reports members on the disks that their nodes have now.
@@ -246,7 +247,7 @@ pub(crate) fn node(id: u64) -> NodeId {
 /// Bootstrap is idempotent; a different bootstrap is rejected, as is any command before the first.
 #[test]
 fn a_cluster_is_born_once() {
-    let nodes: BTreeMap<_, _> = (1..=3).map(|id| (node(id), spec(id, "", 1))).collect();
+    let nodes = (1..=3).map(|id| (node(id), spec(id, "", 1))).collect_map();
     let birth = BootstrapConfig { shards: 16, groups: 2, replicas: 3, nodes };
     let mut unborn = Controller::new();
     let rebalance = ControllerCommand { expect: None, change: ControllerChange::ShardRebalance };
@@ -280,7 +281,7 @@ fn shards_are_born_in_ranges() {
 /// Bootstrap rejects invalid layouts and names the field.
 #[test]
 fn impossible_births_are_refused() {
-    let nodes: BTreeMap<_, _> = (1..=3).map(|id| (node(id), spec(id, "", 1))).collect();
+    let nodes = (1..=3).map(|id| (node(id), spec(id, "", 1))).collect_map();
     let good = BootstrapConfig { shards: 16, groups: 2, replicas: 3, nodes: nodes.clone() };
     let with = |id: u64, changed: NodeSpec| {
         let mut nodes = nodes.clone();

@@ -4,6 +4,7 @@
 use super::ControllerHandle;
 use crate::api::{ControllerRpcRequest, ControllerRpcResponse, NodeBuildInfo, SPACE_USAGE_SERVICE};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use proto::{ClusterMap, ControllerError, FormatLevel, NodeId, NodeSpec, NodeState, NodeView};
 use raftstore::{CallError, CallRejection};
@@ -49,7 +50,7 @@ impl ControllerHandle {
             };
             (node, build)
         });
-        join_all(requests).await.into_iter().collect()
+        join_all(requests).await.into_iter().collect_map()
     }
 
     /// This node's build.

@@ -11,6 +11,7 @@ use super::{
 };
 use crate::api::{ControllerRpcRequest, NodeHeartbeat};
 use crate::liveness::NodeFailureDetector;
+use common::btree::CollectBTree;
 use proto::{
     BootstrapConfig, ClusterMap, ControllerChange, ControllerError, Epoch, FormatLevel, GroupId, NodeId,
     NodeSpec, NodeState,
@@ -41,7 +42,7 @@ impl ControllerHandle {
         let sign = NodeHeartbeat {
             node: self.host.node(),
             incarnation: self.host.incarnation(),
-            groups: self.host.stored_groups().into_iter().filter(|group| *group != GroupId(0)).collect(),
+            groups: self.host.stored_groups().into_iter().filter(|group| *group != GroupId(0)).collect_set(),
         };
         match self.call_leader(&ControllerRpcRequest::Alive(sign), HEARTBEAT_INTERVAL).await {
             Ok(_) => self.lock_own_membership().last_heartbeat_ack = Some(Instant::now()),
@@ -216,7 +217,7 @@ fn bootstrap_command(
         let (peer, http) = (address.peer.clone(), address.http.clone());
         (*node, NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation })
     };
-    let nodes = status.members.iter().map(spec).collect();
+    let nodes = status.members.iter().map(spec).collect_map();
     let birth =
         BootstrapConfig { shards: shape.shards, groups: shape.groups, replicas: shape.replicas, nodes };
     match level {

@@ -6,6 +6,7 @@ use super::{ATTEMPT_TIME_MAX, ControllerHandle, HEARTBEAT_INTERVAL, has_leader_c
 use crate::api::{ControllerRpcRequest, ControllerRpcResponse};
 use crate::attributes::{AttributedMap, ClusterAttributes};
 use crate::machine::ControllerMachine;
+use common::btree::CollectBTree;
 use proto::{ClusterMap, ControllerLevelAndSpaces, Epoch, NodeId, NodeView, Spaces};
 use raftstore::{CallError, Group, sleep_aligned};
 use std::collections::BTreeMap;
@@ -129,7 +130,7 @@ impl ControllerHandle {
     /// Every other node that may know the controller, and where it is reached.
     pub(super) fn peer_addresses(&self) -> BTreeMap<NodeId, String> {
         let mut others: BTreeMap<NodeId, String> =
-            self.settings.seeds.iter().map(|(&node, address)| (node, address.peer.clone())).collect();
+            self.settings.seeds.iter().map(|(&node, address)| (node, address.peer.clone())).collect_map();
         if let Some(map) = self.map.borrow().as_ref() {
             others.extend(map.nodes.iter().map(|view| (view.node, view.spec.peer.clone())));
         }

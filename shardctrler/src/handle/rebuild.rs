@@ -51,7 +51,7 @@ impl ControllerHandle {
     ) -> bool {
         let handle = self.clone();
         // It completes even if the caller is cancelled: a replica that is half dropped cannot be opened again.
-        let entering = tokio::spawn(async move {
+        let entering = common::task::spawn(async move {
             let _alone = handle.replica_changes.lock().await;
             let entered = handle.entered_lineage().await;
             if entered >= lineage || entered.max(handle.map_lineage()) > surveyed {

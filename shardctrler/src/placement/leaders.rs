@@ -6,6 +6,8 @@
 //! chain is left, no other choice is more even (Harvey, Ladner, Lovász, Tamir: Semi-matchings for bipartite
 //! graphs and load balancing).
 
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use proto::{GroupId, NodeId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -64,10 +66,10 @@ fn find_transfer_chain(
     let least = loads.values().min().copied()?;
     let starts = loads.iter().filter(|(_, load)| **load >= least + 2);
     let mut starts: Vec<(NodeId, usize)> = starts.map(|(&node, &load)| (node, load)).collect();
-    starts.sort_by_key(|(node, load)| (Reverse(*load), *node));
+    starts.sort_indirect_by_key(|(node, load)| (Reverse(*load), *node));
     starts.into_iter().find_map(|(start, load)| {
         // How each node was reached: from where, and by which group.
-        let mut reached: BTreeMap<NodeId, Option<(NodeId, GroupId)>> = BTreeMap::from([(start, None)]);
+        let mut reached: BTreeMap<NodeId, Option<(NodeId, GroupId)>> = [(start, None)].collect_map();
         let mut queue = VecDeque::from([start]);
         while let Some(node) = queue.pop_front() {
             if loads.get(&node).is_some_and(|other| other + 2 <= load) {

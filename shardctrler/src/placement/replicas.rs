@@ -4,6 +4,8 @@
 //! proportion to their weights. A replica on an ineligible node is removed only with a replacement, so a group never shrinks. A
 //! group moves at most one replica from an eligible node, so a change never costs it its quorum.
 
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use proto::{GroupId, NodeId};
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +59,7 @@ pub fn place_group_replicas(
     wanted: usize,
 ) -> BTreeMap<GroupId, BTreeSet<NodeId>> {
     let mut placed = groups.clone();
-    let mut loads: BTreeMap<NodeId, u64> = sites.keys().map(|&node| (node, 0)).collect();
+    let mut loads: BTreeMap<NodeId, u64> = sites.keys().map(|&node| (node, 0)).collect_map();
     for node in groups.values().flatten() {
         *loads.entry(*node).or_default() += 1;
     }
@@ -66,7 +68,7 @@ pub fn place_group_replicas(
         plan.repair_group(replicas, wanted);
     }
     let mut untouched: BTreeSet<GroupId> =
-        groups.keys().copied().filter(|id| placed.get(id) == groups.get(id)).collect();
+        groups.keys().copied().filter(|id| placed.get(id) == groups.get(id)).collect_set();
     while let Some(CandidateReplicaMove { group, from, to, .. }) = plan.best_relocation(&placed, &untouched) {
         untouched.remove(&group);
         placed.entry(group).and_modify(|replicas| plan.relocate_replica(replicas, Some(from), to));
@@ -150,7 +152,7 @@ impl ReplicaPlacementPlanner<'_> {
         }
         zones
             .values_mut()
-            .for_each(|nodes| nodes.sort_by_key(|&node| (self.projected_node_load(node, 1), node)));
+            .for_each(|nodes| nodes.sort_indirect_by_key(|&node| (self.projected_node_load(node, 1), node)));
         zones.into_values().collect()
     }
 

@@ -8,6 +8,8 @@
 //! Ties go to the group that already has the shard, so that as few shards move as the weights allow: those of removed groups, and
 //! those above a group's quota. They move only to groups below their quota, so other groups are unaffected.
 
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use proto::GroupId;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap};
@@ -48,7 +50,7 @@ pub fn shard_quotas(
         let Some(mut best) = claims.peek_mut() else { break };
         best.dealt += 1;
     }
-    claims.into_iter().map(|claim| (claim.group, claim.dealt)).collect()
+    claims.into_iter().map(|claim| (claim.group, claim.dealt)).collect_map()
 }
 
 /// A group's priority for the next shard; the greatest gets it.
@@ -90,7 +92,7 @@ pub fn assign_shards(held: &[CurrentShardPlacement], weights: &BTreeMap<GroupId,
     let counts = count_by_group(targets.iter().copied());
     let room =
         quotas.iter().map(|(&group, &quota)| (group, quota.saturating_sub(count_for_group(&counts, &group))));
-    let mut room = GroupFreeSlots(room.filter(|(_, more)| *more > 0).collect());
+    let mut room = GroupFreeSlots(room.filter(|(_, more)| *more > 0).collect_map());
 
     let mut movers = Vec::new();
     let mut kept: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
@@ -103,7 +105,7 @@ pub fn assign_shards(held: &[CurrentShardPlacement], weights: &BTreeMap<GroupId,
     for (group, mut kept) in kept {
         let quota = quotas.get(&group).copied().unwrap_or(0);
         let surplus = kept.len().saturating_sub(quota);
-        kept.sort_by_key(|&shard| reassignment_cost(&held[shard], &room));
+        kept.sort_indirect_by_key(|&shard| reassignment_cost(&held[shard], &room));
         movers.extend(&kept[..surplus]);
     }
     movers.sort_unstable();

@@ -5,6 +5,7 @@
 
 use super::report::ReplicaSurveyReport;
 use crate::controller::coalesce_ranges;
+use common::btree::CollectBTree;
 use proto::{
     ClusterMap, Epoch, GroupId, GroupState, MoveCancellationState, MoveView, ShardId, ShardSet, ShardState,
 };
@@ -39,7 +40,7 @@ pub(super) fn correct_shard_map<'a>(
         .moves
         .drain(..)
         .map(|MoveView { shard, from, to, id, .. }| (shard, (id, MoveEvidence::Begun { from, to })));
-    let (mut latest, mut aborted) = (BTreeMap::from_iter(open), BTreeMap::new());
+    let (mut latest, mut aborted) = (open.collect_map(), BTreeMap::new());
     for ReplicaSurveyReport { group, shards, .. } in replicas {
         for &(shard, state) in shards {
             if let ShardState::Aborted { epoch } = state {

@@ -2,6 +2,7 @@
 //! would leave none for others.
 
 use crate::cluster::Cluster;
+use common::task::SpawnBoxed;
 use proto::{
     AddGroupsSpec, ControllerChange, ControllerError, Epoch, GroupId, Incarnation, NodeId, NodeSpec,
 };
@@ -28,7 +29,7 @@ async fn an_http_address_is_given_once() {
         let (peer, zone, incarnation) = (format!("h{node}:1"), String::new(), Incarnation(node.into()));
         let spec = NodeSpec { peer, http, zone, weight: 1, incarnation };
         let change = ControllerChange::NodeJoin { node: NodeId(node), spec };
-        joining.spawn(async move { (node, handle.execute(None, change, TIME).await) });
+        joining.spawn_boxed(async move { (node, handle.execute(None, change, TIME).await) });
     }
     let (mut admitted, mut refused) = (Vec::new(), Vec::new());
     for (node, outcome) in joining.join_all().await {

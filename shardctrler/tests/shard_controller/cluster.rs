@@ -1,6 +1,8 @@
 //! Test nodes with a controller replica and a handle; tests start, crash, partition and query them.
 
 use bytes::Bytes;
+use common::btree::CollectBTree;
+use common::task::SpawnBoxed;
 use proto::{
     AddGroupsSpec, ClusterMap, ControllerChange, ControllerError, ControllerReply, Epoch, GroupId, MoveView,
     NodeId, NodeSpec, ShardMap,
@@ -158,7 +160,7 @@ impl Cluster {
         let clock = Arc::new(SimulatedClock::starting_at(node * 1_000_000));
         let host = Host::start(config, disk, self.network.host(&host(node)), clock).await.unwrap();
         let addresses = |nodes: u64| -> BTreeMap<NodeId, RaftMemberAddresses> {
-            (1..=nodes).map(|node| (NodeId(node), address(node))).collect()
+            (1..=nodes).map(|node| (NodeId(node), address(node))).collect_map()
         };
         let members = addresses(self.members);
         let group = match members.contains_key(&NodeId(node)) {
@@ -174,7 +176,7 @@ impl Cluster {
         let settings = ControllerHandleConfig { seeds, named: Epoch(0), spec, birth };
         let (handle, mut tasks) = ControllerHandle::start(host.clone(), group.clone(), settings);
         let named = handle.clone();
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             let mut map = named.map();
             if map.wait_for(|_| named.named() > Epoch(0)).await.is_ok() {
                 named.remembered();
@@ -182,7 +184,7 @@ impl Cluster {
         });
         host.set_services(Arc::new(Peers { handle: handle.clone(), node, says: self.says.clone() }));
         let forming = host.clone();
-        let formation = tokio::spawn(async move {
+        let formation = common::task::spawn(async move {
             let Some(group) = group else { return };
             let formed = async {
                 forming.form(&members).await?;

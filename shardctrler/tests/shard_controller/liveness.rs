@@ -1,6 +1,7 @@
 //! Failure detection and request routing while leaders are partitioned and nodes do not respond.
 
 use crate::cluster::{Cluster, NODES, SHARDS};
+use common::btree::CollectBTree;
 use proto::{ControllerChange, Epoch, NodeState};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,7 +32,7 @@ async fn with_three_replicas(seed: u64) -> Cluster {
 fn dead(cluster: &Cluster, node: u64) -> BTreeSet<u64> {
     let map = cluster.known(node).unwrap();
     let dead = map.nodes.iter().filter(|view| view.state == NodeState::Dead);
-    dead.map(|view| view.node.0).collect()
+    dead.map(|view| view.node.0).collect_set()
 }
 
 /// The nodes that were dead at any time on the map that `node` knows.

@@ -1,5 +1,6 @@
 //! What tests read from the controller's maps.
 
+use common::btree::CollectBTree;
 use proto::{ClusterMap, ShardMap};
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ pub fn moved(before: &ShardMap, after: &ShardMap) -> Vec<(u64, u64)> {
 
 /// Every shard has exactly one of these groups, and no group has two shards more than another.
 pub fn check_balance(map: &ShardMap, groups: &[u64]) {
-    let mut counts: BTreeMap<u64, u32> = groups.iter().map(|group| (*group, 0)).collect();
+    let mut counts: BTreeMap<u64, u32> = groups.iter().map(|group| (*group, 0)).collect_map();
     for target in targets(map) {
         *counts.get_mut(&target).expect("a group that serves") += 1;
     }

@@ -1,6 +1,7 @@
 //! Properties of placement, each held against what is best, found by trying all that there is or by a
 //! formula.
 
+use common::btree::CollectBTree;
 use proptest::prelude::*;
 use proto::{GroupId, NodeId};
 use shardctrler::placement::{
@@ -128,7 +129,7 @@ proptest! {
 /// `what_is_undone_is_as_before`.
 #[test]
 fn newcomers_move_nothing_between_others() {
-    let mut weights: BTreeMap<GroupId, u32> = (1..).map(GroupId).zip([3, 2, 3, 1, 3]).collect();
+    let mut weights: BTreeMap<GroupId, u32> = (1..).map(GroupId).zip([3, 2, 3, 1, 3]).collect_map();
     let five = assign_shards(&[at(GroupId(0), GroupId(0)); 6], &weights);
     let held: Vec<CurrentShardPlacement> = five.iter().map(|&target| at(target, target)).collect();
     for (weight, given) in [(1, 0), (2, 1)] {
@@ -175,11 +176,11 @@ impl Cluster {
         self.nodes
             .iter()
             .map(|(&id, (zone, weight, fit))| (id, PlacementNode { zone, weight: *weight, fit: *fit }))
-            .collect()
+            .collect_map()
     }
 
     fn fit(&self) -> BTreeSet<NodeId> {
-        self.nodes.iter().filter(|(_, node)| node.2).map(|(&id, _)| id).collect()
+        self.nodes.iter().filter(|(_, node)| node.2).map(|(&id, _)| id).collect_set()
     }
 
     fn place(&self) -> BTreeMap<GroupId, BTreeSet<NodeId>> {
@@ -200,7 +201,7 @@ impl Cluster {
     }
 
     fn loads(&self) -> BTreeMap<NodeId, usize> {
-        let mut loads: BTreeMap<NodeId, usize> = self.fit().into_iter().map(|node| (node, 0)).collect();
+        let mut loads: BTreeMap<NodeId, usize> = self.fit().into_iter().map(|node| (node, 0)).collect_map();
         self.groups.values().flatten().for_each(|node| *loads.entry(*node).or_default() += 1);
         loads
     }
@@ -245,10 +246,10 @@ proptest! {
     fn zones_are_spread(cluster in cluster(4, 1..4)) {
         let cluster = cluster.settled();
         let zone = |node: &NodeId| cluster.nodes[node].0.clone();
-        let zones: BTreeSet<String> = cluster.fit().iter().map(zone).collect();
+        let zones: BTreeSet<String> = cluster.fit().iter().map(zone).collect_set();
         for replicas in cluster.groups.values() {
             if replicas.iter().all(|node| cluster.nodes[node].2) {
-                let spread: BTreeSet<String> = replicas.iter().map(zone).collect();
+                let spread: BTreeSet<String> = replicas.iter().map(zone).collect_set();
                 prop_assert_eq!(spread.len(), zones.len().min(replicas.len()));
             }
         }
@@ -296,7 +297,7 @@ proptest! {
         cluster.nodes.entry(dead).and_modify(|node| node.2 = false);
         for (group, after) in cluster.place() {
             let before = &cluster.groups[&group];
-            let kept: BTreeSet<NodeId> = before.iter().copied().filter(|node| *node != dead).collect();
+            let kept: BTreeSet<NodeId> = before.iter().copied().filter(|node| *node != dead).collect_set();
             prop_assert!(!before.contains(&dead) || after.is_superset(&kept) && !after.contains(&dead));
         }
     }

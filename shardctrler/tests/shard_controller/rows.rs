@@ -2,6 +2,8 @@
 
 use crate::cluster::{Cluster, NODES, SHARDS};
 use crate::maps::{check_balance, groups, moved, targets};
+use common::btree::CollectBTree;
+use common::task::SpawnBoxed;
 use proto::{
     AddGroupsSpec, ControllerChange, ControllerError, ControllerReply, Epoch, GroupId, ShardId, ShardMap,
 };
@@ -144,7 +146,7 @@ async fn concurrent_leave_join() {
     let cluster = Cluster::start(1, 4).await;
     let mut clients = JoinSet::new();
     for number in 0..10 {
-        drop(clients.spawn(client(cluster.handle(1 + number % NODES))));
+        drop(clients.spawn_boxed(client(cluster.handle(1 + number % NODES))));
     }
     tokio::time::sleep(Duration::from_millis(20)).await;
     let leader = cluster.leader().await;
@@ -154,13 +156,14 @@ async fn concurrent_leave_join() {
     let outcomes: Vec<Told> = clients.join_all().await;
     let unknown: u32 = outcomes.iter().map(|outcomes| outcomes.unknown).sum();
     let stays = |outcomes: &Told| outcomes.joined.difference(&outcomes.left).copied().collect::<Vec<_>>();
-    let mut expected: BTreeSet<u64> = outcomes.iter().flat_map(stays).collect();
+    let mut expected: BTreeSet<u64> = outcomes.iter().flat_map(stays).collect_set();
     expected.insert(1);
     let ids: usize = outcomes.iter().map(|outcomes| outcomes.joined.len()).sum();
-    let all: BTreeSet<u64> = outcomes.iter().flat_map(|outcomes| outcomes.joined.iter().copied()).collect();
+    let all: BTreeSet<u64> =
+        outcomes.iter().flat_map(|outcomes| outcomes.joined.iter().copied()).collect_set();
     assert_eq!(all.len(), ids, "no group was given to two clients");
     let map = cluster.settle(1).await;
-    let there: BTreeSet<u64> = groups(&map).into_iter().collect();
+    let there: BTreeSet<u64> = groups(&map).into_iter().collect_set();
     assert!(there.is_superset(&expected), "{there:?} {expected:?}");
     let extra = there.difference(&expected).count();
     assert!(extra as u32 <= unknown, "{extra} groups that no call added, {unknown} changes unknown");

@@ -3,6 +3,7 @@
 use crate::ground::{Ground, Promise, hear, lock, rest};
 use checker::lists::{End, Transaction, check};
 use client::{Client, Draft, Error, FailureOutcome};
+use common::sort::SortIndirect;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
@@ -60,7 +61,7 @@ impl Lists {
             let all: Vec<String> = (0..LISTS).map(|number| list(value / VALUES_MAX, number)).collect();
             let count = rng.random_range(1..=3);
             let mut reads: Vec<String> = all.sample(&mut rng, count).cloned().collect();
-            reads.sort_by_key(|_| rng.next_u32());
+            reads.sort_indirect_by_key(|_| rng.next_u32());
             let adds = if rng.random_bool(0.7) { rng.random_range(1..=reads.len()) } else { 0 };
             let began = self.moment();
             let seen = carry_out(&client, &reads, adds, value).await;

@@ -2,6 +2,7 @@
 
 use crate::ground::{Ground, Promise, lock};
 use client::{Change, ChangeKind, Client, Error, Revision, ShardId, Watch, WatchTarget};
+use common::task::SpawnBoxed;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -49,7 +50,7 @@ impl Watchers {
         for (number, client) in clients.into_iter().enumerate() {
             let watch = client.watch(WatchTarget::prefix("")).await?;
             lock(&heard).reached.push(Reached::default());
-            watching.spawn(follow(ground.clone(), heard.clone(), number, watch));
+            watching.spawn_boxed(follow(ground.clone(), heard.clone(), number, watch));
         }
         Ok(Self { ground, heard, _watching: watching })
     }

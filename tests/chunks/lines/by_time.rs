@@ -1,6 +1,7 @@
 //! Searches by the lines' times, with backlogs, wrong clocks and lines without a time, in the journal and in segments.
 
 use super::{LineNodes, lose_segments, text_of};
+use common::sort::SortIndirect;
 use service_lines::{Direction, Line, LineBatch, LineCursor, LineQuery, NewLine, SortedPage};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -88,7 +89,7 @@ async fn searches_agree_with_a_sorted_list() {
         let sent_ns = line.sent_ns.filter(|sent_ns| (1_000..arrival_ns + HOUR_NS / 2).contains(sent_ns));
         assert_eq!(line.time_ns(), sent_ns.unwrap_or(arrival_ns));
     }
-    all.sort_by_key(|line| (line.time_ns(), line.position));
+    all.sort_indirect_by_key(|line| (line.time_ns(), line.position));
     let time_ms = |line: &Line| line.time_ns() as u64 / 1_000_000;
     for (text, range) in [("", None), ("n3", None), ("", Some((100, 700))), ("n3 OR r4", Some((500, 1_500)))]
     {

@@ -6,10 +6,10 @@ use super::nodes::{LogNodes, attempt};
 use super::producers::{produce_idempotently, produce_plainly, produce_transactions};
 use crate::nodes::NODES;
 use crate::{run, seeds};
+use common::btree::CollectBTree;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use service_partitions::{Error, Record, RecordBatch, TopicConfig};
-use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -23,7 +23,7 @@ async fn inject_faults(nodes: &LogNodes) {
         // A node that has just started would not reach its first sweep.
         let (log, topic) =
             (nodes.log(nodes.any_node()), *nodes.choose(&["compacted", "compacted", "trimmed"]));
-        tokio::spawn(async move { log.maintain(&log.partition(topic, 0).await?).await });
+        common::task::spawn(async move { log.maintain(&log.partition(topic, 0).await?).await });
         nodes.sleep_below(1_000).await;
     }
     cluster.lose_replies(0);
@@ -106,7 +106,7 @@ async fn simulate(seed: u64) {
         if history.partition.topic.config.compacts() {
             // The last batch has up to four records, and keeps its tombstones.
             let is_early = |offset: &u64| offset + 4 < bounds.end_offset;
-            let found: BTreeSet<_> = offsets[0].iter().copied().filter(is_early).collect();
+            let found = offsets[0].iter().copied().filter(is_early).collect_set();
             assert_eq!(found, history.live_offsets().into_iter().filter(is_early).collect());
         }
     }

@@ -3,6 +3,7 @@
 //! Each record's timestamp is its serial number, which identifies even a tombstone.
 
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use service_partitions::{Partition, Record, RecordBatch};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -118,10 +119,10 @@ impl PartitionHistory {
             .iter()
             .map(|(offset, serial)| (offset, &log.sent[*serial]))
             .filter(|(_, sent)| sent.is_visible);
-        let last: BTreeMap<_, _> = committed
+        let last = committed
             .map(|(offset, sent)| (&sent.record.key, sent.record.value.as_ref().map(|_| *offset)))
-            .collect();
-        last.into_values().flatten().collect()
+            .collect_map();
+        last.into_values().flatten().collect_set()
     }
 }
 

@@ -23,7 +23,7 @@ impl Engine for Log {
     }
 
     fn spawn_maintenance(self) -> AbortHandle {
-        tokio::spawn(async move { self.run_maintenance(NodeId(1)).await }).abort_handle()
+        common::task::spawn(async move { self.run_maintenance(NodeId(1)).await }).abort_handle()
     }
 }
 

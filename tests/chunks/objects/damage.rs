@@ -4,10 +4,10 @@ use super::{BLOB_BYTES, create, for_seeds, put, put_at, put_part, read_after_col
 use crate::model::path;
 use crate::{SimulatedCluster, seeds, wait};
 use client::{Range, Record};
+use common::btree::CollectBTree;
 use futures_util::FutureExt;
 use service_host::DataKind;
 use service_objects::{CompleteUploadRequest, Condition, Error, FileData, NewUpload, SPACE, UploadKind};
-use std::collections::BTreeSet;
 
 const BYTES: [u8; BLOB_BYTES] = [7; BLOB_BYTES];
 
@@ -39,13 +39,10 @@ fn every_blob_has_one_owner() {
         let parts =
             [format!("upload {}, part 3", numbered.id), format!("upload {}, 4 bytes at offset 0", source.id)];
         let files = ["bucket/a{b}", "bucket/copy", "bucket/joined"].map(str::to_owned);
-        assert_eq!(
-            BTreeSet::from_iter(owners.iter().map(|(name, _)| name)),
-            parts.iter().chain(&files).collect()
-        );
+        assert_eq!(owners.iter().map(|(name, _)| name).collect_set(), parts.iter().chain(&files).collect());
         let blobs =
             owners.iter().flat_map(|(_, it)| FileData::default().blobs_of(&it.key, &it.value).unwrap());
-        assert_eq!((BTreeSet::from_iter(blobs).len(), cluster.settle().await), (5, 5));
+        assert_eq!((blobs.collect_set().len(), cluster.settle().await), (5, 5));
         assert!(FileData::default().blobs_of(b"o/bucket/later", b"\x09").is_err());
         for upload in [numbered, source] {
             objects.abort_upload(&upload).await.unwrap();

@@ -2,6 +2,8 @@
 
 use super::{create, for_seeds, put};
 use crate::{SimulatedCluster, seeds};
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use futures_util::future::try_join_all;
 use service_objects::{Condition, ListRequest, UploadKind};
 use std::collections::BTreeSet;
@@ -20,7 +22,7 @@ fn expected(names: &BTreeSet<String>, request: &ListRequest<'_>) -> Vec<(String,
             None => (format!("{}{rest}", request.prefix), false),
         };
     let entries = names.iter().filter_map(|name| name.strip_prefix(request.prefix)).map(entry);
-    BTreeSet::from_iter(entries).into_iter().filter(|(name, _)| name.as_str() > request.after).collect()
+    entries.collect_set().into_iter().filter(|(name, _)| name.as_str() > request.after).collect()
 }
 
 /// For any prefix, delimiter, start and page size, the pages are full and together list what the model does.
@@ -28,8 +30,7 @@ fn expected(names: &BTreeSet<String>, request: &ListRequest<'_>) -> Vec<(String,
 fn pages_match_the_model() {
     for_seeds(seeds(1, 1), async |cluster| {
         let objects = cluster.objects(1);
-        let names: BTreeSet<_> =
-            (0..400).map(|_| random_text(cluster, 5)).filter(|name| !name.is_empty()).collect();
+        let names = (0..400).map(|_| random_text(cluster, 5)).filter(|name| !name.is_empty()).collect_set();
         try_join_all(names.iter().map(|name| put(&objects, name, b"", &Condition::NONE))).await.unwrap();
         for _ in 0..150 {
             let [prefix, delimiter, start] = [1, 2, 3].map(|length| random_text(cluster, length));
@@ -46,9 +47,8 @@ fn pages_match_the_model() {
                 assert!(if page.next.is_some() { count == request.limit } else { count <= request.limit });
                 assert!(count > 0 || listed.is_empty(), "a page promised more than there was");
                 let keys = page.entries.into_iter().map(|entry| (entry.key, false));
-                listed.extend(BTreeSet::from_iter(
-                    keys.chain(page.prefixes.into_iter().map(|prefix| (prefix, true))),
-                ));
+                listed
+                    .extend(keys.chain(page.prefixes.into_iter().map(|prefix| (prefix, true))).collect_set());
                 next = page.next;
             }
             assert_eq!(listed, expected(&names, &request), "{request:?}");
@@ -68,7 +68,7 @@ fn uploads_are_listed_in_order() {
         }
         let aborted = objects.upload(open.remove(3).1).await.unwrap();
         objects.abort_upload(&aborted).await.unwrap();
-        open.sort_by(|one, other| one.0.cmp(&other.0));
+        open.sort_indirect_by(|one, other| one.0.cmp(&other.0));
         let mut listed = Vec::<(String, _)>::new();
         loop {
             let after = listed.last().map_or("", |(key, _)| key);

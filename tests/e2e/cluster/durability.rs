@@ -2,6 +2,8 @@
 
 use crate::support::{ClusterExt, ShapeExt};
 use client::{Client, Range};
+use common::btree::CollectBTree;
+use common::task::SpawnBoxed;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -141,7 +143,7 @@ async fn nothing_acknowledged_is_lost() {
         let client = cluster.patient_client().await;
         let mut writers = JoinSet::new();
         for writer in 0..WRITERS {
-            writers.spawn(write(client.clone(), ledger.clone(), round, writer));
+            writers.spawn_boxed(write(client.clone(), ledger.clone(), round, writer));
         }
         // Every other round proves something: for each writer a put, and some appends. The others may die before
         // anything is acknowledged, or while the nodes still recover.
@@ -176,7 +178,7 @@ async fn nothing_acknowledged_is_lost() {
 #[should_panic(expected = "a writer failed")]
 async fn failed_writers_are_noticed() {
     let mut writers = JoinSet::new();
-    writers.spawn(async { panic!("a token is out of place") });
+    writers.spawn_boxed(async { panic!("a token is out of place") });
     tokio::task::yield_now().await;
     end(writers).await;
 }
@@ -193,7 +195,7 @@ fn example() -> Ledger {
 
 fn holding(append: &str, put: Option<&str>) -> BTreeMap<String, String> {
     let put = put.map(|value| ("put".into(), value.into()));
-    put.into_iter().chain([("append".into(), append.into())]).collect()
+    put.into_iter().chain([("append".into(), append.into())]).collect_map()
 }
 
 /// The comparison accepts valid states, with and without the unacknowledged write.

@@ -2,6 +2,7 @@
 
 use crate::support::ClusterExt;
 use client::Client;
+use common::task::SpawnBoxed;
 use reqwest::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -76,7 +77,7 @@ async fn moves_survive_sigkill() {
     let (stop, stopped) = watch::channel(false);
     let mut appending = JoinSet::new();
     for number in 0..CLIENTS {
-        appending.spawn(append(cluster.patient_client().await, number, stopped.clone()));
+        appending.spawn_boxed(append(cluster.patient_client().await, number, stopped.clone()));
     }
     let mut killed = Vec::new();
     for role in ["the source's leader", "the destination's leader", "the third node"] {

@@ -1,11 +1,10 @@
 //! The programs in `examples/` run, and tell their story.
 
 use crate::support::{ChildExt, DevCluster, OutputLines};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use tests::Ports;
 use tokio::process::{Child, Command};
-
 
 /// The ports of a dev cluster, and two for the gossip peers.
 const PORTS: u16 = Ports::DEV_CLUSTER + 2;

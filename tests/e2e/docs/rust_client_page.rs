@@ -2,6 +2,7 @@
 
 use crate::support::{ChildExt, ClusterExt, NodeExt, ScratchDir, in_time, one_node, until};
 use client::{Client, Code, Error, Range};
+use common::btree::CollectBTree;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -19,7 +20,11 @@ const EXAMPLES: [&str; 6] = ["basics", "transaction", "watch", "lock", "secured"
 
 /// The page's code blocks in `language`.
 fn blocks(language: &str) -> Vec<&'static str> {
-    let fenced = test_support::read_page(PAGE).split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
+    let fenced = test_support::read_page(PAGE)
+        .split("```")
+        .skip(1)
+        .step_by(2)
+        .filter_map(|block| block.split_once('\n'));
     fenced.filter(|(info, _)| info.starts_with(language)).map(|(_, code)| code).collect()
 }
 
@@ -37,8 +42,13 @@ impl OutsideCrate {
     fn new(default_features: bool) -> Self {
         let outside = Self(ScratchDir::new());
         let git = r#"git = "https://git.example.com/flotilla""#;
-        let dependencies = blocks("toml")[0]
-            .replace(git, &format!(r#"path = "{}/client", default-features = {default_features}"#, test_support::in_package(ROOT)));
+        let dependencies = blocks("toml")[0].replace(
+            git,
+            &format!(
+                r#"path = "{}/client", default-features = {default_features}"#,
+                test_support::in_package(ROOT)
+            ),
+        );
         let package = "[package]\nname = \"examples-of-page\"\nedition = \"2024\"\n[[bin]]\nname = \"page\"\npath = \"main.rs\"";
         outside.0.write("Cargo.toml", format!("{package}\n{dependencies}"));
         for file in ["Cargo.lock", "rust-toolchain.toml"] {
@@ -227,8 +237,7 @@ async fn the_client_is_small_without_tls() {
     let outside = OutsideCrate::new(false);
     let arguments = ["tree", "--offline", "--edges=normal,build", "--prefix=none"];
     let tree = output(outside.command("cargo").args(arguments)).await;
-    let crates: std::collections::BTreeSet<_> =
-        tree.lines().skip(1).map(|line| line.trim_end_matches(" (*)")).collect();
+    let crates = tree.lines().skip(1).map(|line| line.trim_end_matches(" (*)")).collect_set();
     assert!(crates.iter().any(|name| name.starts_with("flotilla-client ")), "{tree}");
     assert!(crates.len() <= CRATES_MAX && !crates.iter().any(|name| name.starts_with("cc ")), "{crates:#?}");
 }

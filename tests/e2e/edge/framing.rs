@@ -92,7 +92,7 @@ async fn a_backend_reads_one_request() {
     let stream = TcpStream::connect(&address).await.expect("the door is open");
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
     let (mut client, connection) = handshake.expect("HTTP/2 is spoken");
-    let _connection = tokio::spawn(connection);
+    let _connection = common::task::spawn(connection);
     let mut by_http2 = async |method: &str, host: &str, path: &str, has_length: bool| {
         let forged: HeaderMap = FORGED
             .iter()

@@ -66,7 +66,7 @@ async fn protocols_are_translated() {
     let stream = TcpStream::connect(ports.address(1)).await.expect("the door is open");
     let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
     let (caller, connection) = shaken.expect("HTTP/2 is spoken");
-    tokio::spawn(connection);
+    common::task::spawn(connection);
     let ask = |host: &str, path: &str| {
         let request = Request::builder().uri(format!("http://{host}{path}"));
         let request =

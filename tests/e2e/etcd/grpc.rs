@@ -36,7 +36,7 @@ async fn malformed_calls_fail_alone() {
     let (_etcd, node) = EtcdCluster::start_one().await;
     let socket = TcpStream::connect(&node.address).await.expect("it listens");
     let (sender, connection) = h2::client::handshake(socket).await.expect("it speaks HTTP/2");
-    tokio::spawn(connection);
+    common::task::spawn(connection);
     let put = frame(b"\x0a\x01k\x12\x01v");
     for (path, body, code, text) in [
         ("/etcdserverpb.KV/RangeStream", put.clone(), 12, "unknown method"),

@@ -7,6 +7,7 @@ use super::cluster::EtcdCluster;
 use super::gateway::{Event, Gateway, WatchStream, all_keys, events, list, number, revision, text};
 use crate::support::{ClusterExt, until};
 use checker::{Answer, Limits, Operation, Recorder, Verdict, check};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
@@ -220,8 +221,7 @@ impl Workload {
             );
             states.push(keys);
         }
-        let changes =
-            BTreeSet::from_iter(order.iter().map(|it| (it.revision, it.key.clone(), it.value.clone())));
+        let changes = order.iter().map(|it| (it.revision, it.key.clone(), it.value.clone())).collect_set();
         assert_eq!(
             self.writes.borrow().iter().find(|write| !changes.contains(write)),
             None,

@@ -1,8 +1,8 @@
 //! `/openapi.json` describes the routes of the services that a node runs.
 
 use crate::support::{SecuredCluster, one_node};
+use common::btree::CollectBTree;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 use tests::Shape;
 
 /// Every route of every enabled service is in the document with a summary, and the document holds together.
@@ -30,7 +30,7 @@ async fn every_route_of_every_service_is_documented() {
     }
     let ids: Vec<_> =
         operations(&document).map(|operation| operation["operationId"].as_str().unwrap()).collect();
-    assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len(), "{ids:?}");
+    assert_eq!(ids.iter().collect_set().len(), ids.len(), "{ids:?}");
     check_schemas(&document, &document, "");
 }
 

@@ -3,6 +3,7 @@
 
 use crate::support::SecuredCluster;
 use crate::support::permission_table::{Endpoint, cases, example_path};
+use common::btree::CollectBTree;
 use std::collections::BTreeSet;
 
 /// Routes whose body is not JSON: a value, a message, a file, a form or a format of their own.
@@ -63,7 +64,7 @@ async fn no_route_ignores_input() {
     let endpoints = cases().into_iter().map(|case| case.endpoint);
     let routes: BTreeSet<Endpoint> = endpoints
         .filter(|endpoint| endpoint.door.is_none() && !["PAGE", "DOOR"].contains(&endpoint.method.as_str()))
-        .collect();
+        .collect_set();
     let mut ignored = Vec::new();
     for route in &routes {
         let is_page = route.service != "node" && !route.pattern.starts_with("/v1/");

@@ -16,7 +16,11 @@ async fn the_page_shows_what_runs() {
     let (ports, listeners_line) = (dev.ports, dev.output.line_with("sample").await);
     assert!((11..14).all(|port| listeners_line.contains(&ports.address(port))), "{listeners_line}");
 
-    let block = test_support::read_page(PAGE).split("```sh\n").nth(1).and_then(|rest| rest.split("```").next()).expect("commands");
+    let block = test_support::read_page(PAGE)
+        .split("```sh\n")
+        .nth(1)
+        .and_then(|rest| rest.split("```").next())
+        .expect("commands");
     let commands = (1..=3).fold(block.to_owned(), |commands, node| {
         commands.replace(&format!("127.0.0.1:710{node}"), &ports.address(node))
     });

@@ -5,6 +5,7 @@ use crate::support::{
     Api, ClusterExt, NodeExt, Payload as _, Reply, RunExt, one_node, output, until, until_some,
 };
 use client::Range;
+use common::btree::CollectBTree;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -61,7 +62,7 @@ async fn each_due_time_runs_once_across_leader_crashes() {
     let time = |field: &str| known["state"][field].as_u64().expect("a time");
     let due = (time("decided_ms") - time("since_ms")) / 1000;
     let begun = begun(&file);
-    let different: BTreeSet<&String> = begun.iter().collect();
+    let different: BTreeSet<&String> = begun.iter().collect_set();
     assert_eq!(different.len(), begun.len(), "none runs twice: {begun:?}");
     let ended = ask(&cluster, "GET", "each/runs", Value::Null).await;
     let ended = ended.as_array().expect("a list");

@@ -3,6 +3,9 @@
 use crate::jobs::job_cluster::JobCluster;
 use crate::support::{ChildExt, Cli, ClusterExt, ScratchDir, ShapeExt, in_time, one_node, until, until_some};
 use client::Client;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
+use common::task::SpawnBoxed;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -58,7 +61,7 @@ fn orders(dice: &mut Dice, per_second: u64) -> Vec<Value> {
         (at + dice.within(0..DISORDER), order)
     };
     let mut orders: Vec<(u64, Value)> = (0..SECONDS * per_second).map(order).collect();
-    orders.sort_by_key(|(turn, _)| *turn);
+    orders.sort_indirect_by_key(|(turn, _)| *turn);
     orders.into_iter().map(|(_, order)| order).collect()
 }
 
@@ -66,7 +69,7 @@ fn orders(dice: &mut Dice, per_second: u64) -> Vec<Value> {
 async fn shown(stream: &Cli, job: &str) -> BTreeMap<String, Value> {
     let shown = stream.json(&["show", job, "--limit", "10000"]).await;
     let results = shown["results"].as_array().expect("a list").iter();
-    results.filter(|result| result["complete"].is_null()).map(keyed).collect()
+    results.filter(|result| result["complete"].is_null()).map(keyed).collect_map()
 }
 
 fn keyed(result: &Value) -> (String, Value) {
@@ -79,7 +82,7 @@ fn keyed(result: &Value) -> (String, Value) {
 /// The values of a job's output keys.
 async fn written(client: &Client) -> BTreeMap<String, Value> {
     let records = client.scan(client::Range::prefix("sales/")).collect(usize::MAX).await.expect("listed");
-    records.iter().map(|record| keyed(&serde_json::from_slice(&record.value).expect("JSON"))).collect()
+    records.iter().map(|record| keyed(&serde_json::from_slice(&record.value).expect("JSON"))).collect_map()
 }
 
 /// Each result that went to a file, which must be there once.
@@ -128,7 +131,7 @@ async fn streams_equal_batches_whoever_dies() {
             let mut writes = JoinSet::new();
             for order in some.iter().cloned() {
                 let client = client.clone();
-                writes.spawn(async move {
+                writes.spawn_boxed(async move {
                     let (key, order) = (format!("orders/{}", order["id"]), order.to_string());
                     client.put(&key, &order).await.expect("written");
                     client.publish("orders", &order, Some(&key)).await.expect("published");
@@ -179,11 +182,12 @@ async fn streams_equal_batches_whoever_dies() {
         let until: String = result["until"].as_str().expect("text").to_owned();
         until < rfc3339(last)
     };
-    let over: BTreeMap<String, Value> = expected.into_iter().filter(|(_, result)| is_over(result)).collect();
+    let over: BTreeMap<String, Value> =
+        expected.into_iter().filter(|(_, result)| is_over(result)).collect_map();
     assert!(over.len() > 20, "{}", over.len());
     let all_of = |found: &BTreeMap<String, Value>| over.keys().all(|key| found.contains_key(key));
     let only = |found: BTreeMap<String, Value>| -> BTreeMap<String, Value> {
-        found.into_iter().filter(|(_, result)| is_over(result)).collect()
+        found.into_iter().filter(|(_, result)| is_over(result)).collect_map()
     };
     let keys = until_some("the keys are written", || async {
         Some(written(&client).await).filter(|found| all_of(found))

@@ -2,6 +2,7 @@
 
 use crate::support::{ClusterExt, RunExt, ScratchDir, Shell, one_node, until};
 use client::{Client, Code, Error};
+use common::task::SpawnBoxed;
 use service_recipes::{Barrier, Counter, Election, HolderInfo, Lock, Queue, RwLock, Semaphore};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -48,7 +49,7 @@ async fn holders_take_turns() {
     for task in 0..6 {
         let (client, last) = (client.clone(), last.clone());
         let rooms = (locked.clone(), places.clone(), written.clone(), shared.clone());
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             let (locked, places, written, shared) = rooms;
             let (lock, semaphore) = (Lock::new(&client, "one"), Semaphore::new(&client, "three", 3));
             let rw_lock = RwLock::new(&client, "many");
@@ -108,7 +109,7 @@ async fn silent_leader(seeds: Vec<String>) -> HolderInfo {
         assert_eq!((leader.lease, leader.token), (held.lease(), held.token()));
         (held, leader)
     };
-    let gone = tokio::task::spawn_blocking(|| {
+    let gone = common::task::spawn_blocking(|| {
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         let (held, leader) = runtime.block_on(lead);
         runtime.shutdown_background();
@@ -168,7 +169,7 @@ async fn counters_queues_and_barriers_work_concurrently() {
     let mut tasks = JoinSet::new();
     for _ in 0..WORKERS {
         let (client, come) = (client.clone(), come.clone());
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             come.fetch_add(1, Ordering::SeqCst);
             Barrier::new(&client, "start", WORKERS as usize).wait().await?;
             assert_eq!(come.load(Ordering::SeqCst), WORKERS as usize);

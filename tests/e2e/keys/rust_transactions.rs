@@ -2,6 +2,7 @@
 
 use crate::support::{ClusterExt, until};
 use client::{Client, Code, Draft, Error, Range, Version, WritePrecondition};
+use common::task::SpawnBoxed;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tests::{Cluster, Shape, TEST_TIMEOUT};
@@ -58,7 +59,7 @@ async fn concurrent_orders_leave_no_gap(client: &Client) {
     let mut orders = JoinSet::new();
     for _ in 0..12 {
         let client = client.clone();
-        orders.spawn(async move {
+        orders.spawn_boxed(async move {
             let order = client.try_transact(async |t| {
                 let number = t.put_next("orders/", "order").await?.number;
                 t.append("journal", format!("{number} "));

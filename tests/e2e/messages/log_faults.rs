@@ -11,6 +11,7 @@ mod workload;
 use crate::support::NodeExt;
 use checker::partitioned_log::{Event, check};
 use client::Client;
+use common::btree::CollectBTree;
 use progress::{Goal, PARTITIONS, Progress};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -101,7 +102,7 @@ async fn fail_several_nodes(
 ) {
     for fault in Fault::ALL {
         workload.await_progress("before a fault", Progress::is_complete).await;
-        let victims: BTreeSet<u64> = (0..NODES).map(|_| dice.within(1..NODES + 1)).collect();
+        let victims: BTreeSet<u64> = (0..NODES).map(|_| dice.within(1..NODES + 1)).collect_set();
         let duration = Duration::from_millis(dice.within(200..18_000));
         println!("{fault:?} of {victims:?} for {duration:?}");
         fault.inject(&victims, cluster, network, async || sleep(duration).await).await;

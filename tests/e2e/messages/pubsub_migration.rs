@@ -4,11 +4,12 @@ use crate::support::{
     Api, Cli, ClusterExt, Connection, MessagingCluster, NodeExt, Reply, in_time, until, until_some,
 };
 use client::{Client, Range, Record, Subscription, WatchTarget};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use serde_json::json;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tests::{Dice, Shape, rounds};
 use tokio::time::sleep;
@@ -169,9 +170,8 @@ async fn streams_move_to_the_log() {
     let work = async {
         tokio::join!(join_all((0..3).map(publish)), upgrade);
         let count = published.borrow().len();
-        let has_all = |received: &RefCell<Vec<(u64, String)>>| {
-            BTreeSet::from_iter(received.borrow().iter()).len() >= count
-        };
+        let has_all =
+            |received: &RefCell<Vec<(u64, String)>>| received.borrow().iter().collect_set().len() >= count;
         until("all is delivered", async || has_all(&in_order) && has_all(&shared)).await;
     };
     tokio::select! {
@@ -186,8 +186,8 @@ async fn streams_move_to_the_log() {
     );
     // A retry gets the number 0 if its first attempt died between the stream's two writes.
     assert!(in_order.iter().all(|(number, text)| [*number, 0].contains(&published[text])));
-    assert_eq!(BTreeSet::from_iter(shared.into_inner()), BTreeSet::from_iter(in_order.clone()));
-    for (topic, messages) in [("busy", BTreeMap::from_iter(in_order)), ("long", long)] {
+    assert_eq!(shared.into_inner().collect_set(), in_order.clone().collect_set());
+    for (topic, messages) in [("busy", in_order.collect_map()), ("long", long)] {
         let lines = nodes.api().get(&format!("/v1/topics/{topic}/lines")).await.text();
         assert!(lines.lines().eq(messages.values()), "{topic}");
     }

@@ -2,10 +2,11 @@
 
 use crate::support::{BackgroundLoad, ChildExt, ClusterExt, RunExt, one_node, output, until};
 use client::{Client, Error, WritePrecondition};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 use tests::{Cluster, ProxiedPeerNetwork, Shape, eventually, rounds, run};
@@ -134,7 +135,7 @@ async fn a_backup_under_load_succeeds_on_slow_links() {
     let client = open_accounts(&cluster).await;
     until("each node leads a group, so that no leader moves", async || {
         let leaders = join_all((1..=u64::from(GROUPS)).map(|group| cluster.leader(group))).await;
-        BTreeSet::from_iter(leaders).len() == GROUPS as usize
+        leaders.collect_set().len() == GROUPS as usize
     })
     .await;
     network.slow_down(Duration::from_millis(500));

@@ -2,6 +2,7 @@
 //! notifications.
 
 use crate::support::{Api, ClusterExt, Connection, NodeExt, one_node, start_with_service, until, until_some};
+use common::btree::CollectBTree;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixDatagram;
@@ -23,7 +24,7 @@ fn read(path: &str) -> String {
 fn series(text: &str) -> BTreeSet<&str> {
     let words =
         text.split(|character: char| !(character.is_ascii_alphanumeric() || "_:-".contains(character)));
-    words.filter(|word| OURS.iter().any(|start| word.starts_with(start))).collect()
+    words.filter(|word| OURS.iter().any(|start| word.starts_with(start))).collect_set()
 }
 
 /// Every series that a dashboard or rule names exists on a node that has served no request, so an alert on its increase
@@ -37,10 +38,10 @@ async fn dashboards_and_alerts_name_what_is_there() {
         pages += &cluster.api(1).page(path).await;
     }
     let samples = pages.lines().filter(|line| !line.starts_with('#'));
-    let there: BTreeSet<&str> = samples.filter_map(|line| line.split(['{', ' ']).next()).collect();
+    let there: BTreeSet<&str> = samples.filter_map(|line| line.split(['{', ' ']).next()).collect_set();
     let rules = read("prometheus/flotilla.rules.yml");
     let recorded: BTreeSet<&str> =
-        rules.lines().filter_map(|line| line.trim().strip_prefix("- record: ")).collect();
+        rules.lines().filter_map(|line| line.trim().strip_prefix("- record: ")).collect_set();
     let mut count = 0;
     for text in [&rules, &read("grafana/dashboards/cluster.json"), &read("grafana/dashboards/nodes.json")] {
         let named = series(text);
@@ -64,8 +65,10 @@ async fn the_doctor_finds_who_is_missing() {
     };
     let well = examine().await;
     assert_eq!(well.code(), Some(0), "{}", String::from_utf8_lossy(&well.stdout));
-    let checks: BTreeSet<String> =
-        findings(&well).iter().map(|finding| finding["check"].as_str().expect("a name").to_owned()).collect();
+    let checks: BTreeSet<String> = findings(&well)
+        .iter()
+        .map(|finding| finding["check"].as_str().expect("a name").to_owned())
+        .collect_set();
     assert_eq!(
         checks,
         ["clocks", "disk", "files", "groups", "ports", "room", "settings"].map(str::to_owned).into()

@@ -37,7 +37,7 @@ async fn logs_name_leaders_and_hold_no_dumps() {
     let suspended = cluster.leader(1).await;
     let api = cluster.api(suspended);
     // Keeps the disk busy, so that the suspension is likely to fall into a sync. The writes themselves may fail.
-    let writer = tokio::spawn(async move {
+    let writer = common::task::spawn(async move {
         loop {
             api.try_send("PUT /v1/kv/k", "v").await;
         }

@@ -1,7 +1,6 @@
 //! Validates the Kubernetes manifests against their schema, without a cluster. The node settings in them are tested with the
 //! configuration code.
 
-use std::path::Path;
 use tokio::process::Command;
 
 /// The first version that numbers pods as the manifests require, and the last one with known schemas.

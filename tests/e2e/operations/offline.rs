@@ -1,6 +1,7 @@
 //! `flotilla recover` and `flotilla inspect`, on the directories of stopped nodes.
 
 use crate::support::{ClusterExt, RunExt, flotilla, one_node, output, until};
+use common::btree::CollectBTree;
 use reqwest::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -43,7 +44,7 @@ fn change_times(path: &Path) -> BTreeMap<PathBuf, (i64, i64)> {
         .flatten()
         .flat_map(|entry| change_times(&entry.path()))
         .chain([own])
-        .collect()
+        .collect_map()
 }
 
 /// The folders of a node's tables whose names begin with `prefix`.

@@ -17,9 +17,9 @@ mod shortages;
 mod upgrade;
 
 use crate::support::one_node;
+use common::btree::CollectBTree;
 use installation::Installation;
 use ledger::Ledger;
-use std::collections::BTreeSet;
 use tests::{Shape, SmallDisks, rounds};
 
 /// Three nodes that hold every kind of data.
@@ -37,11 +37,7 @@ async fn every_kind_of_data_takes_part() {
     let declared =
         data["kinds"].as_array().expect("a list").iter().map(|name| name.as_str().expect("a name"));
     let covered = kinds::ALL.iter().flat_map(|kind| kind.names()).copied();
-    assert_eq!(
-        BTreeSet::from_iter(declared),
-        BTreeSet::from_iter(covered),
-        "add the kind to procedures/kinds.rs"
-    );
+    assert_eq!(declared.collect_set(), covered.collect_set(), "add the kind to procedures/kinds.rs");
 }
 
 /// Rolling restarts, moved leaders, changed addresses and a rolled-back disk lose nothing.

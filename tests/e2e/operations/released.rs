@@ -3,6 +3,7 @@
 //! A promise is an owner, such as a command, and one of its members. A line of the list has an owner and all its members, between tabs.
 
 use crate::support::{DevCluster, RunExt};
+use common::btree::CollectBTree;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tests::run;
@@ -39,7 +40,7 @@ fn read_list() -> BTreeSet<Promise> {
     let lines = text.lines().map(|line| line.split_once('\t').expect("an owner and a member"));
     lines
         .flat_map(|(owner, members)| members.split('\t').map(|member| (owner.into(), member.into())))
-        .collect()
+        .collect_set()
 }
 
 async fn describe_binary() -> BTreeSet<Promise> {
@@ -48,7 +49,7 @@ async fn describe_binary() -> BTreeSet<Promise> {
     let settings = describe_settings(&stdout(["server", "--sample-config"]).await);
     let dev = DevCluster::start(&["--nodes", "1"]).await;
     let api = describe_api(&dev.api(1).get("/openapi.json").await.json());
-    commands.into_iter().chain(settings).chain(api).collect()
+    commands.into_iter().chain(settings).chain(api).collect_set()
 }
 
 /// Each command with each of its flags and subcommands. Unlike the help, the completions have the hidden ones.

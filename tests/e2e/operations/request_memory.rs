@@ -52,7 +52,7 @@ async fn run_crowd(cluster: &Cluster, workloads: &Workloads, clients_per_pace: u
     let [stalled, slow, prompt] = [ClientPace::Stalled, ClientPace::Slow, ClientPace::Prompt].map(|pace| {
         Vec::from_iter((0..clients_per_pace).flat_map(|_| workloads.readers.clone()).map(|reader| {
             let is_over = is_over.clone();
-            tokio::spawn(async move { (reader.name, pace, reader.run(pace, is_over).await) })
+            common::task::spawn(async move { (reader.name, pace, reader.run(pace, is_over).await) })
         }))
     });
     let mut puts = 0;

@@ -152,11 +152,11 @@ where
 {
     let (listener, address) = listen().await;
     let (node, instead) = (node.to_owned(), Arc::new(instead));
-    tokio::spawn(async move {
+    common::task::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.expect("somebody asks");
             let (node, instead) = (node.clone(), instead.clone());
-            tokio::spawn(async move {
+            common::task::spawn(async move {
                 let mut head = [0; 1 << 12];
                 let length = stream.peek(&mut head).await.expect("a request");
                 let asked = String::from_utf8_lossy(&head[..length]).into_owned();
@@ -371,7 +371,7 @@ async fn restoring(
     barrier: &Arc<Barrier>,
 ) -> JoinHandle<Run> {
     let node = waiting(&cluster.seeds()[0], line, barrier).await;
-    tokio::spawn(run(["restore".to_owned(), backup.to_owned(), "--nodes".to_owned(), node]))
+    common::task::spawn(run(["restore".to_owned(), backup.to_owned(), "--nodes".to_owned(), node]))
 }
 
 /// A suspended restore that another command has taken over fails, and does not overwrite clients' newer values; in an

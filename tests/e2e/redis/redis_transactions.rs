@@ -4,6 +4,7 @@ use crate::support::{ClusterExt, RedisConnection, one_node, start_redis, until};
 use checker::transactions::{Command, StoreOperation, TransactionalStore};
 use checker::{Interval, Limits, Verdict, search};
 use client::ClusterTopology;
+use common::sort::SortIndirect;
 use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher, RandomState};
@@ -329,7 +330,7 @@ impl History {
 
     fn assert_serializable(&self) {
         let mut operations = self.operations.borrow_mut();
-        operations.sort_by_key(|operation| operation.invoked);
+        operations.sort_indirect_by_key(|operation| operation.invoked);
         match search(&TransactionalStore::default(), &operations, &Limits::default()) {
             Verdict::NotLinearizable(core) => {
                 let before: Vec<_> =

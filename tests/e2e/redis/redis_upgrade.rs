@@ -130,6 +130,9 @@ async fn write_redis_fixture() {
     }
     check_cases(&mut redis).await;
     cluster.node(1).stop().await;
-    let packed = Command::new("tar").args(["-czSf", &test_support::in_package(FIXTURE), "n1"]).current_dir(cluster.directory()).status();
+    let packed = Command::new("tar")
+        .args(["-czSf", &test_support::in_package(FIXTURE), "n1"])
+        .current_dir(cluster.directory())
+        .status();
     assert!(packed.expect("tar runs").success());
 }

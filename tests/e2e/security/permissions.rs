@@ -10,6 +10,7 @@ use crate::support::kafka::RawClient;
 use crate::support::permission_table::{Case, Endpoint, cases, example_path};
 use crate::support::zookeeper::{self, ZooKeeperConnection};
 use crate::support::{SecuredCluster, exchange};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use reqwest::header::{ALLOW, CONTENT_TYPE};
 use reqwest::{Method, Response};
@@ -43,7 +44,7 @@ struct AllServicesNode {
 async fn every_endpoint_follows_the_permission_table() {
     let (matrix, cases) = (AllServicesNode::start().await, cases());
     let served = matrix.served_endpoints().await;
-    let decided: BTreeSet<Endpoint> = cases.iter().map(|case| case.endpoint.clone()).collect();
+    let decided: BTreeSet<Endpoint> = cases.iter().map(|case| case.endpoint.clone()).collect_set();
     let undecided: Vec<_> = served.difference(&decided).collect();
     let obsolete: Vec<_> = decided.difference(&served).collect();
     assert!(

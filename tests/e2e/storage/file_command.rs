@@ -202,13 +202,13 @@ impl Relay {
         let (limit, limits) = watch::channel(limit);
         let relay = Self { address, bytes: Arc::default(), limit };
         let (node, bytes) = (node.to_owned(), Arc::clone(&relay.bytes));
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let (from_client, to_client) = client.into_split();
                 let (from_node, to_node) =
                     TcpStream::connect(&node).await.expect("the node listens").into_split();
-                tokio::spawn(forward(from_client, to_node, Arc::clone(&bytes), limits.clone()));
-                tokio::spawn(forward(from_node, to_client, Arc::clone(&bytes), limits.clone()));
+                common::task::spawn(forward(from_client, to_node, Arc::clone(&bytes), limits.clone()));
+                common::task::spawn(forward(from_node, to_client, Arc::clone(&bytes), limits.clone()));
             }
         });
         relay

@@ -5,6 +5,7 @@
 mod uploader;
 
 use crate::support::{NodeExt, until};
+use common::btree::CollectBTree;
 use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
@@ -36,7 +37,7 @@ async fn no_acknowledged_file_is_lost() {
         acknowledged: Protocol::ALL.map(|_| AtomicUsize::new(0)),
         is_over: AtomicBool::new(false),
     });
-    let start_client = |id| tokio::spawn(Uploader::new(id, dice.draw(), workload.clone()).run());
+    let start_client = |id| common::task::spawn(Uploader::new(id, dice.draw(), workload.clone()).run());
     let clients: Vec<_> = (0..CLIENTS).map(start_client).collect();
 
     let end = Instant::now() + duration;
@@ -47,7 +48,8 @@ async fn no_acknowledged_file_is_lost() {
             let has_progressed =
                 || iter::zip(acknowledged(), before).all(|(now, before)| now >= before + PROGRESS);
             until("uploads of every protocol succeed", async || has_progressed()).await;
-            let victims: BTreeSet<u64> = (0..dice.within(1..3)).map(|_| dice.within(1..NODES + 1)).collect();
+            let victims: BTreeSet<u64> =
+                (0..dice.within(1..3)).map(|_| dice.within(1..NODES + 1)).collect_set();
             let duration = Duration::from_millis(dice.within(1000..2600));
             println!("{fault:?} of {victims:?} for {duration:?}");
             fault.inject(&victims, &mut cluster, &network, async || sleep(duration).await).await;

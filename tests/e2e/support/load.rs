@@ -24,7 +24,7 @@ impl BackgroundLoad {
         for client in 0..clients {
             let (context, completed, is_stopped) =
                 (context.clone(), load.completed.clone(), load.is_stopped.clone());
-            load.clients.push(tokio::spawn(async move {
+            load.clients.push(common::task::spawn(async move {
                 let mut steps = 0;
                 while !is_stopped.load(Relaxed) {
                     step(context.clone(), client, steps).await;

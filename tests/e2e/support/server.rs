@@ -1,5 +1,6 @@
 //! Servers of a test's own, on loopback: backends, webhook receivers, proxies.
 
+use common::task::SpawnBoxed;
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -30,10 +31,10 @@ impl TcpServer {
     {
         let ((listener, address), mut acceptor) = (listen().await, JoinSet::new());
         let port = listener.local_addr().expect("it has one").port();
-        acceptor.spawn(async move {
+        acceptor.spawn_boxed(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                connections.spawn(serve(stream));
+                connections.spawn_boxed(serve(stream));
             }
         });
         Self { address, port, _acceptor: acceptor }

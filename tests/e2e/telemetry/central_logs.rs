@@ -1,8 +1,8 @@
 //! Central logs through HTTP, Loki's push API, the console and `flotilla logs`, on three nodes that require tokens.
 
 use crate::support::{ChildExt, NodeExt, Payload as _, Reply, SecuredCluster, ShapeExt, until, until_some};
+use common::btree::CollectBTree;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 use tests::Shape;
 
 /// Lines that one node has acknowledged are found through every interface of the others, once and as text.
@@ -139,10 +139,9 @@ async fn nodes_store_their_own_log(nodes: &SecuredCluster) {
     until_some("every node's own lines are stored", async || {
         let page = nodes.admin_json(1, "GET /v1/logs?program=flotilla", "").await;
         let lines = page["lines"].as_array()?;
-        let unique =
-            BTreeSet::from_iter(lines.iter().map(|line| (line["host"].as_str(), line["sent"].as_str())));
+        let unique = lines.iter().map(|line| (line["host"].as_str(), line["sent"].as_str())).collect_set();
         assert_eq!(unique.len(), lines.len(), "{page}");
-        let hosts = BTreeSet::from_iter(unique.iter().filter_map(|(host, _)| *host));
+        let hosts = unique.iter().filter_map(|(host, _)| *host).collect_set();
         hosts.into_iter().eq(["node-1", "node-2", "node-3"]).then_some(())
     })
     .await;

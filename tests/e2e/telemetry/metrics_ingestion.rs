@@ -2,6 +2,7 @@
 //! groups, scraping and the nodes' own metrics.
 
 use crate::support::{ClusterExt, Connection, Reply, SecuredCluster, ShapeExt, TcpServer, until, until_some};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use reqwest::Url;
 use serde_json::{Value, json};
@@ -322,7 +323,7 @@ impl IngestionCluster {
         let endpoints = targets.filter_map(|target| target["endpoints"].as_array()).flatten();
         endpoints
             .map(|endpoint| (endpoint["url"].as_str().expect("a URL").to_owned(), endpoint.clone()))
-            .collect()
+            .collect_map()
     }
 
     async fn start_source(&mut self) -> &TcpServer {

@@ -11,6 +11,7 @@ mod workload;
 
 use crate::support::{NodeExt, ShapeExt};
 use client::Client;
+use common::btree::CollectBTree;
 use lines::{Follower, LineSender, assert_same_lines, export_lines};
 use samples::SampleWriter;
 use std::collections::BTreeSet;
@@ -33,10 +34,15 @@ async fn no_acknowledged_line_or_sample_is_lost() {
     let follower = Follower::start(workload.clone(), dice.draw()).await;
     let first_ms = samples::first_time_ms(&cluster.nodes()[0]).await;
     let senders = Vec::from_iter(
-        (0..line_senders).map(|id| tokio::spawn(workload.clone().run(id, dice.draw(), LineSender::new(id)))),
+        (0..line_senders)
+            .map(|id| common::task::spawn(workload.clone().run(id, dice.draw(), LineSender::new(id)))),
     );
     let writers = Vec::from_iter((0..sample_writers).map(|id| {
-        tokio::spawn(workload.clone().run(line_senders + id, dice.draw(), SampleWriter { id, first_ms }))
+        common::task::spawn(workload.clone().run(
+            line_senders + id,
+            dice.draw(),
+            SampleWriter { id, first_ms },
+        ))
     }));
 
     inject_faults(&mut cluster, &network, &workload, &mut dice).await;
@@ -100,7 +106,7 @@ async fn inject_faults(
             workload.await_progress("before a fault").await;
             let stores = await_stores(cluster, "they seal", |store| store.seals > seals).await;
             seals = stores[0].seals.min(stores[1].seals);
-            let victims: BTreeSet<u64> = (0..NODES).map(|_| dice.within(1..NODES + 1)).collect();
+            let victims: BTreeSet<u64> = (0..NODES).map(|_| dice.within(1..NODES + 1)).collect_set();
             let duration = Duration::from_millis(dice.within(200..duration_ms_max));
             println!("{fault:?} of {victims:?} for {duration:?} after {workload}, {stores:?}");
             fault.inject(&victims, cluster, network, async || sleep(duration).await).await;

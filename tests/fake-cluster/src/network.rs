@@ -217,7 +217,7 @@ impl Network {
             let mut state = self.state();
             state.faults.late_max.mul_f64(state.rng.random_range(0.0..=1.0))
         };
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             tokio::time::sleep(late).await;
             network.deliver(node, &body);
         });

@@ -6,6 +6,7 @@ use crate::options::Options;
 use agreements::{Bank, Ground, Holders, Lists, Numbers, Promise, ReadYourWrites, Watchers};
 use anyhow::{Context, Result};
 use client::{Client, ClusterTopology};
+use common::task::SpawnBoxed;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::collections::BTreeSet;
@@ -96,12 +97,12 @@ impl Agreed {
     fn employ(&mut self, number: u64, client: Client, rng: StdRng, pause_max: Duration) {
         let working = &mut self.working;
         match number % 6 {
-            0 if number == 0 => working.spawn(self.bank.clone().audit(client, rng, pause_max)),
-            0 | 1 => working.spawn(self.bank.clone().tell(client, rng, pause_max)),
-            2 => working.spawn(self.lists.clone().work(client, rng, pause_max)),
-            3 => working.spawn(self.holders.clone().work(number, client, rng, pause_max)),
-            4 => working.spawn(self.read_your_writes.clone().work(number, client, rng, pause_max)),
-            _ => working.spawn(self.numbers.clone().work(number, client, rng, pause_max)),
+            0 if number == 0 => working.spawn_boxed(self.bank.clone().audit(client, rng, pause_max)),
+            0 | 1 => working.spawn_boxed(self.bank.clone().tell(client, rng, pause_max)),
+            2 => working.spawn_boxed(self.lists.clone().work(client, rng, pause_max)),
+            3 => working.spawn_boxed(self.holders.clone().work(number, client, rng, pause_max)),
+            4 => working.spawn_boxed(self.read_your_writes.clone().work(number, client, rng, pause_max)),
+            _ => working.spawn_boxed(self.numbers.clone().work(number, client, rng, pause_max)),
         };
     }
 

@@ -8,6 +8,7 @@ use crate::partial;
 use crate::schedule::{Fault, Kind, Schedule};
 use ::tests::{ClockSkew, DiskFault};
 use anyhow::Result;
+use common::task::SpawnBoxed;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -75,7 +76,7 @@ pub(crate) async fn run(field: &Arc<Field>, schedule: &Schedule) -> Result<()> {
                 Some(ended) = inflicting.join_next() => ended??,
             }
         }
-        inflicting.spawn(inflict(field.clone(), fault.clone()));
+        inflicting.spawn_boxed(inflict(field.clone(), fault.clone()));
     }
     while let Some(ended) = inflicting.join_next().await {
         ended??;

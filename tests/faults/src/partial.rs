@@ -4,6 +4,7 @@ use crate::field::Field;
 use crate::network::Network;
 use crate::schedule::{Fault, Kind};
 use anyhow::{Context, Result};
+use common::btree::CollectBTree;
 use futures_util::future::{join, join_all};
 use proto::shard_of;
 use std::collections::BTreeMap;
@@ -77,7 +78,8 @@ async fn key_of_each_group(field: &Field) -> Result<Vec<String>> {
     let key_in = |shard| {
         (0..).map(|number| format!("timed-{number}")).find(|key| shard_of(key.as_bytes(), shards).0 == shard)
     };
-    let keys: BTreeMap<u64, _> = runs.into_iter().map(|(first, _, group)| (group, key_in(first))).collect();
+    let keys: BTreeMap<u64, _> =
+        runs.into_iter().map(|(first, _, group)| (group, key_in(first))).collect_map();
     Ok(keys.into_values().flatten().collect())
 }
 

@@ -14,6 +14,7 @@ use crate::workload::{Keys, Worker};
 use anyhow::{Context, Result, bail};
 use checker::Operation;
 use client::Client;
+use common::task::SpawnBoxed;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use reqwest::Method;
@@ -106,7 +107,7 @@ pub async fn run(options: &Options) -> Result<Report> {
     agreed.judge(keys_of(&history)?).await?;
     field.say("the history is judged");
     let (path, pages) = (history.clone(), folder.clone());
-    let judgement = tokio::task::spawn_blocking(move || verdict::judge(&path, &pages)).await??;
+    let judgement = common::task::spawn_blocking(move || verdict::judge(&path, &pages)).await??;
     let report = Report {
         seed,
         network: field.network_description().to_owned(),
@@ -159,7 +160,7 @@ async fn start_workers(
         let seed = options.seed.wrapping_mul(1_000).wrapping_add(process);
         let worker =
             Worker { process, caller, reads: options.reads, keys, journal, seed, rest_max: options.rest_max };
-        working.spawn(worker.work(stopped.clone()));
+        working.spawn_boxed(worker.work(stopped.clone()));
     }
     Ok(working)
 }
@@ -215,7 +216,7 @@ async fn read_all(options: &Options, field: &Field, journal: &Journal, history: 
         let share: Vec<Operation> = share.map(Operation::get).collect();
         let (mut caller, journal) = (Caller::Client(client.clone()), journal.clone());
         let mut chance = StdRng::seed_from_u64(process);
-        reading.spawn(async move {
+        reading.spawn_boxed(async move {
             for operation in share {
                 journal.invoke(process, operation.clone())?;
                 let event = caller.call(&operation, Reads::Linearizable, FINAL_DEADLINE, &mut chance).await?;

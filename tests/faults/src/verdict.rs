@@ -5,6 +5,7 @@ use crate::workload::LOGS;
 use anyhow::{Context, Result};
 use checker::{Answer, End, Entry, Event, Exceeded, Failure, History, Limits, Operation, Verdict};
 use checker::{check, html, jsonl, shrink};
+use common::sort::SortIndirect;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::BufReader;
@@ -116,7 +117,7 @@ fn tally(history: &History) -> Judgement {
     let answered = entries.iter().filter(|entry| matches!(entry.event, Event::Ok(_)));
     let times: Vec<u64> = answered.map(|entry| entry.time_ns).collect();
     let mut silences: Vec<(u64, u64)> = times.windows(2).map(|pair| (pair[0], pair[1])).collect();
-    silences.sort_by_key(|(from, to)| std::cmp::Reverse(to - from));
+    silences.sort_indirect_by_key(|(from, to)| std::cmp::Reverse(to - from));
     silences.truncate(SILENCES_SHOWN);
     let time = Duration::from_nanos;
     judgement.silences = silences.into_iter().map(|(from, to)| (time(from), time(to))).collect();

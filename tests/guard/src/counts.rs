@@ -9,7 +9,8 @@ use std::str::FromStr;
 /// Where the counts are kept.
 pub fn path() -> PathBuf {
     // Without cargo, the program runs in the repository's root.
-    Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| "tests/guard".into())).join("counts.txt")
+    Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| "tests/guard".into()))
+        .join("counts.txt")
 }
 
 /// What the columns of a [`Row`] are.

@@ -25,7 +25,6 @@ use anyhow::{Context, Result, bail};
 use clap::Parser;
 use counts::{Counts, Row};
 use std::io::{self, Write};
-use std::path::Path;
 use std::process::ExitCode;
 use valgrind::Counter;
 use workload::Workload;

@@ -4,6 +4,7 @@ use crate::fleet::Fleet;
 use crate::redis::RedisConnection;
 use anyhow::{Context, Result, ensure};
 use client::{Client, Operation, WritePrecondition};
+use common::task::SpawnBoxed;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -140,7 +141,7 @@ impl Workload {
         let mut workers = JoinSet::new();
         for mut caller in callers {
             let next = next.clone();
-            workers.spawn(async move {
+            workers.spawn_boxed(async move {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
                     if number >= operations {

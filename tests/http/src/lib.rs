@@ -94,7 +94,7 @@ impl Http {
         }
         let stream = self.network.connect(address).await.map_err(not_sent)?;
         let (connection, driver) = handshake(TokioIo::new(stream)).await.map_err(not_sent)?;
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             // The caller that waits for an answer hears of it.
             drop(driver.await);
         });

@@ -7,6 +7,7 @@
 //! ```
 
 use crate::cluster::Fault;
+use common::sort::SortIndirect;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -88,7 +89,7 @@ impl Plan {
         for lane in 0..plan.minority() {
             plan.add_pauses(rng, lane);
         }
-        plan.events.sort_by_key(|(at, _)| *at);
+        plan.events.sort_indirect_by_key(|(at, _)| *at);
         plan
     }
 

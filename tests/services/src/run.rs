@@ -7,6 +7,8 @@ use crate::plan::Plan;
 use crate::report::Report;
 use crate::timeline::Timeline;
 use crate::workload;
+use common::sort::SortIndirect;
+use common::task::SpawnBoxed;
 use futures_util::future::{join_all, try_join};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -36,11 +38,11 @@ pub async fn run(cluster: Arc<dyn Cluster>, plan: &Plan) -> io::Result<Report> {
     }
     let (origin, mut tasks) = (Instant::now(), JoinSet::new());
     for (kind, context) in contexts(origin) {
-        tasks.spawn(async move { (kind, run_workload(kind, &context).await) });
+        tasks.spawn_boxed(async move { (kind, run_workload(kind, &context).await) });
     }
     let finished = async { Ok(tasks.join_all().await) };
     let ((), mut reports) = try_join(inject_faults(&*cluster, plan, &timeline, origin), finished).await?;
-    reports.sort_by_key(|(kind, _)| *kind);
+    reports.sort_indirect_by_key(|(kind, _)| *kind);
     let reports: io::Result<Vec<Report>> = reports.into_iter().map(|(_, report)| report).collect();
     reports.map(Report::merge)
 }

@@ -5,6 +5,7 @@ use crate::fleet::Fleet;
 use crate::plan::SHARDS;
 use crate::report::Check;
 use client::{Client, WritePrecondition};
+use common::task::SpawnBoxed;
 use proto::{ShardId, shard_of};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +41,7 @@ pub async fn write_among_transactions(fleet: &Fleet, client: &Client) {
     let mut working = JoinSet::new();
     for number in 0..TRANSACTIONS {
         let (client, key) = (client.clone(), key.clone());
-        working.spawn(async move {
+        working.spawn_boxed(async move {
             loop {
                 let transaction = client.transaction().when(&key, WritePrecondition::Present);
                 // Refused or not, there is always the next.

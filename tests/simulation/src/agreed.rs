@@ -7,6 +7,7 @@ use crate::plan::{SHARDS, Stream};
 use crate::report::Check;
 use agreements::{Bank, Ground, Holders, Lists, Numbers, Promise, ReadYourWrites, Watchers};
 use client::{Client, Error};
+use common::task::SpawnBoxed;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,18 +98,18 @@ impl Agreed {
             let rng = Stream::Agreed.rng(seed, number);
             match &at_work {
                 _ if number + 1 == Self::OTHERS => {
-                    callers.spawn(read_your_writes.clone().work(number, client, rng, PAUSE_MAX));
+                    callers.spawn_boxed(read_your_writes.clone().work(number, client, rng, PAUSE_MAX));
                 }
                 AtWork::Bank(bank) if number == 0 => {
-                    callers.spawn(bank.clone().audit(client, rng, PAUSE_MAX));
+                    callers.spawn_boxed(bank.clone().audit(client, rng, PAUSE_MAX));
                 }
-                AtWork::Bank(bank) => drop(callers.spawn(bank.clone().tell(client, rng, PAUSE_MAX))),
-                AtWork::Lists(lists) => drop(callers.spawn(lists.clone().work(client, rng, PAUSE_MAX))),
+                AtWork::Bank(bank) => drop(callers.spawn_boxed(bank.clone().tell(client, rng, PAUSE_MAX))),
+                AtWork::Lists(lists) => drop(callers.spawn_boxed(lists.clone().work(client, rng, PAUSE_MAX))),
                 AtWork::Holders(_, numbers) if number == 0 => {
-                    callers.spawn(numbers.clone().work(number, client, rng, PAUSE_MAX));
+                    callers.spawn_boxed(numbers.clone().work(number, client, rng, PAUSE_MAX));
                 }
                 AtWork::Holders(holders, _) => {
-                    callers.spawn(holders.clone().work(number, client, rng, PAUSE_MAX));
+                    callers.spawn_boxed(holders.clone().work(number, client, rng, PAUSE_MAX));
                 }
             }
         }

@@ -54,7 +54,7 @@ impl Comings {
         self.fleet.tally.count("joined");
         // It may take a while: the node that lets it in may be cut off, or down.
         let fleet = self.fleet.clone();
-        tokio::spawn(async move { fleet.let_in(newcomer).await });
+        common::task::spawn(async move { fleet.let_in(newcomer).await });
         sleep(time.mul_f64(self.rng.random_range(0.1..0.4))).await;
         if !self.rng.random_bool(LEAVING_PROBABILITY) {
             return;

@@ -6,6 +6,7 @@ use crate::lock;
 use crate::node::host;
 use crate::partial_faults::PartialFault;
 use crate::plan::Stream;
+use common::task::SpawnBoxed;
 use raftstore::{DiskFault, InterruptedOperationOutcome, LinkConfig};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -138,7 +139,7 @@ impl Faults {
         match kind {
             Kind::Crash | Kind::Flip => {
                 let silent = self.rng.random_bool(0.5);
-                tasks.spawn(async move {
+                tasks.spawn_boxed(async move {
                     fleet.crash(node, seed, silent).await;
                     sleep(lasts).await;
                     match kind {
@@ -148,7 +149,7 @@ impl Faults {
                 });
             }
             Kind::Wipe => {
-                tasks.spawn(async move {
+                tasks.spawn_boxed(async move {
                     fleet.crash(node, seed, false).await;
                     if fleet.wipe(node) {
                         fleet.tally.count("wiped");
@@ -160,7 +161,7 @@ impl Faults {
             Kind::CrashAll => {
                 for node in fleet.up() {
                     let fleet = fleet.clone();
-                    tasks.spawn(async move {
+                    tasks.spawn_boxed(async move {
                         fleet.crash(node, seed ^ node, false).await;
                         sleep(lasts / 4).await;
                         fleet.start_or_lose(node).await;
@@ -219,7 +220,7 @@ impl Faults {
             Kind::Partial => {
                 let fault = PartialFault::draw(&mut self.rng, &nodes, &fleet.plan.raft);
                 fleet.narrate(format!("Fault: {fault} for {} ms.", 2 * lasts.as_millis()));
-                tasks.spawn(async move { fault.inflict(&fleet, sleep(2 * lasts)).await });
+                tasks.spawn_boxed(async move { fault.inflict(&fleet, sleep(2 * lasts)).await });
             }
             Kind::Slow | Kind::Resets => {
                 let calm = fleet.plan.link;
@@ -238,7 +239,7 @@ impl Faults {
                     }
                 };
                 of(&fleet, link);
-                tasks.spawn(async move {
+                tasks.spawn_boxed(async move {
                     sleep(lasts).await;
                     of(&fleet, calm);
                 });
@@ -259,7 +260,7 @@ impl Faults {
                         LinkConfig { delay_min: delay, delay_max: delay, ..calm },
                     );
                 }
-                tasks.spawn(async move {
+                tasks.spawn_boxed(async move {
                     sleep(Duration::from_millis(asks)).await;
                     requests.iter().for_each(|(from, to)| fleet.cut(from, to));
                     sleep(lasts).await;
@@ -278,7 +279,7 @@ impl Faults {
                 };
                 let shared = self.mishaps.clone();
                 *lock(&shared) = mishaps;
-                tasks.spawn(async move {
+                tasks.spawn_boxed(async move {
                     sleep(lasts).await;
                     *lock(&shared) = Mishaps::default();
                 });
@@ -286,7 +287,7 @@ impl Faults {
             Kind::Pause => {
                 let Some(plug) = fleet.plug(node) else { return };
                 plug.pause();
-                tasks.spawn(async move {
+                tasks.spawn_boxed(async move {
                     sleep(lasts * 2).await;
                     plug.resume();
                 });
@@ -299,7 +300,7 @@ impl Faults {
             Kind::SlowDisk => {
                 let calm = fleet.plan.sync_delay;
                 fleet.disk(node).set_sync_delay(Duration::from_millis(self.rng.random_range(10..1_000)));
-                tasks.spawn(async move {
+                tasks.spawn_boxed(async move {
                     sleep(lasts).await;
                     fleet.disk(node).set_sync_delay(calm);
                 });
@@ -318,7 +319,7 @@ fn cut_for(
 ) {
     pairs.iter().for_each(|(from, to)| fleet.cut(from, to));
     fleet.narrate(format!("Fault: a partition drops all messages {links}."));
-    tasks.spawn(async move {
+    tasks.spawn_boxed(async move {
         sleep(lasts).await;
         fleet.mend(&pairs);
         fleet.narrate(format!("The partition {links} heals."));

@@ -9,6 +9,7 @@ use crate::plan::{Plan, Stream, seed_of};
 use crate::report::{Check, Tally, Violations};
 use crate::trace::Trace;
 use crate::wire::{Detail, Plug, Wire};
+use common::btree::CollectBTree;
 use futures_util::FutureExt;
 use kvserver::moves::watch::TestReplicaInspector;
 use kvserver::{Node, NodeConfig, StartError};
@@ -166,7 +167,7 @@ impl Fleet {
             Presence::Up(running) => Some((*node, running.node.watch().clone())),
             _ => None,
         });
-        up.collect()
+        up.collect_map()
     }
 
     /// A node's disk, as it is now.
@@ -407,7 +408,7 @@ impl Fleet {
                 number += 1;
                 self.trace.note(format_args!("n{node} must stop: {reason}"));
                 let (fleet, seed) = (self.clone(), seed_of(self.plan.seed, Stream::Plan, number));
-                tokio::spawn(async move {
+                common::task::spawn(async move {
                     fleet.crash(node, seed, false).await;
                     sleep(Duration::from_millis(500)).await;
                     fleet.start_or_lose(node).await;

@@ -88,7 +88,7 @@ impl Http {
             self.0.repeated.fetch_add(1, Ordering::Relaxed);
             let (again, message) = (self.clone(), message.clone());
             let later = Duration::from_millis(raftstore::random().random_range(0..3_000));
-            tokio::spawn(async move {
+            common::task::spawn(async move {
                 sleep(later).await;
                 drop(timeout(Duration::from_secs(2), again.exchange(&message)).await);
             });

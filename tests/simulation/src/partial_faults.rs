@@ -6,6 +6,7 @@ use crate::node::{block_connections, host};
 use crate::operator::Operator;
 use crate::plan::{Plan, SHARDS, Stream};
 use crate::report::Check;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use hyper::Method;
 use proto::shard_of;
@@ -211,7 +212,7 @@ fn key_of_each_group(view: &[u8]) -> Option<Vec<String>> {
         (0..).map(|number| format!("timed-{number}")).find(|key| shard_of(key.as_bytes(), SHARDS).0 == shard)
     };
     let keys: BTreeMap<u64, Option<String>> =
-        runs.into_iter().map(|(first, _, group)| (group, key_in(first))).collect();
+        runs.into_iter().map(|(first, _, group)| (group, key_in(first))).collect_map();
     keys.into_values().collect()
 }
 

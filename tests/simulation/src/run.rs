@@ -21,6 +21,7 @@ use crate::walkers::Walker;
 use crate::wire::{Detail, Plug, Wire};
 use checker::register::State;
 use checker::{Core, End, History, Limits, Verdict, check};
+use common::task::SpawnBoxed;
 use hyper::Method;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -160,8 +161,9 @@ async fn live(
     }
     let sentinel = Sentinel::new(fleet);
     let mut watchers = JoinSet::new();
-    watchers.spawn(sentinel.clone().run());
-    watchers.spawn(fleet.clone().monitor(move |fleet| recorder.iter().for_each(|it| it.observe(fleet))));
+    watchers.spawn_boxed(sentinel.clone().run());
+    watchers
+        .spawn_boxed(fleet.clone().monitor(move |fleet| recorder.iter().for_each(|it| it.observe(fleet))));
     if let Err(missing) = ready(fleet, &operator, FORMING_TIME_MAX).await {
         return fleet.violations.add(Check::Rest, format!("the cluster is not formed: {missing}"));
     }
@@ -174,21 +176,21 @@ async fn live(
     let calls_each = fleet.plan.calls;
     for number in 1..=fleet.plan.clients {
         let (workload, http) = (workload.clone(), caller(fleet, &client_host(number), &mishaps));
-        callers.spawn(async move {
+        callers.spawn_boxed(async move {
             let client = workload.connect(number, http).await;
             let mut calls = JoinSet::new();
             if number == 1 {
-                calls.spawn(workload.clone().weigh_down(client.clone()));
+                calls.spawn_boxed(workload.clone().weigh_down(client.clone()));
             }
             for call in 0..calls_each {
-                calls.spawn(workload.clone().call_on(client.clone(), number, call));
+                calls.spawn_boxed(workload.clone().call_on(client.clone(), number, call));
             }
             while calls.join_next().await.is_some() {}
         });
     }
     for number in 1..=fleet.plan.walkers {
         let http = caller(fleet, &walker_host(number), &SharedMishaps::default());
-        callers.spawn(Walker::new(fleet, workload, http, number).run());
+        callers.spawn_boxed(Walker::new(fleet, workload, http, number).run());
     }
     let troubles = async {
         let faults = Faults::new(fleet, &mishaps).run(time);

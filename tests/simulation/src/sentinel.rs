@@ -64,7 +64,7 @@ impl Sentinel {
             if look % CONFIRM_EVERY == 0 {
                 for watch in watches.into_values() {
                     let sentinel = self.clone();
-                    tokio::spawn(async move { sentinel.confirm(&watch).await });
+                    common::task::spawn(async move { sentinel.confirm(&watch).await });
                 }
             }
             sleep(PACE).await;

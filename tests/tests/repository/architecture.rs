@@ -5,9 +5,9 @@ mod circles;
 mod modules;
 mod source;
 
-use common::btree::CollectBTree;
 use crate::{read, root};
 use circles::Circle;
+use common::btree::CollectBTree;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -174,7 +174,8 @@ fn dependencies_follow_the_layers() {
     let (dependencies, declared, folders) = (dependencies(), declared(), folders());
     for (package, on) in &dependencies {
         for other in on.iter().filter(|name| dependencies.contains_key(*name)) {
-            let is_allowed = may_depend(package, other, &folders) || only_tests_use(&declared[package], other);
+            let is_allowed =
+                may_depend(package, other, &folders) || only_tests_use(&declared[package], other);
             assert!(is_allowed, "forbidden dependency: {package} → {other}");
         }
     }
@@ -223,8 +224,10 @@ fn only_raftstore_depends_on_openraft_and_sled() {
 /// binary also asserts at compile time that it has no mutations.
 #[test]
 fn optimised_builds_have_no_test_hooks() {
-    let is_hook = |feature: &str| matches!(feature.rsplit('/').next(), Some("failpoints" | "fuzzing" | "mutations"));
-    let has_hook = |features: &Value| features.as_array().unwrap().iter().filter_map(Value::as_str).any(is_hook);
+    let is_hook =
+        |feature: &str| matches!(feature.rsplit('/').next(), Some("failpoints" | "fuzzing" | "mutations"));
+    let has_hook =
+        |features: &Value| features.as_array().unwrap().iter().filter_map(Value::as_str).any(is_hook);
     for package in packages() {
         for (feature, enabled) in package["features"].as_object().unwrap() {
             assert!(is_hook(feature) || !has_hook(enabled), "{}: {feature}", package["name"]);

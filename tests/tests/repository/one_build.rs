@@ -2,7 +2,8 @@
 
 use crate::architecture::{files, packages};
 use crate::{read, root};
-use std::collections::{BTreeMap, BTreeSet};
+use common::btree::CollectBTree;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
@@ -15,15 +16,15 @@ const COMMAND_SOURCES: [&str; 6] =
 /// `cargo tree` can merge those two. The unit graph is exact, and unstable, which the pinned toolchain makes harmless.
 fn resolve(selection: &str) -> BTreeSet<String> {
     let mut cargo = Command::new("cargo");
-    cargo.args(selection.split_whitespace()).args(["--frozen", "-Zunstable-options", "--unit-graph"]);
-    let output = cargo.env("RUSTC_BOOTSTRAP", "1").current_dir(root()).output().expect("cargo starts");
+    cargo
+        .args(["tree", "--frozen", "--prefix=none", "--format={p} [{f}]"])
+        .args(selection.split_whitespace());
+    let output = cargo.current_dir(root()).output().expect("cargo can be started");
     assert!(output.status.success(), "{selection}: {}", String::from_utf8_lossy(&output.stderr));
-    let graph: serde_json::Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
-    let units = graph["units"].as_array().expect("units are a list").iter();
-    let libraries = units.filter(|unit| unit["mode"] == "build" && unit["target"]["crate_types"][0] != "bin");
-    libraries
-        .map(|it| format!("{} {} {}", it["pkg_id"], it["profile"]["debug_assertions"], it["features"]))
-        .collect()
+    String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .map(|line| line.trim_end_matches(" (*)").to_owned())
+        .collect_set()
 }
 
 /// The words of a command that select what it compiles; `None` unless it makes a debug build.
@@ -34,7 +35,9 @@ fn selection_of(command: &str) -> Option<String> {
     while let Some(word) = words.next() {
         match word {
             "--release" | "--profile" => return None,
-            "-p" | "--features" => selection += &format!(" {word} {}", words.next().filter(|it| *it != "NAME")?),
+            "-p" | "--features" => {
+                selection += &format!(" {word} {}", words.next().filter(|it| *it != "NAME")?)
+            }
             "--workspace" | "--all-features" | "--no-default-features" => selection += &format!(" {word}"),
             _ => {}
         }
@@ -52,11 +55,12 @@ fn documented_commands_resolve_the_same_features() {
     assert!(commands_in(&read("README.md")).next().and_then(selection_of).is_some(), "the first command");
     let text = COMMAND_SOURCES.map(read).concat();
     let mut commands = Vec::from_iter(commands_in(&text).map(str::to_owned));
-    commands.extend(["build -p flotilla", "build -p unified-features", "test -p examples"].map(str::to_owned));
+    commands
+        .extend(["build -p flotilla", "build -p unified-features", "test -p examples"].map(str::to_owned));
     for package in test_support::rounds(packages(), Vec::new()) {
         commands.push(format!("test -p {}", package["name"].as_str().unwrap()));
     }
-    let selections: BTreeMap<_, _> = commands.iter().filter_map(|it| Some((selection_of(it)?, it))).collect();
+    let selections = commands.iter().filter_map(|it| Some((selection_of(it)?, it))).collect_map();
     assert!(selections.len() > 10, "only {selections:?} were found");
     let workspace = resolve("test --workspace");
     for (selection, command) in selections {
@@ -105,8 +109,10 @@ fn no_test_is_switched_off() {
             let has_tests = ["#[test]", "#[tokio::test"].iter().any(|it| source.contains(it));
             assert!(library["test"] == true || !has_tests, "{file}: remove `test = false`");
             let comments = source.lines().filter_map(|line| line.trim_start().strip_prefix("//"));
-            let fences = comments.filter_map(|text| text.trim_start_matches(['/', '!', ' ']).strip_prefix("```"));
-            let has_doctests = fences.step_by(2).any(|it| !["text", "sh", "json", "toml", "console"].contains(&it));
+            let fences =
+                comments.filter_map(|text| text.trim_start_matches(['/', '!', ' ']).strip_prefix("```"));
+            let has_doctests =
+                fences.step_by(2).any(|it| !["text", "sh", "json", "toml", "console"].contains(&it));
             assert!(library["doctest"] == true || !has_doctests, "{file}: remove `doctest = false`");
         }
     }

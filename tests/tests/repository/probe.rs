@@ -29,7 +29,8 @@ impl ProbePackage {
     }
 
     pub fn write(&self, name: &str, text: &str) {
-        fs::create_dir_all(self.path(name).parent().expect("a file has a folder")).expect("the folder is ours");
+        fs::create_dir_all(self.path(name).parent().expect("a file has a folder"))
+            .expect("the folder is ours");
         fs::write(self.path(name), text).expect("the file is written");
     }
 

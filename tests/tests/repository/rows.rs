@@ -1,7 +1,7 @@
 //! The scorecard is accurate: every row names existing tests, and the table shows every row.
 
-use common::btree::CollectBTree;
 use crate::read;
+use common::btree::CollectBTree;
 use std::collections::BTreeSet;
 
 /// Each section's name with its rows: name and tests.

@@ -120,7 +120,7 @@ async fn handshake(address: &str) -> Result<SendRequest<Bytes>> {
         .handshake(socket)
         .await?;
     // The task ends with the last sender and call. The calls report its error.
-    tokio::spawn(connection);
+    common::task::spawn(connection);
     Ok(sender)
 }
 

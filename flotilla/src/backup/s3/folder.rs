@@ -143,7 +143,8 @@ impl S3Folder {
             (format!("{kind}{}", random_hex()), LockRecord { ttl_ms: LOCK_TTL_MS, ..LockRecord::default() });
         self.bucket.run_blocking(self.put_lock(&name, &record))?;
         let record = Arc::new(Mutex::new(record));
-        let renewal = tokio::spawn(self.clone().renew_forever(name.clone(), record.clone())).abort_handle();
+        let renewal =
+            common::task::spawn(self.clone().renew_forever(name.clone(), record.clone())).abort_handle();
         Ok(S3FolderLock {
             folder: self.clone(),
             name,

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 async fn scripted_bucket(responses: Vec<String>) -> (Arc<S3Bucket>, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let store = tokio::spawn(async move {
+    let store = common::task::spawn(async move {
         let mut heads = Vec::new();
         for response in responses {
             let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());

@@ -35,7 +35,7 @@ async fn a_transaction_in_progress_is_resolved() {
         let client = cluster.connect().await;
         let ([one, other], decider) = keys_apart(&client.cluster().await.expect("a cluster that is ready"));
         let gate = Gate::shut(gates.path(), point, decider);
-        let writing = tokio::spawn(client.transaction().put(one, "1").put(other, "1").commit());
+        let writing = common::task::spawn(client.transaction().put(one, "1").put(other, "1").commit());
         let keys = keys_after_kill(&mut cluster, gate).await;
         writing.abort();
         assert_eq!(keys.lines().count(), if has_effect { 2 } else { 0 }, "{point:?}: {keys}");

@@ -1,6 +1,7 @@
 //! Transactions whose coordinator dies.
 
 use super::gate::Gate;
+use common::sort::SortIndirect;
 use kvserver::moves::failpoint::Failpoint;
 use tokio::time::Instant;
 
@@ -17,7 +18,7 @@ pub(super) fn keys_apart(map: &client::ClusterTopology) -> ([String; 2], u64) {
     let group = |key: &String| map.group_of(map.shard_of(key));
     let other = (1..).map(|number| format!("k{number}")).find(|key| group(key) != group(&first));
     let mut keys = [first, other.expect("groups share the shards")];
-    keys.sort_by_key(|key| map.shard_of(key));
+    keys.sort_indirect_by_key(|key| map.shard_of(key));
     let decider = map.shard_of(&keys[1]).0.into();
     (keys, decider)
 }
@@ -36,7 +37,7 @@ async fn transactions_end_without_their_coordinator() {
         let gate = Gate::shut(gates.path(), point, decider);
         let value = round.to_string();
         let writing = client.transaction().put(&one, &value).put(&other, &value);
-        let writing = tokio::spawn(writing.commit());
+        let writing = common::task::spawn(writing.commit());
         let held = gate.reached().await;
         cluster.node(held).kill().await;
         gate.open(held);

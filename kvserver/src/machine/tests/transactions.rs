@@ -3,11 +3,11 @@
 
 use super::super::{BULK_ID_BITS, BULK_PREPARE_MS, KeyRange, TransactionRecoveryTask};
 use super::*;
+use common::btree::CollectBTree;
 use proto::{
     KeyExpiry, KeyMutation, KeyPrecondition, RangeDigest, SequenceAdvance, ShardTransactionPart,
     ShardTransactionStatus, TransactionResolutionMessage, TransactionStep,
 };
-use std::collections::BTreeSet;
 
 const ID: TransactionId = TransactionId(7);
 const DEFAULT: SpaceId = SpaceId::DEFAULT;
@@ -360,7 +360,7 @@ fn recovery_tasks_take_turns() {
         TransactionRecoveryTask::Ask { transaction, .. } => transaction.0,
         other => panic!("nothing else is left: {other:?}"),
     });
-    assert_eq!(reached.collect::<BTreeSet<_>>(), (0..10).collect());
+    assert_eq!(reached.collect_set(), (0..10).collect());
     let mut rig = MachineHarness::new();
     for number in 0..10_u8 {
         rig.prepare(TransactionId(number.into()), part(&[], &[set(&[number], b"v")])).unwrap();

@@ -1,6 +1,7 @@
 //! Opens and drops replicas by handmade maps, on one node with its own controller.
 
 use super::*;
+use common::btree::CollectBTree;
 use proto::{Epoch, GroupState, NodeSpec, NodeState, NodeView, ShardMap, ShardRangeAssignment};
 use raftstore::{
     HostConfig, InterruptedOperationOutcome, RaftConfig, SimulatedDisk, SimulatedNetwork, StorageConfig,
@@ -74,7 +75,7 @@ impl ReconcilerHarness {
         let own = self.reconciler.host.incarnation();
         let on = |nodes: &[u64]| -> BTreeMap<NodeId, Incarnation> {
             let disk = |node| if node == 1 { own } else { Incarnation(7) };
-            nodes.iter().map(|&node| (NodeId(node), disk(node))).collect()
+            nodes.iter().map(|&node| (NodeId(node), disk(node))).collect_map()
         };
         let mut map = ClusterMap::clone(&self.map);
         map.groups.push(GroupView {

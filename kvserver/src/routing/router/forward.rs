@@ -7,10 +7,10 @@ use crate::rejection::{from_call_error, lost_reply_error, not_leader_error};
 use crate::request::{BatchRoutingOptions, ITEMS_MAX, RoutedReplies};
 use crate::routing::routes::RoutingTable;
 use crate::stages::{self, RequestStage};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use proto::{BatchRequest, ClusterMap, Code, Consistency, FailureOutcome, GroupId, Item, NodeId};
 use raftstore::{CallError, CallRejection};
-use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -37,7 +37,7 @@ impl GroupRequestRouter {
     ) -> RoutedReplies {
         gathering::report_stall_if(|| self.routes.is_unresponsive(group));
         let terms = terms.for_forwarding();
-        let mut tried = BTreeSet::from([self.host.node()]);
+        let mut tried = [self.host.node()].collect_set();
         let mut all = RoutedReplies::from_errors(items, |_| not_leader_error(group, None));
         let mut open: Vec<usize> = (0..items.len()).collect();
         while tried.len() <= NODES_TRIED_MAX && !terms.time_left().is_zero() {

@@ -6,9 +6,9 @@ use crate::gathering;
 use crate::partial_scan::PartialScan;
 use crate::request::BatchRoutingOptions;
 use crate::routing::merge;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use proto::{ClusterMap, Code, Consistency, Error, GroupId, Item, Reply, ShardId, ShardSet};
-use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -24,7 +24,7 @@ impl GroupRequestRouter {
         let wanted: ShardSet =
             only.map_or(0..self.shards, |shard| shard.0..shard.0 + 1).map(ShardId).collect();
         let awaited = wanted.iter().filter(|shard| !partial.skipped.contains(*shard));
-        let groups = BTreeSet::from_iter(awaited.filter_map(|shard| self.routes.group_of_shard(map, shard)));
+        let groups = awaited.filter_map(|shard| self.routes.group_of_shard(map, shard)).collect_set();
         let terms = BatchRoutingOptions {
             deadline: terms.deadline.min(Instant::now() + partial.attempt_timeout),
             ..terms

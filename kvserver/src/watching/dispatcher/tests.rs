@@ -30,7 +30,7 @@ async fn the_silent_are_asked_once() {
     let silent = Arc::new(UnresponsivePeer::default());
     let (neighbour, _third) = bench.misled(silent.clone()).await;
     let hub = Arc::new(WatchDispatcher::new(neighbour));
-    let running = tokio::spawn(hub.clone().run());
+    let running = common::task::spawn(hub.clone().run());
     let enter = || {
         let watched = WatchTarget::Prefix(Bytes::new());
         let selection = WatchSelection { space: SpaceId::DEFAULT, watched, values: false };

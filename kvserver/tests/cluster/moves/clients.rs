@@ -11,6 +11,7 @@ use crate::fleet::Fleet;
 use crate::history::assert_linearizable;
 use crate::http_client::Answer;
 use checker::{Operation, Recorder};
+use common::task::SpawnBoxed;
 use rand::RngExt;
 use reqwest::Method;
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,7 +103,7 @@ impl Clients {
             let (acknowledged, history) = (acknowledged.clone(), history.clone());
             let (root, keys) = (root.to_owned(), keys.to_vec());
             let client = Client { number: client as u64, root, keys, acknowledged, history };
-            tasks.spawn(client.run(fleet.clone(), stopped.clone()));
+            tasks.spawn_boxed(client.run(fleet.clone(), stopped.clone()));
         }
         Self { acknowledged, history, fleet: fleet.clone(), root: root.to_owned(), stop, tasks }
     }

@@ -16,7 +16,7 @@ async fn a_watch_follows_its_shard_whatever_becomes_of_its_former_group() {
     let key = keys(3).into_iter().rfind(of_shard).unwrap();
     let client = world.fleet.http_client(route.controller_leader);
     let token = client.get(&format!("/v1/watch?key={key}&wait=0")).await.json()["token"].clone();
-    let watching = tokio::spawn({
+    let watching = common::task::spawn({
         let (client, path) =
             (client.clone(), format!("/v1/watch?key={key}&wait=20000&from={}", token.as_str().unwrap()));
         async move { client.get(&path).await.json() }

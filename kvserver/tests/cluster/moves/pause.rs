@@ -7,6 +7,7 @@ use super::world::{TEST_TIMEOUT, at_rest, keys};
 use crate::fleet::{Fleet, eventually};
 use crate::settings::{NODES, SHARDS, Settings};
 use crate::virtual_time::{self, Connection};
+use common::task::SpawnBoxed;
 use hyper::Request;
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -63,7 +64,7 @@ async fn moves_have_writers_wait_for_50_ms_at_most() {
     for writer in 0..WRITERS {
         let mut connection = Connection::open(&fleet, NODES[writer % NODES.len()]).await;
         let (keys, written, value) = (keys.clone(), written.clone(), value.clone());
-        writers.spawn(async move {
+        writers.spawn_boxed(async move {
             for key in keys.iter().cycle().skip(writer * KEYS / WRITERS) {
                 connection.done(Request::put(format!("/v1/kv/{key}")), value.clone()).await;
                 written.lock().unwrap().push_back(Instant::now());

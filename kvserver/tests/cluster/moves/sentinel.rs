@@ -66,7 +66,7 @@ async fn look(fleet: &Fleet, served: &mut Served) {
 
 impl Sentinel {
     pub(crate) fn start(fleet: Arc<Fleet>) -> Self {
-        let task = tokio::spawn(async move {
+        let task = common::task::spawn(async move {
             let mut served = Served::new();
             loop {
                 look(&fleet, &mut served).await;

@@ -6,6 +6,7 @@ use super::sentinel::Sentinel;
 use crate::fleet::{Fleet, eventually};
 use crate::hooks::set_own_hook;
 use crate::settings::{SHARDS, Settings};
+use common::btree::CollectBTree;
 use futures_util::future::FutureExt;
 use kvserver::machine::ShardSummary;
 use kvserver::moves::failpoint::{Failpoint, FailpointHook};
@@ -207,7 +208,7 @@ impl World {
             let seen = watch.replicas().into_iter().find(|seen| seen.group == GroupId(group))?;
             seen.shards.into_iter().find(|view| view.shard == ShardId(shard))
         };
-        watches.iter().filter_map(|(node, watch)| Some((*node, view(watch)?))).collect()
+        watches.iter().filter_map(|(node, watch)| Some((*node, view(watch)?))).collect_map()
     }
 
     /// Waits until all replicas of a group hold a shard in a state that is as wanted.

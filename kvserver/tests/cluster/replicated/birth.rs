@@ -6,6 +6,8 @@
 use crate::fleet::{Fleet, eventually};
 use crate::settings::{EXAMINED_SHARDS, Settings, address, host, host_config};
 use bytes::Bytes;
+use common::btree::CollectBTree;
+use common::task::SpawnBoxed;
 use futures_util::future::BoxFuture;
 use proto::{Epoch, GroupId, NodeId, NodeSpec};
 use raftstore::{
@@ -42,7 +44,7 @@ pub(crate) async fn fleet(settings: Settings) -> Fleet {
 async fn give_birth(disks: &BTreeMap<u64, SimulatedDisk>) {
     let network = SimulatedNetwork::new();
     let members: BTreeMap<NodeId, RaftMemberAddresses> =
-        disks.keys().map(|&node| (NodeId(node), address(node))).collect();
+        disks.keys().map(|&node| (NodeId(node), address(node))).collect_map();
     let mut midwives = Vec::new();
     for (&node, disk) in disks {
         midwives.push(Midwife::start(node, disk, &network, &members).await);
@@ -100,7 +102,7 @@ impl Midwife {
         let (handle, mut tasks) = ControllerHandle::start(host.clone(), Some(group.clone()), settings);
         host.set_services(Arc::new(Peers(handle.clone())));
         let (forming, members) = (host.clone(), members.clone());
-        tasks.spawn(async move {
+        tasks.spawn_boxed(async move {
             let formed = async {
                 forming.form(&members).await?;
                 group.bootstrap(&members).await

@@ -30,8 +30,8 @@ async fn one_partition() {
 
         let inside = || cluster.clerk().reaching_only(&minority);
         let (mut writer, mut reader) = (inside(), inside());
-        let mut put = tokio::spawn(async move { writer.put("1", "14").await });
-        let mut get = tokio::spawn(async move { reader.get("1").await });
+        let mut put = common::task::spawn(async move { writer.put("1", "14").await });
+        let mut get = common::task::spawn(async move { reader.get("1").await });
         sleep(BLOCKED).await;
         assert!(!put.is_finished() && !get.is_finished(), "a minority answers no request");
         assert_eq!(outside.get("1").await.as_deref(), Some("13"), "what a minority was sent is not there");

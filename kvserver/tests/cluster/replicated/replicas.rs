@@ -5,6 +5,7 @@
 use crate::history::History;
 use crate::settings::{address, host, host_config};
 use checker::{Answer, Operation};
+use common::btree::CollectBTree;
 use kvserver::machine::KvMachine;
 use proto::{
     Command, Epoch, GroupId, NodeId, Operation as Asked, Reply, ShardId, ShardLifecycleResult, Write,
@@ -61,7 +62,7 @@ pub(crate) struct Replicas {
 }
 
 fn members() -> BTreeMap<NodeId, RaftMemberAddresses> {
-    (1..=REPLICAS).map(|node| (NodeId(node), address(node))).collect()
+    (1..=REPLICAS).map(|node| (NodeId(node), address(node))).collect_map()
 }
 
 /// Runs `test` on new replicas, then checks their history against the final value.
@@ -103,7 +104,7 @@ impl Replicas {
         let host = Host::start(config, Arc::new(disk), network, Arc::new(clock)).await.unwrap();
         let group = host.open_group(GROUP, KvMachine::new).await.unwrap();
         let (forming, formed) = (host.clone(), group.clone());
-        let formation = tokio::spawn(async move {
+        let formation = common::task::spawn(async move {
             let outcome = async {
                 forming.form(&members()).await?;
                 formed.bootstrap(&members()).await
@@ -226,7 +227,7 @@ impl Replicas {
 
     /// So many at once.
     pub(crate) fn submissions(&self, node: u64, count: u64) -> Vec<JoinHandle<Told>> {
-        (0..count).map(|_| tokio::spawn(self.submission(node))).collect()
+        (0..count).map(|_| common::task::spawn(self.submission(node))).collect()
     }
 
     /// One more to the leader; the place that its word has.
@@ -265,7 +266,7 @@ impl Replicas {
     /// Every word appears once, and each acknowledged word at the position in its reply.
     pub(crate) async fn check(&self, outcomes: &[Told]) {
         let words = self.words().await;
-        let distinct: BTreeSet<&String> = words.iter().collect();
+        let distinct: BTreeSet<&String> = words.iter().collect_set();
         assert_eq!(distinct.len(), words.len(), "no submission takes effect twice");
         for (word, answer) in outcomes {
             match answer {

@@ -9,6 +9,8 @@ use super::churn::start_clerks;
 use super::cluster::{Cluster, five_nodes};
 use super::map::{Map, Operator, ask};
 use super::serving::{append_all, keys, write_all};
+use common::sort::SortIndirect;
+use common::task::SpawnBoxed;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use reqwest::Method;
@@ -88,9 +90,9 @@ async fn concurrent_controllers(cluster: Arc<Cluster>) {
     write_all(&mut clerk, &keys).await;
     let clerks = start_clerks(&cluster, 2);
     let mut rivals = JoinSet::new();
-    (0..RIVALS).for_each(|number| drop(rivals.spawn(rival(cluster.clone(), number))));
+    (0..RIVALS).for_each(|number| drop(rivals.spawn_boxed(rival(cluster.clone(), number))));
     let mut outcomes: Vec<(u64, Outcome)> = rivals.join_all().await.into_iter().flatten().collect();
-    outcomes.sort_by_key(|(epoch, _)| *epoch);
+    outcomes.sort_indirect_by_key(|(epoch, _)| *epoch);
     let map = Map::settled(&cluster).await;
 
     let (mut winners, mut expected) = (BTreeMap::new(), map.groups("serving"));

@@ -4,6 +4,7 @@ use super::cluster::Cluster;
 use crate::fleet::eventually;
 use crate::http_client::{Answer, NodeHttpClient};
 use crate::settings::EXAMINED_SHARDS;
+use common::btree::CollectBTree;
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -185,7 +186,7 @@ impl Map {
     pub(crate) fn groups(&self, state: &str) -> BTreeSet<u64> {
         let groups = self.0["groups"].as_array().unwrap().iter();
         let ids = groups.filter(|group| group["state"] == state).map(|group| group["id"].as_u64().unwrap());
-        ids.filter(|id| *id != 0).collect()
+        ids.filter(|id| *id != 0).collect_set()
     }
 
     pub(crate) fn replicas(&self, group: u64) -> Vec<u64> {
@@ -197,7 +198,8 @@ impl Map {
 
     /// No group has two shards more than another by the targets, and each target is a group that serves.
     pub(crate) fn check_balance(&self) {
-        let mut counts: BTreeMap<u64, u32> = self.groups("serving").into_iter().map(|id| (id, 0)).collect();
+        let mut counts: BTreeMap<u64, u32> =
+            self.groups("serving").into_iter().map(|id| (id, 0)).collect_map();
         for target in self.targets() {
             *counts.get_mut(&target).unwrap_or_else(|| panic!("g{target} serves: {:?}", self.0)) += 1;
         }

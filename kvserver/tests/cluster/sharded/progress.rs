@@ -5,6 +5,8 @@ use super::map::{Map, Operator};
 use super::serving::{READ_TIME, append_all, keys, keys_of, readable, write_all};
 use crate::clerk::Clerk;
 use crate::fleet::eventually;
+use common::btree::CollectBTree;
+use common::task::SpawnBoxed;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,7 +35,7 @@ async fn unaffected_shards() {
     for _ in 0..3 {
         append_all(&mut clerk, &unaffected).await;
     }
-    assert_eq!(readable(&cluster, &keys).await, unaffected.into_iter().collect::<BTreeSet<_>>());
+    assert_eq!(readable(&cluster, &keys).await, unaffected.into_iter().collect_set());
     cluster.boot_all().await;
     append_all(&mut clerk, &keys).await;
     cluster.end().await;
@@ -59,7 +61,7 @@ async fn partial_migration() {
     .await;
     let served: Vec<String> = keys.iter().filter(|key| !stuck.contains(*key)).cloned().collect();
     append_all(&mut clerk, &served).await;
-    assert_eq!(readable(&cluster, &keys).await, served.into_iter().collect::<BTreeSet<_>>());
+    assert_eq!(readable(&cluster, &keys).await, served.into_iter().collect_set());
     cluster.boot_all().await;
     append_all(&mut clerk, &keys).await;
     cluster.end().await;
@@ -76,7 +78,7 @@ async fn progress_shutdown() {
     for group in [2, 3] {
         cluster.crash_all(&map.replicas(group));
         let down = keys_of(&map, group, &keys);
-        let live: BTreeSet<String> = keys.iter().filter(|key| !down.contains(*key)).cloned().collect();
+        let live: BTreeSet<String> = keys.iter().filter(|key| !down.contains(*key)).cloned().collect_set();
         assert_eq!(readable(&cluster, &keys).await, live);
         cluster.boot_all().await;
         append_all(&mut clerk, &keys).await;
@@ -95,7 +97,7 @@ async fn progress_join() {
     let reads: Arc<Vec<AtomicU64>> = Arc::new(keys.iter().map(|_| AtomicU64::new(0)).collect());
     let mut readers = JoinSet::new();
     for shard in 0..keys.len() {
-        drop(readers.spawn(read(cluster.clerk(), shard, reads.clone())));
+        drop(readers.spawn_boxed(read(cluster.clerk(), shard, reads.clone())));
     }
     loop {
         let joined = operator.join(1).await[0];

@@ -5,6 +5,7 @@ use super::map::{Map, Operator};
 use crate::clerk::Clerk;
 use crate::fleet::eventually;
 use crate::settings::EXAMINED_SHARDS;
+use common::btree::CollectBTree;
 use proto::{BatchReply, BatchRequest, Code, Consistency, Item, Operation, WritePrecondition};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,12 +46,12 @@ pub(crate) async fn readable(cluster: &Arc<Cluster>, keys: &[String]) -> BTreeSe
         let read = cluster.clerk().get_within(key, READ_TIME).await;
         read.map(|_| key.clone())
     });
-    futures_util::future::join_all(reads).await.into_iter().flatten().collect()
+    futures_util::future::join_all(reads).await.into_iter().flatten().collect_set()
 }
 
 /// The keys that `group` serves.
 pub(crate) fn keys_of(map: &Map, group: u64, keys: &[String]) -> BTreeSet<String> {
-    keys.iter().filter(|key| map.owner_of(key) == group).cloned().collect()
+    keys.iter().filter(|key| map.owner_of(key) == group).cloned().collect_set()
 }
 
 /// StaticShards: while one of two groups is down, reads of exactly the other's shards are answered; afterwards all.

@@ -3,6 +3,7 @@
 use super::message::{AppliedState, LogSuffix, SlotEntry, SlotMap, name_values};
 use crate::storyboard::{entry_cell, log_cells};
 use crate::tally::RunStatistics;
+use common::btree::CollectBTree;
 use lab_timeline::Cell;
 
 #[derive(Debug, Default)]
@@ -25,7 +26,7 @@ impl PaxosLog {
     pub(super) fn suffix(&self, first_slot: u64) -> LogSuffix {
         LogSuffix {
             snapshot: (first_slot <= self.snapshot.slot).then(|| self.snapshot.clone()),
-            slots: self.slots.range(first_slot..).map(|(slot, entry)| (*slot, *entry)).collect(),
+            slots: self.slots.range(first_slot..).map(|(slot, entry)| (*slot, *entry)).collect_map(),
         }
     }
 

@@ -7,10 +7,11 @@ use crate::links::TICK_MS;
 use crate::runner::{ClientWrite, NodeProgress};
 use crate::storyboard::node_name;
 use crate::tally::RunStatistics;
+use common::btree::CollectBTree;
 use lab_timeline::LaneState;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 const HEARTBEAT_INTERVAL_MS: u64 = 200;
@@ -178,7 +179,7 @@ impl PaxosNode {
         tally.elections.insert(ballot.round);
         self.promised = ballot;
         self.proposer =
-            ProposerState::Candidate(BTreeMap::from([(self.id, self.log.suffix(first_slot).slots)]));
+            ProposerState::Candidate([(self.id, self.log.suffix(first_slot).slots)].collect_map());
         self.next_timer = Some(NodeTimer::Election);
         narrated(
             format!("{reason} with ballot {ballot}"),
@@ -242,7 +243,7 @@ impl PaxosNode {
     /// Phase 2a, for slots that this node has accepted itself.
     fn request_acceptance(&mut self, slots: SlotMap) -> Vec<(usize, PaxosMessage)> {
         if let ProposerState::Leader(acceptors) = &mut self.proposer {
-            acceptors.extend(slots.keys().map(|&slot| (slot, BTreeSet::from([self.id]))));
+            acceptors.extend(slots.keys().map(|&slot| (slot, [self.id].collect_set())));
         }
         self.to_others(&PaxosMessage::Accept { ballot: self.promised, slots })
     }

@@ -2,6 +2,7 @@
 
 use super::log::PaxosLog;
 use super::message::{Ballot, SlotEntry, SlotMap};
+use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A node's part as proposer; a crash makes it a follower.
@@ -29,7 +30,7 @@ pub(super) fn recover_slots(log: &PaxosLog, promises: &BTreeMap<usize, SlotMap>,
         let value = entries.max_by_key(|entry| (entry.is_chosen, entry.ballot)).and_then(|entry| entry.value);
         (slot, SlotEntry { ballot, value, is_chosen: false })
     };
-    open.map(proposal).collect()
+    open.map(proposal).collect_map()
 }
 
 #[cfg(test)]

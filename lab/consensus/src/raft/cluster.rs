@@ -11,6 +11,7 @@ use crate::links::{LinkConditions, TICK_MS};
 use crate::runner::{ClientWrite, ConsensusCluster, NodeProgress};
 use crate::storyboard::{TimelineBuilder, node_name};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use futures_util::FutureExt;
 use proto::{GroupId, NodeId};
 use raftstore::{
@@ -121,7 +122,7 @@ impl RaftCluster {
         // The lab shows the heartbeats of plain Raft.
         host.keep_groups_awake();
         let group = host.open_group(GroupId(1), LetterMachine::default).await?;
-        let formation = tokio::spawn(join_cluster(host.clone(), group.clone(), self.nodes.len()));
+        let formation = common::task::spawn(join_cluster(host.clone(), group.clone(), self.nodes.len()));
         // Its status is empty until its tasks have run.
         tokio::time::sleep(Duration::from_millis(1)).await;
         Ok(RunningNode { host, group, formation })
@@ -211,7 +212,7 @@ fn node_id(node: usize) -> NodeId {
 /// Forms the cluster and its group, as every node does at every start.
 async fn join_cluster(host: Arc<Host>, group: Group<LetterMachine>, nodes: usize) {
     let member = |node| (node_id(node), RaftMemberAddresses { peer: address_of(node), http: String::new() });
-    let members: BTreeMap<NodeId, RaftMemberAddresses> = (0..nodes).map(member).collect();
+    let members: BTreeMap<NodeId, RaftMemberAddresses> = (0..nodes).map(member).collect_map();
     let formed = async {
         host.form(&members).await?;
         group.bootstrap(&members).await

@@ -7,6 +7,7 @@ use super::messages::{SentMessage, entry_range};
 use super::view::ReplicaView;
 use crate::storyboard::{NodeEvent, TimelineBuilder, entry_cell, list, log_cells, node_name};
 use crate::tally::RunStatistics;
+use common::btree::CollectBTree;
 use lab_timeline::LaneState;
 use raftstore::{LogEntryOutline, RaftMessage, RaftRole};
 use std::collections::{BTreeMap, BTreeSet};
@@ -322,7 +323,7 @@ fn remark_on(message: &SentMessage, view: &ReplicaView, sent: &[SentMessage]) ->
         }
         RaftMessage::AppendEntries { first_index, count: count @ 1.., .. } => {
             let receivers = sent.iter().filter(|other| other.content == message.content);
-            let receivers = list(BTreeSet::from_iter(receivers.map(|other| node_name(other.to))));
+            let receivers = list(receivers.map(|other| node_name(other.to)).collect_set());
             format!("sends {} to {receivers}", entry_range(first_index, first_index + count - 1))
         }
         RaftMessage::AppendConflict(index) => {

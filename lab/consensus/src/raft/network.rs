@@ -7,6 +7,7 @@
 use super::messages::SentMessage;
 use crate::links::LinkConditions;
 use bytes::BytesMut;
+use common::sort::SortIndirect;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -91,7 +92,7 @@ impl SteppedNetwork {
     pub(super) fn exchange(&self, now_ms: u64) -> Vec<SentMessage> {
         let NetworkState { links, connections, .. } = &mut *self.0.lock();
         let mut sent = Vec::new();
-        connections.sort_by_key(|connection| connection.ends.each_ref().map(|end| end.node));
+        connections.sort_indirect_by_key(|connection| connection.ends.each_ref().map(|end| end.node));
         connections.retain_mut(|connection| {
             let has_ended =
                 [0, 1].map(|side| connection.forward(side, links, now_ms, &mut sent)).contains(&true);
@@ -99,7 +100,7 @@ impl SteppedNetwork {
             !links.is_open(connection.ends[0].node, connection.ends[1].node)
                 || !(has_ended || connection.has_gap)
         });
-        sent.sort_by_key(|message| (message.from, message.to));
+        sent.sort_indirect_by_key(|message| (message.from, message.to));
         sent
     }
 }

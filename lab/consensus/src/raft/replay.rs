@@ -3,6 +3,7 @@
 use super::narrator::{NarrationDetail, RaftNarrator};
 use super::view::ReplicaView;
 use crate::storyboard::{TimelineBuilder, node_name};
+use common::sort::SortIndirect;
 use lab_timeline::{LaneState, LaneStatus, Timeline};
 use raftstore::RaftRole;
 
@@ -55,7 +56,7 @@ impl RaftReplay {
             self.announce(time_ms, format!("{} {deed}.", node_name(lane)));
         }
         // A whole election may fit between two observations: tell of its candidate, its voters, its winner, and then its followers.
-        views.sort_by_key(|(_, view)| (view.leader.is_some(), view.role == RaftRole::Follower));
+        views.sort_indirect_by_key(|(_, view)| (view.leader.is_some(), view.role == RaftRole::Follower));
         self.narrator.observe(time_ms, views, &[], &mut self.board);
         if self.commit_index > self.reported_index
             && time_ms >= self.board.last_step_ms + PROGRESS_INTERVAL_MS

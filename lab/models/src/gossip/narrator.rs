@@ -2,6 +2,8 @@
 
 use super::network::{GossipObservation, LogEntry};
 use crate::storyboard::{cell, counted, lane, listed, message, node_name};
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use lab_timeline::{CellState, LaneState, LaneStatus, Message, Step};
 use service_members::GossipPeerState;
 use std::collections::BTreeSet;
@@ -119,7 +121,7 @@ fn summary_steps(log: &[LogEntry], nodes: usize, failures: usize) -> Vec<Step> {
     let mut milestones = vec![(0, 0, 1, RUMOUR_STARTS.to_owned())];
     for (stage, (times, total)) in times.iter().zip(totals).enumerate() {
         let tenths = [0, 1, 3, 5, 7, 9].map(|tenths| (total * tenths / 10).max(1));
-        let counts: BTreeSet<usize> = tenths.into_iter().chain([times.len()]).collect();
+        let counts: BTreeSet<usize> = tenths.into_iter().chain([times.len()]).collect_set();
         let first = if stage == 0 { 2 } else { 1 };
         for count in counts.into_iter().filter(|count| (first..=times.len()).contains(count)) {
             let verb = if count == 1 { "has" } else { "have" };
@@ -131,7 +133,7 @@ fn summary_steps(log: &[LogEntry], nodes: usize, failures: usize) -> Vec<Step> {
             log.iter().find(|entry| stage == 0 && matches!(entry.observation, GossipObservation::Crashed));
         milestones.extend(crash.map(|crash| (crash.time_ms, 1, 0, crash_sentence(nodes, failures))));
     }
-    milestones.sort_by_key(|(time_ms, ..)| *time_ms);
+    milestones.sort_indirect_by_key(|(time_ms, ..)| *time_ms);
     let step = |(time_ms, stage, count, sentence): (u64, usize, usize, String)| {
         let bar = |shown: usize| {
             let count =

@@ -3,6 +3,7 @@
 //! The service also finds lost peers again through the cluster's keys. There are no keys here, so only SWIM's own means apply.
 
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use rand_for_foca::rngs::StdRng;
 use rand_for_foca::{Rng, SeedableRng};
 use service_members::{GossipEvent, GossipPeerIdentity, GossipPeerState, GossipTuning, SwimStateMachine};
@@ -133,7 +134,7 @@ impl GossipNetwork {
         let mut network = Self {
             loss: config.loss,
             random,
-            ticks: participants.iter().enumerate().map(|(node, it)| (it.next_tick, node)).collect(),
+            ticks: participants.iter().enumerate().map(|(node, it)| (it.next_tick, node)).collect_set(),
             participants,
             in_flight: BTreeMap::new(),
             sent: 0,

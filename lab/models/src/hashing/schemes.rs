@@ -1,5 +1,6 @@
 //! Four ways to decide which node holds a key.
 
+use common::btree::CollectBTree;
 use proto::{GroupId, SHARDS_DEFAULT, shard_of};
 use service_recipes::stable_hash;
 use shardctrler::placement::{CurrentShardPlacement, assign_shards};
@@ -64,6 +65,6 @@ fn shard_map(groups: usize) -> Vec<GroupId> {
         |group: GroupId| CurrentShardPlacement { target: group, owner: group, origin: group, moving: false };
     (2..=groups as u64).fold(vec![GroupId(1); SHARDS_DEFAULT as usize], |map, groups| {
         let held: Vec<_> = map.into_iter().map(at_rest).collect();
-        assign_shards(&held, &(1..=groups).map(|group| (GroupId(group), 1)).collect())
+        assign_shards(&held, &(1..=groups).map(|group| (GroupId(group), 1)).collect_map())
     })
 }

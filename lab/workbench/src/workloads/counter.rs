@@ -5,6 +5,8 @@ use super::final_reads;
 use crate::history::{Completion, History, Operation, node_id};
 use crate::verdict::{Verdict, Violation};
 use crate::workload::{RequestContext, Workload, WorkloadDefinition};
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use rand::RngExt as _;
 use serde_json::{Value, json};
 use std::cmp::Reverse;
@@ -109,7 +111,7 @@ impl Counter {
             None if only_grows && found < least => {
                 // The fewest acknowledged additions that exceed what was read.
                 adds.retain(|(_, add)| add.reply().is_some());
-                adds.sort_by_key(|(_, add)| Reverse(delta(add)));
+                adds.sort_indirect_by_key(|(_, add)| Reverse(delta(add)));
                 let mut sum = 0;
                 adds.retain(|(_, add)| {
                     sum += delta(add);
@@ -141,7 +143,7 @@ fn possible_sums(history: &History) -> BTreeSet<i64> {
             Completion::Fail(_) => {}
         }
     }
-    let mut sums = BTreeSet::from([certain]);
+    let mut sums = [certain].collect_set();
     for (delta, mut count) in unknown_counts {
         // Batches of 1, 2, 4, … equal additions can make up any number of them, in few passes.
         let mut batch = 1;

@@ -11,6 +11,7 @@ mod tests;
 use crate::history::{History, Operation};
 use crate::verdict::{Verdict, Violation};
 use crate::workload::{RequestContext, Workload, WorkloadDefinition};
+use common::btree::CollectBTree;
 use log::{ObservedLogs, offsets, polled};
 use rand::RngExt as _;
 use serde_json::{Value, json};
@@ -67,14 +68,14 @@ impl Kafka {
         let positions = self.positions.get(&client)?;
         let last_polled = keys.iter().filter_map(|key| Some((key.clone(), positions.get(key)? - 1)));
         let is_new = |(key, offset): &(String, i64)| offset > self.commits.get(key).unwrap_or(&-1);
-        let offsets: Offsets = last_polled.filter(is_new).collect();
+        let offsets: Offsets = last_polled.filter(is_new).collect_map();
         self.commits.extend(offsets.clone());
         (!offsets.is_empty()).then(|| json!({"type": "commit_offsets", "offsets": offsets}))
     }
 
     fn poll(&self, client: usize, keys: &[String]) -> Value {
         let position = |key| self.positions.get(&client).and_then(|positions| positions.get(key)).copied();
-        let offsets: Offsets = keys.iter().map(|key| (key.clone(), position(key).unwrap_or(0))).collect();
+        let offsets: Offsets = keys.iter().map(|key| (key.clone(), position(key).unwrap_or(0))).collect_map();
         json!({"type": "poll", "offsets": offsets})
     }
 }
@@ -164,7 +165,7 @@ fn check(history: &History) -> Result<Verdict, Violation> {
 
 /// Moves the positions past the messages that a poll asked for and got. Returns whether any moved.
 fn advance(positions: &mut Offsets, operation: &Operation) -> bool {
-    let requested: BTreeMap<&str, i64> = offsets(&operation.request).collect();
+    let requested: BTreeMap<&str, i64> = offsets(&operation.request).collect_map();
     let mut has_advanced = false;
     for (key, records) in polled(operation) {
         if let (Some(from), Some((last, _))) = (requested.get(key), records.last())

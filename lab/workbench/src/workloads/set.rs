@@ -10,6 +10,7 @@ use crate::topology::Topology;
 use crate::verdict::{LostValue, Verdict, Violation};
 use crate::workload::{RequestContext, Threshold, Workload, WorkloadDefinition};
 use clap::{Args, FromArgMatches as _};
+use common::btree::CollectBTree;
 use rand::RngExt as _;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -182,7 +183,7 @@ impl GrowOnlySet {
     /// The index of the operation that adds each value.
     fn adds(&self, history: &History) -> BTreeMap<u64, usize> {
         let adds = history.of_kind(self.words.add);
-        adds.filter_map(|(index, add)| Some((add.request[self.words.element].as_u64()?, index))).collect()
+        adds.filter_map(|(index, add)| Some((add.request[self.words.element].as_u64()?, index))).collect_map()
     }
 
     fn elements<'o>(&self, read: &'o Operation) -> &'o [Value] {
@@ -190,7 +191,7 @@ impl GrowOnlySet {
     }
 
     fn values(&self, read: &Operation) -> BTreeSet<u64> {
-        self.elements(read).iter().filter_map(Value::as_u64).collect()
+        self.elements(read).iter().filter_map(Value::as_u64).collect_set()
     }
 
     /// No read may hold a value twice, or one that nobody had added.

@@ -3,7 +3,7 @@
 
 use super::{LANES, run_in};
 use futures_util::{StreamExt as _, stream};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 const EXAMPLES: &[(&str, &str)] = &[

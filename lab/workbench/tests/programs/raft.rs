@@ -15,7 +15,9 @@ async fn run_step(flags: &str, flaw: &str, timeout: u32) -> Value {
         "{flags} --startup-timeout {HANG_TIMEOUT} --request-timeout {HANG_TIMEOUT} --convergence-timeout {timeout}"
     );
     let folder = tempfile::tempdir().expect("a directory");
-    run_in(folder.path(), &flags, &["python3", &test_support::in_package(RAFT), flaw]).await.expect("the run starts")
+    run_in(folder.path(), &flags, &["python3", &test_support::in_package(RAFT), flaw])
+        .await
+        .expect("the run starts")
 }
 
 /// Each step passes without the work of the next one.
@@ -33,7 +35,13 @@ async fn each_step_can_be_passed() {
         assert_eq!(report["verdict"], "pass", "{report:#}");
     };
     stream::iter(cases).for_each_concurrent(LANES, check).await;
-    let report = run_script(tempfile::tempdir().unwrap().path(), "lin-kv --partitions", &test_support::in_package(RAFT), None).await;
+    let report = run_script(
+        tempfile::tempdir().unwrap().path(),
+        "lin-kv --partitions",
+        &test_support::in_package(RAFT),
+        None,
+    )
+    .await;
     assert_eq!(report["verdict"], "pass", "{report:#}");
 }
 

@@ -19,7 +19,9 @@ async fn stores_pass_or_fail_by_name() {
         ("lin-kv --nodes 2 --concurrency 1", Some("old-copy"), Some("stale read")),
     ];
     let check = async |(flags, variant, fault): (&str, Option<&str>, Option<&str>)| {
-        let report = run_script(tempfile::tempdir().unwrap().path(), flags, &test_support::in_package(STORE), variant).await;
+        let report =
+            run_script(tempfile::tempdir().unwrap().path(), flags, &test_support::in_package(STORE), variant)
+                .await;
         assert_eq!(report["fault"].as_str(), fault, "{report:#}");
         let events = report["evidence"].as_array().unwrap().len();
         assert_eq!(events, if fault.is_some() { 4 } else { 0 }, "{report:#}");

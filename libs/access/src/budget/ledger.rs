@@ -4,6 +4,7 @@
 //! An account that holds most of what its class may take admits no further requests, so one service cannot crowd out the others.
 
 use super::holder::{BudgetHolder, ClientPace};
+use common::sort::SortIndirect;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -341,7 +342,7 @@ impl Ledger {
                 *pace == ClientPace::Stalled || (*pace == ClientPace::Slow && units / 2 > share)
             })
             .collect();
-        candidates.sort_by_key(|(pace, (_, units, _))| Reverse((*pace, *units)));
+        candidates.sort_indirect_by_key(|(pace, (_, units, _))| Reverse((*pace, *units)));
         candidates.into_iter().map(|(_, (account, units, holder))| (account, units, holder.clone())).collect()
     }
 

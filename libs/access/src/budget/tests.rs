@@ -12,7 +12,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A client that reads one response at `rate` bytes per second. Its task returns whether it was evicted.
 fn spawn_reader(budget: &Arc<FairBudget>, units: RangeInclusive<usize>, rate: usize) -> JoinHandle<bool> {
     let (budget, holder) = (budget.clone(), BudgetHolder::default());
-    tokio::spawn(async move {
+    common::task::spawn(async move {
         let read = async {
             let (response, mut sent) = (budget.reserve(&holder, units).await, 0);
             assert!(budget.held_units() <= budget.units_max);
@@ -89,7 +89,7 @@ async fn the_queue_is_fair() {
     large.iter().for_each(JoinHandle::abort);
     for _ in 0..20 {
         let budget = budget.clone();
-        tokio::spawn(async move { while spawn_reader(&budget, MIB..=MIB, 10 * MIB).await.is_ok() {} });
+        common::task::spawn(async move { while spawn_reader(&budget, MIB..=MIB, 10 * MIB).await.is_ok() {} });
     }
     sleep(SECOND).await;
     assert!(time_to_reserve(&budget, 4 * MIB).await < 5 * SECOND);

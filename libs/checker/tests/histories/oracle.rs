@@ -155,6 +155,7 @@ fn history(calls: Vec<Done>) -> History {
         entries.push(entry(2 * call.invoked, Event::Invoke(call.operation)));
         entries.push(entry(2 * call.completed + 1, call.event));
     }
+    #[expect(clippy::disallowed_methods, reason = "the checker shares no code with the product")]
     entries.sort_by_key(|entry| entry.time_ns);
     history_of(entries)
 }

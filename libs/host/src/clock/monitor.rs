@@ -3,6 +3,7 @@
 use super::majority::{CLOCK_SKEW_MS_MAX, ClockPollResult, MajorityClockTracker, WallTimeBounds};
 use crate::pause::{PauseDetector, WallClock};
 use client::{Client, Code, Error, TopologyNode};
+use common::sort::SortIndirect;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -164,7 +165,7 @@ impl ClockMonitor {
 
     async fn list_nodes(&self) -> Vec<TopologyNode> {
         if let Ok(Ok(mut cluster)) = timeout(POLL_TIMEOUT, self.client.cluster()).await {
-            cluster.nodes.sort_by_key(|node| node.id != self.node);
+            cluster.nodes.sort_indirect_by_key(|node| node.id != self.node);
             self.state.lock().nodes = cluster.nodes;
         }
         self.state.lock().nodes.clone()

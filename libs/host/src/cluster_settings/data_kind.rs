@@ -7,9 +7,9 @@ use super::state::{ClusterSettingState, format_nodes};
 use crate::data_kind::{DataFinding, DataKind, DataSpace};
 use crate::host::Host;
 use crate::lost_shards::CentralKey;
+use common::btree::CollectBTree;
 use futures_util::future::BoxFuture;
 use proto::Error;
-use std::collections::BTreeSet;
 
 pub(crate) struct SettingsData;
 
@@ -60,7 +60,7 @@ fn differing_nodes(state: &ClusterSettingState) -> Option<DataFinding> {
 
 fn unknown_nodes(states: &[ClusterSettingState]) -> Option<DataFinding> {
     let suspended = states.iter().filter(|it| it.cluster_value.is_none() && !it.unknown_nodes.is_empty());
-    let nodes = BTreeSet::from_iter(suspended.clone().flat_map(|state| state.unknown_nodes.iter().copied()));
+    let nodes = suspended.clone().flat_map(|state| state.unknown_nodes.iter().copied()).collect_set();
     let names = Vec::from_iter(suspended.map(|state| state.name.as_str())).join(", ");
     (!nodes.is_empty()).then(|| {
         let nodes = format_nodes(nodes.into_iter());

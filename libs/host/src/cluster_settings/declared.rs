@@ -5,6 +5,7 @@ use crate::environment::HostEnvironment;
 use crate::host::Host;
 use crate::service::Service;
 use crate::settings::{CustomSetting, Settings};
+use common::btree::CollectBTree;
 use proto::FormatLevel;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -52,7 +53,7 @@ impl DeclaredSettings {
     }
 
     pub(super) fn report(&self) -> NodeReport {
-        self.settings.iter().map(|(name, setting)| (name.clone(), setting.own)).collect()
+        self.settings.iter().map(|(name, setting)| (name.clone(), setting.own)).collect_map()
     }
 
     /// Whether every node obeys a value of the cluster.

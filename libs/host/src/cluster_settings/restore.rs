@@ -11,6 +11,7 @@ use crate::data_kind::DataKind;
 use crate::restore_plan::{RestorePlan, RestorePreview, RestoreTarget};
 use crate::service::Service;
 use client::{Client, Consistency};
+use common::btree::CollectBTree;
 use futures_util::future::BoxFuture;
 use proto::{Code, Error, IntoError};
 use service_recipes::from_json;
@@ -35,7 +36,7 @@ pub struct SettingsRestorePlan {
 impl SettingsRestorePlan {
     /// The plan for the settings of `services`.
     pub fn new(services: &[Box<dyn Service>]) -> Self {
-        let (mut kinds, mut spaces) = (Vec::new(), BTreeSet::from([SETTINGS_SPACE]));
+        let (mut kinds, mut spaces) = (Vec::new(), [SETTINGS_SPACE].collect_set());
         for service in services {
             let settings = service.custom_settings().into_iter().filter(|setting| setting.is_cluster_wide());
             let names = Vec::from_iter(settings.map(|setting| full_name(service.name(), &setting)));
@@ -52,7 +53,7 @@ impl SettingsRestorePlan {
         let StoredSettings { cluster, restored, reports, .. } = &self.backup;
         let recorded = cluster.keys().chain(restored.keys()).chain(reports.values().flat_map(BTreeMap::keys));
         let recorded = recorded.filter_map(|name| Some((name.as_str(), self.recorded_value(name)?)));
-        recorded.chain(self.unknown().map(|name| (name, UNLIMITED))).filter(|_| self.is_wanted).collect()
+        recorded.chain(self.unknown().map(|name| (name, UNLIMITED))).filter(|_| self.is_wanted).collect_map()
     }
 
     fn recorded_value(&self, name: &str) -> Option<u64> {

@@ -1,6 +1,7 @@
 //! Decides which value of a cluster-wide setting holds. Pure.
 
 use super::records::{NodeReport, UNLIMITED};
+use common::sort::SortIndirect;
 use proto::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -72,7 +73,7 @@ impl ClusterSettingState {
     /// The nodes' values, as `30 on n1, n2; 7 on n3`: the longest first.
     pub fn describe_nodes(&self) -> String {
         let mut nodes = self.nodes.clone();
-        nodes.sort_by_key(|node| std::cmp::Reverse(extent(node.value)));
+        nodes.sort_indirect_by_key(|node| std::cmp::Reverse(extent(node.value)));
         let known = nodes.chunk_by(|one, next| one.value == next.value).map(|alike| {
             format!(
                 "{} on {}",

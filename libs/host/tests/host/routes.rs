@@ -141,7 +141,7 @@ async fn a_service_that_is_off_says_so() {
 async fn protocols_are_switched() {
     async fn echo(mut request: Request<Body>) -> Response {
         let switched = hyper::upgrade::on(&mut request);
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             let mut line = TokioIo::new(switched.await.expect("switched"));
             let mut word = [0; 4];
             line.read_exact(&mut word).await.expect("done");

@@ -1,6 +1,7 @@
 //! The cluster as a node describes it to clients.
 
 use crate::{GroupId, Limits, NodeId, SHARDS_MAX, ShardId, shard_of, strip_url_scheme};
+use common::sort::SortIndirect;
 
 /// The most nodes or groups that a description may list.
 const MEMBERS_MAX: usize = 1 << 14;
@@ -64,8 +65,8 @@ impl ClusterTopology {
         for node in &mut self.nodes {
             node.http = strip_url_scheme(&node.http)?;
         }
-        self.nodes.sort_by_key(|node| node.id);
-        self.groups.sort_by_key(|group| group.id);
+        self.nodes.sort_indirect_by_key(|node| node.id);
+        self.groups.sort_indirect_by_key(|group| group.id);
         Ok(Self { shard_groups: expand_shard_ranges(self.shards, ranges)?, ..self })
     }
 

@@ -1,6 +1,7 @@
 //! Hostile bytes: a reader of messages from disk or wire returns a message or an error, and no length inside
 //! takes more memory than the message's own bytes pay for.
 
+use common::btree::CollectBTree;
 use damage::damaged;
 use memory::Bound;
 use proptest::prelude::*;
@@ -25,7 +26,7 @@ fn bounded(bytes: &[u8]) {
 #[test]
 fn samples_are_messages() {
     let all = samples();
-    assert!(all.len() > 10 && all.iter().collect::<std::collections::BTreeSet<_>>().len() == all.len());
+    assert!(all.len() > 10 && all.iter().collect_set().len() == all.len());
     all.iter().for_each(|bytes| bounded(bytes));
 }
 

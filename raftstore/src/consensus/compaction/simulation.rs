@@ -10,6 +10,7 @@
 
 use super::*;
 use crate::capacity::flow_control::LogGrowthAllowance;
+use common::sort::SortIndirect;
 
 const MIB: u64 = 1 << 20;
 const DATA: f64 = 1024.0 * MIB as f64;
@@ -202,7 +203,7 @@ struct CompactionSimulationResult {
 fn share_bandwidth<const N: usize>(demands: [f64; N], capacity: f64) -> [f64; N] {
     let (mut left, mut shares) = (capacity, [0.0; N]);
     let mut order = std::array::from_fn::<usize, N, _>(|who| who);
-    order.sort_by(|&one, &other| demands[one].total_cmp(&demands[other]));
+    order.sort_indirect_by(|&one, &other| demands[one].total_cmp(&demands[other]));
     for (place, &who) in order.iter().enumerate() {
         shares[who] = demands[who].min(left / (N - place) as f64);
         left -= shares[who];
@@ -233,7 +234,7 @@ fn run_simulation(load: SimulatedWorkload, rules: &SimulatedCompactionRules) -> 
     let writes = load.writes_mib_s as f64 * MIB as f64;
     let committed = |nodes: &[SimulatedNode; 3]| {
         let mut logs = nodes.each_ref().map(|node| node.log);
-        logs.sort_by(f64::total_cmp);
+        logs.sort_indirect_by(f64::total_cmp);
         logs[1]
     };
     let (mut ticks, mut second, mut least) = (0_u64, 0.0, f64::MAX);

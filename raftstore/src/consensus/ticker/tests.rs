@@ -7,6 +7,7 @@ use crate::{
     RaftMemberAddresses, RaftRole, SimulatedClock, SnapshotChunk, StorageConfig, TransportConfig,
 };
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use openraft::async_runtime::WatchReceiver;
 use proto::{GroupId, NodeId};
 use std::collections::BTreeMap;
@@ -71,7 +72,7 @@ impl TestCluster {
         let network = SimulatedNetwork::new();
         let address = |node| RaftMemberAddresses { peer: format!("n{node}:1"), http: String::new() };
         let members: BTreeMap<NodeId, RaftMemberAddresses> =
-            (1..=3).map(|node| (NodeId(node), address(node))).collect();
+            (1..=3).map(|node| (NodeId(node), address(node))).collect_map();
         let mut hosts = Vec::new();
         for node in 1..=3 {
             let config = HostConfig {

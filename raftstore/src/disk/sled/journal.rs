@@ -172,6 +172,7 @@ fn split_frame(bytes: &[u8]) -> Option<(JournalFrame<'_>, &[u8])> {
 mod tests {
     use super::*;
     use crate::disk::sled::syncer::SystemSyncer;
+    use common::btree::CollectBTree;
     use proptest::collection::vec;
     use proptest::prelude::*;
     fn root(folder: &Path) -> LockedDataDir {
@@ -185,7 +186,7 @@ mod tests {
     }
 
     fn numbered(values: &[(u64, &str)]) -> BTreeMap<u64, Vec<u8>> {
-        values.iter().map(|(key, value)| (*key, value.as_bytes().to_vec())).collect()
+        values.iter().map(|(key, value)| (*key, value.as_bytes().to_vec())).collect_map()
     }
 
     /// The layout does not drift.

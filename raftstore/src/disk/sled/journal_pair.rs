@@ -11,6 +11,7 @@ use super::LockedDataDir;
 use super::journal::TableJournal;
 use crate::disk::{DiskError, take_up_to_bytes};
 use bytes::Bytes;
+use common::sort::SortIndirect;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
@@ -106,7 +107,7 @@ impl JournalPair {
                 TableJournal::read_leftover_journal(&folder.join(name))?.filter(|values| !values.is_empty()),
             );
         }
-        journals.sort_by_key(|values| values.first_key_value().map(|(&first, _)| first));
+        journals.sort_indirect_by_key(|values| values.first_key_value().map(|(&first, _)| first));
         Ok(journals)
     }
 

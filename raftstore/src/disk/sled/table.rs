@@ -7,6 +7,7 @@ use super::registry::TableRegistry;
 use super::{CREATED_MARKER, LockedDataDir, SledDisk, io_error_for, open_file};
 use crate::locks::lock_mutex;
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -355,7 +356,7 @@ impl NumberKeyedTable for SledTable {
         let newest = self.journals.as_ref().map(|newest| lock_mutex(newest).scan_values(from, bytes_max));
         let found = self.scan_sled(from, bytes_max)?;
         let Some(newest) = newest.filter(|newest| !newest.is_empty()) else { return Ok(found) };
-        let mut merged: BTreeMap<u64, Bytes> = found.into_iter().collect();
+        let mut merged: BTreeMap<u64, Bytes> = found.into_iter().collect_map();
         merged.extend(newest);
         Ok(take_up_to_bytes(bytes_max, merged.into_iter()).collect())
     }

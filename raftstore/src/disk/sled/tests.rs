@@ -506,7 +506,7 @@ fn with_the_blocking_thread_busy(test: impl AsyncFnOnce(Arc<SledDisk>, Box<dyn F
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.max_blocking_threads(1).build().unwrap().block_on(async {
         let (free, freed) = mpsc::channel::<()>();
-        drop(tokio::task::spawn_blocking(move || freed.recv().ok()));
+        drop(common::task::spawn_blocking(move || freed.recv().ok()));
         test(Arc::new(SledDisk::open(folder.path()).unwrap()), Box::new(move || drop(free))).await;
     });
 }

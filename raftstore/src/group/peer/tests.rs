@@ -32,7 +32,7 @@ async fn a_busy_machine_holds_up_no_connection() {
     group.wait_for_leader(Duration::from_secs(30)).await.unwrap();
 
     let proposing = group.clone();
-    let proposed = tokio::spawn(async move { proposing.propose(Bytes::from_static(b"x")).await });
+    let proposed = common::task::spawn(async move { proposing.propose(Bytes::from_static(b"x")).await });
     barrier.wait();
     let replica = group.inner.clone();
     let taken = std::thread::Builder::new().name("heartbeat".to_owned()).spawn(move || {

@@ -206,6 +206,7 @@ impl EntryLocationIndex {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use common::btree::CollectBTree;
     use proptest::prelude::*;
 
     fn run(first: u64, last: u64, segment: u64) -> LogEntryRun {
@@ -214,7 +215,7 @@ mod tests {
 
     /// The places of all entries, one by one.
     fn entry_segments(index: &EntryLocationIndex) -> BTreeMap<u64, u64> {
-        index.runs.iter().flat_map(|run| (run.first..=run.last).map(|i| (i, run.segment))).collect()
+        index.runs.iter().flat_map(|run| (run.first..=run.last).map(|i| (i, run.segment))).collect_map()
     }
 
     #[derive(Clone, Debug)]
@@ -268,7 +269,7 @@ mod tests {
                     prop_assert_eq!(ledger.segment_usage(segment).runs, runs);
                 }
                 let cut: BTreeMap<u64, u64> =
-                    index.runs_in_range(5, 20).flat_map(|run| (run.first..=run.last).map(move |i| (i, run.segment))).collect();
+                    index.runs_in_range(5, 20).flat_map(|run| (run.first..=run.last).map(move |i| (i, run.segment))).collect_map();
                 prop_assert_eq!(cut, model.range(5..20).map(|(&i, &s)| (i, s)).collect());
             }
         }

@@ -178,7 +178,7 @@ impl LogWriteQueue {
         drop(waiting);
         match (was_needed, begins_burst) {
             (true, _) => {}
-            (false, true) => drop(tokio::spawn(Arc::clone(self).wake_writer_after_burst())),
+            (false, true) => drop(common::task::spawn(Arc::clone(self).wake_writer_after_burst())),
             (false, false) => self.arrived.notify_one(),
         }
         Ok(())

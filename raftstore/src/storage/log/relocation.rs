@@ -13,6 +13,7 @@ use super::state::GroupStorage;
 use crate::disk::DiskError;
 use crate::error::StorageError;
 use crate::storage::shared::SharedStorage;
+use common::sort::SortIndirect;
 use std::sync::Arc;
 
 /// Queues everything in `segment` that is still needed. Blocks.
@@ -25,7 +26,7 @@ pub(super) async fn relocate_live_entries(
 ) -> Result<(), StorageError> {
     let mut runs = live_runs_in_segment(&shared, segment);
     // In on-disk order.
-    runs.sort_by_key(|(group, run)| (run.sequence, group.id, run.first));
+    runs.sort_indirect_by_key(|(group, run)| (run.sequence, group.id, run.first));
     let mut reader = match shared.disk.open(&segment_name(segment)) {
         Ok(table) => RecordReader::new(table),
         // Purges came first: no entry was live any more, and the segment is gone.

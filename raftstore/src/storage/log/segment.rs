@@ -7,6 +7,7 @@ use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::types::Entry;
 use bytes::{Bytes, BytesMut};
+use common::sort::SortIndirect;
 use proto::GroupId;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -124,7 +125,7 @@ impl RecordReader {
             let (term, index) = (entry.log_id.committed_leader_id().term, entry.log_id.index());
             term == run.term && (run.first..=run.last).contains(&index)
         });
-        entries.sort_by_key(|entry| entry.log_id.index());
+        entries.sort_indirect_by_key(|entry| entry.log_id.index());
         entries.dedup_by_key(|entry| entry.log_id.index());
         if entries.len() as u64 != run.last - run.first + 1 {
             return Err(damaged(format!(

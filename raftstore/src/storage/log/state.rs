@@ -10,6 +10,7 @@ use super::tail::{LogTailCache, fair_size_limit};
 use crate::locks::lock_mutex;
 use crate::storage::snapshot_tables::{SnapshotHandle, StoredSnapshot};
 use crate::types::{Entry, LogId, Vote};
+use common::sort::SortIndirect;
 use proto::GroupId;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
@@ -248,7 +249,7 @@ pub(crate) fn trim_tail_caches<'a>(groups: impl Iterator<Item = &'a Arc<GroupSto
     if total <= bytes_max {
         return;
     }
-    tails.sort_by_key(|(bytes, group)| (*bytes, group.id));
+    tails.sort_indirect_by_key(|(bytes, group)| (*bytes, group.id));
     let level = fair_size_limit(tails.iter().map(|(bytes, _)| *bytes), tails.len(), bytes_max / 8 * 7);
     for (_, group) in tails.iter().filter(|(bytes, _)| *bytes > level) {
         group.lock_state().view.tail.release_before(u64::MAX, level);

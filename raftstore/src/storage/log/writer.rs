@@ -124,7 +124,7 @@ impl BackgroundDiskTask {
     ) {
         let (shared, busy) = (Arc::clone(shared), Arc::clone(&self.busy));
         busy.store(true, Ordering::Release);
-        self.task = Some(tokio::spawn(async move {
+        self.task = Some(common::task::spawn(async move {
             match run_blocking_io(&shared.disk, work).await.map_err(StorageError::from).flatten() {
                 // The storage is closing; the work is done another time.
                 Ok(()) | Err(StorageError::Closed) => {

@@ -444,7 +444,7 @@ fn a_snapshot_that_is_given_up_blocks_no_worker() {
         assert_eq!(open(), 2);
         // The only thread that may close them is busy until the sender is dropped.
         let (free, freed) = std::sync::mpsc::channel::<()>();
-        drop(tokio::task::spawn_blocking(move || freed.recv().ok()));
+        drop(common::task::spawn_blocking(move || freed.recv().ok()));
         drop((reader, writer));
         assert_eq!(open(), 2);
         drop(free);
@@ -471,7 +471,7 @@ fn snapshots_on_files() {
         snapshots.make_current(&snapshot).await.unwrap();
         let readers = (0..3).map(|_| {
             let mut reader = snapshot.open_reader();
-            tokio::spawn(async move {
+            common::task::spawn(async move {
                 for number in 0..50u8 {
                     assert_eq!(reader.next().await.unwrap().unwrap(), vec![number; 100_000]);
                 }

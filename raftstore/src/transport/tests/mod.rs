@@ -141,7 +141,7 @@ impl RaftMessageHandler for FakeReplicaHandle {
         let replica = self.0.clone();
         // As openraft does, requests are taken in as they come, ahead of their answers.
         let (taken, answers) = mpsc::unbounded_channel();
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             let mut requests = requests;
             while let Some(request) = requests.next().await {
                 let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);

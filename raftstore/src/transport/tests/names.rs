@@ -87,7 +87,7 @@ async fn an_unreachable_peer_delays_no_other() {
     let began = Instant::now();
     let lost = [(3, "dead:1"), (4, "hole:1")].map(|(node, address)| {
         let one = pair.one.clone();
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             one.call_peer_service(NodeId(node), address, 1, Bytes::new(), 5 * SECOND).await
         })
     });

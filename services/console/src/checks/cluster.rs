@@ -6,6 +6,7 @@ use cluster_doctor::{
 };
 use cluster_health::NodeHttpFetcher;
 use cluster_health::status::{ClusterNodeAddress, ClusterRoutingView};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -45,7 +46,7 @@ pub(super) async fn run_doctor(host: Host) -> Result<ClusterDiagnosis, Failure> 
         let host = host.clone();
         async move { host.look(&address, &path).await.map(Vec::from).map_err(describe_failure) }
     });
-    let addresses: BTreeSet<String> = cluster.nodes.iter().map(|node| node.http.clone()).collect();
+    let addresses: BTreeSet<String> = cluster.nodes.iter().map(|node| node.http.clone()).collect_set();
     let reports = join_all(cluster.nodes.iter().map(|node| fetch_report(&reader, node))).await;
     let survey = ClusterStatusReports { cluster, reports };
     if survey.statuses().next().is_none() {

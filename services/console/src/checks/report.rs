@@ -4,6 +4,7 @@ use super::cluster::BackupStatus;
 use crate::cached_check::CheckResult;
 use crate::format::format_count_with_noun;
 use cluster_doctor::{ClusterDiagnosis, DoctorFinding, FindingSeverity};
+use common::sort::SortIndirect;
 use common::units::format_duration_ms;
 use service_host::HealthProblem;
 use service_host::html::Tone;
@@ -75,7 +76,7 @@ impl ProblemReport {
     pub(super) fn add_diagnosis(&mut self, result: Option<CheckResult<ClusterDiagnosis>>) {
         let Some(diagnosis) = self.record_result("the cluster", result) else { return };
         let mut problems = Vec::from_iter(diagnosis.findings.iter().filter_map(ListedProblem::from_finding));
-        problems.sort_by_key(|problem| problem.tone);
+        problems.sort_indirect_by_key(|problem| problem.tone);
         let count = problems.len();
         problems.truncate(CLUSTER_PROBLEMS_MAX + 1);
         if let Some(rest) = problems.get_mut(CLUSTER_PROBLEMS_MAX) {

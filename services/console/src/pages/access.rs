@@ -6,6 +6,7 @@ use access::{NODE_PREFIX, TokenMode, token_from_headers};
 use axum::Extension;
 use axum::http::{HeaderMap, Method, Uri};
 use axum::response::Response;
+use common::sort::SortIndirect;
 use maud::{Markup, html};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -140,7 +141,7 @@ fn render_tokens(
     now_ms: u64,
 ) -> Markup {
     let is_empty = tokens.is_empty();
-    tokens.sort_by_key(|token| token.name.starts_with(NODE_PREFIX));
+    tokens.sort_indirect_by_key(|token| token.name.starts_with(NODE_PREFIX));
     let (tokens, pager) = listing.select(tokens, |token| &token.name);
     let rows = html! { @for token in &tokens { @if let Some(reach) = reach.get(&token.name) { (render_token(token, reach, caller, now_ms)) } } };
     let list = html! {

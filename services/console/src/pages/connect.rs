@@ -5,12 +5,13 @@ use axum::Extension;
 use axum::http::Uri;
 use axum::response::Response;
 use client::TopologyNode;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use maud::{Markup, html};
 use proto::NodeId;
 use serde::Deserialize;
 use service_host::html::{Tone, badge, copyable, live_region};
 use service_host::{ConnectHint, Endpoint, Failure, Host};
-use std::collections::BTreeSet;
 
 /// The response to `GET /v1/services`.
 #[derive(Deserialize)]
@@ -61,13 +62,13 @@ async fn render_page(host: &Host) -> Result<Markup, Failure> {
         .chain(host.connect_hints())
         .map(|(service, hint)| (service, hint, find_ports(host, nodes, service, hint.listener)))
         .partition(|(.., ports)| ports.is_empty());
-    enabled.sort_by_key(|(service, hint, _)| (**service != host.name(), hint.title));
+    enabled.sort_indirect_by_key(|(service, hint, _)| (**service != host.name(), hint.title));
     // TCP and UDP on one port are one endpoint.
     let ports = enabled.iter().flat_map(|(.., ports)| ports);
-    let shown = BTreeSet::from_iter(ports.filter_map(|port| port.listener?.listen.as_ref()));
+    let shown = ports.filter_map(|port| port.listener?.listen.as_ref()).collect_set();
     let parts = nodes.iter().flat_map(|(_, node)| &node.parts);
     let others = parts.filter(|part| part.listen.as_ref().is_some_and(|listen| !shown.contains(listen)));
-    let without_hint = BTreeSet::from_iter(others.map(|part| (part.service.as_str(), part.name.as_str())));
+    let without_hint = others.map(|part| (part.service.as_str(), part.name.as_str())).collect_set();
     let endpoints = html! {
         (survey.render_failures())
         div.tiles.endpoints {

@@ -13,6 +13,7 @@ use axum::Extension;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use cluster_health::status::ActiveLeaseStatus;
+use common::btree::CollectBTree;
 use common::units::format_duration_ms;
 use futures_util::future::join_all;
 use lease_owners::{LeaseOwner, LeaseUsage, SHOWN_KEYS_MAX, look_up_leases};
@@ -142,7 +143,7 @@ fn revoke_action(lease: u64, caller: &Caller) -> ActionForm {
 
 async fn render_leases(host: &Host, fleet: &ClusterView, caller: &Caller) -> Markup {
     let leases = reported_leases(fleet);
-    let usages = look_up_leases(host, leases.keys().copied().collect()).await;
+    let usages = look_up_leases(host, leases.keys().copied().collect_set()).await;
     let table = |label: &str, owner, if_empty: &str| {
         let rows = html! {
             @for (lease, usage) in leases.values().zip(usages.values()) {
@@ -170,7 +171,7 @@ async fn render_leases(host: &Host, fleet: &ClusterView, caller: &Caller) -> Mar
 
 fn reported_leases(fleet: &ClusterView) -> BTreeMap<u64, ActiveLeaseStatus> {
     let reports = fleet.nodes.iter().filter_map(|node| node.report.as_ref());
-    reports.flat_map(|report| &report.leases).map(|lease| (lease.lease, *lease)).collect()
+    reports.flat_map(|report| &report.leases).map(|lease| (lease.lease, *lease)).collect_map()
 }
 
 fn render_lease(lease: &ActiveLeaseStatus, usage: &LeaseUsage, caller: &Caller) -> Markup {

@@ -8,11 +8,11 @@ use axum::Extension;
 use axum::http::Uri;
 use axum::response::Response;
 use cluster_health::map::{GroupJson, NodeJson};
+use common::btree::CollectBTree;
 use common::units::{format_bytes, format_duration_ms};
 use maud::{Markup, html};
 use service_host::html::{ActionForm, FormField, Listing, Tone, badge, facts, live_region, render_table};
 use service_host::{Caller, ConsolePageRequest, PermissionTarget, Right};
-use std::collections::BTreeSet;
 
 pub(crate) async fn show(
     console: Extension<ConsoleContext>,
@@ -31,8 +31,7 @@ fn all_groups(cluster: &ClusterView) -> impl Iterator<Item = &GroupJson> {
 
 fn render_cluster(cluster: &ClusterView, request: &ConsolePageRequest) -> Markup {
     let (map, caller) = (&cluster.map, &request.caller);
-    let zones =
-        BTreeSet::from_iter(map.nodes.iter().map(|node| node.zone.as_str()).filter(|zone| !zone.is_empty()));
+    let zones = map.nodes.iter().map(|node| node.zone.as_str()).filter(|zone| !zone.is_empty()).collect_set();
     let groups =
         all_groups(cluster).filter_map(|members| Some((members, cluster.group(proto::GroupId(members.id))?)));
     let (groups, pager) =
@@ -138,7 +137,7 @@ fn render_group(members: &GroupJson, view: &GroupView, caller: &Caller) -> Marku
 /// `None` if the group's voters are where the map wants them.
 fn describe_replica_move(group: &GroupJson) -> Option<String> {
     let GroupJson { id, voters, replicas, .. } = group;
-    let is_moving = !voters.is_empty() && BTreeSet::from_iter(voters) != BTreeSet::from_iter(replicas);
+    let is_moving = !voters.is_empty() && voters.collect_set() != replicas.collect_set();
     is_moving.then(|| format!("g{id} from {} to {}", format_nodes(voters), format_nodes(replicas)))
 }
 

@@ -12,6 +12,7 @@ use crate::format;
 use crate::write_probe::{self, WINDOW_MS, WriteProbeTimeline};
 use cluster_health::ResourceShortage;
 use cluster_health::ValueStorageStatus;
+use common::sort::SortIndirect;
 use maud::{Markup, html};
 use proto::{GroupId, NodeId, shard_of};
 use service_host::NodeState;
@@ -117,7 +118,7 @@ fn render_write_timeline(fleet: &ClusterView, strokes: &WriteProbeTimeline) -> M
 /// The gaps whose labels fit, longest first.
 fn labelled_gaps(strokes: &WriteProbeTimeline) -> Vec<(u64, u64)> {
     let mut gaps: Vec<(u64, u64)> = strokes.gaps().collect();
-    gaps.sort_by_key(|(from, to)| Reverse(to - from));
+    gaps.sort_indirect_by_key(|(from, to)| Reverse(to - from));
     let mut named = Vec::<(u64, u64)>::new();
     for (from, to) in gaps {
         let is_near =

@@ -239,7 +239,7 @@ async fn handshake(
         .handshake(socket)
         .await?;
     // Its calls report its failure.
-    tokio::spawn(connection);
+    common::task::spawn(connection);
     Ok(sender)
 }
 

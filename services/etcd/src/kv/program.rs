@@ -7,6 +7,7 @@ use crate::endpoint::Call;
 use crate::messages::key_range;
 use access::Reservation;
 use client::tree::{Comparison, Instruction, KeyRange, RangeOptions, TreeEntry, TreeError};
+use common::btree::CollectBTree;
 use service_host::count_scans_times;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +28,7 @@ impl<'a> ValueSnapshot<'a> {
         let reads = ranges.iter().map(|range| call.tree.range(*range, RangeOptions::default())).collect();
         let (results, memory) = Box::pin(count_scans_times(1, &call.request_memory, read_all(reads))).await;
         let contents = results?.into_iter().map(|read| (read.state.revision, read.entries));
-        Ok(Self { ranges: ranges.into_iter().zip(contents).collect(), _memory: Some(memory) })
+        Ok(Self { ranges: ranges.into_iter().zip(contents).collect_map(), _memory: Some(memory) })
     }
 
     /// Also sets the steps' offsets.

@@ -6,6 +6,7 @@ use super::error::not_found;
 use super::remote_path::RemotePath;
 use super::versions;
 use crate::wire::FileInfo;
+use common::sort::SortIndirect;
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 use service_cli::Failure;
@@ -89,7 +90,7 @@ async fn list_folder(
     while let Some(page) = pages.try_next().await? {
         let folders = page.folders.iter().map(|path| ListRow::folder(path));
         let mut rows: Vec<ListRow<'_>> = folders.chain(page.files.iter().map(ListRow::file)).collect();
-        rows.sort_by_key(|row| row.path);
+        rows.sort_indirect_by_key(|row| row.path);
         rows.iter().try_for_each(|row| row.print(context))?;
         has_entries |= !rows.is_empty();
     }

@@ -2,6 +2,7 @@
 
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
+use common::btree::CollectBTree;
 use service_host::Right;
 use service_partitions::Error as LogError;
 use std::collections::BTreeSet;
@@ -56,7 +57,7 @@ pub(super) fn check_count(resources: usize) -> Result<(), AdminError> {
 /// The verdict on each of the names that a request changes. As in Kafka, a name that occurs twice is not changed at all.
 pub(super) fn check_names<T: Ord + Copy>(names: impl Iterator<Item = T>) -> Vec<Result<(), AdminError>> {
     let (names, mut seen) = (Vec::from_iter(names), BTreeSet::new());
-    let repeated: BTreeSet<_> = names.iter().filter(|name| !seen.insert(**name)).collect();
+    let repeated = names.iter().filter(|name| !seen.insert(**name)).collect_set();
     let check = |name| match repeated.contains(name) {
         true => Err(AdminError::new(ErrorCode::InvalidRequest, "the request has this name twice")),
         false => check_count(names.len()),

@@ -11,7 +11,8 @@ use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use bytes::Bytes;
 use client::log::OffsetKey;
-use std::collections::{BTreeMap, BTreeSet};
+use common::btree::CollectBTree;
+use std::collections::BTreeSet;
 
 /// The state that Kafka reports for a group that does not exist.
 const DEAD: &str = "Dead";
@@ -154,7 +155,7 @@ async fn coordinated_groups(context: &RequestContext) -> Result<Vec<ListedGroup>
     let is_wanted =
         |key: &OffsetKey| is_coordinated(&key.group) && authorize_group(caller, [&key.topic]).is_ok();
     let with_offsets = OffsetStore::of(&broker.host).group_ids(is_wanted).await?;
-    let mut groups: BTreeMap<_, _> = with_offsets.into_iter().map(|id| (id, Default::default())).collect();
+    let mut groups = with_offsets.into_iter().map(|id| (id, Default::default())).collect_map();
     let mut scan = GroupStore::of(&broker.host).scan();
     while let Some(records) = scan.next_page().await? {
         for record in records.into_iter().filter(|record| is_coordinated(&record.group_id)) {

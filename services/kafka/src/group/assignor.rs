@@ -1,6 +1,7 @@
 //! The server-side assignors. Members are positions in a list, whose order the caller keeps stable.
 
 use super::record::{PartitionId, PartitionSet, TopicMetadata};
+use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bounds the balancing of members with different subscriptions. Equal subscriptions need one pass.
@@ -27,11 +28,11 @@ pub(super) fn assign_ranges(topics: &[SubscribedTopic], member_count: usize) -> 
 
 /// Evens out the members' numbers of partitions, and moves a partition from its `previous` member only for that.
 pub(super) fn assign_uniformly(topics: &[SubscribedTopic], previous: &[&PartitionSet]) -> Vec<PartitionSet> {
-    let owners: BTreeMap<_, _> = previous
+    let owners = previous
         .iter()
         .enumerate()
         .flat_map(|(member, set)| set.iter().map(move |each| (*each, member)))
-        .collect();
+        .collect_map();
     let mut loads = vec![0; previous.len()];
     // The pools with the least choice come first.
     let mut pools = BTreeMap::new();
@@ -102,7 +103,7 @@ impl PartitionPool {
 }
 
 fn rank_by_load(members: &[usize], loads: &[usize]) -> BTreeSet<(usize, usize)> {
-    members.iter().map(|member| (loads[*member], *member)).collect()
+    members.iter().map(|member| (loads[*member], *member)).collect_set()
 }
 
 #[cfg(test)]

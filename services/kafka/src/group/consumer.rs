@@ -24,6 +24,7 @@ use super::record::{
 use super::settings::GroupSettings;
 use super::subscription::{NamedPartitions, add_topics, names_bytes};
 use crate::error_code::ErrorCode;
+use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A group that passes this epoch drops its members and counts anew. No round adds as much as remains.
@@ -115,7 +116,7 @@ impl ConsumerGroup {
             summary,
             members: members
                 .map(|(profile, state)| (profile.client.id.clone(), Consumer::new(profile, state, now_ms)))
-                .collect(),
+                .collect_map(),
             topics: record.topics,
             has_current_topics: false,
             is_target_stale: false,

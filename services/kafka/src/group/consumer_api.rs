@@ -14,6 +14,7 @@ use crate::codec::{DecodeError, Decoder, Encoder, WireField, message};
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use crate::topic_id::{id_of_uuid, uuid_of_id};
+use common::btree::CollectBTree;
 use service_host::Right;
 
 message! {
@@ -239,10 +240,12 @@ fn parse_heartbeat(
         client_host: format!("/{}", context.peer.ip()),
         rack_id: request.rack_id.filter(|rack| !rack.is_empty()),
         rebalance_timeout_ms: request.rebalance_timeout_ms.try_into().ok(),
-        names: request.subscribed_topic_names.map(|names| names.into_iter().collect()),
+        names: request.subscribed_topic_names.map(|names| names.into_iter().collect_set()),
         pattern: request.subscribed_topic_regex,
         assignor: assignor.transpose()?,
-        owned: request.topic_partitions.map(|topics| topics.into_iter().flat_map(partition_ids).collect()),
+        owned: request
+            .topic_partitions
+            .map(|topics| topics.into_iter().flat_map(partition_ids).collect_set()),
     })
 }
 

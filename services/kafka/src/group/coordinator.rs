@@ -87,7 +87,7 @@ fn enqueue(broker: &Arc<Broker>, group_id: &str, request: QueuedRequest) -> Resu
         started: Instant::now(),
         topic_refresh: TopicRefresh::new(GroupSettings::of(&broker.host).consumer_heartbeat_interval_ms),
     };
-    tokio::spawn(task.run());
+    common::task::spawn(task.run());
     Ok(())
 }
 

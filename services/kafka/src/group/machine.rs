@@ -22,6 +22,7 @@ use super::record::{GROUP_BYTES_MAX, GroupState, GroupSummary, MemberRecord};
 use super::settings::GroupSettings;
 use super::subscription::{add_topics, names_bytes};
 use crate::error_code::ErrorCode;
+use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Identifies a request that waits for its reply. Each gets exactly one.
@@ -128,7 +129,7 @@ impl Group {
         let mut group = Self {
             settings,
             summary,
-            members: members.collect(),
+            members: members.collect_map(),
             pending_ids: BTreeMap::new(),
             phase_deadline_ms: 0,
             initial_delay_end_ms: None,

@@ -9,6 +9,7 @@ use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use tokio::sync::oneshot;
 
 /// How much of a client's name goes into its member id.
@@ -174,7 +175,7 @@ pub(crate) async fn sync_group(context: &RequestContext, request: SyncGroupReque
             .assignments
             .into_iter()
             .map(|each| (each.member_id, each.assignment.into()))
-            .collect(),
+            .collect_map(),
     };
     let added_bytes = sync.assignments.values().map(Vec::len).sum::<usize>().min(GROUP_BYTES_MAX);
     let assigned =

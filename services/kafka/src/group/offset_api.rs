@@ -15,6 +15,7 @@ use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use crate::pending_offsets::unstable_partitions;
 use client::log::{CommittedOffset, offset_key};
+use common::btree::CollectBTree;
 use service_host::Right;
 use service_partitions::{Error, Topic};
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,7 +137,7 @@ async fn commit(
         by_topic.entry(topic).or_default().insert(index, offset);
     }
     for _ in 0..COMMIT_ATTEMPTS_MAX {
-        let topics = by_topic.keys().cloned().collect();
+        let topics = by_topic.keys().cloned().collect_set();
         let (fence, mut charges) =
             (admit_commit(context, group_id, claim.clone(), topics, false).await?, BTreeMap::new());
         for (name, offsets) in &by_topic {
@@ -306,7 +307,7 @@ async fn fetch_topic(
     let bytes: usize =
         offsets.iter().flatten().map(|offset| size_of_val(offset) + 2 * offset.metadata.len()).sum();
     lookup.context.memory.reserve(bytes).await.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?;
-    let mut offsets: BTreeMap<_, _> = existing.into_iter().zip(offsets).collect();
+    let mut offsets = existing.into_iter().zip(offsets).collect_map();
     let mut topic = without_offsets(name, indexes, ErrorCode::None);
     for partition in &mut topic.partitions {
         let index = partition.index.cast_unsigned();
@@ -376,5 +377,5 @@ fn current_subscriptions(loaded: &mut LoadedGroup) -> Result<BTreeSet<String>, E
     if summary.state != GroupState::Empty && summary.protocol_type != CONSUMER {
         return Err(ErrorCode::NonEmptyGroup);
     }
-    Ok(loaded.group.members().flat_map(|member| subscribed_topics(CONSUMER, &member.protocols)).collect())
+    Ok(loaded.group.members().flat_map(|member| subscribed_topics(CONSUMER, &member.protocols)).collect_set())
 }

@@ -6,6 +6,7 @@ use crate::error_code::ErrorCode;
 use crate::response_memory::ResponseMemory;
 use client::log::{CommittedOffset, OFFSETS_PREFIX, OffsetKey, SPACE, group_offsets_prefix, offset_key};
 use client::{Bytes, Client, Error, Range, Transaction};
+use common::btree::CollectBTree;
 use futures_util::future::try_join_all;
 use service_host::Host;
 use service_partitions::GroupCharge;
@@ -155,7 +156,7 @@ impl OffsetStore {
         }
         for batch in batches(changes) {
             let mut transaction = fence.guard(self.writer.transaction());
-            for topic in BTreeSet::from_iter(batch.iter().filter_map(OffsetChange::committed_topic)) {
+            for topic in batch.iter().filter_map(OffsetChange::committed_topic).collect_set() {
                 transaction = charges[&topic].guard(transaction);
             }
             let transaction = transaction.space(SPACE);

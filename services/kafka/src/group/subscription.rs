@@ -5,6 +5,7 @@
 use super::record::MemberProtocol;
 use crate::codec::{Decoder, Encoder, WireField, message};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use std::collections::BTreeSet;
 
 /// The protocol type of consumers.
@@ -54,7 +55,7 @@ pub(super) fn subscribed_topics(protocol_type: &str, protocols: &[MemberProtocol
         let topics = (protocol_type == CONSUMER).then(|| parse_topics(&protocol.metadata)).flatten();
         topics.unwrap_or_else(|| vec![ANY_TOPIC.to_owned()])
     };
-    protocols.iter().flat_map(topics_of).collect()
+    protocols.iter().flat_map(topics_of).collect_set()
 }
 
 /// Adds to a group's topics, within the bound of their size. Returns whether they have changed.

@@ -8,6 +8,7 @@ use super::pattern::compile_pattern;
 use super::record::{TopicMetadata, TopicSnapshot};
 use crate::broker::Broker;
 use crate::partition_lookup::CONCURRENT_READS_MAX;
+use common::btree::CollectBTree;
 use futures_util::{StreamExt, stream};
 use service_host::{Caller, MemoryClass, Right, count_scans};
 use service_partitions::{Error, Topic, check_topic_name};
@@ -60,10 +61,10 @@ impl TopicRefresh {
         let (known, now, is_needed) = (group.topics(), Instant::now(), group.needs_topics());
         self.patterns_due
             .retain(|pattern, due| *due > now && (!is_needed || known.matches.contains_key(pattern)));
-        let mut patterns: BTreeMap<_, _> = subscribers
+        let mut patterns = subscribers
             .iter()
             .filter_map(|each| Some((each.pattern.clone()?, each.caller.clone())))
-            .collect();
+            .collect_map();
         patterns.retain(|pattern, _| !self.patterns_due.contains_key(pattern));
         if !is_needed && patterns.is_empty() && now < self.topics_due {
             return None;
@@ -71,15 +72,18 @@ impl TopicRefresh {
         let (mut matches, deadline) = (known.matches.clone(), now + TIMEOUT);
         let listing = match !patterns.is_empty() || group.used_topics(&matches).len() > SINGLE_READS_MAX {
             // In a task, so that a slow listing is there for the next refresh.
-            true => timeout_at(deadline, tokio::spawn(list_topics(broker.clone(), self.interval, deadline)))
-                .await
-                .ok()
-                .and_then(|joined| joined.ok()?),
+            true => timeout_at(
+                deadline,
+                common::task::spawn(list_topics(broker.clone(), self.interval, deadline)),
+            )
+            .await
+            .ok()
+            .and_then(|joined| joined.ok()?),
             false => None,
         };
         if let Some(listing) = listing.clone().filter(|_| !patterns.is_empty()) {
             let patterns = patterns.clone();
-            let matching = tokio::task::spawn_blocking(move || match_patterns(patterns, &listing, deadline));
+            let matching = common::task::spawn_blocking(move || match_patterns(patterns, &listing, deadline));
             matches.extend(matching.await.unwrap_or_default());
         }
         let mut topics = TopicSnapshot { by_name: BTreeMap::new(), matches };
@@ -135,7 +139,7 @@ async fn list_topics(broker: Arc<Broker>, age_max: Duration, deadline: Instant) 
             .inspect_err(|error| tracing::debug!(%error, "cannot list the topics for consumer groups"))
             .ok()?;
         let visible = topics.iter().filter(|topic| check_topic_name(&topic.name).is_ok());
-        let listing = visible.map(|topic| (topic.name.clone(), metadata_of(topic))).collect();
+        let listing = visible.map(|topic| (topic.name.clone(), metadata_of(topic))).collect_map();
         *cached = Some((Instant::now(), Arc::new(listing)));
     }
     cached.as_ref().map(|(_, listing)| listing.clone())

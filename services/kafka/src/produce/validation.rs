@@ -2,6 +2,7 @@
 
 use crate::error_code::ErrorCode;
 use bytes::Bytes;
+use common::task::spawn_blocking;
 use futures_util::future::select_ok;
 use service_host::{Failure, Host, MemoryClass, RequestMemory, Reservation};
 use service_partitions::{
@@ -10,7 +11,6 @@ use service_partitions::{
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 
 /// A request with more bytes, or with a compressed batch, is checked on a blocking thread. A few compressed bytes can hold
 /// millions of records.

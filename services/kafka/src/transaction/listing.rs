@@ -7,9 +7,9 @@ use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use client::ClusterTime;
+use common::btree::CollectBTree;
 use service_host::Right;
 use service_recipes::{from_json, missing_space_as_empty};
-use std::collections::BTreeSet;
 
 /// Kafka's states. The last two never last long enough to be seen there, and do not occur here.
 const STATES: [&str; 8] = [
@@ -57,7 +57,7 @@ pub(crate) async fn describe_transactions(
 ) -> DescribeTransactionsResponse {
     let mut response = DescribeTransactionsResponse::default();
     // Without repeats, a small request cannot ask for many copies of a large record.
-    for transactional_id in BTreeSet::from_iter(request.transactional_ids) {
+    for transactional_id in request.transactional_ids.collect_set() {
         let failed = |error_code| TransactionDescription { error_code, ..TransactionDescription::default() };
         let description = describe(context, &transactional_id).await.unwrap_or_else(failed);
         response.transactions.push(TransactionDescription { transactional_id, ..description });

@@ -11,6 +11,7 @@ use crate::context::{RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
 use crate::group::{ClaimedMemberIdentity, admit_commit, authorize_consumer, charge_offsets, check_group_id};
 use client::log::CommittedOffset;
+use common::btree::CollectBTree;
 use service_partitions::{Partition, Producer, Topic};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -101,7 +102,7 @@ async fn commit(
         generation: request.generation_id,
     };
     for _ in 0..ATTEMPTS_MAX {
-        let names = offsets.keys().cloned().collect();
+        let names = offsets.keys().cloned().collect_set();
         let fence = admit_commit(context, &request.group_id, claim.clone(), names, true).await?;
         // A charge waits for its offsets for longer than a transaction lasts.
         for (name, offsets) in offsets {

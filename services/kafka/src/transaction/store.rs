@@ -11,6 +11,7 @@
 use super::machine::{OpenTransaction, TransactionRecord, TransactionState};
 use crate::pending_offsets;
 use client::{Client, Code, Error, Range, Scan, Transaction, Value, WritePrecondition};
+use common::btree::CollectBTree;
 use service_host::Host;
 use service_recipes::{from_json, missing_space_as_empty, stable_hash, to_json};
 use std::collections::BTreeMap;
@@ -150,7 +151,7 @@ fn index_keys(id: &str, record: &TransactionRecord) -> BTreeMap<String, String> 
             topics.iter().map(|(topic, offsets)| (topic.as_str(), offsets.keys().copied().collect()));
         pending_offsets::entry(group, id, &partitions.collect())
     });
-    deadline.into_iter().chain(pending).collect()
+    deadline.into_iter().chain(pending).collect_map()
 }
 
 fn put_offsets(transaction: Transaction, committed: &OpenTransaction) -> Transaction {

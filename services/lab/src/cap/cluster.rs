@@ -1,6 +1,7 @@
 //! Requests to single nodes of a `flotilla dev`. The Rust client would turn to another node, and so hide the partition.
 
 use client::{ClusterTopology, Http, TopologyNode};
+use common::sort::SortIndirect;
 use reqwest::header::ACCEPT;
 use reqwest::{Method, StatusCode};
 use service_cli::Failure;
@@ -40,7 +41,7 @@ impl DevCluster {
         let group = topology.group(topology.group_of(topology.shard_of(&key)));
         let holds_key = |node: &&TopologyNode| group.is_some_and(|group| group.replicas.contains(&node.id));
         let mut replicas = Vec::from_iter(topology.nodes.iter().filter(holds_key).cloned());
-        replicas.sort_by_key(|node| group.and_then(|group| group.leader) != Some(node.id));
+        replicas.sort_indirect_by_key(|node| group.and_then(|group| group.leader) != Some(node.id));
         let [majority, _, .., minority] = &replicas[..] else {
             let why = "a partition with a majority takes three nodes; start `flotilla dev` without --nodes";
             return Err(Failure::Failed(why.to_owned()));

@@ -42,7 +42,7 @@ pub(crate) async fn post_run(
         return Err(Problem::not_found("only a cluster of `flotilla dev` can be partitioned"));
     }
     // In a task of its own, the run heals the cluster even if the caller leaves.
-    let outcome = tokio::spawn(run_and_remember(host, query.reads)).await;
+    let outcome = common::task::spawn(run_and_remember(host, query.reads)).await;
     let outcome = outcome.unwrap_or_else(|_| Err("the run has ended early".to_owned()));
     if headers
         .get(ACCEPT)

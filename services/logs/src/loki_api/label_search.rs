@@ -8,6 +8,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
+use common::btree::CollectBTree;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
@@ -17,7 +18,6 @@ use service_logql::{StreamListing, StreamSelector, StreamVolume};
 use service_promql::QueryError;
 use service_segments::run_blocking;
 use service_series::MemoryMeter;
-use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::time::Duration;
@@ -63,9 +63,9 @@ pub(super) async fn list_label_names(
     Query(request): Query<StreamsQuery>,
 ) -> Result<Response, ApiError> {
     let write = |out: &mut JsonWriter, listing: &StreamListing| {
-        out.value(&BTreeSet::from_iter(
-            listing.streams.keys().flat_map(|labels| labels.iter()).map(|(name, _)| name),
-        ))
+        out.value(
+            &listing.streams.keys().flat_map(|labels| labels.iter()).map(|(name, _)| name).collect_set(),
+        )
     };
     StreamSearch::new(&host, request, Vec::new()).await?.respond(&host, &holder, write).await
 }
@@ -77,7 +77,7 @@ pub(super) async fn list_label_values(
     Query(request): Query<StreamsQuery>,
 ) -> Result<Response, ApiError> {
     let write = move |out: &mut JsonWriter, listing: &StreamListing| {
-        out.value(&BTreeSet::from_iter(listing.streams.keys().filter_map(|labels| labels.get(&name))))
+        out.value(&listing.streams.keys().filter_map(|labels| labels.get(&name)).collect_set())
     };
     StreamSearch::new(&host, request, Vec::new()).await?.respond(&host, &holder, write).await
 }

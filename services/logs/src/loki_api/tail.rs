@@ -10,6 +10,7 @@ use axum::body::Bytes;
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
 use axum::extract::{Query, State};
 use axum::response::Response;
+use common::sort::SortIndirect;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use service_host::{
@@ -166,7 +167,7 @@ async fn encode(found: EntryStreams, meter: &MemoryMeter) -> Result<Option<Bytes
             .iter()
             .flat_map(|(labels, entries)| entries.chunks(1).map(move |entry| (labels, entry)));
         let mut entries = Vec::from_iter(entries);
-        entries.sort_by_key(|(_, entry)| entry[0].0);
+        entries.sort_indirect_by_key(|(_, entry)| entry[0].0);
         out.raw(r#"{"streams":"#)?;
         out.array(entries, |out, (labels, entry)| out.stream(labels, entry))?;
         out.raw("}")

@@ -1,6 +1,7 @@
 //! Marks the terms of a search in a line. It only decorates: the store has decided which lines match.
 
 use crate::line_format::escape_text;
+use common::sort::SortIndirect;
 use maud::{Markup, html};
 use service_lines::{SearchLiteral, unicode_spellings, wanted_literals};
 use std::ops::Range;
@@ -40,7 +41,7 @@ impl Highlighter {
     fn split<'a>(&self, text: &'a str) -> Vec<(&'a str, bool)> {
         let folded = fold_case(text);
         let mut matches: Vec<_> = self.0.iter().flat_map(|term| term.find_in(&folded)).collect();
-        matches.sort_by_key(|found| found.start);
+        matches.sort_indirect_by_key(|found| found.start);
         let (mut pieces, mut done) = (Vec::new(), 0);
         for Range { start, end } in matches {
             if end > done {

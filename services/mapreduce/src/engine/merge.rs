@@ -3,6 +3,7 @@
 use super::cancel::CancelToken;
 use super::error::Error;
 use super::run::{PartitionExtent, RunReader, RunWriter};
+use common::sort::SortIndirect;
 use std::cmp::Ordering;
 use std::fs::File;
 use std::io;
@@ -45,7 +46,7 @@ impl RunMerger {
         let mut steps = 0;
         while pieces.len() > RUNS_MAX {
             // Merge the shortest first, to rewrite as few bytes as possible.
-            pieces.sort_by_key(|piece| piece.extent.extent_bytes());
+            pieces.sort_indirect_by_key(|piece| piece.extent.extent_bytes());
             let first = RUNS_MAX.min(pieces.len() - RUNS_MAX + 1);
             let merged: Vec<RunPartitionLocation> = pieces.drain(..first).collect();
             let path = folder.join(format!("merged-{steps}"));

@@ -127,6 +127,7 @@ fn roll_back_output(record: &JobRecord, files: u32) {
 mod tests {
     use super::*;
     use crate::job::{Job, Map};
+    use common::btree::CollectBTree;
 
     /// The partly renamed output of a cancelled or failed job is rolled back; other files stay.
     #[test]
@@ -146,7 +147,7 @@ mod tests {
         };
         let outputs: BTreeMap<u32, StagedOutputFile> = (0..3)
             .map(|number| (number, StagedOutputFile::new(format!("made-{number}"), BTreeMap::new())))
-            .collect();
+            .collect_map();
         let make = || {
             fs::create_dir_all(record.staging_folder()).unwrap();
             outputs

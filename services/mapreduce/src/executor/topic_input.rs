@@ -9,6 +9,7 @@ use crate::record::Counters;
 use crate::skipped::{EXPIRED_RECORDS, RECORDS_WITHOUT_VALUE};
 use client::Code;
 use client::log::{ReadStart, Topic, TopicReader};
+use common::btree::CollectBTree;
 use service_work::{InvalidTextError, TextEncoding, TopicUrl};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -56,7 +57,7 @@ impl MapReduceAttempt {
         let (_, end) = file.finish()?;
         let skipped = [(EXPIRED_RECORDS, expired), (RECORDS_WITHOUT_VALUE, without_value)];
         let skipped = skipped.into_iter().filter(|(_, count)| *count > 0);
-        let skipped = skipped.map(|(name, count)| (name.to_owned(), count)).collect();
+        let skipped = skipped.map(|(name, count)| (name.to_owned(), count)).collect_map();
         Ok((InputSplit { path, version: None, begin: 0, end, is_keyed: true }, skipped))
     }
 

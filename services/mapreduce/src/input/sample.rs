@@ -52,6 +52,7 @@ fn sample_at(opener: &InputOpener, file: &InputFile, at: u64, lines: &mut Vec<Ve
 #[cfg(test)]
 mod tests {
     use super::*;
+    use common::btree::CollectBTree;
 
     /// Lines are taken from the whole file, whatever its length.
     #[test]
@@ -63,7 +64,7 @@ mod tests {
         let files = [InputFile { path, version: None, bytes: text.len() as u64, format: Default::default() }];
         let lines = sample_lines(&InputOpener::default(), &files).unwrap();
         assert!((1_000..10_000).contains(&lines.len()), "{}", lines.len());
-        let tenths: std::collections::BTreeSet<u8> = lines.iter().map(|line| line[1]).collect();
+        let tenths: std::collections::BTreeSet<u8> = lines.iter().map(|line| line[1]).collect_set();
         assert_eq!(tenths.len(), 10);
         assert!(sample_lines(&InputOpener::default(), &[]).unwrap().is_empty());
     }

@@ -55,7 +55,7 @@ impl ShuffleServer {
     pub(crate) async fn start(listen: &str, root: PathBuf) -> io::Result<Self> {
         let listener = TcpListener::bind(listen).await?;
         let address = listener.local_addr()?.to_string();
-        Ok(Self { address, serving: tokio::spawn(serve_runs(listener, root.into())) })
+        Ok(Self { address, serving: common::task::spawn(serve_runs(listener, root.into())) })
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -87,7 +87,7 @@ async fn serve_runs(listener: TcpListener, root: Arc<Path>) {
             }
         };
         let root = root.clone();
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             let answer = service_fn(|request: Request<Incoming>| {
                 let root = root.clone();
                 async move {
@@ -165,7 +165,7 @@ async fn open_partition(path: PathBuf, partition: usize) -> io::Result<(std::fs:
         let extent = read_index(&mut file)?.get(partition).copied();
         extent.map(|extent| (file, extent)).ok_or_else(|| io::ErrorKind::NotFound.into())
     };
-    tokio::task::spawn_blocking(find).await?
+    common::task::spawn_blocking(find).await?
 }
 
 /// Locates a reducer's partition of a map task's runs on the local disk, or downloads it into `folder`. Returns `None` if

@@ -1,7 +1,8 @@
 //! The series `ALERTS` and `ALERTS_FOR_STATE`, which record every pending and firing alert at each evaluation.
 
+use common::btree::CollectBTree;
 use service_series::{Labels, NAME_LABEL, Sample, SampleBatch};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The sender as which the samples of all rules count.
 pub(super) const SENDER: &str = "rules";
@@ -25,7 +26,7 @@ impl AlertSeries {
     /// Adds its samples to `batch`, and a stale marker for each series that only `before` has.
     pub(super) fn write(&self, before: &Self, unix_ms: u64, batch: &mut SampleBatch) {
         let (time_ms, current) =
-            (unix_ms.cast_signed(), BTreeSet::from_iter(self.0.iter().map(|(labels, _)| labels)));
+            (unix_ms.cast_signed(), self.0.iter().map(|(labels, _)| labels).collect_set());
         for (labels, _) in before.0.iter().filter(|(labels, _)| !current.contains(labels)) {
             batch.push(labels, Sample::stale(time_ms));
         }

@@ -4,6 +4,7 @@
 use super::records::digest;
 use super::rule::{RuleDuration, check_duration, check_length, check_url};
 use crate::scrape::{LabelList, RelabelConfig, RelabelRules};
+use common::btree::CollectBTree;
 use reqwest::Url;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -73,7 +74,7 @@ impl CompiledAlerting {
         &self,
         labels: BTreeMap<String, String>,
     ) -> Option<BTreeMap<String, String>> {
-        let mut labels = BTreeMap::from_iter(self.config.external_labels.clone().into_iter().chain(labels));
+        let mut labels = self.config.external_labels.clone().into_iter().chain(labels).collect_map();
         labels.retain(|_, value| !value.is_empty());
         let mut list = LabelList(labels.iter().map(|(name, value)| (name.into(), value.into())).collect());
         match self.relabeling.apply(&mut list) {

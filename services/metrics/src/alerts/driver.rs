@@ -11,6 +11,7 @@ use super::evaluation::evaluate_rule;
 use super::groups::evaluate_group;
 use super::records::{GROUPS, OUTBOXES, RULE_FILES, RULES, STATES, digest, existing_space};
 use client::Revision;
+use common::btree::CollectBTree;
 use futures_util::StreamExt;
 use futures_util::future::{AbortHandle, Abortable};
 use futures_util::stream::FuturesUnordered;
@@ -147,7 +148,7 @@ fn needed_jobs(context: &AlertContext) -> BTreeSet<AlertJob> {
         standalone_rules(context).into_iter().map(|(name, revision)| AlertJob::Evaluate(name, revision));
     let groups =
         groups(context).into_iter().map(|(id, (file, digest))| AlertJob::EvaluateGroup { id, file, digest });
-    let mut jobs = BTreeSet::from_iter(rules.chain(groups));
+    let mut jobs = rules.chain(groups).collect_set();
     jobs.extend(
         context.alerting().config.alertmanagers.iter().map(|each| AlertJob::SendToAlertmanager(each.id())),
     );

@@ -9,6 +9,7 @@ use super::rule::RuleDuration;
 use super::rule_file::{GroupRule, RuleFile, RuleGroup, group_id};
 use crate::listing::RecordListing;
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use common::units::format_duration_ms;
 use proto::Error;
 use service_recipes::from_json;
@@ -56,7 +57,7 @@ pub(super) async fn read_group_rules(
         return Ok(Vec::new());
     }
     let states =
-        BTreeMap::from_iter(listing.read(GROUPS).await?.into_iter().map(|record| (record.key, record.value)));
+        listing.read(GROUPS).await?.into_iter().map(|record| (record.key, record.value)).collect_map();
     let mut statuses = Vec::new();
     for record in files {
         let name = String::from_utf8_lossy(&record.key[RULE_FILES.len()..]);

@@ -11,10 +11,11 @@ mod tests;
 
 use super::rule::Rule;
 use client::ClusterTime;
+use common::btree::CollectBTree;
 use serde::{Deserialize, Serialize};
 use service_recipes::to_json;
 use service_series::Labels;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 /// The most series that a rule tracks, and the most bytes of their labels. The state must fit in one value.
 pub(super) const SERIES_MAX: usize = 500;
@@ -165,8 +166,7 @@ impl RuleState {
         seen: &Observation,
         is_silenced: impl Fn(&BTreeMap<String, String>) -> bool,
     ) -> AlertEventBatch {
-        let announced =
-            BTreeSet::from_iter(self.announced_events(None).into_iter().map(|event| event.labels));
+        let announced = self.announced_events(None).into_iter().map(|event| event.labels).collect_set();
         let mut batch = self.observe(seen);
         batch.events.retain(|event| {
             announced.contains(&event.labels) && (event.resolved.is_some() || !is_silenced(&event.labels))
@@ -244,7 +244,7 @@ impl RuleState {
         for (labels, value) in
             untracked.filter(|(_, value)| rule.absent_for.is_some() || cause_of(rule, *value).is_some())
         {
-            let labels = labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+            let labels = labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect_map();
             bytes += to_json(&labels).len();
             if self.series.len() >= SERIES_MAX || bytes > LABELS_BYTES_MAX {
                 self.is_truncated = true;

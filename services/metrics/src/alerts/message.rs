@@ -7,6 +7,7 @@ use super::machine::{AlertCause, AlertEvent, ResolveReason, to_labels};
 use super::outbox::Notification;
 use super::rule::Rule;
 use super::summary::expand_summary;
+use common::btree::CollectBTree;
 use serde_json::{Value, json};
 use service_cli::escape::escape_line;
 use service_recipes::{stable_hash, to_json};
@@ -63,7 +64,7 @@ pub(super) fn alert_labels(
     series: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
     let name = ("alertname".to_owned(), rule_name.to_owned());
-    series.clone().into_iter().chain(rule.labels.clone()).chain([name]).collect()
+    series.clone().into_iter().chain(rule.labels.clone()).chain([name]).collect_map()
 }
 
 /// The summary and the description of an alert of a group's rule.
@@ -121,7 +122,7 @@ pub(super) fn annotations(summary: &str, description: &str) -> BTreeMap<String, 
     pairs
         .filter(|(_, text)| !text.is_empty())
         .map(|(name, text)| (name.to_owned(), text.to_owned()))
-        .collect()
+        .collect_map()
 }
 
 pub(super) fn format_rfc3339(unix_ms: u64) -> String {

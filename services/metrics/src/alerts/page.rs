@@ -9,6 +9,7 @@ use super::report::{ActiveAlert, AlertPhase};
 use super::silence_routes::{NamedSilence, read_silences};
 use super::status::{RuleDefinition, RuleStatus, read_alertmanager_problems, read_statuses};
 use crate::listing::RecordListing;
+use common::sort::SortIndirect;
 use maud::{Markup, html};
 use service_host::html::{
     Listing, Tone, badge, breadcrumbs, empty_state, facts, format_time, live_region, render_table,
@@ -128,7 +129,7 @@ fn render_rules(
 fn render_rule(status: &RuleStatus, request: &ConsolePageRequest) -> Markup {
     let (url, caller) = (rule_url(status), &request.caller);
     let mut alerts = Vec::from_iter(&status.alerts);
-    alerts.sort_by_key(|alert| alert_tone(alert));
+    alerts.sort_indirect_by_key(|alert| alert_tone(alert));
     let (alerts, pager) = Listing::new(&url, request).select(alerts, |alert| &alert.description);
     let mut settings =
         vec![("state", render_state(status)), ("query", html! { code.bytes { (status.query()) } })];

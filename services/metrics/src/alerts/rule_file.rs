@@ -3,6 +3,7 @@
 use super::query::QueryLanguage;
 use super::records::digest;
 use super::rule::{Destination, RuleDuration, check_duration, check_length, check_receivers, redact_url};
+use common::btree::CollectBTree;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_recipes::to_json;
@@ -176,7 +177,7 @@ impl RuleGroup {
 
     /// The labels of the group and of `rule`.
     pub(super) fn labels_of(&self, rule: &GroupRule) -> BTreeMap<String, String> {
-        self.labels.clone().into_iter().chain(rule.labels.clone()).collect()
+        self.labels.clone().into_iter().chain(rule.labels.clone()).collect_map()
     }
 
     /// Rules may share a name and labels, so those with an equal expression are paired first.
@@ -299,7 +300,7 @@ mod tests {
             );
             file.assign_ids("f", stored);
             let ids = Vec::from_iter(file.groups[0].rules.iter().map(|rule| rule.id.clone()));
-            assert_eq!(BTreeSet::from_iter(&ids).len(), ids.len());
+            assert_eq!(ids.iter().collect_set().len(), ids.len());
             (file, ids)
         };
         let (first, ids) = version(&RuleFile::default(), &["x", "y", "z", "z"]);

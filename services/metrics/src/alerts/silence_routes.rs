@@ -9,6 +9,7 @@ use crate::listing::RecordListing;
 use axum::extract::{Path, State};
 use axum::response::NoContent;
 use axum::{Extension, Json};
+use common::sort::SortIndirect;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
@@ -62,7 +63,7 @@ pub(super) async fn read_silences(
             (String::from_utf8_lossy(&record.key[SILENCES.len()..]), from_json::<Silence>(&record.value)?);
         Some(NamedSilence { id: id.into_owned(), state: silence.phase(unix_ms), silence })
     }));
-    silences.sort_by_key(|named| (named.state, Reverse(named.silence.end_ms)));
+    silences.sort_indirect_by_key(|named| (named.state, Reverse(named.silence.end_ms)));
     Ok(silences)
 }
 

@@ -13,6 +13,7 @@ use super::rule_file::GroupRule;
 use super::silence_routes::read_active_silences;
 use crate::listing::RecordListing;
 use client::Record;
+use common::btree::CollectBTree;
 use proto::{Error, IntoError};
 use service_host::Host;
 use service_recipes::{from_json, to_json};
@@ -95,8 +96,7 @@ pub(super) async fn read_alertmanager_problems(
 
 async fn read_standalone_rules(listing: &mut RecordListing<'_>) -> Result<Vec<RuleStatus>, Error> {
     let (rules, states) = (listing.read(RULES).await?, listing.read(STATES).await?);
-    let states: BTreeMap<_, _> =
-        states.iter().map(|state| (&state.key[STATES.len()..], &state.value)).collect();
+    let states = states.iter().map(|state| (&state.key[STATES.len()..], &state.value)).collect_map();
     let mut statuses = Vec::new();
     for record in &rules {
         let state = states.get(&record.key[RULES.len()..]).and_then(|state| from_json(state));

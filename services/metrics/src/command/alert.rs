@@ -8,13 +8,13 @@ use crate::alerts::{
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
+use common::btree::CollectBTree;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns, format_lines, format_table, print_note, print_text};
 use service_host::html::{format_time, url_encode};
 use service_recipes::to_json;
-use std::collections::BTreeSet;
 
 const IF_UNKNOWN: &str = "`flotilla metrics alert list` shows whether the change took effect";
 
@@ -155,7 +155,7 @@ async fn create(client: &Client, args: RuleArgs, output: OutputFormat) -> Result
         if_revision,
         dry_run,
     } = args;
-    let (labels, summary) = (labels.into_iter().collect(), summary.unwrap_or_default());
+    let (labels, summary) = (labels.into_iter().collect_map(), summary.unwrap_or_default());
     let rule = Rule {
         query,
         language,
@@ -204,7 +204,7 @@ async fn list(client: &Client, output: OutputFormat) -> Result<(), Failure> {
             .iter()
             .map(|it| (&it.group, &it.rule))
             .chain(problems.iter().map(|it| (&it.group, &it.rule)));
-        for (group, name) in BTreeSet::from_iter(active.filter(|(group, _)| group.is_some())) {
+        for (group, name) in active.filter(|(group, _)| group.is_some()).collect_set() {
             let (alerts, errors) = (alerts_of(name, group.as_ref()), errors_of(name, group.as_ref()));
             write_line(
                 &json!({"name": name, "group": group, "alerts": alerts, "problems": errors}).to_string(),

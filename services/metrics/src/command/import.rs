@@ -9,6 +9,7 @@ use axum::http::Method;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use client::Client;
+use common::btree::CollectBTree;
 use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::escape::escape_line;
@@ -130,7 +131,7 @@ async fn read_cluster(client: &Client) -> Result<ClusterContents, Failure> {
         targets["targets"].as_array().into_iter().flatten().filter_map(|target| target["name"].as_str());
     Ok(ClusterContents {
         rule_files: files,
-        targets: targets.map(str::to_owned).collect(),
+        targets: targets.map(str::to_owned).collect_set(),
         alerting,
         manifests,
     })

@@ -4,6 +4,7 @@ use super::api::{change, get_json, parse_label, unreadable_answer};
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
+use common::btree::CollectBTree;
 use common::text::read_text_file;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -185,7 +186,7 @@ fn to_definition(args: TargetArgs) -> Result<Value, Failure> {
         ("scheme", json!(args.scheme)),
         ("interval_ms", json!(args.interval.map(to_millis))),
         ("timeout_ms", json!(args.scrape_timeout.map(to_millis))),
-        ("labels", json!(BTreeMap::from_iter(args.labels))),
+        ("labels", json!(args.labels.collect_map())),
         ("bearer_token", json!(read_secret(args.bearer_token_file)?)),
         (
             "basic_auth",

@@ -6,6 +6,8 @@ use crate::panel_query::PanelQuery;
 use crate::slot::BlockingWorkPermit;
 use axum::Json;
 use axum::extract::{Query, State};
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Host, MemoryClass, Problem};
@@ -197,7 +199,7 @@ async fn evaluate_steps(
     if step_ms % MINUTE_MS != 0 || whole_ms >= to_ms || to_ms % step_ms == 0 || query.depends_on_range() {
         return range(from_ms + (to_ms - from_ms) % step_ms, to_ms).await;
     }
-    let mut found = BTreeMap::from_iter(range(whole_ms, to_ms).await?);
+    let mut found = range(whole_ms, to_ms).await?.collect_map();
     let _held = reader.meter().charge(found.values().map(|samples| size_of_val(&samples[..])).sum())?;
     for (labels, mut newest) in range(to_ms, to_ms).await? {
         found.entry(labels).or_default().append(&mut newest);
@@ -219,12 +221,12 @@ fn keep_highest(
         .map(|(is_current, (labels, trace))| (is_current, trace.max.max(-trace.min), labels.clone()))
         .collect();
     let total = ranked.len();
-    ranked.sort_by(|left, right| right.0.cmp(&left.0).then(right.1.total_cmp(&left.1)));
+    ranked.sort_indirect_by(|left, right| right.0.cmp(&left.0).then(right.1.total_cmp(&left.1)));
     ranked.truncate(limit);
     // The order decides the colours, which should not change with the values.
-    ranked.sort_by(|left, right| left.2.cmp(&right.2));
+    ranked.sort_indirect_by(|left, right| left.2.cmp(&right.2));
     let pair = |(_, _, labels): (bool, f64, Labels)| GraphSeries {
-        labels: labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        labels: labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect_map(),
         current: current.remove(&labels),
         earlier: earlier.remove(&labels).map(|trace| trace.later_by(compare_ms)),
     };

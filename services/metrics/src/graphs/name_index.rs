@@ -3,6 +3,7 @@
 use super::fuzzy::{Score, score_label, score_name};
 use super::suggestion::{BUCKET_LABEL, MetricSuggestion, SuggestionKind};
 use crate::graphite_pattern::{is_pattern, pattern_to_regex};
+use common::btree::CollectBTree;
 use service_series::{Labels, MatchOp, Matcher, NAME_LABEL};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -57,7 +58,7 @@ impl NameIndex {
     /// `more_names` are metrics whose series may be missing from `series`.
     pub(super) fn new(series: &[Labels], more_names: &[String]) -> Self {
         let mut metrics: BTreeMap<&str, IndexedMetric> =
-            more_names.iter().map(|name| (name.as_str(), IndexedMetric::default())).collect();
+            more_names.iter().map(|name| (name.as_str(), IndexedMetric::default())).collect_map();
         let (mut labels, mut positions) = (Vec::new(), HashMap::new());
         for one in series {
             let metric = metrics.entry(one.name().unwrap_or_default()).or_default();
@@ -163,7 +164,7 @@ impl NameIndex {
             false => SuggestionKind::of_metric(&metric.name, metric.has_buckets),
         };
         let series = if labels.is_empty() { metric.series } else { 0 };
-        let labels = labels.iter().map(|label| (label.name.clone(), label.value.clone())).collect();
+        let labels = labels.iter().map(|label| (label.name.clone(), label.value.clone())).collect_map();
         MetricSuggestion::for_metric(&metric.name, kind, labels, series)
     }
 

@@ -3,6 +3,7 @@
 //! A point that stands for several samples has their average and their extremes, so that zooming out loses no spike. A gap is
 //! judged by the series' own interval, so that zooming in does not dissolve the line of a sender that reports once a minute.
 
+use common::sort::SortIndirect;
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_series::{Rollup, Sample, Series};
@@ -38,7 +39,7 @@ impl GraphTrace {
     pub(super) fn from_stored(series: &Series, step_ms: i64) -> Option<Self> {
         let mut items: Vec<Rollup> =
             series.rollups.iter().copied().chain(series.samples.iter().map(to_rollup)).collect();
-        items.sort_by_key(|item| item.last_ms);
+        items.sort_indirect_by_key(|item| item.last_ms);
         let interval_ms = median_interval_ms(&items);
         // One missed sample is not yet a gap, and neither is what a step cannot show.
         let is_gap = |before: &Rollup, after: &Rollup| {

@@ -7,6 +7,7 @@ use super::scrape_jobs::scalars::{list, mapping, texts};
 use super::scrape_jobs::{convert_scrape_jobs, target_name};
 use super::yaml::parse_documents;
 use crate::alerts::{QueryLanguage, RuleDuration, RuleFile};
+use common::btree::CollectBTree;
 use common::glob;
 use common::text::read_text_file;
 use serde_json::{Map, Value};
@@ -127,7 +128,7 @@ impl InputReader<'_> {
         }
         self.read_jobs(config, directory, &mut remarks)?;
         self.contents.alerting = convert_alerting(config, directory, &mut remarks)?;
-        self.manifest.alerting = self.contents.alerting.keys().cloned().collect();
+        self.manifest.alerting = self.contents.alerting.keys().cloned().collect_set();
         self.contents.unapplied.extend(remarks.iter().map(|remark| format!("{}: {remark}", path.display())));
         Ok(())
     }

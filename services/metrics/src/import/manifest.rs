@@ -6,6 +6,7 @@ use crate::listing::RecordListing;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::NoContent;
+use common::btree::CollectBTree;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::Admin;
@@ -75,7 +76,7 @@ async fn list_manifests(State(host): State<Host>) -> Result<Json<ImportManifestL
             from_json(&record.value)?,
         ))
     });
-    Ok(Json(ImportManifestList { imports: imports.collect() }))
+    Ok(Json(ImportManifestList { imports: imports.collect_map() }))
 }
 
 async fn put_manifest(

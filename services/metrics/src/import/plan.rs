@@ -6,6 +6,7 @@
 use super::inputs::ImportContents;
 use super::manifest::{ImportManifest, ImportManifestList};
 use crate::alerts::{Alertmanager, RuleDuration, RuleFile, RuleFileSummary};
+use common::btree::CollectBTree;
 use serde_json::{Map, Value, json};
 use service_host::html::url_encode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,8 +74,7 @@ impl ImportPlan {
         for (path, manifest) in &mut files.manifests {
             manifest.targets.extend(&stored(path).targets & &files.job_names);
         }
-        let interim =
-            BTreeMap::from_iter(files.manifests.iter().map(|(path, now)| (path, now.union(stored(path)))));
+        let interim = files.manifests.iter().map(|(path, now)| (path, now.union(stored(path)))).collect_map();
         for (path, manifest) in interim.iter().filter(|(path, manifest)| *manifest != stored(path)) {
             plan.put_manifest(path, manifest);
         }
@@ -97,7 +97,7 @@ impl ImportPlan {
         let is_removed =
             |name: &&String| before.rule_files.contains(*name) && !kept.rule_files.contains(*name);
         let removed = cluster.rule_files.iter().map(|file| &file.name).filter(is_removed);
-        let removed = BTreeSet::from_iter(removed.filter(|name| !files.rule_files.contains_key(*name)));
+        let removed = removed.filter(|name| !files.rule_files.contains_key(*name)).collect_set();
         plan.changes
             .extend(removed.iter().map(|name| ImportChange::new("rule file", "rule-files", name, None)));
         let removed_targets = &(&before.targets - &kept.targets) & &cluster.targets;
@@ -163,7 +163,7 @@ impl ImportPlan {
         has_alertmanagers: bool,
     ) {
         let (stored, mut unheard) =
-            (BTreeMap::from_iter(cluster.rule_files.iter().map(|file| (&file.name, file))), 0);
+            (cluster.rule_files.iter().map(|file| (&file.name, file)).collect_map(), 0);
         for (name, file) in files {
             let stored = stored.get(name);
             let repeat = receivers.repeat.or_else(|| stored?.repeat);
@@ -209,9 +209,9 @@ impl ImportPlan {
             .rule_files
             .iter()
             .filter(|file| !files.contains_key(&file.name) && !removed.contains(&file.name));
-        let others = BTreeMap::from_iter(
-            others.map(|file| (identity(&file.name, file.groups.clone(), file.rules), &file.name)),
-        );
+        let others = others
+            .map(|file| (identity(&file.name, file.groups.clone(), file.rules), &file.name))
+            .collect_map();
         for (name, file) in files {
             let groups = file.groups.iter().map(|group| group.name.clone()).collect();
             self.warnings.extend(others.get(&identity(name, groups, file.rule_count())).map(|other| {
@@ -257,11 +257,10 @@ impl ManifestChange<'_> {
     fn kept_by_others(&self) -> Vec<String> {
         let Self { path, before, now, files, cluster } = *self;
         let left_files = cluster.rule_files.iter().map(|file| &file.name);
-        let left_files = BTreeSet::from_iter(
-            left_files
-                .filter(|name| before.rule_files.contains(*name) && !files.rule_files.contains_key(*name))
-                .cloned(),
-        );
+        let left_files = left_files
+            .filter(|name| before.rule_files.contains(*name) && !files.rule_files.contains_key(*name))
+            .cloned()
+            .collect_set();
         let left_targets = &(&before.targets - &now.targets) & &cluster.targets;
         let mut sentences = Vec::new();
         for (other, manifest) in
@@ -281,7 +280,7 @@ impl ManifestChange<'_> {
     fn missing_receivers(&self, receivers: &ReceiverOptions) -> Vec<String> {
         let Self { path, before, now, cluster, .. } = *self;
         let earlier = || cluster.rule_files.iter().filter(|file| before.rule_files.contains(&file.name));
-        let stored = BTreeSet::from_iter(cluster.rule_files.iter().map(|file| &file.name));
+        let stored = cluster.rule_files.iter().map(|file| &file.name).collect_set();
         let options = [
             ("webhook", receivers.webhook.is_none() && earlier().any(|file| file.webhook.is_some())),
             ("topic", receivers.topic.is_none() && earlier().any(|file| file.topic.is_some())),

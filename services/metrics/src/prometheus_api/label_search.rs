@@ -5,6 +5,7 @@ use super::parameters::{MATCH, Parameters};
 use super::response::{LabelsJson, json_bytes, success};
 use crate::slot::BlockingWorkPermit;
 use axum::response::Response;
+use common::btree::CollectBTree;
 use proto::Error;
 use serde::Serialize;
 use service_host::Host;
@@ -88,7 +89,7 @@ where
         let _matchers = meter.charge(matchers.iter().map(Matcher::memory_bytes).sum())?;
         // One more than the limit shows that there are more.
         let search = LabelSearch { reader: reader.clone(), matchers, from_ms, to_ms, limit: limit + 1 };
-        union.append(&mut find(search).await?.into_iter().collect());
+        union.append(&mut find(search).await?.into_iter().collect_set());
         while union.len() > limit {
             is_truncated |= union.pop_last().is_some();
         }

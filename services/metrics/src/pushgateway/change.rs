@@ -123,7 +123,7 @@ pub(super) async fn delete_group(host: Host, key: GroupingKey) -> Result<(), Pro
 async fn run_to_end(
     change: impl Future<Output = Result<(), Problem>> + Send + 'static,
 ) -> Result<(), Problem> {
-    tokio::spawn(AuditPrincipal::run_as_principal(AuditPrincipal::current(), change))
+    common::task::spawn(AuditPrincipal::run_as_principal(AuditPrincipal::current(), change))
         .await
         .map_err(|_| Error::unknown(Code::Unavailable, "the node is stopping"))?
 }

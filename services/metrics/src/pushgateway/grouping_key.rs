@@ -5,6 +5,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use common::btree::CollectBTree;
 use std::collections::BTreeMap;
 
 /// The prefix of the groups' keys.
@@ -59,7 +60,7 @@ impl GroupingKey {
             .iter()
             .filter(|(_, value)| !value.is_empty())
             .map(|(name, value)| (name.clone(), value.clone()))
-            .collect()
+            .collect_map()
     }
 
     /// The prefix of its job's groups, that of those with its label names, and its own key. The prefixes end with a slash.

@@ -8,6 +8,7 @@ use crate::listing::RecordListing;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use common::btree::CollectBTree;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use service_host::{Host, Problem};
@@ -85,11 +86,10 @@ fn describe_metrics(group: &MetricGroup, family_name: &str, family: &MetricFamil
             .into_iter()
             .chain(labels)
             .map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let metric =
-            metrics.entry(BTreeMap::from_iter(labels)).or_insert_with_key(|labels| match bound_label {
-                Some(_) => json!({"labels": labels, bounds: {}, "sum": "0", "count": "0"}),
-                None => json!({"labels": labels}),
-            });
+        let metric = metrics.entry(labels.collect_map()).or_insert_with_key(|labels| match bound_label {
+            Some(_) => json!({"labels": labels, bounds: {}, "sum": "0", "count": "0"}),
+            None => json!({"labels": labels}),
+        });
         let suffix = series.name().and_then(|name| name.strip_prefix(family_name)).unwrap_or_default();
         match (bound_label.and_then(|label| series.get(label)), suffix) {
             (_, "_sum") => metric["sum"] = format_shortest(value).into(),

@@ -71,7 +71,7 @@ impl GroupChange {
     }
 
     fn spawn(mut self, unchanged: Option<WritePrecondition>) -> JoinHandle<Option<AppendReport>> {
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             let host = self.host.clone();
             tokio::select! {
                 report = timeout(ATTEMPTS_TIMEOUT, self.append(unchanged)) => report.ok().flatten(),

@@ -11,6 +11,7 @@ use super::target::{ScrapeTarget, TARGETS};
 use crate::SPACE;
 use crate::settings::scrape_interval_ms;
 use client::{Client, Error, NodeId, Record, Value};
+use common::task::SpawnBoxed;
 use service_host::{Failure, Host};
 use service_recipes::{Mirror, stable_hash};
 use service_registry::RegistryCache;
@@ -155,7 +156,7 @@ impl ScrapeAssignment {
                 let (updates, receiver) = watch::channel(Some(endpoint));
                 running.insert(id, updates);
                 // A timeout that a pause of this process has caused must not be recorded as the endpoint's.
-                tasks.spawn(self.host.run_unless_paused(runner.run(receiver)));
+                tasks.spawn_boxed(self.host.run_unless_paused(runner.run(receiver)));
             }
             tokio::select! {
                 changed = targets.changed() => changed?,

@@ -214,7 +214,7 @@ mod tests {
     async fn start_server() -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             loop {
                 let (mut stream, mut head) =
                     (BufReader::new(listener.accept().await.unwrap().0), String::new());

@@ -5,6 +5,8 @@ use super::job::{JobEndpoints, ScrapeJob};
 use super::status::{EndpointList, EndpointStatus};
 use crate::listing::RecordListing;
 use crate::settings::scrape_interval_ms;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use futures_util::future::{join_all, try_join_all};
 use service_host::{Host, Problem};
 use service_recipes::{from_json, missing_space_as_empty};
@@ -57,12 +59,12 @@ impl ClusterStatuses {
         let replies = join_all(asking).await.into_iter();
         let lists = replies.filter_map(|reply| from_json::<EndpointList>(&reply.ok()?.ok()?));
         let mut statuses = Vec::from_iter(lists.flat_map(|list| list.endpoints));
-        statuses.sort_by_key(|status| status.last_scrape_ms);
+        statuses.sort_indirect_by_key(|status| status.last_scrape_ms);
         Ok(Self(
             statuses
                 .into_iter()
                 .map(|it| ((it.job.clone(), it.url.clone(), it.labels.clone()), it))
-                .collect(),
+                .collect_map(),
         ))
     }
 

@@ -2,6 +2,7 @@
 
 use super::relabel::{LabelList, RelabelRules};
 use super::target::ScrapeTarget;
+use common::sort::SortIndirect;
 use service_series::{Labels, NAME_LABEL};
 
 /// The default is that of a target without options.
@@ -87,7 +88,7 @@ impl PageRules {
                 Some((_, own)) => displaced.push((name.to_owned(), std::mem::replace(own, value.into()))),
             }
         }
-        displaced.sort_by_key(|(name, _)| name.len());
+        displaced.sort_indirect_by_key(|(name, _)| name.len());
         for (mut name, value) in displaced {
             while !labels.get(&name).is_empty() {
                 name.insert_str(0, "exported_");

@@ -9,6 +9,7 @@ use super::target::TARGETS;
 use crate::listing::RecordListing;
 use axum::Json;
 use axum::extract::{Query, State};
+use common::btree::CollectBTree;
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -108,7 +109,7 @@ async fn list_targets(
     let mut listing = RecordListing::start(&host).await?;
     let mut jobs = read_jobs(&host, &mut listing, TARGETS).await?;
     let counts = jobs.iter().map(|(job, endpoints)| (job.name.clone(), endpoints.dropped.len()));
-    let dropped_target_counts = shows_dropped.then(|| counts.collect());
+    let dropped_target_counts = shows_dropped.then(|| counts.collect_map());
     let mut data = TargetDiscovery { dropped_target_counts, ..TargetDiscovery::default() };
     jobs.retain(|(job, _)| query.scrape_pool.is_empty() || job.name == query.scrape_pool);
     if shows_active {

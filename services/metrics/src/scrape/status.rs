@@ -1,6 +1,7 @@
 //! The result of each endpoint's last scrape, in the memory of the node that scrapes it.
 
 use super::endpoint::{EndpointId, ScrapeEndpoint};
+use common::btree::CollectBTree;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -47,7 +48,7 @@ pub(super) struct EndpointList {
 }
 
 pub(super) fn label_map(labels: &Labels) -> BTreeMap<String, String> {
-    labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect_map()
 }
 
 impl EndpointStatus {

@@ -2,10 +2,11 @@
 
 use super::relabel::RelabelConfig;
 use crate::settings::{INTERVAL_MS_MAX, INTERVAL_MS_MIN};
+use common::btree::CollectBTree;
 use reqwest::Url;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The prefix of the targets' keys.
 pub(super) const TARGETS: &str = "targets/";
@@ -165,7 +166,7 @@ impl ScrapeTarget {
         };
         let addresses = self.urls.iter().filter_map(|url| Some(host_and_port(&parse_url(url).ok()?)));
         known == *self
-            && BTreeSet::from_iter(addresses).len() == self.urls.len()
+            && addresses.collect_set().len() == self.urls.len()
             && !["job", "instance"].iter().any(|name| self.labels.contains_key(*name))
     }
 

@@ -3,6 +3,7 @@
 use crate::activity::{ClientState, ClientSummary, LISTED_CLIENTS_MAX, NodeActivity};
 use crate::redis_cli::RedisCli;
 use client::{NodeId, TopologyNode};
+use common::sort::SortIndirect;
 use maud::{Markup, html};
 use service_cli::terminal::format_duration_ms;
 use service_host::html::{
@@ -131,7 +132,7 @@ fn render_slow_commands(answers: &[(NodeId, &NodeActivity)]) -> Markup {
             .iter()
             .flat_map(|(node, activity)| activity.slow_commands.iter().map(move |slow| (node, slow))),
     );
-    commands.sort_by_key(|(_, slow)| slow.age_ms);
+    commands.sort_indirect_by_key(|(_, slow)| slow.age_ms);
     let rows = html! {
         @for (node, slow) in commands.iter().take(ROWS_PER_PAGE) {
             tr {

@@ -6,6 +6,7 @@ use super::key_reference::{
 use crate::node::RedisNodeState;
 use crate::redis_cli::RedisCli;
 use client::{Client, Error};
+use common::sort::SortIndirect;
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use service_host::html::{ROWS_PER_PAGE, copyable, empty_state, live_region, render_table, url_encode};
@@ -33,7 +34,7 @@ pub(super) async fn render_page(
     }
     let (cursor, cli) = (parameter("cursor").parse().unwrap_or(0), RedisCli::for_node(&node.host).await?);
     let (mut keys, next) = filter.list_keys(&client, cursor).await?;
-    keys.sort_by(|a, b| a.key.cmp(&b.key));
+    keys.sort_indirect_by(|a, b| a.key.cmp(&b.key));
     let rows = html! { @for summary in &keys { (render_row(db, summary, &cli, &request.caller)) } };
     let is_whole = cursor == 0 && next.is_none();
     let content = html! {

@@ -5,6 +5,7 @@
 //! and one broken link moves none. Time is counted in ticks, so that a starved process does not blame its peers.
 
 use super::settings::AdvertisedAddress;
+use common::btree::CollectBTree;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -149,7 +150,7 @@ impl MasterElection {
     pub(super) fn serving_nodes(&self) -> BTreeMap<u64, AdvertisedAddress> {
         let peers =
             self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.live_status()?.address.clone()?)));
-        peers.chain(self.address.clone().map(|address| (self.node, address))).collect()
+        peers.chain(self.address.clone().map(|address| (self.node, address))).collect_map()
     }
 
     /// A majority of the cluster's nodes.

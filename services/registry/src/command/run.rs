@@ -9,6 +9,7 @@ use crate::machine::without_brackets;
 use crate::registry::{Registry, is_owner_conflict};
 use clap::Args;
 use client::{Client, Error};
+use common::btree::CollectBTree;
 use rustix::process::Signal;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::program::{
@@ -130,7 +131,7 @@ impl RunArgs {
         let registration = Registration {
             address,
             port: self.port,
-            tags: self.tags.iter().cloned().collect(),
+            tags: self.tags.iter().cloned().collect_set(),
             meta: Default::default(),
             ttl_ms: to_millis(self.ttl),
         };

@@ -8,6 +8,8 @@ use crate::instance::Instance;
 use crate::registry::Registry;
 use crate::snapshot::{InstanceWithHealth, RegistrySnapshot};
 use crate::timeline::MINUTE_MS;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use maud::html;
 use service_host::html::{
     ActionForm, Listing, badge, breadcrumbs, facts, live_region, render_table, url_encode,
@@ -16,7 +18,6 @@ use service_host::{
     Caller, ConsolePageRequest, Failure, Host, Markup, PageNotFound, PermissionTarget, Right,
 };
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 pub(super) async fn render_service(
     host: &Host,
@@ -31,13 +32,13 @@ pub(super) async fn render_service(
         (history.minute, history.services.get(service).cloned().unwrap_or_default())
     };
     // Instances that left within the hour keep their row.
-    let mut instances = BTreeMap::from_iter(recorded.instances.keys().map(|name| (name.as_str(), None)));
+    let mut instances = recorded.instances.keys().map(|name| (name.as_str(), None)).collect_map();
     instances.extend(snapshot.programs.iter().map(|found| (found.instance.instance.as_str(), Some(found))));
     if instances.is_empty() {
         return Err(Box::new(PageNotFound::new(format!("service {service} is not registered"))));
     }
     let mut rows: Vec<(&str, Option<&InstanceWithHealth>)> = Vec::from_iter(instances);
-    rows.sort_by_key(|(_, found)| Reverse(found.map(|found| found.health)));
+    rows.sort_indirect_by_key(|(_, found)| Reverse(found.map(|found| found.health)));
     let listing = Listing::new(PATH, request);
     let (rows, pager) = listing.select(rows, |(name, _)| name);
     let counts =

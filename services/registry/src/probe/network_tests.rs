@@ -20,10 +20,10 @@ impl FakeHttpServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("it has an address");
         let (sender, requests) = mpsc::unbounded_channel();
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let (tls, sender) = (tls.clone(), sender.clone());
-                tokio::spawn(async move {
+                common::task::spawn(async move {
                     let Some(tls) = tls else { return serve_connection(stream, String::new(), sender).await };
                     let stream = tls.accept(stream).await?;
                     let name = stream.get_ref().1.server_name().unwrap_or_default().to_owned();

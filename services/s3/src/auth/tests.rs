@@ -6,6 +6,7 @@ use crate::testing::header_map;
 use axum::http::Request;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use common::btree::CollectBTree;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -152,7 +153,7 @@ fn signatures_are_valid_for_a_limited_time() {
 }
 
 fn form(fields: &[(&str, &str)]) -> BTreeMap<String, String> {
-    fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect_map()
 }
 
 /// A form passes only if its bucket and every field meet a condition.

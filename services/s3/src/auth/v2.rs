@@ -8,6 +8,7 @@ use crate::query::Query;
 use axum::http::request::Parts;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use common::sort::SortIndirect;
 use sha1::{Digest, Sha1};
 use std::collections::BTreeMap;
 use subtle::ConstantTimeEq;
@@ -126,7 +127,7 @@ fn canonical_subresources(query: &Query) -> String {
     let is_signed =
         |name: &str| name.starts_with("response-") || SUBRESOURCES.split(' ').any(|known| known == name);
     let mut subresources: Vec<_> = query.iter().filter(|(name, _)| is_signed(name)).collect();
-    subresources.sort_by_key(|(name, _)| *name);
+    subresources.sort_indirect_by_key(|(name, _)| *name);
     let format = |(index, (name, value)): (usize, (&str, &str))| {
         format!(
             "{}{name}{}{value}",

@@ -1,6 +1,7 @@
 //! Detects whether a crontab is a system crontab, which has a user field, or a user's.
 
 use crate::crontab::{CronJob, Crontab, CrontabFormat};
+use common::btree::CollectBTree;
 use service_cli::program::is_on_path;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,7 +28,7 @@ impl HomeDirectories {
             let mut fields = line.split(':').map(str::to_owned);
             fields.next().zip(fields.nth(4))
         };
-        Self(passwd.lines().filter_map(account).collect())
+        Self(passwd.lines().filter_map(account).collect_map())
     }
 
     pub(super) fn home_directory(&self, user: &str) -> Option<&str> {

@@ -14,6 +14,7 @@ use crate::schedule::{MissedRunPolicy, OverlapPolicy, RunTarget, Schedule};
 use crate::store::SchedulerClient;
 use clap::Args;
 use client::{Client, Code, Error};
+use common::btree::CollectBTree;
 use common::hex;
 use jiff::tz::TimeZone;
 use serde_json::json;
@@ -81,8 +82,8 @@ impl CrontabImportArgs {
             (SchedulerClient::new(client), HomeDirectories::read_etc_passwd(), self.schedule_name_prefix());
         let crontab = self.read_crontab(&accounts)?;
         self.report_diagnostics(&crontab);
-        let existing: BTreeMap<_, _> =
-            schedules.all().await?.into_iter().map(|known| (known.name, known.schedule)).collect();
+        let existing =
+            schedules.all().await?.into_iter().map(|known| (known.name, known.schedule)).collect_map();
         let (mut names, mut rejected, mut target) = (BTreeSet::new(), crontab.rejected.len(), None);
         for job in &crontab.jobs {
             let schedule = self.build_schedule(job, &accounts)?;
@@ -180,7 +181,7 @@ impl CrontabImportArgs {
             .jobs
             .iter()
             .filter_map(|job| Some((job.line, format!("warning: {}", user_warning(job)?))));
-        let all: BTreeSet<_> = rejected.chain(warnings).chain(users).collect();
+        let all = rejected.chain(warnings).chain(users).collect_set();
         all.into_iter().for_each(|(line, message)| print_note(&format!("line {line}: {message}")));
     }
 

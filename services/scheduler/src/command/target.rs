@@ -2,6 +2,7 @@
 
 use super::files::{directory_text, read_text};
 use crate::schedule::ProgramTarget;
+use common::btree::CollectBTree;
 use service_cli::Failure;
 use service_cli::escape::shell_quote;
 use service_cli::program::is_on_path;
@@ -9,7 +10,6 @@ use service_cli::terminal::print_note;
 use service_mapreduce::{Job, JobUploadFiles, Map, Reduce};
 use service_work::command::read_file;
 use service_work::{UploadedFile, WORKDIR_VARIABLE, WorkClient, shebang_problem};
-use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 /// Arguments that were most likely meant for a shell.
@@ -76,8 +76,7 @@ fn parse_command_line(words: &[String], directory: &Path) -> ProgramTarget {
         |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let assignments: Vec<_> =
         words.iter().map_while(|word| word.split_once('=').filter(|(name, _)| is_name(name))).collect();
-    let env: BTreeMap<_, _> =
-        assignments.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+    let env = assignments.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect_map();
     ProgramTarget { command: words[assignments.len()..].to_vec(), env, ..ProgramTarget::default() }
 }
 

@@ -5,6 +5,7 @@ use crate::model::{EndedRun, RunOutcome};
 use crate::status::RunPhase;
 use crate::store::{SchedulerClient, runs_key_prefix};
 use client::{Error, Record};
+use common::sort::SortIndirect;
 use maud::{Markup, html};
 use service_host::html::{HistoryBar, Tone, badge, history_bars};
 use service_recipes::from_json;
@@ -20,7 +21,7 @@ impl RecentRuns {
     pub(super) async fn read(schedules: &SchedulerClient, name: &str) -> Result<Self, Error> {
         let mut records = schedules.space.last(runs_key_prefix(name), None, RUNS_MAX).await?.records;
         // Revisions order them despite clock steps.
-        records.sort_by_key(|record| Reverse(record.revision));
+        records.sort_indirect_by_key(|record| Reverse(record.revision));
         Ok(Self(records))
     }
 

@@ -8,6 +8,7 @@ use super::schedule_url;
 use crate::model::{RunOutcome, ScheduleState};
 use crate::store::{STATES, SchedulerClient, parse_key_name};
 use client::{Error, Record, Revision};
+use common::btree::CollectBTree;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use service_host::html::Tone;
@@ -45,8 +46,8 @@ pub(super) async fn find_problems(host: Host, _caller: Caller) -> Result<Vec<Hea
 pub(super) async fn check_schedules(host: &Host) -> Result<ScheduleHealthReport, Error> {
     let (schedules, cache) = (SchedulerClient::new(host.client()), host.shared::<FailingScheduleCache>());
     let states = schedules.scan_records(STATES).await?.into_iter();
-    let mut changed: BTreeMap<_, _> =
-        states.filter_map(|state| Some((parse_key_name(&state.key, STATES)?, state))).collect();
+    let mut changed =
+        states.filter_map(|state| Some((parse_key_name(&state.key, STATES)?, state))).collect_map();
     let mut report = ScheduleHealthReport::default();
     cache.0.lock().retain(|name, (revision, why)| {
         let is_current = changed.get(name).is_some_and(|state| state.revision == *revision);

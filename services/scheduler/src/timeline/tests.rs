@@ -3,6 +3,7 @@
 use super::*;
 use crate::model::{RunTaskResult, StopReason};
 use crate::schedule::{MessageTarget, MissedRunPolicy, OverlapPolicy, RunTarget, Schedule};
+use common::btree::CollectBTree;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -91,7 +92,7 @@ impl ScheduleSimulation {
     }
 
     fn assert_distinct_names(&self) {
-        let names: BTreeSet<&String> = self.runs.iter().map(|(_, id)| id).collect();
+        let names: BTreeSet<&String> = self.runs.iter().map(|(_, id)| id).collect_set();
         assert_eq!(names.len(), self.runs.len(), "{:?}", self.runs);
     }
 

@@ -1,6 +1,7 @@
 //! Recorded lines of real clients, limits and expiry, from the bytes to the samples.
 
 use super::*;
+use common::btree::CollectBTree;
 use proptest::prelude::*;
 
 const CONFIG: AggregatorConfig = AggregatorConfig {
@@ -49,7 +50,7 @@ impl AggregatorFixture {
         self.flush_samples()
             .into_iter()
             .map(|(name, samples)| (name, samples.last().unwrap().value))
-            .collect()
+            .collect_map()
     }
 }
 

@@ -5,6 +5,7 @@ use crate::aggregate::{AggregateFunction, PartialAggregate};
 use crate::machine::{CommitLimits, EmittedWindowResult, WindowLifecycleStage};
 use crate::position::{KeySourcePosition, LogPosition, TopicPosition};
 use crate::window::{WindowBounds, WindowKind};
+use common::btree::CollectBTree;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -50,7 +51,7 @@ impl DurableTestState {
                 latest.insert(key.clone(), (*of, WindowAggregateCell { place: *place, ..cell.clone() }));
             }
         }
-        latest.into_iter().map(|(key, (_, cell))| (key, cell)).collect()
+        latest.into_iter().map(|(key, (_, cell))| (key, cell)).collect_map()
     }
 
     /// Commits, or crashes midway if `dies` returns true; returns whether it committed.

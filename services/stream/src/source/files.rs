@@ -12,6 +12,8 @@ use super::{READ_BYTES_MAX, SourceItem, SourceReadResult, SourceRecord};
 use crate::position::{FileReadPosition, FileSourcePosition, PositionUpdate};
 use crate::skipped::{SkipReasonCounts, format_count_with_noun};
 use bytes::Bytes;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use common::text::{describe_binary, is_gzip};
 use listing::{MatchedFile, file_error, list_matching_files};
 use service_work::{AttemptError, TextEncoding};
@@ -100,7 +102,7 @@ impl FileSourceReader {
     pub(super) fn new(patterns: &[String], at: &FileSourcePosition) -> Self {
         let files = at.files.iter().map(|(number, at)| (*number, TailedFile::new(at.clone())));
         let (patterns, is_closed) = (patterns.to_vec(), at.is_closed);
-        Self { patterns, files: files.collect(), is_closed, last: 0, last_scan: None }
+        Self { patterns, files: files.collect_map(), is_closed, last: 0, last_scan: None }
     }
 
     pub(super) async fn next(&mut self, timeout: Duration) -> Result<SourceReadResult, AttemptError> {
@@ -184,7 +186,7 @@ impl FileSourceReader {
         if self.is_closed {
             return Ok(());
         }
-        found.sort_by(|left, right| left.path.cmp(&right.path));
+        found.sort_indirect_by(|left, right| left.path.cmp(&right.path));
         for found in found.into_iter().filter(|found| found.bytes > 0) {
             let number = self.files.last_key_value().map_or(0, |(last, _)| last + 1);
             let at = initial_file_position(&found).await?;

@@ -8,6 +8,7 @@ use super::{READ_RECORDS_MAX, SourceItem, SourceReadResult, SourceRecord};
 use crate::position::{LogPosition, PositionUpdate};
 use client::Client;
 use client::log::{ConsumedRecord, ReadStart, RecordPage, Topic};
+use common::btree::CollectBTree;
 use service_work::{AttemptError, TopicUrl};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -88,7 +89,7 @@ impl LogSourceReader {
     /// Whether any partition, also a new one, has something to read within `timeout`.
     async fn await_records(&self, timeout: Duration) -> Result<bool, AttemptError> {
         let Some(topic) = &self.topic else { return Ok(true) };
-        let from = ReadStart::Offsets((0..).zip(self.at.next.iter().copied()).collect());
+        let from = ReadStart::Offsets((0..).zip(self.at.next.iter().copied()).collect_map());
         let page = self.client.read_topic(topic).from(from).records_max(1).next_page(timeout).await?;
         Ok(page.next_offsets.iter().any(|(partition, next)| *next > self.at.next_offset(*partition)))
     }

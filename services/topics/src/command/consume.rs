@@ -8,6 +8,7 @@ use axum::http::Method;
 use clap::Args;
 use client::Client;
 use client::log::{ConsumedRecord, DamagedOffsets, ReadStart};
+use common::btree::CollectBTree;
 use service_cli::Failure;
 use service_cli::output::{OutputFormat, escape_field, write_bytes};
 use service_cli::terminal::print_note;
@@ -60,7 +61,7 @@ pub(super) async fn consume(client: &Client, args: ConsumeArgs, output: OutputFo
         Some(path) => {
             let GroupOffsets { offsets, .. } = get_json(client, path).await?;
             ReadStart::Offsets(
-                offsets.iter().map(|committed| (committed.partition, committed.offset)).collect(),
+                offsets.iter().map(|committed| (committed.partition, committed.offset)).collect_map(),
             )
         }
         None => args.from,

@@ -4,6 +4,7 @@ use super::summary::{FIGURE_NAMES, TopicStatus, read_statuses};
 use super::{PATH, actions, groups, parameter, records, topic_url, truncated_scan_notice};
 use crate::admin::has_undelivered;
 use crate::lookup::open_topic;
+use common::sort::SortIndirect;
 use maud::{Markup, html};
 use service_cli::terminal::format_bytes;
 use service_host::html::{Listing, Tone, badge, breadcrumbs, facts, live_region, render_table};
@@ -90,7 +91,7 @@ fn render_partitions(request: &ConsolePageRequest, topic: &Topic, status: &Topic
 fn render_settings(caller: &Caller, topic: &Topic) -> Markup {
     // The settings that users change most come first.
     let mut settings = topic.config.describe();
-    settings.sort_by_key(|setting| !setting.name.starts_with("retention."));
+    settings.sort_indirect_by_key(|setting| !setting.name.starts_with("retention."));
     let rows = html! {
         @for setting in settings {
             tr data-name=(setting.name) {

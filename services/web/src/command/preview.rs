@@ -52,7 +52,7 @@ pub(super) async fn serve(
         };
         let (source, proxy) = (source.clone(), proxy.clone());
         let peer = ConnectionPeer { address: address.ip(), is_encrypted: false };
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             let answered = OperationMetrics::default();
             // Limit the lifetime, because browsers keep idle connections open.
             match timeout(

@@ -26,7 +26,7 @@ async fn connect(host: &str, is_allowed: bool) -> (DuplexStream, TcpListener) {
     let allow = if is_allowed { address.to_string() } else { String::new() };
     let proxy = Proxy::new(EgressPolicy::new(allow.parse().expect("a setting"), None));
     let (browser, server) = duplex(64 << 10);
-    tokio::spawn(async move {
+    common::task::spawn(async move {
         let (peer, _folder) =
             (ConnectionPeer { address: Ipv4Addr::new(192, 0, 2, 7).into(), is_encrypted: false }, folder);
         WebConnection::new(

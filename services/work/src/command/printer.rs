@@ -4,12 +4,12 @@ use crate::log_chunk::OutputStream;
 use crate::output::{AttemptOutput, LogLine};
 use crate::task::TaskInfo;
 use crate::work_client::WorkClient;
+use common::task::spawn_blocking;
 use serde_json::json;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::{print_note, print_stderr};
 use service_cli::{Failure, output};
 use std::io::{self, IsTerminal};
-use tokio::task::spawn_blocking;
 
 /// Tracks the state of stdout and of the current line.
 #[derive(Clone, Copy, Debug, Default)]

@@ -6,6 +6,8 @@ use crate::summary::is_service_job;
 use crate::task::TaskInfo;
 use crate::task_cache::CachedJobTasks;
 use client::{Error, Range, Record};
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use service_recipes::{missing_space_as_empty, scan_prefix};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -27,7 +29,7 @@ impl WorkClient {
     /// As any read.
     pub async fn jobs(&self) -> Result<Vec<JobSummary>, Error> {
         let mut jobs = Vec::from_iter(scan_prefix(&self.space, JOBS).await?.iter().filter_map(parse_job));
-        jobs.sort_by_key(|job| Reverse(job.since_ms));
+        jobs.sort_indirect_by_key(|job| Reverse(job.since_ms));
         Ok(jobs)
     }
 
@@ -44,7 +46,7 @@ impl WorkClient {
                     .scan(Range { start: format!("{JOBS}{{{service}0").into(), ..Range::prefix(JOBS) });
             }
         }
-        jobs.sort_by_key(|job| Reverse(job.since_ms));
+        jobs.sort_indirect_by_key(|job| Reverse(job.since_ms));
         Ok(jobs)
     }
 
@@ -80,7 +82,7 @@ impl WorkClient {
             let job = job_of(records.first()?)?;
             Some((job.strip_prefix(prefix)?.to_owned(), CachedJobTasks::from_scan(job, records).task_infos()))
         });
-        Ok(jobs.collect())
+        Ok(jobs.collect_map())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Preferred leaders by zone and by round trips.
 
 use super::*;
+use common::btree::CollectBTree;
 
 /// Six groups with a replica on each node; node N is in the zone zN.
 fn cluster(nodes: u64) -> ControllerFixture {
@@ -14,7 +15,7 @@ fn leaders(rig: &ControllerFixture) -> Vec<u64> {
 }
 
 fn leading_nodes(rig: &ControllerFixture) -> Vec<u64> {
-    BTreeSet::from_iter(leaders(rig)).into_iter().collect()
+    leaders(rig).collect_set().into_iter().collect()
 }
 
 /// Reports the round trips of node `id` to n1, n2 and so on.

@@ -16,9 +16,10 @@ use crate::pacing::DutyCycle;
 use crate::records::{COMMITTED, parse_blob_record};
 use crate::status::{ChunkCensus, empty_copy_counts};
 use client::Value;
+use common::btree::CollectBTree;
 use proto::{NodeId, WritePrecondition};
 use record::{CensusRecord, CensusTally, CensusTrigger};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -216,7 +217,7 @@ impl CensusRun<'_> {
     }
 
     async fn count_slot(&mut self, slot: Slot, expected: Vec<ChunkId>) -> Result<(), ChunkError> {
-        let (node, expected) = (self.node, BTreeSet::from_iter(expected));
+        let (node, expected) = (self.node, expected.collect_set());
         let placement = node.placement().await?;
         let mut holders = SlotHolders::survey(node, &placement, slot).await?;
         let mut unlisted =
@@ -245,7 +246,7 @@ impl CensusRun<'_> {
 
 /// Tells each node that has answered what it lacks, and what it holds needlessly.
 fn hint_misplaced(node: &ChunkNode, slot: Slot, holders: &SlotHolders, expected: &BTreeSet<ChunkId>) {
-    let mut has_work = BTreeMap::from_iter(holders.listings().map(|(holder, _)| (holder, false)));
+    let mut has_work = holders.listings().map(|(holder, _)| (holder, false)).collect_map();
     for &chunk in expected.iter().filter(|chunk| holders.copies(**chunk) > 0) {
         for (holder, has_work) in &mut has_work {
             *has_work |= holders.is_keeper(*holder, chunk) != holders.holds(*holder, chunk);

@@ -7,6 +7,7 @@ use crate::fetch::fetch_chunk;
 use crate::message::ChunkError;
 use crate::node::ChunkNode;
 use crate::repair::{FETCH_CONCURRENCY, ROUND_INTERVAL};
+use common::btree::CollectBTree;
 use futures_util::{StreamExt, stream};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -30,7 +31,7 @@ pub(crate) async fn run(node: &Arc<ChunkNode>) -> Infallible {
 }
 
 async fn check_chunks(node: &Arc<ChunkNode>, chunks: &[ChunkId]) -> Result<(), ChunkError> {
-    let (placement, mut referenced) = (node.placement().await?, BTreeSet::from_iter(chunks.iter().copied()));
+    let (placement, mut referenced) = (node.placement().await?, chunks.iter().copied().collect_set());
     let mut local = BTreeSet::new();
     for &chunk in chunks {
         local.extend(node.store.contains(chunk).await?.then_some(chunk));

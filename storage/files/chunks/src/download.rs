@@ -108,7 +108,7 @@ impl Download {
         let (blob, range) = self.take_range(permit.bytes() as u64)?;
         // The own block stays reserved after the last piece, so that a client that stalls on it can be evicted.
         let (node, guard) = (self.node.clone(), (permit, self.own_block.clone()));
-        Some(tokio::spawn(async move { Ok(attach(read_piece(node, blob, range).await?, guard)) }))
+        Some(common::task::spawn(async move { Ok(attach(read_piece(node, blob, range).await?, guard)) }))
     }
 
     fn take_range(&mut self, memory_bytes: u64) -> Option<(Blob, Range<u64>)> {

@@ -171,9 +171,9 @@ impl Chunks {
         let (chunk, mut buffer) = (ChunkId { blob, number }, WriteBuffer::with_capacity(data.len()));
         buffer.extend(&data);
         let (request, (durable, outcome)) = (buffer.seal(chunk, placement.space), oneshot::channel());
-        tokio::spawn(
-            async move { replication::replicate(&node, &placement, (chunk, request), durable).await },
-        );
+        common::task::spawn(async move {
+            replication::replicate(&node, &placement, (chunk, request), durable).await
+        });
         outcome.await.map_err(|_| Error::new(Code::Unavailable, "the node is stopping"))?
     }
 

@@ -10,6 +10,7 @@ use crate::node::ChunkNode;
 use crate::reader::{read_chunk, sources};
 use crate::records::{Records, decode};
 use client::{Error, Value};
+use common::btree::CollectBTree;
 use proto::Code;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -72,7 +73,7 @@ pub(crate) async fn needed(records: &Records, chunks: &[ChunkId]) -> Result<Vec<
 /// Takes the chunks off the list that are no longer needed or have a copy again.
 pub(crate) async fn review(node: &Arc<ChunkNode>) -> Result<(), ChunkError> {
     let (listed, placement) = (read(&node.records).await?, node.placement().await?);
-    let mut lost = BTreeSet::from_iter(needed(&node.records, &listed).await?);
+    let mut lost = needed(&node.records, &listed).await?.collect_set();
     for chunks in listed.chunk_by(|one, next| one.slot() == next.slot()) {
         let holders = SlotHolders::survey(node, &placement, chunks[0].slot()).await?;
         for chunk in chunks.iter().filter(|chunk| holders.copies(**chunk) > 0) {
@@ -81,7 +82,7 @@ pub(crate) async fn review(node: &Arc<ChunkNode>) -> Result<(), ChunkError> {
                 lost.remove(chunk);
             }
         }
-        let gone = BTreeSet::from_iter(chunks.iter().filter(|chunk| !lost.contains(chunk)));
+        let gone = chunks.iter().filter(|chunk| !lost.contains(chunk)).collect_set();
         if !gone.is_empty() {
             update(&node.records, chunks[0].slot(), |listed| listed.retain(|it| !gone.contains(it))).await?;
             node.request_census();
@@ -111,7 +112,7 @@ async fn update(
     let key = key_of(slot);
     loop {
         let (found, before) = records.get::<Vec<ChunkId>>(&key).await?.unzip();
-        let before = BTreeSet::from_iter(before.unwrap_or_default());
+        let before = before.unwrap_or_default().collect_set();
         let mut after = before.clone();
         change(&mut after);
         if after == before {

@@ -7,6 +7,7 @@ use crate::blob::{SLOTS, Slot};
 use crate::cluster::{Membership, REPLICAS_DEFAULT};
 use crate::format::SpaceIncarnation;
 use bincode::{Decode, Encode};
+use common::sort::SortIndirect;
 use proto::{FormatLevel, Incarnation, NodeId, NodeState};
 
 /// A node that accepts chunks.
@@ -70,7 +71,7 @@ impl Placement {
     pub(crate) fn candidates(&self, slot: Slot) -> Vec<NodeId> {
         let targets = self.targets(slot);
         let mut others: Vec<NodeId> = self.members().filter(|node| !targets.contains(node)).collect();
-        others.sort_by_key(|node| std::cmp::Reverse(hash(*node, slot)));
+        others.sort_indirect_by_key(|node| std::cmp::Reverse(hash(*node, slot)));
         [targets, &others].concat()
     }
 }
@@ -92,7 +93,7 @@ fn members_and_copies(membership: &Membership, replicas: usize) -> (Vec<Member>,
 /// The best-scoring members, spread evenly over the zones. Fewer copies are a prefix of more.
 fn choose_targets(members: &[Member], slot: Slot, copies: usize) -> Vec<NodeId> {
     let mut ranked: Vec<&Member> = members.iter().collect();
-    ranked.sort_by(|a, b| score(b, slot).total_cmp(&score(a, slot)));
+    ranked.sort_indirect_by(|a, b| score(b, slot).total_cmp(&score(a, slot)));
     let mut chosen: Vec<&Member> = Vec::new();
     while chosen.len() < copies && !ranked.is_empty() {
         let copies_in =

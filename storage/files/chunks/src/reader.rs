@@ -6,6 +6,7 @@ use crate::message::{ChunkError, Reply, Request};
 use crate::node::{ChunkNode, DISK_TIMEOUT, PING_TIMEOUT};
 use crate::pins::BlobPin;
 use bytes::{Bytes, BytesMut};
+use common::sort::SortIndirect;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use proto::{Code, Error, NodeId};
@@ -82,7 +83,8 @@ pub(crate) async fn sources(node: &ChunkNode, chunk: ChunkId) -> Result<Vec<Node
     sources.extend(
         node.membership()?.nodes.iter().map(|view| view.node).filter(|other| !placement.is_member(*other)),
     );
-    sources.sort_by_key(|source| (node.peers.is_suspect(*source), !(is_target && *source == node.id)));
+    sources
+        .sort_indirect_by_key(|source| (node.peers.is_suspect(*source), !(is_target && *source == node.id)));
     Ok(sources)
 }
 

@@ -19,6 +19,7 @@ use crate::status::ReleasedBlobs;
 use bincode::BorrowDecode;
 use bytes::Bytes;
 use client::{Client, Error, Operation, Range, Reply, Scan, Transaction, Value};
+use common::btree::CollectBTree;
 use proto::request::item::Record;
 use proto::{Code, IntoError, WritePrecondition, encode};
 use std::collections::BTreeSet;
@@ -366,7 +367,7 @@ impl Records {
         loop {
             let batch;
             (batch, rest) = rest.split_at(rest.len().min(BATCH_KEYS));
-            let keys: BTreeSet<_> = batch.iter().map(|blob| key_of(COMMITTED, blob.id)).collect();
+            let keys = batch.iter().map(|blob| key_of(COMMITTED, blob.id)).collect_set();
             let transaction = self.client.transaction().when(&garbage.key, garbage.unchanged);
             let transaction = keys.into_iter().fold(transaction, Transaction::delete);
             if rest.is_empty() {

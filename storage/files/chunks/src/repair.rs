@@ -12,6 +12,7 @@ use crate::node::ChunkNode;
 use crate::pacing::DutyCycle;
 use crate::placement::Placement;
 use crate::schedule::{RepairBacklog, RepairJob};
+use common::btree::CollectBTree;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};
 use proto::NodeId;
@@ -151,7 +152,7 @@ impl<'a> SlotCheck<'a> {
         let keepers = misplaced.iter().filter(|chunk| self.holders.copies(**chunk) > 0).flat_map(|&chunk| {
             self.holders.keepers_without(chunk).filter(move |keeper| needs_hint(chunk, *keeper))
         });
-        for keeper in BTreeSet::from_iter(keepers).into_iter().filter(|keeper| *keeper != self.node.id) {
+        for keeper in keepers.collect_set().into_iter().filter(|keeper| *keeper != self.node.id) {
             self.node.hint(keeper, [self.slot]);
         }
     }
@@ -189,7 +190,7 @@ impl<'a> SlotCheck<'a> {
     /// Does the most urgent job that can be done.
     async fn copy(&mut self) -> Result<(), ChunkError> {
         let mut failure = None;
-        for copies in BTreeSet::from_iter(self.missing.values().copied()) {
+        for copies in self.missing.values().copied().collect_set() {
             match self.fetch_missing(copies).await {
                 // More urgent chunks of other slots come next.
                 Ok(1..) if failure.is_none() => {

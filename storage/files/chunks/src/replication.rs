@@ -10,6 +10,8 @@ use crate::node::{ChunkNode, DISK_TIMEOUT, PING_TIMEOUT};
 use crate::placement::Placement;
 use crate::status::ReleasedBlobs;
 use bytes::Bytes;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use proto::{Code, Error, NodeId};
@@ -39,13 +41,16 @@ pub(crate) async fn replicate(
         |member: &NodeId| node.peers.free_bytes(*member).is_none_or(|free| free >= request.len() as u64);
     let keepers = candidates.iter().copied().filter(has_room).take(placement.targets(chunk.slot()).len());
     let healthy_keepers = Vec::from_iter(keepers.filter(|keeper| !node.peers.is_suspect(*keeper)));
-    candidates.sort_by_key(|it| (!healthy_keepers.contains(it), node.peers.is_suspect(*it), !has_room(it)));
+    candidates.sort_indirect_by_key(|it| {
+        (!healthy_keepers.contains(it), node.peers.is_suspect(*it), !has_room(it))
+    });
     let send = |to: NodeId| {
         let request = request.clone();
         async move { (to, node.send(to, request, DISK_TIMEOUT).await) }
     };
     let mut candidates = candidates.into_iter();
-    let mut waiting: BTreeSet<NodeId> = candidates.by_ref().take(healthy_keepers.len().max(quorum)).collect();
+    let mut waiting: BTreeSet<NodeId> =
+        candidates.by_ref().take(healthy_keepers.len().max(quorum)).collect_set();
     let mut writes: FuturesUnordered<_> = waiting.iter().copied().map(send).collect();
     let (mut holders, mut failures) = (BTreeSet::new(), Vec::new());
     while holders.len() < quorum {

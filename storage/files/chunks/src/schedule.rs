@@ -4,6 +4,7 @@
 //! copying begins, and the chunks with the fewest copies come first in whichever slot they are.
 
 use crate::blob::{ChunkId, SLOTS, Slot};
+use common::btree::CollectBTree;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -166,7 +167,7 @@ impl RepairSchedule {
             state.generation != generation || state.is_requested || state.retry_at.is_some()
         };
         let of_chunks = self.hinted_chunks.iter().chain(&self.taken_chunks).map(|chunk| chunk.slot());
-        Slot::all().filter(is_unchecked).chain(of_chunks).collect()
+        Slot::all().filter(is_unchecked).chain(of_chunks).collect_set()
     }
 
     pub(crate) fn uncounted_slots(&self, generation: u64) -> usize {

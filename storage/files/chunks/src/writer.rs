@@ -73,7 +73,7 @@ impl BlobWriter {
             node.records.begin(id, node.config.pending_ttl(), is_rewrite).await.map_err(without_effect)?;
             let (window, (abort, aborted)) =
                 (Arc::new(Semaphore::new(WINDOW_CHUNKS as usize)), oneshot::channel());
-            tokio::spawn(supervise_pending(node.clone(), id, window.clone(), aborted));
+            common::task::spawn(supervise_pending(node.clone(), id, window.clone(), aborted));
             let guard = PendingGuard { length: 0, is_committed: false, abort: Some(abort) };
             let blob = Blob { id, length: 0 };
             Ok(Self {
@@ -157,7 +157,7 @@ impl BlobWriter {
             self.outcomes.push_back(outcome);
             let memory = node.memory.reserve_spare_for_write(bytes);
             let is_unreserved = memory.units() < bytes;
-            let write = tokio::spawn(async move {
+            let write = common::task::spawn(async move {
                 replicate(&node, &placement, (chunk, buffer.seal(chunk, placement.space)), durable).await;
                 drop((in_window, in_node_window, memory));
             });

@@ -108,7 +108,7 @@ impl<D: Digest + Default + Send + 'static> BackgroundDigest<D> {
         {
             self.state = hash();
         } else {
-            self.running = Some(tokio::task::spawn_blocking(hash));
+            self.running = Some(common::task::spawn_blocking(hash));
         }
         Ok(())
     }

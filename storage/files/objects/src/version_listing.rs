@@ -6,6 +6,7 @@ use crate::record::{self, VersionRecord};
 use crate::{
     Error, LIST_ENTRIES_MAX, ListRequest, Listing, ObjectInfo, ObjectPath, Objects, VersionId, keys,
 };
+use common::sort::SortIndirect;
 use futures_util::future::try_join;
 
 /// A version or delete marker in a listing.
@@ -49,7 +50,7 @@ impl Listing<ListedVersion> {
     /// Adds `older`, and keeps the first `limit` entries and prefixes of the range that both pages cover.
     fn merge(mut self, older: Self, limit: usize) -> Self {
         self.entries.extend(older.entries);
-        self.entries.sort_by(|one, other| one.key.cmp(&other.key));
+        self.entries.sort_indirect_by(|one, other| one.key.cmp(&other.key));
         self.prefixes.extend(older.prefixes);
         self.prefixes.sort();
         self.prefixes.dedup();

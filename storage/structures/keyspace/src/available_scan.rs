@@ -2,10 +2,11 @@
 
 use crate::footprint::group_of_key;
 use client::{Client, ClusterTopology, Error, Page, Range, ShardSet};
+use common::btree::CollectBTree;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use proto::{GroupId, ShardId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::pending;
 
 /// Reads the first page of `range`, and returns the shards that it lacks. It takes about 3 s to find that a group is down; later
@@ -34,7 +35,7 @@ pub(crate) async fn scan_available(keys: &Client, range: Range) -> Result<(Optio
 
 /// Leaves out the groups that have no shard.
 fn key_of_each_group(cluster: &ClusterTopology) -> BTreeMap<GroupId, String> {
-    let groups = BTreeSet::from_iter(&cluster.shard_groups).len();
+    let groups = cluster.shard_groups.iter().collect_set().len();
     let (mut found, mut keys) = (BTreeMap::new(), (0_u64..).map(|number| number.to_string()));
     while found.len() < groups
         && let Some(key) = keys.next()

@@ -9,6 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::TransportError;
+use common::sort::SortIndirect;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
@@ -129,7 +130,7 @@ impl ChangeFeed {
 /// Opens the stream at this node, or at another if this one refuses it.
 async fn open_watch_stream(host: &Host, path: &str) -> Result<WatchSseReader, Failure> {
     let mut nodes = host.nodes().await?;
-    nodes.sort_by_key(|node| node.id != host.node());
+    nodes.sort_indirect_by_key(|node| node.id != host.node());
     let transport = host.transport();
     let mut last = "the cluster lists no node".to_owned();
     for node in nodes {

@@ -18,6 +18,7 @@ use crate::reply::Reply;
 use crate::streams::{ENTRIES, StreamId, XReadRequest, entry_reply, parse_id_bound, read_entries};
 use crate::view::{CollectionHandle, ScanDirection, TxnView};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use std::collections::BTreeMap;
 
 /// The stream's sections for groups, consumers and pending entries.
@@ -194,7 +195,7 @@ pub(crate) fn load_consumers(
         seen_ms: decode_u64_at(bytes, 0),
         active_ms: decode_u64_at(bytes, 1),
     };
-    Ok(own.map(|(place, bytes)| (Bytes::copy_from_slice(&place[prefix.len()..]), read(&bytes))).collect())
+    Ok(own.map(|(place, bytes)| (Bytes::copy_from_slice(&place[prefix.len()..]), read(&bytes))).collect_map())
 }
 
 /// What a consumer's command has come to.

@@ -4,6 +4,7 @@ use crate::fake_store::{ExecutionResult, FakeStore, split_command};
 use crate::reply::Reply;
 use crate::size::{CommitSizeVerdict, KEYS_MAX, TOO_LARGE, is_head_key};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -174,12 +175,12 @@ fn samples_cover_the_collection() {
     for (count, length, is_distinct) in [(0, 0, true), (149, 149, true), (301, 300, true), (-900, 900, false)]
     {
         let drawn = names(&store.run_command_line(&format!("srandmember s {count}")));
-        assert_eq!((drawn.len(), BTreeSet::from_iter(&drawn).len() == length), (length, is_distinct));
+        assert_eq!((drawn.len(), drawn.iter().collect_set().len() == length), (length, is_distinct));
     }
     let draws = store
         .execute_without_commit(&vec![split_command("srandmember s 5"); 1_500], &BTreeSet::new())
         .replies;
-    assert_eq!(draws.iter().flat_map(names).collect::<BTreeSet<_>>().len(), 300);
+    assert_eq!(draws.iter().flat_map(names).collect_set().len(), 300);
 }
 
 /// Many keys are one commit up to the limit, and rejected beyond it. A collection whose changes exceed a log entry is

@@ -49,6 +49,7 @@ use crate::waiters::KeyWakeupHub;
 use crate::watch_condition::WatchConditions;
 use bytes::Bytes;
 use client::{AuditPrincipal, Client, ClusterTime, Error, Value, WritePrecondition};
+use common::btree::CollectBTree;
 use futures_util::future::try_join_all;
 use service_host::{BudgetHolder, Failure, Host, RequestMemory, Task, with_state};
 use std::borrow::Cow;
@@ -267,7 +268,7 @@ impl CommandEngine {
 
     /// Whether the keys that a command names can be read within `limit`.
     pub(crate) async fn are_keys_available(&self, command: &ValidatedCommand, limit: Duration) -> bool {
-        let footprint = Footprint { heads: command.named_heads().collect(), ..Footprint::default() };
+        let footprint = Footprint { heads: command.named_heads().collect_set(), ..Footprint::default() };
         self.outage.probe(&self.store, &footprint, limit).await.is_ok()
     }
 

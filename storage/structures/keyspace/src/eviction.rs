@@ -18,6 +18,7 @@ use crate::peers::post_to_peers;
 use crate::quota::{StoredSize, read_usage};
 use crate::sweep::{item_range, process_due_markers, remove_items, unchanged_precondition};
 use client::{Client, Error, WritePrecondition};
+use common::sort::SortIndirect;
 use futures_util::future::join_all;
 use service_host::{CLOCK_KEY, Host};
 use std::cmp::Reverse;
@@ -338,7 +339,7 @@ fn worst_candidates(
         Some(EvictionOrder::NearestDeadline) => (candidate.expires_at_ms, Reverse(0)),
         Some(EvictionOrder::Random) | None => (rand::random(), Reverse(0)),
     });
-    sample.sort_by_key(|candidate| !candidate.has_expired(now_ms));
+    sample.sort_indirect_by_key(|candidate| !candidate.has_expired(now_ms));
     sample.truncate(sample.len().div_ceil(SAMPLES_PER_VICTIM));
     sample.retain(|candidate| {
         let is_needed = !target.is_zero();

@@ -8,8 +8,8 @@ use crate::error::{CommandError, CommandResult, collect_all};
 use crate::reply::Reply;
 use crate::view::TxnView;
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use sketch::with_cached_count;
-use std::collections::BTreeSet;
 
 /// Each key costs a pass over all registers, however short its string is.
 const MERGED_KEYS_MAX: usize = 10_000;
@@ -57,7 +57,7 @@ fn read_union(view: &mut TxnView<'_>, keys: &[Bytes]) -> Result<HyperLogLog, Com
         ));
     }
     let first = view.read_string(&keys[0]);
-    let others = collect_all(BTreeSet::from_iter(&keys[1..]).into_iter().map(|key| view.read_string(key)));
+    let others = collect_all(keys[1..].iter().collect_set().into_iter().map(|key| view.read_string(key)));
     let mut union = first?.map(|(string, _)| HyperLogLog::decode(&string)).transpose()?.unwrap_or_default();
     for (string, _) in others?.into_iter().flatten() {
         union.merge(&HyperLogLog::decode(&string)?);

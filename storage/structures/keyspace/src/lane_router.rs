@@ -7,6 +7,7 @@
 use crate::read_cache::StoreKey;
 use crate::unit::{AtomicCommandBatch, AtomicWriteRequest};
 use client::ClusterTopology;
+use common::btree::CollectBTree;
 use parking_lot::Mutex;
 use proto::GroupId;
 use std::collections::btree_map::Entry;
@@ -67,7 +68,7 @@ impl LaneRouter {
             return Route { router: self, lane: LaneId::default(), claimed: Vec::new() };
         }
         unit.add_named_keys_to_footprint();
-        let groups: BTreeSet<GroupId> = unit.footprint.groups(cluster).collect();
+        let groups: BTreeSet<GroupId> = unit.footprint.groups(cluster).collect_set();
         let own = LaneId { groups: groups.into_iter().collect(), has_scripts: unit.has_script() };
         let heads = unit.footprint.heads.iter().take(CLAIMED_HEADS_MAX);
         let claimed: Vec<StoreKey> = heads.clone().filter(|_| own.only_group().is_none()).cloned().collect();

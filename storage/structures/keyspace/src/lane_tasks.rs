@@ -13,6 +13,7 @@ use crate::reply::Reply;
 use crate::reservation::{POLL_INTERVAL, find_reserved_heads};
 use crate::store::RedisStore;
 use crate::unit::AtomicWriteRequest;
+use common::task::SpawnBoxed;
 use service_host::Failure;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -58,7 +59,7 @@ pub(crate) async fn run_lanes(
     let (mut lanes, mut slow_lanes) = (JoinSet::new(), JoinSet::new());
     let [scripts, large] = [1, LARGE_UNIT_LANES].map(|turns| {
         let (queue, waiting) = mpsc::channel(SLOW_UNITS_MAX);
-        slow_lanes.spawn(run_slow_units(context.clone(), waiting, turns));
+        slow_lanes.spawn_boxed(run_slow_units(context.clone(), waiting, turns));
         queue
     });
     let slow = SlowUnitQueues { scripts, large };
@@ -67,7 +68,7 @@ pub(crate) async fn run_lanes(
             biased;
             Some(ended) = slow_lanes.join_next() => return ended?,
             Some(ended) = lanes.join_next() => router.remove_if_closed(&ended?),
-            Some(lane) = new_lanes.recv() => drop(lanes.spawn(run_batches(context.clone(), lane, slow.clone()))),
+            Some(lane) = new_lanes.recv() => drop(lanes.spawn_boxed(run_batches(context.clone(), lane, slow.clone()))),
         }
     }
 }
@@ -169,7 +170,7 @@ async fn run_slow_units(
         while let Some(ended) = running.try_join_next() {
             ended?;
         }
-        running.spawn(run_isolated(context.clone(), unit, turn));
+        running.spawn_boxed(run_isolated(context.clone(), unit, turn));
     }
 }
 

@@ -8,6 +8,7 @@ use crate::budget::MemoryCharge;
 use crate::read_cache::{ReadRequest, ReadResult, StoreKey};
 use crate::store::RedisStore;
 use client::{Error, Transaction, WritePrecondition};
+use common::btree::CollectBTree;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -83,7 +84,7 @@ impl HeldKeyReservations {
     pub(crate) async fn try_reserve_heads(&mut self, heads: Vec<StoreKey>) {
         let room = RESERVED_HEADS_MAX - self.heads.len();
         let new: BTreeSet<StoreKey> =
-            heads.into_iter().filter(|head| !self.heads.contains(head)).take(room).collect();
+            heads.into_iter().filter(|head| !self.heads.contains(head)).take(room).collect_set();
         let reserve = |transaction: Transaction, key: &[u8]| {
             transaction.when(key, WritePrecondition::Absent).put_for(key, self.holder, TTL)
         };

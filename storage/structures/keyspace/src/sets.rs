@@ -11,7 +11,8 @@ use crate::sample::sample_members;
 use crate::scan::ScanRequest;
 use crate::view::{CollectionHandle, TxnView};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use common::btree::CollectBTree;
+use std::collections::BTreeSet;
 
 /// Redis' default `set-max-intset-entries`.
 const SORTED_INTEGERS_MAX: usize = 512;
@@ -23,7 +24,7 @@ pub(crate) fn read_all_members(view: &mut TxnView<'_>, key: &[u8]) -> Result<BTr
 
 /// Adds members to a set; returns how many are new.
 fn add_members(view: &mut TxnView<'_>, key: &[u8], names: &[Bytes]) -> Result<usize, CommandError> {
-    let places: BTreeMap<_, _> = names.iter().map(|name| (encode_member_key(name), name)).collect();
+    let places = names.iter().map(|name| (encode_member_key(name), name)).collect_map();
     let mut set = view.open_or_create(key, CollectionType::Set)?;
     let found: Vec<_> = places.keys().map(|place| view.read_item(&set, NAMES, place)).collect();
     let mut new = 0;

@@ -10,6 +10,7 @@ use crate::peers::post_to_peers;
 use crate::quota::is_listed_space;
 use bytes::Bytes;
 use client::{Client, Code, Error, Value, WatchTarget, WritePrecondition};
+use common::btree::CollectBTree;
 use proto::FormatLevel;
 use serde::{Deserialize, Serialize};
 use service_host::Host;
@@ -107,7 +108,7 @@ impl KeyspaceSettings {
         let policies = self.policies.iter().enumerate().filter(|(_, policy)| policy.evicts());
         let record = SettingsRecord {
             events: self.events.to_string(),
-            policies: policies.map(|(db, policy)| (db, policy.name().to_owned())).collect(),
+            policies: policies.map(|(db, policy)| (db, policy.name().to_owned())).collect_map(),
             needs_backfill: self.needs_backfill,
         };
         serde_json::to_string(&record).expect("strings and numbers encode")

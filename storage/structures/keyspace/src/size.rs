@@ -5,6 +5,7 @@ use crate::read_cache::StoreKey;
 use crate::reply::Reply;
 use crate::view::{PendingWrite, ViewChangesAndReads};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +69,7 @@ impl CommitSizeVerdict {
                     changes.range::<StoreKey, _>(*base..).take_while(|(at, _)| has_key_prefix(base, at));
                 items.count() > records
             };
-            begun.iter().filter(is_above).cloned().collect()
+            begun.iter().filter(is_above).cloned().collect_set()
         };
         let ahead = begun_above(CHUNK_CHANGES_MAX);
         if CommitSize::measure_commit(viewed, &ahead).is_within_limits() {
@@ -120,7 +121,7 @@ impl<'a> CommitSize<'a> {
     fn collections_to_rewrite(&self) -> BTreeSet<StoreKey> {
         let heads_where = |is_meant: &dyn Fn(&[u8], usize) -> bool| -> BTreeSet<StoreKey> {
             let meant = self.item_bytes.iter().filter(|((_, head), bytes)| is_meant(head, **bytes));
-            meant.map(|((db, head), _)| (*db, head.to_vec())).collect()
+            meant.map(|((db, head), _)| (*db, head.to_vec())).collect_set()
         };
         match heads_where(&|_, bytes| bytes > REWRITTEN_BYTES_MIN) {
             large if large.is_empty() => {

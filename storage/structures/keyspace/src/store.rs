@@ -11,6 +11,7 @@ use client::{
     Client, ClusterTime, ClusterTopology, Code, Consistency, Error, PAGE_BYTES, PAGE_RECORDS, Range, Record,
     Transaction, Value, WritePrecondition,
 };
+use common::btree::CollectBTree;
 use futures_util::future::{join_all, try_join, try_join_all};
 use service_host::Host;
 use std::borrow::Cow;
@@ -227,7 +228,7 @@ impl RedisStore {
     /// Those of the client.
     pub(crate) async fn probe_heads(&self, heads: &BTreeSet<StoreKey>) -> Result<(), Error> {
         let cluster = self.cluster();
-        let by_group: BTreeMap<_, _> = heads.iter().map(|at| (group_of_key(&cluster, &at.1), at)).collect();
+        let by_group = heads.iter().map(|at| (group_of_key(&cluster, &at.1), at)).collect_map();
         self.read_versions(&Vec::from_iter(by_group.values().copied())).await?;
         if heads.len() > by_group.len() {
             self.read_versions(&Vec::from_iter(heads.iter().take(CONCURRENT_READS_MAX))).await?;

@@ -35,6 +35,7 @@ use crate::settings::KeyspaceSettings;
 use crate::watch_condition::WatchCondition;
 use bytes::Bytes;
 use client::{ClusterTime, Value};
+use common::btree::CollectBTree;
 use event_log::EventLog;
 use field_expiry::FieldExpiryState;
 use item_ranges::KnownEmptyRanges;
@@ -518,7 +519,7 @@ impl<'a> TxnView<'a> {
         let changed = self.changes.range(range.clone()).map(|(at, _)| at);
         // Only the keys of items have a zero byte.
         let heads = self.heads.range(range).chain(changed).filter(|(_, place)| !place.contains(&0));
-        heads.map(|(_, place)| place.clone()).collect()
+        heads.map(|(_, place)| place.clone()).collect_set()
     }
 
     /// The key and the head at a head's store key; `None` if the key does not exist.

@@ -110,7 +110,7 @@ impl SharedDatabaseWatch {
         let scope = WatchScope::Key(place.clone());
         if registry.scopes.is_empty() {
             registry.scopes.push(scope);
-            tokio::spawn(self.clone().run_watch_loop(registry.scopes.clone()));
+            common::task::spawn(self.clone().run_watch_loop(registry.scopes.clone()));
         } else if registry.scopes != [WatchScope::Database] && !registry.scopes.contains(&scope) {
             registry.scopes = vec![WatchScope::Database];
             self.widened.notify_one();

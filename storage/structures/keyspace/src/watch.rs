@@ -11,6 +11,7 @@ use crate::store::{cluster_error_reply, without_effect};
 use crate::watch_condition::{WatchCondition, WatchConditions};
 use bytes::Bytes;
 use client::{ClusterTime, Error, Value, WritePrecondition};
+use common::btree::CollectBTree;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +70,7 @@ impl WatchedKeys {
 
     /// Those of `heads` that are not watched yet, or the error if they exceed the limit.
     fn unwatched(&self, heads: impl Iterator<Item = StoreKey>) -> Result<BTreeSet<StoreKey>, Reply> {
-        let new: BTreeSet<StoreKey> = heads.filter(|at| !self.keys.contains_key(at)).collect();
+        let new: BTreeSet<StoreKey> = heads.filter(|at| !self.keys.contains_key(at)).collect_set();
         if self.keys.len() + new.len() > WATCHED_KEYS_MAX {
             return Err(Reply::Error(
                 format!("ERR too many watched keys, limit is {WATCHED_KEYS_MAX}").into(),

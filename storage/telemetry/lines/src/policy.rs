@@ -2,6 +2,7 @@
 
 use crate::config::LineStoreConfig;
 use crate::directory::LineExtent;
+use common::sort::SortIndirect;
 use std::ops::Range;
 
 /// A segment below this size, before compression, is worth merging.
@@ -31,7 +32,7 @@ pub(crate) fn expired_segments(
     };
     // By time, because a restore puts old lines after new ones.
     let mut by_time = Vec::from_iter(0..segments.len());
-    by_time.sort_by_key(|index| segments[*index].0.newest_ms);
+    by_time.sort_indirect_by_key(|index| segments[*index].0.newest_ms);
     let mut expired = Vec::from_iter(by_time.into_iter().rev().filter(is_expired));
     expired.reverse();
     expired

@@ -15,8 +15,10 @@ use crate::memory::ScanSlot;
 use crate::position::LinePosition;
 use crate::query::Direction;
 use crate::reader::{LogReader, group_blocks, group_entries};
+use futures_util::future::BoxFuture;
 use proto::Error;
 use service_segments::{JournalEntry, run_blocking};
+use std::any::Any;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +43,7 @@ pub(crate) struct CandidateBlock<'d> {
 }
 
 /// Collects the answer to a query.
-pub(crate) trait LineVisitor: Send + 'static {
+pub(crate) trait LineVisitor: Any + Send {
     /// Returns true if the summary of a segment tells it enough.
     fn take_segment(&mut self, _segment: &LineSegment) -> bool {
         false
@@ -70,16 +72,11 @@ impl ScanRequest {
         slot: ScanSlot,
         visitor: V,
     ) -> Result<(ScanSlot, V, Option<LinePosition>), Error> {
-        let (direction, mut scan) = (self.direction, Scan::new(self, reader, view, slot, visitor));
-        let mut stop = if direction == Direction::Backward { scan.journal().await? } else { None };
-        if stop.is_none() {
-            stop = scan.segments().await?;
-        }
-        if stop.is_none() && direction == Direction::Forward {
-            stop = scan.journal().await?;
-        }
+        let mut scan = Scan::<dyn LineVisitor>::new(self, reader, view, slot, Box::new(visitor));
+        let stop = scan.run().await?;
         let VisitorState { slot, visitor, .. } = scan.take_state();
-        Ok((slot, visitor, stop))
+        let visitor = (visitor as Box<dyn Any>).downcast().expect("a scan keeps its visitor");
+        Ok((slot, *visitor, stop))
     }
 
     /// Whether anything from `first` to `last` lies beyond the cursor.
@@ -103,14 +100,14 @@ impl ScanRequest {
 }
 
 /// What travels to the blocking thread and back.
-struct VisitorState<V> {
+struct VisitorState<V: ?Sized> {
     slot: ScanSlot,
-    visitor: V,
+    visitor: Box<V>,
     folded: Vec<u8>,
 }
 
 /// Its methods return the cursor at which the scan must stop, if it must.
-struct Scan<'a, V> {
+struct Scan<'a, V: ?Sized> {
     reader: &'a LogReader,
     view: &'a Arc<LogView>,
     request: Arc<ScanRequest>,
@@ -120,13 +117,30 @@ struct Scan<'a, V> {
     deadline: Instant,
 }
 
-impl<'a, V: LineVisitor> Scan<'a, V> {
+impl Scan<'_, dyn LineVisitor> {
+    /// Boxed, like the visitor, so that the scan is compiled once for all queries.
+    fn run(&mut self) -> BoxFuture<'_, Result<Option<LinePosition>, Error>> {
+        Box::pin(async move {
+            let direction = self.request.direction;
+            let mut stop = if direction == Direction::Backward { self.journal().await? } else { None };
+            if stop.is_none() {
+                stop = self.segments().await?;
+            }
+            if stop.is_none() && direction == Direction::Forward {
+                stop = self.journal().await?;
+            }
+            Ok(stop)
+        })
+    }
+}
+
+impl<'a, V: LineVisitor + ?Sized> Scan<'a, V> {
     fn new(
         request: ScanRequest,
         reader: &'a LogReader,
         view: &'a Arc<LogView>,
         slot: ScanSlot,
-        visitor: V,
+        visitor: Box<V>,
     ) -> Self {
         let (state, deadline) =
             (VisitorState { slot, visitor, folded: Vec::new() }, Instant::now() + DURATION_MAX);

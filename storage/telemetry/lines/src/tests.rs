@@ -14,6 +14,7 @@ use crate::position::LinePosition;
 use crate::query::LineQuery;
 use crate::severity::Severity;
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -228,7 +229,7 @@ fn lines_that_differ_in_any_part_have_different_identities() {
     ];
     let entry = entry_of(&lines, 3, 1);
     let identities = entry.lines.iter().map(|line| identity_of(&entry.fields(line), &mut Vec::new()));
-    assert_eq!(std::collections::BTreeSet::from_iter(identities).len(), lines.len());
+    assert_eq!(identities.collect_set().len(), lines.len());
 }
 
 #[test]

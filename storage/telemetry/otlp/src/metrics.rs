@@ -266,8 +266,10 @@ impl<E> MetricsTranslator<'_, E> {
 /// Sorted, without empty values. Attributes that get one name share its label: their values are joined by `;`.
 fn to_labels(mut attributes: Vec<Attribute<'_>>) -> Vec<Attribute<'_>> {
     attributes.retain(|(_, value)| !value.is_empty());
+    #[expect(clippy::disallowed_methods, reason = "a hot path")]
     attributes.sort_by(|a, b| a.0.cmp(&b.0));
     let mut labels = Vec::from_iter(attributes.into_iter().map(|(name, value)| (label_name(name), value)));
+    #[expect(clippy::disallowed_methods, reason = "a hot path")]
     labels.sort_by(|a, b| a.0.cmp(&b.0));
     labels.dedup_by(|(name, value), (first_name, joined)| {
         let is_same = name == first_name;

@@ -5,19 +5,18 @@ use crate::fuzzing::{LOGS_JSON, METRICS_JSON, check, samples};
 use axum::body::to_bytes;
 use axum::http::StatusCode;
 use axum::response::Response;
+use common::btree::CollectBTree;
 use protobuf_wire::{WireValue, write_field};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use service_host::Problem;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 fn describe<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> String {
-    Vec::from_iter(BTreeMap::from_iter(labels).iter().map(|(name, value)| format!("{name}={value}")))
-        .join(" ")
+    Vec::from_iter(labels.collect_map().iter().map(|(name, value)| format!("{name}={value}"))).join(" ")
 }
 
 impl LogSink for Vec<String> {

@@ -3,6 +3,7 @@
 use crate::error::ItemError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use common::sort::SortIndirect;
 use protobuf_wire::{Message, WireError, WireValue};
 use std::borrow::Cow;
 
@@ -190,7 +191,7 @@ fn write_json_map(map: &Message<'_, 2>, depth: usize, out: &mut String) -> Resul
     if entries.len() > ATTRIBUTES_MAX {
         return Err(ItemError::Rejected("too_long", "a map has more than 1024 entries"));
     }
-    entries.sort_by_key(|(name, _)| *name);
+    entries.sort_indirect_by_key(|(name, _)| *name);
     out.push('{');
     for (index, (name, value)) in entries.into_iter().enumerate() {
         out.push_str(if index > 0 { "," } else { "" });

@@ -8,6 +8,7 @@ use crate::operators::AggregationOperator;
 use crate::running_aggregate::running_aggregate;
 use crate::statistics::{compare_nan_last, quantile};
 use crate::vector::{StepSeries, StepValue, Vector, group_labels, group_series, with_label};
+use common::sort::SortIndirect;
 use foldhash::{HashMap, HashMapExt};
 use service_series::Labels;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -116,7 +117,7 @@ impl Aggregator<'_> {
         }
         if self.steps == 1 {
             let value = |series: &StepSeries| series.values[0].get().unwrap_or(f64::NAN);
-            members.sort_by(|a, b| compare(value(a), value(b)));
+            members.sort_indirect_by(|a, b| compare(value(a), value(b)));
         }
         Ok(members)
     }

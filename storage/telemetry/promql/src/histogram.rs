@@ -5,6 +5,7 @@ use crate::error::QueryError;
 use crate::statistics::out_of_range_quantile;
 use crate::vector::{StepSeries, Vector, drop_names, group_series, with_label};
 use crate::warnings::QueryWarnings;
+use common::sort::SortIndirect;
 
 const BOUND_LABEL: &str = "le";
 
@@ -35,7 +36,7 @@ pub(crate) fn reduce_histograms(
     for (labels, members) in group_series(vector, budget, |labels| with_label(labels, BOUND_LABEL, ""))? {
         let mut bounded: Vec<(f64, &StepSeries)> =
             members.iter().filter_map(|series| Some((upper_bound(series)?, series))).collect();
-        bounded.sort_by(|a, b| a.0.total_cmp(&b.0));
+        bounded.sort_indirect_by(|a, b| a.0.total_cmp(&b.0));
         results.push(StepSeries::from_fn(labels, steps, budget, |step| {
             buckets.clear();
             for &(bound, series) in &bounded {

@@ -3,6 +3,7 @@
 use crate::budget::EvaluationBudget;
 use crate::error::QueryError;
 use crate::vector::{StepSeries, Vector, labels_size, merge_duplicates, with_label};
+use common::sort::SortIndirect;
 use service_series::{Labels, MatchOp, Matcher, NAME_LABEL, compile_pattern};
 use std::cmp::Ordering;
 
@@ -53,7 +54,7 @@ pub(crate) fn sort_by_label(vector: &mut Vector, names: &[&str], is_descending: 
         });
         orders.find(|order| order.is_ne()).unwrap_or_else(|| a.labels.cmp(&b.labels))
     };
-    vector.sort_by(|a, b| if is_descending { compare(b, a) } else { compare(a, b) });
+    vector.sort_indirect_by(|a, b| if is_descending { compare(b, a) } else { compare(a, b) });
 }
 
 /// The labels of `absent(selector)`: those that the selector sets to one value.

@@ -56,6 +56,7 @@ impl<'a> SeriesTimeline<'a> {
             samples.extend([rollup.last, rollup.first].into_iter().take(rollup.count as usize).rev());
         }
         if samples.len() > count {
+            #[expect(clippy::disallowed_methods, reason = "a hot path")]
             samples.sort_by_key(|sample| sample.time_ms);
         }
         Self { samples, rollups, sample_rows: 0..0, rollup_rows: 0..0, runs: Vec::new() }
@@ -150,6 +151,7 @@ impl<'a> SeriesTimeline<'a> {
             causes.insert(EstimateCause::NeedsSamples);
             let last = rollups.iter().map(|rollup| rollup.last);
             samples.extend(last.filter(|sample| sample.time_ms <= window.end_ms));
+            #[expect(clippy::disallowed_methods, reason = "a hot path")]
             samples.sort_by_key(|sample| sample.time_ms);
         }
         samples

@@ -16,6 +16,7 @@ use crate::writer::after_writes;
 use bytes::Bytes;
 use chunks::BlobId;
 use client::{Client, Consistency, Transaction};
+use common::sort::SortIndirect;
 use futures_util::future::BoxFuture;
 use progress::RestoreProgress;
 use proto::{Code, Error, FormatLevel, IntoError};
@@ -222,7 +223,7 @@ impl StoreBackup {
                 entries.push((time_ms, value));
             }
         }
-        entries.sort_by_key(|(time_ms, _)| *time_ms);
+        entries.sort_indirect_by_key(|(time_ms, _)| *time_ms);
         Ok(entries.into_iter().map(|(_, value)| value).collect())
     }
 }

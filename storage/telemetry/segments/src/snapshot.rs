@@ -6,6 +6,7 @@ use crate::keys::WriterId;
 use crate::segment::Segment;
 use crate::state::{SealProgress, StoreState};
 use client::Range;
+use common::sort::SortIndirect;
 use proto::{Code, Error, IntoError, Revision};
 use service_recipes::scan_prefix;
 use std::collections::BTreeMap;
@@ -171,7 +172,7 @@ impl SnapshotCache {
     fn assemble(&self, state: StoreState) -> Snapshot {
         let mut ordered: Vec<_> = self.entries.iter().collect();
         // The entries of a recreated shard share one revision.
-        ordered.sort_by_key(|(_, (revision, entry))| (*revision, entry.time_ms));
+        ordered.sort_indirect_by_key(|(_, (revision, entry))| (*revision, entry.time_ms));
         let (entry_keys, mut entries): (Vec<_>, Vec<_>) =
             ordered.into_iter().map(|(key, (_, entry))| (*key, entry.clone())).unzip();
         let (mut next_sequence, mut last_time_ms) = (state.sealed.next_sequence, state.sealed.last_time_ms);

@@ -90,7 +90,7 @@ impl AppendQueue {
         let mut state = self.state.lock();
         let results = state.push_request(self.access.name, payloads);
         if let Some(writer) = state.idle_writer.take() {
-            tokio::spawn(self.clone().write_until_empty(writer));
+            common::task::spawn(self.clone().write_until_empty(writer));
         }
         results
     }

@@ -14,6 +14,7 @@ use crate::read_windows::ReadWindows;
 use crate::sample::{DAY_MS, HOUR_MS, MINUTE_MS};
 use bincode::{BorrowDecode, Decode, Encode};
 use bytes::Bytes;
+use common::sort::SortIndirect;
 use proto::{Code, Error};
 use service_segments::{Segment, Snapshot};
 use std::fmt::Display;
@@ -165,7 +166,7 @@ impl Block {
             Ok(Self { summary: BlockSummary::from_bytes(&segment.summary)?, segment: segment.clone() })
         };
         let mut blocks = snapshot.segments.iter().map(decode).collect::<Result<Vec<Self>, Error>>()?;
-        blocks.sort_by_key(|block| (block.summary.day, block.is_raw(), block.summary.sequence));
+        blocks.sort_indirect_by_key(|block| (block.summary.day, block.is_raw(), block.summary.sequence));
         Ok(blocks)
     }
 

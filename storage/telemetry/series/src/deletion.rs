@@ -8,9 +8,9 @@ use crate::detailed_series::DetailedSeries;
 use crate::matcher::{Matcher, all_match, key_prefix};
 use crate::merge::merge;
 use crate::sealing::seal_oldest;
+use common::btree::CollectBTree;
 use proto::{Code, Error};
 use service_segments::{SegmentChange, SegmentStore, run_blocking};
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ impl SeriesDeletion {
     pub(crate) async fn execute(self, segments: &SegmentStore) -> Result<(), Error> {
         seal_journal(segments).await?;
         let blocks = Block::list(&segments.snapshot().await?)?;
-        let days = BTreeSet::from_iter(blocks.iter().filter(|it| self.reaches(it)).map(|it| it.summary.day));
+        let days = blocks.iter().filter(|it| self.reaches(it)).map(|it| it.summary.day).collect_set();
         let deletion = Arc::new(self);
         for day in days {
             deletion.delete_from_day(segments, day).await?;
@@ -81,7 +81,7 @@ impl SeriesDeletion {
         let directory = decode_directory(&segments.read(&block.segment, block.directory_range()).await?)?;
         let groups =
             self.selectors.iter().flat_map(|matchers| groups_with_prefix(&directory, &key_prefix(matchers)));
-        for group in BTreeSet::from_iter(groups) {
+        for group in groups.collect_set() {
             let frame =
                 segments.read(&block.segment, directory[group].index_start..directory[group].end).await?;
             let deletion = self.clone();

@@ -39,6 +39,7 @@ impl DetailedSeries {
     /// Orders data that is in the order of its appends. Of samples with one time the last stays, and a sample within a rollup joins it.
     pub(crate) fn normalize(&mut self) {
         if !self.samples.is_sorted_by(|a, b| a.time_ms < b.time_ms) {
+            #[expect(clippy::disallowed_methods, reason = "a hot path")]
             self.samples.sort_by_key(|sample| sample.time_ms);
             self.samples.dedup_by(|later, kept| {
                 let is_duplicate = later.time_ms == kept.time_ms;
@@ -50,6 +51,7 @@ impl DetailedSeries {
         }
         let are_disjoint = self.rollups.is_sorted_by(|a, b| a.last.time_ms < b.start_ms);
         if !are_disjoint {
+            #[expect(clippy::disallowed_methods, reason = "a hot path")]
             self.rollups.sort_by_key(|rollup| rollup.start_ms);
         }
         if !are_disjoint || self.rollups.iter().any(|rollup| self.has_sample_within(rollup)) {

@@ -54,6 +54,7 @@ impl Labels {
 /// Appends the key of `pairs` to `key`, and reorders them.
 pub(crate) fn write_key(pairs: &mut [(&str, &str)], key: &mut String) {
     // Names differ within their first bytes, for which a call of memcmp is not worth it.
+    #[expect(clippy::disallowed_methods, reason = "a hot path")]
     pairs.sort_by(|(a, _), (b, _)| a.bytes().cmp(b.bytes()));
     let (start, mut parts) = (key.len(), 0);
     for_each_part(pairs, |text| {

@@ -4,6 +4,7 @@ use crate::builtins::escape_query;
 use crate::printf::format_general;
 use crate::time::format_time;
 use crate::value::{Samples, Value, check_text_bytes, exactly};
+use common::sort::SortIndirect;
 use regex::bytes::Regex;
 use service_series::{Labels, compile_search_pattern};
 use std::fmt;
@@ -172,7 +173,7 @@ fn to_map(arguments: &[Value]) -> Result<Value, String> {
     let mut entries = Vec::from_iter(
         arguments.iter().enumerate().map(|(index, value)| (format!("arg{index}"), value.clone())),
     );
-    entries.sort_by(|left, right| left.0.cmp(&right.0));
+    entries.sort_indirect_by(|left, right| left.0.cmp(&right.0));
     Ok(Value::Map(entries.into(), weight))
 }
 

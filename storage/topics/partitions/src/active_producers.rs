@@ -9,6 +9,8 @@ use crate::state::{PartitionBounds, PartitionHead};
 use crate::store::{LogStore, decode};
 use crate::topic::Partition;
 use client::Range;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use record_batch::{Producer, RecordBatch};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -37,7 +39,7 @@ pub struct ActiveProducer {
 pub(crate) async fn list(store: &LogStore, partition: &Partition) -> Result<Vec<ActiveProducer>, Error> {
     let head = store.state(partition).await?.head;
     let mut states = Vec::from_iter(read_states(store, partition, &head).await?);
-    states.sort_by_key(|(id, state)| {
+    states.sort_indirect_by_key(|(id, state)| {
         Reverse((head.open_transactions.contains_key(id), state.last_batch().map(|batch| batch.base_offset)))
     });
     // These bounds include every batch that the states name.
@@ -63,9 +65,8 @@ async fn read_states(
     partition: &Partition,
     head: &PartitionHead,
 ) -> Result<BTreeMap<i64, ProducerState>, Error> {
-    let mut states = BTreeMap::from_iter(
-        head.open_transactions.iter().map(|(id, open)| (*id, ProducerState::new(open.epoch))),
-    );
+    let mut states =
+        head.open_transactions.iter().map(|(id, open)| (*id, ProducerState::new(open.epoch))).collect_map();
     let prefix = keys::producers(partition);
     let mut scan = store.reader.scan(Range::prefix(prefix.clone()));
     while states.len() < PRODUCERS_MAX

@@ -7,6 +7,7 @@ use crate::store::LogStore;
 use crate::topic::Partition;
 use bytes::Bytes;
 use client::WatchTarget;
+use common::btree::CollectBTree;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -105,7 +106,7 @@ impl AppendWatchers {
         }
         if !heads.is_empty() && !std::mem::replace(&mut registry.is_following, true) {
             let watchers = self.clone();
-            tokio::spawn(async move {
+            common::task::spawn(async move {
                 tokio::select! {
                     biased;
                     () = watchers.wait_until_idle() => {}
@@ -132,7 +133,7 @@ impl AppendWatchers {
     fn notify_all(&self) {
         let registry = self.registry.lock();
         // In the order of their ids, so that a simulation is repeatable.
-        let all: BTreeMap<_, _> = registry.by_head.values().flatten().collect();
+        let all = registry.by_head.values().flatten().collect_map();
         for wake in all.into_values() {
             wake.has_gap.store(true, Ordering::Release);
             wake.notify.notify_one();

@@ -95,7 +95,7 @@ impl PartitionAppenders {
         queues.insert(partition.id(), queue);
         let mut pipeline = AppendPipeline::new(self.store.clone(), partition.clone(), incoming);
         pipeline.push((partition.clone(), request));
-        tokio::spawn(self.clone().run(pipeline));
+        common::task::spawn(self.clone().run(pipeline));
         pending
     }
 
@@ -258,7 +258,7 @@ impl AppendPipeline {
             let batches = requests.iter().filter_map(|request| request.payload.batch());
             let pieces = batches.map(|batch| batch.as_bytes().clone()).collect();
             let (store, partition) = (self.store.clone(), self.partition.clone());
-            tokio::spawn(async move { store.stage_blob(&partition, pieces, BlobOrigin::Append).await })
+            common::task::spawn(async move { store.stage_blob(&partition, pieces, BlobOrigin::Append).await })
         });
         AppendGroup { requests, staging }
     }

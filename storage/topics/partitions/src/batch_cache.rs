@@ -67,7 +67,7 @@ impl BatchCache {
         while self.account.held_bytes() > self.account.bytes_max() / 2 && self.evict_oldest() {}
         let batch = Arc::new(CachedBatch { decoded, clean_offset: bounds.clean_offset, _memory: memory });
         self.batches.lock().insert(id, (Instant::now(), batch.clone()));
-        tokio::spawn(self.clone().evict_when_idle(id, Arc::downgrade(&batch)));
+        common::task::spawn(self.clone().evict_when_idle(id, Arc::downgrade(&batch)));
     }
 
     /// Returns false if the cache is empty.

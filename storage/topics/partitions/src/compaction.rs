@@ -153,7 +153,7 @@ async fn run_filter<T: Send + 'static>(
         let decoding_bytes = batches.iter().map(|batch| filter.expansion.memory_bytes(batch)).max();
         let bytes = decoding_bytes.unwrap_or(0) + filter.expansion.bytes() + 3 * stored_bytes;
         let (memory, batches) = (reserve_for_batches(&account, bytes..=bytes).await?, batches.clone());
-        let running = tokio::task::spawn_blocking(move || {
+        let running = common::task::spawn_blocking(move || {
             let _memory = memory;
             (work(&mut filter, &batches), filter)
         });

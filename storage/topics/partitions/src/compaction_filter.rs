@@ -5,6 +5,7 @@
 
 use crate::state::AbortedTransactionRecord;
 use bytes::{Bytes, BytesMut};
+use common::btree::CollectBTree;
 use record_batch::{BatchError, ExpansionLimit, RecordBatch};
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -50,7 +51,7 @@ impl CompactionFilter {
             |abort: &AbortedTransactionRecord| ((abort.producer_id, abort.marker_offset), abort.first_offset);
         Self {
             offsets: clean,
-            aborts: aborts.iter().map(by_marker).collect(),
+            aborts: aborts.iter().map(by_marker).collect_map(),
             latest_offsets: HashMap::new(),
             hasher: RandomState::new(),
             keys_max,

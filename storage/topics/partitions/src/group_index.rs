@@ -14,6 +14,7 @@ use crate::store::LogStore;
 use crate::topic::{PARTITIONS_MAX, Topic};
 use client::log::{CommittedOffset, OFFSETS_PREFIX, OffsetKey, SPACE as OFFSETS_SPACE, offset_key};
 use client::{Client, Range, Record, WritePrecondition};
+use common::btree::CollectBTree;
 use serde::{Deserialize, Serialize};
 use service_host::Caller;
 use service_recipes::{from_json, missing_space_as_empty, to_json};
@@ -164,7 +165,7 @@ impl GroupIndex {
             let own = page.records.iter().filter_map(parse).filter(|id| id.topic_id == topic.id);
             groups.extend(own.map(|id| id.group));
         }
-        Ok(groups.into_iter().take(count_max).collect())
+        Ok(groups.into_iter().take(count_max).collect_set())
     }
 
     /// Where `group` continues in `topic`, by partition.
@@ -172,7 +173,7 @@ impl GroupIndex {
         let offsets = self.read(&TopicGroup::new(topic, group)).await?.offsets.into_iter();
         Ok(offsets
             .filter_map(|(partition, stored)| Some((partition, stored.offset.try_into().ok()?)))
-            .collect())
+            .collect_map())
     }
 
     /// Whether all offsets of `group` in `topic` are [expiring ones](encode_expiring_offset).
@@ -244,7 +245,7 @@ impl GroupIndex {
             return Ok(true);
         }
         let mut transaction = self.store.client.space(OFFSETS_SPACE).transaction();
-        for partition in BTreeSet::from_iter((0..partitions).chain(stored.offsets.keys().copied())) {
+        for partition in (0..partitions).chain(stored.offsets.keys().copied()).collect_set() {
             let unchanged = stored.versions.get(&partition).copied().unwrap_or(WritePrecondition::Absent);
             transaction = transaction.when(id.offset_key(partition), unchanged);
             if stored.offsets.contains_key(&partition) {

@@ -9,9 +9,10 @@ use crate::state::PartitionTail;
 use crate::store::{LogStore, decode};
 use crate::topic::{Partition, Topic};
 use client::{Value, WritePrecondition};
+use common::btree::CollectBTree;
 use service_host::LostShards;
 use service_recipes::scan_prefix;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The topics by name, each with the condition that it is unchanged.
@@ -54,7 +55,7 @@ async fn try_repair(store: &LogStore, lost: &LostShards, notes: &mut Vec<String>
         }
     }
     for (topic, unchanged) in read_catalog(store).await?.into_values() {
-        let present = BTreeSet::from_iter(heads.remove(&topic.id).into_iter().flatten().map(|it| it.index));
+        let present = heads.remove(&topic.id).into_iter().flatten().map(|it| it.index).collect_set();
         let missing = Vec::from_iter(topic.all_partitions().filter(|it| !present.contains(&it.index)));
         if missing.is_empty() || topic.is_reserved {
             continue;

@@ -108,7 +108,7 @@ impl ReadMemory {
             let (stored, memory) = (batch.clone(), self.split(bytes));
             let decode = move || (stored.decode_within(limit).and_then(DecodedBatch::detach), memory);
             let (decoded, memory) = match batch.is_compressed() {
-                true => tokio::task::spawn_blocking(decode)
+                true => common::task::spawn_blocking(decode)
                     .await
                     .map_err(|error| Error::unavailable(format!("a batch was not decompressed: {error}")))?,
                 false => decode(),

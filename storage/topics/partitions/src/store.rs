@@ -12,6 +12,7 @@ use bincode::Decode;
 use bytes::{Bytes, BytesMut};
 use chunks::{Blob, Chunks, StagedBlob};
 use client::{Client, Consistency, Operation, Range, Reply, Transaction, WritePrecondition};
+use common::btree::CollectBTree;
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -259,7 +260,7 @@ impl LogStore {
             let failed = |error: Error| partitions.iter().map(|_| Err(error.clone())).collect();
             positions.into_iter().zip(states.unwrap_or_else(failed))
         });
-        let states: BTreeMap<_, _> = join_all(reads).await.into_iter().flatten().collect();
+        let states = join_all(reads).await.into_iter().flatten().collect_map();
         states.into_values().collect()
     }
 

@@ -11,13 +11,14 @@ use crate::store::LogStore;
 use crate::topic::Topic;
 use crate::topic_creations::records_creations;
 use client::Range;
+use common::btree::CollectBTree;
 use service_recipes::missing_space_as_empty;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::time::Instant;
 
 pub(crate) async fn find_topics(store: &LogStore, ids: &[u64]) -> Result<Vec<Option<Arc<Topic>>>, Error> {
-    let mut names: NamesById = ids.iter().map(|id| (*id, None)).collect();
+    let mut names: NamesById = ids.iter().map(|id| (*id, None)).collect_map();
     if !fill_from_cache(store, &mut names) {
         let scan = store.name_scans.fill(&mut names, |wanted| scan_names(store, wanted));
         store.reader.unless_group_is_down(keys::TOPICS, scan).await??;

@@ -6,8 +6,8 @@
 use super::page::{ExpectedOutput, Page, Step};
 use super::{LANES, PORTS, check_steps, pages_in, read, root, with_ports};
 use crate::support::{DevCluster, RunExt};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use tests::{Ports, run};
 
@@ -77,7 +77,7 @@ async fn the_commands_work_and_the_exercises_can_be_solved() {
 
     let list = run(["lab", "exercise"]).await.text();
     let entries = list.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-    let listed = BTreeSet::from_iter(entries.filter(|name| !name.is_empty()));
+    let listed = entries.filter(|name| !name.is_empty()).collect_set();
     let has_exercise = |name: &&String| check_command(&read(&path(name))).contains("lab exercise");
     assert_eq!(listed, names.iter().filter(has_exercise).map(String::as_str).collect());
 }
@@ -145,8 +145,7 @@ async fn run_in_turn(names: &[&str], ports: Ports) {
         if *name == "README" {
             // A command runs once, although several rows or a page have it.
             let pages: String = page_names().iter().map(|name| read(&path(name))).collect();
-            let commands =
-                BTreeSet::from_iter(index_rows(&text).map(|[.., command]| command.trim_matches('`')));
+            let commands = index_rows(&text).map(|[.., command]| command.trim_matches('`')).collect_set();
             let new = commands.into_iter().filter(|command| !pages.lines().any(|line| line == *command));
             steps.extend(new.map(|command| script(&format!("{command} >output || (tail output; exit 1)"))));
         } else {

@@ -74,7 +74,7 @@ impl TestBalancer {
         let stream = TcpStream::connect(&self.address).await.expect("the port is open");
         let (mut client, connection): (SendRequest<Bytes>, _) =
             h2::client::handshake(stream).await.expect("HTTP/2");
-        tokio::spawn(connection);
+        common::task::spawn(connection);
         let request =
             Request::builder().method(method).uri(format!("http://{host}/")).header("te", "trailers");
         client.send_request(request.body(()).expect("a request"), !has_body).expect("a stream")
@@ -100,7 +100,7 @@ pub async fn accept_http2(listener: &TcpListener) -> (Request<RecvStream>, SendR
     let stream = in_time(listener.accept()).await.expect("a connection").0;
     let mut connection = h2::server::handshake(stream).await.expect("HTTP/2");
     let request = in_time(connection.accept()).await.expect("a stream").expect("a request");
-    tokio::spawn(async move { while connection.accept().await.is_some() {} });
+    common::task::spawn(async move { while connection.accept().await.is_some() {} });
     request
 }
 

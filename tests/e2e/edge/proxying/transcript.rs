@@ -3,6 +3,7 @@
 //! The readers here share no code with the balancer. Each character of a case stands for one byte.
 
 use crate::support::{TcpServer, in_time};
+use common::sort::SortIndirect;
 use serde_json::Value;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
@@ -177,7 +178,7 @@ fn describe(start: &str, headers: &Headers, body: &[u8]) -> String {
             || (name.starts_with("x-") && !name.starts_with("x-forwarded") && name != "x-origin")
     };
     let mut shown: Vec<_> = headers.iter().filter(|(name, _)| is_shown(name)).collect();
-    shown.sort_by_key(|(name, _)| name);
+    shown.sort_indirect_by_key(|(name, _)| name);
     let headers: String = shown.iter().map(|(name, value)| format!(" [{name}: {value}]")).collect();
     format!("{start}{headers}{}{}", if body.is_empty() { "" } else { " " }, text(body))
 }

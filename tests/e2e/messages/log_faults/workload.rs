@@ -36,7 +36,7 @@ impl Workload {
         let mut process = command.spawn().expect("Python can be started");
         let (sender, history) = watch::channel(Vec::new());
         println!("the history is in {}", test_support::output_folder().join(HISTORY_FILE).display());
-        tokio::spawn(collect(process.stdout.take().expect("stdout is a pipe"), sender));
+        common::task::spawn(collect(process.stdout.take().expect("stdout is a pipe"), sender));
         Self { process, history }
     }
 
@@ -66,7 +66,8 @@ impl Workload {
 }
 
 async fn collect(output: ChildStdout, history: watch::Sender<Vec<Event>>) {
-    let mut file = BufWriter::new(File::create(test_support::output_folder().join(HISTORY_FILE)).expect("a new file"));
+    let mut file =
+        BufWriter::new(File::create(test_support::output_folder().join(HISTORY_FILE)).expect("a new file"));
     let mut lines = BufReader::new(output).lines();
     while let Some(line) = lines.next_line().await.expect("the history is text") {
         writeln!(file, "{line}").expect("the history can be saved");

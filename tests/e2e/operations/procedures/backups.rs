@@ -5,8 +5,8 @@ use super::kinds::{self, USER_SPACE};
 use super::ledger::Ledger;
 use super::nodes;
 use crate::support::{one_node, until, until_some};
+use common::btree::CollectBTree;
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use tempfile::TempDir;
 use tests::Shape;
@@ -51,7 +51,7 @@ pub async fn restore_into_new_cluster(backup: &Backup) {
 
 pub async fn restore_named_spaces(backup: &Backup) {
     let target = Installation::start(one_node()).await;
-    let spaces = BTreeSet::from_iter(kinds::ALL.iter().flat_map(|kind| kind.spaces()));
+    let spaces = kinds::ALL.iter().flat_map(|kind| kind.spaces()).collect_set();
     let mut words = vec!["restore", &backup.path];
     words.extend(spaces.into_iter().flat_map(|space| ["--space", space]));
     target.command(&words).await;

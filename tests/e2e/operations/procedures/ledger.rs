@@ -4,6 +4,7 @@ use super::installation::Installation;
 use super::kinds::{self, Items, Kind};
 use crate::support::s3::hex;
 use crate::support::until;
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -54,7 +55,7 @@ impl Ledger {
     /// Checks that the cluster holds exactly what it acknowledged.
     pub async fn compare(&self, installation: &Installation, after: &str) {
         let found = checksums(installation, |kind| kind.read(installation)).await;
-        let items: BTreeSet<&String> = self.checksums.keys().chain(found.keys()).collect();
+        let items: BTreeSet<&String> = self.checksums.keys().chain(found.keys()).collect_set();
         let faults = items.into_iter().filter_map(|item| match (self.checksums.get(item), found.get(item)) {
             (Some(_), None) => Some(format!("{item} is lost")),
             (None, Some(_)) => Some(format!("{item} should not exist")),

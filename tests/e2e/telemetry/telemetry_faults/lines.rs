@@ -128,7 +128,7 @@ impl Follower {
     pub(crate) async fn start(workload: Arc<Workload>, seed: u64) -> Self {
         let (mut dice, (seen, lines)) = (Dice::from_seed(seed), watch::channel(Vec::new()));
         let mut cursor = eventually("the log has an end", || read_page(&workload, 0, "")).await.1;
-        let task = tokio::spawn(async move {
+        let task = common::task::spawn(async move {
             loop {
                 let node = dice.within(0..workload.endpoints.len() as u64) as usize;
                 if let Some((page, next)) = read_page(&workload, node, &cursor).await {

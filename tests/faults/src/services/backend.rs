@@ -1,6 +1,7 @@
 //! An HTTP server that is always healthy, for health checks and the balancer. It answers slowly, so that a pause often finds a
 //! node with a request in flight.
 
+use common::task::SpawnBoxed;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,7 +22,7 @@ impl Backend {
     pub(super) async fn start() -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let (address, mut server) = (listener.local_addr()?, JoinSet::new());
-        server.spawn(serve(listener));
+        server.spawn_boxed(serve(listener));
         Ok(Self { address, _server: server })
     }
 }
@@ -29,7 +30,7 @@ impl Backend {
 async fn serve(listener: TcpListener) -> io::Result<()> {
     let mut connections = JoinSet::new();
     loop {
-        connections.spawn(respond(listener.accept().await?.0));
+        connections.spawn_boxed(respond(listener.accept().await?.0));
         // A connection fails when its client has left, which concerns no other.
         while connections.try_join_next().is_some() {}
     }

@@ -1,6 +1,7 @@
 //! A leader that is stopped and goes on, and what it says then: the moment at which it believes to lead and
 //! has been replaced, aimed at rather than waited for.
 
+use common::task::SpawnBoxed;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -59,7 +60,7 @@ async fn a_stopped_leader_answers_nothing_stale() {
 
     stopped.signal("STOP");
     let (acknowledged, ends) = (Arc::new(AtomicU64::new(1)), Arc::new(AtomicBool::new(false)));
-    let writing = tokio::spawn({
+    let writing = common::task::spawn({
         let (acknowledged, ends) = (acknowledged.clone(), ends.clone());
         async move {
             while !ends.load(Ordering::SeqCst) {
@@ -86,7 +87,7 @@ async fn a_stopped_leader_answers_nothing_stale() {
         }
         let at_least = acknowledged.load(Ordering::SeqCst);
         let during = at_resume.is_none();
-        reading.spawn(read(address.clone(), during, number, at_least));
+        reading.spawn_boxed(read(address.clone(), during, number, at_least));
         sleep(if during { READ_PACE } else { READ_PACE_AFTERWARDS }).await;
     }
     ends.store(true, Ordering::SeqCst);

@@ -3,6 +3,8 @@
 //! The topic retains messages for longer than any subscriber lags, so none may be lost. Each message has a unique payload.
 
 use super::{Span, Verdict, at_least};
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -43,7 +45,8 @@ pub(crate) struct Delivery {
 
 /// The payloads of acknowledged publishes that no subscription has received.
 pub(crate) fn undelivered<'a>(publishes: &'a Publishes, subscriptions: &[Subscription]) -> Vec<&'a String> {
-    let delivered: BTreeSet<&String> = deliveries(subscriptions).map(|delivery| &delivery.payload).collect();
+    let delivered: BTreeSet<&String> =
+        deliveries(subscriptions).map(|delivery| &delivery.payload).collect_set();
     let acknowledged = publishes.iter().filter(|(_, publish)| publish.number.is_some());
     acknowledged.map(|(payload, _)| payload).filter(|payload| !delivered.contains(payload)).collect()
 }
@@ -87,7 +90,7 @@ pub(crate) fn check_group(publishes: &Publishes, subscriptions: &[Subscription])
         by_payload.entry(&delivery.payload).or_default().push(delivery);
     }
     for (payload, deliveries) in &mut by_payload {
-        deliveries.sort_by_key(|delivery| delivery.received);
+        deliveries.sort_indirect_by_key(|delivery| delivery.received);
         violations
             .extend(publishes.get(*payload).and_then(|publish| check_redeliveries(publish, deliveries)));
     }

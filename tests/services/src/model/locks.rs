@@ -1,6 +1,7 @@
 //! One holder per lock, and one person per name.
 
 use super::{Span, Verdict};
+use common::sort::SortIndirect;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ impl Hold {
 /// Checks that the holds of each lock do not overlap, and that fencing tokens rise from one to the next.
 pub(crate) fn check(holds: &[Hold], handovers_min: usize) -> Verdict {
     let mut holds: Vec<&Hold> = holds.iter().filter(|hold| hold.from < hold.until).collect();
-    holds.sort_by_key(|hold| hold.from);
+    holds.sort_indirect_by_key(|hold| hold.from);
     let (mut verdict, mut handovers) = (Verdict::default().with_count("holds", holds.len(), 1), 0);
     // For each lock, the hold that ends last among those that have begun.
     let mut latest = BTreeMap::<&str, &Hold>::new();

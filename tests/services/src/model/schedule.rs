@@ -2,7 +2,8 @@
 
 use super::{Span, Verdict};
 use crate::timeline::Timeline;
-use std::collections::{BTreeMap, BTreeSet};
+use common::btree::CollectBTree;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How early a run may be: a clock that is off by less agrees with a right one.
@@ -105,7 +106,7 @@ pub(crate) fn check(history: &History, timeline: &Timeline, faults_end: Duration
 /// A time that runs twice is listed twice, or replaces its first record and publishes more messages than the records explain.
 fn check_once(history: &History, attempts: u64) -> Option<String> {
     for (read, runs) in &history.listings {
-        if runs.iter().map(|run| run.due_ms).collect::<BTreeSet<_>>().len() < runs.len() {
+        if runs.iter().map(|run| run.due_ms).collect_set().len() < runs.len() {
             return Some(format!("a time ran twice: the read at {read} lists it twice"));
         }
     }

@@ -145,7 +145,7 @@ async fn services_keep_the_limits() {
 
     for _ in 0..WATCHES_MAX {
         let mut watch = client.watch(WatchTarget::key("k")).await.unwrap();
-        tokio::spawn(async move { watch.next().await });
+        common::task::spawn(async move { watch.next().await });
     }
     sleep(Duration::from_secs(1)).await;
     client.watch(WatchTarget::key("k")).await.unwrap();
@@ -160,7 +160,7 @@ async fn a_cut_off_service_fails_over() {
     service.cluster().await.unwrap();
     let mut lease = service.lease(10 * MINUTE).await.unwrap();
     let mut watch = service.watch(WatchTarget::key("k")).await.unwrap();
-    let changes = tokio::spawn(async move { watch.next().await });
+    let changes = common::task::spawn(async move { watch.next().await });
     sleep(Duration::from_secs(3)).await;
     peers.partition(&[&host(1)], &[&host(2), &host(3)]);
     sleep(Duration::from_secs(10)).await;

@@ -186,7 +186,7 @@ mod tests {
         });
         let scenario = async move {
             let start = Instant::now();
-            tokio::spawn(async move {
+            common::task::spawn(async move {
                 sleep(Duration::from_millis(1_500)).await;
                 machine.pause(kind);
                 sleep(Duration::from_secs(2)).await;

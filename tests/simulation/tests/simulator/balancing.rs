@@ -2,6 +2,7 @@
 
 mod model;
 
+use common::btree::CollectBTree;
 use model::{ClusterModel, MIB};
 use proto::{ControllerChange, GroupId, NodeId, ShardId};
 use rand::RngExt;
@@ -62,7 +63,7 @@ fn skewed_data_spreads_over_six_nodes() {
             model.sum_by_node(|load, _| load.bytes / MIB)
         );
         for view in model.map().groups {
-            let used: BTreeSet<u64> = view.replicas.keys().map(|node| node.0 % zones).collect();
+            let used: BTreeSet<u64> = view.replicas.keys().map(|node| node.0 % zones).collect_set();
             assert_eq!((view.replicas.len(), used.len() as u64), (3, zones), "seed {seed}");
         }
     }

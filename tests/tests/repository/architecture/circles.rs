@@ -2,8 +2,8 @@
 //!
 //! A file and those in its own folder belong together, so their uses of each other form no cycle.
 
-use common::btree::CollectBTree;
 use super::modules::{Files, Modules, Path, Uses};
+use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 

@@ -4,6 +4,7 @@
 
 use crate::history::{History, Operation, client_id};
 use crate::verdict::{Verdict, Violation};
+use common::btree::CollectBTree;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -179,7 +180,7 @@ impl<'h> ObservedLogs<'h> {
         let message = record.message;
         let final_polls = self.history.of_kind("poll").filter(|(_, poll)| poll.is_final);
         let last_polls: BTreeMap<usize, _> =
-            final_polls.map(|(index, poll)| (poll.node, (index, poll))).collect();
+            final_polls.map(|(index, poll)| (poll.node, (index, poll))).collect_map();
         let is_empty =
             |poll: &Operation| poll.reply().is_some() && polled(poll).all(|(_, log)| log.is_empty());
         match last_polls.values().next() {

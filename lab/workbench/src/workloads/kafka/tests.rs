@@ -5,6 +5,7 @@ use crate::history::Completion;
 use crate::workloads::simulation::{
     concurrent, corrupting, error, grade_one_client, simulate, summary, timeout,
 };
+use common::btree::CollectBTree;
 use rand::rngs::StdRng;
 
 /// A node, a request and what came of it.
@@ -135,7 +136,7 @@ fn store(fault: &'static str) -> impl FnMut(usize, &Value, &mut StdRng) -> Compl
                         rest.skip(usize::from(fault == "skipped message")).take(3).collect::<Vec<_>>(),
                     ))
                 });
-                json!({"msgs": messages.collect::<BTreeMap<_, _>>()})
+                json!({"msgs": messages.collect_map()})
             }
             "commit_offsets" => {
                 committed.extend(offsets(request).map(|(key, offset)| (key.to_owned(), offset)));

@@ -2,6 +2,7 @@
 
 use crate::history::{Completion, Operation};
 use checker::{Interval, Limits, Model, Verdict};
+use common::btree::CollectBTree;
 use std::collections::BTreeSet;
 
 const KEY_DOES_NOT_EXIST: i64 = 20;
@@ -123,7 +124,7 @@ impl Model for Register {
 
 /// Judges the calls of one key. A failure names the call that no order gets past.
 pub(super) fn search(calls: &[RegisterCall], limits: &Limits) -> Verdict<RegisterCall> {
-    let compared: BTreeSet<u64> = calls.iter().filter_map(|call| call.access.compared()).collect();
+    let compared: BTreeSet<u64> = calls.iter().filter_map(|call| call.access.compared()).collect_set();
     let interval = |call: &RegisterCall| {
         // Writes that nobody saw become equal, so the search tries them in one order only.
         let operation = match call.access {

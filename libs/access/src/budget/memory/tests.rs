@@ -57,7 +57,7 @@ async fn stalled_holders_are_evicted_for_any_account() {
     for (name, class, bytes) in [("downloads", Read, 1), ("queries", Read, 300), ("uploads", Write, 300)] {
         let (memory, holder) = (RequestMemory::with_capacity(800), stalled_holder());
         let held = memory.account("downloads", Read).with_holder(&holder).try_reserve(500).unwrap();
-        tokio::spawn(async move { holder.evicted().map(|()| drop(held)).await });
+        common::task::spawn(async move { holder.evicted().map(|()| drop(held)).await });
         assert!(memory.account(name, class).reserve(bytes).await.is_ok(), "{name}");
         assert_eq!(memory.usage()[0].evictions, 1);
     }
@@ -95,7 +95,8 @@ async fn background_work_waits_without_blocking() {
     let memory = RequestMemory::with_capacity(800);
     let (pushes, merges) = (memory.account("pushes", Write), memory.account("merges", Write));
     let mut held = pushes.try_reserve(300).unwrap();
-    let merge = tokio::spawn(async move { merges.reserve_without_deadline(9_000..=9_000).await.units() });
+    let merge =
+        common::task::spawn(async move { merges.reserve_without_deadline(9_000..=9_000).await.units() });
     for _ in 0..100 {
         sleep(Duration::from_millis(10)).await;
         drop(pushes.reserve(100).await.unwrap());

@@ -107,12 +107,12 @@ fn range_after(prefix: &[u8], after: Option<&Bytes>) -> Range {
 mod tests {
     use super::*;
     use client::{Revision, Version};
+    use common::btree::CollectBTree;
     use std::cell::Cell;
-    use std::collections::BTreeSet;
 
     /// The names on all pages, and the number of records read.
     async fn list_all(keys: impl IntoIterator<Item = Bytes>, prefix: &str) -> (Vec<Bytes>, usize) {
-        let (keys, read) = (BTreeSet::from_iter(keys), Cell::new(0));
+        let (keys, read) = (keys.collect_set(), Cell::new(0));
         let scan = |range: Range| {
             let rest = keys.range(range.start.clone()..);
             let mut rest =

@@ -5,6 +5,7 @@ use crate::form::build_url_in_space;
 use access::display_key;
 use bytes::Bytes;
 use client::{Client, Error, Range};
+use common::sort::SortIndirect;
 use futures_util::future::join_all;
 use service_host::{Failure, Host, PermissionTarget, Right, SearchHit, SearchRequest, SearchResults};
 
@@ -35,7 +36,7 @@ pub(crate) async fn search(host: &Host, request: &SearchRequest) -> Result<Searc
     let (mut omissions, mut partial, mut keys) = (Vec::new(), Vec::new(), Vec::new());
     if spaces.len() > SPACES_MAX {
         omissions.push(format!("Keys were searched in {SPACES_MAX} of {} spaces.", spaces.len()));
-        spaces.sort_by_key(|space| space.keys == 0);
+        spaces.sort_indirect_by_key(|space| space.keys == 0);
         spaces.truncate(SPACES_MAX);
     }
     let searches =
@@ -55,7 +56,7 @@ pub(crate) async fn search(host: &Host, request: &SearchRequest) -> Result<Searc
             partial.join(", ")
         ));
     }
-    keys.sort_by_key(|(_, key)| !key.starts_with(request.text.as_bytes()));
+    keys.sort_indirect_by_key(|(_, key)| !key.starts_with(request.text.as_bytes()));
     results.hits.extend(keys.iter().map(|(space, key)| key_hit(space, key)));
     results.hits.truncate(request.limit);
     results.omission = (!omissions.is_empty()).then(|| omissions.join(" "));

@@ -1,5 +1,6 @@
 //! The cluster's spaces, and which of them are the user's.
 
+use common::btree::CollectBTree;
 use serde::Deserialize;
 use service_host::{Host, Problem, Service, is_protected_space};
 use std::collections::BTreeSet;
@@ -45,7 +46,7 @@ struct ServiceSpaces(OnceLock<BTreeSet<&'static str>>);
 /// Tells [`SpaceKind::of`] the binary's services. Those that are off count too, because other nodes may run them.
 pub(crate) fn register_service_spaces(host: &Host, services: &[Box<dyn Service>]) {
     let owners = services.iter().filter(|service| service.has_node_keys());
-    host.shared::<ServiceSpaces>().0.get_or_init(|| owners.map(|service| service.name()).collect());
+    host.shared::<ServiceSpaces>().0.get_or_init(|| owners.map(|service| service.name()).collect_set());
 }
 
 pub(crate) async fn list_spaces(host: &Host) -> Result<SpaceList, Problem> {

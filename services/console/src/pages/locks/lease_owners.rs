@@ -5,6 +5,8 @@
 use crate::pages::keys::SpaceKind;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -61,13 +63,14 @@ struct AttachedKeyJson {
 /// The usage of each of `leases`.
 pub(super) async fn look_up_leases(host: &Host, leases: BTreeSet<u64>) -> BTreeMap<u64, LeaseUsage> {
     let cache = host.shared::<LeaseUsageCache>();
-    let mut usages = BTreeMap::from_iter(
-        leases.into_iter().map(|lease| (lease, cache.0.lock().get(&lease).cloned().unwrap_or_default())),
-    );
+    let mut usages = leases
+        .into_iter()
+        .map(|lease| (lease, cache.0.lock().get(&lease).cloned().unwrap_or_default()))
+        .collect_map();
     let mut stale = Vec::from_iter(
         usages.iter_mut().filter(|(_, usage)| usage.looked_up_at.is_none_or(|at| at.elapsed() >= CACHE_TTL)),
     );
-    stale.sort_by_key(|(_, usage)| usage.looked_up_at);
+    stale.sort_indirect_by_key(|(_, usage)| usage.looked_up_at);
     stale.truncate(LOOKUPS_MAX);
     join_all(stale.into_iter().map(|(lease, usage)| usage.renew(host, *lease))).await;
     cache.0.lock().clone_from(&usages);

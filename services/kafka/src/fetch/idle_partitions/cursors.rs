@@ -32,7 +32,7 @@ impl IdlePartitions {
             return;
         };
         let slot = Arc::downgrade(&self.last);
-        let expiry = tokio::spawn(async move {
+        let expiry = common::task::spawn(async move {
             sleep(KEPT_MAX).await;
             drop(slot.upgrade().and_then(|slot| slot.lock().take()));
         });

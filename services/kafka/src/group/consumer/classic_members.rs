@@ -16,6 +16,7 @@ use crate::group::record::{
 use crate::group::subscription::{
     CONSUMER, NamedPartitions, encode_assignment, encode_subscription, parse_subscription,
 };
+use common::btree::CollectBTree;
 use std::collections::BTreeMap;
 
 /// The client-side assignors that the coordinator can replace. Others, such as that of Kafka Streams, exchange data of their own.
@@ -241,7 +242,7 @@ impl ConsumerGroup {
 /// A classic member's profile, and the partitions that it held when it joined.
 fn parse_member(client: MemberRecord) -> Option<(ConsumerProfile, NamedPartitions)> {
     let (names, owned) = parse_subscription(&client.protocols.first()?.metadata)?;
-    let subscription = Subscription { names: names.into_iter().collect(), ..Subscription::default() };
+    let subscription = Subscription { names: names.into_iter().collect_set(), ..Subscription::default() };
     let client = MemberRecord { assignment: Vec::new(), ..client };
     Some((ConsumerProfile { client, rack_id: None, subscription }, owned))
 }

@@ -4,6 +4,8 @@ use super::ConsumerGroup;
 use crate::group::assignor::{SubscribedTopic, assign_ranges, assign_uniformly};
 use crate::group::record::{Assignor, GROUP_BYTES_MAX, MemberStatus, TopicSnapshot};
 use crate::group::subscription::add_topics;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl ConsumerGroup {
@@ -19,7 +21,7 @@ impl ConsumerGroup {
     }
 
     pub(in crate::group) fn patterns(&self) -> BTreeSet<&String> {
-        self.members().filter_map(|(profile, _)| profile.subscription.pattern.as_ref()).collect()
+        self.members().filter_map(|(profile, _)| profile.subscription.pattern.as_ref()).collect_set()
     }
 
     /// The topics that members name, match according to `matches`, or hold partitions of.
@@ -28,12 +30,12 @@ impl ConsumerGroup {
         matches: &BTreeMap<String, BTreeSet<String>>,
     ) -> BTreeSet<String> {
         let held = self.members().flat_map(|(_, state)| state.assigned.iter().chain(&state.revoking));
-        let held: BTreeSet<_> = held.map(|partition| partition.topic_id).collect();
+        let held = held.map(|partition| partition.topic_id).collect_set();
         let held =
             self.topics.by_name.iter().filter(|(_, topic)| held.contains(&topic.id)).map(|(name, _)| name);
         let named = self.members().flat_map(|(profile, _)| &profile.subscription.names);
         let matched = self.patterns().into_iter().filter_map(|pattern| matches.get(pattern)).flatten();
-        named.chain(matched).chain(held).cloned().collect()
+        named.chain(matched).chain(held).cloned().collect_set()
     }
 
     pub(in crate::group) fn has_room_for(&self, topics: &TopicSnapshot) -> bool {
@@ -59,8 +61,8 @@ impl ConsumerGroup {
     /// Removes this round's subscribers that add a pattern or one of `topics` to the group. A restarted member adds neither.
     /// An empty group no longer knows what its members subscribed to, so it admits those that continue with one of its topics.
     fn refuse_wider_subscribers(&mut self, topics: &TopicSnapshot) {
-        let mut names: BTreeSet<_> = self.topics.by_name.keys().collect();
-        let mut patterns: BTreeSet<_> = self.topics.matches.keys().collect();
+        let mut names = self.topics.by_name.keys().collect_set();
+        let mut patterns = self.topics.matches.keys().collect_set();
         let (new, established): (Vec<_>, Vec<_>) =
             self.members.iter().partition(|(id, _)| self.new_subscribers.contains(*id));
         let was_empty = established.is_empty();
@@ -81,7 +83,7 @@ impl ConsumerGroup {
                     .iter()
                     .any(|name| topics.by_name.contains_key(name) && !names.contains(name))
         });
-        let refused: BTreeSet<_> = wider.map(|(id, _)| id.clone()).collect();
+        let refused = wider.map(|(id, _)| id.clone()).collect_set();
         self.members.retain(|id, _| !refused.contains(id));
     }
 
@@ -112,7 +114,9 @@ impl ConsumerGroup {
         let assignor = self.elect_assignor();
         // A static member keeps its position when it restarts.
         let mut members: Vec<_> = self.members.values_mut().collect();
-        members.sort_by(|left, right| left.profile.client.instance_id.cmp(&right.profile.client.instance_id));
+        members.sort_indirect_by(|left, right| {
+            left.profile.client.instance_id.cmp(&right.profile.client.instance_id)
+        });
         let mut subscribers = BTreeMap::<_, Vec<_>>::new();
         for (position, member) in members.iter().enumerate() {
             for name in self.topics.subscribed(&member.profile.subscription) {
@@ -145,7 +149,7 @@ impl ConsumerGroup {
         if self.members.is_empty() {
             return;
         }
-        let patterns: BTreeSet<_> = self.patterns().into_iter().cloned().collect();
+        let patterns = self.patterns().into_iter().cloned().collect_set();
         self.topics.matches.retain(|pattern, _| patterns.contains(pattern));
         let used = self.used_topics(&self.topics.matches);
         self.topics.by_name.retain(|name, _| used.contains(name));

@@ -5,8 +5,8 @@ use crate::error_code::ErrorCode;
 use crate::group::record::{GroupState, MEMBERS_BYTES_MAX, MemberProtocol, MemberRecord};
 use crate::group::settings::GroupSettings;
 use crate::group::subscription::{add_topics, subscribed_topics};
+use common::btree::CollectBTree;
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
 /// Kafka's default for `group.max.session.timeout.ms`.
 const SESSION_TIMEOUT_MS_MAX: u32 = 30 * 60_000;
@@ -239,7 +239,7 @@ impl Group {
         self.start_generation(GroupState::CompletingRebalance, Some(leader), now_ms);
         let topics_of =
             |member: &MemberRecord| subscribed_topics(&self.summary.protocol_type, &member.protocols);
-        let topics: BTreeSet<_> = self.members().flat_map(topics_of).collect();
+        let topics = self.members().flat_map(topics_of).collect_set();
         // A group without topics would be open to every token.
         if !topics.is_empty() {
             self.summary.topics.clear();

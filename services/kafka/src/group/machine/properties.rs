@@ -3,6 +3,7 @@
 
 use super::tests::{REBALANCE_MS, SESSION_MS, SETTINGS, first_join, protocols};
 use super::*;
+use common::btree::CollectBTree;
 use proptest::prelude::*;
 
 const CLIENTS: usize = 4;
@@ -174,8 +175,8 @@ impl Harness {
 
     fn check_invariants(&self) {
         let (group, members) = (&self.group, || self.group.members.values());
-        let held: BTreeSet<_> =
-            members().flat_map(|member| [member.waiting_join, member.waiting_sync]).flatten().collect();
+        let held =
+            members().flat_map(|member| [member.waiting_join, member.waiting_sync]).flatten().collect_set();
         assert!(held.iter().eq(self.waiting.keys()), "no request is forgotten");
         assert_eq!(group.summary.state == GroupState::Empty, group.members.is_empty());
         assert_eq!(group.summary.generation, self.stored.0.generation);
@@ -185,7 +186,7 @@ impl Harness {
                 .map_or(group.members.is_empty(), |deadline_ms| deadline_ms > self.now_ms)
         );
         let instances: Vec<_> = group.members().filter_map(|member| member.instance_id.as_ref()).collect();
-        assert_eq!(instances.len(), instances.iter().collect::<BTreeSet<_>>().len());
+        assert_eq!(instances.len(), instances.iter().collect_set().len());
         if group.summary.state == GroupState::PreparingRebalance && group.initial_delay_end_ms.is_none() {
             assert!(
                 members().any(|member| member.waiting_join.is_none()),

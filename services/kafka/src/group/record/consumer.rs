@@ -2,6 +2,7 @@
 
 use super::{MemberRecord, NUMBER_BYTES_MAX};
 use bincode::{Decode, Encode};
+use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An upper bound for the encoding of a [`PartitionId`] or a [`TopicMetadata`].
@@ -55,7 +56,7 @@ impl TopicSnapshot {
     }
 
     pub(in crate::group) fn names_by_id(&self) -> BTreeMap<u64, &str> {
-        self.by_name.iter().map(|(name, topic)| (topic.id, name.as_str())).collect()
+        self.by_name.iter().map(|(name, topic)| (topic.id, name.as_str())).collect_map()
     }
 
     /// The names that `subscription` stands for. One may come twice.

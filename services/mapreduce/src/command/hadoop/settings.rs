@@ -1,6 +1,7 @@
 //! The `-D` settings of a streaming job. Each of Hadoop's own is applied, noted as having no effect, or rejected by name. All others
 //! belong to the job's programs.
 
+use common::btree::CollectBTree;
 use std::collections::BTreeMap;
 
 pub(super) const REDUCES: &str = "mapreduce.job.reduces";
@@ -173,7 +174,7 @@ impl HadoopSettings {
     /// All settings under names that a shell accepts.
     pub(super) fn to_env_variables(&self) -> BTreeMap<String, String> {
         let variable = |name: &str| name.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
-        self.values.iter().map(|(name, value)| (variable(name), value.clone())).collect()
+        self.values.iter().map(|(name, value)| (variable(name), value.clone())).collect_map()
     }
 
     fn is_set(&self, name: &str) -> bool {

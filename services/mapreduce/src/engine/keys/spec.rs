@@ -146,6 +146,7 @@ fn invert_bytes(bytes: &mut [u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use common::sort::SortIndirect;
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
     use rand::{RngExt, SeedableRng};
@@ -172,7 +173,7 @@ mod tests {
         {
             let specs = KeyFieldSpec::parse_all(options).unwrap();
             let mut sorted = keys.clone();
-            sorted.sort_by_key(|key| sort_key(&specs, key));
+            sorted.sort_indirect_by_key(|key| sort_key(&specs, key));
             let mut sort = Command::new("sort");
             sort.env("LC_ALL", "C").args(["-s", "-t:"]).args(options.split(' ')).arg(file.path());
             let expected = String::from_utf8(sort.output().unwrap().stdout).unwrap();

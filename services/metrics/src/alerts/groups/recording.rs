@@ -8,6 +8,7 @@ use super::schedule::EvaluationGrid;
 use super::state::GroupState;
 use crate::alerts::query::rule_account;
 use crate::alerts::rule_file::{GroupRule, RuleGroup};
+use common::btree::CollectBTree;
 use proto::Error;
 use service_host::Host;
 use service_series::{Labels, MatchOp, Matcher, MemoryMeter, NAME_LABEL, Sample, Selection};
@@ -80,7 +81,7 @@ impl<'a> MetricRecorder<'a> {
         group: &RuleGroup,
         writer: &mut SampleWriter,
     ) -> Result<(), Error> {
-        let kept = BTreeSet::from_iter(group.rules.iter().filter_map(|rule| rule.record.as_ref()));
+        let kept = group.rules.iter().filter_map(|rule| rule.record.as_ref()).collect_set();
         for metric in self.last.recorded.keys().filter(|metric| !kept.contains(metric)) {
             self.load(metric, writer).await?;
             let (ended, marker) = (
@@ -98,7 +99,7 @@ impl<'a> MetricRecorder<'a> {
         let current = group.rules.iter().filter_map(|rule| Some((rule.record.clone()?, self.sample_ms)));
         let unfinished =
             self.last.recorded.clone().into_iter().filter(|(metric, _)| self.failed.contains(metric));
-        current.chain(unfinished).collect()
+        current.chain(unfinished).collect_map()
     }
 
     /// Fills `unwritten` for `metric`, unless an earlier rule has.
@@ -123,7 +124,7 @@ impl<'a> MetricRecorder<'a> {
         };
         let found = MemoryMeter::run(&rule_account(self.host), select).await?;
         let ours = found.into_iter().filter(|series| series.samples.last().is_some_and(is_ours));
-        self.unwritten.insert(metric.to_owned(), ours.map(|series| series.labels).collect());
+        self.unwritten.insert(metric.to_owned(), ours.map(|series| series.labels).collect_set());
         Ok(())
     }
 }
@@ -142,7 +143,7 @@ fn relabel(
         added.iter().map(|(name, value)| (name.as_str(), value.as_str())).chain([(NAME_LABEL, rule.name())]);
     let series =
         result.iter().map(|(labels, value)| (Labels::from_pairs(labels.iter().chain(added.clone())), *value));
-    match BTreeMap::from_iter(series) {
+    match series.collect_map() {
         series if series.len() == result.len() => Ok(series),
         _ => {
             Err("several series have the same labels once the rule's name and labels are applied".to_owned())

@@ -12,6 +12,7 @@ use crate::skipped::{SkipReasonCounts, format_count_with_noun};
 use crate::source::{READ_BYTES_MAX, SourceItem, SourceReadResult};
 use bytes::Bytes;
 use client::files::FileUrl;
+use common::btree::CollectBTree;
 use service_work::{AttemptError, FileClient, FileVersion, TextEncoding};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -66,7 +67,7 @@ impl ClusterFileReader {
             urls: urls.to_vec(),
             is_batch,
             is_closed: at.is_closed,
-            open: at.open.iter().map(|(number, at)| (*number, OpenFile::new(at))).collect(),
+            open: at.open.iter().map(|(number, at)| (*number, OpenFile::new(at))).collect_map(),
             finished: at.finished.clone(),
             backlog: VecDeque::new(),
             last: 0,
@@ -144,7 +145,7 @@ impl ClusterFileReader {
                 reasons.join("; ")
             )));
         }
-        let existing: BTreeSet<u64> = listed.iter().map(file_version_hash).collect();
+        let existing: BTreeSet<u64> = listed.iter().map(file_version_hash).collect_set();
         let gone: Vec<u64> = self.finished.difference(&existing).copied().collect();
         if !gone.is_empty() {
             self.finished.retain(|hash| existing.contains(hash));

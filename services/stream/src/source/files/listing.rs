@@ -74,7 +74,7 @@ async fn expand_glob(pattern: &str, skipped: &mut SkipReasonCounts) -> Result<Ve
     if path.ends_with("**") {
         path.push("*");
     }
-    let found = tokio::task::spawn_blocking(move || glob::expand(&path, b".")).await;
+    let found = common::task::spawn_blocking(move || glob::expand(&path, b".")).await;
     let found = found.map_err(io::Error::from)?.map_err(AttemptError::Never)?;
     for path in found.hidden {
         skipped.add(&format!("the name starts with a dot: {}", path.display()));

@@ -172,7 +172,7 @@ fn write_direct(_: &File, _: &[u8]) -> io::Result<usize> {
 fn run_blocking<T: Send + 'static>(
     operation: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> BoxFuture<'static, io::Result<T>> {
-    Box::pin(async move { tokio::task::spawn_blocking(operation).await? })
+    Box::pin(async move { common::task::spawn_blocking(operation).await? })
 }
 
 fn read_range(mut file: &File, range: Range<u64>) -> io::Result<Bytes> {

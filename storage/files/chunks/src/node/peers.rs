@@ -8,6 +8,7 @@ use crate::placement::Placement;
 use crate::schedule::CHUNK_HINTS_MAX;
 use crate::status::ChunkStatus;
 use crate::store::CHUNK_FILE_BYTES_MAX;
+use common::btree::CollectBTree;
 use parking_lot::Mutex;
 use proto::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,7 +92,7 @@ impl Peers {
     /// Owes each undelivered hint to the slot's targets in `placement` too. `own` checks all slots of a new placement anyway.
     pub(super) fn spread_hints(&self, placement: &Placement, own: NodeId) {
         let mut peers = self.0.lock();
-        let slots: BTreeSet<Slot> = peers.values().flat_map(|peer| peer.hints.all_slots()).collect();
+        let slots: BTreeSet<Slot> = peers.values().flat_map(|peer| peer.hints.all_slots()).collect_set();
         for slot in slots {
             for target in placement.targets(slot).iter().filter(|target| **target != own) {
                 peers.entry(*target).or_default().hints.slots.insert(slot);

@@ -8,6 +8,7 @@ use crate::message::{self, ChunkError, LIST_CHUNKS_MAX, Reply, Request};
 use crate::placement::Placement;
 use crate::store::{CHUNK_FILE_BYTES_MAX, is_corruption};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use proto::NodeId;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -39,7 +40,7 @@ impl ChunkNode {
         let reply = match request {
             Request::Write => {
                 // A task of its own, so that the write cleans up after itself even if the caller gives up.
-                let writing = tokio::spawn(self.clone().accept_chunk(payload));
+                let writing = common::task::spawn(self.clone().accept_chunk(payload));
                 writing.await.map_err(|error| ChunkError::Failed(error.to_string()))??;
                 Reply::Done
             }
@@ -159,7 +160,7 @@ impl ChunkNode {
             }
         }
         // A file can be read before its name is durable.
-        for slot in held.iter().map(|chunk| chunk.slot()).collect::<BTreeSet<_>>() {
+        for slot in held.iter().map(|chunk| chunk.slot()).collect_set() {
             self.store.sync_slot(slot).await?;
         }
         Ok(held)

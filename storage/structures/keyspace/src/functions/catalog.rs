@@ -12,8 +12,9 @@ use crate::script::FunctionMetadata;
 use crate::script_context::TOO_SLOW;
 use crate::view::TxnView;
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use tokio::time::Instant;
 
 pub(crate) const CATALOG_KEY: &[u8] = b"library/{functions}";
@@ -69,7 +70,7 @@ impl FunctionCatalog {
         functions: Vec<FunctionMetadata>,
         source: Bytes,
     ) -> Result<(), CommandError> {
-        let new: BTreeSet<_> = functions.iter().map(|function| function.name.to_lowercase()).collect();
+        let new = functions.iter().map(|function| function.name.to_lowercase()).collect_set();
         if let Some((_, old)) = self.functions().find(|(_, old)| new.contains(&old.name.to_lowercase())) {
             return reject_command(format!("ERR Function {} already exists", old.name));
         }

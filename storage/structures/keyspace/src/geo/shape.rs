@@ -1,7 +1,8 @@
 //! The area of a search, and the ranges of scores that cover it.
 
 use super::point::{EARTH_RADIUS_METERS, GeoPoint, LATITUDE_MAX, LONGITUDE_MAX, grid_cell, interleave};
-use std::collections::BTreeSet;
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use std::f64::consts::FRAC_PI_2;
 use std::ops::Range;
 
@@ -47,12 +48,11 @@ impl GeoShape {
         let level = longest.ilog2();
         let squares = |[first, last]: [u64; 2]| first >> level..=last >> level;
         let columns = columns.into_iter().flat_map(squares);
-        let covered = BTreeSet::from_iter(
-            columns.flat_map(|column| squares(rows).map(move |row| interleave(column, row))),
-        );
+        let covered =
+            columns.flat_map(|column| squares(rows).map(move |row| interleave(column, row))).collect_set();
         let mut ranges =
             Vec::from_iter(covered.iter().map(|square| square << (2 * level)..(square + 1) << (2 * level)));
-        ranges.sort_by_key(|range| !range.contains(&centre.score()));
+        ranges.sort_indirect_by_key(|range| !range.contains(&centre.score()));
         ranges
     }
 

@@ -9,8 +9,8 @@
 //! Earlier builds keep these numbers but do not update them, so an order may lack fields or list absent ones.
 
 use crate::view::NamedItems;
+use common::btree::CollectBTree;
 use service_recipes::stable_hash;
-use std::collections::BTreeMap;
 
 /// Redis' defaults for `hash-max-listpack-entries` and `hash-max-listpack-value`.
 pub(crate) const ORDERED_FIELDS_MAX: usize = 512;
@@ -51,7 +51,7 @@ impl FieldOrder {
 
     /// Sorts a hash's items, and puts unlisted ones last.
     pub(crate) fn sort(&self, fields: &mut NamedItems) {
-        let positions = BTreeMap::from_iter(self.fingerprints.iter().zip(0..));
+        let positions = self.fingerprints.iter().zip(0..).collect_map();
         fields.sort_by_cached_key(|(place, _)| {
             let [usual, spare] = fingerprints(place);
             positions.get(&spare).or(positions.get(&usual)).copied().unwrap_or(usize::MAX)

@@ -20,6 +20,7 @@ use crate::sweep::sweep_collections;
 use crate::unit::AtomicWriteRequest;
 use crate::view::{PendingWrite, ViewChangesAndReads};
 use client::{ClusterTime, Code, Error, Transaction, Value, WritePrecondition};
+use common::btree::CollectBTree;
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +68,7 @@ impl BatchCommitter<'_> {
             // A read creates a database's space, but a transaction that enters it from another space does not.
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
                 let by_db: BTreeMap<u16, &Vec<u8>> =
-                    self.tried.effects.changes.keys().map(|at| (at.0, &at.1)).collect();
+                    self.tried.effects.changes.keys().map(|at| (at.0, &at.1)).collect_map();
                 for (db, key) in by_db {
                     self.store.within_read_timeout(self.store.database_client(db).get(key)).await?;
                 }
@@ -266,7 +267,7 @@ impl BatchCommitter<'_> {
     async fn wait_for_stall(&self) {
         sleep(self.read_timeout / 2).await;
         let heads =
-            self.units.iter().flat_map(|unit| unit.commands.footprint.heads.iter().cloned()).collect();
+            self.units.iter().flat_map(|unit| unit.commands.footprint.heads.iter().cloned()).collect_set();
         while !matches!(Box::pin(self.store.probe_heads(&heads)).await, Err(Error::Unavailable { .. })) {
             sleep(self.read_timeout / 2).await;
         }

@@ -13,11 +13,12 @@ use crate::store::RedisStore;
 use crate::unit::{AtomicCommandBatch, AtomicWriteRequest, UnitReplies, ValidatedCommand, execute_unit};
 use crate::view::{PendingWrite, TxnView, ViewChangesAndReads, ViewWorkCounters};
 use client::{ClusterTime, Error};
+use common::btree::CollectBTree;
+use common::task::spawn_blocking;
 use proto::GroupId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// How often a batch is computed again because its time is out of date. A TTL can be shorter than any computation.
@@ -236,7 +237,7 @@ impl BatchEvaluator<'_> {
 fn unread_script_keys(unit: &AtomicCommandBatch, known: &ReadCache) -> BTreeSet<ReadRequest> {
     let scripts = unit.requests.iter().filter(|request| request.spec.runs_lua());
     let heads = scripts.flat_map(ValidatedCommand::named_heads);
-    heads.filter(|at| known.cached_value(at).is_none()).take(KEYS_MAX).map(ReadRequest::Key).collect()
+    heads.filter(|at| known.cached_value(at).is_none()).take(KEYS_MAX).map(ReadRequest::Key).collect_set()
 }
 
 /// The heads that simple commands read. Finding them by an evaluation would take several times as long.
@@ -246,7 +247,7 @@ fn predict_reads(units: &[AtomicWriteRequest]) -> BTreeSet<ReadRequest> {
         .filter_map(ValidatedCommand::predicted_read)
         .take(BATCHED_READS_MAX)
         .map(ReadRequest::Key)
-        .collect()
+        .collect_set()
 }
 
 /// Executes units once in `view`.

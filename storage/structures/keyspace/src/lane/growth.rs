@@ -8,7 +8,7 @@ use crate::read_cache::StoreKey;
 use crate::receipts::RECEIPT_PREFIX;
 use crate::settings::KeyspaceSettings;
 use crate::unit::{AtomicWriteRequest, ValidatedCommand};
-use std::collections::BTreeSet;
+use common::btree::CollectBTree;
 
 /// Call it before the commit, so that no node finds a new key unused.
 pub(super) fn record_uses(units: &[AtomicWriteRequest], settings: &KeyspaceSettings, monitor: &KeyMonitor) {
@@ -37,7 +37,7 @@ pub(super) fn mark_growing_units(
         }
         // A pop does without its receipt rather than evict.
         let may_evict = |at: &&StoreKey| settings.policy(at.0).evicts() && !at.1.starts_with(RECEIPT_PREFIX);
-        let keys: BTreeSet<_> = changes.iter().map(|(at, _)| at).filter(may_evict).collect();
+        let keys = changes.iter().map(|(at, _)| at).filter(may_evict).collect_set();
         for at in keys {
             let Some(value) = tried.effects.changes.get(at).and_then(|change| change.value.as_ref()) else {
                 continue;

@@ -11,6 +11,7 @@ use crate::store::RedisStore;
 use crate::sweep::remove_items;
 use crate::view::PendingWrite;
 use client::{ClusterTime, Code, Error, Transaction};
+use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long the sweep leaves the records to their commit, in ms.
@@ -98,7 +99,7 @@ impl Prewrite<'_> {
         self.prefixes
             .iter()
             .map(|(db, prefix)| (*db, encode_prefix_marker(prefix, self.due_ms()).0))
-            .collect()
+            .collect_set()
     }
 
     fn due_ms(&self) -> u64 {

@@ -11,7 +11,7 @@ use crate::arguments::parse_integer;
 use crate::error::{CommandError, reject_command};
 use crate::streams::StreamId;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use common::btree::CollectBTree;
 
 const DELETED: u64 = 1;
 const SAME_FIELDS: u64 = 2;
@@ -101,10 +101,12 @@ fn read_group(reader: &mut RdbReader<'_>, revision: usize) -> Result<RdbGroup, C
     let (name, last_id) = (reader.string()?, read_id(reader)?);
     let entries_read =
         if revision >= 2 { Some(reader.length()?).filter(|read| *read != u64::MAX) } else { None };
-    let mut unowned = BTreeMap::from_iter(reader.sequence(|it| {
-        let id = read_raw_id(it)?;
-        Ok((id, RdbPendingEntry { id, delivered_unix_ms: it.unix_ms()?, deliveries: it.length()? }))
-    })?);
+    let mut unowned = reader
+        .sequence(|it| {
+            let id = read_raw_id(it)?;
+            Ok((id, RdbPendingEntry { id, delivered_unix_ms: it.unix_ms()?, deliveries: it.length()? }))
+        })?
+        .collect_map();
     let consumers = reader.sequence(|it| {
         let (name, seen_unix_ms) = (it.string()?, it.unix_ms()?);
         let _active_time = it.bytes(if revision >= 3 { 8 } else { 0 })?;

@@ -4,7 +4,7 @@ use super::reader::decimal;
 use crate::streams::StreamId;
 use crate::zset_layout::ScoredMember;
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use common::btree::CollectBTree;
 
 /// A command takes no further item beyond these. A much larger one would rewrite its collection.
 const COMMAND_ITEMS: usize = 1_000;
@@ -134,9 +134,9 @@ impl RebuildPlan<'_> {
     fn push_stream(&mut self, stream: RdbStream) {
         let (length, first_id) =
             (stream.entries.len(), stream.entries.first().map_or(StreamId::LAST, |entry| entry.0));
-        let mut entries = BTreeMap::from_iter(stream.entries);
+        let mut entries = stream.entries.collect_map();
         let pending = stream.groups.iter().flat_map(RdbGroup::pending_entries).map(|entry| entry.id);
-        let removed = BTreeSet::from_iter(pending.filter(|id| !entries.contains_key(id)));
+        let removed = pending.filter(|id| !entries.contains_key(id)).collect_set();
         entries.extend(removed.iter().map(|id| (*id, vec![Bytes::new(); 2])));
         let added = decimal(stream.entries_added.max(length as u64));
         if entries.is_empty() {

@@ -1,6 +1,7 @@
 //! What a node remembers of receipts: its own until they are deleted, and the latest notices of all nodes.
 
 use crate::read_cache::StoreKey;
+use common::btree::CollectBTree;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -124,8 +125,8 @@ impl ReceiptLedger {
     }
 
     pub(super) fn states(&self, ids: &[ReceiptId]) -> Vec<DeliveryState> {
-        let mut states = BTreeMap::from_iter(ids.iter().map(|id| (*id, DeliveryState::Unknown)));
-        let processes = BTreeSet::from_iter(ids.iter().map(|id| id.process));
+        let mut states = ids.iter().map(|id| (*id, DeliveryState::Unknown)).collect_map();
+        let processes = ids.iter().map(|id| id.process).collect_set();
         let tables = self.tables.lock();
         let notices = tables.notices.iter().filter(|(process, _)| processes.contains(process));
         let noticed = notices.flat_map(|(process, sequences)| {

@@ -8,7 +8,7 @@ use crate::error::{CommandError, collect_all, incomplete_value_error};
 use crate::limits::{VALUE_BYTES_MAX, check_length};
 use crate::overflow_ref::{OverflowRef, PART_BYTES, PARTS};
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use common::btree::CollectBTree;
 
 /// A longer value is stored in parts, so that reads of its neighbours do not fetch it.
 const INLINE_VALUE_BYTES_MAX: usize = 64 << 10;
@@ -77,8 +77,7 @@ impl TxnView<'_> {
 /// Drops from all items of a collection the parts that were written ahead but not committed. No marker would cover their copies.
 pub(super) fn drop_unreferenced_parts(items: &mut Vec<(Vec<u8>, Bytes)>) {
     if items.last().is_some_and(|(name, _)| name.starts_with(&[PARTS])) {
-        let ids: BTreeSet<_> =
-            items.iter().filter_map(|(_, stored)| Some(OverflowRef::decode(stored)?.id)).collect();
+        let ids = items.iter().filter_map(|(_, stored)| Some(OverflowRef::decode(stored)?.id)).collect_set();
         items.retain(|(name, _)| {
             name.strip_prefix(&[PARTS]).and_then(<[u8]>::first_chunk::<8>).is_none_or(|id| ids.contains(id))
         });

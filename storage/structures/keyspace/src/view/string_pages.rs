@@ -9,6 +9,7 @@ use crate::head::{CollectionType, KeyHeadRecord, STRING_PAGES, StringOrCollectio
 use crate::key_layout::key_in_head;
 use crate::limits::{INLINE_STRING_BYTES_MAX, VALUE_BYTES_MAX};
 use bytes::Bytes;
+use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -174,7 +175,7 @@ impl TxnView<'_> {
         patches: &[(usize, &[u8])],
     ) -> Result<(), CommandError> {
         let pages_of = |(at, patch): &(usize, &[u8])| page_indexes(&(*at..at + patch.len()));
-        let indexes: BTreeSet<usize> = patches.iter().flat_map(pages_of).collect();
+        let indexes: BTreeSet<usize> = patches.iter().flat_map(pages_of).collect_set();
         self.command_memory.add(indexes.len() * PAGE_BYTES)?;
         let stored =
             collect_all(indexes.iter().map(|index| match index * PAGE_BYTES < paged.item_count() {

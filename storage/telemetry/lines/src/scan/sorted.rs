@@ -139,7 +139,7 @@ impl ScanRequest {
         let mut ranking = Ranking { direction: self.direction, after: None, end };
         ranking.after = cursor.map(|cursor| ranking.rank(cursor.time_ns, cursor.position));
         let best = BestLines { ranking, clock: self.matcher.clock, lines: BTreeMap::new(), limits };
-        let mut scan = Scan::new(self, reader, view, slot, best);
+        let mut scan = Scan::new(self, reader, view, slot, Box::new(best));
         let unread = scan.read_in_order(ranking).await?;
         let state = scan.take_state();
         let (mut best, slot) = (state.visitor, state.slot);

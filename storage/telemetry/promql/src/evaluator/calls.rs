@@ -12,6 +12,7 @@ use crate::label_functions::{absent_labels, label_join, label_replace, sort_by_l
 use crate::reduction::{ReducedRow, Reduction};
 use crate::statistics::compare_nan_last;
 use crate::vector::{StepSeries, Vector, drop_names, presence};
+use common::sort::SortIndirect;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use service_series::Labels;
@@ -190,6 +191,6 @@ fn round(value: f64, unit: f64) -> f64 {
 /// Sorts a vector of one step.
 fn sort_by_value(mut vector: Vector, is_descending: bool) -> Vector {
     let value = |series: &StepSeries| series.values[0].get().unwrap_or(f64::NAN);
-    vector.sort_by(|a, b| compare_nan_last(value(a), value(b), is_descending));
+    vector.sort_indirect_by(|a, b| compare_nan_last(value(a), value(b), is_descending));
     vector
 }

@@ -7,6 +7,7 @@ use crate::functions::FUNCTIONS;
 use crate::grid::StepGrid;
 use crate::parser::parse;
 use crate::{QueryError, QueryResult};
+use common::sort::SortIndirect;
 use service_series::{Labels, NAME_LABEL, Sample, Series};
 use std::sync::Arc;
 
@@ -40,7 +41,7 @@ fn cases() -> Vec<QueryTestCase> {
 }
 
 fn sorted(mut rows: Vec<(String, f64)>) -> Vec<(String, f64)> {
-    rows.sort_by(|a, b| a.0.cmp(&b.0));
+    rows.sort_indirect_by(|a, b| a.0.cmp(&b.0));
     rows
 }
 

@@ -8,8 +8,10 @@ use super::{TestStore, expand_values};
 use crate::expression::{Expression, ExpressionKind};
 use crate::parser::parse;
 use crate::{Query, QueryResult, parse_duration_ms};
+use common::btree::CollectBTree;
+use common::sort::SortIndirect;
 use service_series::{Labels, NAME_LABEL, Sample, Series};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 const DIFFERENCES: &str = include_str!("prometheus.differences");
@@ -76,8 +78,7 @@ fn prometheus_test_files_pass() {
         }
     }
     eprintln!("{passed} cases pass, {} differ, {left_out} are left out", failures.len());
-    let listed =
-        BTreeSet::from_iter(DIFFERENCES.lines().filter(|line| !line.is_empty() && !line.starts_with('#')));
+    let listed = DIFFERENCES.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect_set();
     let mended = Vec::from_iter(listed.iter().filter(|case| !failures.contains_key(**case)));
     failures.retain(|case, _| !listed.contains(case.as_str()));
     assert!(
@@ -218,7 +219,9 @@ impl<'a> EvalCase<'a> {
         };
         let mut expected = self.expected_series();
         if self.expectation("ordered").is_none() {
-            [&mut actual, &mut expected].into_iter().for_each(|series| series.sort_by(|a, b| a.0.cmp(&b.0)));
+            [&mut actual, &mut expected]
+                .into_iter()
+                .for_each(|series| series.sort_indirect_by(|a, b| a.0.cmp(&b.0)));
         }
         if are_alike(&actual, &expected) {
             Ok(())

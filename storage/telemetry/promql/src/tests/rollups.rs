@@ -3,6 +3,7 @@
 
 use super::{TestStore, assert_rows, is_close};
 use crate::duration::{HOUR_MS, MINUTE_MS};
+use common::sort::SortIndirect;
 use service_series::{Labels, NAME_LABEL, Rollup, Sample, Series};
 use std::ops::Range;
 
@@ -50,7 +51,7 @@ fn summaries_over_any_mixture_are_exact() {
     let late = [Sample { time_ms: 90 * MINUTE_MS, value: -5.0 }, Sample { time_ms: 5 * HOUR_MS, value: 1e6 }];
     for series in [&mut raw, &mut mixed] {
         series.samples.extend(late);
-        series.samples.sort_by_key(|sample| sample.time_ms);
+        series.samples.sort_indirect_by_key(|sample| sample.time_ms);
     }
     let (raw, mixed) = (TestStore(vec![raw]), TestStore(vec![mixed]));
     for function in ["avg", "sum", "count", "min", "max", "last"] {

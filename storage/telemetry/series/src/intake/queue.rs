@@ -110,7 +110,7 @@ impl SampleQueue {
         let (batch, first) = (batch.clone(), batch);
         let mut attempt = self.store.append(sender, now_ms, first);
         let (store, host, sender) = (self.store.clone(), self.host.clone(), sender.to_owned());
-        tokio::spawn(async move {
+        common::task::spawn(async move {
             let _room = room;
             loop {
                 let error = match attempt.await {

@@ -13,10 +13,11 @@ use crate::maintenance::leads;
 use crate::topic::Topic;
 use client::log::{OFFSETS_PREFIX, OffsetKey};
 use client::{ChangeKind, Range, WatchTarget};
+use common::btree::CollectBTree;
 use futures_util::FutureExt;
 use proto::{Code, NodeId};
 use service_recipes::missing_space_as_empty;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -102,10 +103,10 @@ impl GroupIndex {
     /// Indexes every offset that has no charge, or deletes it if its topic is gone.
     pub async fn index_all_offsets(&self) -> Result<(), Error> {
         let topics = list_topics(&self.store).await?;
-        let partitions: BTreeMap<_, _> = topics.iter().map(|topic| (topic.id, topic.partitions)).collect();
+        let partitions = topics.iter().map(|topic| (topic.id, topic.partitions)).collect_map();
         let mut scan = self.offsets.scan(Range::prefix(OFFSETS_PREFIX));
         while let Some(page) = missing_space_as_empty(scan.next_page().await)? {
-            for id in BTreeSet::from_iter(page.records.iter().filter_map(TopicGroup::of_offset)) {
+            for id in page.records.iter().filter_map(TopicGroup::of_offset).collect_set() {
                 let charge = self.quota.read(&id.charge_key()).await?;
                 match (charge.bytes(), partitions.get(&id.topic_id)) {
                     (Some(_), _) => {}

@@ -5,6 +5,7 @@ use super::super::ledger::Ledger;
 use super::load::{BackgroundLoad, missing_keys};
 use super::runbook::Runbook;
 use crate::support::{RunExt, one_node, until};
+use common::btree::CollectBTree;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
@@ -14,7 +15,7 @@ use tests::Shape;
 fn chunks_on(installation: &Installation, node: u64) -> BTreeSet<OsString> {
     let folder = installation.cluster.directory().join(format!("n{node}/chunks"));
     let slots = (0..=u8::MAX).filter_map(|slot| fs::read_dir(folder.join(format!("{slot:02x}"))).ok());
-    slots.flatten().flatten().map(|file| file.file_name()).collect()
+    slots.flatten().flatten().map(|file| file.file_name()).collect_set()
 }
 
 /// With one of three disks left and its replicas caught up, nothing acknowledged is missing, of any kind of data. Tokens and S3 keys

@@ -2,6 +2,7 @@
 
 use crate::operations::procedures::installation::Installation;
 use crate::support::{Api, until};
+use common::task::SpawnBoxed;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,7 +29,7 @@ impl BackgroundLoad {
             let nodes = Vec::from_iter(
                 seeds.iter().map(|it| Api::new(it).with_token(&installation.credentials.token)),
             );
-            writers.spawn(async move {
+            writers.spawn_boxed(async move {
                 for (number, node) in nodes.iter().cycle().enumerate() {
                     let key = format!("load/{writer}/{number}");
                     let put =

@@ -6,6 +6,7 @@ use super::super::nodes;
 use super::load::{BackgroundLoad, missing_keys};
 use super::runbook::Runbook;
 use crate::support::{RunExt, until};
+use common::btree::CollectBTree;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tests::{Shape, rounds};
@@ -50,7 +51,7 @@ impl Scenario {
         assert_eq!(map["groups"][1]["voters"], json!(lost_nodes));
         let runs: Vec<[u32; 4]> = serde_json::from_value(map["shard_runs"].clone()).expect("runs");
         let runs = runs.into_iter().filter(|[_, _, owner, _]| *owner == 2);
-        let mut lost_shards = BTreeSet::from_iter(runs.flat_map(|[first, last, ..]| first..=last));
+        let mut lost_shards = runs.flat_map(|[first, last, ..]| first..=last).collect_set();
         for shard in CENTRAL_KEYS.map(shard_of) {
             if lost_shards.insert(shard) {
                 installation.send(&format!("POST /v1/cluster/shards/{shard}/move"), r#"{"to":2}"#).await;

@@ -1,5 +1,6 @@
 //! The real controller and balancer, with nodes that only report statistics and complete what they are told.
 
+use common::btree::CollectBTree;
 use proto::{
     BootstrapConfig, ClusterMap, ControllerChange, ControllerCommand, FormatLevel, GroupView, Incarnation,
     MembersReport, MoveView, NodeId, NodeSpec, ShardId,
@@ -142,7 +143,7 @@ impl ClusterModel {
     /// For each node, the sum of `amount` over its shards. The second argument says whether the node leads.
     pub fn sum_by_node(&self, amount: impl Fn(&ShardLoad, bool) -> u64) -> Vec<u64> {
         let map = self.map();
-        let groups: BTreeMap<_, _> = map.groups.iter().map(|view| (view.group, view)).collect();
+        let groups = map.groups.iter().map(|view| (view.group, view)).collect_map();
         let mut sums = vec![0; map.nodes.len()];
         for (shard, load) in (0..).map(ShardId).zip(&self.shards) {
             let group = groups[&map.shard_map.owner_of(shard).unwrap()];

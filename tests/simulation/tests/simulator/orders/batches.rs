@@ -3,6 +3,7 @@
 use super::cluster::{Cluster, ClusterShape};
 use agreements::{Bank, Ground, Lists, Promise};
 use client::{Client, Code, Error, Request, Response, Transport, TransportError, Version, WritePrecondition};
+use common::task::SpawnBoxed;
 use futures_util::future::{BoxFuture, join_all};
 use hyper::Method;
 use proto::{
@@ -280,9 +281,9 @@ async fn batched_histories_are_serializable() {
     for seed in 0..12 {
         let (client, rng) = (client.clone(), StdRng::seed_from_u64(seed));
         match seed {
-            0 => callers.spawn(bank.clone().audit(client, rng, PAUSE_MAX)),
-            1..8 => callers.spawn(bank.clone().tell(client, rng, PAUSE_MAX)),
-            _ => callers.spawn(lists.clone().work(client, rng, PAUSE_MAX)),
+            0 => callers.spawn_boxed(bank.clone().audit(client, rng, PAUSE_MAX)),
+            1..8 => callers.spawn_boxed(bank.clone().tell(client, rng, PAUSE_MAX)),
+            _ => callers.spawn_boxed(lists.clone().work(client, rng, PAUSE_MAX)),
         };
     }
     let [.., leader] = group_status(&cluster).await;

@@ -92,7 +92,7 @@ impl Cluster {
         let disks = FOUNDERS.map(|node| (node, empty_disk(shape.sync_delay))).into();
         let mut cluster = Self { shape, network, clock, disks, nodes: BTreeMap::new(), operator };
         // They wait for each other.
-        let starting = FOUNDERS.map(|node| (node, tokio::spawn(cluster.starting(node))));
+        let starting = FOUNDERS.map(|node| (node, common::task::spawn(cluster.starting(node))));
         for (node, started) in starting {
             cluster.nodes.insert(node, started.await.unwrap());
         }

@@ -2,6 +2,7 @@
 
 use super::cluster::{Cluster, ClusterShape};
 use client::{Code, Error, Transaction, WritePrecondition};
+use common::task::SpawnBoxed;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -32,7 +33,7 @@ async fn depend(
     for number in 1..=clients {
         let (client, relying) = (cluster.connect(number).await, relying.clone());
         let own = format!("{}{number}", cluster.name_in(true));
-        working.spawn(async move {
+        working.spawn_boxed(async move {
             loop {
                 let transaction = relying(client.transaction()).put(&own, "done");
                 if let Err(error @ Error::Rejected { .. }) = transaction.commit().await {

@@ -1,6 +1,7 @@
 //! Links that half work: a healthy majority serves within five seconds, and a cluster whose links are all slow does its work.
 
 use super::cluster::{Cluster, ClusterShape};
+use common::sort::SortIndirect;
 use futures_util::future::join_all;
 use hyper::Method;
 use kvserver::service::{BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
@@ -223,7 +224,7 @@ async fn a_congested_leader_gives_way_in_the_groups_that_can_move() {
     let (stuck, movable) = (&groups[0].voters, &groups[1].voters);
     let narrow = *stuck.intersection(movable).next().unwrap();
     let mut others = Vec::from_iter(stuck.iter().copied().filter(|node| *node != narrow));
-    others.sort_by_key(|node| movable.contains(node));
+    others.sort_indirect_by_key(|node| movable.contains(node));
     let (stopped, caller) = (others[0], others[1]);
     lead_both_groups(&cluster, narrow).await;
     let paths =
@@ -290,7 +291,7 @@ async fn a_silent_decider_gets_no_commit() {
     let groups = cluster.groups().await;
     let (healthy, deciding) = (&groups[0].voters, &groups[1].voters);
     let mut lost = Vec::from_iter(deciding.iter().copied());
-    lost.sort_by_key(|node| healthy.contains(node));
+    lost.sort_indirect_by_key(|node| healthy.contains(node));
     let survivor = lost.pop().unwrap();
     assert!(!healthy.contains(&lost[0]) && healthy.contains(&survivor), "{groups:?}");
     lead_both_groups(&cluster, survivor).await;

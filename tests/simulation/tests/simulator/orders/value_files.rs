@@ -210,7 +210,7 @@ async fn a_slow_read_is_overtaken_by_a_write() {
     store.client.put("small", "hot").await.unwrap();
     store.cluster.disk(leader).set_sync_delay(Duration::from_secs(2));
     let (reader, misses) = (store.cluster.connect(2).await, store.stats(leader).misses);
-    let slow = tokio::spawn(async move { reader.get(key(0)).await.unwrap().unwrap().bytes });
+    let slow = common::task::spawn(async move { reader.get(key(0)).await.unwrap().unwrap().bytes });
     store.until("the read has begun", || store.stats(leader).misses > misses).await;
     store.cluster.disk(leader).set_sync_delay(Duration::from_millis(1));
     assert_eq!(store.client.get("small").await.unwrap().unwrap().bytes, "hot");

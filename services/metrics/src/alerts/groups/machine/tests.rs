@@ -2,13 +2,14 @@
 //! (`+HOST`, `-HOST`) and alerts (`HOST?` is pending, `HOST!` fires).
 
 use super::*;
+use common::btree::CollectBTree;
 use serde_json::{Value, json};
 
 fn found(hosts: &str) -> BTreeMap<LabelMap, FoundSeries> {
     let series = |(index, host): (usize, &str)| {
         ([("host".to_owned(), host.to_owned())].into(), FoundSeries { index, value: 1.0 })
     };
-    hosts.split_whitespace().enumerate().map(series).collect()
+    hosts.split_whitespace().enumerate().map(series).collect_map()
 }
 
 fn at(second: u64) -> RoundTime {

@@ -9,6 +9,7 @@ use crate::member_key::encode_member_key;
 use crate::reply::Reply;
 use bytes::Bytes;
 use client::ClusterTime;
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 fn words(reply: &Reply) -> String {
