@@ -38,7 +38,16 @@ jobs:
       - run: go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.7
       - run: apt-get update && apt-get install --yes python3-venv
       - run: git config --global --add safe.directory "$PWD"
-      - run: .ci/run ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && '--thorough' || '' }}
+      # The nightly run and a release start from nothing.
+      - uses: actions/cache@v4
+        if: github.event_name != 'schedule' && github.ref_type != 'tag'
+        with:
+          path: |
+            ~/.cache/flotilla-build
+            /usr/local/cargo/registry
+          key: build-${{ hashFiles('rust-toolchain.toml', '.cargo/*') }}-${{ github.sha }}
+          restore-keys: build-${{ hashFiles('rust-toolchain.toml', '.cargo/*') }}-
+      - run: .ci/run ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && '--cold --thorough' || '' }}
 
   release:
     if: github.ref_type == 'tag'
