@@ -2,8 +2,8 @@
 #
 #   docker build -f deploy/Dockerfile -t flotilla .
 #
-# The fully optimised build takes minutes, as it does outside Docker. PROFILE=release builds faster and runs a
-# little slower. To use a crate mirror, pass cargo's configuration as a secret, which stays out of
+# That is the fully optimised build. --build-arg PROFILE=release or PROFILE=quick builds faster and runs slower;
+# docs/reference/performance.md has the times. To use a crate mirror, pass cargo's configuration as a secret, which stays out of
 # the image: --secret id=cargo,src=$HOME/.cargo/config.toml
 
 FROM rust:1.95.0-slim-trixie AS build

@@ -1,5 +1,5 @@
 //! What a key costs in memory, measured: ignored by default, because it wants a machine for itself. Run
-//! `cargo test -p kvserver --release -- --ignored memory_per_key --nocapture`.
+//! `cargo test -p kvserver --release --all-features -- --ignored memory_per_key --nocapture`.
 
 use crate::rig::{owning, write};
 use kvserver::machine::KvMachine;
