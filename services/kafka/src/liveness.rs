@@ -4,7 +4,7 @@
 //! process refuses the very next probe. A node that is cut off says so, and is not advertised either.
 //!
 //! A broker is *idle* while it has no clients and every node is a responsive broker. It then probes rarely, and once more
-//! before it serves its first client. It is never idle beside a failed node, or each first client could wait for a probe's timeout.
+//! before it serves its first client. It is never idle beside a failed node or a slow store, or each first client could wait for a timeout.
 
 use crate::broker::{Broker, BrokerClusterView, BrokerInfo, ListenerAddress, broker_id};
 use crate::cluster_id::ClusterIdSource;
@@ -123,13 +123,14 @@ async fn probe_brokers(
     let (mut last_live, mut id_source) = (BTreeMap::new(), ClusterIdSource::new(host));
     loop {
         let probes = topology.nodes.iter().map(|node| async move { (node.id, probe(host, own, node).await) });
-        let (statuses, newer, _) = tokio::join!(
+        let (statuses, newer, id_refresh) = tokio::join!(
             join_all(probes),
             timeout(PROBE_TIMEOUT, host.client().cluster()),
             timeout(PROBE_TIMEOUT, id_source.refresh(host)),
         );
         let responsive = live.responsive_nodes();
         live.update(statuses);
+        let is_prompt = newer.is_ok() && id_refresh.is_ok();
         if let Ok(Ok(newer)) = newer {
             topology = newer;
         }
@@ -146,6 +147,7 @@ async fn probe_brokers(
         last_live.retain(|_, (_, at)| now - *at < FAILED_BROKER_GRACE);
         let cluster_id = id_source.id(&topology.name).filter(|_| still_responsive.contains(&host.node()));
         let is_idle = broker.connections.is_zero()
+            && is_prompt
             && cluster_id.is_some()
             && failover_deadline.is_none()
             && topology.nodes.iter().all(|node| still_responsive.contains(&node.id));
