@@ -74,7 +74,7 @@ fn sync(table: &dyn NumberKeyedTable) -> Result<(), DiskError> {
 }
 
 fn contains(bytes: &[u8], value: &[u8]) -> bool {
-    bytes.windows(value.len()).any(|window| window == value)
+    memchr::memmem::find(bytes, value).is_some()
 }
 
 /// A disk's reported size excludes its ballast.

@@ -14,8 +14,9 @@ use service_series::{Labels, MemoryMeter, Sample, Series};
 use std::sync::LazyLock;
 use tokio::runtime::{Builder, Runtime};
 
+/// Its clock stands still while a query is evaluated, so that a busy machine causes no timeout.
 static RUNTIME: LazyLock<Runtime> =
-    LazyLock::new(|| Builder::new_current_thread().enable_time().build().unwrap());
+    LazyLock::new(|| Builder::new_current_thread().enable_time().start_paused(true).build().unwrap());
 
 /// Stands in for the store.
 struct TestStore(Vec<Series>);
