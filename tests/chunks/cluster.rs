@@ -293,6 +293,11 @@ impl SimulatedCluster {
         self.nodes.lock().values().for_each(|node| node.disk.lock().listing_time = duration);
     }
 
+    /// Makes each sync of a directory on the present disks take this long.
+    pub fn delay_directory_syncs(&self, duration: Duration) {
+        self.nodes.lock().values().for_each(|node| node.disk.lock().directory_sync_time = duration);
+    }
+
     /// Damages a file on a node's disk at `offset`.
     pub fn damage(&self, node: u64, path: &str, fault: SilentFault, offset: usize) {
         self.nodes.lock()[&node].disk.lock().damage(path, fault, offset);

@@ -54,6 +54,7 @@ pub(crate) struct DiskState {
     /// How often a slot was listed, and how long that takes.
     pub(crate) slot_listings: usize,
     pub(crate) listing_time: Duration,
+    pub(crate) directory_sync_time: Duration,
 }
 
 impl DiskState {
@@ -165,12 +166,7 @@ impl Disk for SimulatedDisk {
             let entry = |(path, inode): (&String, _)| (path[directory.len() + 1..].to_owned(), size(inode));
             Ok(entries(&disk.files, &directory).map(entry).collect())
         });
-        Box::pin(async move {
-            if !listing_time.is_zero() {
-                tokio::time::sleep(listing_time).await;
-            }
-            listing.await
-        })
+        delayed(listing_time, listing)
     }
 
     fn create(&self, path: &str) -> BoxFuture<'static, io::Result<Box<dyn DiskFile>>> {
@@ -204,12 +200,14 @@ impl Disk for SimulatedDisk {
 
     fn sync_directory(&self, directory: &str) -> BoxFuture<'static, io::Result<()>> {
         let directory = directory.to_owned();
-        self.operate(true, move |disk| {
+        let sync_time = self.state.lock().directory_sync_time;
+        let sync = self.operate(true, move |disk| {
             disk.durable_files.retain(|path, _| path.split('/').next() != Some(&directory));
             disk.durable_files
                 .extend(entries(&disk.files, &directory).map(|(path, inode)| (path.clone(), inode.clone())));
             Ok(())
-        })
+        });
+        delayed(sync_time, sync)
     }
 
     fn remove(&self, path: &str) -> BoxFuture<'static, io::Result<Option<u64>>> {
@@ -253,4 +251,13 @@ impl DiskFile for SimulatedFile {
             Ok(())
         })
     }
+}
+
+fn delayed<T: 'static>(delay: Duration, operation: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
+    Box::pin(async move {
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        operation.await
+    })
 }

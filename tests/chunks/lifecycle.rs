@@ -270,6 +270,22 @@ fn a_full_target_is_replaced() {
     }
 }
 
+/// A chunk that waits for its directory's sync counts against the limit once.
+#[tokio::test(start_paused = true)]
+async fn a_slow_sync_takes_no_room() {
+    let cluster = SimulatedCluster::with_config(1, 1, Config { bytes_max: 10 << 20, ..Config::default() });
+    cluster.delay_directory_syncs(Duration::from_secs(3));
+    let write_after = async |seconds| {
+        wait(seconds).await;
+        let mut writer = cluster.chunks(1).create(b"key", None).await?;
+        writer.write(cluster.random_bytes(CHUNK_BYTES)).await?;
+        writer.finish().await
+    };
+    let (first, second, third) = tokio::join!(write_after(0), write_after(1), write_after(2));
+    let codes = [first, second, third].map(|written| written.err().map(|error| error.code));
+    assert_eq!(codes, [None, None, Some(Code::InsufficientStorage)]);
+}
+
 /// A full cluster says what its deleted files will free, and frees it within seconds, unless a backup holds them.
 #[tokio::test(start_paused = true)]
 async fn deleting_makes_room_soon() {

@@ -55,6 +55,8 @@ pub(crate) struct ChunkStore {
     /// The bytes that wait for the disk.
     writing_bytes: AtomicU64,
     writing_bytes_max: u64,
+    /// The bytes of admitted writes that `usage` does not count yet.
+    reserved_bytes: AtomicU64,
     next_temporary: AtomicU64,
     /// The chunks whose copies here are known to be corrupt.
     corrupt: Mutex<BTreeSet<ChunkId>>,
@@ -79,6 +81,7 @@ impl ChunkStore {
             was_emptied: AtomicBool::new(false),
             writing_bytes: AtomicU64::new(0),
             writing_bytes_max,
+            reserved_bytes: AtomicU64::new(0),
             next_temporary: AtomicU64::new(0),
             corrupt: Mutex::default(),
         }
@@ -139,11 +142,18 @@ impl ChunkStore {
 
     /// The bytes that the store would still accept, if nothing were being written.
     pub(crate) fn free_bytes(&self) -> u64 {
+        self.room_on_disk().min(self.room_below_limit())
+    }
+
+    fn room_on_disk(&self) -> u64 {
         let on_disk = self.disk_free_bytes.load(SeqCst).saturating_sub(self.config.reserve_bytes);
-        let on_disk = on_disk.min(self.spare_inodes.load(SeqCst).saturating_mul(CHUNK_FILE_BYTES_MAX));
+        on_disk.min(self.spare_inodes.load(SeqCst).saturating_mul(CHUNK_FILE_BYTES_MAX))
+    }
+
+    fn room_below_limit(&self) -> u64 {
         match self.config.bytes_max {
-            0 => on_disk,
-            bytes_max => on_disk.min(bytes_max.saturating_sub(self.usage().bytes)),
+            0 => u64::MAX,
+            bytes_max => bytes_max.saturating_sub(self.usage().bytes),
         }
     }
 
@@ -207,11 +217,19 @@ impl ChunkStore {
             }
             self.open().await?;
             self.measure_free_bytes().await?;
-            if writing > self.free_bytes() {
+            // `writing` includes chunks that `usage` has counted meanwhile, so the limit needs a figure of its own.
+            let reserved = self.reserved_bytes.fetch_add(size, SeqCst) + size;
+            if writing > self.room_on_disk() || reserved > self.room_below_limit() {
+                self.reserved_bytes.fetch_sub(size, SeqCst);
                 return Err(ChunkError::Full);
             }
             let temporary = self.temporary_path();
-            let Err(error) = self.write_and_rename(&temporary, chunk, file).await else { return Ok(()) };
+            let mut stored = self.write_and_rename(&temporary, chunk, file).await;
+            self.reserved_bytes.fetch_sub(size, SeqCst);
+            if stored.is_ok() {
+                stored = self.sync_slot(chunk.slot()).await;
+            }
+            let Err(error) = stored else { return Ok(()) };
             self.disk.remove(&temporary).await?;
             if error.kind() == ErrorKind::NotFound {
                 // Somebody has deleted a directory; the next write finds it again.
@@ -227,12 +245,10 @@ impl ChunkStore {
     async fn write_and_rename(&self, temporary: &str, chunk: ChunkId, file: Bytes) -> io::Result<()> {
         let (slot, size) = (chunk.slot(), file.len() as u64);
         self.pacer.write(&*self.disk.create(temporary).await?, file).await?;
-        {
-            let _slot = self.slot_locks[slot.index()].lock().await;
-            let replaced = self.disk.rename(temporary, &path_of(chunk)).await?;
-            self.record_change(chunk, replaced, Some(size));
-        }
-        self.sync_slot(slot).await
+        let _slot = self.slot_locks[slot.index()].lock().await;
+        let replaced = self.disk.rename(temporary, &path_of(chunk)).await?;
+        self.record_change(chunk, replaced, Some(size));
+        Ok(())
     }
 
     /// Makes the names of a slot's files durable.
