@@ -32,12 +32,8 @@ pub fn binary() -> &'static Path {
 /// # Panics
 /// If they cannot be built.
 pub fn examples() -> PathBuf {
-    let folder = profile_folder().join("examples");
-    if std::env::var_os(VARIABLE).is_none() || !folder.join("heartbeat").exists() {
-        cargo_build(&profile_folder(), &["-p", "examples", "--examples"])
-            .expect("there are examples to test");
-    }
-    folder
+    cargo_build(&profile_folder(), &["-p", "examples", "--examples"]).expect("there are examples to test");
+    profile_folder().join("examples")
 }
 
 /// Builds the binary into the folder of its profile.

@@ -16,15 +16,15 @@ const COMMAND_SOURCES: [&str; 6] =
 /// `cargo tree` can merge those two. The unit graph is exact, and unstable, which the pinned toolchain makes harmless.
 fn resolve(selection: &str) -> BTreeSet<String> {
     let mut cargo = Command::new("cargo");
-    cargo
-        .args(["tree", "--frozen", "--prefix=none", "--format={p} [{f}]"])
-        .args(selection.split_whitespace());
-    let output = cargo.current_dir(root()).output().expect("cargo can be started");
+    cargo.args(selection.split_whitespace()).args(["--frozen", "-Zunstable-options", "--unit-graph"]);
+    let output = cargo.env("RUSTC_BOOTSTRAP", "1").current_dir(root()).output().expect("cargo starts");
     assert!(output.status.success(), "{selection}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout)
-        .lines()
-        .map(|line| line.trim_end_matches(" (*)").to_owned())
-        .collect_set()
+    let graph: serde_json::Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
+    let units = graph["units"].as_array().expect("units are a list").iter();
+    let libraries = units.filter(|unit| unit["mode"] == "build" && unit["target"]["crate_types"][0] != "bin");
+    libraries
+        .map(|it| format!("{} {} {}", it["pkg_id"], it["profile"]["debug_assertions"], it["features"]))
+        .collect()
 }
 
 /// The words of a command that select what it compiles; `None` unless it makes a debug build.
