@@ -11,6 +11,7 @@ The cache holds one build and no test result. Run this in the checkout's root.
 
 import fcntl
 import hashlib
+import io
 import json
 import os
 import re
@@ -28,6 +29,12 @@ OUTPUT_FOLDERS = (".fingerprint", "build", "deps", "examples")
 
 # How rustc records that a crate has compiled a path of its checkout into its code. Cargo ignores it.
 EMBEDDED_PATH = re.compile(r"^# env-dep:CARGO_(?:MANIFEST_\w+|BIN_EXE_[^=]+|TARGET_TMPDIR)=(.*)", re.MULTILINE)
+
+# How a build script tells cargo to watch a file.
+WATCHED_PATH = re.compile(r"^cargo::?rerun-if-changed=(.*)", re.MULTILINE)
+
+# Version 1 of cargo's list of the files that a crate was compiled from: see its `EncodedDepInfo`.
+DEP_INFO_HEADER = b"\x01\0\0\0\xff\x01"
 
 TICK_NS = 1_000
 
@@ -68,13 +75,39 @@ def list_output(folder: Path) -> Iterator[tuple[str, tuple[int, int]]]:
 
 def immovable_units(build: Path) -> list[str]:
     """The hashes in the file names of crates that would still use this checkout's files in another."""
-    return [
-        record.stem.rsplit("-", 1)[-1]
+    records = [
+        (record.stem, record, EMBEDDED_PATH)
         for pattern in ("deps/*-*.d", "examples/*-*.d", "build/*/*-*.d")
         for record in build.glob(pattern)
-        for path in map(Path, EMBEDDED_PATH.findall(record.read_text(errors="replace")))
+    ]
+    records += [(record.parent.name, record, WATCHED_PATH) for record in build.glob("build/*/output")]
+    return [
+        unit.rsplit("-", 1)[-1]
+        for unit, record, line in records
+        for path in map(Path, line.findall(record.read_text(errors="replace")))
         if path.is_relative_to(Path.cwd()) or path.is_relative_to(build.parent)
     ]
+
+
+def relocate_dep_info(record: Path, old_checkout: str) -> None:
+    """Cargo names a source outside of its package by the absolute path, and would watch the old checkout's."""
+    old, new = (os.fsencode(f"{checkout}/") for checkout in (old_checkout, Path.cwd()))
+    content = record.read_bytes()
+    if old not in content:
+        return
+    stream = io.BytesIO(content)
+    header, count = stream.read(len(DEP_INFO_HEADER)), stream.read(4)
+    fields = [header, count]
+    for _ in range(int.from_bytes(count, "little")):
+        kind = stream.read(1)
+        path = stream.read(int.from_bytes(stream.read(4), "little"))
+        has_checksum = stream.read(1)
+        if header != DEP_INFO_HEADER or has_checksum != b"\0":
+            raise ValueError(f"cargo's list of sources has an unknown format: {record}")
+        if path.startswith(old):
+            path = new + path.removeprefix(old)
+        fields += [kind, len(path).to_bytes(4, "little"), path, has_checksum]
+    record.write_bytes(b"".join(fields) + stream.read())
 
 
 def copy(source: Path, destination: Path) -> None:
@@ -110,7 +143,8 @@ def save(cache: Path, build: Path) -> str:
         for name, _ in output.items() - present:
             copy(build / name, stored / name)
         draft = index.with_suffix(".new")
-        draft.write_text(json.dumps({"toolchain": toolchain(), "sources": hash_sources(), "output": output}))
+        origin = {"toolchain": toolchain(), "checkout": str(Path.cwd()), "sources": hash_sources()}
+        draft.write_text(json.dumps({**origin, "output": output}))
     os.sync()
     draft.rename(index)
     return f"saved {size >> 20} MiB in {cache}"
@@ -140,6 +174,8 @@ def restore(cache: Path, build: Path) -> str:
         if (draft / name).stat().st_size != size:
             raise OSError(f"a cached file is damaged: {name}")
         old_times[draft / name] = time_ns
+    for record in draft.glob(".fingerprint/*/dep-*"):
+        relocate_dep_info(record, index["checkout"])
     changed = []
     for name, (digest, _) in hash_sources().items():
         saved_digest, time_ns = index["sources"].get(name, (None, 0))

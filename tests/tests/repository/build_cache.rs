@@ -16,6 +16,16 @@ fn checkout(expression: &str) -> ProbePackage {
     ProbePackage::new(&[("src/main.rs", &program(expression))])
 }
 
+/// The same with the package in a folder, and a page beside it.
+fn workspace(expression: &str, page: &str) -> ProbePackage {
+    ProbePackage::new(&[
+        ("Cargo.toml", "workspace = { members = ['probe'], resolver = '3' }"),
+        ("probe/Cargo.toml", "package = { name = 'probe', edition = '2024' }"),
+        ("probe/src/main.rs", &program(expression)),
+        ("page", page),
+    ])
+}
+
 /// What the program prints, and whether cargo had to compile it.
 fn cargo_run(checkout: &ProbePackage) -> (String, bool) {
     let output = checkout.run("cargo", &["run", "--offline"]);
@@ -92,6 +102,33 @@ fn a_deleted_file_is_noticed() {
     let cache = BuildCache::of(&ProbePackage::new(&files));
     assert_eq!(cache.restore_and_run(&ProbePackage::new(&files)), ("2".into(), false));
     assert_eq!(cache.restore_and_run(&older), ("1".into(), true));
+}
+
+/// A source outside of its package counts by this checkout's content, whether or not the saved checkout still exists.
+#[test]
+fn a_file_outside_of_the_package_is_this_checkouts() {
+    let checkout = |page| workspace(r#"include_str!("../../page")"#, page);
+    let first = checkout("1");
+    let cache = BuildCache::of(&first);
+    assert_eq!(cache.restore_and_run(&checkout("2")), ("2".into(), true));
+    drop(first);
+    assert_eq!(cache.restore_and_run(&checkout("1")), ("1".into(), false));
+}
+
+/// A build script that watches a file of the saved checkout runs again.
+#[test]
+fn a_script_that_watches_an_absolute_path_runs_again() {
+    let script = r#"fn main() {
+        println!("cargo::rerun-if-changed={}", std::fs::canonicalize("../page").unwrap().display());
+        println!("cargo::rustc-env=PAGE={}", std::fs::read_to_string("../page").unwrap());
+    }"#;
+    let checkout = |page| {
+        let checkout = workspace(r#"env!("PAGE")"#, page);
+        checkout.write("probe/build.rs", script);
+        checkout
+    };
+    let first = checkout("1");
+    assert_eq!(BuildCache::of(&first).restore_and_run(&checkout("2")), ("2".into(), true));
 }
 
 /// A program that has its checkout's path compiled in never names another checkout.
