@@ -255,6 +255,13 @@ impl KvMachine {
         }
     }
 
+    /// The served shards with their revisions, in shard order.
+    pub(crate) fn serving_revisions(&self) -> Vec<(ShardId, Revision)> {
+        let mut revisions = Vec::with_capacity(self.shards.len());
+        revisions.extend(self.serving_shards().map(|(id, shard)| (id, shard.events.shard_revision())));
+        revisions
+    }
+
     /// Like [`events_after`](Self::events_after), but includes this replica's longer, unreplicated history.
     pub(crate) fn extended_events_after(
         &self,

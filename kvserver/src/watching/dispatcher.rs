@@ -67,6 +67,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// next time.
 const QUERIES_MAX: usize = FRAME_RESERVED_BYTES / 32;
 
+/// One query costs about as much as listing the revisions of this many shards.
+const LISTED_SHARDS_PER_QUERY: usize = 8;
+
 /// The most watchers per node.
 const WATCHERS_MAX: usize = 100_000;
 
@@ -198,20 +201,26 @@ impl WatchDispatcher {
         let mut answered = Instant::now();
         loop {
             asks.borrow_and_update();
+            let local = current_local_replica(&self.router, group).map(|replica| {
+                // Before any read of the machine, so that whatever the reads miss ends the wait below.
+                let mut applied = replica.group.applied();
+                applied.borrow_and_update();
+                (replica, applied)
+            });
+            let served =
+                local.as_ref().and_then(|(replica, _)| self.served_revisions(replica)).unwrap_or_default();
             let (questions, wanted) = {
                 let mut audience = self.lock_registry();
-                (audience.pending_queries(group), audience.combined_key_filter())
+                (audience.pending_queries(group, &served), audience.combined_key_filter())
             };
-            if questions.is_empty() {
+            let Some(questions) = questions else {
                 self.lock_remote_reply_times().remove(&group);
                 return;
-            }
-            match current_local_replica(&self.router, group) {
-                Some(replica) => {
+            };
+            match local {
+                Some((replica, mut applied)) => {
                     let cursors: Vec<ShardWatchCursor> =
                         questions.iter().map(|(_, cursor)| *cursor).collect();
-                    let mut applied = replica.group.applied();
-                    applied.borrow_and_update();
                     let found =
                         read_replica_changes(&replica.group, &cursors, Some(&wanted), usize::MAX).await;
                     answered = Instant::now();
@@ -261,6 +270,15 @@ impl WatchDispatcher {
                 }
             }
         }
+    }
+
+    /// The revisions of a replica's shards; `None` if querying each watched shard is cheaper, or during a snapshot's load.
+    fn served_revisions(&self, replica: &Replica) -> Option<Vec<(ShardId, Revision)>> {
+        let watched = self.lock_registry().watched_shard_count();
+        if watched * LISTED_SHARDS_PER_QUERY < self.router.shards as usize {
+            return None;
+        }
+        replica.group.try_read_stale(KvMachine::serving_revisions)
     }
 
     /// Polls a group on other nodes and dispatches the results; returns whether any node answered.

@@ -239,10 +239,35 @@ impl WatcherRegistry {
         shards.iter().filter_map(|shard| Some(self.fronts.get(shard)?.group)).collect_set()
     }
 
-    /// The queries for a group, in order. If there are none, its reader task ends.
-    pub(crate) fn pending_queries(&mut self, group: GroupId) -> WatchQueries {
-        let mut questions = Vec::new();
+    /// The number of shards that have watchers.
+    pub(crate) fn watched_shard_count(&self) -> usize {
+        self.fronts.len()
+    }
+
+    /// The queries for a group, in order; `None` if it has no watchers, and its reader task ends.
+    ///
+    /// `served` may give the revisions of the shards that the polled replica serves, in shard order. Those that are delivered up
+    /// to there need no query, unless a watcher is joining: it must meet the front within one reply.
+    pub(crate) fn pending_queries(
+        &mut self,
+        group: GroupId,
+        mut served: &[(ShardId, Revision)],
+    ) -> Option<WatchQueries> {
+        let (mut questions, mut has_skipped, may_skip) = (Vec::new(), false, self.joining.is_empty());
         for (&shard, front) in self.fronts.iter().filter(|(_, front)| front.group == group) {
+            while let [(first, _), rest @ ..] = served
+                && first.0 < shard.0
+            {
+                served = rest;
+            }
+            if may_skip
+                && let [(first, revision), ..] = served
+                && *first == shard
+                && front.delivered == Some(*revision)
+            {
+                has_skipped = true;
+                continue;
+            }
             let cursor = |after| ShardWatchCursor { shard, after, values: front.values > 0 };
             if front.delivered.is_some() {
                 questions.push((front.turn, (None, cursor(front.delivered))));
@@ -255,11 +280,12 @@ impl WatcherRegistry {
                 questions.extend(revisions.map(|after| (one.turn, (Some(*id), cursor(after)))));
             }
         }
-        if questions.is_empty() {
+        if questions.is_empty() && !has_skipped {
             self.polled_groups.remove(&group);
+            return None;
         }
         questions.sort_indirect_by_key(|(turn, _)| *turn);
-        questions.into_iter().map(|(_, question)| question).collect()
+        Some(questions.into_iter().map(|(_, question)| question).collect())
     }
 
     /// The filter for all watchers. Callers take it together with the [queries](Self::pending_queries), because shared results go

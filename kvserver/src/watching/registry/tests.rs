@@ -26,7 +26,7 @@ fn change(revision: u64, key: &str) -> PolledKeyChange {
 
 /// Answers all queries from a shard with these changes, from revision 1, compacted up to `floor`.
 fn answer(audience: &mut WatcherRegistry, changes: &[&str], floor: u64) {
-    let questions = audience.pending_queries(GROUP);
+    let questions = audience.pending_queries(GROUP, &[]).unwrap_or_default();
     let found = questions.iter().map(|(_, cursor)| {
         let revision = Revision(changes.len() as u64);
         let after = cursor.after.unwrap_or(revision).0;
@@ -153,7 +153,7 @@ fn shards_are_followed() {
     let mut audience = WatcherRegistry::default();
     let (_, mut messages) = audience.register(prefix(""), vec![(ShardId(0), Some(Revision(0)))], |_| GROUP);
     let to = GroupId(2);
-    let questions = audience.pending_queries(GROUP);
+    let questions = audience.pending_queries(GROUP, &[]).unwrap_or_default();
     let astray = audience.dispatch_results(
         GROUP,
         questions.into_iter().map(|question| (question, ShardWatchPollResult::Elsewhere { to: Some(to) })),
@@ -161,9 +161,13 @@ fn shards_are_followed() {
     assert_eq!(astray, [(ShardId(0), Some(to))].into());
     assert_eq!(audience.take_unpolled_groups(), [GROUP]);
     audience.set_shard_group(ShardId(0), to);
-    assert!(audience.pending_queries(GROUP).is_empty());
+    assert!(audience.pending_queries(GROUP, &[]).is_none());
     assert_eq!(
-        (audience.take_unpolled_groups(), audience.pending_queries(to).len(), drain_messages(&mut messages)),
+        (
+            audience.take_unpolled_groups(),
+            audience.pending_queries(to, &[]).unwrap_or_default().len(),
+            drain_messages(&mut messages)
+        ),
         (vec![to], 2, (vec![], None)),
         "it is asked how far the shard is, and for what has changed"
     );
@@ -193,8 +197,8 @@ fn served_queries_move_to_the_back() {
     let (_, _messages) = audience.register(prefix(""), shards, |_| GROUP);
     answer(&mut audience, &[], 0);
     let mut round = |changed_shards: &[u32]| {
-        let given_up = audience.pending_queries(GROUP);
-        let questions = audience.pending_queries(GROUP);
+        let given_up = audience.pending_queries(GROUP, &[]).unwrap_or_default();
+        let questions = audience.pending_queries(GROUP, &[]).unwrap_or_default();
         assert_eq!(questions, given_up);
         let order: Vec<u32> = questions.iter().map(|(_, cursor)| cursor.shard.0).collect();
         let found = questions.into_iter().map(|question| {
@@ -212,7 +216,7 @@ fn served_queries_move_to_the_back() {
 
 /// Dispatches the results of `machine` for at most the first `most` queries.
 fn poll_machine(audience: &mut WatcherRegistry, machine: &KvMachine, most: usize) {
-    let mut questions = audience.pending_queries(GROUP);
+    let mut questions = audience.pending_queries(GROUP, &[]).unwrap_or_default();
     questions.truncate(most);
     let cursors: Vec<ShardWatchCursor> = questions.iter().map(|(_, cursor)| *cursor).collect();
     let (found, _) = collect_changes(machine, &cursors, Some(&audience.combined_key_filter()), usize::MAX);
@@ -296,4 +300,20 @@ fn a_silent_group_is_given_up() {
     audience.fail_group_watchers(GroupId(1));
     assert!(matches!(of_both.try_recv(), Ok(WatcherMessage::GroupUnavailable(GroupId(1)))));
     assert!(of_both.is_closed() && !of_second.is_closed() && of_second.try_recv().is_err());
+}
+
+/// A shard is left out only if the replica serves it at the delivered revision and no watcher is joining.
+#[test]
+fn unchanged_shards_are_not_queried() {
+    let mut audience = WatcherRegistry::default();
+    let from = Vec::from_iter((1..=4).map(|shard| (ShardId(shard), None)));
+    let _first = audience.register(prefix(""), from, |_| GROUP);
+    answer(&mut audience, &["a", "b"], 0);
+    let served = |pairs: [(u32, u64); 4]| pairs.map(|(shard, at)| (ShardId(shard), Revision(at)));
+    let queries = audience.pending_queries(GROUP, &served([(0, 2), (1, 3), (3, 2), (4, 1)])).unwrap();
+    assert_eq!(Vec::from_iter(queries.iter().map(|(_, cursor)| cursor.shard.0)), [1, 2, 4]);
+    let unchanged = served([(1, 2), (2, 2), (3, 2), (4, 2)]);
+    assert_eq!(audience.pending_queries(GROUP, &unchanged), Some(Vec::new()));
+    let _second = audience.register(prefix(""), vec![(ShardId(1), None)], |_| GROUP);
+    assert_eq!(audience.pending_queries(GROUP, &unchanged).unwrap().len(), 5);
 }
