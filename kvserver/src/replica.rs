@@ -131,8 +131,11 @@ impl Replica {
 
     /// Whether this replica knows all of the group's initial shards.
     fn is_bootstrapped(&self) -> bool {
-        let is_known = |machine: &KvMachine, shard| machine.lifecycle(shard) != ShardState::Absent;
-        self.group.read_stale(|machine| self.initial_shards.iter().all(|shard| is_known(machine, shard)))
+        self.group.read_stale(|machine| {
+            // Both are in shard order, so one pass finds them all.
+            let mut known = machine.shards().filter(|summary| !matches!(summary.state, ShardState::Absent));
+            self.initial_shards.iter().all(|shard| known.any(|summary| summary.shard == shard))
+        })
     }
 
     /// Waits for a leader, for recovery, and for the initial shards.
