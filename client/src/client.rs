@@ -10,6 +10,7 @@ use crate::operation::{
 use crate::read_your_writes::LatestWriteTracker;
 use crate::space::SelectedSpaceName;
 use crate::{ClusterTimeSource, ClusterTopology, Credentials, DEADLINE_MAX, Error};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use proto::{Consistency, Version, WritePrecondition};
 use std::sync::Arc;
@@ -63,6 +64,13 @@ impl Client {
         if let Some(local) = &self.core.shared.local {
             local.wait_for_space(self.options.space.name()).await;
         }
+    }
+
+    /// Whether this client runs within a node that has not heard of its space. A call would ask the controller, so periodic
+    /// maintenance skips its round instead. The answer may be stale: the space may just have been created.
+    pub fn is_space_unknown_locally(&self) -> bool {
+        let local = self.core.shared.local.as_ref();
+        local.is_some_and(|local| local.wait_for_space(self.options.space.name()).now_or_never().is_none())
     }
 
     /// Returns a client that reads with the given consistency.

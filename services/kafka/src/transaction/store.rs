@@ -84,6 +84,11 @@ impl TransactionStore {
         self.reader.scan(Range { page_records: 64, ..Range::prefix(DEADLINES) })
     }
 
+    /// Whether nothing was ever stored, as far as this node has heard.
+    pub(super) fn is_unused(&self) -> bool {
+        self.reader.is_space_unknown_locally()
+    }
+
     /// An empty transaction of the store, to which a caller may add before it calls [`write`](Self::write).
     pub(super) fn begin(&self) -> Transaction {
         self.writer.transaction()

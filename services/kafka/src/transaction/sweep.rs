@@ -26,7 +26,11 @@ pub(crate) async fn sweep_forever(broker: &Broker) -> Infallible {
 }
 
 async fn sweep(broker: &Broker) -> Result<(), client::Error> {
-    let mut scan = TransactionStore::new(&broker.host).scan_deadlines();
+    let store = TransactionStore::new(&broker.host);
+    if store.is_unused() {
+        return Ok(());
+    }
+    let mut scan = store.scan_deadlines();
     while let Some(page) = missing_space_as_empty(scan.next_page().await)? {
         let deadlines: Vec<_> =
             page.records.iter().filter_map(|record| parse_deadline_key(&record.key)).collect();

@@ -65,8 +65,11 @@ pub(crate) async fn run_sweep(
         let round_time =
             if last_round.elapsed() > FULL_SCAN_INTERVAL { Some(host.cluster_time().await?) } else { None };
         for ((db, keys), cursor) in (0..).zip(databases).zip(&mut standing_cursors) {
+            if keys.is_space_unknown_locally() {
+                continue;
+            }
             let is_complete = match process_due_markers(keys, db, monitor).await {
-                // The database has not been used yet.
+                // The space has just been dropped.
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => continue,
                 done => done?,
             };

@@ -89,6 +89,9 @@ pub(crate) async fn run_recovery(engine: &CommandEngine, host: &Host) -> Infalli
     let mut earlier = vec![ReceiptListing::new(); databases.len()];
     loop {
         for ((db, keys), earlier) in (0..).zip(&databases).zip(&mut earlier) {
+            if keys.is_space_unknown_locally() {
+                continue;
+            }
             match recover_database(engine, host, (db, keys), earlier).await {
                 Ok(()) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {}
                 Err(error) => tracing::debug!(%error, db, "cannot look for undelivered items"),
