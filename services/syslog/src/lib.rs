@@ -123,6 +123,6 @@ async fn store_datagrams(queue: Arc<DatagramQueue>, host: Host) -> Result<(), Fa
     let store = LineStore::of(&host);
     tokio::select! {
         () = queue.store_until(&store, host.stopping()) => Ok(()),
-        () = count_kernel_drops(&store, port) => Ok(()),
+        () = count_kernel_drops(&queue, &store, port) => Ok(()),
     }
 }

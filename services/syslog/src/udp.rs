@@ -15,6 +15,7 @@ use service_segments::{kernel_udp_drops, run_blocking};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -35,6 +36,8 @@ pub(crate) struct DatagramQueue {
     bytes_max: usize,
     waiting: Mutex<WaitingBatches>,
     arrived: Notify,
+    /// Whether a datagram has arrived since the kernel's drops were last read.
+    has_received: AtomicBool,
 }
 
 #[derive(Default)]
@@ -59,11 +62,13 @@ impl DatagramQueue {
             bytes_max: memory.cache_bytes(QUEUE_BYTES_MAX),
             waiting: Mutex::default(),
             arrived: Notify::new(),
+            has_received: AtomicBool::new(false),
         }
     }
 
     /// Queues a datagram: one syslog message, which may hold LF, or else lines of text or JSON.
     pub(crate) fn push(&self, sink: &impl LineSink, peer: IpAddr, datagram: &[u8]) {
+        self.has_received.store(true, Ordering::Relaxed);
         let is_syslog = split_priority(datagram).is_some();
         if !is_syslog && is_encoded(trim_terminator(datagram)) {
             return sink.count_dropped(&peer.to_string(), "wrong_protocol", 1);
@@ -138,11 +143,13 @@ impl WaitingBatches {
 }
 
 /// Counts the datagrams that the kernel drops at `port`, for ever.
-pub(crate) async fn count_kernel_drops(sink: &impl LineSink, port: u16) {
+pub(crate) async fn count_kernel_drops(queue: &DatagramQueue, sink: &impl LineSink, port: u16) {
     let mut counted = 0;
     loop {
         sleep_aligned(KERNEL_POLL_INTERVAL).await;
-        if let Ok(Some(drops)) = run_blocking(move || kernel_udp_drops(port)).await {
+        if queue.has_received.swap(false, Ordering::Relaxed)
+            && let Ok(Some(drops)) = run_blocking(move || kernel_udp_drops(port)).await
+        {
             // A socket that was opened again counts from zero.
             sink.count_dropped(UNKNOWN_SENDER, "kernel_buffer", drops.checked_sub(counted).unwrap_or(drops));
             counted = drops;

@@ -1,6 +1,9 @@
 //! Reads how many datagrams Linux dropped because a socket's receive buffer was full.
 
 /// The datagrams dropped at UDP sockets with this local port since they were opened; `None` if the system does not say.
+///
+/// The kernel walks its whole table of sockets for this, so call it only after datagrams have arrived: a drop means a full
+/// buffer, whose datagrams the listener receives afterwards.
 pub fn kernel_udp_drops(port: u16) -> Option<u64> {
     let tables = ["/proc/net/udp", "/proc/net/udp6"].into_iter().flat_map(std::fs::read_to_string);
     tables.filter_map(|table| drops_in_table(&table, port)).reduce(u64::saturating_add)

@@ -8,6 +8,7 @@ use service_segments::{kernel_udp_drops, run_blocking, sender_name};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -32,6 +33,8 @@ pub struct DatagramInbox {
     store: SeriesStore,
     waiting: Arc<Mutex<WaitingLines>>,
     arrived: Arc<Notify>,
+    /// Whether a datagram has arrived since the kernel's drops were last read.
+    has_received: Arc<AtomicBool>,
     bytes_max: usize,
 }
 
@@ -50,6 +53,7 @@ impl DatagramInbox {
             store: SeriesStore::of(host),
             waiting,
             arrived,
+            has_received: Arc::default(),
             bytes_max: host.memory().cache_bytes(BYTES_MAX),
         }
     }
@@ -66,7 +70,7 @@ impl DatagramInbox {
 
     /// The task that counts the datagrams which the kernel dropped before the listener saw them.
     pub fn kernel_drops_task(&self) -> Task {
-        Task::on_every_node("udp-drops", with_state(&self.store, count_kernel_drops)).survive_pauses()
+        Task::on_every_node("udp-drops", with_state(self, count_kernel_drops)).survive_pauses()
     }
 
     /// Waits for datagrams, and takes each sender's name and lines. At shutdown it takes the rest, and then returns `None`.
@@ -91,6 +95,7 @@ impl DatagramInbox {
     }
 
     fn add_datagram(&self, Datagram { peer, bytes, .. }: &Datagram) {
+        self.has_received.store(true, Ordering::Relaxed);
         if self.waiting.lock().try_add(peer.ip(), bytes, self.bytes_max) {
             self.arrived.notify_one();
         } else {
@@ -122,7 +127,7 @@ fn name_of(address: IpAddr) -> String {
 }
 
 /// The kernel does not say whose datagrams it dropped, so they are counted under the port's name.
-async fn count_kernel_drops(store: SeriesStore, host: Host) -> Result<(), Failure> {
+async fn count_kernel_drops(inbox: DatagramInbox, host: Host) -> Result<(), Failure> {
     let Some((_, port)) = host.door_address(LISTENER).and_then(proto::split_address) else { return Ok(()) };
     let (sender, mut counted) = (format!("({} udp)", host.name()), 0);
     loop {
@@ -130,8 +135,11 @@ async fn count_kernel_drops(store: SeriesStore, host: Host) -> Result<(), Failur
             () = host.stopping() => return Ok(()),
             () = sleep(KERNEL_POLL_INTERVAL) => {}
         }
+        if !inbox.has_received.swap(false, Ordering::Relaxed) {
+            continue;
+        }
         let drops = run_blocking(move || kernel_udp_drops(port)).await?.unwrap_or(counted);
-        store.senders().count_dropped(&sender, "kernel_buffer", drops.saturating_sub(counted));
+        inbox.store.senders().count_dropped(&sender, "kernel_buffer", drops.saturating_sub(counted));
         counted = drops;
     }
 }
