@@ -39,6 +39,10 @@ struct UserPresenceWriter {
 /// Runs until an error that a new lease cannot cure.
 pub(crate) async fn run_presence_writer(presence: &PresenceTracker) -> Error {
     loop {
+        // A lease costs a write at each renewal, so a node takes none before it has a user.
+        while presence.named_connections().is_empty() {
+            presence.changed.notified().await;
+        }
         let Err(error) = run_on_one_lease(presence).await;
         let is_transient = matches!(
             error,
