@@ -62,8 +62,9 @@ const MEMBERS_PREFIX: &str = "heard/";
 /// The prefix of the keys that hold the gossiping nodes' addresses.
 const NODES: &str = "gossip/";
 
-/// How often a node publishes its gossip address, and that key's TTL.
-const ADVERTISE_INTERVAL: Duration = Duration::from_secs(3);
+/// How often a node publishes its gossip address, and that key's TTL. Singleton tasks renew at the same interval, so this write
+/// does not wake a quiescent group by itself.
+const ADVERTISE_INTERVAL: Duration = Duration::from_secs(2);
 const ADVERTISE_TTL: Duration = Duration::from_secs(10);
 
 /// A member that sends heartbeats.
