@@ -21,7 +21,7 @@ pub(super) struct RedisServer {
 }
 
 /// A blocking connection. It is unusable after any error but [`RedisError::Server`].
-pub(super) struct Connection(BufReader<Box<dyn Socket>>);
+pub(super) struct RedisConnection(BufReader<Box<dyn Socket>>);
 
 trait Socket: Read + Write {}
 
@@ -50,7 +50,7 @@ impl RedisServer {
     }
 
     /// The first connection.
-    pub(super) fn open(&self, timeout: Duration) -> Result<Connection, Failure> {
+    pub(super) fn open(&self, timeout: Duration) -> Result<RedisConnection, Failure> {
         let is_plain = matches!(self.url.address, ServerAddress::Tcp(..)) && self.tls.is_none();
         let connection = self.connect(timeout).and_then(|mut open| open.execute(&[b"PING"]).map(|()| open));
         connection.map_err(|error| match self.failure(&error) {
@@ -61,8 +61,8 @@ impl RedisServer {
         })
     }
 
-    pub(super) fn connect(&self, timeout: Duration) -> RedisResult<Connection> {
-        let mut connection = Connection(BufReader::new(self.open_socket(timeout)?));
+    pub(super) fn connect(&self, timeout: Duration) -> RedisResult<RedisConnection> {
+        let mut connection = RedisConnection(BufReader::new(self.open_socket(timeout)?));
         connection.handshake(&self.url)?;
         Ok(connection)
     }
@@ -92,7 +92,7 @@ impl RedisServer {
     }
 }
 
-impl Connection {
+impl RedisConnection {
     /// Runs a command, and fails if the reply is an error.
     pub(super) fn query(&mut self, words: &[&[u8]]) -> RedisResult<Reply> {
         self.send(&[encode_command(words)])?;
@@ -170,7 +170,7 @@ mod tests {
         let (socket, mut peer) = UnixStream::pair().unwrap();
         peer.write_all(replies.as_bytes()).unwrap();
         let server = RedisServer::new("source", url, Some("token"), None).unwrap();
-        let result = Connection(BufReader::new(Box::new(socket))).handshake(&server.url);
+        let result = RedisConnection(BufReader::new(Box::new(socket))).handshake(&server.url);
         let sent = io::read_to_string(peer).unwrap();
         (Vec::from_iter(sent.lines().filter(|line| !line.starts_with(['*', '$']))).join(" "), result)
     }

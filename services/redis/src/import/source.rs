@@ -1,6 +1,6 @@
 //! Reads the Redis that is imported.
 
-use super::connection::{Connection, RedisServer};
+use super::connection::{RedisConnection, RedisServer};
 use super::error::{RedisError, RedisResult};
 use super::resp::{UNEXPECTED, as_array, check_reply, encode_command, map_field, to_bytes, to_text};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ const SCAN_COUNT: usize = 100;
 
 pub(super) struct ImportSource {
     server: RedisServer,
-    connection: Connection,
+    connection: RedisConnection,
 }
 
 /// From `INFO`.
@@ -138,7 +138,7 @@ impl ImportSource {
 
 /// The name and code of each library whose name matches `pattern`.
 pub(super) fn list_libraries(
-    connection: &mut Connection,
+    connection: &mut RedisConnection,
     pattern: &str,
 ) -> RedisResult<Vec<(String, Bytes)>> {
     let parse = |library| {

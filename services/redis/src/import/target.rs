@@ -1,6 +1,6 @@
 //! Writes imported keys to the cluster. Every step replaces whole keys, so it can be repeated after an unknown outcome.
 
-use super::connection::{Connection, RedisServer};
+use super::connection::{RedisConnection, RedisServer};
 use super::error::{RedisError, RedisResult};
 use super::resp::{check_reply, encode_command, map_field, to_count, to_text};
 use super::source::{DumpedKey, list_libraries};
@@ -26,7 +26,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct ImportTarget {
     server: RedisServer,
     timeout: Duration,
-    connection: Connection,
+    connection: RedisConnection,
     db: u16,
     batch: Vec<DumpedKey>,
     /// How many were copied, and how many of both were not.
@@ -136,7 +136,7 @@ impl ImportTarget {
     }
 
     /// Repeats `step` on a new connection while the cluster is unavailable.
-    fn retry<T>(&mut self, step: impl Fn(&mut Connection) -> RedisResult<T>) -> Result<T, Failure> {
+    fn retry<T>(&mut self, step: impl Fn(&mut RedisConnection) -> RedisResult<T>) -> Result<T, Failure> {
         let (mut result, first_failure) = (step(&mut self.connection), Instant::now());
         while result.as_ref().is_err_and(is_transient) && first_failure.elapsed() < self.timeout {
             tokio::runtime::Handle::current().block_on(tokio::time::sleep(RETRY_INTERVAL));
@@ -152,7 +152,7 @@ impl ImportTarget {
 
 /// Returns why the key is incomplete, if it is. The first item gets a TTL, so that an interrupted import's key expires too.
 fn rebuild_key(
-    connection: &mut Connection,
+    connection: &mut RedisConnection,
     key: &DumpedKey,
     commands: &[Vec<Bytes>],
 ) -> RedisResult<Option<String>> {
@@ -175,7 +175,7 @@ fn rebuild_key(
 }
 
 /// Gives a key what is left of its TTL, if it has one, but at least `ms_min`.
-fn set_ttl(connection: &mut Connection, key: &DumpedKey, ms_min: u64) -> RedisResult<()> {
+fn set_ttl(connection: &mut RedisConnection, key: &DumpedKey, ms_min: u64) -> RedisResult<()> {
     let Some(ms) = key.remaining_ms() else { return Ok(()) };
     connection.execute(&[b"PEXPIRE", &key.name, ms.max(ms_min).to_string().as_bytes()])
 }
@@ -206,7 +206,7 @@ fn is_transient(error: &RedisError) -> bool {
 }
 
 /// Why each command was refused, if it was. An error that is not the command's own fails the pipeline, once all have ended.
-fn run_pipeline(connection: &mut Connection, commands: &[Vec<u8>]) -> RedisResult<Vec<Option<String>>> {
+fn run_pipeline(connection: &mut RedisConnection, commands: &[Vec<u8>]) -> RedisResult<Vec<Option<String>>> {
     connection.send(commands)?;
     let replies = commands.iter().map(|_| connection.receive()).collect::<RedisResult<Vec<_>>>()?;
     let refusal = |reply| match check_reply(reply) {
