@@ -1,5 +1,8 @@
 //! Writes the list of the pages in `docs/learn`, each as its name and its text, so that the binary serves them offline.
 
+#[path = "src/learn/pages/folder.rs"]
+mod folder;
+
 use std::error::Error;
 use std::{env, fs};
 
@@ -17,13 +20,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     } else {
         println!("cargo::rerun-if-changed={FOLDER}");
     }
-    let mut pages = Vec::new();
-    for entry in fs::read_dir(FOLDER).map_err(|error| format!("cannot read {FOLDER}: {error}"))? {
-        let path = entry?.path();
-        if let Some(name) = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".md")) {
-            pages.push((name.to_owned(), fs::read_to_string(&path)?));
-        }
-    }
-    pages.sort();
+    let pages =
+        folder::read_pages(FOLDER.as_ref()).map_err(|error| format!("cannot read {FOLDER}: {error}"))?;
     Ok(fs::write(out.join("pages.rs"), format!("&{pages:?}"))?)
 }

@@ -2,6 +2,8 @@
 //!
 //! A debug build in a checkout's `target` folder reads the checkout's pages instead, so that editing one compiles nothing.
 
+mod folder;
+
 use std::sync::LazyLock;
 
 /// A page's file name without `.md`, and its Markdown.
@@ -17,13 +19,6 @@ pub(super) static PAGES: LazyLock<Vec<NamedPage>> =
 fn read_checkout() -> Option<Vec<NamedPage>> {
     let program = std::env::current_exe().ok()?;
     let checkout = program.ancestors().find(|folder| folder.ends_with("target"))?.parent()?;
-    let mut pages: Vec<NamedPage> = Vec::new();
-    for entry in std::fs::read_dir(checkout.join("docs/learn")).ok()? {
-        let path = entry.ok()?.path();
-        if let Some(name) = path.file_name()?.to_str()?.strip_suffix(".md") {
-            pages.push((name.to_owned().leak(), std::fs::read_to_string(&path).ok()?.leak()));
-        }
-    }
-    pages.sort_unstable();
-    Some(pages)
+    let pages = folder::read_pages(&checkout.join("docs/learn")).ok()?;
+    Some(pages.into_iter().map(|(name, text)| -> NamedPage { (name.leak(), text.leak()) }).collect())
 }
