@@ -3,7 +3,6 @@
 use crate::messages::{KeyValue, RangeRequest, RangeResponse, if_positive, key_range};
 use crate::status::Status;
 use client::tree::{HistoryPosition, KeyRange, RangeOptions, Tree};
-use common::sort::SortIndirect;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::cmp::Ordering;
 
@@ -101,7 +100,8 @@ fn filter_and_sort(kvs: &mut Vec<KeyValue>, request: &RangeRequest) {
             && is_within(kv.create_revision, request.min_create_revision, request.max_create_revision)
     });
     let order = ORDERS[request.sort_target as usize];
-    kvs.sort_indirect_by(
+    #[expect(clippy::disallowed_methods, reason = "a hot path")]
+    kvs.sort_by(
         |one, other| if request.sort_order == DESCEND { order(other, one) } else { order(one, other) },
     );
     if request.keys_only {

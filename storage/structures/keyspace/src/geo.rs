@@ -14,7 +14,6 @@ use crate::zset_layout::{
     SCORES, ScoredMember, encode_score, load_indexed_members, read_score, replace_sorted_set,
 };
 use bytes::Bytes;
-use common::sort::SortIndirect;
 use point::{GeoPoint, parse_unit};
 use query::{GeoQuery, SearchCentre, SearchSyntax, parse_circle};
 use shape::GeoShape;
@@ -146,9 +145,10 @@ fn find_members(
     let members = read_area(view, &set, (centre, shape), if query.takes_any { count } else { usize::MAX })?;
     let distance = |score| centre.distance_meters(GeoPoint::from_score(score)) / unit;
     let mut found = Vec::from_iter(members.into_iter().map(|member| (distance(member.1), member)));
+    #[expect(clippy::disallowed_methods, reason = "a hot path")]
     match query.order {
-        Some(ScanDirection::Ascending) => found.sort_indirect_by(|one, other| one.0.total_cmp(&other.0)),
-        Some(ScanDirection::Descending) => found.sort_indirect_by(|one, other| other.0.total_cmp(&one.0)),
+        Some(ScanDirection::Ascending) => found.sort_by(|one, other| one.0.total_cmp(&other.0)),
+        Some(ScanDirection::Descending) => found.sort_by(|one, other| other.0.total_cmp(&one.0)),
         None => {}
     }
     found.truncate(count);

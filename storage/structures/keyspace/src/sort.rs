@@ -9,7 +9,6 @@ use crate::reply::Reply;
 use crate::view::{ITEM_OVERHEAD_BYTES, TxnView};
 use crate::zset_ranges::{ZRangeQuery, read_range};
 use bytes::Bytes;
-use common::sort::SortIndirect;
 
 /// Reads items in the collection's own order or its reverse, by offset and count.
 fn read_items(
@@ -140,9 +139,8 @@ fn execute_sort(view: &mut TxnView<'_>, arguments: &[Bytes], allows_store: bool)
     let mut sorted: Vec<(Bytes, Option<Bytes>)> = items.into_iter().zip(weights).collect();
     if is_sorted {
         if is_text {
-            sorted.sort_indirect_by(|(one, first), (other, second)| {
-                first.cmp(second).then_with(|| one.cmp(other))
-            });
+            #[expect(clippy::disallowed_methods, reason = "a hot path")]
+            sorted.sort_by(|(one, first), (other, second)| first.cmp(second).then_with(|| one.cmp(other)));
         } else {
             let number =
                 |weight: &Option<Bytes>| weight.as_ref().map_or(Ok(0.0), |weight| parse_float(weight));
@@ -150,7 +148,8 @@ fn execute_sort(view: &mut TxnView<'_>, arguments: &[Bytes], allows_store: bool)
             let numbers: Result<Vec<(f64, Bytes)>, CommandError> = numbers.collect();
             let mut numbers = numbers
                 .or_else(|_| reject_command("ERR One or more scores can't be converted into double"))?;
-            numbers.sort_indirect_by(|(one, first), (other, second)| {
+            #[expect(clippy::disallowed_methods, reason = "a hot path")]
+            numbers.sort_by(|(one, first), (other, second)| {
                 one.total_cmp(other).then_with(|| first.cmp(second))
             });
             sorted = numbers.into_iter().map(|(_, item)| (item, None)).collect();

@@ -15,7 +15,6 @@ use crate::zset_layout::{
 };
 use crate::zset_ranges::{ZRangeQuery, read_range};
 use bytes::Bytes;
-use common::sort::SortIndirect;
 use std::collections::BTreeMap;
 
 pub(crate) fn zadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -351,7 +350,8 @@ fn combine_sets(
     };
     let all = all.into_iter().filter(|(_, (_, seen))| is_in(*seen));
     let mut all: Vec<ScoredMember> = all.map(|(name, (score, _))| (name, score)).collect();
-    all.sort_indirect_by(|(_, one), (_, other)| one.total_cmp(other));
+    #[expect(clippy::disallowed_methods, reason = "a hot path")]
+    all.sort_by(|(_, one), (_, other)| one.total_cmp(other));
     Ok((all, has_scores))
 }
 
