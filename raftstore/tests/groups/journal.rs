@@ -49,7 +49,7 @@ struct Copy {
 }
 
 fn writer_of(command: &[u8]) -> Vec<u8> {
-    command.split(|&byte| byte == b'/').next().unwrap_or_default().to_vec()
+    command[..memchr::memchr(b'/', command).unwrap_or(command.len())].to_vec()
 }
 
 fn put_record(into: &mut Vec<u8>, kind: u8, first: u64, second: u64, name: &[u8]) {
@@ -94,7 +94,7 @@ impl Journal {
     }
 }
 
-/// FNV-1a: sufficient to distinguish two runs.
+/// Sufficient to distinguish two runs. It takes eight bytes at a time, because tests are not optimised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest(pub u64);
 
@@ -106,9 +106,19 @@ impl Default for Digest {
 
 impl Digest {
     pub fn add(&mut self, bytes: &[u8]) {
-        for byte in bytes.iter().chain(&[0xff]) {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+        let (words, rest) = bytes.as_chunks::<8>();
+        for word in words {
+            self.mix(u64::from_le_bytes(*word));
         }
+        for byte in rest {
+            self.mix(u64::from(*byte));
+        }
+        self.mix(bytes.len() as u64);
+    }
+
+    fn mix(&mut self, word: u64) {
+        let product = (self.0 ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.0 = product ^ (product >> 32);
     }
 }
 
