@@ -74,7 +74,10 @@ fn sync(table: &dyn NumberKeyedTable) -> Result<(), DiskError> {
 }
 
 fn contains(bytes: &[u8], value: &[u8]) -> bool {
-    memchr::memmem::find(bytes, value).is_some()
+    // Preparing a search for all of a long value costs more than the search.
+    let finder = memchr::memmem::Finder::new(&value[..value.len().min(64)]);
+    let find_from = |from: usize| finder.find(&bytes[from..]).map(|at| from + at);
+    std::iter::successors(find_from(0), |at| find_from(at + 1)).any(|at| bytes[at..].starts_with(value))
 }
 
 /// A disk's reported size excludes its ballast.
