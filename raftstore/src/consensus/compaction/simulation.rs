@@ -10,7 +10,6 @@
 
 use super::*;
 use crate::capacity::flow_control::LogGrowthAllowance;
-use common::sort::SortIndirect;
 
 const MIB: u64 = 1 << 20;
 const DATA: f64 = 1024.0 * MIB as f64;
@@ -203,7 +202,8 @@ struct CompactionSimulationResult {
 fn share_bandwidth<const N: usize>(demands: [f64; N], capacity: f64) -> [f64; N] {
     let (mut left, mut shares) = (capacity, [0.0; N]);
     let mut order = std::array::from_fn::<usize, N, _>(|who| who);
-    order.sort_indirect_by(|&one, &other| demands[one].total_cmp(&demands[other]));
+    #[expect(clippy::disallowed_methods, reason = "a hot path")]
+    order.sort_by(|&one, &other| demands[one].total_cmp(&demands[other]));
     for (place, &who) in order.iter().enumerate() {
         shares[who] = demands[who].min(left / (N - place) as f64);
         left -= shares[who];
@@ -232,11 +232,8 @@ fn run_simulation(load: SimulatedWorkload, rules: &SimulatedCompactionRules) -> 
         node.purged = node.covered;
     }
     let writes = load.writes_mib_s as f64 * MIB as f64;
-    let committed = |nodes: &[SimulatedNode; 3]| {
-        let mut logs = nodes.each_ref().map(|node| node.log);
-        logs.sort_indirect_by(f64::total_cmp);
-        logs[1]
-    };
+    // The median.
+    let committed = |[a, b, c]: &[SimulatedNode; 3]| c.log.clamp(a.log.min(b.log), a.log.max(b.log));
     let (mut ticks, mut second, mut least) = (0_u64, 0.0, f64::MAX);
     while committed(&nodes) < 12.0 * DATA {
         let (leader, ahead) = (nodes[0].log, committed(&nodes) + IN_FLIGHT);
