@@ -74,11 +74,8 @@ async fn the_largest_that_may_be_written_may_be_read() {
     assert!(config.validate().unwrap_err().contains("request_frame_bytes_max"), "it is the smallest");
     for node in NODES {
         let (http_client, key) = (fleet.http_client(node), node.to_string().repeat(key_bytes_max));
-        let values = ["put", "json", "message"].map(|way| {
-            let mut value = way.to_owned();
-            value.extend(std::iter::repeat_n('v', value_bytes_max - way.len()));
-            value
-        });
+        let values = ["put", "json", "message"]
+            .map(|way| [way, "v".repeat(value_bytes_max - way.len()).as_str()].concat());
         assert!(http_client.put(&key, values[0].clone()).await.is_done());
         read_in_every_way(&fleet, &key, &values[0]).await;
         let batch = http_client.batch(&json!([{"op": "put", "key": key, "value": values[1]}])).await.json();
