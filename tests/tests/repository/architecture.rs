@@ -329,10 +329,12 @@ fn the_walk_through_a_put_names_real_functions() {
 fn tests_named_for_hazards_exist() {
     let page = read("docs/architecture/hazards.md");
     let sources: String = files(root(), ".rs").iter().map(read).collect();
+    let functions =
+        sources.split("fn ").skip(1).filter_map(|rest| Some(rest.split_once('(')?.0)).collect_set();
     let holders = page.lines().filter_map(|line| line.strip_suffix(" |")?.rsplit(" | ").next());
     let named: Vec<&str> = holders.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
     assert!(named.len() > 30, "only {} tests are named", named.len());
     for name in named.iter().filter(|name| !name.contains(' ')) {
-        assert!(sources.contains(&format!("fn {name}(")), "no test is called {name}");
+        assert!(functions.contains(name), "no test is called {name}");
     }
 }
