@@ -6,13 +6,12 @@ use futures_util::TryStreamExt;
 use parking_lot::Mutex;
 use proto::NodeState;
 use service_objects::{Attributes, Error, INLINE_BYTES_MAX, ObjectPath};
-use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// An object's length and SHA-256; `None` if it is absent.
-type Content = Option<(usize, [u8; 32])>;
+/// An object's bytes; `None` if it is absent.
+type Content = Option<Bytes>;
 
 /// For each name, the last acknowledged content, and every content whose write may have taken effect or still may.
 #[derive(Default)]
@@ -20,10 +19,6 @@ pub(crate) struct Model(Mutex<BTreeMap<String, (Content, Vec<Content>)>>);
 
 pub(crate) fn path(name: &str) -> ObjectPath {
     format!("bucket/{name}").parse().unwrap()
-}
-
-fn content_of(bytes: &[u8]) -> Content {
-    Some((bytes.len(), Sha256::digest(bytes).into()))
 }
 
 pub(crate) async fn read(cluster: &SimulatedCluster, node: u64, name: &str) -> Result<Option<Bytes>, Error> {
@@ -51,8 +46,8 @@ impl Model {
         length: Option<usize>,
     ) -> bool {
         let (objects, bytes) = (cluster.objects(node), length.map(|length| cluster.random_bytes(length)));
-        let content = bytes.as_deref().and_then(content_of);
-        self.0.lock().entry(name.to_owned()).or_default().1.push(content);
+        let content = bytes.clone();
+        self.0.lock().entry(name.to_owned()).or_default().1.push(content.clone());
         let writing = async {
             match bytes {
                 Some(bytes) => objects.put_bytes(&path(name), bytes, Attributes::default()).await.map(drop),
@@ -89,12 +84,13 @@ impl Model {
     /// Asserts that what a read returned was written, whole; returns its length.
     pub(crate) fn check_read(&self, name: &str, bytes: Option<&[u8]>) -> usize {
         let (acknowledged, unknown) = self.0.lock().get(name).cloned().unwrap_or_default();
-        let found = bytes.and_then(content_of);
+        let length = bytes.map(<[u8]>::len);
         assert!(
-            found == acknowledged || unknown.contains(&found),
-            "{name} is {found:?}, not {acknowledged:?}"
+            bytes == acknowledged.as_deref() || unknown.iter().any(|content| bytes == content.as_deref()),
+            "the {length:?} bytes of {name} differ from the {:?} that were acknowledged",
+            acknowledged.as_ref().map(Bytes::len)
         );
-        found.map_or(0, |(length, _)| length)
+        length.unwrap_or(0)
     }
 
     /// Reads every object through a random node; returns how many have a blob.
