@@ -226,6 +226,17 @@ impl SimulatedCluster {
         self.nodes.lock().insert(id, SimulatedNode { process, disk, client, chunks, background });
     }
 
+    /// Makes stored data older, by advancing the cluster's time without the nodes' idle polls. While replies are being lost it
+    /// sleeps instead, because background work then meets faults.
+    pub async fn age_data(&self, duration: Duration) {
+        let loses_replies = self.store.lock().lost_percent > 0;
+        if loses_replies {
+            sleep(duration).await;
+        } else {
+            *self.world.skipped.lock() += duration;
+        }
+    }
+
     /// Stops everything that a node does, for a while.
     pub fn pause(&self, node: u64, duration: Duration) {
         self.nodes.lock()[&node].process.pause(duration);

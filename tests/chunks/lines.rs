@@ -276,7 +276,7 @@ async fn a_resend_is_hidden_within_the_window() {
     }
     assert_eq!(nodes.read(1, &LineQuery::default(), Direction::Forward).await[..5], before);
 
-    sleep(Duration::from_secs(14 * 60)).await;
+    nodes.cluster.age_data(Duration::from_secs(14 * 60)).await;
     nodes.append(1, "numbered", &["a"]).await;
     sleep(Duration::from_secs(61)).await;
     nodes.append(1, "numbered", &["b", "b"]).await;
@@ -286,7 +286,7 @@ async fn a_resend_is_hidden_within_the_window() {
 
     let segments = nodes.snapshot().await.segments.len();
     nodes.stop_maintenance();
-    sleep(Duration::from_secs(30 * 60)).await;
+    nodes.cluster.age_data(Duration::from_secs(30 * 60)).await;
     nodes.start_maintenance(2);
     let is_forgotten = async || nodes.snapshot().await.segments.len() == segments - 1;
     nodes.cluster.wait_until("the identities are deleted", is_forgotten).await;

@@ -22,6 +22,8 @@ pub enum Victims {
 pub(crate) struct World {
     pub(crate) random: Mutex<StdRng>,
     pub(crate) began: Instant,
+    /// How far the cluster's time is ahead of the timers.
+    pub(crate) skipped: Mutex<Duration>,
     /// The steps that are left before the kill.
     pub(crate) kill: Mutex<Option<(u64, Victims)>>,
     processes: Mutex<Vec<Arc<AtomicBool>>>,
@@ -30,7 +32,13 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(seed: u64) -> Arc<Self> {
         let random = Mutex::new(StdRng::seed_from_u64(seed));
-        Arc::new(Self { random, began: Instant::now(), kill: Mutex::new(None), processes: Mutex::default() })
+        Arc::new(Self {
+            random,
+            began: Instant::now(),
+            skipped: Mutex::default(),
+            kill: Mutex::new(None),
+            processes: Mutex::default(),
+        })
     }
 
     /// A number from 0 up to, but not including, `bound`.

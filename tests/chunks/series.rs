@@ -66,6 +66,14 @@ fn labels(number: usize) -> Labels {
     Labels::from_pairs([(NAME_LABEL, ["load", "temperature"][number % 2]), ("host", &number.to_string())])
 }
 
+/// Makes a seal due and then a merge, and gives maintenance a minute for each.
+async fn age_until_compacted(cluster: &SimulatedCluster) {
+    for age in [10 * MINUTE, 15 * MINUTE] {
+        cluster.age_data(age).await;
+        sleep(MINUTE).await;
+    }
+}
+
 impl SeriesNodes {
     fn new(seed: u64, config: SeriesStoreConfig) -> Self {
         // If the deletion of a blob's record takes effect after its error, only a sweep finds the chunks.
@@ -148,7 +156,7 @@ impl SeriesNodes {
     async fn settle(&self, days: usize) {
         self.cluster.cancel_kill();
         self.check_totals().await;
-        sleep(27 * MINUTE).await;
+        age_until_compacted(&self.cluster).await;
         let is_merged = async || (self.count_keys("/journal/"), self.count_keys("/segment/")) == (0, days);
         self.cluster.wait_until("each day is one block", is_merged).await;
         assert_eq!(self.cluster.settle().await, days);
@@ -334,7 +342,7 @@ async fn a_waiting_merge_holds_up_no_retention() {
     batch.push_series(&mut [(NAME_LABEL, "cpu")], samples.into_iter());
     store.append("test", START_MS as u64, batch).await.unwrap();
     store.clone().spawn_maintenance();
-    sleep(27 * MINUTE).await;
+    age_until_compacted(&cluster).await;
     cluster.wait_until("a rollup waits", async || memory.usage().iter().any(|it| it.waiting > 0)).await;
 
     let month = 30 * 24 * 60 * MINUTE;
@@ -370,7 +378,7 @@ async fn a_lost_block_stops_nothing_else() {
     let lost = "samples from 2023-10-25T22:13:20.000Z to 2023-10-25T22:13:20.000Z";
     nodes.cluster.lose_blob(descriptions(&nodes)[lost]).await;
 
-    sleep(15 * MINUTE).await;
+    nodes.cluster.age_data(15 * MINUTE).await;
     let rollup = "minute rollups from 2023-10-15T22:13:20.003Z to 2023-10-15T22:13:20.003Z";
     let merged = "samples from 2023-10-25T22:13:20.001Z to 2023-10-25T22:13:20.002Z";
     let is_compacted = async || descriptions(&nodes).keys().eq([rollup, lost, merged]);

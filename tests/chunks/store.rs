@@ -345,9 +345,9 @@ impl Transport for StoreConnection {
 
 impl ClusterTimeSource for StoreConnection {
     fn time_if_known(&self) -> Option<ClusterTime> {
-        Some(ClusterTime::from_exact_ms(
-            1_700_000_000_000 + self.process.world.began.elapsed().as_millis() as u64,
-        ))
+        let world = &self.process.world;
+        let elapsed = world.began.elapsed() + *world.skipped.lock();
+        Some(ClusterTime::from_exact_ms(1_700_000_000_000 + elapsed.as_millis() as u64))
     }
 
     fn fetch_time(&self) -> BoxFuture<'_, Result<ClusterTime, client::Error>> {

@@ -1,7 +1,7 @@
 //! Queries over the store's rollups, compared with the same queries over the samples that they replaced: a result is either the same,
 //! or has a warning.
 
-use super::{DAY_MS, MINUTE, START_MS, SeriesNodes};
+use super::{DAY_MS, MINUTE, START_MS, SeriesNodes, age_until_compacted};
 use crate::{SimulatedCluster, run, seeds};
 use proto::FormatLevel;
 use service_host::{DataKind, MemoryClass, RequestMemory};
@@ -84,8 +84,11 @@ impl RollupComparison {
     async fn wait_for_width(&self, width_ms: i64) -> SeriesReader {
         if width_ms == HOUR_MS {
             self.nodes.configure(|config| config.minute_age = config.raw_age);
+            self.nodes.cluster.age_data(15 * MINUTE).await;
+            tokio::time::sleep(MINUTE).await;
+        } else {
+            age_until_compacted(&self.nodes.cluster).await;
         }
-        tokio::time::sleep(if width_ms == HOUR_MS { 16 } else { 27 } * MINUTE).await;
         let has_width = |series: &Series| {
             series.samples.iter().all(Sample::is_stale)
                 && series.rollups.iter().all(|it| it.width_ms == width_ms)
@@ -157,7 +160,7 @@ fn whole_rollups_are_exact_and_all_else_has_a_warning() {
         run(async {
             let data = RollupComparison::new(seed, FormatLevel::LATEST).await;
             let nodes = &data.nodes;
-            tokio::time::sleep(MINUTE).await;
+            nodes.cluster.age_data(10 * MINUTE).await;
             nodes.cluster.wait_until("it is sealed", async || nodes.count_keys("/journal/") == 0).await;
             let samples = nodes.engine(1).reader().await.unwrap();
             for queries in [EXACT_QUERIES, ESTIMATED_QUERIES] {
