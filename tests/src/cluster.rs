@@ -1,6 +1,6 @@
 //! A cluster of processes, with its directory, its ports and its members' configuration.
 
-use crate::{Member, Node, Ports, Program, TEST_TIMEOUT, eventually, run_tool};
+use crate::{Member, Node, Ports, Program, TEST_TIMEOUT, eventually, rounds, run_tool};
 use client::Client;
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -35,6 +35,16 @@ impl Shape {
         let settings =
             ["heartbeat_interval_ms=40", "election_timeout_ms_min=200", "election_timeout_ms_max=400"];
         self.settings.extend(settings.map(|setting| format!("raft.{setting}")));
+        self
+    }
+
+    /// With 16 shards outside the full rounds, unless a setting gives their number. Scans and watches visit every shard, which
+    /// adds up in a long test.
+    #[must_use]
+    pub fn with_few_shards(mut self) -> Self {
+        if !self.settings.iter().any(|setting| setting.starts_with("shards=")) {
+            self.settings.extend(rounds(None, Some("shards=16".to_owned())));
+        }
         self
     }
 }

@@ -56,7 +56,8 @@ impl Installation {
     }
 
     /// The nodes, not started yet. Clients have only the first token.
-    pub async fn prepare(mut shape: Shape) -> Self {
+    pub async fn prepare(shape: Shape) -> Self {
+        let mut shape = shape.with_few_shards();
         shape.settings.extend([
             // Filling a new disk takes longer than the cluster needs to accept the next one.
             format!("chunks.repair_bytes_per_second={}", rounds(1 << 20, 384 << 10)),

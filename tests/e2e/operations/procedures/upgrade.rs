@@ -59,8 +59,9 @@ pub async fn open_fixture() -> (Installation, Ledger) {
     (installation, Ledger::from_json(ledger))
 }
 
+/// That of the fixture.
 fn shape(program: Program) -> Shape {
-    Shape { groups: 2, program, ..Shape::default() }
+    Shape { groups: 2, program, settings: vec!["shards=256".into()], ..Shape::default() }
 }
 
 /// Writes the fixture.

@@ -74,7 +74,8 @@ async fn lose_cluster(cluster: &mut Cluster, old_data: &str) -> Node {
     cluster.wipe(1);
     cluster.wipe(2);
     cluster.change_addresses(&[3]);
-    let settings = [Member::list(&members), format!("groups={}", Shape::default().groups)];
+    let Shape { groups, mut settings, .. } = Shape::default().with_few_shards();
+    settings.extend([Member::list(&members), format!("groups={groups}")]);
     let flags = members[2].flags(old_data.as_ref(), settings);
     Node::new(3, flags, members[2].http.clone(), cluster.directory().join("old.log"))
 }
