@@ -7,7 +7,7 @@ const FILE_BYTES: usize = 100_000;
 
 async fn start(nodes: u16) -> Cluster {
     let settings = ["services.files.enabled=true", "spread_groups=false", &format!("replicas={nodes}")];
-    Cluster::start(Shape { nodes, ..Shape::default() }.with(&settings)).await
+    Cluster::start(Shape { nodes, ..Shape::default() }.with(&settings).with_few_shards()).await
 }
 
 async fn await_status(cluster: &Cluster, line: &str) {

@@ -76,7 +76,8 @@ impl Fixture {
 /// Jobs and sites read and write the cluster's files and topics, and only those that their submitter may access.
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_and_sites_use_files() {
-    let mut secured = SecuredCluster::prepare(&Shape::default().with_fast_elections()).await;
+    let mut secured =
+        SecuredCluster::prepare(&Shape::default().with_fast_elections().with_few_shards()).await;
     let web = secured.cluster.node(1).enable("web");
     secured.cluster.node(1).set("access.public=web");
     secured.start_all().await;

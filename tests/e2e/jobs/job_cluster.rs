@@ -12,7 +12,7 @@ pub struct JobCluster {
 
 impl JobCluster {
     pub async fn start(shape: Shape) -> Self {
-        Self { cluster: Cluster::start(shape).await, folder: ScratchDir::new() }
+        Self { cluster: Cluster::start(shape.with_few_shards()).await, folder: ScratchDir::new() }
     }
 
     /// Commands that begin with `subcommand` and run in the folder.

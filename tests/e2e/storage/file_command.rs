@@ -22,7 +22,7 @@ const HOLD_AFTER_BYTES: usize = 17 * MIB;
 /// Every scenario, on one cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_stored_fetched_and_sent() {
-    let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
+    let mut cluster = Cluster::start(Shape::default().with_fast_elections().with_few_shards()).await;
     let user = User { nodes: cluster.seeds(), home: ScratchDir::new() };
     let large = Dice::roll("file_command").bytes(LARGE_BYTES);
     user.home.write("large", &large);

@@ -74,7 +74,7 @@ async fn no_acknowledged_file_is_lost() {
 }
 
 async fn start_cluster() -> (Cluster, ProxiedPeerNetwork, Vec<Endpoint>) {
-    let shape = Shape { nodes: NODES as u16, groups: 2, ..Shape::default() };
+    let shape = Shape { nodes: NODES as u16, groups: 2, ..Shape::default() }.with_few_shards();
     let mut cluster = Cluster::prepare(&shape);
     let network = ProxiedPeerNetwork::interpose(&mut cluster).await;
     let mut endpoints = Vec::new();

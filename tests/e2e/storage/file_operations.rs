@@ -13,7 +13,10 @@ use tests::{Cluster, Shape, eventually, run};
 /// A cluster that collects deleted files within a second.
 async fn start(nodes: u16, setting: &str) -> Cluster {
     let settings = ["services.files.enabled=true", "chunks.grace_ms=300", setting];
-    Cluster::start(Shape { nodes, ..Shape::default() }.with(&settings).with_fast_elections()).await
+    Cluster::start(
+        Shape { nodes, ..Shape::default() }.with(&settings).with_fast_elections().with_few_shards(),
+    )
+    .await
 }
 
 /// Waits until each of `nodes` reports `count` chunks and has as many on its disk.

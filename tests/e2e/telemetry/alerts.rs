@@ -63,7 +63,7 @@ async fn alerts_survive_their_evaluator() {
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_rules_resolve_at_the_alertmanager() {
     const RULES: usize = 8;
-    let mut nodes = SecuredCluster::prepare(&Shape::default()).await;
+    let mut nodes = SecuredCluster::prepare(&Shape::default().with_few_shards()).await;
     let network = ProxiedPeerNetwork::interpose(&mut nodes.cluster).await;
     nodes.start_all().await;
     let cluster = AlertCluster::with_receiver(nodes).await;

@@ -9,7 +9,8 @@ use tests::Shape;
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_work_through_every_interface() {
     let settings = ["services.logs.record_own=true", "services.logs.sender_lines_per_second_max=100"];
-    let mut nodes = SecuredCluster::start(Shape::default().with_fast_elections().with(&settings)).await;
+    let mut nodes =
+        SecuredCluster::start(Shape::default().with_fast_elections().with_few_shards().with(&settings)).await;
     tokio::join!(
         searches_select_and_page(&nodes),
         text_stays_text(&nodes),

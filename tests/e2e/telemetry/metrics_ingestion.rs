@@ -248,7 +248,7 @@ impl IngestionCluster {
             "services.metrics.record_own=true",
             "services.metrics.scrape_interval_ms=1000",
         ];
-        let mut nodes = SecuredCluster::prepare(&Shape::default().with(&settings)).await;
+        let mut nodes = SecuredCluster::prepare(&Shape::default().with(&settings).with_few_shards()).await;
         let (graphite, statsd) = (nodes.cluster.enable("graphite"), nodes.cluster.enable("statsd"));
         // Node 3 flushes only when it stops.
         for (id, flush_interval_ms) in [(1, 500), (2, 500), (3, 3_600_000)] {

@@ -74,7 +74,9 @@ async fn no_acknowledged_line_or_sample_is_lost() {
 async fn start_cluster() -> (Cluster, ProxiedPeerNetwork, Vec<Endpoint>) {
     // Both stores seal about once a second, so that faults hit seals and merges.
     let settings = ["services.logs.seal_age_ms=300", "services.metrics.seal_age_ms=300"];
-    let mut cluster = Cluster::prepare(&Shape { nodes: NODES as u16, ..Shape::default() }.with(&settings));
+    let mut cluster = Cluster::prepare(
+        &Shape { nodes: NODES as u16, ..Shape::default() }.with(&settings).with_few_shards(),
+    );
     let network = ProxiedPeerNetwork::interpose(&mut cluster).await;
     let endpoint =
         |id| Endpoint { syslog: cluster.node(id).enable("syslog"), http: cluster.node(id).http().to_owned() };
