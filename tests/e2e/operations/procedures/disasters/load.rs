@@ -5,26 +5,39 @@ use crate::support::{Api, until};
 use common::task::SpawnBoxed;
 use serde_json::json;
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use tests::rounds;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 const WRITERS: usize = 4;
-const WRITE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The writes of a burst, and a writer's pause after each. The full rounds keep this pace throughout.
+const BURST_WRITES: usize = 60 * WRITERS;
+const BURST_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The pause between bursts, while a runbook mostly waits for timeouts.
+const STEADY_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Writers of new keys in the space `load`, through all nodes in turn. Each key's value is its name.
 pub struct BackgroundLoad {
     acknowledged: watch::Sender<BTreeSet<String>>,
+    /// Attempts since the last burst began.
+    writes: Arc<AtomicUsize>,
     _writers: JoinSet<()>,
 }
 
 impl BackgroundLoad {
-    /// Returns once writes are being acknowledged.
+    /// Begins with a [burst](Self::burst).
     pub async fn start(installation: &Installation) -> Self {
         installation.create("/v1/spaces", &json!({"name": "load"})).await;
         let (acknowledged, mut writers) = (watch::Sender::new(BTreeSet::new()), JoinSet::new());
+        let writes = Arc::new(AtomicUsize::new(0));
         for writer in 0..WRITERS {
+            let writes = Arc::clone(&writes);
             let (acknowledged, seeds) = (acknowledged.clone(), installation.cluster.seeds());
             let nodes = Vec::from_iter(
                 seeds.iter().map(|it| Api::new(it).with_token(&installation.credentials.token)),
@@ -37,12 +50,21 @@ impl BackgroundLoad {
                     if put.send().await.is_ok_and(|reply| reply.status().is_success()) {
                         acknowledged.send_if_modified(|keys| keys.insert(key));
                     }
-                    sleep(WRITE_INTERVAL).await;
+                    let is_burst = rounds(true, writes.fetch_add(1, Ordering::Relaxed) < BURST_WRITES);
+                    sleep(if is_burst { BURST_INTERVAL } else { STEADY_INTERVAL }).await;
                 }
             });
         }
-        until("writes are acknowledged", async || acknowledged.borrow().len() >= 10 * WRITERS).await;
-        Self { acknowledged, _writers: writers }
+        let load = Self { acknowledged, writes, _writers: writers };
+        load.burst().await;
+        load
+    }
+
+    /// Raises the pace for a few seconds, so that a fault hits a busy cluster. Returns once writes are being acknowledged.
+    pub async fn burst(&self) {
+        self.writes.store(0, Ordering::Relaxed);
+        let target = self.acknowledged.borrow().len() + 10 * WRITERS;
+        until("writes are acknowledged", async || self.acknowledged.borrow().len() >= target).await;
     }
 
     pub fn acknowledged(&self) -> BTreeSet<String> {

@@ -59,6 +59,7 @@ async fn the_groups_rebuild_the_controller() {
         "{}",
         refused.all_text()
     );
+    load.burst().await;
     let lost = lose_controller(&mut installation).await;
     installation.cluster.kill_all().await;
     installation.cluster.start_all().await;
@@ -97,6 +98,7 @@ async fn a_group_is_lost_with_the_controller() {
     let (complete, dated) = (path(&installation, "monday"), path(&installation, "dated"));
     let load = BackgroundLoad::start(&installation).await;
     installation.command(&["backup", &complete]).await;
+    load.burst().await;
     lose_controller(&mut installation).await;
     let mut kept = load.stop();
     kept.retain(|key| shard_of(key.as_bytes()) >= SHARDS / 2);

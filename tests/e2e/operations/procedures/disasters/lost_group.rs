@@ -136,6 +136,7 @@ async fn a_backup_refills_a_lost_group() {
     let lease = scenario.json(&grant).await["lease"].as_u64().expect("an id");
     scenario.installation.send(&format!("PUT /v1/kv/{kept}?lease={lease}"), "held").await;
     let position = scenario.json(&format!("GET /v1/watch?key={lost}&wait=0")).await["token"].clone();
+    load.burst().await;
     scenario.lose_group().await;
     let acknowledged = load.stop();
     scenario.installation.cluster.node(1).kill().await;

@@ -38,6 +38,7 @@ async fn an_old_node_is_refused_and_keeps_its_data() {
         runbook.try_run(&installation, "flotilla doctor", &[]).await.text().contains("are refused: n3 at")
     })
     .await;
+    load.burst().await;
     // n1 connects anew, and then has only the new n3.
     installation.cluster.node(2).kill().await;
     installation.cluster.node(1).kill().await;
