@@ -15,6 +15,9 @@ const PACE: Duration = Duration::from_secs(3);
 /// Longer than any job here takes, also where others use the machine.
 const JOB_TIME: Duration = Duration::from_secs(240);
 
+/// The text repeats, because drawing words is slow. This is no multiple of a split, so the splits differ.
+const TEXT_PERIOD_BYTES: usize = 900_000;
+
 impl JobCluster {
     fn job(&self, words: &[&str]) -> Child {
         self.cli("mapreduce").spawn(&[&["run"], words].concat()[..])
@@ -44,14 +47,14 @@ impl JobCluster {
 
 /// Writes lines of words with natural-language frequencies, some with CR before the line end.
 fn write_text(path: &Path, bytes: usize, dice: &mut Dice) {
-    let mut text = Vec::with_capacity(bytes);
-    while text.len() < bytes {
+    let mut text = Vec::new();
+    while text.len() < TEXT_PERIOD_BYTES {
         let rank = dice.within(1..200).saturating_mul(dice.within(1..200)) / dice.within(1..200);
         text.extend_from_slice(format!("w{rank:x}").as_bytes());
         let end: &[u8] = if dice.within(0..9) > 0 { b" " } else { b"\r\n" };
         text.extend_from_slice(end);
     }
-    std::fs::write(path, text).expect("the folder can be written");
+    std::fs::write(path, text.repeat(bytes.div_ceil(text.len()))).expect("the folder can be written");
 }
 
 /// Words are counted as `sort | uniq -c` counts them, though a worker dies every few seconds, and once the node that drives the job.
