@@ -57,6 +57,11 @@ impl RedisServer {
             failure if is_plain && error.is_disconnect() => {
                 Failure::Failed(format!("{failure}; if it requires TLS, use rediss://"))
             }
+            failure if matches!(&error, RedisError::Server { code, .. } if code == "NOAUTH") => {
+                Failure::Failed(format!(
+                    "{failure} (the source's password is REDISCLI_AUTH, and the target's is the token)"
+                ))
+            }
             failure => failure,
         })
     }
@@ -140,6 +145,11 @@ impl RedisConnection {
             RedisError::Server { code, .. } if url.uses_resp3 && (code == "ERR" || code == "NOPROTO") => {
                 RedisError::Handshake("it refused HELLO 3; remove `protocol` from its URL")
             }
+            RedisError::Server { code, detail }
+                if code == "WRONGPASS" && !url.password.as_deref().is_some_and(|it| detail.contains(it)) =>
+            {
+                RedisError::PasswordRejected(detail)
+            }
             RedisError::Server { .. } => RedisError::Handshake("password authentication failed"),
             error => error,
         })
@@ -196,6 +206,15 @@ mod tests {
         for url in ["redis://a", "redis://a?protocol=3"] {
             let (_, result) = handshake(url, "-ERR unknown command, with args beginning with: 'token'\r\n");
             assert!(!result.unwrap_err().to_string().contains("token"));
+        }
+    }
+
+    /// The server's reason for rejecting a password is shown, such as a token's scope, unless it repeats the password.
+    #[test]
+    fn a_rejection_keeps_its_reason() {
+        for (reason, shown) in [("it may not write", ": it may not write"), ("own is wrong", "")] {
+            let (_, result) = handshake("redis://:own@a", &format!("-WRONGPASS {reason}\r\n"));
+            assert_eq!(result.unwrap_err().to_string(), format!("password authentication failed{shown}"));
         }
     }
 

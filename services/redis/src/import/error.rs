@@ -18,6 +18,9 @@ pub(super) enum RedisError {
     /// Omits the server's message, which may repeat the password.
     #[error("{0}")]
     Handshake(&'static str),
+    /// With the server's reason.
+    #[error("password authentication failed: {0}")]
+    PasswordRejected(String),
     /// The reply is malformed, exceeds a limit or does not fit the command.
     #[error("its reply {0}")]
     Protocol(&'static str),

@@ -201,7 +201,10 @@ fn is_transient(error: &RedisError) -> bool {
         RedisError::Server { code, .. } => {
             matches!(code.as_str(), "TRYAGAIN" | "CLUSTERDOWN" | "UNCERTAIN" | "BUSY" | "LOADING")
         }
-        RedisError::Timeout | RedisError::Handshake(_) | RedisError::Protocol(_) => false,
+        RedisError::Timeout
+        | RedisError::Handshake(_)
+        | RedisError::PasswordRejected(_)
+        | RedisError::Protocol(_) => false,
     }
 }
 
