@@ -43,10 +43,12 @@ TICK_NS = 1_000
 LEAD_NS_PER_FILE, LEAD_NS_MIN = 100_000, 1_000_000_000
 
 
-def toolchain() -> str:
+def toolchain(build: Path) -> str:
     """A hash of what changes the output and is no source."""
     parts = [subprocess.check_output(command) for command in (["rustc", "-vV"], ["cc", "--version"])]
     parts += [path.read_bytes() for path in (Path(__file__), *sorted(Path(".cargo").glob("*")))]
+    # The lab's build script asks this.
+    parts.append(bytes([build.is_relative_to(Path.cwd() / "target")]))
     return hashlib.sha256(b"\0".join(parts)).hexdigest()
 
 
@@ -92,10 +94,7 @@ def immovable_units(build: Path) -> list[str]:
 def relocate_dep_info(record: Path, old_checkout: str) -> None:
     """Cargo names a source outside of its package by the absolute path, and would watch the old checkout's."""
     old, new = (os.fsencode(f"{checkout}/") for checkout in (old_checkout, Path.cwd()))
-    content = record.read_bytes()
-    if old not in content:
-        return
-    stream = io.BytesIO(content)
+    stream = io.BytesIO(record.read_bytes())
     header, count = stream.read(len(DEP_INFO_HEADER)), stream.read(4)
     fields = [header, count]
     for _ in range(int.from_bytes(count, "little")):
@@ -106,6 +105,8 @@ def relocate_dep_info(record: Path, old_checkout: str) -> None:
             raise ValueError(f"cargo's list of sources has an unknown format: {record}")
         if path.startswith(old):
             path = new + path.removeprefix(old)
+        elif os.path.isabs(path):
+            raise ValueError(f"the saved build has a source outside of its checkout: {os.fsdecode(path)}")
         fields += [kind, len(path).to_bytes(4, "little"), path, has_checksum]
     record.write_bytes(b"".join(fields) + stream.read())
 
@@ -143,7 +144,7 @@ def save(cache: Path, build: Path) -> str:
         for name, _ in output.items() - present:
             copy(build / name, stored / name)
         draft = index.with_suffix(".new")
-        origin = {"toolchain": toolchain(), "checkout": str(Path.cwd()), "sources": hash_sources()}
+        origin = {"toolchain": toolchain(build), "checkout": str(Path.cwd()), "sources": hash_sources()}
         draft.write_text(json.dumps({**origin, "output": output}))
     os.sync()
     draft.rename(index)
@@ -162,7 +163,7 @@ def restore(cache: Path, build: Path) -> str:
     if not (cache / "index.json").exists():
         return "empty"
     index = json.loads((cache / "index.json").read_text())
-    if index["toolchain"] != toolchain():
+    if index["toolchain"] != toolchain(build):
         return "not used, its compiler or cargo configuration differs"
     # Cargo must see the output only when all times are set.
     draft = build.with_name("restoring")

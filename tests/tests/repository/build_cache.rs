@@ -115,6 +115,18 @@ fn a_file_outside_of_the_package_is_this_checkouts() {
     assert_eq!(cache.restore_and_run(&checkout("1")), ("1".into(), false));
 }
 
+/// A build that was copied from a third checkout still watches that one, and is refused.
+#[test]
+fn a_copied_build_is_not_passed_on() {
+    let [copy, original, next] = ["1", "1", "2"].map(|page| workspace(r#"include_str!("../../page")"#, page));
+    let cache = BuildCache::of(&original);
+    fs::rename(original.path("target"), copy.path("target")).unwrap();
+    cache.save(&copy);
+    let run = next.try_run(&in_package(SCRIPT), &["restore", cache.folder(), "target"]);
+    assert!(run.stderr.contains("outside of its checkout"), "{}", run.stderr);
+    assert_eq!(cargo_run(&next), ("2".into(), true));
+}
+
 /// A build script that watches a file of the saved checkout runs again.
 #[test]
 fn a_script_that_watches_an_absolute_path_runs_again() {
