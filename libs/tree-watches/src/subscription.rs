@@ -232,7 +232,12 @@ impl CatchUpPage {
 impl Watcher {
     fn read_recent(&self, recent: Option<&RecentChanges>, from: u64, mut through: u64) -> Option<Delivery> {
         let (mut changes, mut bytes) = (Vec::<Arc<TreeChange>>::new(), 0);
-        let recent = recent?.changes(self.range.borrowed(), from)?;
+        let recent = recent?;
+        // The recent changes may have moved on since the round began.
+        if from > through {
+            return Some(Delivery::Changes { changes, through });
+        }
+        let recent = recent.changes(self.range.borrowed(), from)?;
         for change in recent.take_while(move |change| change.revision() <= through) {
             bytes += change.memory_bytes();
             if bytes > DELIVERY_BYTES_MAX
@@ -277,5 +282,22 @@ impl Watcher {
             }
             Err(error) => Err(error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A watcher that lacks nothing up to the round's head reads no history, although the feed has dropped later revisions.
+    #[test]
+    fn a_current_watcher_reads_no_history() {
+        let (range, detail) = (KeyRange::Key(Bytes::from_static(b"a")), ChangeDetail::Key);
+        let watcher = Watcher { range, detail, incarnation: 1, next_revision: 8, shortages: 0 };
+        let recent = RecentChanges::starting_at(9);
+        let delivery = watcher.read_recent(Some(&recent), 8, 7);
+        assert!(matches!(delivery, Some(Delivery::Changes { changes, through: 7 }) if changes.is_empty()));
+        assert!(watcher.read_recent(Some(&recent), 8, 8).is_none(), "it lacks a dropped revision");
+        assert!(watcher.read_recent(None, 8, 7).is_none(), "the tree has another incarnation");
     }
 }
