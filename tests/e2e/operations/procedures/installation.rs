@@ -4,7 +4,7 @@ use super::kafka;
 use crate::support::s3::S3Key;
 use crate::support::{Api, ChildExt, NodeExt, Reply, RunExt, flotilla, require_tokens};
 use bytes::Bytes;
-use reqwest::RequestBuilder;
+use reqwest::{Method, RequestBuilder};
 use serde_json::Value;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -133,6 +133,16 @@ impl Installation {
             chosen_s3_key: chosen.map(|(key, _)| key),
         };
         self.await_token().await;
+        self.await_s3_key().await;
+    }
+
+    /// Waits until every node accepts the clients' S3 key. A node loads the signing key apart from the tokens, and possibly later.
+    async fn await_s3_key(&self) {
+        for id in self.node_ids() {
+            let address = &self.service_addresses[&(id, "s3")];
+            let request = || self.credentials.s3_key.request(Method::GET, address, "/", self.now_ms());
+            send_until(request, |status| status == 200).await;
+        }
     }
 
     /// An access key as an application would bring it, and the path of a file that has it.
@@ -159,12 +169,12 @@ impl Installation {
         }
     }
 
-    /// Turns on one service.
-    /// The previous release lacks them.
+    /// Turns on etcd and ZooKeeper, which the previous release lacks.
     pub fn enable_tree_services(&mut self, id: u64) {
         ["etcd", "zookeeper"].into_iter().for_each(|service| self.enable_service(id, service));
     }
 
+    /// Turns on one service.
     pub fn enable_service(&mut self, id: u64, service: &'static str) {
         self.service_addresses.insert((id, service), self.cluster.node(id).enable(service));
     }
