@@ -86,7 +86,7 @@ async fn offsets_are_capped_for_each_token(broker: &Broker) {
     node.cli().expect(0, "topic rm-group wide a").await;
     assert_eq!(commit(&greedy, "b").await.status, 204);
     assert!(kafka.call(42, 0, EncodedFields::default().i32(1).string("k0")).await.ends_with(&[0, 0]));
-    until("Kafka's deletion frees the quota", async || commit(&greedy, "d").await.status == 204).await;
+    assert_eq!(commit(&greedy, "d").await.status, 204, "Kafka's deletion frees the quota at once");
 
     let client = node.client_as(&node.admin).await;
     let topic = client.describe_topic("plain").await.expect("a topic");

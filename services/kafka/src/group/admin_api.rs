@@ -196,14 +196,21 @@ async fn delete_group(context: &RequestContext, group_id: &str) -> Result<(), Er
     if state != GroupState::Empty {
         return Err(ErrorCode::NonEmptyGroup);
     }
-    let deletions: Vec<_> =
-        authorized_offsets(context, group_id).await?.iter().map(StoredOffset::to_deletion).collect();
+    let offsets = authorized_offsets(context, group_id).await?;
+    let deletions: Vec<_> = offsets.iter().map(StoredOffset::to_deletion).collect();
     if deletions.is_empty() && !fence.is_stored() {
         return Err(ErrorCode::GroupIdNotFound);
     }
     let host = &context.broker.host;
     let is_deleted = OffsetStore::of(host).write(&fence, &deletions).await.map_err(store_failure)?
         && delete_with_charge(&context.broker, &fence, group_id).await?;
-    // A client has used the group meanwhile; this code makes the caller try again.
-    if is_deleted { Ok(()) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
+    if !is_deleted {
+        // A client has used the group meanwhile; this code makes the caller try again.
+        return Err(ErrorCode::CoordinatorLoadInProgress);
+    }
+    let topics = offsets.into_iter().map(|offset| offset.key.topic).collect_set();
+    for topic in topics {
+        context.broker.log.groups().release_if_empty(&topic, group_id).await;
+    }
+    Ok(())
 }

@@ -344,7 +344,7 @@ async fn delete(
     if !fence.is_stored() && store.read_all(group_id, &context.memory).await?.is_empty() {
         return Err(ErrorCode::GroupIdNotFound);
     }
-    let (mut topics, mut keys) = (Vec::new(), BTreeSet::new());
+    let (mut topics, mut keys, mut changed_topics) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     let mut lookup = FreshTopicLookup::new(context);
     for TopicIndexes { name, indexes } in request.topics {
         let mut partitions = Vec::new();
@@ -356,6 +356,7 @@ async fn delete(
                 }
                 Ok((_, index)) => {
                     keys.insert(offset_key(group_id, &name, index));
+                    changed_topics.insert(name.clone());
                     ErrorCode::None
                 }
             };
@@ -364,8 +365,13 @@ async fn delete(
         topics.push(TopicErrors { name, partitions });
     }
     let deletions: Vec<_> = keys.into_iter().map(OffsetChange::Delete).collect();
-    let is_deleted = store.write(&fence, &deletions).await.map_err(store_failure)?;
-    if is_deleted { Ok(topics) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
+    if !store.write(&fence, &deletions).await.map_err(store_failure)? {
+        return Err(ErrorCode::CoordinatorLoadInProgress);
+    }
+    for topic in changed_topics {
+        context.broker.log.groups().release_if_empty(&topic, group_id).await;
+    }
+    Ok(topics)
 }
 
 /// The topics whose offsets the group's members are using.

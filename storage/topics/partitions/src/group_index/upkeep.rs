@@ -86,6 +86,18 @@ impl GroupIndex {
         Ok(())
     }
 
+    /// Releases the charge of `group` in `topic` if the caller has deleted its last offset there. The watch misses a deletion from
+    /// before its start, and the sweep takes an hour. A failure is left to them, because the deletion itself has succeeded.
+    pub async fn release_if_empty(&self, topic: &str, group: &str) {
+        let release = async {
+            let Some(topic) = self.find_topic(topic).await? else { return Ok(()) };
+            self.reconcile(&topic, group, true).await
+        };
+        if let Err(error) = release.boxed().await {
+            tracing::debug!(topic, group, %error, "the charge of a consumer group was not released");
+        }
+    }
+
     /// Gives offsets their charge, which nobody pays for. After a deletion, releases a charge that has no offsets left.
     async fn reconcile(&self, topic: &Topic, group: &str, has_deletion: bool) -> Result<(), Error> {
         let id = TopicGroup::new(topic, group);
