@@ -50,8 +50,11 @@ impl FormatLevel {
     /// Trees: keyspaces with one revision order and a history.
     pub const TREES: Self = Self(4);
 
+    /// Checksums that tie a file to its replica, and values that are stored in several extents.
+    pub const FILE_IDS: Self = Self(5);
+
     /// The highest that this build reads.
-    pub const LATEST: Self = Self::CLUSTER_SETTINGS;
+    pub const LATEST: Self = Self::FILE_IDS;
 }
 
 impl fmt::Display for FormatLevel {

@@ -19,7 +19,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The level at which this build founds a cluster.
-const LATEST_FORMAT_LEVEL: u64 = 4;
+const LATEST_FORMAT_LEVEL: u64 = 5;
 
 /// What clients hold. It outlives a cluster, in its backups and in its disks.
 #[derive(Clone, Default)]
