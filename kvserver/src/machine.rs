@@ -28,6 +28,7 @@ mod copy;
 mod digest;
 mod events;
 mod exactly_once;
+mod extents;
 mod front_coding;
 mod idle_sessions;
 mod index;
@@ -144,6 +145,8 @@ pub struct KvMachine {
     /// Where the values of `shards` are; not replicated.
     values: ValueUsage,
     hand: ClockHand,
+    /// Whether a value may get a second extent; not replicated.
+    uses_extents: bool,
     /// Derived from the sessions.
     idleness: ShardIdleIndex,
     bounds: SessionLimits,
@@ -205,6 +208,7 @@ impl KvMachine {
             tree_deletion_bytes: 0,
             values: ValueUsage::default(),
             hand: ClockHand::default(),
+            uses_extents: false,
             idleness: ShardIdleIndex::default(),
             bounds,
             copies: CopyTracker::default(),

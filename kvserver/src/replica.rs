@@ -271,7 +271,7 @@ impl Replica {
             }
             reads.cold.clear();
             let answer = machine.begin_read(space, operation, terms.projection, shards, &mut reads);
-            let cold_bytes: usize = reads.cold.iter().map(|(_, cold)| cold.location.length as usize).sum();
+            let cold_bytes: usize = reads.cold.iter().map(|(_, cold)| cold.length()).sum();
             left = charge_reply_budget(
                 encoded_bytes_max(&answer) + cold_bytes,
                 left,

@@ -12,6 +12,7 @@ use crate::disk::{
     Disk, DiskError, RealValueFolder, SledDisk, ValueFolder, copy_to_scratch, lock_for_reading,
 };
 use crate::error::StorageError;
+use crate::machine::tiered::ColdValue;
 use crate::machine::{ApplyContext, Machine};
 use crate::storage::NodeIdentity;
 use crate::storage::log::index::LogEntryRun;
@@ -23,7 +24,7 @@ use crate::storage::manifest::SnapshotManifest;
 use crate::storage::snapshot_tables::{SnapshotHandle, SnapshotTables, TableRemovalQueue};
 use crate::types::{LogId, Membership, Payload};
 use crate::values::location::{ValueLocation, value_file_name};
-use crate::values::read::read_value;
+use crate::values::read::{join_extents, read_value};
 use bytes::Bytes;
 use common::btree::CollectBTree;
 use proto::{GroupId, Incarnation, NodeId};
@@ -76,7 +77,15 @@ pub struct OfflineValues {
 }
 
 impl OfflineValues {
-    /// Reads a value that the replayed machine has in a file.
+    /// Reads a value that the replayed machine has in files.
+    ///
+    /// # Errors
+    /// If one of its extents is damaged or missing.
+    pub fn read_extents(&self, value: &ColdValue) -> Result<Bytes, DiskError> {
+        join_extents(value.extents().map(|extent| self.read(extent)))
+    }
+
+    /// Reads one extent of such a value.
     ///
     /// # Errors
     /// If it is damaged or missing.

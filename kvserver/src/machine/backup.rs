@@ -153,7 +153,9 @@ fn to_backup_record(
         MachineStateRecord::Spaces { known } => {
             Some(BackupRecord::Spaces(proto::decode(known).map_err(|error| error.to_string())?))
         }
-        MachineStateRecord::KeyInFile { .. } => return Err("a record that refers to a value file".into()),
+        MachineStateRecord::KeyInFile { .. } | MachineStateRecord::KeyInExtents { .. } => {
+            return Err("a record that refers to a value file".into());
+        }
         MachineStateRecord::Space { .. }
         | MachineStateRecord::Session { .. }
         | MachineStateRecord::SessionGone { .. }

@@ -11,13 +11,14 @@
 //! leaves the node, and is refused wherever chunks arrive.
 
 use super::events::KeyEventKind;
+use super::extents::{checked_extent, decode_extents, encode_extents, is_worth_an_extent, total_length};
 use super::records::{AUTHOR, LAST_CHANGE};
 use super::value::{StoredValue, VersionedValue};
 use super::value_id::ValueId;
 use bincode::config::{Configuration, standard};
 use bincode::{BorrowDecode, Encode};
 use proto::{ClientSessionId, GroupKnownSpaces, Revision, Sequence, ShardId, ShardState, SpaceId, Version};
-use raftstore::{PartialChunk, ValueAddress, ValueAppender, ValueLocation};
+use raftstore::{PartialChunk, ValueAppender, ValueLocation};
 use std::ops::Range;
 
 /// The version of a chunk with no space but `default`. Before version 2, shards had no states. A new kind of record needs a
@@ -37,9 +38,10 @@ pub(super) const AUDIT_VERSION: u8 = 5;
 /// Added to the version of a chunk that refers to value files.
 const REFERS_TO_FILES: u8 = 0x80;
 
-/// The kinds of [`MachineStateRecord::Key`] and [`MachineStateRecord::KeyInFile`].
+/// The kinds of [`MachineStateRecord::Key`], [`MachineStateRecord::KeyInFile`] and [`MachineStateRecord::KeyInExtents`].
 const KEY_KIND: u32 = 1;
 const KEY_IN_FILE_KIND: u32 = 12;
+const KEY_IN_EXTENTS_KIND: u32 = 13;
 
 const CONFIG: Configuration = standard();
 
@@ -91,6 +93,16 @@ pub(super) enum MachineStateRecord<'a> {
         created: Revision,
         modified: Revision,
     },
+    /// The same for a value in several [extents](encode_extents), from level 5 on.
+    KeyInExtents {
+        shard: ShardId,
+        key: &'a [u8],
+        extents: &'a [u8],
+        tail: &'a [u8],
+        version: Version,
+        created: Revision,
+        modified: Revision,
+    },
 }
 
 impl MachineStateRecord<'_> {
@@ -100,6 +112,7 @@ impl MachineStateRecord<'_> {
             Self::Time { .. } | Self::Space { .. } | Self::Spaces { .. } => None,
             Self::Key { shard, .. }
             | Self::KeyInFile { shard, .. }
+            | Self::KeyInExtents { shard, .. }
             | Self::KeyGone { shard, .. }
             | Self::KeyAbsent { shard, .. }
             | Self::Session { shard, .. }
@@ -116,6 +129,9 @@ impl MachineStateRecord<'_> {
         match *self {
             Self::Key { key, value, .. } => key.len() + value.len(),
             Self::KeyInFile { key, length, tail, .. } => key.len() + length as usize + tail.len(),
+            Self::KeyInExtents { key, extents, tail, .. } => {
+                key.len() + total_length(&decode_extents(extents).unwrap_or_default()) + tail.len()
+            }
             Self::KeyGone { key: bytes, .. }
             | Self::KeyAbsent { key: bytes, .. }
             | Self::Event { key: bytes, .. }
@@ -127,6 +143,7 @@ impl MachineStateRecord<'_> {
 
     /// The entry that the record of a present key in `space` describes.
     pub(super) fn to_entry(&self, space: SpaceId) -> Result<VersionedValue, String> {
+        const MISPLACED: &str = "a value in a file where none can be";
         match *self {
             Self::Key { value, version, created, modified, .. } => {
                 let value = if space == SpaceId::SYSTEM {
@@ -137,11 +154,14 @@ impl MachineStateRecord<'_> {
                 Ok(VersionedValue { value, version, created, modified })
             }
             Self::KeyInFile { address, length, tail, version, created, modified, .. } => {
-                let address =
-                    ValueAddress::from_bits(address).filter(|_| space != SpaceId::SYSTEM && length > 0);
-                let address = address.ok_or("a value in a file where none can be")?;
-                let value = StoredValue::on_disk(ValueLocation { address, length }, tail);
-                Ok(VersionedValue { value, version, created, modified })
+                let head =
+                    checked_extent(address, length).filter(|_| space != SpaceId::SYSTEM).ok_or(MISPLACED)?;
+                Ok(VersionedValue { value: StoredValue::on_disk(&[head], tail), version, created, modified })
+            }
+            Self::KeyInExtents { extents, tail, version, created, modified, .. } => {
+                let extents =
+                    decode_extents(extents).filter(|_| space != SpaceId::SYSTEM).ok_or(MISPLACED)?;
+                Ok(VersionedValue { value: StoredValue::on_disk(&extents, tail), version, created, modified })
             }
             _ => Err("a record that is not that of a key".into()),
         }
@@ -178,6 +198,8 @@ pub(super) struct ChunkWriter<'a> {
     space: SpaceId,
     /// Set if the chunk refers to files instead of having gaps.
     append: Option<ValueAppender<'a>>,
+    /// Whether a tail may become an extent of its own.
+    uses_extents: bool,
     references: ChunkReferences,
 }
 
@@ -195,13 +217,18 @@ impl<'a> ChunkWriter<'a> {
             begun: false,
             space: SpaceId::DEFAULT,
             append: None,
+            uses_extents: false,
             references,
         }
     }
 
     /// One for a stored snapshot; `append` gets the values that are in no file yet.
-    pub(super) fn referring_to_files(bytes_max: usize, append: ValueAppender<'a>) -> Self {
-        Self { append: Some(append), ..Self::new(bytes_max) }
+    pub(super) fn referring_to_files(
+        bytes_max: usize,
+        append: ValueAppender<'a>,
+        uses_extents: bool,
+    ) -> Self {
+        Self { append: Some(append), uses_extents, ..Self::new(bytes_max) }
     }
 
     /// One that can take any of `records`.
@@ -228,15 +255,26 @@ impl<'a> ChunkWriter<'a> {
         entry: &VersionedValue,
     ) {
         let VersionedValue { ref value, version, created, modified } = *entry;
-        match (value, value.written_parts(), &mut self.append) {
-            (_, (Some(head), tail), Some(_)) => {
-                self.push_reference((shard, space, key), entry, (head, tail));
-            }
-            (StoredValue::Unwritten(bytes), _, Some(append)) => {
-                let location = append(bytes);
-                let key = self.push_reference((shard, space, key), entry, (location, &[]));
+        let (extents, tail) = value.written_parts();
+        let writes_tail = match value {
+            StoredValue::Unwritten(_) => true,
+            StoredValue::Appended(_) => self.uses_extents && is_worth_an_extent(&extents, tail.len()),
+            _ => false,
+        };
+        match &mut self.append {
+            Some(append) if writes_tail => {
+                let location = append(tail);
+                let key = match &*extents {
+                    [] => self.push_reference((shard, space, key), entry, &[location], &[]),
+                    earlier => {
+                        self.push_reference((shard, space, key), entry, &[earlier, &[location]].concat(), &[])
+                    }
+                };
                 self.references.appended.push((shard, space, key, location));
-                self.appended_bytes += bytes.len();
+                self.appended_bytes += tail.len();
+            }
+            Some(_) if !extents.is_empty() => {
+                self.push_reference((shard, space, key), entry, &extents, tail);
             }
             _ => match ValueId::cold_value(shard, space, key, entry) {
                 None => {
@@ -249,7 +287,7 @@ impl<'a> ChunkWriter<'a> {
                 Some(cold) => {
                     self.enter_space(space);
                     encode_fields((KEY_KIND, shard, key, value.len()), &mut self.chunk.bytes);
-                    self.gap_bytes += cold.location.length as usize;
+                    self.gap_bytes += cold.length();
                     self.chunk.gaps.push((self.chunk.bytes.len(), cold));
                     self.chunk.bytes.extend_from_slice(value.parts().1);
                     encode_fields((version, created, modified), &mut self.chunk.bytes);
@@ -259,23 +297,26 @@ impl<'a> ChunkWriter<'a> {
         }
     }
 
-    /// Adds a [`MachineStateRecord::KeyInFile`]; returns the bytes of the chunk that are its key.
+    /// Adds a key whose value is in one extent or more; returns the bytes of the chunk that are its key.
     pub(super) fn push_reference(
         &mut self,
         (shard, space, key): (ShardId, SpaceId, &[u8]),
         entry: &VersionedValue,
-        (head, tail): (ValueLocation, &[u8]),
+        extents: &[ValueLocation],
+        tail: &[u8],
     ) -> Range<usize> {
         self.enter_space(space);
         let bytes = &mut self.chunk.bytes;
         bytes[0] |= REFERS_TO_FILES;
-        encode_fields((KEY_IN_FILE_KIND, shard, key), bytes);
+        let kind = if extents.len() == 1 { KEY_IN_FILE_KIND } else { KEY_IN_EXTENTS_KIND };
+        encode_fields((kind, shard, key), bytes);
         let key = bytes.len() - key.len()..bytes.len();
-        encode_fields(
-            (head.address.to_bits(), head.length, tail, entry.version, entry.created, entry.modified),
-            bytes,
-        );
-        self.references.locations.push(head);
+        match extents {
+            [only] => encode_fields((only.address.to_bits(), only.length), bytes),
+            _ => encode_fields(encode_extents(extents), bytes),
+        }
+        encode_fields((tail, entry.version, entry.created, entry.modified), bytes);
+        self.references.locations.extend_from_slice(extents);
         self.begun = true;
         key
     }
@@ -414,7 +455,9 @@ impl<'a> ChunkReader<'a> {
         let since = match record {
             MachineStateRecord::Space { space } => format_version_for_space(space),
             MachineStateRecord::Spaces { .. } => SPACES_VERSION,
-            MachineStateRecord::KeyInFile { .. } if !self.refers_to_files => {
+            MachineStateRecord::KeyInFile { .. } | MachineStateRecord::KeyInExtents { .. }
+                if !self.refers_to_files =>
+            {
                 return Err("a record that refers to a value file".into());
             }
             _ => VERSION,

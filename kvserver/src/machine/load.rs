@@ -169,9 +169,9 @@ impl KvMachine {
 fn user_key<'a>(space: SpaceId, record: &MachineStateRecord<'a>) -> Option<(ShardId, &'a [u8])> {
     match *record {
         _ if space == SpaceId::SYSTEM => None,
-        MachineStateRecord::Key { shard, key, .. } | MachineStateRecord::KeyInFile { shard, key, .. } => {
-            Some((shard, key))
-        }
+        MachineStateRecord::Key { shard, key, .. }
+        | MachineStateRecord::KeyInFile { shard, key, .. }
+        | MachineStateRecord::KeyInExtents { shard, key, .. } => Some((shard, key)),
         _ => None,
     }
 }
@@ -185,7 +185,9 @@ fn load_shard_record(
     copies: &mut CopyTracker,
 ) -> Result<(), String> {
     match record {
-        MachineStateRecord::Key { key, .. } | MachineStateRecord::KeyInFile { key, .. } => {
+        MachineStateRecord::Key { key, .. }
+        | MachineStateRecord::KeyInFile { key, .. }
+        | MachineStateRecord::KeyInExtents { key, .. } => {
             let entry = record.to_entry(space)?;
             check_entry(space, key, &entry)?;
             if space == SpaceId::SYSTEM {

@@ -28,7 +28,9 @@ impl KvMachine {
     fn is_late_change(&self, space: SpaceId, record: &MachineStateRecord<'_>) -> bool {
         let Some(shard) = record.shard().and_then(|shard| self.shards.get(&shard)) else { return false };
         match record {
-            MachineStateRecord::Key { key, .. } | MachineStateRecord::KeyInFile { key, .. } => {
+            MachineStateRecord::Key { key, .. }
+            | MachineStateRecord::KeyInFile { key, .. }
+            | MachineStateRecord::KeyInExtents { key, .. } => {
                 shard.keys_in_space(space).is_some_and(|keys| keys.get(key).is_some())
             }
             MachineStateRecord::Session { client, .. } => shard.sessions.contains_key(client),

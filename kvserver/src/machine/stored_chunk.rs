@@ -5,12 +5,12 @@ use super::chunk::{self, ChunkWriter, MachineStateRecord};
 use super::value::{INLINE_BYTES_MAX, StoredValue, VersionedValue};
 use super::value_id::ValueId;
 use proto::SpaceId;
-use raftstore::{PartialChunk, ValueLocation};
+use raftstore::PartialChunk;
 
-/// Replaces each value that can leave memory by the location that `store` returns for it.
+/// Replaces each value that can leave memory by the one on disk that `store` returns for it.
 pub(super) fn move_values_to_files(
     received: &[u8],
-    mut store: impl FnMut(ValueId<'_>, &[u8]) -> ValueLocation,
+    mut store: impl FnMut(ValueId<'_>, &[u8]) -> StoredValue,
 ) -> Result<Vec<u8>, String> {
     let records = chunk::decode_records(received)?;
     let mut piece = ChunkWriter::continuing(&records, usize::MAX);
@@ -21,9 +21,9 @@ pub(super) fn move_values_to_files(
                     && (INLINE_BYTES_MAX + 1..=VALUE_BYTES_MAX).contains(&value.len()) =>
             {
                 let id = ValueId { shard, space, key, version, modified, length: value.len() };
-                let head = store(id, value);
-                let entry = VersionedValue { value: StoredValue::OnDisk(head), version, created, modified };
-                piece.push_reference((shard, space, key), &entry, (head, &[]));
+                let entry = VersionedValue { value: store(id, value), version, created, modified };
+                let (extents, tail) = entry.value.parts();
+                piece.push_reference((shard, space, key), &entry, extents, tail);
             }
             (space, record) => piece.push_key(space, &record),
         }
@@ -43,7 +43,8 @@ pub(super) fn split_for_sending(stored: &[u8], bytes_max: usize) -> Result<Vec<P
             );
         }
         match record {
-            MachineStateRecord::KeyInFile { shard, key, .. } => {
+            MachineStateRecord::KeyInFile { shard, key, .. }
+            | MachineStateRecord::KeyInExtents { shard, key, .. } => {
                 piece.push_entry((shard, space, key), &record.to_entry(space)?);
             }
             _ => piece.push_key(space, &record),

@@ -3,6 +3,7 @@
 //! Must never change what a command or a reader can observe, so copies are not told of it.
 
 use super::copy::MachineMetadata;
+use super::extents::count_unmerged;
 use super::index::IndexEntry;
 use super::shard::Shard;
 use super::value::{StoredValue, VersionedValue};
@@ -14,7 +15,7 @@ use raftstore::{
     ChunkSplitter, ColdValue, EvictionStep, LoadError, MachineCopyId, SnapshotChunk, TieredMachine,
     ValueAppender, ValueDeduplicator, ValueLocation, ValueUsage,
 };
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 /// The most keys that one step of a pass looks at, and the most values that it selects.
 const PASSED_KEYS_MAX: usize = 2_048;
@@ -50,16 +51,10 @@ impl KvMachine {
         }
     }
 
-    /// The same, if the key still has that location. A location is never used twice, so it still has those bytes.
+    /// The same for the key of `cold`, which may have another value by now.
     fn move_cold_value(&mut self, cold: &ColdValue, change: impl FnOnce(&mut StoredValue)) {
         let id = ValueId::decode(&cold.id).expect("the id was made by this machine");
-        self.move_value((id.shard, id.space, id.key), |value| {
-            if value.written_parts().0 == Some(cold.location)
-                || is_on(Mutation::CacheOutdatedValue) && value.len() == cold.location.length as usize
-            {
-                change(value);
-            }
-        });
+        self.move_value((id.shard, id.space, id.key), change);
     }
 
     /// The keys from a position on, in the order of a copy.
@@ -86,9 +81,18 @@ impl TieredMachine for KvMachine {
         self.values
     }
 
+    fn enable_extents(&mut self) {
+        self.uses_extents = true;
+    }
+
+    fn has_stable_locations(&self) -> bool {
+        true
+    }
+
     fn evict_values(&mut self, bytes_max: u64, mut append: Option<ValueAppender<'_>>) -> EvictionStep {
         let (mut step, mut budget, hand) =
             (EvictionStep::default(), bytes_max.max(1), std::mem::take(&mut self.hand));
+        let uses_extents = self.uses_extents;
         for (&id, shard) in self.shards.range_mut(ShardId(hand.shard)..) {
             let from = if id.0 == hand.shard {
                 (SpaceId(hand.space), &hand.key[..])
@@ -98,15 +102,13 @@ impl TieredMachine for KvMachine {
             self.values -= shard.values;
             let stopped = sweep_shard(shard, from, &mut budget, |space, key, entry| {
                 let cost = (entry.value.len() as u64).max(SWEEP_COST);
-                match (&entry.value, &mut append) {
-                    (StoredValue::Unwritten(bytes), Some(append)) => {
-                        entry.value = StoredValue::OnDisk(append(bytes))
-                    }
-                    (StoredValue::Appended(_), Some(_)) => {
-                        step.appended.extend(ValueId::cold_value(id, space, key, entry))
-                    }
-                    _ => entry.value.uncache(),
+                if let Some(append) = &mut append
+                    && let Some(run) = write_tail(&mut entry.value, uses_extents, &mut **append)
+                {
+                    let name = ValueId::new(id, space, key, entry).encode();
+                    step.appended.push(ColdValue::from_extents(name, entry.value.parts().0, run));
                 }
+                entry.value.uncache();
                 cost
             });
             self.values += shard.values;
@@ -133,35 +135,49 @@ impl TieredMachine for KvMachine {
             if passed == PASSED_KEYS_MAX || selected.len() == SELECTED_MAX || bytes >= bytes_max.max(1) {
                 return (selected, Some(id()));
             }
-            if let Some(location) = entry.value.written_parts().0.filter(|location| select(*location)) {
+            let (extents, _) = entry.value.written_parts();
+            let chosen = (0..extents.len()).filter(|at| select(extents[*at])).map(|at| at..at + 1);
+            if let Some(run) = chosen.reduce(|first, last| first.start..last.end) {
                 bytes += entry.value.len() as u64;
-                selected.push(ColdValue::new(id(), location));
+                selected.push(ColdValue::from_extents(id(), &extents, run));
             }
         }
         (selected, None)
     }
 
     fn find_value(&self, id: &[u8]) -> Option<(Option<ValueLocation>, &[u8])> {
+        let (cold, rest) = self.find_extents(id)?;
+        let is_contiguous = cold.as_ref().is_none_or(|cold| cold.extents().count() == 1);
+        is_contiguous.then_some((cold.map(|cold| cold.location), rest))
+    }
+
+    fn find_extents(&self, id: &[u8]) -> Option<(Option<ColdValue>, &[u8])> {
         let id = ValueId::decode(id)?;
         let found = self.find_entry(id.shard, id.space, id.key).filter(|found| id.names(found.entry))?;
-        Some(found.entry.value.parts())
+        Some((ValueId::cold_value(id.shard, id.space, id.key, found.entry), found.entry.value.parts().1))
     }
 
     fn describe_value(&self, id: &[u8]) -> String {
         ValueId::decode(id).map(|id| id.to_string()).unwrap_or_default()
     }
 
-    fn cache_value(&mut self, value: &ColdValue, bytes: &[u8]) {
-        self.move_cold_value(value, |value| value.cache(bytes));
+    fn cache_value(&mut self, cold: &ColdValue, bytes: &[u8]) {
+        self.move_cold_value(cold, |value| {
+            if cold.extents().eq(value.parts().0.iter().copied())
+                || is_on(Mutation::CacheOutdatedValue) && value.len() == cold.length()
+            {
+                value.cache(bytes);
+            }
+        });
     }
 
-    fn rewrite_value(&mut self, value: &ColdValue, bytes: &[u8], append: ValueAppender<'_>) {
-        self.move_cold_value(value, |value| {
-            let location = match value.written_parts().1 {
-                [] => append(bytes),
-                tail => append(&[bytes, tail].concat()),
-            };
-            value.move_to(location);
+    fn rewrite_value(&mut self, cold: &ColdValue, bytes: &[u8], append: ValueAppender<'_>) {
+        self.move_cold_value(cold, |value| {
+            let (extents, tail) = value.written_parts();
+            let Some(run) = find_run(&extents, cold) else { return };
+            let has_tail = run.end == extents.len() && !tail.is_empty();
+            let location = if has_tail { append(&[bytes, tail].concat()) } else { append(bytes) };
+            value.replace_extents(run, location);
         });
     }
 
@@ -172,14 +188,14 @@ impl TieredMachine for KvMachine {
         append: ValueAppender<'_>,
     ) -> (SnapshotChunk, Vec<ValueLocation>) {
         let now = MachineMetadata { time_ms: self.time_ms, spaces: &self.spaces };
-        let mut piece = chunk::ChunkWriter::referring_to_files(bytes_max, append);
+        let mut piece = chunk::ChunkWriter::referring_to_files(bytes_max, append, self.uses_extents);
         let remaining = self.copies.running_snapshot_copy(copy).fill_chunk(now, &self.shards, &mut piece);
         let (bytes, references) = piece.into_referring_chunk();
         for (shard, space, key, location) in &references.appended {
             let place = (*shard, *space, &bytes[key.clone()]);
             let is_cold = self.is_cold_tree_record(place);
             self.move_value(place, |value| {
-                value.move_to(*location);
+                value.push_extent(*location);
                 if is_cold {
                     value.uncache();
                 }
@@ -189,17 +205,24 @@ impl TieredMachine for KvMachine {
     }
 
     fn move_values_to_files(&self, chunk: &[u8], store: ValueDeduplicator<'_>) -> Result<Vec<u8>, LoadError> {
-        let present = |id: ValueId<'_>| {
-            let found = self.find_entry(id.shard, id.space, id.key)?;
-            let is_same = id.names(found.entry) || is_on(Mutation::ReuseOutdatedValue);
-            found
-                .entry
-                .value
-                .written_parts()
-                .0
-                .filter(|location| is_same && location.length as usize == id.length)
+        let reuse_or_write = |id: ValueId<'_>, value: &[u8]| {
+            let present =
+                self.find_entry(id.shard, id.space, id.key).map(|found| found.entry).filter(|entry| {
+                    id.names(entry) || is_on(Mutation::ReuseOutdatedValue) && entry.value.len() == id.length
+                });
+            let Some(own) = present.map(|entry| entry.value.written_parts().0).filter(|own| !own.is_empty())
+            else {
+                return StoredValue::OnDisk(store(value, None));
+            };
+            let (mut extents, mut rest) = (Vec::new(), value);
+            for extent in own.iter() {
+                let (bytes, later) = rest.split_at(extent.length as usize);
+                extents.push(store(bytes, Some(*extent)));
+                rest = later;
+            }
+            StoredValue::on_disk(&extents, rest)
         };
-        stored_chunk::move_values_to_files(chunk, |id, value| store(value, present(id))).map_err(LoadError)
+        stored_chunk::move_values_to_files(chunk, reuse_or_write).map_err(LoadError)
     }
 
     fn chunk_splitter(&self) -> ChunkSplitter {
@@ -209,6 +232,33 @@ impl TieredMachine for KvMachine {
     fn load_with_files(&mut self, chunk: &[u8]) -> Result<(), LoadError> {
         chunk::decode_stored_records(chunk).and_then(|records| self.load_records(records)).map_err(LoadError)
     }
+}
+
+/// Writes the bytes of an evicted value that no file has, or returns the extents that must be read to merge them with. A cached value
+/// is not merged: freeing its cache may be enough.
+fn write_tail(
+    value: &mut StoredValue,
+    uses_extents: bool,
+    append: ValueAppender<'_>,
+) -> Option<Range<usize>> {
+    let (extents, tail) = value.written_parts();
+    if tail.is_empty() {
+        return None;
+    }
+    let unmerged = if uses_extents { count_unmerged(&extents, tail.len()) } else { 0 };
+    if unmerged < extents.len() {
+        return (!value.parts().0.is_empty()).then_some(unmerged..extents.len());
+    }
+    let location = append(tail);
+    value.push_extent(location);
+    None
+}
+
+/// Where the extents of `cold` are among `extents`. A location is never used twice, so they still have the same bytes.
+fn find_run(extents: &[ValueLocation], cold: &ColdValue) -> Option<Range<usize>> {
+    let count = cold.extents().count();
+    let start = extents.windows(count).position(|run| cold.extents().eq(run.iter().copied()))?;
+    Some(start..start + count)
 }
 
 /// Moves the hand through a shard; returns where `budget` ran out, if it did.

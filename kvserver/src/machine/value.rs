@@ -1,12 +1,14 @@
 //! A key's value and counters, wherever the value is. Where it is belongs to this replica alone: no command may depend on it.
 
+use super::extents::{ExtentList, total_length};
 use proto::{Revision, Version};
 use raftstore::{ValueAddress, ValueLocation, ValueUsage};
+use std::ops::Range;
 
 /// The longest value that is kept in its key's slot, and so never leaves memory.
 pub(super) const INLINE_BYTES_MAX: usize = 22;
 
-/// The memory of an [`AppendedValue`] beside its bytes. It is within what the machine's estimate counts for a key.
+/// The memory of a tail beside its bytes. It is within what the machine's estimate counts for a key.
 const APPENDED_OVERHEAD_BYTES: u64 = 48;
 
 /// What the index holds for a key.
@@ -40,12 +42,31 @@ pub(super) enum StoredValue {
     Appended(Box<AppendedValue>),
 }
 
-/// A value that was appended to while it was on disk.
+/// A value that was appended to after a file had it: it has several extents, or a tail that no file has.
 #[derive(Debug)]
 pub(super) struct AppendedValue {
-    head: ValueLocation,
     /// Never empty.
-    tail: Vec<u8>,
+    extents: Box<[ValueLocation]>,
+    /// The whole value if it is cached, and otherwise its tail.
+    bytes: Box<[u8]>,
+    is_cached: bool,
+}
+
+impl AppendedValue {
+    fn tail(&self) -> &[u8] {
+        let cached_bytes = if self.is_cached { total_length(&self.extents) } else { 0 };
+        &self.bytes[cached_bytes..]
+    }
+
+    fn usage(&self) -> ValueUsage {
+        let (mut usage, tail_bytes) = (ValueUsage::default(), self.tail().len() as u64);
+        let overhead_bytes = if tail_bytes > 0 { APPENDED_OVERHEAD_BYTES } else { 0 };
+        usage.memory_bytes = self.bytes.len() as u64 + overhead_bytes;
+        usage.unwritten_bytes = tail_bytes + overhead_bytes;
+        (usage.file_bytes, usage.file_values) =
+            (total_length(&self.extents) as u64, self.extents.len() as u64);
+        usage
+    }
 }
 
 impl Default for StoredValue {
@@ -69,50 +90,71 @@ impl StoredValue {
         if value.len() > INLINE_BYTES_MAX { Self::Resident(value.into()) } else { Self::new(value) }
     }
 
-    /// The bytes at `head`, followed by `tail`.
-    pub(super) fn on_disk(head: ValueLocation, tail: &[u8]) -> Self {
-        match tail {
-            [] => Self::OnDisk(head),
-            _ => Self::Appended(Box::new(AppendedValue { head, tail: tail.to_vec() })),
+    /// The bytes of one extent or more, followed by `tail`.
+    pub(super) fn on_disk(extents: &[ValueLocation], tail: &[u8]) -> Self {
+        match (extents, tail) {
+            ([only], []) => Self::OnDisk(*only),
+            _ => Self::Appended(Box::new(AppendedValue {
+                extents: extents.into(),
+                bytes: tail.into(),
+                is_cached: false,
+            })),
         }
     }
 
-    /// The part that must be read from a file, and the bytes after it.
-    pub(super) fn parts(&self) -> (Option<ValueLocation>, &[u8]) {
+    /// A whole value that begins with the bytes of one extent or more.
+    fn cached(extents: &[ValueLocation], bytes: Box<[u8]>) -> Self {
+        match extents {
+            [only] if only.length as usize == bytes.len() => Self::Cached(only.address, bytes),
+            _ => Self::Appended(Box::new(AppendedValue { extents: extents.into(), bytes, is_cached: true })),
+        }
+    }
+
+    /// The extents that must be read, and the bytes after them.
+    pub(super) fn parts(&self) -> (&[ValueLocation], &[u8]) {
         match self {
-            Self::Inline { length, bytes } => (None, &bytes[..usize::from(*length)]),
-            Self::Resident(bytes) | Self::Unwritten(bytes) | Self::Cached(_, bytes) => (None, bytes),
-            Self::OnDisk(location) => (Some(*location), &[]),
-            Self::Appended(value) => (Some(value.head), &value.tail),
+            Self::Inline { length, bytes } => (&[], &bytes[..usize::from(*length)]),
+            Self::Resident(bytes) | Self::Unwritten(bytes) | Self::Cached(_, bytes) => (&[], bytes),
+            Self::OnDisk(location) => (std::slice::from_ref(location), &[]),
+            Self::Appended(value) if value.is_cached => (&[], &value.bytes),
+            Self::Appended(value) => (&value.extents, &value.bytes),
         }
     }
 
-    /// The part that a file has, and the bytes after it.
-    pub(super) fn written_parts(&self) -> (Option<ValueLocation>, &[u8]) {
+    /// The extents that files have, and the bytes after them.
+    pub(super) fn written_parts(&self) -> (ExtentList<'_>, &[u8]) {
         match self {
             Self::Cached(address, bytes) => {
-                (Some(ValueLocation { address: *address, length: bytes.len() as u32 }), &[])
+                (ExtentList::One(ValueLocation { address: *address, length: bytes.len() as u32 }), &[])
             }
-            _ => self.parts(),
+            Self::Appended(value) => (ExtentList::Borrowed(&value.extents), value.tail()),
+            _ => {
+                let (extents, bytes) = self.parts();
+                (ExtentList::Borrowed(extents), bytes)
+            }
         }
     }
 
     /// # Panics
     /// If part of it is only on disk.
     pub(super) fn in_memory(&self) -> &[u8] {
-        let (head, bytes) = self.parts();
-        assert!(head.is_none(), "a value that is on disk is read through its replica");
+        let (extents, bytes) = self.parts();
+        assert!(extents.is_empty(), "a value that is on disk is read through its replica");
         bytes
     }
 
     pub(super) fn len(&self) -> usize {
-        let (head, tail) = self.parts();
-        head.map_or(0, |head| head.length as usize) + tail.len()
+        let (extents, tail) = self.parts();
+        total_length(extents) + tail.len()
     }
 
     /// Whether eviction can free anything.
     pub(super) fn is_evictable(&self) -> bool {
-        matches!(self, Self::Unwritten(_) | Self::Cached(..) | Self::Appended(_))
+        match self {
+            Self::Unwritten(_) | Self::Cached(..) => true,
+            Self::Appended(value) => !value.bytes.is_empty(),
+            Self::Inline { .. } | Self::Resident(_) | Self::OnDisk(_) => false,
+        }
     }
 
     pub(super) fn usage(&self) -> ValueUsage {
@@ -121,10 +163,7 @@ impl StoredValue {
             Self::Unwritten(bytes) => (bytes.len() as u64, bytes.len() as u64, 0),
             Self::Cached(_, bytes) => (bytes.len() as u64, 0, bytes.len() as u64),
             Self::OnDisk(location) => (0, 0, location.length.into()),
-            Self::Appended(value) => {
-                let bytes = value.tail.len() as u64 + APPENDED_OVERHEAD_BYTES;
-                (bytes, bytes, value.head.length.into())
-            }
+            Self::Appended(value) => return value.usage(),
         };
         let mut usage = ValueUsage::default();
         (usage.memory_bytes, usage.unwritten_bytes) = (memory_bytes, unwritten_bytes);
@@ -143,21 +182,26 @@ impl StoredValue {
         };
     }
 
-    /// Reads nothing from disk.
+    /// Reads nothing from disk, and keeps what files have.
     pub(super) fn append(&mut self, more: &[u8]) {
-        let extended = |mut bytes: Vec<u8>| {
+        let extended = |bytes: Box<[u8]>| {
+            let mut bytes = bytes.into_vec();
             bytes.reserve_exact(more.len());
             bytes.extend_from_slice(more);
-            bytes
+            bytes.into_boxed_slice()
         };
         *self = match std::mem::take(self) {
             value if more.is_empty() => value,
             value @ Self::Inline { .. } => Self::new(&[value.in_memory(), more].concat()),
-            Self::Resident(bytes) => Self::Resident(extended(bytes.into()).into()),
-            Self::Unwritten(bytes) | Self::Cached(_, bytes) => Self::Unwritten(extended(bytes.into()).into()),
-            Self::OnDisk(head) => Self::on_disk(head, more),
+            Self::Resident(bytes) => Self::Resident(extended(bytes)),
+            Self::Unwritten(bytes) => Self::Unwritten(extended(bytes)),
+            Self::Cached(address, bytes) => {
+                let head = ValueLocation { address, length: bytes.len() as u32 };
+                Self::cached(&[head], extended(bytes))
+            }
+            Self::OnDisk(head) => Self::on_disk(&[head], more),
             Self::Appended(mut value) => {
-                value.tail = extended(std::mem::take(&mut value.tail));
+                value.bytes = extended(std::mem::take(&mut value.bytes));
                 Self::Appended(value)
             }
         };
@@ -165,27 +209,46 @@ impl StoredValue {
 
     /// Keeps in memory what was read for the [part](Self::parts) on disk.
     pub(super) fn cache(&mut self, head: &[u8]) {
-        match self {
-            Self::OnDisk(location) => *self = Self::Cached(location.address, head.into()),
-            Self::Appended(value) => *self = Self::Unwritten([head, &value.tail].concat().into()),
-            _ => {}
+        let (extents, tail) = self.parts();
+        if !extents.is_empty() {
+            *self = Self::cached(extents, [head, tail].concat().into());
         }
     }
 
-    /// Records that the whole value is at `location`. What is whole in memory stays there.
-    pub(super) fn move_to(&mut self, location: ValueLocation) {
-        assert_eq!(self.len(), location.length as usize, "a value keeps its length when it moves");
+    /// Records that the bytes that no file had are at `location`.
+    pub(super) fn push_extent(&mut self, location: ValueLocation) {
+        let count = self.written_parts().0.len();
+        self.replace_extents(count..count, location);
+    }
+
+    /// Records that `location` has the bytes of a `run` of extents, and the tail too if no extent follows them. What is whole in
+    /// memory stays there.
+    pub(super) fn replace_extents(&mut self, run: Range<usize>, location: ValueLocation) {
+        let (extents, tail) = self.written_parts();
+        let tail_bytes = if run.end == extents.len() { tail.len() } else { 0 };
+        let moved_bytes = total_length(&extents[run.clone()]) + tail_bytes;
+        assert_eq!(moved_bytes, location.length as usize, "a value keeps its length when it moves");
         *self = match std::mem::take(self) {
             Self::Unwritten(bytes) | Self::Cached(_, bytes) => Self::Cached(location.address, bytes),
-            Self::OnDisk(_) | Self::Appended(_) => Self::OnDisk(location),
+            Self::OnDisk(_) => Self::OnDisk(location),
+            Self::Appended(value) => {
+                let AppendedValue { extents, bytes, is_cached } = *value;
+                let extents = [&extents[..run.start], &[location], &extents[run.end..]].concat();
+                if is_cached {
+                    Self::cached(&extents, bytes)
+                } else {
+                    Self::on_disk(&extents, &bytes[tail_bytes..])
+                }
+            }
             value @ (Self::Inline { .. } | Self::Resident(_)) => value,
         };
     }
 
-    /// Frees the memory of a value that a file has whole.
+    /// Frees the memory of the bytes that files have.
     pub(super) fn uncache(&mut self) {
-        if let (Some(location), []) = self.written_parts() {
-            *self = Self::OnDisk(location);
+        let (extents, tail) = self.written_parts();
+        if extents.len() > self.parts().0.len() {
+            *self = Self::on_disk(&extents, tail);
         }
     }
 }

@@ -40,8 +40,9 @@ impl<'a> ValueId<'a> {
         key: &'a [u8],
         entry: &VersionedValue,
     ) -> Option<ColdValue> {
-        let (location, _) = entry.value.parts();
-        location.map(|location| ColdValue::new(Self::new(shard, space, key, entry).encode(), location))
+        let (extents, _) = entry.value.parts();
+        let id = || Self::new(shard, space, key, entry).encode();
+        (!extents.is_empty()).then(|| ColdValue::from_extents(id(), extents, 0..extents.len()))
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {

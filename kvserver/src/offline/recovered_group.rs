@@ -80,5 +80,5 @@ impl<'a> RecoveredKey<'a> {
 }
 
 fn read(files: &OfflineValues, value: &ColdValue) -> Result<Bytes, OfflineError> {
-    files.read(value.location).map_err(|error| OfflineError::Unreadable(error.to_string()))
+    files.read_extents(value).map_err(|error| OfflineError::Unreadable(error.to_string()))
 }

@@ -32,9 +32,9 @@ impl ValueDamage {
     pub(super) async fn find(machine: &KvMachine, files: &OfflineValues) -> Self {
         let (mut damaged, mut cursor) = (Vec::new(), Some(Vec::new()));
         while let Some(from) = cursor {
-            let values;
-            (values, cursor) =
-                machine.select_values(&from, u64::MAX, &mut |location| files.read(location).is_err());
+            let mut values;
+            (values, cursor) = machine.select_values(&from, u64::MAX, &mut |_| true);
+            values.retain(|value| files.read_extents(value).is_err());
             damaged.extend(values.into_iter().map(|value| (value, None)));
             tokio::task::yield_now().await;
         }
@@ -42,7 +42,7 @@ impl ValueDamage {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.0.iter().map(|(value, _)| u64::from(value.location.length)).sum()
+        self.0.iter().map(|(value, _)| value.length() as u64).sum()
     }
 
     pub(super) fn is_too_large_to_repair(&self) -> bool {
@@ -64,9 +64,9 @@ impl ValueDamage {
             return if error.is_full() { Err(OfflineError::Io(error)) } else { Ok(()) };
         }
         for (value, copy) in self.0.iter_mut().filter(|(_, copy)| copy.is_none()) {
-            *copy = machine.find_value(&value.id).and_then(|(head, tail)| {
-                let head = head.map_or(Ok(Bytes::new()), |head| files.read(head)).ok()?;
-                Some(Bytes::from([&head, tail].concat()).slice(..value.location.length as usize))
+            *copy = machine.find_extents(&value.id).and_then(|(head, tail)| {
+                let head = head.map_or(Ok(Bytes::new()), |head| files.read_extents(&head)).ok()?;
+                Some(Bytes::from([&head, tail].concat()).slice(value.range()))
             });
         }
         Ok(())

@@ -93,7 +93,7 @@ impl Replica {
 
 /// Whether clients would still read `value` here.
 fn is_served(machine: &KvMachine, value: &ColdValue) -> bool {
-    machine.find_value(&value.id).is_some()
+    machine.find_extents(&value.id).is_some()
         && ValueId::decode(&value.id).is_some_and(|id| machine.serving_or_frozen_revision(id.shard).is_ok())
 }
 

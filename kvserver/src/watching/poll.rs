@@ -167,7 +167,7 @@ fn collect_shard_changes(
         let (record, cold) = record.filter(|(record, _)| record.revision == event.revision).unzip();
         let cold = cold.flatten().filter(|_| cursor.values);
         let value = record.as_ref().filter(|_| cursor.values).map(|record| record.value);
-        let cold_bytes = cold.as_ref().map_or(0, |cold| cold.location.length as usize);
+        let cold_bytes = cold.as_ref().map_or(0, ColdValue::length);
         let payload = event.key.len() + cold_bytes + value.map_or(0, <[u8]>::len);
         if payload > payload_bytes_max {
             return ShardWatchPollResult::Forgotten { revision };

@@ -2,7 +2,7 @@
 
 use super::{LoadError, MachineCopyId, SnapshotChunk};
 use crate::values::location::{HEADER_BYTES, ValueLocation};
-use std::ops::{AddAssign, SubAssign};
+use std::ops::{AddAssign, Range, SubAssign};
 
 /// Appends a value to a write buffer, and returns where it can be read from then on. Does no I/O.
 pub type ValueAppender<'a> = &'a mut dyn FnMut(&[u8]) -> ValueLocation;
@@ -23,20 +23,23 @@ pub struct ValueUsage {
     pub unwritten_bytes: u64,
     /// The bytes of the values in files, whether or not they are in memory too.
     pub file_bytes: u64,
-    /// How many those are.
+    /// How many records those are: one for each extent.
     pub file_values: u64,
 }
 
-/// A value that must be read from a file.
+/// A value, or consecutive extents of one, that must be read from files. Each extent is a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ColdValue {
     /// Names its key and revision, in the machine's encoding; equal on all replicas.
     pub id: Vec<u8>,
-    /// Where its first bytes are. What was appended since is in memory.
+    /// Where its first bytes are. What was appended since is in further [extents](Self::extents), or in memory.
     pub location: ValueLocation,
     /// Whether it returns to memory once it is read.
     pub caching: ValueCaching,
+    later_extents: Box<[ValueLocation]>,
+    /// The bytes of the value before `location`.
+    offset: usize,
 }
 
 /// Whether a value that was read from a file returns to memory.
@@ -76,12 +79,23 @@ pub trait TieredMachine {
     /// From running counters.
     fn value_usage(&self) -> ValueUsage;
 
+    /// Allows the machine to store what is appended to a value as a further extent, for good. Called before values move, once the
+    /// cluster's level allows it.
+    fn enable_extents(&mut self) {}
+
+    /// Whether a location stays with its key until a command discards its bytes, or [`rewrite_value`](Self::rewrite_value) moves them.
+    /// Only then can a file be removed without a snapshot.
+    fn has_stable_locations(&self) -> bool {
+        false
+    }
+
     /// Frees about `bytes_max` of the values that were not used since the previous round. Without `append`, only values that a file
     /// has can leave.
     fn evict_values(&mut self, bytes_max: u64, append: Option<ValueAppender<'_>>) -> EvictionStep;
 
     /// Shows `select` the locations of some keys from `cursor` on, which is empty at first. Returns the selected values, about
     /// `bytes_max` at most, and the next cursor unless the last key was passed. A value's id is a cursor at its key.
+    /// Each value reaches from its first selected extent to its last.
     fn select_values(
         &self,
         cursor: &[u8],
@@ -90,8 +104,14 @@ pub trait TieredMachine {
     ) -> (Vec<ColdValue>, Option<Vec<u8>>);
 
     /// The value that an [id](ColdValue::id) from any replica names, if its key has that revision here: the part that must be read,
-    /// and the bytes after it.
+    /// and the bytes after it. Also `None` if that part has several extents, which [`find_extents`](Self::find_extents) returns.
     fn find_value(&self, id: &[u8]) -> Option<(Option<ValueLocation>, &[u8])>;
+
+    /// Like [`find_value`](Self::find_value), for any number of extents.
+    fn find_extents(&self, id: &[u8]) -> Option<(Option<ColdValue>, &[u8])> {
+        let (location, rest) = self.find_value(id)?;
+        Some((location.map(|location| ColdValue::new(id.to_vec(), location)), rest))
+    }
 
     /// The key of an id, for an operator.
     fn describe_value(&self, id: &[u8]) -> String;
@@ -162,7 +182,36 @@ impl SubAssign for ValueUsage {
 impl ColdValue {
     /// One that stays on disk once it is read.
     pub fn new(id: Vec<u8>, location: ValueLocation) -> Self {
-        Self { id, location, caching: ValueCaching::Never }
+        Self::from_extents(id, &[location], 0..1)
+    }
+
+    /// The same for a `run` of all the value's `extents`.
+    ///
+    /// # Panics
+    /// If the run is empty or out of bounds.
+    pub fn from_extents(id: Vec<u8>, extents: &[ValueLocation], run: Range<usize>) -> Self {
+        Self {
+            id,
+            location: extents[run.start],
+            caching: ValueCaching::Never,
+            later_extents: extents[run.start + 1..run.end].into(),
+            offset: extents[..run.start].iter().map(|extent| extent.length as usize).sum(),
+        }
+    }
+
+    /// The records to read, in order.
+    pub fn extents(&self) -> impl Iterator<Item = ValueLocation> {
+        std::iter::once(self.location).chain(self.later_extents.iter().copied())
+    }
+
+    /// How many bytes a read returns.
+    pub fn length(&self) -> usize {
+        self.extents().map(|extent| extent.length as usize).sum()
+    }
+
+    /// Which bytes of the whole value those are.
+    pub fn range(&self) -> Range<usize> {
+        self.offset..self.offset + self.length()
     }
 }
 

@@ -61,7 +61,7 @@ impl ValueFileSet {
     }
 
     pub(super) fn pin(&self, value: ColdValue) -> PinnedValue {
-        PinnedValue { file: self.file_of(value.location).clone(), value }
+        PinnedValue::new(value, &self.files).expect("a value file is kept as long as a key refers to it")
     }
 
     pub(crate) fn bytes(&self) -> u64 {

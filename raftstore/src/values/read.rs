@@ -1,6 +1,6 @@
 //! Reads values from their files. Neighbouring records share a read, and the disk is told of all reads before the first waits.
 
-use super::file::ValueFile;
+use super::file::{ValueFile, ValueFiles};
 use super::location::{HEADER_BYTES, ValueLocation};
 use crate::disk::{DiskError, FileRange, ValueFolder, run_blocking_io};
 use crate::machine::tiered::ColdValue;
@@ -23,7 +23,8 @@ const GAP_BYTES_MAX: u64 = 4 << 10;
 /// A value that stays readable, whatever happens to its key, until this is dropped.
 #[derive(Clone, Debug)]
 pub struct PinnedValue {
-    pub(super) file: Arc<ValueFile>,
+    /// The file of each extent.
+    files: Vec<Arc<ValueFile>>,
     pub(super) value: ColdValue,
 }
 
@@ -43,6 +44,9 @@ struct RecordRun {
     records: Vec<(usize, ValueLocation)>,
 }
 
+/// A record with its file.
+pub(super) type FileRecord<'a> = (&'a Arc<ValueFile>, ValueLocation);
+
 type ReadResult = Result<Bytes, ValueReadError>;
 
 impl ValueReadError {
@@ -58,19 +62,49 @@ impl PinnedValue {
     /// # Errors
     /// If the disk fails or the value is damaged.
     pub fn read_blocking(&self) -> Result<Bytes, ValueReadError> {
-        self.read_buffered().map_or_else(|| read_or_report(&self.file, self.value.location), Ok)
+        join_extents(
+            self.records()
+                .map(|(file, at)| read_buffered(file, at).map_or_else(|| read_or_report(file, at), Ok)),
+        )
     }
 
-    fn read_buffered(&self) -> Option<Bytes> {
-        self.file.buffered_record(self.value.location).map(|record| record.slice(HEADER_BYTES..))
+    /// `None` if one of its files is not among `files`.
+    pub(super) fn new(value: ColdValue, files: &ValueFiles) -> Option<Self> {
+        let files =
+            value.extents().map(|extent| files.get(&extent.file()).cloned()).collect::<Option<_>>()?;
+        Some(Self { files, value })
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = FileRecord<'_>> {
+        self.files.iter().zip(self.value.extents())
     }
 }
 
 /// Reads values from this node's files, and reports the files that are damaged.
 pub(crate) async fn read_pinned(values: &[PinnedValue]) -> Vec<ReadResult> {
-    let mut results: Vec<Option<ReadResult>> = values.iter().map(|it| it.read_buffered().map(Ok)).collect();
-    let missing = (0..values.len()).filter(|at| results[*at].is_none()).collect();
-    let jobs = into_jobs(into_runs(values, missing));
+    let records = Vec::from_iter(values.iter().flat_map(PinnedValue::records));
+    let mut results = read_records(&records).await.into_iter();
+    values.iter().map(|value| join_extents(results.by_ref().take(value.files.len()))).collect()
+}
+
+/// The bytes of all `extents`, or the first error. Consumes them all either way.
+pub(crate) fn join_extents<E>(mut extents: impl Iterator<Item = Result<Bytes, E>>) -> Result<Bytes, E> {
+    let first = extents.next().expect("a value in a file has an extent");
+    let later = Vec::from_iter(extents);
+    if later.is_empty() {
+        return first;
+    }
+    let parts = std::iter::once(first).chain(later).collect::<Result<Vec<Bytes>, E>>()?;
+    let joined: Vec<u8> = parts.concat();
+    Ok(joined.into())
+}
+
+/// Like [`read_pinned`], for single records.
+pub(super) async fn read_records(records: &[FileRecord<'_>]) -> Vec<ReadResult> {
+    let mut results: Vec<Option<ReadResult>> =
+        records.iter().map(|&(file, at)| read_buffered(file, at).map(Ok)).collect();
+    let missing = (0..records.len()).filter(|at| results[*at].is_none()).collect();
+    let jobs = into_jobs(into_runs(records, missing));
     if let Some(directory) = jobs.first().map(|runs| runs[0].file.directory.clone()) {
         let bytes: usize = jobs.iter().flatten().map(|run| run.length).sum();
         let threads = jobs.len().max(bytes / JOB_BYTES).min(PERMITS_PER_CALLER_MAX);
@@ -111,6 +145,10 @@ pub(crate) fn read_value(
     }
 }
 
+fn read_buffered(file: &ValueFile, at: ValueLocation) -> Option<Bytes> {
+    file.buffered_record(at).map(|record| record.slice(HEADER_BYTES..))
+}
+
 fn read_or_report(file: &ValueFile, at: ValueLocation) -> ReadResult {
     file.directory.folder().and_then(|folder| read_value(folder, &file.name, at)).map_err(|error| {
         if error.is_damage() {
@@ -122,11 +160,11 @@ fn read_or_report(file: &ValueFile, at: ValueLocation) -> ReadResult {
     })
 }
 
-fn into_runs(values: &[PinnedValue], mut positions: Vec<usize>) -> Vec<RecordRun> {
-    positions.sort_unstable_by_key(|at| values[*at].value.location.address.to_bits());
+fn into_runs(records: &[FileRecord<'_>], mut positions: Vec<usize>) -> Vec<RecordRun> {
+    positions.sort_unstable_by_key(|at| records[*at].1.address.to_bits());
     let mut runs: Vec<RecordRun> = Vec::new();
     for at in positions {
-        let (file, location) = (&values[at].file, values[at].value.location);
+        let (file, location) = records[at];
         let (offset, length) = (location.offset(), location.record_bytes());
         let is_near = |run: &&mut RecordRun| {
             run.file.number == file.number

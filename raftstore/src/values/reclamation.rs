@@ -127,7 +127,7 @@ impl ValueReclaimer {
         let until = Instant::now() + duration;
         loop {
             sleep(CHECK_INTERVAL).await;
-            let is_gone = self.reader.shared.read_values(|machine| machine.find_value(&id).is_none());
+            let is_gone = self.reader.shared.read_values(|machine| machine.find_extents(&id).is_none());
             if is_gone == Some(true) || Instant::now() >= until {
                 return;
             }
@@ -214,15 +214,16 @@ impl ValueReclaimer {
             (values, cursor) =
                 select_pinned(shared, &from, &mut |location| victims.contains_key(&location.file()));
             for pinned in self.relocate(values, &silent).await {
-                emptied.remove(&pinned.file.number);
+                emptied.retain(|number| pinned.value.extents().all(|extent| extent.file() != *number));
                 // One whose key has changed meanwhile is no loss.
                 let name = shared.read_values(|machine| {
-                    machine.find_value(&pinned.value.id).map(|_| machine.describe_value(&pinned.value.id))
+                    machine.find_extents(&pinned.value.id).map(|_| machine.describe_value(&pinned.value.id))
                 });
                 let Some(key) = name.flatten() else { continue };
                 unreadable += 1;
                 if unreadable <= NAMED_MAX {
-                    let (group, file) = (self.reader.group, &pinned.file.name);
+                    let damaged = pinned.records().find(|(file, _)| file.is_damaged());
+                    let (group, file) = (self.reader.group, damaged.map(|(file, _)| file.name.as_str()));
                     tracing::error!(%group, file, key, "value is unreadable and no other replica sent it; start them, or see `flotilla damage list`");
                 }
                 *lock_mutex(&self.last_unreadable) = Some(pinned.value.id);

@@ -95,8 +95,8 @@ impl ValueReader {
 
     /// The bytes at the value's location, if the machine has them in memory.
     pub(super) fn copy_from_memory(&self, value: &ColdValue) -> Option<Bytes> {
-        let copy = self.shared.read_values(|machine| match machine.find_value(&value.id)? {
-            (None, bytes) => bytes.get(..value.location.length as usize).map(Bytes::copy_from_slice),
+        let copy = self.shared.read_values(|machine| match machine.find_extents(&value.id)? {
+            (None, bytes) => bytes.get(value.range()).map(Bytes::copy_from_slice),
             (Some(_), _) => None,
         });
         copy.flatten()
@@ -117,10 +117,10 @@ impl ValueReader {
         };
         let question =
             Bytes::from([&self.group.0.to_le_bytes(), &purged.to_le_bytes(), &value.id[..]].concat());
-        let (length, mut undecided) = (value.location.length as usize, None);
+        let (range, mut undecided) = (value.range(), None);
         for node in members {
             match self.call_member(node, question.clone(), silent).await {
-                Some(whole) if whole.len() >= length => return Ok(whole.slice(..length)),
+                Some(whole) if whole.len() >= range.end => return Ok(whole.slice(range)),
                 Some(_) => {}
                 None => undecided = Some(node),
             }
@@ -151,9 +151,8 @@ impl ValueReader {
         let purged = take_u64(&mut question, "question")
             .map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         let found = self.shared.read_values(|machine| {
-            let (location, rest) = machine.find_value(&question).ok_or_else(|| self.shared.is_loading())?;
-            let pin = |location| self.shared.values.pin(ColdValue::new(question.to_vec(), location));
-            Ok((location.map(pin), rest.to_vec()))
+            let (cold, rest) = machine.find_extents(&question).ok_or_else(|| self.shared.is_loading())?;
+            Ok((cold.map(|cold| self.shared.values.pin(cold)), rest.to_vec()))
         });
         // An entry that is not applied yet may hold the value, and an earlier revision the bytes that were appended to.
         let may_have_bytes = purged == 0 || self.metrics.borrow_watched().last_log_index.is_some();

@@ -26,7 +26,11 @@ pub(crate) async fn scrub_values(shared: &SharedStateMachine) {
         while let Some(from) = cursor {
             let values;
             (values, cursor) = select_pinned(shared, &from, &mut |_| true);
-            let bytes: usize = values.iter().map(|it| it.value.location.record_bytes().max(PAGE_BYTES)).sum();
+            let bytes: usize = values
+                .iter()
+                .flat_map(|it| it.value.extents())
+                .map(|it| it.record_bytes().max(PAGE_BYTES))
+                .sum();
             drop(read_pinned(&values).await);
             drop(values);
             sleep(Duration::from_secs_f64(bytes.max(PAGE_BYTES) as f64 / BYTES_PER_SECOND)).await;

@@ -54,10 +54,10 @@ impl InliningSnapshotReader {
         };
         let mut values = Vec::new();
         for (_, value) in &chunk.gaps {
-            let file = files.get(&value.location.file());
-            let file =
-                file.ok_or_else(|| io::Error::other("a snapshot refers to a file that it does not own"))?;
-            values.push(PinnedValue { file: file.clone(), value: value.clone() });
+            let pinned = PinnedValue::new(value.clone(), files);
+            values.push(
+                pinned.ok_or_else(|| io::Error::other("a snapshot refers to a file that it does not own"))?,
+            );
         }
         let values: Result<Vec<Bytes>, ValueReadError> = read_pinned(&values).await.into_iter().collect();
         Ok(Some(chunk.fill(&values.map_err(|error| unavailable(&error))?).into()))

@@ -21,7 +21,20 @@ impl FakeValueFiles {
     }
 
     fn read(&self, value: &ColdValue) -> Bytes {
-        self.0[value.location.address.to_bits() as usize].clone()
+        let extents = Vec::from_iter(value.extents().map(|it| &self.0[it.address.to_bits() as usize][..]));
+        Bytes::from(extents.concat())
+    }
+
+    fn bytes(&self) -> usize {
+        self.0.iter().map(Bytes::len).sum()
+    }
+
+    fn snapshot(&mut self, machine: &mut KvMachine) -> Vec<u8> {
+        let copy = machine.copy_begin();
+        let (chunk, _) = machine.copy_next_to_files(copy, 4 << 20, &mut |value| self.append(value));
+        machine.copy_end(copy);
+        assert_eq!(chunk.remaining, 0);
+        chunk.bytes
     }
 
     fn fill(&self, chunk: &PartialChunk) -> Vec<u8> {
@@ -44,6 +57,15 @@ impl FakeValueFiles {
 
 fn put(rig: &mut MachineHarness, key: &str, value: &[u8]) {
     rig.apply(S0, None, Operation::Put { key: key.as_bytes(), value, expect: WritePrecondition::Any });
+}
+
+fn append_to(rig: &mut MachineHarness, key: &str, value: &[u8]) {
+    rig.apply(S0, None, Operation::Append { key: key.as_bytes(), value, expect: WritePrecondition::Any });
+}
+
+/// All extents of the first value that is in files.
+fn first_value(machine: &KvMachine) -> ColdValue {
+    machine.select_values(&[], u64::MAX, &mut |_| true).0.remove(0)
 }
 
 /// What a read lacks.
@@ -74,9 +96,12 @@ fn values_are_the_same_wherever_they_are() {
             (rig.machine.copy_begin(), Vec::new(), Vec::<ColdValue>::new());
         let (mut follower, mut follower_files, mut reused) = (KvMachine::new(), FakeValueFiles::default(), 0);
         for step in 0..1_500 {
+            if step == 500 {
+                rig.machine.enable_extents();
+            }
             let (key, value) = (
                 &[rng.random_range(0..8)],
-                &vec![step as u8; [0, 5, 22, 23, 40, 40][rng.random_range(0..6)]],
+                &vec![step as u8; [0, 5, 22, 23, 40, 40, 520][rng.random_range(0..7)]],
             );
             let (space, shard, expect) =
                 (SpaceId(rng.random_range(0..2)), ShardId(rng.random_range(0..2)), WritePrecondition::Any);
@@ -142,6 +167,80 @@ fn values_are_the_same_wherever_they_are() {
         }
         assert!(reused > 0 && rig.machine.value_usage().cold_bytes() > 0, "seed {seed}");
     }
+}
+
+/// A snapshot writes no byte of a value twice, whether that was cached before or after the append, with or without extents.
+#[test]
+fn snapshots_write_only_what_was_appended() {
+    for uses_extents in [false, true] {
+        let (mut rig, mut files) = (MachineHarness::new(), FakeValueFiles::default());
+        if uses_extents {
+            rig.machine.enable_extents();
+        }
+        put(&mut rig, "k", &[1; 5_000]);
+        files.snapshot(&mut rig.machine);
+        for round in 1..=60 {
+            while round % 2 == 0 && rig.machine.value_usage().cold_bytes() == 0 {
+                rig.machine.evict_values(100, None);
+            }
+            append_to(&mut rig, "k", &[round as u8; 600]);
+            let value = first_value(&rig.machine);
+            rig.machine.cache_value(&value, &files.read(&value));
+            let stored = files.snapshot(&mut rig.machine);
+            assert_eq!(files.bytes() as u64, rig.machine.value_usage().file_bytes, "no record is dead");
+            assert!(!uses_extents || stored.len() < 4_000 + files.bytes() / 4, "{}", stored.len());
+            assert_eq!(files.digest(&load_stored(&[stored])), rig.machine.digest());
+        }
+        assert_eq!(first_value(&rig.machine).extents().count(), if uses_extents { 20 } else { 1 });
+    }
+}
+
+/// Evicting after each append writes a small multiple of the appended bytes, and leaves few extents.
+#[test]
+fn eviction_writes_in_proportion_to_appends() {
+    let (mut rig, mut files) = (MachineHarness::new(), FakeValueFiles::default());
+    let mut expected = vec![1; 200_000];
+    rig.machine.enable_extents();
+    put(&mut rig, "k", &expected);
+    files.evict_to(&mut rig.machine, 0);
+    for round in 0..=u8::MAX {
+        append_to(&mut rig, "k", &[round; 300]);
+        expected.extend([round; 300]);
+        files.evict_to(&mut rig.machine, 0);
+        assert!(first_value(&rig.machine).extents().count() <= 9);
+    }
+    assert_eq!(files.bytes() - 200_000, 5 * 256 * 300);
+    assert_eq!(files.read(&first_value(&rig.machine)), expected);
+}
+
+/// The record of several extents keeps its layout. One of them moves without the others, and a received snapshot reuses them all.
+#[test]
+fn extents_move_alone_and_are_reused() {
+    let (mut rig, mut files) = (MachineHarness::new(), FakeValueFiles::default());
+    rig.machine.enable_extents();
+    for bytes in [2_048, 768, 5] {
+        append_to(&mut rig, "k", &vec![(bytes >> 8) as u8; bytes]);
+        files.evict_to(&mut rig.machine, 0);
+    }
+    append_to(&mut rig, "k", b"t");
+    let digest = files.digest(&rig.machine);
+    let middle = rig.machine.select_values(&[], u64::MAX, &mut |it| it.length == 768).0.remove(0);
+    assert_eq!((middle.range(), rig.machine.find_value(&middle.id)), (2_048..2_816, None));
+    rig.machine.cache_value(&middle, &files.read(&middle));
+    rig.machine.rewrite_value(&middle, &files.read(&middle), &mut |value| files.append(value));
+    let stored = files.snapshot(&mut rig.machine);
+    let record: &[u8] = &[
+        13, 0, 1, b'k', 36, // kind, shard, key, the bytes of three extents
+        0, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, // the first
+        3, 0, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, // the one that has moved
+        2, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, // the last
+        1, b't', 4, 1, 4, // tail, version, created, modified
+    ];
+    assert!(stored.windows(record.len()).any(|bytes| bytes == record), "{stored:?}");
+    assert!(check_piece(&[&[2], &stored[1..]].concat()).is_err());
+    let sent = files.fill(&rig.machine.chunk_splitter()(&stored, 1 << 20).unwrap()[0]);
+    let received = rig.machine.move_values_to_files(&sent, &mut |_, present| present.unwrap()).unwrap();
+    assert_eq!([loaded(&[sent]).digest(), files.digest(&load_stored(&[received]))], [digest; 2]);
 }
 
 /// Of a tree, a snapshot leaves in memory only the current versions that were read. Other keys stay, whatever their names.
