@@ -109,7 +109,7 @@ async fn shake_hands(
     }
     match &mut session {
         Some(session) if is_admitted => session.keep_alive(&endpoint.tree, socket).await?,
-        Some(session) => session.renew_if_claimed(&endpoint.tree, socket).await?,
+        Some(session) => session.renew_if_claimed(endpoint, socket).await?,
         None => {}
     }
     socket.send(|output| Session::response(session.as_ref(), &request).encode(output)).await?;

@@ -1,5 +1,6 @@
 //! What the connections of a node share.
 
+use crate::renewal_budget::RenewalBudgets;
 use crate::settings::{
     SESSION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN, SUPER_DIGEST, SessionTimeout, SuperDigest,
 };
@@ -7,6 +8,7 @@ use crate::statistics::NodeStatistics;
 use access::{MemoryAccount, MemoryClass};
 use client::Consistency;
 use client::tree::{ChangeDetail, Tree, TreeCommand, TreeError, TreeRefusal, TreeState};
+use parking_lot::Mutex;
 use service_host::Host;
 use std::time::Duration;
 use tree_watches::{WatchHub, WatchMetrics};
@@ -28,6 +30,7 @@ pub(crate) struct ZooKeeperEndpoint {
     pub(crate) stale_tree: Tree,
     pub(crate) hub: WatchHub,
     pub(crate) statistics: NodeStatistics,
+    pub(crate) renewal_budgets: Mutex<RenewalBudgets>,
     pub(crate) super_digest: Option<String>,
     pub(crate) request_memory: MemoryAccount,
     pub(crate) response_memory: MemoryAccount,
@@ -46,6 +49,7 @@ impl ZooKeeperEndpoint {
             hub: WatchHub::new(tree.clone(), ChangeDetail::Key, feed_memory, WatchMetrics::register(host)),
             tree,
             statistics: NodeStatistics::new(host),
+            renewal_budgets: Mutex::default(),
             super_digest: host.custom_setting::<SuperDigest>(&SUPER_DIGEST).0,
             request_memory: host.memory().account("zookeeper requests", MemoryClass::Write),
             response_memory: host.memory().account("zookeeper responses", MemoryClass::Read),

@@ -19,6 +19,7 @@ pub mod fuzzing;
 mod import;
 mod operations;
 mod page;
+mod renewal_budget;
 mod session;
 mod settings;
 mod socket;

@@ -132,14 +132,17 @@ impl Session {
     /// this node then stalls.
     pub(crate) async fn renew_if_claimed(
         &self,
-        tree: &Tree,
+        endpoint: &ZooKeeperEndpoint,
         socket: &mut FramedSocket<'_>,
-    ) -> Result<(), TreeError> {
-        if let SessionOwnership::Claimed { epoch } = self.ownership {
-            socket.send_deadline = Some(Instant::now() + self.timeout());
-            let renewal = ZnodeCommand::RenewSession(SessionTicket { session: self.id, epoch });
-            tree.execute(&TreeCommand::Znodes(renewal)).await?;
+    ) -> Result<(), Failure> {
+        let SessionOwnership::Claimed { epoch } = self.ownership else { return Ok(()) };
+        let ticket = SessionTicket { session: self.id, epoch };
+        if endpoint.renewal_budgets.lock().is_spent(ticket) {
+            return Err("the client has reconnected without a valid token for its session's timeout".into());
         }
+        socket.send_deadline = Some(Instant::now() + self.timeout());
+        endpoint.tree.execute(&TreeCommand::Znodes(ZnodeCommand::RenewSession(ticket))).await?;
+        endpoint.renewal_budgets.lock().record_renewal(ticket, self.timeout(), Instant::now());
         Ok(())
     }
 

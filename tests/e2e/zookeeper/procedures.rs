@@ -2,7 +2,7 @@
 
 use super::cluster::ZooKeeperCluster;
 use crate::support::zookeeper::*;
-use crate::support::{ClusterExt, RunExt, SecuredCluster, exchange, in_time, one_node, output};
+use crate::support::{ClusterExt, RunExt, SecuredCluster, exchange, in_time, one_node, output, until};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -76,6 +76,32 @@ async fn a_token_admits_a_client() {
     latest.succeed(get("/lock", true)).await;
     assert_eq!(in_time(latest.receive_any()).await.expect("an event"), None);
     assert!(confirmed.elapsed() >= Duration::from_secs(8));
+}
+
+/// A client whose token is revoked loses its session and its lock, however often it reconnects.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_client_loses_its_locks() {
+    let mut secured = SecuredCluster::prepare(&one_node()).await;
+    let address = &secured.cluster.enable("zookeeper").address(0);
+    secured.start_all().await;
+    let token = async |role: &str| {
+        secured.create_token(json!({"name": role, "role": role, "services": ["zookeeper"]})).await
+    };
+    let (reader, writer) = (token("read").await, token("write").await);
+    let mut holder = ZooKeeperConnection::connect(address, &new_session(4_000)).await;
+    holder.succeed(auth("token", &writer)).await;
+    holder.succeed(create("/lock", "", EPHEMERAL)).await;
+    secured.cli().text("token revoke write").await;
+    let resumption = holder.resumption(0);
+    until("the session has expired", async || {
+        ZooKeeperConnection::try_connect(address, &resumption)
+            .await
+            .is_ok_and(|it| it.session.timeout_ms == 0)
+    })
+    .await;
+    let mut other = ZooKeeperConnection::open(address).await;
+    other.succeed(auth("token", &reader)).await;
+    assert!(other.stat("/lock").await.is_none());
 }
 
 /// A restore ends every session, since its locks may be lost or back. Zxids go on above all earlier ones.
