@@ -38,6 +38,8 @@ pub(super) const AUTHOR: u8 = b'u';
 pub(super) const TREE_STATE: u8 = b'r';
 /// Followed by a tree's space and the key of one of its timers. The value is the time at which that is due.
 pub(super) const TREE_TIMER: u8 = b't';
+/// Followed by the space and root of a tree that was deleted. The value is empty.
+pub(super) const TREE_TOMBSTONE: u8 = b'g';
 
 /// How long a coordinator has to finish a transaction before its shards' leaders do. Not part of the format.
 const COORDINATOR_GRACE_MS: u64 = 1_000;
@@ -177,7 +179,7 @@ pub(super) fn parse_space_key(bytes: &[u8]) -> Option<(SpaceId, &[u8])> {
 /// The space that a record refers to, if the record must be freed together with that space.
 pub(super) fn space_freeing_record(key: &[u8]) -> Option<SpaceId> {
     match key.split_first()? {
-        (&(EXPIRY | SEQUENCE | LAST_CHANGE | TREE_STATE | TREE_TIMER), place) => {
+        (&(EXPIRY | SEQUENCE | LAST_CHANGE | TREE_STATE | TREE_TIMER | TREE_TOMBSTONE), place) => {
             parse_space_key(place).map(|(space, _)| space)
         }
         _ => None,
@@ -279,6 +281,7 @@ fn is_valid_record(key: &[u8], record: &[u8]) -> bool {
         ATTACHED => record.is_empty() && rest.get(8..).is_some_and(is_user_space_key),
         EXPIRY => proto::decode::<KeyExpiryRule>(record).is_ok() && is_user_space_key(rest),
         TREE_STATE => trees::TreeState::decode(record).is_some() && is_user_space_key(rest),
+        TREE_TOMBSTONE => record.is_empty() && is_user_space_key(rest),
         SEQUENCE | TREE_TIMER => record.len() == 8 && is_user_space_key(rest),
         LAST_CHANGE => proto::decode::<LastWriterRecord>(record).is_ok() && is_user_space_key(rest),
         AUTHOR => rest.len() == 16 && proto::decode::<WriteAuthor>(record).is_ok(),

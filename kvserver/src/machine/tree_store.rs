@@ -7,7 +7,7 @@ use super::index::IndexEntry;
 use super::keys::SpaceShardKeyMap;
 use super::outcome::WriteOutcome;
 use super::records::{
-    DueExpiration, TREE_STATE, TREE_TIMER, parse_be_u64, parse_space_key, space_record_key,
+    DueExpiration, TREE_STATE, TREE_TIMER, TREE_TOMBSTONE, parse_be_u64, parse_space_key, space_record_key,
 };
 use super::revision_floor::REVISION_FLOOR_MIN;
 use super::shard::Shard;
@@ -167,6 +167,14 @@ impl TreeStore for ShardTreeStore<'_> {
 
     fn has_predecessor(&self) -> bool {
         self.shard_revision() >= REVISION_FLOOR_MIN
+    }
+
+    fn has_tombstone(&self, root: &[u8]) -> bool {
+        self.shard.system_record(&space_record_key(TREE_TOMBSTONE, self.space, root)).is_some()
+    }
+
+    fn write_tombstone(&mut self, root: &[u8]) {
+        self.set_system_record(TREE_TOMBSTONE, root, Some(&[]));
     }
 
     fn publish(&mut self, root: &[u8], tree_revision: u64) {

@@ -105,7 +105,7 @@ impl NodeService {
             Some(space) => space,
             None => self.resolve_space(name, Instant::now() + LEARN_TIME_MAX).await?,
         };
-        let batch: BatchRequest<'_> =
+        let mut batch: BatchRequest<'_> =
             proto::decode(&message).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;
         if batch.items.len() > ITEMS_MAX {
             let why = format!("batch has {} operations, limit is {ITEMS_MAX}", batch.items.len());
@@ -119,6 +119,10 @@ impl NodeService {
                 return Err(Error::new(Code::BadRequest, format!("trees are in the space {}", trees::SPACE)));
             }
             self.require_cluster_level(FormatLevel::TREES)?;
+            let level = self.router.cluster_format_level();
+            for item in &mut batch.items {
+                trees::TreeCommand::adapt_to_level(&mut item.operation, level);
+            }
         }
         let time = Duration::from_millis(u64::from(batch.deadline_ms)).min(self.batch_time_max);
         let (deadline, after) = (Instant::now() + time, ReadAfterWriteBarrier::from_tokens(&after));

@@ -6,7 +6,7 @@ use crate::layout::TreeRoot;
 use crate::znodes::{BATCH_REQUESTS_MAX, ZnodeCommand, ZnodeOperation};
 use crate::{INSTRUCTIONS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use bincode::{BorrowDecode, Decode, Encode};
-use proto::{Code, Error, Operation, TREE_COMMAND_MARK};
+use proto::{Code, Error, FormatLevel, Operation, TREE_COMMAND_MARK};
 use std::cmp::Ordering;
 
 /// The highest revision or version that a load may bring. It is the highest floor of a shard.
@@ -14,6 +14,13 @@ const LOADED_COUNTER_MAX: u64 = 7 << 50;
 
 /// The shortest retention but 0.
 const RETENTION_MS_MIN: u64 = 1_000;
+
+/// The encoded forms of [`TreeCommand::Delete`] and [`TreeCommand::DeleteWithTombstone`].
+const DELETE: &[u8] = &[TREE_COMMAND_MARK, 1, 12];
+const DELETE_WITH_TOMBSTONE: &[u8] = &[TREE_COMMAND_MARK, 1, 15];
+
+/// No encoding of a command without fields is longer.
+const BARE_COMMAND_BYTES_MAX: usize = 16;
 
 /// A write. Each creates the tree if it is missing, except those that continue a load, a deletion or a session.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
@@ -65,7 +72,7 @@ pub enum TreeCommand<'a> {
         /// The new retention, if it changes.
         retention_ms: Option<u64>,
     },
-    /// Starts to remove the tree with its history.
+    /// Starts to remove the tree with its history. From format level 5 on, a later tree of that name continues above its revisions.
     Delete,
     /// Sets or removes a write block. While any is set, the tree refuses the commands that [add data](Self::adds_data).
     SetWriteBlock {
@@ -76,6 +83,9 @@ pub enum TreeCommand<'a> {
     },
     /// What ZooKeeper's clients ask for.
     Znodes(ZnodeCommand<'a>),
+    /// What a node logs for [`Delete`](Self::Delete) from [`FormatLevel::TREE_TOMBSTONES`] on. Clients do not send it.
+    #[doc(hidden)]
+    DeleteWithTombstone,
 }
 
 /// A step of a transaction. Branches only skip forward, so nesting needs no recursion.
@@ -208,6 +218,15 @@ impl<'a> TreeCommand<'a> {
             return Err("the tree command misstates whether it adds data".into());
         }
         Ok((TreeRoot::parse(key).ok_or("the tree command names no tree")?, command))
+    }
+
+    /// Gives a client's command the form that a cluster at `level` logs, so that clients need not know the level.
+    pub fn adapt_to_level(operation: &mut Operation<'a>, level: FormatLevel) {
+        let is_deletion = matches!(*operation, Operation::Transact { step, .. } if step.len() <= BARE_COMMAND_BYTES_MAX)
+            && matches!(Self::decode(operation), Ok((_, Self::Delete | Self::DeleteWithTombstone)));
+        if is_deletion && let Operation::Transact { step, .. } = operation {
+            *step = if level >= FormatLevel::TREE_TOMBSTONES { DELETE_WITH_TOMBSTONE } else { DELETE };
+        }
     }
 
     /// Whether a node that is short of memory or disk refuses it.

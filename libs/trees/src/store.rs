@@ -56,6 +56,14 @@ pub trait TreeStore {
     /// Whether the shard replaces another, whose trees may have counted up to its revision.
     fn has_predecessor(&self) -> bool;
 
+    /// Whether [`write_tombstone`](Self::write_tombstone) was ever called for this root.
+    fn has_tombstone(&self, _root: &[u8]) -> bool {
+        false
+    }
+
+    /// Remembers that the tree with this root was deleted.
+    fn write_tombstone(&mut self, _root: &[u8]) {}
+
     /// Ends a revision, or a command that wrote records: raises the shard's revision, at least to the tree's, and tells those who watch `root`.
     fn publish(&mut self, root: &[u8], tree_revision: u64);
 }

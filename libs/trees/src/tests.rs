@@ -352,3 +352,19 @@ fn a_load_notices_a_raised_shard() {
     let finish = TreeCommand::FinishLoad { load: 1, revision: 9, retention_ms: None };
     assert_eq!(shard.run(finish).unwrap().revision, 9, "an import keeps its source's revision");
 }
+
+/// The cluster's level decides how a deletion is logged, whichever form the client sent. Other commands stay as they are.
+#[test]
+fn deletions_are_logged_by_level() {
+    let [open, plain, with_tombstone] =
+        [TreeCommand::Open, TreeCommand::Delete, TreeCommand::DeleteWithTombstone]
+            .map(|it| it.encode().unwrap());
+    assert_eq!(with_tombstone, b"\xa2\x01\x0f");
+    for (sent, level, logged) in
+        [(&plain, 4, &plain), (&with_tombstone, 4, &plain), (&plain, 5, &with_tombstone), (&open, 5, &open)]
+    {
+        let mut operation = Operation::Transact { key: ROOT, adds_data: false, step: sent };
+        TreeCommand::adapt_to_level(&mut operation, proto::FormatLevel(level));
+        assert_eq!(operation, Operation::Transact { key: ROOT, adds_data: false, step: logged });
+    }
+}

@@ -61,7 +61,11 @@ pub fn apply(
     match command {
         _ if tree.stored.is_some() => {}
         TreeCommand::Load { .. } | TreeCommand::FinishLoad { .. } => return Err(TreeRefusal::Superseded),
-        TreeCommand::Delete if tree.reader().record(root.key()).is_none() => return Err(TreeRefusal::NoTree),
+        TreeCommand::Delete | TreeCommand::DeleteWithTombstone
+            if tree.reader().record(root.key()).is_none() =>
+        {
+            return Err(TreeRefusal::NoTree);
+        }
         // The connections that outlive a deletion must not bring the tree back.
         TreeCommand::Znodes(command) if !matches!(command, ZnodeCommand::OpenSession { .. }) => {
             return Err(TreeRefusal::NoTree);
@@ -163,6 +167,10 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
                 self.finish_load(load, revision, retention_ms)?
             }
             TreeCommand::Delete => self.begin_clearing(TreePhase::Deleting),
+            TreeCommand::DeleteWithTombstone => {
+                self.store.write_tombstone(self.root.key());
+                self.begin_clearing(TreePhase::Deleting);
+            }
             _ if self.state.phase != TreePhase::Serving => return Err(TreeRefusal::NotServing),
             _ if self.state.write_blocks > 0 && command.adds_data() => {
                 return Err(TreeRefusal::WritesBlocked);

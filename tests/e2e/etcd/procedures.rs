@@ -70,10 +70,11 @@ async fn a_restore_compacts_every_watch() {
     assert_eq!(watch.revisions_through(written).await, [written]);
 }
 
-/// `doctor` names a tree whose import was interrupted. Once that is deleted, the endpoint serves again.
+/// `doctor` names a tree whose import was interrupted. Once that is deleted, the endpoint serves again, and repeats no revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_import_is_reported() {
     let (etcd, node) = EtcdCluster::start_one().await;
+    let earlier = node.put("k", "v").await;
     drop(etcd.tree().await.begin_load(1, true).await.expect("it begins"));
     let refusal = node.refusal("kv/put", json!({"key": "k"})).await;
     assert_eq!(refusal, (14, "flotilla: the tree is being imported, restored or deleted".into()));
@@ -83,5 +84,5 @@ async fn an_interrupted_import_is_reported() {
     })
     .await;
     cli.text("tree delete etcd --yes").await;
-    assert_eq!(node.put("k", "v").await, 2);
+    assert!(node.put("k", "v").await > earlier);
 }

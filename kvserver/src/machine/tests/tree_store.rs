@@ -76,3 +76,22 @@ fn deleting_keys_does_not_grow_the_machine() {
     assert_eq!(harness.machine.tree_deletion_bytes(), 0);
     assert!((before / 10 * 9..=before).contains(&harness.machine.memory_bytes()));
 }
+
+/// A tree continues above a deleted one of its name, also after a snapshot. A deletion that level 4 logged replays as it did.
+#[test]
+fn a_deleted_tree_leaves_a_tombstone() {
+    let put = Instruction::Put { key: b"k", value: b"v", lease: Some(0) };
+    let step = TreeCommand::Transaction(vec![put]).encode().unwrap();
+    let write = Operation::Transact { key: b"{t}", adds_data: true, step: &step };
+    for (deletion, has_tombstone) in [(TreeCommand::Delete, false), (TreeCommand::DeleteWithTombstone, true)]
+    {
+        let mut harness = MachineHarness::new();
+        harness.write(write.clone());
+        let last = written(&harness.write(write.clone())).1;
+        run_tree_command(&mut harness, &deletion).unwrap();
+        let mut harness = MachineHarness::over(loaded(&copy_chunks(&mut harness.machine, 1_000)));
+        assert_eq!(harness.machine.shards[&S0].system_record(b"g\0\0\0\0{t}").is_some(), has_tombstone);
+        let first = written(&harness.write(write.clone())).1;
+        assert!(if has_tombstone { first > last } else { first == 2 }, "{first} after {last}");
+    }
+}

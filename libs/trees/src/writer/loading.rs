@@ -41,7 +41,8 @@ impl<S: TreeStore> TreeWriter<'_, S> {
 
     pub(super) fn begin_incarnation(&mut self) {
         self.state.incarnation = self.store.shard_revision() + 1;
-        if self.store.has_predecessor() && self.state.phase == TreePhase::Serving {
+        let has_predecessor = self.store.has_predecessor() || self.store.has_tombstone(self.root.key());
+        if has_predecessor && self.state.phase == TreePhase::Serving {
             self.continue_at(self.state.incarnation);
         }
     }
