@@ -65,7 +65,7 @@ mod value_id;
 
 pub(crate) use absence::AbsenceQuery;
 pub(crate) use author::{WriteAuthor, encode_authored};
-pub use backup::{BackupRecord, KeyExpiry, backup_records};
+pub use backup::{BackupRecord, KeyExpiry, backup_records, shard_revisions};
 pub(crate) use chunk::check_chunk_decodes as check_piece;
 pub(crate) use contention::TransactionLockKey;
 pub(crate) use copy::CopyStep;

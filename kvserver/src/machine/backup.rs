@@ -13,8 +13,8 @@ use super::records::{
 use super::shard::Shard;
 use super::shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused};
 use proto::{
-    Epoch, GroupKnownSpaces, LeaseId, ShardCopyId, ShardId, ShardSet, ShardState, SpaceId, TransactionStep,
-    Version,
+    Epoch, GroupKnownSpaces, LeaseId, Revision, ShardCopyId, ShardId, ShardSet, ShardState, SpaceId,
+    TransactionStep, Version,
 };
 use raftstore::SnapshotChunk;
 
@@ -134,6 +134,20 @@ pub fn backup_records(
     let records = chunk::decode_records(piece)?;
     Ok(records
         .filter_map(|record| record.and_then(|(space, record)| to_backup_record(space, record)).transpose()))
+}
+
+/// The shards' revisions in a backup chunk; a later one replaces an earlier one. Nodes of level 4 send none.
+///
+/// # Errors
+/// The reason why this build cannot decode the chunk.
+pub fn shard_revisions(piece: &[u8]) -> Result<Vec<(ShardId, Revision)>, String> {
+    let mut revisions = Vec::new();
+    for record in chunk::decode_records(piece)? {
+        if let (_, MachineStateRecord::Tail { shard, revision, .. }) = record? {
+            revisions.push((shard, revision));
+        }
+    }
+    Ok(revisions)
 }
 
 fn to_backup_record(

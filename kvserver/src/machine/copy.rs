@@ -324,7 +324,7 @@ impl IncrementalCopyState {
         Self { only: Some(shard), ..Self::default() }
     }
 
-    /// A copy of the keys of all shards, with the shards' states.
+    /// A copy of the keys of all shards, with the shards' states and revisions.
     pub(super) fn for_backup() -> Self {
         Self { keys_only: true, ..Self::default() }
     }
@@ -351,7 +351,7 @@ impl IncrementalCopyState {
         exists: bool,
     ) {
         if self.only.is_some_and(|only| only != shard || *part == CopyPositionInShard::State)
-            || (self.keys_only && matches!(part, CopyPositionInShard::Session(_) | CopyPositionInShard::Tail))
+            || (self.keys_only && matches!(part, CopyPositionInShard::Session(_)))
             || !self.first_pass_is_past(shard, part)
         {
             return;
@@ -515,11 +515,10 @@ impl IncrementalCopyState {
                 return false;
             }
         }
-        if self.keys_only {
-            self.advance_first_pass(id, Some(CopyPositionInShard::Tail));
-            return true;
-        }
-        let (last, done) = emit_sessions(id, shard, (sessions, Bound::Unbounded), piece);
+        let (last, done) = match self.keys_only {
+            true => (None, true),
+            false => emit_sessions(id, shard, (sessions, Bound::Unbounded), piece),
+        };
         self.advance_first_pass(id, last.map(CopyPositionInShard::Session));
         if !done || !self.emit_events_and_tail(id, shard, piece) {
             return false;
@@ -537,6 +536,9 @@ impl IncrementalCopyState {
     /// Emits the shard's new events, then its tail record; returns whether all fit.
     fn emit_events_and_tail(&mut self, id: ShardId, shard: &Shard, piece: &mut ChunkWriter<'_>) -> bool {
         let handed = self.events.entry(id).or_default();
+        if self.keys_only {
+            *handed = shard.events.shard_revision();
+        }
         for event in shard.events.window_events_after(*handed) {
             if !piece.has_capacity(event.key.len()) {
                 return false;
@@ -679,6 +681,7 @@ impl IncrementalCopyState {
             CopyPositionInShard::Session(client) => {
                 shard.sessions.get(client).map_or(0, ClientSession::encoded_replies_bytes_max)
             }
+            CopyPositionInShard::Tail if self.keys_only => 0,
             CopyPositionInShard::Tail => {
                 let handed = self.events.get(&id).copied().unwrap_or_default();
                 let events = shard.events.window_events_after(handed);
