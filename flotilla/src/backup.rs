@@ -3,6 +3,8 @@
 mod assembly;
 mod base;
 mod catch_up;
+mod chain_verifier;
+mod check;
 mod chunk_client;
 mod clock;
 mod cluster_copy;
@@ -20,6 +22,7 @@ mod listing;
 mod lost_groups;
 mod manifest;
 mod merge;
+mod node_disk;
 mod order;
 mod pacing;
 mod packs;
@@ -28,6 +31,7 @@ mod path;
 pub(crate) mod recovery;
 mod removal;
 mod retention;
+mod rollback;
 mod s3;
 mod schedule;
 mod space_list;
@@ -41,6 +45,8 @@ mod tests;
 use crate::kv::progress::progress_bar;
 use assembly::ClusterDataTotals;
 use base::BaseBackup;
+use check::check_backup;
+pub(crate) use check::verify_backups;
 pub(crate) use chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
 use clap::{Args, Subcommand};
 use client::{Client, ClusterTopology};
@@ -49,6 +55,7 @@ use collection_hold::CollectionHold;
 use damage::BackupDamage;
 pub(crate) use damage::EXIT_CODE as DAMAGED_EXIT_CODE;
 use draft::PartialBackupGuard;
+use error::PruneError;
 use files::ChunkSource;
 use futures_util::FutureExt;
 pub(crate) use group::random_u64;
@@ -63,14 +70,18 @@ pub(crate) use kinds::{
 use kvserver::RecoveryKey;
 use kvserver::service::SpaceJson;
 pub(crate) use manifest::StoredBackup;
-use manifest::{BackupFileContents, BackupManifest, BackupOrderPosition};
+use manifest::{BackupFileContents, BackupManifest};
 use merge::EntryMerger;
 pub(crate) use merge::SortedEntrySource;
+use node_disk::NodeDiskArgs;
+pub(crate) use node_disk::node_free_bytes_min;
+use order::SortedBackupList;
 use pacing::BackupPacer;
 use parts::{BackupPartReader, PartChecksum};
 pub(crate) use path::BackupPath;
 use raftstore::{SystemClock, WallClockSource};
 use retention::DatedBackupsFolder;
+pub(crate) use rollback::pauses_schedule;
 use rustix::process::{getpriority_process, setpriority_process};
 use serde_json::{Value, json};
 use service_cli::arguments::{parse_bytes, parse_timeout};
@@ -100,7 +111,7 @@ cluster keeps them. `flotilla restore` loads all of it into any cluster.
 
 Writes continue, except for a few milliseconds at the end. The folder appears only when it is complete.
 
-With --dated and --keep 7 the latest seven are kept, the latest complete one, and those they build on.
+With --dated and --keep 7 the latest seven intact ones are kept, the latest complete one, and those they build on.
 An incremental backup first verifies those that it builds on. With --since last each builds on the one before it,
 and a full backup is taken when the chain reaches the --keep count, or thirty without --keep. Dated backups
 are numbered, so a wrong clock does not change which are the latest; `flotilla backup list` shows the order.
@@ -116,7 +127,7 @@ Exit codes:
   0  done
   1  failed, or `check` has found that the backup does not restore
   2  the command line is wrong
-  3  the backup restores, but lacks the shards, or chunks of the items, that are named
+  3  the backup restores, but lacks the shards, the trees, or chunks of the items, that are named
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
 /// Back up a running cluster; `flotilla backup FOLDER` is short for `flotilla backup create FOLDER`.
@@ -159,6 +170,8 @@ struct BackupArgs {
     #[arg(long, hide = true)]
     scheduled: bool,
     #[command(flatten)]
+    node_disk: NodeDiskArgs,
+    #[command(flatten)]
     storage: StorageArgs,
     #[command(flatten)]
     nodes: NodesFlag,
@@ -197,7 +210,7 @@ enum BackupCommand {
     #[command(after_help = listing::EXIT_CODES)]
     #[command(after_long_help = "Example:\n  flotilla backup list s3://backups/flotilla")]
     List {
-        /// The folder that was given with --dated
+        /// The folder that was given with --dated, or a schedule's destination
         folder: PathBuf,
     },
     /// Delete a backup, unless another one in the same folder builds on it
@@ -291,16 +304,27 @@ async fn run_backup_command(args: &BackupArgs, folder: &Path) -> Result<(), Fail
     }
     // Before signals are caught: the passphrase may come from a pipe or a terminal.
     let folder = args.storage.resolve(folder)?;
+    args.node_disk.check_destination(&folder)?;
     let (mut signals, folder) = (ShutdownSignalReceiver::install_handlers()?, folder.interruptible()?);
     let shelf = DatedBackupsFolder::new(&folder, args.keep);
     let (place, manifest) =
         run_until_signal(&mut signals, Box::pin(take_backup(args, &folder, &shelf)), NOTHING_WRITTEN).await?;
-    if !args.scheduled && manifest.damage.is_none() && !manifest.is_partial() {
+    let pruning = Box::pin(shelf.prune_old_backups(&place)).map(Ok);
+    // The new backup is reported even if the old ones cannot be removed.
+    let pruned = match run_until_signal(&mut signals, pruning, ", old backups stay").await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(PruneError::Removal(failure))) | Err(failure) => Err(failure),
+        Ok(Err(PruneError::NewBackupDamaged)) => {
+            return Err(Failure::Failed(format!(
+                "no old backup was removed, because the new one cannot be read back: run `flotilla backup check {}`",
+                place.display()
+            )));
+        }
+    };
+    if !args.scheduled && manifest.damage.is_none() && manifest.describe_missing_keys().is_none() {
         let record = BackupRecord::new(manifest.taken_ms, &place.absolute_address());
         schedule::record_good_backup(&args.nodes, record, args.without_files).await;
     }
-    // The new backup is reported even if the old ones cannot be removed.
-    let pruned = shelf.prune_old_backups(&place);
     let (text, made) = summarize_backup(&manifest, &place.address);
     match (print_summary(args.output, text, made, &manifest, manifest.damage.clone()), pruned) {
         (Err(Failure::Exit(code, damage)), Err(why)) => Err(Failure::Exit(code, format!("{damage}\n{why}"))),
@@ -324,7 +348,7 @@ async fn take_backup(
     // Before contacting the cluster, so that an existing folder is reported at once.
     let undated = (!args.dated).then(|| PartialBackupGuard::new(folder)).transpose()?;
     let source = SourceCluster::connect_to_source(&args.nodes, args.timeout).await?;
-    let (draft, position, base) = match undated {
+    let (draft, timeline, base) = match undated {
         Some(draft) => (draft, None, named),
         None => {
             let now_ms = SystemClock.now_ms().saturating_add_signed(source.clock_offset_ms);
@@ -337,13 +361,15 @@ async fn take_backup(
             } else {
                 named
             };
-            (PartialBackupGuard::new(place)?, Some(timeline.next_backup_position()), base)
+            (PartialBackupGuard::new(place)?, Some(timeline), base)
         }
     };
     let place = draft.final_path().clone();
     let (client, chunks) = (source.client.clone(), ChunkClient::new(&source.client, &args.nodes).await?);
     let chunks = Arc::new(chunks.skipping_unavailable(args.allow_partial));
-    let writing = Box::pin(write_backup_contents(args, (source, chunks.as_ref()), draft, position, base));
+    let node_data = args.node_disk.data_on_disk_of(&draft);
+    let writing = Box::pin(write_backup_contents(args, (source, chunks.as_ref()), draft, timeline, base));
+    let writing = args.node_disk.run_while_room(node_data, writing);
     let manifest = match args.without_files {
         true => writing.await?,
         false => CollectionHold::run_while_held(client, chunks.clone(), writing).await?,
@@ -384,10 +410,13 @@ fn with_damage(mut summary: Value, damage: Option<&BackupDamage>) -> Value {
     summary
 }
 
-/// The JSON object `summary`, with the backup's missing shards and lost values if it has any.
+/// The JSON object `summary`, with the backup's missing shards, missing trees and lost values if it has any.
 pub(crate) fn with_missing_keys(mut summary: Value, manifest: &BackupManifest) -> Value {
     if manifest.is_partial() {
         summary["missing_shards"] = json!(manifest.missing_shards);
+    }
+    if !manifest.missing_trees.is_empty() {
+        summary["missing_trees"] = json!(manifest.missing_trees);
     }
     if let Some(count) = manifest.lost_values {
         summary["lost_values"] = json!(count);
@@ -412,12 +441,12 @@ pub(crate) fn with_file_bytes(mut summary: Value, manifest: &BackupManifest) -> 
     summary
 }
 
-/// Writes everything that `base` lacks to `draft`, and completes it.
+/// Writes everything that `base` lacks to `draft`, and completes it. A dated backup continues a `timeline`.
 async fn write_backup_contents(
     args: &BackupArgs,
     (source, chunk_client): (SourceCluster, &ChunkClient),
     draft: PartialBackupGuard,
-    position: Option<BackupOrderPosition>,
+    timeline: Option<SortedBackupList>,
     base: Option<BaseBackup>,
 ) -> Result<BackupManifest, Failure> {
     let SourceCluster { client, cluster, cluster_id, rate_limits, clock_offset_ms } = source;
@@ -447,9 +476,14 @@ async fn write_backup_contents(
         rate_limits,
         cluster_id,
         shards: cluster.shards,
-        position,
+        highest_revision: copied.highest_revision(),
+        shard_revisions: copied.shard_revisions(),
+        position: timeline.as_ref().map(SortedBackupList::next_backup_position),
         ..BackupManifest::default()
     };
+    if let Some(timeline) = &timeline {
+        rollback::check_not_rolled_back(&known, timeline.newest_first().map(|ranked| &ranked.backup))?;
+    }
     let manifest =
         write_snapshot((copied, ChunkSource::Cluster(chunk_client)), known, draft, base, pace).await?;
     let key_shard = proto::shard_of(kvserver::SEALED_SIGNING_KEY.as_bytes(), manifest.shards);
@@ -484,7 +518,7 @@ async fn write_snapshot(
     let (ClusterDataTotals { keys, bytes }, parts) =
         assembly::write_entries_and_tombstones((&mut copied, &inventory), earlier, folder, step).await?;
     progress.finish_and_clear();
-    let highest_revision = copied.groups.iter().map(|group| group.highest_revision).max().unwrap_or(0);
+    let highest_revision = copied.highest_revision();
     // Frees the disk space of the groups' copies.
     drop(copied.groups);
     let missing_shards = copied.moment.missing_shards();
@@ -506,6 +540,7 @@ async fn write_snapshot(
             None => manifest::FORMAT,
         },
         missing_shards,
+        missing_trees: inventory.incomplete_trees,
         id: format!("{:016x}{:016x}", random_u64(), random_u64()),
         highest_revision,
         taken_ms,
@@ -545,45 +580,4 @@ pub(crate) fn merge_chain(chain: &[StoredBackup]) -> Result<EntryMerger<BackupPa
 /// If no node has a confirmed list.
 pub(crate) async fn fetch_spaces(client: &Client, named: &NodesFlag) -> Result<Vec<SpaceJson>, Failure> {
     Ok(space_list::fetch_latest_spaces(client, named).await?)
-}
-
-/// Reads `backups` to their last byte, except their packs unless `with_packs`.
-///
-/// # Errors
-/// Lists every damaged file.
-pub(crate) async fn verify_backups(backups: &[StoredBackup], with_packs: bool) -> Result<(), Failure> {
-    let progress = progress_bar(None, "files");
-    let mut damaged = Vec::new();
-    for backup in backups {
-        for damage in backup.verify_files(with_packs)? {
-            damaged.extend(damage);
-            progress.inc(1);
-            tokio::task::yield_now().await;
-        }
-    }
-    progress.finish_and_clear();
-    if damaged.is_empty() { Ok(()) } else { Err(Failure::Failed(damaged.join("\n"))) }
-}
-
-async fn check_backup(folder: &BackupPath, output: OutputFormat) -> Result<(), Failure> {
-    let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
-    verify_backups(&chain, chain[0].manifest.needs_packs()).await?;
-    let (manifest, mut keys) = (&chain[0].manifest, 0_u64);
-    let inventory =
-        BackupInventory::read(&manifest.spaces, merge_chain(&chain)?, |_, _, _| keys += 1).await?;
-    let BackupManifest { keys: expected_keys, taken, .. } = manifest;
-    if keys != *expected_keys {
-        return Err(Failure::Failed(format!("{} holds {keys} keys, not {expected_keys}", folder.display())));
-    }
-    let (_, damage) = StoredFiles::from_chain(&chain, inventory).await?;
-    let key = describe_recovery_key(manifest);
-    let verdict =
-        if damage.is_some() || manifest.describe_missing_keys().is_some() { "readable" } else { "good" };
-    let text = format!(
-        "{keys} keys{} as of {taken}, in {} {verdict} backups{key}",
-        describe_files(manifest),
-        chain.len()
-    );
-    let checked = json!({"keys": keys, "taken": taken, "backups": chain.len()});
-    print_summary(output, text, checked, manifest, damage)
 }

@@ -196,10 +196,12 @@ impl SortedEntrySource for ClusterSnapshotEntryIter<'_> {
     }
 }
 
-/// The snapshot's blobs and its sealed signing key.
+/// The snapshot's blobs, its incomplete trees and its sealed signing key.
 pub(super) async fn take_inventory(copied: &mut ClusterSnapshot) -> Result<BackupInventory, Failure> {
     let spaces = copied.moment.listed.clone();
-    if !spaces.iter().any(|it| it.name == access::SIGNING_SPACE || is_bulk_space(&spaces, &it.name)) {
+    if !spaces.iter().any(|it| {
+        it.name == access::SIGNING_SPACE || it.name == trees::SPACE || is_bulk_space(&spaces, &it.name)
+    }) {
         return Ok(BackupInventory::default());
     }
     BackupInventory::read(&spaces, ClusterSnapshotEntryIter::new(copied, None)?, |_, _, _| ()).await

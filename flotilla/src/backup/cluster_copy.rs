@@ -49,6 +49,23 @@ pub(crate) struct ClusterSnapshot {
     pub(crate) moment: BackupClusterMetadata,
 }
 
+impl ClusterSnapshot {
+    /// The highest revision or lease id in the data.
+    pub(super) fn highest_revision(&self) -> u64 {
+        self.groups.iter().map(|group| group.highest_revision).max().unwrap_or(0)
+    }
+
+    /// The revision of each shard that is served. One that is frozen for a move may have counted on in a lost group.
+    pub(super) fn shard_revisions(&self) -> Vec<Option<u64>> {
+        let revision = |(shard, owner): (ShardId, &Option<usize>)| {
+            let group = &self.groups[(*owner)?];
+            let is_served = matches!(group.shards.get(&shard), Some(ShardState::Serving { .. }));
+            group.revisions.get(&shard).filter(|_| is_served).map(|revision| revision.0)
+        };
+        (0..).map(ShardId).zip(&self.moment.owners).map(revision).collect()
+    }
+}
+
 /// The cluster's metadata while writes were paused.
 pub(crate) struct BackupClusterMetadata {
     /// For each shard, the index of the group that served it; `None` if it is missing.

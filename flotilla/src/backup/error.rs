@@ -1,4 +1,4 @@
-//! Errors of a copy step, split by whether to retry.
+//! Errors of a copy step and of pruning, split by what the command does next.
 
 use service_cli::Failure;
 
@@ -37,5 +37,20 @@ impl From<client::Error> for BackupCopyError {
             client::Error::Rejected { message, .. } => Self::Permanent(Failure::Failed(message)),
             error => Self::Permanent(error.into()),
         }
+    }
+}
+
+/// Why old backups were not removed.
+#[derive(Debug)]
+pub(super) enum PruneError {
+    /// The new backup would not restore, so it must not be reported as written.
+    NewBackupDamaged,
+    /// The new backup is not affected.
+    Removal(Failure),
+}
+
+impl From<Failure> for PruneError {
+    fn from(failure: Failure) -> Self {
+        Self::Removal(failure)
     }
 }

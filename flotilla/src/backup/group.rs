@@ -6,9 +6,11 @@ use super::spool::EntrySpool;
 use bytes::Bytes;
 use client::Client;
 use key_files::backup_entry::{EntrySortKey, KeyOrSequenceKind};
-use kvserver::machine::{BackupRecord, KeyExpiry, backup_records, highest_revision};
+use kvserver::machine::{BackupRecord, KeyExpiry, backup_records, highest_revision, shard_revisions};
 use kvserver::service::{BACKUP_PIECE_BYTES_MAX, BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
-use proto::{GroupId, GroupKnownSpaces, LeaseId, NodeId, ShardCopyId, ShardId, ShardSet, ShardState};
+use proto::{
+    GroupId, GroupKnownSpaces, LeaseId, NodeId, Revision, ShardCopyId, ShardId, ShardSet, ShardState,
+};
 use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,6 +31,8 @@ pub(crate) struct PartialGroupSnapshot {
     /// The spaces that the group knows.
     pub(crate) spaces: GroupKnownSpaces,
     pub(crate) shards: BTreeMap<ShardId, ShardState>,
+    /// Empty if a node of level 4 sent the copy.
+    pub(crate) revisions: BTreeMap<ShardId, Revision>,
     /// Versions and values.
     pub(crate) keys: EntrySpool<(u64, Vec<u8>)>,
     /// Expiries of the keys that have one.
@@ -57,6 +61,7 @@ impl PartialGroupSnapshot {
             highest_revision: 0,
             spaces: GroupKnownSpaces::default(),
             shards: BTreeMap::new(),
+            revisions: BTreeMap::new(),
             keys: EntrySpool::new(folder)?,
             stays: EntrySpool::new(folder)?,
             sequences: EntrySpool::new(folder)?,
@@ -71,6 +76,7 @@ impl PartialGroupSnapshot {
     pub(crate) fn apply_chunk(&mut self, piece: &[u8]) -> Result<(), Failure> {
         let unread = |why| Failure::Failed(format!("the nodes run another build than this one: {why}"));
         self.highest_revision = self.highest_revision.max(highest_revision(piece).map_err(unread)?.0);
+        self.revisions.extend(shard_revisions(piece).map_err(unread)?);
         for record in backup_records(piece).map_err(unread)? {
             let place = |kind, shard: ShardId, space: proto::SpaceId, key: &[u8]| EntrySortKey {
                 kind,

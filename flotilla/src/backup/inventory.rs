@@ -1,4 +1,4 @@
-//! One pass over the keys of a snapshot or a backup, to find the blobs that they own and the cluster's own keys.
+//! One pass over the keys of a snapshot or a backup, to find the blobs that they own, incomplete trees, and the cluster's own keys.
 //!
 //! Owners decide which blobs a backup has, not the records in the chunk space: a record may have outlived its owner, and the other
 //! way round. Memory grows by some 100 bytes for each blob.
@@ -14,6 +14,7 @@ use service_host::chunks::{self, BlobId};
 use service_host::{CLOCK_KEY, CLOCK_SPACE};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::coop::consume_budget;
+use trees::layout::{RootRecord, TreeRoot};
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -25,12 +26,15 @@ pub(crate) struct BackupInventory {
     pub(crate) sealed_signing_key: Option<String>,
     /// The value of the cluster clock's key.
     pub(crate) clock: Option<Vec<u8>>,
+    /// The trees that were being imported or deleted.
+    pub(super) incomplete_trees: Vec<String>,
 }
 
 impl BackupInventory {
     /// Whether [`read`](Self::read) finds anything in the space `name`.
     pub(super) fn needs_space(name: &str) -> bool {
-        [chunks::SPACE, CLOCK_SPACE, access::SPACE].contains(&name) || !blob_owners(name).is_empty()
+        [chunks::SPACE, CLOCK_SPACE, access::SPACE, trees::SPACE].contains(&name)
+            || !blob_owners(name).is_empty()
     }
 
     /// Reads all `entries`, which are in these `spaces`. `visit` sees each key with its space and value.
@@ -52,6 +56,7 @@ impl BackupInventory {
                 access::SPACE if key == SEALED_SIGNING_KEY.as_bytes() => {
                     found.sealed_signing_key = Some(String::from_utf8_lossy(value).into_owned());
                 }
+                trees::SPACE => found.incomplete_trees.extend(incomplete_tree_name(key, value)),
                 _ => {}
             }
             for kind in blob_owners(&space.name) {
@@ -86,6 +91,12 @@ impl BackupInventory {
     pub(super) fn keeps_record(&self, key: &[u8], value: &[u8]) -> bool {
         chunks::parse_blob_record(key, value).is_some_and(|blob| self.blobs.contains_key(&blob.id))
     }
+}
+
+/// The name of the tree whose root this record is, unless that tree is complete.
+fn incomplete_tree_name(key: &[u8], value: &[u8]) -> Option<String> {
+    let root = TreeRoot::parse(key)?;
+    (!RootRecord::decode(value)?.is_complete).then(|| root.name().to_owned())
 }
 
 /// Calls `visit` with the space, key and value of each of the `entries` in these `spaces`.

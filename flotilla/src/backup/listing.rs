@@ -1,10 +1,11 @@
 //! `flotilla backup list` and `show`: what the manifests say about a folder's dated backups, or about one backup.
 
 use super::manifest::StoredBackup;
-use super::order::RankedBackup;
+use super::order::{RankedBackup, SortedBackupList};
 use super::path::{BackupPath, MANIFEST};
 use super::retention::DatedBackupsFolder;
 use common::sort::SortIndirect;
+use proto::ClusterId;
 use raftstore::{SystemClock, WallClockSource};
 use serde_json::{Value, json};
 use service_cli::Failure;
@@ -18,10 +19,16 @@ pub(super) const EXIT_CODES: &str =
 const COLUMNS: [&str; 7] =
     ["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON", "DAMAGED ITEMS", "MISSING SHARDS"];
 
-/// Prints the backups, the newest last. Those whose place is unknown come first.
+/// Prints the backups, each cluster's newest last. Those whose place is unknown come first.
 pub(super) fn print_backups(folder: &BackupPath, output: OutputFormat) -> Result<(), Failure> {
-    let timeline = DatedBackupsFolder::new(folder, None).list_in_order(SystemClock.now_ms())?;
-    let mut backups: Vec<&RankedBackup> = timeline.newest_first().rev().collect();
+    let timelines = list_timelines(folder)?;
+    let mut backups: Vec<&RankedBackup> = timelines.iter().flat_map(|it| it.newest_first().rev()).collect();
+    if backups.is_empty() {
+        tracing::warn!(
+            "{} holds no dated or scheduled backup; `flotilla backup show` describes one with another name",
+            folder.display()
+        );
+    }
     backups.sort_indirect_by_key(|ranked| !ranked.is_order_unknown);
     let rows = backups.iter().map(|ranked| backup_row(&ranked.backup, ranked.is_order_unknown));
     let text = format_table(&COLUMNS, rows);
@@ -49,6 +56,19 @@ pub(super) fn print_backup(folder: &BackupPath, output: OutputFormat) -> Result<
     Ok(output.write_text_or_json(format_columns(&rows).trim_end(), json)?)
 }
 
+/// The dated backups of `folder`, and of each subfolder that a schedule has named after its cluster's id; the latest in use last.
+fn list_timelines(folder: &BackupPath) -> Result<Vec<SortedBackupList>, Failure> {
+    let (own, now_ms) = (DatedBackupsFolder::new(folder, None), SystemClock.now_ms());
+    let mut timelines = vec![own.list_in_order(now_ms)?];
+    for name in own.list_entry_names()? {
+        if u128::from_str_radix(&name, 16).is_ok_and(|id| ClusterId(id).to_string() == name) {
+            timelines.push(DatedBackupsFolder::new(folder.join(name), None).list_in_order(now_ms)?);
+        }
+    }
+    timelines.sort_indirect_by_key(|it| it.newest().map(|backup| backup.manifest.taken_ms));
+    Ok(timelines)
+}
+
 fn backup_row(backup: &StoredBackup, is_order_unknown: bool) -> Vec<String> {
     let manifest = &backup.manifest;
     let unnumbered = if is_order_unknown { "unknown" } else { "-" };
@@ -58,7 +78,8 @@ fn backup_row(backup: &StoredBackup, is_order_unknown: bool) -> Vec<String> {
         manifest.keys.to_string(),
         format_bytes(manifest.bytes.saturating_add(manifest.file_bytes().unwrap_or(0))),
         manifest.since.as_ref().map_or_else(|| "-".to_owned(), |since| since.folder.display().to_string()),
-        manifest.damage.as_ref().map_or(0, |damage| damage.items).to_string(),
+        (manifest.damage.as_ref().map_or(0, |damage| damage.items) + manifest.missing_trees.len() as u64)
+            .to_string(),
         if manifest.is_partial() { manifest.missing_shard_set().to_string() } else { "-".to_owned() },
     ]
 }

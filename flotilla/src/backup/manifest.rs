@@ -58,6 +58,9 @@ pub(crate) struct BackupManifest {
     /// The highest revision or lease id in its data; 0 in backups of earlier releases, whose clusters counted from 0.
     #[serde(default)]
     pub(crate) highest_revision: u64,
+    /// Each shard's revision, where it is known; empty in backups of level 4.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) shard_revisions: Vec<Option<u64>>,
     /// The cluster's shard count.
     pub(crate) shards: u32,
     /// The time of the snapshot, in milliseconds since 1970.
@@ -89,6 +92,9 @@ pub(crate) struct BackupManifest {
     /// How many keys it lacks because their values were lost, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lost_values: Option<NonZeroU64>,
+    /// The trees that a restore leaves out, because they were being imported or deleted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) missing_trees: Vec<String>,
     /// The id of the recovery key that opens its signing key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) recovery_key: Option<String>,
@@ -115,7 +121,7 @@ impl BackupManifest {
         self.missing_shards.iter().copied().filter(|shard| *shard < SHARDS_MAX).map(ShardId).collect()
     }
 
-    /// Says which shards and how many other keys it lacks, if any.
+    /// Says which shards, which trees and how many other keys it lacks, if any.
     pub(crate) fn describe_missing_keys(&self) -> Option<String> {
         let (count, all, shards) = (self.missing_shards.len(), self.shards, self.missing_shard_set());
         let shards = self
@@ -123,7 +129,13 @@ impl BackupManifest {
             .then(|| format!("the backup is partial, and lacks {count} of {all} shards: {shards}"));
         let values =
             self.lost_values.map(|count| format!("the backup lacks {count} keys whose values were lost"));
-        shards.into_iter().chain(values).reduce(|shards, values| format!("{shards}; {values}"))
+        let trees = (!self.missing_trees.is_empty()).then(|| {
+            format!(
+                "the backup lacks trees that were being imported or deleted: {}",
+                self.missing_trees.join(", ")
+            )
+        });
+        shards.into_iter().chain(values).chain(trees).reduce(|all, next| format!("{all}; {next}"))
     }
 
     pub(super) fn pack_names(&self) -> impl Iterator<Item = &String> {
@@ -157,7 +169,7 @@ impl BackupManifest {
         self.damage.as_ref().map_or(0, |damage| damage.chunks)
     }
 
-    /// What an encrypted backup shows without its passphrase: no name of a user's space, token or file.
+    /// What an encrypted backup shows without its passphrase: no name of a user's space, token, tree or file.
     pub(super) fn public_part(&self, header: EncryptionHeader) -> Self {
         let bulk = self.spaces.iter().filter(|space| names_blobs(&space.name));
         Self {
@@ -166,6 +178,7 @@ impl BackupManifest {
                 .map(|space| SpaceJson { name: space.name.clone(), ..SpaceJson::default() })
                 .collect(),
             damage: self.damage.clone().map(|damage| BackupDamage { names: Vec::new(), ..damage }),
+            missing_trees: vec!["(encrypted)".to_owned(); self.missing_trees.len()],
             rate_limits: RateLimitsJson::default(),
             encryption: Some(header),
             ..self.clone()
@@ -370,21 +383,6 @@ impl StoredBackup {
     /// Its entries.
     pub(crate) fn read_entries(&self) -> BackupPartReader {
         BackupPartReader::new(self.manifest.parts.iter().map(|name| self.folder.join(name)).collect())
-    }
-
-    /// Whether it and its ancestors still have all their files. It reads only manifests.
-    pub(super) fn has_all_files(&self) -> bool {
-        let (chain, missing) = self.clone().available_chain();
-        let has_files = |it: &Self| it.folder.has_files(it.manifest.data_file_names());
-        missing.is_none() && chain.iter().all(has_files)
-    }
-
-    /// Whether it and its ancestors have what was written. It reads them to their last byte.
-    pub(super) fn is_intact(&self) -> bool {
-        let ((chain, missing), with_packs) = (self.clone().available_chain(), self.manifest.needs_packs());
-        let is_intact =
-            |it: &Self| it.verify_files(with_packs).is_ok_and(|mut files| files.all(|it| it.is_none()));
-        missing.is_none() && chain.iter().all(is_intact)
     }
 
     /// Verifies the files' checksums one by one, yielding each file's problem, if any.
