@@ -70,7 +70,7 @@ async fn a_restore_compacts_every_watch() {
     assert_eq!(watch.revisions_through(written).await, [written]);
 }
 
-/// `doctor` names a tree whose import was interrupted. Once that is deleted, the endpoint serves again, and repeats no revision.
+/// `doctor` and backups name a tree whose import was interrupted. Once that is deleted, the endpoint serves again, and repeats no revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_import_is_reported() {
     let (etcd, node) = EtcdCluster::start_one().await;
@@ -83,6 +83,11 @@ async fn an_interrupted_import_is_reported() {
         cli.run("doctor").await.text().contains("the tree etcd is being imported")
     })
     .await;
+    let backup = etcd.cluster.path("backup");
+    for command in ["create", "check"] {
+        cli.run(&format!("backup {command} {backup}")).await.expect(3, &["being imported or deleted: etcd"]);
+    }
+    assert!(cli.json("backup schedule").await["last_good"].is_null());
     cli.text("tree delete etcd --yes").await;
     assert!(node.put("k", "v").await > earlier);
 }

@@ -1,6 +1,6 @@
 //! Backups that the nodes take by themselves.
 
-use crate::support::{Cli, Shell, until, until_some};
+use crate::support::{Cli, RunExt, Shell, one_node, until, until_some};
 use tests::{Cluster, Shape};
 
 /// A run passes from a node that fails and from one that dies in it to one that can finish it. Later runs prune its backup.
@@ -39,4 +39,44 @@ async fn another_node_takes_over_a_scheduled_backup() {
     );
     cli.text("backup schedule remove").await;
     until("the schedule is gone", async || status().await["schedule"].is_null()).await;
+}
+
+/// A cluster on an older copy of its volume pauses its schedule, and leaves the newer backup as the latest. With another destination
+/// it goes on, but does not create that again once it is gone.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_copy_of_the_volumes_pauses_the_schedule() {
+    let mut cluster = Cluster::start(one_node()).await;
+    let (directory, address) = (cluster.directory().to_owned(), cluster.seeds().remove(0));
+    let (shell, cli) = (Shell::new(&directory, &address), Cli::new(&address));
+    let wait_for = async |words: &str| {
+        until(words, async || cli.text("backup schedule").await.contains(words)).await;
+    };
+    let schedule = "flotilla backup schedule set --every 366d --keep 1";
+    cluster.kill_all().await;
+    shell.text("cp -a n1 copy").await;
+    cluster.start_all().await;
+    shell
+        .text(&format!("for key in a b c d e f; do flotilla kv put $key 1; done; {schedule} $PWD/backups"))
+        .await;
+    wait_for("next in").await;
+    let listed = shell.text("flotilla backup list backups").await;
+    assert_eq!(listed.lines().count(), 2, "{listed}");
+
+    cluster.kill_all().await;
+    shell.text("rm -r n1; mv copy n1").await;
+    cluster.start_all().await;
+    shell.text(&format!("{schedule} $PWD/backups")).await;
+    wait_for("PAUSED").await;
+    shell.run("flotilla backup backups/* --dated --keep 1").await.expect(1, &["older than its backup"]);
+    assert_eq!(shell.text("flotilla backup list backups").await, listed);
+
+    shell.text(&format!("{schedule} $PWD/other")).await;
+    wait_for("next in").await;
+    shell.text(&format!("mv other unmounted; {schedule} --at 04:00 $PWD/other")).await;
+    wait_for("mount the disk").await;
+    assert!(!directory.join("other").exists());
+
+    let without_room = format!("flotilla backup large --node-data n1 --node-free-bytes-min {}", u64::MAX);
+    shell.run(&without_room).await.expect(1, &["cancelled to leave the node"]);
+    assert!(!shell.text("ls -A").await.contains("large"));
 }
