@@ -391,7 +391,7 @@ impl Node {
         let (controller, mut tasks) = start(host.clone(), group.clone(), settings);
         controller.suppose(vouched);
         tasks.spawn_boxed(level::persist_cluster_level(disk.clone(), controller.clone().found_level()));
-        tasks.spawn_boxed(level::enable_value_files_at_level(host.clone(), controller.level()));
+        tasks.spawn_boxed(level::pass_level_to_host(host.clone(), controller.level()));
         let replicas = Arc::new(LocalReplicas::default());
         let source = Arc::new(MoveSourceServer::new(replicas.clone()));
         let router = Arc::new(GroupRequestRouter {

@@ -23,7 +23,7 @@ use crate::storage::log::state::DurableLogState;
 use crate::storage::manifest::SnapshotManifest;
 use crate::storage::snapshot_tables::{SnapshotHandle, SnapshotTables, TableRemovalQueue};
 use crate::types::{LogId, Membership, Payload};
-use crate::values::location::{ValueLocation, value_file_name};
+use crate::values::location::{ValueFileId, ValueLocation, value_file_name};
 use crate::values::read::{join_extents, read_value};
 use bytes::Bytes;
 use common::btree::CollectBTree;
@@ -74,6 +74,7 @@ pub struct OfflineVoters(Membership);
 pub struct OfflineValues {
     folder: Option<Arc<dyn ValueFolder>>,
     group: GroupId,
+    ids: Arc<BTreeMap<u32, ValueFileId>>,
 }
 
 impl OfflineValues {
@@ -91,7 +92,9 @@ impl OfflineValues {
     /// If it is damaged or missing.
     pub fn read(&self, location: ValueLocation) -> Result<Bytes, DiskError> {
         let name = value_file_name(self.group, location.file());
-        read_value(self.folder.as_deref().ok_or_else(|| DiskError::Missing(name.clone()))?, &name, location)
+        let missing = || DiskError::Missing(name.clone());
+        let id = self.ids.get(&location.file()).copied().unwrap_or(ValueFileId::NONE);
+        read_value(self.folder.as_deref().ok_or_else(missing)?, &name, id, location)
     }
 }
 
@@ -156,7 +159,9 @@ impl OfflineDisk {
 
     /// The value files of a replica.
     pub fn values(&self, group: GroupId) -> OfflineValues {
-        OfflineValues { folder: self.values.clone(), group }
+        let manifest = self.groups.get(&group).and_then(|log| log.checkpoint.snapshot.as_ref());
+        let ids = manifest.into_iter().flat_map(|manifest| &manifest.value_files).copied().collect_map();
+        OfflineValues { folder: self.values.clone(), group, ids: Arc::new(ids) }
     }
 
     /// The replicas that hold anything.

@@ -25,6 +25,7 @@ pub(crate) mod reclamation;
 pub(crate) mod repair;
 pub(crate) mod replica;
 pub(crate) mod scrub;
+pub(crate) mod start_check;
 pub(crate) mod stats;
 pub(crate) mod store;
 pub(crate) mod transfer;

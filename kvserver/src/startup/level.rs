@@ -47,10 +47,14 @@ pub(crate) async fn persist_cluster_level(disk: Arc<dyn Disk>, found: impl Futur
     }
 }
 
-/// Lets values move to disk once no node can go back to a release that would not find them.
-pub(crate) async fn enable_value_files_at_level(host: Arc<Host>, mut level: watch::Receiver<FormatLevel>) {
-    if level.wait_for(|level| *level >= FormatLevel::VALUE_FILES).await.is_ok() {
-        host.enable_value_files();
+/// Lets the host write each level's formats once no node can go back to a release that would not read them.
+pub(crate) async fn pass_level_to_host(host: Arc<Host>, mut level: watch::Receiver<FormatLevel>) {
+    loop {
+        let reached = *level.borrow_and_update();
+        host.raise_format_level(reached);
+        if reached == FormatLevel::LATEST || level.changed().await.is_err() {
+            return;
+        }
     }
 }
 

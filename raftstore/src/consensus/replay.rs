@@ -6,12 +6,13 @@
 use crate::consensus::state_machine::OpenraftStateMachine;
 use crate::storage::log::GroupLog;
 use crate::storage::log::record::index_after;
+use crate::values::start_check::check_value_files;
 use futures_util::StreamExt;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
 use std::io;
 use std::pin::pin;
 
-/// Loads the current snapshot into the empty machine, and applies the committed entries after it.
+/// Loads the current snapshot into the empty machine, applies the committed entries after it, and checks its value files.
 pub(crate) async fn restore_machine(
     machine: &mut OpenraftStateMachine,
     log: &mut GroupLog,
@@ -31,5 +32,6 @@ pub(crate) async fn restore_machine(
         machine.shared.values.store.memory.wait_for_room().await;
         machine.shared.apply_entry(entry.log_id, entry.payload, false)?;
     }
+    check_value_files(&machine.shared).await;
     Ok(())
 }

@@ -241,10 +241,7 @@ impl SharedStateMachine {
         update: impl FnOnce(&mut dyn TieredMachine, &mut ValueFileSet) -> T,
     ) -> Option<T> {
         let mut state = self.lock_write();
-        let machine = state.machine.tiered_mut()?;
-        let updated = update(machine, &mut self.values.lock_files());
-        self.values.record_memory(machine.value_usage().memory_bytes);
-        Some(updated)
+        Some(self.values.update(state.machine.tiered_mut()?, update))
     }
 
     /// The memory of `machine` that eviction cannot free.

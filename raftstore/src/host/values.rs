@@ -2,8 +2,15 @@
 
 use super::Host;
 use crate::values::stats::ValueStats;
+use proto::FormatLevel;
 
 impl Host {
+    /// Lets the node write the formats of `level`, which its cluster has reached; a lower level than before has no effect. Releases below
+    /// that level cannot open the disk afterwards.
+    pub fn raise_format_level(&self, level: FormatLevel) {
+        self.storage.value_store().raise_format_level(level);
+    }
+
     /// Lets [tiered machines](crate::TieredMachine) move values to files, for good. Earlier releases cannot open the disk afterwards;
     /// what travels between nodes does not change.
     pub fn enable_value_files(&self) {

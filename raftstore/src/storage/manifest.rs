@@ -3,15 +3,18 @@
 //! ```text
 //! manifest   version u8 (1) · number u64 · meta (see codec) · parts u32 · values u64 · pieces u64 · bytes u64
 //!            version 2, for a snapshot that refers to value files, adds: their values' bytes u64 · count u32 · numbers u32
+//!            version 3, from level 5 on, has each file's id u32 after its number
 //! ```
 
 use crate::codec::{DecodeError, decode_snapshot_meta, encode_snapshot_meta, take_u8, take_u32, take_u64};
 use crate::types::SnapshotMeta;
+use crate::values::location::ValueFileId;
 use bytes::{BufMut, Bytes};
 use proto::GroupId;
 
 const VERSION: u8 = 1;
 const VALUE_FILES_VERSION: u8 = 2;
+const FILE_IDS_VERSION: u8 = 3;
 
 /// Describes a complete snapshot.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -25,31 +28,45 @@ pub(crate) struct SnapshotManifest {
     pub(crate) pieces: u64,
     /// Bytes in all chunks.
     pub(crate) bytes: u64,
-    /// The value files that the chunks refer to.
-    pub(crate) value_files: Vec<u32>,
+    /// The numbers and ids of the value files that the chunks refer to.
+    pub(crate) value_files: Vec<(u32, ValueFileId)>,
     /// The bytes of the values that they refer to.
     pub(crate) value_file_bytes: u64,
 }
 
 impl SnapshotManifest {
+    /// The oldest version that can describe the snapshot.
+    fn version(&self) -> u8 {
+        if self.value_files.iter().any(|(_, id)| *id != ValueFileId::NONE) {
+            return FILE_IDS_VERSION;
+        }
+        if self.value_files.is_empty() { VERSION } else { VALUE_FILES_VERSION }
+    }
+
     pub(crate) fn encode(&self, into: &mut Vec<u8>) {
-        into.put_u8(if self.value_files.is_empty() { VERSION } else { VALUE_FILES_VERSION });
+        let version = self.version();
+        into.put_u8(version);
         into.put_u64_le(self.number);
         encode_snapshot_meta(into, &self.meta);
         into.put_u32_le(self.parts);
         into.put_u64_le(self.values);
         into.put_u64_le(self.pieces);
         into.put_u64_le(self.bytes);
-        if !self.value_files.is_empty() {
+        if version >= VALUE_FILES_VERSION {
             into.put_u64_le(self.value_file_bytes);
             into.put_u32_le(self.value_files.len() as u32);
-            self.value_files.iter().for_each(|number| into.put_u32_le(*number));
+            for (number, id) in &self.value_files {
+                into.put_u32_le(*number);
+                if version >= FILE_IDS_VERSION {
+                    into.put_u32_le(id.0);
+                }
+            }
         }
     }
 
     pub(crate) fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         let version = take_u8(from, "manifest")?;
-        if version != VERSION && version != VALUE_FILES_VERSION {
+        if !(VERSION..=FILE_IDS_VERSION).contains(&version) {
             return Err(DecodeError { what: "manifest", why: "unknown version" });
         }
         let mut manifest = Self {
@@ -61,14 +78,20 @@ impl SnapshotManifest {
             bytes: take_u64(from, "manifest")?,
             ..Self::default()
         };
-        if version == VALUE_FILES_VERSION {
+        if version >= VALUE_FILES_VERSION {
             manifest.value_file_bytes = take_u64(from, "manifest")?;
             for _ in 0..take_u32(from, "manifest")? {
-                manifest.value_files.push(take_u32(from, "manifest")?);
+                let number = take_u32(from, "manifest")?;
+                let id = if version >= FILE_IDS_VERSION {
+                    ValueFileId(take_u32(from, "manifest")?)
+                } else {
+                    ValueFileId::NONE
+                };
+                manifest.value_files.push((number, id));
             }
-            if manifest.value_files.is_empty() {
-                return Err(DecodeError { what: "manifest", why: "no value file" });
-            }
+        }
+        if manifest.version() != version {
+            return Err(DecodeError { what: "manifest", why: "it lacks what its version adds" });
         }
         Ok(manifest)
     }
@@ -113,10 +136,20 @@ mod tests {
         ];
         assert_eq!(bytes, want);
         assert_eq!(SnapshotManifest::decode(&mut bytes.into()).as_ref(), Ok(&manifest));
-        let (manifest, mut bytes) =
-            (SnapshotManifest { value_files: vec![9], value_file_bytes: 6, ..manifest }, Vec::new());
+        let (manifest, mut bytes) = (
+            SnapshotManifest { value_files: vec![(9, ValueFileId::NONE)], value_file_bytes: 6, ..manifest },
+            Vec::new(),
+        );
         manifest.encode(&mut bytes);
         assert_eq!(bytes, [&[2], &want[1..], &[6, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 9, 0, 0, 0]].concat());
+        assert_eq!(SnapshotManifest::decode(&mut bytes.into()).as_ref(), Ok(&manifest));
+        let (manifest, mut bytes) =
+            (SnapshotManifest { value_files: vec![(9, ValueFileId(8))], ..manifest }, Vec::new());
+        manifest.encode(&mut bytes);
+        assert_eq!(
+            bytes,
+            [&[3], &want[1..], &[6, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 9, 0, 0, 0, 8, 0, 0, 0]].concat()
+        );
         assert_eq!(SnapshotManifest::decode(&mut bytes.into()), Ok(manifest));
     }
 

@@ -1,19 +1,25 @@
 //! One value file with its write buffer, and the directory of all a node's value files.
 
-use super::location::{ValueAddress, ValueLocation, parse_value_file_name, value_file_name};
+use super::location::{ValueAddress, ValueFileId, ValueLocation, parse_value_file_name, value_file_name};
 use crate::disk::{Disk, DiskError, ValueFolder, run_blocking_io};
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
+use crate::runtime::random;
 use bytes::Bytes;
-use proto::GroupId;
+use proto::{FormatLevel, GroupId};
+use rand::RngExt;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::{Semaphore, watch};
 
 /// The most threads of a node that read values at once.
 const READ_JOBS_MAX: usize = 64;
+
+/// Level 4 has no place for a file's id, but its checksums cover the file's number. So a node's numbers start at a random one of these.
+const RANDOM_FIRST_NUMBERS: Range<u32> = (1 << 28)..(1 << 29);
 
 /// Value files by their number.
 pub(crate) type ValueFiles = BTreeMap<u32, Arc<ValueFile>>;
@@ -35,6 +41,8 @@ pub(crate) struct SharedValueFileState {
     pub(super) read_jobs: Arc<Semaphore>,
     /// How many files were found damaged since the start.
     pub(super) damage: watch::Sender<u64>,
+    /// The cluster's level is at least this.
+    pub(super) level: watch::Sender<FormatLevel>,
 }
 
 /// A file that is removed when this is dropped, unless the storage has closed. Its current snapshot outlives the storage.
@@ -42,6 +50,7 @@ pub(crate) struct ValueFile {
     pub(super) directory: Arc<SharedValueFileState>,
     pub(super) name: String,
     pub(super) number: u32,
+    pub(crate) id: ValueFileId,
     tail: Mutex<FileTail>,
     /// Held during a flush.
     flushing: tokio::sync::Mutex<()>,
@@ -68,7 +77,16 @@ impl SharedValueFileState {
             bytes: AtomicU64::new(0),
             read_jobs: Arc::new(Semaphore::new(READ_JOBS_MAX)),
             damage: watch::Sender::new(0),
+            level: watch::Sender::new(FormatLevel::FIRST),
         })
+    }
+
+    pub(crate) fn raise_format_level(&self, level: FormatLevel) {
+        self.level.send_modify(|known| *known = level.max(*known));
+    }
+
+    pub(crate) fn format_level(&self) -> FormatLevel {
+        *self.level.borrow()
     }
 
     pub(super) fn is_supported(&self) -> bool {
@@ -92,23 +110,22 @@ impl SharedValueFileState {
         Ok(files)
     }
 
-    /// Takes a snapshot's files out of those that were [listed](Self::list). One that is missing counts as damaged.
+    /// Takes a snapshot's files out of those that were [listed](Self::list). One that is missing counts as empty.
     pub(crate) fn adopt(
         self: &Arc<Self>,
         group: GroupId,
-        numbers: &[u32],
+        files: &[(u32, ValueFileId)],
         listed: &mut BTreeMap<String, u64>,
     ) -> ValueFiles {
-        let adopt = |&number: &u32| {
+        let adopt = |&(number, id): &(u32, ValueFileId)| {
             self.next_number.fetch_max(number.saturating_add(1), Ordering::Relaxed);
             let bytes = listed.remove(&value_file_name(group, number));
-            let file = self.file(group, number, bytes.unwrap_or(0));
-            if bytes.is_none() {
-                file.report_damage(&"the file is missing");
+            if id != ValueFileId::NONE {
+                self.raise_format_level(FormatLevel::FILE_IDS);
             }
-            (number, file)
+            (number, self.file(group, number, id, bytes.unwrap_or(0)))
         };
-        numbers.iter().map(adopt).collect()
+        files.iter().map(adopt).collect()
     }
 
     /// The lowest number that a new file can have.
@@ -118,15 +135,32 @@ impl SharedValueFileState {
 
     /// A new file, which reaches the disk with its first flush.
     pub(super) fn create(self: &Arc<Self>, group: GroupId) -> Arc<ValueFile> {
-        self.file(group, self.next_number.fetch_add(1, Ordering::Relaxed), 0)
+        let create = |id| self.file(group, self.next_number.fetch_add(1, Ordering::Relaxed), id, 0);
+        if self.format_level() < FormatLevel::FILE_IDS {
+            if self.next_number() < RANDOM_FIRST_NUMBERS.start {
+                self.next_number.fetch_max(random().random_range(RANDOM_FIRST_NUMBERS), Ordering::Relaxed);
+            }
+            return create(ValueFileId::NONE);
+        }
+        let file = create(ValueFileId(random().random_range(1..=u32::MAX)));
+        let first = file.append(&[], u64::MAX);
+        assert_eq!(first, file.id_record(), "a new file is empty");
+        file
     }
 
-    fn file(self: &Arc<Self>, group: GroupId, number: u32, durable_bytes: u64) -> Arc<ValueFile> {
+    fn file(
+        self: &Arc<Self>,
+        group: GroupId,
+        number: u32,
+        id: ValueFileId,
+        durable_bytes: u64,
+    ) -> Arc<ValueFile> {
         self.bytes.fetch_add(durable_bytes, Ordering::Relaxed);
         Arc::new(ValueFile {
             directory: self.clone(),
             name: value_file_name(group, number),
             number,
+            id,
             tail: Mutex::new(FileTail { durable_bytes, ..FileTail::default() }),
             flushing: tokio::sync::Mutex::default(),
             is_damaged: AtomicBool::new(false),
@@ -135,6 +169,12 @@ impl SharedValueFileState {
 }
 
 impl ValueFile {
+    /// The empty record whose checksum shows that the file has its id; `None` in a file of level 4.
+    pub(super) fn id_record(&self) -> Option<ValueLocation> {
+        (self.id != ValueFileId::NONE)
+            .then(|| ValueLocation { address: ValueAddress::new(self.number, 0), length: 0 })
+    }
+
     /// Its size, with what is not written yet.
     pub(super) fn bytes(&self) -> u64 {
         lock_mutex(&self.tail).end()
@@ -149,7 +189,7 @@ impl ValueFile {
     pub(super) fn append(&self, value: &[u8], bytes_max: u64) -> Option<ValueLocation> {
         let mut tail = lock_mutex(&self.tail);
         let address = ValueAddress::new(self.number, Some(tail.end()).filter(|end| *end < bytes_max)?);
-        address.encode_record(value, &mut tail.buffered);
+        address.encode_record(self.id, value, &mut tail.buffered);
         Some(ValueLocation {
             address,
             length: u32::try_from(value.len()).expect("a value fits into a chunk"),

@@ -1,7 +1,7 @@
 //! The value files that a machine or an incoming snapshot owns, of which one takes new values.
 
 use super::file::{SharedValueFileState, ValueFile, ValueFiles};
-use super::location::ValueLocation;
+use super::location::{HEADER_BYTES, ValueLocation};
 use super::read::PinnedValue;
 use crate::machine::tiered::ColdValue;
 use proto::GroupId;
@@ -73,7 +73,9 @@ impl ValueFileSet {
             if let Some(location) = self.active.as_ref().and_then(|(file, max)| file.append(value, *max)) {
                 return location;
             }
-            let bytes_max = (self.bytes() / FILE_SHARE).max(self.file_bytes_min).clamp(1, FILE_BYTES_MAX);
+            let bytes_max = (self.bytes() / FILE_SHARE)
+                .max(self.file_bytes_min)
+                .clamp(HEADER_BYTES as u64 + 1, FILE_BYTES_MAX);
             let file = self.directory.create(self.group);
             self.files.insert(file.number, file.clone());
             self.written.push(file.clone());

@@ -1,7 +1,7 @@
 //! Reads values from their files. Neighbouring records share a read, and the disk is told of all reads before the first waits.
 
 use super::file::{ValueFile, ValueFiles};
-use super::location::{HEADER_BYTES, ValueLocation};
+use super::location::{HEADER_BYTES, ValueFileId, ValueLocation};
 use crate::disk::{DiskError, FileRange, ValueFolder, run_blocking_io};
 use crate::machine::tiered::ColdValue;
 use bytes::Bytes;
@@ -133,11 +133,12 @@ pub(super) async fn read_records(records: &[FileRecord<'_>]) -> Vec<ReadResult> 
 pub(crate) fn read_value(
     folder: &dyn ValueFolder,
     file: &str,
+    id: ValueFileId,
     at: ValueLocation,
 ) -> Result<Bytes, DiskError> {
     let mut record = vec![0; at.record_bytes()];
     folder.read(file, at.offset(), &mut record)?;
-    match at.is_intact(&record) {
+    match at.is_intact(id, &record) {
         true => Ok(Bytes::from(record).slice(HEADER_BYTES..)),
         false => {
             Err(DiskError::damaged(file, format!("the checksum at byte {} does not match", at.offset())))
@@ -150,7 +151,7 @@ fn read_buffered(file: &ValueFile, at: ValueLocation) -> Option<Bytes> {
 }
 
 fn read_or_report(file: &ValueFile, at: ValueLocation) -> ReadResult {
-    file.directory.folder().and_then(|folder| read_value(folder, &file.name, at)).map_err(|error| {
+    file.directory.folder().and_then(|folder| read_value(folder, &file.name, file.id, at)).map_err(|error| {
         if error.is_damage() {
             file.report_damage(&error);
         }
@@ -220,7 +221,7 @@ async fn read_runs(runs: &[RecordRun], mut buffer: Vec<u8>) -> Vec<(usize, ReadR
         for &(at, location) in &run.records {
             let from = (location.offset() - run.offset) as usize;
             let record = bytes.slice(from..from + location.record_bytes());
-            let intact = location.is_intact(&record).then(|| record.slice(HEADER_BYTES..));
+            let intact = location.is_intact(run.file.id, &record).then(|| record.slice(HEADER_BYTES..));
             results.push((at, intact.map_or_else(|| read_or_report(&run.file, location), Ok)));
         }
     }

@@ -8,8 +8,8 @@ use super::store::NodeValueState;
 use crate::config::RaftConfig;
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
-use crate::machine::tiered::ColdValue;
-use proto::GroupId;
+use crate::machine::tiered::{ColdValue, TieredMachine};
+use proto::{FormatLevel, GroupId};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -68,6 +68,20 @@ impl ReplicaValues {
     /// Called under the same hold of the machine's lock in which `value` was found.
     pub(crate) fn pin(&self, value: ColdValue) -> PinnedValue {
         self.lock_files().pin(value)
+    }
+
+    /// Moves values between memory and files. Called under the machine's write lock.
+    pub(crate) fn update<T>(
+        &self,
+        machine: &mut dyn TieredMachine,
+        update: impl FnOnce(&mut dyn TieredMachine, &mut ValueFileSet) -> T,
+    ) -> T {
+        if self.store.format_level() >= FormatLevel::FILE_IDS {
+            machine.enable_extents();
+        }
+        let updated = update(machine, &mut self.lock_files());
+        self.record_memory(machine.value_usage().memory_bytes);
+        updated
     }
 
     /// The least that the next snapshot from a leader writes, by the last attempt.

@@ -6,6 +6,7 @@ use super::stats::ValueCounters;
 use crate::capacity::reserve::{DiskReserve, SnapshotSpaceGuard};
 use crate::disk::run_blocking_io;
 use crate::error::StorageError;
+use proto::FormatLevel;
 use std::fmt;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -43,6 +44,19 @@ impl NodeValueState {
             reclaiming: Default::default(),
             stop: Box::new(stop),
         })
+    }
+
+    /// See [`Host::raise_format_level`](crate::Host::raise_format_level).
+    pub(crate) fn raise_format_level(&self, level: FormatLevel) {
+        self.directory.raise_format_level(level);
+        if level >= FormatLevel::VALUE_FILES {
+            self.enable();
+        }
+    }
+
+    /// The highest level that the host was told, or that its disk has shown.
+    pub(crate) fn format_level(&self) -> FormatLevel {
+        self.directory.format_level()
     }
 
     /// Lets values move to files from now on, if the disk can have any.

@@ -126,13 +126,13 @@ impl SnapshotBuilder {
         let Some(tiered) = machine.tiered_mut().filter(|_| copy.first_writable_file.is_some()) else {
             return machine.copy_next(copy.copy, COPY_BYTES);
         };
-        let mut files = self.shared.values.lock_files();
-        let (chunk, locations) = tiered.copy_next_to_files(copy.copy, COPY_BYTES, &mut |value| {
-            batch.bytes += value.len() as u64;
-            files.append(value)
+        let (chunk, locations) = self.shared.values.update(tiered, |tiered, files| {
+            tiered.copy_next_to_files(copy.copy, COPY_BYTES, &mut |value| {
+                batch.bytes += value.len() as u64;
+                files.append(value)
+            })
         });
         batch.locations.extend(locations);
-        self.shared.values.record_memory(tiered.value_usage().memory_bytes);
         chunk
     }
 

@@ -106,7 +106,7 @@ impl SnapshotWriter {
             values: self.packer.value_count(),
             pieces: self.packer.pieces,
             bytes: self.packer.bytes,
-            value_files: files.keys().copied().collect(),
+            value_files: files.iter().map(|(number, file)| (*number, file.id)).collect(),
             value_file_bytes,
         };
         Ok(SnapshotHandle::new(manifest, self.tables, files))
