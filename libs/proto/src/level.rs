@@ -56,6 +56,12 @@ impl FormatLevel {
     /// The tombstones of deleted trees.
     pub const TREE_TOMBSTONES: Self = Self(5);
 
+    /// Receipts of Redis pops that exceed one record of the store.
+    pub const PAGED_RECEIPTS: Self = Self(5);
+
+    /// The tokens that own a consumer group, and each add-only token's own producer sequences and idempotency keys.
+    pub const TOPIC_CLIENT_TOKENS: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }
