@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The longest that a request waits for a rate limit. Its client may have given up after that.
 const RATE_LIMIT_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -99,6 +99,13 @@ impl ConnectionAuth {
         Ok(())
     }
 
+    /// Forgets the token, which leaves the rights of a new connection.
+    pub fn log_out(&self) {
+        let anonymous = self.policy.authenticate_and_authorize(None).ok();
+        // Without a token to forget, the authentication timeout must not restart.
+        self.caller.send_if_modified(|caller| std::mem::replace(caller, anonymous).is_some());
+    }
+
     /// For protocols with credentials in each request: checks that `caller` may use the listener, and counts the request against
     /// the rate limits.
     ///
@@ -161,6 +168,17 @@ impl ConnectionAuth {
         match parts.filter(|(word, _)| word.eq_ignore_ascii_case("auth")) {
             Some((_, token)) => self.show(token.trim()),
             None => Err(Error::new(Code::Unauthorized, "authenticate first: auth fl_name_…")),
+        }
+    }
+
+    /// Completes once the caller has not been admitted for `limit`, since this call or since it logged out.
+    pub(crate) async fn wait_until_unauthenticated_for(&self, limit: Duration) {
+        let mut shown = self.caller.subscribe();
+        // This value owns the sender, so neither wait fails.
+        while shown.wait_for(Option::is_none).await.is_ok() {
+            if timeout(limit, shown.changed()).await.is_err() {
+                return;
+            }
         }
     }
 

@@ -498,14 +498,12 @@ impl ListenerContext {
         }
     }
 
-    /// Ends if the connection is still unauthenticated one message timeout after it was accepted. Traffic does not extend
-    /// this deadline: otherwise clients without a token could hold every connection slot.
+    /// Ends if the connection is still unauthenticated one message timeout after it was accepted or has logged out. Traffic does
+    /// not extend this deadline: otherwise clients without a token could hold every connection slot.
     async fn authentication_timeout(&self, pass: &ConnectionAuth) {
-        if matches!(self.auth_method, AuthMethod::FirstLine | AuthMethod::ByService) && !pass.is_good() {
-            sleep(Duration::from_millis(self.settings.message_timeout_ms)).await;
-            if !pass.is_good() {
-                return;
-            }
+        if matches!(self.auth_method, AuthMethod::FirstLine | AuthMethod::ByService) {
+            let limit = Duration::from_millis(self.settings.message_timeout_ms);
+            return pass.wait_until_unauthenticated_for(limit).await;
         }
         std::future::pending().await
     }

@@ -184,8 +184,7 @@ impl RedisSession {
                 continue;
             }
             if !self.caller.pass.is_good()
-                && !is_keyword(&command[0], "auth")
-                && !is_keyword(&command[0], "hello")
+                && !["auth", "hello", "reset"].into_iter().any(|name| is_keyword(&command[0], name))
             {
                 self.write_reply(&Reply::Error("NOAUTH Authentication required.".into()), out);
                 self.caller.node.host.operation_metrics("other").record(true, None);
@@ -635,6 +634,8 @@ impl RedisSession {
                 self.discard_transaction();
                 (self.caller.db, self.caller.is_resp3, self.subscriptions) = (0, false, None);
                 self.caller.reply_mode = ReplyMode::On;
+                self.caller.pass.log_out();
+                self.caller.channels = self.caller.pass.caller().topic_scope();
                 self.caller.registered.client.lock_attributes().reset();
                 self.caller.node.bus.wait_for_propagation().await;
                 Ok(Reply::Simple("RESET".into()))

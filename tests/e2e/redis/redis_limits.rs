@@ -122,7 +122,8 @@ async fn pipelined_gets_reply_one_by_one() {
     }
 }
 
-/// Whatever a client without a token sends, it loses its connection after the message timeout; an authenticated one does not.
+/// Whatever a client without a token sends, it loses its connection after the message timeout; an authenticated one does not,
+/// until `RESET` logs it out.
 #[tokio::test(flavor = "multi_thread")]
 async fn unauthenticated_connections_time_out() {
     let mut secured =
@@ -143,10 +144,18 @@ async fn unauthenticated_connections_time_out() {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    let closed =
-        async { tokio::join!(trickle("a"), trickle("PING\r\n"), trickle("AUTH wrong\r\n"), trickle("\r\n")) };
+    let closed = async {
+        tokio::join!(trickle("a"), trickle("PING\r\nRESET\r\n"), trickle("AUTH wrong\r\n"), trickle("\r\n"))
+    };
     in_time(closed).await;
     assert_eq!(authenticated.call("PING").await, "+PONG");
+
+    authenticated.send(&format!("RESET\nSET k v\nAUTH {}\nPING\nMULTI\nRESET\nRESET", secured.admin)).await;
+    for expected in ["+RESET", "-NOAUTH Authentication required.", "+OK", "+PONG", "+OK", "+RESET", "+RESET"]
+    {
+        assert_eq!(authenticated.reply().await, expected);
+    }
+    assert_eq!(authenticated.try_reply().await, None);
 }
 
 /// Endless scripts, oversized transactions and unread replies cost only the client that causes them.
