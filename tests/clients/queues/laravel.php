@@ -16,7 +16,7 @@ use Illuminate\Queue\WorkerOptions;
 use Illuminate\Redis\RedisManager;
 
 const JOBS = 12;
-const LARGE_JOB_BYTES = [3_000, 300_000];
+const LARGE_JOB_BYTES = [3_000, 600_000];
 // Only ends a test that hangs.
 const TIMEOUT_S = 120;
 
@@ -176,8 +176,4 @@ assert_equal($largeRuns, store()->hgetall('large'));
 assert_equal(array_fill(0, 3, 'out of order'), store()->lrange('failed', 0, -1));
 ['delayed' => [$ranAt], 'abandoned' => [, $attempts]] = array_map('json_decode', store()->hgetall('clock'));
 assert_equal([true, 2], [$ranAt >= $sent + 2, $attempts]);
-
-// A job that is too large to reserve stays in its queue.
-$queue->push('Jobs@large', ['text' => str_repeat('x', 600_000)]);
-assert_equal([null, 1], [$queue->pop(), $queue->size()]);
 echo "Laravel's queue: passed\n";

@@ -64,6 +64,7 @@ async fn long_keys_and_large_values_leave_nothing_behind() {
     assert_eq!(markers(b"xf", "{kept}").await, 1);
     assert!(redis.call("RPOP user:7").await == large && redis.call("GET kept").await == large);
     assert_eq!(stored_keys(&store, head).await.len(), 2);
+    check_large_job(other, &store, &large).await;
     check_full_space(&cluster, redis, &store, &large).await;
 
     // This value exceeds one answer of the store, which must not need it to judge its removal.
@@ -76,6 +77,18 @@ async fn long_keys_and_large_values_leave_nothing_behind() {
     until("the node refuses new data", is_full).await;
     assert_eq!(open().await.call("HDEL h a").await, ":1");
     assert_eq!(item_count(&store).await, 1);
+}
+
+/// A job is fetched with a receipt, which goes with its pages, and is then kept for a retry.
+async fn check_large_job(redis: &mut RedisConnection, store: &Client, job: &str) {
+    redis.call("SENTINEL MASTERS").await;
+    let mut receipts = store.watch(WatchTarget::prefix("lane/receipts/")).await.expect("a watch");
+    assert_eq!(call(redis, &["LPUSH", "jobs", job]).await, ":1");
+    assert!(redis.call("BRPOP jobs 0").await == format!("jobs {job}"));
+    in_time(async { while receipts.next().await.expect("the node answers").changes.is_empty() {} }).await;
+    until("the receipt is gone", async || stored_keys(store, b"lane/receipts/").await.is_empty()).await;
+    assert_eq!(call(redis, &["ZADD", "retry", "1", job]).await, ":1");
+    assert!(redis.call("ZPOPMIN retry").await == format!("{job} 1"));
 }
 
 /// How many pages, parts and other items the database has.

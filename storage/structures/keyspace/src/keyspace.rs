@@ -264,7 +264,7 @@ impl FlushFilter {
     fn removes(&mut self, record: &Record) -> bool {
         match (record.key.first(), split_item_key(&record.key)) {
             (Some(b'x'), _) => true,
-            (None | Some(BEYOND..), _) => record.key.starts_with(RECEIPT_PREFIX),
+            (None | Some(BEYOND..), _) if !record.key.starts_with(RECEIPT_PREFIX) => false,
             (_, Some((place, id, _))) if self.removed_id != Some(id) => {
                 if self.spared.last().is_none_or(|last| (&last.0[..], last.1) != (place, id)) {
                     self.spared.push((place.to_vec(), id));

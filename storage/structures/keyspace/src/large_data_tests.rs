@@ -107,6 +107,35 @@ fn sets_and_hashes_take_long_data() {
     assert_length_is_irrelevant(lines, &[2_000, 66_000]);
 }
 
+/// A job above one commit moves between a list and a sorted set, and rewrites neither.
+#[test]
+fn large_jobs_pass_through_sorted_sets() {
+    let lines = "zadd retry 9 other; rpush jobs ~; eval return(redis.call('zadd','retry',1,redis.call('lpop','jobs')..'a')) 0;
+        zrangebyscore retry 0 5; zadd retry 2 ~b; zrem retry ~a; zpopmin retry; zcard retry";
+    assert_length_is_irrelevant(lines, &[1_600_000]);
+
+    let mut store = FakeStore::default();
+    store.run_command_line("zadd retry 9 other");
+    let adding =
+        store.execute_without_commit(&[stretched("zadd retry 1 ~", 1_600_000)], &BTreeSet::new()).viewed;
+    assert_eq!(CommitSizeVerdict::for_effects(&adding), CommitSizeVerdict::Commit { ahead: adding.created });
+}
+
+/// `RESTORE` with `REPLACE` keeps the old value if the new one is damaged, or meets a limit after its first items.
+#[test]
+fn a_refused_restore_changes_nothing() {
+    let mut store = FakeStore::default();
+    store.run_command_line("rpush k old");
+    store.run_stretched("zadd source 1 a 2 ~", 2_001);
+    let Reply::Bulk(payload) = store.run_command_line("dump source") else { panic!("the key exists") };
+    for payload in [payload.slice(1..), payload] {
+        let command = [split_command("restore k 0"), vec![payload], split_command("replace")].concat();
+        let unit = AtomicCommandBatch { is_pipeline: true, ..new_unit(&[command]) };
+        let execution = store.execute_prepared(&unit, |view| view.has_large_layouts = false);
+        assert!(matches!(execution.replies[0], Reply::Error(_)) && execution.viewed.changes.is_empty());
+    }
+}
+
 /// Lists and streams take values of several parts, and release them with their items.
 #[test]
 fn lists_and_streams_take_large_values() {
@@ -257,9 +286,9 @@ fn a_limit_undoes_scripts_and_transactions() {
     let mut store = FakeStore::default();
     store.run_command_line("rpush queue job");
     for (line, limit, is_upgraded) in [
-        ("zadd z 1 ~", 512 << 10, true),
-        ("sadd s ~", 512 << 10, true),
-        ("hset h ~ v", 512 << 10, true),
+        ("zadd z 1 ~", 17 << 20, true),
+        ("sadd s ~", 17 << 20, true),
+        ("hset h ~ v", 17 << 20, true),
         ("sort queue alpha store ~", 64 << 10, true),
         ("set k ~", 16 << 20, true),
         ("hset h f ~", 16 << 20, true),

@@ -15,8 +15,9 @@ pub(crate) const CHANNEL_BYTES_MAX: usize = 4_096;
 /// The longest key, in bytes.
 pub(crate) const KEY_BYTES_MAX: usize = 64 << 10;
 
-/// The longest member of a set or a sorted set, and the longest field of a hash, in bytes.
-pub(crate) const MEMBER_BYTES_MAX: usize = 512 << 10;
+/// The longest member of a set or a sorted set, and the longest field of a hash, in bytes. Job queues move a list's element
+/// to a sorted set, and add its attempts and its error on the way. So this exceeds the longest element.
+pub(crate) const MEMBER_BYTES_MAX: usize = VALUE_BYTES_MAX + (1 << 20);
 
 /// The longest string, list element, hash value or stream entry, in bytes.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;

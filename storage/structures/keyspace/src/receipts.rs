@@ -20,7 +20,7 @@ mod tests;
 
 pub(crate) use ledger::ReceiptLedger;
 pub use ledger::{DeliveryState, ReceiptId};
-pub(crate) use record::{RECEIPT_PREFIX, pop_with_receipt};
+pub(crate) use record::{RECEIPT_PREFIX, is_paged_receipt, pop_with_receipt};
 pub(crate) use recovery::{run_recovery, settle_delivered};
 
 use crate::engine::CommandEngine;

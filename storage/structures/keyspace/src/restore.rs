@@ -11,6 +11,7 @@ use crate::head::{
 use crate::key_layout::{decode_head_key, is_redis_head, split_item_key};
 use crate::member_key::LONG_NAMES;
 use crate::overflow_ref::PARTS;
+use crate::receipts::is_paged_receipt;
 use crate::settings::SETTINGS_SPACE_SUFFIX;
 use futures_util::future::BoxFuture;
 use later_items::RestoredItems;
@@ -23,13 +24,20 @@ pub struct RedisRestorePlan {
     /// Whether the spaces `NAME.1`, `NAME.2` and so on are its databases too.
     has_numbered_spaces: bool,
     needs_level_4: bool,
+    has_paged_receipts: bool,
     items: RestoredItems,
 }
 
 impl RedisRestorePlan {
     /// The service's `name` is also the space of database 0.
     pub fn new(name: &'static str) -> Self {
-        Self { name, has_numbered_spaces: true, needs_level_4: false, items: RestoredItems::default() }
+        Self {
+            name,
+            has_numbered_spaces: true,
+            needs_level_4: false,
+            has_paged_receipts: false,
+            items: RestoredItems::default(),
+        }
     }
 
     /// For a service that keeps its data in an [`InProcessRedisClient`](crate::InProcessRedisClient), which has one database.
@@ -49,6 +57,7 @@ impl RestorePlan for RedisRestorePlan {
     fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
         if is_restored && self.covers(space) {
             self.items.add(space, key, value);
+            self.has_paged_receipts |= is_paged_receipt(key);
         }
         self.needs_level_4 |= is_restored
             && self.has_numbered_spaces
@@ -65,7 +74,13 @@ impl RestorePlan for RedisRestorePlan {
     }
 
     fn format_level(&self) -> FormatLevel {
-        if self.needs_level_4 { FormatLevel::LARGE_REDIS_DATA } else { FormatLevel::FIRST }
+        if self.has_paged_receipts {
+            FormatLevel::PAGED_RECEIPTS
+        } else if self.needs_level_4 {
+            FormatLevel::LARGE_REDIS_DATA
+        } else {
+            FormatLevel::FIRST
+        }
     }
 
     fn merge<'a>(&'a self, target: &'a RestoreTarget) -> BoxFuture<'a, Result<(), Error>> {

@@ -266,7 +266,11 @@ pub(crate) fn item_range(place: &[u8], id: u64, prefix: &[u8]) -> Range {
 
 /// Removes the items of an [`item_range`].
 pub(crate) async fn remove_items(keys: &Client, place: &[u8], id: u64, prefix: &[u8]) -> Result<(), Error> {
-    let mut items = keys.scan(item_range(place, id, prefix));
+    remove_range(keys, item_range(place, id, prefix)).await
+}
+
+pub(crate) async fn remove_range(keys: &Client, range: Range) -> Result<(), Error> {
+    let mut items = keys.scan(range);
     while let Some(page) = items.next_page().await? {
         let names: Vec<Bytes> = page.records.into_iter().map(|record| record.key).collect();
         for names in names.chunks(DELETE_BATCH_KEYS) {

@@ -160,6 +160,8 @@ pub(crate) struct TxnView<'a> {
     pub(crate) rewrites: BTreeSet<StoreKey>,
     /// Whether all nodes read long keys, long members and values in several records. Reading them does not depend on it.
     pub(crate) has_large_layouts: bool,
+    /// Whether all nodes read receipts in several records.
+    pub(crate) has_paged_receipts: bool,
     pub(crate) layout: KeyLayout,
     pub(crate) settings: KeyspaceSettings,
     event_log: EventLog,
@@ -214,6 +216,7 @@ impl<'a> TxnView<'a> {
             effects_memory: known.memory.meter().new_charge(),
             command_memory: known.memory.meter().new_charge(),
             has_large_layouts: true,
+            has_paged_receipts: true,
             layout: KeyLayout::default(),
             settings: KeyspaceSettings::default(),
             event_log: EventLog::default(),

@@ -9,7 +9,7 @@ use crate::store::RedisStore;
 use proto::FormatLevel;
 use service_host::Host;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 
 /// See the [module](self).
 pub(crate) struct LaneContext {
@@ -20,8 +20,8 @@ pub(crate) struct LaneContext {
     pub(super) monitor: Arc<KeyMonitor>,
     pub(super) clock: LaneClock,
     pub(super) stamps: StampPool,
-    /// Stays set, because the level only rises.
-    has_large_layouts: AtomicBool,
+    /// The highest format level seen so far. The level only rises.
+    level: AtomicU16,
 }
 
 impl LaneContext {
@@ -31,7 +31,7 @@ impl LaneContext {
         outage: Arc<OutageDetector>,
         monitor: Arc<KeyMonitor>,
     ) -> Self {
-        let (clock, stamps, has_large_layouts) = Default::default();
+        let (clock, stamps, level) = Default::default();
         Self {
             scripts: SharedScriptState::for_host(&host),
             host,
@@ -40,18 +40,18 @@ impl LaneContext {
             monitor,
             clock,
             stamps,
-            has_large_layouts,
+            level,
         }
     }
 
-    /// Whether the cluster is known to be at the level for data that exceeds one record.
-    pub(super) fn has_large_layouts(&self) -> bool {
-        let level = || self.host.chunks()?.format_level();
-        if !self.has_large_layouts.load(Relaxed)
-            && level().is_ok_and(|level| level >= FormatLevel::LARGE_REDIS_DATA)
+    /// The format level that the cluster is known to have reached.
+    pub(super) fn format_level(&self) -> FormatLevel {
+        let current = || self.host.chunks()?.format_level();
+        if self.level.load(Relaxed) < FormatLevel::LATEST.0
+            && let Ok(level) = current()
         {
-            self.has_large_layouts.store(true, Relaxed);
+            self.level.fetch_max(level.0, Relaxed);
         }
-        self.has_large_layouts.load(Relaxed)
+        FormatLevel(self.level.load(Relaxed))
     }
 }

@@ -15,6 +15,7 @@ use crate::view::{PendingWrite, TxnView, ViewChangesAndReads, ViewWorkCounters};
 use client::{ClusterTime, Error};
 use common::btree::CollectBTree;
 use common::task::spawn_blocking;
+use proto::FormatLevel;
 use proto::GroupId;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -72,7 +73,7 @@ struct EvaluationContext {
     schedule: LaneExecutionMode,
     /// How many evaluations came before in this attempt.
     round: usize,
-    has_large_layouts: bool,
+    level: FormatLevel,
     settings: KeyspaceSettings,
 }
 
@@ -96,7 +97,7 @@ impl BatchEvaluator<'_> {
     ) -> Result<EvaluationOutcome, Error> {
         let LaneContext { host, scripts, clock, outage, .. } = self.context;
         let (luck, schedule, mut round) = (rand::random(), self.schedule, 0);
-        let has_large_layouts = self.context.has_large_layouts();
+        let level = self.context.format_level();
         // The scripts of an isolated unit get their full time limit in each attempt.
         let mut isolated = units
             .first()
@@ -120,7 +121,7 @@ impl BatchEvaluator<'_> {
                 random_seed: luck,
                 schedule,
                 round,
-                has_large_layouts,
+                level,
                 settings: self.settings,
             };
             let evaluated = match &mut isolated {
@@ -257,7 +258,8 @@ fn evaluate_units<'a>(
     context: EvaluationContext,
 ) -> Result<EvaluationResult, SlowUnitPosition> {
     (view.rewrites, view.random_seed) = (context.rewrites, context.random_seed);
-    view.has_large_layouts = context.has_large_layouts;
+    view.has_large_layouts = context.level >= FormatLevel::LARGE_REDIS_DATA;
+    view.has_paged_receipts = context.level >= FormatLevel::PAGED_RECEIPTS;
     view.settings = context.settings;
     let (mut replies, mut unit_ends) = (Vec::new(), Vec::new());
     for (index, unit) in units.enumerate() {
@@ -383,7 +385,7 @@ mod tests {
             random_seed: 0,
             schedule,
             round: 0,
-            has_large_layouts: true,
+            level: FormatLevel::LATEST,
             settings: KeyspaceSettings::default(),
         };
         evaluate_units(units.iter_mut(), TxnView::new(known, time), context)

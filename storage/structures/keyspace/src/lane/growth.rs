@@ -2,6 +2,7 @@
 
 use super::evaluation::UncommittedBatch;
 use crate::eviction::EVICTION_ROUNDS_MAX;
+use crate::gc_marker::decode_marker_entry;
 use crate::key_monitor::KeyMonitor;
 use crate::quota::StoredSize;
 use crate::read_cache::StoreKey;
@@ -42,6 +43,10 @@ pub(super) fn mark_growing_units(
             let Some(value) = tried.effects.changes.get(at).and_then(|change| change.value.as_ref()) else {
                 continue;
             };
+            if decode_marker_entry(&at.1, value).is_some_and(|(_, head, _)| head.starts_with(RECEIPT_PREFIX))
+            {
+                continue;
+            }
             let before =
                 tried.cache.cached_value(at).flatten().map(|old| StoredSize::of_record(&at.1, &old.bytes));
             let growth = StoredSize::of_record(&at.1, value).saturating_sub(before.unwrap_or_default());

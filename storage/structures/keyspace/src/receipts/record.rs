@@ -1,15 +1,17 @@
 //! The stored receipt, and the two commands that move items into it and back.
 //!
 //! ```text
-//!   lane/receipts/ID/3f09ac{jobs}     1, 'l' or 'r', and then the list's key and the items, each after its length as a varint
+//!   lane/receipts/ID/3f09ac{jobs}         1, 'l' or 'r', and then the list's key and the items, each after its length as a varint
+//!   lane/receipts/ID/paged/3f09ac{jobs}   the head of a paged string with those bytes
 //! ```
-//! The key has the list's hash tag, so a pop stays within one shard. Format level 4.
+//! The key has the list's hash tag, so a pop stays within one shard. Format level 4, and 5 for a paged receipt.
 
 use super::ledger::ReceiptId;
 use crate::arguments::is_keyword;
 use crate::command_events::run_with_events;
 use crate::command_table::{CommandEffect, CommandSpec, find_command};
 use crate::error::{CommandError, CommandResult, WRONG_TYPE, reject_command};
+use crate::limits::VALUE_BYTES_MAX;
 use crate::reply::Reply;
 use crate::view::TxnView;
 use bytes::Bytes;
@@ -19,10 +21,13 @@ pub(crate) const RECEIPT_PREFIX: &[u8] = b"lane/receipts/";
 
 const VERSION: u8 = 1;
 
-/// Larger pops have no receipt, which must fit one record.
-pub(super) const ITEM_BYTES_MAX: usize = 512 << 10;
+/// Follows the id in the key of a paged receipt.
+const PAGED: &[u8] = b"paged/";
 
-/// Counted for each item beside its bytes, so that a `BLMPOP` of countless tiny items has no receipt either.
+/// The receipt of a larger pop is paged.
+pub(super) const INLINE_ITEM_BYTES_MAX: usize = 512 << 10;
+
+/// Counted for each item beside its bytes, so that a `BLMPOP` of countless tiny items is large too.
 const ITEM_OVERHEAD_BYTES: usize = 64;
 
 /// Pushes the items of the receipt with this store key back, and deletes it. Replies with their count; nil if the key now holds another type.
@@ -55,8 +60,19 @@ pub(crate) fn pop_with_receipt(
     let reply = run_with_events(view, spec, arguments)?;
     let receipt = PopReceipt::of_pop(spec.name, arguments, &reply);
     let Some(receipt) = receipt.filter(|_| is_lasting && view.has_large_layouts) else { return Ok(reply) };
-    let key = [RECEIPT_PREFIX, format!("{id}/").as_bytes(), &view.layout.head_key(&receipt.list)].concat();
-    view.write_record((view.db, key.clone()), Some(receipt.encode()));
+    let bytes = receipt.item_bytes();
+    let needs_pages = bytes > INLINE_ITEM_BYTES_MAX;
+    if bytes > VALUE_BYTES_MAX || (needs_pages && !view.has_paged_receipts) {
+        return Ok(reply);
+    }
+    let form = if needs_pages { PAGED } else { &[] };
+    let key =
+        [RECEIPT_PREFIX, format!("{id}/").as_bytes(), form, &view.layout.head_key(&receipt.list)].concat();
+    let at = (view.db, key.clone());
+    match needs_pages {
+        true => view.write_paged_record(at, &receipt.encode()),
+        false => view.write_record(at, Some(receipt.encode())),
+    }
     Ok(Reply::Array(vec![reply, Reply::Bulk(key.into())]))
 }
 
@@ -73,15 +89,26 @@ pub(super) fn split_result(result: Reply) -> (Reply, Option<Bytes>) {
     }
 }
 
-/// The id and the list's head in a receipt's key.
+/// The id and the list's head in a receipt's key; `None` for a page, whose key has a zero byte.
 pub(super) fn split_key(key: &[u8]) -> Option<(ReceiptId, &[u8])> {
+    let (id, rest) = split_id(key).filter(|_| !key.contains(&0))?;
+    Some((id, rest.strip_prefix(PAGED).unwrap_or(rest)))
+}
+
+/// Whether a key of the store belongs to a paged receipt.
+pub(crate) fn is_paged_receipt(key: &[u8]) -> bool {
+    split_id(key).is_some_and(|(_, rest)| rest.starts_with(PAGED))
+}
+
+fn split_id(key: &[u8]) -> Option<(ReceiptId, &[u8])> {
     let mut parts = key.strip_prefix(RECEIPT_PREFIX)?.splitn(2, |byte| *byte == b'/');
     ReceiptId::parse(parts.next()?).zip(parts.next())
 }
 
 fn return_items(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let at = (view.db, arguments[0].to_vec());
-    let Some(stored) = view.read_record(&at)? else { return Ok(Reply::Integer(0)) };
+    let stored = if is_paged_receipt(&at.1) { view.read_paged_record(&at)? } else { view.read_record(&at)? };
+    let Some(stored) = stored else { return Ok(Reply::Integer(0)) };
     let Some(PopReceipt { is_left, list, items }) = PopReceipt::decode(&stored) else {
         return reject_command("ERR the receipt of a pop is malformed");
     };
@@ -117,16 +144,14 @@ impl PopReceipt {
             [Reply::Bulk(list), item @ ..] => (list.clone(), item),
             _ => return None,
         };
-        let (mut items, mut bytes) = (Vec::new(), 0);
-        for item in popped {
-            let Reply::Bulk(item) = item else { return None };
-            if bytes + item.len() > ITEM_BYTES_MAX {
-                return None;
-            }
-            bytes += item.len() + ITEM_OVERHEAD_BYTES;
-            items.push(item.clone());
-        }
-        Some(Self { is_left, list, items })
+        let item = |item: &Reply| if let Reply::Bulk(item) = item { Some(item.clone()) } else { None };
+        Some(Self { is_left, list, items: popped.iter().map(item).collect::<Option<_>>()? })
+    }
+
+    /// A single item counts its length, so that the largest element has a receipt.
+    fn item_bytes(&self) -> usize {
+        let bytes: usize = self.items.iter().map(|item| item.len() + ITEM_OVERHEAD_BYTES).sum();
+        bytes.saturating_sub(ITEM_OVERHEAD_BYTES)
     }
 
     pub(super) fn encode(&self) -> Bytes {

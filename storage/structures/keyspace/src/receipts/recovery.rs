@@ -2,14 +2,15 @@
 
 use super::ORPHAN_AGE_MIN;
 use super::ledger::{DeliveryState, ReceiptId};
-use super::record::{RECEIPT_PREFIX, RETURN_ITEMS, split_key};
+use super::record::{RECEIPT_PREFIX, RETURN_ITEMS, is_paged_receipt, split_key};
 use crate::available_scan::scan_available;
 use crate::engine::CommandEngine;
 use crate::footprint::group_of_key;
+use crate::key_layout::split_item_key;
 use crate::peers::post_to_peers;
 use crate::reply::Reply;
 use crate::store::within;
-use crate::sweep::{delete_keys, unchanged_precondition};
+use crate::sweep::{delete_keys, remove_range, unchanged_precondition};
 use crate::unit::ValidatedCommand;
 use crate::watch_condition::WatchCondition;
 use bytes::Bytes;
@@ -80,6 +81,19 @@ async fn delete_delivered(
         Ok(()) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => engine.receipts.forget_deleted(ids),
         Err(error) => return Err(error),
     }
+    if let Err(error) = within(SETTLE_TIMEOUT, remove_pages(keys, &names)).await {
+        tracing::debug!(%error, "the pages of delivered items stay until the sweep finds them");
+    }
+    Ok(())
+}
+
+/// Removes the pages of deleted receipts. The sweep would take half a minute, in which a busy queue leaves many.
+async fn remove_pages(keys: &Client, receipts: &[Bytes]) -> Result<(), Error> {
+    for receipt in receipts {
+        if is_paged_receipt(receipt) {
+            remove_range(keys, Range::prefix([&receipt[..], &[0]].concat())).await?;
+        }
+    }
     Ok(())
 }
 
@@ -140,7 +154,11 @@ async fn list_receipts(keys: &Client) -> Result<ReceiptListing, Error> {
             let (list, unchanged) = (key.slice_ref(list), unchanged_precondition(record));
             found.insert(id, ListedReceipt { id, key, list, unchanged });
         }
-        range.after = page.cursor;
+        // Skips the remaining pages of a paged receipt.
+        range.after = page.cursor.map(|last| match split_item_key(&last) {
+            Some((receipt, ..)) => Bytes::from([receipt, &[1]].concat()),
+            None => last,
+        });
         if range.after.is_none() || found.len() >= SCANNED_RECEIPTS_MAX {
             break;
         }

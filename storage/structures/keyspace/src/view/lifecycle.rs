@@ -61,6 +61,15 @@ impl TxnView<'_> {
         kind: CollectionType,
     ) -> Result<CollectionHandle, CommandError> {
         let at = self.locate_new_head(key)?;
+        Ok(self.create_collection_at(key, at, kind))
+    }
+
+    pub(super) fn create_collection_at(
+        &mut self,
+        key: &[u8],
+        at: StoreKey,
+        kind: CollectionType,
+    ) -> CollectionHandle {
         let id = self.new_collection_id();
         let more = match kind {
             CollectionType::List => vec![1 << 63],
@@ -72,7 +81,7 @@ impl TxnView<'_> {
         let meta = CollectionMeta { kind, id, count: 0, extra: more, field_order };
         let begun = CollectionHandle::new(key, at, 0, meta);
         self.created.insert((self.db, begun.base.clone()));
-        Ok(begun)
+        begun
     }
 
     /// Newer ids sort first, and an older collection's leftovers cannot be mistaken for a new one's items.

@@ -17,6 +17,11 @@ impl TxnView<'_> {
     /// Returns what an item must hold for `value`, and writes its parts if it needs any.
     pub(crate) fn store_value(&mut self, of: &CollectionHandle, value: Bytes) -> Result<Bytes, CommandError> {
         check_length("a value", value.len(), VALUE_BYTES_MAX)?;
+        self.store_bytes(of, value)
+    }
+
+    /// As [`store_value`](Self::store_value), for bytes whose length the caller has checked.
+    pub(crate) fn store_bytes(&mut self, of: &CollectionHandle, value: Bytes) -> Result<Bytes, CommandError> {
         let is_large = self.has_large_layouts && value.len() > INLINE_VALUE_BYTES_MAX;
         if !is_large && OverflowRef::decode(&value).is_none() {
             return Ok(value);

@@ -8,6 +8,7 @@ use crate::error::{CommandError, WRONG_TYPE, collect_all, incomplete_value_error
 use crate::head::{CollectionType, KeyHeadRecord, STRING_PAGES, StringOrCollection};
 use crate::key_layout::key_in_head;
 use crate::limits::{INLINE_STRING_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::read_cache::StoreKey;
 use bytes::Bytes;
 use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
@@ -144,6 +145,25 @@ impl TxnView<'_> {
         Ok(length)
     }
 
+    /// Writes a record that belongs to no Redis key as a paged string. Once `at` is deleted, the sweep removes the pages.
+    pub(crate) fn write_paged_record(&mut self, at: StoreKey, value: &Bytes) {
+        let empty = self.create_collection_at(&[], at, CollectionType::PagedString);
+        let paged = self.fill_pages(empty, value, 0);
+        self.save_head(&paged);
+    }
+
+    /// Reads what [`write_paged_record`](Self::write_paged_record) has written.
+    pub(crate) fn read_paged_record(&mut self, at: &StoreKey) -> Result<Option<Bytes>, CommandError> {
+        let Some(stored) = self.read_record(at)? else { return Ok(None) };
+        match KeyHeadRecord::decode(&stored).map(|head| head.value) {
+            Some(StringOrCollection::Collection(meta)) if meta.kind == CollectionType::PagedString => {
+                let paged = CollectionHandle::new(&[], at.clone(), 0, meta);
+                self.read_pages(&paged, 0..paged.item_count()).map(Some)
+            }
+            _ => incomplete_value_error(),
+        }
+    }
+
     fn check_string_length(&self, length: usize) -> Result<(), CommandError> {
         if length > VALUE_BYTES_MAX {
             let why = format!(
@@ -160,13 +180,17 @@ impl TxnView<'_> {
         text: &Bytes,
         until: u64,
     ) -> Result<CollectionHandle, CommandError> {
-        let mut paged = self.create_collection(key, CollectionType::PagedString)?;
+        let paged = self.create_collection(key, CollectionType::PagedString)?;
+        Ok(self.fill_pages(paged, text, until))
+    }
+
+    fn fill_pages(&mut self, mut paged: CollectionHandle, text: &Bytes, until: u64) -> CollectionHandle {
         for (index, page) in text.chunks(PAGE_BYTES).enumerate() {
             self.put_item(&paged, STRING_PAGES, &page_name(index), text.slice_ref(page));
             paged.meta.extra[0] += 1;
         }
         (paged.meta.count, paged.expires_at_ms) = (text.len() as u64, until);
-        Ok(paged)
+        paged
     }
 
     fn patch_pages(
