@@ -106,13 +106,21 @@ def check_import(run_import, source, target, values):
     values[b"visitors"] = read(source, b"visitors")
     assert "database 12 has keys" in run_import(status=1).stderr
 
-    source.sadd("odd set", *range(1_500), os.urandom(600_000))
+    # The target refuses the group's name, after it has taken the entry.
+    for key in ["odd stream", "odd new stream"]:
+        source.xadd(key, {"field": os.urandom(70_000)})
+        source.xgroup_create(key, "g" * 5_000)
     source.setrange("odd string", 30 << 20, "x")
-    source.rpush("odd list", "new")
-    target.set("odd list", "old")
+    source.rpush("odd list", os.urandom(70_000))
+    # Too large for RESTORE.
+    source.rpush("odd long list", *(os.urandom(1 << 20) for _ in range(17)))
+    kept, replaced = [b"odd stream", b"odd string"], [b"odd list", b"odd long list"]
+    target.mset(dict.fromkeys(kept + replaced, "old"))
     errors = run_import("--replace", "--match", "odd *", status=1).stderr
-    assert "key odd set of database 12" in errors and "key odd string of database 12" in errors, errors
-    assert (target.keys("odd *"), target.lrange("odd list", 0, -1)) == ([b"odd list"], [b"new"])
+    assert all(f"key odd {name} of database 12" in errors for name in ["stream", "new stream", "string"]), errors
+    assert target.mget(kept) == [b"old", b"old"]
+    assert all(read(target, key) == read(source, key) for key in replaced)
+    assert set(target.keys()) == {*values, *kept, *replaced}
 
     if supports(source, "fcall"):
         source.function_load("#!lua name=imported\nredis.register_function('imported', function() return 7 end)")

@@ -1,9 +1,11 @@
-//! Writes imported keys to the cluster. Every step replaces whole keys, so it can be repeated after an unknown outcome.
+//! Writes imported keys to the cluster. Every step replaces whole keys, so it can be repeated after an unknown outcome. A key
+//! keeps its old value until the cluster has accepted all of the new one.
 
 use super::connection::{RedisConnection, RedisServer};
 use super::error::{RedisError, RedisResult};
 use super::resp::{check_reply, encode_command, map_field, to_count, to_text};
 use super::source::{DumpedKey, list_libraries};
+use crate::request::MESSAGE_BYTES_DEFAULT;
 use bytes::Bytes;
 use service_cli::Failure;
 use service_cli::output::write_stderr;
@@ -20,6 +22,9 @@ const RESTORE_BYTES_MAX: usize = 64 << 10;
 
 /// The least TTL of a key while it is written in steps, in ms. If it expired among them, the later ones would create it anew.
 const STEP_TTL_MS_MIN: u64 = 3_600_000;
+
+/// A node closes the connection for a much longer command, which would look like an outage.
+const COMMAND_BYTES_MAX: usize = VALUE_BYTES_MAX + MESSAGE_BYTES_DEFAULT / 2;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -66,7 +71,8 @@ impl ImportTarget {
     pub(super) fn write(&mut self, key: DumpedKey) -> Result<(), Failure> {
         if key.payload.len() > RESTORE_BYTES_MAX {
             self.flush()?;
-            return self.write_in_steps(&key);
+            let refusal = self.write_large(&key)?;
+            return self.count_key(&key, refusal);
         }
         self.batch.push(key);
         if self.batch.len() < PIPELINE_COMMANDS { Ok(()) } else { self.flush() }
@@ -77,36 +83,64 @@ impl ImportTarget {
             return Ok(());
         }
         let batch = std::mem::take(&mut self.batch);
+        let refusals = self.restore(&batch)?;
+        batch.iter().zip(refusals).try_for_each(|(key, refusal)| self.count_key(key, refusal))
+    }
+
+    /// Replaces each key atomically. Returns why each was refused, if it was.
+    fn restore(&mut self, keys: &[DumpedKey]) -> Result<Vec<Option<String>>, Failure> {
         let restore = |key: &DumpedKey| {
             let ttl_ms = key.remaining_ms().unwrap_or(0).to_string();
             encode_command(&[b"RESTORE", &key.name, ttl_ms.as_bytes(), &key.payload, b"REPLACE"])
         };
-        let refusals =
-            self.retry(|connection| run_pipeline(connection, &Vec::from_iter(batch.iter().map(restore))))?;
-        batch.iter().zip(refusals).try_for_each(|(key, refusal)| self.count_key(key, refusal))
+        self.retry(|connection| run_pipeline(connection, &Vec::from_iter(keys.iter().map(restore))))
     }
 
-    fn write_in_steps(&mut self, key: &DumpedKey) -> Result<(), Failure> {
+    /// Returns why the key was refused, if it was.
+    fn write_large(&mut self, key: &DumpedKey) -> Result<Option<String>, Failure> {
+        if self.retry(|connection| to_count(&connection.query(&[b"EXISTS", &key.name])?))? == 0 {
+            return self.write_in_steps(key, is_transient);
+        }
+        if key.payload.len() <= VALUE_BYTES_MAX
+            && self.restore(std::slice::from_ref(key))?.iter().all(Option::is_none)
+        {
+            return Ok(None);
+        }
+        // The value may only be too large for one command, and then also for `RENAME`. A trial shows whether its steps succeed.
+        let name = format!("flotilla-import:{:016x}", rand::random::<u64>());
+        let trial = key.copy_as(name.into(), Duration::from_millis(STEP_TTL_MS_MIN));
+        if let Some(refusal) = self.write_in_steps(&trial, is_transient)? {
+            return Ok(Some(refusal));
+        }
+        self.retry(|connection| connection.execute(&[b"DEL", &trial.name]))?;
+        // There is room again once the cluster has freed the trial's items.
+        self.write_in_steps(key, |error| is_transient(error) || is_full(error))
+    }
+
+    /// Deletes the key and builds it anew. If that is refused, it leaves no key and returns why.
+    fn write_in_steps(
+        &mut self,
+        key: &DumpedKey,
+        is_retried: fn(&RedisError) -> bool,
+    ) -> Result<Option<String>, Failure> {
         let commands = match dump_to_commands(&key.name, &key.payload) {
             Ok(commands) => commands,
             Err(CommandError::Rejected(why) | CommandError::LimitExceeded(why)) => {
-                return self.count_key(key, Some(why.into()));
+                return Ok(Some(why.into()));
             }
             Err(CommandError::MissingData) => unreachable!("decoding reads no key"),
         };
-        // A node closes the connection for a command far beyond the limit, which would look like an outage.
-        if commands.iter().flatten().any(|word| word.len() > VALUE_BYTES_MAX) {
-            return self.count_key(key, Some("it has a value above 16 MiB".into()));
+        if commands.iter().any(|words| words.iter().map(Bytes::len).sum::<usize>() > COMMAND_BYTES_MAX) {
+            return Ok(Some("it has a value above 16 MiB".into()));
         }
-        let refusal = self.retry(|connection| {
+        self.retry_if(is_retried, |connection| {
             connection.execute(&[b"DEL", &key.name])?;
-            let refusal = rebuild_key(connection, key, &commands)?;
-            if refusal.is_some() {
+            let rebuilt = rebuild_key(connection, key, &commands);
+            if rebuilt.as_ref().map_or_else(is_full, Option::is_some) {
                 connection.execute(&[b"DEL", &key.name])?;
             }
-            Ok(refusal)
-        })?;
-        self.count_key(key, refusal)
+            rebuilt
+        })
     }
 
     pub(super) fn load_library(&mut self, name: &str, code: &[u8], replaces: bool) -> Result<(), Failure> {
@@ -137,8 +171,16 @@ impl ImportTarget {
 
     /// Repeats `step` on a new connection while the cluster is unavailable.
     fn retry<T>(&mut self, step: impl Fn(&mut RedisConnection) -> RedisResult<T>) -> Result<T, Failure> {
+        self.retry_if(is_transient, step)
+    }
+
+    fn retry_if<T>(
+        &mut self,
+        is_retried: fn(&RedisError) -> bool,
+        step: impl Fn(&mut RedisConnection) -> RedisResult<T>,
+    ) -> Result<T, Failure> {
         let (mut result, first_failure) = (step(&mut self.connection), Instant::now());
-        while result.as_ref().is_err_and(is_transient) && first_failure.elapsed() < self.timeout {
+        while result.as_ref().is_err_and(is_retried) && first_failure.elapsed() < self.timeout {
             tokio::runtime::Handle::current().block_on(tokio::time::sleep(RETRY_INTERVAL));
             result = self.server.connect(self.timeout).and_then(|connection| {
                 self.connection = connection;
@@ -206,6 +248,10 @@ fn is_transient(error: &RedisError) -> bool {
         | RedisError::PasswordRejected(_)
         | RedisError::Protocol(_) => false,
     }
+}
+
+fn is_full(error: &RedisError) -> bool {
+    matches!(error, RedisError::Server { code, .. } if code == "OOM")
 }
 
 /// Why each command was refused, if it was. An error that is not the command's own fails the pipeline, once all have ended.
