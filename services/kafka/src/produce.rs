@@ -155,7 +155,7 @@ impl ProducePipeline {
         if validated.iter().any(|valid| valid.as_ref().is_err_and(|rejection| rejection.is_overload)) {
             self.is_broken.send_replace(true);
         }
-        let log = &context.broker.log;
+        let log = context.broker.log.for_sender(&context.caller);
         let enqueued = validated.into_iter().map(|valid| {
             valid.map(|valid| {
                 let append = log.append_in(&self.sequence, &valid.partition, valid.batch);

@@ -211,6 +211,7 @@ impl LogStore {
 
     pub(crate) async fn append(
         &self,
+        caller: &Caller,
         address: &TopicAddress,
         entry: TopicLogEntry,
         stamp: Option<&str>,
@@ -240,7 +241,7 @@ impl LogStore {
             false => batch,
         };
         let appended = match stamp {
-            Some(stamp) => self.log.append_once(&partition, batch, stamp, STAMP_WINDOW),
+            Some(stamp) => self.log.for_sender(caller).append_once(&partition, batch, stamp, STAMP_WINDOW),
             None => self.log.append(&partition, batch),
         };
         let appended = appended.await.map_err(log_problem)?;

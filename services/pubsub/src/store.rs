@@ -166,13 +166,14 @@ impl TopicStore {
     /// Stores a message, unless the topic got one with this stamp within the last hour.
     pub(crate) async fn append(
         &self,
+        caller: &Caller,
         address: &TopicAddress,
         setting: &TopicRetentionSetting,
         entry: TopicLogEntry,
         stamp: Option<&str>,
     ) -> Result<StoredMessage, Problem> {
         return_if_stream!(address, self.streams.append(&address.topic, setting, &entry, stamp));
-        self.logs.append(address, entry, stamp).await
+        self.logs.append(caller, address, entry, stamp).await
     }
 
     /// The bounds of a partition, which need not exist.

@@ -146,7 +146,8 @@ impl TopicBroker {
             None => self.host.cluster_time().await?,
         };
         let entry = TopicLogEntry::new(payload.clone(), reply.clone(), now);
-        let stored = self.store.append(&address, &persistent.setting, entry, stamp.as_deref()).await?;
+        let stored =
+            self.store.append(caller, &address, &persistent.setting, entry, stamp.as_deref()).await?;
         // Only now, so that a message that the log refuses replaces nothing.
         let retained = if stays { self.retain(&address.topic, &payload).await } else { Ok(()) };
         // The bus names no partition, and a number without one means nothing.

@@ -146,7 +146,7 @@ async fn produce(
     records: Vec<Record>,
     memory: Reservation,
 ) -> Result<Vec<RecordLocation>, Problem> {
-    let log = Log::of(host);
+    let log = Log::of(host).for_sender(caller);
     let request_id = idempotency_key(query, headers)?.map(|key| digest_request(key, &records));
     let topic = find_topic(&log, name, query.topic_id, &records).await?;
     topic.authorize_append(caller)?;

@@ -1,8 +1,8 @@
 //! What limited tokens and untidy input can do to topics, over HTTP, Kafka and the command line.
 
 use crate::support::kafka::{
-    EncodedFields, RawClient, batch, consumer_join_request, fetch_request, fetch_result, gzip_batch,
-    skip_to_partition_error, take_string,
+    EncodedFields, RawClient, batch, consumer_join_request, fetch_request, fetch_result,
+    first_batch_of_producer, gzip_batch, skip_to_partition_error, take_string,
 };
 use crate::support::{NodeExt, RunExt, SecuredCluster, ShapeExt, one_node, until, until_some};
 use bytes::Buf;
@@ -52,6 +52,7 @@ async fn topics_hold_against_limited_tokens() {
     lag_metrics_need_the_right_to_read_topics(&broker.node).await;
     members_are_capped_for_each_token(&broker).await;
     add_only_tokens_destroy_nothing(&broker).await;
+    senders_drop_no_batch_of_others(&broker).await;
     transactions_belong_to_their_token(&broker).await;
     compressed_batches_are_read_in_pages(&broker).await;
     saved_files_give_the_same_records(&broker.node).await;
@@ -196,6 +197,21 @@ async fn add_only_tokens_destroy_nothing(broker: &Broker) {
         assert_eq!(kafka.call(33, 0, alter).await.split_off(8).get_i16(), TOPIC_AUTHORIZATION_FAILED);
         let heartbeat = kafka.call(12, 0, fields().string("unused").i32(0).string("")).await.get_i16();
         assert_eq!(heartbeat == GROUP_AUTHORIZATION_FAILED, !may_read);
+    }
+}
+
+/// Each token's batch is appended once, although add-only tokens have used its producer id or its idempotency key.
+async fn senders_drop_no_batch_of_others(broker: &Broker) {
+    broker.node.api(1).call("POST /v1/topics", r#"{"name":"events"}"#).await;
+    for (role, offset) in [("send", 0), ("append", 2), ("write", 4)] {
+        let (token, mut kafka) = broker.user(&format!("events-{role}"), role).await;
+        let api = broker.node.api_as(1, &token);
+        for _ in 0..2 {
+            assert_eq!(kafka.produce("events", &first_batch_of_producer(7)).await, (0, offset), "{role}");
+            let reply =
+                api.send_with("POST /v1/topics/events/records", &[("idempotency-key", "k")], "v").await;
+            assert_eq!(reply.json()["offset"].as_i64(), Some(offset + 1), "{role}");
+        }
     }
 }
 

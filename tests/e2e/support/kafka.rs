@@ -69,6 +69,15 @@ pub fn batch(value: &[u8], offsets: i32, timestamp_ms: i64) -> Vec<u8> {
     batch_of(&record(0, value), 0, (1, offsets), timestamp_ms)
 }
 
+/// An idempotent producer's first batch, with one record.
+pub fn first_batch_of_producer(producer_id: i64) -> Vec<u8> {
+    let mut batch = batch(b"v", 1, 1);
+    batch[43..57].copy_from_slice(&EncodedFields::default().i64(producer_id).i16(0).i32(0).0);
+    let checksum = crc32c(&batch[21..]);
+    batch[17..21].copy_from_slice(&checksum.to_be_bytes());
+    batch
+}
+
 /// A compressed batch of `count` records with the same value.
 pub fn gzip_batch(value: &[u8], count: usize, timestamp_ms: i64) -> Vec<u8> {
     let mut records = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());

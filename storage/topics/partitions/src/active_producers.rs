@@ -67,15 +67,18 @@ async fn read_states(
 ) -> Result<BTreeMap<i64, ProducerState>, Error> {
     let mut states =
         head.open_transactions.iter().map(|(id, open)| (*id, ProducerState::new(open.epoch))).collect_map();
-    let prefix = keys::producers(partition);
-    let mut scan = store.reader.scan(Range::prefix(prefix.clone()));
+    let mut scan = store.reader.scan(Range::prefix(keys::producers(partition)));
     while states.len() < PRODUCERS_MAX
         && let Some(page) = scan.next_page().await?
     {
         for record in page.records {
-            let id = String::from_utf8_lossy(&record.key[prefix.len()..]).parse::<i64>();
+            let id = record.key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+            let id = String::from_utf8_lossy(id).parse::<i64>();
             let id = id.map_err(|error| Error::unreadable(&record.key, error))?;
-            states.insert(id, decode(&record.key, &record.value)?);
+            let state: ProducerState = decode(&record.key, &record.value)?;
+            if state.supersedes(states.get(&id)) {
+                states.insert(id, state);
+            }
         }
     }
     Ok(states)

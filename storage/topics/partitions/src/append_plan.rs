@@ -1,6 +1,7 @@
 //! Decides, without I/O, which requests of a group enter the log, at which offsets, and which keys that changes.
 
 use crate::append_request::{AppendPayload, Appended};
+use crate::dedup_scope::DedupScope;
 use crate::entry::{Backdating, Entry, EntryHeader, LARGE_ENTRY_BYTES};
 use crate::error::Error;
 use crate::keys;
@@ -15,6 +16,7 @@ use bincode::{BorrowDecode, Decode, Encode};
 use bytes::{Bytes, BytesMut};
 use chunks::Blob;
 use client::{ClusterTime, Transaction};
+use proto::FormatLevel;
 use record_batch::{Producer, RecordBatch};
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -35,13 +37,15 @@ pub(crate) fn keys_to_read(
         AppendPayload::Marker { transaction, .. } => (Some(transaction.producer), true),
         _ => payload.batch().map_or((None, false), |batch| (batch.producer(), batch.is_transactional())),
     };
-    let mut wanted = Vec::from_iter(producer.map(|producer| keys::producer(partition, producer.id)));
+    let scopes = || payload.scope().visible();
+    let mut wanted =
+        Vec::from_iter(scopes().filter_map(|scope| Some(keys::producer(partition, scope, producer?.id))));
     let is_open =
         |producer: &Producer| payload.batch().is_some() && head.open_transactions.contains_key(&producer.id);
     let unopened = producer.filter(|producer| needs_registration && !is_open(producer));
     wanted.extend(unopened.map(|producer| keys::transaction(partition, producer.id)));
     if let AppendPayload::BatchOnce { key, .. } = payload {
-        wanted.push(key.clone());
+        wanted.extend(scopes().map(|scope| keys::idempotency(partition, scope, key)));
     }
     wanted
 }
@@ -51,6 +55,8 @@ pub(crate) struct AppendPlan<'a> {
     partition: &'a Partition,
     known: &'a KnownValues,
     time: ClusterTime,
+    /// Whether all nodes read the scopes of tokens.
+    has_token_scopes: bool,
     pub(crate) head: PartitionHead,
     header: EntryHeader,
     inline: BytesMut,
@@ -69,8 +75,9 @@ impl<'a> AppendPlan<'a> {
         (head, known): (&PartitionHead, &'a KnownValues),
         time: ClusterTime,
         blob: Option<Blob>,
-        may_backdate: bool,
+        level: FormatLevel,
     ) -> Self {
+        let may_backdate = level >= FormatLevel::CLUSTER_SETTINGS;
         let head = PartitionHead::clone(head);
         let appended_ms = head.appended_ms.max(time.latest_ms());
         let header = EntryHeader {
@@ -85,6 +92,7 @@ impl<'a> AppendPlan<'a> {
             partition,
             known,
             time,
+            has_token_scopes: level >= FormatLevel::TOPIC_CLIENT_TOKENS,
             head,
             header,
             inline: BytesMut::new(),
@@ -97,8 +105,12 @@ impl<'a> AppendPlan<'a> {
     /// Adds a request. One that is refused changes nothing.
     pub(crate) fn add(&mut self, payload: &AppendPayload) -> Result<Appended, Error> {
         let result = match payload {
-            AppendPayload::Batch(batch) | AppendPayload::BatchWith(batch, _) => self.add_batch(batch),
-            AppendPayload::BatchOnce { batch, key, window } => self.add_batch_once(batch, key, *window),
+            AppendPayload::Batch(batch, _) | AppendPayload::BatchWith(batch, _) => {
+                self.add_batch(batch, payload.scope())
+            }
+            AppendPayload::BatchOnce { batch, scope, key, window } => {
+                self.add_batch_once(batch, *scope, key, *window)
+            }
             AppendPayload::Marker { transaction, epoch, commit } => {
                 self.add_marker(*transaction, *epoch, *commit)
             }
@@ -154,25 +166,43 @@ impl<'a> AppendPlan<'a> {
     fn add_batch_once(
         &mut self,
         batch: &RecordBatch,
+        scope: DedupScope,
         key: &str,
         window: Duration,
     ) -> Result<Appended, Error> {
-        if let Some(base_offset) = self.get(key)? {
-            return Ok(Appended { base_offset, is_duplicate: true });
+        for scope in scope.visible() {
+            if let Some(base_offset) = self.get(&keys::idempotency(self.partition, scope, key))? {
+                return Ok(Appended { base_offset, is_duplicate: true });
+            }
         }
-        let appended = self.add_batch(batch)?;
-        self.put(key.to_owned(), &appended.base_offset, Some(window));
+        let appended = self.add_batch(batch, scope)?;
+        let scope = if self.has_token_scopes { scope } else { DedupScope::Shared };
+        self.put(keys::idempotency(self.partition, scope, key), &appended.base_offset, Some(window));
         Ok(appended)
     }
 
-    fn add_batch(&mut self, batch: &RecordBatch) -> Result<Appended, Error> {
+    /// A producer's state as `scope` sees it, and the key for its next one.
+    fn producer_state(&self, scope: DedupScope, id: i64) -> Result<(Option<ProducerState>, String), Error> {
+        let shared_key = keys::producer(self.partition, DedupScope::Shared, id);
+        let shared = self.get::<ProducerState>(&shared_key)?;
+        if scope == DedupScope::Shared {
+            return Ok((shared, shared_key));
+        }
+        let own_key = keys::producer(self.partition, scope, id);
+        let own = self.get::<ProducerState>(&own_key)?;
+        // Another node may have learnt of the level first.
+        let key = if self.has_token_scopes || own.is_some() { own_key } else { shared_key };
+        Ok((own.filter(|own| own.supersedes(shared.as_ref())).or(shared), key))
+    }
+
+    fn add_batch(&mut self, batch: &RecordBatch, scope: DedupScope) -> Result<Appended, Error> {
         let Some(producer) = batch.producer() else { return Ok(self.place(batch)) };
-        let (key, base_offset) = (keys::producer(self.partition, producer.id), self.head.end_offset);
+        let ((state, key), base_offset) = (self.producer_state(scope, producer.id)?, self.head.end_offset);
         let sequenced =
             SequencedBatch { base_sequence: batch.base_sequence(), count: batch.offset_count(), base_offset };
         let expired_ms = self.time.latest_ms().saturating_sub(PRODUCER_TTL.as_millis() as u64);
         let remembers_since_ms = expired_ms.max(self.head.predecessor_deleted_ms);
-        match check_sequence(self.get(&key)?.as_ref(), producer, sequenced, remembers_since_ms)? {
+        match check_sequence(state.as_ref(), producer, sequenced, remembers_since_ms)? {
             SequenceCheck::Duplicate(base_offset) => Ok(Appended { base_offset, is_duplicate: true }),
             SequenceCheck::Next(state) => {
                 self.join_transaction(producer, batch.is_transactional())?;
@@ -225,7 +255,7 @@ impl<'a> AppendPlan<'a> {
     ) -> Result<Appended, Error> {
         let (id, marker_offset) = (transaction.producer.id, self.head.end_offset);
         let (registration_key, producer_key) =
-            (keys::transaction(self.partition, id), keys::producer(self.partition, id));
+            (keys::transaction(self.partition, id), keys::producer(self.partition, DedupScope::Shared, id));
         let registered = self.get::<TransactionRegistration>(&registration_key)?;
         let known_epoch = self.get::<ProducerState>(&producer_key)?.map(|state| state.epoch);
         let is_registered = registered.is_some_and(|registered| registered.number == transaction.number);
@@ -267,5 +297,73 @@ impl<'a> AppendPlan<'a> {
         self.backdating = self.backdating.min(Backdating::of_batch(batch, self.time.agreed_unix_ms()));
         self.head.end_offset += batch.offset_count();
         Appended { base_offset, is_duplicate: false }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dedup_scope::DedupScope::{Shared, Token};
+    use crate::topic::Topic;
+    use record_batch::Record;
+    use std::sync::Arc;
+
+    /// The keys of one partition.
+    #[derive(Default)]
+    struct StoredKeys(KnownValues);
+
+    impl StoredKeys {
+        /// Commits a request at a format level, and returns whether it was appended.
+        fn append(&mut self, level: u16, payload: &AppendPayload) -> Result<bool, Error> {
+            let partition =
+                Partition { topic: Arc::new(Topic { name: "t".into(), ..Topic::default() }), index: 0 };
+            let (head, time) = (PartitionHead::default(), ClusterTime::from_exact_ms(1));
+            let (mut known, wanted) = (self.0.clone(), keys_to_read(&partition, &head, payload));
+            known.retain(|key, _| wanted.contains(key));
+            let mut plan = AppendPlan::new(&partition, (&head, &known), time, None, FormatLevel(level));
+            let appended = plan.add(payload)?;
+            self.0.extend(plan.writes.into_iter().map(|(key, write)| (key, write.map(|(value, _)| value))));
+            Ok(!appended.is_duplicate)
+        }
+    }
+
+    fn sequenced(scope: DedupScope, epoch: i16, sequence: i32) -> AppendPayload {
+        let batch = RecordBatch::encode(&[Record::default()]);
+        AppendPayload::Batch(batch.with_producer(Producer { id: 7, epoch }, sequence, false), scope)
+    }
+
+    fn keyed(scope: DedupScope) -> AppendPayload {
+        let batch = RecordBatch::encode(&[Record::default()]);
+        AppendPayload::BatchOnce { batch, scope, key: "k".into(), window: PRODUCER_TTL }
+    }
+
+    /// Whatever an add-only token has sent with a producer id or an idempotency key, another's batch is appended once.
+    #[test]
+    fn an_add_only_token_neither_drops_nor_fences_other_batches() {
+        let mut stored = StoredKeys::default();
+        for scope in [Token(1), Token(2), Shared] {
+            for payload in [sequenced(scope, 0, 0), sequenced(scope, 1, 0), keyed(scope)] {
+                assert_eq!([5, 5].map(|level| stored.append(level, &payload).unwrap()), [true, false]);
+            }
+        }
+        for key in ["producer/7", "producer@0000000000000001/7", "once/k", "once@0000000000000002/k"] {
+            assert!(stored.0.contains_key(&format!("data/0000000000000000/{{t/0}}/{key}")), "{key}");
+        }
+    }
+
+    /// A token's retries are recognised while the nodes learn of level 5 one by one, and a shared epoch still fences it.
+    #[test]
+    fn a_token_keeps_its_sequence_across_the_upgrade() {
+        let (mut stored, scope) = (StoredKeys::default(), Token(1));
+        for payload in [sequenced(scope, 0, 0), keyed(scope)] {
+            assert_eq!([4, 5].map(|level| stored.append(level, &payload).unwrap()), [true, false]);
+        }
+        assert!(stored.0.keys().all(|key| !key.contains('@')));
+        for (sequence, levels) in [(1, [5, 4]), (2, [4, 5])] {
+            let payload = sequenced(scope, 0, sequence);
+            assert_eq!(levels.map(|level| stored.append(level, &payload).unwrap()), [true, false]);
+        }
+        assert!(stored.append(5, &sequenced(Shared, 1, 0)).unwrap());
+        assert!(matches!(stored.append(5, &sequenced(scope, 0, 3)), Err(Error::FencedProducer(_))));
     }
 }

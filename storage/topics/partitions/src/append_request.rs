@@ -1,5 +1,6 @@
 //! What a caller asks of a partition's appender, and how it gets the result.
 
+use crate::dedup_scope::DedupScope;
 use crate::error::Error;
 use crate::producer::TransactionId;
 use client::Transaction;
@@ -50,10 +51,11 @@ pub struct AppendOrderingGuard {
 pub(crate) type ExtendTransaction = dyn Fn(Transaction) -> Transaction + Send + Sync;
 
 pub(crate) enum AppendPayload {
-    Batch(RecordBatch),
-    /// A batch that is skipped if `key` exists.
+    Batch(RecordBatch, DedupScope),
+    /// A batch that is skipped if the partition remembers the idempotency key.
     BatchOnce {
         batch: RecordBatch,
+        scope: DedupScope,
         key: String,
         window: Duration,
     },
@@ -70,8 +72,15 @@ impl AppendPayload {
     /// The producer's batch. A marker's is made when it is committed.
     pub(crate) fn batch(&self) -> Option<&RecordBatch> {
         match self {
-            Self::Batch(batch) | Self::BatchOnce { batch, .. } | Self::BatchWith(batch, _) => Some(batch),
+            Self::Batch(batch, _) | Self::BatchOnce { batch, .. } | Self::BatchWith(batch, _) => Some(batch),
             Self::Marker { .. } => None,
+        }
+    }
+
+    pub(crate) fn scope(&self) -> DedupScope {
+        match self {
+            Self::Batch(_, scope) | Self::BatchOnce { scope, .. } => *scope,
+            Self::BatchWith(..) | Self::Marker { .. } => DedupScope::Shared,
         }
     }
 

@@ -14,7 +14,7 @@ use crate::topic::Partition;
 use bytes::Bytes;
 use chunks::StagedBlob;
 use client::{Transaction, Value, WritePrecondition};
-use proto::{FailureOutcome, Version};
+use proto::{FailureOutcome, FormatLevel, Version};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -102,8 +102,8 @@ impl AppendCommitter {
             let known = self.read_keys(&base, payloads).await?;
             let (time, blob) = (self.store.client.time().await?, staged.as_ref().map(StagedBlob::blob));
             // While the node does not know the format level, records count from their append, which only keeps them longer.
-            let may_backdate = self.store.has_backdated_entries().unwrap_or(false);
-            let mut plan = AppendPlan::new(&self.partition, (&base, &known), time, blob, may_backdate);
+            let level = self.store.format_level().unwrap_or(FormatLevel::CHUNKS);
+            let mut plan = AppendPlan::new(&self.partition, (&base, &known), time, blob, level);
             let results: Vec<_> = payloads.iter().map(|payload| plan.add(payload)).collect();
             if plan.is_empty() {
                 // No commit would confirm that the cached head, which these results rest on, is current.

@@ -107,7 +107,7 @@ mod tests {
             assert!(TopicData.blobs_of(key.as_bytes(), b"\xff").is_err());
             let described = TopicData.describe(key.as_bytes(), &value);
             assert_eq!(described, format!("{name}, partition 2, offsets 10 to 19"));
-            let once = keys::idempotency(&partition, "}/entry/");
+            let once = keys::idempotency(&partition, crate::dedup_scope::DedupScope::Shared, "}/entry/");
             for other in [keys::head(&partition), keys::topic(name), keys::deleted(name), once] {
                 assert_eq!(TopicData.blobs_of(other.as_bytes(), b"\xff").unwrap(), []);
             }

@@ -10,6 +10,7 @@
 //! | `data/<topic id>/{tag}/producer/<id>` | a producer's epoch and last sequences; expires |
 //! | `data/<topic id>/{tag}/transaction/<producer id>` | a transaction that may write to the partition; expires |
 //! | `data/<topic id>/{tag}/once/<idempotency key>` | the offset that an append got; expires |
+//! | `…/producer@<token hash>/<id>`, `…/once@<token hash>/<key>` | those of an [add-only token](crate::dedup_scope); level 5 |
 //! | `data/<topic id>/{tag}/conflict` | the last append that lost against another node's; expires |
 //! | `purge/{topics}/<topic id>` | a deleted topic whose data is not gone yet |
 //! | `deleted/{topics}/<name>` | when a topic of this name was last deleted; expires |
@@ -20,6 +21,7 @@
 //!
 //! The tag is `<name>/<partition>`. Numbers that are scanned have 16 hexadecimal digits, so that they sort.
 
+use crate::dedup_scope::DedupScope;
 use crate::topic::Partition;
 
 /// The space of the log's keys.
@@ -109,20 +111,21 @@ pub(crate) fn aborted_transaction(partition: &Partition, marker_offset: u64) -> 
     format!("{}{marker_offset:016x}", aborted_transactions(partition))
 }
 
+/// The prefix of the producers of all scopes.
 pub(crate) fn producers(partition: &Partition) -> String {
-    data(partition) + "/producer/"
+    data(partition) + "/producer"
 }
 
-pub(crate) fn producer(partition: &Partition, producer_id: i64) -> String {
-    format!("{}{producer_id}", producers(partition))
+pub(crate) fn producer(partition: &Partition, scope: DedupScope, producer_id: i64) -> String {
+    format!("{}{scope}/{producer_id}", producers(partition))
 }
 
 pub(crate) fn transaction(partition: &Partition, producer_id: i64) -> String {
     format!("{}/transaction/{producer_id}", data(partition))
 }
 
-pub(crate) fn idempotency(partition: &Partition, key: &str) -> String {
-    format!("{}/once/{key}", data(partition))
+pub(crate) fn idempotency(partition: &Partition, scope: DedupScope, key: &str) -> String {
+    format!("{}/once{scope}/{key}", data(partition))
 }
 
 pub(crate) fn conflict(partition: &Partition) -> String {

@@ -42,6 +42,7 @@ mod compaction_filter;
 mod config;
 mod damage;
 mod data_kind;
+mod dedup_scope;
 mod entry;
 mod error;
 mod group_index;

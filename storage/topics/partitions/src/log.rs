@@ -5,6 +5,7 @@ use crate::append_request::{AppendOrderingGuard, AppendPayload, PendingAppend};
 use crate::append_watch::{AppendWatch, AppendWatchers};
 use crate::appender::PartitionAppenders;
 use crate::config::TopicConfig;
+use crate::dedup_scope::DedupScope;
 use crate::error::Error;
 use crate::group_index::GroupIndex;
 use crate::group_quota::GroupQuota;
@@ -23,7 +24,7 @@ use proto::NodeId;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use record_batch::RecordBatch;
-use service_host::{Host, RequestMemory, Task};
+use service_host::{Caller, Host, RequestMemory, Task};
 use std::convert::Infallible;
 use std::fmt;
 use std::ops::Range;
@@ -41,6 +42,7 @@ pub struct Log {
     watchers: Arc<AppendWatchers>,
     maintenance: Arc<MaintenanceQueue>,
     groups: Arc<GroupIndex>,
+    scope: DedupScope,
 }
 
 impl Log {
@@ -74,7 +76,21 @@ impl Log {
         let watchers = Arc::new(AppendWatchers::new(store.clone()));
         let appenders =
             Arc::new(PartitionAppenders::new(store.clone(), watchers.clone(), maintenance.clone()));
-        Self { groups: Arc::new(GroupIndex::new(store.clone())), store, appenders, watchers, maintenance }
+        Self {
+            groups: Arc::new(GroupIndex::new(store.clone())),
+            store,
+            appenders,
+            watchers,
+            maintenance,
+            scope: DedupScope::Shared,
+        }
+    }
+
+    /// The same log, for batches whose producer ids or idempotency keys `caller` has chosen. Those of an add-only token never
+    /// make another token's batch a duplicate.
+    #[must_use]
+    pub fn for_sender(&self, caller: &Caller) -> Self {
+        Self { scope: DedupScope::of(caller), ..self.clone() }
     }
 
     /// The consumer groups that have offsets in topics.
@@ -237,7 +253,7 @@ impl Log {
     ///
     /// The result is an error if the batch is too large for the topic, or does not fit its producer's epoch, sequence or transaction.
     pub fn append(&self, partition: &Partition, batch: RecordBatch) -> PendingAppend {
-        self.appenders.enqueue(partition, AppendPayload::Batch(batch))
+        self.appenders.enqueue(partition, AppendPayload::Batch(batch, self.scope))
     }
 
     /// As [`append`](Self::append), unless the store has failed an earlier batch of `sequence`.
@@ -247,7 +263,7 @@ impl Log {
         partition: &Partition,
         batch: RecordBatch,
     ) -> PendingAppend {
-        self.appenders.enqueue_in(Some(sequence.clone()), partition, AppendPayload::Batch(batch))
+        self.appenders.enqueue_in(Some(sequence.clone()), partition, AppendPayload::Batch(batch, self.scope))
     }
 
     /// As [`append`](Self::append), unless the partition got a batch with this key within the last `window`.
@@ -258,8 +274,8 @@ impl Log {
         idempotency_key: &str,
         window: Duration,
     ) -> PendingAppend {
-        let key = keys::idempotency(partition, idempotency_key);
-        self.appenders.enqueue(partition, AppendPayload::BatchOnce { batch, key, window })
+        let (scope, key) = (self.scope, idempotency_key.to_owned());
+        self.appenders.enqueue(partition, AppendPayload::BatchOnce { batch, scope, key, window })
     }
 
     /// As [`append`](Self::append), in one transaction with the conditions and writes that `extend` adds after it has chosen a space.

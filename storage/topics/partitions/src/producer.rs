@@ -91,6 +91,11 @@ impl ProducerState {
         Self { epoch, recent: Vec::new() }
     }
 
+    /// Whether this state counts instead of the one in the [shared scope](crate::dedup_scope), which a higher epoch makes a fence.
+    pub(crate) fn supersedes(&self, shared: Option<&Self>) -> bool {
+        shared.is_none_or(|shared| shared.epoch <= self.epoch)
+    }
+
     pub(crate) fn last_batch(&self) -> Option<SequencedBatch> {
         self.recent.last().copied()
     }
