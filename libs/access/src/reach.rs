@@ -6,7 +6,7 @@ use crate::grant::{ALL, CLUSTER, Grant, KeyScope, TOPIC_KEYS_SPACE, TOPICS_SCOPE
 use crate::resource_scope::ResourceScope;
 use crate::s3_key::SIGNING_SPACE;
 use crate::token_role::AssignableTokenRole;
-use crate::topics::TOPICS;
+use crate::topics::{OFFSETS_SCOPE_PREFIX, TOPICS};
 use proto::Right;
 use std::fmt;
 
@@ -92,7 +92,11 @@ impl ReachProbe<'_> {
     }
 
     fn scope_flaw(&self, scope: &KeyScope) -> Option<String> {
-        let is_wider = |other: &&KeyScope| *other != scope && includes(other, scope);
+        // No wider scope lets a reader share another token's consumer group.
+        let shares_groups = scope.space == TOPICS_SCOPE
+            && scope.prefix.starts_with(OFFSETS_SCOPE_PREFIX)
+            && !self.may(Right::Write, scope);
+        let is_wider = |other: &&KeyScope| !shares_groups && *other != scope && includes(other, scope);
         if let Some(wider) = self.limits.keys.iter().find(is_wider) {
             Some(format!("has no effect: --keys {wider} includes it"))
         } else if scope.prefix.ends_with(['*', '>']) {

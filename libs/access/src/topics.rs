@@ -21,7 +21,18 @@ pub(crate) const TOPICS: ResourceScope = ResourceScope {
     space: "flotilla-log",
 };
 
+/// How a topic scope begins that names consumer groups, as in `--keys 'topics/@offsets/{billing}/'`.
+pub(crate) const OFFSETS_SCOPE_PREFIX: &str = "@offsets/";
+
 impl Caller {
+    /// Whether the caller has a scope for consumer groups that covers the offsets with this key prefix. One for all keys or all
+    /// topics does not count.
+    pub fn has_offsets_scope(&self, offsets_prefix: &str) -> bool {
+        let covers =
+            |scope: &str| scope.starts_with(OFFSETS_SCOPE_PREFIX) && offsets_prefix.starts_with(scope);
+        matches!(self, Self::Holder(holder) if holder.limits.prefixes_in(TOPICS_SCOPE).any(covers))
+    }
+
     /// Checks that the caller has the right `needs` for a topic. The empty name means all topics.
     ///
     /// # Errors

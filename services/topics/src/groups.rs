@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Caller, Host, JsonBody, Problem, Right};
-use service_partitions::{Log, Partition, PartitionBounds, Topic, encode_expiring_offset};
+use service_partitions::{GroupUser, Log, Partition, PartitionBounds, Topic, encode_expiring_offset};
 use std::collections::BTreeMap;
 
 /// A topic's description starts no further group after this many offsets.
@@ -135,7 +135,11 @@ pub(crate) async fn commit_offsets(
     let mut retries = host.client().conflict_retries("commit a group's offsets");
     loop {
         retries.begin_attempt().await?;
-        let charge = log.groups().admit(&caller, &topic, &group, 0).await.map_err(to_problem)?;
+        let charge = log
+            .groups()
+            .admit_user(GroupUser::new(&host, &caller), &topic, &group, 0)
+            .await
+            .map_err(to_problem)?;
         if charge.guard(transaction.clone()).commit().await?.held {
             return Ok(NoContent);
         }

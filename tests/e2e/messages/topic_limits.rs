@@ -51,6 +51,7 @@ async fn topics_hold_against_limited_tokens() {
     offsets_are_capped_for_each_token(&broker).await;
     lag_metrics_need_the_right_to_read_topics(&broker.node).await;
     members_are_capped_for_each_token(&broker).await;
+    readers_move_only_their_own_offsets(&broker).await;
     add_only_tokens_destroy_nothing(&broker).await;
     senders_drop_no_batch_of_others(&broker).await;
     transactions_belong_to_their_token(&broker).await;
@@ -143,6 +144,56 @@ async fn members_are_capped_for_each_token(broker: &Broker) {
     until("the quota is free", async || join(&mut *greedy.lock().await, "j8").await.0 == MEMBER_ID_REQUIRED)
         .await;
     assert_eq!(init_producer(&mut other).await, CLUSTER_AUTHORIZATION_FAILED);
+}
+
+/// No request of another reader moves or deletes a group's offsets, unless its token names the group or the owner is revoked.
+async fn readers_move_only_their_own_offsets(broker: &Broker) {
+    let (node, fields) = (&broker.node, EncodedFields::default);
+    let commit = async |token: &str, group: &str| {
+        let line = format!("PUT /v1/topics/plain/groups/{group}");
+        node.api_as(1, token).send(&line, r#"{"next":"0:0"}"#).await.status
+    };
+    let (owner, mut own_kafka) = broker.user("billing", "read").await;
+    let (reader, mut kafka) = broker.user("reader", "read").await;
+    let keys = ["topics/plain/", "topics/@offsets/{bills}/"];
+    let partner = node
+        .create_token(json!({"name": "partner", "role": "read", "services": ["topics"], "keys": keys}))
+        .await;
+    for (token, group, status) in [
+        (&owner, "bills", 204),
+        (&reader, "bills", 403),
+        (&partner, "bills", 204),
+        (&node.admin, "bills", 204),
+        (&owner, "bills", 204),
+        (&partner, "program", 403),
+    ] {
+        assert_eq!(commit(token, group).await, status, "{group}");
+    }
+
+    let (group, refused) = (|| fields().string("bills"), GROUP_AUTHORIZATION_FAILED.to_be_bytes());
+    let offset = fields().topic("plain", 1).i32(0).i64(0).string("").0;
+    let offset_commit = group().i32(-1).string("").i64(-1).raw(&offset);
+    assert!(own_kafka.call(8, 2, offset_commit.clone()).await.ends_with(&[0, 0]));
+    assert!(kafka.call(8, 2, offset_commit).await.ends_with(&refused));
+    assert!(kafka.call(42, 0, fields().i32(1).string("bills")).await.ends_with(&refused));
+    assert!(kafka.call(47, 0, group().topic("plain", 1).i32(0)).await.starts_with(&refused));
+    let subscription = fields().i16(0).i32(1).string("plain").i32(-1).0;
+    let join = group().i32(60_000).i32(60_000).string("").string("consumer").i32(1).string("range");
+    assert!(kafka.call(11, 4, join.bytes(&subscription)).await[4..].starts_with(&refused));
+    assert!(kafka.call(68, 0, consumer_join_request("bills", "", "plain")).await[5..].starts_with(&refused));
+
+    let ((_, mut copier), id) = (broker.user("copier", "append").await, || fields().string("copy"));
+    let producer = copier.call(22, 0, id().i32(600_000)).await.split_off(6);
+    assert!(copier.call(25, 0, id().raw(&producer).string("bills")).await.ends_with(&[0, 0]));
+    assert!(copier.call(28, 0, id().string("bills").raw(&producer).raw(&offset)).await.ends_with(&refused));
+
+    assert!(
+        own_kafka.call(68, 0, consumer_join_request("starting", "", "plain")).await[5..].starts_with(&[0, 0])
+    );
+    assert_eq!(commit(&reader, "starting").await, 403, "its member has yet to commit");
+
+    node.cli().expect(0, "token revoke billing").await;
+    until("a successor takes the group over", async || commit(&reader, "bills").await == 204).await;
 }
 
 async fn init_producer(kafka: &mut RawClient) -> i16 {

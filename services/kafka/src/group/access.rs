@@ -1,18 +1,25 @@
 //! Who may use a group. Tokens name topics and not groups, so a group belongs to its topics: those that its members subscribe
 //! to, or did when it last had members, and those committed since. A request needs a token that reads all of them.
+//! Its offsets also have [owners](service_partitions::GroupIndex::authorize).
 
 use super::coordinator::with_group;
 use super::loaded::LoadedGroup;
 use super::machine::ClaimedMemberIdentity;
 use super::protocols::GroupMachine;
-use super::quota::{GroupGrowth, to_commit_error};
+use super::quota::{GroupGrowth, charge_failure, to_commit_error};
 use super::store::GroupFence;
 use super::subscription::names_bytes;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use access::PermissionTarget;
 use service_host::{Caller, Right};
+use service_partitions::GroupUser;
 use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a join waits to learn who owns the group's offsets.
+const JOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest group id. It is escaped in keys, beside a topic's name.
 const GROUP_ID_BYTES_MAX: usize = 255;
@@ -40,6 +47,31 @@ pub(super) fn authorize_group<'a>(
     authorize_consumer(caller)?;
     let may_read = |topic: &String| caller.may_access_topic(Right::Read, topic).is_ok();
     if topics.into_iter().all(may_read) { Ok(()) } else { Err(ErrorCode::GroupAuthorizationFailed) }
+}
+
+/// Refuses a reader if the group's offsets in one of `topics` are another token's.
+pub(super) async fn authorize_offsets(
+    context: &RequestContext,
+    group_id: &str,
+    topics: &BTreeSet<String>,
+) -> Result<(), ErrorCode> {
+    let user = GroupUser::coordinated(&context.broker.host, &context.caller);
+    for topic in topics {
+        context.broker.log.groups().authorize(user, topic, group_id).await.map_err(charge_failure)?;
+    }
+    Ok(())
+}
+
+/// Keeps out a member that would take partitions and could not commit. Every commit is checked, so in doubt the member joins.
+pub(super) async fn authorize_new_member(
+    context: &RequestContext,
+    group_id: &str,
+    topics: &BTreeSet<String>,
+) -> Result<(), ErrorCode> {
+    match timeout(JOIN_CHECK_TIMEOUT, authorize_offsets(context, group_id, topics)).await {
+        Ok(refusal @ Err(ErrorCode::GroupAuthorizationFailed)) => refusal,
+        _ => Ok(()),
+    }
 }
 
 /// As [`with_group`], if the id is valid and the request's caller may use the group.

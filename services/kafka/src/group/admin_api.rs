@@ -1,6 +1,6 @@
 //! DescribeGroups, ListGroups and DeleteGroups. A group that has offsets but no record, as a Rust program's does, is empty.
 
-use super::access::{authorize_deletion, authorize_group, with_authorized_group};
+use super::access::{authorize_deletion, authorize_group, authorize_offsets, with_authorized_group};
 use super::offsets::{OffsetStore, StoredOffset};
 use super::protocols::GroupMachine;
 use super::quota::delete_with_charge;
@@ -197,6 +197,8 @@ async fn delete_group(context: &RequestContext, group_id: &str) -> Result<(), Er
         return Err(ErrorCode::NonEmptyGroup);
     }
     let offsets = authorized_offsets(context, group_id).await?;
+    let topics = offsets.iter().map(|offset| offset.key.topic.clone()).collect_set();
+    authorize_offsets(context, group_id, &topics).await?;
     let deletions: Vec<_> = offsets.iter().map(StoredOffset::to_deletion).collect();
     if deletions.is_empty() && !fence.is_stored() {
         return Err(ErrorCode::GroupIdNotFound);
@@ -208,7 +210,6 @@ async fn delete_group(context: &RequestContext, group_id: &str) -> Result<(), Er
         // A client has used the group meanwhile; this code makes the caller try again.
         return Err(ErrorCode::CoordinatorLoadInProgress);
     }
-    let topics = offsets.into_iter().map(|offset| offset.key.topic).collect_set();
     for topic in topics {
         context.broker.log.groups().release_if_empty(&topic, group_id).await;
     }

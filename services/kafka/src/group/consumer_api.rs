@@ -1,6 +1,6 @@
 //! ConsumerGroupHeartbeat and ConsumerGroupDescribe: the requests of the consumer protocol.
 
-use super::access::{authorize_consumer, with_authorized_group, with_growing_group};
+use super::access::{authorize_consumer, authorize_new_member, with_authorized_group, with_growing_group};
 use super::admin_api::{GROUP_OPERATIONS, distinct};
 use super::consumer::{ConsumerGroup, ConsumerHeartbeat, HeartbeatReply, JOIN_EPOCH, STATIC_LEAVE_EPOCH};
 use super::loaded::LoadedGroup;
@@ -162,6 +162,9 @@ async fn heartbeat(
         return Ok(HeartbeatReply { epoch, interval_ms: 0, assignment: None });
     }
     let heartbeat = parse_heartbeat(context, request)?;
+    if let (JOIN_EPOCH, Some(topics)) = (epoch, &heartbeat.names) {
+        authorize_new_member(context, &group_id, topics).await?;
+    }
     let growing = heartbeat.describes_member().then(|| heartbeat.clone());
     let work = move |loaded: &mut LoadedGroup| loaded.consumer_heartbeat(heartbeat, caller);
     let (reply, _) = match growing {

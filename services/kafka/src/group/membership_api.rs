@@ -1,6 +1,6 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup: the requests with which members share out their work.
 
-use super::access::{authorize_group, with_authorized_group, with_growing_group};
+use super::access::{authorize_group, authorize_new_member, with_authorized_group, with_growing_group};
 use super::machine::{ClaimedMemberIdentity, JoinRequest, JoinedGeneration, SyncRequest};
 use super::protocols::GroupMachine;
 use super::record::{GROUP_BYTES_MAX, MEMBERS_BYTES_MAX, MemberProtocol, MemberRecord};
@@ -117,6 +117,9 @@ async fn join_generation(
     }
     let topics = subscribed_topics(&join.protocol_type, &join.protocols);
     authorize_group(&context.caller, &topics)?;
+    if join.member_id.is_empty() {
+        authorize_new_member(context, group_id, &topics).await?;
+    }
     let protocols =
         join.protocols.iter().map(|each| size_of_val(each) + each.name.len() + each.metadata.len());
     let names = [&join.client_id, &join.unused_member_id].into_iter().chain(&join.instance_id);

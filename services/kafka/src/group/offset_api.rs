@@ -1,7 +1,8 @@
 //! OffsetCommit, OffsetFetch and OffsetDelete. Each needs the right to read the offsets' topics.
 
 use super::access::{
-    admit_commit, authorize_consumer, authorize_deletion, check_group_id, with_authorized_group,
+    admit_commit, authorize_consumer, authorize_deletion, authorize_offsets, check_group_id,
+    with_authorized_group,
 };
 use super::loaded::LoadedGroup;
 use super::machine::ClaimedMemberIdentity;
@@ -364,6 +365,7 @@ async fn delete(
         }
         topics.push(TopicErrors { name, partitions });
     }
+    authorize_offsets(context, group_id, &changed_topics).await?;
     let deletions: Vec<_> = keys.into_iter().map(OffsetChange::Delete).collect();
     if !store.write(&fence, &deletions).await.map_err(store_failure)? {
         return Err(ErrorCode::CoordinatorLoadInProgress);

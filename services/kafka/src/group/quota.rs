@@ -10,7 +10,7 @@ use crate::error_code::ErrorCode;
 use client::Range;
 use client::log::{CommittedOffset, OFFSETS_PREFIX, OffsetKey};
 use service_host::Caller;
-use service_partitions::{Error, GroupCharge, Topic, kafka_group_key};
+use service_partitions::{Error, GroupCharge, GroupUser, Topic, kafka_group_key};
 use service_recipes::{missing_space_as_empty, to_json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,11 +34,12 @@ pub(super) fn charge_key(group_id: &str) -> String {
     kafka_group_key(CHARGES, group_id)
 }
 
-/// Clients report the code of an exceeded quota to their application, and retry after the other.
+/// Clients report the code of an exceeded quota to their application, and retry after `NOT_COORDINATOR`.
 pub(super) fn charge_failure(error: Error) -> ErrorCode {
     tracing::debug!(%error, "the charge of a consumer group was not changed");
     match error {
         Error::GroupQuotaExceeded(_) => ErrorCode::GroupMaxSizeReached,
+        Error::ForeignGroup(_) => ErrorCode::GroupAuthorizationFailed,
         _ => ErrorCode::NotCoordinator,
     }
 }
@@ -48,7 +49,7 @@ pub(super) fn to_commit_error(code: ErrorCode) -> ErrorCode {
     if code == ErrorCode::GroupMaxSizeReached { ErrorCode::InvalidCommitOffsetSize } else { code }
 }
 
-/// Charges the caller for `offsets`, which `claim` commits in `topic`.
+/// Charges the caller for `offsets`, which `claim` commits in `topic`, unless the group is another token's.
 pub(crate) async fn charge_offsets(
     context: &RequestContext,
     group_id: &str,
@@ -63,7 +64,8 @@ pub(crate) async fn charge_offsets(
     }
     // As it is stored, without its quotes.
     let metadata_bytes = offsets.values().map(|offset| to_json(&offset.metadata).len() - 2).max();
-    let charge = groups.admit(&context.caller, topic, group_id, metadata_bytes.unwrap_or(0)).await;
+    let user = GroupUser::coordinated(&context.broker.host, &context.caller);
+    let charge = groups.admit_user(user, topic, group_id, metadata_bytes.unwrap_or(0)).await;
     charge.map_err(charge_failure).map_err(to_commit_error)
 }
 

@@ -73,6 +73,9 @@ pub enum Error {
     /// The caller's consumer groups take all the memory that they may.
     #[error("{0}")]
     GroupQuotaExceeded(String),
+    /// The caller may only read the topic, and the consumer group is another's.
+    #[error("{0}")]
+    ForeignGroup(String),
     /// A condition that the caller added to the append does not hold.
     #[error("a condition of the append does not hold")]
     ConditionFailed,
@@ -133,7 +136,7 @@ impl From<Error> for proto::Error {
             }
             Error::Batch(BatchError::TooLarge(_)) => Code::ValueTooLarge,
             Error::DamagedRecords { .. } => Code::Internal,
-            Error::GroupQuotaExceeded(_) => Code::Forbidden,
+            Error::GroupQuotaExceeded(_) | Error::ForeignGroup(_) => Code::Forbidden,
             _ => Code::BadRequest,
         };
         Self::new(code, error.to_string())

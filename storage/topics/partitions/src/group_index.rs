@@ -4,7 +4,10 @@
 //! A commit by a reader is conditional on its charge, and a charge goes only together with its offsets. Rust programs and earlier
 //! releases write offsets without one; [`upkeep`] indexes those.
 
+mod ownership;
 mod upkeep;
+
+pub use ownership::GroupUser;
 
 use crate::catalog::fresh_topic;
 use crate::error::Error;
@@ -122,7 +125,7 @@ impl GroupIndex {
     }
 
     /// Lets `group` commit offsets in `topic` whose metadata is stored in up to `metadata_bytes` each. The commit must be
-    /// [guarded](GroupCharge::guard) by the result.
+    /// [guarded](GroupCharge::guard) by the result. It ignores who owns the group: consumers need [`admit_user`](Self::admit_user).
     ///
     /// # Errors
     /// [`Error::GroupQuotaExceeded`].

@@ -12,7 +12,7 @@ use client::{Transaction, Value, WritePrecondition};
 use serde::{Deserialize, Serialize};
 use service_host::{Caller, ExhaustionLog};
 use service_recipes::{missing_space_as_empty, stable_hash, to_json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -51,6 +51,17 @@ struct ChargeRecord {
     bytes: u64,
     /// The cluster time of the charge, of its renewal or of its restore.
     charged_ms: u64,
+    /// Only for offsets, from a token's first commit at format level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    owners: Option<GroupOwners>,
+}
+
+/// The tokens that move a group's offsets in a topic, even if they may only read it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GroupOwners {
+    pub(crate) tokens: BTreeSet<String>,
+    /// Until this Unix time, every token that commits becomes an owner.
+    pub(crate) open_until_ms: u64,
 }
 
 impl ChargeRecord {
@@ -81,6 +92,14 @@ impl GroupCharge {
 
     pub(crate) fn charged_ms(&self) -> Option<u64> {
         self.record().map(|record| record.charged_ms)
+    }
+
+    pub(crate) fn payer(&self) -> Option<&str> {
+        self.record()?.payer.as_deref()
+    }
+
+    pub(crate) fn owners(&self) -> Option<&GroupOwners> {
+        self.record()?.owners.as_ref()
     }
 
     fn record(&self) -> Option<&ChargeRecord> {
@@ -135,7 +154,7 @@ impl GroupQuota {
     /// Moves the time of the charge at `key`, if there is one, to about now.
     pub(crate) async fn renew(&self, key: &str) -> Result<(), Error> {
         let charge = self.read(key).await?;
-        if let Some(ChargeRecord { payer, bytes, charged_ms }) = charge.record()
+        if let Some(ChargeRecord { payer, bytes, charged_ms, .. }) = charge.record()
             && self.store.client.time().await?.has_passed(charged_ms.saturating_add(RENEWAL_INTERVAL_MS))
         {
             self.set(&charge, payer.as_deref(), *bytes).await?;
@@ -147,7 +166,15 @@ impl GroupQuota {
     pub(crate) async fn set(&self, old: &GroupCharge, payer: Option<&str>, bytes: u64) -> Result<(), Error> {
         let (payer, charged_ms) = (payer.map(str::to_owned), self.store.client.time().await?.latest_ms());
         let transaction = self.store.client.space(self.space).transaction();
-        self.replace(old, Some(&ChargeRecord { payer, bytes, charged_ms }), transaction).await.map(drop)
+        let new = ChargeRecord { payer, bytes, charged_ms, owners: old.owners().cloned() };
+        self.replace(old, Some(&new), transaction).await.map(drop)
+    }
+
+    /// Does nothing if `old` has changed.
+    pub(crate) async fn set_owners(&self, old: &GroupCharge, owners: GroupOwners) -> Result<(), Error> {
+        let new = old.record().map(|record| ChargeRecord { owners: Some(owners), ..record.clone() });
+        let transaction = self.store.client.space(self.space).transaction();
+        self.replace(old, new.as_ref(), transaction).await.map(drop)
     }
 
     async fn replace(
@@ -226,5 +253,9 @@ mod tests {
         let mut value = br#"{"payer":"shop","bytes":9,"charged_ms":5}"#.to_vec();
         restart_charge(b"", &mut value, 7).unwrap();
         assert_eq!(value, br#"{"payer":"shop","bytes":9,"charged_ms":7}"#);
+        let owned = br#"{"payer":"a","bytes":9,"charged_ms":7,"owners":{"tokens":["a"],"open_until_ms":3}}"#;
+        let mut value = owned.to_vec();
+        restart_charge(b"", &mut value, 7).unwrap();
+        assert_eq!(value, owned);
     }
 }

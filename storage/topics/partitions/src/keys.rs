@@ -16,7 +16,7 @@
 //! | `deleted/{topics}/<name>` | when a topic of this name was last deleted; expires |
 //! | `created/{topics}` | the id of the topic that was created last; expires; level 4 |
 //! | `producer-id/<id>` | a recently issued producer id; expires |
-//! | `group-charges/<topic id>/<a group's prefix of offsets in the topic>` | who pays for those offsets, as JSON; level 4 |
+//! | `group-charges/<topic id>/<a group's prefix of offsets in the topic>` | who pays for those offsets, as JSON; level 4, and 5 for their owners |
 //! | `group-usage/{topics}/<token>` | the sum of a token's charges; level 4 |
 //!
 //! The tag is `<name>/<partition>`. Numbers that are scanned have 16 hexadecimal digits, so that they sort.

@@ -25,7 +25,7 @@
 //! ```
 //!
 //! # What is missing
-//! Callers check permissions. This crate coordinates no group. Appends to one partition at several nodes take turns; they
+//! Callers check permissions for topics. This crate coordinates no group. Appends to one partition at several nodes take turns; they
 //! are not forwarded to one node.
 
 mod abort_removal;
@@ -78,7 +78,7 @@ pub use append_watch::AppendWatch;
 pub use config::*;
 pub use data_kind::{KAFKA_GROUPS, KAFKA_SPACE, TopicData, kafka_group_key};
 pub use error::Error;
-pub use group_index::{GroupIndex, encode_expiring_offset};
+pub use group_index::{GroupIndex, GroupUser, encode_expiring_offset};
 pub use group_quota::{GroupCharge, GroupQuota};
 pub use kafka_membership::KafkaMembership;
 pub use keys::{SPACE, TOPICS as TOPIC_KEY_PREFIX};

@@ -126,11 +126,11 @@ async fn send(protocol: &str, address: &str, caller: &TestCaller, request: &str,
             if !is_refused && reply.contains("ERR") { Err(reply) } else { Ok(!is_refused) }
         }
         "kafka" => {
-            let attempt = async || match kafka_error_code(address, &caller.token, verb, target, now_ms).await
-            {
-                Some(code) if COORDINATOR_NOT_READY.contains(&code) => None,
-                code => Some(code.is_some_and(|code| !AUTHORIZATION_FAILED.contains(&code))),
-            };
+            let attempt =
+                async || match kafka_error_code(address, &caller.token, verb, target, body, now_ms).await {
+                    Some(code) if COORDINATOR_NOT_READY.contains(&code) => None,
+                    code => Some(code.is_some_and(|code| !AUTHORIZATION_FAILED.contains(&code))),
+                };
             Ok(eventually("the coordinator is ready", attempt).await)
         }
         "zookeeper" => zookeeper_verdict(address, &caller.token, verb, target).await,
@@ -169,7 +169,14 @@ fn http_verdict(reply: &Reply) -> Verdict {
 }
 
 /// `None` if the broker refuses the token or closes the connection.
-async fn kafka_error_code(address: &str, token: &str, api: &str, name: &str, now_ms: i64) -> Option<i16> {
+async fn kafka_error_code(
+    address: &str,
+    token: &str,
+    api: &str,
+    name: &str,
+    group: &str,
+    now_ms: i64,
+) -> Option<i16> {
     let mut client = RawClient::authenticate(address, token).await.ok()?;
     let (fields, timeout_ms) = (EncodedFields::default(), 60_000);
     // The sizes of the start of an array with one topic, and with one partition in it.
@@ -180,7 +187,7 @@ async fn kafka_error_code(address: &str, token: &str, api: &str, name: &str, now
         "Fetch" => (1, 4, fetch_request(name, [0, 0, 1], &[(0, 1)]), 4 + partition),
         "ListOffsets" => (2, 1, fields.i32(-1).topic(name, 1).i32(0).i64(-1), partition),
         "OffsetCommit" => {
-            let group = fields.string(name).i32(-1).string("").i64(-1);
+            let group = fields.string(group).i32(-1).string("").i64(-1);
             (8, 2, group.topic(name, 1).i32(0).i64(0).string(""), partition)
         }
         "DescribeGroups" => (15, 0, fields.i32(1).string(name), 4),
