@@ -44,7 +44,10 @@ impl ChainVerifier {
 
     async fn verify_link(&self, link: &StoredBackup, with_packs: bool) -> bool {
         match self.depth {
-            VerificationDepth::FileNames => link.folder.has_files(link.manifest.data_file_names()),
+            VerificationDepth::FileNames => {
+                let packs = link.manifest.pack_names().filter(|_| with_packs);
+                link.folder.has_files(link.manifest.parts.iter().chain(packs))
+            }
             VerificationDepth::Checksums => verify_backups(std::slice::from_ref(link), with_packs)
                 .await
                 .inspect_err(|why| tracing::warn!("a backup does not count towards --keep: {why}"))

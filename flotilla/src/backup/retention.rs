@@ -134,7 +134,7 @@ impl DatedBackupsFolder {
             std::fs::remove_dir_all(self.folder.address.join(name))
                 .map_err(|error| self.io_failure(&error))?;
         }
-        let made = StoredBackup::open_backup(made)?;
+        let made = StoredBackup::open_backup(made).map_err(|_| PruneError::NewBackupDamaged)?;
         // `timeline` has already warned of those that cannot be read.
         let (inaccessible, others): (Vec<&String>, Vec<_>) =
             names.iter().filter(|name| !name.starts_with('.')).partition(|name| self.is_inaccessible(name));
