@@ -62,6 +62,12 @@ impl FormatLevel {
     /// The tokens that own a consumer group, and each add-only token's own producer sequences and idempotency keys.
     pub const TOPIC_CLIENT_TOKENS: Self = Self(5);
 
+    /// Positions of log lines that name the end of their search, which a node of level 4 refuses as a cursor.
+    pub const SEARCH_ENDS: Self = Self(5);
+
+    /// Samples that replace no other, and the tokens that pushed a group's metrics.
+    pub const ADD_ONLY_SAMPLES: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }
