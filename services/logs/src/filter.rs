@@ -73,8 +73,7 @@ impl LineFilter {
 
     /// Whether a new search selects and sorts by the lines' times. A node of level 3 could not continue such a search.
     pub(crate) fn is_sorted_by_time(&self, host: &Host) -> bool {
-        let level = host.chunks().ok().and_then(|chunks| chunks.format_level().ok());
-        self.time != BY_ARRIVAL && level > Some(FormatLevel::CHUNKS)
+        self.time != BY_ARRIVAL && format_level(host) > Some(FormatLevel::CHUNKS)
     }
 
     pub(crate) fn resolve_at(&self, now_ms: u64) -> Result<LineQuery, Problem> {
@@ -116,6 +115,11 @@ impl LineFilter {
         let pairs = pairs.filter(|(_, value)| !value.is_empty());
         form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish()
     }
+}
+
+/// The cluster's level, if this node knows it.
+pub(crate) fn format_level(host: &Host) -> Option<FormatLevel> {
+    host.chunks().ok()?.format_level().ok()
 }
 
 /// Makes the lines show the time that their search goes by.

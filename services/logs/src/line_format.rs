@@ -6,7 +6,7 @@ use proto::{Code, Error};
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_cli::escape::escape_line;
-use service_lines::{Line, LineCursor, Severity, write_escaped};
+use service_lines::{Line, LineCursor, LinePosition, Severity, write_escaped};
 use service_recipes::to_json;
 use std::str::FromStr;
 
@@ -20,8 +20,8 @@ pub(crate) enum FormattedLine {
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct LineFields {
-    /// The line's place in the order that all nodes share; positions sort as text. In a page that is sorted by time, a
-    /// third part follows, so that it continues that order as a cursor.
+    /// The line's place in the order that all nodes share; positions sort as text. In a page that is sorted by time,
+    /// further parts follow the two that identify the line. As a cursor it gives the rest of the search, and then all later arrivals.
     position: String,
     /// When it arrived, in milliseconds since 1970.
     time_ms: u64,
@@ -50,11 +50,12 @@ pub(crate) enum LineFormat {
 }
 
 impl LineFormat {
-    pub(crate) fn format_line(self, line: &Line, is_sorted_by_time: bool) -> FormattedLine {
+    /// `sorted_end` is the end that the line's position names, if it was sorted by time.
+    pub(crate) fn format_line(self, line: &Line, sorted_end: Option<LinePosition>) -> FormattedLine {
         if self == Self::Fields {
             let mut fields = LineFields::new(line);
-            if is_sorted_by_time {
-                fields.position = LineCursor::sorted_position_of(line);
+            if let Some(end) = sorted_end {
+                fields.position = LineCursor::position_in_search(line, end);
             }
             return FormattedLine::Fields(Box::new(fields));
         }

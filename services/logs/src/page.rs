@@ -24,7 +24,7 @@ use service_cli::escape::escape_line;
 use service_cli::terminal::format_bytes;
 use service_host::html::{format_time, render_table};
 use service_host::{ConsolePageRequest, Failure, Host, Problem, with_relative_urls};
-use service_lines::{LineQuery, LineSources, LineStore, LineUsage};
+use service_lines::{LineQuery, LineSources, LineStore, LineUsage, search_advice};
 use service_segments::{ClusterSenders, cluster_senders};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -218,7 +218,9 @@ fn render_empty(filter: &LineFilter, usage: &LineUsage, listing: &LineListing) -
                     @let by_arrival = LineFilter { time: BY_ARRIVAL.to_owned(), ..filter.clone() };
                     p.soft { "If a sender's clock may be wrong, " a href=(page_url(&by_arrival, &[])) { "search by arrival" } "." }
                 }
-                @if !filter.q.is_empty() {
+                @if let Some(advice) = search_advice(&filter.q) {
+                    p.soft { "Note that " (escape_line(advice)) "." }
+                } @else if !filter.q.is_empty() {
                     p.soft { "A search finds whole words: " code { "time*" } " also finds " code { "timeout" } "." }
                 }
             }

@@ -2,8 +2,9 @@
 //!
 //! A page names its cursor and its range in absolute times, from which any node continues without a gap or a repetition.
 //! A search is sorted by the lines' times, and its last cursor is a position, from which later arrivals follow in their order.
+//! A line's position names the end of its search too, so a reader that polls from it misses no line that sorts before it.
 
-use crate::filter::{LineFilter, choose_times, filter_query, format_timestamp};
+use crate::filter::{LineFilter, choose_times, filter_query, format_level, format_timestamp};
 use crate::line_format::{FormattedLine, LineFormat};
 use axum::body::{Body, Bytes};
 use axum::extract::{Query, State};
@@ -11,12 +12,13 @@ use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIO
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use futures_util::{StreamExt, stream};
-use proto::{Code, Error};
+use proto::{Code, Error, FormatLevel};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{BudgetHolder, Host, Problem};
 use service_lines::{
     Direction, LineCursor, LinePage, LinePosition, LineQuery, LineStore, PageMemory, SortedPage,
+    search_advice,
 };
 use service_segments::run_blocking;
 use std::str::FromStr;
@@ -32,7 +34,7 @@ filter_query! {
     pub(crate) struct SearchQuery {
         /// The most lines of the page: 1 to 10,000, default 1,000.
         limit: Option<usize>,
-        /// Continues after this `cursor` of a page or `position` of a line, in the order of that page.
+        /// Continues after this `cursor` of a page or `position` of a line, in the order of that page. Later arrivals come last.
         cursor: Option<String>,
         /// With `true`, the newest lines come first.
         backward: Option<bool>,
@@ -72,6 +74,9 @@ pub(crate) struct SearchPage<L> {
     pub(crate) since: Option<String>,
     /// `until` as an absolute time.
     pub(crate) until: Option<String>,
+    /// On an empty page: why `q` was taken word for word, if it seems to have operators.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    advice: Option<String>,
     /// Held until the page is serialized. The HTTP layer counts the response.
     #[serde(skip)]
     _memory: PageMemory,
@@ -82,7 +87,7 @@ pub(crate) async fn search_lines(
     Query(request): Query<SearchQuery>,
 ) -> Result<Json<SearchPage<FormattedLine>>, Problem> {
     let format = parse_parameter(&request.format)?.unwrap_or(LineFormat::Fields);
-    let (cursor, end) = (parse_parameter(&request.cursor)?, parse_parameter(&request.end)?);
+    let (cursor, end) = (parse_parameter::<LineCursor>(&request.cursor)?, parse_parameter(&request.end)?);
     let limit = request.limit.unwrap_or(PAGE_LINES_DEFAULT);
     if !(1..=PAGE_LINES_MAX).contains(&limit) {
         return Err(Problem::bad_request(format!("limit must be 1 to {PAGE_LINES_MAX}: {limit}")));
@@ -92,10 +97,25 @@ pub(crate) async fn search_lines(
         Some(true) => Direction::Backward,
         _ => Direction::Forward,
     };
-    let search = LineSearch::new(&host, request.filter()).await?;
-    let is_sorted_by_time = search.is_sorted_by_time && !matches!(cursor, Some(LineCursor::Position(_)));
-    to_reply(search.page(cursor, end, direction, limit).await?, &search.query, format, is_sorted_by_time)
-        .await
+    let (filter, is_forward) = (request.filter(), direction == Direction::Forward);
+    let is_open_ended = is_forward && filter.time.is_empty() && filter.until.is_empty();
+    let mut search = LineSearch::new(&host, filter).await?;
+    if is_open_ended {
+        // As for a follower, `since` must not hide a later arrival whose sender has buffered it. Sorted pages are unaffected.
+        search.store = LineStore::of(&host);
+    }
+    let has_search_ends = format_level(&host) >= Some(FormatLevel::SEARCH_ENDS);
+    let position = request.cursor.as_deref().filter(|_| is_forward && has_search_ends);
+    let page = match position.and_then(|text| LineCursor::resuming_search(text, end)) {
+        Some(rest) => search.page_with_later_arrivals(rest, end, limit).await?,
+        None => search.page(cursor, end, direction, limit).await?,
+    };
+    // Where both orders agree, a line needs no end but itself, and so has the same position in the next search.
+    let orders_agree = cursor.is_none()
+        && is_forward
+        && page.is_complete
+        && page.lines.is_sorted_by_key(|line| line.position);
+    to_reply(page, &search.query, format, has_search_ends && !orders_agree).await
 }
 
 pub(crate) async fn tail_lines(
@@ -205,6 +225,24 @@ impl LineSearch {
         choose_times(&mut page.lines, self.is_sorted_by_time);
         Ok(page)
     }
+
+    /// The `rest` of a sorted search, and behind it what has arrived since that began. A reader that keeps only the positions of
+    /// lines would never get past an empty page between the two.
+    async fn page_with_later_arrivals(
+        &self,
+        rest: LineCursor,
+        end: Option<LinePosition>,
+        lines_max: usize,
+    ) -> Result<SortedPage, Error> {
+        let mut page = self.page(Some(rest), end, Direction::Forward, lines_max).await?;
+        if page.is_complete && page.lines.len() < lines_max {
+            let later = self.page(page.cursor, end, Direction::Forward, lines_max - page.lines.len()).await?;
+            page.lines.extend(later.lines);
+            page.memory.merge(later.memory);
+            (page.cursor, page.is_complete) = (later.cursor, later.is_complete);
+        }
+        Ok(page)
+    }
 }
 
 struct LineExport {
@@ -239,16 +277,20 @@ fn cut_page(page: &mut LinePage, end: LinePosition) {
 }
 
 async fn to_reply(
-    SortedPage { lines, cursor, is_complete, memory, .. }: SortedPage,
+    SortedPage { lines, cursor, sorted_end, is_complete, memory, .. }: SortedPage,
     query: &LineQuery,
     format: LineFormat,
-    is_sorted_by_time: bool,
+    names_end: bool,
 ) -> Result<Json<SearchPage<FormattedLine>>, Problem> {
     let [since, until] = [query.from_ms, query.to_ms].map(|time_ms| time_ms.map(format_timestamp));
     let cursor = cursor.map(|cursor| cursor.to_string());
+    let advice = lines.is_empty().then(|| search_advice(&query.text)).flatten();
     let page = run_blocking(move || {
-        let lines = lines.iter().map(|line| format.format_line(line, is_sorted_by_time)).collect();
-        SearchPage { lines, cursor, is_complete, since, until, _memory: memory }
+        let lines = Vec::from_iter(lines.iter().map(|line| {
+            let end = sorted_end.filter(|end| line.position <= *end);
+            format.format_line(line, end.map(|end| if names_end { end } else { line.position }))
+        }));
+        SearchPage { lines, cursor, is_complete, since, until, advice, _memory: memory }
     });
     Ok(Json(page.await?))
 }

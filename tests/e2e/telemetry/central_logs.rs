@@ -13,6 +13,7 @@ async fn logs_work_through_every_interface() {
         SecuredCluster::start(Shape::default().with_fast_elections().with_few_shards().with(&settings)).await;
     tokio::join!(
         searches_select_and_page(&nodes),
+        a_poller_gets_each_line_once(&nodes),
         text_stays_text(&nodes),
         bodies_are_decoded_or_refused(&nodes),
         a_long_line_spares_the_others(&nodes),
@@ -38,6 +39,9 @@ async fn searches_select_and_page(nodes: &SecuredCluster) {
     assert_eq!(orders(&["--lines", "2"]).await, "23");
     assert_eq!(orders(&["--until", "1h"]).await, "");
 
+    let empty = nodes.admin_json(2, "GET /v1/logs?program=shop&q=order+NOT+paid", "").await;
+    assert!(empty["advice"].as_str().is_some_and(|advice| advice.contains("-word")), "{empty}");
+
     let first = nodes.admin_json(2, "GET /v1/logs?program=shop&limit=1", "").await;
     let cursor = first["cursor"].as_str().expect("a cursor");
     let rest = nodes.admin_json(3, &format!("GET /v1/logs?program=shop&cursor={cursor}"), "").await;
@@ -47,6 +51,29 @@ async fn searches_select_and_page(nodes: &SecuredCluster) {
     );
     for bad in ["?since=soon", "?limit=0", "?cursor=7", "/export?severity=loud"] {
         assert_eq!(send(nodes, &nodes.admin, &format!("GET /v1/logs{bad}"), "").await.0, 400, "{bad}");
+    }
+}
+
+/// It keeps only the position of its last line. Each line is named after the day that it is dated.
+async fn a_poller_gets_each_line_once(nodes: &SecuredCluster) {
+    for (limit, first_days, sorted) in [(9, "357", "357"), (9, "735", "357"), (2, "573", "35")] {
+        let (path, mut position) = (format!("/v1/logs?program=polled{first_days}"), String::new());
+        let mut pages = Vec::new();
+        for (node, days) in [(2, first_days), (3, "41"), (1, "8"), (2, "")] {
+            for day in days.chars() {
+                nodes
+                    .admin_json(1, &format!("POST {path}"), &format!("2020-01-0{day}T00:00:00Z {day}"))
+                    .await;
+            }
+            let poll = format!("GET {path}&since=2020-01-02&limit={limit}&cursor={position}");
+            let (page, mut found) = (nodes.admin_json(node, &poll, "").await, String::new());
+            for line in page["lines"].as_array().expect("lines") {
+                found.extend(line["raw"].as_str().and_then(|raw| raw.chars().next_back()));
+                position = line["position"].as_str().expect("a position").to_owned();
+            }
+            pages.push(found);
+        }
+        assert_eq!((pages[0].as_str(), pages.concat().as_str()), (sorted, "357418"), "{pages:?}");
     }
 }
 

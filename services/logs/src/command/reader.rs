@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use service_cli::Failure;
 use service_cli::escape::escape_line;
 use service_cli::terminal::print_note;
-use service_lines::LineCursor;
+use service_lines::{LineCursor, search_advice};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -30,6 +30,8 @@ pub(super) struct LogReader {
     /// The log's end when the command started.
     end: String,
     has_reached_end: bool,
+    /// Printed at the log's end, unless a line has matched.
+    advice: Option<String>,
 }
 
 /// Escaped lines, each with its line feed.
@@ -50,6 +52,7 @@ impl LogReader {
         let [since, until, end] = [start.since, start.until, start.cursor].map(Option::unwrap_or_default);
         let filter = LineFilter { since, until, ..filter };
         Ok(Self {
+            advice: search_advice(&filter.q),
             client,
             filter,
             format,
@@ -101,6 +104,13 @@ impl LogReader {
         };
         self.cursor = page.cursor.ok_or_else(|| Failure::from_error("the node's page has no cursor"))?;
         self.has_reached_end |= page.is_complete;
+        if !page.lines.is_empty() {
+            self.advice = None;
+        } else if self.has_reached_end
+            && let Some(advice) = self.advice.take()
+        {
+            print_note(&format!("no line matches; {advice}"));
+        }
         let mut text = String::new();
         for line in &page.lines {
             match line.get().starts_with('"') {

@@ -34,7 +34,19 @@ impl LineCursor {
     /// The position of `line` as a sorted page shows it. Read as a cursor, it is [`at_time_of`](Self::at_time_of) the line, and
     /// read as a [`LinePosition`], it is the line's.
     pub fn sorted_position_of(line: &Line) -> String {
-        line.position.with_time(line.time_ns())
+        Self::position_in_search(line, line.position)
+    }
+
+    /// As [`sorted_position_of`](Self::sorted_position_of), and names the `end` of the search that found `line`.
+    pub fn position_in_search(line: &Line, end: LinePosition) -> String {
+        line.position.to_sorted_text(line.time_ns(), end)
+    }
+
+    /// If `text` is a [position in a search](Self::position_in_search), the cursor for the rest of that search, up to `end_max`.
+    /// That rest and the arrivals after its end are exactly the lines that a reader who got as far as `text` lacks.
+    pub fn resuming_search(text: &str, end_max: Option<LinePosition>) -> Option<Self> {
+        let (position, time_ns, end) = LinePosition::parse_sorted(text)?;
+        Some(Self::Time(TimeCursor { time_ns, position, end: end.min(end_max.unwrap_or(end)) }))
     }
 
     /// The place of `line` in the order of times, among all lines that have arrived or will.
@@ -88,7 +100,7 @@ impl FromStr for LineCursor {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        if let Some((position, Some(time_ns))) = LinePosition::parse_with_time(text) {
+        if let Some((position, time_ns, _)) = LinePosition::parse_sorted(text) {
             return Ok(Self::Time(TimeCursor { time_ns, position, end: TimeCursor::OPEN_END }));
         }
         let parse_time_cursor = || {
@@ -122,5 +134,21 @@ mod tests {
             assert_eq!(text.parse(), Ok(cursor));
             assert!((0..text.len()).all(|end| text[..end].parse::<LineCursor>().is_err()));
         }
+    }
+
+    #[test]
+    fn a_position_names_the_end_of_its_search() {
+        let line = Line { time_ms: 7, position: LinePosition::start_of(3), ..Line::default() };
+        let text = LineCursor::position_in_search(&line, LinePosition::end_of(9));
+        assert_eq!(text, LineCursor::sorted_position_of(&line) + "-0000000000000009-ffffffff");
+        assert_eq!((text.parse(), text.parse()), (Ok(LineCursor::at_time_of(&line)), Ok(line.position)));
+        for (end_max, end) in [(None, 9), (Some(5), 5), (Some(10), 9)] {
+            let end = LinePosition::end_of(end);
+            let expected =
+                LineCursor::Time(TimeCursor { time_ns: line.time_ns(), position: line.position, end });
+            assert_eq!(LineCursor::resuming_search(&text, end_max.map(LinePosition::end_of)), Some(expected));
+            assert_eq!(LineCursor::resuming_search(&expected.to_string(), None), None);
+        }
+        assert!(text[..text.len() - 1].parse::<LineCursor>().is_err());
     }
 }

@@ -82,7 +82,7 @@ pub use memory::PageMemory;
 pub use position::LinePosition;
 pub use query::{Direction, Histogram, LinePage, LineQuery, LineSources, LineUsage, SortedPage};
 pub use rate_limit::RateLimited;
-pub use search_text::{SearchLiteral, search_for_argument, wanted_literals};
+pub use search_text::{SearchLiteral, search_advice, search_for_argument, wanted_literals};
 pub use selection::{LineConsumer, LineGroup, LineSelection, LineView};
 pub use severity::Severity;
 pub use store::{LineStore, STORE_NAME};

@@ -39,20 +39,31 @@ impl LinePosition {
         i64::from((self.sequence % 900) as u32 * 1_000 + self.index.min(99_999))
     }
 
-    /// Reads a position, and the time that follows it if it is from a sorted page.
-    pub(crate) fn parse_with_time(text: &str) -> Option<(Self, Option<i64>)> {
-        let mut numbers = text.splitn(3, '-');
-        let sequence = u64::from_str_radix(numbers.next()?, 16).ok()?;
-        let position = Self { sequence, index: u32::from_str_radix(numbers.next()?, 16).ok()? };
-        let time_ns = numbers.next().map(|time| i64::from_str_radix(time, 16)).transpose().ok()?;
-        let whole = time_ns.map_or_else(|| position.to_string(), |time_ns| position.with_time(time_ns));
+    /// Reads a position of a sorted page: the line's place and time, and the end of its search, which by default is the line.
+    pub(crate) fn parse_sorted(text: &str) -> Option<(Self, i64, Self)> {
+        let (at, _) = text.match_indices('-').nth(1)?;
+        let (position, rest) = (Self::parse_plain(&text[..at])?, &text[at + 1..]);
+        let (time, end) = match rest.split_once('-') {
+            Some((time, end)) => (time, Self::parse_plain(end)?),
+            None => (rest, position),
+        };
+        let time_ns = i64::from_str_radix(time, 16).ok()?;
+        (position.to_sorted_text(time_ns, end) == text).then_some((position, time_ns, end))
+    }
+
+    fn parse_plain(text: &str) -> Option<Self> {
+        let (sequence, index) = text.split_once('-')?;
+        let position = Self {
+            sequence: u64::from_str_radix(sequence, 16).ok()?,
+            index: u32::from_str_radix(index, 16).ok()?,
+        };
         // A cursor that was cut short would otherwise mean another place.
-        (whole == text).then_some((position, time_ns))
+        (position.to_string() == text).then_some(position)
     }
 
     /// The text of a line's position in a sorted page. It still sorts like the position.
-    pub(crate) fn with_time(self, time_ns: i64) -> String {
-        format!("{self}-{time_ns:016x}")
+    pub(crate) fn to_sorted_text(self, time_ns: i64, end: Self) -> String {
+        if end == self { format!("{self}-{time_ns:016x}") } else { format!("{self}-{time_ns:016x}-{end}") }
     }
 }
 
@@ -66,7 +77,7 @@ impl FromStr for LinePosition {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let position = Self::parse_with_time(text).map(|(position, _)| position);
+        let position = Self::parse_plain(text).or_else(|| Some(Self::parse_sorted(text)?.0));
         position.ok_or_else(|| Error::new(Code::BadRequest, "the cursor is not one that a search returned"))
     }
 }

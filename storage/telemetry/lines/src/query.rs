@@ -23,7 +23,7 @@ pub struct LineQuery {
     pub severity_max: Option<Severity>,
     /// Words and `"phrases"` that must all occur in the raw line, host, program or labels, in any case. They match whole
     /// words, unless a `*` leaves an end open: `time*`, `*out`. `-word` excludes, `OR` joins alternatives, and `name=value`
-    /// finds a field or label. Other languages' operators are refused. At most 32 terms and 1 KiB.
+    /// finds a field or label. A text with another language's operators is taken word for word. At most 32 terms and 1 KiB.
     pub text: String,
 }
 
@@ -59,6 +59,8 @@ pub struct SortedPage {
     /// Where to continue. After a complete search it is `None` if that went backward, and otherwise the position from which the
     /// lines follow that have arrived since it began.
     pub cursor: Option<LineCursor>,
+    /// The search sorts the lines up to this position by time. `None` if it goes by arrival.
+    pub sorted_end: Option<LinePosition>,
     /// Whether the search has reached its end.
     pub is_complete: bool,
     /// Keep it for as long as the lines, or what is made of them.
@@ -67,7 +69,7 @@ pub struct SortedPage {
 
 impl From<LinePage> for SortedPage {
     fn from(LinePage { lines, cursor, is_complete, memory }: LinePage) -> Self {
-        Self { lines, cursor: cursor.map(LineCursor::Position), is_complete, memory }
+        Self { lines, cursor: cursor.map(LineCursor::Position), sorted_end: None, is_complete, memory }
     }
 }
 

@@ -1,7 +1,8 @@
 //! The syntax of a search's text.
 //!
 //! People bring the habits of grep, LogQL and Lucene. What of those can be given its meaning gets it: `OR`, `a|b`, `name=value`,
-//! quoted values. The rest is refused with advice, because as plain words it would find nothing and look like an answer.
+//! quoted values. A text with anything else is taken word for word, since logs contain `count(*)` and `NOT FOUND`. If it finds
+//! nothing, that would look like an answer, so there is advice for that case.
 
 use crate::severity::Severity;
 use proto::{Code, Error};
@@ -51,17 +52,41 @@ pub fn wanted_literals(text: &str) -> Vec<SearchLiteral> {
 }
 
 /// The search for an argument of a command line, whose quotation marks the shell has removed. One with spaces is a phrase, unless
-/// it has quotation marks around its spaces or at its start, or an operator.
+/// it has quotation marks around its spaces or at its start, or an operator that it can use.
 pub fn search_for_argument(argument: &str) -> String {
     let (sign, phrase) = argument.split_at(usize::from(argument.starts_with('-')));
+    let has_any = |operators: [&str; 2]| split_terms(argument).any(|term| operators.contains(&term));
     let is_search = split_terms(argument).count() <= 1
         || phrase.trim_start_matches('*').starts_with('"')
-        || is_stream_selector(phrase)
-        || split_terms(argument).any(|term| ["OR", "AND", "|=", "|~"].contains(&term));
+        || match search_advice(argument) {
+            None => has_any(["OR", "AND"]),
+            Some(_) => {
+                phrase.contains('"')
+                    && (is_stream_selector(phrase) || has_any(["OR", "AND"]) || has_any(["|=", "|~"]))
+            }
+        };
     match QUOTES.iter().find(|quote| !phrase.contains(**quote)).filter(|_| !is_search) {
         Some(quote) => format!("{sign}{quote}{phrase}{quote}"),
         None => argument.to_owned(),
     }
+}
+
+/// Why a search is taken word for word although it seems to have operators. Show it if the search finds nothing.
+pub fn search_advice(text: &str) -> Option<String> {
+    let terms = Vec::from_iter(split_terms(text));
+    if terms.len() > TERMS_MAX {
+        // Such a search is refused.
+        return None;
+    }
+    if terms.iter().map(|term| alternatives(term).len()).sum::<usize>() > TERMS_MAX {
+        return Some(format!(
+            "the search was taken word for word, since it has over {TERMS_MAX} alternatives"
+        ));
+    }
+    terms.iter().enumerate().find_map(|(index, term)| {
+        let why = why_unsupported(&terms, index)?;
+        Some(format!("the search was taken word for word because of {term:.80}: {why}"))
+    })
 }
 
 pub(crate) fn parse_clauses(text: &str) -> Result<Vec<SearchClause>, Error> {
@@ -70,24 +95,23 @@ pub(crate) fn parse_clauses(text: &str) -> Result<Vec<SearchClause>, Error> {
         return Err(refuse(format!("the search text exceeds {TEXT_BYTES_MAX} bytes")));
     }
     let terms = Vec::from_iter(split_terms(text));
-    if terms.iter().map(|term| alternatives(term).len()).sum::<usize>() > TERMS_MAX {
+    if terms.len() > TERMS_MAX {
         return Err(refuse(format!("the search text exceeds {TERMS_MAX} terms")));
     }
-    let mut clauses: Vec<SearchClause> = Vec::new();
+    let (mut clauses, has_operators) = (Vec::<SearchClause>::new(), search_advice(text).is_none());
     for (index, &term) in terms.iter().enumerate() {
-        if let Some(why) = why_unsupported(&terms, index) {
-            return Err(refuse(format!(
-                "cannot search for {term:.80}: {why}; to find this very text, put it in quotation marks"
-            )));
-        }
-        if OPERATORS.contains(&term) {
+        if has_operators && OPERATORS.contains(&term) {
             continue;
         }
-        if index == 0 || terms[index - 1] != "OR" {
+        if !has_operators || index == 0 || terms[index - 1] != "OR" {
             clauses.push(SearchClause { is_excluded: is_excluded(term), ..SearchClause::default() });
         }
         let clause = clauses.last_mut().expect("an operator follows a term");
-        alternatives(&term[usize::from(is_excluded(term))..]).into_iter().for_each(|it| clause.add(it));
+        let body = &term[usize::from(is_excluded(term))..];
+        match has_operators {
+            true => alternatives(body).into_iter().for_each(|it| clause.add(it)),
+            false => clause.add(body),
+        }
     }
     clauses.retain(|clause| !clause.literals.is_empty());
     Ok(clauses)
@@ -239,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_languages_are_refused_with_advice() {
+    fn other_languages_get_advice() {
         for (text, advice) in [
             (r#"{app="x"} |= "y""#, "LogQL"),
             (r#"{ app = "x" }"#, "LogQL"),
@@ -256,12 +280,13 @@ mod tests {
             ("a OR -b", "excluded"),
             ("(a OR b) c", "parentheses"),
         ] {
-            let error = parse_clauses(text).expect_err(text);
-            assert!(error.code == Code::BadRequest && error.message.contains(advice), "{text}: {error}");
+            let given = search_advice(text).expect(text);
+            assert!(given.contains(advice), "{text}: {given}");
+            assert_eq!(parse_clauses(text).expect(text).len(), text.split(' ').count(), "{text}");
             assert_eq!(wanted_literals(&format!("'{text}'"))[0].text, text);
         }
         for text in [r#"{"a":1}"#, "no such file or directory", "10.1.*", "a->b", "q='a*b|c'", "* *", "x^2"] {
-            parse_clauses(text).expect(text);
+            assert_eq!(search_advice(text), None, "{text}");
         }
     }
 
@@ -272,6 +297,8 @@ mod tests {
             ("-a | b", r#"-"a | b""#),
             (r#"say "a b" twice"#, r#"'say "a b" twice'"#),
             (r#"-msg="health check""#, r#"-msg="health check""#),
+            ("flags |= 4", r#""flags |= 4""#),
+            ("a AND NOT b", r#""a AND NOT b""#),
             ("error OR warn", "error OR warn"),
             (r#""a b" c"#, r#""a b" c"#),
         ] {

@@ -218,4 +218,17 @@ mod tests {
             assert_eq!(SearchTerm::parse_all(&text).unwrap_err().code, Code::BadRequest);
         }
     }
+
+    #[test]
+    fn a_text_with_unknown_operators_matches_word_for_word() {
+        let line = b"NOT FOUND: select count(*) where a!=b or n>=5 || x";
+        for text in
+            ["count(*)", "a!=b", "NOT FOUND", "n>=5 || x", "where or select", "OR", "count(*) -sum(*)"]
+        {
+            assert!(matches(text, line), "{text}");
+        }
+        for text in ["sum(*)", "a!=c", "NOT there", "x && select", "AND", "-count(*)"] {
+            assert!(!matches(text, line), "{text}");
+        }
+    }
 }

@@ -80,6 +80,7 @@ impl LineStore {
         Ok(SortedPage {
             lines: found.lines,
             cursor: found.cursor.map(LineCursor::Time).or(sequel),
+            sorted_end: Some(end),
             is_complete: found.cursor.is_none(),
             memory: PageMemory::new(&self.shared.scan_memory, slot.memory.split(found.weight)),
         })
