@@ -58,6 +58,9 @@ async fn metric_queries_give_exact_numbers() {
     for _ in ["journal", "segment"] {
         for (query, expected) in [
             ("vector(1)+vector(1)", "{} 2"),
+            ("1 / 0", "Scalar(NaN)"),
+            ("1 + sum(vector(1) / vector(0))", "{} NaN"),
+            ("vector(1) / 0 > 5", ""),
             ("2 ^ 3 * -1", "Scalar(-8.0)"),
             (r#"sum(count_over_time({namespace="prod"}[10s]))"#, "{} 10"),
             (r#"sum(rate({host="web-1"} |= "id=r1" [20s] offset 10s))"#, "{} 0.5"),
@@ -99,6 +102,32 @@ async fn metric_queries_give_exact_numbers() {
         let samples = Vec::from_iter(matrix[0].1.iter().map(|it| ((it.time_ms - end_ms) / 1_000, it.value)));
         assert_eq!(samples, [(-50, 10.0), (-30, 25.0), (-10, 25.0), (10, 15.0)]);
         nodes.seal().await;
+    }
+}
+
+/// A stream with labels is one series, unless the query names a column. Lines without labels have only their columns.
+#[tokio::test(start_paused = true)]
+async fn the_delivering_address_does_not_split_a_stream() {
+    let nodes = LineNodes::new(6);
+    let end_ns = nodes.now_ns().await;
+    for (program, labels) in [("shop", r#"app="shop""#), ("cron", "")] {
+        let (sent_ns, severity) = (Some(end_ns - 9 * SECOND_NS), Severity::Info);
+        let line =
+            |host| NewLine { raw: b"a", host, program, labels, sent_ns, severity, ..NewLine::default() };
+        nodes.append_lines(["one", "two"].map(line)).await;
+    }
+    for (query, expected) in [
+        ("SHOP", r#"{app="shop", detected_level="info", service_name="shop"} 2"#),
+        ("max without (app, detected_level, service_name, host) (SHOP)", "{} 2"),
+        ("sum(SHOP / ignoring (host) SHOP)", "{} 1"),
+        ("max by (host) (SHOP)", r#"{host="one"} 1, {host="two"} 1"#),
+        (r#"count(label_replace(SHOP, "h", "$1", "host", "(.*)"))"#, "{} 2"),
+        (r#"count(count_over_time({app="shop"} | keep host [1m]))"#, "{} 2"),
+        (r#"count(count_over_time({app="shop", host!=""}[1m]) / SHOP)"#, "{} 2"),
+        (r#"count(count_over_time({program="cron"}[1m]))"#, "{} 2"),
+    ] {
+        let query = query.replace("SHOP", r#"count_over_time({app="shop"}[1m])"#);
+        assert_eq!(evaluate(&nodes, &query, end_ns).await.as_deref(), Ok(expected), "{query}");
     }
 }
 

@@ -25,6 +25,12 @@ pub(crate) enum LabelOrigin {
     Metadata,
     /// From a column, where the sender gave no such label. It yields to a parser, as it would not exist in Loki.
     Column,
+    /// The same in a stream that its sender has defined by labels. It is part of a series only if the query names it, or else
+    /// each address that delivers the stream would have a series of its own.
+    ExtraColumn,
+    /// From the parser that is running.
+    Parser,
+    /// From an earlier stage.
     Pipeline,
 }
 
@@ -82,22 +88,25 @@ impl<'a> StoredLine<'a> {
                 entry.add(name, label.value.into_owned(), origin);
             }
         }
+        let has_stream_labels = entry.labels.iter().any(|label| label.origin == LabelOrigin::Stream);
+        let column = if has_stream_labels { LabelOrigin::ExtraColumn } else { LabelOrigin::Column };
         // These always equal the columns, by which the directories rule out blocks.
         for (name, value) in [(HOST_LABEL, &*host), (PROGRAM_LABEL, &*program)] {
             let origin = match entry.remove(name) {
                 Some(sent) if sent.value == value => sent.origin,
                 Some(sent) => {
                     entry.add(format!("{name}_extracted"), sent.value.into_owned(), sent.origin);
-                    LabelOrigin::Column
+                    column
                 }
-                None => LabelOrigin::Column,
+                None => column,
             };
             entry.add(name.to_owned(), value.to_owned(), origin);
         }
         entry.remove(DETECTED_LEVEL_LABEL);
         for (name, value, origin) in [
             (DETECTED_LEVEL_LABEL, detected_level(self.severity), LabelOrigin::Metadata),
-            (LEVEL_LABEL, self.severity.as_str(), LabelOrigin::Column),
+            (LEVEL_LABEL, self.severity.as_str(), column),
+            // Loki adds it to every stream too.
             ("service_name", &program, LabelOrigin::Column),
         ] {
             if entry.find(name).is_none() {
@@ -171,12 +180,28 @@ impl<'a> Entry<'a> {
         self.labels.push(Label { name: name.into(), value, origin: LabelOrigin::Pipeline });
     }
 
-    /// Adds what a parser has found.
+    /// Adds what a parser has found. As in Loki, it replaces an earlier value of the same parser, but none of an earlier stage.
     pub(crate) fn extract(&mut self, name: String, value: String) {
+        self.add_within_limits(name, value, LabelOrigin::Parser);
+    }
+
+    /// As [`extract`](Self::extract), for a field that the query lists, which also replaces the value of an earlier stage.
+    pub(crate) fn extract_listed(&mut self, name: String, value: String) {
+        self.add_within_limits(name, value, LabelOrigin::Pipeline);
+    }
+
+    /// Makes the labels of the parser that has run those of an earlier stage.
+    pub(crate) fn finish_extraction(&mut self) {
+        for label in self.labels.iter_mut().filter(|label| label.origin == LabelOrigin::Parser) {
+            label.origin = LabelOrigin::Pipeline;
+        }
+    }
+
+    fn add_within_limits(&mut self, name: String, value: String, origin: LabelOrigin) {
         if self.labels.len() >= LABELS_MAX {
             self.fail("TooManyLabelsErr", format!("a line has at most {LABELS_MAX} labels"));
         } else if self.check_room(name.len() + value.len()) {
-            self.add(name, value, LabelOrigin::Pipeline);
+            self.add(name, value, origin);
         }
     }
 
@@ -202,15 +227,18 @@ impl<'a> Entry<'a> {
         Labels::from_pairs(self.labels.iter().map(|label| (&*label.name, &*label.value)))
     }
 
-    /// A name that the sender has used gets a suffix. Of two values that parsers find for a name, the later stays.
+    /// A name that the sender has used gets a suffix.
     fn add(&mut self, mut name: String, value: String, origin: LabelOrigin) {
         if self.find(&name).is_some_and(|it| matches!(it.origin, LabelOrigin::Stream | LabelOrigin::Metadata))
         {
             name.push_str("_extracted");
         }
-        self.remove(&name);
-        if !name.is_empty() {
-            self.labels.push(Label { name: name.into(), value: value.into(), origin });
+        match self.remove(&name) {
+            Some(earlier) if (earlier.origin, origin) == (LabelOrigin::Pipeline, LabelOrigin::Parser) => {
+                self.labels.push(earlier)
+            }
+            _ if name.is_empty() => {}
+            _ => self.labels.push(Label { name: name.into(), value: value.into(), origin }),
         }
     }
 }

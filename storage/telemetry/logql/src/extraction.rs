@@ -55,6 +55,7 @@ impl Extraction {
                 Ok(())
             }
         };
+        entry.finish_extraction();
         if let Err(error) = result {
             entry.fail("JSONParserErr", error.to_string());
         }
@@ -76,7 +77,7 @@ fn extract_logfmt(
             }
             Ok((key, value)) => {
                 let labels = fields.iter().filter(|(_, wanted)| wanted == key || *wanted == label_name(key));
-                labels.for_each(|(label, _)| entry.extract(label.clone(), value.to_string()));
+                labels.for_each(|(label, _)| entry.extract_listed(label.clone(), value.to_string()));
             }
             Err(why) if is_strict => return entry.fail("LogfmtParserErr", why.to_owned()),
             Err(_) => {}

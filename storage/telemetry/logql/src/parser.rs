@@ -3,6 +3,7 @@
 mod metrics;
 mod stages;
 
+use crate::entry::{HOST_LABEL, LEVEL_LABEL, PROGRAM_LABEL};
 use crate::log_query::LogQuery;
 use crate::metric_query::MetricQuery;
 use crate::range_aggregation::RangeAggregation;
@@ -52,11 +53,14 @@ impl LogqlQuery {
         }
         let promql = parser.metric_expression()?;
         parser.expect_end("an operator")?;
-        let outer = Query::parse(&promql).map_err(|error| match error {
+        let outer = Query::parse_for_logql(&promql).map_err(|error| match error {
             // Its position is one in the translation.
             QueryError::Parse { message, .. } => Scanner::new(text).error(message),
             other => other,
         })?;
+        for range in &mut parser.ranges {
+            range.named_columns.clone_from(&parser.named_columns);
+        }
         let ranges = parser.ranges.into_iter().map(Arc::new).collect();
         Ok(Self::Metric(MetricQuery { outer, ranges, memory_bytes: parser.memory_bytes }))
     }
@@ -91,6 +95,7 @@ impl StreamSelector {
 struct Parser<'a> {
     scanner: Scanner<'a>,
     ranges: Vec<RangeAggregation>,
+    named_columns: Vec<&'static str>,
     depth: usize,
     parts: usize,
     /// Roughly what the parsed query holds.
@@ -103,7 +108,14 @@ impl<'a> Parser<'a> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(scanner.error(format!("the query exceeds {TEXT_BYTES_MAX} bytes")));
         }
-        Ok(Self { scanner, ranges: Vec::new(), depth: 0, parts: 0, memory_bytes: 4 * text.len() })
+        Ok(Self {
+            scanner,
+            ranges: Vec::new(),
+            named_columns: Vec::new(),
+            depth: 0,
+            parts: 0,
+            memory_bytes: 4 * text.len(),
+        })
     }
 
     fn expect_end(&self, expected: &str) -> Result<(), QueryError> {
@@ -136,6 +148,15 @@ impl<'a> Parser<'a> {
             items.push(item(self)?);
         }
         Ok(items)
+    }
+
+    /// Notes that the query selects, keeps, groups or matches by a label.
+    fn use_label(&mut self, name: &str) {
+        for column in [HOST_LABEL, PROGRAM_LABEL, LEVEL_LABEL] {
+            if column == name && !self.named_columns.contains(&column) {
+                self.named_columns.push(column);
+            }
+        }
     }
 
     fn count_part(&mut self, memory_bytes: usize) -> Result<(), QueryError> {

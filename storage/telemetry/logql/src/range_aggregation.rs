@@ -1,6 +1,6 @@
 //! A function over the entries of a time window, such as `rate({app="shop"}[5m])`, and the scan that gives its series.
 
-use crate::entry::{ERROR_DETAILS_LABEL, ERROR_LABEL, Entry, StoredLine};
+use crate::entry::{ERROR_DETAILS_LABEL, ERROR_LABEL, Entry, LabelOrigin, StoredLine};
 use crate::pipeline::{Pipeline, Stage};
 use crate::selector::StreamCache;
 use crate::units::Unit;
@@ -62,6 +62,8 @@ pub(crate) struct RangeAggregation {
     pub(crate) offset_ns: i64,
     /// Its own, or that of a `sum` around it, which spares a series for each set of extracted labels.
     pub(crate) grouping: Option<Grouping>,
+    /// The columns that the query names anywhere, so that both sides of an operator have the same.
+    pub(crate) named_columns: Vec<&'static str>,
 }
 
 impl RangeAggregation {
@@ -100,7 +102,10 @@ impl RangeAggregation {
         let is_kept = |name: &str| {
             self.grouping.as_ref().is_none_or(|it| it.names.iter().any(|each| each == name) == it.is_by)
         };
-        let labels = entry.labels.iter().map(|label| (&*label.name, &*label.value));
+        let labels = entry.labels.iter().filter(|label| {
+            label.origin != LabelOrigin::ExtraColumn || self.named_columns.contains(&&*label.name)
+        });
+        let labels = labels.map(|label| (&*label.name, &*label.value));
         Labels::from_pairs(labels.filter(|(name, _)| is_kept(name)).chain([(NAME_LABEL, name)]))
     }
 

@@ -107,6 +107,19 @@ fn parsers_extract_labels() {
 }
 
 #[test]
+fn a_second_parser_keeps_the_labels_of_the_first_unless_it_lists_them() {
+    for (parser, labels) in [
+        ("logfmt", r#"{a="outer", b="2"}"#),
+        (r#"pattern "a=<a> b=<b>""#, r#"{a="outer", b="2"}"#),
+        ("logfmt a", r#"{a="inner"}"#),
+    ] {
+        let stages = [r#"| json | line_format "{{.msg}}" | drop msg | "#, parser].concat();
+        let output = output_of(&stages, r#"{"a":"outer","msg":"a=inner b=2"}"#);
+        assert_eq!(output, format!("{labels} a=inner b=2"));
+    }
+}
+
+#[test]
 fn templates_rewrite_lines_and_labels() {
     for (stages, expected) in [
         (r#"line_format "{{ .b }}-{{.none}}{{__line__}}" |= "x-a""#, r#"{a="1", b="x"} x-a=1 b=x"#),

@@ -1,7 +1,7 @@
 //! The syntax tree of a query. The parser builds only trees whose types are right, and the evaluator relies on that.
 
 use crate::functions::{Function, ValueType};
-use crate::operators::{AggregationOperator, BinaryOperator};
+use crate::operators::{AggregationOperator, ArithmeticOperator, BinaryOperator, ValueOperator};
 use service_series::Matcher;
 
 #[derive(Debug)]
@@ -63,6 +63,30 @@ impl Expression {
         };
         matches!(at, Some(AtModifier::QueryStart | AtModifier::QueryEnd))
             || self.kind.children().into_iter().any(Self::is_anchored_to_range)
+    }
+
+    /// Makes each division by zero give NaN.
+    pub(crate) fn use_logql_division(&mut self) {
+        match &mut self.kind {
+            ExpressionKind::Number(_) | ExpressionKind::String(_) | ExpressionKind::Selector(_) => {}
+            ExpressionKind::Subquery(subquery) => subquery.inner.use_logql_division(),
+            ExpressionKind::Negation(operand) => operand.use_logql_division(),
+            ExpressionKind::Chain(first, operations) => {
+                first.use_logql_division();
+                for BinaryOperation { operator, right, .. } in operations {
+                    if let BinaryOperator::Value(ValueOperator::Arithmetic(arithmetic)) = operator
+                        && *arithmetic == ArithmeticOperator::Divide
+                    {
+                        *arithmetic = ArithmeticOperator::DivideOrNan;
+                    }
+                    right.use_logql_division();
+                }
+            }
+            ExpressionKind::Aggregation(Aggregation { arguments, .. })
+            | ExpressionKind::Call(_, arguments) => {
+                arguments.iter_mut().for_each(Self::use_logql_division);
+            }
+        }
     }
 
     /// The text of an expression of type string, which is always a literal.

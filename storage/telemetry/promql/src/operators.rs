@@ -7,6 +7,8 @@ pub(crate) enum ArithmeticOperator {
     Subtract,
     Multiply,
     Divide,
+    /// LogQL's division, which gives NaN for a divisor of zero.
+    DivideOrNan,
     Modulo,
     Power,
     Atan2,
@@ -18,7 +20,8 @@ impl ArithmeticOperator {
             Self::Add => left + right,
             Self::Subtract => left - right,
             Self::Multiply => left * right,
-            Self::Divide => left / right,
+            Self::DivideOrNan if right == 0.0 => f64::NAN,
+            Self::Divide | Self::DivideOrNan => left / right,
             Self::Modulo => left % right,
             Self::Power => left.powf(right),
             Self::Atan2 => left.atan2(right),

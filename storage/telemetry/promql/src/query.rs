@@ -71,6 +71,18 @@ impl Query {
         Ok(Self { expression: Arc::new(expression), parametric_text, slots: &QUERY_SLOTS })
     }
 
+    /// As [`parse`](Self::parse), for a translation of LogQL: a division by zero gives NaN.
+    ///
+    /// # Errors
+    /// As `parse`, and if a duration depends on the query's step or range.
+    pub fn parse_for_logql(text: &str) -> Result<Self, QueryError> {
+        let ParsedQuery { mut expression, uses_query_durations: false } = parse(text, None)? else {
+            return Err(QueryError::BadRequest("LogQL has no step() and range()".to_owned()));
+        };
+        expression.use_logql_division();
+        Ok(Self { expression: Arc::new(expression), parametric_text: None, slots: &QUERY_SLOTS })
+    }
+
     /// Makes the query run in the slots that are reserved for alert rules.
     #[must_use]
     pub fn in_alert_slots(self) -> Self {

@@ -73,7 +73,10 @@ pub(super) fn extract_paths(
 ) -> Result<(), Error> {
     let document: &RawValue = serde_json::from_str(text)?;
     for (label, path) in paths {
-        entry.extract(label.clone(), path.find(document).map(text_of).unwrap_or_default());
+        match path.find(document) {
+            Some(value) => entry.extract_listed(label.clone(), text_of(value)),
+            None => entry.extract(label.clone(), String::new()),
+        }
     }
     Ok(())
 }

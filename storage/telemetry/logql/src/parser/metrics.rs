@@ -49,7 +49,7 @@ impl Parser<'_> {
                 if self.scanner.eat_keyword(keyword) {
                     promql.extend([keyword, " "]);
                     if keyword != "bool" && self.is_at_name_list() {
-                        promql += &format!("({}) ", self.name_list()?.join(", "));
+                        promql += &format!("({}) ", self.name_list(keyword != "ignoring")?.join(", "));
                     } else if keyword.starts_with("group") {
                         promql += "() ";
                     }
@@ -119,9 +119,13 @@ impl Parser<'_> {
 
     fn label_replace(&mut self) -> Result<String, QueryError> {
         let mut promql = format!("label_replace({}", self.metric_expression()?);
-        for _ in 0..4 {
+        for is_source_label in [false, false, true, false] {
             self.scanner.expect(",")?;
-            promql += &format!(", {}", serde_json::Value::from(self.scanner.string()?));
+            let argument = self.scanner.string()?;
+            if is_source_label {
+                self.use_label(&argument);
+            }
+            promql += &format!(", {}", serde_json::Value::from(argument));
         }
         Ok(promql + ")")
     }
@@ -167,6 +171,7 @@ impl Parser<'_> {
             range_ns,
             offset_ns,
             grouping,
+            named_columns: Vec::new(),
         });
         Ok(range_selector(self.ranges.len() - 1))
     }
@@ -231,7 +236,7 @@ impl Parser<'_> {
         if !is_by && !self.scanner.eat_keyword("without") {
             return Ok(None);
         }
-        Ok(Some(Grouping { names: self.name_list()?, is_by }))
+        Ok(Some(Grouping { names: self.name_list(is_by)?, is_by }))
     }
 
     /// After `group_left`, a parenthesis may also begin the operand.
@@ -240,11 +245,15 @@ impl Parser<'_> {
         inside.is_some_and(|inside| !inside.contains('('))
     }
 
-    fn name_list(&mut self) -> Result<Vec<String>, QueryError> {
-        self.in_parentheses(|parser| match parser.scanner.rest().starts_with(')') {
+    fn name_list(&mut self, are_used: bool) -> Result<Vec<String>, QueryError> {
+        let names = self.in_parentheses(|parser| match parser.scanner.rest().starts_with(')') {
             true => Ok(Vec::new()),
             false => parser.list(|parser| parser.scanner.name().map(str::to_owned)),
-        })
+        })?;
+        if are_used {
+            names.iter().for_each(|name| self.use_label(name));
+        }
+        Ok(names)
     }
 
     fn number(&mut self) -> Result<f64, QueryError> {

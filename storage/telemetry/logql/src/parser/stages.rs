@@ -146,7 +146,10 @@ impl Parser<'_> {
         } else if self.scanner.eat_keyword("drop") {
             Stage::Drop(self.list(Self::label_choice)?)
         } else if self.scanner.eat_keyword("keep") {
-            Stage::Keep(self.list(Self::label_choice)?)
+            Stage::Keep(self.list(|parser| {
+                parser.use_label(parser.scanner.peek_name().unwrap_or_default());
+                parser.label_choice()
+            })?)
         } else {
             Stage::LabelFilter(self.label_filter()?)
         })
@@ -230,6 +233,7 @@ impl Parser<'_> {
     }
 
     fn matcher(&mut self, name: &str, operator: MatchOp) -> Result<Matcher, QueryError> {
+        self.use_label(name);
         let value = self.scanner.string()?;
         let matcher =
             Matcher::new(name, operator, &value).map_err(|error| self.scanner.error(error.message))?;
