@@ -1,5 +1,6 @@
 //! Samples under crashes, lost replies and competing maintainers: however they are sealed, merged and rolled up, each counts once.
 
+mod add_only;
 mod deletion;
 mod rollups;
 

@@ -16,6 +16,7 @@ pub(crate) async fn serve_connection(
     room: BatchByteBudget,
     connection: Connection,
 ) -> Result<(), Failure> {
+    let is_add_only = connection.caller().is_add_only();
     let (mut reader, metrics) = (LineReader::new(connection), host.operation_metrics("line"));
     let mut collected = CollectedBatch::default();
     let mut in_flight: Option<QueuedBatch> = None;
@@ -36,6 +37,7 @@ pub(crate) async fn serve_connection(
                     };
                     collected.now_ms = queue.wait_for_time().await;
                     let counts = add_lines(&mut collected.batch, block, collected.now_ms, queue.senders());
+                    collected.batch.set_add_only(is_add_only);
                     collected.settle_room(more);
                     received = Some((counts, began));
                     // Reads of a busy connection never wait, and Raft runs on the same threads.

@@ -70,7 +70,7 @@ async fn export_metrics(
     body: Bytes,
 ) -> Response {
     let (encoding, is_gzip) = (Encoding::of(&headers), header_text(&headers, CONTENT_ENCODING) == "gzip");
-    match store_metrics(&host, &sender_name(&caller, peer), (encoding, is_gzip), body).await {
+    match store_metrics(&host, (&caller, &sender_name(&caller, peer)), (encoding, is_gzip), body).await {
         Ok(rejections) => encoding.success(Signal::Metrics, &rejections),
         Err(problem) => encoding.failure(&problem, None),
     }
@@ -88,7 +88,7 @@ async fn refuse_traces(
 
 async fn store_metrics(
     host: &Host,
-    sender: &str,
+    (caller, sender): (&Caller, &str),
     (encoding, is_gzip): (Encoding, bool),
     body: Bytes,
 ) -> Result<Rejections, Problem> {
@@ -105,7 +105,7 @@ async fn store_metrics(
     };
     let (now_ms, (pushed, MetricsReport { mut rejections, accepted_points, .. })) =
         decode_request(host, sender, decode).await?;
-    let report = append_pushed(host, sender, now_ms, pushed).await?;
+    let report = append_pushed(host, (caller, sender), now_ms, pushed).await?;
     let store = SeriesStore::of(host);
     rejections
         .counts()

@@ -90,7 +90,7 @@ async fn remote_write(
             message => decode_write_request(&message?, meter),
         }
     };
-    store_pushed(&host, &sender_name(&caller, peer), decode).await
+    store_pushed(&host, (&caller, &sender_name(&caller, peer)), decode).await
 }
 
 async fn import(
@@ -119,7 +119,7 @@ async fn import(
             false => Ok(pushed),
         }
     };
-    store_pushed(&host, &sender_name(&caller, peer), decode).await
+    store_pushed(&host, (&caller, &sender_name(&caller, peer)), decode).await
 }
 
 async fn list_senders(
@@ -161,12 +161,12 @@ fn decode_page(
 /// Stores the valid samples that `decode`, which gets the time, finds in a request.
 async fn store_pushed(
     host: &Host,
-    sender: &str,
+    (caller, sender): (&Caller, &str),
     decode: impl FnOnce(u64, &MemoryMeter) -> Result<PushedSamples, DecodeError> + Clone + Send + Sync + 'static,
 ) -> Result<NoContent, Problem> {
     let (now_ms, mut pushed) = decode_request(host, sender, decode).await?;
     let (malformed, first_malformed) = (pushed.malformed, pushed.first_malformed.take());
-    let report = append_pushed(host, sender, now_ms, pushed).await?;
+    let report = append_pushed(host, (caller, sender), now_ms, pushed).await?;
     let first_malformed = first_malformed.map(|what| format!("refused from {sender}: {what}"));
     let Some(refusal) = first_malformed.or(report.refusal) else { return Ok(NoContent) };
     let (stored, refused) = (report.accepted, report.refused + malformed);

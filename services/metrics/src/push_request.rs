@@ -5,7 +5,7 @@ use crate::slot::BlockingWorkPermit;
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use futures_util::FutureExt;
 use proto::{Code, Error};
-use service_host::{Host, MemoryClass, Problem};
+use service_host::{Caller, Host, MemoryClass, Problem};
 use service_series::{AppendReport, MemoryMeter, SeriesStore};
 use tokio::sync::Semaphore;
 
@@ -46,11 +46,12 @@ pub(crate) async fn decode_request<T: Send + 'static>(
 /// Completes once the valid samples are durable.
 pub(crate) async fn append_pushed(
     host: &Host,
-    sender: &str,
+    (caller, sender): (&Caller, &str),
     now_ms: u64,
-    pushed: PushedSamples,
+    mut pushed: PushedSamples,
 ) -> Result<AppendReport, Problem> {
     let store = SeriesStore::of(host);
+    pushed.batch.set_add_only(caller.is_add_only());
     let appending = store.append(sender, now_ms, pushed.batch);
     // Only the payloads are left.
     let mut reservation = MemoryMeter::detach(pushed.charge);

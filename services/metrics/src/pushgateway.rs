@@ -35,6 +35,7 @@ use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
 use change::PushMode;
+use proto::FormatLevel;
 use service_host::{BodyContentDoc, BodyFormats, Caller, Host, Problem, Right, Routes};
 use service_segments::sender_name;
 use service_series::{MemoryMeter, SeriesStore};
@@ -123,10 +124,15 @@ async fn push(
         }
         families.finish()
     };
-    let (_, push) = decode_request(&host, &sender, decode).await?;
+    let (_, mut push) = decode_request(&host, &sender, decode).await?;
     if caller.is_add_only() && mode.empties_group(&push.families) {
         let why = "a PUT without metrics deletes those of the group, which an add-only token may not do";
         return Err(Problem::new(StatusCode::FORBIDDEN, why));
+    }
+    if matches!(caller, Caller::Holder(_)) && host.chunks()?.format_level()? >= FormatLevel::ADD_ONLY_SAMPLES
+    {
+        let token = group::PushingToken { name: caller.name().to_owned(), is_add_only: caller.is_add_only() };
+        push.families.values_mut().for_each(|family| family.pushed_by = Some(token.clone()));
     }
     let store = SeriesStore::of(&host);
     store.senders().count_dropped(&sender, "exemplar", push.exemplars);

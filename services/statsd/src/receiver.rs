@@ -101,7 +101,9 @@ impl StatsdReceiver {
         let mut aggregator = self.aggregator.clone().lock_owned().await;
         let length = std::mem::replace(began, Instant::now()).elapsed();
         let interval = FlushInterval { end_ms: now_ms as i64, length_ms: length.as_millis() as u64 };
-        for (sender, batch) in run_blocking(move || flush_to_batches(&mut aggregator, interval)).await? {
+        for (sender, mut batch) in run_blocking(move || flush_to_batches(&mut aggregator, interval)).await? {
+            // Senders of any role share an aggregate, and no flush is meant to replace a sample.
+            batch.set_add_only(true);
             self.queue.push(&sender, now_ms, batch).await;
         }
         Ok(())

@@ -45,7 +45,7 @@ async fn samples_arrive_by_every_protocol() {
     otlp_reports_what_it_rejects(&cluster).await;
     groups_refuse_conflicts(&cluster).await;
     other_formats_are_refused(&cluster).await;
-    a_send_token_reads_nothing(&cluster).await;
+    a_send_token_reads_and_replaces_nothing(&cluster).await;
     bad_sources_affect_no_other(&mut cluster).await;
     registered_instances_come_and_go(&mut cluster).await;
     a_stopping_node_flushes_and_is_replaced(&mut cluster).await;
@@ -163,19 +163,23 @@ async fn other_formats_are_refused(cluster: &IngestionCluster) {
     assert_eq!(cluster.value("enclosed").await, None);
 }
 
-async fn a_send_token_reads_nothing(cluster: &IngestionCluster) {
+async fn a_send_token_reads_and_replaces_nothing(cluster: &IngestionCluster) {
     let token = cluster.nodes.create_token(json!({"name": "agent", "role": "send"})).await;
     cluster.nodes.await_status(1, &token, "/v1/metrics/api/v1/labels", 403).await;
-    let written = write_request(&[("sent_b", cluster.now_ms().await)]);
+    let now_ms = cluster.now_ms().await;
+    assert_eq!(cluster.send("POST /v1/metrics/import", &format!("logins 100 {now_ms}")).await.0, 204);
+    let written = write_request(&[("sent_b", now_ms), ("logins", now_ms)]);
     for (route, body, status) in [
         ("POST /v1/metrics/import", &b"sent_a 1"[..], 204),
         ("POST /v1/metrics/api/v1/write", &written, 204),
+        ("PUT /v1/metrics/pushgateway/metrics/job/backup/host/a", b"other 1", 403),
         ("DELETE /v1/metrics/dashboards/team", b"", 403),
     ] {
         let reply = cluster.nodes.api_as(1, &token).send_with(route, &[], body).await;
         assert_eq!(reply.status_and_text().0, status, "{route}");
     }
     cluster.await_value("sent_a + sent_b", Some(2.0)).await;
+    assert_eq!(cluster.value("logins").await, Some(100.0));
 }
 
 async fn bad_sources_affect_no_other(cluster: &mut IngestionCluster) {

@@ -188,10 +188,28 @@ pub(super) fn apply_push(
     families: &BTreeMap<String, MetricFamily>,
     now_ms: u64,
 ) -> Result<MetricGroup, Error> {
+    check_replacements(old, mode, families)?;
     let kept = if mode == PushMode::ReplaceFamilies { old.families.clone() } else { BTreeMap::new() };
     let mut new = MetricGroup { labels: old.labels.clone(), families: kept, ..*old };
     new.add_families(families, now_ms);
     if new.samples() > SAMPLES_MAX { Err(too_large()) } else { Ok(new) }
+}
+
+/// An add-only token replaces or removes no metric that another token has pushed.
+fn check_replacements(
+    old: &MetricGroup,
+    mode: PushMode,
+    families: &BTreeMap<String, MetricFamily>,
+) -> Result<(), Error> {
+    let token = families.values().find_map(|family| family.pushed_by.as_ref());
+    let Some(token) = token.filter(|token| token.is_add_only) else { return Ok(()) };
+    let replaces_foreign = old.families.iter().any(|(name, family)| {
+        (mode == PushMode::ReplaceGroup || families.contains_key(name))
+            && family.pushed_by.as_ref().is_some_and(|owner| owner.name != token.name)
+    });
+    let why = "the push would replace metrics of another token, which an add-only token may not do: push to another \
+               group, or delete this one with a write token";
+    if replaces_foreign { Err(Error::new(Code::Forbidden, why)) } else { Ok(()) }
 }
 
 /// An error says why `new` cannot be stored.

@@ -43,6 +43,16 @@ pub(super) struct MetricFamily {
     pub(super) pushed_ms: u64,
     /// In the text format, without the group's labels.
     pub(super) lines: String,
+    /// `None` if it was pushed without a token, or below format level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) pushed_by: Option<PushingToken>,
+}
+
+/// The token of a push.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct PushingToken {
+    pub(super) name: String,
+    pub(super) is_add_only: bool,
 }
 
 impl MetricGroup {
@@ -59,6 +69,11 @@ impl MetricGroup {
         self.labels.get("job").map_or("", String::as_str)
     }
 
+    /// Whether an add-only token has a part in it, so that its samples must replace no others.
+    pub(super) fn is_add_only(&self) -> bool {
+        self.families.values().any(|family| family.pushed_by.as_ref().is_some_and(|token| token.is_add_only))
+    }
+
     pub(super) fn changed_ms(&self) -> u64 {
         self.pushed_ms.max(self.failed_ms)
     }
@@ -71,7 +86,13 @@ impl MetricGroup {
                 let pushed_ms = if time_ms == 0 { self.changed_ms() } else { time_ms };
                 (
                     name,
-                    MetricFamily { metric_type: MetricType::Gauge, help: help.to_owned(), pushed_ms, lines },
+                    MetricFamily {
+                        metric_type: MetricType::Gauge,
+                        help: help.to_owned(),
+                        pushed_ms,
+                        lines,
+                        pushed_by: None,
+                    },
                 )
             },
         )

@@ -95,6 +95,7 @@ pub(super) fn groups_to_publish(records: &[Record], time_ms: u64) -> Vec<MetricG
 
 fn batch_of(groups: &[MetricGroup], time_ms: u64) -> SampleBatch {
     let mut batch = SampleBatch::new();
+    batch.set_add_only(groups.iter().any(MetricGroup::is_add_only));
     for (labels, value) in groups.iter().flat_map(MetricGroup::series) {
         batch.push(&labels, Sample { time_ms: time_ms as i64, value });
     }

@@ -127,6 +127,7 @@ pub(super) fn batch_after_change(
     time_ms: u64,
 ) -> SampleBatch {
     let (mut batch, time_ms) = (SampleBatch::new(), time_ms as i64);
+    batch.set_add_only(current.is_some_and(MetricGroup::is_add_only));
     let mut absent: HashSet<&Labels> = ended.iter().collect();
     for (labels, value) in current.map(MetricGroup::series).unwrap_or_default() {
         absent.remove(&labels);

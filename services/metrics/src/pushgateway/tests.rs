@@ -2,7 +2,7 @@
 
 use super::change::{PushMode, apply_push, plan_update};
 use super::families::DecodedPush;
-use super::group::MetricGroup;
+use super::group::{MetricGroup, PushingToken};
 use super::listing::{describe_group, write_page};
 use super::publisher::groups_to_publish;
 use super::samples::batch_after_change;
@@ -136,4 +136,24 @@ fn late_markers_spare_a_recreated_group() {
     };
     assert_eq!(values(None), [None; 4]);
     assert_eq!(values(Some(&group("a 3\n"))), [Some(1.5), Some(0.0), Some(3.0), None]);
+}
+
+/// An add-only token replaces its own metrics and those of no token. A writer replaces any.
+#[test]
+fn add_only_tokens_spare_the_metrics_of_others() {
+    let push_as = |name: &str, old: &MetricGroup, mode: PushMode, page: &str| {
+        let mut families = decode(page.as_bytes(), decode_text).unwrap().families;
+        let token = PushingToken { name: name.to_owned(), is_add_only: name != "writer" };
+        families.values_mut().for_each(|family| family.pushed_by = Some(token.clone()));
+        apply_push(old, mode, &families, 1_500).map_err(|error| error.code)
+    };
+    let (put, post) = (PushMode::ReplaceGroup, PushMode::ReplaceFamilies);
+    let owned = push_as("web", &group("a 1\n"), put, "a 2\n").unwrap();
+    assert!(to_json(&owned).ends_with(r#","pushed_by":{"name":"web","is_add_only":true}}}}"#));
+    for (name, mode, page) in [("web", put, "b 3\n"), ("db", post, "b 3\n"), ("writer", put, "a 3\n")] {
+        assert_eq!(push_as(name, &owned, mode, page).unwrap().is_add_only(), name != "writer");
+    }
+    for (mode, page) in [(put, "b 3\n"), (post, "a 3\n")] {
+        assert_eq!(push_as("db", &owned, mode, page), Err(proto::Code::Forbidden));
+    }
 }

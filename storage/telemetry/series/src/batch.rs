@@ -1,7 +1,8 @@
 //! Samples on their way into the journal.
 //!
 //! A payload is a list of records, which is a stored format: the length of a series' key (16 bits; 0 for the previous record's
-//! series), the key, the time (64 bits) and the value (64 bits), all little-endian. Lengths above 4,096 are free for later formats.
+//! series), the key, the time (64 bits) and the value (64 bits), all little-endian. From format level 5 on, the highest bit of a key's
+//! length marks its samples as add-only. Other lengths above 4,096 are free for later formats.
 
 use crate::labels::{Labels, write_key};
 use crate::sample::Sample;
@@ -12,6 +13,8 @@ use std::ops::Range;
 
 const KEY_BYTES_MAX: usize = 4_096;
 const LABELS_MAX: usize = 64;
+
+const ADD_ONLY_BIT: u16 = 1 << 15;
 
 /// A record without its key.
 const RECORD_BYTES: usize = 18;
@@ -25,12 +28,18 @@ pub struct SampleBatch {
     keys: String,
     /// Adjacent samples of one series share their range of `keys`.
     samples: Vec<(Range<usize>, Sample)>,
+    pub(crate) is_add_only: bool,
 }
 
 impl SampleBatch {
     /// An empty batch.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Sets whether each of its samples yields to a stored one of the same series and time. It has no effect below format level 5.
+    pub fn set_add_only(&mut self, is_add_only: bool) {
+        self.is_add_only = is_add_only;
     }
 
     /// Adds a sample.
@@ -118,6 +127,8 @@ pub(crate) struct PayloadEncoder {
     finished: Vec<(Bytes, usize)>,
     current: Vec<u8>,
     current_samples: usize,
+    /// Added to the length of each key.
+    key_flags: u16,
 }
 
 impl PayloadEncoder {
@@ -127,6 +138,7 @@ impl PayloadEncoder {
             finished: Vec::new(),
             current: Vec::with_capacity(bytes.min(PAYLOAD_BYTES_MAX)),
             current_samples: 0,
+            key_flags: if batch.is_add_only { ADD_ONLY_BIT } else { 0 },
         }
     }
 
@@ -138,7 +150,8 @@ impl PayloadEncoder {
                 self.finish_payload();
                 written_key = key;
             }
-            self.current.extend((written_key.len() as u16).to_le_bytes());
+            let flags = if written_key.is_empty() { 0 } else { self.key_flags };
+            self.current.extend((written_key.len() as u16 | flags).to_le_bytes());
             self.current.extend(std::mem::take(&mut written_key).as_bytes());
             self.current.extend(sample.time_ms.to_le_bytes());
             self.current.extend(sample.value.to_le_bytes());
@@ -160,16 +173,17 @@ impl PayloadEncoder {
     }
 }
 
-/// Takes the next record from `payloads`. Its key is empty if it continues a series.
-pub(crate) fn take_record<'a>(payloads: &mut &'a [u8]) -> Result<(&'a str, Sample), Error> {
+/// Takes the next record from `payloads`. Its key is empty if it continues a series, and otherwise comes with whether that is add-only.
+pub(crate) fn take_record<'a>(payloads: &mut &'a [u8]) -> Result<(&'a str, bool, Sample), Error> {
     let mut take = || {
         let (length, rest) = payloads.split_first_chunk()?;
-        let (key, rest) = rest.split_at_checked(u16::from_le_bytes(*length).into())?;
+        let length = u16::from_le_bytes(*length);
+        let (key, rest) = rest.split_at_checked(usize::from(length & !ADD_ONLY_BIT))?;
         let (time_ms, rest) = rest.split_first_chunk()?;
         let (value, rest) = rest.split_first_chunk()?;
         *payloads = rest;
         let sample = Sample { time_ms: i64::from_le_bytes(*time_ms), value: f64::from_le_bytes(*value) };
-        Some((str::from_utf8(key).ok()?, sample))
+        Some((str::from_utf8(key).ok()?, length & ADD_ONLY_BIT != 0, sample))
     };
     take().ok_or_else(|| Error::new(Code::Internal, "a record in the journal of metrics is unreadable"))
 }
@@ -188,6 +202,15 @@ mod tests {
             encoder.finish(),
             [(Bytes::from([b"\x02\0a\0", &record[..], b"\0\0", &record[..]].concat()), 2)]
         );
+    }
+
+    #[test]
+    fn add_only_records_keep_their_format() {
+        let mut encoder = PayloadEncoder::for_batch(&SampleBatch { is_add_only: true, ..SampleBatch::new() });
+        encoder.push_run("a\0", [Sample::default(); 2].into_iter());
+        let stored = [&b"\x02\x80a\0"[..], &[0; 34][..]].concat();
+        assert_eq!(take_record(&mut &stored[..]), Ok(("a\0", true, Sample::default())));
+        assert_eq!(encoder.finish(), [(Bytes::from(stored), 2)]);
     }
 
     /// Payloads of one batch may end up in different entries, so each begins with a key.

@@ -35,6 +35,8 @@ pub(crate) enum BlockFormat {
     Groups,
     /// The same layout, but rollups have their details and stale markers. It needs format level 4.
     DetailedRollups,
+    /// The same layout, with raw samples that replace no other. It needs format level 5.
+    AddOnlySamples,
 }
 
 /// How the columns of a series are encoded.
@@ -117,6 +119,8 @@ impl BlockSummary {
 
 impl ColumnLayout {
     pub(crate) const SAMPLES: Self = Self { format: BlockFormat::Groups, resolution: Resolution::Raw };
+    pub(crate) const ADD_ONLY_SAMPLES: Self =
+        Self { format: BlockFormat::AddOnlySamples, resolution: Resolution::Raw };
 
     /// Appends the data in `columns` to `series`. With `windows`, it leaves out the raw samples between them.
     pub(crate) fn decode(
@@ -128,7 +132,7 @@ impl ColumnLayout {
     ) -> Result<(), Error> {
         let decoded = match (self.resolution.width_ms(), self.format) {
             (None, _) => decoder.decode_samples(columns, windows, &mut series.samples),
-            (Some(width_ms), BlockFormat::Groups) => {
+            (Some(width_ms), BlockFormat::Groups | BlockFormat::AddOnlySamples) => {
                 decoder.decode_totals(columns, width_ms, &mut series.rollups)
             }
             (Some(width_ms), BlockFormat::DetailedRollups) => {
@@ -160,13 +164,20 @@ impl Resolution {
 }
 
 impl Block {
-    /// The blocks of a snapshot: by day, and within it rollups first and raw blocks in the order of their appends.
+    /// The blocks of a snapshot: by day, and within it rollups, add-only samples and other samples, each in the order of their appends.
     pub(crate) fn list(snapshot: &Snapshot) -> Result<Vec<Self>, Error> {
         let decode = |segment: &Arc<Segment>| {
             Ok(Self { summary: BlockSummary::from_bytes(&segment.summary)?, segment: segment.clone() })
         };
         let mut blocks = snapshot.segments.iter().map(decode).collect::<Result<Vec<Self>, Error>>()?;
-        blocks.sort_indirect_by_key(|block| (block.summary.day, block.is_raw(), block.summary.sequence));
+        blocks.sort_indirect_by_key(|block| {
+            (
+                block.summary.day,
+                block.is_raw(),
+                block.layout() == ColumnLayout::SAMPLES,
+                block.summary.sequence,
+            )
+        });
         Ok(blocks)
     }
 
@@ -313,4 +324,15 @@ fn decompress(frame: &[u8]) -> Result<Vec<u8>, Error> {
 
 fn unreadable(why: impl Display) -> Error {
     Error::new(Code::Internal, format!("a block of metrics is unreadable: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_keep_their_numbers() {
+        let formats = (BlockFormat::Groups, BlockFormat::DetailedRollups, BlockFormat::AddOnlySamples);
+        assert_eq!(proto::encode(&formats), [1, 0, 1, 2]);
+    }
 }

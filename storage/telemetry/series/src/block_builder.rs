@@ -94,12 +94,12 @@ impl BlockBuilder {
     pub(crate) fn push(&mut self, mut series: DetailedSeries) -> Result<(), Error> {
         let BlockSummary { format, resolution, .. } = self.summary;
         let roll_up = |series: &mut DetailedSeries, width_ms| match format {
-            BlockFormat::Groups => series.roll_up_whole_buckets(width_ms),
+            BlockFormat::Groups | BlockFormat::AddOnlySamples => series.roll_up_whole_buckets(width_ms),
             BlockFormat::DetailedRollups => series.roll_up(width_ms),
         };
         let encode = |series: &DetailedSeries, page: &mut Vec<u8>| match (resolution, format) {
             (Resolution::Raw, _) => encode_samples(&series.samples, page),
-            (_, BlockFormat::Groups) => encode_totals(&series.rollups, page),
+            (_, BlockFormat::Groups | BlockFormat::AddOnlySamples) => encode_totals(&series.rollups, page),
             (_, BlockFormat::DetailedRollups) => encode_detailed(series, page),
         };
         if let Some(width_ms) = resolution.width_ms() {

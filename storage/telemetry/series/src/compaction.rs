@@ -143,11 +143,12 @@ impl CompactionPlanner<'_> {
         self.may_roll_up(day) && day.iter().all(|block| block.segment.created_ms + SETTLE_MS <= self.now_ms)
     }
 
-    /// Only adjacent blocks are merged, so that the later of two samples with one time still wins.
+    /// Only adjacent blocks of one format are merged, so that the same of two samples with one time still wins.
     fn merge_raw<'a>(&self, day: &'a [Block]) -> Option<CompactionStep<'a>> {
         let raw = &day[day.partition_point(|block| !block.is_raw())..];
         let is_settled = self.is_settled(day);
-        raw.split(|block| self.is_unreadable(block)).find_map(|readable| {
+        let formats = raw.chunk_by(|a, b| a.summary.format == b.summary.format);
+        formats.flat_map(|blocks| blocks.split(|block| self.is_unreadable(block))).find_map(|readable| {
             let (candidates, blocks_min) =
                 if is_settled { (readable, 2) } else { (similar_suffix(readable), MERGE_BLOCKS_MIN) };
             let mut runs = (0..candidates.len()).map(|start| self.mergeable_prefix(&candidates[start..]));
@@ -177,8 +178,12 @@ impl CompactionPlanner<'_> {
         // A flood today must not cost years of hour rollups: it gives way first, unless those fill most of the room.
         let all = days.clone().flatten();
         let raw_bytes: u64 = all.filter(|block| block.is_raw()).map(|block| block.segment.blob.length).sum();
-        let oldest_raw =
-            days.clone().find_map(|day| day.iter().position(Block::is_raw).map(|at| &day[at..=at]));
+        let oldest_raw = days.clone().find_map(|day| {
+            day.iter()
+                .filter(|block| block.is_raw())
+                .min_by_key(|block| block.summary.sequence)
+                .map(std::slice::from_ref)
+        });
         let victim = oldest_raw.filter(|_| raw_bytes > self.config.bytes_max / 2);
         victim.or_else(|| days.next().map(|day| &day[..1])).map(CompactionStep::Delete)
     }

@@ -2,7 +2,7 @@
 
 use crate::labels::Labels;
 use crate::rollup::{DetailedRollup, RollupBuilder, estimate_details};
-use crate::sample::{HOUR_MS, LOOKBACK_MS, Sample, Series, bucket_of};
+use crate::sample::{HOUR_MS, LOOKBACK_MS, Sample, Series, bucket_of, sort_samples};
 
 /// The data of a series. No sample or rollup lies within another rollup, and stale markers are always samples.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -36,19 +36,26 @@ impl DetailedSeries {
         Series { labels: self.labels.clone(), samples: std::mem::take(&mut self.samples), rollups }
     }
 
+    /// Call it when the series has its rollups and then its add-only samples, but no other samples yet. It removes the add-only samples
+    /// that would replace something: an earlier sample, or the first or last one of a rollup.
+    pub(crate) fn settle_add_only(&mut self) {
+        sort_samples(&mut self.samples, true);
+        if self.rollups.is_empty() {
+            return;
+        }
+        let mut is_kept = vec![true; self.samples.len()];
+        for time_ms in self.rollups.iter().flat_map(|rollup| [rollup.first.time_ms, rollup.last.time_ms]) {
+            if let Ok(index) = self.samples.binary_search_by_key(&time_ms, |sample| sample.time_ms) {
+                is_kept[index] = false;
+            }
+        }
+        let mut is_kept = is_kept.into_iter();
+        self.samples.retain(|_| is_kept.next() == Some(true));
+    }
+
     /// Orders data that is in the order of its appends. Of samples with one time the last stays, and a sample within a rollup joins it.
     pub(crate) fn normalize(&mut self) {
-        if !self.samples.is_sorted_by(|a, b| a.time_ms < b.time_ms) {
-            #[expect(clippy::disallowed_methods, reason = "a hot path")]
-            self.samples.sort_by_key(|sample| sample.time_ms);
-            self.samples.dedup_by(|later, kept| {
-                let is_duplicate = later.time_ms == kept.time_ms;
-                if is_duplicate {
-                    *kept = *later;
-                }
-                is_duplicate
-            });
-        }
+        sort_samples(&mut self.samples, false);
         let are_disjoint = self.rollups.is_sorted_by(|a, b| a.last.time_ms < b.start_ms);
         if !are_disjoint {
             #[expect(clippy::disallowed_methods, reason = "a hot path")]

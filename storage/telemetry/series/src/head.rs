@@ -1,7 +1,6 @@
 //! The unsealed samples by series. A node builds this only to answer queries or to seal.
 
 use crate::batch::take_record;
-use crate::detailed_series::DetailedSeries;
 use crate::labels::Labels;
 use crate::sample::Sample;
 use foldhash::HashMap;
@@ -17,11 +16,19 @@ pub(crate) fn head_bytes_max(memory: &RequestMemory) -> usize {
     2 * memory.cache_bytes(96 << 20)
 }
 
+/// The add-only samples of a series, or its others.
+pub(crate) struct UnsealedRow {
+    pub(crate) labels: Labels,
+    pub(crate) is_add_only: bool,
+    /// In the order of their appends.
+    pub(crate) samples: Vec<Sample>,
+}
+
 #[derive(Default)]
 pub(crate) struct UnsealedSeries {
-    /// Their samples are in the order of the appends.
-    pub(crate) series: Vec<DetailedSeries>,
-    rows: HashMap<Labels, usize>,
+    pub(crate) series: Vec<UnsealedRow>,
+    /// The second table has the add-only rows.
+    rows: [HashMap<Labels, usize>; 2],
     /// All entries below it have been added.
     next_sequence: u64,
     pub(crate) memory_bytes: usize,
@@ -53,10 +60,10 @@ impl UnsealedSeries {
         let decompressed = entry.decompress()?;
         let (mut payloads, mut row, mut is_wanted) = (&decompressed[..], None, true);
         while !payloads.is_empty() {
-            let (key, sample) = take_record(&mut payloads)?;
+            let (key, is_add_only, sample) = take_record(&mut payloads)?;
             if !key.is_empty() {
                 is_wanted = wants_key(key);
-                row = if is_wanted { Some(self.find_or_add(key, row)) } else { row };
+                row = if is_wanted { Some(self.find_or_add(key, is_add_only, row)) } else { row };
             }
             if is_wanted && wants_time(sample.time_ms) {
                 let row =
@@ -79,17 +86,22 @@ impl UnsealedSeries {
         samples.push(sample);
     }
 
-    fn find_or_add(&mut self, key: &str, previous_row: Option<usize>) -> usize {
+    fn find_or_add(&mut self, key: &str, is_add_only: bool, previous_row: Option<usize>) -> usize {
         // Senders usually repeat their series in the same order.
         let expected = previous_row.map_or(0, |row| row + 1);
-        if self.series.get(expected).is_some_and(|series| series.labels.key() == key) {
+        if self
+            .series
+            .get(expected)
+            .is_some_and(|series| series.labels.key() == key && series.is_add_only == is_add_only)
+        {
             return expected;
         }
-        self.rows.get(key).copied().unwrap_or_else(|| {
+        let rows = &mut self.rows[usize::from(is_add_only)];
+        rows.get(key).copied().unwrap_or_else(|| {
             let labels = Labels::from_key(key);
             self.memory_bytes += ROW_BYTES + labels.memory_bytes();
-            self.rows.insert(labels.clone(), self.series.len());
-            self.series.push(DetailedSeries::new(labels));
+            rows.insert(labels.clone(), self.series.len());
+            self.series.push(UnsealedRow { labels, is_add_only, samples: Vec::new() });
             self.series.len() - 1
         })
     }

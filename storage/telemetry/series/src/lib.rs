@@ -9,7 +9,8 @@
 //!                         └─► head ─────────────┴──────────────────────┴──────────────────────┴─► select
 //! ```
 //! Each sample is in exactly one resolution, so sums and counts over any mixture are exact. A late sample becomes a small raw block
-//! of its day and is merged like any other. Of two raw samples with one time, the later append wins.
+//! of its day and is merged like any other. Of two raw samples with one time, the later append wins, unless it is **add-only**. Appends
+//! never read, so add-only samples have blocks of their own until their day is rolled up, and readers and merges let them yield.
 //!
 //! ```no_run
 //! # async fn example(host: &service_host::Host, now_ms: u64) -> Result<(), proto::Error> {

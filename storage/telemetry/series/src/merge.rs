@@ -29,6 +29,8 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How far a merge has read one block.
 struct BlockCursor {
+    /// Whether the block is the last of the merge that has add-only samples.
+    is_last_add_only: bool,
     unread_groups: vec::IntoIter<GroupLocation>,
     /// The current group and its next row; `None` if that is used up.
     group: Option<(SeriesGroupDecoder, usize)>,
@@ -81,7 +83,7 @@ fn merge_bytes(blocks: &[Block]) -> usize {
 }
 
 /// Writes the merged block, unless nothing is left after `edit` has seen each series. `blocks` is in the order of [`Block::list`], and
-/// not empty.
+/// not empty. For a raw result they have one format.
 pub(crate) async fn merge(
     segments: &SegmentStore,
     blocks: &[Block],
@@ -92,6 +94,7 @@ pub(crate) async fn merge(
     let has_details = segments.format_level()? >= FormatLevel::CLUSTER_SETTINGS
         || blocks.iter().any(|block| block.summary.format == BlockFormat::DetailedRollups);
     let format = match resolution {
+        Resolution::Raw => blocks[0].summary.format,
         Resolution::Minute | Resolution::Hour if has_details => BlockFormat::DetailedRollups,
         _ => BlockFormat::Groups,
     };
@@ -104,9 +107,11 @@ pub(crate) async fn merge(
         BlockBuilder::new(ColumnLayout { format, resolution }, blocks[0].summary.day, sequence)?,
         Vec::new(),
     );
-    for block in blocks {
+    let last_add_only = blocks.iter().rposition(|block| block.layout() == ColumnLayout::ADD_ONLY_SAMPLES);
+    for (index, block) in blocks.iter().enumerate() {
         let directory = decode_directory(&segments.read(&block.segment, block.directory_range()).await?)?;
-        cursors.push(BlockCursor { unread_groups: directory.into_iter(), group: None });
+        let is_last_add_only = last_add_only == Some(index);
+        cursors.push(BlockCursor { is_last_add_only, unread_groups: directory.into_iter(), group: None });
     }
     let mut writer = segments.create_segment().await?;
     while cursors.iter().any(BlockCursor::needs_group) {
@@ -137,10 +142,15 @@ fn merge_loaded_series(
         && let Some(labels) = cursors.iter().filter_map(BlockCursor::next_labels).min().cloned()
     {
         let mut series = DetailedSeries::new(labels);
-        for (decoder, row) in cursors.iter_mut().filter_map(|cursor| cursor.group.as_mut()) {
-            if decoder.index.series.get(*row) == Some(&series.labels) {
+        for cursor in cursors.iter_mut() {
+            if let Some((decoder, row)) = &mut cursor.group
+                && decoder.index.series.get(*row) == Some(&series.labels)
+            {
                 decoder.decode(&mut columns, *row, &mut series)?;
                 *row += 1;
+            }
+            if cursor.is_last_add_only {
+                series.settle_add_only();
             }
         }
         series.normalize();

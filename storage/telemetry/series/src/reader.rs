@@ -11,8 +11,7 @@ mod scan;
 pub use scan::{ReducedSeries, SeriesScan};
 
 use crate::block::{Block, GroupIndex, GroupLocation, decode_directory, groups_with_prefix};
-use crate::detailed_series::DetailedSeries;
-use crate::head::{UnsealedSeries, head_bytes_max};
+use crate::head::{UnsealedRow, UnsealedSeries, head_bytes_max};
 use crate::matcher::{Matcher, all_match, key_prefix};
 use crate::meter::{MemoryCharge, MemoryMeter};
 use futures_util::stream::{self, BoxStream};
@@ -185,7 +184,7 @@ impl SeriesReader {
         &self,
         matchers: &[Matcher],
         times: &RangeInclusive<i64>,
-        mut visit: impl FnMut(&DetailedSeries) -> Result<(), Error>,
+        mut visit: impl FnMut(&UnsealedRow) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let (prefix, mut entries) = (key_prefix(matchers), &self.entries[..]);
         let is_match = |key: &str| key.starts_with(&prefix) && all_match(matchers, key);

@@ -73,6 +73,21 @@ impl Series {
     }
 }
 
+/// Orders samples that are in the order of their appends. Of those with one time the last stays, or the first if they are add-only.
+pub(crate) fn sort_samples(samples: &mut Vec<Sample>, is_add_only: bool) {
+    if !samples.is_sorted_by(|a, b| a.time_ms < b.time_ms) {
+        #[expect(clippy::disallowed_methods, reason = "a hot path")]
+        samples.sort_by_key(|sample| sample.time_ms);
+        samples.dedup_by(|later, kept| {
+            let is_duplicate = later.time_ms == kept.time_ms;
+            if is_duplicate && !is_add_only {
+                *kept = *later;
+            }
+            is_duplicate
+        });
+    }
+}
+
 /// The number of the minute, hour or day that contains `time_ms`.
 #[inline]
 pub(crate) fn bucket_of(time_ms: i64, width_ms: i64) -> i64 {

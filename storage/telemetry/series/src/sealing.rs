@@ -1,13 +1,13 @@
-//! Turns the oldest journal entries into raw blocks, one for each day that they touch.
+//! Turns the oldest journal entries into raw blocks, one for each day that they touch, and another for its add-only samples.
 //!
 //! A seal is sized by the node's memory but never waits for the budget, because the pushes that hold the budget wait for the seal.
 
 use crate::block::ColumnLayout;
 use crate::block_builder::BlockBuilder;
 use crate::detailed_series::DetailedSeries;
-use crate::head::{UnsealedSeries, head_bytes_max};
+use crate::head::{UnsealedRow, UnsealedSeries, head_bytes_max};
 use crate::labels::Labels;
-use crate::sample::{DAY_MS, Sample, bucket_of};
+use crate::sample::{DAY_MS, Sample, bucket_of, sort_samples};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use proto::Error;
@@ -66,25 +66,26 @@ async fn write_blocks(
 }
 
 /// The blocks with their summaries.
-fn build_blocks(mut all: Vec<DetailedSeries>, sequence: u64) -> Result<Vec<(Bytes, Bytes)>, Error> {
+fn build_blocks(mut all: Vec<UnsealedRow>, sequence: u64) -> Result<Vec<(Bytes, Bytes)>, Error> {
     all.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
-    all.iter_mut().for_each(DetailedSeries::normalize);
-    let mut days = BTreeMap::<i64, Vec<(&Labels, &[Sample])>>::new();
+    all.iter_mut().for_each(|row| sort_samples(&mut row.samples, row.is_add_only));
+    let mut days = BTreeMap::<(i64, bool), Vec<(&Labels, &[Sample])>>::new();
     for series in &all {
         let mut rest = &series.samples[..];
         while let Some(day) = rest.last().map(|last| bucket_of(last.time_ms, DAY_MS)) {
             let samples;
             (rest, samples) = rest.split_at(rest.partition_point(|sample| sample.time_ms <= day * DAY_MS));
-            days.entry(day).or_default().push((&series.labels, samples));
+            days.entry((day, series.is_add_only)).or_default().push((&series.labels, samples));
         }
     }
-    let build = |(day, series): (i64, Vec<(&Labels, &[Sample])>)| {
-        let mut builder = BlockBuilder::new(ColumnLayout::SAMPLES, day, sequence)?;
+    let blocks = days.into_iter().map(|((day, is_add_only), series)| {
+        let layout = if is_add_only { ColumnLayout::ADD_ONLY_SAMPLES } else { ColumnLayout::SAMPLES };
+        let mut builder = BlockBuilder::new(layout, day, sequence)?;
         for (labels, samples) in series {
             builder
                 .push(DetailedSeries { samples: samples.to_vec(), ..DetailedSeries::new(labels.clone()) })?;
         }
         builder.finish()
-    };
-    days.into_iter().map(build).collect()
+    });
+    blocks.collect()
 }

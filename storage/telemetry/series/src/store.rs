@@ -104,6 +104,7 @@ impl SeriesStore {
         .with_summary_level(|summary| match BlockSummary::from_bytes(summary) {
             Ok(BlockSummary { format: BlockFormat::Groups, .. }) | Err(_) => FormatLevel::CHUNKS,
             Ok(BlockSummary { format: BlockFormat::DetailedRollups, .. }) => FormatLevel::CLUSTER_SETTINGS,
+            Ok(BlockSummary { format: BlockFormat::AddOnlySamples, .. }) => FormatLevel::ADD_ONLY_SAMPLES,
         })
     }
 
@@ -130,8 +131,10 @@ impl SeriesStore {
         &self,
         sender: &str,
         now_ms: u64,
-        batch: SampleBatch,
+        mut batch: SampleBatch,
     ) -> impl Future<Output = Result<AppendReport, Error>> + Send + use<> {
+        batch.is_add_only = batch.is_add_only
+            && self.segments.format_level().is_ok_and(|level| level >= FormatLevel::ADD_ONLY_SAMPLES);
         let (payloads, refusals) = self.admit(sender, now_ms, &batch);
         let (payloads, counts): (Vec<_>, Vec<_>) = payloads.into_iter().unzip();
         let appends = join_all(self.segments.append_all(payloads));

@@ -16,6 +16,8 @@ pub(super) struct EncodedSeries {
     /// In the order of their blocks.
     pub(super) pieces: Vec<(ColumnLayout, Box<[u8]>)>,
     pub(super) unsealed: Vec<Sample>,
+    /// How many of the first of `unsealed` are add-only.
+    pub(super) add_only_count: usize,
 }
 
 impl EncodedSeries {
@@ -52,19 +54,21 @@ impl<'a> SeriesDecoder<'a> {
     pub(super) fn decode(&mut self, encoded: EncodedSeries) -> Result<&mut DetailedSeries, Error> {
         self.series.clear();
         self.series.labels = encoded.labels;
-        for (layout, columns) in encoded.pieces {
-            let points = count_points(&columns);
-            if layout.resolution == Resolution::Raw {
-                self.reserve(points, 0, points * ColumnDecoder::POINT_BYTES)?;
-                layout.decode(&mut self.columns, &columns, self.windows.as_ref(), &mut self.series)?;
-            } else {
-                self.reserve(0, 0, points * (ColumnDecoder::POINT_BYTES + 2 * point_bytes(layout)))?;
-                self.add_rollups(layout, &columns)?;
+        let (mut pieces, (add_only, others)) =
+            (encoded.pieces, encoded.unsealed.split_at(encoded.add_only_count));
+        if !add_only.is_empty() || pieces.iter().any(|(layout, _)| *layout == ColumnLayout::ADD_ONLY_SAMPLES)
+        {
+            for (layout, columns) in pieces.extract_if(.., |(layout, _)| *layout != ColumnLayout::SAMPLES) {
+                self.add_piece(layout, &columns)?;
             }
+            self.add_unsealed(add_only)?;
+            self.series.settle_add_only();
         }
-        self.reserve(encoded.unsealed.len(), 0, 0)?;
+        for (layout, columns) in pieces {
+            self.add_piece(layout, &columns)?;
+        }
+        self.add_unsealed(others)?;
         let (Selection { from_ms, to_ms, .. }, series) = (self.selection, &mut self.series);
-        series.samples.extend(encoded.unsealed);
         // The copy grows by doubling.
         let _copy =
             self.charge.meter().charge(if series.has_late_data() { 2 * self.charge.bytes() } else { 0 })?;
@@ -75,6 +79,23 @@ impl<'a> SeriesDecoder<'a> {
             .rollups
             .retain(|rollup| self.selection.rollup_times(rollup.width_ms).contains(&rollup.last.time_ms));
         Ok(series)
+    }
+
+    fn add_piece(&mut self, layout: ColumnLayout, columns: &[u8]) -> Result<(), Error> {
+        let points = count_points(columns);
+        if layout.resolution == Resolution::Raw {
+            self.reserve(points, 0, points * ColumnDecoder::POINT_BYTES)?;
+            layout.decode(&mut self.columns, columns, self.windows.as_ref(), &mut self.series)
+        } else {
+            self.reserve(0, 0, points * (ColumnDecoder::POINT_BYTES + 2 * point_bytes(layout)))?;
+            self.add_rollups(layout, columns)
+        }
+    }
+
+    fn add_unsealed(&mut self, samples: &[Sample]) -> Result<(), Error> {
+        self.reserve(samples.len(), 0, 0)?;
+        self.series.samples.extend_from_slice(samples);
+        Ok(())
     }
 
     /// A year has half a million minutes, and a query needs only those in which a window begins or ends by themselves.

@@ -2,7 +2,7 @@
 
 use super::{IndexedSeriesGroup, Selection, SeriesReader};
 use crate::block::{Block, BlockFormat, ColumnLayout, ColumnsLocation, PageTable, Resolution};
-use crate::detailed_series::DetailedSeries;
+use crate::head::UnsealedRow;
 use crate::labels::Labels;
 use crate::matcher::{Matcher, all_match, key_prefix, search_bytes};
 use crate::meter::MemoryCharge;
@@ -42,8 +42,10 @@ pub(super) struct PlannedGroup {
 pub(super) struct PlannedSeries {
     /// Each with its position in [`SelectionPlan::groups`].
     pub(super) columns: Vec<(u32, ColumnsLocation)>,
-    /// In the order of their appends.
+    /// The add-only samples and then the others, each in the order of their appends.
     pub(super) unsealed: Vec<Sample>,
+    /// How many of them are add-only.
+    pub(super) add_only_count: usize,
 }
 
 impl PlannedSeries {
@@ -128,7 +130,7 @@ impl SelectionPlan {
             })
     }
 
-    fn add_unsealed(&mut self, piece: &DetailedSeries) -> Result<(), Error> {
+    fn add_unsealed(&mut self, piece: &UnsealedRow) -> Result<(), Error> {
         let (times, windows) = (self.selection.from_ms..=self.selection.to_ms, self.windows);
         let samples = piece.samples.iter().filter(|&&Sample { time_ms, .. }| {
             times.contains(&time_ms) && windows.is_none_or(|windows| windows.overlaps(time_ms, time_ms))
@@ -140,6 +142,10 @@ impl SelectionPlan {
         self.extend_series(&piece.labels, |series| {
             series.unsealed.reserve(count);
             series.unsealed.extend(samples);
+            if piece.is_add_only {
+                series.unsealed[series.add_only_count..].rotate_right(count);
+                series.add_only_count += count;
+            }
         })
     }
 

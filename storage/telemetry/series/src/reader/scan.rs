@@ -148,6 +148,7 @@ impl SeriesReader {
                 labels,
                 pieces: Vec::with_capacity(planned.columns.len()),
                 unsealed: planned.unsealed,
+                add_only_count: planned.add_only_count,
             });
         }
         let charge = self.meter.charge(bytes)?;
