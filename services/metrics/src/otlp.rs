@@ -16,7 +16,7 @@ use service_otlp::{
     Encoding, MetricsReport, Rejections, Signal, json_to_protobuf, protobuf_bytes_max, read_metrics,
 };
 use service_segments::sender_name;
-use service_series::{MemoryMeter, Sample, SeriesStore};
+use service_series::{MemoryMeter, Sample, SampleBatch, SeriesStore};
 use std::net::IpAddr;
 
 const FORMATS: BodyFormats =
@@ -25,6 +25,9 @@ const FORMATS: BodyFormats =
         .with_advice(
             "send OTLP as http/protobuf or http/json, and Prometheus' text format to /v1/metrics/import",
         );
+
+/// A request whose samples take more than this is measured before it gets further memory.
+const UNMEASURED_BYTES_MAX: usize = 16 << 20;
 
 /// Refuses every query parameter.
 #[derive(Deserialize, JsonSchema)]
@@ -125,6 +128,7 @@ fn decode_metrics(
     meter: &MemoryMeter,
 ) -> Result<(PushedSamples, MetricsReport), DecodeError> {
     let mut pushed = PushedSamples::new(meter);
+    let mut unmeasured_bytes_max = UNMEASURED_BYTES_MAX.min(meter.bytes_max() / 8);
     let report = read_metrics(request, |labels, time_ms, value| {
         if pushed.batch.len() >= SAMPLES_MAX {
             return Err(DecodeError::TooLarge);
@@ -132,9 +136,66 @@ fn decode_metrics(
         pushed
             .batch
             .push_pairs(labels, value.map_or(Sample::stale(time_ms), |value| Sample { time_ms, value }));
+        if pushed.charge.bytes() > unmeasured_bytes_max {
+            unmeasured_bytes_max = usize::MAX;
+            pushed.charge_for(measure_batch(request, meter.bytes_max())?)?;
+        }
         Ok(pushed.update_charge()?)
     });
     let report = report.map_err(|error| error.into_sink_error(DecodeError::Malformed))?;
     pushed.exemplars = report.exemplars;
     Ok((pushed, report))
+}
+
+/// The size of a request's batch, or some size beyond `bytes_max`. Each bucket repeats its point's labels, so a small request can
+/// use up the free memory before it reaches a limit, and its sender would be told to try again for ever.
+fn measure_batch(request: &[u8], bytes_max: usize) -> Result<usize, DecodeError> {
+    let (mut part, mut samples, mut bytes) = (SampleBatch::new(), 0, 0);
+    let counted = read_metrics(request, |labels, _, _| {
+        samples += 1;
+        if bytes <= bytes_max {
+            part.push_pairs(labels, Sample::default());
+        }
+        if part.is_full() {
+            bytes += std::mem::take(&mut part).memory_bytes();
+        }
+        if samples > SAMPLES_MAX { Err(DecodeError::TooLarge) } else { Ok(()) }
+    });
+    counted.map_err(|error| error.into_sink_error(DecodeError::Malformed))?;
+    Ok(bytes + part.memory_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::Code;
+    use serde_json::json;
+    use service_host::{MemoryClass, RequestMemory};
+
+    /// A busy node says to try again only if that can help.
+    #[test]
+    fn a_request_beyond_a_limit_is_refused_for_good() {
+        let memory = RequestMemory::with_capacity(16 << 20);
+        let _readers = memory.account("panels", MemoryClass::Read).try_reserve(12 << 20).unwrap();
+        // Each point has 100 samples of a kilobyte.
+        let decode = |points: u64| {
+            let point = |second: u64| {
+                json!({
+                    "timeUnixNano": second * 1_000_000_000,
+                    "attributes": [{"key": "a", "value": {"stringValue": "x".repeat(1_000)}}],
+                    "count": 98, "sum": 1, "explicitBounds": Vec::from_iter(0..97), "bucketCounts": vec![1; 98],
+                })
+            };
+            let histogram =
+                json!({"aggregationTemporality": 2, "dataPoints": Vec::from_iter((1..=points).map(point))});
+            let request = json!({"resourceMetrics": [{"scopeMetrics": [{"metrics": [{"name": "h", "histogram": histogram}]}]}]});
+            let request = json_to_protobuf(Signal::Metrics, request.to_string().as_bytes()).unwrap();
+            let meter = MemoryMeter::new(&memory.account("pushes", MemoryClass::Write));
+            decode_metrics(&request, &meter).map(|(pushed, _)| pushed.batch.len())
+        };
+        assert_eq!(decode(10), Ok(1_000));
+        assert!(matches!(decode(30), Err(DecodeError::Node(error)) if error.code == Code::Overloaded));
+        assert!(matches!(decode(100), Err(DecodeError::Node(error)) if error.code == Code::BatchTooLarge));
+        assert_eq!(decode(2_001), Err(DecodeError::TooLarge));
+    }
 }

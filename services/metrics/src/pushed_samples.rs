@@ -38,7 +38,12 @@ impl PushedSamples {
 
     /// Call it whenever the batch has grown.
     pub(crate) fn update_charge(&mut self) -> Result<(), Error> {
-        let bytes = 2 * self.batch.memory_bytes();
+        self.charge_for(self.batch.memory_bytes())
+    }
+
+    /// Covers a batch of this size.
+    pub(crate) fn charge_for(&mut self, batch_bytes: usize) -> Result<(), Error> {
+        let bytes = 2 * batch_bytes;
         if bytes > self.charge.bytes() { self.charge.resize(bytes + CHARGE_STEP_BYTES) } else { Ok(()) }
     }
 
