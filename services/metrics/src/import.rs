@@ -22,3 +22,4 @@ mod yaml;
 pub(crate) use inputs::{ImportContents, ReadOptions};
 pub(crate) use manifest::add_routes;
 pub(crate) use plan::{ClusterContents, ImportChange, ImportPlan, ReceiverOptions};
+pub(crate) use yaml::parse_target;

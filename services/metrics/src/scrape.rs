@@ -28,7 +28,7 @@ mod totals;
 
 pub(crate) use assignment::run_scraper;
 pub(crate) use fetch::FetchedPage;
-pub(crate) use job::check_target;
+pub(crate) use job::{check_mistakes, check_target};
 pub(crate) use recorder::ScrapeRecorder;
 pub(crate) use relabel::{LabelList, RelabelConfig, RelabelRules};
 pub(crate) use routes::{add_routes, find_problems};

@@ -32,7 +32,7 @@ pub(super) struct ImportArgs {
     /// Check everything and print the changes, but make none
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Import the valid rules although others are invalid; those are removed if the cluster has them
+    /// Import the valid rules and jobs although others are invalid; the cluster loses such a rule, and keeps such a job as it was
     #[arg(long, conflicts_with = "strict")]
     skip_invalid: bool,
     /// Change nothing unless everything in the files can be applied
@@ -112,7 +112,7 @@ async fn read_files(args: &ImportArgs) -> Result<ImportContents, Failure> {
     let why = match () {
         () if !errors.is_empty() => "some files cannot be read",
         () if !invalid.is_empty() && !args.skip_invalid => {
-            "some rules are invalid, and --skip-invalid would import the others"
+            "some rules or jobs are invalid, and --skip-invalid would import the others"
         }
         () if !unapplied.is_empty() && args.strict => "--strict refuses what cannot be applied",
         () => return Ok(contents),

@@ -1,6 +1,8 @@
 //! `flotilla metrics target`.
 
 use super::api::{change, get_json, parse_label, unreadable_answer};
+use crate::import::parse_target;
+use crate::scrape::check_mistakes;
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
@@ -201,13 +203,20 @@ fn to_definition(args: TargetArgs) -> Result<Value, Failure> {
     let mut definition = args.definition.as_deref().map(read_definition).transpose()?.unwrap_or_default();
     let given = flags.into_iter().filter(|(_, value)| ![Value::Null, json!([]), json!({})].contains(value));
     definition.extend(given.map(|(field, value)| (field.to_owned(), value)));
-    Ok(definition.into())
+    let definition = Value::from(definition);
+    if let Some(path) = &args.definition {
+        // The node could only name a line and a column of the request.
+        check_mistakes(&definition).map_err(|why| invalid_definition(path, &why))?;
+    }
+    Ok(definition)
 }
 
 fn read_definition(path: &Path) -> Result<Map<String, Value>, Failure> {
-    let invalid =
-        |why: String| Failure::from_error(format!("{} is not a target's definition: {why}", path.display()));
-    serde_saphyr::from_str(&read_file(path)?).map_err(|error| invalid(error.without_snippet().to_string()))
+    parse_target(&read_file(path)?).map_err(|why| invalid_definition(path, &why))
+}
+
+fn invalid_definition(path: &Path, why: &str) -> Failure {
+    Failure::from_error(format!("{} is not a target's definition: {why}", path.display()))
 }
 
 fn read_file(path: &Path) -> Result<String, Failure> {

@@ -16,7 +16,7 @@ use std::path::{Component, Path, PathBuf};
 
 const FILE_BYTES_MAX: usize = 16 << 20;
 
-/// Those of the files in a folder that are read.
+/// Those of the files in a folder that are read, in any case.
 const EXTENSIONS: [&str; 3] = ["yml", "yaml", "rules"];
 
 const RESOURCE_KIND: &str = "PrometheusRule";
@@ -47,7 +47,7 @@ pub(crate) struct ImportContents {
     pub(super) job_names: BTreeSet<String>,
     /// Sentences about what is left out although it is valid.
     pub(crate) unapplied: Vec<String>,
-    /// Sentences about the rules and groups that are left out as invalid.
+    /// Sentences about the rules, groups and jobs that are left out as invalid.
     pub(crate) invalid: Vec<String>,
     /// Sentences about files that cannot be used at all.
     pub(crate) errors: Vec<String>,
@@ -58,6 +58,7 @@ pub(crate) struct ImportContents {
 }
 
 struct InputReader<'a> {
+    paths: &'a [PathBuf],
     options: &'a ReadOptions,
     contents: ImportContents,
     /// That of the path which is being read.
@@ -71,7 +72,7 @@ impl ImportContents {
     /// Blocks.
     pub(crate) fn read(paths: &[PathBuf], options: &ReadOptions) -> Self {
         let (contents, manifest, origins) = Default::default();
-        let mut reader = InputReader { options, contents, manifest, origins, has_config: false };
+        let mut reader = InputReader { paths, options, contents, manifest, origins, has_config: false };
         for path in paths {
             let (name, result) = (reader.name_of(path), reader.read_path(path));
             reader.note_error(path, result);
@@ -94,12 +95,22 @@ impl InputReader<'_> {
     }
 
     fn read_folder(&mut self, folder: &Path) -> Result<(), String> {
-        let has_extension =
-            |path: &PathBuf| EXTENSIONS.iter().any(|known| path.extension().is_some_and(|it| it == *known));
-        for path in expand_pattern(&folder.join("**/*"))?.into_iter().filter(has_extension) {
-            let result = read_documents(&path).and_then(|documents| self.read_rules(&path, &documents, None));
-            self.contents.passed_over += usize::from(result == Ok(false));
-            self.note_error(&path, result.map(drop));
+        for path in expand_pattern(&folder.join("**/*"))? {
+            let extension = path.extension().unwrap_or_default();
+            if EXTENSIONS.iter().any(|known| extension.eq_ignore_ascii_case(known)) {
+                let result =
+                    read_documents(&path).and_then(|documents| self.read_rules(&path, &documents, None));
+                self.contents.passed_over += usize::from(result == Ok(false));
+                self.note_error(&path, result.map(drop));
+            } else if extension.eq_ignore_ascii_case("json")
+                && is_json_with_rules(&path)
+                && !self.paths.iter().any(|given| normalize(given) == normalize(&path))
+            {
+                // It may be what a YAML file beside it was generated from.
+                self.contents
+                    .unapplied
+                    .push(format!("{} is not applied: give a JSON file by its own path", path.display()));
+            }
         }
         Ok(())
     }
@@ -126,7 +137,7 @@ impl InputReader<'_> {
                 .and_then(|documents| self.expect_rules(&file, &documents, Some(defaults)));
             self.note_error(&file, result);
         }
-        self.read_jobs(config, directory, &mut remarks)?;
+        self.read_jobs(path, config, directory, &mut remarks)?;
         self.contents.alerting = convert_alerting(config, directory, &mut remarks)?;
         self.manifest.alerting = self.contents.alerting.keys().cloned().collect_set();
         self.contents.unapplied.extend(remarks.iter().map(|remark| format!("{}: {remark}", path.display())));
@@ -135,6 +146,7 @@ impl InputReader<'_> {
 
     fn read_jobs(
         &mut self,
+        path: &Path,
         config: &Value,
         directory: &Path,
         remarks: &mut Vec<String>,
@@ -156,6 +168,9 @@ impl InputReader<'_> {
                 .filter_map(|job| job["job_name"].as_str());
             self.contents.job_names.extend(names.map(target_name));
             let converted = convert_scrape_jobs(&section, &directory);
+            self.contents
+                .invalid
+                .extend(converted.invalid.iter().map(|why| format!("{}: {why}", path.display())));
             // Each section repeats those about `global`.
             remarks.extend(Vec::from_iter(
                 converted.unapplied.into_iter().filter(|remark| !remarks.contains(remark)),
@@ -311,6 +326,13 @@ impl InputReader<'_> {
 
 fn is_config(document: &Value) -> bool {
     document.get("groups").is_none() && CONFIG_KEYS.iter().any(|key| document.get(key).is_some())
+}
+
+fn is_json_with_rules(path: &Path) -> bool {
+    let text = read_text_file(path, FILE_BYTES_MAX).unwrap_or_default();
+    let document: Value = serde_json::from_str(&text).unwrap_or_default();
+    let items = document["items"].as_array().map_or(std::slice::from_ref(&document), Vec::as_slice);
+    items.iter().any(|item| item["kind"] == RESOURCE_KIND || item["groups"][0]["rules"].is_array())
 }
 
 fn read_documents(path: &Path) -> Result<Vec<Value>, String> {

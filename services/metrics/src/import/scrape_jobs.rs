@@ -1,13 +1,14 @@
 //! Converts the scrape jobs of a `prometheus.yml` to targets.
 //!
 //! Every key is applied or named. A job is left out if, without one of its keys, it would reach other servers or store other series.
+//! A job with a mistake is invalid, which stops the import as an invalid rule does.
 
 mod discovery;
 pub(super) mod scalars;
 #[cfg(test)]
 mod tests;
 
-use crate::scrape::{TARGET_NAME_BYTES_MAX, check_target, is_target_name_letter};
+use crate::scrape::{TARGET_NAME_BYTES_MAX, check_mistakes, check_target, is_target_name_letter};
 use common::text::read_text_file;
 use scalars::{duration_ms, is_unset, list, mapping, size_bytes, text, texts};
 use serde_json::{Map, Value, json};
@@ -35,6 +36,10 @@ const INHERITED_KEYS: [&str; 10] = [
 
 /// The keys of `global` that belong to rules.
 const RULE_KEYS: [&str; 3] = ["evaluation_interval", "rule_query_offset", "external_labels"];
+
+/// The keys that Prometheus knows, and without which a job cannot be scraped.
+const UNSUPPORTED_KEYS: [&str; 6] =
+    ["http_headers", "no_proxy", "oauth2", "proxy_connect_header", "proxy_from_environment", "proxy_url"];
 
 const TEXT_ONLY: &str = "pages are read as text, and histograms are stored as classic buckets";
 
@@ -66,9 +71,11 @@ pub(super) struct ConvertedJobs {
     pub(super) targets: Vec<(String, Value)>,
     /// A sentence for each thing that is not applied.
     pub(super) unapplied: Vec<String>,
+    /// A sentence for each job or section with a mistake.
+    pub(super) invalid: Vec<String>,
 }
 
-/// One job while it is converted.
+/// One job while it is converted. An error of its methods is a mistake in the job.
 struct JobConversion<'a> {
     /// The keys that are not converted yet.
     keys: Map<String, Value>,
@@ -76,6 +83,8 @@ struct JobConversion<'a> {
     target: Map<String, Value>,
     /// What is not applied although the job is.
     remarks: Vec<String>,
+    /// Why the job is left out although it is valid.
+    unsupported: Vec<String>,
 }
 
 /// `config` is a whole `prometheus.yml`, and its paths are relative to `directory`.
@@ -86,7 +95,7 @@ pub(super) fn convert_scrape_jobs(config: &Value, directory: &Path) -> Converted
     let (global, jobs) = match sections {
         Ok(sections) => sections,
         Err(why) => {
-            return ConvertedJobs { unapplied: vec![format!("no job is imported: {why}")], ..converted };
+            return ConvertedJobs { invalid: vec![format!("no job is imported: {why}")], ..converted };
         }
     };
     let (defaults, others): (Map<_, _>, _) =
@@ -104,14 +113,14 @@ pub(super) fn convert_scrape_jobs(config: &Value, directory: &Path) -> Converted
                 Err(format!("scrape_configs[{index}] is not imported: it has no job_name"))
             }
             Ok(name) if !names.insert(name.clone()) => {
-                Err(format!("job {name:?} occurs twice: only the first is imported"))
+                Err(format!("job {name:?} is not imported again: it occurs twice"))
             }
             Ok(name) => converted
                 .add_job(&name, job, &defaults, directory)
                 .map_err(|why| format!("job {name:?} is not imported: {why}")),
             Err(why) => Err(format!("scrape_configs[{index}] is not imported: {why}")),
         };
-        converted.unapplied.extend(result.err());
+        converted.invalid.extend(result.err());
     }
     converted
 }
@@ -126,7 +135,13 @@ impl ConvertedJobs {
     ) -> Result<(), String> {
         let mut keys = mapping("a job", job)?;
         keys.retain(|key, value| key != "job_name" && !is_unset(value));
-        let mut job = JobConversion { keys, directory, target: Map::new(), remarks: Vec::new() };
+        let mut job = JobConversion {
+            keys,
+            directory,
+            target: Map::new(),
+            remarks: Vec::new(),
+            unsupported: Vec::new(),
+        };
         let name = target_name(job_name);
         if name != job_name {
             job.target.insert("labels".to_owned(), json!({"job": job_name}));
@@ -140,9 +155,18 @@ impl ConvertedJobs {
         job.convert_addresses()?;
         job.review_remaining_keys()?;
         let target = Value::from(job.target);
-        let endpoints = check_target(&name, &target)?;
-        if (1..endpoints as u64).contains(&target_limit) {
-            return Err(format!("its {endpoints} addresses exceed target_limit"));
+        check_mistakes(&target)?;
+        if job.unsupported.is_empty() {
+            job.unsupported.extend(match check_target(&name, &target) {
+                Ok(endpoints) if (1..endpoints as u64).contains(&target_limit) => {
+                    Some(format!("its {endpoints} addresses exceed target_limit"))
+                }
+                checked => checked.err(),
+            });
+        }
+        if !job.unsupported.is_empty() {
+            self.unapplied.push(format!("job {job_name:?} is not imported: {}", job.unsupported.join("; ")));
+            return Ok(());
         }
         self.unapplied.extend(job.remarks.iter().map(|remark| format!("job {job_name:?}: {remark}")));
         self.targets.push((name, target));
@@ -237,13 +261,13 @@ impl JobConversion<'_> {
                 take_secret(&mut basic, "username", self.directory, &mut self.remarks)?,
                 take_secret(&mut basic, "password", self.directory, &mut self.remarks)?,
             );
-            refuse_remaining("basic_auth", &basic)?;
+            self.review_remaining_credentials("basic_auth", &basic)?;
             self.set("basic_auth", json!({"username": username, "password": password}));
         }
         let mut authorization = mapping("authorization", &self.take("authorization"))?;
         let scheme = text("authorization.type", &authorization.remove("type").unwrap_or_default())?;
         if !["", "bearer"].contains(&scheme.trim().to_ascii_lowercase().as_str()) {
-            return Err(format!("authorization.type can only be Bearer, not {scheme:?}"));
+            self.unsupported.push(format!("authorization.type can only be Bearer, not {scheme:?}"));
         }
         let mut legacy =
             Map::from_iter(["bearer_token", "bearer_token_file"].map(|key| (key.to_owned(), self.take(key))));
@@ -251,11 +275,28 @@ impl JobConversion<'_> {
             take_secret(&mut authorization, "credentials", self.directory, &mut self.remarks)?,
             take_secret(&mut legacy, "bearer_token", self.directory, &mut self.remarks)?,
         ];
-        refuse_remaining("authorization", &authorization)?;
+        self.review_remaining_credentials("authorization", &authorization)?;
         if tokens.iter().all(|token| !token.is_empty()) {
             return Err("it has both authorization and bearer_token".to_owned());
         }
-        self.set("bearer_token", tokens.concat().into());
+        // The credentials of another type need not be a valid token.
+        if self.unsupported.is_empty() {
+            self.set("bearer_token", tokens.concat().into());
+        }
+        Ok(())
+    }
+
+    fn review_remaining_credentials(
+        &mut self,
+        section: &str,
+        keys: &Map<String, Value>,
+    ) -> Result<(), String> {
+        for (key, _) in keys.iter().filter(|(_, value)| !is_unset(value)) {
+            if !key.ends_with("_ref") {
+                return Err(format!("{section}.{key} is unknown"));
+            }
+            self.unsupported.push(format!("{section}.{key} is not supported"));
+        }
         Ok(())
     }
 
@@ -280,28 +321,31 @@ impl JobConversion<'_> {
             ));
         }
         if groups.is_empty() {
-            return Err([&["it lists no address".to_owned()], &self.remarks[..]].concat().join("; "));
+            self.unsupported.push("it lists no address".to_owned());
+            self.unsupported.append(&mut self.remarks);
         }
         self.set("static_configs", json!(groups));
         Ok(())
     }
 
     fn review_remaining_keys(&mut self) -> Result<(), String> {
-        let mut reasons = Vec::new();
         for (key, value) in &self.keys {
             let is_off = |value: &Value| is_unset(value) || *value == false;
             match (key.as_str(), remark_on_optional(key, value)) {
                 (_, Some(remark)) => self.remarks.extend(remark),
                 ("proxy_from_environment", _) if is_off(value) => {}
                 ("tls_config", _) if mapping(key, value)?.values().all(is_off) => {}
-                ("tls_config", _) => reasons.push(
+                ("tls_config", _) => self.unsupported.push(
                     "tls_config is not supported: scrapes verify servers by the nodes' trust store, and have no client certificate"
                         .to_owned(),
                 ),
-                _ => reasons.push(format!("{key} is not supported")),
+                (key, _) if UNSUPPORTED_KEYS.contains(&key) => {
+                    self.unsupported.push(format!("{key} is not supported"));
+                }
+                _ => return Err(format!("{key} is unknown")),
             }
         }
-        if reasons.is_empty() { Ok(()) } else { Err(reasons.join("; ")) }
+        Ok(())
     }
 }
 
@@ -330,11 +374,6 @@ pub(super) fn take_secret(
             Ok(content.map_err(|error| format!("cannot read {file_key} {file}: {error}"))?.trim().to_owned())
         }
     }
-}
-
-fn refuse_remaining(section: &str, keys: &Map<String, Value>) -> Result<(), String> {
-    let remaining = keys.iter().find(|(_, value)| !is_unset(value));
-    remaining.map_or(Ok(()), |(key, _)| Err(format!("{section}.{key} is not supported")))
 }
 
 /// A field without a value is an empty text, not the field's default.

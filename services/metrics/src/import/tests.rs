@@ -3,8 +3,9 @@
 use super::inputs::{ImportContents, ReadOptions};
 use super::manifest::ImportManifestList;
 use super::plan::{ClusterContents, ImportPlan, ReceiverOptions};
-use super::yaml::parse_documents;
+use super::yaml::{parse_documents, parse_target};
 use crate::alerts::QueryLanguage;
+use crate::scrape::check_mistakes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
@@ -210,6 +211,63 @@ fn every_document_is_applied_or_named() {
     );
     let twice = read(&[("a.yml", [resource; 2].join("\n---\n").as_bytes())]);
     check_endings(&twice.errors, &["it defines PrometheusRule/r twice"]);
+}
+
+/// A job with a mistake is invalid. One that only flotilla cannot scrape is named, and stops nothing.
+#[test]
+fn mistakes_in_jobs_are_invalid() {
+    let counts = |config: &str| {
+        let contents = read(&[("p.yml", config.as_bytes())]);
+        (contents.invalid.len(), contents.unapplied.len(), contents.targets.len())
+    };
+    let job = |keys: &str| {
+        counts(&format!("scrape_configs: [{{job_name: a, static_configs: [{{targets: [a]}}], {keys}}}]"))
+    };
+    for keys in [
+        "relabel_configs: [{action: kepe}]",
+        "metric_relabel_configs: [{action: drop, regex: '('}]",
+        "honour_labels: true",
+        "scheme: htp",
+        "scrape_timeout: 2m",
+        "proxy_url: p, scrape_interval: soon",
+    ] {
+        assert_eq!(job(keys), (1, 0, 0), "{keys}");
+    }
+    for keys in ["proxy_url: p", "scrape_interval: 2h", "authorization: {type: Token, credentials: a b}"] {
+        assert_eq!(job(keys), (0, 1, 0), "{keys}");
+    }
+    for config in [
+        "global: [a]",
+        "scrape_configs: [{scheme: http}]",
+        "scrape_configs: [{job_name: a, static_config: [a]}]",
+    ] {
+        assert_eq!(counts(config), (1, 0, 0), "{config}");
+    }
+}
+
+/// An extension counts in any case, and a JSON file is named if it has rules.
+#[test]
+fn no_rule_file_of_a_folder_is_skipped_in_silence() {
+    let rules = &br#"{"groups": [{"name": "g", "rules": [{"alert": "A", "expr": "up"}]}]}"#[..];
+    let contents = read(&[("d/", b""), ("d/B.YML", rules), ("d/c.json", rules), ("d/other.json", b"{")]);
+    assert!(contents.rule_files.contains_key("d/B.YML") && contents.errors.is_empty());
+    check_endings(&contents.unapplied, &["c.json is not applied: give a JSON file by its own path"]);
+}
+
+/// A target's scalars are read by the types of its fields, and a mistake is named by its key.
+#[test]
+fn a_target_takes_unquoted_texts() {
+    let text = "interval_ms: 5000\nhonor_labels: yes\nparams: {port: [80]}\n\
+                labels: {rack: 7, country: no, version: 1.10, honor_x: true, rate_limit: 5}\n\
+                relabel_configs: [{action: hashmod, regex: 200, modulus: 4, target_label: a}]";
+    let expected = json!({
+        "interval_ms": 5_000, "honor_labels": true, "params": {"port": ["80"]},
+        "labels": {"rack": "7", "country": "no", "version": "1.10", "honor_x": "true", "rate_limit": "5"},
+        "relabel_configs": [{"action": "hashmod", "regex": "200", "modulus": 4, "target_label": "a"}],
+    });
+    assert_eq!(Value::from(parse_target(text).unwrap()), expected);
+    let wrong = Value::from(parse_target("labels: {rack: [7]}").unwrap());
+    assert!(check_mistakes(&wrong).unwrap_err().starts_with("labels.rack: "));
 }
 
 /// No mutation of a valid file panics.

@@ -63,10 +63,27 @@ struct DiscoveredAddress<'a> {
     labels: LabelList<'a>,
 }
 
+/// The part of [`check_target`] that Prometheus checks too. A definition that passes may still exceed what flotilla can scrape.
+pub(crate) fn check_mistakes(definition: &serde_json::Value) -> Result<(), String> {
+    let definition = parse_definition(definition)?;
+    definition.validate_request()?;
+    RelabelRules::check_each("relabel_configs", &definition.relabel_configs)?;
+    RelabelRules::check_each("metric_relabel_configs", &definition.metric_relabel_configs)?;
+    let mut addresses = definition.static_configs.iter().flat_map(|group| &group.targets);
+    match definition.relabel_configs.is_empty() && addresses.any(|address| address.contains('/')) {
+        true => Err("a target of static_configs must be HOST:PORT, without a scheme or path".to_owned()),
+        false => Ok(()),
+    }
+}
+
+/// An error names its field.
+fn parse_definition(definition: &serde_json::Value) -> Result<ScrapeTarget, String> {
+    serde_path_to_error::deserialize(definition).map_err(|error| error.to_string())
+}
+
 /// Checks a definition as `PUT /targets/NAME` does, and counts the endpoints that it lists.
 pub(crate) fn check_target(name: &str, definition: &serde_json::Value) -> Result<usize, String> {
-    let definition: ScrapeTarget =
-        serde_path_to_error::deserialize(definition).map_err(|error| error.to_string())?;
+    let definition = parse_definition(definition)?;
     if to_json(&definition).len() > TARGET_BYTES_MAX {
         return Err(format!("the definition has more than {TARGET_BYTES_MAX} bytes"));
     }

@@ -124,6 +124,14 @@ impl RelabelRules {
         configs.iter().enumerate().map(compile).collect::<Result<_, _>>().map(Self)
     }
 
+    /// As [`compile`](Self::compile), however many rules there are.
+    pub(super) fn check_each(field: &str, configs: &[RelabelConfig]) -> Result<(), String> {
+        for (index, config) in configs.iter().enumerate() {
+            RelabelRule::compile(config).map_err(|why| format!("{field}[{index}]: {why}"))?;
+        }
+        Ok(())
+    }
+
     /// Returns whether the owner of `labels` is kept.
     pub(crate) fn apply(&self, labels: &mut LabelList<'_>) -> Result<bool, String> {
         for rule in &self.0 {

@@ -141,12 +141,19 @@ impl ScrapeTarget {
         if self.interval_ms.is_some_and(|ms| !(INTERVAL_MS_MIN..=INTERVAL_MS_MAX).contains(&ms)) {
             return Err(format!("interval_ms must be from {INTERVAL_MS_MIN} to {INTERVAL_MS_MAX}"));
         }
+        self.validate_request()?;
+        self.validate_labels()
+    }
+
+    pub(super) fn validate_request(&self) -> Result<(), String> {
+        if !matches!(self.scheme.as_deref(), None | Some("http" | "https")) {
+            return Err("scheme must be http or https".to_owned());
+        }
         let timeout_ms_max = self.interval_ms.unwrap_or(INTERVAL_MS_MAX);
         if self.timeout_ms.is_some_and(|ms| !(1..=timeout_ms_max).contains(&ms)) {
             return Err(format!("timeout_ms must be from 1 to {timeout_ms_max}"));
         }
-        self.validate_credentials()?;
-        self.validate_labels()
+        self.validate_credentials()
     }
 
     /// Whether a node of format level 3 scrapes it too. That ignores a definition that it would have refused.
@@ -191,10 +198,7 @@ impl ScrapeTarget {
         if self.path.as_ref().is_some_and(|path| !path.starts_with('/')) {
             return Err("path must begin with a slash".to_owned());
         }
-        match self.scheme.as_deref() {
-            None | Some("http" | "https") => self.urls.iter().try_for_each(|url| parse_url(url).map(drop)),
-            Some(_) => Err("scheme must be http or https".to_owned()),
-        }
+        self.urls.iter().try_for_each(|url| parse_url(url).map(drop))
     }
 
     fn validate_credentials(&self) -> Result<(), String> {

@@ -6,7 +6,10 @@ fn convert(global: Value, job: Value, directory: &Path) -> (Value, String) {
     let mut whole = json!({"job_name": "web", "static_configs": [{"targets": ["a:81"]}]});
     whole.as_object_mut().unwrap().extend(job.as_object().unwrap().clone());
     let mut converted = convert_scrape_jobs(&json!({"global": global, "scrape_configs": [whole]}), directory);
-    (converted.targets.pop().unwrap_or_default().1, converted.unapplied.join("\n"))
+    (
+        converted.targets.pop().unwrap_or_default().1,
+        [converted.unapplied, converted.invalid].concat().join("\n"),
+    )
 }
 
 /// A target gets Prometheus' defaults, not flotilla's, and the job's keys win over the global ones.
