@@ -10,9 +10,10 @@
 //! A **lane** is a connection for one kind of traffic, so that a snapshot never delays an entry and an entry never delays a
 //! heartbeat. A fifth lane carries file chunks; see [`chunk_call`].
 //!
-//! A **call** is one request with one reply; a **stream** is a sequence of appends answered in order; a
-//! **transfer** is a snapshot. Each has an id that the process never reuses, and none outlives the connection that carried
-//! any of it, so replies cannot be mixed up. Everything queued in a lane when the writer is free is sent in one write.
+//! A **call** is one request with one reply; a **stream** is a sequence of appends or snapshot chunks, answered in order. Each has
+//! an id that the process never reuses, and none outlives the connection that carried any of it, so replies cannot be mixed up. A
+//! snapshot's **transfer** takes one stream, and another after each interruption. Everything queued in a lane when the writer is
+//! free is sent in one write.
 //!
 //! Bounded are: bytes of appends in flight to a peer ([`TransportConfig::window_bytes`]), queued bytes and calls
 //! ([`TransportConfig::queue_bytes_max`], [`TransportConfig::calls_max`]), the size of every frame, and the work that a
@@ -59,6 +60,7 @@ mod rpc_error;
 mod server;
 mod snapshot;
 mod snapshot_holds;
+mod snapshot_stream;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -99,7 +101,7 @@ use reachability::ReachabilityTracker;
 use std::collections::BTreeMap;
 use std::io;
 use std::marker::PhantomData;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::broadcast;
@@ -146,6 +148,8 @@ impl PeerTransport {
             reachability: Arc::new(ReachabilityTracker::new(node)),
             round_trips: Arc::default(),
             counters: Arc::default(),
+            resumes_snapshots: Arc::default(),
+            incoming_snapshots: Arc::default(),
             ids: Arc::new(AtomicU64::new(1)),
         };
         Arc::new(Self { local: Arc::new(local), peers: Mutex::default() })
@@ -310,6 +314,11 @@ impl PeerTransport {
         Some(peer.lane_queue(&self.local, LaneKind::Request))
     }
 
+    /// Lets the snapshots that this node sends from now on resume after an interruption.
+    pub(crate) fn enable_snapshot_resumption(&self) {
+        self.local.resumes_snapshots.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn identity(&self) -> &ClusterIdentity {
         &self.local.identity
     }
@@ -381,6 +390,7 @@ impl PeerTransport {
 
     /// Closes all lanes; queued and later requests fail. The server is stopped separately.
     pub(crate) async fn close_all_lanes(&self) {
+        self.local.incoming_snapshots.end_all();
         let peers = {
             let mut peers = lock_mutex(&self.peers);
             peers.closed = true;

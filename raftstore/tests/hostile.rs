@@ -128,7 +128,7 @@ proptest! {
     fn arbitrary_frames(
         lane in wire::LANES,
         frames in prop::collection::vec(
-            (prop::sample::select(vec![1, 4, 16, 18, 32, 33, 34, 35, 48, 49, 50, 64, 80, 99_u8]), 0..12_u8,
+            (prop::sample::select(vec![1, 4, 16, 18, 32, 33, 34, 35, 48, 49, 50, 52, 64, 80, 99_u8]), 0..12_u8,
              prop::collection::vec(0..4_u8, 0..120)),
             0..6,
         ),

@@ -5,6 +5,9 @@ use std::time::Duration;
 /// The most requests of one append stream that any sender may have in flight; part of the protocol.
 pub(crate) const STREAM_REQUESTS_MAX: usize = 1_024;
 
+/// How long both sides keep an interrupted snapshot transfer. It holds disk space on both, and memory on the receiver.
+pub(crate) const SNAPSHOT_RESUME_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The least and the most that a lane's largest frame may be, in bytes; the latter also bounds windows and queues.
 const FRAME_BYTES_MIN: usize = 4 << 10;
 const FRAME_BYTES_LIMIT: usize = 64 << 20;

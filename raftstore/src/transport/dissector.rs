@@ -3,7 +3,7 @@
 use super::frame::{FrameKind, HEADER, decode_frame};
 use super::message::{
     decode_append, decode_append_reply, decode_append_result, decode_heartbeat, decode_snapshot_begin,
-    decode_vote_request, decode_vote_response,
+    decode_snapshot_resume, decode_vote_request, decode_vote_response,
 };
 use crate::storage::log::record::index_after;
 use crate::types::{AppendEntriesRequest, StreamAppendResult};
@@ -85,6 +85,9 @@ impl RaftDissector {
             FrameKind::SnapshotBegin => {
                 RaftMessage::InstallSnapshot(decode_snapshot_begin(payload).ok()?.1.last_log_id?.index())
             }
+            FrameKind::SnapshotResume => {
+                RaftMessage::InstallSnapshot(decode_snapshot_resume(payload).ok()?.2.last_log_id?.index())
+            }
             _ => return None,
         };
         self.open_calls.insert(frame.id, kind);
@@ -98,7 +101,7 @@ impl RaftDissector {
 fn dissect_reply(call: FrameKind, payload: Bytes) -> Option<RaftMessage> {
     Some(match call {
         FrameKind::Heartbeat => append_reply(decode_append_result(payload).ok()?),
-        FrameKind::SnapshotBegin => RaftMessage::SnapshotReply,
+        FrameKind::SnapshotBegin | FrameKind::SnapshotResume => RaftMessage::SnapshotReply,
         _ => RaftMessage::VoteReply {
             is_granted: decode_vote_response(payload).ok()?.vote_granted,
             is_pre_vote: call == FrameKind::PreVote,

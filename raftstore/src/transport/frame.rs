@@ -86,6 +86,8 @@ kinds! {
     SnapshotEnd = 50,
     /// Reports how much of the snapshot was received, or that installation continues.
     SnapshotProgress = 51,
+    /// The stream `id` begins or continues a snapshot transfer that outlives its connection. From format level 5 on.
+    SnapshotResume = 52,
     /// A request for a service.
     Request = 64,
     /// The reply to the call `id`.

@@ -8,6 +8,7 @@
 //! vote, pre-vote vote · log id? (last) · transfer u8               answered by: vote · granted u8 · log id? (last)
 //! transfer       vote · to u64 · log id? (last)                    answered by: 0 | 1 vote vote | 2 log id? log id?
 //! snapshot begin vote · meta    piece: the bytes    end: pieces u64    progress: bytes u64    answered by: vote
+//! resume         transfer u64 · first piece u64 · vote · meta      in place of begin
 //! request        service u8 · deadline in ms u32 · body            answered by: body
 //! failed, end    code u8 · text
 //! ```
@@ -268,6 +269,36 @@ pub(crate) fn decode_snapshot_begin(mut from: Bytes) -> DecodeResult<(Vote, Snap
         });
     }
     expect_end(&from, "snapshot begin", (vote, meta))
+}
+
+/// Where a stream continues a snapshot transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SnapshotResumePoint {
+    /// Drawn at random for each transfer: two snapshots of the same entries may differ in their chunks.
+    pub(crate) transfer: u64,
+    /// How many chunks precede the stream's first; 0 begins the transfer.
+    pub(crate) first_piece: u64,
+}
+
+pub(crate) fn encode_snapshot_resume(
+    into: &mut Vec<u8>,
+    point: SnapshotResumePoint,
+    vote: &Vote,
+    meta: &SnapshotMeta,
+) {
+    into.put_u64_le(point.transfer);
+    into.put_u64_le(point.first_piece);
+    encode_snapshot_begin(into, vote, meta);
+}
+
+pub(crate) fn decode_snapshot_resume(
+    mut from: Bytes,
+) -> DecodeResult<(SnapshotResumePoint, Vote, SnapshotMeta)> {
+    let what = "snapshot resume";
+    let point =
+        SnapshotResumePoint { transfer: take_u64(&mut from, what)?, first_piece: take_u64(&mut from, what)? };
+    let (vote, meta) = decode_snapshot_begin(from)?;
+    Ok((point, vote, meta))
 }
 
 /// Decodes a single number: the chunks sent, or the bytes received.

@@ -259,6 +259,7 @@ impl<D: SnapshotChunkSource> NetSnapshot<TypeConfig> for RaftPeerClient<D> {
             group: self.group,
             config: self.local.config.clone(),
             slots: self.peer.snapshots.clone(),
+            is_resumable: self.local.resumes_snapshots.load(Ordering::Relaxed),
         };
         let OpenraftSnapshot { meta, snapshot } = snapshot;
         let pieces = snapshot.chunk_reader();

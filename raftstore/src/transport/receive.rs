@@ -17,12 +17,13 @@ use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
 use super::message::{
     decode_append, decode_heartbeat, decode_progress_counter, decode_request, decode_snapshot_begin,
-    decode_transfer_request, decode_vote_request, encode_append_result, encode_transfer_response,
-    encode_vote_response,
+    decode_snapshot_resume, decode_transfer_request, decode_vote_request, encode_append_result,
+    encode_transfer_response, encode_vote_response,
 };
 use super::outbox::ReplyOutbox;
 use super::receive_append::{self, InboundAppendStreamHandle};
-use super::receive_snapshot::{self, SnapshotTransferFrame};
+use super::receive_snapshot::SnapshotReceiver;
+use super::snapshot_stream::{SnapshotStream, SnapshotTransferFrame};
 use super::stats::add_to_counter;
 use crate::codec::DecodeError;
 use crate::network::Stream;
@@ -113,7 +114,7 @@ impl InboundConnection {
         }
     }
 
-    /// Serves until the connection ends, and returns why. Work in progress is dropped then.
+    /// Serves until the connection ends, and returns why. Work in progress is dropped then, except resumable transfers.
     pub(crate) async fn serve_connection(
         mut self,
         mut reader: FrameReader<ReadHalf<Box<dyn Stream>>>,
@@ -196,7 +197,9 @@ impl InboundConnection {
     ) -> Result<(), DecodeError> {
         match frame.kind {
             FrameKind::Append => return self.handle_append(frame, hold),
-            FrameKind::SnapshotBegin => return self.begin_receiving_snapshot(frame, hold),
+            FrameKind::SnapshotBegin | FrameKind::SnapshotResume => {
+                return self.begin_receiving_snapshot(frame, hold);
+            }
             FrameKind::SnapshotPiece => {
                 self.forward_snapshot_part(frame.id, SnapshotTransferFrame::Piece(frame.payload, hold))
             }
@@ -274,7 +277,12 @@ impl InboundConnection {
         frame: ReceivedFrame,
         hold: CapacityPermit,
     ) -> Result<(), DecodeError> {
-        let (vote, meta) = decode_snapshot_begin(frame.payload.clone())?;
+        let payload = frame.payload.clone();
+        let (point, vote, meta) = if frame.kind == FrameKind::SnapshotResume {
+            decode_snapshot_resume(payload).map(|(point, vote, meta)| (Some(point), vote, meta))?
+        } else {
+            decode_snapshot_begin(payload).map(|(vote, meta)| (None, vote, meta))?
+        };
         if self.transfers.len() >= self.local.config.snapshots_max {
             self.outbox.push_failure(
                 FrameKind::Failed,
@@ -292,9 +300,29 @@ impl InboundConnection {
         let (parts, receiver) = mpsc::unbounded_channel();
         let (group, id) = (frame.group, frame.id);
         let (outbox, config) = (self.outbox.clone(), self.local.config.clone());
-        let task = self.tasks.spawn_boxed(receive_snapshot::serve_snapshot_transfer(
-            replica, group, id, vote, meta, receiver, outbox, config,
-        ));
+        let next_piece = point.map_or(0, |point| point.first_piece);
+        let stream = SnapshotStream { group, id, outbox, parts: receiver, next_piece, taken_bytes: 0 };
+        let task = if let Some(point) = point {
+            let incoming = &self.local.incoming_snapshots;
+            if next_piece > 0 {
+                incoming.resume(self.from, point.transfer, stream, hold);
+            } else {
+                let later_streams = incoming.register(self.from, group, point.transfer);
+                common::task::spawn(
+                    SnapshotReceiver::new(stream, Some(later_streams), config).run(replica, vote, meta),
+                );
+            }
+            let parts = parts.clone();
+            self.tasks.spawn_boxed(async move {
+                parts.closed().await;
+                id
+            })
+        } else {
+            self.tasks.spawn_boxed(async move {
+                SnapshotReceiver::new(stream, None, config).run(replica, vote, meta).await;
+                id
+            })
+        };
         self.transfers.insert(id, (parts, task));
         Ok(())
     }

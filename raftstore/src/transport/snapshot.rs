@@ -1,11 +1,17 @@
 //! The sending side of a snapshot: chunks go over the bulk lane, at most a window in flight, each acknowledged once the
 //! receiver has taken it. While the receiver installs, it sends periodic progress frames: installing a gibibyte may take
 //! longer than any silence timeout.
+//!
+//! The sender keeps the chunks in flight, so that a new stream can resume an interrupted transfer without reading anything again.
+//! openraft's own retry could not: it takes the latest snapshot, which under writes is another.
 
-use super::config::TransportConfig;
+use super::config::{SNAPSHOT_RESUME_TIMEOUT, TransportConfig};
 use super::frame::{FrameKind, HEADER, ReceivedFrame, encode_frame};
-use super::message::{decode_progress_counter, decode_vote_payload, encode_snapshot_begin};
-use super::queue::{LaneCallQueue, StreamCallHandle};
+use super::message::{
+    SnapshotResumePoint, decode_progress_counter, decode_vote_payload, encode_snapshot_begin,
+    encode_snapshot_resume,
+};
+use super::queue::{LaneCallError, LaneCallQueue, StreamCallHandle};
 use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejected_error};
 use crate::types::{SnapshotMeta, SnapshotResponse, TypeConfig, Vote};
 use bytes::{BufMut, Bytes};
@@ -14,9 +20,16 @@ use openraft::StorageError;
 use openraft::errors::{ErrorSource, NetworkError, RPCError, StreamingError};
 use openraft::type_config::alias::ErrorSourceOf;
 use proto::GroupId;
+use rand::Rng;
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The pause before an interrupted transfer opens its next stream.
+const RESUME_DELAY: Duration = Duration::from_millis(50);
 
 /// A source of a snapshot's chunks.
 pub(crate) trait SnapshotChunkSource: Send + Sync + 'static {
@@ -38,7 +51,15 @@ pub(crate) trait SnapshotChunkReader: Send {
 #[error("the snapshot cannot be sent yet: {0}")]
 pub(crate) struct SnapshotUnavailable(pub(crate) String);
 
-type TransferResult<T> = Result<T, StreamingError<TypeConfig>>;
+/// Why a stream ended early.
+enum StreamError {
+    /// The connection failed or fell silent. The receiver may still have what it took.
+    Interrupted(LaneCallError),
+    /// The transfer is over.
+    Failed(Box<StreamingError<TypeConfig>>),
+}
+
+type StreamResult<T> = Result<T, StreamError>;
 
 /// A transfer's dependencies other than the snapshot.
 pub(crate) struct SnapshotSendContext {
@@ -47,19 +68,34 @@ pub(crate) struct SnapshotSendContext {
     pub(crate) config: Arc<TransportConfig>,
     /// Bounds the transfers to one peer.
     pub(crate) slots: Arc<Semaphore>,
+    pub(crate) is_resumable: bool,
 }
 
 /// A transfer in progress.
 struct SnapshotSender {
-    transfer: SnapshotSendContext,
+    context: SnapshotSendContext,
+    /// `None` unless the transfer is resumable.
+    id: Option<u64>,
+    /// `None` after the last chunk, which releases the snapshot: installing it may take longer than sending it.
+    reader: Option<Box<dyn SnapshotChunkReader>>,
+    acked_pieces: u64,
+    /// The chunks that were read after those: at most a window, and one that waits for it.
+    unacked: VecDeque<Bytes>,
+    /// When the receiver last answered.
+    heard_at: Instant,
+}
+
+/// The part of a transfer that one connection carries.
+struct OutgoingSnapshotStream {
     call: StreamCallHandle,
+    /// How many of the unacknowledged chunks it has sent.
+    in_flight_pieces: usize,
     sent_bytes: u64,
     acked_bytes: u64,
 }
 
 impl SnapshotSendContext {
-    /// Sends the snapshot and waits until it is installed or refused. Dropping the future ends it at the
-    /// receiver too.
+    /// Sends the snapshot and waits until it is installed or refused.
     ///
     /// # Errors
     /// openraft's, by what it does next: a snapshot that cannot be read stops the node, the rest is tried again
@@ -69,7 +105,7 @@ impl SnapshotSendContext {
         vote: &Vote,
         meta: &SnapshotMeta,
         pieces: Box<dyn SnapshotChunkReader>,
-    ) -> TransferResult<SnapshotResponse> {
+    ) -> Result<SnapshotResponse, StreamingError<TypeConfig>> {
         let mut withdrawn = pieces.wait_for_withdrawal();
         let slots = self.slots.clone();
         // Other transfers may take minutes, during which this snapshot would hold space that a newer one needs.
@@ -78,92 +114,180 @@ impl SnapshotSendContext {
             () = &mut withdrawn => return Err(withdrawn_error()),
             slot = slots.acquire() => slot.expect("the slots are never closed"),
         };
-        let call = self.queue.open_stream(self.group).map_err(|failure| rpc_error(&failure))?;
-        let mut sending = SnapshotSender { transfer: self, call, sent_bytes: 0, acked_bytes: 0 };
-        sending.send_frame(FrameKind::SnapshotBegin, 128, |into| encode_snapshot_begin(into, vote, meta))?;
-        // The snapshot is released after its last chunk: installing it may take longer than sending it.
-        let count = tokio::select! {
-            biased;
-            () = withdrawn => return Err(withdrawn_error()),
-            count = sending.send_chunks(pieces) => count?,
+        let mut sender = SnapshotSender {
+            id: self.is_resumable.then(|| crate::random().next_u64()),
+            context: self,
+            reader: Some(pieces),
+            acked_pieces: 0,
+            unacked: VecDeque::new(),
+            heard_at: Instant::now(),
         };
-        sending.send_frame(FrameKind::SnapshotEnd, 8, |into| into.put_u64_le(count))?;
         loop {
-            let ReceivedFrame { kind, payload, .. } = sending.next_reply().await?;
-            if kind == FrameKind::Reply {
-                let vote = decode_vote_payload(payload).map_err(|error| protocol_error(error.to_string()))?;
-                return Ok(SnapshotResponse::new(vote));
+            let holds_snapshot = sender.reader.is_some();
+            let sent = tokio::select! {
+                biased;
+                () = &mut withdrawn, if holds_snapshot => return Err(withdrawn_error()),
+                sent = sender.send_chunks(vote, meta) => sent,
+            };
+            let installed = match sent {
+                Ok(stream) => sender.finish(stream).await,
+                Err(error) => Err(error),
+            };
+            match installed {
+                Ok(response) => return Ok(response),
+                Err(StreamError::Interrupted(failure)) if sender.may_resume() => {
+                    tracing::info!(group = %sender.context.group, %failure, "snapshot transfer was interrupted, and resumes");
+                }
+                Err(StreamError::Interrupted(failure)) => return Err(rpc_error(&failure).into()),
+                Err(StreamError::Failed(error)) => return Err(*error),
             }
-            sending.handle_progress(kind, payload)?;
+            sleep(RESUME_DELAY).await;
         }
     }
 }
 
 impl SnapshotSender {
-    fn send_frame(
-        &self,
-        kind: FrameKind,
-        capacity: usize,
-        put: impl FnOnce(&mut Vec<u8>),
-    ) -> TransferResult<()> {
-        let bytes = encode_frame(kind, self.transfer.group, self.call.id(), capacity, put);
-        self.call.send_frame(kind, bytes, None).map_err(|failure| rpc_error(&failure).into())
+    fn may_resume(&self) -> bool {
+        self.id.is_some() && self.acked_pieces > 0 && self.heard_at.elapsed() < SNAPSHOT_RESUME_TIMEOUT
     }
 
-    /// Sends all chunks; returns how many there were.
-    async fn send_chunks(&mut self, mut pieces: Box<dyn SnapshotChunkReader>) -> TransferResult<u64> {
-        let mut count = 0;
-        while let Some(piece) = pieces.next().await.map_err(|error| snapshot_read_error(&error))? {
-            self.send_chunk(&piece).await?;
-            count += 1;
+    /// Sends all chunks that are not acknowledged, on a new stream.
+    async fn send_chunks(
+        &mut self,
+        vote: &Vote,
+        meta: &SnapshotMeta,
+    ) -> StreamResult<OutgoingSnapshotStream> {
+        let mut stream = self.open_stream(vote, meta)?;
+        if self.acked_pieces > 0 {
+            // The receiver may have restarted.
+            self.wait_for_progress(&mut stream).await?;
         }
-        Ok(count)
+        while let Some(piece) = self.unacked_chunk(stream.in_flight_pieces).await? {
+            self.send_chunk(&mut stream, &piece).await?;
+        }
+        Ok(stream)
+    }
+
+    fn open_stream(&self, vote: &Vote, meta: &SnapshotMeta) -> StreamResult<OutgoingSnapshotStream> {
+        let call = self.context.queue.open_stream(self.context.group).map_err(StreamError::Interrupted)?;
+        match self.id {
+            None => self.send_frame(&call, FrameKind::SnapshotBegin, 128, |into| {
+                encode_snapshot_begin(into, vote, meta)
+            })?,
+            Some(transfer) => {
+                let point = SnapshotResumePoint { transfer, first_piece: self.acked_pieces };
+                self.send_frame(&call, FrameKind::SnapshotResume, 128, |into| {
+                    encode_snapshot_resume(into, point, vote, meta)
+                })?;
+            }
+        }
+        Ok(OutgoingSnapshotStream { call, in_flight_pieces: 0, sent_bytes: 0, acked_bytes: 0 })
+    }
+
+    /// The unacknowledged chunk `at`, which may be the next to be read; `None` after the last.
+    async fn unacked_chunk(&mut self, at: usize) -> StreamResult<Option<Bytes>> {
+        if at == self.unacked.len()
+            && let Some(reader) = &mut self.reader
+        {
+            let read = reader.next().await.map_err(|error| snapshot_read_error(&error))?;
+            match read {
+                Some(piece) => self.unacked.push_back(piece),
+                None => self.reader = None,
+            }
+        }
+        Ok(self.unacked.get(at).cloned())
     }
 
     /// Sends a chunk once the window has capacity. A chunk larger than the window is sent when nothing else is in flight.
-    async fn send_chunk(&mut self, piece: &Bytes) -> TransferResult<()> {
-        let (length, config) = (piece.len() as u64, self.transfer.config.clone());
+    async fn send_chunk(&mut self, stream: &mut OutgoingSnapshotStream, piece: &Bytes) -> StreamResult<()> {
+        let (length, config) = (piece.len() as u64, self.context.config.clone());
         if piece.len() + HEADER > config.frame_bytes_max {
-            let (group, max) = (self.transfer.group, config.frame_bytes_max);
+            let (group, max) = (self.context.group, config.frame_bytes_max);
             tracing::error!(%group, "a snapshot's piece is too large for a frame: {length} bytes, at most {max}");
-            let why = format!("snapshot's piece is too large for a frame: {length} bytes, at most {max}");
-            return Err(rpc_rejected_error(why).into());
+            return Err(rejected_error(format!(
+                "snapshot's piece is too large for a frame: {length} bytes, at most {max}"
+            )));
         }
-        while self.in_flight_bytes() > 0
-            && self.in_flight_bytes() + length > config.snapshot_window_bytes as u64
+        while stream.in_flight_bytes() > 0
+            && stream.in_flight_bytes() + length > config.snapshot_window_bytes as u64
         {
-            let ReceivedFrame { kind, payload, .. } = self.next_reply().await?;
-            self.handle_progress(kind, payload)?;
+            self.wait_for_progress(stream).await?;
         }
-        self.send_frame(FrameKind::SnapshotPiece, piece.len(), |into| into.put_slice(piece))?;
-        self.sent_bytes += length;
+        self.send_frame(&stream.call, FrameKind::SnapshotPiece, piece.len(), |into| into.put_slice(piece))?;
+        stream.sent_bytes += length;
+        stream.in_flight_pieces += 1;
         Ok(())
     }
 
-    fn in_flight_bytes(&self) -> u64 {
-        self.sent_bytes - self.acked_bytes
-    }
-
-    async fn next_reply(&mut self) -> TransferResult<ReceivedFrame> {
-        let progress_timeout = self.transfer.config.progress_timeout();
-        match tokio::time::timeout(progress_timeout, self.call.next_reply()).await {
-            Ok(answer) => answer.map_err(|failure| rpc_error(&failure).into()),
-            Err(_) => Err(rpc_error(&self.call.abort_on_timeout(progress_timeout)).into()),
+    /// Asks the receiver to install, and waits for its reply.
+    async fn finish(&mut self, mut stream: OutgoingSnapshotStream) -> StreamResult<SnapshotResponse> {
+        let count = self.acked_pieces + self.unacked.len() as u64;
+        self.send_frame(&stream.call, FrameKind::SnapshotEnd, 8, |into| into.put_u64_le(count))?;
+        loop {
+            let frame = self.next_reply(&mut stream.call).await?;
+            if frame.kind == FrameKind::Reply {
+                let vote =
+                    decode_vote_payload(frame.payload).map_err(|error| protocol_error(error.to_string()))?;
+                return Ok(SnapshotResponse::new(vote));
+            }
+            self.handle_progress(&mut stream, frame)?;
         }
     }
 
-    /// Records how much was acknowledged; any other frame means that the transfer ended early.
-    fn handle_progress(&mut self, kind: FrameKind, payload: Bytes) -> TransferResult<()> {
-        if kind != FrameKind::SnapshotProgress {
-            return Err(rpc_rejected_error(decode_failure_reason(payload)).into());
+    fn send_frame(
+        &self,
+        call: &StreamCallHandle,
+        kind: FrameKind,
+        capacity: usize,
+        put: impl FnOnce(&mut Vec<u8>),
+    ) -> StreamResult<()> {
+        let bytes = encode_frame(kind, self.context.group, call.id(), capacity, put);
+        call.send_frame(kind, bytes, None).map_err(StreamError::Interrupted)
+    }
+
+    async fn next_reply(&mut self, call: &mut StreamCallHandle) -> StreamResult<ReceivedFrame> {
+        let progress_timeout = self.context.config.progress_timeout();
+        let answer = timeout(progress_timeout, call.next_reply()).await;
+        let answer = answer.unwrap_or_else(|_| Err(call.abort_on_timeout(progress_timeout)));
+        let frame = answer.map_err(StreamError::Interrupted)?;
+        self.heard_at = Instant::now();
+        Ok(frame)
+    }
+
+    async fn wait_for_progress(&mut self, stream: &mut OutgoingSnapshotStream) -> StreamResult<()> {
+        let frame = self.next_reply(&mut stream.call).await?;
+        self.handle_progress(stream, frame)
+    }
+
+    /// Releases the chunks that were acknowledged; any other frame means that the transfer ended early.
+    fn handle_progress(
+        &mut self,
+        stream: &mut OutgoingSnapshotStream,
+        frame: ReceivedFrame,
+    ) -> StreamResult<()> {
+        if frame.kind != FrameKind::SnapshotProgress {
+            return Err(rejected_error(decode_failure_reason(frame.payload)));
         }
-        let taken = decode_progress_counter(payload).map_err(|error| protocol_error(error.to_string()))?;
-        if taken < self.acked_bytes || taken > self.sent_bytes {
-            let (before, sent) = (self.acked_bytes, self.sent_bytes);
+        let taken =
+            decode_progress_counter(frame.payload).map_err(|error| protocol_error(error.to_string()))?;
+        if taken < stream.acked_bytes || taken > stream.sent_bytes {
+            let (before, sent) = (stream.acked_bytes, stream.sent_bytes);
             return Err(protocol_error(format!("peer took {taken} bytes after {before}, of {sent} sent")));
         }
-        self.acked_bytes = taken;
+        while stream.acked_bytes < taken
+            && let Some(piece) = self.unacked.pop_front()
+        {
+            stream.acked_bytes += piece.len() as u64;
+            stream.in_flight_pieces -= 1;
+            self.acked_pieces += 1;
+        }
         Ok(())
+    }
+}
+
+impl OutgoingSnapshotStream {
+    fn in_flight_bytes(&self) -> u64 {
+        self.sent_bytes - self.acked_bytes
     }
 }
 
@@ -171,13 +295,19 @@ fn withdrawn_error() -> StreamingError<TypeConfig> {
     rpc_rejected_error("the snapshot was withdrawn for a newer one".into()).into()
 }
 
-fn protocol_error(why: String) -> StreamingError<TypeConfig> {
-    StreamingError::from(RPCError::Network(NetworkError::from_string(why)))
+fn rejected_error(why: String) -> StreamError {
+    StreamError::Failed(Box::new(rpc_rejected_error(why).into()))
 }
 
-fn snapshot_read_error(error: &io::Error) -> StreamingError<TypeConfig> {
+fn protocol_error(why: String) -> StreamError {
+    StreamError::Failed(Box::new(StreamingError::from(RPCError::Network(NetworkError::from_string(why)))))
+}
+
+fn snapshot_read_error(error: &io::Error) -> StreamError {
     if error.get_ref().is_some_and(|error| error.is::<SnapshotUnavailable>()) {
-        return rpc_rejected_error(error.to_string()).into();
+        return rejected_error(error.to_string());
     }
-    StorageError::read_snapshot(None, ErrorSourceOf::<TypeConfig>::from_error(error)).into()
+    StreamError::Failed(Box::new(
+        StorageError::read_snapshot(None, ErrorSourceOf::<TypeConfig>::from_error(error)).into(),
+    ))
 }

@@ -117,7 +117,7 @@ impl TransportCounters {
                 votes: sent(FrameKind::Vote),
                 pre_votes: sent(FrameKind::PreVote),
                 transfers: sent(FrameKind::TransferLeader),
-                snapshots: sent(FrameKind::SnapshotBegin),
+                snapshots: sent(FrameKind::SnapshotBegin) + sent(FrameKind::SnapshotResume),
                 snapshot_pieces: sent(FrameKind::SnapshotPiece),
             },
         }

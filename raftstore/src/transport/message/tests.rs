@@ -112,6 +112,11 @@ fn everything_comes_back() {
     let meta = SnapshotMeta { last_log_id: Some(id(1, 2)), ..SnapshotMeta::default() };
     let leader = Vote::new_committed(1, 2);
     let begin = bytes(|into| encode_snapshot_begin(into, &leader, &meta));
+    let point = SnapshotResumePoint { transfer: 258, first_piece: 3 };
+    let resume = bytes(|into| encode_snapshot_resume(into, point, &leader, &meta));
+    assert_eq!(resume[..16], [2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(resume.slice(16..), begin);
+    assert_eq!(decode_snapshot_resume(resume), Ok((point, leader, meta.clone())));
     assert_eq!(decode_snapshot_begin(begin), Ok((leader, meta)));
 }
 

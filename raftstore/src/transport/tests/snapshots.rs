@@ -1,6 +1,7 @@
-//! Snapshots: whole, cancelled, slow to install.
+//! Snapshots: whole, cancelled, resumed, slow to install.
 
 use super::*;
+use crate::transport::config::SNAPSHOT_RESUME_TIMEOUT;
 use crate::transport::frame::{FrameKind, encode_frame};
 use crate::transport::handshake::{HelloMessage, PROTOCOL};
 use crate::transport::lane_kind::LaneKind;
@@ -163,7 +164,7 @@ async fn a_silent_sender_is_not_waited_for() {
     assert!((silence..3 * silence).contains(&waited), "{waited:?} on the simulated clock");
 }
 
-/// A connection that breaks ends the transfer for a retry from the start, and the receiver discards what it has.
+/// Below level 5, a connection that breaks ends the transfer for a retry from the start, and the receiver discards what it has.
 #[tokio::test(start_paused = true)]
 async fn a_break_is_tried_again() {
     let pair = TestNodePair::simulated().await;
@@ -179,4 +180,87 @@ async fn a_break_is_tried_again() {
     open_gate(&pair.node.replica.pieces);
     send(&pair, snapshot(10, 1_000)).await.unwrap();
     assert_eq!(pair.node.replica.installed.borrow().len(), 1);
+}
+
+/// Nodes of level 5, with a window of four pieces of 1,000 bytes.
+async fn resuming_pair() -> TestNodePair {
+    let config = TransportConfig { snapshot_window_bytes: 4_000, ..TransportConfig::default() };
+    let pair = TestNodePair::start(TestNetworks::simulated(), config, FakeNode::default()).await;
+    pair.one.enable_snapshot_resumption();
+    pair
+}
+
+/// Lets the receiver take `count` more pieces. It is then in the middle of the next one.
+async fn take_pieces(pair: &TestNodePair, count: usize) {
+    let gate = &pair.node.replica.pieces;
+    gate.add_permits(count);
+    tokio::time::sleep(10 * SECOND).await;
+    assert_eq!(gate.available_permits(), 0);
+}
+
+/// Resets and lost acknowledgements each cost at most a window, and the sink gets every piece once.
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_transfer_resumes() {
+    let pair = resuming_pair().await;
+    let (network, replica) = (pair.world.network(), &pair.node.replica);
+    close_gate(&replica.pieces);
+    let interrupting = async {
+        for _ in 0..3 {
+            take_pieces(&pair, 10).await;
+            network.reset("a", "b");
+            take_pieces(&pair, 10).await;
+            network.cut("b", "a");
+            take_pieces(&pair, 2).await;
+            network.heal();
+        }
+        open_gate(&replica.pieces);
+    };
+    tokio::join!(send(&pair, snapshot(100, 1_000)), interrupting).0.unwrap();
+    let whole: Vec<Bytes> = (0..100_u8).map(|number| Bytes::from(vec![number; 1_000])).collect();
+    assert!(*replica.installed.borrow() == [whole]);
+    assert!(pair.one.stats().sent.snapshot_pieces <= 100 + 6 * 4);
+}
+
+/// The sender gets the reply whether the connection returns during the installation or after it.
+#[tokio::test(start_paused = true)]
+async fn a_lost_reply_is_repeated() {
+    for install_time in [5 * SECOND, 200 * SECOND] {
+        let pair = resuming_pair().await;
+        *pair.node.replica.install_time.lock().unwrap() = install_time;
+        let interrupting = async {
+            tokio::time::sleep(SECOND).await;
+            pair.world.network().cut("b", "a");
+            tokio::time::sleep(20 * SECOND).await;
+            pair.world.network().heal();
+        };
+        tokio::join!(send(&pair, snapshot(10, 1_000)), interrupting).0.unwrap();
+        assert_eq!(pair.node.replica.installed.borrow().len(), 1);
+        assert_eq!(pair.one.stats().sent.snapshot_pieces, 10);
+    }
+}
+
+/// Both sides release a transfer if the link stays down or the receiver has forgotten it, and the next one starts from the beginning.
+#[tokio::test(start_paused = true)]
+async fn a_transfer_that_cannot_resume_leaves_nothing() {
+    for is_forgotten in [false, true] {
+        let pair = resuming_pair().await;
+        let (network, replica) = (pair.world.network(), &pair.node.replica);
+        close_gate(&replica.pieces);
+        let interrupting = async {
+            take_pieces(&pair, 10).await;
+            if is_forgotten {
+                pair.two.local.incoming_snapshots.end_all();
+            } else {
+                network.partition(&["a"], &["b"]);
+            }
+            open_gate(&replica.pieces);
+            tokio::time::sleep(2 * SNAPSHOT_RESUME_TIMEOUT).await;
+        };
+        let error = tokio::join!(send(&pair, snapshot(100, 1_000)), interrupting).0.unwrap_err();
+        assert_eq!(error.to_string().contains("has discarded"), is_forgotten, "{error}");
+        assert_eq!(*replica.discarded.borrow(), 1);
+        network.heal();
+        send(&pair, snapshot(7, 1_000)).await.unwrap();
+        assert_eq!(replica.installed.borrow()[0].len(), 7);
+    }
 }
