@@ -1,6 +1,6 @@
 //! Long keys and large values through the Redis port.
 
-use crate::support::{ClusterExt, NodeExt, RedisConnection, in_time, one_node, start_redis, until};
+use crate::support::{ClusterExt, NodeExt, RedisConnection, ShapeExt, in_time, one_node, start_redis, until};
 use client::{Client, Range, WatchTarget};
 use tests::Cluster;
 
@@ -28,7 +28,7 @@ async fn stored_keys(store: &Client, prefix: &[u8]) -> Vec<Vec<u8>> {
 /// removes the parts of a dead writer and the pages of an overwritten string, but nothing that is in use. A full space or node frees them too.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_keys_and_large_values_leave_nothing_behind() {
-    let (mut cluster, ports) = start_redis(one_node()).await;
+    let (mut cluster, ports) = start_redis(one_node().with(&["services.redis.redelivery=always"])).await;
     let open = async || RedisConnection::open(&ports.address(0)).await;
     let (redis, other) = (&mut open().await, &mut open().await);
     check_long_keys(redis, other).await;
@@ -81,7 +81,6 @@ async fn long_keys_and_large_values_leave_nothing_behind() {
 
 /// A job is fetched with a receipt, which goes with its pages, and is then kept for a retry.
 async fn check_large_job(redis: &mut RedisConnection, store: &Client, job: &str) {
-    redis.call("SENTINEL MASTERS").await;
     let mut receipts = store.watch(WatchTarget::prefix("lane/receipts/")).await.expect("a watch");
     assert_eq!(call(redis, &["LPUSH", "jobs", job]).await, ":1");
     assert!(redis.call("BRPOP jobs 0").await == format!("jobs {job}"));
