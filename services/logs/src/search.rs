@@ -222,7 +222,7 @@ impl LineSearch {
                 page.into()
             }
         };
-        choose_times(&mut page.lines, self.is_sorted_by_time);
+        choose_times(&mut page.lines, self.is_sorted_by_time || page.sorted_end.is_some());
         Ok(page)
     }
 

@@ -74,10 +74,6 @@ pub fn search_for_argument(argument: &str) -> String {
 /// Why a search is taken word for word although it seems to have operators. Show it if the search finds nothing.
 pub fn search_advice(text: &str) -> Option<String> {
     let terms = Vec::from_iter(split_terms(text));
-    if terms.len() > TERMS_MAX {
-        // Such a search is refused.
-        return None;
-    }
     if terms.iter().map(|term| alternatives(term).len()).sum::<usize>() > TERMS_MAX {
         return Some(format!(
             "the search was taken word for word, since it has over {TERMS_MAX} alternatives"
