@@ -42,6 +42,8 @@ mod offline;
 mod outcome;
 mod ranges;
 mod reads;
+mod receipt_format;
+mod receipts;
 mod record_index;
 mod records;
 mod recreation;
@@ -77,6 +79,7 @@ pub use lifecycle::DeferredFreeQueue;
 pub(crate) use offline::{TransactionPhase, TransactionTrace};
 pub(crate) use ranges::KeyRange;
 pub(crate) use reads::PendingColdReads;
+pub(crate) use receipt_format::{CLIENT_STAMP_PREFIX, ReceiptChange, ReceiptQuery, split_receipt};
 pub(crate) use records::{BULK_ID_BITS, BULK_PREPARE_MS, last_change_key};
 pub use recreation::RecreatedEntry;
 pub(crate) use recreation::recreation_piece;
@@ -142,6 +145,8 @@ pub struct KvMachine {
     total: StoreUsage,
     /// Also a sum over `shards`.
     tree_deletion_bytes: u128,
+    /// Also a sum over `shards`.
+    receipt_bytes: u64,
     /// Where the values of `shards` are; not replicated.
     values: ValueUsage,
     hand: ClockHand,
@@ -206,6 +211,7 @@ impl KvMachine {
             spaces: GroupKnownSpaces::default(),
             total: StoreUsage::default(),
             tree_deletion_bytes: 0,
+            receipt_bytes: 0,
             values: ValueUsage::default(),
             hand: ClockHand::default(),
             uses_extents: false,
@@ -307,8 +313,15 @@ impl KvMachine {
         }
         let stamp = write.stamp.as_ref().filter(|_| !is_on(Mutation::SkipSessionTable));
         let mut elsewhere = step.map_or(&[][..], TransactionStep::parts_elsewhere);
-        if !elsewhere.is_empty() && stamp.is_some_and(|stamp| self.has_answered(write.shard, stamp)) {
+        let mut receipt = ReceiptChange::from_operation(&write.operation);
+        if (!elsewhere.is_empty() || receipt.is_some())
+            && stamp.is_some_and(|stamp| self.has_answered(write.shard, stamp))
+        {
             elsewhere = &[];
+            receipt = None;
+        }
+        if let Some(change) = &receipt {
+            self.admit_receipt(write.shard, change)?;
         }
         let refused = self.check_other_parts(elsewhere);
         let admitted = AdmittedWrite { space, operation: &write.operation, step, refused };
@@ -318,6 +331,9 @@ impl KvMachine {
         };
         if matches!(answer, Ok(Reply::Transaction { standing: ShardTransactionStatus::Committed, .. })) {
             self.apply_other_parts(elsewhere);
+            if let (Some(step), Some(change)) = (step, &receipt) {
+                return self.commit_receipt(write.shard, (step, stamp), change);
+            }
         }
         answer
     }
@@ -384,9 +400,11 @@ impl KvMachine {
         let shard = self.shards.get_mut(&id).expect("only shards that are known are changed");
         let (usage, idlest) = (shard.usage, shard.oldest_activity());
         self.values -= shard.values;
+        self.receipt_bytes -= shard.receipt_bytes;
         self.tree_deletion_bytes -= shard.derived.tree_deletion_bytes;
         let changed = change(shard, &mut self.copies);
         self.values += shard.values;
+        self.receipt_bytes += shard.receipt_bytes;
         self.tree_deletion_bytes += shard.derived.tree_deletion_bytes;
         shard.events.trim_history(self.history_bytes_max);
         self.total.replace_part_usage(usage, shard.usage);
@@ -467,7 +485,15 @@ pub(crate) fn decode_transaction_step<'a>(
         Operation::Transact { .. } if operation.is_tree_command() => {
             trees::TreeCommand::decode(operation).map(|_| None)
         }
-        Operation::Transact { step, .. } => proto::decode(step).map(Some).map_err(|error| error.to_string()),
+        Operation::Transact { step, .. } => {
+            let (_, message) = split_receipt(step);
+            match proto::decode(message) {
+                Ok(TransactionStep::Prepare { .. }) if message.len() < step.len() => {
+                    Err("only a commit has a receipt".to_owned())
+                }
+                decoded => decoded.map(Some).map_err(|error| error.to_string()),
+            }
+        }
         _ => Ok(None),
     }
 }
@@ -504,12 +530,13 @@ impl Machine for KvMachine {
     }
 
     fn copy_bytes(&self) -> u64 {
-        self.total.estimated_bytes_beside_files(self.values)
+        self.total.estimated_bytes_beside_files(self.values) + self.receipt_bytes
     }
 
     /// With the reserve for its trees. So a follower takes a tree only if that fits too, and no deletion counts as growth.
     fn memory_bytes(&self) -> u64 {
-        self.total.estimated_memory_bytes(self.values).saturating_add(self.tree_deletion_bytes())
+        (self.total.estimated_memory_bytes(self.values) + self.receipt_bytes)
+            .saturating_add(self.tree_deletion_bytes())
     }
 
     fn copy_begin(&mut self) -> MachineCopyId {

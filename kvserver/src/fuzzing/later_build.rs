@@ -1,6 +1,7 @@
 //! Commands that this build can decode but not execute.
 
-use proto::{Command, MoveCommand, MoveStep, Operation, TransactionStep};
+use crate::machine::decode_transaction_step;
+use proto::{Command, MoveCommand, MoveStep};
 
 /// The snapshot chunk formats that this build reads: with only the space `default`, with other spaces, with shards'
 /// internal records, and with the authors of changes.
@@ -14,8 +15,7 @@ pub fn is_of_a_later_build(command: &Command<'_>) -> bool {
             bytes.first().is_some_and(|version| !FORMATS.contains(version))
         }
         Command::Write(write) | Command::WriteIn { write, .. } => {
-            matches!(write.operation, Operation::Transact { step, .. } if proto::decode::<TransactionStep<'_>>(step).is_err())
-                && trees::TreeCommand::decode(&write.operation).is_err()
+            decode_transaction_step(&write.operation).is_err()
         }
         _ => false,
     }

@@ -35,6 +35,15 @@ pub const SESSIONS_MAX_FOR_NAMED: u64 = SESSIONS_MAX / 2;
 /// The most cached replies of one machine, over all its sessions.
 pub const ANSWERS_MAX: u64 = 4 << 20;
 
+/// The body of a receipt is always kept up to this size; [`ANSWERS_MAX`] bounds their number.
+pub(crate) const SMALL_RECEIPT_BYTES_MAX: usize = 128;
+
+/// A larger body is kept only while its session's bodies stay within this size, because a session is one record of a copy.
+pub(crate) const SESSION_RECEIPT_BYTES_MAX: usize = 256 << 10;
+
+/// The same for all bodies of one machine.
+pub(crate) const RECEIPT_BYTES_MAX: u64 = 32 << 20;
+
 /// The most expired sessions that one command removes; more than it can create, so the backlog always shrinks.
 pub const EXPIRED_PER_COMMAND_MAX: usize = 4;
 

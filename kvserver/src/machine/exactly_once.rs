@@ -15,6 +15,8 @@
 //! A *named* session ([`ClientSessionId::is_named`]) holds one write under one sequence number, a digest of the request. Any stamp
 //! opens it. A different number means that two requests used the same name, and the second is rejected.
 //!
+//! Any stamp of a whole request opens its session, too; see [`receipts`](super::receipts).
+//!
 //! Work per command is bounded and depends only on the state: a replica restored from a snapshot removes the same sessions
 //! at the same commands as one that never stopped.
 //!
@@ -26,9 +28,10 @@ use super::bounds::{
     ANSWERS_MAX, EVICTED_PER_COMMAND_MAX, EXPIRED_PER_COMMAND_MAX, SESSION_IDLE_MIN_MS, SESSION_TTL_MS,
     SESSIONS_MAX, SESSIONS_MAX_FOR_NAMED, WINDOW,
 };
-use super::copy::CopyPositionInShard;
+use super::copy::{CopyPositionInShard, CopyTracker};
 use super::idle_sessions::IdleOrder;
 use super::outcome::WriteOutcome;
+use super::receipt_format::has_client_stamp;
 use super::session::{ClientSession, is_expired, is_idle};
 use super::shard::Shard;
 use super::{AdmittedWrite, KvMachine};
@@ -52,13 +55,13 @@ impl SessionLimits {
 
 /// Which sessions may be evicted.
 #[derive(Clone, Copy)]
-enum SessionEvictionScope {
+pub(super) enum SessionEvictionScope {
     All,
     Named,
 }
 
 /// The result of one attempt at a stamped write.
-enum StampedWriteAttemptResult {
+pub(super) enum StampedWriteAttemptResult {
     /// The outcome, new or cached.
     Done(WriteOutcome),
     /// Its client has no session.
@@ -81,7 +84,12 @@ impl KvMachine {
         loop {
             match self.try_execute_stamped(id, stamp, write)? {
                 StampedWriteAttemptResult::Done(outcome) => return outcome.to_reply(),
-                StampedWriteAttemptResult::NoSession => self.open_session(id, stamp)?,
+                StampedWriteAttemptResult::NoSession => {
+                    if !has_client_stamp(write.operation) {
+                        check_session_is_new(stamp)?;
+                    }
+                    self.open_session(id, stamp)?;
+                }
                 StampedWriteAttemptResult::ReplyCacheFull => self.reserve_reply_slot()?,
             }
         }
@@ -98,27 +106,8 @@ impl KvMachine {
         let now_ms = self.time_ms;
         let has_room = self.total.answers < self.bounds.answers_max;
         self.update_shard(id, |shard, copies| {
-            let Some(session) = shard.sessions.get_mut(&client) else {
-                return Ok(StampedWriteAttemptResult::NoSession);
-            };
-            check_idempotency_key(stamp, session)?;
-            let (active_s, answers) = (session.last_active_s(), session.cached_reply_count());
-            if session.record_activity(now_s, stamp.lowest_open) {
-                copies.record_change(id, &CopyPositionInShard::Session(client), true, true);
-            }
-            if session.last_active_s() != active_s {
-                let order = shard.idle.idle_order_for_client(client);
-                order.remove(&(active_s, client));
-                order.insert((session.last_active_s(), client));
-            }
-            shard.usage.answers -= answers - session.cached_reply_count();
-            let lowest = session.lowest_open_sequence();
-            if stamp.sequence < lowest {
-                let message = format!("sequence {} is below {lowest}", stamp.sequence);
-                return Err(Error::unknown(Code::SequenceOutOfWindow, message));
-            }
-            if let Some(outcome) = session.cached_outcome(stamp.sequence) {
-                return Ok(StampedWriteAttemptResult::Done(outcome));
+            if let Some(result) = touch_session(id, shard, stamp, (now_s, copies))? {
+                return Ok(result);
             }
             if !has_room {
                 return Ok(StampedWriteAttemptResult::ReplyCacheFull);
@@ -146,13 +135,8 @@ impl KvMachine {
     }
 
     /// Opens a session for a stamp that has none.
-    fn open_session(&mut self, shard: ShardId, stamp: &SessionStamp) -> Result<(), Error> {
+    pub(super) fn open_session(&mut self, shard: ShardId, stamp: &SessionStamp) -> Result<(), Error> {
         let client = stamp.client;
-        if stamp.lowest_open > Sequence(1) && !client.is_named() {
-            let message =
-                format!("session is unknown or was idle for more than {SESSION_TTL_MS} ms: {client}");
-            return Err(Error::unknown(Code::SessionExpired, message));
-        }
         self.reserve_reply_slot()?;
         self.reserve_session_slot(client)?;
         let active_s = self.time_ms / 1000;
@@ -180,7 +164,7 @@ impl KvMachine {
     }
 
     /// Evicts the longest-idle session unless it may still be in use; returns whether it did.
-    fn evict_idlest(&mut self, among: SessionEvictionScope) -> bool {
+    pub(super) fn evict_idlest(&mut self, among: SessionEvictionScope) -> bool {
         match self.idlest_session(among) {
             Some((active_s, shard, client)) if is_idle(active_s, self.time_ms, SESSION_IDLE_MIN_MS) => {
                 self.drop_session(shard, client);
@@ -207,7 +191,7 @@ impl KvMachine {
     }
 
     /// Ensures capacity for one more cached reply. Never evicts the requesting session, which is active.
-    fn reserve_reply_slot(&mut self) -> Result<(), Error> {
+    pub(super) fn reserve_reply_slot(&mut self) -> Result<(), Error> {
         let full = |machine: &Self| machine.total.answers >= machine.bounds.answers_max;
         let mut left = EVICTED_PER_COMMAND_MAX;
         while full(self) && left > 0 && self.evict_idlest(SessionEvictionScope::All) {
@@ -220,7 +204,7 @@ impl KvMachine {
         Ok(())
     }
 
-    fn drop_session(&mut self, id: ShardId, client: ClientSessionId) {
+    pub(super) fn drop_session(&mut self, id: ShardId, client: ClientSessionId) {
         self.update_shard(id, |shard, copies| {
             assert!(shard.remove_session(client), "the order of idleness names present sessions");
             copies.record_change(id, &CopyPositionInShard::Session(client), true, false);
@@ -228,8 +212,51 @@ impl KvMachine {
     }
 }
 
+/// Records that a stamp's client is active, and frees the replies that it acknowledges. `None` if its session has no outcome for it.
+#[inline]
+pub(super) fn touch_session(
+    id: ShardId,
+    shard: &mut Shard,
+    stamp: &SessionStamp,
+    (now_s, copies): (u64, &mut CopyTracker),
+) -> Result<Option<StampedWriteAttemptResult>, Error> {
+    let client = stamp.client;
+    let Some(session) = shard.sessions.get_mut(&client) else {
+        return Ok(Some(StampedWriteAttemptResult::NoSession));
+    };
+    check_idempotency_key(stamp, session)?;
+    let (active_s, answers) = (session.last_active_s(), session.cached_reply_count());
+    let receipt_bytes = session.receipt_bytes();
+    if session.record_activity(now_s, stamp.lowest_open) {
+        copies.record_change(id, &CopyPositionInShard::Session(client), true, true);
+    }
+    if session.last_active_s() != active_s {
+        let order = shard.idle.idle_order_for_client(client);
+        order.remove(&(active_s, client));
+        order.insert((session.last_active_s(), client));
+    }
+    shard.usage.answers -= answers - session.cached_reply_count();
+    shard.receipt_bytes -= receipt_bytes - session.receipt_bytes();
+    let lowest = session.lowest_open_sequence();
+    if stamp.sequence < lowest {
+        let message = format!("sequence {} is below {lowest}", stamp.sequence);
+        return Err(Error::unknown(Code::SequenceOutOfWindow, message));
+    }
+    Ok(session.cached_outcome(stamp.sequence).map(StampedWriteAttemptResult::Done))
+}
+
+/// Rejects a stamp that shows earlier replies, which its missing session has lost.
+fn check_session_is_new(stamp: &SessionStamp) -> Result<(), Error> {
+    let client = stamp.client;
+    if stamp.lowest_open > Sequence(1) && !client.is_named() {
+        let message = format!("session is unknown or was idle for more than {SESSION_TTL_MS} ms: {client}");
+        return Err(Error::unknown(Code::SessionExpired, message));
+    }
+    Ok(())
+}
+
 /// Checks a stamp's own invariants.
-fn validate_session_stamp(stamp: &SessionStamp) -> Result<(), Error> {
+pub(super) fn validate_session_stamp(stamp: &SessionStamp) -> Result<(), Error> {
     let SessionStamp { sequence, lowest_open, .. } = *stamp;
     if lowest_open < Sequence(1) || sequence < lowest_open {
         let message = format!("stamp breaks 1 <= lowest_open <= sequence: {lowest_open}, {sequence}");
@@ -247,7 +274,7 @@ fn validate_session_stamp(stamp: &SessionStamp) -> Result<(), Error> {
 }
 
 /// Checks that a named session's stamp is for the request that opened it.
-fn check_idempotency_key(stamp: &SessionStamp, session: &ClientSession) -> Result<(), Error> {
+pub(super) fn check_idempotency_key(stamp: &SessionStamp, session: &ClientSession) -> Result<(), Error> {
     if stamp.client.is_named() && stamp.sequence != session.lowest_open_sequence() {
         let message = "idempotency key was given to another request for this key before";
         return Err(Error::new(Code::IdempotencyKeyReused, message));

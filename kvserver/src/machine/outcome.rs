@@ -32,6 +32,8 @@ pub(super) enum WriteOutcome {
     LeaseEnded { lease: LeaseId },
     /// Keys of a lease that has ended were removed.
     Released { more: bool },
+    /// A whole request has ended. Its session has the body of the [receipt](super::receipts).
+    Receipt { revision: Revision },
 }
 
 impl WriteOutcome {
@@ -60,6 +62,9 @@ impl WriteOutcome {
                     format!("value is or would become too long: {length} bytes of {VALUE_BYTES_MAX}");
                 Err(Error::new(Code::ValueTooLarge, message))
             }
+            Self::Receipt { .. } => {
+                Err(Error::unknown(Code::IdempotencyKeyReused, "another attempt of this request came first"))
+            }
             Self::NotAWrite => Err(Error::new(Code::BadRequest, "a read does not belong in the log")),
         }
     }
@@ -68,7 +73,11 @@ impl WriteOutcome {
     pub(super) fn is_plain_write(self) -> bool {
         !matches!(
             self,
-            Self::Transaction { .. } | Self::Lease { .. } | Self::LeaseEnded { .. } | Self::Released { .. }
+            Self::Transaction { .. }
+                | Self::Lease { .. }
+                | Self::LeaseEnded { .. }
+                | Self::Released { .. }
+                | Self::Receipt { .. }
         )
     }
 

@@ -3,6 +3,7 @@
 use super::KvMachine;
 use super::absence::AbsenceQuery;
 use super::index::IndexEntry;
+use super::receipt_format::ReceiptQuery;
 use super::scan::{self, ScanPage, ScanParams};
 use super::shard::Shard;
 use super::value_id::ValueId;
@@ -130,6 +131,9 @@ impl KvMachine {
                 let shard = self.readable_shard(id)?;
                 if let Some(query) = AbsenceQuery::from_read(space, key) {
                     return Ok(query.answer(shard));
+                }
+                if let Some(query) = ReceiptQuery::from_read(space, key) {
+                    return query.answer(shard);
                 }
                 let found =
                     shard.find(space, key).ok_or_else(|| Error::new(Code::NotFound, "key does not exist"))?;

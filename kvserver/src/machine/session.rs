@@ -25,12 +25,46 @@ pub(super) struct ClientSession {
     active_s: u64,
     /// Ascending by sequence, none below `lowest`, at most `WINDOW + 1`.
     answers: VecDeque<(Sequence, WriteOutcome)>,
+    /// `None` until a receipt has a body, which is never in most sessions.
+    bodies: Option<Box<ReceiptBodies>>,
+}
+
+/// The bodies of a session's [`WriteOutcome::Receipt`]s.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct ReceiptBodies {
+    /// Ascending by sequence.
+    entries: VecDeque<(Sequence, Box<[u8]>)>,
+    /// The sum of their lengths.
+    bytes: u64,
+}
+
+impl ReceiptBodies {
+    fn binary_search(&self, sequence: Sequence) -> Result<usize, usize> {
+        self.entries.binary_search_by_key(&sequence, |(sequence, _)| *sequence)
+    }
+
+    fn set(&mut self, sequence: Sequence, body: &[u8]) {
+        self.bytes += body.len() as u64;
+        match self.binary_search(sequence) {
+            Ok(at) => self.bytes -= std::mem::replace(&mut self.entries[at].1, body.into()).len() as u64,
+            Err(at) => self.entries.insert(at, (sequence, body.into())),
+        }
+    }
+
+    #[inline(never)]
+    fn remove_below(&mut self, lowest: Sequence) {
+        let (Ok(count) | Err(count)) = self.binary_search(lowest);
+        self.bytes -= self.entries.drain(..count).map(|(_, body)| body.len() as u64).sum::<u64>();
+        if self.entries.len() * 8 < self.entries.capacity() {
+            self.entries.shrink_to(self.entries.len() * 2 + 4);
+        }
+    }
 }
 
 impl ClientSession {
     /// An empty session with capacity for one reply, which is all that most sessions need.
     pub(super) fn new(active_s: u64, lowest: Sequence) -> Self {
-        Self { lowest_open: lowest, active_s, answers: VecDeque::with_capacity(1) }
+        Self { lowest_open: lowest, active_s, answers: VecDeque::with_capacity(1), bodies: None }
     }
 
     pub(super) fn lowest_open_sequence(&self) -> Sequence {
@@ -47,7 +81,38 @@ impl ClientSession {
 
     /// An upper bound on the output of [`encode_cached_replies`](Self::encode_cached_replies), in bytes.
     pub(super) fn encoded_replies_bytes_max(&self) -> u64 {
-        ANSWER_BYTES_MAX * self.cached_reply_count()
+        ANSWER_BYTES_MAX * self.cached_reply_count() + self.receipt_bytes()
+    }
+
+    /// The size of its receipts' bodies.
+    pub(super) fn receipt_bytes(&self) -> u64 {
+        self.bodies.as_ref().map_or(0, |bodies| bodies.bytes)
+    }
+
+    /// Empty if `sequence` has no receipt, or its body was not kept.
+    pub(super) fn receipt_body(&self, sequence: Sequence) -> &[u8] {
+        let Some(bodies) = &self.bodies else { return &[] };
+        bodies.binary_search(sequence).map(|at| &*bodies.entries[at].1).unwrap_or_default()
+    }
+
+    /// Sets or removes the outcome of `sequence`, unless the client has acknowledged it. Only a receipt has a `body`.
+    pub(super) fn replace_outcome(&mut self, sequence: Sequence, outcome: Option<WriteOutcome>, body: &[u8]) {
+        if sequence < self.lowest_open {
+            return;
+        }
+        if let Ok(at) = self.binary_search_sequence(sequence) {
+            self.answers.remove(at);
+        }
+        if let Some(outcome) = outcome {
+            self.cache_outcome(sequence, outcome);
+        }
+        self.set_receipt_body(sequence, body);
+    }
+
+    fn set_receipt_body(&mut self, sequence: Sequence, body: &[u8]) {
+        if body != self.receipt_body(sequence) {
+            self.bodies.get_or_insert_default().set(sequence, body);
+        }
     }
 
     /// Records that the client wrote at `active_s` and awaits nothing below `lowest_open`. Returns whether anything changed.
@@ -57,6 +122,9 @@ impl ClientSession {
         self.lowest_open = self.lowest_open.max(lowest_open);
         while self.answers.front().is_some_and(|(sequence, _)| *sequence < self.lowest_open) {
             self.answers.pop_front();
+        }
+        if let Some(bodies) = &mut self.bodies {
+            bodies.remove_below(self.lowest_open);
         }
         // A burst must not hold its memory for as long as the session lives.
         if self.answers.capacity() >= 32 && self.answers.len() * 4 <= self.answers.capacity() {
@@ -97,13 +165,17 @@ impl ClientSession {
         self.answers.iter().all(|(_, outcome)| outcome.is_plain_write())
     }
 
-    /// Encodes the cached replies, each as its offset from the lowest open sequence and its outcome.
+    /// Encodes the cached replies, each as its offset from the lowest open sequence and its outcome. A receipt's body follows it.
     pub(super) fn encode_cached_replies(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(16 * self.answers.len());
         for (sequence, outcome) in &self.answers {
             let distance = sequence.0 - self.lowest_open.0;
             bincode::encode_into_std_write((distance, outcome), &mut bytes, CONFIG)
                 .expect("writing to memory does not fail");
+            if let WriteOutcome::Receipt { .. } = outcome {
+                bincode::encode_into_std_write(self.receipt_body(*sequence), &mut bytes, CONFIG)
+                    .expect("writing to memory does not fail");
+            }
         }
         bytes
     }
@@ -113,7 +185,7 @@ impl ClientSession {
         if lowest < Sequence(1) || active_s > u64::MAX / 1000 {
             return Err(format!("session with lowest open sequence {lowest}, active at {active_s} s"));
         }
-        let mut session = Self { lowest_open: lowest, active_s, answers: VecDeque::new() };
+        let mut session = Self { lowest_open: lowest, active_s, answers: VecDeque::new(), bodies: None };
         while !answers.is_empty() {
             let ((distance, outcome), used): ((u64, WriteOutcome), usize) =
                 bincode::decode_from_slice(answers, CONFIG).map_err(|error| error.to_string())?;
@@ -124,6 +196,11 @@ impl ClientSession {
                 return Err(format!("answer to sequence {sequence} out of order or of the window"));
             }
             session.answers.push_back((Sequence(sequence), outcome));
+            if let WriteOutcome::Receipt { .. } = outcome {
+                let (body, used) = proto::decode_part::<&[u8]>(answers).map_err(|error| error.to_string())?;
+                session.set_receipt_body(Sequence(sequence), body);
+                answers = &answers[used..];
+            }
         }
         Ok(session)
     }

@@ -37,6 +37,8 @@ pub(super) struct Shard {
     pub(super) derived: SystemRecordIndex,
     /// Counts `data`, `spaces`, `sessions` and the locked keys.
     pub(super) usage: StoreUsage,
+    /// The size of the receipts' bodies in `sessions`.
+    pub(super) receipt_bytes: u64,
     /// Where this replica has the values; not part of the state.
     pub(super) values: ValueUsage,
     /// The author of the write being applied; `None` between commands, so not part of the state.
@@ -68,6 +70,7 @@ impl Shard {
         self.usage.sessions += 1;
         self.usage.named_sessions += u64::from(client.is_named());
         self.usage.answers += session.cached_reply_count();
+        self.receipt_bytes += session.receipt_bytes();
         self.idle.idle_order_for_client(client).insert((session.last_active_s(), client));
         self.sessions.insert(client, session);
         existed
@@ -79,6 +82,7 @@ impl Shard {
         self.usage.sessions -= 1;
         self.usage.named_sessions -= u64::from(client.is_named());
         self.usage.answers -= session.cached_reply_count();
+        self.receipt_bytes -= session.receipt_bytes();
         self.idle.idle_order_for_client(client).remove(&(session.last_active_s(), client));
         true
     }

@@ -7,6 +7,7 @@ mod format;
 mod leases;
 mod lifecycle;
 mod reads;
+mod receipts;
 mod revision_floor;
 mod sessions;
 mod spaces;
@@ -206,6 +207,7 @@ pub(super) fn check_invariants(machine: &KvMachine) {
         all_values += values;
         assert_eq!(shard.derived, derived);
         assert_eq!(shard.usage, usage);
+        assert_eq!(shard.receipt_bytes, shard.sessions.values().map(|it| it.receipt_bytes()).sum::<u64>());
         total.replace_part_usage(StoreUsage::default(), usage);
         let mut idle = IdleSessions::default();
         for (&client, session) in &shard.sessions {
@@ -234,4 +236,5 @@ pub(super) fn check_invariants(machine: &KvMachine) {
     }
     assert_eq!((machine.total, machine.values), (total, all_values));
     assert_eq!(machine.idleness, idleness);
+    assert_eq!(machine.receipt_bytes, machine.shards.values().map(|it| it.receipt_bytes).sum::<u64>());
 }

@@ -68,6 +68,9 @@ impl FormatLevel {
     /// Samples that replace no other, and the tokens that pushed a group's metrics.
     pub const ADD_ONLY_SAMPLES: Self = Self(5);
 
+    /// Receipts of requests in sessions, with which transactions, sequences and services take idempotency keys.
+    pub const RECEIPTS: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }

@@ -36,6 +36,7 @@ mod operation;
 mod optimistic;
 mod rate_limit;
 pub mod request;
+mod request_stamp;
 mod settings;
 mod shard;
 mod space;
@@ -71,14 +72,15 @@ pub use lifecycle::{
 pub use limits::Limits;
 pub use lost_value::{LostValue, LostValuePage, LostValueQuery};
 pub use operation::{
-    Command, Operation, OperationResult, Record, Reply, SessionStamp, TREE_COMMAND_MARK, Write,
-    WritePrecondition,
+    Command, Operation, OperationResult, RECEIPT_STEP_MARK, Record, Reply, SessionStamp, TREE_COMMAND_MARK,
+    Write, WritePrecondition,
 };
 pub use optimistic::{
     ConditionalSequenceAdvance, OptimisticTransactionReply, RangeAndSequenceDependenciesRef, RangeCondition,
     RangeDigest, SCANNED_KEYS_MAX, SequenceCounterState, numbered_key,
 };
 pub use rate_limit::{RateLimitSubject, rate_limit_delay};
+pub use request_stamp::RequestStamp;
 pub use settings::{SettingDescriptor, SettingOutOfRangeError, SettingRange, SettingVisitor};
 pub use shard::{
     SHARDS_DEFAULT, SHARDS_MAX, ShardSet, hashed_part, keys_of_shards, shard_of, shard_of_prefix,

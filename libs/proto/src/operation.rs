@@ -10,6 +10,9 @@ use bincode::{BorrowDecode, Encode};
 /// The first byte of a step that is a [tree command](Operation::is_tree_command). No version of a message may ever be this.
 pub const TREE_COMMAND_MARK: u8 = 0xA2;
 
+/// The first byte of a transaction step that leaves a receipt for its request. No version of a message may ever be this.
+pub const RECEIPT_STEP_MARK: u8 = 0xA7;
+
 /// The precondition of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, bincode::Decode)]
 pub enum WritePrecondition {
@@ -159,6 +162,7 @@ impl<'a> Operation<'a> {
     pub fn level(&self) -> FormatLevel {
         match self {
             Self::Transact { .. } if self.is_tree_command() => FormatLevel::TREES,
+            Self::Transact { step: [RECEIPT_STEP_MARK, ..], .. } => FormatLevel::RECEIPTS,
             Self::Last { .. } if self.is_tree_query() => FormatLevel::TREES,
             Self::Put { expect, .. } | Self::Append { expect, .. } | Self::Delete { expect, .. } => {
                 if matches!(expect, WritePrecondition::Exactly { .. }) {

@@ -4,7 +4,7 @@ use super::{KeyAccessTarget, RequiredPermission};
 use crate::{
     Code, ConditionPredicate, Error, KeyExpiry, LeaseId, QualifiedKeyRef, RangeAndSequenceDependenciesRef,
     RangeDigest, Revision, Right, ShardId, TransactionAction, TransactionReadValue, TransactionRequest,
-    TransactionResultRef, Version, WritePrecondition, decode, encode,
+    TransactionResultRef, Version, WritePrecondition, decode, encode, shard_of, shard_of_prefix,
 };
 use bytes::Bytes;
 
@@ -197,6 +197,28 @@ impl Transaction {
             ranges.chain(reliance.claims.iter().map(|claim| &claim.prefix)).chain(&reliance.sequences)
         });
         conditions.chain(actions).chain(prefixes)
+    }
+
+    /// The shard that keeps the transaction's receipt, in a cluster of `shards`: the highest that takes part if its conditions
+    /// hold, which decides it anyway. A retry must find the same shard on every build.
+    pub fn receipt_shard(&self, shards: u32) -> ShardId {
+        let mut highest = self.leases.iter().map(|lease| lease.shard()).max().unwrap_or_default();
+        let mut include = |shard: ShardId| highest = highest.max(shard);
+        self.conditions.iter().for_each(|(place, _)| include(shard_of(&place.key, shards)));
+        for action in &self.then {
+            include(shard_of(&action.qualified_key().key, shards));
+            if let KeyAction::Put(_, _, KeyExpiry::WithLease(lease)) = action {
+                include(lease.shard());
+            }
+        }
+        let last = ShardId(shards - 1);
+        if let Some(reliance) = &self.reliance {
+            reliance.claims.iter().for_each(|claim| include(shard_of(&claim.prefix.key, shards)));
+            for range in &reliance.ranges {
+                include(shard_of_prefix(&range.prefix.key, shards).unwrap_or(last));
+            }
+        }
+        highest.min(last)
     }
 
     /// The permissions that it needs when it is sent to `space`.
