@@ -171,7 +171,7 @@ pub use storage::snapshot::PIECE_BYTES_MAX;
 pub use storage::{LATENCY_BUCKETS, NodeIdentity, StorageStats};
 pub use transport::{
     CHUNK_MESSAGE_BYTES_MAX, CallError, CallRejection, HandshakeError, HandshakeRejection, LaneStats,
-    RaftDissector, RaftMessage, RaftRpcCounts, TransportConfig, TransportStats,
+    PeerCaller, RaftDissector, RaftMessage, RaftRpcCounts, TransportConfig, TransportStats,
 };
 pub use types::{Member, RaftMemberAddresses};
 pub use values::chunk::PinnedChunk;

@@ -69,6 +69,7 @@ mod window;
 pub(crate) use append::ReplicationLogFloor;
 pub use call::CallError;
 pub use chunk_limits::CHUNK_MESSAGE_BYTES_MAX;
+pub use cluster_identity::PeerCaller;
 pub(crate) use cluster_identity::{AdoptedCluster, ClusterClaim, ClusterIdentity};
 pub use config::TransportConfig;
 pub(crate) use crossed_pre_votes::CrossedPreVotes;

@@ -6,6 +6,7 @@
 
 mod balancing;
 mod builds;
+mod disk_conflict;
 mod heartbeat;
 mod leader_rpc;
 mod map_sync;
@@ -14,6 +15,7 @@ mod rebuild;
 mod tests;
 
 pub use builds::{NodeBuilds, check_all_support_level};
+pub use disk_conflict::DiskConflict;
 
 use crate::api::{ControllerRpcRequest, ControllerRpcResponse, ShardMovePlan};
 use crate::attributes::ClusterAttributes;
@@ -420,7 +422,8 @@ impl ControllerHandle {
     /// confirmed the leadership.
     ///
     /// # Errors
-    /// [`CallRejection::Unsupported`] if this build cannot decode the request.
+    /// [`CallRejection::Unsupported`] if this build cannot decode the request; [`CallRejection::Unavailable`] if it asks a
+    /// rolled-back disk for the map.
     pub async fn serve<F>(
         &self,
         body: &[u8],
@@ -440,6 +443,10 @@ impl ControllerHandle {
         };
         let word = match question {
             ControllerRpcRequest::Follow { above, wait_ms } => {
+                // Its map may continue another history, with higher epochs.
+                if let Some(DiskConflict::RolledBack(why)) = self.disk_conflict() {
+                    return Err(CallRejection::Unavailable(why));
+                }
                 let wait = deadline.min(Duration::from_millis(u64::from(wait_ms))).min(FOLLOW_TIME);
                 self.poll_newer_map(above, Instant::now() + wait).await
             }

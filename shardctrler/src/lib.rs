@@ -121,7 +121,7 @@ pub use cluster_change::{ClusterChange, ClusterCommand};
 pub use controller::Controller;
 pub use given_up::GivenUpGroup;
 pub use handle::{
-    ControllerHandle, ControllerHandleConfig, ExecuteError, InitialClusterLayout, NodeBuilds,
+    ControllerHandle, ControllerHandleConfig, DiskConflict, ExecuteError, InitialClusterLayout, NodeBuilds,
     check_all_support_level,
 };
 pub use leader_preferences::LeaderPreferences;
@@ -135,7 +135,7 @@ pub use membership::{
 pub use rebuild::{ClusterSurvey, NodeSurveyReport, RebuildPlan, ReplicaSurveyReport};
 pub use seed::{
     SeedQueryError, fetch_attributed_map, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age,
-    fetch_map_and_spaces, has_other_leader,
+    fetch_map_and_spaces, groups_without_other_leader, has_other_leader,
 };
 
 #[doc(hidden)]

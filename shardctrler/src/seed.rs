@@ -6,6 +6,7 @@
 use crate::api::{CONTROLLER_SERVICE, ControllerRpcRequest, ControllerRpcResponse};
 use crate::attributes::AttributedMap;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use proto::{ClusterMap, ControllerLevelAndSpaces, Epoch, GroupId, Incarnation, NodeId, Spaces};
 use raftstore::{CallError, HandshakeError, HandshakeRejection, Host};
 use std::time::Duration;
@@ -90,6 +91,17 @@ pub async fn fetch_heartbeat_age(
         }
     }
     None
+}
+
+/// Those of `groups` that may need this node's disk, which therefore must be neither emptied nor retired.
+pub async fn groups_without_other_leader(
+    host: &Host,
+    map: &ClusterMap,
+    groups: Vec<GroupId>,
+) -> Vec<GroupId> {
+    let probes = Vec::from_iter(groups.iter().map(|group| has_other_leader(host, map, *group)));
+    let answers = join_all(probes).await;
+    groups.into_iter().zip(answers).filter(|(_, is_led)| !is_led).map(|(group, _)| group).collect()
 }
 
 /// Whether a group has a leader among its other voters, as a quorum has just confirmed.

@@ -5,7 +5,7 @@ use crate::amnesia::cluster_id::{load_adopted_cluster, save_adopted_cluster};
 use crate::amnesia::formation::load_founded_cluster;
 use crate::disk::Disk;
 use crate::error::FatalNodeError;
-use crate::transport::{AdoptedCluster, ClusterClaim, ClusterIdentity};
+use crate::transport::{AdoptedCluster, ClusterClaim, ClusterIdentity, PeerCaller};
 use proto::{ClusterId, ClusterMap, FormatLevel, NodeId};
 use std::sync::Arc;
 
@@ -46,6 +46,16 @@ impl Host {
             *saved = Some(cluster);
         }
         Ok(())
+    }
+
+    /// The nodes that have called this one as a member of their cluster since it started.
+    pub fn callers(&self) -> Vec<PeerCaller> {
+        self.transport.identity().callers()
+    }
+
+    /// One of the [callers](Self::callers) of the last seconds whose cluster is not this node's.
+    pub fn foreign_caller(&self) -> Option<PeerCaller> {
+        self.transport.identity().foreign_caller()
     }
 
     /// The nodes of another cluster of the same name that this one has met in the last seconds, with their peer addresses.

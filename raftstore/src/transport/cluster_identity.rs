@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The most foreign nodes that are remembered.
+/// The most foreign nodes that are remembered, and the most callers.
 const FOREIGN_NODES_MAX: usize = 64;
 
 /// How long a foreign node is reported after its last handshake. One that runs retries about once a second.
@@ -77,6 +77,19 @@ impl AdoptedCluster {
     }
 }
 
+/// A node that has connected to this one by its id, and so takes it for a member of its cluster.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct PeerCaller {
+    /// Its id.
+    pub node: NodeId,
+    /// Its peer address.
+    pub address: String,
+    /// Its cluster; `None` if that has not formed, or is below [`FormatLevel::CLUSTER_ID`].
+    pub cluster: Option<ClusterId>,
+    last_handshake: Instant,
+}
+
 #[derive(Debug, Default)]
 struct IdentityState {
     /// The id of `adopted`, once there is one.
@@ -92,6 +105,8 @@ pub(crate) struct ClusterIdentity {
     state: watch::Sender<IdentityState>,
     /// The last refused handshake of each foreign node, by its id and peer address.
     foreign: Mutex<BTreeMap<(NodeId, String), Instant>>,
+    /// The callers since this process started, the latest first.
+    callers: Mutex<Vec<PeerCaller>>,
 }
 
 impl ClusterIdentity {
@@ -165,6 +180,34 @@ impl ClusterIdentity {
             }
         }
         std::future::pending().await
+    }
+
+    /// Records a hello from `node` at `address` that names this node.
+    pub(super) fn record_caller(&self, node: NodeId, address: &str, claim: Option<ClusterClaim>) {
+        let cluster = match claim {
+            Some(ClusterClaim::Id(id)) => Some(id),
+            _ => None,
+        };
+        let mut callers = lock_mutex(&self.callers);
+        callers.retain(|caller| caller.node != node || caller.address != address);
+        callers.insert(
+            0,
+            PeerCaller { node, address: address.to_owned(), cluster, last_handshake: Instant::now() },
+        );
+        callers.truncate(FOREIGN_NODES_MAX);
+    }
+
+    pub(crate) fn callers(&self) -> Vec<PeerCaller> {
+        lock_mutex(&self.callers).clone()
+    }
+
+    /// The recent caller from another cluster that has the lowest id.
+    pub(crate) fn foreign_caller(&self) -> Option<PeerCaller> {
+        let ClusterClaim::Id(own) = self.claim() else { return None };
+        let is_foreign = |caller: &PeerCaller| {
+            caller.cluster.is_some_and(|id| id != own) && caller.last_handshake.elapsed() < FOREIGN_NODE_TTL
+        };
+        self.callers().into_iter().filter(is_foreign).min_by_key(|caller| caller.node)
     }
 
     /// Records that a handshake with `node` at `address` failed over the cluster's id.

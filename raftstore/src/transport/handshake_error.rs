@@ -51,8 +51,8 @@ impl From<DecodeError> for HandshakeError {
 impl HandshakeRejection {
     pub(super) fn other_cluster_id(evidence: &str) -> Self {
         Self::Cluster(format!(
-            "{OTHER_CLUSTER_ID}: {evidence}; stop the nodes of the old one, and keep their data directories, which may be \
-             the last copy"
+            "{OTHER_CLUSTER_ID}: {evidence}; find out which one has your data, stop the nodes of the other, and keep all \
+             data directories, which may be the last copy"
         ))
     }
 

@@ -198,6 +198,9 @@ impl TransportServerState {
                 self.receive_hello(reader).await.ok().filter(|hello| is_asked && hello.claim.is_some());
             hello = second.ok_or_else(|| refuse(HandshakeRejection::Cluster(why)))?;
         }
+        if hello.to != ANY_NODE && !address.is_empty() {
+            identity.record_caller(peer, &address, hello.claim);
+        }
         identity.check_peer(*node, hello.from, hello.claim).map_err(refuse)?;
         Ok(hello)
     }

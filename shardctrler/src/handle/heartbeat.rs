@@ -56,7 +56,15 @@ impl ControllerHandle {
         let node = self.host.node();
         let change = ControllerChange::NodeJoin { node, spec: self.settings.spec.clone() };
         let mut attempts = 1..ADMISSIONS_MAX;
+        let mut may_retire = false;
         let why = loop {
+            // Once is enough: on a map that keeps changing, every check would outdate the epoch.
+            if !may_retire {
+                match self.check_predecessor_is_expendable().await {
+                    Ok(retires) => may_retire = retires,
+                    Err(why) => break Some(why),
+                }
+            }
             let joined = self.execute(Some(epoch), change.clone(), ATTEMPT_TIME_MAX).await;
             match joined.err() {
                 Some(ExecuteError::Refused(ControllerError::EpochMismatch { current }))

@@ -4,7 +4,8 @@
 //! requests fail over to the next node.
 
 use super::{
-    ADMISSIONS_MAX, ATTEMPT_TIME_MAX, ControllerHandle, ExecuteError, RETRY_DELAY, has_leader_contact,
+    ADMISSIONS_MAX, ATTEMPT_TIME_MAX, ControllerHandle, DiskConflict, ExecuteError, RETRY_DELAY,
+    has_leader_contact,
 };
 use crate::Controller;
 use crate::api::{CONTROLLER_SERVICE, ControllerRpcRequest, ControllerRpcResponse, ShardMovePlan};
@@ -124,6 +125,12 @@ impl ControllerHandle {
             // The state machine does not check this, see `check_http_address`. Of two new nodes with one address, the second sees
             // the first.
             ControllerChange::NodeJoin { node: newcomer, spec } => {
+                if *newcomer != node
+                    && let Some(conflict @ DiskConflict::Contested(_)) = self.disk_conflict()
+                {
+                    let why = format!("{node} admits no node, and says: {conflict}");
+                    return ControllerRpcResponse::Executed(Err(ControllerError::Invalid { why }));
+                }
                 if group.leads()
                     && let Err(refused) = self.check_joining_node_build(*newcomer, spec).await
                 {
