@@ -21,8 +21,8 @@ use futures_util::future::join_all;
 use proto::{ControllerError, Epoch, NodeId, NodeView};
 use raftstore::{CallRejection, Host};
 use shardctrler::{
-    AttributedMap, ClusterSurvey, ControllerHandle, ControllerLineage, ExecuteError, NodeSurveyReport,
-    ReplicaSurveyReport, fetch_attributed_map,
+    AttributedMap, ClusterSurvey, ControllerHandle, ControllerLineage, DiskConflict, ExecuteError,
+    NodeSurveyReport, ReplicaSurveyReport, fetch_attributed_map,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,6 +63,9 @@ impl ControllerRebuilder {
         expect: Option<Epoch>,
         is_confirmed: bool,
     ) -> Result<ControllerRebuildJson, ExecuteError> {
+        if let Some(conflict) = self.controller.disk_conflict() {
+            return Err(ControllerError::Invalid { why: format!("{conflict}: ask another node") }.into());
+        }
         let (founder, survey) = (self.host.node(), self.survey().await.map_err(ExecuteError::Unreached)?);
         let (lineage, current) = (survey.next_lineage(founder)?, survey.map().shard_map.epoch);
         if expect.is_some_and(|expect| expect != current) {
@@ -175,6 +178,10 @@ impl ControllerRebuilder {
     pub(crate) async fn serve(&self, body: &[u8]) -> Result<Bytes, CallRejection> {
         let request = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         let stored = self.stored_map.synchronize().await;
+        // Its map and its replicas may continue another history, and would outrank those of intact disks.
+        if let Some(DiskConflict::RolledBack(why)) = self.controller.disk_conflict() {
+            return Err(CallRejection::Unavailable(why));
+        }
         let (fence, controller_timeout) = match request {
             RebuildRequest::Survey => (Epoch(0), QUORUM_TIMEOUT),
             RebuildRequest::Fence { lineage, surveyed } => {

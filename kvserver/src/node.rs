@@ -106,6 +106,7 @@ pub struct ServiceHttpHooks {
     required_spaces: BTreeMap<&'static str, &'static str>,
     detects_cut_off: bool,
     founding_replicas: u32,
+    founding_wait: Duration,
 }
 
 impl ServiceHttpHooks {
@@ -119,6 +120,7 @@ impl ServiceHttpHooks {
             chunks: None,
             detects_cut_off: false,
             founding_replicas: REPLICATION_FACTOR_DEFAULT,
+            founding_wait: Duration::ZERO,
         }
     }
 
@@ -132,6 +134,12 @@ impl ServiceHttpHooks {
     #[must_use]
     pub fn with_founding_replicas(self, founding_replicas: u32) -> Self {
         Self { founding_replicas, ..self }
+    }
+
+    /// Sets how long a founder on a new disk listens for a cluster that calls it as a member, which it then joins; by default not at all.
+    #[must_use]
+    pub fn with_founding_wait(self, founding_wait: Duration) -> Self {
+        Self { founding_wait, ..self }
     }
 
     /// Lets `readiness` decide what `/readyz` answers.
@@ -480,6 +488,7 @@ impl Node {
                 controller.clone(),
                 group,
                 members,
+                hooks.founding_wait,
             ));
         }
         if let Some(join) = &config.join {

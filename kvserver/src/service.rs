@@ -29,7 +29,7 @@ pub use cluster_health::map::*;
 pub use cluster_health::status::*;
 pub use controller_rebuild::{ControllerRebuildJson, RebuiltGroupJson};
 pub use give_up::{GivenUpGroupJson, GivenUpGroupsJson, RecreationRequest, RecreationStep};
-pub use identity::{ClusterIdentityJson, ForeignNodeJson};
+pub use identity::{ClusterIdentityJson, DiskConflictJson, ForeignNodeJson};
 pub use last_change::KeyLastChangeJson;
 pub use leadership::{LeaderTransferError, LeaderTransferResultJson};
 pub use metrics::{ExtraMetricsHook, MetricKind, MetricsText};

@@ -14,10 +14,10 @@ use crate::routing::router::GroupRequestRouter;
 use crate::routing::stamps::SessionStampAllocator;
 use crate::service::{
     ActiveLeaseStatus, ClusterIdentityJson, ClusterNodeAddress, ClusterRoutingView, ClusterViewGroup,
-    ControllerRebuildJson, DiskSpaceStatus, EndedMoveStatus, ExtraMetricsHook, FollowerStatus,
-    ForeignNodeJson, GroupReplicaStatus, HotKey, LeaderTransferError, MetricKind, MetricsText, MoveStatus,
-    NodeApi, NodeStatus, RecreationRequest, RequestByteLimits, Role, ShardListJson, SnapshotStatus,
-    SpacesJson, UpgradeJson, WatchTarget, WatchedKeyStatus,
+    ControllerRebuildJson, DiskConflictJson, DiskSpaceStatus, EndedMoveStatus, ExtraMetricsHook,
+    FollowerStatus, ForeignNodeJson, GroupReplicaStatus, HotKey, LeaderTransferError, MetricKind,
+    MetricsText, MoveStatus, NodeApi, NodeStatus, RecreationRequest, RequestByteLimits, Role, ShardListJson,
+    SnapshotStatus, SpacesJson, UpgradeJson, WatchTarget, WatchedKeyStatus,
 };
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use crate::tokens::LoadedTokens;
@@ -33,7 +33,9 @@ use proto::{
     SpaceId, SpaceLookupStatus,
 };
 use raftstore::{DiskSpaceMeasurement, Host, RaftMemberAddresses};
-use shardctrler::{ClusterAttributes, ClusterChange, ControllerHandle, ExecuteError, ShardMovePlan};
+use shardctrler::{
+    ClusterAttributes, ClusterChange, ControllerHandle, DiskConflict, ExecuteError, ShardMovePlan,
+};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -357,6 +359,12 @@ impl NodeApi for NodeService {
         ClusterIdentityJson {
             cluster_id: host.cluster_id().map(|id| id.to_string()),
             foreign_nodes: foreign.collect(),
+            disk_conflict: self.controller.disk_conflict().map(|conflict| DiskConflictJson {
+                problem: conflict.to_string(),
+                advice: conflict.advice().to_owned(),
+            }),
+            lacks_seeds: self.members.len() == 1
+                && self.router.routes.cluster_map().is_ok_and(|map| map.nodes.len() > 1),
         }
     }
 
@@ -554,6 +562,11 @@ impl NodeService {
     fn check_readiness(&self) -> Result<(), String> {
         if self.router.stopping.load(Ordering::Relaxed) {
             return Err("node is stopping".into());
+        }
+        match self.controller.disk_conflict() {
+            // The refusal of its join, below, says what it waits for.
+            None | Some(DiskConflict::Unadmitted) => {}
+            Some(conflict) => return Err(format!("{conflict}; {}", conflict.advice())),
         }
         if let Some(doubt) = self.router.host.doubt() {
             return Err(doubt);

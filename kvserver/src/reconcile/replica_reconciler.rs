@@ -91,12 +91,8 @@ impl ReplicaReconciler {
     /// Persists the map's nodes before anything acts on the map.
     async fn persist_peers(&mut self, map: &ClusterMap) -> Result<(), FatalNodeError> {
         let node = self.host.node();
-        if self.controller.was_removed() {
-            let why = format!(
-                "{node} was removed from the cluster; to have it join again, give --data a new directory, and keep \
-                 this one until `flotilla status` shows that no data is lost"
-            );
-            return Err(FatalNodeError::Config(why));
+        if self.controller.was_removed() && !self.controller.has_displaced_successor() {
+            return Err(self.controller.removal_error());
         }
         check_cluster_shape(self.initial_shape, map)?;
         if let Err(error) = self.host.save_cluster_id().await {

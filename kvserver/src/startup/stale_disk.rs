@@ -1,5 +1,6 @@
 //! Resets a node whose data directory was restored from an older copy: the directory is wiped, and the node rejoins as if on
-//! a new disk. It gets replicas, and votes once they have caught up.
+//! a new disk. It gets replicas, and votes once they have caught up. A retired disk that is put back in its successor's place
+//! is such a copy too.
 //!
 //! raftstore keeps such a disk's replicas silent. Their data may still be the last copy, for example if several directories
 //! were restored or other nodes were lost. It is therefore wiped only once every group stored here has a leader confirmed by
@@ -16,7 +17,7 @@ use super::known_peers::PersistedPeerList;
 use crate::replica::LocalReplicas;
 use proto::{ClusterId, Epoch, GroupId, NodeId};
 use raftstore::{Disk, FatalNodeError, Host, HostConfig, Network, SimulatedDisk, WallClockSource};
-use shardctrler::{ControllerHandle, fetch_extended_map, has_other_leader};
+use shardctrler::{ControllerHandle, fetch_extended_map, groups_without_other_leader};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -76,13 +77,7 @@ async fn leaderless_groups(
             {
                 continue;
             }
-            let mut left = Vec::new();
-            for group in groups {
-                if !has_other_leader(host, &map, group).await {
-                    left.push(group);
-                }
-            }
-            groups = left;
+            groups = groups_without_other_leader(host, &map, groups).await;
         }
         if groups.is_empty() || Instant::now() >= until {
             return groups;
@@ -133,7 +128,11 @@ pub(crate) struct StaleDiskWipeScheduler {
 impl StaleDiskWipeScheduler {
     /// Runs until it is dropped or stops the node.
     pub(crate) async fn schedule_wipe_when_safe(self) {
-        self.host.disproved().await;
+        tokio::select! {
+            biased;
+            () = self.host.disproved() => {}
+            () = self.wait_until_retired() => {}
+        }
         let node = self.host.node();
         let mut last_logged = Vec::new();
         loop {
@@ -152,8 +151,16 @@ impl StaleDiskWipeScheduler {
             Ok(()) => DUE.store_flag(&self.disk, true).await,
             failed => failed,
         };
-        let why = self.host.doubt().unwrap_or_default();
+        let why = self.controller.disk_conflict().map(|conflict| conflict.to_string()).unwrap_or_default();
         self.host.fail(saved.err().unwrap_or(FatalNodeError::Outdated { node, why }));
+    }
+
+    /// Resolves once a map shows that this disk was retired, and has taken its successor's place.
+    async fn wait_until_retired(&self) {
+        let mut maps = self.controller.map();
+        while !self.controller.has_displaced_successor() {
+            maps.changed().await.expect("the handle keeps the sender");
+        }
     }
 
     /// The groups that are not known to work without this node.
