@@ -64,8 +64,8 @@ proto::settings! {
         pub(crate) http_listen: String = "127.0.0.1:7101".into(),
         /// Allows listening beyond loopback without TLS and tokens. Set it only on a trusted network.
         pub(crate) insecure: bool = false,
-        /// Peer addresses of a running cluster to join. If set, omit `members`, `groups` and `shards`. A node that has
-        /// joined finds its peers without this list. Empty: this node is a founding member.
+        /// Peer addresses of a running cluster to join. If set, omit `members`, `groups` and `shards`. Keep it after
+        /// the first start: on a new disk, the node finds its cluster by this list. Empty: this node is a founding member.
         pub(crate) join: List = List::new(),
         /// Address by which other nodes reach this one. Empty: its address in `members`, or else `peer_listen`. Set it if
         /// the node listens on all interfaces or behind NAT.
@@ -100,6 +100,9 @@ proto::settings! {
         /// Shards, fixed when the cluster is created. At least `groups`. A node does not start with another number later.
         /// More shards move in smaller pieces.
         pub(crate) shards: u32 = SHARDS_DEFAULT; range = 1..=SHARDS_MAX,
+        /// Time for which a founder on an empty directory listens for its former cluster, in ms. It joins a cluster that calls
+        /// it as a member, and founds none. Raise it if other nodes take longer to reach a restarted one, as with cached names.
+        pub(crate) founding_wait_ms: u64 = 2_000,
         /// Founding members, the same on every node. Empty: this node is a cluster of its own. Write one line for each:
         /// 1 = { peer = "10.0.0.1:7201", http = "10.0.0.1:7101" }
         /// In a variable or flag: FLOTILLA_MEMBERS="1=10.0.0.1:7201/10.0.0.1:7101,2=…"

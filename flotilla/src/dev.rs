@@ -177,6 +177,7 @@ fn create_drivers(
             settings: config.services.0,
             chunks: config.chunks,
             founding_replicas: config.replicas,
+            founding_wait: Duration::ZERO,
             log: log.clone(),
             playground: Some(playground.clone()),
             access,

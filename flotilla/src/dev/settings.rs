@@ -64,7 +64,9 @@ fn refusal(path: &str) -> Option<&'static str> {
         "groups" => Some("use --groups"),
         "log" => Some("use --log"),
         "node" | "members" | "join" => Some("use --nodes"),
-        "cluster" | "tls" | "worker_threads" | "spread_groups" => Some("it needs `flotilla server`"),
+        "cluster" | "tls" | "worker_threads" | "spread_groups" | "founding_wait_ms" => {
+            Some("it needs `flotilla server`")
+        }
         _ if path.ends_with("listen") || path.ends_with("advertise") => {
             Some("each node's addresses follow from --port")
         }
