@@ -211,7 +211,7 @@ impl ClusterState {
             Change::NodeJoin { node, ref spec } => self.join_node(node, spec),
             Change::NodeDrain { node } => self.drain_node(node),
             Change::NodeUndrain { node } => self.undrain_node(node),
-            Change::NodeRemove { node } => self.remove_node(node),
+            Change::NodeRemove { node } => self.remove_node(node, extension.level),
             Change::NodeDead { node, incarnation, judged } => {
                 self.set_node_liveness(node, incarnation, judged, true)
             }

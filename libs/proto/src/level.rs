@@ -71,6 +71,9 @@ impl FormatLevel {
     /// Receipts of requests in sessions, with which transactions, sequences and services take idempotency keys.
     pub const RECEIPTS: Self = Self(5);
 
+    /// The controller's list of the disks whose nodes were removed while they were dead.
+    pub const REMOVED_DISKS: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }

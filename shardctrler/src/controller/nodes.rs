@@ -6,7 +6,7 @@ use crate::bounds::{FORMER_MAX, NODES_MAX};
 use crate::membership::has_quorum;
 use crate::placement::{self, PlacementNode};
 use common::btree::CollectBTree;
-use proto::{ControllerError, Epoch, GroupId, Incarnation, NodeId, NodeSpec};
+use proto::{ControllerError, Epoch, FormatLevel, GroupId, Incarnation, NodeId, NodeSpec};
 use std::collections::BTreeMap;
 
 impl NodeRecord {
@@ -21,6 +21,9 @@ impl NodeRecord {
 
 impl ClusterState {
     pub(super) fn join_node(&mut self, id: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
+        if self.removed_disks.contains(&spec.incarnation) {
+            return Err(ControllerError::UnknownNode { node: id });
+        }
         self.check_node_spec(id, spec)?;
         let epoch = self.epoch;
         let Some(node) = self.nodes.get_mut(&id) else {
@@ -106,7 +109,7 @@ impl ClusterState {
         Ok(())
     }
 
-    pub(super) fn remove_node(&mut self, id: NodeId) -> Result<(), ControllerError> {
+    pub(super) fn remove_node(&mut self, id: NodeId, level: FormatLevel) -> Result<(), ControllerError> {
         if !self.nodes.contains_key(&id) {
             return Err(ControllerError::UnknownNode { node: id });
         }
@@ -114,7 +117,14 @@ impl ClusterState {
         if replicas > 0 {
             return Err(ControllerError::NodeInUse { node: id, replicas });
         }
-        self.nodes.remove(&id);
+        // A live node has shown by its heartbeats that it knows of its membership. A dead one may take itself for new.
+        if let Some(node) =
+            self.nodes.remove(&id).filter(|node| node.dead && level >= FormatLevel::REMOVED_DISKS)
+        {
+            self.removed_disks.push(node.spec.incarnation);
+            let forgotten = self.removed_disks.len().saturating_sub(NODES_MAX);
+            self.removed_disks.drain(..forgotten);
+        }
         Ok(())
     }
 

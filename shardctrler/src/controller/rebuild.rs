@@ -74,6 +74,7 @@ impl ClusterState {
             moves: moves.collect(),
             setbacks: BTreeMap::new(),
             attributes: attributes.clone(),
+            removed_disks: Vec::new(),
         }
     }
 }

@@ -74,6 +74,9 @@ impl ControllerHandle {
                     let Some(now) = self.pending_join_epoch() else { return };
                     epoch = now;
                 }
+                Some(ExecuteError::Refused(ControllerError::UnknownNode { .. })) => {
+                    return self.host.fail(self.removal_error());
+                }
                 why => break why.map(|error| error.to_string()),
             }
         };

@@ -166,7 +166,7 @@ impl ControllerHandle {
     }
 
     /// Checks that a removed node will not rejoin by itself. A node sends heartbeats only once its membership is persisted,
-    /// so one heartbeat suffices. A dead node passes, since nothing more will be learned.
+    /// so one heartbeat suffices. A dead node passes: the controller remembers its disk instead.
     fn check_node_removable(
         &self,
         controller: &Controller,

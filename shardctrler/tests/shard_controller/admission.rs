@@ -105,6 +105,22 @@ async fn who_may_join_again_is_not_removed() {
     cluster.end().await;
 }
 
+/// A node that died before it stored its membership, and was removed, stays out when it starts again.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_was_removed_while_dead_stays_out() {
+    let cluster = Cluster::start_with_newcomers(44).await;
+    let leader = cluster.leader().await;
+    cluster.crash(4).await;
+    sleep(TIME + Duration::from_secs(10)).await;
+    cluster.change(leader, remove(4)).await.unwrap();
+    // These nodes never store that a map has named them.
+    cluster.boot(4).await;
+    let fatal = tokio::time::timeout(TIME, cluster.failure(4)).await.unwrap();
+    assert!(fatal.contains("n4 was removed from the cluster") && !cluster.names(leader, 4), "{fatal}");
+    cluster.crash(4).await;
+    cluster.end().await;
+}
+
 /// A join is carried out at the map that the node has seen, or not at all, so that one that comes late does nothing. The
 /// node looks again, and has joined once the map stands still for long enough.
 #[tokio::test(start_paused = true)]

@@ -272,6 +272,12 @@ impl Cluster {
         self.nodes.borrow()[&node].handle.clone()
     }
 
+    /// Waits until a node must stop, and says why.
+    pub async fn failure(&self, node: u64) -> String {
+        let host = self.nodes.borrow()[&node].host.clone();
+        host.failed().await.to_string()
+    }
+
     /// The map that a node knows.
     pub fn known(&self, node: u64) -> Option<Arc<ClusterMap>> {
         self.handle(node).map().borrow().clone()
