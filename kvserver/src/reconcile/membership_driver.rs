@@ -412,6 +412,9 @@ fn next_action(
                 ConfChange::ChangeVoters(voters)
             }
             MembershipStep::RemoveVoter { node } if is_needed_for_commits(status, node) => return None,
+            MembershipStep::RemoveVoter { node } if may_replace_silent_member(map, view, status, node) => {
+                return None;
+            }
             MembershipStep::RemoveVoter { node } | MembershipStep::RemoveLearner { node } => {
                 ConfChange::Remove(node)
             }
@@ -436,6 +439,18 @@ fn is_needed_for_commits(status: &GroupStatus, voter: NodeId) -> bool {
     let others = || status.voters.iter().filter(|node| **node != voter);
     has_caught_up(status, voter)
         && 2 * others().filter(|node| has_caught_up(status, **node)).count() <= others().count()
+}
+
+/// Whether `voter` has caught up while a member that is to stay does not answer. The controller has chosen that one without
+/// knowing, and chooses again once it counts as dead.
+fn may_replace_silent_member(
+    map: &ClusterMap,
+    view: &GroupView,
+    status: &GroupStatus,
+    voter: NodeId,
+) -> bool {
+    has_caught_up(status, voter)
+        && unresponsive_live_members(map, status).iter().any(|node| view.replicas.contains_key(node))
 }
 
 /// A member's new address, if the group knows another. It does not matter that a different disk may be there: the group
