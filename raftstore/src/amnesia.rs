@@ -5,6 +5,7 @@ mod cell;
 pub(crate) mod cluster_id;
 pub(crate) mod disk_reset;
 mod disk_rollback;
+pub(crate) mod evidence;
 pub(crate) mod formation;
 mod position;
 pub(crate) mod replica_generation;

@@ -5,6 +5,9 @@
 //!
 //! Calls block their thread for a file or a segment at a time: they are for commands, not for nodes.
 
+mod history;
+
+use crate::amnesia::evidence::RollbackEvidence;
 use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::consensus::commands::decode_commands;
 use crate::consensus::state_machine::load_chunk;
@@ -46,6 +49,8 @@ pub struct OfflineDisk {
     /// The original files, which may be too large to copy.
     values: Option<Arc<dyn ValueFolder>>,
     groups: BTreeMap<GroupId, DurableLogState>,
+    /// `None` if a cell of it is lost.
+    evidence: Option<RollbackEvidence>,
     _lock: Option<File>,
 }
 
@@ -128,7 +133,7 @@ impl OfflineDisk {
 
     pub(crate) async fn read(copy: Arc<dyn Disk>) -> Result<Self, StorageError> {
         let identity = NodeIdentity::load(&*copy)?;
-        let SalvagedLog { groups, mut damage, .. } = SalvagedLog::read(&*copy).await?;
+        let SalvagedLog { groups, mut damage, sequence, .. } = SalvagedLog::read(&*copy).await?;
         for (group, log) in &groups {
             let next = replayable_runs(log)
                 .last()
@@ -141,9 +146,19 @@ impl OfflineDisk {
             damage.push(error.to_string());
             None
         });
+        let (incarnation, mut evidence) = (formation.map(|it| it.incarnation), None);
+        if let Some(incarnation) = incarnation {
+            // A damaged log may have lost its end, which is no rollback.
+            let record = if damage.is_empty() { sequence } else { u64::MAX };
+            match RollbackEvidence::load(&copy, incarnation, record).await {
+                Ok(loaded) => evidence = Some(loaded),
+                Err(error) => damage.push(error.to_string()),
+            }
+        }
         Ok(Self {
             identity,
-            incarnation: formation.map(|it| it.incarnation),
+            incarnation,
+            evidence,
             damage,
             values: copy.value_folder(),
             copy,

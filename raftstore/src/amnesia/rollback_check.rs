@@ -336,11 +336,14 @@ impl DiskRollbackDetector {
             }
             tokio::select! {
                 biased;
-                Some((node, reported_position, answer)) = asking.next() => {
+                Some((node, reported_position, answer, was_sent)) = asking.next() => {
                     let turn = turns.entry(node).or_default();
                     // A start counted since the request was sent must be reported without delay.
                     let is_stale = starts != Some(reported_position.starts);
                     turn.on_request_finished(reported_position, answer.is_some(), is_stale, Instant::now());
+                    if !was_sent {
+                        turn.on_request_undelivered();
+                    }
                     let latest = turn.latest;
                     self.state.send_if_modified(|state| {
                         state.unverified_peers.remove(&node);
@@ -388,18 +391,20 @@ impl DiskRollbackDetector {
         listeners
     }
 
-    /// Reports the disk's position to a node; returns the position it knew before, if it replies.
+    /// Reports the disk's position to a node; returns the position it knew before, if it replies, and whether the report may
+    /// have reached it.
     async fn report_position(
         self: Arc<Self>,
         node: NodeId,
         address: String,
         position: DiskHistoryPosition,
-    ) -> (NodeId, DiskHistoryPosition, Option<DiskHistoryPosition>) {
+    ) -> (NodeId, DiskHistoryPosition, Option<DiskHistoryPosition>, bool) {
         let question = encode_position_report(self.incarnation, position);
         let answer = self
             .transport
             .call_peer_service(node, &address, services::POSITION, question, REPLY_TIMEOUT)
             .await;
+        let was_sent = !matches!(answer, Err(CallError::NotDelivered(_)));
         let known = match answer {
             Ok(answer) => decode_position_reply(answer)
                 .inspect_err(|error| tracing::warn!(%node, %error, "peer sent a malformed disk position"))
@@ -411,7 +416,7 @@ impl DiskRollbackDetector {
                 None
             }
         };
-        (node, position, known)
+        (node, position, known, was_sent)
     }
 
     /// Checks the position that `by` knew, which is at most `latest` if this is the same disk. Returns the rollback if a
@@ -461,7 +466,7 @@ struct OutgoingPositionReportState {
     /// When the next report is due; `None` means at once.
     next: Option<Instant>,
     has_answered: bool,
-    /// The position last sent, whether or not it arrived.
+    /// The last position that may have arrived.
     tried: Option<DiskHistoryPosition>,
     /// The highest position of this disk that the peer can have known before the current report.
     latest: DiskHistoryPosition,
@@ -475,6 +480,11 @@ impl OutgoingPositionReportState {
         // that reply, this process is the one the peer knows.
         self.latest = if self.has_answered { position } else { self.tried.unwrap_or(found) };
         self.tried = Some(position);
+    }
+
+    /// Records that the last report never left this node. Otherwise a rolled-back majority could outgrow what an absent peer knows.
+    fn on_request_undelivered(&mut self) {
+        self.tried = Some(self.latest);
     }
 
     /// Records that a report was acknowledged or got no reply.
@@ -598,6 +608,18 @@ mod tests {
         assert!(!turn.is_report_due(counted, now + REPORT_INTERVAL) && turn.reported == Some(counted));
         turn.on_request_finished(counted, false, false, now);
         assert!(!turn.is_report_due(before, now) && turn.is_report_due(before, now + RETRY_INTERVAL));
+    }
+
+    /// A peer that was down detects a copy, however much that has written meanwhile.
+    #[test]
+    fn an_absent_witness_is_not_outgrown() {
+        let [found, known] = [9, 20].map(|record| DiskHistoryPosition { starts: 1, record });
+        let mut turn = OutgoingPositionReportState::default();
+        for record in [30, 40, 50] {
+            turn.on_request_sent(DiskHistoryPosition { starts: 2, record }, found);
+            assert!(turn.latest.is_behind(known));
+            turn.on_request_undelivered();
+        }
     }
 
     /// The first reply detects a copy even if it has written more than it lost; positions that this process reported never

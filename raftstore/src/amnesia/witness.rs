@@ -80,6 +80,12 @@ impl PeerDiskWitness {
         Ok(before)
     }
 
+    /// The highest position that the disk `incarnation` has reported.
+    pub(crate) fn known_position(&self, incarnation: Incarnation) -> Option<DiskHistoryPosition> {
+        let known = lock_mutex(&self.known);
+        known.disks.values().flatten().find(|(disk, _)| *disk == incarnation).map(|(_, position)| *position)
+    }
+
     /// Persists the updates received since the last save.
     pub(crate) async fn save_peer_positions(&self) -> Result<(), FatalNodeError> {
         self.save_unless_persisted(|received, saved| received == saved).await

@@ -20,7 +20,7 @@ pub(crate) struct SalvagedLog {
     /// What was durable and is lost. A write that a crash cut short is not.
     pub(crate) damage: Vec<String>,
     /// The last record read; 0 before the first.
-    sequence: u64,
+    pub(crate) sequence: u64,
     usage: SegmentUsageTable,
 }
 

@@ -102,3 +102,33 @@ fn a_damaged_log_yields_an_earlier_state() {
         assert!(whole_despite_damage > 0);
     });
 }
+
+/// A stopped disk whose log has three entries of term 1 and then `tail`, and is committed up to `committed`.
+async fn stopped_with(tail: Vec<Entry>, committed: LogId) -> OfflineDisk {
+    let disk = SimulatedDisk::new();
+    let storage = open(&disk, tiny_config()).await.unwrap();
+    let mut log = storage.group_log(G1);
+    append_synced(&mut log, entries(1, 0..3, 10)).await;
+    append_synced(&mut log, tail).await;
+    log.save_committed(Some(committed)).await.unwrap();
+    log.save_vote(&Vote::new(9, 1)).await.unwrap();
+    storage.close().await.unwrap();
+    OfflineDisk::read(Arc::new(disk)).await.unwrap()
+}
+
+/// A log diverges if it lacks a committed entry, whatever its term and length. An uncommitted one counts only after a rollback.
+#[tokio::test(start_paused = true)]
+async fn diverged_histories_are_told_from_lagging_ones() {
+    let intact = stopped_with(entries(2, 3..6, 10), id(2, 4)).await;
+    for (what, tail, expected) in [
+        ("longer", entries(2, 3..9, 10), [false, false]),
+        ("a replaced tail", [entries(2, 3..5, 10), entries(3, 5..7, 10)].concat(), [false, true]),
+        ("shorter, in a higher term", entries(3, 3..4, 10), [true, true]),
+        ("longer, in a higher term", entries(3, 3..9, 10), [true, true]),
+        ("other writes in the same term", entries(2, 3..9, 11), [true, true]),
+    ] {
+        let ahead = stopped_with(tail, id(1, 2)).await;
+        let found = [false, true].map(|is_rolled_back| ahead.diverges_from(&intact, G1, is_rolled_back));
+        assert_eq!(found, expected, "{what}");
+    }
+}
