@@ -2,7 +2,7 @@
 
 use crate::backup::find_space_id;
 use crate::kv::single::{append_formatted_record, record_json};
-use crate::offline::{OfflineArgs, OfflineReport, to_failure};
+use crate::offline::{OfflineArgs, OfflineReport, data_directory_parser, to_failure};
 use bytes::Bytes;
 use common::sort::SortIndirect;
 use kvserver::offline::{StoppedCluster, ValueVerificationMode};
@@ -24,9 +24,10 @@ const PAGE_RECORDS: usize = 64;
 #[command(
     after_help = "Exit codes: 0 done, 1 failed, or the key's shard is not there, 2 wrong command line, 3 no such key."
 )]
-#[command(after_long_help = "Example:\n  flotilla inspect /var/lib/flotilla")]
+#[command(after_long_help = "Example:\n  flotilla inspect /var/lib/flotilla/data")]
 pub(crate) struct InspectArgs {
     /// The node's data directory
+    #[arg(value_parser = data_directory_parser())]
     directory: PathBuf,
     /// The space of the keys
     #[arg(long, global = true, value_name = "NAME", default_value = DEFAULT_SPACE)]
@@ -41,7 +42,7 @@ pub(crate) struct InspectArgs {
 enum InspectCommand {
     /// Print a key's value
     #[command(visible_alias = "show")]
-    #[command(after_long_help = "Example:\n  flotilla inspect /var/lib/flotilla get greeting")]
+    #[command(after_long_help = "Example:\n  flotilla inspect /var/lib/flotilla/data get greeting")]
     Get {
         /// The key
         key: OsString,
@@ -49,7 +50,7 @@ enum InspectCommand {
     /// List keys in order, with their values
     #[command(visible_alias = "scan")]
     #[command(
-        after_long_help = "Example:\n  flotilla inspect /var/lib/flotilla list --prefix users/ --keys-only"
+        after_long_help = "Example:\n  flotilla inspect /var/lib/flotilla/data list --prefix users/ --keys-only"
     )]
     List {
         /// Only keys that begin with this

@@ -4,8 +4,10 @@ mod report;
 
 pub(crate) use report::OfflineReport;
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use kvserver::offline::{OfflineError, StoppedCluster, ValueVerificationMode};
 use proto::{GroupId, SpaceId, is_space_name};
+use raftstore::SledDisk;
 use service_cli::Failure;
 use service_cli::arguments::parse_group;
 use service_cli::output::OutputFormat;
@@ -56,6 +58,14 @@ impl OfflineArgs {
             signal = signals.recv() => Err(Failure::Interrupted(signal, format!("ended by {signal}, nothing was written"))),
         }
     }
+}
+
+/// Parses a data directory, or the volume in which the package and the image keep it as `data`.
+pub(crate) fn data_directory_parser() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().map(|named: PathBuf| {
+        let inner = named.join("data");
+        if !SledDisk::was_used(&named) && SledDisk::was_used(&inner) { inner } else { named }
+    })
 }
 
 /// Refuses a `folder` for output that is within one of the data `directories`.

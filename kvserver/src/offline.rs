@@ -1,7 +1,7 @@
 //! Reads a cluster's keys from the data directories of stopped nodes.
 //!
 //! ```text
-//! directories ─▶ each group's most advanced replica ─▶ each shard's latest copy ─▶ the outcomes of open transactions
+//! directories ─▶ each group's history ─▶ its most advanced replica ─▶ each shard's latest copy ─▶ the outcomes of open transactions
 //! ```
 //!
 //! Memory holds one group at a time, so a group is replayed twice: to plan, and then to read it. Must never change a directory,
@@ -9,6 +9,7 @@
 
 mod directories;
 mod error;
+mod histories;
 mod recovered_group;
 mod replicas;
 mod shards;
@@ -28,6 +29,7 @@ use crate::service::SpaceJson;
 use crate::tokens::{RecoveryKey, SEALED_SIGNING_KEY};
 use access::{SECRET_BYTES, SIGNING_KEY_NAME, SIGNING_SPACE};
 use common::btree::CollectBTree;
+use histories::HistoryConflict;
 use proto::{
     DEFAULT_SPACE, GroupId, GroupKnownSpaces, Operation, ShardId, ShardSet, Space, SpaceAccessMode, SpaceId,
     Spaces, TransactionResolutionMessage, WritePrecondition, shard_of,
@@ -53,6 +55,7 @@ pub struct StoppedCluster {
     pub known_spaces: GroupKnownSpaces,
     /// What could not be read or verified.
     pub problems: Vec<String>,
+    conflicts: BTreeMap<GroupId, HistoryConflict>,
     named_spaces: Spaces,
     signing_key: Option<[u8; SECRET_BYTES]>,
     /// Replaces the one in that space.
@@ -76,8 +79,21 @@ impl StoppedCluster {
         let mut nodes = directories::open_all(directories, scratch, &mut problems).await?;
         let maps = replicas::load_maps(&nodes, &mut problems).await?;
         directories::check_one_cluster(&mut nodes, &maps, &mut problems)?;
+        let mut groups: BTreeSet<GroupId> =
+            nodes.iter().flat_map(|node| node.disk.replicas()).map(|it| it.group).collect_set();
+        groups.retain(|group| *group != GroupId::CONTROLLER && only_group.is_none_or(|only| only == *group));
+        let conflicts: BTreeMap<GroupId, HistoryConflict> = groups
+            .iter()
+            .filter_map(|group| Some((*group, histories::find_conflict(&nodes, *group)?)))
+            .collect_map();
+        problems.extend(conflicts.values().map(|conflict| conflict.description.clone()));
+        let is_rejected =
+            |directory: &usize| conflicts.values().any(|conflict| conflict.rejected.contains(directory));
         // Not by their logs, because a rebuilt controller begins a new one.
-        let map = maps.into_iter().max_by_key(|it| it.map.shard_map.epoch);
+        let map = maps
+            .into_iter()
+            .max_by_key(|(at, it)| (!is_rejected(at), it.map.shard_map.epoch))
+            .map(|(_, map)| map);
         let shards =
             nodes.iter().find_map(|node| node.shards).or(map.as_ref().map(|it| it.map.shard_map.shards));
         let shards = shards.ok_or_else(|| {
@@ -92,12 +108,13 @@ impl StoppedCluster {
             transactions: Vec::new(),
             known_spaces: named_spaces.known(),
             problems,
+            conflicts,
             named_spaces,
             signing_key: None,
             sealed_signing_key: None,
         };
         space_names.iter().try_for_each(|(id, name)| cluster.name_space(*id, name))?;
-        let traces = cluster.survey_groups(only_group, values).await?;
+        let traces = cluster.survey_groups(groups, values).await?;
         for (shard, source) in (0..).map(ShardId).zip(&mut cluster.shards) {
             *source = shards::choose_source(shard, &cluster.groups, cluster.map.as_ref().map(|it| &it.map));
         }
@@ -137,6 +154,11 @@ impl StoppedCluster {
     /// The spaces whose names and limits no directory has.
     pub fn unnamed_spaces(&self) -> impl Iterator<Item = SpaceId> {
         self.known_spaces.live.iter().copied().filter(|id| !self.named_spaces.live.contains_key(id))
+    }
+
+    /// Whether the directories have two histories of a group. The [problems](Self::problems) describe both.
+    pub fn has_diverged(&self) -> bool {
+        !self.conflicts.is_empty()
     }
 
     /// The shard of `key`.
@@ -203,16 +225,15 @@ impl StoppedCluster {
     /// Chooses each group's replica, and collects its spaces and the traces of its transactions.
     async fn survey_groups(
         &mut self,
-        only_group: Option<GroupId>,
+        groups: BTreeSet<GroupId>,
         values: ValueVerificationMode,
     ) -> Result<Vec<(GroupId, TransactionTrace)>, OfflineError> {
-        let groups: BTreeSet<GroupId> =
-            self.nodes.iter().flat_map(|node| node.disk.replicas()).map(|it| it.group).collect_set();
         let (mut all_traces, mut used_spaces) = (Vec::new(), BTreeSet::new());
-        let is_wanted =
-            |group: &GroupId| *group != GroupId::CONTROLLER && only_group.is_none_or(|only| only == *group);
-        for group in groups.into_iter().filter(is_wanted) {
-            let best = replicas::load_most_advanced(&self.nodes, group, values, &mut self.problems).await?;
+        for group in groups {
+            let rejected =
+                self.conflicts.get(&group).map_or(&[][..], |conflict| conflict.rejected.as_slice());
+            let best = replicas::load_most_advanced(&self.nodes, group, rejected, values, &mut self.problems)
+                .await?;
             let Some((source, machine, traces)) = best else { continue };
             let files = self.nodes[source.directory].disk.values(group);
             self.groups.insert(group, source);

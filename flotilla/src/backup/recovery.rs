@@ -10,7 +10,8 @@ use super::manifest::BackupManifest;
 use super::pacing::BackupPacer;
 use super::storage::StorageArgs;
 use super::{print_summary, summarize_backup, write_snapshot};
-use crate::offline::{OfflineArgs, OfflineReport, check_outside, to_failure};
+use crate::kv::{ask_confirmation, require_terminal};
+use crate::offline::{OfflineArgs, OfflineReport, check_outside, data_directory_parser, to_failure};
 use crate::token::read_or_create_recovery_key;
 use kvserver::offline::{RecoveredGroup, StaleReason, StoppedCluster, ValueVerificationMode};
 use proto::SpaceId;
@@ -18,6 +19,7 @@ use raftstore::CHUNKS_FOLDER;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{parent_folder, to_millis};
+use service_cli::output::write_stderr;
 use service_host::{CLOCK_KEY, CLOCK_SPACE, RESTORE_SPACE, unix_time_of_stopped_clock_ms};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -27,15 +29,18 @@ use std::time::UNIX_EPOCH;
 /// How much of a group is spooled between two checks for signals.
 const PIECE_BYTES: usize = 1 << 20;
 
+const OTHER_HISTORY_ADVICE: &str =
+    "to save the other history, run the command again with only its directories";
+
 const HELP: &str = "Name every directory that is left, also damaged ones; the command changes none. Each shard comes from its most advanced
 replica, and the report says whether it is complete, may be stale, or is missing. `flotilla restore` loads the backup into
-a new cluster.
+a new cluster. If the directories have two histories, the command shows both and asks.
 
 Exit codes:
   0  the backup has every shard and chunk, though shards may be stale
   1  failed
-  2  the command line is wrong
-  3  the backup restores, but lacks shards, values, chunks, the names of spaces, or damaged writes
+  2  the command line is wrong, or lacks --yes
+  3  the backup restores, but lacks shards, values, chunks, the names of spaces, or damaged or rolled-back writes
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
 /// Turn the data directories of stopped nodes into a backup, without a quorum.
@@ -44,7 +49,7 @@ Exit codes:
 #[command(after_long_help = "Example:\n  flotilla recover disks/n1 disks/n2 --to recovered")]
 pub(crate) struct RecoverArgs {
     /// The data directories, or copies of them
-    #[arg(required = true, value_name = "DIRECTORY")]
+    #[arg(required = true, value_name = "DIRECTORY", value_parser = data_directory_parser())]
     directories: Vec<PathBuf>,
     /// The folder to create, or s3://BUCKET/PATH
     #[arg(long, value_name = "FOLDER")]
@@ -52,6 +57,9 @@ pub(crate) struct RecoverArgs {
     /// Include the signing key of S3 keys, encrypted under the recovery key in this file, which is created if it is missing
     #[arg(long, value_name = "FILE")]
     recovery_key: Option<PathBuf>,
+    /// Do not ask before leaving out one of two histories
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     storage: StorageArgs,
     #[command(flatten)]
@@ -86,6 +94,9 @@ async fn write_backup(
             "the directories hold no whole shard of {}",
             OfflineReport::new(&cluster)
         )));
+    }
+    if cluster.has_diverged() && !args.yes {
+        confirm_history(&cluster).await?;
     }
     if let Some(file) = &args.recovery_key
         && !cluster.seal_signing_key(&read_or_create_recovery_key(file)?)
@@ -129,6 +140,15 @@ async fn write_backup(
     print_report(args, &cluster, &manifest)
 }
 
+/// Shows both histories, and asks whether to go on with the chosen one.
+async fn confirm_history(cluster: &StoppedCluster) -> Result<(), Failure> {
+    write_stderr(&format!("{}\n\n{OTHER_HISTORY_ADVICE}\n", OfflineReport::new(cluster)))
+        .map_err(Failure::from_error)?;
+    require_terminal("the writes of one history from the backup")?;
+    let answer = ask_confirmation("Write the backup without the other history? [y/N] ".to_owned()).await;
+    answer.map_err(|_| Failure::Failed("nothing was written".to_owned()))
+}
+
 /// Fails with an exit code of its own if anything is missing.
 fn print_report(
     args: &RecoverArgs,
@@ -139,13 +159,17 @@ fn print_report(
     (json["taken"], json["report"]) = (json!(manifest.taken), json!(report));
     let text = format!("{report}\n\nas of {}, {text}", manifest.taken);
     print_summary(args.offline.output, text, json, manifest, manifest.damage.clone())?;
-    let damaged =
-        cluster.shards_where(|source| source.is_some_and(|it| it.stale == Some(StaleReason::Damage)));
-    if !damaged.is_empty() {
-        return Err(Failure::Exit(
-            EXIT_CODE,
-            format!("the backup restores, but damage may have cost shards {damaged} their later writes"),
-        ));
+    if cluster.has_diverged() {
+        let why = format!("the backup restores, but has only one of two histories: {OTHER_HISTORY_ADVICE}");
+        return Err(Failure::Exit(EXIT_CODE, why));
+    }
+    for (reason, cause) in [(StaleReason::Damage, "damage"), (StaleReason::RolledBack, "a rollback")] {
+        let shards = cluster.shards_where(|source| source.is_some_and(|it| it.stale == Some(reason)));
+        if !shards.is_empty() {
+            let why =
+                format!("the backup restores, but {cause} may have cost shards {shards} their later writes");
+            return Err(Failure::Exit(EXIT_CODE, why));
+        }
     }
     match cluster.unnamed_spaces().count() {
         0 => Ok(()),

@@ -3,8 +3,8 @@
 use super::error::OfflineError;
 use crate::machine::bounds::SHARDS_MAX;
 use crate::startup::cluster_shape::load_shape;
-use proto::ClusterId;
-use raftstore::{DiskError, OfflineDisk, SledDisk, StorageError, stored_cluster_id};
+use proto::{ClusterId, GroupId};
+use raftstore::{DiskError, OfflineDisk, OfflineReplica, SledDisk, StorageError, stored_cluster_id};
 use shardctrler::AttributedMap;
 use std::path::{Path, PathBuf};
 
@@ -19,6 +19,8 @@ pub struct StoppedNode {
     /// A node of an earlier release that joined its cluster may have none.
     pub cluster_id: Option<ClusterId>,
     pub(super) shards: Option<u32>,
+    /// Whether it is known to be an older copy, which has forgotten writes that it acknowledged.
+    pub(super) is_rolled_back: bool,
 }
 
 /// Opens each directory that says whose it is.
@@ -53,15 +55,42 @@ pub(super) async fn open_all(
         let shape =
             load_shape(disk.scratch_copy()).await.map_err(|error| report(error.to_string())).ok().flatten();
         let shards = shape.map(|shape| shape.shards).filter(|shards| (1..=SHARDS_MAX).contains(shards));
-        nodes.push(StoppedNode { directory: directory.clone(), disk, cluster_id, shards });
+        nodes.push(StoppedNode {
+            directory: directory.clone(),
+            disk,
+            cluster_id,
+            shards,
+            is_rolled_back: false,
+        });
     }
+    mark_rolled_back(&mut nodes, problems);
     if nodes.is_empty() { Err(OfflineError::Unreadable(problems.join("\n"))) } else { Ok(nodes) }
+}
+
+fn mark_rolled_back(nodes: &mut [StoppedNode], problems: &mut Vec<String>) {
+    let disks = Vec::from_iter(nodes.iter().map(|node| &node.disk));
+    let evidence = Vec::from_iter(disks.iter().map(|disk| disk.rollback_evidence(&disks)));
+    for (node, why) in nodes.iter_mut().zip(evidence) {
+        node.is_rolled_back = why.is_some();
+        problems.extend(why.map(|why| format!("{}: {why}", node.directory.display())));
+    }
+}
+
+/// The replicas of `group`, each with its directory's position among `nodes`.
+pub(super) fn replicas_of(
+    nodes: &[StoppedNode],
+    group: GroupId,
+) -> impl Iterator<Item = (usize, OfflineReplica)> {
+    nodes
+        .iter()
+        .enumerate()
+        .filter_map(move |(at, node)| Some((at, node.disk.replicas().find(|it| it.group == group)?)))
 }
 
 /// Refuses nodes of different clusters. `maps` yield the ids of the nodes that they list.
 pub(super) fn check_one_cluster(
     nodes: &mut [StoppedNode],
-    maps: &[AttributedMap],
+    maps: &[(usize, AttributedMap)],
     problems: &mut Vec<String>,
 ) -> Result<(), OfflineError> {
     let is_alone = nodes.len() == 1;
@@ -69,7 +98,7 @@ pub(super) fn check_one_cluster(
         let lists_node = |it: &&AttributedMap| {
             it.map.nodes.iter().any(|view| Some(view.spec.incarnation) == node.disk.incarnation)
         };
-        node.cluster_id = maps.iter().find(lists_node).and_then(|it| it.map.cluster_id());
+        node.cluster_id = maps.iter().map(|(_, map)| map).find(lists_node).and_then(|it| it.map.cluster_id());
         if node.cluster_id.is_none() && !is_alone {
             problems.push(format!(
                 "{}: it has no cluster id, so only the cluster's name was compared",

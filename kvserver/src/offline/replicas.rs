@@ -1,6 +1,6 @@
 //! Chooses among the replicas of a group on stopped nodes.
 
-use super::directories::StoppedNode;
+use super::directories::{StoppedNode, replicas_of};
 use super::error::OfflineError;
 use super::values::{ValueDamage, ValueVerificationMode};
 use crate::machine::{KvMachine, ShardSummary, TransactionTrace};
@@ -27,19 +27,24 @@ pub struct GroupSource {
     /// The shards that it knows.
     pub shards: BTreeMap<ShardId, ShardSummary>,
     pub(super) value_damage: ValueDamage,
+    /// Whether its directory is known to be an older copy.
+    pub(super) is_rolled_back: bool,
+    /// Whether another directory has another history of the group.
+    pub(super) has_diverged: bool,
 }
 
-/// Loads the readable replica that would win an election among those on `nodes` (Raft, section 5.4.1).
+/// Loads the readable replica that would win an election among those on `nodes` (Raft, section 5.4.1), without the `rejected` ones.
 pub(super) async fn load_most_advanced(
     nodes: &[StoppedNode],
     group: GroupId,
+    rejected: &[usize],
     values: ValueVerificationMode,
     problems: &mut Vec<String>,
 ) -> Result<Option<(GroupSource, KvMachine, Vec<TransactionTrace>)>, OfflineError> {
     let position = |replica: &OfflineReplica| (replica.term, replica.last_index);
-    let mut replicas = Vec::from_iter(replicas_of(nodes, group));
+    let mut replicas = Vec::from_iter(replicas_of(nodes, group).filter(|(at, _)| !rejected.contains(at)));
     replicas.sort_indirect_by_key(|(at, replica)| {
-        Reverse((position(replica), nodes[*at].disk.damage.is_empty()))
+        Reverse((position(replica), nodes[*at].disk.damage.is_empty(), !nodes[*at].is_rolled_back))
     });
     // One that has lost many values is put off, and taken if all others are worse.
     let mut candidates =
@@ -81,9 +86,13 @@ pub(super) async fn load_most_advanced(
                 .map(|what| format!("{}: {group}: {what}", node.directory.display())),
         );
         let no_further = replicas.iter().filter(|(_, other)| position(other) <= position(&replica));
-        let intact = no_further.map(|(at, _)| &nodes[*at].disk).filter(|disk| disk.damage.is_empty());
-        let is_complete = !value_damage.has_lost_values()
-            && voters.intersect_every_quorum(&intact.filter_map(|disk| disk.incarnation).collect());
+        let intact = no_further
+            .map(|(at, _)| &nodes[*at])
+            .filter(|it| it.disk.damage.is_empty() && !it.is_rolled_back);
+        let (is_rolled_back, has_diverged) = (node.is_rolled_back, !rejected.is_empty());
+        let is_complete = !has_diverged
+            && !value_damage.has_lost_values()
+            && voters.intersect_every_quorum(&intact.filter_map(|it| it.disk.incarnation).collect());
         let had_more = |other: &OfflineReplica| {
             position(other) > position(&replica) || other.committed_index > replica.last_index
         };
@@ -94,7 +103,16 @@ pub(super) async fn load_most_advanced(
         traces.extend(machine.transaction_traces());
         value_damage.apply_to(&mut machine);
         return Ok(Some((
-            GroupSource { directory, voters: voters.nodes(), is_complete, is_damaged, shards, value_damage },
+            GroupSource {
+                directory,
+                voters: voters.nodes(),
+                is_complete,
+                is_damaged,
+                shards,
+                value_damage,
+                is_rolled_back,
+                has_diverged,
+            },
             machine,
             traces,
         )));
@@ -102,33 +120,26 @@ pub(super) async fn load_most_advanced(
     Ok(None)
 }
 
-/// The maps that `nodes` have stored, and those of their controller's replicas.
+/// The maps that `nodes` have stored, and those of their controller's replicas, each with its directory.
 pub(super) async fn load_maps(
     nodes: &[StoppedNode],
     problems: &mut Vec<String>,
-) -> Result<Vec<AttributedMap>, OfflineError> {
+) -> Result<Vec<(usize, AttributedMap)>, OfflineError> {
     let mut maps = Vec::new();
-    for node in nodes {
+    for (directory, node) in nodes.iter().enumerate() {
         match load_stored_map(node.disk.scratch_copy()).await {
-            Ok(map) => maps.extend(map),
+            Ok(map) => maps.extend(map.map(|map| (directory, map))),
             Err(error) => problems.push(format!("{}: {error}", node.directory.display())),
         }
     }
     for (directory, OfflineReplica { group, .. }) in replicas_of(nodes, GroupId::CONTROLLER) {
         let mut machine = ControllerMachine::new();
         match nodes[directory].disk.replay(group, &mut machine, &mut |_| ()).await {
-            Ok(_) => maps.extend(machine.controller().attributed_map()),
+            Ok(_) => maps.extend(machine.controller().attributed_map().map(|map| (directory, map))),
             Err(error) => problems.push(describe_damage(&nodes[directory], group, error)?),
         }
     }
     Ok(maps)
-}
-
-fn replicas_of(nodes: &[StoppedNode], group: GroupId) -> impl Iterator<Item = (usize, OfflineReplica)> {
-    nodes
-        .iter()
-        .enumerate()
-        .filter_map(move |(at, node)| Some((at, node.disk.replicas().find(|it| it.group == group)?)))
 }
 
 /// Fails if the replica is not to blame.

@@ -25,6 +25,10 @@ pub enum StaleReason {
     Damage,
     /// This other group may have served it later.
     Moved(GroupId),
+    /// Its directory is known to be an older copy.
+    RolledBack,
+    /// A directory has another history of its group.
+    Diverged,
 }
 
 impl fmt::Display for StaleReason {
@@ -33,6 +37,8 @@ impl fmt::Display for StaleReason {
             Self::Minority => write!(f, "the group's other voters may have committed later writes"),
             Self::Damage => write!(f, "damage may have cost later writes"),
             Self::Moved(group) => write!(f, "{group} may have served them later"),
+            Self::RolledBack => write!(f, "their directory is an older copy"),
+            Self::Diverged => write!(f, "the writes of another history are left out"),
         }
     }
 }
@@ -61,7 +67,12 @@ pub(super) fn choose_source(
     let moved = later_owner
         .or(partner.filter(is_incomplete))
         .or(without_group.and_then(|map| map.shard_map.owner_of(shard)));
-    let own_reason = if groups[&group].is_damaged { StaleReason::Damage } else { StaleReason::Minority };
+    let own_reason = match &groups[&group] {
+        GroupSource { has_diverged: true, .. } => StaleReason::Diverged,
+        GroupSource { is_damaged: true, .. } => StaleReason::Damage,
+        GroupSource { is_rolled_back: true, .. } => StaleReason::RolledBack,
+        _ => StaleReason::Minority,
+    };
     Some(ShardSource {
         group,
         stale: moved.map(StaleReason::Moved).or(is_incomplete(&group).then_some(own_reason)),

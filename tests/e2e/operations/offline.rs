@@ -84,6 +84,62 @@ async fn one_group_is_recovered_with_the_cluster_id() {
     assert!(manifest.contains(id.as_str().unwrap()), "{manifest}");
 }
 
+/// A deployment's volume stands for the data directory in it.
+#[tokio::test]
+async fn a_volume_is_read_like_its_data_directory() {
+    let cluster = unpack("v1/nodes.tar.gz");
+    fs::create_dir(cluster.directory().join("volume")).unwrap();
+    fs::rename(cluster.directory().join("n1"), cluster.directory().join("volume/data")).unwrap();
+    expect(&cluster, 0, "recover volume --to volume/backup").await;
+}
+
+/// Two rolled-back directories prove nothing complete. Once they have run on by themselves, `recover` shows both histories, asks, and
+/// takes the intact one; `doctor` names them.
+#[tokio::test]
+async fn rolled_back_directories_do_not_outvote_an_intact_one() {
+    let mut cluster = Cluster::start(Shape::default().with_fast_elections().with_few_shards()).await;
+    cluster.kill_all().await;
+    [1, 2].into_iter().for_each(|id| cluster.back_up(id));
+    // n3 stores the others' starts at once, and their records only every 30 s.
+    cluster.start_all().await;
+    cluster.kill_all().await;
+    cluster.start_all().await;
+    let client = cluster.connect().await;
+    for number in 0..20 {
+        client.put(format!("intact{number}"), "value").await.unwrap();
+    }
+    cluster.kill_all().await;
+    [1, 2].into_iter().for_each(|id| cluster.put_back(id));
+    let before = report(&cluster, 0, "recover n1 n2 n3 --to before").await;
+    assert_eq!(states(&before["report"]), ["may be stale"], "{before}");
+
+    [1, 2].into_iter().for_each(|id| cluster.node(id).start());
+    for id in [1, 2] {
+        cluster.node(id).ready().await;
+    }
+    let client = cluster.connect().await;
+    for number in 0..50 {
+        client.put(format!("other{number}"), "value").await.unwrap();
+    }
+    cluster.node(3).start();
+    until("doctor names the older copies", async || {
+        let said =
+            output(flotilla().args(["doctor", "--nodes", &cluster.seeds().join(",")])).await.all_text();
+        ["n1", "n2"].iter().all(|node| said.contains(&format!("{node}: the data directory was put back")))
+            && !said.contains("start the nodes that are down:")
+    })
+    .await;
+    cluster.kill_all().await;
+
+    let asked = expect(&cluster, 2, "recover n1 n2 n3 --to after").await.stderr;
+    assert!(asked.contains("g1 has two histories: that of n3 (up to"), "{asked}");
+    let after = report(&cluster, 3, "recover n1 n2 n3 --to after --yes").await;
+    assert_eq!(after["report"]["shards"][0]["node"], 3, "{after}");
+    assert!(
+        expect(&cluster, 3, "recover n1 n2 --to other").await.stderr.contains("a rollback may have cost")
+    );
+}
+
 /// A damaged directory is named and costs nothing beside a good one. A running node and another cluster of the same name are refused.
 #[tokio::test]
 async fn damage_is_passed_over_and_foreign_directories_are_refused() {
