@@ -12,7 +12,7 @@ use common::sort::SortIndirect;
 use service_cli::ConnectionAdvice;
 use service_cli::terminal::format_bytes;
 use service_host::{CLOCK_SKEW_MS_MAX, SharedClockSkew};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Slower syncs delay every write.
@@ -21,17 +21,25 @@ const SYNC_TIME_MAX: Duration = Duration::from_millis(100);
 /// Warn above this fraction of the open-file limit.
 const FILES_SHARE_MAX: f64 = 0.9;
 
-/// All findings for a cluster; `answers` is keyed by node.
+/// All findings for a cluster; `answers` is keyed by node. The `excluded` nodes are silent because of their directories, so the
+/// network is not blamed for them.
 pub(crate) fn evaluate_cluster(
     survey: &ClusterStatusReports,
     health: &ClusterHealth,
     map: Option<&ControllerMapJson>,
     answers: &BTreeMap<u64, NodeDiagnosticData>,
+    excluded: &BTreeSet<u64>,
 ) -> Vec<DoctorFinding> {
-    let mut findings = check_reachability(&survey.reports, map);
+    let mut findings = check_reachability(&survey.reports, map, excluded);
     let statuses: Vec<NodeStatus> = survey.statuses().cloned().collect();
-    let links = links::check_links(answers.iter().map(|(node, answers)| (*node, &answers.metrics)), map);
-    let groups = check_groups(health, !links.is_empty());
+    let members = answers.iter().filter(|(node, _)| !excluded.contains(*node));
+    let links = links::check_links(members.map(|(node, answers)| (*node, &answers.metrics)), map);
+    let remedy = match (excluded.is_empty(), links.is_empty()) {
+        (false, _) => "follow the advice on the nodes' data directories",
+        (true, false) => "repair the links",
+        (true, true) => "start the nodes that are down",
+    };
+    let groups = check_groups(health, remedy);
     findings.extend(links);
     findings.push(groups);
     findings.extend(balance::check_latency_and_idleness(
@@ -52,7 +60,11 @@ pub(crate) fn evaluate_cluster(
 }
 
 /// Checks that nodes are reachable from here and, according to the map, from each other.
-fn check_reachability(reports: &[NodeStatusReport], map: Option<&ControllerMapJson>) -> Vec<DoctorFinding> {
+fn check_reachability(
+    reports: &[NodeStatusReport],
+    map: Option<&ControllerMapJson>,
+    excluded: &BTreeSet<u64>,
+) -> Vec<DoctorFinding> {
     let mut silent: BTreeMap<Option<ConnectionAdvice>, Vec<String>> = BTreeMap::new();
     for report in reports.iter().filter(|report| report.status.is_none()) {
         let name =
@@ -64,7 +76,7 @@ fn check_reachability(reports: &[NodeStatusReport], map: Option<&ControllerMapJs
     if !silent.is_empty() {
         return silent.into_iter().map(|(remedy, silent)| unreachable_finding(remedy, &silent)).collect();
     }
-    vec![check_peer_connectivity(reports, map)]
+    vec![check_peer_connectivity(reports, map, excluded)]
 }
 
 /// The finding for nodes that fail to respond for the same reason.
@@ -84,10 +96,15 @@ fn unreachable_finding(remedy: Option<ConnectionAdvice>, silent: &[String]) -> D
 }
 
 /// Checks that nodes which respond here also reach each other.
-fn check_peer_connectivity(reports: &[NodeStatusReport], map: Option<&ControllerMapJson>) -> DoctorFinding {
+fn check_peer_connectivity(
+    reports: &[NodeStatusReport],
+    map: Option<&ControllerMapJson>,
+    excluded: &BTreeSet<u64>,
+) -> DoctorFinding {
     let answers = |id| reports.iter().any(|report| report.id == Some(id));
     let cut_off = map.into_iter().flat_map(|map| &map.nodes);
-    let cut_off = cut_off.filter(|node| node.state == "dead" && answers(node.id));
+    let cut_off =
+        cut_off.filter(|node| node.state == "dead" && answers(node.id) && !excluded.contains(&node.id));
     let cut_off: Vec<String> = cut_off.map(|node| format!("n{} at {}", node.id, node.peer)).collect();
     if !cut_off.is_empty() {
         let saw = format!("other nodes do not hear {}, which answers here", cut_off.join(", "));
@@ -362,7 +379,7 @@ mod tests {
         ];
         let reports: Vec<NodeStatusReport> =
             (1..).zip(remedies).map(|(id, remedy)| report(id, remedy)).collect();
-        let found = check_reachability(&reports, None);
+        let found = check_reachability(&reports, None, &BTreeSet::new());
         let advice: Vec<(&str, &str)> = found
             .iter()
             .map(|finding| (finding.check, finding.advice.as_deref().unwrap_or_default()))

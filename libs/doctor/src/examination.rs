@@ -8,7 +8,7 @@ use crate::node_probe::probe_node;
 use crate::quorum_reader::QuorumReader;
 use crate::shards::ShardList;
 use crate::survey::ClusterStatusReports;
-use crate::{cluster, foreign_nodes, lost_controller, lost_group, lost_majority, shards, zones};
+use crate::{cluster, foreign_nodes, identity, lost_controller, lost_group, lost_majority, shards, zones};
 use cluster_health::{ClusterHealth, NodeHttpFetcher};
 use service_host::KindFinding;
 use std::collections::BTreeSet;
@@ -40,8 +40,8 @@ pub async fn examine_cluster(
         survey.query_each_node(|at| async move { Some(probe_node(reader, at, origin).await) }).await;
     let quorum = QuorumReader::new(reader, survey, answers.iter().map(|(node, it)| (*node, &it.metrics)));
     let first = &quorum.addresses[0];
-    let (foreign, map, given_up, shard_list, storage, data) = tokio::join!(
-        foreign_nodes::check_cluster_ids(reader, addresses),
+    let (identities, map, given_up, shard_list, storage, data) = tokio::join!(
+        identity::fetch_identities(reader, addresses),
         reader.fetch_first_map(quorum.addresses.clone()),
         reader.get_json::<GivenUpGroups>(first, "/v1/cluster/given-up"),
         quorum.reader.get_json::<ShardList>(first, "/v1/cluster/shards"),
@@ -59,8 +59,11 @@ pub async fn examine_cluster(
     let unchecked = subjects.into_iter().filter(|(_, is_known)| !is_known).map(|(name, _)| name).collect();
 
     let health = without_small_lags(survey.health(), lag_entries_min);
-    let mut findings = Vec::from_iter(foreign);
-    findings.extend(cluster::evaluate_cluster(survey, &health, map.as_ref(), &answers));
+    let all_groups_serve = health.groups.iter().all(|group| group.is_serving());
+    let (directories, excluded) = identity::check_directories(&identities, &survey.reports, all_groups_serve);
+    let mut findings = Vec::from_iter(foreign_nodes::check_cluster_ids(&identities));
+    findings.extend(directories);
+    findings.extend(cluster::evaluate_cluster(survey, &health, map.as_ref(), &answers, &excluded));
     if survey.cluster.epoch > 0 {
         findings
             .extend(lost_majority::check_lost_majority(&health, &Vec::from_iter(survey.statuses().cloned())));

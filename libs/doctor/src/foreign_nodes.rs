@@ -1,39 +1,19 @@
 //! Finds nodes of another cluster of the same name, such as one that was replaced after a disaster.
 
-use crate::fetcher::TimedFetcher;
 use crate::finding::DoctorFinding;
-use cluster_health::NodeHttpFetcher;
-use futures_util::future::join_all;
-use serde::Deserialize;
+use crate::identity::{ClusterIdentity, ForeignNode};
 use std::collections::{BTreeMap, BTreeSet};
 
-const ADVICE: &str = "stop the nodes of the old cluster, and keep their data directories: `flotilla recover DATA_DIR --to FOLDER` \
-                      saves what they hold; see \"An old node returns\" on the page Disasters";
+const ADVICE: &str = "find out which cluster has your data: a node that started on an empty directory may have founded the other. \
+                      Stop the other's nodes, and keep their data directories: `flotilla recover DATA_DIR --to FOLDER` saves what \
+                      they hold; see \"An old node returns\" on the page Disasters";
 
-#[derive(Deserialize)]
-struct ClusterIdentity {
-    cluster_id: Option<String>,
-    foreign_nodes: Vec<ForeignNode>,
-}
-
-#[derive(PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-struct ForeignNode {
-    id: u64,
-    peer: String,
-}
-
-/// Asks the nodes at `addresses` for their cluster, and for the nodes that they refuse.
-pub(crate) async fn check_cluster_ids(
-    reader: &TimedFetcher,
-    addresses: &BTreeSet<String>,
-) -> Option<DoctorFinding> {
-    let requests = addresses.iter().map(|at| async move {
-        Some((at.as_str(), reader.get_json::<ClusterIdentity>(at, "/v1/cluster/identity").await.ok()?))
-    });
-    let (mut clusters, mut foreign) = (BTreeMap::<String, Vec<&str>>::new(), BTreeSet::<ForeignNode>::new());
-    for (address, identity) in join_all(requests).await.into_iter().flatten() {
-        foreign.extend(identity.foreign_nodes);
-        if let Some(id) = identity.cluster_id {
+/// Compares the clusters of the nodes, which are keyed by address, and names the nodes that they refuse.
+pub(crate) fn check_cluster_ids(identities: &BTreeMap<String, ClusterIdentity>) -> Option<DoctorFinding> {
+    let (mut clusters, mut foreign) = (BTreeMap::<&str, Vec<&str>>::new(), BTreeSet::<&ForeignNode>::new());
+    for (address, identity) in identities {
+        foreign.extend(identity.foreign_nodes.iter());
+        if let Some(id) = identity.cluster_id.as_deref() {
             clusters.entry(id).or_default().push(address);
         }
     }

@@ -4,15 +4,11 @@ use crate::finding::DoctorFinding;
 use cluster_health::status::Role;
 use cluster_health::{ClusterHealth, GroupHealth, ReplicaHealth};
 
-/// Checks that every group serves reads and writes and has all its replicas.
-pub(crate) fn check_groups(
-    ClusterHealth { groups, .. }: &ClusterHealth,
-    has_bad_links: bool,
-) -> DoctorFinding {
+/// Checks that every group serves reads and writes and has all its replicas. `remedy` is for a group that does not serve.
+pub(crate) fn check_groups(ClusterHealth { groups, .. }: &ClusterHealth, remedy: &str) -> DoctorFinding {
     let failing: Vec<String> =
         groups.iter().filter(|it| !it.is_serving()).map(|it| format!("g{}", it.id)).collect();
     if !failing.is_empty() {
-        let remedy = if has_bad_links { "repair the links" } else { "start the nodes that are down" };
         let advice =
             format!("{remedy}: a group needs a majority of its replicas; wipe no directory meanwhile");
         return DoctorFinding::bad("groups", format!("not served: {}", failing.join(", ")), advice);

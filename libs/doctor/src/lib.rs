@@ -20,6 +20,7 @@ mod fetcher;
 mod finding;
 mod foreign_nodes;
 mod groups;
+mod identity;
 mod links;
 mod lost_controller;
 mod lost_group;

@@ -48,7 +48,8 @@ pub(crate) fn check_lost_majority(health: &ClusterHealth, statuses: &[NodeStatus
 /// A finding if nodes run but none reports its status. With tokens that is all that a lost majority shows after a restart.
 pub fn check_without_status(unready: &[(String, String)]) -> Option<DoctorFinding> {
     let reasons = Vec::from_iter(unready.iter().map(|(address, why)| format!("{address}: {why}"))).join("; ");
-    let advice = format!("start the nodes that are down. If most disks are lost, {RECOVERY}");
+    let advice =
+        format!("run every node with the directory that it last had. If most of those are lost, {RECOVERY}");
     (!unready.is_empty())
         .then(|| DoctorFinding::bad(CHECK, format!("no node reports its status: {reasons}"), advice))
 }
