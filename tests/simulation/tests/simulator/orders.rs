@@ -3,6 +3,7 @@
 
 mod batches;
 mod cluster;
+mod empty_disks;
 mod fairness;
 mod growth;
 mod hangs;
