@@ -1,8 +1,10 @@
-//! The commands, flags, settings, routes and OpenAPI names of the releases, which `tests/released/interfaces.txt` lists.
+//! The commands and their output, flags, settings, routes, OpenAPI names and metrics of the releases, which `tests/released/interfaces.txt` lists.
 //!
 //! A promise is an owner, such as a command, and one of its members. A line of the list has an owner and all its members, between tabs.
 
-use crate::support::{DevCluster, RunExt};
+mod output;
+
+use crate::support::{DevCluster, RunExt, ScratchDir};
 use common::btree::CollectBTree;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +18,7 @@ type Promise = (String, String);
 #[tokio::test(flavor = "multi_thread")]
 async fn released_interfaces_remain() {
     let (released, current) = (read_list(), describe_binary().await);
-    for kind in ["command ", "settings ", "route ", "schema ", "endpoint "] {
+    for kind in ["command ", "settings ", "route ", "schema ", "endpoint ", "defaults ", "run ", "metric "] {
         let promises = released.iter().filter(|(owner, _)| owner.starts_with(kind));
         assert!(promises.count() > 40, "the list lacks {kind}");
     }
@@ -24,11 +26,16 @@ async fn released_interfaces_remain() {
     assert!(missing.is_empty(), "released, and now missing or changed: {missing:#?}");
 }
 
+/// `FLOTILLA_TEST_BINARY` names another binary, such as that of an earlier release.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a step of making a release: see CONTRIBUTING.md"]
 async fn add_this_build_to_the_list() {
-    let mut lines = BTreeMap::new();
-    for (owner, member) in &read_list() | &describe_binary().await {
+    let (mut lines, mut promised) = (BTreeMap::new(), describe_binary().await);
+    // What differs between runs is no promise.
+    for _ in 0..4 {
+        promised = &promised & &describe_binary().await;
+    }
+    for (owner, member) in &read_list() | &promised {
         *lines.entry(owner.clone()).or_insert(owner) += &format!("\t{member}");
     }
     let text: String = lines.into_values().map(|line| line + "\n").collect();
@@ -49,7 +56,41 @@ async fn describe_binary() -> BTreeSet<Promise> {
     let settings = describe_settings(&stdout(["server", "--sample-config"]).await);
     let dev = DevCluster::start(&["--nodes", "1"]).await;
     let api = describe_api(&dev.api(1).get("/openapi.json").await.json());
-    commands.into_iter().chain(settings).chain(api).collect_set()
+    let (defaults, runs) = tokio::join!(describe_defaults(), output::describe_runs(&dev));
+    let metrics = describe_metrics(&dev).await;
+    [commands, settings, api, defaults, runs, metrics].concat().into_iter().collect_set()
+}
+
+/// Each argument with its default, from the man pages, where `.TP` begins an argument. A default in prose may be reworded.
+async fn describe_defaults() -> Vec<Promise> {
+    let (folder, mut described) = (ScratchDir::new(), Vec::new());
+    run(["man", folder.path(".").as_str()]).await.expect(0, &[]);
+    for file in folder.names_in(".") {
+        let owner = format!("defaults {}", file.trim_end_matches(".1"));
+        let page = [r"\fB", r"\fI", r"\fR", r"\"]
+            .into_iter()
+            .fold(folder.read(&file), |page, mark| page.replace(mark, ""));
+        let arguments = page.split("\n.SH").flat_map(|section| section.split("\n.TP\n").skip(1));
+        described.extend(arguments.filter_map(|argument| {
+            let mut words = argument.lines().next()?.split([' ', '=']);
+            let name = words.clone().find(|word| word.starts_with("--")).or_else(|| words.next())?;
+            let (default, _) = argument.split_once("[default: ")?.1.split_once(']')?;
+            (!default.contains(char::is_whitespace)).then(|| (owner.clone(), format!("{name} = {default}")))
+        }));
+    }
+    described
+}
+
+/// Each metric with its type and its page.
+async fn describe_metrics(dev: &DevCluster) -> Vec<Promise> {
+    let mut described = Vec::new();
+    for path in ["/metrics", "/v1/services/metrics"] {
+        let page = dev.api(1).page(path).await;
+        let families = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
+        described
+            .extend(families.map(|(name, kind)| (format!("metric {name}"), format!("{kind} at {path}"))));
+    }
+    described
 }
 
 /// Each command with each of its flags and subcommands. Unlike the help, the completions have the hidden ones.
