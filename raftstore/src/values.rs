@@ -22,6 +22,7 @@ pub(crate) mod location;
 pub(crate) mod memory;
 pub(crate) mod read;
 pub(crate) mod reclamation;
+pub(crate) mod release;
 pub(crate) mod repair;
 pub(crate) mod replica;
 pub(crate) mod scrub;

@@ -17,6 +17,8 @@
 mod budget;
 mod inodes;
 mod plan;
+#[cfg(test)]
+mod tests;
 
 pub use budget::DiskWritePermit;
 pub use inodes::InodeMeasurement;
@@ -101,6 +103,8 @@ struct DiskReserveState {
     /// Bytes still to write for each snapshot in progress.
     lent: BTreeMap<u64, u64>,
     next_loan: u64,
+    /// Whether a write lacks free space, so that the ballast must not stay even a little above its target.
+    is_write_blocked: bool,
     /// Since when there has been too little space for new data.
     short_since: Option<Instant>,
     refuses: bool,
@@ -170,6 +174,11 @@ impl DiskReserve {
 
     pub(crate) fn is_space_low(&self) -> bool {
         *self.watch_low_space.borrow()
+    }
+
+    /// Whether new data is refused for lack of space. Space is low then.
+    pub(crate) fn is_refusing(&self) -> bool {
+        self.intake.is_short_of(ScarceResourceKind::Disk)
     }
 
     /// Maintains the reserve until `ended` is set; calls `low` repeatedly while space is low.
@@ -255,7 +264,8 @@ impl DiskReserve {
         self.measure_inodes(needs.data_bytes)?;
         let space = self.quota_adjusted_space(space, keeping, now);
         let plan = DiskSpacePlan::new(&self.config, space, needs);
-        let (space, plan) = if plan.needs_ballast_resize(space, needs.lent_bytes) {
+        let must_shrink = std::mem::take(&mut keeping.is_write_blocked) && space.ballast > plan.ballast_bytes;
+        let (space, plan) = if must_shrink || plan.needs_ballast_resize(space, needs.lent_bytes) {
             self.resize_ballast(plan, needs, keeping, now)?
         } else {
             (space, plan)
@@ -346,7 +356,7 @@ impl DiskReserve {
             self.budget.set_limits(settled, bytes, drawable_bytes);
         }
         let low_inodes = inodes.filter(InodeMeasurement::is_low);
-        let is_low = plan.is_low || low_inodes.is_some();
+        let is_low = plan.is_low || low_inodes.is_some() || keeping.refuses;
         let room = DiskSpaceMeasurement { space, needed: plan.needed_bytes, is_low };
         if keeping.refuses {
             self.intake.refuse(ScarceResourceKind::Disk, self.describe_shortage(&room));
@@ -429,8 +439,7 @@ impl DiskReserve {
 
     /// Whether there is space for `bytes` of entries from a leader.
     pub(crate) fn can_accept_entries(&self, bytes: u64) -> bool {
-        let has_room =
-            !self.intake.is_short_of(ScarceResourceKind::Disk) && self.budget.try_admit(bytes).is_some();
+        let has_room = !self.is_refusing() && self.budget.try_admit(bytes).is_some();
         if !has_room {
             self.due.notify_one();
         }
@@ -467,6 +476,7 @@ impl DiskReserve {
         let lacks = |space: &DiskSpace| space.free < bytes.saturating_add(self.log_headroom_bytes(*space));
         let is_measured = self.watch_headroom.borrow().is_some();
         if is_measured && self.disk.space()?.as_ref().is_some_and(lacks) {
+            lock_mutex(&self.state).is_write_blocked = true;
             self.measure_and_adjust();
             if let Some(space) = self.disk.space()?.filter(lacks) {
                 return Err(StorageError::NoRoom(format_space_left(space)));

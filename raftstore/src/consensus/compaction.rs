@@ -9,7 +9,7 @@
 //! at the end of a copy the log is at its longest, and nearly all of it is about to be purged.
 //!
 //! When disk space is low, a snapshot is built as soon as it frees a good part of its own size, and no log is kept behind
-//! it.
+//! it. While the node refuses new data, a far smaller gain is enough.
 //!
 //! The sizes here leave out the values in files, which a snapshot does not copy. A follower that needs a snapshot receives them all,
 //! however, so the log is held for it up to half of their size in addition.
@@ -45,6 +45,9 @@ const LOW_SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// When space is low, a snapshot is built once it frees this fraction of its size, and at least this many bytes.
 const GAIN_SHARE: u64 = 4;
 const GAIN_BYTES_MIN: u64 = 2 << 20;
+
+/// That fraction while the node refuses new data.
+const FULL_DISK_GAIN_SHARE: u64 = 256;
 
 /// The fraction of the data that is still free under the disk bound, beside the next snapshot, when that is due. The log may
 /// grow by half of it during the build. Less headroom means fewer snapshots and slower writers during each; see
@@ -121,6 +124,16 @@ fn frees_enough_space(sizes: ReplicaStorageSizes) -> bool {
     let ReplicaStorageSizes { last_bytes, data_bytes, uncovered_bytes } = sizes;
     let gain = last_bytes.saturating_add(uncovered_bytes).saturating_sub(data_bytes);
     gain >= (data_bytes / GAIN_SHARE).max(GAIN_BYTES_MIN)
+}
+
+/// The same on a full disk. So small a gain is within the error of the machine's estimate, so the estimate is compared with that
+/// `after_last_build`: an error must not cause one snapshot after another.
+fn relieves_full_disk(sizes: ReplicaStorageSizes, after_last_build: Option<ReplicaStorageSizes>) -> bool {
+    let ReplicaStorageSizes { last_bytes, data_bytes, uncovered_bytes } = sizes;
+    let built = after_last_build.filter(|built| built.last_bytes == last_bytes);
+    let covered_bytes = built.map_or(last_bytes, |built| built.data_bytes);
+    let gain = covered_bytes.saturating_add(uncovered_bytes).saturating_sub(data_bytes);
+    gain >= (data_bytes / FULL_DISK_GAIN_SHARE).max(GAIN_BYTES_MIN)
 }
 
 /// A replica's rank among the voters of its group.
@@ -268,6 +281,7 @@ impl LogCompactor {
         let (mut requests, mut requests_from) = (self.requests.0.subscribe(), Instant::now());
         let (mut reclamation, mut unheard) =
             (self.shared.values.wants_snapshot.subscribe(), UnheardFollowers::default());
+        let mut after_last_build = None;
         // Check once at startup: the replayed log may already warrant a snapshot.
         loop {
             self.release_cached_entries();
@@ -279,10 +293,11 @@ impl LogCompactor {
                 self.shared.installed_snapshot_count(),
                 self.voter_rank(),
             );
-            let is_wanted = *reclamation.borrow_and_update();
-            if (comes || is_wanted || is_low && frees_enough_space(sizes))
-                && reserve.has_space_for_snapshot(sizes.data_bytes)
-            {
+            let is_incomplete = self.snapshots.current_snapshot().is_some_and(|it| it.lacks_value_files());
+            let is_wanted = *reclamation.borrow_and_update() || is_incomplete;
+            let frees_space = is_low && frees_enough_space(sizes)
+                || reserve.is_refusing() && relieves_full_disk(sizes, after_last_build);
+            if (comes || is_wanted || frees_space) && reserve.has_space_for_snapshot(sizes.data_bytes) {
                 let is_rebuilt = is_wanted && self.builder.rebuild_current_snapshot().await;
                 if !is_rebuilt && !self.build_snapshot().await {
                     return;
@@ -291,6 +306,8 @@ impl LogCompactor {
                     self.shared.values.wants_snapshot.send_replace(false);
                 }
                 sizes = self.replica_sizes();
+                after_last_build =
+                    Some(ReplicaStorageSizes { data_bytes: self.shared.data_bytes(), ..sizes });
             }
             if !self.purge_log(sizes, &mut unheard).await {
                 return;
@@ -471,6 +488,19 @@ mod tests {
             let left = disk_bytes_max(&config, 1_024 * MIB) / MIB - taken;
             assert!(left >= 512, "{left} MiB left after a snapshot of {last}");
         }
+    }
+
+    /// On a full disk, deleting a hundredth of the data is worth a snapshot. A low estimate of the data is worth only one.
+    #[test]
+    fn a_full_disk_takes_small_gains() {
+        let sizes = |last: u64, data: u64| ReplicaStorageSizes {
+            last_bytes: last << 20,
+            data_bytes: data << 20,
+            uncovered_bytes: 0,
+        };
+        assert!(relieves_full_disk(sizes(1_000, 990), None) && !frees_enough_space(sizes(1_000, 990)));
+        assert!(!relieves_full_disk(sizes(1_000, 990), Some(sizes(1_000, 990))));
+        assert!(relieves_full_disk(sizes(1_000, 1_090), Some(sizes(1_000, 1_100))));
     }
 
     /// Returns the log positions in MiB, between `from` and `to`, at which the voter of rank `own` builds its snapshots, and

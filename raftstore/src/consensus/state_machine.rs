@@ -339,7 +339,7 @@ impl SharedStateMachine {
         let mut state = self.lock_write();
         self.time.resync_to(machine.time_ms());
         self.record_snapshot(snapshot, self.fixed_memory_bytes(&*machine));
-        self.replace_value_files(&*machine, snapshot.value_files().clone());
+        self.replace_value_files(&*machine, snapshot.value_files());
         assert!(
             state.applied <= meta.last_log_id,
             "a snapshot never takes a machine back: {:?}",
@@ -453,7 +453,7 @@ impl RaftStateMachine<TypeConfig> for OpenraftStateMachine {
     async fn get_current_snapshot(&mut self) -> io::Result<Option<OpenraftSnapshot>> {
         let current = self.snapshots.current_snapshot();
         Ok(current.map(|mut snapshot| {
-            snapshot.splitter = self.shared.splitter.filter(|_| !snapshot.value_files().is_empty());
+            snapshot.splitter = self.shared.splitter.filter(|_| !snapshot.manifest().value_files.is_empty());
             OpenraftSnapshot { meta: snapshot.meta.clone(), snapshot }
         }))
     }

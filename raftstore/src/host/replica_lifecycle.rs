@@ -24,6 +24,7 @@ use crate::runtime::{PanicSupervisor, RaftRuntime};
 use crate::transport::{CrossedPreVotes, LeaderLeaseExpiredFlag, ReplicationLogFloor};
 use crate::types::{LINEAGE_SHIFT, ReplicaIncarnationId};
 use crate::values::reclamation::ValueReclaimer;
+use crate::values::release::ValueFileReleaser;
 use crate::values::repair::ValueReader;
 use crate::values::replica::ReplicaValues;
 use crate::values::scrub::scrub_values;
@@ -175,7 +176,10 @@ impl Host {
             metrics: raft.metrics(),
         };
         if shared.is_tiered() {
-            let maintenance = maintain_values(raft.clone(), value_reader.clone(), raft_config.clone());
+            let releaser =
+                ValueFileReleaser { snapshots: snapshots.clone(), log: self.storage.group_log(id) };
+            let maintenance =
+                maintain_values(raft.clone(), value_reader.clone(), releaser, raft_config.clone());
             supervisor.supervise_spawned_tasks(async { drop(RaftRuntime::spawn(maintenance)) }).await;
         }
         let group = AnyGroup::from_replica(Arc::new(SharedReplicaState {
@@ -380,8 +384,8 @@ impl Host {
 }
 
 /// Reclaims and scrubs a replica's value files until it stops.
-async fn maintain_values(raft: Raft, reader: ValueReader, config: RaftConfig) {
-    let reclaimer = ValueReclaimer::new(reader.clone(), &config);
+async fn maintain_values(raft: Raft, reader: ValueReader, releaser: ValueFileReleaser, config: RaftConfig) {
+    let reclaimer = ValueReclaimer::new(reader.clone(), releaser, &config);
     tokio::select! {
         biased;
         _ = wait_for_stop_reason(&raft) => {}

@@ -154,6 +154,18 @@ impl GroupLog {
         rx.await.unwrap_or(Err(StorageError::Closed))
     }
 
+    /// Returns once a restart would replay every entry that is committed by now.
+    pub(crate) async fn sync_committed(&self) -> Result<(), StorageError> {
+        let (shared, (tx, rx)) = (self.shared_storage(), oneshot::channel());
+        {
+            let state = self.group.lock_state();
+            let commit = LogWriteOperation::Commit(state.view.committed);
+            let item = QueuedWrite::new(&self.group, commit, WriteCompletionCallback::Waiter(tx));
+            shared.queue.push(item).map_err(|_| shared.stop_error())?;
+        }
+        rx.await.unwrap_or(Err(StorageError::Closed))
+    }
+
     /// Reads about `bytes_max` of the entries that exist in a range, from the first on.
     async fn read_entries(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, StorageError> {
         let mut plan = self.group.lock_state().plan_read(start, end, bytes_max);

@@ -28,7 +28,8 @@ pub(crate) struct SnapshotHandle {
 pub(crate) struct StoredSnapshot {
     manifest: SnapshotManifest,
     tables: Arc<SnapshotTables>,
-    value_files: ValueFiles,
+    /// Those that the manifest names, unless a full disk has [released](crate::values::release) some.
+    value_files: Mutex<ValueFiles>,
     /// Set once no more of it may be sent to peers.
     withdrawn: watch::Sender<bool>,
 }
@@ -52,12 +53,34 @@ impl SnapshotHandle {
         value_files: ValueFiles,
     ) -> Self {
         let (meta, bytes) = (manifest.meta.clone(), manifest.bytes);
-        let stored = StoredSnapshot { manifest, tables, value_files, withdrawn: watch::Sender::new(false) };
+        let stored = StoredSnapshot {
+            manifest,
+            tables,
+            value_files: Mutex::new(value_files),
+            withdrawn: watch::Sender::new(false),
+        };
         Self { meta, bytes, splitter: None, stored: Arc::new(stored) }
     }
 
-    pub(crate) fn value_files(&self) -> &ValueFiles {
-        &self.stored.value_files
+    pub(crate) fn value_files(&self) -> ValueFiles {
+        lock_mutex(&self.stored.value_files).clone()
+    }
+
+    pub(crate) fn has_value_file(&self, number: u32) -> bool {
+        lock_mutex(&self.stored.value_files).contains_key(&number)
+    }
+
+    /// Gives up files whose values the durable log after this snapshot discards.
+    pub(crate) fn release_value_files(&self, numbers: &[u32]) {
+        let mut files = lock_mutex(&self.stored.value_files);
+        for number in numbers {
+            files.remove(number);
+        }
+    }
+
+    /// Whether it has given up any.
+    pub(crate) fn lacks_value_files(&self) -> bool {
+        lock_mutex(&self.stored.value_files).len() < self.manifest().value_files.len()
     }
 
     pub(crate) fn manifest(&self) -> &SnapshotManifest {

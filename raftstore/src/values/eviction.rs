@@ -143,7 +143,7 @@ async fn evict_step(shared: &SharedStateMachine, bytes_max: u64, can_write: bool
         let Ok(bytes) = bytes else { continue };
         let rewritten = shared.update_values(|machine, files| {
             let before = machine.value_usage().memory_bytes;
-            machine.rewrite_value(&pinned.value, &bytes, &mut |value| files.append(value));
+            files.rewrite(machine, &pinned.value, &bytes);
             before - machine.value_usage().memory_bytes
         });
         freed_bytes += rewritten.unwrap_or(0);

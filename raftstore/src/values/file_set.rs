@@ -3,8 +3,9 @@
 use super::file::{SharedValueFileState, ValueFile, ValueFiles};
 use super::location::{HEADER_BYTES, ValueLocation};
 use super::read::PinnedValue;
-use crate::machine::tiered::ColdValue;
+use crate::machine::tiered::{ColdValue, TieredMachine};
 use proto::GroupId;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A new file grows to this fraction of the others, up to this size: on a full disk, what lives in it must fit into half the reserve.
@@ -25,6 +26,10 @@ pub(crate) struct ValueFileSet {
     active: Option<(Arc<ValueFile>, u64)>,
     /// Includes the active file, and every other that has unflushed bytes.
     written: Vec<Arc<ValueFile>>,
+    /// How many snapshots of the owner have begun.
+    snapshots_begun: u64,
+    /// The files that values have moved out of since the current snapshot began, with that count at the last move.
+    moved_from: BTreeMap<u32, u64>,
 }
 
 /// The files that a snapshot refers to.
@@ -37,7 +42,16 @@ pub(crate) struct ValueReferences {
 
 impl ValueFileSet {
     pub(crate) fn new(directory: Arc<SharedValueFileState>, group: GroupId, file_bytes_min: u64) -> Self {
-        Self { directory, group, file_bytes_min, files: ValueFiles::new(), active: None, written: Vec::new() }
+        Self {
+            directory,
+            group,
+            file_bytes_min,
+            files: ValueFiles::new(),
+            active: None,
+            written: Vec::new(),
+            snapshots_begun: 0,
+            moved_from: BTreeMap::new(),
+        }
     }
 
     /// A set of the same replica with other files.
@@ -83,19 +97,49 @@ impl ValueFileSet {
         }
     }
 
+    /// Moves `value`, which has these `bytes`, to the active file.
+    pub(super) fn rewrite(&mut self, machine: &mut dyn TieredMachine, value: &ColdValue, bytes: &[u8]) {
+        machine.rewrite_value(value, bytes, &mut |record| {
+            for extent in value.extents() {
+                self.moved_from.insert(extent.file(), self.snapshots_begun);
+            }
+            self.append(record)
+        });
+    }
+
+    /// Whether the current snapshot may have a value in file `number` that the machine has in another.
+    pub(super) fn has_moved_values(&self, number: u32) -> bool {
+        self.moved_from.contains_key(&number)
+    }
+
     /// Makes sure that file `number` takes no further values.
     pub(crate) fn seal(&mut self, number: u32) {
         self.active.take_if(|(file, _)| file.number == number);
     }
 
-    /// Values that are appended from now on go to files with at least this number.
-    pub(crate) fn first_writable_number(&self) -> u32 {
+    /// Records that a snapshot begins. Values that are appended from now on go to files with at least the returned number.
+    pub(crate) fn begin_snapshot(&mut self) -> u32 {
+        self.snapshots_begun += 1;
         self.active.as_ref().map_or_else(|| self.directory.next_number(), |(file, _)| file.number)
     }
 
-    /// Gives up the files below `kept_from` that a snapshot does not refer to.
+    /// Gives up the files below `kept_from` that the last snapshot, which is current by now, does not refer to.
     pub(crate) fn release_unreferenced(&mut self, referenced: &ValueFiles, kept_from: u32) {
         self.files.retain(|number, _| *number >= kept_from || referenced.contains_key(number));
+        self.moved_from.retain(|_, snapshots_begun| *snapshots_begun == self.snapshots_begun);
+        self.forget_released();
+    }
+
+    /// Gives up files that no key refers to.
+    pub(super) fn release(&mut self, numbers: &[u32]) {
+        for number in numbers {
+            self.files.remove(number);
+        }
+        self.forget_released();
+    }
+
+    fn forget_released(&mut self) {
+        self.moved_from.retain(|number, _| self.files.contains_key(number));
         self.written.retain(|file| self.files.contains_key(&file.number));
         self.active.take_if(|(file, _)| !self.files.contains_key(&file.number));
     }

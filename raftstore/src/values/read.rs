@@ -75,6 +75,11 @@ impl PinnedValue {
         Some(Self { files, value })
     }
 
+    /// Whether part of it is in a damaged file that has no id.
+    pub(super) fn may_be_foreign(&self) -> bool {
+        self.files.iter().any(|file| file.id == ValueFileId::NONE && file.is_damaged())
+    }
+
     pub(super) fn records(&self) -> impl Iterator<Item = FileRecord<'_>> {
         self.files.iter().zip(self.value.extents())
     }

@@ -1,35 +1,40 @@
-//! Gives back the space of dead values, and replaces damaged files.
+//! Gives back the space of dead values, and replaces damaged files and those without an id.
 //!
 //! ```text
-//!  too many dead bytes, or damage ─▶ count each file's live bytes ─▶ copy what lives in the emptiest ─▶ snapshot ─▶ removal
+//!  dead bytes, or damage ─▶ count each file's live bytes ─▶ seal and copy the emptiest ─▶ count again ─▶ release, or snapshot
 //! ```
 //!
-//! Both passes go through the machine's keys, so dead values are never read, and a damaged file needs no parsing. The snapshot alone
-//! decides which files are released: a wrong count costs time, never data.
+//! All passes go through the machine's keys, so dead values are never read, and a damaged file needs no parsing. The first count may be
+//! out of date. The second proves a file dead, because no value enters a sealed one.
 
 use super::file_set::FLUSH_BYTES;
-use super::location::ValueLocation;
+use super::location::{HEADER_BYTES, ValueFileId, ValueLocation};
 use super::read::{PinnedValue, read_pinned};
+use super::release::ValueFileReleaser;
 use super::repair::{SilentMembers, ValueReader};
 use crate::config::RaftConfig;
 use crate::consensus::state_machine::SharedStateMachine;
+use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::storage::increment_by;
 use bytes::Bytes;
-use common::btree::CollectBTree;
 use common::sort::SortIndirect;
-use std::collections::{BTreeMap, BTreeSet};
+use proto::FormatLevel;
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Dead values may take this fraction of the group's data; a smaller one while the disk is nearly full.
 const DEAD_SHARE: u64 = 2;
 const LOW_SPACE_DEAD_SHARE: u64 = 16;
 
-/// They may always take this fraction of the smallest log that is worth a snapshot.
+/// They may take this fraction of the smallest log that is worth a snapshot in any case, but nothing while the node refuses new data.
 const DEAD_LOG_SHARE: u64 = 4;
+
+/// A file is not copied to gain less than this fraction of it.
+const GAIN_SHARE: u64 = 256;
 
 /// One round copies at most this fraction of the data, or one file.
 const COPIED_SHARE: u64 = 4;
@@ -53,6 +58,7 @@ const NAMED_MAX: u64 = 10;
 /// One replica's reclamation; see the [module](self).
 pub(crate) struct ValueReclaimer {
     reader: ValueReader,
+    releaser: ValueFileReleaser,
     dead_bytes_min: u64,
     /// The id of the last value that the last round could not read.
     last_unreadable: Mutex<Option<Vec<u8>>>,
@@ -65,6 +71,7 @@ struct FileOccupancy {
     bytes: u64,
     live_bytes: u64,
     is_damaged: bool,
+    has_id: bool,
 }
 
 /// How far a replica's files are above their bound.
@@ -74,6 +81,15 @@ struct DeadSpace {
     bytes_max: u64,
     data_bytes: u64,
     has_damage: bool,
+    /// Whether there are files without an id, and the level and the space to replace them.
+    needs_ids: bool,
+}
+
+/// What decides whether another round can free anything on a full disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FullDiskUsage {
+    dead_bytes: u64,
+    node_file_bytes: u64,
 }
 
 /// Makes a round rest between its steps.
@@ -83,9 +99,10 @@ struct DutyCycle {
 }
 
 impl ValueReclaimer {
-    pub(crate) fn new(reader: ValueReader, config: &RaftConfig) -> Self {
+    pub(crate) fn new(reader: ValueReader, releaser: ValueFileReleaser, config: &RaftConfig) -> Self {
         Self {
             reader,
+            releaser,
             dead_bytes_min: config.snapshot_log_bytes_min / DEAD_LOG_SHARE,
             last_unreadable: Mutex::default(),
         }
@@ -96,15 +113,17 @@ impl ValueReclaimer {
         let (shared, store) = (&self.reader.shared, &self.reader.shared.values.store);
         let (mut applied, mut damage) = (shared.watch_applied_index(), store.directory.damage.subscribe());
         let (mut low, mut pause) = (store.reserve.watch_low_space(), CHECK_INTERVAL);
+        let (mut level, mut usage) = (store.directory.level.subscribe(), None);
         loop {
-            self.pause(pause).await;
+            self.pause(pause, usage).await;
+            usage = self.full_disk_usage();
             applied.mark_unchanged();
             let dead = self.measure();
             if !dead.has_damage {
                 shared.values.unreadable.store(0, Ordering::Relaxed);
                 shared.values.repair_rounds.store(0, Ordering::Relaxed);
             }
-            if dead.has_damage || dead.bytes > dead.bytes_max {
+            if dead.has_damage || dead.needs_ids || dead.bytes > dead.bytes_max {
                 let has_released = self.reclaim(dead).await;
                 increment_by(&shared.values.repair_rounds, dead.has_damage.into());
                 pause = if has_released { CHECK_INTERVAL } else { (pause * 2).min(RETRY_INTERVAL_MAX) };
@@ -117,30 +136,48 @@ impl ValueReclaimer {
                 Ok(()) = applied.changed() => {}
                 Ok(()) = damage.changed() => {}
                 Ok(()) = low.changed() => {}
+                Ok(()) = level.changed() => {}
+                // The node may begin to refuse new data.
+                () = std::future::ready(()), if store.reserve.is_space_low() => {}
             }
         }
     }
 
     /// Ends early once an unreadable value is overwritten or given up, so that the node soon stops reporting it.
-    async fn pause(&self, duration: Duration) {
-        let Some(id) = lock_mutex(&self.last_unreadable).take() else { return sleep(duration).await };
+    /// Also ends on a full disk whose usage is no longer that `before` the last round.
+    async fn pause(&self, duration: Duration, before: Option<FullDiskUsage>) {
+        let unreadable = lock_mutex(&self.last_unreadable).take();
         let until = Instant::now() + duration;
         loop {
             sleep(CHECK_INTERVAL).await;
-            let is_gone = self.reader.shared.read_values(|machine| machine.find_extents(&id).is_none());
-            if is_gone == Some(true) || Instant::now() >= until {
+            let is_gone = unreadable
+                .as_ref()
+                .and_then(|id| self.reader.shared.read_values(|machine| machine.find_extents(id).is_none()));
+            let has_changed = self.full_disk_usage().is_some_and(|usage| Some(usage) != before);
+            if is_gone == Some(true) || has_changed || Instant::now() >= until {
                 return;
             }
         }
     }
 
+    /// `None` unless the node refuses new data for lack of space.
+    fn full_disk_usage(&self) -> Option<FullDiskUsage> {
+        let store = &self.reader.shared.values.store;
+        store.reserve.is_refusing().then(|| FullDiskUsage {
+            dead_bytes: self.measure().bytes,
+            node_file_bytes: store.directory.bytes.load(Ordering::Relaxed),
+        })
+    }
+
     fn measure(&self) -> DeadSpace {
-        let shared = &self.reader.shared;
+        let (shared, store) = (&self.reader.shared, &self.reader.shared.values.store);
         let (usage, data_bytes) = (shared.value_usage(), shared.size().disk_bytes);
-        let bytes_max = match shared.values.store.reserve.is_space_low() {
-            true => (data_bytes / LOW_SPACE_DEAD_SHARE).max(self.dead_bytes_min / LOW_SPACE_DEAD_SHARE),
-            false => (data_bytes / DEAD_SHARE).max(self.dead_bytes_min),
+        let bytes_max = match (store.reserve.is_refusing(), store.reserve.is_space_low()) {
+            (true, _) => 0,
+            (false, true) => data_bytes.max(self.dead_bytes_min) / LOW_SPACE_DEAD_SHARE,
+            (false, false) => (data_bytes / DEAD_SHARE).max(self.dead_bytes_min),
         };
+        let can_add_ids = store.format_level() >= FormatLevel::FILE_IDS && !store.reserve.is_space_low();
         let files = shared.values.lock_files();
         let has_damage = files.damaged_files().next().is_some();
         DeadSpace {
@@ -148,6 +185,7 @@ impl ValueReclaimer {
             bytes_max,
             data_bytes,
             has_damage,
+            needs_ids: can_add_ids && files.files().values().any(|file| file.id == ValueFileId::NONE),
         }
     }
 
@@ -165,23 +203,46 @@ impl ValueReclaimer {
         }
         let victims = choose_victims(files, dead, room_bytes);
         victims.keys().for_each(|number| shared.values.lock_files().seal(*number));
-        let emptied = self.evacuate(&victims, &mut duty).await.unwrap_or_else(|| {
-            victims
-                .iter()
-                .filter(|(_, live_bytes)| **live_bytes == 0)
-                .map(|(number, _)| *number)
-                .collect_set()
-        });
+        let group = self.reader.group;
+        if let Err(error) = self.evacuate(&victims, &mut duty).await {
+            tracing::debug!(%group, %error, "not all live values were copied");
+        }
         drop(turn);
-        if emptied.is_empty() {
+        if victims.is_empty() {
             return false;
         }
-        shared.values.wants_snapshot.send_replace(true);
-        drop(shared.values.wants_snapshot.subscribe().wait_for(|wants| !wants).await);
-        let files = shared.values.lock_files();
-        let released = emptied.iter().filter(|number| !files.files().contains_key(number)).count();
-        tracing::debug!(group = %self.reader.group, released, dead_bytes = dead.bytes, "value files reclaimed");
+        let mut files = self.count_live_bytes(&mut duty).await;
+        files.retain(|file| file.live_bytes == 0 && victims.contains_key(&file.number));
+        let emptied = Vec::from_iter(files.iter().map(|file| file.number));
+        if !emptied.is_empty() {
+            self.release(&emptied, installed).await;
+        }
+        let released = victims.keys().filter(|number| !self.owns_file(**number)).count();
+        tracing::debug!(%group, released, dead_bytes = dead.bytes, "value files reclaimed");
         released > 0
+    }
+
+    /// Releases the `emptied` files, through a snapshot where nothing else can. A full disk may have no room for that, so the next round
+    /// does not wait for it there.
+    async fn release(&self, emptied: &[u32], installed: u64) {
+        let (shared, values) = (&self.reader.shared, &self.reader.shared.values);
+        if let Err(error) = self.releaser.release(shared, emptied, installed).await {
+            tracing::debug!(group = %self.reader.group, %error, "value files were not released");
+        }
+        if !emptied.iter().any(|number| self.owns_file(*number)) {
+            return;
+        }
+        values.wants_snapshot.send_replace(true);
+        let mut wanted = values.wants_snapshot.subscribe();
+        while !values.store.reserve.is_refusing() {
+            if timeout(CHECK_INTERVAL, wanted.wait_for(|wants| !wants)).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    fn owns_file(&self, number: u32) -> bool {
+        self.reader.shared.values.lock_files().files().contains_key(&number)
     }
 
     async fn count_live_bytes(&self, duty: &mut DutyCycle) -> Vec<FileOccupancy> {
@@ -200,21 +261,21 @@ impl ValueReclaimer {
             bytes: file.bytes(),
             live_bytes: live.get(&number).copied().unwrap_or(0),
             is_damaged: file.is_damaged(),
+            has_id: file.id != ValueFileId::NONE,
         }))
     }
 
-    /// Copies the live values of `victims`. Returns the files that are empty now; `None` if the disk is full.
-    async fn evacuate(&self, victims: &BTreeMap<u32, u64>, duty: &mut DutyCycle) -> Option<BTreeSet<u32>> {
+    /// Copies the live values of `victims`; fails if the disk is full.
+    async fn evacuate(&self, victims: &BTreeMap<u32, u64>, duty: &mut DutyCycle) -> Result<(), StorageError> {
         let (shared, silent) = (&self.reader.shared, SilentMembers::default());
-        let (mut emptied, mut unreadable) = (victims.keys().copied().collect_set(), 0);
+        let mut unreadable = 0;
         let mut cursor = victims.values().any(|live_bytes| *live_bytes > 0).then(Vec::new);
         while let Some(from) = cursor {
-            shared.values.flush(FLUSH_BYTES).await.ok()?;
+            shared.values.flush(FLUSH_BYTES).await?;
             let values;
             (values, cursor) =
                 select_pinned(shared, &from, &mut |location| victims.contains_key(&location.file()));
             for pinned in self.relocate(values, &silent).await {
-                emptied.retain(|number| pinned.value.extents().all(|extent| extent.file() != *number));
                 // One whose key has changed meanwhile is no loss.
                 let name = shared.read_values(|machine| {
                     machine.find_extents(&pinned.value.id).map(|_| machine.describe_value(&pinned.value.id))
@@ -236,8 +297,7 @@ impl ValueReclaimer {
         {
             shared.values.unreadable.store(unreadable, Ordering::Relaxed);
         }
-        shared.values.flush(1).await.ok()?;
-        Some(emptied)
+        shared.values.flush(1).await
     }
 
     /// Copies `values` to the active file; returns those that could not be read.
@@ -260,7 +320,7 @@ impl ValueReclaimer {
         if !copies.is_empty() {
             self.reader.shared.update_values(|machine, files| {
                 for (pinned, bytes) in &copies {
-                    machine.rewrite_value(&pinned.value, bytes, &mut |value| files.append(value));
+                    files.rewrite(machine, &pinned.value, bytes);
                     increment_by(&counters.relocated_bytes, bytes.len() as u64);
                 }
             });
@@ -283,6 +343,7 @@ pub(super) fn select_pinned(
 }
 
 /// The files to empty, with their live bytes: the damaged ones, then the emptiest, as far as the copies fit into `room_bytes`.
+/// Copies that only give a file an id leave half of that to new data.
 fn choose_victims(mut files: Vec<FileOccupancy>, dead: DeadSpace, room_bytes: u64) -> BTreeMap<u32, u64> {
     // Damage may be beyond repair, so those files count against no limit but the disk's.
     files.sort_indirect_by_key(|file| (!file.is_damaged, file.live_bytes * 1_024 / file.bytes.max(1)));
@@ -290,12 +351,15 @@ fn choose_victims(mut files: Vec<FileOccupancy>, dead: DeadSpace, room_bytes: u6
         (BTreeMap::new(), dead.bytes, 0, 0);
     let is_due = dead.bytes > dead.bytes_max;
     for file in files {
-        let is_worth_it = file.live_bytes <= file.bytes / 2
-            || file.live_bytes < file.bytes && dead_bytes > dead.bytes_max / 3 * 2;
+        let has_gain = file.live_bytes + HEADER_BYTES as u64 + file.bytes / GAIN_SHARE < file.bytes;
+        let is_worth_it =
+            file.live_bytes <= file.bytes / 2 || has_gain && dead_bytes > dead.bytes_max / 3 * 2;
         let is_within_round =
             copied_bytes == 0 || copied_bytes + file.live_bytes <= dead.data_bytes / COPIED_SHARE;
-        let fits = repaired_bytes + copied_bytes + file.live_bytes <= room_bytes;
-        if fits && (file.is_damaged || is_due && is_worth_it && is_within_round) {
+        let needed_bytes = repaired_bytes + copied_bytes + file.live_bytes;
+        let gets_id = dead.needs_ids && !file.has_id && needed_bytes <= room_bytes / 2;
+        let is_chosen = is_within_round && (gets_id || is_due && is_worth_it);
+        if needed_bytes <= room_bytes && (file.is_damaged || is_chosen) {
             victims.insert(file.number, file.live_bytes);
             *(if file.is_damaged { &mut repaired_bytes } else { &mut copied_bytes }) += file.live_bytes;
             dead_bytes = dead_bytes.saturating_sub(file.bytes.saturating_sub(file.live_bytes));
@@ -330,10 +394,17 @@ mod tests {
             bytes: 100,
             live_bytes: live.unsigned_abs(),
             is_damaged: *live < 0,
+            has_id: true,
         };
         let data_bytes: u64 = live.iter().map(|live| live.unsigned_abs()).sum();
         let bytes = 100 * live.len() as u64 - data_bytes;
-        let dead = DeadSpace { bytes, bytes_max: data_bytes / DEAD_SHARE, data_bytes, has_damage: false };
+        let dead = DeadSpace {
+            bytes,
+            bytes_max: data_bytes / DEAD_SHARE,
+            data_bytes,
+            has_damage: false,
+            needs_ids: false,
+        };
         choose_victims((0..).zip(live).map(file).collect(), dead, room_bytes).into_keys().collect()
     }
 

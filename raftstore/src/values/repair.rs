@@ -67,14 +67,15 @@ impl ValueReader {
         results
     }
 
-    /// Replaces the errors among `results` by intact copies, where there are any; returns how many.
+    /// Replaces the errors among `results` by intact copies, where there are any; returns how many. A damaged file without an id may be
+    /// another replica's, so even its values whose checksums match are only the last resort.
     pub(super) async fn replace_failures(
         &self,
         values: &[PinnedValue],
         results: &mut [Result<Bytes, ValueReadError>],
         silent: &SilentMembers,
     ) -> u64 {
-        let failed = (0..values.len()).filter(|at| results[*at].is_err());
+        let failed = (0..values.len()).filter(|at| results[*at].is_err() || values[*at].may_be_foreign());
         let fetches = failed.map(|at| async move { (at, self.fetch(&values[at].value, silent).await) });
         let (mut fetched, mut replaced) = (stream::iter(Vec::from_iter(fetches)).buffered(FETCHES_MAX), 0);
         while let Some((at, copy)) = fetched.next().await {

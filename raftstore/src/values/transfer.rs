@@ -1,6 +1,7 @@
 //! Snapshots between replicas. On the wire a chunk has its values, as if no replica had files: the sender reads them in, and the
 //! receiver moves them out to files of its own. Neither holds more than a few chunks.
 
+use super::file::ValueFiles;
 use super::file_set::{FLUSH_BYTES, ValueFileSet, ValueReferences};
 use super::location::ValueLocation;
 use super::read::{PinnedValue, ValueReadError, read_pinned};
@@ -22,6 +23,8 @@ const CHUNK_BYTES: usize = 512 << 10;
 /// Reads a snapshot that refers to files.
 pub(crate) struct InliningSnapshotReader {
     snapshot: SnapshotHandle,
+    /// The snapshot's files when the transfer began, which it keeps until it ends.
+    files: ValueFiles,
     stored: SnapshotReader,
     split: ChunkSplitter,
     pending: VecDeque<PartialChunk>,
@@ -36,11 +39,22 @@ pub(crate) struct IncomingValues {
 
 impl InliningSnapshotReader {
     pub(crate) fn new(snapshot: SnapshotHandle, split: ChunkSplitter) -> Self {
-        Self { stored: snapshot.open_reader(), snapshot, split, pending: VecDeque::new() }
+        Self {
+            stored: snapshot.open_reader(),
+            files: snapshot.value_files(),
+            snapshot,
+            split,
+            pending: VecDeque::new(),
+        }
     }
 
     async fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
-        let files = self.snapshot.value_files();
+        let files = &self.files;
+        if files.len() < self.snapshot.manifest().value_files.len() {
+            return Err(unavailable(
+                &"its deleted values were removed from the full disk, and the next snapshot is not made yet",
+            ));
+        }
         let chunk = loop {
             if let Some(chunk) = self.pending.pop_front() {
                 break chunk;

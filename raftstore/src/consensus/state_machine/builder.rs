@@ -86,7 +86,7 @@ impl SnapshotBuilder {
     fn begin_copy(&self) -> SnapshotCopyGuard<'_> {
         let (shared, mut state) = (&*self.shared, self.shared.lock_write());
         let first_writable_file =
-            shared.uses_value_files().then(|| shared.values.lock_files().first_writable_number());
+            shared.uses_value_files().then(|| shared.values.lock_files().begin_snapshot());
         SnapshotCopyGuard { shared, copy: state.machine.copy_begin(), first_writable_file }
     }
 
@@ -254,7 +254,7 @@ impl SnapshotBuilder {
         let snapshot = writer.finish_without_installing(meta.clone()).await?;
         self.snapshots.make_current(&snapshot).await?;
         if let Some(kept_from) = kept_from {
-            self.shared.values.lock_files().release_unreferenced(snapshot.value_files(), kept_from);
+            self.shared.values.lock_files().release_unreferenced(&snapshot.value_files(), kept_from);
         }
         self.shared.record_snapshot(&snapshot, memory_bytes);
         drop(flow);

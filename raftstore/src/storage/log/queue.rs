@@ -248,8 +248,12 @@ impl LogWriteQueueState {
     }
 }
 
+/// One that a caller waits for counts as an ordinary write.
 fn is_commit_mark(item: &QueuedWrite) -> bool {
-    matches!(item.operation, LogWriteOperation::Commit(_))
+    matches!(
+        (&item.operation, &item.done),
+        (LogWriteOperation::Commit(_), WriteCompletionCallback::Unawaited)
+    )
 }
 
 fn is_append(item: &QueuedWrite) -> bool {

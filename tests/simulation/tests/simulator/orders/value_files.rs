@@ -1,7 +1,9 @@
 //! Nodes with room for a hundred values, which keep the others in files.
 
+mod identity;
 mod lost_values;
 mod power_loss;
+mod space;
 
 use super::cluster::{Cluster, ClusterShape};
 use super::partial_failures::send_backup_request;

@@ -3,7 +3,7 @@
 use crate::orders::cluster::turn_on_mutation;
 use bytes::Bytes;
 use kvserver::machine::KvMachine;
-use proto::{Command, Epoch, GroupId, NodeId, Operation, ShardId, Write, WritePrecondition};
+use proto::{Command, Epoch, FormatLevel, GroupId, NodeId, Operation, ShardId, Write, WritePrecondition};
 use raftstore::{
     Disk, Group, Host, HostConfig, InterruptedOperationOutcome, RaftConfig, RaftMemberAddresses,
     SimulatedClock, SimulatedDisk, SimulatedNetwork, StorageConfig, TieredMachine, TransportConfig,
@@ -14,15 +14,15 @@ use std::time::Duration;
 use test_support::{TEST_TIMEOUT, eventually_within};
 use tokio::time::{sleep, timeout};
 
-const KEYS: u8 = 24;
+pub(super) const KEYS: u8 = 24;
 const STEPS: usize = 90;
 const VALUE_BYTES: usize = 200;
 
-type Contents = BTreeMap<u8, Vec<u8>>;
+pub(super) type Contents = BTreeMap<u8, Vec<u8>>;
 
-struct SingleReplica {
-    host: Arc<Host>,
-    group: Group<KvMachine>,
+pub(super) struct SingleReplica {
+    pub(super) host: Arc<Host>,
+    pub(super) group: Group<KvMachine>,
 }
 
 /// A step's command; also changes `contents` as it does. Most keys are written, then appended to, overwritten and deleted.
@@ -48,15 +48,20 @@ fn command(step: usize, contents: &mut Contents) -> Bytes {
 }
 
 impl SingleReplica {
-    async fn start(disk: &SimulatedDisk, memory_bytes: u64) -> Self {
+    pub(super) async fn start(disk: &SimulatedDisk, memory_bytes: u64) -> Self {
         let raft = RaftConfig { snapshot_log_bytes_min: 6_000, log_bytes_kept: 0, ..RaftConfig::default() };
         Self::start_with(disk, raft, Some(memory_bytes)).await
     }
 
-    /// Value files are enabled if there is a limit.
-    async fn start_with(disk: &SimulatedDisk, raft: RaftConfig, memory_bytes: Option<u64>) -> Self {
+    /// Value files are enabled if there is a limit, and the reserve if the disk has a capacity.
+    pub(super) async fn start_with(
+        disk: &SimulatedDisk,
+        raft: RaftConfig,
+        memory_bytes: Option<u64>,
+    ) -> Self {
+        let reserve_bytes = disk.space().unwrap().map_or(0, |_| 8 << 20);
         let (storage, transport) =
-            (StorageConfig { reserve_bytes: 0, ..StorageConfig::default() }, TransportConfig::default());
+            (StorageConfig { reserve_bytes, ..StorageConfig::default() }, TransportConfig::default());
         let config = HostConfig {
             cluster: "test".into(),
             node: NodeId(1),
@@ -68,7 +73,7 @@ impl SingleReplica {
         let (network, clock) = (SimulatedNetwork::new().host("n1"), Arc::new(SimulatedClock::starting_at(1)));
         let host = Host::start(config, Arc::new(disk.clone()), network, clock).await.unwrap();
         if let Some(bytes) = memory_bytes {
-            host.enable_value_files();
+            host.raise_format_level(FormatLevel::LATEST);
             host.limit_value_memory(bytes);
         }
         let group = host.open_group(GroupId(1), KvMachine::new).await.unwrap();
@@ -79,6 +84,28 @@ impl SingleReplica {
         let own = Command::Own { shards: [ShardId(0)].into_iter().collect(), epoch: Epoch(1) };
         group.propose(proto::encode(&own).into()).await.unwrap();
         Self { host, group }
+    }
+
+    pub(super) async fn execute(&self, operation: Operation<'_>) {
+        let command = Command::Write(Write { shard: ShardId(0), stamp: None, operation });
+        self.group.propose(proto::encode(&command).into()).await.unwrap();
+    }
+
+    /// Gives every key a value of so many `bytes`, and lets snapshots and eviction finish.
+    pub(super) async fn fill(&self, bytes: usize) -> Contents {
+        let contents: Contents = (0..KEYS).map(|key| (key, vec![key; bytes])).collect();
+        for (key, value) in &contents {
+            self.execute(Operation::Put { key: &[*key], value, expect: WritePrecondition::Any }).await;
+        }
+        sleep(Duration::from_secs(5)).await;
+        contents
+    }
+
+    /// Cuts the power, and starts from what is left.
+    pub(super) async fn restart(self, disk: &SimulatedDisk) -> Self {
+        let disk = disk.crash(1);
+        drop(self.host.shutdown().await);
+        Self::start(&disk, u64::MAX).await
     }
 
     /// Runs the steps until one fails; returns the contents without and with that one.
@@ -98,12 +125,12 @@ impl SingleReplica {
         [contents.clone(), contents]
     }
 
-    async fn contents(&self) -> Contents {
+    pub(super) async fn contents(&self) -> Contents {
         loop {
             let cold = self.group.read_stale(|machine| {
                 let (mut values, _) = machine.select_values(&[], u64::MAX, &mut |_| true);
                 values.iter_mut().for_each(|value| value.caching = raftstore::ValueCaching::Always);
-                values.retain(|value| machine.find_value(&value.id).unwrap().0.is_some());
+                values.retain(|value| machine.find_extents(&value.id).unwrap().0.is_some());
                 Vec::from_iter(values.into_iter().map(|value| self.group.pin_value(value)))
             });
             if cold.is_empty() {
@@ -202,8 +229,7 @@ async fn value_files_are_enabled_during_a_snapshot() {
     for key in 0..KEYS {
         let operation =
             Operation::Put { key: &[key], value: &vec![key; 64 << 10], expect: WritePrecondition::Any };
-        let command = Command::Write(Write { shard: ShardId(0), stamp: None, operation });
-        replica.group.propose(proto::encode(&command).into()).await.unwrap();
+        replica.execute(operation).await;
     }
     sleep(Duration::from_secs(1)).await;
     assert_eq!((replica.group.status().snapshot_index, replica.host.value_stats().file_bytes), (None, 0));
