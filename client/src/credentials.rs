@@ -19,6 +19,8 @@ pub struct Credentials {
     encryption: ClientTlsSetup,
     /// Whether the client belongs to a node's services.
     is_node: bool,
+    /// Whether the client belongs to `flotilla restore`.
+    is_restore: bool,
 }
 
 /// How connections are encrypted.
@@ -85,11 +87,20 @@ impl Credentials {
         Self { is_node: true, ..self }
     }
 
+    /// Marks requests as those of `flotilla restore`: see [`proto::RESTORE_HEADER`]. Nodes ignore the mark unless the caller is an admin.
+    #[must_use]
+    pub fn mark_as_restore(self) -> Self {
+        Self { is_restore: true, ..self }
+    }
+
     /// The headers that every request carries.
     pub(crate) fn headers(&self) -> HeaderMap {
         let mut headers = HeaderMap::new();
         let program = HeaderValue::from_static(if self.is_node { "node" } else { "1" });
         headers.insert(HeaderName::from_static(proto::PROGRAM_HEADER), program);
+        if self.is_restore {
+            headers.insert(HeaderName::from_static(proto::RESTORE_HEADER), HeaderValue::from_static("1"));
+        }
         if let Some(token) = &self.token {
             headers.insert(AUTHORIZATION, token.clone());
         }

@@ -23,6 +23,8 @@ tokio::task_local! {
 pub(crate) enum WriterIdentity {
     /// The caller of an HTTP request.
     Caller(Caller),
+    /// An admin who runs `flotilla restore`. A node that gets a forwarded batch does not know which.
+    Restore(Caller),
     /// A service in this process, under this token name.
     Service(Arc<str>),
 }
@@ -32,6 +34,11 @@ impl WriterIdentity {
         WRITER.try_with(Clone::clone).ok().flatten()
     }
 
+    /// Whether the current task serves `flotilla restore`.
+    pub(crate) fn is_restore() -> bool {
+        WRITER.try_with(|writer| matches!(writer, Some(Self::Restore(_)))).unwrap_or(false)
+    }
+
     /// Runs `work` for `writer`. Tasks that it spawns do not inherit it.
     pub(crate) fn run_as_writer<F: Future>(writer: Option<Self>, work: F) -> impl Future<Output = F::Output> {
         WRITER.scope(writer, work)
@@ -39,7 +46,7 @@ impl WriterIdentity {
 
     fn writer_name(&self) -> &str {
         match self {
-            Self::Caller(caller) => caller.name(),
+            Self::Caller(caller) | Self::Restore(caller) => caller.name(),
             Self::Service(name) => name,
         }
     }

@@ -32,7 +32,7 @@ use crate::replica::lost_values::LOST_VALUE_SERVICE;
 use crate::replica::{BACKUP_SERVICE, LocalReplicas, ReplicaSizeLimits};
 use crate::routing::router::{
     AUTHORED_BATCH_SERVICE, BATCH_SERVICE, GroupRequestRouter, KEYS_ONLY_SCAN_SERVICE, NodesWithoutTracing,
-    SPACE_BATCH_SERVICE, TRACED_SERVICE,
+    RESTORE_BATCH_SERVICE, SPACE_BATCH_SERVICE, TRACED_SERVICE,
 };
 use crate::routing::routes::RoutingTable;
 use crate::routing::shard_traffic::ShardTrafficCounters;
@@ -888,6 +888,7 @@ impl PeerRequestHandler for PeerRpcHandler {
                 | SPACE_BATCH_SERVICE
                 | KEYS_ONLY_SCAN_SERVICE
                 | AUTHORED_BATCH_SERVICE
+                | RESTORE_BATCH_SERVICE
                 | TRACED_SERVICE => router.serve_forwarded_batch(service, &body, deadline).await,
                 SPACE_USAGE_SERVICE => Ok(Bytes::from(proto::encode(&local_space_reports(&router.replicas)))),
                 CONTROLLER_SERVICE => {

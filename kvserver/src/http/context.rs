@@ -1,5 +1,6 @@
 //! A request on its way from the route table to a handler.
 
+use crate::audit::WriterIdentity;
 use crate::http::activity::ConnectionActivity;
 use crate::http::body::RequestBody;
 use crate::http::body_memory::BodyPermit;
@@ -7,7 +8,7 @@ use crate::http::request_id::RequestId;
 use crate::http::response_body::{DetachedBodySlot, ResponseBody};
 use crate::http::state::HttpServerState;
 use crate::http::target::QueryParams;
-use access::{AuditGuard, BudgetHolder, Caller, StreamPermit, StreamQuotaKey};
+use access::{AuditGuard, BudgetHolder, Caller, PermissionTarget, StreamPermit, StreamQuotaKey};
 use bytes::Bytes;
 use common::text::is_clean;
 use futures_util::future::BoxFuture;
@@ -16,10 +17,12 @@ use http_routes::{
     decoded_bytes_max,
 };
 use hyper::body::Incoming;
+use hyper::header::HeaderName;
 use hyper::http::request::Parts;
 use hyper::{Request, StatusCode};
 use proto::{
-    Code, DEFAULT_SPACE, EMPTY_BODY_BYTES_MAX, Error, FailureOutcome, PROGRAM_HEADER, is_empty_body,
+    Code, DEFAULT_SPACE, EMPTY_BODY_BYTES_MAX, Error, FailureOutcome, PROGRAM_HEADER, RESTORE_HEADER, Right,
+    is_empty_body,
 };
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -121,6 +124,17 @@ impl<'a> RequestContext<'a> {
     /// The request's connection in the server's budgets.
     pub(crate) fn holder(&self) -> &'a BudgetHolder {
         &self.connection.activity.holder
+    }
+
+    /// On whose behalf the handler runs.
+    pub(super) fn writer(&self) -> WriterIdentity {
+        static RESTORE: HeaderName = HeaderName::from_static(RESTORE_HEADER);
+        match self.head.headers.contains_key(&RESTORE)
+            && self.caller.may(Right::Admin, PermissionTarget::Cluster).is_ok()
+        {
+            true => WriterIdentity::Restore(self.caller.clone()),
+            false => WriterIdentity::Caller(self.caller.clone()),
+        }
     }
 
     pub(super) fn claims_to_be_node(&self) -> bool {

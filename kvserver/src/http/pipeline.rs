@@ -149,9 +149,7 @@ async fn admit_and_handle<T: HandlerOutput>(
         Box::pin(context.check_unread_body()).await?;
     }
     let reader = head.method.is_safe().then(|| context.caller.clone());
-    let output =
-        WriterIdentity::run_as_writer(Some(WriterIdentity::Caller(context.caller.clone())), handler(context))
-            .await?;
+    let output = WriterIdentity::run_as_writer(Some(context.writer()), handler(context)).await?;
     reader.map_or(Ok(()), |reader| server.check_not_revoked(&reader))?;
     Ok(output.into_response(&connection.activity))
 }
@@ -168,13 +166,7 @@ async fn handle_audited<T: HandlerOutput>(
     context.witness = Some(&witness);
     let checked = if context.has_unread_body() { context.check_unread_body().await } else { Ok(()) };
     let output = match checked {
-        Ok(()) => {
-            WriterIdentity::run_as_writer(
-                Some(WriterIdentity::Caller(context.caller.clone())),
-                handler(context),
-            )
-            .await
-        }
+        Ok(()) => WriterIdentity::run_as_writer(Some(context.writer()), handler(context)).await,
         Err(problem) => Err(problem),
     };
     let response = output.map(|output| output.into_response(activity));

@@ -17,11 +17,12 @@ pub(crate) mod tests;
 mod traced;
 
 pub(crate) use envelope::{
-    AUTHORED_BATCH_SERVICE, BATCH_SERVICE, KEYS_ONLY_SCAN_SERVICE, SPACE_BATCH_SERVICE, TRACED_SERVICE,
+    AUTHORED_BATCH_SERVICE, BATCH_SERVICE, KEYS_ONLY_SCAN_SERVICE, RESTORE_BATCH_SERVICE,
+    SPACE_BATCH_SERVICE, TRACED_SERVICE,
 };
 pub(crate) use traced::NodesWithoutTracing;
 
-use crate::audit;
+use crate::audit::{self, WriterIdentity};
 use crate::encoded::{self, EncodedReply};
 use crate::gathering;
 use crate::machine::{KvMachine, WriteAuthor};
@@ -509,7 +510,7 @@ impl GroupRequestRouter {
     ) -> Result<Bytes, CallRejection> {
         let malformed =
             || CallRejection::Unsupported(format!("message for service {service} holds no batch"));
-        let ForwardedBatch { trace, author, projection, space, group, batch } =
+        let ForwardedBatch { trace, is_restore, author, projection, space, group, batch } =
             ForwardedBatch::decode(service, body).ok_or_else(malformed)?;
         let request: BatchRequest<'_> =
             proto::decode(batch).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
@@ -527,12 +528,13 @@ impl GroupRequestRouter {
             ..terms
         };
         let items: Vec<&Item<'_>> = request.items.iter().collect();
-        let answering = async {
+        let writer = is_restore.then_some(WriterIdentity::Restore(access::Caller::Nobody));
+        let answering = WriterIdentity::run_as_writer(writer, async {
             match self.routes.cluster_map() {
                 Ok(map) => self.route_to_group(&map, group, &items, terms).await.0,
                 Err(error) => RoutedReplies::from_errors(&items, |_| error.clone()),
             }
-        };
+        });
         let span = tracing::debug_span!("forwarded", id = %format_args!("{:032x}", terms.request_id), %group);
         let began = Instant::now();
         let mut traced = trace.and_then(|trace| self.tracer.go_on(trace, "forwarded", SpanKind::Server));

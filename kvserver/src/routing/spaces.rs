@@ -4,6 +4,7 @@
 //! old, and are refreshed on demand when a space is nearly full, so only concurrent writes overshoot. Relies on the machines
 //! to reject writes to dropped spaces.
 
+use crate::audit::WriterIdentity;
 use crate::machine::{KvMachine, SpaceUsage};
 use crate::replica::LocalReplicas;
 use access::{consumer_state_prefixes, display_key, is_protected_space};
@@ -30,6 +31,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(250);
 const NEARLY_FULL_MARGIN: SpaceUsage = SpaceUsage { keys: 1 << 10, bytes: 1 << 20 };
 
 const NODE_ID_DIGITS_MAX: usize = 20;
+
+/// The space that exists while `flotilla restore` is unfinished.
+const RESTORE_SPACE: &str = "flotilla-restore";
 
 /// How much each space holds, `default` included.
 pub(crate) type UsageBySpace = BTreeMap<SpaceId, SpaceUsage>;
@@ -178,7 +182,8 @@ impl SpaceDirectory {
         self.list.borrow().clone()
     }
 
-    /// The rules of a space. The system space is readable by nodes; no caller can name it.
+    /// The rules of a space for the current task. The system space is readable by nodes; no caller can name it. An unfinished restore
+    /// is exempt from limits and access modes, so that it need not lift them for everybody.
     ///
     /// # Errors
     /// [`Code::UnknownSpace`] if it was dropped, [`Code::Unavailable`] if this node does not know it yet.
@@ -192,9 +197,10 @@ impl SpaceDirectory {
         let list = self.list.borrow();
         if let Some(known) = list.live.get(&space) {
             let is_protected = is_protected_space(&known.name);
+            let is_exempt = WriterIdentity::is_restore() && list.named(RESTORE_SPACE).is_some();
             return Ok(SpaceAdmissionRules {
-                limits: known.limits,
-                access: known.access,
+                limits: if is_exempt { SpaceLimits::default() } else { known.limits },
+                access: if is_exempt { SpaceAccessMode::Full } else { known.access },
                 is_protected,
                 holds_trees: known.name == trees::SPACE,
                 consumer_state_prefixes: consumer_state_prefixes(&known.name),

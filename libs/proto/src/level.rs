@@ -74,6 +74,9 @@ impl FormatLevel {
     /// The controller's list of the disks whose nodes were removed while they were dead.
     pub const REMOVED_DISKS: Self = Self(5);
 
+    /// Paused automations, and batches of a restore, which pass the rules of spaces.
+    pub const GUARDED_RESTORES: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }

@@ -60,7 +60,7 @@ pub use controller::{
 };
 pub use empty_body::{EMPTY_BODY_BYTES_MAX, is_empty_body};
 pub use error::{Code, Error, FailureOutcome, IntoError};
-pub use headers::PROGRAM_HEADER;
+pub use headers::{PROGRAM_HEADER, RESTORE_HEADER};
 pub use ids::{
     ClientSessionId, Epoch, GroupId, LeaseId, NodeId, Revision, Sequence, ShardId, SpaceId, Version,
 };

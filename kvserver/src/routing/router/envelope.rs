@@ -6,6 +6,7 @@
 //!   SPACE_BATCH_SERVICE       space u32 · group u64 · batch
 //!   KEYS_ONLY_SCAN_SERVICE    space u32 · group u64 · batch
 //!   AUTHORED_BATCH_SERVICE    WriteAuthor message · space u32 · group u64 · batch
+//!   RESTORE_BATCH_SERVICE     service u8 · one of the above
 //!   TRACED_SERVICE            format u8 · service u8 · traceparent, 55 bytes · length u16 · tracestate · one of the above
 //! ```
 
@@ -27,6 +28,9 @@ pub(crate) const KEYS_ONLY_SCAN_SERVICE: u8 = 60;
 /// For batches that change an audited space.
 pub(crate) const AUTHORED_BATCH_SERVICE: u8 = 27;
 
+/// Wraps any of the above for a batch of `flotilla restore`; from level 5 on.
+pub(crate) const RESTORE_BATCH_SERVICE: u8 = 77;
+
 /// Wraps any of the above with a trace context.
 pub(crate) const TRACED_SERVICE: u8 = 24;
 
@@ -40,6 +44,7 @@ const TRACEPARENT_BYTES: usize = 55;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ForwardedBatch<'a> {
     pub(super) trace: Option<TraceContext>,
+    pub(super) is_restore: bool,
     pub(super) author: Option<WriteAuthor>,
     pub(super) projection: ScanProjection,
     pub(super) space: SpaceId,
@@ -59,6 +64,10 @@ impl<'a> ForwardedBatch<'a> {
             let state = str::from_utf8(body.split_off(..state_bytes)?).ok()?;
             (trace, service) = (Some(parent.with_state(state)), inner);
         }
+        let is_restore = service == RESTORE_BATCH_SERVICE;
+        if is_restore {
+            service = u8::from_le_bytes(take_array(&mut body)?);
+        }
         if service == AUTHORED_BATCH_SERVICE {
             let message = body.strip_prefix(&[VERSION])?;
             let (decoded, used) = proto::decode_part(message).ok()?;
@@ -76,7 +85,7 @@ impl<'a> ForwardedBatch<'a> {
             KEYS_ONLY_SCAN_SERVICE => ScanProjection::KeysOnly,
             _ => ScanProjection::KeysAndValues,
         };
-        Some(Self { trace, author, projection, space, group, batch: body })
+        Some(Self { trace, is_restore, author, projection, space, group, batch: body })
     }
 }
 
@@ -100,6 +109,11 @@ pub(super) fn encode_forwarded_batch(
         (None, _) => (SPACE_BATCH_SERVICE, [space_bytes, group, batch].concat()),
     };
     (service, message.into())
+}
+
+/// The service and the message that mark a message of `service` as a restore's.
+pub(super) fn wrap_for_restore(service: u8, message: &[u8]) -> (u8, Bytes) {
+    (RESTORE_BATCH_SERVICE, [&[service][..], message].concat().into())
 }
 
 /// Wraps a message of `service` in one of [`TRACED_SERVICE`].
@@ -141,9 +155,14 @@ mod tests {
             );
             let traced = [&[1, service], parent.as_bytes(), b"\x03\x00a=1", &plain].concat();
             assert_eq!(wrap_with_trace(&context, service, &plain), traced);
-            for (service, message, trace) in [(service, plain, None), (24, traced, Some(context.clone()))] {
+            let restored = [&[service][..], &plain].concat();
+            assert_eq!(wrap_for_restore(service, &plain), (77, restored.clone().into()));
+            for (service, message, trace) in
+                [(service, plain, None), (77, restored, None), (24, traced, Some(context.clone()))]
+            {
                 let expected = ForwardedBatch {
                     trace,
+                    is_restore: service == 77,
                     author: author.clone(),
                     projection,
                     space,

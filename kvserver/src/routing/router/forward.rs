@@ -1,6 +1,7 @@
 //! Forwards items to the node that leads their group.
 
 use super::{GroupRequestRouter, envelope};
+use crate::audit::WriterIdentity;
 use crate::encoded::{self, EncodedReply};
 use crate::gathering;
 use crate::rejection::{from_call_error, lost_reply_error, not_leader_error};
@@ -9,7 +10,9 @@ use crate::routing::routes::RoutingTable;
 use crate::stages::{self, RequestStage};
 use common::btree::CollectBTree;
 use futures_util::future::join_all;
-use proto::{BatchRequest, ClusterMap, Code, Consistency, FailureOutcome, GroupId, Item, NodeId};
+use proto::{
+    BatchRequest, ClusterMap, Code, Consistency, FailureOutcome, FormatLevel, GroupId, Item, NodeId,
+};
 use raftstore::{CallError, CallRejection};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -116,13 +119,16 @@ impl GroupRequestRouter {
             request_id: terms.request_id,
             items: items.iter().map(|&item| item.clone()).collect(),
         };
-        let (service, body) = envelope::encode_forwarded_batch(
+        let (mut service, mut body) = envelope::encode_forwarded_batch(
             terms.author,
             terms.projection,
             terms.space,
             group,
             &proto::encode(&request),
         );
+        if WriterIdentity::is_restore() && self.cluster_format_level() >= FormatLevel::GUARDED_RESTORES {
+            (service, body) = envelope::wrap_for_restore(service, &body);
+        }
         let (began, time) = (Instant::now(), left + HOP_GRACE);
         let call = async {
             match stages::begin_forward_span(group, leader) {

@@ -1,7 +1,8 @@
 //! Routing to new, dropped and full spaces.
 
 use super::*;
-use proto::{GroupKnownSpaces, Space, SpaceLimits};
+use crate::audit::WriterIdentity;
+use proto::{GroupKnownSpaces, Space, SpaceAccessMode, SpaceLimits};
 use std::pin::pin;
 use tokio::time::timeout;
 
@@ -114,4 +115,30 @@ async fn a_full_space_takes_no_more() {
         BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
     assert!(bench.router.execute_batch_once(&[delete], terms).await.answers[0].decode().is_ok());
     assert_eq!(ask(&[put(third)]).await, [Ok(1)]);
+}
+
+/// Only a restore writes to a closed and full space, also through another node, and only while it is unfinished.
+#[tokio::test]
+async fn only_an_unfinished_restore_passes_the_rules() {
+    let bench = RouterHarness::start().await;
+    let neighbour = bench.neighbour().await;
+    let limits = SpaceLimits { keys_max: Some(0), ..SpaceLimits::default() };
+    let closed = Space { name: "s".into(), limits, access: SpaceAccessMode::Closed };
+    let marker = Space { name: "flotilla-restore".into(), ..Space::default() };
+    let mut spaces = Spaces { last: SpaceId(2), live: [(SpaceId(1), closed), (SpaceId(2), marker)].into() };
+    announce_spaces(&bench.replica(SOURCE), spaces.known()).await;
+    bench.spaces.send_replace(Arc::new(spaces.clone()));
+    let items = [Item { stamp: None, operation: put(ShardId(0)) }];
+    let write = async |writer: WriterIdentity| {
+        let terms =
+            BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
+        let routed =
+            WriterIdentity::run_as_writer(Some(writer), neighbour.execute_batch_once(&items, terms)).await;
+        version_or_error(&routed.answers[0]).map_err(|(code, _)| code)
+    };
+    assert_eq!(write(WriterIdentity::Caller(access::Caller::Anybody)).await, Err(Code::Forbidden));
+    assert_eq!(write(WriterIdentity::Restore(access::Caller::Anybody)).await, Ok(1));
+    spaces.live.remove(&SpaceId(2));
+    bench.spaces.send_replace(Arc::new(spaces));
+    assert_eq!(write(WriterIdentity::Restore(access::Caller::Anybody)).await, Err(Code::Forbidden));
 }
