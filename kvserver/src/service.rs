@@ -178,6 +178,16 @@ pub trait NodeApi: Send + Sync + 'static {
         Arc::default()
     }
 
+    /// Completes when the [attributes](Self::attributes) have changed since this call.
+    fn attributes_changed(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
+    }
+
+    /// Waits until this node has the controller's current map; false if it has not by the deadline.
+    fn refresh_map(&self, _deadline: Instant) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(true))
+    }
+
     /// Makes `node` the leader of `group` and returns its term; fails unless the map is at epoch `expect`.
     ///
     /// # Errors

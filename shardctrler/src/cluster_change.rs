@@ -7,6 +7,7 @@
 //!
 //! An earlier build stops at a [`ClusterCommand`], so one must never enter the log of a cluster below level 4.
 
+use crate::automation_pause::AutomationPause;
 use crate::backups::BackupChange;
 use crate::balance_plan::BalancePlan;
 use bincode::de::Decoder;
@@ -80,6 +81,24 @@ pub enum ClusterChange {
         /// The map that it continues from.
         rebuilt: Box<crate::attributes::AttributedMap>,
     },
+    /// Pauses and resumes automations; from level 5 on.
+    ChangePauses {
+        /// The pauses that begin.
+        add: Vec<AutomationPause>,
+        /// The pauses that end.
+        remove: Vec<AutomationPause>,
+    },
+}
+
+impl ClusterChange {
+    /// Checks that all nodes of a cluster at `level` read this change.
+    pub(crate) fn check_level(&self, level: FormatLevel) -> Result<(), ControllerError> {
+        let needed = match self {
+            Self::ChangePauses { .. } => FormatLevel::GUARDED_RESTORES,
+            _ => FormatLevel::CLUSTER_SETTINGS,
+        };
+        if level < needed { Err(ControllerError::LevelTooLow { level, needed }) } else { Ok(()) }
+    }
 }
 
 /// A [`ClusterChange`], as stored in the controller's log.

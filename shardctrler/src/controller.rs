@@ -21,6 +21,7 @@ mod leaders;
 mod members;
 mod moves;
 mod nodes;
+mod pauses;
 mod rate_limits;
 mod rebuild;
 mod replication;

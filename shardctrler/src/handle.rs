@@ -309,7 +309,7 @@ impl ControllerHandle {
         change: ClusterChange,
         deadline: Duration,
     ) -> Result<ControllerReply, ExecuteError> {
-        let left = self.require_cluster_commands(deadline).await?;
+        let left = self.require_level_for(&change, deadline).await?;
         self.request_execution(
             ControllerRpcRequest::ExecuteCluster(ClusterCommand::new(expect, change)),
             left,
@@ -318,10 +318,14 @@ impl ControllerHandle {
     }
 
     /// Checks the cluster's level, because a leader of an earlier build could not say what is wrong. Returns the time left.
-    async fn require_cluster_commands(&self, deadline: Duration) -> Result<Duration, ExecuteError> {
+    async fn require_level_for(
+        &self,
+        change: &ClusterChange,
+        deadline: Duration,
+    ) -> Result<Duration, ExecuteError> {
         let until = Instant::now() + deadline;
         let left = || until.saturating_duration_since(Instant::now());
-        let check = || ClusterCommand::check_level(*self.level.borrow());
+        let check = || change.check_level(*self.level.borrow());
         if check().is_err() {
             // The upgrade may just have been finished through another node.
             let current = self.history(None, deadline).await?.epoch;
@@ -378,7 +382,7 @@ impl ControllerHandle {
         change: ClusterChange,
         deadline: Duration,
     ) -> Result<ShardMovePlan, ExecuteError> {
-        let left = self.require_cluster_commands(deadline).await?;
+        let left = self.require_level_for(&change, deadline).await?;
         self.request_plan(ControllerRpcRequest::PlanCluster(ClusterCommand::new(expect, change)), left).await
     }
 

@@ -92,6 +92,7 @@
 
 mod api;
 mod attributes;
+mod automation_pause;
 mod backups;
 mod balance_plan;
 mod balancer;
@@ -114,6 +115,7 @@ mod seed;
 
 pub use api::{CONTROLLER_SERVICE, NodeBuildInfo, SPACE_USAGE_SERVICE, ShardMovePlan};
 pub use attributes::{AttributedMap, ClusterAttributes};
+pub use automation_pause::{AutomationPause, PauseReason};
 pub use backups::{BackupChange, BackupRecord, BackupRun, BackupSchedule, BackupState};
 pub use balance_plan::{BalancePlan, BalancerState};
 pub use balancer::{BalanceSummary, NodeBalance, ShardBalancer, balancing_obstacle, growth_obstacle};

@@ -292,6 +292,22 @@ impl NodeApi for NodeService {
         self.router.authenticator.corrected_time_ms(self.router.host.clock_ms())
     }
 
+    fn attributes_changed(&self) -> BoxFuture<'static, ()> {
+        let mut attributes = self.controller.attributes();
+        Box::pin(async move {
+            if attributes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        })
+    }
+
+    fn refresh_map(&self, deadline: Instant) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Ok(current) = self.controller.history(None, time_left(deadline)).await else { return false };
+            self.controller.learns_of(current.epoch, time_left(deadline)).await
+        })
+    }
+
     fn attributes(&self) -> Arc<ClusterAttributes> {
         self.controller.attributes().borrow().clone()
     }

@@ -2,6 +2,7 @@
 
 use super::{ControllerRpcRequest, ControllerRpcResponse};
 use crate::attributes::{AttributedMap, ClusterAttributes};
+use crate::automation_pause::PauseReason;
 use crate::backups::{BackupChange, BackupRecord, BackupRun, BackupSchedule, BackupState};
 use crate::balance_plan::{BalancePlan, BalancerState};
 use crate::cluster_change::{ClusterChange, ClusterCommand};
@@ -56,6 +57,13 @@ pub(super) fn sample_changes() -> Vec<(ClusterChange, Vec<u8>)> {
         (Change::SetRoundTrips { node: NODE, round_trips_ms: [(NodeId(4), 9)].into() }, vec![8, 3, 1, 4, 9]),
         (limit, vec![9, 1, 1, b't', 1, 8]),
         (rebuild, [vec![10, 2], bytes_of(&sample_map())].concat()),
+        (
+            Change::ChangePauses {
+                add: vec![("a".into(), PauseReason::Restore)],
+                remove: vec![("b".into(), PauseReason::GiveUp)],
+            },
+            vec![11, 1, 1, b'a', 0, 1, 1, b'b', 1],
+        ),
     ]
 }
 
@@ -93,6 +101,7 @@ pub(super) fn sample_map() -> AttributedMap {
             round_trips_ms: [(NODE, [(NodeId(4), 9)].into())].into(),
         },
         rate_limits: [(RateLimitSubject::space("s"), 8)].into(),
+        pauses: [].into(),
     };
     AttributedMap { attributes, ..ControllerFixture::bootstrapped(1, 1).controller.attributed_map().unwrap() }
 }
@@ -139,4 +148,16 @@ fn snapshots_end_with_the_attributes() {
         assert!(snapshot.ends_with(&[bytes_of(rig.controller.extension()), attributes].concat()));
         assert_eq!(proto::decode::<Controller>(&snapshot).as_ref(), Ok(&rig.controller));
     }
+}
+
+/// Pauses precede the attributes of level 4, and no cluster of that level takes one.
+#[test]
+fn golden_pauses() {
+    let (mut attributes, pause) = (sample_map().attributes, ("a".to_owned(), PauseReason::Review));
+    let golden = [vec![1, 2, 1, 1, b'a', 2], bytes_of(&attributes)].concat();
+    attributes.pauses.insert(pause.clone());
+    assert_eq!(proto::encode(&attributes), golden);
+    assert_eq!(proto::decode(&golden), Ok(attributes));
+    let change = ClusterChange::ChangePauses { add: vec![pause], remove: Vec::new() };
+    assert!(change.check_level(proto::FormatLevel::CLUSTER_SETTINGS).is_err());
 }

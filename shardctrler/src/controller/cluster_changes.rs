@@ -19,7 +19,7 @@ impl Controller {
             if state.birth.is_none() {
                 return Err(ControllerError::Unborn);
             }
-            ClusterCommand::check_level(extension.level)?;
+            command.change.check_level(extension.level)?;
             state.apply_cluster_change(&command.change)?;
             hints.retain(|group, _| state.groups.contains_key(group));
             Ok(())
@@ -60,6 +60,7 @@ impl ClusterState {
             ClusterChange::SetRateLimit { ref subject, per_second } => {
                 self.set_rate_limit(subject, per_second)
             }
+            ClusterChange::ChangePauses { ref add, ref remove } => self.change_pauses(add, remove),
             ClusterChange::Rebuild { .. } => Err(ControllerError::Born),
         }
     }

@@ -56,6 +56,7 @@ impl ClusterState {
 
     pub(super) fn finish_give_up(&mut self, id: GroupId) -> Result<(), ControllerError> {
         self.given_up_group(id)?.is_finished = true;
+        self.end_pauses_of_finished_give_ups();
         Ok(())
     }
 

@@ -336,7 +336,7 @@ async fn propose_cluster_command(
     group: &Group<ControllerMachine>,
     command: &ClusterCommand,
 ) -> ControllerRpcResponse {
-    match group.read(|machine| ClusterCommand::check_level(machine.controller().level())).await {
+    match group.read(|machine| command.change.check_level(machine.controller().level())).await {
         Ok(Ok(())) => propose(group, command).await,
         Ok(Err(refused)) => ControllerRpcResponse::Executed(Err(refused)),
         Err(error) => read_error_response(error),

@@ -1,7 +1,7 @@
 //! Giving up a lost group.
 
 use super::*;
-use crate::ClusterChange;
+use crate::{ClusterChange, PauseReason};
 use proto::Revision;
 
 const LOST: GroupId = GroupId(2);
@@ -91,4 +91,19 @@ fn lost_groups_never_block_each_other() {
     rig.apply_change(ControllerChange::MoveAborted { shard, id, why: String::new() }).unwrap();
     rig.give_up(other).unwrap();
     assert_eq!(rig.controller.attributes().given_up.len(), 2);
+}
+
+/// The end of a give-up ends its pauses, also one that arrives late, and no other.
+#[test]
+fn a_finished_give_up_pauses_nothing() {
+    let mut rig = ControllerFixture::bootstrapped(6, 2);
+    rig.lose_quorum(LOST);
+    rig.give_up(LOST).unwrap();
+    let add = vec![("a".to_owned(), PauseReason::GiveUp), ("a".to_owned(), PauseReason::Review)];
+    let pause = ClusterChange::ChangePauses { add: add.clone(), remove: Vec::new() };
+    for (change, first) in [(pause.clone(), 0), (ClusterChange::FinishGiveUp { group: LOST }, 1), (pause, 1)]
+    {
+        rig.apply_cluster_change(change).unwrap();
+        assert!(rig.controller.attributes().pauses.iter().eq(&add[first..]));
+    }
 }
