@@ -1,5 +1,6 @@
 //! The kinds of data that a cluster has whichever services it runs.
 
+use crate::automation_pauses::{AutomationPause, PauseReason};
 use crate::clock::CLOCK_SPACE;
 use crate::cluster_settings::SettingsData;
 use crate::data_kind::{DataFinding, DataKind, DataSpace};
@@ -54,12 +55,23 @@ impl DataKind for KeyData {
     fn findings<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<Vec<DataFinding>, Error>> {
         let unfinished = host.chunks().is_ok_and(|storage| storage.is_restoring()).then(|| {
             DataFinding::warning(
-                "a restore is unfinished, so data is partial, backups are refused, and spaces may lack their limits",
+                "a restore is unfinished, so data is partial and backups are refused",
                 "if the command has ended, run it again to resume, or abandon the restore",
             )
         });
-        Box::pin(std::future::ready(Ok(Vec::from_iter(unfinished))))
+        let paused = host.automation_pauses().list().pauses.into_iter().map(pause_finding);
+        Box::pin(std::future::ready(Ok(Vec::from_iter(unfinished.into_iter().chain(paused)))))
     }
+}
+
+fn pause_finding(AutomationPause { name, reason }: AutomationPause) -> DataFinding {
+    let resume = format!("`flotilla automation resume {name}`");
+    let advice = match reason {
+        PauseReason::Restore => format!("finish the restore, or abandon it and run {resume}"),
+        PauseReason::GiveUp => "finish `flotilla group give-up`".to_owned(),
+        PauseReason::Review => format!("check that its rules are still right, then run {resume}"),
+    };
+    DataFinding::warning(format!("the automation {name} is paused, because {reason}"), advice)
 }
 
 /// The bytes of all blobs.

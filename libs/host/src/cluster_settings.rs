@@ -16,7 +16,7 @@ mod state;
 
 pub(crate) use data_kind::SettingsData;
 pub(crate) use declared::DeclaredSettings;
-pub use records::SETTINGS_SPACE;
+pub use records::{SETTINGS_RETENTION, SETTINGS_SPACE};
 pub use restore::SettingsRestorePlan;
 pub(crate) use routes::setting_routes;
 pub use state::{ClusterSettingList, ClusterSettingState, NodeSettingValue};
@@ -51,7 +51,8 @@ pub struct ClusterSettings {
 
 impl ClusterSettings {
     /// The values by which data may be deleted. Call it **after** reading the data that it judges, because a restore writes its
-    /// retention first. It may write, so call it only if there is such data.
+    /// retention first. It may write, so call it only if there is such data. While [`SETTINGS_RETENTION`] is paused,
+    /// there are no limits.
     ///
     /// # Errors
     /// If the cluster does not answer.
@@ -61,7 +62,11 @@ impl ClusterSettings {
         if let Err(error) = survey.store_changes(host).await {
             tracing::debug!(node = %host.node(), %error, "the nodes' settings were not stored");
         }
-        Ok(Self { service: host.name(), states: survey.states(host) })
+        let mut states = survey.states(host);
+        if !host.automation_pauses().may_act(&SETTINGS_RETENTION).await {
+            states.iter_mut().for_each(|state| state.value = records::UNLIMITED);
+        }
+        Ok(Self { service: host.name(), states })
     }
 
     /// The values that the nearest replica knows, without regard to nodes that have not reported. They are cheap, may be

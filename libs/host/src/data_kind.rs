@@ -8,13 +8,16 @@
 //! | `damage list`, `damage give-up` | [`blobs_of`](DataKind::blobs_of), [`describe`](DataKind::describe), [`give_up`](DataKind::give_up); for a lost value, [`describe_lost_value`](DataKind::describe_lost_value), [`owner_of_lost_value`](DataKind::owner_of_lost_value) |
 //! | backup, restore | [`spaces`](DataKind::spaces), [`blobs_of`](DataKind::blobs_of), [`describe`](DataKind::describe), [`restore_plan`](DataKind::restore_plan) |
 //! | `group give-up` | [`central_keys`](DataKind::central_keys), [`blobs_of`](DataKind::blobs_of), [`repair_lost_shards`](DataKind::repair_lost_shards) |
+//! | both restore and `group give-up` | [`automations`](DataKind::automations), [`partition_heads`](DataKind::partition_heads), [`offset_keys`](DataKind::offset_keys) |
 //! | space removal | [`spaces`](DataKind::spaces), then [`blobs_of`](DataKind::blobs_of) to find what has lost its owner |
 //!
 //! A kind that keeps its bytes in blobs answers only what chunk storage cannot know: which key owns a blob, and what its users
 //! call that. Chunk storage is a kind too, and answers for the copies of all blobs.
 
+use crate::automation::Automation;
 use crate::host::Host;
 use crate::lost_shards::{CentralKey, LostShards};
+use crate::offset_keys::{OffsetKeys, PartitionHeads};
 use crate::restore_plan::RestorePlan;
 use chunks::Blob;
 use client::Client;
@@ -59,6 +62,21 @@ pub trait DataKind: Send + Sync + 'static {
     /// How its keys are restored, if their order matters or they hold times. Without a plan they follow their blobs as they are.
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
         None
+    }
+
+    /// Its stored rules that act without a request.
+    fn automations(&self) -> Vec<Automation> {
+        Vec::new()
+    }
+
+    /// The keys that say where its partitions end.
+    fn partition_heads(&self) -> Option<PartitionHeads> {
+        None
+    }
+
+    /// The keys in which its consumers keep their offsets in partitions.
+    fn offset_keys(&self) -> &'static [OffsetKeys] {
+        &[]
     }
 
     /// The keys whose shards hold more than their share of this kind.

@@ -1,5 +1,6 @@
 //! The service host's dependencies on its process, which a simulation replaces.
 
+use crate::automation_pauses::{AutomationPauses, PauseStore};
 use crate::clock::SharedClockSkew;
 use crate::cut_off::CutOffSignal;
 use crate::guard::Guard;
@@ -38,6 +39,7 @@ pub struct HostEnvironment {
     /// `None` in a host without a disk.
     pub(crate) chunk_storage: Option<chunks::Environment>,
     pub(crate) lost_values: Arc<LostValueSource>,
+    pub(crate) automation_pauses: AutomationPauses,
 }
 
 impl HostEnvironment {
@@ -101,6 +103,12 @@ impl HostEnvironment {
         Self { lost_values, ..self }
     }
 
+    /// Automations obey the pauses in `store`.
+    #[must_use]
+    pub fn with_pause_store(self, store: Arc<dyn PauseStore>) -> Self {
+        Self { automation_pauses: AutomationPauses::new(store), ..self }
+    }
+
     /// Gives the services [`Host::chunks`](crate::Host::chunks), on the disk and the cluster of `chunk_storage`.
     #[must_use]
     pub fn with_chunk_storage(self, chunk_storage: chunks::Environment) -> Self {
@@ -122,6 +130,7 @@ impl Default for HostEnvironment {
             sockets: Arc::new(SystemSockets),
             transport: None,
             chunk_storage: None,
+            automation_pauses: AutomationPauses::default(),
             lost_values: Arc::new(|_| Box::pin(async { Ok(LostValuePage::default()) })),
         }
     }

@@ -9,6 +9,7 @@ pub use page_reports::{HealthProblem, NavGroup, SearchHit, SearchRequest, Search
 pub use survey::NodeSurvey;
 
 use crate::auth::{ListenerAccessPolicy, NodeAccessConfig, OWN_NAME};
+use crate::automation_pauses::AutomationPauses;
 use crate::clock::ClusterClock;
 use crate::connect_hint::{ConnectHint, Endpoint};
 use crate::cut_off::CutOffSignal;
@@ -154,6 +155,11 @@ impl Host {
     ) -> impl Future<Output = Result<F::Output, PausedError>> + use<F> {
         let (pauses, count) = (self.node.pauses.clone(), self.pause_count());
         async move { pauses.run_unless_paused(count, work).await }
+    }
+
+    /// The automations that a restore or a give-up has paused.
+    pub fn automation_pauses(&self) -> &AutomationPauses {
+        &self.node.environment.automation_pauses
     }
 
     /// The node that this runs on.

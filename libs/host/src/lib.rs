@@ -44,6 +44,9 @@
 mod adapter;
 mod aligned_sleep;
 mod auth;
+mod automation;
+mod automation_pauses;
+mod automation_routes;
 mod bounded_cache;
 mod boxed_handler;
 mod buffered_body;
@@ -55,6 +58,7 @@ mod command;
 mod compat;
 mod connect_hint;
 mod connection;
+mod consumer_offsets;
 mod cut_off;
 mod data_kind;
 mod data_routes;
@@ -72,6 +76,7 @@ mod log_tail;
 mod lost_shards;
 mod methods;
 mod metrics;
+mod offset_keys;
 mod pause;
 mod playground;
 mod private_topics;
@@ -104,18 +109,23 @@ pub use access::{PermissionTarget, TopicScope};
 pub use adapter::JsonBody;
 pub use aligned_sleep::sleep_aligned;
 pub use auth::{ConnectionAuth, NodeAccessConfig};
+pub use automation::Automation;
+pub use automation_pauses::{
+    AutomationPause, AutomationPauseList, AutomationPauses, PauseReason, PauseStore,
+};
 pub use bounded_cache::BoundedCache;
 pub use builtin_kinds::all_data_kinds;
 pub use chunks::{self, RESTORE_SPACE};
 pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, NodeClockResponse, SharedClockSkew};
 pub use clock::{cluster_time_of_backup_ms, set_cluster_time, unix_time_of_stopped_clock_ms};
 pub use cluster_settings::{
-    ClusterSettingList, ClusterSettingState, ClusterSettings, NodeSettingValue, SETTINGS_SPACE,
-    SettingsRestorePlan,
+    ClusterSettingList, ClusterSettingState, ClusterSettings, NodeSettingValue, SETTINGS_RETENTION,
+    SETTINGS_SPACE, SettingsRestorePlan,
 };
 pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, send_change};
 pub use connect_hint::{ConnectHint, Endpoint};
 pub use connection::Connection;
+pub use consumer_offsets::{ConsumerOffsets, EndSource};
 pub use data_kind::{DamagedKey, DataFinding, DataKind, DataSpace};
 pub use descriptors::{ConnectionKind, descriptor_reserve};
 pub use environment::{HostEnvironment, LostValueSource};
@@ -135,6 +145,7 @@ pub use log_tail::{LogLine, LogTail, UnrecordedLogLines};
 pub use lost_shards::{CentralKey, LostShards, ValueRewrite};
 pub use maud::Markup;
 pub use metrics::{BatchCounts, OperationMetrics, OperationName};
+pub use offset_keys::{LoweredOffset, OffsetKeys, PartitionEnds, PartitionHeads};
 pub use pause::{PausedError, WallClock};
 pub use playground::{Action, NodeState, Playground, PlaygroundNode};
 pub use private_topics::{CHAT_TOPIC_PREFIX, PEER_TOPIC_PREFIX, is_private_topic};

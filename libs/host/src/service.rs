@@ -1,5 +1,6 @@
 //! The trait that a service implements, and the parts that it declares.
 
+use crate::automation::Automation;
 use crate::command::Command;
 use crate::connect_hint::ConnectHint;
 use crate::data_kind::DataKind;
@@ -69,6 +70,11 @@ pub trait Service: Send + Sync + 'static {
     /// How those of its keys are restored that no [kind's plan](DataKind::restore_plan) covers.
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
         None
+    }
+
+    /// Its stored rules that act without a request, apart from [those of its kinds](DataKind::automations).
+    fn automations(&self) -> Vec<Automation> {
+        Vec::new()
     }
 
     /// Whether the keys under `tasks/` and `gossip/` in the space of its name describe nodes, as those of

@@ -1,6 +1,7 @@
 //! Assembles, starts and stops the services of one node.
 
 use crate::auth::OWN_NAME;
+use crate::automation_routes::automation_routes;
 use crate::builtin_kinds::builtin_kinds;
 use crate::chunk_routes::chunk_routes;
 use crate::cluster_settings::{DeclaredSettings, keep_report_current, setting_routes};
@@ -189,6 +190,7 @@ impl Services {
         table.extend(chunk_routes(&stored_data).mount_routes(&format!("/v1/{OWN_NAME}"), &own));
         table.extend(data_routes(&stored_data).mount_routes(&format!("/v1/{OWN_NAME}"), &own));
         table.extend(setting_routes().mount_routes(&format!("/v1/{OWN_NAME}"), &own));
+        table.extend(automation_routes().mount_routes(&format!("/v1/{OWN_NAME}"), &own));
         declared_settings.publish(&own);
         table.iter().for_each(|route| list.add_route(route));
         own.shared::<OnceLock<RouteList>>().get_or_init(|| list);

@@ -1,5 +1,6 @@
 //! Background tasks, which run on every node or on one node at a time.
 
+use crate::automation::Automation;
 use crate::error::Failure;
 use crate::host::Host;
 use crate::status::PartStatusTracker;
@@ -26,6 +27,7 @@ pub struct Task {
     run: Arc<Run>,
     is_singleton: bool,
     survives_pauses: bool,
+    automation: Option<Automation>,
 }
 
 /// Adapts `run` for a [`Task`] that shares `state` with other parts of its service: each start gets a clone.
@@ -46,6 +48,7 @@ impl Task {
             run: Arc::new(move |host| Box::pin(run(host))),
             is_singleton: false,
             survives_pauses: false,
+            automation: None,
         }
     }
 
@@ -65,6 +68,12 @@ impl Task {
     #[must_use]
     pub fn survive_pauses(self) -> Self {
         Self { survives_pauses: true, ..self }
+    }
+
+    /// The task executes the rules of `automation`. It is dropped when that is paused, and starts anew when it is resumed.
+    #[must_use]
+    pub fn for_automation(self, automation: Automation) -> Self {
+        Self { automation: Some(automation), ..self }
     }
 
     /// Runs until the service stops, or until it is done or fails.
@@ -139,8 +148,23 @@ impl Task {
         };
         tokio::select! {
             biased;
-            ended = catch_panic(async { (self.run)(host.clone()).await }) => ended,
+            ended = catch_panic(self.run_while_allowed(host)) => ended,
             () = over => Ok(()),
+        }
+    }
+
+    async fn run_while_allowed(&self, host: &Host) -> Result<(), Failure> {
+        let Some(automation) = &self.automation else { return (self.run)(host.clone()).await };
+        let pauses = host.automation_pauses();
+        loop {
+            if pauses.may_act(automation).await {
+                tokio::select! {
+                    biased;
+                    () = pauses.wait_until(automation, true) => {}
+                    ended = (self.run)(host.clone()) => return ended,
+                }
+            }
+            pauses.wait_until(automation, false).await;
         }
     }
 }

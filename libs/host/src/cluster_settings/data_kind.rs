@@ -2,8 +2,9 @@
 //! operator may expect.
 
 use super::Survey;
-use super::records::{ROOT, SETTINGS_SPACE};
+use super::records::{ROOT, SETTINGS_RETENTION, SETTINGS_SPACE};
 use super::state::{ClusterSettingState, format_nodes};
+use crate::automation::Automation;
 use crate::data_kind::{DataFinding, DataKind, DataSpace};
 use crate::host::Host;
 use crate::lost_shards::CentralKey;
@@ -23,11 +24,15 @@ impl DataKind for SettingsData {
         vec![DataSpace::new(SETTINGS_SPACE).required(why)]
     }
 
+    fn automations(&self) -> Vec<Automation> {
+        vec![SETTINGS_RETENTION]
+    }
+
     fn central_keys(&self) -> Vec<CentralKey> {
         vec![CentralKey::new(
             SETTINGS_SPACE,
             ROOT,
-            "the values of `flotilla setting set`, without which the nodes' own retention applies at once",
+            "the values of `flotilla setting set`, without which the nodes' own retention applies",
         )]
     }
 

@@ -8,6 +8,7 @@
 //!
 //! A value is unknown if the node's report lacks it. An unreadable value counts as no limit, and an unreadable report as empty.
 
+use crate::automation::Automation;
 use bytes::Bytes;
 use client::{Client, Consistency, WritePrecondition};
 use proto::{Error, IntoError, NodeId};
@@ -18,6 +19,14 @@ use std::collections::BTreeMap;
 pub const SETTINGS_SPACE: &str = "flotilla-settings";
 
 pub(super) const ROOT: &str = "{settings}/";
+
+/// Retention by the cluster-wide settings: of logs, metrics, transfers and consumer groups.
+pub const SETTINGS_RETENTION: Automation = Automation::new("retention", SETTINGS_SPACE, ROOT)
+    .described_by(describe_setting)
+    .deleting_in(SETTINGS_SPACE)
+    .with_fallback(NODE_SETTINGS);
+
+const NODE_SETTINGS: &str = "the settings of the nodes";
 
 /// The value that keeps everything.
 pub(super) const UNLIMITED: u64 = 0;
@@ -35,6 +44,13 @@ pub(super) struct StoredSettings {
     pub(super) reports: BTreeMap<NodeId, NodeReport>,
     /// For each key, the condition that it is unchanged. Empty for a backup.
     conditions: BTreeMap<Bytes, WritePrecondition>,
+}
+
+fn describe_setting(key: &str, value: &[u8]) -> Option<String> {
+    match key.split_once('/')? {
+        ("node", _) => Some(NODE_SETTINGS.to_owned()),
+        (_, name) => Some(format!("{name} = {}", from_json::<u64>(value)?)),
+    }
 }
 
 pub(super) fn cluster_key(name: &str) -> String {

@@ -1,0 +1,174 @@
+//! Which [automations](crate::Automation) are paused. The controller decides, and every node has a copy in its map.
+//!
+//! A node's copy may lag behind the rules that it reads. So a change of the pauses makes all nodes refresh theirs, and a node also
+//! does so before it starts an automation's task or deletes data. Without the controller it goes by its copy: retention must go on.
+
+use crate::automation::Automation;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use proto::{Code, Error, FormatLevel};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a node waits for the controller's current map.
+pub(crate) const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a controller that has not answered is not asked again, so that each of many deletions does not wait for it.
+const REFRESH_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// The node's access to the controller's pauses.
+pub trait PauseStore: Send + Sync + 'static {
+    /// The node's copy; `None` if the cluster's level has no pauses.
+    fn list(&self) -> Option<Vec<AutomationPause>>;
+
+    /// Completes when that may have changed since this call.
+    fn changed(&self) -> BoxFuture<'static, ()>;
+
+    /// Brings the copy up to date; false if it could not.
+    fn refresh(&self, deadline: Instant) -> BoxFuture<'_, bool>;
+
+    /// Adds and removes pauses in one step, which can be repeated.
+    fn change(
+        &self,
+        add: Vec<AutomationPause>,
+        remove: Vec<AutomationPause>,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), Error>>;
+}
+
+/// One reason why an automation must not run. It runs when it has none.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct AutomationPause {
+    /// The automation.
+    #[schemars(extend("pattern" = "^[a-z0-9][a-z0-9._-]{0,63}$"))]
+    pub name: String,
+    /// Why it is paused.
+    pub reason: PauseReason,
+}
+
+impl AutomationPause {
+    /// A pause of the automation `name`.
+    pub fn new(name: &str, reason: PauseReason) -> Self {
+        Self { name: name.to_owned(), reason }
+    }
+}
+
+/// Why an automation is paused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum PauseReason {
+    /// A restore has not finished.
+    Restore,
+    /// A give-up has not finished.
+    GiveUp,
+    /// An operator must review its rules.
+    Review,
+}
+
+impl fmt::Display for PauseReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Restore => "a restore has not finished",
+            Self::GiveUp => "a give-up has not finished",
+            Self::Review => "it awaits review after a restore or a give-up",
+        })
+    }
+}
+
+/// The paused automations, as one node knows them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct AutomationPauseList {
+    /// Whether the cluster's format level has pauses.
+    pub is_supported: bool,
+    /// By name.
+    pub pauses: Vec<AutomationPause>,
+}
+
+impl AutomationPauseList {
+    /// Where a node serves it. Earlier releases answer 404.
+    pub const PATH: &str = "/v1/services/pauses";
+
+    /// Whether the automation `name` is paused.
+    pub fn contains(&self, name: &str) -> bool {
+        self.pauses.iter().any(|pause| pause.name == name)
+    }
+}
+
+/// A node's view of the pauses. Cheap to clone. In the default, nothing is ever paused.
+#[derive(Clone, Default)]
+pub struct AutomationPauses {
+    store: Option<Arc<dyn PauseStore>>,
+    refresh_failed_at: Arc<Mutex<Option<Instant>>>,
+}
+
+impl AutomationPauses {
+    pub(crate) fn new(store: Arc<dyn PauseStore>) -> Self {
+        Self { store: Some(store), ..Self::default() }
+    }
+
+    /// Whether `automation` is paused, as far as this node knows.
+    pub fn is_paused(&self, automation: &Automation) -> bool {
+        self.list().contains(automation.name)
+    }
+
+    /// Asks the controller whether `automation` may act. Call it **after** reading the rule, because a pause precedes the rules that
+    /// it holds back.
+    pub async fn may_act(&self, automation: &Automation) -> bool {
+        if self.is_paused(automation) {
+            return false;
+        }
+        let failed_at = *self.refresh_failed_at.lock();
+        if failed_at.is_none_or(|at| at.elapsed() >= REFRESH_RETRY_DELAY) {
+            self.refresh().await;
+        }
+        !self.is_paused(automation)
+    }
+
+    pub(crate) fn list(&self) -> AutomationPauseList {
+        let pauses = self.store.as_ref().and_then(|store| store.list());
+        AutomationPauseList { is_supported: pauses.is_some(), pauses: pauses.unwrap_or_default() }
+    }
+
+    pub(crate) async fn refresh(&self) {
+        let Some(store) = &self.store else { return };
+        let is_current = store.refresh(Instant::now() + REFRESH_TIMEOUT).await;
+        *self.refresh_failed_at.lock() = (!is_current).then(Instant::now);
+    }
+
+    pub(crate) async fn change(
+        &self,
+        add: Vec<AutomationPause>,
+        remove: Vec<AutomationPause>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let unsupported =
+            || Error::new(Code::BadRequest, format!("pauses need format {}", FormatLevel::GUARDED_RESTORES));
+        let store = self.store.as_ref().ok_or_else(unsupported)?;
+        store.change(add, remove, deadline).await
+    }
+
+    /// Completes once [`is_paused`](Self::is_paused) is as wanted.
+    pub(crate) async fn wait_until(&self, automation: &Automation, is_paused: bool) {
+        loop {
+            let changed = self.store.as_ref().map(|store| store.changed());
+            match changed {
+                _ if self.is_paused(automation) == is_paused => return,
+                Some(changed) => changed.await,
+                None => std::future::pending::<()>().await,
+            }
+        }
+    }
+}
+
+impl fmt::Debug for AutomationPauses {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.list().pauses).finish()
+    }
+}
