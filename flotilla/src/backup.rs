@@ -18,6 +18,7 @@ mod group;
 mod gzip;
 mod inventory;
 mod kinds;
+mod last_write;
 mod listing;
 mod lost_groups;
 mod manifest;
@@ -519,6 +520,8 @@ async fn write_snapshot(
         assembly::write_entries_and_tombstones((&mut copied, &inventory), earlier, folder, step).await?;
     progress.finish_and_clear();
     let highest_revision = copied.highest_revision();
+    let group_times_ms = Vec::from_iter(copied.groups.iter().map(|group| group.time_ms));
+    let last_writes_ms = last_write::by_first_shard(&copied.moment.owners, &group_times_ms);
     // Frees the disk space of the groups' copies.
     drop(copied.groups);
     let missing_shards = copied.moment.missing_shards();
@@ -544,6 +547,7 @@ async fn write_snapshot(
         id: format!("{:016x}{:016x}", random_u64(), random_u64()),
         highest_revision,
         taken_ms,
+        last_writes_ms,
         taken: retention::format_utc(taken_ms, "%Y-%m-%dT%H:%M:%SZ")?,
         since: base.as_ref().map(|base| base.reference_relative_to(draft.final_path())).transpose()?,
         keys,

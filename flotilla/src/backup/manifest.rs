@@ -19,7 +19,7 @@ use kvserver::service::{RateLimitsJson, SpaceJson};
 use proto::{SHARDS_MAX, ShardId, ShardSet};
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::{File, TryLockError};
 use std::io;
 use std::num::NonZeroU64;
@@ -67,6 +67,9 @@ pub(crate) struct BackupManifest {
     pub(crate) taken_ms: u64,
     /// The same time in readable form.
     pub(crate) taken: String,
+    /// The replicated time of each shard's group, by the first shard of each run with the same time; 0 for missing shards.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) last_writes_ms: BTreeMap<u32, u64>,
     /// The base, if this backup is incremental.
     pub(crate) since: Option<BaseBackupRef>,
     /// The cluster's totals at that time.

@@ -48,10 +48,11 @@ pub(super) async fn describe(
                 .to_owned(),
         ),
         Some(backup) => {
-            lines.push(format!(
-                "They go back to {}, and lose all later writes. The backup has:",
-                backup.manifest.taken
-            ));
+            let time = match backup.manifest.last_write(shards) {
+                Some(time) => format!("{time}, their last write by the group's own clock"),
+                None => format!("{} or earlier", backup.manifest.taken),
+            };
+            lines.push(format!("They go back to {time}, and lose all later writes. The backup has:"));
             lines.extend(
                 source
                     .count_keys(lost)
