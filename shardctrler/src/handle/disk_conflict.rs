@@ -59,7 +59,8 @@ impl ControllerHandle {
         }
         let map = self.map.borrow().clone()?;
         if self.own_node_view(&map)?.spec.incarnation == self.host.incarnation() {
-            return self.host.foreign_caller().filter(|_| map.nodes.len() == 1).map(DiskConflict::Contested);
+            let caller = if map.nodes.len() == 1 { self.host.foreign_caller() } else { None };
+            return caller.map(DiskConflict::Contested);
         }
         match self.named() {
             Epoch(0) => Some(DiskConflict::Unadmitted),

@@ -46,7 +46,7 @@ impl Machines {
         let parts = node::dependencies(disk.clone(), network.clone(), network, self.clock);
         let hooks = ServiceHttpHooks::new(|_| Vec::new())
             .with_founding_replicas(self.replicas)
-            .with_founding_wait(Duration::from_secs(2));
+            .with_founding_wait(Duration::from_millis(1_200));
         self.running.insert(id, (Node::start_with_services(config, parts, hooks).await.unwrap(), disk));
     }
 
