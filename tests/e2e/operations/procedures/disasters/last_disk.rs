@@ -49,9 +49,13 @@ async fn the_last_disk_is_enough() {
     let runbook = Runbook::open("A majority of the disks is lost");
     let [directory, backup, key] =
         ["n3", "recovered", "key"].map(|name| old.cluster.directory().join(name).display().to_string());
-    let paths = [("/var/lib/flotilla", &*directory), ("recovered", &*backup), ("recovery-key", &*key)];
+    let paths = [("/var/lib/flotilla/data", &*directory), ("recovered", &*backup), ("recovery-key", &*key)];
     let report = runbook
-        .run(&old, "flotilla recover /var/lib/flotilla --to recovered --recovery-key recovery-key", &paths)
+        .run(
+            &old,
+            "flotilla recover /var/lib/flotilla/data --to recovered --recovery-key recovery-key",
+            &paths,
+        )
         .await;
     assert_eq!(report.matches("may be stale").count(), 2, "one disk cannot prove more: {report}");
     let mut new = Installation::prepare(one_node()).await;

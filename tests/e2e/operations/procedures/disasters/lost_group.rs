@@ -204,8 +204,8 @@ async fn the_last_replica_refills_a_lost_group() {
     let recovered = runbook
         .try_run(
             installation,
-            "flotilla recover /var/lib/flotilla --to monday",
-            &[("/var/lib/flotilla", &disk), ("monday", &backup)],
+            "flotilla recover /var/lib/flotilla/data --to monday",
+            &[("/var/lib/flotilla/data", &disk), ("monday", &backup)],
         )
         .await;
     assert_eq!(recovered.code(), Some(3), "{}", recovered.all_text());

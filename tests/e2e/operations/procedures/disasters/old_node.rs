@@ -46,8 +46,8 @@ async fn an_old_node_is_refused_and_keeps_its_data() {
     installation.command(&["kv", "put", "written", "without n2", "--timeout", "60s"]).await;
     installation.cluster.node(2).start();
     assert!(old_node.stop().await.success(), "{}", old_node.log_end());
-    let paths = [("/var/lib/flotilla", &*old_data), ("old-cluster", &*saved)];
-    runbook.try_run(&installation, "flotilla recover /var/lib/flotilla --to old-cluster", &paths).await;
+    let paths = [("/var/lib/flotilla/data", &*old_data), ("old-cluster", &*saved)];
+    runbook.try_run(&installation, "flotilla recover /var/lib/flotilla/data --to old-cluster", &paths).await;
     let checked = installation.try_command(&["backup", "check", &saved]).await;
     // n3 may lack a chunk that the other two had.
     assert!(matches!(checked.code(), Some(0 | 3)), "{}", checked.all_text());

@@ -62,3 +62,19 @@ impl Drop for Runbook {
             .expect("stdout is open");
     }
 }
+
+/// The other tests replace the page's data directory by their own, so this one checks that it is that of the deployments.
+#[test]
+fn the_page_names_the_deployed_data_directory() {
+    let [page, image, package] = [PAGE, "../deploy/Dockerfile", "../deploy/debian/build.sh"]
+        .map(|path| std::fs::read_to_string(path).expect(path));
+    let words = Vec::from_iter(page.split([' ', '\n', '`']));
+    let commands =
+        words.windows(2).filter(|pair| matches!(pair[0], "recover" | "inspect") && pair[1].starts_with('/'));
+    let directories = Vec::from_iter(commands.map(|pair| pair[1]));
+    assert!(!directories.is_empty());
+    for directory in directories {
+        assert!(image.contains(&format!("FLOTILLA_DATA={directory} ")), "{directory}");
+        assert!(package.contains(&format!(r#"data = "{directory}""#)), "{directory}");
+    }
+}
