@@ -95,6 +95,22 @@ impl DiskError {
         }
     }
 
+    /// Whether a table or cell is not as it was written, although the disk works.
+    pub(crate) fn is_corruption(&self) -> bool {
+        use io::ErrorKind::{InvalidData, UnexpectedEof};
+        match self {
+            Self::Io { error, .. } => matches!(error.kind(), InvalidData | UnexpectedEof),
+            Self::Damaged { .. } | Self::Missing(_) => true,
+            _ => false,
+        }
+    }
+
+    /// Whether the device failed, as it does at a bad sector.
+    pub(crate) fn is_device_error(&self) -> bool {
+        use rustix::io::Errno;
+        matches!(self, Self::Io { error, .. } if Errno::from_io_error(error) == Some(Errno::IO))
+    }
+
     /// Whether the device or the user's quota is full.
     pub fn is_full(&self) -> bool {
         use io::ErrorKind::{QuotaExceeded, StorageFull};

@@ -284,6 +284,15 @@ pub enum StorageError {
 }
 
 impl StorageError {
+    /// Whether stored data is not as it was written, although the disk works.
+    pub(crate) fn is_corruption(&self) -> bool {
+        match self {
+            Self::Disk(error) => error.is_corruption(),
+            Self::Damaged { .. } | Self::Lost { .. } | Self::Snapshot { .. } => true,
+            _ => false,
+        }
+    }
+
     /// Whether the disk was out of space.
     pub fn is_full(&self) -> bool {
         match self {

@@ -1,7 +1,7 @@
 //! One Raft group as the rest of flotilla sees it: proposals, reads, status and membership changes. Each has a file here;
 //! [`peer`] handles requests from the group's other replicas.
 
-mod activation;
+pub(crate) mod activation;
 mod admission;
 mod bootstrap;
 mod catch_up;

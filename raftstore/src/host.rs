@@ -4,6 +4,7 @@
 //! failure in any of them fails the host for good: a node stops rather than guesses.
 
 mod cluster_id;
+mod damage;
 mod dispatcher;
 mod formation;
 mod links;
@@ -27,19 +28,20 @@ use crate::network::Network;
 use crate::replicas::ReplicaRegistry;
 use crate::runtime::WallClockSource;
 use crate::services::PeerRequestHandler;
-use crate::storage::{NodeIdentity, NodeStorage, StorageStats};
+use crate::storage::{NodeStorage, StorageStats};
 use crate::transport::{
     AdoptedCluster, CallError, HandshakeError, LaneStats, PeerTransport, TransportConfig, TransportServer,
     TransportStats,
 };
 use crate::values::eviction::ValueEvictor;
 use bytes::Bytes;
+use damage::ReplicaDamageState;
 use dispatcher::InboundDispatcher;
 use futures_util::future::{BoxFuture, join_all};
 use node_heartbeats::send_node_heartbeats;
 use proto::{GroupId, Incarnation, NodeId};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 
@@ -71,6 +73,7 @@ pub struct Host {
     replicas: Arc<ReplicaRegistry>,
     dispatcher: Arc<InboundDispatcher>,
     generations: tokio::sync::Mutex<ReplicaGenerationTable>,
+    damage: Mutex<ReplicaDamageState>,
     saved_cluster: tokio::sync::Mutex<Option<AdoptedCluster>>,
     continuity: Arc<DiskRollbackDetector>,
     /// Background tasks that run until the host stops.
@@ -94,7 +97,21 @@ impl Host {
         clock: Arc<dyn WallClockSource>,
     ) -> BoxFuture<'static, Result<Arc<Self>, FatalNodeError>> {
         // Boxed, so that storage and transport are compiled here and not again in every crate that starts a host.
-        Box::pin(Self::start_unboxed(config, disk, network, clock))
+        Box::pin(Self::start_unboxed(config, disk, network, clock, false))
+    }
+
+    /// As [`start`](Self::start), for a node whose replicas others can rebuild: a damaged log or snapshot fails only
+    /// [those replicas](Self::damaged_replicas).
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub fn start_tolerating_damage(
+        config: HostConfig,
+        disk: Arc<dyn Disk>,
+        network: Arc<dyn Network>,
+        clock: Arc<dyn WallClockSource>,
+    ) -> BoxFuture<'static, Result<Arc<Self>, FatalNodeError>> {
+        Box::pin(Self::start_unboxed(config, disk, network, clock, true))
     }
 
     async fn start_unboxed(
@@ -102,16 +119,16 @@ impl Host {
         disk: Arc<dyn Disk>,
         network: Arc<dyn Network>,
         clock: Arc<dyn WallClockSource>,
+        tolerates_damage: bool,
     ) -> Result<Arc<Self>, FatalNodeError> {
         config.raft.validate()?;
         config.transport.validate().map_err(FatalNodeError::Config)?;
-        let identity = NodeIdentity { cluster: config.cluster.clone(), node: config.node };
-        let storage = NodeStorage::open_storage(disk.clone(), identity, config.storage.clone()).await;
-        let storage = storage.map_err(FatalNodeError::from)?;
+        let (storage, damage) = damage::recover_storage(&disk, &config, tolerates_damage).await?;
         let transport =
             PeerTransport::new(config.node, config.cluster.clone(), network, config.transport.clone());
         let (formation, failure) =
             (IncarnationAndInitialMembers::load_or_create(&disk).await?, FatalErrorSignal::new());
+        storage.set_record_owner(formation.incarnation.into());
         let continuity = DiskRollbackDetector::load_detector(
             config.node,
             formation.incarnation,
@@ -159,6 +176,7 @@ impl Host {
             replicas,
             dispatcher,
             generations,
+            damage: Mutex::new(damage),
             saved_cluster,
             continuity,
             tasks,
@@ -233,9 +251,11 @@ impl Host {
         assert!(self.dispatcher.set_services(services), "a host's services are set once");
     }
 
-    /// The groups that have state on this node's disk, in order.
+    /// The groups that have state on this node's disk, damaged or not, in order.
     pub fn stored_groups(&self) -> Vec<GroupId> {
-        self.storage.group_ids()
+        let mut groups = self.quarantined_groups();
+        groups.extend(self.storage.group_ids());
+        groups.into_iter().collect()
     }
 
     /// Sets the address at which other nodes reach this one. It is sent on every connection, so that peers find the node

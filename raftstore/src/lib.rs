@@ -25,7 +25,8 @@
 //!   have taken effect: "unknown" means that it may, everything else that it did not and will not.
 //! - [`Group::read`] sees every command acknowledged before it was called, on the leader or, through
 //!   [`Group::read_following`], on any replica; neither trusts a clock.
-//! - A node whose disk fails or is corrupt stops and reports why ([`Host::failed`]).
+//! - A node whose disk fails or is corrupt stops and reports why ([`Host::failed`]). A damaged replica keeps its data until a
+//!   quorum without it has replaced it ([`Host::start_tolerating_damage`], [`Host::request_replacement`]).
 //! - A node whose disk fills up keeps serving reads, deletes and consensus, and rejects new data ([`Group::admit`]) until
 //!   there is space again.
 //! - Membership changes run while the group serves requests ([`Group::add_learner`], [`Group::promote`], [`Group::remove`]),

@@ -7,6 +7,7 @@
 
 mod history;
 
+use crate::amnesia::damaged_log::load_quarantine;
 use crate::amnesia::evidence::RollbackEvidence;
 use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::consensus::commands::decode_commands;
@@ -19,7 +20,8 @@ use crate::machine::tiered::ColdValue;
 use crate::machine::{ApplyContext, Machine};
 use crate::storage::NodeIdentity;
 use crate::storage::log::index::LogEntryRun;
-use crate::storage::log::record::index_after;
+use crate::storage::log::quarantine::LogQuarantine;
+use crate::storage::log::record::{RecordOwner, index_after};
 use crate::storage::log::salvage::SalvagedLog;
 use crate::storage::log::segment::{RecordReader, segment_name};
 use crate::storage::log::state::DurableLogState;
@@ -133,7 +135,19 @@ impl OfflineDisk {
 
     pub(crate) async fn read(copy: Arc<dyn Disk>) -> Result<Self, StorageError> {
         let identity = NodeIdentity::load(&*copy)?;
-        let SalvagedLog { groups, mut damage, sequence, .. } = SalvagedLog::read(&*copy).await?;
+        let mut damage = Vec::new();
+        let formation = IncarnationAndInitialMembers::load(&copy).await.unwrap_or_else(|error| {
+            damage.push(error.to_string());
+            None
+        });
+        let incarnation = formation.map(|it| it.incarnation);
+        let quarantine = load_quarantine(&copy, incarnation).await.unwrap_or_else(|error| {
+            damage.push(error.to_string());
+            LogQuarantine::default()
+        });
+        let SalvagedLog { groups, damage: log_damage, sequence, .. } =
+            SalvagedLog::read(&*copy, incarnation.map(RecordOwner::from), &quarantine).await?;
+        damage.extend(log_damage);
         for (group, log) in &groups {
             let next = replayable_runs(log)
                 .last()
@@ -142,11 +156,7 @@ impl OfflineDisk {
                 damage.push(format!("entries {next} to {last} of {group} cannot be replayed"));
             }
         }
-        let formation = IncarnationAndInitialMembers::load(&copy).await.unwrap_or_else(|error| {
-            damage.push(error.to_string());
-            None
-        });
-        let (incarnation, mut evidence) = (formation.map(|it| it.incarnation), None);
+        let mut evidence = None;
         if let Some(incarnation) = incarnation {
             // A damaged log may have lost its end, which is no rollback.
             let record = if damage.is_empty() { sequence } else { u64::MAX };

@@ -9,7 +9,7 @@
 //!
 //! This relies on [`Disk`] for durability and nothing else, and on openraft for calling each group's log in
 //! turn. It must never acknowledge what was not synced, never retry on a file after an error (the storage stops
-//! with the first, see [`NodeStorage::watch_failure`]), and never start on a log that lost something it acknowledged.
+//! with the first, see [`NodeStorage::watch_failure`]), and never run a replica on a log that lost something it acknowledged.
 
 mod identity;
 pub(crate) mod log;
@@ -34,7 +34,8 @@ use crate::values::file::SharedValueFileState;
 use crate::values::store::NodeValueState;
 use log::GroupLog;
 use log::queue::LogWriteQueue;
-use log::recovery::{LogRecoveryResult, replay_log};
+use log::record::RecordOwner;
+use log::recovery::{LogRecoveryOptions, LogRecoveryResult, replay_log};
 use log::state::GroupStorage;
 use log::writer::LogWriter;
 use proto::GroupId;
@@ -53,16 +54,18 @@ pub(crate) struct NodeStorage {
 }
 
 impl NodeStorage {
-    /// Recovers the state on `disk`, or initializes an empty disk, and starts the log writer. Called within a runtime.
+    /// Recovers the state on `disk`, or initializes an empty disk, and starts the log writer. Called within a runtime. Also
+    /// returns the tables and value files that the quarantine keeps.
     ///
     /// # Errors
     /// [`StorageError`] if the disk belongs to another node or cluster, was written by a newer build, is damaged, or lost
     /// something that was acknowledged. Nothing was written or removed then.
-    pub(crate) async fn open_storage(
+    pub(crate) async fn recover(
         disk: Arc<dyn Disk>,
         identity: NodeIdentity,
         config: StorageConfig,
-    ) -> Result<Self, StorageError> {
+        options: LogRecoveryOptions,
+    ) -> Result<(Self, Vec<String>), StorageError> {
         config.validate().map_err(StorageError::Refused)?;
         let queue = Arc::new(LogWriteQueue::new(config.queue_bytes_max));
         let woken = Arc::clone(&queue);
@@ -76,10 +79,11 @@ impl NodeStorage {
                 (Arc::clone(&disk), Arc::clone(&bin), Arc::clone(&values), config.clone());
             async move {
                 identity.verify_or_write(&*disk)?;
-                replay_log(&disk, &bin, &values, &config)
+                replay_log(&disk, &bin, &values, &config, &options)
             }
         };
-        let LogRecoveryResult { groups, next_snapshot, log } = run_blocking_io(&disk, work).await??;
+        let LogRecoveryResult { groups, next_snapshot, log, quarantined } =
+            run_blocking_io(&disk, work).await??;
         let shared = SharedStorage::new(disk, config, queue, bin, values, groups, next_snapshot);
         let has_value_files = |group: &Arc<GroupStorage>| {
             group.lock_state().durable.snapshot.as_ref().is_some_and(|it| !it.value_files().is_empty())
@@ -99,7 +103,27 @@ impl NodeStorage {
             bytes = stats.segment_bytes,
             "log recovered"
         );
-        Ok(storage)
+        Ok((storage, quarantined))
+    }
+
+    /// [`recover`](Self::recover) for a disk that no host has used.
+    #[cfg(test)]
+    pub(crate) async fn open_storage(
+        disk: Arc<dyn Disk>,
+        identity: NodeIdentity,
+        config: StorageConfig,
+    ) -> Result<Self, StorageError> {
+        Ok(Self::recover(disk, identity, config, LogRecoveryOptions::default()).await?.0)
+    }
+
+    /// Sets the owner of new records; call it once.
+    pub(crate) fn set_record_owner(&self, owner: RecordOwner) {
+        assert!(self.handle.shared.owner.set(owner).is_ok(), "the host sets the owner of its records once");
+    }
+
+    /// Removes tables and value files that have left the quarantine.
+    pub(crate) fn schedule_removal(&self, names: Vec<String>) {
+        self.handle.shared.bin.schedule_removal(names.into_iter());
     }
 
     /// The log of a group; every handle to it is the same log. Only one of them may write.

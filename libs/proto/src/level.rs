@@ -77,6 +77,9 @@ impl FormatLevel {
     /// Paused automations, and batches of a restore, which pass the rules of spaces.
     pub const GUARDED_RESTORES: Self = Self(5);
 
+    /// Snapshot transfers that resume after a lost connection.
+    pub const SNAPSHOT_RESUMPTION: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }

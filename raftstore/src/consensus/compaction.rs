@@ -285,6 +285,7 @@ impl LogCompactor {
         // Check once at startup: the replayed log may already warrant a snapshot.
         loop {
             self.release_cached_entries();
+            self.replace_damaged_snapshot();
             let mut sizes = self.replica_sizes();
             let is_low = *low.borrow_and_update();
             let comes = turn.should_snapshot(
@@ -333,6 +334,15 @@ impl LogCompactor {
                 () = sleep_aligned(if is_low { LOW_SPACE_CHECK_INTERVAL } else { IDLE_CHECK_INTERVAL }) => {}
             }
             tokio::time::sleep(BUSY_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Asks for a new snapshot if a transfer has found the current one damaged: the machine still has all of its data.
+    fn replace_damaged_snapshot(&self) {
+        if let Some(damage) = self.snapshots.current_snapshot().and_then(|snapshot| snapshot.damage())
+            && !self.shared.values.wants_snapshot.send_replace(true)
+        {
+            tracing::error!(%damage, "the replica writes its snapshot again; check this disk");
         }
     }
 

@@ -9,11 +9,12 @@ use super::{Group, ReplicaJoinMode};
 use crate::codec::{decode_stored_membership, encode_stored_membership};
 use crate::machine::Machine;
 use crate::services;
+use crate::transport::PeerTransport;
 use crate::types::StoredMembership;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
-use proto::NodeId;
+use proto::{GroupId, NodeId};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -58,19 +59,14 @@ impl<M: Machine + ?Sized> Group<M> {
         let (group, transport) = (self.id(), &self.inner.transport);
         loop {
             sleep(MEMBERSHIP_QUERY_INTERVAL).await;
-            let question = encode_group_request(group);
-            let requests = transport.known_nodes().into_iter().map(|node| {
-                let call =
-                    transport.call_peer_service(node, "", services::MEMBERS, question.clone(), REPLY_TIMEOUT);
-                async move { decode_stored_membership(&mut call.await.ok()?).ok() }
-            });
+            let known = fetch_committed_memberships(transport, group).await;
             let is_later = |reported: &StoredMembership| {
                 let mut members = reported.membership().nodes();
                 members.all(|(_, member)| member.replica.has_lineage_of(self.inner.replica))
                     && *reported.log_id() > view.at
                     && reported.membership().voter_ids().next().is_some()
             };
-            let later = join_all(requests).await.into_iter().flatten().filter(is_later);
+            let later = known.into_iter().filter(is_later);
             let Some(reported) = later.max_by_key(|reported| *reported.log_id()) else { continue };
             let others = reported.membership().nodes().filter(|(node, _)| **node != self.inner.node.0);
             others.for_each(|(node, member)| transport.set_peer_address(NodeId(*node), &member.address.peer));
@@ -88,4 +84,17 @@ impl<M: Machine + ?Sized> Group<M> {
         encode_stored_membership(&mut bytes, &metrics.borrow_watched().committed_membership_config);
         bytes.freeze()
     }
+}
+
+/// The committed memberships that the other nodes' replicas of `group` know.
+pub(crate) async fn fetch_committed_memberships(
+    transport: &PeerTransport,
+    group: GroupId,
+) -> Vec<StoredMembership> {
+    let question = encode_group_request(group);
+    let requests = transport.known_nodes().into_iter().map(|node| {
+        let call = transport.call_peer_service(node, "", services::MEMBERS, question.clone(), REPLY_TIMEOUT);
+        async move { decode_stored_membership(&mut call.await.ok()?).ok() }
+    });
+    join_all(requests).await.into_iter().flatten().collect()
 }

@@ -151,7 +151,7 @@ impl<M: Machine + ?Sized> Group<M> {
         Some(unchanged.view.membership.nodes().map(|(node, _)| NodeId(*node)).collect_set())
     }
 
-    /// Which of these members are lost: their nodes have dropped the replicas that the group relies on, and have newer ones.
+    /// Which of these members are lost: their nodes name other replicas than those that the group relies on.
     /// A node that does not reply by `deadline` is not reported: it may return with its replica.
     pub async fn query_lost_members(&self, nodes: &BTreeSet<NodeId>, deadline: Duration) -> BTreeSet<NodeId> {
         let Ok((view, _)) = self.membership_and_is_settled().await else { return BTreeSet::new() };
@@ -165,10 +165,11 @@ impl<M: Machine + ?Sized> Group<M> {
                 .call_peer_service(node, peer, services::REPLICA, question, deadline)
                 .await;
             let present = decode_replica_reply(answer.ok()?).ok()?;
-            // For a different disk, the controller's map decides whether it has replaced this one.
-            let is_later = present.incarnation == known.replica.incarnation
-                && present.generation > known.replica.generation;
-            (is_later && !is_on(Mutation::CountOnDroppedReplicas)).then_some(node)
+            // For a different disk, the controller's map decides whether it has replaced this one. An earlier generation
+            // is a damaged replica that was repaired after it had named its successor.
+            let is_other = present.incarnation == known.replica.incarnation
+                && present.generation != known.replica.generation;
+            (is_other && !is_on(Mutation::CountOnDroppedReplicas)).then_some(node)
         });
         join_all(requests).await.into_iter().flatten().collect_set()
     }

@@ -14,9 +14,11 @@ use crate::mutation::{Mutation, is_on};
 use crate::replicas::{HostedReplica, ReplicaRegistry};
 use crate::services::{self, PeerRequestHandler};
 use crate::transport::{CallRejection, InboundHandler, PeerTransport, RaftMessageHandler};
+use crate::types::ReplicaIncarnationId;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use proto::{GroupId, NodeId};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
@@ -27,6 +29,8 @@ pub(super) struct InboundDispatcher {
     pub(super) formation: Arc<RwLock<IncarnationAndInitialMembers>>,
     /// Shared with each call of [`Host::form`](super::Host::form) that waits for the other initial members.
     forming: Arc<()>,
+    /// The ids of the replicas that will replace damaged ones; see [`super::damage`].
+    pub(super) successors: RwLock<BTreeMap<GroupId, ReplicaIncarnationId>>,
     pub(super) refusing: Arc<PeerShortages>,
     /// The disk positions that peers have reported.
     pub(super) witness: Arc<PeerDiskWitness>,
@@ -50,6 +54,7 @@ impl InboundDispatcher {
             replicas,
             formation: Arc::new(RwLock::new(formation)),
             forming: Arc::default(),
+            successors: RwLock::default(),
             refusing: Arc::default(),
             witness: Arc::new(witness),
             services: OnceLock::new(),
@@ -97,6 +102,10 @@ impl InboundDispatcher {
 
     /// Returns this node's replica id to a leader that wants to add it as a member.
     fn handle_replica_id_request(&self, question: Bytes) -> Result<Bytes, CallRejection> {
+        let group = membership::decode_group_request(question.clone()).ok();
+        if let Some(successor) = group.and_then(|group| read_lock(&self.successors).get(&group).copied()) {
+            return Ok(membership::encode_replica_reply(successor));
+        }
         let silent = || CallRejection::Unavailable("the replica does not take part in its group yet".into());
         let replica = self.requested_replica(question)?;
         if self.replicas.is_opening_or_dropping(replica.group_id())

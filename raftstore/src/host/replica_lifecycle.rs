@@ -95,6 +95,9 @@ impl Host {
         if self.replicas.find_by_group(id).is_some() {
             return Err(failed("it runs on this node already".into()));
         }
+        if let Some(cause) = self.replica_damage(id) {
+            return Err(failed(cause));
+        }
         let generation = self.prepare_generation(id).await?;
         let replica = ReplicaIncarnationId { incarnation: self.incarnation(), generation };
         let raft_config = &self.config.raft;
@@ -266,6 +269,11 @@ impl Host {
         Ok(())
     }
 
+    /// Whether this disk has dropped a replica of `id`.
+    pub async fn has_dropped_replica(&self, id: GroupId) -> bool {
+        self.generations.lock().await.generation(id).number > 0
+    }
+
     /// The lineage of this node's replica of `id`, or of its next one; 0 unless one was [begun](Self::begin_lineage).
     pub async fn group_lineage(&self, id: GroupId) -> u32 {
         (self.generations.lock().await.generation(id).number >> LINEAGE_SHIFT) as u32
@@ -306,13 +314,17 @@ impl Host {
         let id = claim.group_id();
         let hosted = self.replicas.find_by_group(id);
         let mut generation = self.generations.lock().await.generation(id);
-        if hosted.is_none() && generation.forgotten && !self.storage.group_ids().contains(&id) {
+        if hosted.is_none() && generation.forgotten && !self.stored_groups().contains(&id) {
             return Ok(());
         }
         if generation.forgotten {
             generation = DroppedGroupGeneration { number: generation.number + 1, forgotten: false };
         }
         self.persist_generation(id, generation).await?;
+        if self.is_quarantine_pending() {
+            // There is no log to erase it in. It stays among the damaged replicas.
+            return Ok(());
+        }
         // It stays registered until it is erased: after a cancellation half-way it can only be dropped again, not opened.
         if let Some(hosted) = hosted {
             hosted.shutdown().await;
@@ -338,7 +350,9 @@ impl Host {
         id: GroupId,
         generation: DroppedGroupGeneration,
     ) -> Result<(), FatalNodeError> {
+        let damage = self.replica_damage(id);
         self.storage.erase_group(id).await.map_err(FatalNodeError::from)?;
+        self.release_damaged_replica(id, damage).await?;
         self.generations
             .lock()
             .await

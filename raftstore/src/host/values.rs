@@ -9,6 +9,9 @@ impl Host {
     /// that level cannot open the disk afterwards.
     pub fn raise_format_level(&self, level: FormatLevel) {
         self.storage.value_store().raise_format_level(level);
+        if level >= FormatLevel::SNAPSHOT_RESUMPTION {
+            self.transport.enable_snapshot_resumption();
+        }
     }
 
     /// Lets [tiered machines](crate::TieredMachine) move values to files, for good. Earlier releases cannot open the disk afterwards;

@@ -5,6 +5,7 @@
 //! for replay, and [`relocate_live_entries`] for reclaiming disk space.
 
 pub(crate) mod index;
+pub(crate) mod quarantine;
 pub(crate) mod queue;
 pub(crate) mod record;
 pub(crate) mod recovery;

@@ -3,7 +3,7 @@
 //! ```text
 //! manifest   version u8 (1) · number u64 · meta (see codec) · parts u32 · values u64 · pieces u64 · bytes u64
 //!            version 2, for a snapshot that refers to value files, adds: their values' bytes u64 · count u32 · numbers u32
-//!            version 3, from level 5 on, has each file's id u32 after its number
+//!            version 3, from level 5 on, has each file's id u32 after its number, and ends with the snapshot's id u32
 //! ```
 
 use crate::codec::{DecodeError, decode_snapshot_meta, encode_snapshot_meta, take_u8, take_u32, take_u64};
@@ -21,6 +21,8 @@ const FILE_IDS_VERSION: u8 = 3;
 pub(crate) struct SnapshotManifest {
     /// Rises with each snapshot of the group.
     pub(crate) number: u64,
+    /// Drawn at random, and covered by the checksums in its tables, so that no other snapshot's pass for them. 0 below level 5.
+    pub(crate) id: u32,
     pub(crate) meta: SnapshotMeta,
     pub(crate) parts: u32,
     /// Values in all parts.
@@ -37,7 +39,7 @@ pub(crate) struct SnapshotManifest {
 impl SnapshotManifest {
     /// The oldest version that can describe the snapshot.
     fn version(&self) -> u8 {
-        if self.value_files.iter().any(|(_, id)| *id != ValueFileId::NONE) {
+        if self.id != 0 || self.value_files.iter().any(|(_, id)| *id != ValueFileId::NONE) {
             return FILE_IDS_VERSION;
         }
         if self.value_files.is_empty() { VERSION } else { VALUE_FILES_VERSION }
@@ -61,6 +63,9 @@ impl SnapshotManifest {
                     into.put_u32_le(id.0);
                 }
             }
+        }
+        if version >= FILE_IDS_VERSION {
+            into.put_u32_le(self.id);
         }
     }
 
@@ -89,6 +94,9 @@ impl SnapshotManifest {
                 };
                 manifest.value_files.push((number, id));
             }
+        }
+        if version >= FILE_IDS_VERSION {
+            manifest.id = take_u32(from, "manifest")?;
         }
         if manifest.version() != version {
             return Err(DecodeError { what: "manifest", why: "it lacks what its version adds" });
@@ -144,11 +152,12 @@ mod tests {
         assert_eq!(bytes, [&[2], &want[1..], &[6, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 9, 0, 0, 0]].concat());
         assert_eq!(SnapshotManifest::decode(&mut bytes.into()).as_ref(), Ok(&manifest));
         let (manifest, mut bytes) =
-            (SnapshotManifest { value_files: vec![(9, ValueFileId(8))], ..manifest }, Vec::new());
+            (SnapshotManifest { id: 258, value_files: vec![(9, ValueFileId(8))], ..manifest }, Vec::new());
         manifest.encode(&mut bytes);
         assert_eq!(
             bytes,
-            [&[3], &want[1..], &[6, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 9, 0, 0, 0, 8, 0, 0, 0]].concat()
+            [&[3], &want[1..], &[6, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 9, 0, 0, 0, 8, 0, 0, 0, 2, 1, 0, 0]]
+                .concat()
         );
         assert_eq!(SnapshotManifest::decode(&mut bytes.into()), Ok(manifest));
     }

@@ -2,6 +2,7 @@
 //! that stopped them, if any.
 
 use super::log::queue::{LogWriteQueue, QueuedWrite};
+use super::log::record::RecordOwner;
 use super::log::segment::OpenSegmentCache;
 use super::log::state::{GroupLogState, GroupStorage};
 use super::snapshot_tables::TableRemovalQueue;
@@ -13,7 +14,7 @@ use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::values::file::SharedValueFileState;
 use crate::values::store::NodeValueState;
-use proto::GroupId;
+use proto::{FormatLevel, GroupId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -46,6 +47,8 @@ pub(crate) struct SharedStorage {
     pub(crate) counters: StorageCounters,
     pub(crate) reserve: Arc<DiskReserve>,
     pub(crate) values: Arc<NodeValueState>,
+    /// Set before the first write.
+    pub(super) owner: OnceLock<RecordOwner>,
     /// The source of each group's data size.
     machines: OnceLock<MachineSizeGetter>,
     groups: Mutex<BTreeMap<GroupId, Arc<GroupStorage>>>,
@@ -87,6 +90,7 @@ impl SharedStorage {
                 open_segments: OpenSegmentCache::new(Arc::clone(&disk)),
                 values: NodeValueState::new(values, Arc::clone(&reserve), stop),
                 reserve,
+                owner: OnceLock::new(),
                 machines: OnceLock::new(),
                 disk,
                 config,
@@ -107,6 +111,11 @@ impl SharedStorage {
         data_bytes: impl Fn(GroupId) -> Option<u64> + Send + Sync + 'static,
     ) -> bool {
         self.machines.set(MachineSizeGetter(Box::new(data_bytes))).is_ok()
+    }
+
+    /// The owner that new records name; `None` below level 5.
+    pub(crate) fn record_owner(&self) -> Option<RecordOwner> {
+        self.owner.get().copied().filter(|_| self.values.format_level() >= FormatLevel::FILE_IDS)
     }
 
     pub(crate) fn get_or_create_group(&self, id: GroupId) -> Arc<GroupStorage> {

@@ -10,7 +10,7 @@ use crate::values::file::ValueFiles;
 use proto::GroupId;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use tokio::sync::watch;
 
 /// A finished snapshot. As long as a handle to it is held, it can be read.
@@ -32,6 +32,8 @@ pub(crate) struct StoredSnapshot {
     value_files: Mutex<ValueFiles>,
     /// Set once no more of it may be sent to peers.
     withdrawn: watch::Sender<bool>,
+    /// The first damage that was found in its tables.
+    damage: OnceLock<StorageError>,
 }
 
 impl StoredSnapshot {
@@ -58,6 +60,7 @@ impl SnapshotHandle {
             tables,
             value_files: Mutex::new(value_files),
             withdrawn: watch::Sender::new(false),
+            damage: OnceLock::new(),
         };
         Self { meta, bytes, splitter: None, stored: Arc::new(stored) }
     }
@@ -97,11 +100,18 @@ impl SnapshotHandle {
         let mut parts = (0..stored.manifest.parts).map(|part| stored.tables.part_table_name(part));
         match parts.find(|name| !tables.contains(name)) {
             None => Ok(()),
-            Some(name) => Err(StorageError::Snapshot {
-                snapshot: format!("{:?}", stored.tables),
-                why: format!("{name} is missing"),
-            }),
+            Some(name) => Err(self.report_damage(format!("{name} is missing"))),
         }
+    }
+
+    /// The damage that a start or a reader has found, if any.
+    pub(crate) fn damage(&self) -> Option<StorageError> {
+        self.stored.damage.get().cloned()
+    }
+
+    pub(super) fn report_damage(&self, why: String) -> StorageError {
+        let error = || StorageError::Snapshot { snapshot: format!("{:?}", self.stored.tables), why };
+        self.stored.damage.get_or_init(error).clone()
     }
 
     /// Resolves once the snapshot must no longer be sent.

@@ -46,7 +46,8 @@ pub(crate) trait SnapshotChunkReader: Send {
     fn wait_for_withdrawal(&self) -> BoxFuture<'static, ()>;
 }
 
-/// Why a [`SnapshotChunkReader`] cannot go on, although a later snapshot will be readable. Any other error stops the node.
+/// Why a [`SnapshotChunkReader`] cannot go on, although a later snapshot will be readable. Any other error but damage
+/// stops the node.
 #[derive(Debug, thiserror::Error)]
 #[error("the snapshot cannot be sent yet: {0}")]
 pub(crate) struct SnapshotUnavailable(pub(crate) String);
@@ -98,7 +99,7 @@ impl SnapshotSendContext {
     /// Sends the snapshot and waits until it is installed or refused.
     ///
     /// # Errors
-    /// openraft's, by what it does next: a snapshot that cannot be read stops the node, the rest is tried again
+    /// openraft's, by what it does next: a disk that fails stops the node, the rest is tried again
     /// from the start.
     pub(crate) async fn send_snapshot(
         self,
@@ -304,7 +305,11 @@ fn protocol_error(why: String) -> StreamError {
 }
 
 fn snapshot_read_error(error: &io::Error) -> StreamError {
-    if error.get_ref().is_some_and(|error| error.is::<SnapshotUnavailable>()) {
+    // The compactor replaces a damaged snapshot by a copy of the machine.
+    let stored = error.get_ref().and_then(|error| error.downcast_ref::<crate::error::StorageError>());
+    if stored.is_some_and(|error| error.is_corruption())
+        || error.get_ref().is_some_and(|error| error.is::<SnapshotUnavailable>())
+    {
         return rejected_error(error.to_string());
     }
     StreamError::Failed(Box::new(

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! part       version u8 (1) · sequence u64 · part u16 · parts u16 · CRC-32 u32 · body
+//!            version 2, from level 5 on, has its owner u64 before the body
 //! body       the parts' bodies, joined, are operations until the end:
 //! operation  group u64 · kind u8 · length u32 · payload
 //!
@@ -29,12 +30,14 @@ use crate::disk::VALUE_BYTES_MAX;
 use crate::storage::manifest::SnapshotManifest;
 use crate::types::{Entry, LogId, Payload, Vote};
 use bytes::{BufMut, Bytes};
-use proto::GroupId;
+use proto::{GroupId, Incarnation};
 
 const VERSION: u8 = 1;
+const OWNER_VERSION: u8 = 2;
+const OWNER_BYTES: usize = 8;
 const PART_HEADER: usize = 1 + 8 + 2 + 2 + 4;
 const CRC_AT: usize = PART_HEADER - 4;
-const BODY_BYTES_MAX: usize = VALUE_BYTES_MAX - PART_HEADER;
+const BODY_BYTES_MAX: usize = VALUE_BYTES_MAX - PART_HEADER - OWNER_BYTES;
 
 /// One operation's size excluding its payload.
 pub(crate) const OPERATION_OVERHEAD: usize = 8 + 1 + 4;
@@ -44,6 +47,17 @@ const RECORD_BYTES_MAX: usize = BODY_BYTES_MAX * u16::MAX as usize;
 
 // One operation may exceed the batch limit and must still fit in a record.
 const _: () = assert!(2 * crate::config::QUEUE_BYTES_MAX <= RECORD_BYTES_MAX);
+
+/// The disk that wrote a record: the low half of its incarnation. Nodes number their segments and records alike, so nothing else
+/// tells a peer's segment or journal from their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RecordOwner(u64);
+
+impl From<Incarnation> for RecordOwner {
+    fn from(disk: Incarnation) -> Self {
+        Self(disk.0 as u64)
+    }
+}
 
 /// One write of a group. Most are entries, which are on the heap; rare large variants are boxed too.
 #[derive(Clone, Debug, PartialEq)]
@@ -199,11 +213,15 @@ impl RecordEncoder {
     }
 
     /// The record's parts, in order, each with its number in the table.
-    pub(crate) fn parts(&self, sequence: u64) -> impl Iterator<Item = (u64, Vec<u8>)> {
+    pub(crate) fn parts(
+        &self,
+        sequence: u64,
+        owner: Option<RecordOwner>,
+    ) -> impl Iterator<Item = (u64, Vec<u8>)> {
         let parts = self.body.chunks(BODY_BYTES_MAX);
         let count = u16::try_from(parts.len()).expect("a batch is bounded far below 65,535 parts");
         parts.zip(0u16..).map(move |(body, part)| {
-            (part_table_key(sequence, part), encode_part(sequence, part, count, body))
+            (part_table_key(sequence, part), encode_part(sequence, part, count, owner, body))
         })
     }
 }
@@ -213,13 +231,16 @@ pub(crate) fn part_table_key(sequence: u64, part: u16) -> u64 {
     (sequence << 16) | u64::from(part)
 }
 
-fn encode_part(sequence: u64, part: u16, parts: u16, body: &[u8]) -> Vec<u8> {
-    let mut value = Vec::with_capacity(PART_HEADER + body.len());
-    value.put_u8(VERSION);
+fn encode_part(sequence: u64, part: u16, parts: u16, owner: Option<RecordOwner>, body: &[u8]) -> Vec<u8> {
+    let mut value = Vec::with_capacity(PART_HEADER + OWNER_BYTES + body.len());
+    value.put_u8(if owner.is_some() { OWNER_VERSION } else { VERSION });
     value.put_u64_le(sequence);
     value.put_u16_le(part);
     value.put_u16_le(parts);
     value.put_u32_le(0);
+    if let Some(owner) = owner {
+        value.put_u64_le(owner.0);
+    }
     value.put_slice(body);
     let crc = part_crc(&value).to_le_bytes();
     value[CRC_AT..PART_HEADER].copy_from_slice(&crc);
@@ -238,6 +259,7 @@ fn part_crc(value: &[u8]) -> u32 {
 pub(crate) struct RecordPart {
     pub(crate) part: u16,
     pub(crate) parts: u16,
+    pub(crate) owner: Option<RecordOwner>,
     pub(crate) body: Bytes,
 }
 
@@ -258,13 +280,15 @@ pub(crate) fn decode_part(key: u64, mut value: Bytes) -> Result<RecordPart, Deco
     if take_u32(&mut value, "record")? != crc {
         return refuse("checksum does not match");
     }
-    if version != VERSION {
-        return refuse("unknown version");
-    }
+    let owner = match version {
+        VERSION => None,
+        OWNER_VERSION => Some(RecordOwner(take_u64(&mut value, "record")?)),
+        _ => return refuse("unknown version"),
+    };
     if key != part_table_key(sequence, part) || part >= parts {
         return refuse("record part is in the wrong position");
     }
-    Ok(RecordPart { part, parts, body: value })
+    Ok(RecordPart { part, parts, owner, body: value })
 }
 
 /// The operations of a whole record's body, one after another.
@@ -368,13 +392,21 @@ mod tests {
     /// The layout does not drift: the part's header, the operation's header, and each kind's payload.
     #[test]
     fn golden_bytes() {
-        let (key, part) = write(&[LogWriteOperation::Purge(id(2, 3))]).parts(258).next().unwrap();
+        let (key, part) = write(&[LogWriteOperation::Purge(id(2, 3))]).parts(258, None).next().unwrap();
         assert_eq!(key, 258 << 16);
         let body = [9, 0, 0, 0, 0, 0, 0, 0, 4, 16, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0];
         let header = [1, 2, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0];
         assert_eq!(part[..13], header);
         assert_eq!(part[13..17], crc32fast::hash(&[&header[..], &body].concat()).to_le_bytes());
         assert_eq!(part[17..], body);
+
+        let owner = Some(RecordOwner::from(Incarnation((1 << 64) + 7)));
+        let (_, part) = write(&[LogWriteOperation::Purge(id(2, 3))]).parts(258, owner).next().unwrap();
+        assert_eq!((part[0], &part[1..13]), (2, &header[1..]));
+        assert_eq!(part[13..17], crc32fast::hash(&[&part[..13], &part[17..]].concat()).to_le_bytes());
+        assert_eq!(part[17..25], [7, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(part[25..], body);
+        assert_eq!(decode_part(key, part.into()).unwrap().owner, owner);
 
         let payload = |operation: &LogWriteOperation| {
             let mut bytes = Vec::new();
@@ -399,7 +431,7 @@ mod tests {
         operations.push(LogWriteOperation::Append((0..5).map(|index| entry(index, 100_000)).collect()));
         let record = write(&operations);
         let mut body = Vec::new();
-        for (number, (key, value)) in (0..).zip(record.parts(5)) {
+        for (number, (key, value)) in (0..).zip(record.parts(5, None)) {
             assert!(value.len() <= VALUE_BYTES_MAX);
             let part = decode_part(key, value.into()).unwrap();
             assert_eq!((key >> 16, part.part, part.parts), (5, number, 6));
@@ -417,7 +449,7 @@ mod tests {
     /// No flipped bit, no cut and no other place goes unnoticed.
     #[test]
     fn damage_is_refused() {
-        let (key, part) = write(&every_operation()).parts(258).next().unwrap();
+        let (key, part) = write(&every_operation()).parts(258, None).next().unwrap();
         for bit in 0..part.len() * 8 {
             let mut damaged = part.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);

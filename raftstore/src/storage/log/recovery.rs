@@ -1,6 +1,7 @@
 //! Replays the log when a node starts, and verifies that it is complete.
 //!
-//! Segments are read in order, record by record, keeping only the indexes and the tail in memory. A node starts only if
+//! Segments are read in order, record by record, keeping only the indexes and the tail in memory. Replicas run on a log only if
+//! - this disk wrote every record;
 //! - the sequences of the records rise by one, over all segments;
 //! - each segment's first record names the segment, and its checkpoints agree with what was read before;
 //! - in each group the entries follow one another up to the last that is known;
@@ -11,8 +12,9 @@
 //! older segment, and is recognised by what follows it.
 
 use super::index::SegmentUsageTable;
-use super::record::{LogWriteOperation, OperationDecoder, index_after};
-use super::segment::{LogRecord, RecordReadError, RecordReader, parse_segment_name, segment_name};
+use super::quarantine::LogQuarantine;
+use super::record::{LogWriteOperation, OperationDecoder, RecordOwner, index_after};
+use super::segment::{LogRecord, RecordReadError, RecordReader, segment_name};
 use super::state::{DurableLogState, GroupLogState, GroupStorage, ReplicaLogView, trim_tail_caches};
 use crate::config::StorageConfig;
 use crate::disk::Disk;
@@ -20,11 +22,21 @@ use crate::error::StorageError;
 use crate::storage::manifest::parse_table_name;
 use crate::storage::snapshot_tables::{SnapshotHandle, SnapshotTables, TableRemovalQueue};
 use crate::values::file::SharedValueFileState;
-use proto::GroupId;
+use proto::{FormatLevel, GroupId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::{mem, thread};
+
+/// What the disk's cells say about its log.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LogRecoveryOptions {
+    /// `None` if the disk has no incarnation.
+    pub(crate) owner: Option<RecordOwner>,
+    pub(crate) quarantine: LogQuarantine,
+    /// Whether a snapshot that lacks a table fails only its own replica.
+    pub(crate) tolerates_damage: bool,
+}
 
 /// The result of recovery.
 #[derive(Debug)]
@@ -32,6 +44,8 @@ pub(crate) struct LogRecoveryResult {
     pub(crate) groups: BTreeMap<GroupId, Arc<GroupStorage>>,
     pub(crate) next_snapshot: u64,
     pub(crate) log: LogWriterSegmentState,
+    /// The tables and value files that only the quarantine keeps.
+    pub(crate) quarantined: Vec<String>,
 }
 
 /// Where the log writer resumes.
@@ -39,6 +53,8 @@ pub(crate) struct LogRecoveryResult {
 pub(crate) struct LogWriterSegmentState {
     /// The sequence of the last record.
     pub(crate) sequence: u64,
+    /// The number before that of the first segment.
+    pub(crate) last_quarantined: u64,
     pub(crate) segments: VecDeque<SegmentInfo>,
     pub(crate) ledger: SegmentUsageTable,
 }
@@ -57,15 +73,30 @@ pub(crate) fn replay_log(
     bin: &Arc<TableRemovalQueue>,
     values: &Arc<SharedValueFileState>,
     config: &StorageConfig,
+    options: &LogRecoveryOptions,
 ) -> Result<LogRecoveryResult, StorageError> {
-    let tables = disk.tables()?;
-    let mut segments: Vec<u64> = tables.iter().filter_map(|name| parse_segment_name(name)).collect();
-    segments.sort_unstable();
-    let mut replay = LogReplayState { tail_bytes_max: config.tail_bytes_max, ..LogReplayState::default() };
+    let (tables, quarantine) = (disk.tables()?, &options.quarantine);
+    let end = LogWriterSegmentState {
+        sequence: quarantine.last_sequence,
+        last_quarantined: quarantine.last_segment,
+        ..LogWriterSegmentState::default()
+    };
+    let mut replay = LogReplayState {
+        end,
+        owner: options.owner,
+        tail_bytes_max: config.tail_bytes_max,
+        ..LogReplayState::default()
+    };
+    let (_, segments) = quarantine.split_segments(&tables);
     for_each_segment(&**disk, &segments, |segment, reader| replay.replay_segment(segment, reader))?;
-    replay.check_durable_mark(disk.read_mark()?)?;
+    if !quarantine.is_pending {
+        replay.check_durable_mark(disk.read_mark()?)?;
+    }
     replay.check_log_consistency()?;
-    replay.finish_replay(disk, bin, values, &tables)
+    if replay.has_owned_record {
+        values.raise_format_level(FormatLevel::FILE_IDS);
+    }
+    replay.finish_replay(disk, bin, values, &tables, options)
 }
 
 /// Opens the `segments` for `visit` in order. sled recovers each table that it opens, so a real disk has the next one
@@ -102,6 +133,9 @@ struct LogReplayState {
     expected: Option<u64>,
     /// Whether a complete record was read: from then on, checkpoints must agree with the records before them.
     has_read_record: bool,
+    owner: Option<RecordOwner>,
+    /// Whether a record has named its owner: from then on, all must.
+    has_owned_record: bool,
     /// The damage at the end of the last segment that was read.
     damage: Option<StorageError>,
     tail_bytes_max: usize,
@@ -145,8 +179,15 @@ impl LogReplayState {
     }
 
     fn replay_record(&mut self, segment: u64, record: LogRecord, first: bool) -> Result<(), StorageError> {
-        let LogRecord { sequence, body, bytes } = record;
+        let LogRecord { sequence, owner, body, bytes } = record;
         let refuse = |why: String| RecordReadError::Damaged { sequence, why }.into_storage_error(segment);
+        self.has_owned_record |= owner.is_some();
+        if self.has_owned_record && owner != self.owner {
+            return Err(refuse(match self.owner {
+                Some(_) => "another disk wrote it".into(),
+                None => "the cell formation, which names the disk that wrote it, is missing".into(),
+            }));
+        }
         if let Some(expected) = self.expected.filter(|expected| *expected != sequence) {
             // Damage at the end of the segment before was not the end of the log.
             return Err(self
@@ -228,6 +269,7 @@ impl LogReplayState {
         bin: &Arc<TableRemovalQueue>,
         values: &Arc<SharedValueFileState>,
         tables: &[String],
+        LogRecoveryOptions { quarantine, tolerates_damage, .. }: &LogRecoveryOptions,
     ) -> Result<LogRecoveryResult, StorageError> {
         trim_tail_caches(self.groups.values(), self.tail_bytes_max);
         let (mut current, mut next_snapshot) = (BTreeSet::new(), 1);
@@ -246,24 +288,37 @@ impl LogReplayState {
                 );
                 let files = values.adopt(group.id, &manifest.value_files, &mut unowned_files);
                 let snapshot = SnapshotHandle::new(manifest.clone(), Arc::new(owned), files);
-                snapshot.check_parts_exist(tables)?;
+                if !*tolerates_damage {
+                    snapshot.check_parts_exist(tables)?;
+                }
                 current.insert((group.id, manifest.number));
                 // An empty snapshot has no tables that would reveal its number.
                 next_snapshot = next_snapshot.max(manifest.number + 1);
                 durable.snapshot = Some(snapshot);
             }
         }
-        disk.remove_leftovers()?;
+        if !quarantine.is_pending {
+            disk.remove_leftovers()?;
+        }
+        let mut unused = Vec::from_iter(quarantine.split_segments(tables).0.into_iter().map(segment_name));
         for name in tables {
             let Some((group, number, _)) = parse_table_name(name) else { continue };
             next_snapshot = next_snapshot.max(number + 1);
             if !current.contains(&(group, number)) {
-                tracing::info!(table = name, "removing what is left of an old or unfinished snapshot");
-                disk.remove(name)?;
+                unused.push(name.clone());
             }
         }
-        bin.schedule_removal(unowned_files.into_keys());
-        Ok(LogRecoveryResult { groups: self.groups, next_snapshot, log: self.end })
+        for name in unused.iter().filter(|name| !quarantine.keeps(name)) {
+            tracing::info!(table = name, "removing what is left of an old or unfinished table");
+            disk.remove(name)?;
+        }
+        bin.schedule_removal(unowned_files.keys().filter(|name| !quarantine.keeps(name)).cloned());
+        let quarantined = unused
+            .into_iter()
+            .chain(unowned_files.into_keys())
+            .filter(|name| quarantine.keeps(name))
+            .collect();
+        Ok(LogRecoveryResult { groups: self.groups, next_snapshot, log: self.end, quarantined })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Segments: the tables that hold the log, `log-00000001` and so on, and how records are read from them.
 
 use super::index::LogEntryRun;
-use super::record::{OperationDecoder, decode_part, part_table_key};
+use super::record::{OperationDecoder, RecordOwner, decode_part, part_table_key};
 use crate::disk::{Disk, DiskError, NumberKeyedTable};
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
@@ -46,6 +46,8 @@ pub(crate) enum RecordReadError {
 #[derive(Debug)]
 pub(crate) struct LogRecord {
     pub(crate) sequence: u64,
+    /// `None` below level 5.
+    pub(crate) owner: Option<RecordOwner>,
     pub(crate) body: Bytes,
     /// Its size in the table.
     pub(crate) bytes: u64,
@@ -77,7 +79,7 @@ impl RecordReader {
             return Err(damaged(format!("it begins with part {}", first.part)));
         }
         if first.parts == 1 {
-            return Ok(Some(LogRecord { sequence, body: first.body, bytes }));
+            return Ok(Some(LogRecord { sequence, owner: first.owner, body: first.body, bytes }));
         }
         let mut body = BytesMut::from(&first.body[..]);
         for number in 1..first.parts {
@@ -89,12 +91,12 @@ impl RecordReader {
             }
             bytes += value.len() as u64;
             let part = decode_part(key, value).map_err(|error| damaged(error.to_string()))?;
-            if part.parts != first.parts {
+            if part.parts != first.parts || part.owner != first.owner {
                 return Err(damaged(format!("part {number} belongs to another record")));
             }
             body.extend_from_slice(&part.body);
         }
-        Ok(Some(LogRecord { sequence, body: body.freeze(), bytes }))
+        Ok(Some(LogRecord { sequence, owner: first.owner, body: body.freeze(), bytes }))
     }
 
     /// Whether a part of a later record than `sequence` is there.

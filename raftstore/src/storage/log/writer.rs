@@ -296,7 +296,7 @@ impl LogWriter {
         let mut bytes = 0;
         // A put may have to wait for earlier puts.
         let (pauses, started) = (ProcessPauseStopwatch::start(), Instant::now());
-        for (key, part) in record.parts(sequence) {
+        for (key, part) in record.parts(sequence, self.shared.record_owner()) {
             self.shared.reserve.ensure_log_space(part.len() as u64);
             table.put(key, &part)?;
             bytes += part.len() as u64;
@@ -357,7 +357,7 @@ impl LogWriter {
     }
 
     fn next_segment_number(&self) -> u64 {
-        self.log.segments.back().map_or(0, |segment| segment.number) + 1
+        self.log.segments.back().map_or(self.log.last_quarantined, |segment| segment.number) + 1
     }
 
     /// Closes a full segment's table, which flushes its journals to sled once no replica reads it, and syncs the mark.

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The CRC also covers the group, the snapshot's number and the value's number within the snapshot, so a misplaced value is
-//! detected like a damaged one.
+//! detected like a damaged one. It starts from the id in the snapshot's manifest, so the same holds for a value of another replica.
 
 use crate::disk::VALUE_BYTES_MAX;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -22,12 +22,13 @@ const STREAM_BYTES_MAX: usize = VALUE_BYTES_MAX - HEADER;
 pub(super) struct SnapshotValueId {
     pub(super) group: GroupId,
     pub(super) snapshot: u64,
+    pub(super) snapshot_id: u32,
     pub(super) value: u64,
 }
 
 impl SnapshotValueId {
     fn crc_of_value(self, stream: &[u8]) -> u32 {
-        let mut hasher = crc32fast::Hasher::new();
+        let mut hasher = crc32fast::Hasher::new_with_initial(self.snapshot_id);
         for number in [self.group.0, self.snapshot, self.value] {
             hasher.update(&number.to_le_bytes());
         }
@@ -75,8 +76,8 @@ pub(super) struct SnapshotChunkPacker {
 }
 
 impl SnapshotChunkPacker {
-    pub(super) fn new(group: GroupId, snapshot: u64) -> Self {
-        let next = SnapshotValueId { group, snapshot, value: 0 };
+    pub(super) fn new(group: GroupId, snapshot: u64, snapshot_id: u32) -> Self {
+        let next = SnapshotValueId { group, snapshot, snapshot_id, value: 0 };
         Self { next, stream: BytesMut::new(), pieces: 0, bytes: 0 }
     }
 
@@ -104,6 +105,10 @@ impl SnapshotChunkPacker {
         values
     }
 
+    pub(super) fn snapshot_id(&self) -> u32 {
+        self.next.snapshot_id
+    }
+
     /// How many values were produced.
     pub(super) fn value_count(&self) -> u64 {
         self.next.value
@@ -119,8 +124,8 @@ pub(super) struct SnapshotChunkUnpacker {
 }
 
 impl SnapshotChunkUnpacker {
-    pub(super) fn new(group: GroupId, snapshot: u64) -> Self {
-        let next = SnapshotValueId { group, snapshot, value: 0 };
+    pub(super) fn new(group: GroupId, snapshot: u64, snapshot_id: u32) -> Self {
+        let next = SnapshotValueId { group, snapshot, snapshot_id, value: 0 };
         Self { next, stream: BytesMut::new(), whole: VecDeque::new() }
     }
 
@@ -168,7 +173,7 @@ mod tests {
     /// The layout does not drift.
     #[test]
     fn golden_bytes() {
-        let mut packer = SnapshotChunkPacker::new(GroupId(1), 7);
+        let mut packer = SnapshotChunkPacker::new(GroupId(1), 7, 0);
         packer.push_chunk(b"ab");
         packer.push_chunk(b"");
         let values = packer.take_full_values(true);
@@ -180,6 +185,9 @@ mod tests {
         [1u64, 7, 0].iter().for_each(|number| hashed.extend(number.to_le_bytes()));
         hashed.extend(&value[5..]);
         assert_eq!(value[1..5], crc32fast::hash(&hashed).to_le_bytes());
+        let mut packer = SnapshotChunkPacker::new(GroupId(1), 7, 9);
+        packer.push_chunk(b"ab");
+        assert_eq!(packer.take_full_values(true)[0].1, [1, 109, 229, 57, 207, 2, 0, 0, 0, b'a', b'b']);
     }
 
     proptest! {
@@ -187,7 +195,7 @@ mod tests {
         #[test]
         fn pieces_come_back(sizes in proptest::collection::vec(0usize..300_000, 0..6)) {
             let pieces: Vec<Vec<u8>> = sizes.iter().zip(1u8..).map(|(&size, byte)| vec![byte; size]).collect();
-            let (mut packer, mut unpacker) = (SnapshotChunkPacker::new(GroupId(1), 2), SnapshotChunkUnpacker::new(GroupId(1), 2));
+            let (mut packer, mut unpacker) = (SnapshotChunkPacker::new(GroupId(1), 2, 0), SnapshotChunkUnpacker::new(GroupId(1), 2, 0));
             let mut values = Vec::new();
             for piece in &pieces {
                 packer.push_chunk(piece);
@@ -208,17 +216,17 @@ mod tests {
         /// A flipped bit, a value left out and a value of another snapshot are all refused.
         #[test]
         fn damage_is_refused(bit in 0usize..80, snapshot in 0u64..2, left_out in any::<bool>()) {
-            let mut packer = SnapshotChunkPacker::new(GroupId(1), 2);
+            let mut packer = SnapshotChunkPacker::new(GroupId(1), 2, 0);
             packer.push_chunk(b"hello");
             let (_, mut value) = packer.take_full_values(true).remove(0);
             if snapshot == 0 && !left_out {
                 let at = bit % (value.len() * 8);
                 value[at / 8] ^= 1 << (at % 8);
-                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2).feed_stored_value(0, value.into()).is_err());
+                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2, 0).feed_stored_value(0, value.into()).is_err());
             } else if left_out {
-                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2).feed_stored_value(1, value.into()).is_err());
+                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2, 0).feed_stored_value(1, value.into()).is_err());
             } else {
-                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2 + snapshot).feed_stored_value(0, value.into()).is_err());
+                prop_assert!(SnapshotChunkUnpacker::new(GroupId(1), 2 + snapshot, 0).feed_stored_value(0, value.into()).is_err());
             }
         }
     }

@@ -21,6 +21,7 @@ pub(crate) struct SnapshotReader {
 struct SnapshotReadCursor {
     unpacker: SnapshotChunkUnpacker,
     pieces: u64,
+    bytes: u64,
     part: u32,
     table: Option<OpenTableHandle>,
 }
@@ -28,8 +29,9 @@ struct SnapshotReadCursor {
 impl SnapshotHandle {
     /// Reads the chunks in order, from the first.
     pub(crate) fn open_reader(&self) -> SnapshotReader {
-        let unpacker = SnapshotChunkUnpacker::new(self.tables().group, self.manifest().number);
-        let progress = SnapshotReadCursor { unpacker, pieces: 0, part: 0, table: None };
+        let unpacker =
+            SnapshotChunkUnpacker::new(self.tables().group, self.manifest().number, self.manifest().id);
+        let progress = SnapshotReadCursor { unpacker, pieces: 0, bytes: 0, part: 0, table: None };
         SnapshotReader { snapshot: self.clone(), progress: Some(progress) }
     }
 }
@@ -38,8 +40,12 @@ impl SnapshotReader {
     /// The next chunk; `None` after the last, once the snapshot is verified to be complete.
     ///
     /// # Errors
-    /// [`StorageError::Snapshot`] if a chunk is damaged or missing, or if the disk fails.
+    /// [`StorageError::Snapshot`] if a chunk is damaged or missing, which the snapshot [remembers](SnapshotHandle::damage); or
+    /// if the disk fails.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, StorageError> {
+        if let Some(damage) = self.snapshot.damage() {
+            return Err(damage);
+        }
         let given_up = || StorageError::Refused("an earlier read of the snapshot was given up".into());
         let mut progress = self.progress.take().ok_or_else(given_up)?;
         let piece = loop {
@@ -52,7 +58,12 @@ impl SnapshotReader {
             }
             let snapshot = self.snapshot.clone();
             let work = async move {
-                progress.read_next_values(&snapshot)?;
+                progress.read_next_values(&snapshot).map_err(|error| match error {
+                    StorageError::Disk(error) if error.is_corruption() || error.is_device_error() => {
+                        snapshot.report_damage(error.to_string())
+                    }
+                    error => error,
+                })?;
                 Ok::<_, StorageError>(progress)
             };
             progress = run_blocking_io(&self.snapshot.tables().disk, work)
@@ -76,20 +87,22 @@ impl SnapshotReader {
     }
 
     fn check_all_chunks_read(&self, progress: &SnapshotReadCursor) -> Result<(), StorageError> {
-        let wanted = self.snapshot.manifest().pieces;
-        if progress.pieces == wanted && progress.unpacker.is_empty() {
+        let (pieces, bytes) = (self.snapshot.manifest().pieces, self.snapshot.bytes);
+        if (progress.pieces, progress.bytes) == (pieces, bytes) && progress.unpacker.is_empty() {
             return Ok(());
         }
-        Err(damaged_snapshot_error(
-            &self.snapshot,
-            format!("{} pieces of {wanted} are there", progress.pieces),
-        ))
+        let why =
+            format!("it has {} bytes in {} pieces, not {bytes} in {pieces}", progress.bytes, progress.pieces);
+        Err(self.snapshot.report_damage(why))
     }
 }
 
 impl SnapshotReadCursor {
     fn pop_chunk(&mut self) -> Option<Bytes> {
-        self.unpacker.pop_chunk().inspect(|_| self.pieces += 1)
+        self.unpacker.pop_chunk().inspect(|chunk| {
+            self.pieces += 1;
+            self.bytes += chunk.len() as u64;
+        })
     }
 
     /// Reads at least one value.
@@ -97,10 +110,9 @@ impl SnapshotReadCursor {
         let tables = snapshot.tables();
         loop {
             if self.part == snapshot.manifest().parts {
-                return Err(damaged_snapshot_error(
-                    snapshot,
-                    format!("value {} is missing", self.unpacker.next_value_number()),
-                ));
+                return Err(
+                    snapshot.report_damage(format!("value {} is missing", self.unpacker.next_value_number()))
+                );
             }
             let table = match &self.table {
                 Some(table) => table,
@@ -109,9 +121,7 @@ impl SnapshotReadCursor {
             let values = table.scan(self.unpacker.next_value_number(), READ_BYTES)?;
             let ended = values.is_empty();
             for (number, value) in values {
-                self.unpacker
-                    .feed_stored_value(number, value)
-                    .map_err(|why| damaged_snapshot_error(snapshot, why))?;
+                self.unpacker.feed_stored_value(number, value).map_err(|why| snapshot.report_damage(why))?;
             }
             let last = self.unpacker.next_value_number() == snapshot.manifest().values;
             if (ended || last)
@@ -125,8 +135,4 @@ impl SnapshotReadCursor {
             self.part += 1;
         }
     }
-}
-
-fn damaged_snapshot_error(snapshot: &SnapshotHandle, why: String) -> StorageError {
-    StorageError::Snapshot { snapshot: format!("{:?}", snapshot.tables()), why }
 }

@@ -6,11 +6,14 @@ use crate::capacity::reserve::SnapshotSpaceGuard;
 use crate::disk::{OpenTableHandle, run_blocking_io};
 use crate::error::StorageError;
 use crate::mutation::{Mutation, is_on};
+use crate::runtime::random;
 use crate::storage::manifest::SnapshotManifest;
 use crate::storage::snapshot_tables::SnapshotTables;
 use crate::types::SnapshotMeta;
 use crate::values::file::ValueFile;
 use crate::values::file_set::ValueReferences;
+use proto::FormatLevel;
+use rand::Rng;
 use std::sync::Arc;
 
 /// Chunks are buffered up to this size: 1 MiB for each trip to the disk's thread.
@@ -41,7 +44,9 @@ impl SnapshotWriter {
         let number = shared.allocate_snapshot_number();
         let tables = SnapshotTables::new(Arc::clone(&shared.disk), Arc::clone(&shared.bin), group, number, 0);
         tables.set_remove_on_drop(true);
-        let packer = SnapshotChunkPacker::new(group, number);
+        let has_id = shared.values.format_level() >= FormatLevel::FILE_IDS;
+        let packer =
+            SnapshotChunkPacker::new(group, number, if has_id { random().next_u32().max(1) } else { 0 });
         Self {
             store,
             tables: Arc::new(tables),
@@ -101,6 +106,7 @@ impl SnapshotWriter {
         self.flush_values(true).await?;
         let manifest = SnapshotManifest {
             number: self.tables.number,
+            id: self.packer.snapshot_id(),
             meta,
             parts: self.tables.part_count(),
             values: self.packer.value_count(),

@@ -1,0 +1,188 @@
+//! Replicas whose snapshot or log is damaged, and how their groups replace them.
+//!
+//! ```text
+//! damaged: stays closed ─▶ names its successor ─▶ the leader removes it, and adds the successor ─▶ dropped ─▶ the successor opens
+//! ```
+//!
+//! Such a replica has lost entries that it acknowledged, and perhaps its vote, so it never takes part again. Its successor is a
+//! learner of the next [generation](crate::amnesia::replica_generation). Only a quorum without the damaged replica can commit a
+//! membership that names the successor, and that quorum then holds every earlier entry. Must never discard anything before.
+
+use super::{Host, HostConfig};
+use crate::amnesia::damaged_log::{load_quarantine, save_quarantine};
+use crate::amnesia::formation::IncarnationAndInitialMembers;
+use crate::disk::{Disk, run_blocking_io};
+use crate::error::{FatalNodeError, StorageError};
+use crate::group::activation::fetch_committed_memberships;
+use crate::locks::{lock_mutex, write_lock};
+use crate::storage::log::quarantine::LogQuarantine;
+use crate::storage::log::record::RecordOwner;
+use crate::storage::log::recovery::LogRecoveryOptions;
+use crate::storage::log::salvage::SalvagedLog;
+use crate::storage::{NodeIdentity, NodeStorage};
+use crate::types::ReplicaIncarnationId;
+use common::btree::CollectBTree;
+use futures_util::FutureExt;
+use proto::GroupId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// What a host knows of damage, apart from that which each snapshot remembers.
+pub(super) struct ReplicaDamageState {
+    /// Unless it is pending, as the disk has it.
+    quarantine: LogQuarantine,
+    /// The tables and value files that it keeps.
+    quarantined: Vec<String>,
+    discarded: BTreeMap<GroupId, String>,
+}
+
+impl Host {
+    /// The damage for which this node's replica of `id` cannot be opened. That of a snapshot shows in the first attempt.
+    pub fn replica_damage(&self, id: GroupId) -> Option<String> {
+        if self.replicas.find_by_group(id).is_some() {
+            return None;
+        }
+        let in_log = {
+            let state = lock_mutex(&self.damage);
+            state.quarantine.covers(id).then(|| state.quarantine.cause.clone())
+        };
+        in_log.or_else(|| self.snapshot_damage(id))
+    }
+
+    /// The stored replicas that have [such damage](Self::replica_damage).
+    pub fn damaged_replicas(&self) -> BTreeMap<GroupId, String> {
+        self.stored_groups().into_iter().filter_map(|id| Some((id, self.replica_damage(id)?))).collect_map()
+    }
+
+    /// The damaged replicas that were dropped since this host started.
+    pub fn discarded_replicas(&self) -> BTreeMap<GroupId, String> {
+        lock_mutex(&self.damage).discarded.clone()
+    }
+
+    /// Makes the leader of `id` count this node's damaged replica as [lost](crate::Group::query_lost_members), and lets it add the
+    /// next one. Returns whether the group has done so: [dropping](Self::drop_group) the damaged replica then loses nothing.
+    pub async fn request_replacement(&self, id: GroupId) -> bool {
+        let successor = {
+            // Held so that no drop ends in between.
+            let generations = self.generations.lock().await;
+            if self.replica_damage(id).is_none() {
+                return false;
+            }
+            // An unfinished drop has counted the damaged replica already.
+            let present = generations.generation(id);
+            let generation = present.number + u64::from(present.forgotten);
+            let successor = ReplicaIncarnationId { incarnation: self.incarnation(), generation };
+            write_lock(&self.dispatcher.successors).insert(id, successor);
+            let mut state = lock_mutex(&self.damage);
+            if state.quarantine.is_pending {
+                state.quarantine.groups.insert(id);
+            }
+            successor
+        };
+        let (node, known) = (self.config.node.0, fetch_committed_memberships(&self.transport, id).await);
+        known
+            .iter()
+            .any(|known| known.membership().get_node(&node).is_some_and(|own| own.replica == successor))
+    }
+
+    /// Whether the log is damaged and not [quarantined](Self::quarantine_log) yet. No replica is opened or erased meanwhile.
+    pub fn is_quarantine_pending(&self) -> bool {
+        lock_mutex(&self.damage).quarantine.is_pending
+    }
+
+    /// Begins a new log beside a damaged one, if there is one. That may have lost every trace of a replica, so first
+    /// [request a replacement](Self::request_replacement) from each group that counts on this disk.
+    ///
+    /// # Errors
+    /// [`FatalNodeError`] if the disk fails.
+    pub async fn quarantine_log(&self) -> Result<(), FatalNodeError> {
+        let _alone = self.generations.lock().await;
+        let quarantine = lock_mutex(&self.damage).quarantine.clone();
+        if !quarantine.is_pending {
+            return Ok(());
+        }
+        let disk = self.disk.clone();
+        run_blocking_io(&self.disk, async move { disk.remove_leftovers() }).await??;
+        self.store_quarantine(LogQuarantine { is_pending: false, ..quarantine }).await
+    }
+
+    /// Whether the node must stop for damage that [its next start tolerates](Self::start_tolerating_damage).
+    pub fn has_stopped_on_damage(&self) -> bool {
+        match self.failed().now_or_never() {
+            Some(FatalNodeError::Group { group, .. }) if self.snapshot_damage(group).is_some() => true,
+            _ => self.storage.watch_failure().borrow().as_ref().is_some_and(StorageError::is_corruption),
+        }
+    }
+
+    pub(super) fn quarantined_groups(&self) -> BTreeSet<GroupId> {
+        lock_mutex(&self.damage).quarantine.groups.clone()
+    }
+
+    /// Releases what was kept of a replica for its `damage`, if it had any. It must be durably counted as dropped.
+    pub(super) async fn release_damaged_replica(
+        &self,
+        id: GroupId,
+        damage: Option<String>,
+    ) -> Result<(), FatalNodeError> {
+        let _alone = self.generations.lock().await;
+        let mut quarantine = lock_mutex(&self.damage).quarantine.clone();
+        if quarantine.groups.remove(&id) {
+            self.store_quarantine(quarantine).await?;
+        }
+        write_lock(&self.dispatcher.successors).remove(&id);
+        lock_mutex(&self.damage).discarded.extend(damage.map(|cause| (id, cause)));
+        Ok(())
+    }
+
+    /// Called under the lock of the generations.
+    async fn store_quarantine(&self, quarantine: LogQuarantine) -> Result<(), FatalNodeError> {
+        save_quarantine(&self.disk, self.incarnation(), &quarantine).await?;
+        let mut state = lock_mutex(&self.damage);
+        let (kept, released): (Vec<String>, Vec<String>) =
+            std::mem::take(&mut state.quarantined).into_iter().partition(|name| quarantine.keeps(name));
+        state.quarantine = quarantine;
+        state.quarantined = kept;
+        self.storage.schedule_removal(released);
+        Ok(())
+    }
+
+    fn snapshot_damage(&self, id: GroupId) -> Option<String> {
+        Some(self.storage.snapshot_store(id).current_snapshot()?.damage()?.to_string())
+    }
+}
+
+/// Opens a host's storage. If it `tolerates_damage`, a damaged log leaves the storage empty, with a pending quarantine.
+pub(super) async fn recover_storage(
+    disk: &Arc<dyn Disk>,
+    config: &HostConfig,
+    tolerates_damage: bool,
+) -> Result<(NodeStorage, ReplicaDamageState), FatalNodeError> {
+    let incarnation = IncarnationAndInitialMembers::load(disk).await?.map(|formation| formation.incarnation);
+    let (owner, mut quarantine) =
+        (incarnation.map(RecordOwner::from), load_quarantine(disk, incarnation).await?);
+    let (storage, quarantined) = loop {
+        let identity = NodeIdentity { cluster: config.cluster.clone(), node: config.node };
+        let options = LogRecoveryOptions { owner, quarantine: quarantine.clone(), tolerates_damage };
+        let may_quarantine = tolerates_damage && owner.is_some() && !quarantine.is_pending;
+        let cause = match NodeStorage::recover(disk.clone(), identity, config.storage.clone(), options).await
+        {
+            Err(error) if may_quarantine && error.is_corruption() => error.to_string(),
+            recovered => break recovered?,
+        };
+        let damaged = disk.clone();
+        let survey = async move {
+            // If the damage is in the identity, the tables may be another node's.
+            NodeIdentity::load(&*damaged)?;
+            SalvagedLog::quarantine_all(&*damaged, owner, quarantine, cause).await
+        };
+        quarantine = run_blocking_io(disk, survey).await??;
+    };
+    if quarantine.is_pending || !quarantine.groups.is_empty() {
+        let (node, cause) = (config.node, &quarantine.cause);
+        tracing::error!(%node, "replicas stay closed until their groups have replaced them; check this disk: {cause}");
+    }
+    Ok((storage, ReplicaDamageState { quarantine, quarantined, discarded: BTreeMap::new() }))
+}
+
+#[cfg(test)]
+mod tests;
