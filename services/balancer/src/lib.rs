@@ -54,14 +54,17 @@ use client_info::ClientInfo;
 use proxy_protocol::{ProxyHeaderParseResult, parse_proxy_header};
 use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{
-    ConnectHint, Connection, DataKind, Failure, Host, Listener, Parts, RequiredSpace, Right, Service,
-    Settings, Task, with_state,
+    Automation, ConnectHint, Connection, DataKind, Failure, Host, Listener, Parts, RequiredSpace, Right,
+    Service, Settings, Task, with_state,
 };
 use service_http1::BufferedStream;
 use std::sync::Arc;
 
 #[doc(hidden)]
 pub use compat::*;
+
+const UPSTREAM_CHECKS: Automation = Automation::new("upstream-checks", SPACE, store::CONFIG)
+    .described_by(|_, _| Some("the pools of the load balancer".to_owned()));
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -121,6 +124,10 @@ impl Service for BalancerService {
         vec![ConnectHint::for_listener("http", "Load balancer", |at| at.curl("/"))]
     }
 
+    fn automations(&self) -> Vec<Automation> {
+        vec![UPSTREAM_CHECKS]
+    }
+
     fn parts(&self, host: &Host) -> Parts {
         let balancer = BalancerState::new(host);
         let config = with_state(&balancer, async |balancer, _| Err(balancer.follow_config().await.into()));
@@ -138,7 +145,7 @@ impl Service for BalancerService {
             .task(Task::on_every_node("config", config))
             .task(Task::on_every_node("programs", programs))
             .task(Task::on_every_node("table", table))
-            .task(Task::on_every_node("checks", checks))
+            .task(Task::on_every_node("checks", checks).for_automation(UPSTREAM_CHECKS))
             .task(Task::on_every_node("traffic", traffic).survive_pauses())
             .listener(http.serve_while_cut_off().for_the_public());
         for port in PORTS.into_iter().filter(|port| host.names_door(port)) {

@@ -1,8 +1,9 @@
 //! The service on every node: routes, the console's page, and the coordinator on one node at a time.
 
+use crate::store::RUNNING_JOBS;
 use crate::{SPACE, command, coordinator, executor, page, routes};
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{DataKind, Host, Parts, RequiredSpace, Service, Task};
+use service_host::{Automation, DataKind, Host, Parts, RequiredSpace, Service, Task};
 use service_work::ExecutorFactory;
 use std::any::Any;
 
@@ -50,10 +51,16 @@ impl Service for MapReduceService {
         vec![Box::new(RequiredSpace::new("batches", SPACE, why))]
     }
 
+    fn automations(&self) -> Vec<Automation> {
+        vec![RUNNING_JOBS]
+    }
+
     fn parts(&self, _host: &Host) -> Parts {
         Parts::new()
             .routes(routes::routes())
-            .task(Task::on_every_node("coordinator", coordinator::run_coordinator))
+            .task(
+                Task::on_every_node("coordinator", coordinator::run_coordinator).for_automation(RUNNING_JOBS),
+            )
             .page(page::page())
     }
 }

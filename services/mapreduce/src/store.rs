@@ -17,12 +17,18 @@ use crate::record::{JobPlan, JobRecord, MapOutputLocation};
 use client::{Client, ClusterTime, Code, Error, Operation, Range, Value, WritePrecondition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use service_host::{Host, ensure_service_space};
+use service_host::{Automation, Host, ensure_service_space};
 use service_recipes::{missing_space_as_empty, scan_prefix, to_json};
-use service_work::WriteFence;
+use service_work::{JOB_AUTOMATION, WriteFence};
 use std::collections::BTreeMap;
 
 const JOBS: &str = "jobs/";
+
+pub(crate) const RUNNING_JOBS: Automation =
+    Automation::new(JOB_AUTOMATION.name, SPACE, JOBS).described_by(|name, value| {
+        let record: JobRecord = serde_json::from_slice(value).ok()?;
+        record.end.is_none().then(|| name.replace(['{', '}'], ""))
+    });
 
 /// The number of keys written or deleted per request.
 const BATCH_KEYS_MAX: usize = 200;

@@ -55,3 +55,12 @@ pub(crate) use rule::{Rule, RuleDuration};
 pub(crate) use rule_file::{GroupRule, RuleFile, RuleGroup};
 pub(crate) use silence::{SilencePhase, SilenceRequest, format_matcher};
 pub(crate) use silence_routes::{NamedSilence, SilenceList};
+
+use service_host::Automation;
+
+pub(crate) const ALERT_RULES: Automation = Automation::new("alerts", crate::SPACE, records::RULES);
+pub(crate) const ALERT_RULE_FILES: Automation =
+    Automation::new(ALERT_RULES.name, crate::SPACE, records::RULE_FILES);
+pub(crate) const QUEUED_NOTIFICATIONS: Automation =
+    Automation::new(ALERT_RULES.name, crate::SPACE, records::OUTBOXES)
+        .described_by(|_, _| Some("queued notifications".to_owned()));

@@ -41,7 +41,8 @@ mod slot;
 
 use service_cli::CliCommand;
 use service_host::{
-    ConnectHint, CustomSetting, DataKind, DataSpace, Host, Parts, Routes, Service, Task, with_state,
+    Automation, ConnectHint, CustomSetting, DataKind, DataSpace, Host, Parts, Routes, Service, Task,
+    with_state,
 };
 use service_series::SeriesStore;
 use service_series::intake::SampleQueue;
@@ -87,6 +88,10 @@ impl Service for MetricsService {
         })]
     }
 
+    fn automations(&self) -> Vec<Automation> {
+        vec![alerts::ALERT_RULES, alerts::ALERT_RULE_FILES, alerts::QUEUED_NOTIFICATIONS, scrape::SCRAPES]
+    }
+
     fn parts(&self, host: &Host) -> Parts {
         let routes = Routes::new();
         let routes = push::add_routes(routes);
@@ -105,7 +110,7 @@ impl Service for MetricsService {
             .site(otlp::trace_routes())
             .page(graphs::console_page().with_problems(|host, _| scrape::find_problems(host)))
             .page(alerts::console_page())
-            .task(Task::on_every_node("alerts", alerts::run_alerts))
+            .task(Task::on_every_node("alerts", alerts::run_alerts).for_automation(alerts::ALERT_RULES))
             .task(service_partitions::Log::maintenance_task())
     }
 }
@@ -116,7 +121,10 @@ fn ingestion_parts(host: &Host) -> Parts {
     store.configure(settings::store_config(host));
     let parts = Parts::new()
         .task(Task::on_every_node("maintenance", with_state(&store, maintenance::maintain_store)))
-        .task(Task::on_every_node("scrape", with_state(&SampleQueue::new(host), scrape::run_scraper)))
+        .task(
+            Task::on_every_node("scrape", with_state(&SampleQueue::new(host), scrape::run_scraper))
+                .for_automation(scrape::SCRAPES),
+        )
         .task(Task::on_every_node(
             "pushed-groups",
             with_state(&SampleQueue::new(host), pushgateway::run_publisher),

@@ -34,3 +34,7 @@ pub(crate) use relabel::{LabelList, RelabelConfig, RelabelRules};
 pub(crate) use routes::{add_routes, find_problems};
 pub(crate) use schedule::ScrapeSchedule;
 pub(crate) use target::{TARGET_NAME_BYTES_MAX, is_target_name_letter};
+
+use service_host::Automation;
+
+pub(crate) const SCRAPES: Automation = Automation::new("scrapes", crate::SPACE, target::TARGETS);

@@ -41,8 +41,8 @@ mod window;
 
 use service_cli::CliCommand;
 use service_host::{
-    Command, ConnectHint, DataKind, Host, Listener, Parts, RequiredSpace, RestorePlan, Right, Service,
-    Settings, Task, with_state,
+    Automation, Command, ConnectHint, DataKind, Host, Listener, Parts, RequiredSpace, RestorePlan, Right,
+    Service, Settings, Task, with_state,
 };
 use std::sync::Arc;
 use topics::TopicBroker;
@@ -92,7 +92,9 @@ impl Service for PubSubService {
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
         let why = "it holds the retention of persistent topics, whose messages are in the partitioned log; \
                    `flotilla topic delete` deletes a topic";
-        vec![Box::new(RequiredSpace::new("subscriptions", self.name(), why))]
+        vec![Box::new(
+            RequiredSpace::new("subscriptions", self.name(), why).with_offset_keys(log_store::OFFSET_KEYS),
+        )]
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
@@ -101,6 +103,10 @@ impl Service for PubSubService {
 
     fn connect_hints(&self) -> Vec<ConnectHint> {
         vec![ConnectHint::for_listener("lines", "Pub/sub", |at| at.send_line("PUB example hello"))]
+    }
+
+    fn automations(&self) -> Vec<Automation> {
+        vec![setting_cache::PUBSUB_RETENTION]
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -23,7 +23,7 @@ pub(crate) struct OldestEntriesSnapshot {
 /// time: one stamped by a clock that was years ahead would otherwise hold back itself and all later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PublishTimeCheckpoint {
-    number: u64,
+    pub(crate) number: u64,
     cluster_ms: u64,
 }
 

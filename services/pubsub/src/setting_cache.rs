@@ -7,7 +7,7 @@ use bytes::Bytes;
 use client::{Client, Error, Range, Record, Value, WritePrecondition};
 use common::btree::CollectBTree;
 use service_bus::TopicFilter;
-use service_host::{Host, Problem};
+use service_host::{Automation, AutomationPauses, Host, Problem};
 use service_recipes::Mirror;
 use std::collections::BTreeMap;
 use tokio::sync::watch;
@@ -22,17 +22,22 @@ const ACK_SUFFIX: &str = "/ack";
 /// Every change of a setting writes this key, so that a removal can be conditional on all settings at once.
 pub(crate) const EPOCH_KEY: &str = "settings-epoch";
 
+pub(crate) const PUBSUB_RETENTION: Automation = Automation::new("pubsub-retention", "pubsub", SETTINGS)
+    .described_by(describe_limits)
+    .deleting_in(service_partitions::SPACE);
+
 /// A mirror of the topics' settings.
 #[derive(Debug)]
 pub(crate) struct TopicSettingCache {
     client: Client,
+    pauses: AutomationPauses,
     mirror: PauseSafeMirror<TopicRetentionSetting>,
 }
 
 impl TopicSettingCache {
     pub(crate) fn new(host: &Host) -> Self {
         let mirror = PauseSafeMirror::new(host, |record: &Record| serde_json::from_slice(&record.value).ok());
-        Self { client: host.space(), mirror }
+        Self { client: host.space(), pauses: host.automation_pauses().clone(), mirror }
     }
 
     /// Keeps the cache current.
@@ -82,7 +87,8 @@ impl TopicSettingCache {
         // The setting is read after the epoch, so the epoch covers it.
         let epoch = self.client.get(EPOCH_KEY).await?;
         let is_current = self.read_uncached(topic).await? == Some(cached.limits());
-        Ok(is_current.then(|| Value::unchanged(epoch.as_ref())))
+        let applies = is_current && self.pauses.may_act(&PUBSUB_RETENTION).await;
+        Ok(applies.then(|| Value::unchanged(epoch.as_ref())))
     }
 
     /// Reads a topic's retention limits from the cluster.
@@ -131,6 +137,11 @@ impl TopicSettingCache {
         }
         transaction.commit().await.map(drop)
     }
+}
+
+fn describe_limits(topic: &str, value: &[u8]) -> Option<String> {
+    let setting: TopicRetentionSetting = serde_json::from_slice(value).ok()?;
+    setting.has_limits().then(|| format!("{topic} {}", String::from_utf8_lossy(value)))
 }
 
 fn with_ack_timeout(

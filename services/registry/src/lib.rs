@@ -45,11 +45,13 @@ pub use snapshot::{InstanceWithHealth, RegisteredMachine, RegistrySnapshot};
 
 use history::SharedHealthHistory;
 use service_cli::CliCommand;
-use service_host::{Host, Parts, Service, Task, with_state};
+use service_host::{Automation, Host, Parts, Service, Task, with_state};
 use std::sync::Arc;
 
 #[doc(hidden)]
 pub use compat::*;
+
+const HEALTH_CHECKS: Automation = Automation::new("health-checks", SPACE, keys::CHECKS);
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -80,6 +82,10 @@ impl Service for RegistryService {
         command::cli_commands()
     }
 
+    fn automations(&self) -> Vec<Automation> {
+        vec![HEALTH_CHECKS]
+    }
+
     fn parts(&self, _host: &Host) -> Parts {
         let catalogue = Arc::new(RegistryCache::default());
         // A cluster without instances needs no registry space.
@@ -93,7 +99,10 @@ impl Service for RegistryService {
         Parts::new()
             .routes(routes::routes(&catalogue, &history).count_scans(routes::READS))
             .task(Task::on_every_node("follow", follow))
-            .task(Task::on_every_node("checks", move |host| checker::run_checker(host, catalogue.clone())))
+            .task(
+                Task::on_every_node("checks", move |host| checker::run_checker(host, catalogue.clone()))
+                    .for_automation(HEALTH_CHECKS),
+            )
             .task(Task::on_every_node("history", record))
             .page(page::console_page(&history).count_scans(routes::READS))
     }

@@ -126,7 +126,7 @@ pub(crate) async fn run_builtin_worker(host: Host, shared: Arc<SchedulerNodeStat
         Arc::new(PublishExecutor),
         Arc::new(MapReduceJobExecutor),
     ];
-    Worker::new(host.client(), config, hands).run(std::future::pending()).await
+    Worker::in_node(&host, config, hands).run(std::future::pending()).await
 }
 
 impl ScheduleDriver {

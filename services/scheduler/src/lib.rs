@@ -54,11 +54,13 @@ pub use store::{SPACE, ScheduleWithState, SchedulerClient};
 pub use times::ScheduleTrigger;
 
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{DataKind, Host, Parts, RequiredSpace, Service, Task};
+use service_host::{Automation, DataKind, Host, Parts, RequiredSpace, Service, Task};
 use std::sync::Arc;
 
 #[doc(hidden)]
 pub use compat::*;
+
+const SCHEDULES: Automation = Automation::new("schedules", SPACE, store::SCHEDULES);
 
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -101,6 +103,10 @@ impl Service for SchedulerService {
         vec![Box::new(RequiredSpace::new("schedules", SPACE, why))]
     }
 
+    fn automations(&self) -> Vec<Automation> {
+        vec![SCHEDULES]
+    }
+
     fn parts(&self, _host: &Host) -> Parts {
         let shared = Arc::new(driver::SchedulerNodeState::default());
         let (for_runs, for_requests) = (shared.clone(), shared);
@@ -108,7 +114,7 @@ impl Service for SchedulerService {
         let requests = move |host| driver::run_builtin_worker(host, for_requests.clone());
         Parts::new()
             .routes(routes::routes().count_scans("schedule reads"))
-            .task(Task::on_every_node("runs", runs))
+            .task(Task::on_every_node("runs", runs).for_automation(SCHEDULES))
             // A restart would fail the requests in flight. The worker's leases decide whether it keeps them after a pause.
             .task(Task::on_every_node("requests", requests).survive_pauses())
             .page(page::page())

@@ -58,6 +58,7 @@ mod map;
 mod page;
 mod plan;
 mod position;
+mod restore;
 mod result;
 mod routes;
 mod run;
@@ -81,7 +82,7 @@ pub use jobs::{
 pub use routes::parse_interval_mode;
 
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{DataKind, Host, Parts, RequiredSpace, Service, Task};
+use service_host::{Automation, DataKind, Host, Parts, RequiredSpace, Service, Task};
 use service_work::ExecutorFactory;
 use std::any::Any;
 use std::sync::Arc;
@@ -142,13 +143,20 @@ impl Service for StreamService {
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
         let why = "its jobs would keep running, with their state in the space work; `flotilla stream delete` deletes both";
-        vec![Box::new(RequiredSpace::new("streams", SPACE, why))]
+        vec![Box::new(RequiredSpace::new("streams", SPACE, why).with_offset_keys(restore::OFFSET_KEYS))]
+    }
+
+    fn automations(&self) -> Vec<Automation> {
+        vec![restore::STREAM_JOBS]
     }
 
     fn parts(&self, _host: &Host) -> Parts {
         // Runs on every node: a singleton task would need the jobs' space, which a cluster without jobs does not have.
         let keep =
             |host: Host| async move { StreamJobClient::new(host.client()).reopen_exhausted_tasks().await };
-        Parts::new().routes(routes::routes()).task(Task::on_every_node("keep", keep)).page(page::page())
+        Parts::new()
+            .routes(routes::routes())
+            .task(Task::on_every_node("keep", keep).for_automation(restore::STREAM_JOBS))
+            .page(page::page())
     }
 }

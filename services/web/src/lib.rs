@@ -61,8 +61,8 @@ use proxy::Proxy;
 use serve::{ConnectionPeer, SiteSource, WebConnection};
 use service_cli::CliCommand;
 use service_host::{
-    Command, ConnectHint, Connection, CustomSetting, Failure, Host, Listener, OperationMetrics, Parts, Right,
-    Service, Settings, Task, with_state,
+    Automation, Command, ConnectHint, Connection, CustomSetting, Failure, Host, Listener, OperationMetrics,
+    Parts, Right, Service, Settings, Task, with_state,
 };
 use sites::SiteCache;
 use std::io;
@@ -71,6 +71,9 @@ use tokio::io::AsyncReadExt;
 
 #[doc(hidden)]
 pub use compat::*;
+
+/// A restore brings the files of a site before the site that refers to them.
+const SITE_CLEANUP: Automation = Automation::new("site-cleanup", SPACE, sites::SITES);
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -124,6 +127,10 @@ impl Service for WebService {
         vec![ConnectHint::for_listener("http", "Web server", |at| at.curl("/"))]
     }
 
+    fn automations(&self) -> Vec<Automation> {
+        vec![SITE_CLEANUP]
+    }
+
     fn parts(&self, host: &Host) -> Parts {
         let proxy = Arc::new(Proxy::new(EgressPolicy::new(
             host.custom_setting(&PROXY_ALLOW),
@@ -144,7 +151,7 @@ impl Service for WebService {
             .routes(routes::routes(&sites))
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("sites", keep))
-            .task(Task::on_one_node("garbage", garbage::run_gc_loop))
+            .task(Task::on_one_node("garbage", garbage::run_gc_loop).for_automation(SITE_CLEANUP))
             .listener(listener.for_the_public().serve_while_cut_off())
             .ready_when(move || loading.is_loaded())
             .page(page::console_page(&sites))

@@ -40,6 +40,7 @@
 
 mod attempt;
 mod attempt_context;
+mod automation;
 mod claim;
 mod clock;
 pub mod command;
@@ -76,6 +77,7 @@ mod work_dir;
 mod worker;
 
 pub use attempt_context::{AttemptContext, StopCause};
+pub use automation::JOB_AUTOMATION;
 pub use client::files::{FileClient, FileVersion};
 pub use common::text::{InvalidTextError, TextEncoding};
 pub use environment::ProgramEnvironment;

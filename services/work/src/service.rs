@@ -1,5 +1,6 @@
 //! The service on every node: routes, the console's page, a command, and in `flotilla dev` a worker.
 
+use crate::automation::{FILE_HOLDERS, JOB_AUTOMATION};
 use crate::environment::ProgramEnvironment;
 use crate::executor::{ExecutorFactory, LOOPBACK, TaskExecutor};
 use crate::key_layout::WORKERS;
@@ -7,7 +8,7 @@ use crate::program::ProgramExecutor;
 use crate::worker::{Worker, WorkerConfig};
 use crate::{SPACE, command, page, routes};
 use service_cli::CliCommand;
-use service_host::{Command, Failure, Host, Parts, Service, Task};
+use service_host::{Automation, Command, Failure, Host, Parts, Service, Task};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -75,6 +76,10 @@ impl Service for WorkService {
         self.services = services;
     }
 
+    fn automations(&self) -> Vec<Automation> {
+        vec![JOB_AUTOMATION, FILE_HOLDERS]
+    }
+
     fn parts(&self, host: &Host) -> Parts {
         let parts = Parts::new().routes(routes::routes().count_scans("work reads")).page(page::page());
         // Users' programs run only on machines that were started for that purpose.
@@ -125,7 +130,7 @@ async fn run_dev_worker(host: Host, hands: Vec<Arc<dyn TaskExecutor>>) -> Result
         let nodes: Vec<String> = playground.nodes().into_iter().map(|node| node.http).collect();
         environment.set("FLOTILLA_NODES", nodes.join(","));
     }
-    let worker = Worker::new(host.client(), config, hands).environment(environment);
+    let worker = Worker::in_node(&host, config, hands).environment(environment);
     tokio::select! {
         ended = worker.run(host.stopping()) => ended,
         never = await_registration(&host) => match never {},

@@ -2,6 +2,7 @@
 
 use crate::SPACE;
 use crate::attempt::{WorkerContext, run_attempt};
+use crate::automation::may_work;
 use crate::environment::ProgramEnvironment;
 use crate::executor::TaskExecutor;
 use crate::files;
@@ -13,7 +14,7 @@ use crate::work_dir::WorkerDir;
 use client::{Client, Code, Error, Value, WritePrecondition};
 use common::btree::CollectBTree;
 use common::task::SpawnBoxed;
-use service_host::{Failure, sleep_aligned};
+use service_host::{AutomationPauses, Failure, Host, sleep_aligned};
 use service_recipes::{from_json, to_json};
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::convert::Infallible;
@@ -71,13 +72,20 @@ pub struct Worker {
     hands: Vec<Arc<dyn TaskExecutor>>,
     drain: Duration,
     environment: ProgramEnvironment,
+    /// `None` outside the nodes.
+    pauses: Option<AutomationPauses>,
 }
 
 impl Worker {
     /// A worker with these executors. Of two for the same kind, the later one is used.
     pub fn new(client: &Client, config: WorkerConfig, hands: Vec<Arc<dyn TaskExecutor>>) -> Self {
         let (drain, environment) = (Duration::ZERO, ProgramEnvironment::default());
-        Self { client: client.clone(), config, hands, drain, environment }
+        Self { client: client.clone(), config, hands, drain, environment, pauses: None }
+    }
+
+    /// As [`new`](Self::new), for a worker in the node of `host`.
+    pub fn in_node(host: &Host, config: WorkerConfig, executors: Vec<Arc<dyn TaskExecutor>>) -> Self {
+        Self { pauses: Some(host.automation_pauses().clone()), ..Self::new(host.client(), config, executors) }
     }
 
     /// Sets how long attempts may continue after shutdown begins; zero by default. Attempts that still run then are stopped,
@@ -98,7 +106,8 @@ impl Worker {
     /// # Errors
     /// If the worker cannot create its folder, or the cluster rejects it.
     pub async fn run(self, stopping: impl Future<Output = ()>) -> Result<(), Failure> {
-        let Self { client, config: WorkerConfig { name, slots, folder }, hands, drain, environment } = self;
+        let Self { client, config: WorkerConfig { name, slots, folder }, hands, drain, environment, pauses } =
+            self;
         let needs_folder = hands.iter().any(|hand| hand.needs_folder());
         let workshop = needs_folder.then(|| open_worker_dir(&folder)).transpose()?;
         let bench = Arc::new(WorkerContext {
@@ -121,8 +130,8 @@ impl Worker {
         let refused = tokio::select! {
             error = bench.queue.run_sync_loop(&bench.space) => Some(error),
             error = stay_registered(&bench, slots) => Some(error),
-            never = attempts.fill_slots(slots) => match never {},
-            never = sweep_files_periodically(&bench.space) => match never {},
+            never = attempts.fill_slots(slots, pauses.as_ref()) => match never {},
+            never = sweep_files_periodically(&bench.space, pauses.as_ref()) => match never {},
             never = bench.leases.release_idle() => match never {},
             () = &mut stopping => None,
         };
@@ -143,9 +152,12 @@ impl Worker {
 }
 
 /// Periodically removes files that no job needs. Other workers may safely do the same.
-async fn sweep_files_periodically(space: &Client) -> Infallible {
+async fn sweep_files_periodically(space: &Client, pauses: Option<&AutomationPauses>) -> Infallible {
     loop {
         sleep(SWEEP_INTERVAL).await;
+        if !may_work(space, pauses).await {
+            continue;
+        }
         match files::remove_unused_files(space).await {
             Ok(()) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {}
             Err(error) => tracing::debug!(%error, "cannot remove unused files"),
@@ -212,13 +224,18 @@ struct RecentClaimAttempt {
 
 impl AttemptPool {
     /// Starts attempts whenever slots are free.
-    async fn fill_slots(&mut self, slots: usize) -> Infallible {
+    async fn fill_slots(&mut self, slots: usize, pauses: Option<&AutomationPauses>) -> Infallible {
         let mut changes = self.context.queue.subscribe_changes();
         let mut free = VecDeque::new();
         loop {
+            let mut idle_time = RECLAIM_DELAY;
             if free.is_empty() && self.running.len() < slots {
                 changes.borrow_and_update();
                 free = self.claim_candidates();
+                if !free.is_empty() && !may_work(&self.context.client, pauses).await {
+                    free.clear();
+                    idle_time = RETRY_DELAY;
+                }
             }
             while self.running.len() < slots
                 && let Some(next) = free.pop_front()
@@ -233,7 +250,7 @@ impl AttemptPool {
                 }
                 // This cannot fail: the worker owns the queue.
                 _ = changes.changed(), if !is_full => free.clear(),
-                () = sleep(RECLAIM_DELAY), if !is_full => free.clear(),
+                () = sleep(idle_time), if !is_full => free.clear(),
             }
         }
     }

@@ -5,9 +5,10 @@ use crate::run;
 use bytes::Bytes;
 use chunks::Blob;
 use client::Range;
+use client::log::{CommittedOffset, offset_key};
 use futures_util::TryStreamExt;
 use proto::ShardId;
-use service_host::{DataKind, LostShards};
+use service_host::{ConsumerOffsets, DataKind, EndSource, LostShards};
 use service_partitions::{
     Error, Isolation, Partition, Producer, Record, RecordBatch, SPACE, TOPIC_KEY_PREFIX, TopicData,
     TransactionId,
@@ -254,6 +255,29 @@ async fn recreated_partitions_outlive_a_lost_list_of_topics() {
     TopicData::default().repair_lost_shards(&client, &everything).await.unwrap();
     topic.nodes.log(2).fresh_topic("orders").await.unwrap();
     assert_eq!(topic.read().await, (vec![0], vec![]));
+}
+
+/// Only offsets beyond the end are lowered, and those in a partition that is missing only if it is lost.
+#[tokio::test(start_paused = true)]
+async fn offsets_beyond_the_end_are_lowered() {
+    let topic = TestPartition::new(&[]).await;
+    topic.append("a", Some(10)).await;
+    let client = topic.nodes.cluster.client(1).space(client::log::SPACE);
+    let keys = [("behind", 0), ("beyond", 0), ("beyond", 9)]
+        .map(|(group, index)| offset_key(group, "orders", index));
+    for (key, offset) in keys.iter().zip([0, 100, 100]) {
+        client.put(key, CommittedOffset::new(topic.partition.topic.id, offset, 5).encode()).await.unwrap();
+    }
+    let kinds: [Box<dyn DataKind>; 1] = [Box::new(TopicData::default())];
+    for (source, offsets) in
+        [(EndSource::Cluster, [0, 1, 100]), (EndSource::ClusterWithLostPartitions, [0, 1, 0])]
+    {
+        ConsumerOffsets::new(&kinds).lower(&client, source).await.unwrap();
+        for (key, offset) in keys.iter().zip(offsets) {
+            let stored = CommittedOffset::decode(&client.get(key).await.unwrap().unwrap().bytes).unwrap();
+            assert_eq!(stored, CommittedOffset::new(topic.partition.topic.id, offset, 5), "{key}");
+        }
+    }
 }
 
 /// Under unlimited retention, aborted transactions keep a bounded number of keys. A reader that has fetched their batches before

@@ -15,7 +15,7 @@ use service_partitions::Partition;
 
 pub(super) const GROUPS: &str = "groups/";
 pub(super) const POSITIONS: &str = "positions/";
-const RETENTION: &str = "retention/";
+pub(super) const RETENTION: &str = "retention/";
 pub(super) const PREFIXES: [&str; 3] = [GROUPS, POSITIONS, RETENTION];
 
 /// The keys of one consumer group.

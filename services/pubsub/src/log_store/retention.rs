@@ -11,7 +11,7 @@ use crate::catalog::topic_key;
 use crate::message::{TopicLogBounds, TopicLogEntry};
 use crate::retention::{OldestEntriesSnapshot, PublishTimeCheckpoint, time_for_age};
 use crate::setting::TopicRetentionSetting;
-use crate::setting_cache::EPOCH_KEY;
+use crate::setting_cache::{EPOCH_KEY, PUBSUB_RETENTION};
 use client::{Range, Record, Transaction};
 use serde::{Deserialize, Serialize};
 use service_host::Problem;
@@ -45,6 +45,10 @@ struct RetentionPage {
 impl LogStore {
     /// Trims all topics once. One that fails does not hold up the others.
     pub(crate) async fn trim_all(&self) -> Result<(), Problem> {
+        // Each round would read the whole surplus again.
+        if self.host.automation_pauses().is_paused(&PUBSUB_RETENTION) {
+            return Ok(());
+        }
         for topic in self.log.list_topics().await.map_err(log_problem)? {
             let setting = self.setting_of(&topic.name, Some(&topic)).await?;
             let Some(setting) = setting.filter(TopicRetentionSetting::has_limits) else { continue };

@@ -7,13 +7,13 @@
 use crate::commit::{Backoff, Stored, guard_of_entry};
 use crate::history::StoredVersion;
 use crate::record::{self, ObjectRecord, PartRecord, UploadRecord, UploadState, VersionRecord};
-use crate::restore::FileRestorePlan;
+use crate::restore::{FileRestorePlan, LIFECYCLE_RULES};
 use crate::{Error, ObjectPath, Objects, SPACE, UploadId, keys};
 use chunks::Blob;
 use client::{Client, Range, Record};
 use futures_util::future::BoxFuture;
 use proto::{Code, IntoError};
-use service_host::{DamagedKey, DataKind, DataSpace, Host, LostShards, RestorePlan};
+use service_host::{Automation, DamagedKey, DataKind, DataSpace, Host, LostShards, RestorePlan};
 use std::collections::BTreeSet;
 
 /// The kind of data `files`, which all file interfaces share.
@@ -88,6 +88,10 @@ impl DataKind for FileData {
                 })
                 .collect())
         })
+    }
+
+    fn automations(&self) -> Vec<Automation> {
+        vec![LIFECYCLE_RULES]
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {

@@ -3,6 +3,7 @@
 //! Every node does so on its own, because electing one would write keys in clusters that have no files. Random pauses spread the
 //! nodes' passes over the day. Each round gives every bucket that is due one turn, so a backlog delays the others by one turn.
 
+use crate::restore::LIFECYCLE_RULES;
 use crate::{Bucket, Error, ExpiryProgress, Objects};
 use common::backoff::Backoff;
 use proto::Code;
@@ -66,9 +67,10 @@ impl Objects {
             let metrics = metrics.clone();
             async move {
                 let Ok(objects) = Self::existing(&host) else { return Ok(()) };
-                match objects.run_expiry(&host.shared::<RuleChanges>(), &metrics).await {}
+                match objects.run_expiry(&host, &metrics).await {}
             }
         })
+        .for_automation(LIFECYCLE_RULES)
     }
 
     /// Makes this node's task apply new rules now.
@@ -76,7 +78,8 @@ impl Objects {
         host.shared::<RuleChanges>().0.notify_one();
     }
 
-    async fn run_expiry(&self, changes: &RuleChanges, metrics: &ExpiryMetrics) -> Infallible {
+    async fn run_expiry(&self, host: &Host, metrics: &ExpiryMetrics) -> Infallible {
+        let changes = host.shared::<RuleChanges>();
         let new_backoff = || Backoff::new(Duration::from_secs(1), POLL_INTERVAL);
         let (mut schedule, mut backoff, mut delay) = (Schedule::new(), new_backoff(), POLL_INTERVAL);
         loop {
@@ -88,7 +91,7 @@ impl Objects {
                 () = sleep_until(next_round) => {}
             }
             sleep(ROUND_PAUSE).await;
-            if self.run_round(&mut schedule, metrics).await {
+            if self.run_round(host, &mut schedule, metrics).await {
                 (backoff, delay) = (new_backoff(), POLL_INTERVAL);
             } else {
                 delay = backoff.next_delay();
@@ -97,7 +100,7 @@ impl Objects {
     }
 
     /// Runs the turns that are due; returns whether all have succeeded. A pass that fails starts again.
-    async fn run_round(&self, schedule: &mut Schedule, metrics: &ExpiryMetrics) -> bool {
+    async fn run_round(&self, host: &Host, schedule: &mut Schedule, metrics: &ExpiryMetrics) -> bool {
         let all_rules = match self.find_rules().await {
             Ok(all_rules) => all_rules,
             Err(Error::Store(proto::Error { code: Code::UnknownSpace, .. })) => Vec::new(),
@@ -109,6 +112,9 @@ impl Objects {
                 return false;
             }
         };
+        if !all_rules.is_empty() && !host.automation_pauses().may_act(&LIFECYCLE_RULES).await {
+            return true;
+        }
         let (mut earlier, mut has_succeeded) = (std::mem::take(schedule), true);
         for rules in all_rules {
             let next = match earlier.remove(&rules) {

@@ -4,7 +4,10 @@ use crate::bucket::{CONFIGURATION_LEVEL, CONFIGURATIONS, LIFECYCLE};
 use crate::record::{self, BucketRecord, HistoryHead, ObjectRecord, UploadRecord};
 use crate::{Attributes, Lifecycle, SPACE, keys};
 use proto::{Code, Error, FormatLevel};
-use service_host::{RestoreGap, RestorePlan, RestoreStage};
+use service_host::{Automation, RestoreGap, RestorePlan, RestoreStage};
+
+pub(crate) const LIFECYCLE_RULES: Automation =
+    Automation::new("lifecycle-rules", SPACE, keys::BUCKETS).described_by(describe_rules).deleting_in(SPACE);
 
 /// See the module.
 pub(crate) struct FileRestorePlan {
@@ -34,6 +37,11 @@ impl FileRestorePlan {
         }
         Ok(())
     }
+}
+
+fn describe_rules(bucket: &str, value: &[u8]) -> Option<String> {
+    let record: BucketRecord = record::decode(value).ok()?;
+    record.attributes.contains_key(LIFECYCLE).then(|| format!("the bucket {bucket}"))
 }
 
 fn is_configured_bucket(key: &[u8], value: &[u8]) -> bool {

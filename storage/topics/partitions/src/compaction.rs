@@ -11,6 +11,7 @@
 //! get no horizon, aborted transactions keep their keys, and the stored clean part does not grow. The node remembers the pass's
 //! progress instead, until the entry is given up, expires or is readable again.
 
+use crate::automation::TOPIC_RETENTION;
 use crate::compaction_filter::{CompactionFilter, FilteredBatches};
 use crate::config::TopicConfig;
 use crate::entry::{Entry, LARGE_ENTRY_BYTES};
@@ -50,6 +51,9 @@ pub(crate) async fn compact(store: &LogStore, partition: &Partition, time: Clust
     let partial = last_partial_pass(store, partition, &state).await?;
     let progress = partial.map_or(state.tail.compaction, |(_, progress)| progress);
     let Some(limit) = find_limit(store, partition, &state, progress, time).await? else { return Ok(()) };
+    if !store.pauses.may_act(&TOPIC_RETENTION).await {
+        return Ok(());
+    }
     let start_offset = state.tail.start_offset;
     let clean = start_offset..progress.clean_offset.max(start_offset);
     let mut aborts = Vec::new();

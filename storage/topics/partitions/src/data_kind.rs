@@ -1,5 +1,6 @@
 //! Topics in the lifecycle of stored data. Only entries own blobs, and a blob never passes to another key.
 
+use crate::automation::TOPIC_RETENTION;
 use crate::entry::Entry;
 use crate::keys::{self, SPACE};
 use crate::log::Log;
@@ -11,7 +12,8 @@ use client::Client;
 use futures_util::future::BoxFuture;
 use proto::Error;
 use service_host::{
-    CentralKey, DamagedKey, DataKind, DataSpace, Host, LostShards, RequestMemory, RestorePlan,
+    Automation, CentralKey, DamagedKey, DataKind, DataSpace, Host, LostShards, OffsetKeys, PartitionHeads,
+    RequestMemory, RestorePlan,
 };
 
 /// The protected space of Kafka's consumer groups and transactions.
@@ -61,6 +63,18 @@ impl DataKind for TopicData {
         };
         let (first, last) = (header.base_offset, header.end_offset.saturating_sub(1));
         format!("{}, partition {}, offsets {first} to {last}", partition.topic.name, partition.index)
+    }
+
+    fn automations(&self) -> Vec<Automation> {
+        vec![TOPIC_RETENTION]
+    }
+
+    fn partition_heads(&self) -> Option<PartitionHeads> {
+        Some(lost_shards::PARTITION_HEADS)
+    }
+
+    fn offset_keys(&self) -> &'static [OffsetKeys] {
+        &[lost_shards::GROUP_OFFSETS]
     }
 
     fn central_keys(&self) -> Vec<CentralKey> {

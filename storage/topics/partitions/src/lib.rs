@@ -34,6 +34,7 @@ mod append_plan;
 mod append_request;
 mod append_watch;
 mod appender;
+mod automation;
 mod batch_cache;
 mod catalog;
 mod committer;

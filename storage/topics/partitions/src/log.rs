@@ -50,7 +50,9 @@ impl Log {
     pub fn of(host: &Host) -> Self {
         let create = || {
             let (chunks, memory) = (host.chunks().ok().cloned(), host.memory().clone());
-            Self::with_store(LogStore::new(&host.space(), host.client(), chunks, rand::make_rng(), memory))
+            let mut store = LogStore::new(&host.space(), host.client(), chunks, rand::make_rng(), memory);
+            store.pauses = host.automation_pauses().clone();
+            Self::with_store(store)
         };
         host.shared::<OnceLock<Self>>().get_or_init(create).clone()
     }

@@ -5,15 +5,20 @@ use crate::catalog::{ATTEMPTS_MAX, create_partitions, decode_listed_topic, encod
 use crate::config::TopicConfig;
 use crate::error::Error;
 use crate::keys;
-use crate::state::PartitionTail;
+use crate::state::{PartitionHead, PartitionTail};
 use crate::store::{LogStore, decode};
 use crate::topic::{Partition, Topic};
+use client::log::{CommittedOffset, OFFSETS_PREFIX, OffsetKey};
 use client::{Value, WritePrecondition};
 use common::btree::CollectBTree;
-use service_host::LostShards;
-use service_recipes::scan_prefix;
+use service_host::{LostShards, LoweredOffset, OffsetKeys, PartitionEnds, PartitionHeads};
+use service_recipes::{from_json, scan_prefix};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+pub(crate) const PARTITION_HEADS: PartitionHeads = PartitionHeads::new(keys::SPACE, keys::HEADS, parse_end);
+pub(crate) const GROUP_OFFSETS: OffsetKeys =
+    OffsetKeys::new(client::log::SPACE, OFFSETS_PREFIX, lower_offset);
 
 /// The topics by name, each with the condition that it is unchanged.
 type Catalog = BTreeMap<String, (Arc<Topic>, WritePrecondition)>;
@@ -173,4 +178,21 @@ async fn purge(store: &LogStore, partitions: &[Partition]) -> Result<(), Error> 
             Err(Error::unavailable(format!("the topic {} has changed meanwhile", partitions[0].topic.name)))
         }
     }
+}
+
+fn parse_end(key: &[u8], value: &[u8]) -> Option<((u64, u32), u64)> {
+    Some((keys::parse_head(key)?.id(), decode::<PartitionHead>(key, value).ok()?.end_offset))
+}
+
+fn lower_offset(key: &[u8], value: &[u8], ends: &PartitionEnds) -> Option<LoweredOffset> {
+    let OffsetKey { group, topic, partition } = OffsetKey::parse(key)?;
+    let committed = CommittedOffset::decode(value).ok()?;
+    let offset = committed.offset_in(committed.topic_id)?;
+    let end = ends.end_below(committed.topic_id, partition, offset)?;
+    // The value may have more fields than a `CommittedOffset`.
+    let mut stored: serde_json::Value = from_json(value)?;
+    *stored.get_mut("offset")? = end.into();
+    let note =
+        LoweredOffset::note(&format!("the group {group} of the topic {topic}"), partition, offset, end);
+    Some(LoweredOffset::new(stored.to_string(), vec![note]))
 }

@@ -1,5 +1,6 @@
 //! Removes a partition's oldest entries. It writes no chunk, so it also works on a full disk.
 
+use crate::automation::TOPIC_RETENTION;
 use crate::entry::Entry;
 use crate::error::Error;
 use crate::keys;
@@ -32,8 +33,9 @@ pub(crate) async fn enforce_retention(
     time: ClusterTime,
 ) -> Result<(), Error> {
     let config = &partition.topic.config;
+    let has_limits = config.deletes() && !store.pauses.is_paused(&TOPIC_RETENTION);
     let (age_ms_max, bytes_max) =
-        if config.deletes() { (config.retention_ms(), config.retention_bytes()) } else { (None, None) };
+        if has_limits { (config.retention_ms(), config.retention_bytes()) } else { (None, None) };
     let mut has_removed = false;
     while state.bounds().bytes > 0 {
         let (bounds, mut tail) = (state.bounds(), state.tail.clone());
@@ -55,7 +57,8 @@ pub(crate) async fn enforce_retention(
             tail.start_offset = tail.start_offset.max(entry.header.end_offset);
             expired.push(entry);
         }
-        if expired.is_empty() {
+        let moves_start = tail.start_offset > bounds.start_offset;
+        if expired.is_empty() || (moves_start && !store.pauses.may_act(&TOPIC_RETENTION).await) {
             break;
         }
         tail.record_removal(&expired);

@@ -20,7 +20,7 @@ use proto::{Code, FormatLevel};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use record_batch::RecordBatch;
-use service_host::{MemoryAccount, MemoryClass, RequestMemory};
+use service_host::{AutomationPauses, MemoryAccount, MemoryClass, RequestMemory};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,6 +83,7 @@ pub(crate) struct LogStore {
     pub(crate) reader: Client,
     pub(crate) chunks: Option<Chunks>,
     pub(crate) memory: RequestMemory,
+    pub(crate) pauses: AutomationPauses,
     pub(crate) read_account: MemoryAccount,
     pub(crate) batch_cache: Arc<BatchCache>,
     /// By name, with the time at which the read began.
@@ -123,6 +124,7 @@ impl LogStore {
             memory,
             read_account,
             batch_cache,
+            pauses: AutomationPauses::default(),
             topic_cache: Mutex::default(),
             topic_names: Mutex::default(),
             name_scans: NameScans::default(),
