@@ -43,6 +43,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
+use crate::automation::may_prune_backups;
 use crate::kv::progress::progress_bar;
 use assembly::ClusterDataTotals;
 use base::BaseBackup;
@@ -310,7 +311,12 @@ async fn run_backup_command(args: &BackupArgs, folder: &Path) -> Result<(), Fail
     let shelf = DatedBackupsFolder::new(&folder, args.keep);
     let (place, manifest) =
         run_until_signal(&mut signals, Box::pin(take_backup(args, &folder, &shelf)), NOTHING_WRITTEN).await?;
-    let pruning = Box::pin(shelf.prune_old_backups(&place)).map(Ok);
+    let pruning = Box::pin(async {
+        if args.keep.is_some() && !may_prune_backups(&args.nodes).await? {
+            return Ok(Ok(()));
+        }
+        Ok::<_, Failure>(shelf.prune_old_backups(&place).await)
+    });
     // The new backup is reported even if the old ones cannot be removed.
     let pruned = match run_until_signal(&mut signals, pruning, ", old backups stay").await {
         Ok(Ok(())) => Ok(()),

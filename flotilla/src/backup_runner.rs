@@ -77,7 +77,9 @@ impl BackupRunner<'_> {
         let mut due_since = None;
         loop {
             let now_ms = self.node.majority_time_ms();
-            let is_due = state.due_in_ms(now_ms) == Some(0);
+            // Until a give-up ends, its shards may serve data that is not repaired yet.
+            let is_whole = self.node.attributes().given_up.values().all(|group| group.is_finished);
+            let is_due = is_whole && state.due_in_ms(now_ms) == Some(0);
             match is_due.then(|| claim_delay(state, self.id, &self.live_nodes())).flatten() {
                 None => due_since = None,
                 Some(delay) if due_since.get_or_insert_with(Instant::now).elapsed() < delay => {}

@@ -1,28 +1,34 @@
 //! `flotilla group give-up`: replaces a group that has lost its quorum for good.
 //!
 //! ```text
-//!   verify the backup ─▶ preview ─▶ give the group up ─▶ load its shards ─▶ serve them ─▶ repair the kinds ─▶ chunks ─▶ finish
+//!   verify the backup ─▶ preview ─▶ give the group up ─▶ pause automations ─▶ load its shards ─▶ lower offsets ─▶ serve them
+//!     ─▶ repair the kinds ─▶ chunks ─▶ finish
 //! ```
-//! The command keeps no state. Each step can be repeated, and the controller records whether the last one was reached.
+//! The command keeps no state. Each step can be repeated, and the controller records whether the last one was reached. The repair reads
+//! all shards, so of several lost groups, all must serve before any is finished.
 
+mod automations;
 mod blobs;
 mod preview;
 mod source;
 mod upload;
 
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
+use crate::automation::{PauseClient, TOKENS, list_token_names};
 use crate::backup::StorageArgs;
 use crate::kv::{ask_confirmation, require_terminal};
 use crate::lost_shards::repair_lost_shards;
 use client::Client;
+use common::btree::CollectBTree;
 use kvserver::service::{ControllerMapJson, GivenUpGroupJson, GivenUpGroupsJson, RecreationStep};
 use proto::{GroupId, ShardId, ShardSet};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::parse_group;
 use service_cli::output::write_stderr;
-use service_host::LostShards;
+use service_host::{LostShards, PauseReason};
 use source::ShardSource;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -37,16 +43,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout of a request for keys. It covers the first election of the new group.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The timeout of the repair while another group has no quorum. It succeeds only if no kind needs that group.
+const BLOCKED_REPAIR_TIMEOUT: Duration = Duration::from_secs(3);
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct GiveUpArgs {
-    /// The group, as g2 or 2
-    #[arg(value_parser = parse_group)]
-    group: u64,
+    /// The group, as g2 or 2; name all that are lost
+    #[arg(required = true, value_name = "GROUP", value_parser = parse_group)]
+    groups: Vec<u64>,
     /// Fill its shards from this backup of the same cluster, which may come from `flotilla recover`
     #[arg(long, value_name = "BACKUP")]
     from: Option<PathBuf>,
     #[command(flatten)]
     storage: StorageArgs,
+    /// Keep all automations whose rules return paused afterwards, not only those that delete
+    #[arg(long)]
+    paused: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -54,39 +66,68 @@ pub(crate) struct GiveUpArgs {
 
 /// Runs the command.
 pub(crate) async fn run(admin: &AdminConnectionArgs, args: GiveUpArgs) -> Result<(), Failure> {
-    let (group, reader) = (GroupId(args.group), &admin.without_expect_flag());
-    let earlier = find_given_up(reader, group).await?;
-    if earlier.as_ref().is_some_and(|earlier| earlier.finished) {
-        return Err(Failure::Failed(format!(
-            "{group} was given up before, and its shards serve: nothing was done"
-        )));
-    }
-    let map: ControllerMapJson =
-        admin::get_from_any_node(reader, AdminRequest::new_get("/v1/cluster/map")).await?;
+    let reader = &admin.without_expect_flag();
+    let (earlier, map) = (list_given_up(reader).await?, admin::fetch_map(reader).await?);
     let client = admin.nodes.connect_with_timeout(REQUEST_TIMEOUT).await?;
-    let shards =
-        earlier.as_ref().map_or_else(|| shards_of(&map, group), |earlier| Ok(earlier.shard_set()))?;
-    let mut lost = LostShards::new(shards, map.shard_map.shards);
-    preview::check_not_served(&client, group, &lost, earlier.is_some()).await?;
+    let groups = find_lost_shards(&client, &args.groups, &earlier, &map).await?;
+    let (names, shard_count) = (join_groups(groups.keys().copied()), map.shard_map.shards);
+    let pauses = PauseClient::connect(&admin.nodes, PauseReason::GiveUp, args.paused).await?;
     let from = args.from.as_deref().map(|from| args.storage.resolve(from)).transpose()?;
-    let source = ShardSource::open(from.as_ref(), &client, &admin.nodes, &lost).await?;
-    write_stderr(&preview::describe(&map, group, &lost, &source).await?).map_err(Failure::from_error)?;
-    if !args.yes {
-        require_terminal(format!("{group} with its data"))?;
-        ask_confirmation(format!("Give up {group}? [y/N] ")).await?;
+    let source =
+        ShardSource::open(from.as_ref(), &client, &admin.nodes, &Vec::from_iter(groups.values())).await?;
+    let previewed =
+        LostShards::new(groups.values().flat_map(|lost| lost.shards.iter()).collect(), shard_count);
+    let (mut rules, mut text) = (source.find_rules(&previewed).await?, String::new());
+    for (group, lost) in &groups {
+        text.push_str(&preview::describe(&map, *group, lost, &source).await?);
     }
-    let given_up = match earlier {
-        Some(earlier) => earlier,
-        None => take_off_the_map(admin, group).await?,
-    };
-    lost.shards = given_up.shard_set();
-    let recreated = recreate(&client, reader, group, &lost, &source).await;
-    recreated.map_err(|why| {
-        Failure::Failed(format!("{why}; {group} is given up: run the same command to resume"))
+    text.push_str(&rules.describe(pauses.is_supported));
+    let others =
+        join_groups(preview::groups_without_quorum(&map).into_iter().filter(|it| !groups.contains_key(it)));
+    let advice = (!others.is_empty()).then(|| format!("The repair needs {others} too, which has no quorum: start its nodes and repeat this command, or run `flotilla group give-up {names} {others}` with the same --from."));
+    text.extend(advice.iter().map(|advice| format!("{advice}\n")));
+    write_stderr(&text).map_err(Failure::from_error)?;
+    if !args.yes {
+        require_terminal(format!("{names} with its data"))?;
+        ask_confirmation(format!("Give up {names}? [y/N] ")).await?;
+    }
+    let given_up = take_all_off_the_map(admin, groups.into_keys().collect(), &earlier).await?;
+    let lost = LostShards::new(
+        given_up.iter().flat_map(|it| &it.shards).copied().map(ShardId).collect(),
+        shard_count,
+    );
+    let resumable =
+        |why: Failure| Failure::Failed(format!("{why}; {names} is given up: run the same command to resume"));
+    if lost.shards != previewed.shards {
+        rules = source.find_rules(&lost).await.map_err(resumable)?;
+    }
+    automations::pause_automations((reader, &pauses), &rules, &source).await.map_err(resumable)?;
+    let mut uploaders = Vec::new();
+    for group in &given_up {
+        uploaders.push(recreate(&client, group, shard_count, &source).await.map_err(resumable)?);
+    }
+    let repairer =
+        client.with_deadline(if advice.is_some() { BLOCKED_REPAIR_TIMEOUT } else { REQUEST_TIMEOUT })?;
+    repair(&repairer, reader, &lost, &source).await.map_err(|why| match advice {
+        Some(advice) => {
+            Failure::Failed(format!("the shards of {names} serve, but are not repaired: {why}\n{advice}"))
+        }
+        None => resumable(why),
     })?;
-    let summary = json!({"group": group.0, "successor": given_up.successor, "shards": given_up.shards});
-    let text = format!("{group} is given up, and g{} serves its shards\n", given_up.successor);
-    admin::print_response(admin, &summary.to_string(), || Ok(text))
+    pauses.report_held().await.map_err(resumable)?;
+    for (GivenUpGroupJson { id, successor, shards, .. }, uploader) in given_up.into_iter().zip(uploaders) {
+        uploader.send(RecreationStep::Finish).await.map_err(resumable)?;
+        let summary = json!({"group": id, "successor": successor, "shards": shards});
+        let text = format!("g{id} is given up, and g{successor} serves its shards\n");
+        admin::print_response(admin, &summary.to_string(), || Ok(text))?;
+    }
+    let is_left = |it: &&GivenUpGroupJson| {
+        !it.finished && !args.groups.contains(&it.id) && !args.groups.contains(&it.successor)
+    };
+    for GivenUpGroupJson { id, .. } in earlier.iter().filter(is_left) {
+        tracing::warn!("`flotilla group give-up g{id}` is unfinished: run it again, with its --from");
+    }
+    Ok(())
 }
 
 /// `flotilla group forget`.
@@ -116,12 +157,74 @@ async fn find_given_up(
     Ok(list_given_up(admin).await?.into_iter().find(|given_up| given_up.id == group.0))
 }
 
+/// The shards of those of the `wanted` groups that no `earlier` command has finished with.
+async fn find_lost_shards(
+    client: &Client,
+    wanted: &[u64],
+    earlier: &[GivenUpGroupJson],
+    map: &ControllerMapJson,
+) -> Result<BTreeMap<GroupId, LostShards>, Failure> {
+    let (wanted, mut groups) = (wanted.iter().copied().map(GroupId).collect_set(), BTreeMap::new());
+    for &group in &wanted {
+        let earlier = earlier.iter().find(|given_up| given_up.id == group.0);
+        let shards = match earlier {
+            Some(earlier) if earlier.finished => continue,
+            Some(earlier) => earlier.shard_set(),
+            None => shards_of(map, group)?,
+        };
+        let lost = LostShards::new(shards, map.shard_map.shards);
+        preview::check_not_served(client, group, &lost, earlier.is_some()).await?;
+        groups.insert(group, lost);
+    }
+    if groups.is_empty() {
+        let names = join_groups(wanted.into_iter());
+        return Err(Failure::Failed(format!(
+            "{names} was given up before, and its shards serve: nothing was done"
+        )));
+    }
+    Ok(groups)
+}
+
+fn join_groups(groups: impl Iterator<Item = GroupId>) -> String {
+    Vec::from_iter(groups.map(|group| group.to_string())).join(" ")
+}
+
 fn shards_of(map: &ControllerMapJson, group: GroupId) -> Result<ShardSet, Failure> {
     if map.groups.iter().all(|known| known.id != group.0) {
         return Err(Failure::Failed(format!("the cluster has no such data group: {group}")));
     }
     let runs = map.shard_map.shard_runs.iter().filter(|(_, _, owner, _)| *owner == group.0);
     Ok(runs.flat_map(|(first, last, ..)| *first..=*last).map(ShardId).collect())
+}
+
+/// If a shard was moving between two lost groups, the controller refuses one of them until the other is given up.
+async fn take_all_off_the_map(
+    admin: &AdminConnectionArgs,
+    mut groups: VecDeque<GroupId>,
+    earlier: &[GivenUpGroupJson],
+) -> Result<Vec<GivenUpGroupJson>, Failure> {
+    let mut given_up = Vec::from_iter(earlier.iter().filter(|it| groups.contains(&GroupId(it.id))).cloned());
+    groups.retain(|group| given_up.iter().all(|it| it.id != group.0));
+    let (unconditional, mut sender, mut refusals) = (&admin.without_expect_flag(), admin, 0);
+    while let Some(group) = groups.pop_front() {
+        match take_off_the_map(sender, group).await {
+            Ok(done) => {
+                given_up.push(done);
+                (sender, refusals) = (unconditional, 0);
+            }
+            Err(_) if refusals < groups.len() => {
+                groups.push_back(group);
+                refusals += 1;
+            }
+            Err(failure) => {
+                for GivenUpGroupJson { id, .. } in given_up {
+                    tracing::warn!("g{id} is given up, and `flotilla group give-up g{id}` must finish that");
+                }
+                return Err(failure);
+            }
+        }
+    }
+    Ok(given_up)
 }
 
 /// Repeats the request while it only cancels moves. `--expect` applies to the first.
@@ -144,26 +247,42 @@ async fn take_off_the_map(admin: &AdminConnectionArgs, group: GroupId) -> Result
     )))
 }
 
+/// Fills the shards of `group`, and has them served.
 async fn recreate(
     client: &Client,
-    admin: &AdminConnectionArgs,
-    group: GroupId,
-    lost: &LostShards,
+    group: &GivenUpGroupJson,
+    shard_count: u32,
     source: &ShardSource,
-) -> Result<(), Failure> {
-    let mut uploader = ShardUploader::begin(client, group, lost.shard_count).await?;
+) -> Result<ShardUploader, Failure> {
+    let mut uploader = ShardUploader::begin(client, GroupId(group.id), shard_count).await?;
     let waiting = uploader.waiting().clone();
-    if waiting.shards != lost.shards {
+    if waiting.shards != group.shard_set() {
         tracing::warn!("an earlier run has recreated shards, and these stay as they are");
     }
     if !waiting.shards.is_empty() {
         let owned = source.upload(&mut uploader).await?;
         blobs::record_blobs(client, source, owned, &mut uploader).await?;
+        automations::lower_offsets(client, source, &waiting).await?;
         uploader.activate().await?;
     }
+    Ok(uploader)
+}
+
+async fn repair(
+    client: &Client,
+    admin: &AdminConnectionArgs,
+    lost: &LostShards,
+    source: &ShardSource,
+) -> Result<(), Failure> {
     repair_kinds(client, admin, lost).await?;
     blobs::restore_chunks(client, &admin.nodes, source).await?;
-    uploader.send(RecreationStep::Finish).await.map(drop)
+    if lost.contain(TOKENS.prefix) {
+        let names = list_token_names(client).await?.join(" ");
+        if !names.is_empty() {
+            tracing::warn!("these tokens are valid; revoke any that should not be: {names}");
+        }
+    }
+    Ok(())
 }
 
 /// If several groups are lost, the first repair that can read all shards must not take any of them for a survivor.

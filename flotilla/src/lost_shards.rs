@@ -3,11 +3,14 @@
 use crate::services::all_data_kinds;
 use client::Client;
 use service_cli::Failure;
-use service_host::LostShards;
+use service_host::{ConsumerOffsets, EndSource, LostShards};
 
 /// Makes every kind of data consistent again, and warns of what that changes.
 pub(crate) async fn repair_lost_shards(client: &Client, lost: &LostShards) -> Result<(), Failure> {
-    for kind in all_data_kinds() {
+    let kinds = all_data_kinds();
+    // First, because a lost partition takes records again once it is repaired.
+    ConsumerOffsets::new(&kinds).lower(client, EndSource::ClusterWithLostPartitions).await?;
+    for kind in kinds {
         for note in kind.repair_lost_shards(client, lost).await.map_err(Failure::from_error)? {
             tracing::warn!("{note}");
         }

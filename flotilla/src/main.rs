@@ -3,6 +3,7 @@
 
 mod admin;
 mod atomic_file;
+mod automation;
 mod backup;
 mod backup_runner;
 #[cfg(feature = "bench")]
@@ -123,6 +124,7 @@ fn all_commands() -> Vec<CliCommand> {
             start_logging(&invocation, logging::COMMAND_FILTER)?;
             block_on(1, inspect::run(args, std::env::temp_dir()))?
         }),
+        CliCommand::new("automation", Keys, "Resume what a restore has paused", automation::run),
         CliCommand::new("damage", Keys, "List and give up lost data", damage::run),
         #[cfg(feature = "bench")]
         CliCommand::new("bench", CommandHelpGroup::Benchmarks, "Measure throughput and latency", bench::run),

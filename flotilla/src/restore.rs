@@ -1,8 +1,10 @@
 //! `flotilla restore`: loads a backup into a cluster of any layout.
 //!
 //! A resumed restore may repeat some puts; a checkpoint in its own space records the progress and which command may
-//! continue. It must write nothing before all files are verified, and must not leave a restricted space unrestricted.
+//! continue. It must write nothing before all files are verified, and must not leave a restricted space unrestricted. The automations
+//! whose rules it brings are paused from before its first key until after its last.
 
+mod automations;
 mod checkpoint;
 mod clock;
 mod contents;
@@ -19,8 +21,11 @@ mod stages;
 mod tree_loads;
 
 use crate::admin::AdminConnectionArgs;
+use crate::automation::{BackupTokens, PauseClient, TOKENS, replace_retired_tokens};
 use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
+use crate::cluster_identity::fetch_cluster_id;
 use crate::kv::progress::progress_bar;
+use crate::kv::{ask_confirmation, require_terminal};
 use crate::services;
 use crate::token::read_recovery_key;
 use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreOwnershipClaim};
@@ -37,8 +42,9 @@ use service_cli::arguments::parse_duration;
 use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
+use service_cli::terminal::print_stderr;
 use service_cli::{Failure, NodesFlag};
-use service_host::RestoreGap;
+use service_host::{PauseReason, RestoreGap};
 use spaces::SpaceRuleLifter;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -68,6 +74,9 @@ or --space flotilla-log restores only them. Persistent pub/sub topics also need 
 Logs and metrics come with them. They are added to the cluster's own, unless those have the same origin.
 
 A tree is replaced whole, and serves no client meanwhile. Its keys keep their revisions, and it continues far above them.
+
+The command lists the retention, lifecycle rules, schedules, jobs, alerts and tokens that return, and pauses them until it ends.
+With --paused they wait for `flotilla automation resume`, and so do rules that could delete the cluster's own data.
 
 An interrupted restore resumes when it is started again. Restored keys get the versions of new keys. Expiring keys, records,
 logs, metrics and open uploads keep the time that they had left, however old the backup is.
@@ -101,6 +110,12 @@ pub(crate) struct RestoreArgs {
     /// Allow restoring into a non-empty cluster or, with --space, a non-empty space
     #[arg(long)]
     into_existing: bool,
+    /// Keep the backup's retention, schedules, tokens and other automations paused afterwards, as for a drill
+    #[arg(long)]
+    paused: bool,
+    /// Do not ask before the keys of another cluster's backup replace this one's
+    #[arg(long)]
+    yes: bool,
     /// Leave out the backup's buckets, files, topics, logs and metrics
     #[arg(long, conflicts_with = "space")]
     without_files: bool,
@@ -122,6 +137,13 @@ pub(crate) struct RestoreArgs {
     output: OutputFormat,
 }
 
+/// A restore that has written everything.
+struct RestoreOutcome {
+    summary: String,
+    /// A client, if the backup's tokens have become valid.
+    token_client: Option<Client>,
+}
+
 /// Runs the command.
 pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     if let (Some(file), true) = (&args.recovery_key, args.space == [access::SIGNING_SPACE]) {
@@ -133,8 +155,15 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     let restored =
         backup::run_until_signal(&mut signals, restoring, ": run the same command to resume").await;
     match (restored, &mut opened) {
-        (Ok(summary), Some(spaces)) => {
+        (Ok(RestoreOutcome { summary, token_client }), Some(spaces)) => {
             finish_restore(spaces, &mut signals).await?;
+            if let Some(client) = token_client {
+                replace_retired_tokens(&client).await.map_err(|why| {
+                    Failure::Failed(format!(
+                        "the data is restored, but `flotilla automation resume tokens` must follow: {why}"
+                    ))
+                })?;
+            }
             Ok(write_line(&summary)?)
         }
         (Err(failure), Some(spaces)) if spaces.has_pending_spaces() => {
@@ -195,11 +224,11 @@ async fn reinstate_space_rules(spaces: &mut SpaceRuleLifter, signals: &mut Shutd
     }
 }
 
-/// Runs the restore except for its last step, and returns the summary.
+/// Runs the restore except for its last step.
 async fn restore_until_last_step(
     args: &RestoreArgs,
     opened: &mut Option<SpaceRuleLifter>,
-) -> Result<String, Failure> {
+) -> Result<RestoreOutcome, Failure> {
     let chain = StoredBackup::open_backup(args.storage.resolve(&args.folder)?.interruptible()?)?
         .lock_with_ancestors()?;
     let manifest = &chain[0].manifest;
@@ -228,6 +257,7 @@ async fn restore_until_last_step(
     backup::check_features(&wanted)?;
     let mut contents = RestoreContents::read(&chain, &wanted).await?;
     let client = rate_limits::connect_unlimited(&args.nodes, args.timeout).await?;
+    let pauses = PauseClient::connect(&args.nodes, PauseReason::Restore, args.paused).await?;
     contents.compare_with_cluster(&client).await?;
     let sealed = contents.sealed_signing_key.take();
     let restore_signing_key = async || match &recovery {
@@ -244,12 +274,18 @@ async fn restore_until_last_step(
     } else {
         if !args.into_existing {
             require_empty(&client, &contents, &there, selection).await?;
+        } else if let Some(origin) = find_foreign_origin(&chain[0], &client, &args.nodes).await?
+            && require_empty(&client, &contents, &there, selection).await.is_err()
+        {
+            confirm_foreign_backup(&origin, args.yes).await?;
         }
         files::check_cluster_takes_layouts(&contents, &args.nodes).await?;
         files::check_cluster_takes_files(&contents, (&client, &args.nodes), &there).await?;
         raise_audit_sequence(args, &chain, &client, &there).await?;
         restore_signing_key().await?;
-        let has_begun = try_record_restore_start(args, &id, &client).await?;
+        let review = automations::find_automations_to_review(&contents, &client, &there).await?;
+        let before = PreRestoreState { is_new: !args.into_existing, review, spaces: Vec::new() };
+        let has_begun = try_record_restore_start(args, &id, &client, &before).await?;
         there = backup::fetch_spaces(&client, &args.nodes).await?;
         noted = checkpoint::read_checkpoint(&client, &there).await?;
         if has_begun && !args.into_existing {
@@ -260,11 +296,12 @@ async fn restore_until_last_step(
     let Some((mut note, before, run)) = noted else {
         return Err(Failure::Failed("another restore has just come to its end here".to_owned()));
     };
-    let is_new = before.is_new && !args.into_existing;
+    let (is_new, review) = (before.is_new && !args.into_existing, before.review.clone());
     if !is_new {
         // An existing cluster keeps its own tokens: the backup may hold revoked ones.
         wanted.retain(|space| space.name != access::SPACE);
         contents.spaces.retain(|_, space| space.name != access::SPACE);
+        contents.rules.remove(&TOKENS);
     }
     let missing = contents.implied_spaces().filter(|name| wanted.iter().all(|space| space.name != *name));
     let missing = Vec::from_iter(missing.map(|name| SpaceJson {
@@ -280,14 +317,22 @@ async fn restore_until_last_step(
         spaces.remove_restore_space().await?;
         return Err(full);
     }
+    pauses.pause(&contents.rules.names(), &review).await?;
+    print_stderr(&contents.rules.describe(pauses.is_supported));
     revisions::raise_revisions(&chain[0], &args.nodes, args.revisions_above).await?;
-    spaces.create_spaces_without_rules(&wanted).await?;
+    // The level that has pauses also exempts a restore from the rules of spaces.
+    match pauses.is_supported {
+        true => spaces.create_spaces(&wanted).await?,
+        false => spaces.create_spaces_without_rules(&wanted).await?,
+    }
     sequences::raise_sequences(&chain, &client, &wanted).await?;
     let selected_keys =
         write_contents(args, (&chain, &contents), (&client, is_new), (&mut note, &run)).await?;
     if manifest.is_partial() && wants_files && is_new && selection.is_none() {
         let lost = service_host::LostShards::new(manifest.missing_shard_set(), manifest.shards);
         crate::lost_shards::repair_lost_shards(&client, &lost).await?;
+    } else {
+        automations::lower_offsets(&contents, &client).await?;
     }
     let has_s3_keys = backup::find_space_id(&manifest.spaces, access::SIGNING_SPACE).is_some();
     if has_s3_keys && is_new && selection.is_none() && recovery.is_none() {
@@ -295,19 +340,53 @@ async fn restore_until_last_step(
     }
     rate_limits::restore_rate_limits(&args.nodes, &chain[0], &wanted, selection.is_none()).await?;
     spaces.apply_backup_rules(&wanted).await?;
+    let has_tokens = automations::resume_automations(&contents, (&client, &pauses), &run).await?;
     let keys = if selection.is_some() || args.without_files { selected_keys } else { manifest.keys };
+    let summary = format_summary(args.output, &chain[0], keys, wants_files);
+    Ok(RestoreOutcome { summary, token_client: has_tokens.then_some(client) })
+}
+
+fn format_summary(
+    output: OutputFormat,
+    StoredBackup { manifest, .. }: &StoredBackup,
+    keys: u64,
+    has_files: bool,
+) -> String {
     let (taken, restored) = (
         &manifest.taken,
         backup::with_missing_keys(json!({"keys": keys, "taken": manifest.taken}), manifest),
     );
-    Ok(match (args.output, wants_files) {
+    match (output, has_files) {
         (OutputFormat::Text, true) => {
             format!("{keys} keys{} as of {taken}", backup::describe_files(manifest))
         }
         (OutputFormat::Text, false) => format!("{keys} keys as of {taken}"),
         (OutputFormat::Json, true) => backup::with_file_bytes(restored, manifest).to_string(),
         (OutputFormat::Json, false) => restored.to_string(),
+    }
+}
+
+/// The name and id of the backup's cluster, unless it is this one.
+async fn find_foreign_origin(
+    StoredBackup { manifest, .. }: &StoredBackup,
+    client: &Client,
+    nodes: &NodesFlag,
+) -> Result<Option<String>, Failure> {
+    Ok(match manifest.cluster_id.as_ref().zip(fetch_cluster_id(nodes).await?) {
+        Some((origin, own)) => (*origin != own).then(|| format!("{} with the id {origin}", manifest.cluster)),
+        None => (manifest.cluster != client.cluster().await?.name).then(|| manifest.cluster.clone()),
     })
+}
+
+/// Asks on a terminal. Scripts that copy data between clusters only get the warning, because they must keep working.
+async fn confirm_foreign_backup(origin: &str, is_confirmed: bool) -> Result<(), Failure> {
+    tracing::warn!(
+        "this is a backup of another cluster, {origin}: its keys replace this cluster's of the same name"
+    );
+    if !is_confirmed && require_terminal("keys").is_ok() {
+        ask_confirmation("Replace them? [y/N] ".to_owned()).await?;
+    }
+    Ok(())
 }
 
 /// Writes everything but sequences, from the checkpoint on. Returns the backup's key count in the restored spaces.
@@ -327,7 +406,7 @@ async fn write_contents(
     let mut target = run.target(client, contents.gap_until_now(client).await?);
     target.is_new = is_new && args.space.is_empty();
     contents.merge(&target).await?;
-    // Keep what clients have written to a new cluster meanwhile, and its tokens, one of which this command may be using.
+    // Keep what clients have written to a new cluster meanwhile.
     let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
     stages::restore_stages((chain, contents), (expect, &target.gap), run).await?;
     tree_loads::restore_trees((chain, contents), client, run).await?;
@@ -348,14 +427,18 @@ async fn raise_audit_sequence(
 }
 
 /// Records the start of a restore; returns false if another command did so first.
-async fn try_record_restore_start(args: &RestoreArgs, id: &str, client: &Client) -> Result<bool, Failure> {
-    let before = PreRestoreState { is_new: !args.into_existing, ..PreRestoreState::default() };
+async fn try_record_restore_start(
+    args: &RestoreArgs,
+    id: &str,
+    client: &Client,
+    before: &PreRestoreState,
+) -> Result<bool, Failure> {
     spaces::create_unrestricted_space(
         &AdminConnectionArgs::for_nodes(args.nodes.clone(), REQUEST_TIMEOUT),
         checkpoint::SPACE,
     )
     .await?;
-    checkpoint::try_create_checkpoint(client, id, &before).await
+    checkpoint::try_create_checkpoint(client, id, before).await
 }
 
 /// Fails if the cluster, or the `selection`, holds keys. Scans each space, because the nodes' key counts omit groups that do
@@ -422,6 +505,7 @@ async fn put_keys(
         if space.handling != SpaceHandling::Ordinary
             || after.as_ref().is_some_and(|after| place <= *after)
             || contents.node_keys.is_node_key(&space.name, &place.key)
+            || BackupTokens::covers(&space.name, &place.key)
         {
             continue;
         }

@@ -1,6 +1,7 @@
 //! Mounts the [catalog](service_catalog)'s services in a node.
 
 mod chunk_storage;
+mod pause_store;
 
 pub(crate) use chunk_storage::ChunkStorageCell;
 pub(crate) use service_catalog::{all_data_kinds, all_services};
@@ -11,6 +12,7 @@ use chunk_storage::chunk_environment;
 use client::Credentials;
 use in_process::InProcessTransport;
 use kvserver::{ChunkLane, NodeConfig, ServiceHttpHooks};
+use pause_store::ControllerPauseStore;
 use service_cli::Failure;
 use service_host::{
     CustomSetting, HostEnvironment, LogTail, NodeAccessConfig, NodeContext, Playground, Services, Settings,
@@ -114,6 +116,7 @@ pub(crate) fn create_service_hooks(
             .with_tracer(tracer)
             .with_guard(guard)
             .with_lost_values(lost_values)
+            .with_pause_store(Arc::new(ControllerPauseStore(service.clone())))
             .with_cut_off_signal(service.cut_off_signal())
             .with_request_memory(service.request_memory())
             .with_clock_skew(clock_skew)

@@ -67,7 +67,9 @@ pub use node::{
 pub use service::{BatchWithDeadline, NodeApi};
 pub use stages::traced;
 pub use startup::member_list::fetch_configured_members;
-pub use tokens::{RecoveryKey, SEALED_SIGNING_KEY, fresh_token, is_node_token};
+pub use tokens::{
+    IMPORTED_SECRET_PREFIX, RecoveryKey, SEALED_SIGNING_KEY, TOKEN_KEY_PREFIX, fresh_token, is_node_token,
+};
 
 #[doc(hidden)]
 pub use compat::*;

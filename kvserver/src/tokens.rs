@@ -21,7 +21,9 @@ pub(crate) use leases::LeaseOwnerKeyBuilder;
 pub(crate) use loaded::LoadedTokens;
 pub use recovery_key::RecoveryKey;
 pub use signing::SEALED_SIGNING_KEY;
+pub use store::{
+    IMPORTED_PREFIX as IMPORTED_SECRET_PREFIX, TOKENS as TOKEN_KEY_PREFIX, fresh_token, is_node_token,
+};
 pub(crate) use store::{IssuedToken, StoredAuditEntry, TokenStore};
 pub(crate) use store::{NAME_USED, NO_SUCH_TOKEN};
-pub use store::{fresh_token, is_node_token};
 pub(crate) use sync::TokenSyncTask;

@@ -31,6 +31,14 @@ pub(super) async fn check_not_served(
     }
 }
 
+/// The groups whose voters are mostly dead.
+pub(super) fn groups_without_quorum(map: &ControllerMapJson) -> Vec<GroupId> {
+    let is_dead = |id: &&u64| map.nodes.iter().any(|node| node.id == **id && node.state == "dead");
+    let groups =
+        map.groups.iter().filter(|it| 2 * it.voters.iter().filter(is_dead).count() >= it.voters.len().max(1));
+    groups.map(|group| GroupId(group.id)).collect()
+}
+
 /// What will be lost, in lines.
 pub(super) async fn describe(
     map: &ControllerMapJson,

@@ -3,6 +3,7 @@
 //! Keys come back as they were, without the plans of a restore: the cluster and its clock are the same, and the shards appear whole.
 
 use super::upload::ShardUploader;
+use crate::automation::{RestoredRules, TOKENS};
 use crate::backup::{
     self, BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue, SortedEntrySource,
     StoredBackup,
@@ -17,7 +18,7 @@ use proto::{SpaceId, Version};
 use raftstore::{SystemClock, WallClockSource};
 use service_cli::{Failure, NodesFlag};
 use service_host::chunks::{self, Blob};
-use service_host::{CentralKey, LostShards};
+use service_host::{CentralKey, ConsumerOffsets, LostShards, PartitionEnds};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::coop::consume_budget;
 
@@ -30,12 +31,12 @@ pub(super) struct ShardSource {
 }
 
 impl ShardSource {
-    /// Verifies the backup in `folder`, and that it has the `lost` shards of this cluster.
+    /// Verifies the backup in `folder`, and that it is this cluster's and has shards of each of the `groups`.
     pub(super) async fn open(
         folder: Option<&backup::BackupPath>,
         client: &Client,
         nodes: &NodesFlag,
-        lost: &LostShards,
+        groups: &[&LostShards],
     ) -> Result<Self, Failure> {
         let spaces = backup::fetch_spaces(client, nodes).await?;
         backup::check_features(&Vec::from_iter(&spaces))?;
@@ -50,11 +51,14 @@ impl ShardSource {
                 manifest.cluster == client.cluster().await?.name && !manifest.spaces.iter().any(is_renamed)
             }
         };
-        if !is_own || manifest.shards != lost.shard_count {
+        if !is_own || groups.iter().any(|lost| manifest.shards != lost.shard_count) {
             return Err(Failure::Failed(format!("{} is a backup of another cluster", folder.display())));
         }
         let missing = manifest.missing_shard_set();
-        if !lost.shards.is_empty() && lost.shards.iter().all(|shard| missing.contains(shard)) {
+        let is_missing = |lost: &LostShards| {
+            !lost.shards.is_empty() && lost.shards.iter().all(|shard| missing.contains(shard))
+        };
+        if let Some(lost) = groups.iter().find(|lost| is_missing(lost)) {
             return Err(Failure::Failed(format!(
                 "{} was taken without the shards {}: name an earlier backup",
                 folder.display(),
@@ -90,6 +94,27 @@ impl ShardSource {
         };
         self.for_each_entry(lost, count).await?;
         Ok(counts)
+    }
+
+    /// The rules that return in the `lost` shards. Tokens are not among them: a node writes those that it has.
+    pub(super) async fn find_rules(&self, lost: &LostShards) -> Result<RestoredRules, Failure> {
+        let mut rules = RestoredRules::new();
+        rules.collect_fallbacks(lost, |space| self.space_id(space).is_some());
+        self.for_each_key(lost, |space, key, value| rules.collect(space, key, value)).await?;
+        rules.remove(&TOKENS);
+        Ok(rules)
+    }
+
+    /// The ends of the partitions that return in the `lost` shards.
+    pub(super) async fn find_ends(
+        &self,
+        lost: &LostShards,
+        offsets: &ConsumerOffsets,
+    ) -> Result<PartitionEnds, Failure> {
+        let mut ends = PartitionEnds::default();
+        self.for_each_key(lost, |space, key, value| offsets.collect_end(&mut ends, space, key, value))
+            .await?;
+        Ok(ends)
     }
 
     /// Uploads all but the records of blobs, and returns the blobs that the keys own.
@@ -138,6 +163,20 @@ impl ShardSource {
     fn loaded_spaces(&self) -> BTreeMap<u32, &str> {
         let all = self.spaces.iter().map(|space| (space.id, space.name.as_str()));
         all.filter(|(_, name)| ![chunks::SPACE, access::SIGNING_SPACE].contains(name)).collect_map()
+    }
+
+    async fn for_each_key(
+        &self,
+        lost: &LostShards,
+        mut visit: impl FnMut(&str, &[u8], &[u8]),
+    ) -> Result<(), Failure> {
+        let visit_entry = async |space, place: EntrySortKey, content| {
+            if let KeyOrSequenceValue::Key { value, .. } = content {
+                visit(space, &place.key, &value);
+            }
+            Ok(())
+        };
+        self.for_each_entry(lost, visit_entry).await
     }
 
     /// Visits the backup's entries of the `lost` shards, each with the name of its space.

@@ -6,6 +6,7 @@ use clap::{Arg, Command};
 /// Commands with subcommands that lack some of the four verbs: the command, those verbs, and why they do not apply.
 const WITHOUT_VERBS: &[(&str, &str, &str)] = &[
     ("audit", "show create delete", "the nodes write the entries, which have no names"),
+    ("automation", "show create delete", "the services define them, and `list` shows all that is known"),
     ("backup schedule", "list", "a cluster has one"),
     ("balancer", "delete", "a cluster has one configuration, which `set` replaces"),
     ("bench", ALL_VERBS, "its subcommands are benchmarks"),

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use service_cli::Failure;
 pub(super) use service_host::RESTORE_SPACE as SPACE;
 use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The most keys deleted in one transaction.
@@ -82,6 +83,9 @@ pub(super) struct PreRestoreState {
     pub(super) is_new: bool,
     /// Spaces whose rules are lifted for the restore, with the rules to reinstate if it is interrupted.
     pub(super) spaces: Vec<SpaceJson>,
+    /// The automations whose restored rules could delete data that the cluster had.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) review: BTreeSet<String>,
 }
 
 /// One command's claim to run the restore.
@@ -214,6 +218,11 @@ impl RestoreOwnershipClaim {
     /// As [`RestoreCheckpoint::save_checkpoint`].
     pub(super) async fn save_count(&self, counter: RestoreCounter, count: u64) -> Result<(), Failure> {
         self.fenced_put(&counter.key(), &proto::encode(&count)).await
+    }
+
+    /// Fails if another run has taken over.
+    pub(super) async fn check_ownership(&self) -> Result<(), Failure> {
+        check_not_superseded(self.fenced_transaction().get(RUN).commit().await)
     }
 
     /// Whether no other run has taken over.
@@ -417,7 +426,7 @@ mod tests {
         assert_eq!(proto::encode(&note), golden);
         assert_eq!(proto::decode::<RestoreCheckpoint>(&golden), Ok(note));
         let space = SpaceJson { name: "s".into(), id: 3, access: AccessJson::Closed, ..SpaceJson::default() };
-        let before = PreRestoreState { is_new: true, spaces: vec![space] };
+        let before = PreRestoreState { is_new: true, spaces: vec![space], review: BTreeSet::new() };
         let golden = r#"{"is_new":true,"spaces":[{"name":"s","id":3,"keys":0,"bytes":0,"access":"closed","keys_max":null,"bytes_max":null,"value_bytes_max":null}]}"#;
         assert_eq!(serde_json::to_string(&before).expect("JSON"), golden);
         assert_eq!(serde_json::from_str::<PreRestoreState>(golden).expect("a note"), before);

@@ -3,13 +3,14 @@
 use super::checkpoint::PutGuard;
 use super::clock::BackupMoment;
 use super::node_keys::NodeKeyFilter;
+use crate::automation::{BackupTokens, RestoredRules};
 use crate::backup::{self, BackupInventory, StoredBackup, StoredFiles};
 use client::Client;
 use common::btree::CollectBTree;
 use kvserver::service::SpaceJson;
 use proto::FormatLevel;
 use service_cli::Failure;
-use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget, chunks};
+use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget, SETTINGS_RETENTION, chunks};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How the keys of a space are written.
@@ -44,6 +45,8 @@ pub(super) struct RestoreContents {
     pub(super) moment: Option<BackupMoment>,
     pub(super) sealed_signing_key: Option<String>,
     pub(super) node_keys: NodeKeyFilter,
+    pub(super) rules: RestoredRules,
+    pub(super) tokens: BackupTokens,
     plans: Vec<Box<dyn RestorePlan>>,
 }
 
@@ -67,6 +70,7 @@ impl RestoreContents {
             .map(|it| (it.id, RestoredSpace::new(&it.name, &manifest.spaces, &plans)))
             .collect_map();
         let (mut stages, mut has_files, mut needs_empty_bulk_spaces) = (BTreeSet::new(), false, false);
+        let (mut rules, mut tokens) = (RestoredRules::new(), BackupTokens::default());
         let visit = |space: &SpaceJson, key: &[u8], value: &[u8]| {
             let restored = spaces.get(&space.id);
             let name = restored.map_or(&space.name, |it| &it.name);
@@ -77,6 +81,11 @@ impl RestoreContents {
             stages.extend(is_staged.then(|| space.stage(&plans, key)));
             has_files |= names_blobs;
             needs_empty_bulk_spaces |= names_blobs && is_staged;
+            rules.collect(name, key, value);
+            tokens.collect(name, key, value);
+            for kind in backup::blob_owners(name).iter().filter(|kind| kind.expires_by_settings(name, key)) {
+                rules.add(&SETTINGS_RETENTION, kind.name());
+            }
         };
         let mut inventory =
             BackupInventory::read(&manifest.spaces, backup::merge_chain(chain)?, visit).await?;
@@ -100,6 +109,8 @@ impl RestoreContents {
             moment,
             sealed_signing_key,
             node_keys,
+            rules,
+            tokens,
             plans,
         })
     }

@@ -10,9 +10,15 @@ use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::{Failure, NodesFlag};
 use std::time::Duration;
 
-/// A client that no limit applies to: it has an admin's token, or else nodes believe its mark.
+/// A client that no limit or access mode applies to: it has an admin's token, or else nodes believe its marks.
 pub(super) async fn connect_unlimited(nodes: &NodesFlag, timeout: Duration) -> Result<Client, Failure> {
-    let credentials = nodes.connect_with_timeout(timeout).await?.credentials().clone().mark_as_node_service();
+    let credentials = nodes
+        .connect_with_timeout(timeout)
+        .await?
+        .credentials()
+        .clone()
+        .mark_as_node_service()
+        .mark_as_restore();
     Ok(Client::builder()
         .config(client::Config { credentials, ..nodes.client_config(timeout)? })
         .connect()

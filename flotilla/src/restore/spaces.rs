@@ -1,7 +1,7 @@
-//! The spaces that a restore writes to. Their rules (limits and access) would block it, so they are lifted while it runs.
+//! The spaces that a restore writes to. Their rules (limits and access) stay in force, because the nodes exempt the restore's requests.
 //!
-//! The rules are recorded before they are lifted and reinstated however the restore ends; after a kill, the next restore
-//! does so. Changes that others made to a space meanwhile are left alone.
+//! Nodes below level 5 cannot, so there the rules are lifted while it runs. They are recorded first and reinstated however the restore
+//! ends; after a kill, the next restore does so. Changes that others made to a space meanwhile are left alone.
 
 use super::checkpoint::{self, PreRestoreState, RestoreOwnershipClaim};
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
@@ -49,11 +49,28 @@ impl SpaceRuleLifter {
         Ok(self.run.clone())
     }
 
+    /// Creates the missing spaces with the backup's rules. The others keep theirs until the end.
+    pub(super) async fn create_spaces(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
+        if self.has_pending_spaces() {
+            self.reinstate_previous_rules().await;
+            self.existing = self.list_spaces().await?;
+        }
+        for space in wanted.iter().filter(|space| find_space(&self.existing, &space.name).is_none()) {
+            create_space(&self.admin, space).await?;
+        }
+        Ok(())
+    }
+
     /// Creates the backup's spaces and lifts their rules.
     pub(super) async fn create_spaces_without_rules(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
         self.before.spaces =
             rules_to_reinstate(&self.existing, wanted, std::mem::take(&mut self.before.spaces));
         self.before.save_prior_state(&self.run).await?;
+        for SpaceJson { name, .. } in &self.before.spaces {
+            tracing::warn!(
+                "the rules of the space {name} are lifted for the restore, because the cluster's upgrade is not finished"
+            );
+        }
         for space in wanted {
             match find_space(&self.existing, &space.name) {
                 None => create_unrestricted_space(&self.admin, &space.name).await?,
@@ -68,7 +85,9 @@ impl SpaceRuleLifter {
 
     /// Applies the backup's rules permanently.
     pub(super) async fn apply_backup_rules(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
-        for space in wanted.iter().filter(|space| !is_unrestricted(space)) {
+        let existing = &self.existing;
+        let had_rules = |name: &str| find_space(existing, name).is_some_and(|it| !is_unrestricted(it));
+        for space in wanted.iter().filter(|space| !is_unrestricted(space) || had_rules(&space.name)) {
             self.settled.push((*space).clone());
             set_limits_and_access(&self.admin, space).await?;
         }
@@ -149,7 +168,12 @@ pub(super) async fn create_unrestricted_space(
     admin: &AdminConnectionArgs,
     name: &str,
 ) -> Result<(), Failure> {
-    let new = NewSpaceJson { name: name.to_owned(), ..NewSpaceJson::default() };
+    create_space(admin, &unrestricted_space_json(name)).await
+}
+
+async fn create_space(admin: &AdminConnectionArgs, space: &SpaceJson) -> Result<(), Failure> {
+    let SpaceJson { name, access, keys_max, bytes_max, value_bytes_max, .. } = space.clone();
+    let new = NewSpaceJson { name, access, keys_max, bytes_max, value_bytes_max };
     match admin::get_from_any_node::<MapChangeResponseJson>(
         admin,
         AdminRequest::new_post("/v1/spaces", json!(new)),
@@ -158,7 +182,7 @@ pub(super) async fn create_unrestricted_space(
     {
         Ok(_) => Ok(()),
         // A service or another restore may have created it meanwhile.
-        Err(_) => set_limits_and_access(admin, &unrestricted_space_json(name)).await,
+        Err(_) => set_limits_and_access(admin, space).await,
     }
 }
 

@@ -16,11 +16,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The key prefix of token records. All are in one shard, so that nodes watch only that shard.
-pub(super) const TOKENS: &str = "{tokens}/";
+pub const TOKENS: &str = "{tokens}/";
 
 /// The key prefix that marks imported first tokens, and issued ones that could pass for one, so that none is imported again
 /// after it is revoked.
-const IMPORTED_PREFIX: &str = "founded/";
+pub const IMPORTED_PREFIX: &str = "founded/";
 
 /// The key prefix of the numbered audit entries.
 const AUDIT: &str = "audit/";

@@ -25,17 +25,21 @@ pub(crate) fn check_lost_groups(
 ) -> Vec<DoctorFinding> {
     let is_served = |id| health.groups.iter().any(|group| group.id == id && group.is_serving());
     let groups = map.into_iter().flat_map(|map| &map.groups).map(|group| group.id);
-    let lost = groups.filter(|id| is_served(0) && !is_served(*id)).map(|id| {
+    let lost = Vec::from_iter(groups.filter(|id| is_served(0) && !is_served(*id)));
+    // No give-up can finish while another group does not serve, so one command must name them all.
+    let unfinished = given_up.groups.iter().filter(|group| !group.finished).map(|group| &group.id);
+    let all = Vec::from_iter(unfinished.chain(&lost).map(|id| format!("g{id}"))).join(" ");
+    let lost = lost.into_iter().map(|id| {
         let advice = format!(
-            "if most of its disks are lost for good, `flotilla group give-up g{id}` shows what replacing it would cost: see \"A \
+            "if most of its disks are lost for good, `flotilla group give-up {all}` shows what replacing it would cost: see \"A \
              group is lost\" in docs/disasters.md; --allow-partial lists and backs up the other groups"
         );
         DoctorFinding::bad("lost group", format!("g{id} has no quorum, and the controller has"), advice)
     });
-    lost.chain(given_up.groups.iter().map(check_given_up)).collect()
+    lost.chain(given_up.groups.iter().map(|group| check_given_up(group, &all))).collect()
 }
 
-fn check_given_up(GivenUpGroup { id, finished }: &GivenUpGroup) -> DoctorFinding {
+fn check_given_up(GivenUpGroup { id, finished }: &GivenUpGroup, all: &str) -> DoctorFinding {
     if *finished {
         let advice = format!("once you need nothing from them, `flotilla group forget g{id}` deletes them");
         return DoctorFinding::warning(
@@ -45,7 +49,7 @@ fn check_given_up(GivenUpGroup { id, finished }: &GivenUpGroup) -> DoctorFinding
         );
     }
     let advice =
-        format!("if the command has ended, run `flotilla group give-up g{id}` again, with the same --from");
+        format!("if the command has ended, run `flotilla group give-up {all}` again, with the same --from");
     DoctorFinding::bad(
         "lost group",
         format!("g{id} is given up, but its shards or their chunks are not recreated yet"),

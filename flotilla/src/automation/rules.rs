@@ -1,0 +1,109 @@
+//! Finds the rules of automations among the keys that a restore or a give-up brings back.
+
+use super::pauses::BACKUP_PRUNING;
+use super::tokens::{INACTIVE_TOKENS, TOKENS};
+use common::btree::CollectBTree;
+use service_catalog::{all_data_kinds, all_services};
+use service_host::{Automation, LostShards};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// See the module.
+pub(crate) struct RestoredRules {
+    declared: Vec<Automation>,
+    /// What users call the rules, by the name of their automation.
+    rules: BTreeMap<&'static str, BTreeSet<String>>,
+}
+
+impl RestoredRules {
+    pub(crate) fn new() -> Self {
+        Self { declared: all_automations(), rules: BTreeMap::new() }
+    }
+
+    /// Sees a key that returns.
+    pub(crate) fn collect(&mut self, space: &str, key: &[u8], value: &[u8]) {
+        for automation in &self.declared {
+            if let Some(rule) = automation.describe_rule(space, key, value) {
+                self.rules.entry(automation.name).or_default().insert(rule);
+            }
+        }
+    }
+
+    /// Adds what acts in place of rules that the `lost` shards may have had.
+    pub(crate) fn collect_fallbacks(&mut self, lost: &LostShards, has_space: impl Fn(&str) -> bool) {
+        for automation in self.declared.iter().filter(|it| has_space(it.space) && lost.contain(it.prefix)) {
+            if let Some(fallback) = automation.fallback {
+                self.rules.entry(automation.name).or_default().insert(fallback.to_owned());
+            }
+        }
+    }
+
+    pub(crate) fn add(&mut self, automation: &Automation, rule: &str) {
+        self.rules.entry(automation.name).or_default().insert(rule.to_owned());
+    }
+
+    /// For an automation whose keys are left out after all.
+    pub(crate) fn remove(&mut self, automation: &Automation) {
+        self.rules.remove(automation.name);
+    }
+
+    /// The automations to pause.
+    pub(crate) fn names(&self) -> BTreeSet<String> {
+        self.rules.keys().copied().chain([BACKUP_PRUNING]).map(str::to_owned).collect_set()
+    }
+
+    /// Those that delete data, each with the space of that data.
+    pub(crate) fn deleting(&self) -> Vec<(&'static str, &'static str)> {
+        let returning = self.declared.iter().filter(|it| self.rules.contains_key(it.name));
+        returning.filter_map(|it| Some((it.name, it.deletes_in?))).collect()
+    }
+
+    /// A heading and a line for each rule; nothing without rules.
+    pub(crate) fn describe(&self, is_paused: bool) -> String {
+        let mut text = String::from(match is_paused {
+            _ if self.rules.is_empty() => "",
+            true => "These rules return, and their automations are paused meanwhile:\n",
+            false => {
+                "These rules return, and may act and DELETE AT ONCE, because pauses need `flotilla upgrade finish`:\n"
+            }
+        });
+        for (name, rules) in &self.rules {
+            text.extend(rules.iter().map(|rule| format!("  {name}: {}\n", rule.replace('\n', " "))));
+        }
+        text
+    }
+}
+
+pub(super) fn automation_names() -> BTreeSet<String> {
+    all_automations().into_iter().map(|it| it.name).chain([BACKUP_PRUNING]).map(str::to_owned).collect_set()
+}
+
+fn all_automations() -> Vec<Automation> {
+    let of_kinds = all_data_kinds().into_iter().flat_map(|kind| kind.automations());
+    let of_services = all_services().into_iter().flat_map(|service| service.automations());
+    of_kinds.chain(of_services).chain([TOKENS, INACTIVE_TOKENS]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use service_host::SETTINGS_SPACE;
+
+    /// A user's key is no rule. A setting is one, and so is its loss, after which the nodes' shorter retention would apply.
+    #[test]
+    fn returning_and_lost_settings_are_rules() {
+        let mut rules = RestoredRules::new();
+        rules.collect("default", b"{settings}/cluster/days", b"7");
+        rules.collect(SETTINGS_SPACE, b"{settings}/cluster/days", b"null");
+        assert_eq!(rules.describe(true), "");
+        rules.collect_fallbacks(&LostShards::new([proto::ShardId(0)].into_iter().collect(), 1), |_| true);
+        assert_eq!(rules.deleting(), [("retention", SETTINGS_SPACE)]);
+        rules.collect(SETTINGS_SPACE, b"{settings}/cluster/days", b"7");
+        assert!(rules.describe(true).contains("\n  retention: days = 7\n"));
+    }
+
+    /// The controller takes every name.
+    #[test]
+    fn names_are_valid() {
+        assert!(automation_names().iter().all(|name| proto::is_space_name(name)));
+    }
+}
