@@ -57,7 +57,8 @@ The first SIGINT or SIGTERM hands leadership over, finishes requests and exits w
 reloads the configuration file: log and TLS settings apply at once, and settings that need a restart are
 logged.
 Exit codes: 0 stopped on request, 1 failed and may be restarted, 2 wrong command line or configuration, 3 a restart cannot
-help: the node was removed, its cluster refuses it, or its data directory is foreign, damaged or not writable.")]
+help: the node was removed, its cluster refuses it, or its data directory is foreign, not writable, or damaged beyond what other
+nodes can rebuild.")]
 pub(crate) struct ServerArgs {
     /// The configuration file (TOML); - for standard input.
     #[arg(long, value_name = "FILE")]

@@ -11,7 +11,7 @@ pub(crate) mod tolerance;
 mod value_storage;
 
 use cluster_doctor::{QuorumReader, fetch_chunk_storage, fetch_released_blobs};
-use cluster_health::{NodeHttpFetcher, ValueStorageStatus};
+use cluster_health::{NodeHttpFetcher, ReplicaDamageReport, ValueStorageStatus};
 use kvserver::service::{BackupStatusJson, ClusterIdentityJson, LeaderZoneJson, SpacesJson};
 use leader_zone::LeaderZoneStatus;
 use request_memory::RequestMemoryStatus;
@@ -88,6 +88,9 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
         clock_skew_ms,
         low_inodes: metrics().filter_map(|(node, page)| Some((node, page.describe_low_inodes()?))).collect(),
         cut_off_nodes: metrics().filter(|(_, page)| page.is_cut_off()).map(|(node, _)| node).collect(),
+        damaged_replicas: metrics()
+            .flat_map(|(node, page)| ReplicaDamageReport::from_metrics(node, page))
+            .collect(),
         request_memory: metrics()
             .filter_map(|(node, page)| Some((node, RequestMemoryStatus::from_metrics(page)?)))
             .collect(),

@@ -338,8 +338,11 @@ impl Node {
         stale_disk::recheck_pending_wipe(&disk, &host_config, &network, &clock).await?;
         let is_renewed = stale_disk::wipe_if_pending(&disk, config.node).await?;
         let (born, known) = load_cluster_state(&config, &host_config, &disk, &network, &clock).await?;
-        let recalled = StartupClusterInfo { shape: born, known, is_renewed, vouched };
-        let host = Host::start(host_config, disk.clone(), network, clock).await?;
+        // No other node can rebuild the replicas of one that is alone.
+        let has_peers = known.as_ref().is_some_and(|known| !known.peers.is_empty());
+        let start_host = if has_peers { Host::start_tolerating_damage } else { Host::start };
+        let recalled = StartupClusterInfo { shape: born, known, has_peers, is_renewed, vouched };
+        let host = start_host(host_config, disk.clone(), network, clock).await?;
         match Self::assemble_node(&config, recalled, &host, &disk, request_memory, parts, hooks).await {
             Ok(node) => Ok(node),
             Err(error) => {
@@ -370,7 +373,7 @@ impl Node {
             tracer,
             ..
         } = parts;
-        let StartupClusterInfo { shape: born, known, is_renewed, vouched } = recalled;
+        let StartupClusterInfo { shape: born, known, has_peers, is_renewed, vouched } = recalled;
         if known.as_ref().is_some_and(|known| known.named > Epoch(0)) {
             host.claim_membership();
         }
@@ -390,7 +393,13 @@ impl Node {
         let group = match is_first {
             true => Some(host.open_group(GroupId::CONTROLLER, ControllerMachine::new).await?),
             false if host.stored_groups().contains(&GroupId::CONTROLLER) => {
-                Some(host.open_learner(GroupId::CONTROLLER, ControllerMachine::new).await?)
+                match host.open_learner(GroupId::CONTROLLER, ControllerMachine::new).await {
+                    Err(fatal) if has_peers && host.replica_damage(GroupId::CONTROLLER).is_some() => {
+                        tracing::warn!(group = %GroupId::CONTROLLER, %fatal, "replica could not be opened");
+                        None
+                    }
+                    opened => Some(opened?),
+                }
             }
             false => None,
         };
@@ -694,7 +703,10 @@ impl Node {
 
     /// Whether the node must stop for a reason that a restart does not fix, such as its removal from the cluster.
     pub fn has_failed_permanently(&self) -> bool {
-        self.router.host.failed().now_or_never().is_some_and(|fatal| fatal.recurs_after_restart())
+        let host = &self.router.host;
+        let is_rebuilt =
+            host.has_stopped_on_damage() && self.peer_addresses().is_some_and(|peers| !peers.is_empty());
+        !is_rebuilt && host.failed().now_or_never().is_some_and(|fatal| fatal.recurs_after_restart())
     }
 
     /// Resolves once the node must stop, with the kind of failure, which decides whether a restart helps.
@@ -755,6 +767,7 @@ struct StartupClusterInfo {
     shape: BootstrapClusterShape,
     /// The known peers; `None` for an initial member that has not seen the bootstrap yet.
     known: Option<PersistedPeerList>,
+    has_peers: bool,
     /// Whether the disk was emptied because it was restored from an older copy.
     is_renewed: bool,
     /// The level recorded on its disk.

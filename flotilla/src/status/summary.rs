@@ -12,7 +12,7 @@ use cluster_doctor::{
 };
 use cluster_health::ValueStorageStatus;
 use cluster_health::status::{MoveStatus, NodeStatus};
-use cluster_health::{ClusterHealth, GroupAvailability, GroupHealth, ResourceShortage};
+use cluster_health::{ClusterHealth, GroupAvailability, GroupHealth, ReplicaDamageReport, ResourceShortage};
 use common::sort::SortIndirect;
 use kvserver::service::{BackupStatusJson, SpaceJson};
 use serde::Serialize;
@@ -54,6 +54,8 @@ pub(super) struct ClusterStatusSummary {
     /// The nodes that reach no group's leader.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) cut_off_nodes: Vec<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) damaged_replicas: Vec<ReplicaDamageReport>,
     /// By node; empty if all nodes run an earlier release.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) request_memory: BTreeMap<u64, RequestMemoryStatus>,
@@ -88,6 +90,7 @@ impl ClusterStatusSummary {
         let nodes = format_table(&header, self.nodes.iter().map(node_row));
         let mut words: String = self.health.shortages.iter().map(shortage_lines).collect();
         words.extend(self.cut_off_nodes.iter().map(|node| format!("n{node} {CUT_OFF}\n")));
+        words.extend(self.damaged_replicas.iter().map(|damage| format!("{damage}: {}\n", damage.advice())));
         words.extend(self.low_inodes.iter().map(|(node, what)| format!("n{node}: {what}\n")));
         words.extend(self.clock_skew_ms.iter().filter_map(|(node, skew_ms)| {
             Some(format!("n{node}: clock is {}\n", SharedClockSkew::describe_skew(*skew_ms)?))

@@ -8,7 +8,7 @@ use crate::leadership::monitor;
 use crate::leadership::transfer::LeaderTransferHandler;
 use crate::machine::{KvMachine, StoreUsage};
 use crate::moves::{EndedMove, MoveProgress, MoveProgressTracker};
-use crate::reconcile::replica_reconciler::expected_groups;
+use crate::reconcile::replica_reconciler::{expected_damaged_replicas, expected_groups};
 use crate::replica::{self, Replica};
 use crate::routing::router::GroupRequestRouter;
 use crate::routing::stamps::SessionStampAllocator;
@@ -591,6 +591,9 @@ impl NodeService {
         if !self.controller.is_member_of_cluster() {
             let why = self.controller.refused().map(|why| format!(": {why}")).unwrap_or_default();
             return Err(format!("node has not joined the cluster yet{why}"));
+        }
+        if let Some((group, cause)) = expected_damaged_replicas(&map, &self.router.host).first() {
+            return Err(format!("replica of {group} waits for a quorum without it to rebuild it: {cause}"));
         }
         let serving = expected_groups(&map, &self.router.host).filter_map(|group| {
             match self.router.replicas.get(group) {

@@ -119,6 +119,7 @@ pub(crate) fn write_node_metrics(
     write_lag_metrics(&groups, into);
     write_storage_metrics(&router.host.storage_stats(), into);
     write_value_metrics(&router.host.value_stats(), into);
+    write_damage_metrics(&router.host, into);
     write_disk_space_metrics(&router.host, into);
     write_shard_metrics(&router.traffic, into);
     let stats = router.host.transport_stats();
@@ -137,6 +138,23 @@ pub(crate) fn write_node_metrics(
     }
     write_raft_rpc_metrics(&stats.sent, into);
     write_trace_metrics(router.tracer.counts(), into);
+}
+
+fn write_damage_metrics(host: &Host, into: &mut MetricsText) {
+    let (name, damaged) = ("flotilla_group_damaged", host.damaged_replicas());
+    let help =
+        "1 while a replica is closed for damage to its snapshot or log; 0 once its group has replaced it.";
+    into.family(name, MetricKind::Gauge, help);
+    let mut causes = host.discarded_replicas();
+    causes.extend(damaged.clone());
+    for (group, cause) in &causes {
+        let id = group.0.to_string();
+        into.sample(
+            name,
+            &[("group", id.as_str()), ("cause", cause.as_str())],
+            u8::from(damaged.contains_key(group)),
+        );
+    }
 }
 
 /// Counts of this node's spans, by export outcome.

@@ -4,6 +4,8 @@
 //! disk. It is dropped only if the group loses nothing: its leader, just confirmed by a quorum, says that this node is not a
 //! member, or the whole group has ended. A map may be stale, especially after a start, and so may a report: neither alone
 //! ever justifies a drop. The controller's own replica, which supplies the map where it exists, follows the same rules.
+//!
+//! A damaged replica stays closed, and is dropped once a quorum without it has added its successor.
 
 use crate::machine::KvMachine;
 use crate::replica::{LocalReplicas, Replica, ReplicaSizeLimits};
@@ -12,6 +14,7 @@ use crate::startup::known_peers::PersistedPeerList;
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use common::btree::CollectBTree;
 use common::task::SpawnBoxed;
+use futures_util::future::{FutureExt, join_all};
 use proto::{ClusterMap, Epoch, GroupId, GroupView, Incarnation, NodeId, ShardId, ShardSet};
 use raftstore::{Disk, FatalNodeError, Group, Host, Member, RaftMemberAddresses, RaftRole};
 use shardctrler::{ControllerHandle, ControllerLineage, ControllerMachine};
@@ -48,6 +51,14 @@ pub(crate) fn expected_groups<'a>(map: &'a ClusterMap, host: &'a Host) -> impl I
     here.map(|view| view.group).filter(move |group| *group != GroupId::CONTROLLER && !spent.contains(group))
 }
 
+/// The damaged replicas that the map wants or knows on this node's current disk, the controller's too, each with its damage.
+pub(crate) fn expected_damaged_replicas(map: &ClusterMap, host: &Host) -> Vec<(GroupId, String)> {
+    let controller =
+        map.groups.iter().find(|view| view.group == GroupId::CONTROLLER && has_local_replica(view, host));
+    let groups = controller.map(|view| view.group).into_iter().chain(expected_groups(map, host));
+    groups.filter_map(|group| Some((group, host.replica_damage(group)?))).collect()
+}
+
 /// Whether the map wants or knows a replica on this node's current disk.
 fn has_local_replica(view: &GroupView, host: &Host) -> bool {
     let (node, incarnation) = (host.node(), host.incarnation());
@@ -75,10 +86,12 @@ impl ReplicaReconciler {
                 }
                 None => true,
             };
+            // A damaged log's position may be a foreign one, which peers would hold against the repaired directory.
+            let awaits_vouching = !done && !self.host.is_vouched() && !self.host.is_quarantine_pending();
             let changed = async {
                 tokio::select! {
                     changed = map.changed() => changed,
-                    () = self.host.vouched(), if !done && !self.host.is_vouched() => Ok(()),
+                    () = self.host.vouched(), if awaits_vouching => Ok(()),
                     () = sleep(RETRY_DELAY), if !done => Ok(()),
                 }
             };
@@ -119,7 +132,10 @@ impl ReplicaReconciler {
         let mut done = self.reconcile_controller_replica(map).await;
         for view in map.groups.iter().filter(|view| wanted.contains(&view.group)) {
             if let Some(replica) = self.replicas.get(view.group) {
-                if replica.group.status().role != RaftRole::Stopped {
+                // One that a failure has stopped may be the best copy.
+                if replica.group.status().role != RaftRole::Stopped
+                    || self.host.failed().now_or_never().is_some()
+                {
                     continue;
                 }
                 // Its drop failed halfway, and it is wanted again.
@@ -129,6 +145,9 @@ impl ReplicaReconciler {
                     continue;
                 }
                 self.replicas.remove_replica(view.group);
+            }
+            if self.host.replica_damage(view.group).is_some() {
+                continue;
             }
             // The disk may be an older copy of one that has had a replica since.
             if !is_vouched && !stored.contains(&view.group) {
@@ -144,6 +163,7 @@ impl ReplicaReconciler {
             }
         }
         self.replicas.mark_opened();
+        done &= self.replace_damaged_replicas(map).await;
         // A replica that was never added to its group has nothing on disk.
         let open = self.replicas.all().into_iter().map(|replica| replica.group.id());
         let stored = self.host.stored_groups().into_iter().filter(|group| *group != GroupId::CONTROLLER);
@@ -158,6 +178,44 @@ impl ReplicaReconciler {
             };
         }
         done
+    }
+
+    /// Asks the groups to replace the damaged replicas, and drops those that they have replaced; returns whether nothing is left to do.
+    async fn replace_damaged_replicas(&self, map: &ClusterMap) -> bool {
+        let (host, epoch) = (&self.host, map.shard_map.epoch);
+        let damaged = expected_damaged_replicas(map, host);
+        if damaged.is_empty() && !host.is_quarantine_pending() {
+            return true;
+        }
+        let requests = Vec::from_iter(damaged.iter().map(|(group, _)| host.request_replacement(*group)));
+        let are_replaced = join_all(requests).await;
+        // Until a group has replaced one, the directory stays as it is, and an operator may repair it.
+        if !damaged.is_empty() && !are_replaced.contains(&true) {
+            return false;
+        }
+        // An older map may lack a group that counts on this disk, or still show the votes that it has lost.
+        if !self.controller.is_current(epoch, REQUEST_TIMEOUT).await {
+            return false;
+        }
+        let Some(_alone) = self.controller.lock_replica(ControllerLineage::of(epoch)).await else {
+            return false;
+        };
+        if let Err(fatal) = host.quarantine_log().await {
+            tracing::warn!(%fatal, "cannot begin a new log beside the damaged one");
+            return false;
+        }
+        self.voter_readiness.wait_again();
+        for ((group, cause), is_replaced) in damaged.into_iter().zip(are_replaced) {
+            if is_replaced {
+                match host.drop_group(group).await {
+                    Ok(()) => {
+                        tracing::warn!(%group, cause, "damaged replica is dropped, and rebuilt from the leader")
+                    }
+                    Err(fatal) => tracing::warn!(%group, %fatal, "replica could not be dropped"),
+                }
+            }
+        }
+        false
     }
 
     /// Stops a replica of a group that is given up; returns whether it did. Its data may be the last copy, and stays.
@@ -184,6 +242,7 @@ impl ReplicaReconciler {
         let is_open = self.controller.group().is_some();
         match (has_local_replica(view, &self.host), is_open) {
             (true, true) => true,
+            (true, false) if self.host.replica_damage(GroupId::CONTROLLER).is_some() => false,
             (true, false) => {
                 match self.host.open_learner(GroupId::CONTROLLER, ControllerMachine::new).await {
                     Ok(group) => {
@@ -207,24 +266,19 @@ impl ReplicaReconciler {
     /// Opens a replica as an initial member, if it is one and has not been replaced, or else as a learner.
     async fn open_replica(&self, map: &ClusterMap, view: &GroupView) -> Result<Arc<Replica>, FatalNodeError> {
         let (node, incarnation) = (self.host.node(), self.host.incarnation());
-        let mut is_first =
-            view.first.get(&node) == Some(&incarnation) && view.voters.get(&node) == Some(&incarnation);
+        // A stale map may show the vote of a dropped replica, whose successor must not found the group again.
+        let has_dropped = self.host.has_dropped_replica(view.group).await;
+        let is_first = !has_dropped
+            && view.first.get(&node) == Some(&incarnation)
+            && view.voters.get(&node) == Some(&incarnation);
         let history_bytes_max = self.bounds.history_bytes_max;
         let machine = move || KvMachine::with_history_limit(history_bytes_max);
-        let mut group: Group<KvMachine> = match is_first {
+        let group: Group<KvMachine> = match is_first {
             true => self.host.open_group(view.group, machine).await?,
             false => self.host.open_learner(view.group, machine).await?,
         };
-        if is_first && let Err(refused) = group.bootstrap_pinned(&initial_members(map, view)).await {
-            if group.is_initialized().await? {
-                return Err(refused);
-            }
-            // It has not voted and holds nothing: the group counts on an earlier replica of this disk, and will add this one
-            // in its place.
-            tracing::info!(%node, group = %view.group, %refused, "replica waits to be added");
-            self.host.drop_group(view.group).await?;
-            group = self.host.open_learner(view.group, machine).await?;
-            is_first = false;
+        if is_first {
+            group.bootstrap_pinned(&initial_members(map, view)).await?;
         }
         // From here on it knows its members, if it has any.
         group.is_initialized().await?;
@@ -238,6 +292,9 @@ impl ReplicaReconciler {
     /// Drops a replica if that is safe; returns whether it did.
     async fn drop_replica_if_safe(&self, map: &ClusterMap, group: GroupId) -> bool {
         let node = self.host.node();
+        if self.host.is_quarantine_pending() {
+            return false;
+        }
         // From here on no leader can add the replica: a request for its identity gets no answer.
         let Ok(claim) = self.host.claim_replica_for_drop(group) else { return false };
         let view = map.groups.iter().find(|view| view.group == group);

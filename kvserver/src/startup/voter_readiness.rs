@@ -92,7 +92,12 @@ impl VoterRecoveryReadinessGate {
         self.is_done.load(Ordering::Relaxed)
     }
 
-    /// Marks the node ready for the rest of this process if the map shows nothing lacking. Ignores a map that does not know
+    /// Makes the node wait for its votes once more: its groups have replaced damaged replicas.
+    pub(crate) fn wait_again(&self) {
+        self.is_done.store(false, Ordering::Relaxed);
+    }
+
+    /// Ends the wait if the map shows nothing lacking. Ignores a map that does not know
     /// this disk yet.
     pub(crate) fn observe_map(&self, map: &ClusterMap) {
         let is_known =

@@ -13,6 +13,7 @@ mod health;
 pub mod map;
 mod metrics;
 mod reader;
+mod replica_damage;
 pub mod status;
 mod value_storage;
 
@@ -20,4 +21,5 @@ pub use chunk_storage::{ChunkStorageProblem, ChunkStorageStatus};
 pub use health::{ClusterHealth, GroupAvailability, GroupHealth, ReplicaHealth, ResourceShortage};
 pub use metrics::{LatencyHistogram, MetricSample, ScrapedMetrics};
 pub use reader::NodeHttpFetcher;
+pub use replica_damage::ReplicaDamageReport;
 pub use value_storage::{ValueDamageReport, ValueStorageStatus};

@@ -7,7 +7,9 @@ use crate::survey::{ClusterStatusReports, NodeStatusReport};
 use crate::{balance, certificates, links};
 use cluster_health::map::ControllerMapJson;
 use cluster_health::status::{NodeStatus, RequestByteLimits};
-use cluster_health::{ClusterHealth, ResourceShortage, ScrapedMetrics, ValueStorageStatus};
+use cluster_health::{
+    ClusterHealth, ReplicaDamageReport, ResourceShortage, ScrapedMetrics, ValueStorageStatus,
+};
 use common::sort::SortIndirect;
 use service_cli::ConnectionAdvice;
 use service_cli::terminal::format_bytes;
@@ -34,7 +36,10 @@ pub(crate) fn evaluate_cluster(
     let statuses: Vec<NodeStatus> = survey.statuses().cloned().collect();
     let members = answers.iter().filter(|(node, _)| !excluded.contains(*node));
     let links = links::check_links(members.map(|(node, answers)| (*node, &answers.metrics)), map);
-    let remedy = match (excluded.is_empty(), links.is_empty()) {
+    let damage = Vec::from_iter(
+        answers.iter().flat_map(|(node, answers)| ReplicaDamageReport::from_metrics(*node, &answers.metrics)),
+    );
+    let remedy = match (excluded.is_empty() && damage.iter().all(|it| it.replaced), links.is_empty()) {
         (false, _) => "follow the advice on the nodes' data directories",
         (true, false) => "repair the links",
         (true, true) => "start the nodes that are down",
@@ -42,6 +47,7 @@ pub(crate) fn evaluate_cluster(
     let groups = check_groups(health, remedy);
     findings.extend(links);
     findings.push(groups);
+    findings.extend(damage.iter().map(replica_damage_finding));
     findings.extend(balance::check_latency_and_idleness(
         answers.iter().map(|(node, answers)| (*node, &answers.metrics)),
         map,
@@ -186,6 +192,13 @@ fn check_memory_and_disk(status: &NodeStatus) -> DoctorFinding {
 fn check_inodes(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
     let advice = "delete small files, of the cluster or of other programs on this disk (df -i counts them)";
     Some(DoctorFinding::warning("room", format!("n{node}'s {}", metrics.describe_low_inodes()?), advice))
+}
+
+fn replica_damage_finding(damage: &ReplicaDamageReport) -> DoctorFinding {
+    match damage.replaced {
+        true => DoctorFinding::warning("disk", damage.to_string(), damage.advice()),
+        false => DoctorFinding::bad("disk", damage.to_string(), damage.advice()),
+    }
 }
 
 fn check_value_files(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {

@@ -4,6 +4,7 @@ use crate::cluster::{AGREEMENT, Cluster, MS, SECOND, Settings, wait_until};
 use crate::power::{delay, host_name, lost_or_done};
 use crate::snapshots::write_until_purged;
 use bytes::Bytes;
+use proto::FormatLevel;
 use raftstore::LinkConfig;
 use tokio::time::sleep;
 
@@ -78,7 +79,22 @@ async fn further_snapshots_do_not_disturb_a_transfer() {
     cluster.settle().await;
 }
 
-/// A transfer that is cut half-way, by a lost connection or a silent link, is made again; nothing of the half
+/// A follower catches up although no connection lasts for half of the snapshot.
+#[tokio::test(start_paused = true)]
+async fn a_transfer_resumes_after_each_reset() {
+    let (mut cluster, leader, laggard) = with_a_laggard(74, 10 * NAME_BYTES).await;
+    cluster.node(leader).host.raise_format_level(FormatLevel::SNAPSHOT_RESUMPTION);
+    cluster.rack.set_link(leader, laggard, LinkConfig { bytes_per_second: Some(500_000), ..delay(MS) });
+    cluster.boot(laggard).await.unwrap();
+    for _ in 0..30 {
+        sleep(SECOND).await;
+        cluster.rack.network.reset(&host_name(leader), &host_name(laggard));
+    }
+    assert!(cluster.status(laggard).snapshot_index.is_some());
+    cluster.settle().await;
+}
+
+/// Below level 5, a transfer that is cut half-way, by a lost connection or a silent link, is made again; nothing of the half
 /// remains.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_that_is_cut_is_made_again() {

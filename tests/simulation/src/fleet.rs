@@ -232,8 +232,7 @@ impl Fleet {
     }
 
     /// Starts a node that is down on what its disk holds, and first, for a test of whether it notices, on a
-    /// copy of that with one bit flipped: the node either refuses it, or finds it later and is lost, or
-    /// nothing is wrong.
+    /// copy of that with one bit flipped: the node refuses it, or has its replicas rebuilt, or nothing is wrong.
     pub async fn start_flipped(&self, node: u64, seed: u64) {
         let whole = self.disk(node);
         let Some(flipped) = self.flipped(node, &whole, seed) else { return self.start_or_lose(node).await };

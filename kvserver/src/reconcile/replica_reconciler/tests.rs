@@ -116,17 +116,20 @@ async fn a_replica_that_was_never_added_is_dropped() {
 }
 
 /// If the map still counts on a replica that this disk has dropped, a new one opens as a learner: it neither bootstraps the
-/// group nor waits for a restart.
+/// group nor waits for a restart, even if this node founded the group alone.
 #[tokio::test]
 async fn a_disk_that_had_a_replica_before_opens_one_that_waits() {
-    let mut bench = ReconcilerHarness::start().await;
-    let host = bench.reconciler.host.clone();
-    host.open_group(GROUP, KvMachine::new).await.unwrap();
-    host.drop_group(GROUP).await.unwrap();
-    let map = bench.map_with(&[1, 2], &[1, 2]);
-    assert!(bench.settle(&map).await);
-    assert!(bench.replica().expect("it is open").is_awaiting_membership());
-    assert!(bench.settle(&map).await);
+    for first in [&[1_u64, 2][..], &[1]] {
+        let mut bench = ReconcilerHarness::start().await;
+        let host = bench.reconciler.host.clone();
+        host.open_group(GROUP, KvMachine::new).await.unwrap();
+        host.drop_group(GROUP).await.unwrap();
+        let map = bench.map_with(first, &[1, 2]);
+        assert!(bench.settle(&map).await);
+        let replica = bench.replica().expect("it is open");
+        assert!(replica.is_awaiting_membership() && !replica.group.is_initialized().await.unwrap());
+        assert!(bench.settle(&map).await);
+    }
 }
 
 /// A new disk stores that it waits before it stores that a map has named it, whenever power fails; it also stores when the

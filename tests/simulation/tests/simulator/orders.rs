@@ -3,6 +3,7 @@
 
 mod batches;
 mod cluster;
+mod damaged_replicas;
 mod empty_disks;
 mod fairness;
 mod growth;
