@@ -106,7 +106,7 @@ async fn write_backup(
     if let Some(space) = find_space_id(&cluster.spaces(), RESTORE_SPACE) {
         cluster.known_spaces.live.remove(&SpaceId(space));
         cluster.problems.push(
-            "a restore was under way: its data is partial, and spaces lack their limits and rules".into(),
+            "a restore was under way: its data is partial; check the limits and rules of its spaces".into(),
         );
     }
     let snapshot = take_snapshot(&cluster, draft.temporary_folder()).await?;

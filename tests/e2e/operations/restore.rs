@@ -8,6 +8,7 @@ use crate::support::{
 use client::{Client, Range, WritePrecondition};
 use serde_json::Value;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tests::{Cluster, Run, Shape, eventually, run};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
@@ -15,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::process::Child;
 use tokio::sync::Barrier;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// A cluster that requires tokens, and the address of its S3 port.
 async fn start_with_s3() -> (SecuredCluster, String) {
@@ -260,11 +261,11 @@ async fn begin(cluster: &Cluster, backup: &str) -> Child {
     child
 }
 
-/// An interrupted restore puts a space's old rules back, unless they were changed meanwhile; after a killed restore, the
+/// Below level 5, an interrupted restore puts a space's old rules back, unless they were changed meanwhile; after a killed restore, the
 /// next restore of any backup does. A completed restore leaves the backup's rules.
 #[tokio::test(flavor = "multi_thread")]
 async fn rules_are_put_back() {
-    let cluster = Cluster::start(one_node()).await;
+    let cluster = Cluster::restore(Shape::default(), "golden/v2/pubsub.tar.gz".as_ref()).await;
     let client = cluster.client().await;
     let value = vec![b'v'; 1_000];
     let puts =
@@ -299,6 +300,84 @@ async fn rules_are_put_back() {
 
     cluster.flotilla(0, &["restore", &backup]).await;
     assert_eq!(billing(&cluster).await, ("full".into(), 1_000.into()));
+}
+
+/// A restore that is killed with all keys written has lifted no rule, and its schedule does not run. With `--paused`, that waits even
+/// beyond the end, whichever run reaches it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_killed_restore_lifts_no_rule_and_runs_no_schedule() {
+    let shape = || one_node().with(&["services.schedule.enabled=true"]);
+    let ((listener, hook), was_called) = (listen().await, Arc::new(AtomicBool::new(false)));
+    let called = was_called.clone();
+    common::task::spawn(async move {
+        while listener.accept().await.is_ok() {
+            called.store(true, Ordering::Relaxed);
+        }
+    });
+    let mut old = Cluster::start(shape()).await;
+    let backup = old.path("backup");
+    for line in [
+        "space create billing",
+        "kv put invoice 7 --space billing",
+        "kv put receipt 8 --space billing",
+        "space set billing --access read-only --keys-max 1",
+        &format!("schedule create clean-up --every 2s --url http://{hook}/"),
+        &format!("backup create {backup}"),
+    ] {
+        old.flotilla(0, line).await;
+    }
+    old.kill_all().await;
+    let (new, barrier) = (Cluster::start(shape()).await, Arc::new(Barrier::new(2)));
+    was_called.store(false, Ordering::Relaxed);
+    let node = waiting(&new.seeds()[0], "PUT /v1/spaces/billing", &barrier).await;
+    let mut killed = Cli::new(&node).spawn(&["restore", &backup, "--paused"]);
+    in_time(barrier.wait()).await;
+    killed.kill().await.unwrap();
+
+    let cli = new.cli();
+    assert_eq!(billing(&new).await, ("read-only".into(), 1.into()));
+    assert_eq!(cli.text("kv scan --space billing --keys-only").await.lines().count(), 2);
+    assert!(said(&cli, 1, "kv put invoice 0 --space billing").await.contains("read-only"));
+    assert!(said(&cli, 1, "automation resume schedules").await.contains("partial data"));
+    // More than the schedule's interval.
+    sleep(Duration::from_secs(3)).await;
+    assert!(said(&cli, 0, &format!("restore {backup}")).await.contains("schedules: clean-up"));
+    until("the doctor names the pause", async || {
+        cli.run("doctor").await.text().contains("automation resume schedules")
+    })
+    .await;
+    assert!(!was_called.load(Ordering::Relaxed));
+    said(&cli, 0, "automation resume --all").await;
+    until("the schedule runs", async || was_called.load(Ordering::Relaxed)).await;
+    assert!(said(&cli, 0, &format!("restore {backup} --into-existing")).await.contains("another cluster"));
+    assert_eq!(cli.json("automation list").await["pauses"], serde_json::json!([]));
+}
+
+/// A drill's tokens wait. When they are resumed, a first token that the backup's cluster had rotated gives way to its successor. The
+/// mark of a restore gives other roles nothing.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotated_first_token_stays_retired() {
+    let (old, mut new) =
+        (SecuredCluster::start(one_node()).await, SecuredCluster::prepare(&one_node()).await);
+    std::fs::write(new.cluster.path("first-token"), &old.admin).unwrap();
+    new.admin.clone_from(&old.admin);
+    new.start_all().await;
+    old.cli().expect(0, "space create billing --access read-only").await;
+    let app = old.cli().text("token create app --role write").await;
+    let current = old.cli().text("token rotate first").await;
+    let (app, current, backup) = (app.trim(), current.trim(), old.cluster.path("backup"));
+    old.await_status(1, current, "/v1/tokens", 200).await;
+    old.cli_as(current).expect(0, &["backup", &backup]).await;
+
+    assert!(said(&new.cli(), 0, &format!("restore {backup} --paused")).await.contains("tokens: app"));
+    assert!(!new.cli().text("token list").await.contains("app"));
+    new.cli().expect(0, "automation resume tokens").await;
+    for (token, status) in [(current, 200), (app, 403), (new.admin.as_str(), 401)] {
+        new.await_status(1, token, "/v1/tokens", status).await;
+    }
+    new.cli_as(current).expect(0, "space create flotilla-restore").await;
+    let marked = [("sec-flotilla-restore", "1")];
+    new.api_as(1, app).send_with("PUT /v1/spaces/billing/kv/k", &marked, "v").await.expect(403);
 }
 
 /// A restore succeeds if its last response is lost, or if it is interrupted while waiting for that response: it does not ask

@@ -6,4 +6,5 @@ mod load;
 mod lost_controller;
 mod lost_group;
 mod old_node;
+mod restored_rules;
 mod runbook;
