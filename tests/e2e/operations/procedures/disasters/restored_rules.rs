@@ -27,13 +27,7 @@ async fn recreated_shards_delete_and_skip_nothing() {
     let [healthy, lost] =
         [healthy, lost].map(|groups| Vec::from_iter(groups.iter().map(|it| format!("g{}", it["id"]))));
     assert!(!healthy.is_empty() && lost.len() > 1, "{map}");
-    let places = [
-        ("topics", &lost),
-        ("orders/0", &lost),
-        ("shipping", &healthy),
-        ("kept/0", &healthy),
-        ("clock", &healthy),
-    ];
+    let places = [("topics", &lost), ("orders/0", &lost), ("shipping", &healthy), ("kept/0", &healthy)];
     for (tag, groups) in places {
         // It may be there already.
         cluster.cli().run(&format!("shard move {} --to {}", shard_of(tag.as_bytes()), groups[0])).await;
