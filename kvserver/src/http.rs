@@ -17,12 +17,14 @@
 //!           response · response_body              what handlers return
 //!           body_memory · reply_memory            what both take of the node's budget
 //!           stalled_replies                       what a reply keeps while it waits for a failed group
+//!           retry_key · receipts                  a repeated write gets its first response (stored_response, body_digest)
 //!           service_handler                       calls a service's axum handler
 //! ```
 
 mod activity;
 mod blocking;
 mod body;
+mod body_digest;
 mod body_memory;
 mod chunked_writer;
 pub(crate) mod condition;
@@ -36,10 +38,12 @@ mod origin;
 mod pipeline;
 pub(crate) mod problem;
 mod rate_limit;
+mod receipts;
 pub(crate) mod reply_memory;
 pub(crate) mod request_id;
 pub(crate) mod response;
 pub(crate) mod response_body;
+pub(crate) mod retry_key;
 pub(crate) mod route;
 mod server;
 mod service_handler;
@@ -47,6 +51,7 @@ mod slots;
 mod socket;
 mod stalled_replies;
 pub(crate) mod state;
+mod stored_response;
 mod suspension;
 pub(crate) mod target;
 mod traced;

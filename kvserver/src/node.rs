@@ -11,6 +11,7 @@ mod lost_values;
 mod memory;
 mod process;
 mod rate_limit_sync;
+mod receipts;
 mod spaces;
 mod telemetry;
 mod upgrade;

@@ -4,7 +4,7 @@
 //! It knows no operation: [`Request::for_each_permission`] lists what each one needs. A route's own permission is only the minimum, since
 //! the keys of a request may be in its body.
 
-use crate::service::{NodeApi, TransactionBatchResults};
+use crate::service::{NodeApi, RetryKey, TransactionBatchResults};
 use crate::tokens::LeaseOwnerKeyBuilder;
 use access::{
     AuditGuard, Authenticator, Caller, PermissionTarget, SIGNING_SPACE, SPACE, TokenMode, is_protected_space,
@@ -15,7 +15,10 @@ use proto::request::{
     KeyAccessTarget, LeaseAccessKind, LeaseRequest, Operation, QualifiedKey, Reply, Request,
     RequiredPermission, WriteLeaseOptions, item,
 };
-use proto::{BatchReply, BatchRequest, Code, Error, KeyExpiry, LeaseId, Right, WritePrecondition};
+use proto::{
+    BatchReply, BatchRequest, Code, Error, KeyExpiry, LeaseId, RequestStamp, Right, WritePrecondition,
+};
+use std::future::ready;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -37,6 +40,7 @@ pub(crate) struct CallerScopedService<'a> {
 /// A request that its caller's token covers, with the checks that remain.
 pub(crate) struct AuthorizedRequest<'a> {
     request: Request<'a>,
+    key: Option<RetryKey>,
     deferred: Option<Box<DeferredPermissionChecks>>,
 }
 
@@ -112,15 +116,20 @@ impl<'a> CallerScopedService<'a> {
     pub(crate) fn authorize_and_send(
         self,
         request: Request<'a>,
+        key: Option<RetryKey>,
         admit: impl FnOnce() -> Result<(), Error>,
     ) -> Result<BoxFuture<'a, Result<Reply, Error>>, Error> {
-        let authorized = self.authorize(request)?;
+        let authorized = self.authorize(request, key)?;
         admit()?;
         Ok(self.send(authorized))
     }
 
-    /// Refuses what the token alone forbids.
-    pub(crate) fn authorize(self, request: Request<'a>) -> Result<AuthorizedRequest<'a>, Error> {
+    /// Refuses what the token alone forbids. With a `key`, the request will take effect once.
+    pub(crate) fn authorize(
+        self,
+        request: Request<'a>,
+        key: Option<RetryKey>,
+    ) -> Result<AuthorizedRequest<'a>, Error> {
         let mut deferred = DeferredPermissionChecks::default();
         request.for_each_permission(|need| self.check_permission(request.space, need, &mut deferred))?;
         if self.caller.is_add_only() && !matches!(request.operation, Operation::Cluster) {
@@ -128,27 +137,47 @@ impl<'a> CallerScopedService<'a> {
             self.caller.may(Right::Read, PermissionTarget::SomeKeys(request.space))?;
         }
         let has_checks = !deferred.leases.is_empty() || !deferred.writes.is_empty() || deferred.grants_lease;
-        Ok(AuthorizedRequest { request, deferred: has_checks.then(|| Box::new(deferred)) })
+        Ok(AuthorizedRequest { request, key, deferred: has_checks.then(|| Box::new(deferred)) })
     }
 
-    /// Sends the transactions of a batch: as one, unless some need further checks.
+    /// Sends the transactions of a batch: as one, unless some need further checks or may be retries.
     pub(crate) async fn send_transactions(
         self,
         batch: Vec<AuthorizedRequest<'a>>,
     ) -> TransactionBatchResults {
-        if batch.iter().any(|authorized| authorized.deferred.is_some()) {
+        let stamps = batch.iter().map(|authorized| match (&authorized.deferred, &authorized.key) {
+            (None, None) => Some(None),
+            (None, Some(RetryKey::Stamped(stamp))) if !stamp.is_retry => Some(Some(*stamp)),
+            _ => None,
+        });
+        let stamps: Option<Vec<Option<RequestStamp>>> = stamps.collect();
+        let store = self.service.receipt_store().ok();
+        let stamps = stamps.filter(|stamps| store.is_some() || stamps.iter().all(Option::is_none));
+        let Some(stamps) = stamps else {
             return TransactionBatchResults::of_separate(batch.into_iter().map(|it| self.send(it))).await;
+        };
+        let requests = batch.into_iter().map(|it| it.request).collect();
+        match store {
+            Some(store) => store.0.execute_stamped_batch(requests, stamps).await,
+            None => self.service.execute_transaction_batch(requests).await,
         }
-        self.service.execute_transaction_batch(batch.into_iter().map(|it| it.request).collect()).await
     }
 
     fn send(
         self,
-        AuthorizedRequest { request, deferred }: AuthorizedRequest<'a>,
+        AuthorizedRequest { request, key, deferred }: AuthorizedRequest<'a>,
     ) -> BoxFuture<'a, Result<Reply, Error>> {
         match deferred {
-            None => self.service.execute_request(request),
-            Some(deferred) => Box::pin(self.check_deferred_and_send(*deferred, request)),
+            None => self.execute(request, key),
+            Some(deferred) => Box::pin(self.check_deferred_and_send(*deferred, request, key)),
+        }
+    }
+
+    fn execute(self, request: Request<'a>, key: Option<RetryKey>) -> BoxFuture<'a, Result<Reply, Error>> {
+        let Some(key) = key else { return self.service.execute_request(request) };
+        match self.service.receipt_store() {
+            Ok(store) => store.0.execute_once(request, key),
+            Err(error) => Box::pin(ready(Err(key.without_store_error(error)))),
         }
     }
 
@@ -206,8 +235,45 @@ impl<'a> CallerScopedService<'a> {
         self,
         deferred: DeferredPermissionChecks,
         request: Request<'a>,
+        key: Option<RetryKey>,
     ) -> Result<Reply, Error> {
         let lookup = deferred.lookup.unwrap_or((request.deadline.into(), request.request_id));
+        let entry = match self.check_deferred(&deferred, lookup).await {
+            Ok(entry) => entry,
+            Err(error) => {
+                // A lease may have ended since an earlier attempt, or by it.
+                let (Some(key), Ok(store)) = (key, self.service.receipt_store()) else { return Err(error) };
+                return store.0.find_reply(request, key).await?.ok_or(error);
+            }
+        };
+        let may_be_retry = key.is_some();
+        let witness = entry.map(|entry| AuditGuard::new(self.authenticator, self.caller, entry));
+        let reply = self.execute(request, key).await;
+        if let Some(witness) = witness {
+            witness.saw(audit_status(&reply));
+        }
+        if let (true, Ok(Reply::Lease(view)), Caller::Holder(holder)) =
+            (deferred.grants_lease, &reply, self.caller)
+            && !self.caller.may_write_all_keys()
+        {
+            // If this fails the caller never learns of the lease, and it expires.
+            let recorded =
+                self.set_lease_owner(view.lease, &holder.token, WritePrecondition::Absent, lookup).await;
+            // The lease of an earlier attempt may have its owner, be protected by now, or have ended.
+            recorded.or_else(|error| match error.code {
+                Code::VersionMismatch { .. } | Code::LeaseEnded if may_be_retry => Ok(()),
+                _ => Err(error),
+            })?;
+        }
+        reply
+    }
+
+    /// Returns the request's entry for the audit log, if it has one.
+    async fn check_deferred(
+        &self,
+        deferred: &DeferredPermissionChecks,
+        lookup: LookupContext,
+    ) -> Result<Option<String>, Error> {
         let mut entry = deferred.audit_entry().filter(|_| self.audits_protected_writes());
         for &(lease, claim) in &deferred.leases {
             self.check_lease_access(lease, claim, lookup).await?;
@@ -221,22 +287,11 @@ impl<'a> CallerScopedService<'a> {
                 self.authenticator.check_maker(self.caller)?;
             }
             for &lease in &deferred.protected_leases {
-                self.set_lease_owner(lease, LeaseOwnerKeyBuilder::PROTECTED, lookup).await?;
+                self.set_lease_owner(lease, LeaseOwnerKeyBuilder::PROTECTED, WritePrecondition::Any, lookup)
+                    .await?;
             }
         }
-        let witness = entry.map(|entry| AuditGuard::new(self.authenticator, self.caller, entry));
-        let reply = self.service.execute_request(request).await;
-        if let Some(witness) = witness {
-            witness.saw(audit_status(&reply));
-        }
-        if let (true, Ok(Reply::Lease(view)), Caller::Holder(holder)) =
-            (deferred.grants_lease, &reply, self.caller)
-            && !self.caller.may_write_all_keys()
-        {
-            // If this fails the caller never learns of the lease, and it expires.
-            self.set_lease_owner(view.lease, &holder.token, lookup).await?;
-        }
-        reply
+        Ok(entry)
     }
 
     /// Whether the caller's writes to protected spaces are audited. A node's are not: the service that received the request has
@@ -312,9 +367,15 @@ impl<'a> CallerScopedService<'a> {
         }
     }
 
-    async fn set_lease_owner(&self, lease: LeaseId, token: &str, lookup: LookupContext) -> Result<(), Error> {
+    async fn set_lease_owner(
+        &self,
+        lease: LeaseId,
+        token: &str,
+        expect: WritePrecondition,
+        lookup: LookupContext,
+    ) -> Result<(), Error> {
         let (key, value) = (self.leases.owner_key(lease), Bytes::copy_from_slice(token.as_bytes()));
-        let write = item::Operation::Put { key, value, expect: WritePrecondition::Any };
+        let write = item::Operation::Put { key, value, expect };
         let terms = WriteLeaseOptions { demands: None, stay: KeyExpiry::WithLease(lease) };
         self.service
             .execute_request(token_space_request(Operation::LeasedWrite { write, terms }, lookup))

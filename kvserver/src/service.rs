@@ -12,6 +12,7 @@ mod last_change;
 mod leadership;
 mod metrics;
 mod per_operation;
+mod receipts;
 mod shard_list;
 mod spaces;
 mod tokens;
@@ -38,6 +39,10 @@ pub use proto::request::{
     BatchResults, EncodedBatchReply, FreshnessCheck, IdempotencyKey, KeyAction, KeyChange, KeyCondition,
     KeyReadResult, LeaseRequest, LeaseTtlStatus, QualifiedKey, SEQUENCE_NUMBER_MAX, SequencedKey,
     TransactionResult, WatchNotification, WatchStream, WatchTarget, WriteLeaseOptions,
+};
+pub use receipts::ReceiptStore;
+pub(crate) use receipts::{
+    NamedRequest, ReceiptApi, ReceiptCall, RetryKey, named_stamp, reply_not_kept_error,
 };
 pub use shard_list::{NodeShareJson, ShardListJson, ShardLoadJson};
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
@@ -90,6 +95,17 @@ pub trait NodeApi: Send + Sync + 'static {
     ) -> BoxFuture<'a, TransactionBatchResults> {
         Box::pin(TransactionBatchResults::of_separate(
             requests.into_iter().map(|request| self.execute_request(request)),
+        ))
+    }
+
+    /// The receipts with which every write takes an idempotency key, and not only puts, appends and deletes.
+    ///
+    /// # Errors
+    /// `bad_request` if there are none, as by default and below [`FormatLevel::RECEIPTS`]. Any other error if that is not known yet.
+    fn receipt_store(&self) -> Result<ReceiptStore<'_>, Error> {
+        Err(Error::new(
+            Code::BadRequest,
+            "this node keeps no receipts, so this request takes no idempotency-key",
         ))
     }
 

@@ -21,18 +21,20 @@ mod leases;
 pub(crate) mod lost_leases;
 mod optimistic;
 mod plan;
+mod receipts;
 mod relief;
 mod revision_floor;
 mod sequence_cache;
 mod sequences;
 mod snapshot;
+pub(crate) mod stored_reply;
 mod validation;
 
 use crate::encoded::EncodedReply;
 use crate::http::TIMEOUT_MAX;
 use crate::machine::bounds::SESSION_IDLE_MIN_MS;
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
-use crate::request::{BatchRoutingOptions, RoutedReplies};
+use crate::request::{BatchRoutingOptions, RequestMetadata, RoutedReplies};
 use crate::routing::retry::execute_with_retries;
 use crate::routing::router::{BatchRouter, GroupRequestRouter};
 use crate::routing::stamps::SessionStampAllocator;
@@ -40,8 +42,8 @@ use crate::service::{Answer, BatchWithDeadline, Operation, Reply};
 use bytes::Bytes;
 use common::btree::CollectBTree;
 use proto::{
-    Code, Error, FailureOutcome, GroupId, Item, Revision, ShardId, ShardTransactionStatus, SpaceId,
-    TransactionId, TransactionResolutionMessage,
+    Code, Error, FailureOutcome, GroupId, Item, Revision, SessionStamp, ShardId, ShardTransactionStatus,
+    SpaceId, TransactionId, TransactionResolutionMessage,
 };
 use raftstore::random;
 use rand::Rng;
@@ -156,21 +158,35 @@ impl InternalShardClient {
         is_batched: bool,
     ) -> Answer {
         let call = BatchWithDeadline::new(vec![commit], deadline, request_id);
-        let (answers, _) = self.send_commits(&call, began_ms, is_batched).await;
+        let (answers, _) = self.send_commits(SpaceId::DEFAULT, (&call, &[]), began_ms, is_batched).await;
         answers.into_iter().next().expect("there is an answer for each question")
     }
 
-    /// As [`send_commit`](Self::send_commit), for independent transactions. Also returns how many were forwarded.
+    /// Sends a write that is all of its request, under the caller's stamp.
+    async fn execute_stamped(
+        &self,
+        scope: RequestMetadata,
+        operation: Operation,
+        stamp: SessionStamp,
+    ) -> Answer {
+        let call = BatchWithDeadline::new(vec![operation], scope.deadline, scope.request_id);
+        let (answers, _) =
+            self.send_commits(scope.space, (&call, &[Some(stamp)]), self.router.host.clock_ms(), false).await;
+        answers.into_iter().next().expect("there is an answer for each question")
+    }
+
+    /// As [`send_commit`](Self::send_commit), for independent transactions, of which some may have their callers' `stamps`. Also
+    /// returns how many were forwarded.
     async fn send_commits(
         &self,
-        call: &BatchWithDeadline,
+        space: SpaceId,
+        (call, stamps): (&BatchWithDeadline, &[Option<SessionStamp>]),
         began_ms: u64,
         is_batched: bool,
     ) -> (Vec<Answer>, usize) {
         let (router, (in_doubt, forwarded)) = (&*self.router, Default::default());
-        let route = CommitRouter { router, began_ms, fails_on_move: is_batched, in_doubt, forwarded };
-        let (answers, _) =
-            execute_with_retries(&route, &self.stamps, router.shards, SpaceId::DEFAULT, call, None).await;
+        let route = CommitRouter { router, stamps, began_ms, fails_on_move: is_batched, in_doubt, forwarded };
+        let (answers, _) = execute_with_retries(&route, &self.stamps, router.shards, space, call, None).await;
         (answers, route.forwarded.into_inner())
     }
 
@@ -232,6 +248,7 @@ impl InternalShardClient {
 /// transaction and deleted that record; it would then apply its part after the others have discarded theirs.
 struct CommitRouter<'a> {
     router: &'a GroupRequestRouter,
+    stamps: &'a [Option<SessionStamp>],
     /// When the transaction began, by this node's wall clock. A forward jump costs only another attempt.
     began_ms: u64,
     /// Whether a moving shard ends a commit that is not in doubt.
@@ -266,6 +283,10 @@ impl BatchRouter for CommitRouter<'_> {
 
     fn group_of(&self, key: &[u8]) -> Option<GroupId> {
         self.router.group_of(key)
+    }
+
+    fn caller_stamps(&self) -> &[Option<SessionStamp>] {
+        self.stamps
     }
 }
 

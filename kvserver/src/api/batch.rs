@@ -96,8 +96,20 @@ async fn handle_binary_batch(context: RequestContext<'_>) -> Result<Response, Pr
     let server = context.server;
     let limits = server.body_limits(binary_bytes_max(&server.limits), Code::BatchTooLarge);
     let (message, _held) = context.body.read_with_permit(limits).await?;
+    if parameters::parse_idempotency_key(&context.head.headers)?.is_some() && has_unstamped_write(&message) {
+        return Err(Problem::bad_request(
+            "the writes of a binary batch need stamps of their own to take effect once",
+        ));
+    }
     let execute = || execute_binary_batch(&context, &query, message.clone());
     context.counted_response(|| bound_of_binary_batch(&message), execute).await
+}
+
+/// Renewals of leases need no stamp.
+fn has_unstamped_write(message: &[u8]) -> bool {
+    let items = proto::decode::<BatchRequest<'_>>(message).map(|batch| batch.items).unwrap_or_default();
+    let mut unstamped = items.iter().filter(|item| item.stamp.is_none()).map(|item| &item.operation);
+    unstamped.any(|operation| !operation.is_read() && !matches!(operation, proto::Operation::Lease { .. }))
 }
 
 fn bound_of_binary_batch(message: &[u8]) -> ReplyBound {

@@ -4,7 +4,7 @@ use crate::cut_off::QuorumNeed;
 use crate::http::context::RequestContext;
 use crate::http::state::GRACE;
 use crate::rejection::check_argument_ranges;
-use crate::service::TransactionBatchResults;
+use crate::service::{RetryKey, TransactionBatchResults};
 use futures_util::future::{join, join_all};
 use futures_util::{FutureExt, TryFutureExt};
 use http_routes::Problem;
@@ -13,6 +13,9 @@ use proto::request::{
 };
 use proto::{Code, Consistency, DEFAULT_SPACE, Error, FailureOutcome};
 use tokio::time::{Instant, timeout_at};
+
+/// A request, and what identifies it across its attempts.
+pub(super) type KeyedRequest<'a> = (Request<'a>, Option<RetryKey>);
 
 impl<'a> RequestContext<'a> {
     /// The request's deadline: now plus the query's `timeout`.
@@ -30,6 +33,15 @@ impl<'a> RequestContext<'a> {
         &self,
         request: Request<'a>,
     ) -> impl Future<Output = Result<T, Error>> {
+        self.authorize_and_send_once::<T>(request, None)
+    }
+
+    /// As [`authorize_and_send`](Self::authorize_and_send). Of all attempts with the same `key`, one takes effect.
+    pub(super) fn authorize_and_send_once<T: TryFrom<Reply, Error = Error>>(
+        &self,
+        request: Request<'a>,
+        key: Option<RetryKey>,
+    ) -> impl Future<Output = Result<T, Error>> {
         let (until, outcome) =
             (Instant::from(request.deadline) + GRACE, outcome_on_timeout(&request.operation));
         let (signal, service) = (&self.server.cut_off, self.server.authorized_service(&self.caller));
@@ -37,7 +49,9 @@ impl<'a> RequestContext<'a> {
         // Outside the future, which would hold a copy of the request.
         let sent = check_argument_ranges(&request.operation)
             .and_then(|()| signal.admit(&request.operation))
-            .and_then(|need| Ok((need, service.authorize_and_send(request, || self.admit_counted(counts))?)));
+            .and_then(|need| {
+                Ok((need, service.authorize_and_send(request, key, || self.admit_counted(counts))?))
+            });
         async move {
             let (need, reply) = sent?;
             let reply = timeout_at(until, signal.clone().run(need, outcome, reply)).await;
@@ -49,14 +63,15 @@ impl<'a> RequestContext<'a> {
     /// refused fails alone.
     pub(super) async fn authorize_and_send_transactions(
         &self,
-        requests: impl Iterator<Item = Result<Request<'a>, Error>>,
+        requests: impl Iterator<Item = Result<KeyedRequest<'a>, Error>>,
     ) -> TransactionBatchResults {
-        let (mut reading, mut writing, mut positions) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut reading, mut positions) = (Vec::new(), Vec::new());
+        let mut writing = Vec::with_capacity(requests.size_hint().0);
         for (position, request) in requests.enumerate() {
             match request {
                 // It has a result of its own even if the node is cut off before the others are answered.
-                Ok(request) if reads_keys(&request.operation) => {
-                    reading.push(self.authorize_and_send(request).map_ok(Reply::Transaction));
+                Ok((request, key)) if reads_keys(&request.operation) => {
+                    reading.push(self.authorize_and_send_once(request, key).map_ok(Reply::Transaction));
                     positions.push(position);
                 }
                 other => writing.push(other),
@@ -72,17 +87,17 @@ impl<'a> RequestContext<'a> {
 
     async fn send_transactions_together(
         &self,
-        requests: Vec<Result<Request<'a>, Error>>,
+        requests: Vec<Result<KeyedRequest<'a>, Error>>,
     ) -> TransactionBatchResults {
         let (signal, service) = (&self.server.cut_off, self.server.authorized_service(&self.caller));
-        let (mut batch, mut deadline) = (Vec::new(), Instant::now());
-        let admit = |request: Result<Request<'a>, Error>| {
-            let request = request?;
+        let (mut batch, mut deadline) = (Vec::with_capacity(requests.len()), Instant::now());
+        let admit = |request: Result<KeyedRequest<'a>, Error>| {
+            let (request, key) = request?;
             check_argument_ranges(&request.operation)?;
             signal.admit(&request.operation)?;
             deadline = deadline.max(request.deadline.into());
             let counts = self.count_operations(&request);
-            let authorized = service.authorize(request)?;
+            let authorized = service.authorize(request, key)?;
             self.admit_counted(counts).map(|()| batch.push(authorized))
         };
         let admissions: Vec<Result<(), Error>> = requests.into_iter().map(admit).collect();

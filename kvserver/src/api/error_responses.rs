@@ -107,11 +107,18 @@ const UNSUPPORTED_MEDIA_TYPE: ResponseDoc = problem_doc(
     "The body has a `Content-Encoding`, which would be lost, or, of a batch, is neither JSON nor binary.",
     &[ACCEPT_ENCODING],
 );
-pub(super) const KEY_REUSED: ResponseDoc = problem_doc(
+const KEY_REUSED: ResponseDoc = problem_doc(
     422,
     "KeyReused",
-    "The `Idempotency-Key` was given to another request for this key before: `idempotency_key_reused`. Or the write \
-     involves a lease and accepts no idempotency key: `idempotency_key_not_taken`. The request was not executed.",
+    "The `Idempotency-Key` was given to another request for these keys or this path before: `idempotency_key_reused`. Or the write \
+     involves a lease, and takes none until the upgrade is finished: `idempotency_key_not_taken`. The request was not executed.",
+    &[],
+);
+const FIRST_REPLY_LOST: ResponseDoc = problem_doc(
+    409,
+    "FirstReplyLost",
+    "An earlier attempt with this `Idempotency-Key` may have taken effect, and its reply is not available: `session_expired`. The \
+     request was not executed again.",
     &[],
 );
 pub(super) const TOO_MANY_REQUESTS: ResponseDoc = problem_doc(
@@ -150,10 +157,15 @@ pub(super) const CONTROLLER_ERRORS: &[ResponseDoc] = &[UNKNOWN_PART, TOO_MANY_RE
 /// Documents the problems that come from the pipeline and from reading a body, rather than from the handler.
 pub(super) fn with_common_problems<H>(mut route: Route<H>) -> Route<H> {
     let of_tokens: &[_] = if route.permission == RoutePermission::Public { &[] } else { &[UNAUTHORIZED] };
+    let is_write = route.methods.iter().any(|method| !method.is_safe());
+    let of_retries: &[_] = if is_write { &[FIRST_REPLY_LOST, KEY_REUSED] } else { &[] };
     route.doc = route.doc.map(|doc| {
         let of_bodies: &[_] =
             if doc.body.is_some() { &[REQUEST_TIMEOUT, TOO_LARGE, UNSUPPORTED_MEDIA_TYPE] } else { &[] };
-        doc.with_responses(&[BAD_REQUEST, FORBIDDEN]).with_responses(of_tokens).with_responses(of_bodies)
+        doc.with_responses(&[BAD_REQUEST, FORBIDDEN])
+            .with_responses(of_tokens)
+            .with_responses(of_bodies)
+            .with_default_responses(of_retries)
     });
     route
 }

@@ -2,9 +2,7 @@
 //!
 //! The head is validated before the body is read, and nothing executes until the whole body has arrived.
 
-use crate::api::error_responses::{
-    GROUP_ERRORS, INSUFFICIENT_STORAGE, KEY_REUSED, NOT_FOUND, PRECONDITION_FAILED,
-};
+use crate::api::error_responses::{GROUP_ERRORS, INSUFFICIENT_STORAGE, NOT_FOUND, PRECONDITION_FAILED};
 use crate::api::headers;
 use crate::api::parameters::{
     self, ATTACH_LEASE, CONSISTENCY, IDEMPOTENCY_KEY_PARAMETER, IF_LEASE, IF_MATCH, IF_NONE_MATCH, KEY_TTL,
@@ -21,7 +19,7 @@ use crate::http::state::HttpServerState;
 use crate::http::target::{PlusSignMode, percent_decode};
 use crate::machine::bounds::KEY_BYTES_MAX;
 use crate::rejection::check_key_length;
-use crate::service::{Answer, BatchResults, IdempotencyKey, Operation, Reply, WriteLeaseOptions};
+use crate::service::{Answer, BatchResults, IdempotencyKey, Operation, Reply, RetryKey, WriteLeaseOptions};
 use bytes::Bytes;
 use http_routes::RoutePermission::Keys;
 use http_routes::{
@@ -57,7 +55,7 @@ pub(super) fn routes() -> Vec<Route> {
             ])
             .with_required_body(BodyContentDoc::BYTES)
             .with_responses(&[ResponseDoc::new(200, changed).with_headers(WRITE_HEADERS), CREATED])
-            .with_responses(&[PRECONDITION_FAILED, KEY_REUSED, INSUFFICIENT_STORAGE])
+            .with_responses(&[PRECONDITION_FAILED, INSUFFICIENT_STORAGE])
             .with_responses(GROUP_ERRORS)
     };
     let found = |description| ResponseDoc::new(200, description).with_headers(READ_HEADERS);
@@ -69,7 +67,7 @@ pub(super) fn routes() -> Vec<Route> {
     let delete = RouteDoc::new("delete", "Delete a key")
         .with_parameters(&[KEY, TIMEOUT, IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY_PARAMETER, IF_LEASE])
         .with_responses(&[ResponseDoc::new(204, "The key is gone.").with_headers(DELETE_HEADERS)])
-        .with_responses(&[NOT_FOUND, PRECONDITION_FAILED, KEY_REUSED])
+        .with_responses(&[NOT_FOUND, PRECONDITION_FAILED])
         .with_responses(GROUP_ERRORS);
     let path = "/v1/kv/{**key}";
     vec![
@@ -200,14 +198,7 @@ async fn write_or_delete_key(context: RequestContext<'_>) -> Result<Response, Pr
     let condition = Preconditions::from_headers(&context.head.headers)?;
     let name = parameters::parse_idempotency_key(&context.head.headers)?;
     let terms = parameters::parse_lease_terms(&context.head.headers, &query)?;
-    if terms.is_some() && name.is_some() {
-        let detail = "a write with if-lease, lease or ttl takes no idempotency-key";
-        return Err(Problem::new_with_code(
-            StatusCode::UNPROCESSABLE_ENTITY,
-            "idempotency_key_not_taken",
-            detail,
-        ));
-    }
+    let retry_key = if name.is_some() { receipt_key(&context, &condition, terms.is_some())? } else { None };
     let is_delete = context.head.method == Method::DELETE;
     let (value, _held) = if is_delete {
         (Bytes::new(), None)
@@ -223,7 +214,8 @@ async fn write_or_delete_key(context: RequestContext<'_>) -> Result<Response, Pr
             _ => Operation::Put { key, value, expect },
         }
     };
-    let writer = KeyWriter { context: &context, deadline: server.request_deadline(&query)?, name, terms };
+    let writer =
+        KeyWriter { context: &context, deadline: server.request_deadline(&query)?, name, retry_key, terms };
     let answer = match condition.to_expectation() {
         Some(expect) => writer.execute_operation(operation(value, expect)).await?,
         // Such conditions are rare: boxing keeps this out of every write's future.
@@ -235,11 +227,39 @@ async fn write_or_delete_key(context: RequestContext<'_>) -> Result<Response, Pr
     response_for_write(server, &key, is_delete, answer)
 }
 
+/// The key of a write whose attempts are not all the same log command, and so need a receipt.
+fn receipt_key(
+    context: &RequestContext<'_>,
+    condition: &Preconditions<'_>,
+    is_leased: bool,
+) -> Result<Option<RetryKey>, Problem> {
+    let needs_read = condition.to_expectation().is_none();
+    let mut key = if is_leased || needs_read { context.retry_key_if_supported()? } else { None };
+    if is_leased && key.is_none() {
+        let detail =
+            "a write with if-lease, lease or ttl takes no idempotency-key before `flotilla upgrade finish`";
+        return Err(Problem::new_with_code(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "idempotency_key_not_taken",
+            detail,
+        ));
+    }
+    if needs_read && let Some(RetryKey::Named(named)) = &mut key {
+        let headers = &context.head.headers;
+        let values =
+            |name: &'static str| Vec::from_iter(headers.get_all(name).into_iter().map(HeaderValue::as_bytes));
+        named.condition = Some(proto::encode(&(values("if-match"), values("if-none-match"))));
+    }
+    Ok(key)
+}
+
 /// Sends a write, and the reads that its condition needs.
 struct KeyWriter<'a> {
     context: &'a RequestContext<'a>,
     deadline: Instant,
     name: Option<IdempotencyKey>,
+    /// Replaces `name` for a write that needs a receipt.
+    retry_key: Option<RetryKey>,
     terms: Option<WriteLeaseOptions>,
 }
 
@@ -260,7 +280,13 @@ impl KeyWriter<'_> {
                 other => return Ok(other),
             };
             if condition.evaluate(state) != PreconditionResult::Serve {
-                return Err(Problem::version_mismatch(state.version));
+                if self.retry_key.is_none() {
+                    return Err(Problem::version_mismatch(state.version));
+                }
+                // No key reaches this version, so the write gets the reply of an earlier attempt, or records the mismatch.
+                return self
+                    .execute_operation(operation(WritePrecondition::Version(Version(u64::MAX))))
+                    .await;
             }
             match self
                 .execute_operation(operation(
@@ -276,9 +302,12 @@ impl KeyWriter<'_> {
 
     async fn execute_operation(&self, operation: Operation) -> Result<Answer, Problem> {
         let Self { context, deadline, .. } = *self;
-        if let Some(terms) = self.terms.filter(|_| !operation.is_read()) {
+        if (self.terms.is_some() || self.retry_key.is_some()) && !operation.is_read() {
+            let terms = self.terms.unwrap_or_default();
             let write = request::Operation::LeasedWrite { write: operation, terms };
-            return Ok(context.authorize_and_send(context.build_request(deadline, write)).await);
+            return Ok(context
+                .authorize_and_send_once(context.build_request(deadline, write), self.retry_key.clone())
+                .await);
         }
         let items =
             SessionlessBatch { idempotency_key: self.name.clone(), ..SessionlessBatch::new(vec![operation]) };

@@ -1,7 +1,7 @@
 //! `/v1/leases`: grants, reads, renews and revokes leases.
 
 use crate::api::error_responses::{GROUP_ERRORS, INSUFFICIENT_STORAGE, UNKNOWN_LEASE};
-use crate::api::parameters::{LEASE_MAX, TIMEOUT, parse_lease_id};
+use crate::api::parameters::{IDEMPOTENCY_KEY_PARAMETER, LEASE_MAX, TIMEOUT, parse_lease_id};
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
@@ -30,7 +30,7 @@ pub(super) fn routes() -> Vec<Route> {
     let of_lease =
         |id, summary| doc(id, summary).with_parameters(&[LEASE, TIMEOUT]).with_responses(&[UNKNOWN_LEASE]);
     let revoke_doc = |id| {
-        of_lease(id, "Revoke a lease").with_details(
+        of_lease(id, "Revoke a lease").with_parameters(&[IDEMPOTENCY_KEY_PARAMETER]).with_details(
             "Writes that require it fail from now on. Attached keys are \
              removed immediately or shortly afterwards.",
         )
@@ -39,7 +39,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(POST, "/v1/leases", Anything(Right::Write), limited_handler(grant_lease)).with_doc(
             doc("grantLease", "Grant a lease")
                 .with_details(fencing)
-                .with_parameters(&[TTL, NEAR, TIMEOUT])
+                .with_parameters(&[TTL, NEAR, TIMEOUT, IDEMPOTENCY_KEY_PARAMETER])
                 .with_responses(&[INSUFFICIENT_STORAGE]),
         ),
         Route::new(GET, "/v1/leases/{lease}", Anything(Right::Read), limited_handler(get_lease)).with_doc(
@@ -56,8 +56,8 @@ pub(super) fn routes() -> Vec<Route> {
             limited_handler(renew_lease),
         )
         .with_doc(
-            of_lease("keepLeaseAlive", "Keep a lease alive")
-                .with_details("Resets the remaining time to the full TTL."),
+            of_lease("keepLeaseAlive", "Keep a lease alive").with_parameters(&[IDEMPOTENCY_KEY_PARAMETER])
+                .with_details("Resets the remaining time to the full TTL. So does every retry, or its reply would be false."),
         ),
         Route::new(POST, "/v1/leases/{lease}/revoke", Anything(Right::Write), limited_handler(revoke_lease))
             .with_doc(revoke_doc("revokeLeaseByPost")),
@@ -173,7 +173,9 @@ async fn execute_lease_request(context: &RequestContext<'_>, ask: LeaseRequest) 
 }
 
 async fn send_lease_request(context: &RequestContext<'_>, ask: LeaseRequest) -> Result<LeaseJson, Problem> {
+    let retry_key = if context.head.method.is_safe() { None } else { context.retry_key_if_supported()? };
     let request = context.build_request(context.deadline()?, Operation::Lease(ask));
-    let LeaseTtlStatus { lease, ttl_ms, left_ms } = context.authorize_and_send(request).await?;
+    let LeaseTtlStatus { lease, ttl_ms, left_ms } =
+        context.authorize_and_send_once(request, retry_key).await?;
     Ok(LeaseJson { lease: lease.0, ttl_ms, left_ms, keys: None })
 }

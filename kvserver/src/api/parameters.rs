@@ -4,7 +4,7 @@ use crate::http::config::Config;
 use crate::http::json;
 use crate::http::response::Response;
 use crate::http::target::QueryParams;
-use crate::service::{BatchResults, IdempotencyKey, WriteLeaseOptions};
+use crate::service::{BatchResults, WriteLeaseOptions};
 use bytes::Bytes;
 use http_routes::{ParameterDoc, Problem};
 use hyper::HeaderMap;
@@ -12,8 +12,8 @@ use hyper::header::{HeaderName, HeaderValue};
 use proto::{Consistency, KeyExpiry, LEASE_TTL_MS_MAX, LeaseId, Revision, ShardId, WriteToken};
 use serde_json::{Value, json};
 
-/// Names a request so that it takes effect once however often it is sent.
-pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+pub(super) use crate::http::retry_key::parse_idempotency_key;
+
 const LAG_MS: HeaderName = HeaderName::from_static("flotilla-lag-ms");
 const NODE: HeaderName = HeaderName::from_static("flotilla-node");
 
@@ -69,14 +69,8 @@ pub(super) const IF_NONE_MATCH: ParameterDoc = ParameterDoc::optional_header(
 .shared_as_component("IfNoneMatch")
 .with_example("absent", "*");
 
-pub(super) const IDEMPOTENCY_KEY_PARAMETER: ParameterDoc = ParameterDoc::optional_header(
-    "Idempotency-Key",
-    "Retries with the same idempotency key take effect once. A different write to the same key that reuses it is refused with \
-     422, for as long as the name is remembered: an hour after it was last sent, at least ten minutes under pressure. \
-     Visible ASCII.",
-    || json!({"type": "string", "pattern": "^[!-~]{1,128}$"}),
-)
-.shared_as_component("IdempotencyKey");
+/// A route that documents it deduplicates its requests itself. The pipeline does that for all others.
+pub(super) const IDEMPOTENCY_KEY_PARAMETER: ParameterDoc = ParameterDoc::IDEMPOTENCY_KEY;
 
 const SEES_WRITES: &str =
     "Sees the writes that were answered with these tokens, and is answered by any replica.";
@@ -129,19 +123,6 @@ pub(super) fn parse_consistency(query: &QueryParams<'_>) -> Result<Consistency, 
             "query parameter consistency must be linearizable, lease, follower or stale, not {}",
             String::from_utf8_lossy(other)
         ))),
-    }
-}
-
-/// Parses the `Idempotency-Key` header.
-pub(super) fn parse_idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Problem> {
-    let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
-    match (values.next(), values.next()) {
-        (None, _) => Ok(None),
-        (Some(_), Some(_)) => Err(Problem::bad_request("header is given twice: idempotency-key")),
-        (Some(value), None) => match IdempotencyKey::new(value.as_bytes()) {
-            Some(key) => Ok(Some(key)),
-            None => Err(Problem::bad_request("idempotency-key must be 1 to 128 visible ascii characters")),
-        },
     }
 }
 

@@ -7,7 +7,7 @@ use crate::api::cursor::CursorScope;
 use crate::api::error_responses::GROUP_ERRORS;
 use crate::api::keys::check_existing_key;
 use crate::api::listing::string_schema;
-use crate::api::parameters::{self, IDEMPOTENCY_KEY, IF_LEASE_HEADER};
+use crate::api::parameters::{self, IF_LEASE_HEADER};
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
@@ -100,8 +100,12 @@ struct DeletionReportJson {
 
 async fn delete_prefix(context: RequestContext<'_>) -> Result<Response, Problem> {
     let query = context.parse_query()?;
-    let conditions = [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, IF_LEASE_HEADER, IDEMPOTENCY_KEY];
+    let conditions = [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, IF_LEASE_HEADER];
     parameters::reject_unsupported_headers(&context.head.headers, &conditions)?;
+    if parameters::parse_idempotency_key(&context.head.headers)?.is_some() {
+        // Without receipts, the pipeline has not deduplicated this request.
+        context.server.service.receipt_store()?;
+    }
     let (space, prefix) = (context.space().unwrap_or(DEFAULT_SPACE), query.param_bytes("prefix"));
     context.caller.may(Right::Write, PermissionTarget::Keys(space, prefix.unwrap_or_default()))?;
     let prefix = match (prefix, query.parse_bool_param("all")?) {

@@ -2,7 +2,7 @@
 
 use crate::api::error_responses::{GROUP_ERRORS, INSUFFICIENT_STORAGE, LEASE_ENDED};
 use crate::api::keys::{KEY, check_new_key, parse_path_key};
-use crate::api::parameters::{self, ATTACH_LEASE, IF_LEASE, KEY_TTL, TIMEOUT};
+use crate::api::parameters::{self, ATTACH_LEASE, IDEMPOTENCY_KEY_PARAMETER, IF_LEASE, KEY_TTL, TIMEOUT};
 use crate::http::condition::reject_partial_write;
 use crate::http::context::RequestContext;
 use crate::http::json;
@@ -29,7 +29,14 @@ pub(super) fn routes() -> Vec<Route> {
                     "The key is the prefix and ten digits: `jobs/0000000042`. Numbers come in the order of \
                      the writes, without a gap.",
                 )
-                .with_parameters(&[PREFIX, TIMEOUT, IF_LEASE, ATTACH_LEASE, KEY_TTL])
+                .with_parameters(&[
+                    PREFIX,
+                    TIMEOUT,
+                    IF_LEASE,
+                    ATTACH_LEASE,
+                    KEY_TTL,
+                    IDEMPOTENCY_KEY_PARAMETER,
+                ])
                 .with_required_body(BodyContentDoc::BYTES)
                 .with_json_response::<NumberedKeyJson<'static>>(200, "The key that was created.")
                 .with_responses(&[LEASE_ENDED, INSUFFICIENT_STORAGE])
@@ -39,7 +46,7 @@ pub(super) fn routes() -> Vec<Route> {
             .with_doc(
                 RouteDoc::new("forgetSequence", "Reset a sequence's counter")
                     .with_details("The next number then follows the highest existing key. No key is removed.")
-                    .with_parameters(&[OLD_PREFIX, TIMEOUT])
+                    .with_parameters(&[OLD_PREFIX, TIMEOUT, IDEMPOTENCY_KEY_PARAMETER])
                     .with_responses(&[ResponseDoc::new(204, "It is forgotten, or never was.")])
                     .with_responses(GROUP_ERRORS),
             ),
@@ -49,7 +56,7 @@ pub(super) fn routes() -> Vec<Route> {
                     "The next number follows `last`, or is higher if that one was already used: no number is \
                      given twice.",
                 )
-                .with_parameters(&[TIMEOUT])
+                .with_parameters(&[TIMEOUT, IDEMPOTENCY_KEY_PARAMETER])
                 .with_required_body(BodyContentDoc::json_request_body::<RaiseSequenceRequest<'static>>())
                 .with_json_response::<RaiseSequenceResponse>(200, "The last number from now on.")
                 .with_responses(GROUP_ERRORS),
@@ -114,16 +121,15 @@ async fn put_next_in_sequence(context: RequestContext<'_>) -> Result<Response, P
     let query = context.parse_query()?;
     server.request_deadline(&query)?;
     reject_partial_write(&context.head.headers)?;
-    parameters::reject_unsupported_headers(
-        &context.head.headers,
-        &[parameters::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH],
-    )?;
+    parameters::reject_unsupported_headers(&context.head.headers, &[IF_MATCH, IF_NONE_MATCH])?;
     let terms = parameters::parse_lease_terms(&context.head.headers, &query)?.unwrap_or_default();
+    let retry_key = context.retry_key()?;
     let limits = server.body_limits(server.limits.value_bytes_max, Code::ValueTooLarge);
     let (value, _held) = context.body.read_with_permit(limits).await?;
     let request =
         context.build_request(server.request_deadline(&query)?, Operation::PutNext { prefix, value, terms });
-    let SequencedKey { key, number, revision, length } = context.authorize_and_send(request).await?;
+    let SequencedKey { key, number, revision, length } =
+        context.authorize_and_send_once(request, retry_key).await?;
     let b64 = json::needs_base64(&[&key]);
     Ok(json::json_response(&NumberedKeyJson {
         key: json::encode_bytes(&key, b64),
@@ -136,7 +142,9 @@ async fn put_next_in_sequence(context: RequestContext<'_>) -> Result<Response, P
 
 async fn delete_sequence(context: RequestContext<'_>) -> Result<Response, Problem> {
     let forget = Operation::ForgetSequence { prefix: parse_path_key(&context)? };
-    context.authorize_and_send::<()>(context.build_request(context.deadline()?, forget)).await?;
+    let (request, retry_key) =
+        (context.build_request(context.deadline()?, forget), context.retry_key_if_supported()?);
+    context.authorize_and_send_once::<()>(request, retry_key).await?;
     Ok(response::empty_response(StatusCode::NO_CONTENT))
 }
 
@@ -147,5 +155,7 @@ async fn raise_sequence(mut context: RequestContext<'_>) -> Result<Response, Pro
     let prefix = json::decode_key("prefix", &prefix, b64)?;
     check_new_key(context.server, &prefix)?;
     let request = context.build_request(context.deadline()?, Operation::RaiseSequence { prefix, last });
-    Ok(json::json_response(&RaiseSequenceResponse { last: context.authorize_and_send(request).await? }))
+    let retry_key = context.retry_key_if_supported()?;
+    let last = context.authorize_and_send_once(request, retry_key).await?;
+    Ok(json::json_response(&RaiseSequenceResponse { last }))
 }

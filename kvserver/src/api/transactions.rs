@@ -2,8 +2,9 @@
 //! also sends several in one request.
 
 use crate::api::batch::{BINARY_TYPE, is_binary_content_type, report_forwarded};
+use crate::api::dispatch::KeyedRequest;
 use crate::api::error_responses::{GROUP_ERRORS, INSUFFICIENT_STORAGE, LEASE_ENDED, UNKNOWN_SPACE};
-use crate::api::parameters::{self, IF_LEASE, TIMEOUT};
+use crate::api::parameters::{self, IDEMPOTENCY_KEY_PARAMETER, IF_LEASE, TIMEOUT};
 use crate::http::config::{binary_bytes_max, json_bytes_max};
 use crate::http::context::RequestContext;
 use crate::http::json::{self, ObjectOnlyJson};
@@ -12,7 +13,7 @@ use crate::http::response::{Response, response_with_body};
 use crate::http::route::{POST, Route, limited_handler};
 use crate::http::target::QueryParams;
 use crate::json_integer::{JsonInteger, deserialize_optional_integer};
-use crate::service::TRANSACTION_ACTIONS_MAX;
+use crate::service::{RetryKey, TRANSACTION_ACTIONS_MAX};
 use bytes::Bytes;
 use http_routes::RoutePermission::Anything;
 use http_routes::{BodyContentDoc, Problem, RouteDoc};
@@ -22,8 +23,8 @@ use proto::request::{
     TransactionResult,
 };
 use proto::{
-    Code, Error, KeyExpiry, LeaseId, OptimisticTransactionReply, Revision, Right, TRANSACTION_BATCH_MAX,
-    TransactionBatch, TransactionBatchReply, Version, WritePrecondition,
+    Code, Error, KeyExpiry, LeaseId, OptimisticTransactionReply, RequestStamp, Revision, Right,
+    TRANSACTION_BATCH_MAX, TransactionBatch, TransactionBatchReply, Version, WritePrecondition,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -36,7 +37,7 @@ pub(super) fn routes() -> Vec<Route> {
                     "Executes `then` if all conditions hold, otherwise `else`. Atomic: everything applies, \
                      or nothing. The Rust client sends `application/vnd.flotilla.batch` instead of JSON, with \
                      the deadline in the message and no query.",
-).with_parameters(&[TIMEOUT, IF_LEASE]).with_required_body(BodyContentDoc::json_request_body::<TransactionRequestJson<'static>>()).with_json_response::<TransactionResultJson<'static>>(200, "The transaction was executed.").with_responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).with_responses(GROUP_ERRORS))]
+).with_parameters(&[TIMEOUT, IF_LEASE, IDEMPOTENCY_KEY_PARAMETER]).with_required_body(BodyContentDoc::json_request_body::<TransactionRequestJson<'static>>()).with_json_response::<TransactionResultJson<'static>>(200, "The transaction was executed.").with_responses(&[UNKNOWN_SPACE, LEASE_ENDED, INSUFFICIENT_STORAGE]).with_responses(GROUP_ERRORS))]
 }
 
 /// A transaction. `space` defaults to the space in the path. With `b64`, key and value are base64.
@@ -133,11 +134,15 @@ struct ReadResultJson<'a> {
     revision: u64,
 }
 
+/// What the headers of a binary request say for all its transactions.
+struct SharedHeaders {
+    /// Must be alive.
+    lease: Option<LeaseId>,
+    key: Option<RetryKey>,
+}
+
 async fn handle_transaction(context: RequestContext<'_>) -> Result<Response, Problem> {
-    parameters::reject_unsupported_headers(
-        &context.head.headers,
-        &[parameters::IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH],
-    )?;
+    parameters::reject_unsupported_headers(&context.head.headers, &[IF_MATCH, IF_NONE_MATCH])?;
     if is_binary_content_type(&context.head.headers)? {
         handle_binary_transaction(context).await
     } else {
@@ -151,15 +156,19 @@ async fn handle_binary_transaction(context: RequestContext<'_>) -> Result<Respon
     let limits = server.body_limits(binary_bytes_max(&server.limits), Code::BatchTooLarge);
     let (message, _held) = context.body.read_with_permit(limits).await?;
     let lease = parameters::parse_lease_precondition(&context.head.headers)?;
+    let shared = SharedHeaders { lease, key: context.retry_key()? };
     let execute = || async {
         let batch =
             TransactionBatch::decode(&message).map_err(|error| Problem::bad_request(error.to_string()))?;
         match batch {
-            Some(batch) => Ok(execute_batch(&context, &message, batch, lease).await?),
-            None => Ok(response_with_body(BINARY_TYPE, execute_message(&context, &message, lease).await?)),
+            Some(batch) => Ok(execute_batch(&context, &message, batch, &shared).await?),
+            None => Ok(response_with_body(BINARY_TYPE, execute_message(&context, &message, &shared).await?)),
         }
     };
-    let bound = || match (TransactionBatch::decode(&message), Transaction::decode(&message)) {
+    let bound = || match (
+        TransactionBatch::decode(&message),
+        Transaction::decode(&split_stamp(&message, &message).1),
+    ) {
         (Ok(None), Ok((transaction, ..))) => reply_bound(&transaction),
         _ => ReplyBound { has_writes: true, ..ReplyBound::default() },
     };
@@ -180,7 +189,7 @@ async fn execute_batch(
     context: &RequestContext<'_>,
     message: &Bytes,
     TransactionBatch(transactions): TransactionBatch<'_>,
-    lease: Option<LeaseId>,
+    shared: &SharedHeaders,
 ) -> Result<Response, Error> {
     let count = transactions.len();
     if count > TRANSACTION_BATCH_MAX {
@@ -191,8 +200,9 @@ async fn execute_batch(
     let full = || Error::new(Code::Overloaded, "requests in flight have reached their limit");
     let _permits =
         context.server.requests.try_reserve(context.holder(), count.saturating_sub(1)).ok_or_else(full)?;
-    let decode = |part| decode_request(context, &message.slice_ref(part), lease, true);
-    let results = context.authorize_and_send_transactions(transactions.into_iter().map(decode)).await;
+    let decode =
+        |at: usize| decode_request(context, split_stamp(message, transactions[at]), shared, Some(at));
+    let results = context.authorize_and_send_transactions((0..count).map(decode)).await;
     let encode = |reply: Result<Reply, Error>| Ok(TransactionResult::try_from(reply?)?.encode_reply());
     let replies: Vec<Result<Vec<u8>, Error>> = results.replies.into_iter().map(encode).collect();
     let replies: TransactionBatchReply<'_> =
@@ -202,26 +212,47 @@ async fn execute_batch(
     Ok(response)
 }
 
-/// Executes an encoded transaction if `lease` is alive, and encodes its reply.
+/// Executes an encoded transaction, and encodes its reply.
 async fn execute_message(
     context: &RequestContext<'_>,
     message: &Bytes,
-    lease: Option<LeaseId>,
+    shared: &SharedHeaders,
 ) -> Result<Vec<u8>, Error> {
-    let request = decode_request(context, message, lease, false)?;
+    let (request, key) = decode_request(context, split_stamp(message, message), shared, None)?;
     Ok(match matches!(&request.operation, Operation::Transaction(it) if it.reliance.is_some()) {
-        true => proto::encode(&context.authorize_and_send::<OptimisticTransactionReply>(request).await?),
-        false => context.authorize_and_send::<TransactionResult>(request).await?.encode_reply(),
+        true => {
+            proto::encode(&context.authorize_and_send_once::<OptimisticTransactionReply>(request, key).await?)
+        }
+        false => context.authorize_and_send_once::<TransactionResult>(request, key).await?.encode_reply(),
     })
 }
 
+/// The stamp, if any, and the message of the transaction in `part`, which lies within `body`.
+fn split_stamp(body: &Bytes, part: &[u8]) -> (Option<RequestStamp>, Bytes) {
+    match RequestStamp::split_message(part) {
+        Some((stamp, message)) => (Some(stamp), body.slice_ref(message)),
+        None => (None, body.slice_ref(part)),
+    }
+}
+
+/// `position` is that in a batch.
 fn decode_request<'a>(
     context: &RequestContext<'a>,
-    message: &Bytes,
-    lease: Option<LeaseId>,
-    is_batched: bool,
-) -> Result<Request<'a>, Error> {
-    let (mut transaction, time_ms, request_id) = Transaction::decode(message)?;
+    (stamp, message): (Option<RequestStamp>, Bytes),
+    shared: &SharedHeaders,
+    position: Option<usize>,
+) -> Result<KeyedRequest<'a>, Error> {
+    let mut key =
+        stamp.map(|stamp| context.validate_stamp(stamp)).transpose()?.or_else(|| shared.key.clone());
+    match (&mut key, position) {
+        (Some(RetryKey::Named(named)), Some(position)) => named.position = position,
+        (Some(RetryKey::Stamped(_)), Some(_)) if stamp.is_none() => {
+            return Err(Error::new(Code::BadRequest, "the transactions of a batch cannot share a stamp"));
+        }
+        _ => {}
+    }
+    let is_batched = position.is_some();
+    let (mut transaction, time_ms, request_id) = Transaction::decode(&message)?;
     let is_extended = transaction.reliance.is_some();
     let is_read = |action: &KeyAction| matches!(action, KeyAction::Get(_));
     // This bounds the size of a batch's reply.
@@ -231,16 +262,17 @@ fn decode_request<'a>(
             "a transaction in a batch has no reads, scans or sequences",
         ));
     }
-    transaction.leases.extend(lease);
+    transaction.leases.extend(shared.lease);
     transaction.is_batched = is_batched;
     let time = Duration::from_millis(context.server.config.timeout_ms_max.min(time_ms.into()));
     let request = context.build_request(Instant::now() + time, Operation::Transaction(transaction));
-    Ok(Request { request_id, ..request })
+    Ok((Request { request_id, ..request }, key))
 }
 
 async fn handle_json_transaction(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, query) = (context.server, context.parse_query()?);
     server.request_deadline(&query)?;
+    let key = context.retry_key()?;
     let (text, _held) = context.read_json_text(json_bytes_max(&server.limits)).await?;
     let asking: TransactionRequestJson<'_> = json::parse_json_body("transaction", &text)?;
     let conditions = asking.conditions.iter().enumerate();
@@ -267,7 +299,8 @@ async fn handle_json_transaction(mut context: RequestContext<'_>) -> Result<Resp
     let execute = || async {
         let operation = to_guarded_operation(&context, transaction.clone())?;
         let request = context.build_request(server.request_deadline(&query)?, operation);
-        let TransactionResult { held, results } = context.authorize_and_send(request).await?;
+        let TransactionResult { held, results } =
+            context.authorize_and_send_once(request, key.clone()).await?;
         let results = results.iter().map(|found| found.as_ref().map(read_result_json)).collect();
         Ok(json::json_response(&TransactionResultJson { held, results }))
     };

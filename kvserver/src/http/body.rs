@@ -6,6 +6,7 @@
 //! The caller's token is checked when the head arrives, and the body may take much longer. A body is therefore also refused if
 //! the token is revoked or expires before its last byte.
 
+use crate::http::body_digest::{BodyHasher, HashedBody};
 use crate::http::body_memory::{BodyMemory, BodyPermit};
 use crate::stages::{self, RequestStage};
 use access::{Authenticator, BudgetHolder, Caller};
@@ -58,6 +59,7 @@ pub(crate) struct RequestBody {
     aborted: bool,
     /// The caller whose token must stay valid; `None` where it has no token, or sends no body.
     sender: Option<(Arc<Authenticator>, Caller)>,
+    hasher: Option<BodyHasher>,
 }
 
 impl RequestBody {
@@ -79,6 +81,7 @@ impl RequestBody {
             ended,
             aborted: false,
             sender: None,
+            hasher: None,
         }
     }
 
@@ -87,6 +90,13 @@ impl RequestBody {
         if !self.ended && matches!(caller, Caller::Holder(_)) {
             self.sender = Some((Arc::clone(authenticator), caller.clone()));
         }
+    }
+
+    /// Hashes what is read from here on.
+    pub(super) fn start_hashing(&mut self) -> BodyHasher {
+        let hasher = BodyHasher::default();
+        hasher.update(&[], self.ended);
+        self.hasher.insert(hasher).clone()
     }
 
     /// Whether nothing is left to read, as in a request without a body.
@@ -121,12 +131,15 @@ impl RequestBody {
         Ok((bytes.ok_or_else(|| too_large(&limits.too_large))?, permit))
     }
 
-    /// The body as a stream, which fails after a pause of `timeout`.
-    pub(crate) fn take_as_stream(&mut self, timeout: Duration) -> ClientBody {
+    /// The body as a stream, which fails after a pause of `timeout`, and how that stream ends.
+    pub(crate) fn take_as_stream(&mut self, timeout: Duration) -> (axum::body::Body, BodyProgress) {
         let incoming = self.incoming.take().expect("a body is streamed once");
         let body = ClientBody::new(incoming, self.holder.clone(), timeout);
-        self.stream_ended = Some(body.progress());
-        body
+        let progress = self.stream_ended.insert(body.progress()).clone();
+        match self.hasher.take() {
+            Some(hasher) => (axum::body::Body::new(HashedBody(body, hasher)), progress),
+            None => (axum::body::Body::new(body), progress),
+        }
     }
 
     /// Drains an unread body if possible; returns whether the connection can be reused.
@@ -214,8 +227,14 @@ impl RequestBody {
         let incoming = self.incoming.as_mut().expect("a body is either read or streamed");
         while let Some(frame) = poll_fn(|cx| poll_client_frame(incoming, &self.holder, cx)).await {
             if let Ok(bytes) = frame?.into_data() {
+                if let Some(hasher) = &self.hasher {
+                    hasher.update(&bytes, false);
+                }
                 return Ok(Some(bytes));
             }
+        }
+        if let Some(hasher) = &self.hasher {
+            hasher.update(&[], true);
         }
         self.ended = true;
         Ok(None)

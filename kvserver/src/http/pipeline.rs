@@ -1,7 +1,7 @@
 //! The steps that every request passes once, whether the node or a service handles it:
 //!
 //! ```text
-//!   request id, trace ─▶ origin ─▶ identity ─▶ permission ─▶ limit ─▶ audit ─▶ handler ─▶ problem, metrics, headers
+//!   request id, trace ─▶ origin ─▶ identity ─▶ permission ─▶ limit ─▶ receipt ─▶ audit ─▶ handler ─▶ problem, metrics, headers
 //! ```
 //!
 //! Whatever a handler returns, the response carries the request's id and the connection stays in a known state: an unread body is
@@ -10,9 +10,10 @@
 use crate::audit::WriterIdentity;
 use crate::http::body::RequestBody;
 use crate::http::context::{HyperResult, RequestContext, RoutedRequest};
+use crate::http::receipts::ReceiptAdmission;
 use crate::http::request_id::{REQUEST_ID, RequestId};
 use crate::http::response_body::{HandlerOutput, ResponseBody};
-use crate::http::{target, traced};
+use crate::http::{retry_key, target, traced};
 use crate::stages::RequestStageTimings;
 use access::{AuditGuard, PermissionTarget, redact_secrets};
 use futures_util::future::BoxFuture;
@@ -70,7 +71,8 @@ async fn run_steps<T: HandlerOutput>(
 ) -> HyperResult {
     let RoutedRequest { connection, request, lookup } = routed;
     let (server, activity, began) = (&*connection.server, &connection.activity, Instant::now());
-    let (head, incoming) = request.into_parts();
+    let (mut head, incoming) = request.into_parts();
+    retry_key::extract_stamp(&mut head);
     let mut body = RequestBody::new(incoming, &head.headers, activity.holder.clone());
     let (id, route) = (RequestId::from_headers(&head.headers), server.traffic.path_label(lookup.path));
     let span = tracing::debug_span!("request", %id, method = %head.method, route);
@@ -141,8 +143,11 @@ async fn admit_and_handle<T: HandlerOutput>(
             Some(server.service_requests.try_reserve(context.holder(), 1).ok_or_else(full)?)
         }
     };
+    // These two are rare, so they stay out of every request's future.
+    if !head.method.is_safe() && context.needs_receipt() {
+        return Box::pin(handle_once(context, permission, handler)).await;
+    }
     if permission.is_audited(&head.method) {
-        // Rare, so it stays out of every request's future.
         return Box::pin(handle_audited(context, handler)).await;
     }
     if context.has_unread_body() {
@@ -154,6 +159,38 @@ async fn admit_and_handle<T: HandlerOutput>(
     Ok(output.into_response(&connection.activity))
 }
 
+/// Runs the handler, unless another attempt of the request has.
+async fn handle_once<T: HandlerOutput>(
+    mut context: RequestContext<'_>,
+    permission: RoutePermission,
+    handler: &DynHandler<T>,
+) -> Result<hyper::Response<ResponseBody>, Problem> {
+    let claim = match context.claim_receipt().await? {
+        ReceiptAdmission::Run(claim) => claim,
+        ReceiptAdmission::Replay(response) => return Ok(response),
+    };
+    let result = match permission.is_audited(&context.head.method) {
+        true => handle_audited(context, handler).await,
+        false => handle_write(context, handler).await,
+    };
+    match claim {
+        Some(claim) => claim.finish(result).await,
+        None => result,
+    }
+}
+
+async fn handle_write<T: HandlerOutput>(
+    mut context: RequestContext<'_>,
+    handler: &DynHandler<T>,
+) -> Result<hyper::Response<ResponseBody>, Problem> {
+    if context.has_unread_body() {
+        context.check_unread_body().await?;
+    }
+    let (connection, writer) = (context.connection, WriterIdentity::Caller(context.caller.clone()));
+    let output = WriterIdentity::run_as_writer(Some(writer), handler(context)).await?;
+    Ok(output.into_response(&connection.activity))
+}
+
 /// Runs the handler and writes an entry in the audit log, even if this future is dropped.
 async fn handle_audited<T: HandlerOutput>(
     context: RequestContext<'_>,
@@ -161,15 +198,10 @@ async fn handle_audited<T: HandlerOutput>(
 ) -> Result<hyper::Response<ResponseBody>, Problem> {
     let what = format!("{} {}", context.head.method, context.head.uri.path());
     let witness = AuditGuard::new(&context.server.authenticator, &context.caller, what);
-    let (activity, is_service) = (&context.connection.activity, context.is_for_service());
+    let is_service = context.is_for_service();
     let mut context: RequestContext<'_> = context;
     context.witness = Some(&witness);
-    let checked = if context.has_unread_body() { context.check_unread_body().await } else { Ok(()) };
-    let output = match checked {
-        Ok(()) => WriterIdentity::run_as_writer(Some(context.writer()), handler(context)).await,
-        Err(problem) => Err(problem),
-    };
-    let response = output.map(|output| output.into_response(activity));
+    let response = handle_write(context, handler).await;
     match &response {
         Ok(response) => witness.saw(response.status().as_u16()),
         // The node cut the service's handler off, so the entry says that the request was not answered.

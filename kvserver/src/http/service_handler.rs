@@ -53,7 +53,7 @@ async fn handle_service_request(mut context: RequestContext<'_>) -> Result<Respo
     let outcome = if context.head.method.is_safe() { FailureOutcome::None } else { FailureOutcome::Unknown };
     let mut response =
         server.await_unless_revoked(&caller, outcome, respond_within_memory(&mut context, outcome)).await?;
-    if let Some(problem) = response.extensions_mut().remove::<Problem>()
+    if let Some(problem) = response.extensions().get::<Problem>().cloned()
         && context.head.method != Method::HEAD
     {
         response.headers_mut().remove(CONTENT_LENGTH);
@@ -83,13 +83,13 @@ async fn respond_within_memory(
     outcome: FailureOutcome,
 ) -> Result<Response, Problem> {
     let (server, holder) = (context.server, context.holder());
-    let body = context.body.take_as_stream(server.config.body_read_timeout());
-    let (progress, is_repeatable) = (body.progress(), context.head.method.is_safe() && body.is_end_stream());
+    let (body, progress) = context.body.take_as_stream(server.config.body_read_timeout());
+    let is_repeatable = context.head.method.is_safe() && body.is_end_stream();
     // A long-running route streams its body, and reserves the pieces itself.
     let bytes_max = if is_long_running(context) { 0 } else { BODY_BYTES_MAX as u64 };
     let bytes = body.size_hint().exact().unwrap_or(u64::MAX).min(bytes_max);
     let _share = server.bodies.admit_for_service(holder, bytes as usize).await?;
-    let mut response = call_service_router(context, Body::new(body), outcome).await?;
+    let mut response = call_service_router(context, body, outcome).await?;
     if let Some(problem) = progress.failure_behind(&response) {
         return Err(problem);
     }

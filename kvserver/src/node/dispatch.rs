@@ -15,7 +15,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{
     self, BatchResults, EncodedBatchReply, Operation, Reply, Request, SessionlessBatch, WatchRequest,
 };
-use proto::{BatchRequest, Code, Error, FormatLevel, SpaceId, WriteToken};
+use proto::{BatchRequest, Code, Error, FormatLevel, RequestStamp, SpaceId, WriteToken};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -25,10 +25,12 @@ use tracing::Instrument;
 const ITEMS_MAX: usize = 16 << 10;
 
 impl NodeService {
-    /// Each arm has a box of its own, so that a rare operation does not enlarge the future of a put.
+    /// Each arm has a box of its own, so that a rare operation does not enlarge the future of a put. A write with a `stamp` leaves a
+    /// receipt, and is refused if there is one.
     pub(super) fn dispatch_request<'a>(
         &'a self,
         request: Request<'a>,
+        stamp: Option<Box<RequestStamp>>,
     ) -> BoxFuture<'a, Result<Reply, Error>> {
         let Request { space, deadline, request_id, operation, .. } = request;
         let (named, coordinator) =
@@ -36,33 +38,42 @@ impl NodeService {
         match operation {
             Operation::Batch { message, after } => self.execute_encoded_batch(space, message, after).boxed(),
             Operation::Items(items) => self.execute_operation_batch(named, items).boxed(),
-            Operation::Transaction(transaction) => self.run_transaction(named, transaction).boxed(),
+            Operation::Transaction(transaction) => self.run_transaction(named, transaction, stamp).boxed(),
             Operation::Lease(ask) => Box::pin(async move {
                 self.require_cluster_level(FormatLevel::SPACES)?;
-                coordinator.execute_lease_request(ask, named.deadline, request_id).await.map(Reply::Lease)
+                coordinator
+                    .execute_lease_request(ask, named.deadline, request_id, stamp)
+                    .await
+                    .map(Reply::Lease)
             }),
             Operation::LeaseKeys { lease, limit } => self.attached_keys(lease, limit, named.deadline).boxed(),
             Operation::LeasedWrite { write, terms } => Box::pin(async move {
                 coordinator
-                    .execute_leased_write(self.resolve_request_space(named).await?, write, terms)
+                    .execute_leased_write(self.resolve_request_space(named).await?, write, terms, stamp)
                     .await
                     .map(Reply::Item)
             }),
             Operation::PutNext { prefix, value, terms } => Box::pin(async move {
                 coordinator
-                    .put_next_in_sequence(self.resolve_request_space(named).await?, prefix, value, terms)
+                    .put_next_in_sequence(
+                        self.resolve_request_space(named).await?,
+                        prefix,
+                        value,
+                        terms,
+                        stamp,
+                    )
                     .await
                     .map(Reply::Numbered)
             }),
             Operation::ForgetSequence { prefix } => Box::pin(async move {
                 coordinator
-                    .delete_sequence(self.resolve_request_space(named).await?, prefix)
+                    .delete_sequence(self.resolve_request_space(named).await?, prefix, stamp)
                     .await
                     .map(Reply::Done)
             }),
             Operation::RaiseSequence { prefix, last } => Box::pin(async move {
                 coordinator
-                    .raise_sequence(self.resolve_request_space(named).await?, prefix, last)
+                    .raise_sequence(self.resolve_request_space(named).await?, prefix, last, stamp)
                     .await
                     .map(Reply::Number)
             }),
@@ -171,6 +182,7 @@ impl NodeService {
         &self,
         named: RequestMetadata<&str>,
         mut request: request::Transaction,
+        stamp: Option<Box<RequestStamp>>,
     ) -> Result<Reply, Error> {
         let RequestMetadata { space, deadline, request_id } = named;
         if request.reliance.is_none() {
@@ -190,25 +202,31 @@ impl NodeService {
         let (reliance, is_batched) = (request.reliance.take(), request.is_batched);
         let transaction = Transaction::from_request(request, deadline, request_id).map_spaces(&id);
         let Some(reliance) = reliance else {
-            let result = self.coordinator.execute_transaction(transaction, class, is_batched).await;
+            let result = self.coordinator.execute_transaction(transaction, class, is_batched, stamp).await;
             return result.map(Reply::Transaction);
         };
         // Not `self.require_level`: a node without a map must not assume the level, since earlier builds misread range guards.
         self.router.routes.cluster_map()?;
         self.router.require_level(FormatLevel::RANGES)?;
-        let commit = Box::pin(self.coordinator.commit_with_dependencies(transaction, *reliance, &id));
+        let commit = Box::pin(self.coordinator.commit_with_dependencies(transaction, *reliance, &id, stamp));
         commit.await.map(Reply::Extended)
     }
 
-    /// Runs a client's batch of transactions as one, unless one of them needs a lookup or a refusal first.
-    pub(super) async fn run_transaction_batch(&self, requests: Vec<Request<'_>>) -> TransactionBatchResults {
+    /// Runs a client's batch of transactions as one, unless one of them needs a lookup or a refusal first. `stamps` has their stamps by
+    /// position, or is empty.
+    pub(super) async fn run_transaction_batch(
+        &self,
+        requests: Vec<Request<'_>>,
+        stamps: Vec<Option<RequestStamp>>,
+    ) -> TransactionBatchResults {
         let mut ids = BTreeMap::new();
         let has_level = self.require_cluster_level(FormatLevel::SPACES).is_ok();
         if !has_level || !requests.iter().all(|request| self.find_batched_spaces(request, &mut ids)) {
-            return TransactionBatchResults::of_separate(
-                requests.into_iter().map(|it| self.dispatch_request(it)),
-            )
-            .await;
+            let mut sent = Vec::new();
+            for (at, request) in requests.into_iter().enumerate() {
+                sent.push(self.dispatch_request(request, stamps.get(at).copied().flatten().map(Box::new)));
+            }
+            return TransactionBatchResults::of_separate(sent.into_iter()).await;
         }
         let resolve = |Request { space, deadline, request_id, operation, .. }| {
             let Operation::Transaction(request) = operation else {
@@ -218,7 +236,7 @@ impl NodeService {
             Transaction::from_request(request, deadline.into(), request_id).map_spaces(&id)
         };
         let (results, forwarded) =
-            self.coordinator.execute_batch(requests.into_iter().map(resolve).collect()).await;
+            self.coordinator.execute_batch(requests.into_iter().map(resolve).collect(), &stamps).await;
         let replies = results.into_iter().map(|result| result.map(Reply::Transaction)).collect();
         TransactionBatchResults { replies, forwarded }
     }

@@ -16,8 +16,8 @@ use crate::service::{
     ActiveLeaseStatus, ClusterIdentityJson, ClusterNodeAddress, ClusterRoutingView, ClusterViewGroup,
     ControllerRebuildJson, DiskConflictJson, DiskSpaceStatus, EndedMoveStatus, ExtraMetricsHook,
     FollowerStatus, ForeignNodeJson, GroupReplicaStatus, HotKey, LeaderTransferError, MetricKind,
-    MetricsText, MoveStatus, NodeApi, NodeStatus, RecreationRequest, RequestByteLimits, Role, ShardListJson,
-    SnapshotStatus, SpacesJson, UpgradeJson, WatchTarget, WatchedKeyStatus,
+    MetricsText, MoveStatus, NodeApi, NodeStatus, ReceiptStore, RecreationRequest, RequestByteLimits, Role,
+    ShardListJson, SnapshotStatus, SpacesJson, UpgradeJson, WatchTarget, WatchedKeyStatus,
 };
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use crate::tokens::LoadedTokens;
@@ -169,18 +169,25 @@ impl NodeService {
 
 impl NodeApi for NodeService {
     fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
-        self.dispatch_request(request)
+        self.dispatch_request(request, None)
     }
 
     fn execute_transaction_batch<'a>(
         &'a self,
         requests: Vec<Request<'a>>,
     ) -> BoxFuture<'a, crate::service::TransactionBatchResults> {
-        Box::pin(self.run_transaction_batch(requests))
+        Box::pin(self.run_transaction_batch(requests, Vec::new()))
+    }
+
+    fn receipt_store(&self) -> Result<ReceiptStore<'_>, Error> {
+        // A node without a map does not know the level.
+        self.router.routes.cluster_map()?;
+        self.router.require_level(FormatLevel::RECEIPTS)?;
+        Ok(ReceiptStore(self))
     }
 
     fn execute_for_old_method<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
-        self.dispatch_request(request)
+        self.dispatch_request(request, None)
     }
 
     fn has_come_to(&self, shard: ShardId, revision: Revision, deadline: Instant) -> BoxFuture<'_, bool> {

@@ -12,16 +12,13 @@ use crate::encoded::EncodedReply;
 use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier};
 use crate::routing::router::BatchRouter;
 use crate::routing::stamps::{OpenSequenceGuard, SessionStampAllocator, SessionWindowPermit};
-use crate::service::{Answer, BatchWithDeadline, IdempotencyKey, Operation, Reply};
+use crate::service::{Answer, BatchWithDeadline, IdempotencyKey, Operation, Reply, named_stamp};
 use common::backoff::{Backoff, jitter};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::FuturesUnordered;
-use proto::{
-    ClientSessionId, Code, Error, FailureOutcome, GroupId, Item, Sequence, SessionStamp, ShardId, SpaceId,
-};
+use proto::{Code, Error, FailureOutcome, GroupId, Item, SessionStamp, ShardId, SpaceId};
 use raftstore::random;
-use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -42,7 +39,7 @@ enum SessionStampSource {
     Waiting(ShardId),
     /// A stamp of the front end's own session; open until dropped.
     Own(ShardId, OpenSequenceGuard),
-    /// A stamp of a single-write session derived from the caller's idempotency key.
+    /// The caller's stamp, or one of a single-write session derived from its idempotency key.
     Keyed(SessionStamp),
 }
 
@@ -118,7 +115,12 @@ pub(crate) async fn execute_with_retries(
         StampedBatchRetryDriver { stamps, call, queue, turns, replies: &replies }
             .settle(route, pending, terms)
     };
-    let pending = pending_operations(space, shards, call);
+    let mut pending = pending_operations(space, shards, call);
+    for (open, stamp) in pending.iter_mut().zip(route.caller_stamps()) {
+        if let Some(stamp) = stamp {
+            open.stamped = SessionStampSource::Keyed(*stamp);
+        }
+    }
     let lag = if pending.len() == 1 {
         settle(pending).await
     } else {
@@ -391,9 +393,7 @@ impl<'a> StampedBatchRetryDriver<'a> {
     }
 }
 
-/// The stamp for an idempotency key, identical on every node. The session derives from that name, the position in the
-/// request and the written key; the sequence from the whole operation. The written key is included because another key may
-/// live in a group that does not know this one.
+/// The stamp for the write at position `at` of a request with an idempotency key.
 fn idempotency_stamp(
     name: &IdempotencyKey,
     space: SpaceId,
@@ -401,19 +401,7 @@ fn idempotency_stamp(
     operation: &Operation,
 ) -> SessionStamp {
     let operation = operation.to_wire();
-    let named = Sha256::new().chain_update(name.as_str());
-    // No idempotency key contains a byte 0 or 1.
-    let named = match space {
-        SpaceId::DEFAULT => named.chain_update([0]),
-        _ => named.chain_update([1]).chain_update(space.0.to_le_bytes()),
-    };
-    let named = named.chain_update((at as u64).to_le_bytes());
-    let named = named.chain_update(operation.key().unwrap_or_default()).finalize();
-    let digest = Sha256::digest(proto::encode(&operation));
-    let enough = "a sha256 digest has 32 bytes";
-    let client = u128::from_le_bytes(*named.first_chunk().expect(enough));
-    let sequence = Sequence(u64::from_le_bytes(*digest.first_chunk().expect(enough)).max(1));
-    SessionStamp { client: ClientSessionId::named(client), sequence, lowest_open: sequence }
+    named_stamp((name, at), (space, operation.key().unwrap_or_default()), &proto::encode(&operation))
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ use envelope::ForwardedBatch;
 use futures_util::future::join_all;
 use proto::{
     BatchRequest, ClusterMap, Code, Consistency, ControllerError, Error, FormatLevel, GroupId, Item, Limits,
-    NodeId, Operation, ShardId, ShardState, SpaceId,
+    NodeId, Operation, SessionStamp, ShardId, ShardState, SpaceId,
 };
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{CallError, CallRejection, Host, random};
@@ -79,6 +79,11 @@ pub(crate) trait BatchRouter: Sync {
     /// The group that serves a key, if that is known. Keys with the same answer are retried together.
     fn group_of(&self, _key: &[u8]) -> Option<GroupId> {
         None
+    }
+
+    /// By position in the call, the stamps that its writes keep in place of this node's.
+    fn caller_stamps(&self) -> &[Option<SessionStamp>] {
+        &[]
     }
 }
 

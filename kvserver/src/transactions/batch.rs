@@ -8,7 +8,7 @@ use super::relief::ReliefBudget;
 use super::{decode_transaction_status, would_delay_batch};
 use crate::service::{Answer, BatchWithDeadline, Operation, Transaction, TransactionResult};
 use futures_util::future::{join, join_all};
-use proto::{Code, Error, FailureOutcome, ShardTransactionStatus, SpaceId};
+use proto::{Code, Error, FailureOutcome, RequestStamp, ShardTransactionStatus, SpaceId};
 use tokio::time::Instant;
 
 /// The steps of a call share their earliest deadline. So that none loses more than this fraction of its time, one with a much earlier
@@ -22,10 +22,12 @@ type BatchResults = Vec<Option<Result<TransactionResult, Error>>>;
 type NumberedExecution = (usize, TransactionExecution);
 
 impl TransactionCoordinator {
-    /// Gives each transaction one attempt. Also returns how many steps went to a leader on another node.
+    /// Gives each transaction one attempt, under the stamp at its position, if any. Also returns how many steps went to a leader on
+    /// another node.
     pub(crate) async fn execute_batch(
         &self,
         transactions: Vec<Transaction<SpaceId>>,
+        stamps: &[Option<RequestStamp>],
     ) -> (Vec<Result<TransactionResult, Error>>, usize) {
         let (shards, mut results) = (self.shard_client(), BatchResults::new());
         // A commit that ends a shortage has to report that.
@@ -35,12 +37,13 @@ impl TransactionCoordinator {
         let latest = transactions.iter().map(|transaction| transaction.deadline).fold(now, Instant::max);
         let deadline_min = latest - (latest - now) / DEADLINE_SPREAD_DIVISOR;
         for (at, transaction) in transactions.into_iter().enumerate() {
-            let execution = self.begin_execution(transaction, TransactionSizeClass::Ordinary, true);
+            let execution = self.begin_execution(transaction, TransactionSizeClass::Ordinary, true, None);
             results.push(execution.as_ref().err().cloned().map(Err));
             let Ok(execution) = execution else { continue };
             let may_share = !is_short && execution.transaction.deadline >= deadline_min;
             let plan = execution.plan_without_reads().filter(|_| may_share);
-            match plan.and_then(|plan| plan.single_step_operation(shards)) {
+            let stamp_shard = stamp_at(stamps, at).map(|stamp| stamp.shard);
+            match plan.and_then(|plan| plan.single_step_operation(shards, stamp_shard)) {
                 Some(step) => {
                     steps.push(step);
                     stepping.push((at, execution));
@@ -48,8 +51,11 @@ impl TransactionCoordinator {
                 None => separate.push((at, execution)),
             }
         }
-        let (forwarded, others) =
-            join(self.commit_steps(steps, stepping, &mut results), self.run_separately(separate)).await;
+        let (forwarded, others) = join(
+            self.commit_steps(steps, stepping, stamps, &mut results),
+            self.run_separately(separate, stamps),
+        )
+        .await;
         others.into_iter().for_each(|(at, result)| results[at] = Some(result));
         (
             results.into_iter().map(|result| result.expect("every transaction is answered")).collect(),
@@ -62,13 +68,18 @@ impl TransactionCoordinator {
         &self,
         steps: Vec<Operation>,
         executions: Vec<NumberedExecution>,
+        stamps: &[Option<RequestStamp>],
         results: &mut BatchResults,
     ) -> usize {
         let transactions = executions.iter().map(|(_, execution)| &execution.transaction);
         let Some(first) = transactions.min_by_key(|transaction| transaction.deadline) else { return 0 };
         let (shards, call) =
             (self.shard_client(), BatchWithDeadline::new(steps, first.deadline, first.request_id));
-        let (answers, forwarded) = shards.send_commits(&call, shards.router.host.clock_ms(), true).await;
+        let sessions =
+            Vec::from_iter(executions.iter().map(|(at, _)| stamp_at(stamps, *at).map(|it| it.session)));
+        let (answers, forwarded) = shards
+            .send_commits(SpaceId::DEFAULT, (&call, sessions.as_slice()), shards.router.host.clock_ms(), true)
+            .await;
         let mut refused = Vec::new();
         for ((at, execution), answer) in executions.into_iter().zip(answers) {
             results[at] = result_of_step(&execution, answer);
@@ -76,17 +87,28 @@ impl TransactionCoordinator {
                 refused.push((at, execution));
             }
         }
-        self.run_separately(refused).await.into_iter().for_each(|(at, result)| results[at] = Some(result));
+        self.run_separately(refused, stamps)
+            .await
+            .into_iter()
+            .for_each(|(at, result)| results[at] = Some(result));
         forwarded
     }
 
     async fn run_separately(
         &self,
-        executions: Vec<NumberedExecution>,
+        mut executions: Vec<NumberedExecution>,
+        stamps: &[Option<RequestStamp>],
     ) -> Vec<(usize, Result<TransactionResult, Error>)> {
+        for (at, execution) in &mut executions {
+            execution.stamp = stamp_at(stamps, *at).map(Box::new);
+        }
         let run = async |(at, execution)| (at, self.run_execution(execution).await);
         join_all(executions.into_iter().map(run)).await
     }
+}
+
+fn stamp_at(stamps: &[Option<RequestStamp>], at: usize) -> Option<RequestStamp> {
+    *stamps.get(at)?
 }
 
 /// `None` if the step was refused as new data, so that [`relief`](super::relief) has to judge the transaction.

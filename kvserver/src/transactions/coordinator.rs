@@ -9,6 +9,7 @@ use super::backoff::Backoff;
 use super::plan::{ConditionalWritePlan, PlannedWrite, SpaceKey, is_cleanup, planned_writes};
 use super::relief::{ReliefBudget, ReliefCost, ReliefRefusal};
 use super::sequence_cache::LastSequenceNumberCache;
+use super::stored_reply::{StoredReply, receipt_prefix};
 use super::{InternalShardClient, decode_transaction_status, random_transaction_id, would_delay_batch};
 use crate::audit::WriterIdentity;
 use crate::gathering;
@@ -24,8 +25,8 @@ use common::btree::CollectBTree;
 use common::task::SpawnBoxed;
 use futures_util::future::{TryFutureExt, join, join_all};
 use proto::{
-    Code, Error, FailureOutcome, GroupId, Revision, ShardId, ShardTransactionStatus, SpaceId, SpaceLimits,
-    TransactionId, WritePrecondition,
+    Code, Error, FailureOutcome, GroupId, RequestStamp, Revision, ShardId, ShardTransactionStatus, SpaceId,
+    SpaceLimits, TransactionId, WritePrecondition,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -91,6 +92,8 @@ pub(super) struct TransactionExecution {
     is_batched: bool,
     /// Whether an attempt has failed because a group did not answer in time.
     has_timed_out: AtomicBool,
+    /// The receipt that its write leaves. Boxed, because the transactions of services have none.
+    pub(super) stamp: Option<Box<RequestStamp>>,
 }
 
 /// Why an attempt failed. It had no effect, unless the error says otherwise.
@@ -134,8 +137,9 @@ impl TransactionCoordinator {
         transaction: Transaction<SpaceId>,
         class: TransactionSizeClass,
         is_batched: bool,
+        stamp: Option<Box<RequestStamp>>,
     ) -> Result<TransactionResult, Error> {
-        self.run_execution(self.begin_execution(transaction, class, is_batched)?).await
+        self.run_execution(self.begin_execution(transaction, class, is_batched, stamp)?).await
     }
 
     /// Checks everything about a transaction that needs no reads.
@@ -144,10 +148,11 @@ impl TransactionCoordinator {
         transaction: Transaction<SpaceId>,
         class: TransactionSizeClass,
         is_batched: bool,
+        stamp: Option<Box<RequestStamp>>,
     ) -> Result<TransactionExecution, Error> {
         validate_transaction(&transaction, class)?;
         let (shards, has_timed_out) = (self.shards.clone(), AtomicBool::new(false));
-        let execution = TransactionExecution { shards, transaction, class, is_batched, has_timed_out };
+        let execution = TransactionExecution { shards, transaction, class, is_batched, has_timed_out, stamp };
         execution.check_limits().map(|()| execution)
     }
 
@@ -160,7 +165,12 @@ impl TransactionCoordinator {
     }
 
     /// Creates an empty transaction for reading and committing plans.
-    pub(super) fn new_execution(&self, deadline: Instant, request_id: u128) -> TransactionExecution {
+    pub(super) fn new_execution(
+        &self,
+        deadline: Instant,
+        request_id: u128,
+        stamp: Option<Box<RequestStamp>>,
+    ) -> TransactionExecution {
         let (conditions, then, otherwise) = (Vec::new(), Vec::new(), Vec::new());
         let transaction =
             Transaction { leases: Vec::new(), conditions, then, otherwise, deadline, request_id };
@@ -170,6 +180,7 @@ impl TransactionCoordinator {
             class: TransactionSizeClass::Ordinary,
             is_batched: false,
             has_timed_out: AtomicBool::new(false),
+            stamp,
         }
     }
 
@@ -314,7 +325,8 @@ impl TransactionExecution {
         &self,
         attempt: u32,
     ) -> Result<(TransactionResult, PendingNotification), TransactionAttemptFailure> {
-        if let Some(plan) = self.plan_without_reads() {
+        if let Some(mut plan) = self.plan_without_reads() {
+            plan.receipt = self.plan_receipt(|| StoredReply::Transaction { held: true, found: Vec::new() });
             return Ok(match self.commit_if_guards_hold(&plan, None).await? {
                 CommitOutcome::Committed(_, rest) => (self.result_without_reads(), rest),
                 CommitOutcome::GuardFailed | CommitOutcome::SequenceMismatch(_) => {
@@ -330,7 +342,7 @@ impl TransactionExecution {
             0..=LOCK_FREE_ATTEMPTS => (self.read_keys(&keys).await?, ShardRevisions::new()),
             _ => (self.read_under_locks(&keys).await?, ShardRevisions::new()),
         };
-        let (answer, plan) = self.build_result_and_plan(&seen);
+        let (answer, mut plan) = self.build_result_and_plan(&seen);
         if plan.changes.is_empty() && plan.leases.is_empty() {
             // A single read is atomic, and so are reads under locks.
             if plan.guards.len() < 2 || attempt > LOCK_FREE_ATTEMPTS {
@@ -343,12 +355,22 @@ impl TransactionExecution {
             }
         }
         self.check_quota(&plan.changes, &seen).await?;
+        if !plan.changes.is_empty() {
+            plan.receipt = self.plan_receipt(|| StoredReply::from_transaction(&answer));
+        }
         match self.commit_if_guards_hold(&plan, None).await? {
             CommitOutcome::Committed(_, rest) => Ok((answer, rest)),
             CommitOutcome::GuardFailed | CommitOutcome::SequenceMismatch(_) => {
                 Err(TransactionAttemptFailure::read_conflict())
             }
         }
+    }
+
+    /// [`ConditionalWritePlan::receipt`] for a plan whose commit is answered with `reply`.
+    pub(super) fn plan_receipt<'r>(&self, reply: impl FnOnce() -> StoredReply<'r>) -> Vec<u8> {
+        let Some(stamp) = &self.stamp else { return Vec::new() };
+        let body = proto::encode(&reply());
+        receipt_prefix(stamp.session, (None, Some(body.as_slice())), &self.shards.router.limits)
     }
 
     fn is_read_only(&self) -> bool {
@@ -518,7 +540,8 @@ impl TransactionExecution {
         Ok(())
     }
 
-    /// Commits a plan if all its guards hold; `decider` selects the deciding shard if that matters.
+    /// Commits a plan if all its guards hold; `decider` selects the deciding shard if that matters. The shard of a receipt always
+    /// decides, and reports revision 0 unless its group writes a key in the same step.
     pub(super) async fn commit_if_guards_hold(
         &self,
         plan: &ConditionalWritePlan,
@@ -615,9 +638,11 @@ impl TransactionExecution {
     ) -> Result<CommitOutcome, TransactionAttemptFailure> {
         let (shards, request_id) = (&self.shards, self.transaction.request_id);
         let began_ms = shards.router.host.clock_ms();
+        let decider = self.stamp.as_ref().filter(|_| !plan.receipt.is_empty()).map(|it| it.shard).or(decider);
         let split = || {
             let mut parts = plan.split_by_shard(shards.router.shards);
-            let decided = decider.and_then(|shard| parts.remove_entry(&shard)).or_else(|| parts.pop_last());
+            let decided = decider.map(|shard| (shard, parts.remove(&shard).unwrap_or_default()));
+            let decided = decided.or_else(|| parts.pop_last());
             (decided.expect("a plan changes something"), parts)
         };
         let ((decider, mut last), mut parts) = split();
@@ -641,7 +666,7 @@ impl TransactionExecution {
             && fits_one_entry
             && shards.are_in_one_group(others.iter().copied().chain([decider]))
         {
-            let commit = last.commit_together_operation(shards, decider, parts);
+            let commit = last.commit_together_operation(shards, decider, parts, &plan.receipt);
             // An abort here means that one of the shards has moved.
             if let Some(committed) =
                 self.commit_at_decider(commit, began_ms, (transaction, &[], decider)).await?
@@ -698,7 +723,7 @@ impl TransactionExecution {
             }
             hit_failpoint(shards.router.host.node(), decider, Failpoint::TransactionPrepared).await;
         }
-        let commit = last.commit_operation(shards, decider, transaction, &others);
+        let commit = last.commit_operation(shards, decider, transaction, &others, &plan.receipt);
         let called_off = || Error::new(Code::Contended, "the transaction took too long and was called off");
         let decided = self.commit_at_decider(commit, began_ms, (transaction, &others, decider)).await?;
         self.has_timed_out.store(decided.is_none(), Ordering::Relaxed);

@@ -6,6 +6,7 @@ use super::coordinator::{
     TransactionExecution, meets_precondition, unchanged_precondition,
 };
 use super::plan::{ConditionalWritePlan, SpaceKey};
+use super::stored_reply::StoredReply;
 use super::{CONCLUDE_TIMEOUT, InternalShardClient};
 use crate::request::RequestMetadata;
 use crate::service::{
@@ -13,7 +14,10 @@ use crate::service::{
 };
 use bytes::Bytes;
 use common::btree::CollectBTree;
-use proto::{Code, Error, KeyExpiry, LeaseCommand, LeaseId, ShardId, SpaceId, Version, WritePrecondition};
+use proto::{
+    Code, Error, KeyExpiry, LeaseCommand, LeaseId, RequestStamp, SessionStamp, ShardId, SpaceId, Version,
+    WritePrecondition,
+};
 use raftstore::random;
 use rand::RngExt;
 use tokio::time::Instant;
@@ -25,6 +29,7 @@ impl TransactionCoordinator {
         ask: LeaseRequest,
         deadline: Instant,
         request_id: u128,
+        stamp: Option<Box<RequestStamp>>,
     ) -> Result<LeaseTtlStatus, Error> {
         let shards = self.shard_client();
         let (shard, word) = match ask {
@@ -38,17 +43,24 @@ impl TransactionCoordinator {
             LeaseRequest::Look(lease) => (lease.shard(), LeaseCommand::Look(lease)),
             LeaseRequest::Revoke(lease) => (lease.shard(), LeaseCommand::End(lease)),
         };
-        shards.send_lease_operation(shard, word, deadline, request_id).await
+        let (shard, session) = stamp.map_or((shard, None), |stamp| (stamp.shard, Some(stamp.session)));
+        shards.send_lease_operation(shard, word, deadline, request_id, session).await
     }
 
-    /// Executes a single-key write that involves a lease or a TTL.
+    /// Executes a single-key write that involves a lease or a TTL, or has a stamp.
     pub(crate) async fn execute_leased_write(
         &self,
         scope: RequestMetadata,
         operation: Operation,
         terms: WriteLeaseOptions,
+        stamp: Option<Box<RequestStamp>>,
     ) -> Answer {
-        let run = self.new_execution(scope.deadline, scope.request_id);
+        if terms == WriteLeaseOptions::default()
+            && let Some(stamp) = &stamp
+        {
+            return Box::pin(self.shard_client().execute_stamped(scope, operation, stamp.session)).await;
+        }
+        let run = self.new_execution(scope.deadline, scope.request_id, stamp);
         self.run_in_task(true, async move {
             run.retry_attempts(|_| run.write_if_unchanged(scope.space, &operation, terms)).await
         })
@@ -102,14 +114,24 @@ impl TransactionExecution {
         let changes = vec![(place, value, stay)];
         self.check_quota(&changes, &seen).await?;
         let leases = terms.demands.into_iter().collect();
-        let plan =
-            ConditionalWritePlan { guards: vec![guard], changes, leases, ..ConditionalWritePlan::default() };
+        let version = Version(current.0 + 1);
+        let receipt = self.plan_receipt(|| {
+            length.map_or(StoredReply::Deleted, |length| StoredReply::Written {
+                version,
+                length: length as u64,
+            })
+        });
+        let plan = ConditionalWritePlan {
+            guards: vec![guard],
+            changes,
+            leases,
+            receipt,
+            ..ConditionalWritePlan::default()
+        };
         match self.commit_if_guards_hold(&plan, Some(shard)).await? {
             CommitOutcome::Committed(revision, rest) => {
                 let reply = match length {
-                    Some(length) => {
-                        Reply::Written { version: Version(current.0 + 1), revision, length: length as u64 }
-                    }
+                    Some(length) => Reply::Written { version, revision, length: length as u64 },
                     None => Reply::Deleted { revision },
                 };
                 Ok((reply, rest))
@@ -144,6 +166,7 @@ impl InternalShardClient {
         word: LeaseCommand,
         deadline: Instant,
         request_id: u128,
+        stamp: Option<SessionStamp>,
     ) -> Result<LeaseTtlStatus, Error> {
         let unknown = || Error::new(Code::NotFound, "there is no such lease: it has ended or never was");
         if shard.0 >= self.router.shards {
@@ -152,7 +175,12 @@ impl InternalShardClient {
         let mut backoff = Backoff::with_deadline(deadline);
         loop {
             let ask = Operation::Lease { key: self.sample_key_of_shard(shard), word };
-            match self.execute_one(ask, deadline, request_id).await {
+            let scope = RequestMetadata { space: SpaceId::DEFAULT, deadline, request_id };
+            let answer = match stamp {
+                Some(stamp) => Box::pin(self.execute_stamped(scope, ask, stamp)).await,
+                None => self.execute_one(ask, deadline, request_id).await,
+            };
+            match answer {
                 Ok(Reply::Lease(view)) => return Ok(view),
                 Ok(other) => unreachable!("a lease is answered with how it stands, not {other:?}"),
                 Err(error) if error.code == Code::NotFound => return Err(unknown()),

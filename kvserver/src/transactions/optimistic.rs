@@ -6,13 +6,14 @@ use super::coordinator::{
     TransactionExecution, TransactionSizeClass, validate_transaction,
 };
 use super::plan::{ConditionalWritePlan, SpaceKey, planned_writes};
+use super::stored_reply::StoredReply;
 use crate::machine::KeyRange;
 use crate::service::{KeyAction, KeyCondition, SEQUENCE_NUMBER_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 use bytes::Bytes;
 use common::btree::CollectBTree;
 use proto::request::{RangeAndSequenceDependencies, ScannedRangeCondition, SequenceNumberClaim};
 use proto::{
-    Code, Error, OptimisticTransactionReply, RangeDigest, SCANNED_KEYS_MAX, ShardId, SpaceId,
+    Code, Error, OptimisticTransactionReply, RangeDigest, RequestStamp, SCANNED_KEYS_MAX, ShardId, SpaceId,
     WritePrecondition,
 };
 use std::collections::BTreeMap;
@@ -27,6 +28,7 @@ impl TransactionCoordinator {
         transaction: Transaction<SpaceId>,
         reliance: RangeAndSequenceDependencies,
         id: &(impl Fn(Option<String>) -> SpaceId + Sync),
+        stamp: Option<Box<RequestStamp>>,
     ) -> Result<OptimisticTransactionReply, Error> {
         validate_transaction(&transaction, TransactionSizeClass::Ordinary)?;
         check_optimistic_transaction(&transaction, &reliance)?;
@@ -37,15 +39,18 @@ impl TransactionCoordinator {
         let ranges: Vec<_> = reliance.ranges.into_iter().map(range).collect();
         let sequences: Vec<SpaceKey> =
             reliance.sequences.into_iter().map(|prefix| prefix.map_space(id)).collect();
-        let mut run = self.new_execution(transaction.deadline, transaction.request_id);
+        let mut run = self.new_execution(transaction.deadline, transaction.request_id, stamp);
         run.transaction = transaction;
         run.check_limits()?;
-        let plan = run.build_plan(&ranges, reliance.claims.into_iter().map(claim).collect())?;
+        let mut plan = run.build_plan(&ranges, reliance.claims.into_iter().map(claim).collect())?;
         self.run_in_task(run.has_writes() || !plan.numbers.is_empty(), async move {
             let mut positions = Vec::new();
             for sequence in &sequences {
                 positions.push(run.sequence_position(sequence).await?);
             }
+            plan.receipt = run.plan_receipt(|| {
+                StoredReply::Extended(OptimisticTransactionReply { held: true, positions: positions.clone() })
+            });
             let (held, rest) = run.retry_attempts(|_| run.try_commit_plan(&plan, &ranges)).await?;
             Ok((OptimisticTransactionReply { held, positions }, rest))
         })

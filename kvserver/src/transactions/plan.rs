@@ -1,6 +1,7 @@
 //! A transaction's commit plan, and each shard's part of it.
 
 use super::{InternalShardClient, random_transaction_id};
+use crate::machine::CLIENT_STAMP_PREFIX;
 use crate::service::{KeyAction, Operation, QualifiedKey};
 use bytes::Bytes;
 use common::btree::CollectBTree;
@@ -32,6 +33,8 @@ pub(super) struct ConditionalWritePlan {
     pub(super) is_gated: bool,
     /// Whether it runs even on a node that refuses new data; see [`is_cleanup`] and [`relief`](super::relief).
     pub(super) is_cleanup: bool,
+    /// The prefix with which its commit stores the receipt of its request; empty for none.
+    pub(super) receipt: Vec<u8>,
 }
 
 /// A shard's part of a plan.
@@ -122,16 +125,22 @@ impl ConditionalWritePlan {
         parts
     }
 
-    /// The one step that commits the plan, if one group serves all its shards.
-    pub(super) fn single_step_operation(&self, shards: &InternalShardClient) -> Option<Operation> {
+    /// The one step that commits the plan, if one group serves all its shards. If it goes under a client's stamp, the shard of that
+    /// stamp must be the deciding one.
+    pub(super) fn single_step_operation(
+        &self,
+        shards: &InternalShardClient,
+        stamp_shard: Option<ShardId>,
+    ) -> Option<Operation> {
         let mut parts = self.split_by_shard(shards.router.shards);
         if !shards.are_in_one_group(parts.keys().copied()) {
             return None;
         }
-        let (at, last) = parts.pop_last()?;
+        let (at, last) = parts.pop_last().filter(|(at, _)| stamp_shard.is_none_or(|shard| shard == *at))?;
+        let prefix: &[u8] = if stamp_shard.is_some() { &CLIENT_STAMP_PREFIX } else { &[] };
         Some(match parts.is_empty() {
-            true => last.commit_operation(shards, at, random_transaction_id(), &[]),
-            false => last.commit_together_operation(shards, at, parts),
+            true => last.commit_operation(shards, at, random_transaction_id(), &[], prefix),
+            false => last.commit_together_operation(shards, at, parts, prefix),
         })
     }
 }
@@ -145,7 +154,7 @@ impl ShardTransactionPlan<'_> {
         decider: ShardId,
     ) -> Operation {
         let step = TransactionStep::Prepare { transaction, part: self.part, decider };
-        transact_operation(shards, at, self.adds_data, &step)
+        transact_operation(shards, at, self.adds_data, &[], &step)
     }
 
     pub(super) fn commit_operation(
@@ -154,9 +163,10 @@ impl ShardTransactionPlan<'_> {
         at: ShardId,
         transaction: TransactionId,
         others: &[ShardId],
+        prefix: &[u8],
     ) -> Operation {
         let step = TransactionStep::Commit { transaction, part: self.part, others: others.to_vec() };
-        transact_operation(shards, at, self.adds_data, &step)
+        transact_operation(shards, at, self.adds_data, prefix, &step)
     }
 
     /// Commits in several shards of one group.
@@ -165,6 +175,7 @@ impl ShardTransactionPlan<'_> {
         shards: &InternalShardClient,
         at: ShardId,
         others: BTreeMap<ShardId, Self>,
+        prefix: &[u8],
     ) -> Operation {
         let adds_data = self.adds_data || others.values().any(|plan| plan.adds_data);
         let others = others.into_iter().map(|(at, plan)| (at, plan.part)).collect();
@@ -172,6 +183,7 @@ impl ShardTransactionPlan<'_> {
             shards,
             at,
             adds_data,
+            prefix,
             &TransactionStep::CommitTogether { part: self.part, others },
         )
     }
@@ -181,10 +193,12 @@ fn transact_operation(
     shards: &InternalShardClient,
     at: ShardId,
     adds_data: bool,
+    prefix: &[u8],
     step: &TransactionStep<'_>,
 ) -> Operation {
     let parts = step.parts_elsewhere().iter().map(|(_, part)| part).chain([step.part()]);
-    let mut bytes = Vec::with_capacity(parts.map(part_bytes).sum());
+    let mut bytes = Vec::with_capacity(prefix.len() + parts.map(part_bytes).sum::<usize>());
+    bytes.extend_from_slice(prefix);
     proto::encode_into(step, &mut bytes);
     Operation::Transact { key: shards.sample_key_of_shard(at), adds_data, step: bytes.into() }
 }

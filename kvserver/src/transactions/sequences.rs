@@ -7,11 +7,12 @@
 use super::backoff::Backoff;
 use super::coordinator::{CommitOutcome, PendingNotification, TransactionCoordinator, TransactionExecution};
 use super::plan::{ConditionalWritePlan, SpaceKey};
+use super::stored_reply::StoredReply;
 use crate::request::RequestMetadata;
 use crate::service::{Operation, Record, Reply, SEQUENCE_NUMBER_MAX, SequencedKey, WriteLeaseOptions};
 use bytes::Bytes;
 use common::btree::CollectBTree;
-use proto::{Code, Error, SequenceCounterState, WritePrecondition};
+use proto::{Code, Error, RequestStamp, SequenceCounterState, WritePrecondition};
 use tokio::time::timeout_at;
 
 /// The digits of a number, fixed so that keys sort numerically.
@@ -43,9 +44,11 @@ impl TransactionCoordinator {
         prefix: Bytes,
         value: Bytes,
         terms: WriteLeaseOptions,
+        stamp: Option<Box<RequestStamp>>,
     ) -> Result<SequencedKey, Error> {
         let RequestMetadata { space, deadline, request_id } = scope;
-        let (run, sequence) = (self.new_execution(deadline, request_id), SpaceKey { space, key: prefix });
+        let (run, sequence) =
+            (self.new_execution(deadline, request_id, stamp), SpaceKey { space, key: prefix });
         let longest = SpaceKey { space, key: sequence_key_for(&sequence.key, 0) };
         let put = proto::Operation::Put { key: &longest.key, value: &value, expect: WritePrecondition::Any };
         run.check_operation_limits(&longest, &put)?;
@@ -59,9 +62,14 @@ impl TransactionCoordinator {
     }
 
     /// Deletes a sequence; the next number then follows the existing keys.
-    pub(crate) async fn delete_sequence(&self, scope: RequestMetadata, prefix: Bytes) -> Result<(), Error> {
+    pub(crate) async fn delete_sequence(
+        &self,
+        scope: RequestMetadata,
+        prefix: Bytes,
+        stamp: Option<Box<RequestStamp>>,
+    ) -> Result<(), Error> {
         let (run, sequence) = (
-            self.new_execution(scope.deadline, scope.request_id),
+            self.new_execution(scope.deadline, scope.request_id, stamp),
             SpaceKey { space: scope.space, key: prefix },
         );
         run.check_operation_limits(
@@ -72,6 +80,7 @@ impl TransactionCoordinator {
         while last > 0 {
             let plan = ConditionalWritePlan {
                 numbers: vec![(sequence.clone(), last, 0)],
+                receipt: run.plan_receipt(|| StoredReply::Done),
                 ..ConditionalWritePlan::default()
             };
             match run.commit_with_retries(&plan).await? {
@@ -88,9 +97,10 @@ impl TransactionCoordinator {
         scope: RequestMetadata,
         prefix: Bytes,
         number: u64,
+        stamp: Option<Box<RequestStamp>>,
     ) -> Result<u64, Error> {
         let (run, sequence) = (
-            self.new_execution(scope.deadline, scope.request_id),
+            self.new_execution(scope.deadline, scope.request_id, stamp),
             SpaceKey { space: scope.space, key: prefix },
         );
         run.check_sequence_writable(&sequence)?;
@@ -107,6 +117,7 @@ impl TransactionCoordinator {
             }
             let plan = ConditionalWritePlan {
                 numbers: vec![(sequence.clone(), last, next)],
+                receipt: run.plan_receipt(|| StoredReply::Number(next)),
                 ..ConditionalWritePlan::default()
             };
             match run.commit_with_retries(&plan).await? {
@@ -166,6 +177,7 @@ impl TransactionExecution {
                 changes,
                 leases: terms.demands.into_iter().collect(),
                 numbers: vec![(sequence.clone(), *last, number)],
+                receipt: self.plan_receipt(|| StoredReply::Numbered { number, revision: None }),
                 ..ConditionalWritePlan::default()
             };
             match self.commit_if_guards_hold(&plan, Some(home)).await {
@@ -177,8 +189,16 @@ impl TransactionExecution {
                     *last = at;
                     number = self.next_number_after(sequence, at).await?;
                 }
-                // A client has written that key directly.
-                Ok(CommitOutcome::GuardFailed) => number = self.first_free_number(sequence, number).await?,
+                // Another node has taken the number, which the key's shard may notice before the sequence's. Or a client has
+                // written that key directly.
+                Ok(CommitOutcome::GuardFailed) => {
+                    let at = self.last_allocated_number(sequence).await?;
+                    number = match at == *last {
+                        true => self.first_free_number(sequence, number).await?,
+                        false => self.next_number_after(sequence, at).await?,
+                    };
+                    *last = at;
+                }
                 Err(setback) => setback.back_off(&mut backoff).await?,
             }
         }

@@ -33,7 +33,7 @@ impl TransactionExecution {
             let seen = self.read_keys(keys).await?;
             // A shard that released its locks meanwhile has asked the deciding shard first, which then rejects this commit.
             let commit =
-                ShardTransactionPlan::default().commit_operation(shards, decider, transaction, &held);
+                ShardTransactionPlan::default().commit_operation(shards, decider, transaction, &held, &[]);
             let (deadline, request_id) = (self.transaction.deadline, self.transaction.request_id);
             let answer = shards.send_commit(commit, began_ms, deadline, request_id, false).await;
             match decode_transaction_status(answer) {

@@ -133,6 +133,17 @@ pub struct ParameterDoc {
 }
 
 impl ParameterDoc {
+    /// The header that every write takes. A route lists it only if its handler deduplicates requests itself; see
+    /// [`Route::is_deduplicated_by_server`](crate::Route::is_deduplicated_by_server).
+    pub const IDEMPOTENCY_KEY: Self = Self::optional_header(
+        "Idempotency-Key",
+        "Retries with the same idempotency key take effect once, and get the first reply. A different write to the same keys or path \
+         that reuses it is refused with 422, for as long as it is remembered: an hour, and at least ten minutes under pressure. \
+         Visible ASCII.",
+        || json!({"type": "string", "pattern": "^[!-~]{1,128}$"}),
+    )
+    .shared_as_component("IdempotencyKey");
+
     /// An optional parameter in the query.
     pub const fn optional_query(
         name: &'static str,

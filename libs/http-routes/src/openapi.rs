@@ -55,6 +55,11 @@ pub fn generate_openapi<H>(table: &RouteTable<H>) -> Value {
             for (index, method) in route.methods.iter().enumerate() {
                 let name = method.as_str().to_lowercase();
                 let mut operation = components.operation_object(doc, &entry.pattern, method);
+                if route.is_deduplicated_by_server(method)
+                    && let Some(parameters) = operation["parameters"].as_array_mut()
+                {
+                    parameters.push(components.parameter_json(&ParameterDoc::IDEMPOTENCY_KEY));
+                }
                 // The first method has the plain id: `list`, `listHead`.
                 let suffix = if index == 0 { String::new() } else { name[..1].to_uppercase() + &name[1..] };
                 operation["operationId"] = format!("{}{suffix}", doc.id).into();

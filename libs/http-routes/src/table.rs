@@ -1,6 +1,6 @@
 //! The route table: which route serves a method and a path, and the 404 or 405 if none does.
 
-use crate::doc::RouteDoc;
+use crate::doc::{ParameterDoc, RouteDoc};
 use crate::pattern::PathPattern;
 use crate::permission::RoutePermission;
 use crate::problem::Problem;
@@ -76,6 +76,19 @@ impl<H> Route<H> {
             retries_with_503,
             handler: wrap(handler),
         }
+    }
+
+    /// Whether the server makes a request with an `Idempotency-Key` take effect once. It does for every write, unless the route
+    /// documents that header, and so handles it itself. A reader's `POST` to a service is a query, and a route that is open to
+    /// callers without a token must not make the cluster store anything.
+    pub fn is_deduplicated_by_server(&self, method: &Method) -> bool {
+        let is_write = match self.permission {
+            RoutePermission::Public | RoutePermission::Open { .. } => false,
+            RoutePermission::Service { right: Right::Read, .. } if method == Method::POST => false,
+            _ => !method.is_safe(),
+        };
+        let mut parameters = self.doc.iter().flat_map(|doc| &doc.parameters);
+        is_write && !parameters.any(|it| it.name.eq_ignore_ascii_case(ParameterDoc::IDEMPOTENCY_KEY.name))
     }
 
     fn accepts_method(&self, method: &Method) -> bool {

@@ -3,7 +3,9 @@
 use super::*;
 use crate::request::RoutedReplies;
 use bytes::Bytes;
-use proto::{Epoch, GroupId, OperationResult as Wire, Revision, Version, WritePrecondition};
+use proto::{
+    ClientSessionId, Epoch, GroupId, OperationResult as Wire, Revision, Sequence, Version, WritePrecondition,
+};
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::task::Poll;

@@ -1,0 +1,152 @@
+//! A reply as the body of a receipt. It leaves out what the request or the shard knows. Variants are only added at the end.
+
+use crate::machine::ReceiptChange;
+use crate::machine::bounds::SESSION_RECEIPT_BYTES_MAX;
+use crate::service::reply_not_kept_error;
+use bincode::{BorrowDecode, Encode};
+use bytes::Bytes;
+use proto::request::{KeyReadResult, Operation, Reply, SequencedKey, TransactionResult, item};
+use proto::{
+    Code, Error, FailureOutcome, Limits, OptimisticTransactionReply, Revision, SessionStamp,
+    TransactionReadValue, Version,
+};
+
+/// A body of this size fits a log command, however low the limits are.
+const BODY_BYTES_MIN: usize = 512;
+
+/// See the [module](self).
+#[derive(Debug, Encode, BorrowDecode)]
+pub(crate) enum StoredReply<'a> {
+    /// `found` has the values that were read, each with the position of its action.
+    Transaction {
+        held: bool,
+        found: Vec<(usize, TransactionReadValue<'a>)>,
+    },
+    Extended(OptimisticTransactionReply),
+    Written {
+        version: Version,
+        length: u64,
+    },
+    Deleted,
+    /// A `revision` replaces that of the receipt.
+    Numbered {
+        number: u64,
+        revision: Option<Revision>,
+    },
+    Number(u64),
+    Done,
+    Refused(Error),
+}
+
+/// A receipt as its shard reports it.
+pub(crate) enum Receipt {
+    /// Its body, and the revision of its commit.
+    Body(Bytes, Revision),
+    /// The outcome of a request that was one log command.
+    Outcome(item::Answer),
+}
+
+impl<'a> StoredReply<'a> {
+    pub(crate) fn from_transaction(result: &'a TransactionResult) -> Self {
+        let found = result.results.iter().enumerate().filter_map(|(at, read)| {
+            let KeyReadResult { value, version, revision } = read.as_ref()?;
+            Some((at, TransactionReadValue { value, version: *version, revision: *revision }))
+        });
+        Self::Transaction { held: result.held, found: found.collect() }
+    }
+
+    /// Whether an error follows from the stored data, and so ends its request as a reply does.
+    pub(crate) fn is_refusal(error: &Error) -> bool {
+        matches!(error.code, Code::VersionMismatch { .. } | Code::NotFound | Code::LeaseEnded)
+            && error.outcome == FailureOutcome::None
+    }
+}
+
+impl Receipt {
+    /// What the first attempt of `operation` was answered.
+    pub(crate) fn into_reply(self, operation: &Operation) -> Result<Reply, Error> {
+        let without_reads = |held| StoredReply::Transaction { held, found: Vec::new() };
+        let is_transaction = matches!(operation, Operation::Transaction(_));
+        match self {
+            Self::Body(body, revision) => {
+                restore_reply(proto::decode(&body).map_err(|_| reply_not_kept_error())?, revision, operation)
+            }
+            Self::Outcome(Ok(item::Reply::Transaction { revision, .. })) => {
+                restore_reply(without_reads(true), revision, operation)
+            }
+            Self::Outcome(Err(Error { code: Code::VersionMismatch { .. }, .. })) if is_transaction => {
+                restore_reply(without_reads(false), Revision(0), operation)
+            }
+            Self::Outcome(Ok(item::Reply::Lease(status))) => Ok(Reply::Lease(status)),
+            Self::Outcome(answer) => answer.map(Reply::Item),
+        }
+    }
+}
+
+/// The bytes that make a step change a receipt. A body that could keep the step from fitting a log command is left out.
+pub(super) fn receipt_prefix(
+    stamp: SessionStamp,
+    (expected, next): (Option<&[u8]>, Option<&[u8]>),
+    limits: &Limits,
+) -> Vec<u8> {
+    let bytes_max = (limits.value_bytes_max / 4).clamp(BODY_BYTES_MIN, SESSION_RECEIPT_BYTES_MAX);
+    let next = next.map(|body| if body.len() <= bytes_max { body } else { &body[..0] });
+    ReceiptChange { stamp, expected, next }.to_step_prefix()
+}
+
+fn restore_reply(stored: StoredReply<'_>, revision: Revision, operation: &Operation) -> Result<Reply, Error> {
+    let other = || Error::new(Code::IdempotencyKeyReused, "the stamp was given to another request before");
+    Ok(match (stored, operation) {
+        (StoredReply::Transaction { held, found }, Operation::Transaction(transaction)) => {
+            let count = if held { transaction.then.len() } else { transaction.otherwise.len() };
+            let mut results: Vec<Option<KeyReadResult>> = vec![None; count];
+            for (at, TransactionReadValue { value, version, revision }) in found {
+                let read = KeyReadResult { value: Bytes::copy_from_slice(value), version, revision };
+                *results.get_mut(at).ok_or_else(other)? = Some(read);
+            }
+            Reply::Transaction(TransactionResult { held, results })
+        }
+        (StoredReply::Numbered { number, revision: own }, Operation::PutNext { prefix, value, .. }) => {
+            let (key, length) = (proto::numbered_key(prefix, number).into(), value.len() as u64);
+            Reply::Numbered(SequencedKey { key, number, revision: own.unwrap_or(revision), length })
+        }
+        (StoredReply::Transaction { .. } | StoredReply::Numbered { .. }, _) => return Err(other()),
+        (StoredReply::Extended(reply), _) => Reply::Extended(reply),
+        (StoredReply::Written { version, length }, _) => {
+            Reply::Item(item::Reply::Written { version, revision, length })
+        }
+        (StoredReply::Deleted, _) => Reply::Item(item::Reply::Deleted { revision }),
+        (StoredReply::Number(last), _) => Reply::Number(last),
+        (StoredReply::Done, _) => Reply::Done(()),
+        (StoredReply::Refused(error), _) => return Err(error),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Stored replies keep their bytes.
+    #[test]
+    fn golden_replies() {
+        let read = TransactionReadValue { value: b"v", version: Version(2), revision: Revision(3) };
+        for (reply, bytes) in [
+            (
+                StoredReply::Transaction { held: true, found: vec![(4, read)] },
+                vec![1, 0, 1, 1, 4, 1, b'v', 2, 3],
+            ),
+            (
+                StoredReply::Extended(OptimisticTransactionReply { held: true, positions: vec![] }),
+                vec![1, 1, 1, 0],
+            ),
+            (StoredReply::Written { version: Version(2), length: 9 }, vec![1, 2, 2, 9]),
+            (StoredReply::Deleted, vec![1, 3]),
+            (StoredReply::Numbered { number: 7, revision: Some(Revision(3)) }, vec![1, 4, 7, 1, 3]),
+            (StoredReply::Number(7), vec![1, 5, 7]),
+            (StoredReply::Done, vec![1, 6]),
+            (StoredReply::Refused(Error::new(Code::NotFound, "m")), vec![1, 7, 1, 0, 1, b'm']),
+        ] {
+            assert_eq!(proto::encode(&reply), bytes, "{reply:?}");
+        }
+    }
+}
