@@ -5,6 +5,7 @@ use crate::health::FailureDetector;
 use crate::isolation::IsolatedScopes;
 use crate::lane::SharedClientContext;
 use crate::random::ClientRng;
+use crate::request_sessions::RequestSessions;
 use crate::seeds::IntoSeeds;
 use crate::transport::{LocalTransport, Transport};
 use crate::{Client, ClusterTopology, Config, Credentials, Error, Http};
@@ -164,6 +165,7 @@ impl Builder {
         let detector = FailureDetector::new(transport.clone(), &config);
         Ok(Arc::new(SharedClientContext {
             isolated: IsolatedScopes::default(),
+            requests: RequestSessions::default(),
             config,
             limits,
             epoch,

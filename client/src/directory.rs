@@ -677,5 +677,8 @@ async fn fetch_cluster_view(
     let timing = AttemptTimeouts::new(shared.answer_timeout(), Duration::ZERO, None);
     let request =
         Request::new(DEFAULT_SPACE, timing.deadline, shared.random.new_request_id(), Operation::Cluster);
-    lane.send_request(request, timing, || {}).await?.try_into().map_err(AttemptFailure::malformed_response)
+    lane.send_request(request, None, timing, || {})
+        .await?
+        .try_into()
+        .map_err(AttemptFailure::malformed_response)
 }

@@ -6,10 +6,11 @@ use crate::directory::{NodePreference, TriedNodes};
 use crate::fault::{AttemptFailure, AttemptFailureCause};
 use crate::health::ResponseWaitKind;
 use crate::lane::{ANSWER_GRACE, AttemptTimeouts, NodeSendQueue};
+use crate::request_sessions::OpenRequest;
 use crate::{Client, Error};
 use futures_util::future::BoxFuture;
 use proto::request::{Operation, Reply, Request};
-use proto::{Code, FailureOutcome, GroupId};
+use proto::{Code, FailureOutcome, GroupId, ShardId, shard_of};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -26,6 +27,9 @@ const LONG_POLL_GRACE: Duration = Duration::from_secs(10);
 /// The pause of a long poll after all nodes have failed.
 const LONG_POLL_PAUSE: Duration = Duration::from_millis(200);
 
+/// With this much time left, a stamped attempt leaves a part of it for a retry. Its node then still has half a second to report a timeout.
+const RETRY_RESERVE_FROM: Duration = Duration::from_secs(4);
+
 /// Whether the client retries an attempt that may have taken effect, and how long it waits for a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryAndTimeoutPolicy {
@@ -41,6 +45,15 @@ pub(crate) enum RetryAndTimeoutPolicy {
     Idempotent,
     /// Two attempts would take effect twice, so the client waits for the first until the deadline or until its node is silent.
     Never,
+    /// As `Idempotent`, thanks to a receipt. An attempt gets most of the time, because a transaction that is cut short starts over.
+    Stamped,
+}
+
+impl RetryAndTimeoutPolicy {
+    /// The policy of a request that has got this stamp, or none.
+    pub(crate) fn with_stamp(self, open: Option<&OpenRequest<'_>>) -> Self {
+        if open.is_some() { Self::Stamped } else { self }
+    }
 }
 
 impl Client {
@@ -72,6 +85,19 @@ impl Client {
                 .directory
                 .local_node_queue()
                 .filter(|_| matches!(operation, Operation::Transaction(_)));
+            let shared = &self.core.shared;
+            let open = match retry {
+                RetryAndTimeoutPolicy::Never => {
+                    shared.requests.open(&shared.random, |shards| receipt_shard(&operation, shards))
+                }
+                _ => None,
+            };
+            let (open, retry) = (open.as_ref(), retry.with_stamp(open.as_ref()));
+            // A node that takes all writes of a sequence knows its last number.
+            let sequence_group = match &operation {
+                Operation::PutNext { prefix, .. } if open.is_some() => Some(self.core.group_of(prefix)),
+                _ => None,
+            };
             let request = &Request {
                 trace: self.options.trace(),
                 ..Request::new(space, deadline, request_id, operation)
@@ -81,12 +107,15 @@ impl Client {
                 let lane = pinned.cloned().unwrap_or(lane);
                 let timing = self.prepare_attempt_timing(&lane, retry, deadline).await?;
                 let request = Request { deadline: timing.deadline.into_std(), ..request.clone() };
-                let Some(group) = group else { return lane.send_request(request, timing, || {}).await };
+                let stamp = open.map(OpenRequest::next_stamp);
+                let Some(group) = group else {
+                    return lane.send_request(request, stamp.as_ref(), timing, || {}).await;
+                };
                 let bytes_max = self.core.shared.limits().batch_bytes_max;
                 let reply = self
                     .core
                     .transactions
-                    .send(&self.core.directory, (group, &lane), request, timing, bytes_max)
+                    .send(&self.core.directory, (group, &lane), request, stamp.as_ref(), timing, bytes_max)
                     .await;
                 reply.inspect_err(|fault| {
                     self.core.directory.update_view_after_failure(
@@ -96,7 +125,7 @@ impl Client {
                     );
                 })
             };
-            let aim = group.map_or(NodePreference::Any, NodePreference::Leader);
+            let aim = group.or(sequence_group).map_or(NodePreference::Any, NodePreference::Leader);
             self.run_with_failover_from(aim, retry, deadline, attempt).await
         })
     }
@@ -154,16 +183,23 @@ impl Client {
             // Only a service's own node creates a missing space for it.
             let lacks_space = fault.code == Code::UnknownSpace && fault.outcome == FailureOutcome::None;
             next = directory.local_node_queue().filter(|_| lacks_space && !lane.is_local()).cloned();
+            // A refusal of this attempt says nothing about an earlier one.
+            let is_in_doubt = is_unsettled && retry == RetryAndTimeoutPolicy::Stamped;
             match fault.cause {
                 _ if next.is_some() => continue,
-                AttemptFailureCause::NotFound if !is_read => return Err(Error::NotFound),
+                AttemptFailureCause::NotFound if !is_read && !is_in_doubt => return Err(Error::NotFound),
                 AttemptFailureCause::Malformed if is_long_poll => return Err(fault.into_error()),
                 AttemptFailureCause::Malformed => return Err(Error::malformed_reply(fault.message)),
                 AttemptFailureCause::UnknownPath => tried.allow_silent_nodes(),
                 _ => last = format!("{}: {}", lane.address(), fault.describe_failure()),
             }
             is_unsettled |= fault.outcome == FailureOutcome::Unknown
-                && matches!(retry, RetryAndTimeoutPolicy::Idempotent | RetryAndTimeoutPolicy::Never);
+                && matches!(
+                    retry,
+                    RetryAndTimeoutPolicy::Idempotent
+                        | RetryAndTimeoutPolicy::Never
+                        | RetryAndTimeoutPolicy::Stamped
+                );
             may_recover |= fault.retryable;
             let has_untried = directory.has_untried_node(&tried);
             // Another node may have a later build or more services.
@@ -201,7 +237,7 @@ impl Client {
         Err(Error::unanswered(attempts, last, is_unsettled))
     }
 
-    /// The timing of an attempt that starts now. Before a write that cannot be repeated, it checks that the node responds.
+    /// The timing of an attempt that starts now. Before a write that it waits long for, it checks that the node responds.
     pub(crate) async fn prepare_attempt_timing(
         &self,
         lane: &NodeSendQueue,
@@ -210,7 +246,10 @@ impl Client {
     ) -> Result<AttemptTimeouts, AttemptFailure> {
         let shared = &self.core.shared;
         let left = || deadline.saturating_duration_since(Instant::now());
-        if retry == RetryAndTimeoutPolicy::Never && !lane.is_local() && lane.health.may_hang_unnoticed() {
+        if matches!(retry, RetryAndTimeoutPolicy::Never | RetryAndTimeoutPolicy::Stamped)
+            && !lane.is_local()
+            && lane.health.may_hang_unnoticed()
+        {
             let timing = AttemptTimeouts::new(
                 left().min(shared.answer_timeout()),
                 Duration::ZERO,
@@ -239,11 +278,13 @@ impl Client {
             }
             RetryAndTimeoutPolicy::Safe | RetryAndTimeoutPolicy::Idempotent => within(attempt_timeout),
             RetryAndTimeoutPolicy::SafeWithin(most) => within(most),
-            RetryAndTimeoutPolicy::Never => AttemptTimeouts::new(
-                left(),
-                shared.answer_timeout(),
-                lane.reply_wait_kind(shared.detector.silent_node_timeout()),
-            ),
+            RetryAndTimeoutPolicy::Never | RetryAndTimeoutPolicy::Stamped => {
+                let (left, wait) = (left(), lane.reply_wait_kind(shared.detector.silent_node_timeout()));
+                match retry == RetryAndTimeoutPolicy::Stamped && left >= RETRY_RESERVE_FROM {
+                    true => AttemptTimeouts::new(left - left / 4, left / 8, wait),
+                    false => AttemptTimeouts::new(left, shared.answer_timeout(), wait),
+                }
+            }
         })
     }
 
@@ -251,5 +292,14 @@ impl Client {
     pub(crate) async fn back_off(&self, attempts: u32, deadline: Instant) {
         // If the deadline comes first, the caller sees that it has passed.
         drop(timeout_at(deadline, sleep(self.core.shared.backoff_delay(attempts))).await);
+    }
+}
+
+/// The shard that keeps an operation's receipt: one that it needs anyway.
+fn receipt_shard(operation: &Operation, shards: u32) -> Option<ShardId> {
+    match operation {
+        Operation::Transaction(transaction) => Some(transaction.receipt_shard(shards)),
+        Operation::PutNext { prefix, .. } => Some(shard_of(prefix, shards)),
+        _ => None,
     }
 }

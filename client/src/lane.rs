@@ -21,6 +21,7 @@ use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation};
 use crate::principal::AuditPrincipal;
 use crate::random::ClientRng;
 use crate::read_your_writes::latest_token_per_shard;
+use crate::request_sessions::RequestSessions;
 use crate::space::SelectedSpaceName;
 use crate::sync::lock_ignoring_poison;
 use crate::transport::{LocalTransport, Transport};
@@ -82,6 +83,7 @@ pub(crate) struct SharedClientContext {
     pub(crate) random: ClientRng,
     pub(crate) detector: Arc<FailureDetector>,
     pub(crate) isolated: IsolatedScopes,
+    pub(crate) requests: RequestSessions,
 }
 
 /// One attempt of a call, addressed to one node.
@@ -301,7 +303,7 @@ impl NodeSendQueue {
         let slow = Notify::new();
         let reply = tokio::select! {
             biased;
-            reply = AuditPrincipal::run_as_principal(principal.clone(), self.send_request(request, timing, || slow.notify_one())) => Some(reply),
+            reply = AuditPrincipal::run_as_principal(principal.clone(), self.send_request(request, None, timing, || slow.notify_one())) => Some(reply),
             () = async { slow.notified().await; self.outwait_slow_batch(&batch, stall_time, sender).await } => None,
         };
         let Some(reply) = reply else {

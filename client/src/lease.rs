@@ -79,7 +79,12 @@ impl Client {
         let (request_id, operation) =
             (self.core.shared.random.new_request_id(), Operation::Lease(LeaseRequest::Look(lease)));
         match lane
-            .send_request(Request::new(DEFAULT_SPACE, timing.deadline, request_id, operation), timing, || {})
+            .send_request(
+                Request::new(DEFAULT_SPACE, timing.deadline, request_id, operation),
+                None,
+                timing,
+                || {},
+            )
             .await
         {
             Ok(reply) => {

@@ -1,13 +1,15 @@
 //! Deletes all keys with a prefix: at a node, or page by page if no node has that route.
 //!
-//! A request whose reply is lost is never repeated. It may still run, and delete keys that the program writes after a success.
+//! A request whose reply is lost is repeated only under its stamp. Otherwise it could still run, and delete keys that the program
+//! writes after a success.
 
 use crate::failover::RetryAndTimeoutPolicy;
 use crate::operation::copy_to_bytes;
-use crate::wire::url_escape;
+use crate::request_sessions::OpenRequest;
+use crate::wire::{url_escape, with_stamp};
 use crate::{Client, Error, Operation, Range};
 use bytes::Bytes;
-use proto::{Code, Consistency, FailureOutcome, WritePrecondition};
+use proto::{Code, Consistency, FailureOutcome, WritePrecondition, shard_of};
 use serde::Deserialize;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -122,7 +124,10 @@ impl PrefixDeletion {
     }
 
     async fn delete_at_node(&mut self) -> Result<bool, Error> {
-        let (client, retry) = (&self.client, RetryAndTimeoutPolicy::Never);
+        let (client, shared) = (&self.client, &self.client.core.shared);
+        let prefix = self.prefix.as_deref().unwrap_or_default();
+        let open = shared.requests.open(&shared.random, |shards| Some(shard_of(prefix, shards)));
+        let (open, retry) = (open.as_ref(), RetryAndTimeoutPolicy::Never.with_stamp(open.as_ref()));
         let (space, deadline) = (client.options.space.checked_name()?, client.options.deadline_from_now());
         let keys = &self
             .prefix
@@ -140,6 +145,7 @@ impl PrefixDeletion {
             let path = format!(
                 "/v1/spaces/{space}/delete-prefix?{keys}{from}&limit={REQUEST_KEYS_MAX}&timeout={timeout}"
             );
+            let path = with_stamp(path, open.map(OpenRequest::next_stamp).as_ref());
             lane.call_http_route(&path, Some(Bytes::new()), client.options.trace(), timing).await
         });
         let DeletionReportJson { deleted, unknown, complete, cursor, detail } =

@@ -114,7 +114,7 @@ fn end_when_silent(pieces: ChunkStream, health: Arc<NodeHealth>) -> ChunkStream 
 
 impl Client {
     /// Publishes a message on a topic, such as `orders.new`. On a retained topic, calls with the same `stamp` publish only
-    /// once.
+    /// once, and the client repeats one whose reply is lost.
     ///
     /// # Errors
     /// [`Error::Indeterminate`] if it may have been published; [`Error::Unavailable`] or [`Error::Rejected`].
@@ -126,8 +126,16 @@ impl Client {
     ) -> Result<Published, Error> {
         let stamp = stamp.map(|stamp| format!("?stamp={}", url_escape(stamp))).unwrap_or_default();
         let path = format!("/v1/pubsub/topics/{}{stamp}", url_escape(topic));
-        let answer =
-            self.send_http(&path, Some(copy_to_bytes(payload)), RetryAndTimeoutPolicy::Never).await?;
+        let (body, deadline) = (Some(copy_to_bytes(payload)), self.options.deadline_from_now());
+        let answer = match self.send_http(&path, body.clone(), RetryAndTimeoutPolicy::Never).await {
+            // A topic that ignores stamps refuses this, as does a node of an earlier build.
+            Err(lost @ Error::Indeterminate { .. }) if !stamp.is_empty() && Instant::now() < deadline => {
+                let path = format!("{path}&retry=true");
+                let retry = self.send_http(&path, body, RetryAndTimeoutPolicy::Idempotent);
+                tokio::time::timeout_at(deadline, retry).await.ok().and_then(Result::ok).ok_or(lost)?
+            }
+            answer => answer?,
+        };
         serde_json::from_slice(&answer).map_err(Error::malformed_reply)
     }
 

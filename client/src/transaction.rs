@@ -1,5 +1,5 @@
-//! Atomic transactions over any keys in any spaces. They use no session because their result depends on the stored data, so
-//! an unanswered transaction that writes is never resent.
+//! Atomic transactions over any keys in any spaces. An unanswered transaction that writes is resent only if it has a
+//! [stamp](crate::request_sessions).
 
 use crate::failover::RetryAndTimeoutPolicy;
 use crate::fence::Fence;

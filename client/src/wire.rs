@@ -14,14 +14,17 @@ use proto::request::{
 };
 use proto::{
     Condition, ConditionPredicate, ConditionalSequenceAdvance, DEFAULT_SPACE, Epoch, LeaseId, Limits, NodeId,
-    QualifiedKeyRef, RangeAndSequenceDependenciesRef, RangeCondition, Revision, ShardId, TransactionAction,
-    TransactionReadValue, TransactionRequest, TransactionResultRef, Version, WriteToken,
+    QualifiedKeyRef, RangeAndSequenceDependenciesRef, RangeCondition, RequestStamp, Revision, ShardId,
+    TransactionAction, TransactionReadValue, TransactionRequest, TransactionResultRef, Version, WriteToken,
 };
 use serde::Deserialize;
 use serde_json::{from_slice, json};
 use std::borrow::Cow;
 use std::sync::Arc;
 use tokio::time::Instant;
+
+/// Room for a small transaction, so that its message is not copied while it grows.
+const TRANSACTION_CAPACITY_BYTES: usize = 1 << 10;
 
 /// A request as HTTP.
 pub(crate) struct EncodedHttpRequest {
@@ -34,8 +37,8 @@ pub(crate) struct EncodedHttpRequest {
 
 type Decoded = Result<Reply, Box<dyn std::error::Error>>;
 
-/// Encodes a request. Lease terms are left out: the client's methods set none.
-pub(crate) fn encode_request(request: &Request<'_>) -> EncodedHttpRequest {
+/// Encodes a request. Lease terms are left out: the client's methods set none. Only transactions and numbered puts have a `stamp`.
+pub(crate) fn encode_request(request: &Request<'_>, stamp: Option<&RequestStamp>) -> EncodedHttpRequest {
     let get = |path: String, decode| EncodedHttpRequest { path: path.into(), body: None, decode };
     let post =
         |path: String, body, decode| EncodedHttpRequest { path: path.into(), body: Some(body), decode };
@@ -59,7 +62,11 @@ pub(crate) fn encode_request(request: &Request<'_>) -> EncodedHttpRequest {
             EncodedHttpRequest { path, body: Some(message.clone()), decode: decode_batch_response }
         }
         Operation::Transaction(transaction) => {
-            let body = encode_transaction(request, transaction, u32::try_from(timeout()).unwrap_or(u32::MAX));
+            let mut body = Vec::with_capacity(TRANSACTION_CAPACITY_BYTES);
+            if let Some(stamp) = stamp {
+                stamp.encode_into(&mut body);
+            }
+            encode_transaction(request, transaction, u32::try_from(timeout()).unwrap_or(u32::MAX), &mut body);
             let decode =
                 if transaction.reliance.is_some() { decode_extended_reply } else { decode_transaction_reply };
             post(format!("{}/txn", base()), body.into(), decode)
@@ -75,7 +82,7 @@ pub(crate) fn encode_request(request: &Request<'_>) -> EncodedHttpRequest {
         }
         Operation::PutNext { prefix, value, .. } => {
             let path = format!("{}/sequences/{}?timeout={}", base(), url_escape(prefix), timeout());
-            post(path, value.clone(), decode_numbered_put)
+            post(with_stamp(path, stamp), value.clone(), decode_numbered_put)
         }
         Operation::RaiseSequence { prefix, last } => {
             let body = json!({"prefix": STANDARD.encode(prefix), "b64": true, "last": last}).to_string();
@@ -103,6 +110,23 @@ pub(crate) fn encode_request(request: &Request<'_>) -> EncodedHttpRequest {
     }
 }
 
+/// The path of a `POST` with its stamp, if it has one.
+pub(crate) fn with_stamp(path: String, stamp: Option<&RequestStamp>) -> String {
+    match stamp {
+        Some(stamp) => stamp.append_to_target(&path),
+        None => path,
+    }
+}
+
+/// Whether a node's view of the cluster says that requests may have stamps.
+pub(crate) fn announces_receipts(response: &Response) -> bool {
+    #[derive(Deserialize)]
+    struct ReceiptsJson {
+        receipts: bool,
+    }
+    from_slice::<ReceiptsJson>(&response.body).is_ok_and(|json| json.receipts)
+}
+
 /// Percent-encodes bytes for a URL.
 pub(crate) fn url_escape(bytes: &(impl AsRef<[u8]> + ?Sized)) -> PercentEncode<'_> {
     percent_encode(bytes.as_ref(), NON_ALPHANUMERIC)
@@ -113,7 +137,12 @@ pub(crate) fn join_tokens(tokens: &[WriteToken]) -> String {
     tokens.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-fn encode_transaction<'a>(request: &Request<'a>, transaction: &'a Transaction, deadline_ms: u32) -> Vec<u8> {
+fn encode_transaction<'a>(
+    request: &Request<'a>,
+    transaction: &'a Transaction,
+    deadline_ms: u32,
+    bytes: &mut Vec<u8>,
+) {
     let place = |of: &'a QualifiedKey| QualifiedKeyRef {
         space: of.space.as_deref().or(Some(request.space)),
         key: &of.key,
@@ -135,7 +164,7 @@ fn encode_transaction<'a>(request: &Request<'a>, transaction: &'a Transaction, d
         then: transaction.then.iter().map(action).collect(),
         otherwise: transaction.otherwise.iter().map(action).collect(),
     };
-    let Some(reliance) = &transaction.reliance else { return proto::encode(&message) };
+    let Some(reliance) = &transaction.reliance else { return proto::encode_into(&message, bytes) };
     let ranges = reliance.ranges.iter().map(|range| RangeCondition {
         prefix: place(&range.prefix),
         start: &range.start,
@@ -149,10 +178,13 @@ fn encode_transaction<'a>(request: &Request<'a>, transaction: &'a Transaction, d
         taken: it.taken,
     });
     let sequences = reliance.sequences.iter().map(place).collect();
-    proto::encode(&(
-        message,
-        RangeAndSequenceDependenciesRef { ranges: ranges.collect(), claims: claims.collect(), sequences },
-    ))
+    proto::encode_into(
+        &(
+            message,
+            RangeAndSequenceDependenciesRef { ranges: ranges.collect(), claims: claims.collect(), sequences },
+        ),
+        bytes,
+    );
 }
 
 fn decode_batch_response(Response { body, epoch, forwarded, .. }: Response) -> Decoded {
@@ -379,12 +411,10 @@ mod tests {
     fn spaces_and_tokens_make_paths() {
         let path = |space, tokens: &[&str]| {
             let after = tokens.iter().map(|token| token.parse().unwrap()).collect();
-            encode_request(&Request::new(
-                space,
-                Instant::now(),
-                0,
-                Operation::Batch { message: Bytes::new(), after },
-            ))
+            encode_request(
+                &Request::new(space, Instant::now(), 0, Operation::Batch { message: Bytes::new(), after }),
+                None,
+            )
             .path
         };
         assert_eq!(path("billing", &[]), "/v1/spaces/billing/batch");

@@ -4,7 +4,8 @@
 //! large as what is in flight, or after [`BATCH_DELAY_MAX`]. A batch is answered as a whole, so the node gives each of its
 //! transactions one attempt, and one that meets a conflict is then sent alone.
 //!
-//! Transactions have no session. This module must never send one again unless a reply proves that it had no effect.
+//! This module must never send a transaction again unless a reply proves that it had no effect. Other retries are up to its caller,
+//! and go alone, because the node looks for their receipts first.
 
 use crate::directory::{NodePreference, NodeRouter};
 use crate::fault::AttemptFailure;
@@ -16,7 +17,8 @@ use bytes::Bytes;
 use common::batching::yield_while_queue_grows;
 use proto::request::{ClusterTopology, KeyAction, KeyCondition, Reply, Request, Transaction};
 use proto::{
-    Code, FailureOutcome, GroupId, KeyExpiry, TRANSACTION_BATCH_MAX, TransactionBatch, TransactionBatchReply,
+    Code, FailureOutcome, GroupId, KeyExpiry, RequestStamp, TRANSACTION_BATCH_MAX, TransactionBatch,
+    TransactionBatchReply,
 };
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -136,13 +138,14 @@ impl TransactionBatcher {
         directory: &NodeRouter,
         (group, lane): (GroupId, &Arc<NodeSendQueue>),
         request: Request<'_>,
+        stamp: Option<&RequestStamp>,
         mut timing: AttemptTimeouts,
         bytes_max: usize,
     ) -> Result<Reply, AttemptFailure> {
         let (queue, is_new) = self.queue(group, lane);
-        if !is_new && !self.was_rejected_lately() {
+        if !is_new && !self.was_rejected_lately() && stamp.is_none_or(|stamp| !stamp.is_retry) {
             let began = Instant::now();
-            let EncodedHttpRequest { body, decode, .. } = wire::encode_request(&request);
+            let EncodedHttpRequest { body, decode, .. } = wire::encode_request(&request, stamp);
             let (message, (result, receiver)) = (body.unwrap_or_default(), oneshot::channel());
             self.enqueue(&queue, QueuedTransaction { message, timing: timing.clone(), result }, bytes_max);
             match timeout(timing.timeout, receiver).await {
@@ -166,7 +169,7 @@ impl TransactionBatcher {
         }
         // A transaction that retries a conflict may take long, and must not delay the next batch.
         let _in_flight = InflightGuard::new(&queue, usize::from(is_new));
-        lane.send_request(request, timing, || {}).await
+        lane.send_request(request, stamp, timing, || {}).await
     }
 
     /// The queue of `group` for the node at `lane`, and whether it is new. A queue for another node drains by itself.

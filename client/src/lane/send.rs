@@ -8,6 +8,7 @@ use crate::wire;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
+use proto::RequestStamp;
 use proto::request::{Operation, Reply, Request};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -45,6 +46,7 @@ impl NodeSendQueue {
     pub(crate) async fn send_request(
         &self,
         request: Request<'_>,
+        stamp: Option<&RequestStamp>,
         mut timing: AttemptTimeouts,
         when_slow: impl FnOnce(),
     ) -> Result<Reply, AttemptFailure> {
@@ -58,12 +60,20 @@ impl NodeSendQueue {
             let reply = local.send(request, on_keep_alive).map_err(AttemptFailure::from_local_rejection);
             return self.await_and_record_health(reply, timing, is_batch, when_slow).await;
         }
-        let wire::EncodedHttpRequest { path, body, decode } = wire::encode_request(&request);
+        let wire::EncodedHttpRequest { path, body, decode } = wire::encode_request(&request, stamp);
+        // A service's transactions go to its own node, which loses no reply, so they are spared the cost of receipts.
+        let learns_of_receipts =
+            matches!(request.operation, Operation::Cluster) && self.shared.local.is_none();
         let Request { request_id, trace, .. } = request;
         let response =
             self.send_via_transport((&path, body), (request_id, trace), &mut timing, on_keep_alive);
-        decode(self.await_and_record_health(response, timing, is_batch, when_slow).await?)
-            .map_err(AttemptFailure::malformed_response)
+        let response = self.await_and_record_health(response, timing, is_batch, when_slow).await?;
+        let has_receipts = learns_of_receipts && wire::announces_receipts(&response);
+        let reply = decode(response).map_err(AttemptFailure::malformed_response)?;
+        if let Reply::Cluster(cluster) = &reply {
+            self.shared.requests.set_support(has_receipts, cluster.shards);
+        }
+        Ok(reply)
     }
 
     /// Calls a route that is not a store operation: a `POST` if there is a body, else a `GET`. Returns the response body.

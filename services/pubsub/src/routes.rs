@@ -39,6 +39,8 @@ struct PublishQuery {
     reply: Option<String>,
     /// An idempotency key: a persistent topic stores a message with the same stamp only once.
     stamp: Option<String>,
+    /// Refuses the message unless its `stamp` keeps it from being published twice.
+    retry: Option<bool>,
     /// If present, the topic retains the message for later subscribers.
     keep: Option<String>,
     /// Waits this many ms for a reply, and responds with its payload in place of JSON.
@@ -172,6 +174,9 @@ async fn publish(
     Query(query): Query<PublishQuery>,
     payload: Bytes,
 ) -> Result<Response, Problem> {
+    if query.retry == Some(true) && (query.stamp.is_none() || !topics.is_persistent(&caller, &topic).await?) {
+        return Err(Problem::bad_request("a retry needs a stamp and a persistent topic"));
+    }
     if let Some(wait) = query.wait {
         if query.reply.is_some() || query.stamp.is_some() || query.keep.is_some() {
             return Err(Problem::bad_request(

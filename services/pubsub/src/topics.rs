@@ -122,6 +122,12 @@ impl TopicBroker {
         Ok(())
     }
 
+    /// Whether a topic that `caller` may publish to stores its messages, and so their stamps.
+    pub(crate) async fn is_persistent(&self, caller: &Caller, topic: &str) -> Result<bool, Problem> {
+        let address = TopicAddress::parse(topic, TopicAction::Publish, caller)?;
+        Ok(self.store.describe(&address).await?.is_some())
+    }
+
     /// Publishes a message. On a persistent topic, it is on a quorum's disks when this returns.
     pub(crate) async fn publish(
         &self,
