@@ -5,12 +5,14 @@
 //! that may still be sent again.
 
 use crate::random::ClientRng;
-use crate::session::WINDOW;
 use crate::sync::lock_ignoring_poison;
 use proto::{ClientSessionId, RequestStamp, Sequence, SessionStamp, ShardId};
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+
+/// How far a session's newest request may run ahead of its lowest open one. Servers accept twice as much.
+const WINDOW: u32 = 512;
 
 /// The sessions of one client.
 #[derive(Debug, Default)]

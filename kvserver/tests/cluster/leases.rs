@@ -105,7 +105,7 @@ async fn writes_demand_leases() {
     );
     assert_eq!(put(&http_client, "k", "?lease=1&ttl=5", &[]).await, (400, "bad_request".into()));
     let named = [("if-lease", &*near), ("idempotency-key", "order-17")];
-    assert_eq!(put(&http_client, "k", "", &named).await, (422, "idempotency_key_not_taken".into()));
+    assert_eq!(put(&http_client, "k", "", &named).await, (412, "lease_ended".into()));
 }
 
 /// A key with a time to live goes when that has passed since it was written last.

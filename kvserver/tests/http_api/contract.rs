@@ -153,6 +153,7 @@ async fn every_status_of_every_route() {
     }
     keep_tokens(&stand, &document, &mut served).await;
     back_up_too_early(&stand, &document, &mut served).await;
+    retry_writes(&stand, &document, &mut served).await;
     lack_tokens(&document, &mut served).await;
     refuse_large_heads(&stand, &document, &mut served).await;
     let documented = documented(&document);
@@ -258,6 +259,56 @@ async fn back_up_too_early(stand: &Stand, document: &Value, served: &mut Served)
     assert_eq!((refused.status, &refused.json()["retryable"]), (409, &false.into()));
     note(document, served, line, &refused);
     stand.fake.state.lock().unwrap().level = None;
+}
+
+/// Every write documents `Idempotency-Key`, and passes it to the node or asks for its receipt.
+async fn retry_writes(stand: &Stand, document: &Value, served: &mut Served) {
+    let headers = [("content-type", "application/json"), ("idempotency-key", "order-17")];
+    for (line, path) in crate::access::lines(stand).await {
+        let method = line.split_once(' ').unwrap().0.to_lowercase();
+        if matches!(method.as_str(), "get" | "head") {
+            continue;
+        }
+        let parameters = document["paths"][&path][&method]["parameters"].as_array().unwrap();
+        assert!(parameters.iter().any(|it| resolve(document, it)["name"] == "Idempotency-Key"), "{line}");
+        let body = match path.rsplit('/').next().unwrap() {
+            "batch" => r#"{"operations":[{"op":"delete","key":"k"}]}"#,
+            "sequences" => r#"{"prefix":"jobs/","last":42}"#,
+            _ => "{}",
+        };
+        for code in [Code::IdempotencyKeyReused, Code::SessionExpired] {
+            stand.fake.fail(Error::new(code, "as asked"));
+            let answer = stand.ask(&line, &headers, body.as_bytes()).await;
+            match path.ends_with("/batch") || path.ends_with("/kv/{key}") {
+                true => assert!(stand.fake.last_call().idempotency_key.is_some(), "{line}"),
+                false => assert_eq!(answer.detail(), "asked for receipts", "{line}"),
+            }
+            note_at(document, served, (&line, path.clone()), &answer);
+        }
+    }
+    stand.fake.fail(None);
+}
+
+/// Until an upgrade is finished, each route treats `Idempotency-Key` as the earlier build does, and no stamp is ignored.
+#[tokio::test]
+async fn idempotency_keys_without_receipts() {
+    let stand = Stand::new().await;
+    let headers = [("content-type", "application/json"), ("idempotency-key", "order-17")];
+    let (client, sequence) = (proto::ClientSessionId(9), proto::Sequence(1));
+    let session = proto::SessionStamp { client, sequence, lowest_open: sequence };
+    let stamp = proto::RequestStamp::new(proto::ShardId(0), session, false);
+    for (line, status) in [
+        ("PUT /v1/kv/k?ttl=5".to_owned(), 422),
+        ("POST /v1/txn".to_owned(), 400),
+        ("POST /v1/sequences/jobs/".to_owned(), 400),
+        ("DELETE /v1/kv?prefix=a".to_owned(), 400),
+        ("POST /v1/leases".to_owned(), 200),
+        (stamp.append_to_target("POST /v1/sequences/jobs/"), 503),
+        (stamp.append_to_target("POST /v1/delete-prefix?prefix=a"), 503),
+    ] {
+        assert_eq!(stand.ask(&line, &headers, b"{}").await.status, status, "{line}");
+    }
+    assert!(stand.ask("GET /v1/cluster", &[], b"").await.json()["receipts"].is_null());
 }
 
 /// Every path that needs a token, without one.

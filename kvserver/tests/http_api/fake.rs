@@ -7,7 +7,8 @@ use kvserver::fuzzing::controller::{born, spec};
 use kvserver::service::{
     Answer, BatchResults, BatchWithDeadline, ClusterRoutingView, EncodedBatchReply, LeaderTransferError,
     LeaseRequest, LeaseTtlStatus, MetricKind, MetricsText, NodeApi, NodeStatus, Operation, QualifiedKey,
-    Record, Reply, SequencedKey, SpacesJson, TransactionResult, UpgradeJson, WatchNotification, WatchStream,
+    ReceiptStore, Record, Reply, SequencedKey, SpacesJson, TransactionResult, UpgradeJson, WatchNotification,
+    WatchStream,
 };
 use proto::request::{self, LastWriterRecord, Request, SessionlessBatch};
 use proto::{
@@ -377,6 +378,12 @@ impl Fake {
 }
 
 impl NodeApi for Fake {
+    /// It keeps none, like a cluster whose upgrade is not finished.
+    fn receipt_store(&self) -> Result<ReceiptStore<'_>, Error> {
+        let failure = self.state.lock().unwrap().failure.clone();
+        Err(Error::new(failure.map_or(Code::BadRequest, |error| error.code), "asked for receipts"))
+    }
+
     fn request_memory(&self) -> access::RequestMemory {
         self.memory.clone()
     }

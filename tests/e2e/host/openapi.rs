@@ -1,6 +1,6 @@
 //! `/openapi.json` describes the routes of the services that a node runs.
 
-use crate::support::{SecuredCluster, one_node};
+use crate::support::{Api, SecuredCluster, one_node};
 use common::btree::CollectBTree;
 use serde_json::{Value, json};
 use tests::Shape;
@@ -32,6 +32,51 @@ async fn every_route_of_every_service_is_documented() {
         operations(&document).map(|operation| operation["operationId"].as_str().unwrap()).collect();
     assert_eq!(ids.iter().collect_set().len(), ids.len(), "{ids:?}");
     check_schemas(&document, &document, "");
+}
+
+/// Every write of the node and of every service takes an `Idempotency-Key`. A retry gets the first response, and each token has its
+/// own keys.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_write_takes_an_idempotency_key() {
+    let node = SecuredCluster::start_every_service().await.0;
+    let document = node.admin_json(1, "GET /openapi.json", "").await;
+    let is_key = |it: &Value| {
+        it["name"] == "Idempotency-Key" || it["$ref"] == "#/components/parameters/IdempotencyKey"
+    };
+    for (path, methods) in document["paths"].as_object().unwrap() {
+        for method in ["post", "put", "patch", "delete"] {
+            let Some(operation) = methods.get(method) else { continue };
+            let description = operation["description"].as_str().unwrap_or_default();
+            let is_query = method == "post" && description.contains("needs the right read for the service");
+            let takes_key = operation["parameters"].as_array().unwrap().iter().any(is_key);
+            assert!(takes_key || is_query || path.starts_with("/sign-"), "{method} {path}");
+        }
+    }
+    let twice = async |api: &Api, line: &str, body: Value| {
+        let first = api.send_with(line, &[("idempotency-key", "k")], body.clone()).await;
+        assert!(first.is_success(), "{line}: {first:?}");
+        let again = api.send_with(line, &[("idempotency-key", "k")], body).await;
+        assert_eq!(again.status_and_text(), first.status_and_text(), "{line}");
+        first.json()
+    };
+    let (admin, publish) = (node.api(1), "POST /v1/pubsub/topics/orders");
+    twice(&admin, "POST /v1/tokens", json!({"name": "new", "role": "read"})).await;
+    let writer = node.api_as(1, &node.create_token(json!({"name": "writer", "role": "write"})).await);
+    admin.call("PUT /v1/pubsub/settings/orders", json!({})).await;
+    let number = twice(&admin, publish, json!(1)).await["number"].as_u64().unwrap();
+    admin.send_with(publish, &[("idempotency-key", "k")], json!(2)).await.expect(422);
+    assert_eq!(twice(&writer, publish, json!(1)).await["number"], number + 1);
+    // The Rust client repeats a message like this.
+    admin.send(&format!("{publish}?stamp=s&retry=true"), "m").await.expect(200);
+    admin.send("POST /v1/pubsub/topics/live?stamp=s&retry=true", "m").await.expect(400);
+
+    let limited = json!({"name": "app", "role": "write", "keys": ["default/app/"]});
+    let (app, grant) =
+        (node.api_as(1, &node.create_token(limited).await), "POST /v1/leases?ttl=600000&near=app/k");
+    let lease = twice(&app, grant, Value::Null).await;
+    twice(&app, &format!("DELETE /v1/leases/{}", lease["lease"]), Value::Null).await;
+    assert_eq!(twice(&app, grant, Value::Null).await, lease);
+    assert_ne!(twice(&admin, grant, Value::Null).await, lease);
 }
 
 /// A route's parameters, body and response come from its handler's types; a service that is off has no routes in the document.

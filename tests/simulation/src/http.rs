@@ -94,6 +94,10 @@ impl Http {
             });
         }
         if happens(mishaps.answer_lost) {
+            // Silence would use up most of their time. This way they are retried while the fault still lasts.
+            if message.path.ends_with("/txn") || message.path.contains("/sequences/") {
+                return Err(TransportError::NoAnswer("the connection broke".into()));
+            }
             return pending().await;
         }
         if happens(mishaps.answer_late) {

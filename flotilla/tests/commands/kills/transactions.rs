@@ -39,6 +39,9 @@ async fn transactions_end_without_their_coordinator() {
         let writing = client.transaction().put(&one, &value).put(&other, &value);
         let writing = common::task::spawn(writing.commit());
         let held = gate.reached().await;
+        // Its retry would commit the transaction at another node.
+        writing.abort();
+        drop(writing.await);
         cluster.node(held).kill().await;
         gate.open(held);
         let began = Instant::now();
@@ -48,7 +51,6 @@ async fn transactions_end_without_their_coordinator() {
         println!("{point:?}: n{held} dies, and {seen:?} is read after {free:.2?}");
         let expected = if has_effect { value } else { (round - 1).to_string() };
         assert_eq!(seen, [expected.clone(), expected]);
-        drop(writing.await.expect("the caller lives"));
         for key in [&one, &other] {
             client.put(key, round.to_string()).await.expect("the key is free");
         }

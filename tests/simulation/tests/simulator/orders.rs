@@ -15,6 +15,7 @@ mod membership;
 mod partial_failures;
 mod prefix_deletion;
 mod rate_limits;
+mod retries;
 mod session;
 mod time;
 mod trees;

@@ -31,6 +31,8 @@ enum BatchFault {
     Rejected,
     /// The node executes them, and the reply is lost.
     ReplyLost,
+    /// The same in a cluster that announces no receipts, as one of an earlier build.
+    ReplyLostWithoutReceipts,
 }
 
 /// A transport that records the size of each batch of transactions.
@@ -48,12 +50,17 @@ impl Transport for BatchRecorder {
         self.sizes.lock().unwrap().extend(size);
         Box::pin(async move {
             match (size, self.fault) {
+                (None, BatchFault::ReplyLostWithoutReceipts) if request.path == "/v1/cluster" => {
+                    let view = self.http.send(request).await?;
+                    let body = String::from_utf8_lossy(&view.body).replace(r#","receipts":true"#, "");
+                    Ok(Response { body: body.into(), ..view })
+                }
                 (None, _) | (_, BatchFault::None) => self.http.send(request).await,
                 (Some(_), BatchFault::Rejected) => {
                     let body = r#"{"code":"bad_request","retryable":false,"outcome":"none"}"#.into();
                     Ok(Response { status: 400, body, ..Response::default() })
                 }
-                (Some(_), BatchFault::ReplyLost) => {
+                (Some(_), BatchFault::ReplyLost | BatchFault::ReplyLostWithoutReceipts) => {
                     self.http.send(request).await?;
                     Err(TransportError::NoAnswer("the reply was lost".into()))
                 }
@@ -63,6 +70,7 @@ impl Transport for BatchRecorder {
 }
 
 async fn connect(cluster: &Cluster, fault: BatchFault) -> (Client, Arc<BatchRecorder>) {
+    join_all((1..=3).map(|node| cluster.node(node).reaches(proto::FormatLevel::RECEIPTS))).await;
     let recorder = Arc::new(BatchRecorder { http: cluster.http(1), fault, sizes: Mutex::default() });
     let client = cluster.connect_through(1, recorder.clone()).await;
     // The client checks an unused node before it sends a transaction there.
@@ -198,11 +206,20 @@ async fn a_rejected_batch_is_sent_one_by_one() {
     assert_pairs_written(&client, 2).await;
 }
 
-/// If the reply to a batch is lost, its transactions end as indeterminate and none is sent again.
+/// If the reply to a batch is lost, its transactions are sent again, and each takes effect once.
+#[tokio::test(start_paused = true)]
+async fn an_unanswered_batch_is_retried() {
+    let cluster = Cluster::start(ClusterShape::default()).await;
+    let (client, _) = connect(&cluster, BatchFault::ReplyLost).await;
+    assert_eq!(write_pairs(&client).await, vec![Ok(true); CALLERS]);
+    assert_pairs_written(&client, 1).await;
+}
+
+/// In a cluster without receipts, they end as indeterminate and none is sent again.
 #[tokio::test(start_paused = true)]
 async fn an_unanswered_batch_is_not_repeated() {
     let cluster = Cluster::start(ClusterShape::default()).await;
-    let (client, _) = connect(&cluster, BatchFault::ReplyLost).await;
+    let (client, _) = connect(&cluster, BatchFault::ReplyLostWithoutReceipts).await;
     let results = write_pairs(&client).await;
     assert!(
         results[1..].iter().all(|result| matches!(result, Err(Error::Indeterminate { .. }))),
