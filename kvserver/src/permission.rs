@@ -256,10 +256,10 @@ impl<'a> CallerScopedService<'a> {
             (deferred.grants_lease, &reply, self.caller)
             && !self.caller.may_write_all_keys()
         {
-            // If this fails the caller never learns of the lease, and it expires.
-            let recorded =
-                self.set_lease_owner(view.lease, &holder.token, WritePrecondition::Absent, lookup).await;
             // The lease of an earlier attempt may have its owner, be protected by now, or have ended.
+            let expect = if may_be_retry { WritePrecondition::Absent } else { WritePrecondition::Any };
+            // If this fails the caller never learns of the lease, and it expires.
+            let recorded = self.set_lease_owner(view.lease, &holder.token, expect, lookup).await;
             recorded.or_else(|error| match error.code {
                 Code::VersionMismatch { .. } | Code::LeaseEnded if may_be_retry => Ok(()),
                 _ => Err(error),

@@ -119,3 +119,21 @@ pub(crate) fn reply_not_kept_error() -> Error {
     let why = "an earlier attempt of this request was executed, but its reply was not kept: read to find out what it did";
     Error::unknown(Code::SessionExpired, why)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every build derives the same stamp from an idempotency key.
+    #[test]
+    fn golden_named_stamp() {
+        let key = IdempotencyKey::new(b"order-17").unwrap();
+        let named = NamedRequest { key, caller: String::new(), position: 2, condition: None };
+        let stamp = named.to_stamp(&[b"a", b"bc"], b"body", 256);
+        assert_eq!(stamp.session.client.to_string(), "666c6f746e6dad5c1e50bc346b462f32");
+        assert_eq!(
+            (stamp.shard, stamp.session.sequence),
+            (ShardId(50), Sequence(10_414_731_215_323_204_899))
+        );
+    }
+}
