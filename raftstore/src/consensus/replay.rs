@@ -32,6 +32,8 @@ pub(crate) async fn restore_machine(
         machine.shared.values.store.memory.wait_for_room().await;
         machine.shared.apply_entry(entry.log_id, entry.payload, false)?;
     }
-    check_value_files(&machine.shared).await;
+    if let Some(snapshot) = machine.snapshots.current_snapshot() {
+        check_value_files(&machine.shared, &snapshot).await;
+    }
     Ok(())
 }

@@ -1,12 +1,13 @@
 //! Finds the value files that are missing, too short or another replica's, before a starting replica serves.
 //!
 //! The keys say how long each file must be, so this works for files of any level. It runs after the log is replayed: a file that no
-//! key needs by then may have been removed on purpose.
+//! key needs by then may have been [released](super::release) on a full disk.
 
 use super::location::ValueLocation;
 use super::read::read_records;
 use super::reclamation::select_pinned;
 use crate::consensus::state_machine::SharedStateMachine;
+use crate::storage::snapshot::SnapshotHandle;
 use std::collections::BTreeMap;
 
 /// A file without an id is tested by its shortest value, unless that is longer than this.
@@ -21,15 +22,22 @@ struct LiveRecords {
     shortest: ValueLocation,
 }
 
-/// Reports such files as damaged, which has them replaced. Reads at most one record of each.
-pub(crate) async fn check_value_files(shared: &SharedStateMachine) {
-    let files = shared.values.lock_files().files().clone();
+/// Reports such files as damaged, which has them replaced. Reads at most one record of each. The loaded `snapshot` gives up
+/// the missing files that no key needs, so it is replaced instead of being sent.
+pub(crate) async fn check_value_files(shared: &SharedStateMachine, snapshot: &SnapshotHandle) {
+    let files = snapshot.value_files();
     if files.is_empty() {
         return;
     }
     let (live, mut probes) = (find_live_records(shared).await, Vec::new());
     for (number, file) in &files {
-        let Some(&LiveRecords { end, shortest }) = live.get(number) else { continue };
+        let Some(&LiveRecords { end, shortest }) = live.get(number) else {
+            if file.bytes() == 0 {
+                snapshot.release_value_files(&[*number]);
+                shared.values.lock_files().release(&[*number]);
+            }
+            continue;
+        };
         match file.bytes() {
             0 => file.report_damage(&"the file is missing or empty"),
             bytes if bytes < end => {

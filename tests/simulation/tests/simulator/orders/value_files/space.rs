@@ -32,12 +32,15 @@ impl SingleReplica {
     }
 }
 
+fn raft_config(snapshot_log_bytes_min: u64) -> RaftConfig {
+    RaftConfig { snapshot_log_bytes_min, ..RaftConfig::default() }
+}
+
 /// A replica on a small disk with all its values in files of a sixteenth of `log_bytes`.
 async fn start_filled(log_bytes: u64) -> (SimulatedDisk, SingleReplica, Contents) {
     let disk = SimulatedDisk::new();
     disk.set_capacity(64 << 20);
-    let raft = RaftConfig { snapshot_log_bytes_min: log_bytes, ..RaftConfig::default() };
-    let replica = SingleReplica::start_with(&disk, raft, Some(0)).await;
+    let replica = SingleReplica::start_with(&disk, raft_config(log_bytes), Some(0)).await;
     let contents = replica.fill(VALUE_BYTES).await;
     (disk, replica, contents)
 }
@@ -74,11 +77,11 @@ async fn a_refusing_node_reclaims_a_single_value() {
 }
 
 /// Without room for a snapshot, the file of a deleted value goes, and that of a value that has moved stays. A restart misses nothing,
-/// and the snapshot is replaced once there is room.
+/// and the snapshot is replaced once there is room, also after a restart.
 #[tokio::test(start_paused = true)]
 async fn dead_files_go_without_a_snapshot() {
-    for is_restarted in [true, false] {
-        let (disk, mut replica, mut expected) = start_filled(1 << 20).await;
+    for (is_restarted, gets_room) in [(true, false), (true, true), (false, true)] {
+        let (mut disk, mut replica, mut expected) = start_filled(1 << 20).await;
         // Eviction merges so long a tail with the bytes before it.
         replica.append(&mut expected, 1, &vec![9; VALUE_BYTES]).await;
         sleep(Duration::from_secs(2)).await;
@@ -93,9 +96,16 @@ async fn dead_files_go_without_a_snapshot() {
         if is_restarted {
             // Syncing a new file makes the removals before it durable.
             disk.value_folder().unwrap().write("barrier", 0, b"x").await.unwrap();
-            replica = replica.restart(&disk).await;
-        } else {
+            disk = disk.crash(1);
+        }
+        if gets_room {
             disk.fill(0);
+        }
+        if is_restarted {
+            drop(replica.host.shutdown().await);
+            replica = SingleReplica::start_with(&disk, raft_config(1 << 20), Some(u64::MAX)).await;
+        }
+        if gets_room {
             eventually_within(TEST_TIMEOUT, "a snapshot is made", async || {
                 (replica.group.status().snapshot_index > snapshot).then_some(())
             })
