@@ -257,6 +257,23 @@ fn paged_strings_behave_like_short_ones() {
     }
 }
 
+/// An append writes about two pages at most, however long the string has grown, and keeps its TTL.
+#[test]
+fn appends_do_not_rewrite_long_strings() {
+    let mut store = FakeStore::default();
+    store.run_stretched("set s ~ ex 100", 500);
+    let ttl = store.run_command_line("ttl s");
+    for count in 1..100 {
+        let execution = store.execute_without_commit(&[stretched("append s ~", 500)], &BTreeSet::new());
+        // The append that moves the string into pages writes three.
+        let bytes_max = if execution.viewed.created.is_empty() { 9_000 } else { 13_000 };
+        assert!(total_bytes(&execution.viewed) < bytes_max, "append {count}");
+        store.commit_execution(execution);
+    }
+    assert_eq!(shortened(&store.run_command_line("get s"), 50_000), ["~"]);
+    assert_eq!(store.run_command_line("ttl s"), ttl);
+}
+
 /// A bit of a large bitmap costs one page, a large element does not rewrite its list, and a lost page is no run of zeros.
 #[test]
 fn large_values_cost_what_is_touched() {

@@ -180,9 +180,7 @@ fn update_string<T>(
 }
 
 pub(crate) fn append(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let string = view.open_string(&arguments[0])?.unwrap_or_default();
-    let patch = (string.len(), &arguments[1][..]);
-    view.patch_string(&arguments[0], string, &[patch]).map(Reply::integer_from_count)
+    view.append_to_string(&arguments[0], &arguments[1]).map(Reply::integer_from_count)
 }
 
 pub(crate) fn strlen(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {

@@ -20,6 +20,9 @@ const PAGE_BYTES: usize = 4 << 10;
 /// A longer string moves into pages when a command changes a part of it.
 const PATCHED_INLINE_BYTES_MAX: usize = 128 << 10;
 
+/// The same for an append, whose writes must not grow with the string. Reading pages takes more round trips.
+const APPENDED_INLINE_BYTES_MAX: usize = 2 * PAGE_BYTES;
+
 /// Up to this many pages are read one by one, because a range read also fetches their neighbours.
 const SINGLE_PAGE_READS_MAX: usize = 4;
 
@@ -121,6 +124,23 @@ impl TxnView<'_> {
         string: StringHandle,
         patches: &[(usize, &[u8])],
     ) -> Result<usize, CommandError> {
+        self.apply_patches(key, string, patches, PATCHED_INLINE_BYTES_MAX)
+    }
+
+    /// Appends to the string of `key`, which counts as empty if it is absent. Returns the new length.
+    pub(crate) fn append_to_string(&mut self, key: &[u8], more: &[u8]) -> Result<usize, CommandError> {
+        let string = self.open_string(key)?.unwrap_or_default();
+        let patch = (string.len(), more);
+        self.apply_patches(key, string, &[patch], APPENDED_INLINE_BYTES_MAX)
+    }
+
+    fn apply_patches(
+        &mut self,
+        key: &[u8],
+        string: StringHandle,
+        patches: &[(usize, &[u8])],
+        inline_bytes_max: usize,
+    ) -> Result<usize, CommandError> {
         let length =
             patches.iter().map(|(at, patch)| at.saturating_add(patch.len())).fold(string.len(), usize::max);
         self.check_string_length(length)?;
@@ -128,7 +148,7 @@ impl TxnView<'_> {
             StringHandle::Paged(paged) => self.rewrite_if_required(paged)?,
             StringHandle::Inline { text, expires_at_ms }
                 if self.has_large_layouts
-                    && (text.len() > PATCHED_INLINE_BYTES_MAX || length > INLINE_STRING_BYTES_MAX) =>
+                    && (text.len() > inline_bytes_max || length > INLINE_STRING_BYTES_MAX) =>
             {
                 self.create_pages(key, &text, expires_at_ms)?
             }
