@@ -11,4 +11,5 @@ pub(crate) mod formation;
 mod position;
 pub(crate) mod replica_generation;
 pub(crate) mod rollback_check;
+mod start_history;
 pub(crate) mod witness;

@@ -139,7 +139,7 @@ impl Host {
         )
         .await?;
         let witness = PeerDiskWitness::load(&disk).await?;
-        let dispatcher = InboundDispatcher::new(formation, witness, transport.clone());
+        let dispatcher = InboundDispatcher::new(formation, witness, continuity.clone(), transport.clone());
         let replicas = dispatcher.replicas.clone();
         let generations = tokio::sync::Mutex::new(ReplicaGenerationTable::load(&disk).await?);
         let saved_cluster = cluster_id::load_identity(&disk, transport.identity()).await?.into();

@@ -36,7 +36,7 @@ impl fmt::Display for DiskRollbackRecord {
         let Self { by, known, here, .. } = self;
         write!(
             f,
-            "the data directory was put back from an older copy: {by} knew it at {known}, and it is at {here}"
+            "the data directory was put back from an older copy: {by} knew it at {known}, and the copy was at {here}"
         )
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::amnesia::disk_rollback::DiskRollbackRecord;
 use crate::amnesia::position::{DiskHistoryPosition, load_start_count};
+use crate::amnesia::start_history::StartHistory;
 use crate::amnesia::witness::PeerDiskWitness;
 use crate::disk::Disk;
 use crate::error::FatalNodeError;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 pub(crate) struct RollbackEvidence {
     incarnation: Incarnation,
     position: DiskHistoryPosition,
+    history: StartHistory,
     witness: PeerDiskWitness,
     /// The rollback that its node has recorded, because it took part in its groups afterwards.
     pub(crate) recorded: Option<String>,
@@ -25,18 +27,21 @@ impl RollbackEvidence {
         incarnation: Incarnation,
         record: u64,
     ) -> Result<Self, FatalNodeError> {
+        let position = DiskHistoryPosition { starts: load_start_count(disk).await?, record };
         Ok(Self {
             incarnation,
-            position: DiskHistoryPosition { starts: load_start_count(disk).await?, record },
+            position,
+            history: StartHistory::load(disk, position).await?,
             witness: PeerDiskWitness::load(disk).await?,
             recorded: DiskRollbackRecord::load(disk, incarnation).await?.map(|rollback| rollback.to_string()),
         })
     }
 
-    /// Describes the rollback if `other`, the disk of node `by`, knew this one at a later position.
+    /// Describes the rollback if `other`, the disk of node `by`, knew this one at a position that it never had.
     pub(crate) fn disproved_by(&self, by: NodeId, other: &Self) -> Option<String> {
-        let (here, known) = (self.position, other.witness.known_position(self.incarnation)?);
-        here.is_behind(known).then(|| DiskRollbackRecord { by, at: String::new(), known, here }.to_string())
+        let known = other.witness.known_position(self.incarnation)?;
+        let here = self.history.find_rollback(self.position, known)?;
+        Some(DiskRollbackRecord { by, at: String::new(), known, here }.to_string())
     }
 }
 
@@ -63,6 +68,8 @@ mod tests {
             assert_eq!(evidence.disproved_by(by, &witness).is_some(), is_behind);
             assert_eq!(evidence.recorded, None);
         }
+        StartHistory::default().with_start(here).save(&own).await.unwrap();
+        assert!(RollbackEvidence::load(&own, disk, 99).await.unwrap().disproved_by(by, &witness).is_some());
         DiskRollbackRecord { by, at: String::new(), known, here }.save(&own, disk).await.unwrap();
         assert!(RollbackEvidence::load(&own, disk, 99).await.unwrap().recorded.is_some());
     }

@@ -1,12 +1,12 @@
 //! A disk's position, which distinguishes it from an older copy of itself.
 //!
-//! A disk counts the starts in which it participated in its groups, and its log numbers the records. Both only increase,
+//! A disk numbers the starts in which it participated in its groups, and its log numbers the records. Both only increase,
 //! even across crashes, and a node reports neither before it is durable. So a disk that is behind a position it reported was
 //! restored from a copy, and has lost everything written after that copy.
 //!
 //! ```text
 //! cell "position", version 1   starts u64
-//! question                     version u8 (1) · incarnation u128 · position
+//! question                     version u8 (1) · incarnation u128 · position          zeros only ask
 //! answer                       version u8 (1) · position          as it was known before, zeros where it was not
 //! position                     starts u64 · record u64
 //! ```
@@ -28,7 +28,7 @@ const VERSION: u8 = 1;
 /// See the [module](self).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiskHistoryPosition {
-    /// The starts in which the disk has taken part in its groups.
+    /// The [number](super::start_history) of the last start in which the disk has taken part in its groups.
     pub(crate) starts: u64,
     /// The last record of its log that is durable.
     pub(crate) record: u64,

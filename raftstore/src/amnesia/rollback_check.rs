@@ -21,13 +21,17 @@
 //! If a replica was already active on a disk that is behind, the node stops and records the reason on disk: see
 //! [`crate::amnesia::disk_rollback`].
 //!
+//! Copies that form a majority confirm each other, and may outgrow what an absent peer knows. So a node keeps its
+//! [starts](crate::amnesia::start_history), and asks each peer before it reports to it, which would overwrite the evidence.
+//!
 //! Must never mistake a crash for a rollback: only durable positions are reported.
 
 use crate::amnesia::disk_rollback::DiskRollbackRecord;
 use crate::amnesia::position::{
     DiskHistoryPosition, decode_disk_position_report, decode_position_reply, encode_position_report,
-    encode_reply, load_start_count, save_start_count,
+    encode_reply, load_start_count,
 };
+use crate::amnesia::start_history::StartHistory;
 use crate::amnesia::witness::PeerDiskWitness;
 use crate::disk::Disk;
 use crate::error::FatalNodeError;
@@ -47,7 +51,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long to wait for the remaining nodes once a majority has replied, so that all nodes that start together can reply.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -137,6 +141,8 @@ pub(crate) struct DiskRollbackDetector {
     storage: NodeStorage,
     /// The disk's position when this process started: nothing higher was reported before.
     initial_position: DiskHistoryPosition,
+    /// Ends with this start, counted or not.
+    history: StartHistory,
     transport: Arc<PeerTransport>,
     state: watch::Sender<RollbackCheckState>,
     /// Held while the start is counted.
@@ -159,6 +165,7 @@ impl DiskRollbackDetector {
         }
         let found =
             DiskHistoryPosition { starts: load_start_count(disk).await?, record: storage.durable_sequence() };
+        let history = StartHistory::load(disk, found).await?.with_start(found);
         let state = RollbackCheckState {
             starts: found.starts,
             awaits_stragglers: true,
@@ -171,6 +178,7 @@ impl DiskRollbackDetector {
             disk: disk.clone(),
             storage: storage.clone(),
             initial_position: found,
+            history,
             transport: transport.clone(),
             state: watch::Sender::new(state),
             counting: tokio::sync::Mutex::default(),
@@ -219,6 +227,33 @@ impl DiskRollbackDetector {
             !is_behind && !is_vouched && state.unverified_peers.insert(node, at.to_owned()).is_none()
         });
         is_vouched
+    }
+
+    /// Holds back the reply to a voter's `question` until that voter has confirmed this disk, if a replica is active here. Once
+    /// confirmed, an intact voter would let a rolled-back leader overwrite its log. The wait is short, for links that work one way.
+    pub(crate) async fn check_may_confirm(
+        &self,
+        voter: NodeId,
+        question: Bytes,
+        replicas: &ReplicaRegistry,
+    ) -> Result<(), CallRejection> {
+        // A mere query activates no replica, and two nodes must not wait for each other.
+        let is_query = decode_disk_position_report(question).is_ok_and(|(_, position)| position.starts == 0);
+        if is_query || !self.state.borrow().takes_part {
+            return Ok(());
+        }
+        let has_answered =
+            |state: &RollbackCheckState| state.rollback.is_some() || state.reported.contains_key(&voter);
+        let mut state = self.state.subscribe();
+        let is_answered = has_answered(&state.borrow());
+        if !is_answered
+            && self.nodes_relying_on_disk(replicas).contains_key(&voter)
+            && timeout(REPLY_TIMEOUT / 2, state.wait_for(has_answered)).await.is_err()
+        {
+            tracing::debug!(%voter, "confirms a peer that has not confirmed this disk");
+        }
+        let rollback = self.state.borrow().rollback.clone();
+        rollback.map_or(Ok(()), |rollback| Err(CallRejection::Unavailable(rollback.to_string())))
     }
 
     /// A readable reason why local replicas are silent; `None` if they are not, or wait only for their own groups.
@@ -274,18 +309,14 @@ impl DiskRollbackDetector {
 
     async fn increment_start_count(&self) {
         let _counting = self.counting.lock().await;
-        let starts = {
-            let state = self.state.borrow();
-            if state.is_counted {
-                return;
-            }
-            state.starts + 1
-        };
+        if self.state.borrow().is_counted {
+            return;
+        }
         loop {
             // Completes even if the caller is cancelled: on a slow disk no caller would ever wait long enough.
-            let (disk, state) = (self.disk.clone(), self.state.clone());
+            let (disk, state, history) = (self.disk.clone(), self.state.clone(), self.history.clone());
             let saving = common::task::spawn(async move {
-                save_start_count(&disk, starts).await?;
+                let starts = history.save(&disk).await?;
                 state.send_modify(|state| (state.starts, state.is_counted) = (starts, true));
                 Ok::<_, FatalNodeError>(())
             });
@@ -312,44 +343,44 @@ impl DiskRollbackDetector {
         let mut asking = FuturesUnordered::new();
         let mut starts = None;
         loop {
-            let (is_patient, takes_part, now) = {
+            let (is_patient, takes_part, may_report, now) = {
                 let state = state.borrow_and_update();
                 if starts != Some(state.starts) {
                     // Every node must learn of a new start.
                     starts = Some(state.starts);
                     turns.values_mut().for_each(|turn| turn.next = None);
                 }
-                (state.awaits_stragglers, state.takes_part, Instant::now())
+                let may_report = state.is_counted && state.rollback.is_none();
+                (state.awaits_stragglers, state.takes_part, may_report, Instant::now())
             };
-            let position = DiskHistoryPosition {
-                starts: starts.unwrap_or_default(),
-                record: self.storage.durable_sequence(),
-            };
+            let position = starts
+                .filter(|_| may_report)
+                .map(|starts| DiskHistoryPosition { starts, record: self.storage.durable_sequence() });
             let listeners = self.nodes_relying_on_disk(&replicas);
             let is_searching = !listeners.is_empty() && (is_patient || !takes_part);
             for (node, address) in listeners {
                 let turn = turns.entry(node).or_default();
-                if turn.is_report_due(position, now) {
-                    turn.on_request_sent(position, self.initial_position);
-                    asking.push(self.clone().report_position(node, address, position));
+                if turn.is_report_due(position.unwrap_or(self.initial_position), now) {
+                    turn.is_in_flight = true;
+                    asking.push(self.clone().report_position(
+                        node,
+                        address,
+                        position.filter(|_| turn.has_answered),
+                    ));
                 }
             }
             tokio::select! {
                 biased;
-                Some((node, reported_position, answer, was_sent)) = asking.next() => {
+                Some((node, reported_position, answer)) = asking.next() => {
                     let turn = turns.entry(node).or_default();
                     // A start counted since the request was sent must be reported without delay.
                     let is_stale = starts != Some(reported_position.starts);
                     turn.on_request_finished(reported_position, answer.is_some(), is_stale, Instant::now());
-                    if !was_sent {
-                        turn.on_request_undelivered();
-                    }
-                    let latest = turn.latest;
                     self.state.send_if_modified(|state| {
                         state.unverified_peers.remove(&node);
                         false
                     });
-                    if let Some(forgotten) = answer.and_then(|known| self.check_known_position(node, reported_position, latest, known)) {
+                    if let Some(forgotten) = answer.and_then(|known| self.check_known_position(node, reported_position, known)) {
                         self.stop_on_rollback(forgotten).await;
                     }
                 }
@@ -391,20 +422,19 @@ impl DiskRollbackDetector {
         listeners
     }
 
-    /// Reports the disk's position to a node; returns the position it knew before, if it replies, and whether the report may
-    /// have reached it.
+    /// Reports `position` to a node, or only asks it. Returns the highest position that it may have known before, and the one
+    /// that it knew, if it replies.
     async fn report_position(
         self: Arc<Self>,
         node: NodeId,
         address: String,
-        position: DiskHistoryPosition,
-    ) -> (NodeId, DiskHistoryPosition, Option<DiskHistoryPosition>, bool) {
-        let question = encode_position_report(self.incarnation, position);
+        position: Option<DiskHistoryPosition>,
+    ) -> (NodeId, DiskHistoryPosition, Option<DiskHistoryPosition>) {
+        let question = encode_position_report(self.incarnation, position.unwrap_or_default());
         let answer = self
             .transport
             .call_peer_service(node, &address, services::POSITION, question, REPLY_TIMEOUT)
             .await;
-        let was_sent = !matches!(answer, Err(CallError::NotDelivered(_)));
         let known = match answer {
             Ok(answer) => decode_position_reply(answer)
                 .inspect_err(|error| tracing::warn!(%node, %error, "peer sent a malformed disk position"))
@@ -416,25 +446,24 @@ impl DiskRollbackDetector {
                 None
             }
         };
-        (node, position, known, was_sent)
+        (node, position.unwrap_or(self.initial_position), known)
     }
 
-    /// Checks the position that `by` knew, which is at most `latest` if this is the same disk. Returns the rollback if a
+    /// Checks the position that `by` knew, which is at most `reported` if this is the same disk. Returns the rollback if a
     /// replica was active before it was detected.
     fn check_known_position(
         &self,
         by: NodeId,
         reported: DiskHistoryPosition,
-        latest: DiskHistoryPosition,
         known: DiskHistoryPosition,
     ) -> Option<DiskRollbackRecord> {
-        if !latest.is_behind(known) {
+        let Some(here) = self.history.find_rollback(reported, known) else {
             self.state.send_if_modified(|state| {
                 state.reported.insert(by, reported.starts) != Some(reported.starts)
             });
             return None;
-        }
-        let forgotten = DiskRollbackRecord { by, at: self.transport.peer_address(by), known, here: latest };
+        };
+        let forgotten = DiskRollbackRecord { by, at: self.transport.peer_address(by), known, here };
         let mut has_spoken = false;
         let is_news = self.state.send_if_modified(|state| {
             let is_news = state.rollback.is_none();
@@ -466,27 +495,9 @@ struct OutgoingPositionReportState {
     /// When the next report is due; `None` means at once.
     next: Option<Instant>,
     has_answered: bool,
-    /// The last position that may have arrived.
-    tried: Option<DiskHistoryPosition>,
-    /// The highest position of this disk that the peer can have known before the current report.
-    latest: DiskHistoryPosition,
 }
 
 impl OutgoingPositionReportState {
-    /// Records that `position` is being sent by a process that started at `found`.
-    fn on_request_sent(&mut self, position: DiskHistoryPosition, found: DiskHistoryPosition) {
-        self.is_in_flight = true;
-        // Writes since startup prove nothing before the first reply: a replica alone in its group writes without one. After
-        // that reply, this process is the one the peer knows.
-        self.latest = if self.has_answered { position } else { self.tried.unwrap_or(found) };
-        self.tried = Some(position);
-    }
-
-    /// Records that the last report never left this node. Otherwise a rolled-back majority could outgrow what an absent peer knows.
-    fn on_request_undelivered(&mut self) {
-        self.tried = Some(self.latest);
-    }
-
     /// Records that a report was acknowledged or got no reply.
     fn on_request_finished(
         &mut self,
@@ -608,36 +619,5 @@ mod tests {
         assert!(!turn.is_report_due(counted, now + REPORT_INTERVAL) && turn.reported == Some(counted));
         turn.on_request_finished(counted, false, false, now);
         assert!(!turn.is_report_due(before, now) && turn.is_report_due(before, now + RETRY_INTERVAL));
-    }
-
-    /// A peer that was down detects a copy, however much that has written meanwhile.
-    #[test]
-    fn an_absent_witness_is_not_outgrown() {
-        let [found, known] = [9, 20].map(|record| DiskHistoryPosition { starts: 1, record });
-        let mut turn = OutgoingPositionReportState::default();
-        for record in [30, 40, 50] {
-            turn.on_request_sent(DiskHistoryPosition { starts: 2, record }, found);
-            assert!(turn.latest.is_behind(known));
-            turn.on_request_undelivered();
-        }
-    }
-
-    /// The first reply detects a copy even if it has written more than it lost; positions that this process reported never
-    /// count as a rollback.
-    #[test]
-    fn what_was_written_since_proves_nothing() {
-        let (found, known) =
-            (DiskHistoryPosition { starts: 1, record: 9 }, DiskHistoryPosition { starts: 1, record: 20 });
-        let [written, more] = [30, 40].map(|record| DiskHistoryPosition { starts: 2, record });
-        let now = Instant::now();
-        let mut turn = OutgoingPositionReportState::default();
-        turn.on_request_sent(written, found);
-        assert!(turn.latest.is_behind(known));
-        turn.on_request_finished(written, false, false, now);
-        turn.on_request_sent(more, found);
-        assert!(!turn.latest.is_behind(written), "the question may have arrived, and the answer not");
-        turn.on_request_finished(more, true, false, now);
-        turn.on_request_sent(more, found);
-        assert!(!turn.latest.is_behind(more));
     }
 }

@@ -1,7 +1,7 @@
 //! Routes what other nodes send: frames to the replica they are addressed to, requests to their service.
 
 use crate::amnesia::formation::IncarnationAndInitialMembers;
-use crate::amnesia::rollback_check;
+use crate::amnesia::rollback_check::{self, DiskRollbackDetector};
 use crate::amnesia::witness::PeerDiskWitness;
 use crate::capacity::peer_shortages::PeerShortages;
 use crate::codec::take_u64;
@@ -34,6 +34,7 @@ pub(super) struct InboundDispatcher {
     pub(super) refusing: Arc<PeerShortages>,
     /// The disk positions that peers have reported.
     pub(super) witness: Arc<PeerDiskWitness>,
+    continuity: Arc<DiskRollbackDetector>,
     pub(super) crash_monitor: LeaderCrashMonitor,
     transport: Arc<PeerTransport>,
     /// The services of the host's user.
@@ -45,6 +46,7 @@ impl InboundDispatcher {
     pub(super) fn new(
         formation: IncarnationAndInitialMembers,
         witness: PeerDiskWitness,
+        continuity: Arc<DiskRollbackDetector>,
         transport: Arc<PeerTransport>,
     ) -> Arc<Self> {
         let replicas = Arc::<ReplicaRegistry>::default();
@@ -57,6 +59,7 @@ impl InboundDispatcher {
             successors: RwLock::default(),
             refusing: Arc::default(),
             witness: Arc::new(witness),
+            continuity,
             services: OnceLock::new(),
         })
     }
@@ -157,14 +160,18 @@ impl InboundDispatcher {
         from: NodeId,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
-        let witness = self.witness.clone();
+        let (witness, question) = (self.witness.clone(), body.clone());
+        let (continuity, replicas) = (self.continuity.clone(), self.replicas.clone());
         // Continues if the requester cancels, so that its next request finds the write done.
         let served =
             common::task::spawn(
                 async move { rollback_check::handle_position_report(&witness, from, body).await },
             );
-        async move { served.await.unwrap_or_else(|error| Err(CallRejection::Unavailable(error.to_string()))) }
-            .boxed()
+        async move {
+            let reply = served.await.map_err(|error| CallRejection::Unavailable(error.to_string()))?;
+            continuity.check_may_confirm(from, question, &replicas).await.and(reply)
+        }
+        .boxed()
     }
 }
 

@@ -146,6 +146,40 @@ async fn a_leader_that_is_put_back_is_known() {
     cluster.end().await;
 }
 
+/// Two copies that have started more often and written more than their originals are still known to the third node, whose log
+/// they leave alone.
+#[tokio::test(start_paused = true)]
+async fn a_majority_does_not_outgrow_its_witness() {
+    for restarts in [0, 1] {
+        let (mut cluster, _) = Cluster::with_leader(Settings::new(3, 2525)).await;
+        sleep(2 * SECOND).await;
+        let copies = [1, 2].map(|node| (node, cluster.rack.disk(node).duplicate().crash(1)));
+        for _ in 0..restarts {
+            cluster.kill_all();
+            cluster.boot_all().await;
+        }
+        cluster.write_all().await;
+        sleep(REMEMBERED).await;
+        let intact = cluster.status(3).last_index;
+        cluster.kill_all();
+        copies.into_iter().for_each(|(node, copy)| cluster.rack.replace_disk(node, copy));
+        for _ in 0..12 {
+            cluster.kill_all();
+            cluster.boot(1).await.unwrap();
+            cluster.boot(2).await.unwrap();
+            sleep(AGREEMENT).await;
+        }
+        assert!(cluster.status(1).last_index > intact, "each election adds an entry");
+        cluster.boot(3).await.unwrap();
+        for node in [1, 2] {
+            doubts(&cluster, node, "older copy").await;
+        }
+        sleep(ELECTION).await;
+        assert_eq!(cluster.status(3).last_index, intact);
+        cluster.end().await;
+    }
+}
+
 /// No crash makes a disk an older copy of itself, whenever it comes: in the midst of writes, or at whichever sync of a
 /// start.
 #[tokio::test(start_paused = true)]
