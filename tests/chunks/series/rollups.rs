@@ -254,7 +254,7 @@ async fn a_small_node_answers_over_many_days_of_minutes() {
 /// A cluster whose nodes may be of the previous release must not be given rollups with details by a restore.
 #[tokio::test(start_paused = true)]
 async fn a_restore_needs_the_level_of_its_rollups() {
-    for level in [FormatLevel::CHUNKS, FormatLevel::LATEST] {
+    for level in [FormatLevel::CHUNKS, FormatLevel::CLUSTER_SETTINGS] {
         let data = RollupComparison::new(1, level).await;
         data.wait_for_width(MINUTE_MS).await;
         let mut plan = SeriesStore::data_kind().restore_plan().unwrap();

@@ -1,7 +1,7 @@
 //! A store in the lifecycle of stored data: each manifest owns the blob of its segment, from its commit to its removal.
 
 use crate::keys::{SPACE, StoreKeys};
-use crate::restore::StoreRestorePlan;
+use crate::restore::{LevelReader, StoreRestorePlan};
 use crate::segment::Segment;
 use crate::snapshot::skip_lost_sequences;
 use crate::store::SegmentStore;
@@ -22,7 +22,8 @@ pub struct SegmentData {
     root: String,
     manifest_prefix: String,
     describe_summary: SummaryDescriber,
-    summary_level: fn(&[u8]) -> FormatLevel,
+    summary_level: LevelReader,
+    entry_level: Option<LevelReader>,
     spaces: Vec<DataSpace>,
 }
 
@@ -38,6 +39,7 @@ impl SegmentData {
             root: keys.root,
             describe_summary,
             summary_level,
+            entry_level: None,
             spaces,
         }
     }
@@ -46,6 +48,12 @@ impl SegmentData {
     #[must_use]
     pub fn with_summary_level(self, summary_level: fn(&[u8]) -> FormatLevel) -> Self {
         Self { summary_level, ..self }
+    }
+
+    /// Sets how the payloads of a journal entry show the level that a cluster needs to restore it.
+    #[must_use]
+    pub fn with_entry_level(self, entry_level: fn(&[u8]) -> FormatLevel) -> Self {
+        Self { entry_level: Some(entry_level), ..self }
     }
 
     /// Adds a space that the store's service keeps other keys in.
@@ -93,7 +101,7 @@ impl DataKind for SegmentData {
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
-        Some(Box::new(StoreRestorePlan::new(self.name, self.summary_level)))
+        Some(Box::new(StoreRestorePlan::new(self.name, self.summary_level, self.entry_level)))
     }
 
     /// A manifest never changes, so it is unchanged as long as it exists.

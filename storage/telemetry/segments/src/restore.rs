@@ -228,15 +228,31 @@ impl StoreBackup {
     }
 }
 
+/// Finds the format level that stored bytes need.
+pub(crate) type LevelReader = fn(&[u8]) -> FormatLevel;
+
 /// Restores one store, unless that would repeat data of the cluster.
 pub(crate) struct StoreRestorePlan {
     backup: StoreBackup,
-    summary_level: fn(&[u8]) -> FormatLevel,
+    summary_level: LevelReader,
+    entry_level: Option<LevelReader>,
 }
 
 impl StoreRestorePlan {
-    pub(crate) fn new(name: &'static str, summary_level: fn(&[u8]) -> FormatLevel) -> Self {
-        Self { backup: StoreBackup::new(name), summary_level }
+    pub(crate) fn new(
+        name: &'static str,
+        summary_level: LevelReader,
+        entry_level: Option<LevelReader>,
+    ) -> Self {
+        Self { backup: StoreBackup::new(name), summary_level, entry_level }
+    }
+
+    fn journal_level(&self) -> Option<FormatLevel> {
+        let (entry_level, entries) = (self.entry_level?, self.backup.unsealed_entries().ok()?);
+        let payloads = entries
+            .into_iter()
+            .filter_map(|value| JournalEntry::decode(b"journal", value).ok()?.decompress().ok());
+        payloads.map(|payloads| entry_level(&payloads)).max()
     }
 }
 
@@ -259,7 +275,8 @@ impl RestorePlan for StoreRestorePlan {
     fn format_level(&self) -> FormatLevel {
         let manifests = self.backup.records_with_prefix(self.backup.keys.segments());
         let segments = manifests.filter_map(|(key, value)| Segment::decode(key, value).ok());
-        segments.map(|segment| (self.summary_level)(&segment.summary)).max().unwrap_or(FormatLevel::FIRST)
+        let levels = segments.map(|segment| (self.summary_level)(&segment.summary));
+        levels.chain(self.journal_level()).max().unwrap_or(FormatLevel::FIRST)
     }
 
     fn prepare<'a>(&'a mut self, client: &'a Client) -> BoxFuture<'a, Result<RestorePreview, Error>> {

@@ -1,6 +1,6 @@
 //! The interface of the store.
 
-use crate::batch::{PayloadEncoder, SampleBatch, check_key};
+use crate::batch::{PayloadEncoder, SampleBatch, check_key, required_level};
 use crate::block::{BlockFormat, BlockSummary};
 use crate::compaction::compact;
 use crate::config::SeriesStoreConfig;
@@ -106,6 +106,7 @@ impl SeriesStore {
             Ok(BlockSummary { format: BlockFormat::DetailedRollups, .. }) => FormatLevel::CLUSTER_SETTINGS,
             Ok(BlockSummary { format: BlockFormat::AddOnlySamples, .. }) => FormatLevel::ADD_ONLY_SAMPLES,
         })
+        .with_entry_level(required_level)
     }
 
     /// Replaces the limits.
