@@ -71,6 +71,7 @@ pub(crate) use kinds::{
 };
 use kvserver::RecoveryKey;
 use kvserver::service::SpaceJson;
+pub(crate) use last_write::{fetch_last_write_ms, format_write_time};
 pub(crate) use manifest::StoredBackup;
 use manifest::{BackupFileContents, BackupManifest};
 use merge::EntryMerger;

@@ -79,7 +79,7 @@ pub(crate) async fn run(admin: &AdminConnectionArgs, args: GiveUpArgs) -> Result
         LostShards::new(groups.values().flat_map(|lost| lost.shards.iter()).collect(), shard_count);
     let (mut rules, mut text) = (source.find_rules(&previewed).await?, String::new());
     for (group, lost) in &groups {
-        text.push_str(&preview::describe(&map, *group, lost, &source).await?);
+        text.push_str(&preview::describe(&client, &map, *group, lost, &source).await?);
     }
     text.push_str(&rules.describe(pauses.is_supported));
     let others =

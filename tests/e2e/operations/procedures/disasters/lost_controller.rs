@@ -128,6 +128,12 @@ async fn a_group_is_lost_with_the_controller() {
 
     let runbook = Runbook::open(TITLE);
     runbook.run(&installation, REBUILD, &[]).await;
+    let preview = installation.try_command(&["group", "give-up", "g1", "--from", &complete]).await;
+    assert!(
+        preview.code() == Some(2) && preview.all_text().contains("has a NEWER replica"),
+        "{}",
+        preview.all_text()
+    );
     runbook
         .run(&installation, "flotilla group give-up g1 --from monday --yes", &[("monday", &complete)])
         .await;
