@@ -9,10 +9,12 @@ TLS and failures it starts a node of its own.
 import json
 import os
 import random
+import signal
 import socket
 import subprocess
 import sys
 import threading
+from concurrent.futures import Future
 from contextlib import suppress
 
 import redis
@@ -190,13 +192,16 @@ def check_tls_and_failures(binary, program):
         cluster.wait_until("both sides listen", lambda: is_listening(source_port) and is_listening(target_port))
         source = redis.Redis("127.0.0.1", source_port, ssl=True, ssl_ca_certs=authority)
         target = redis.Redis("127.0.0.1", target_port, password=cluster.token_file.read_text().strip())
+        both_flags = ("--source-ca-file", "--ca-file")
 
-        def run_import(pattern, ports=(source_port, target_port), trusted=("--source-ca-file", "--ca-file"), status=0):
+        def import_command(pattern, ports, trusted):
             urls = [f"rediss://127.0.0.1:{port}" for port in ports]
             command = [binary, "redis", "import", urls[0], "--to", urls[1], "--replace", "--match", pattern]
             command += ["--token-file", cluster.token_file, "--timeout", f"{TIMEOUT_S}s"]
-            command += [word for flag in trusted for word in (flag, authority)]
-            ran = subprocess.run(command, capture_output=True, text=True, check=False)
+            return command + [word for flag in trusted for word in (flag, authority)]
+
+        def run_import(pattern, ports=(source_port, target_port), trusted=both_flags, status=0):
+            ran = subprocess.run(import_command(pattern, ports, trusted), capture_output=True, text=True, check=False)
             assert ran.returncode == status, ran
             return ran
 
@@ -217,6 +222,15 @@ def check_tls_and_failures(binary, program):
             run_import(pattern, (source_port, relay(target_port, 400_000, cluster.nodes[1].restart)))
             assert cluster.nodes[1].pid != first_pid
             assert_copied(pattern)
+
+        # The command dies within the last bytes that it writes of a value that is too large for RESTORE.
+        source.rpush("long", *(random.randbytes(1 << 20) for _ in range(17)))
+        target.set("long", "old")
+        names, killed = set(target.keys()), Future()
+        port = relay(target_port, 17 << 20, lambda: killed.result().kill())
+        killed.set_result(subprocess.Popen(import_command("long", (source_port, port), both_flags)))
+        assert killed.result().wait() == -signal.SIGKILL
+        assert (target.get("long"), set(target.keys())) == (b"old", names)
 
         plain = [
             binary,

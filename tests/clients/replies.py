@@ -87,6 +87,8 @@ def main(port, redis_server):
     commands = [command.split() for line in lines for command in line.split(" ; ")]
     # QUIT would end the connection, and FLUSHALL the other tests. A Redis that holds data has no SENTINEL.
     covered = {words[words[0] in COMPARISONS].lower() for words in commands} | {"quit", "flushall", "sentinel"}
+    # Only flotilla has it; redis_migration.py covers it.
+    covered.add("stagekey")
     # Redis 7.0 lacks the commands for the expiry of hash fields, whose replies are recorded from Valkey.
     recorded = (Path(__file__).resolve().parents[1] / "e2e/redis/redis_events.txt").read_text(encoding="utf-8")
     covered |= {line.split()[0] for line in recorded.splitlines() if " fields " in line}

@@ -72,9 +72,7 @@ pub(crate) fn run(args: &RedisImportArgs) -> Result<(), Failure> {
         }
     }
     copy_all(args, databases, &mut source, &mut target).map_err(|failure| {
-        Failure::Failed(format!(
-            "{failure}; the import is incomplete, and so may be its last key: repeat it with --replace"
-        ))
+        Failure::Failed(format!("{failure}; the import is incomplete: repeat it with --replace"))
     })?;
     let has_changed = source.describe()?.write_marker != before.write_marker;
     if has_changed {

@@ -57,10 +57,6 @@ pub(super) fn to_text(reply: &Reply) -> RedisResult<String> {
     Ok(String::from_utf8_lossy(&to_bytes(reply)?).into_owned())
 }
 
-pub(super) fn to_count(reply: &Reply) -> RedisResult<usize> {
-    to_text(reply)?.parse().or(Err(UNEXPECTED))
-}
-
 pub(super) fn map_field<'a>(map: &'a Reply, name: &str) -> RedisResult<&'a Reply> {
     let mut pairs = as_array(map)?.as_chunks().0.iter();
     pairs.find_map(|[key, value]| (to_bytes(key).ok()? == name).then_some(value)).ok_or(UNEXPECTED)

@@ -35,11 +35,6 @@ pub(super) struct DumpedKey {
 }
 
 impl DumpedKey {
-    /// The same value under another name, with another TTL.
-    pub(super) fn copy_as(&self, name: Bytes, ttl: Duration) -> Self {
-        Self { name, payload: self.payload.clone(), ttl: Some(ttl), requested_at: Instant::now() }
-    }
-
     /// Never 0, which to `RESTORE` means no TTL.
     pub(super) fn remaining_ms(&self) -> Option<u64> {
         Some(self.ttl?.saturating_sub(self.requested_at.elapsed()).as_millis().max(1) as u64)

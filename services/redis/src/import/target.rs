@@ -3,14 +3,13 @@
 
 use super::connection::{RedisConnection, RedisServer};
 use super::error::{RedisError, RedisResult};
-use super::resp::{check_reply, encode_command, map_field, to_count, to_text};
+use super::resp::{check_reply, encode_command, map_field, to_bytes, to_text};
 use super::source::{DumpedKey, list_libraries};
 use crate::request::MESSAGE_BYTES_DEFAULT;
 use bytes::Bytes;
 use service_cli::Failure;
 use service_cli::output::write_stderr;
 use service_keyspace::{CommandError, Reply, VALUE_BYTES_MAX, dump_to_commands};
-use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -19,9 +18,6 @@ const PIPELINE_COMMANDS: usize = 256;
 
 /// A larger payload is decoded here and written in steps, so that its size does not depend on a node's memory for requests.
 const RESTORE_BYTES_MAX: usize = 64 << 10;
-
-/// The least TTL of a key while it is written in steps, in ms. If it expired among them, the later ones would create it anew.
-const STEP_TTL_MS_MIN: u64 = 3_600_000;
 
 /// A node closes the connection for a much longer command, which would look like an outage.
 const COMMAND_BYTES_MAX: usize = VALUE_BYTES_MAX + MESSAGE_BYTES_DEFAULT / 2;
@@ -83,46 +79,17 @@ impl ImportTarget {
             return Ok(());
         }
         let batch = std::mem::take(&mut self.batch);
-        let refusals = self.restore(&batch)?;
-        batch.iter().zip(refusals).try_for_each(|(key, refusal)| self.count_key(key, refusal))
-    }
-
-    /// Replaces each key atomically. Returns why each was refused, if it was.
-    fn restore(&mut self, keys: &[DumpedKey]) -> Result<Vec<Option<String>>, Failure> {
         let restore = |key: &DumpedKey| {
             let ttl_ms = key.remaining_ms().unwrap_or(0).to_string();
             encode_command(&[b"RESTORE", &key.name, ttl_ms.as_bytes(), &key.payload, b"REPLACE"])
         };
-        self.retry(|connection| run_pipeline(connection, &Vec::from_iter(keys.iter().map(restore))))
+        let refusals =
+            self.retry(|connection| run_pipeline(connection, &Vec::from_iter(batch.iter().map(restore))))?;
+        batch.iter().zip(refusals).try_for_each(|(key, refusal)| self.count_key(key, refusal))
     }
 
     /// Returns why the key was refused, if it was.
     fn write_large(&mut self, key: &DumpedKey) -> Result<Option<String>, Failure> {
-        if self.retry(|connection| to_count(&connection.query(&[b"EXISTS", &key.name])?))? == 0 {
-            return self.write_in_steps(key, is_transient);
-        }
-        if key.payload.len() <= VALUE_BYTES_MAX
-            && self.restore(std::slice::from_ref(key))?.iter().all(Option::is_none)
-        {
-            return Ok(None);
-        }
-        // The value may only be too large for one command, and then also for `RENAME`. A trial shows whether its steps succeed.
-        let name = format!("flotilla-import:{:016x}", rand::random::<u64>());
-        let trial = key.copy_as(name.into(), Duration::from_millis(STEP_TTL_MS_MIN));
-        if let Some(refusal) = self.write_in_steps(&trial, is_transient)? {
-            return Ok(Some(refusal));
-        }
-        self.retry(|connection| connection.execute(&[b"DEL", &trial.name]))?;
-        // There is room again once the cluster has freed the trial's items.
-        self.write_in_steps(key, |error| is_transient(error) || is_full(error))
-    }
-
-    /// Deletes the key and builds it anew. If that is refused, it leaves no key and returns why.
-    fn write_in_steps(
-        &mut self,
-        key: &DumpedKey,
-        is_retried: fn(&RedisError) -> bool,
-    ) -> Result<Option<String>, Failure> {
         let commands = match dump_to_commands(&key.name, &key.payload) {
             Ok(commands) => commands,
             Err(CommandError::Rejected(why) | CommandError::LimitExceeded(why)) => {
@@ -133,13 +100,26 @@ impl ImportTarget {
         if commands.iter().any(|words| words.iter().map(Bytes::len).sum::<usize>() > COMMAND_BYTES_MAX) {
             return Ok(Some("it has a value above 16 MiB".into()));
         }
-        self.retry_if(is_retried, |connection| {
-            connection.execute(&[b"DEL", &key.name])?;
-            let rebuilt = rebuild_key(connection, key, &commands);
-            if rebuilt.as_ref().map_or_else(is_full, Option::is_some) {
-                connection.execute(&[b"DEL", &key.name])?;
+        if let [name, _, string] = &commands[0][..]
+            && name == "SET"
+        {
+            return self.retry(|connection| {
+                to_refusal(match key.remaining_ms().map(|ms| ms.to_string()) {
+                    Some(ttl_ms) => {
+                        connection.execute(&[b"SET", &key.name, string, b"PX", ttl_ms.as_bytes()])
+                    }
+                    None => connection.execute(&[b"SET", &key.name, string]),
+                })
+            });
+        }
+        let mut staged = StagedCollection { key, id: None };
+        self.retry(|connection| {
+            staged.abort(connection)?;
+            let written = staged.write(connection, &commands);
+            if written.as_ref().map_or_else(is_full, Option::is_some) {
+                staged.abort(connection)?;
             }
-            rebuilt
+            written
         })
     }
 
@@ -170,17 +150,12 @@ impl ImportTarget {
     }
 
     /// Repeats `step` on a new connection while the cluster is unavailable.
-    fn retry<T>(&mut self, step: impl Fn(&mut RedisConnection) -> RedisResult<T>) -> Result<T, Failure> {
-        self.retry_if(is_transient, step)
-    }
-
-    fn retry_if<T>(
+    fn retry<T>(
         &mut self,
-        is_retried: fn(&RedisError) -> bool,
-        step: impl Fn(&mut RedisConnection) -> RedisResult<T>,
+        mut step: impl FnMut(&mut RedisConnection) -> RedisResult<T>,
     ) -> Result<T, Failure> {
         let (mut result, first_failure) = (step(&mut self.connection), Instant::now());
-        while result.as_ref().is_err_and(is_retried) && first_failure.elapsed() < self.timeout {
+        while result.as_ref().is_err_and(is_transient) && first_failure.elapsed() < self.timeout {
             tokio::runtime::Handle::current().block_on(tokio::time::sleep(RETRY_INTERVAL));
             result = self.server.connect(self.timeout).and_then(|connection| {
                 self.connection = connection;
@@ -192,48 +167,44 @@ impl ImportTarget {
     }
 }
 
-/// Returns why the key is incomplete, if it is. The first item gets a TTL, so that an interrupted import's key expires too.
-fn rebuild_key(
-    connection: &mut RedisConnection,
-    key: &DumpedKey,
-    commands: &[Vec<Bytes>],
-) -> RedisResult<Option<String>> {
-    let (first, rest) = commands.split_at(1);
-    for part in [first].into_iter().chain(rest.chunks(PIPELINE_COMMANDS)) {
-        let to_command =
-            |words: &Vec<Bytes>| encode_command(&Vec::from_iter(words.iter().map(|word| &word[..])));
-        let pipeline = Vec::from_iter(part.iter().map(to_command));
-        if let Some(refusal) = run_pipeline(connection, &pipeline)?.into_iter().flatten().next() {
-            return Ok(Some(refusal));
+/// A collection that is built with `STAGEKEY`, out of the clients' sight.
+struct StagedCollection<'a> {
+    key: &'a DumpedKey,
+    /// That of the last attempt.
+    id: Option<Bytes>,
+}
+
+impl StagedCollection<'_> {
+    /// Builds the value from its beginning, and gives it to the key. Returns why it was refused, if it was.
+    fn write(
+        &mut self,
+        connection: &mut RedisConnection,
+        commands: &[Vec<Bytes>],
+    ) -> RedisResult<Option<String>> {
+        let key = self.key;
+        let id = match connection.query(&[b"STAGEKEY", &key.name, b"BEGIN"]) {
+            Ok(id) => to_bytes(&id)?,
+            Err(error) => return to_refusal(Err(error)),
+        };
+        self.id = Some(id.clone());
+        for part in commands.chunks(PIPELINE_COMMANDS) {
+            let pipeline = Vec::from_iter(part.iter().map(|command| {
+                let apply: [&[u8]; 4] = [b"STAGEKEY", &key.name, b"APPLY", &id];
+                encode_command(&Vec::from_iter(apply.into_iter().chain(command.iter().map(|word| &word[..]))))
+            }));
+            if let Some(refusal) = run_pipeline(connection, &pipeline)?.into_iter().flatten().next() {
+                return Ok(Some(refusal));
+            }
         }
-        set_ttl(connection, key, STEP_TTL_MS_MIN)?;
+        let ttl_ms = key.remaining_ms().unwrap_or(0).to_string();
+        to_refusal(connection.execute(&[b"STAGEKEY", &key.name, b"COMMIT", &id, ttl_ms.as_bytes()]))
     }
-    if let Some((length_command, expected)) = expected_length(commands)
-        && !expected.contains(&to_count(&connection.query(&[length_command.as_bytes(), &key.name])?)?)
-    {
-        return Ok(Some("it was evicted or changed while it was written".into()));
+
+    /// Frees the room of the last attempt. A refusal means that its stage has ended already.
+    fn abort(&self, connection: &mut RedisConnection) -> RedisResult<()> {
+        let Some(id) = &self.id else { return Ok(()) };
+        to_refusal(connection.execute(&[b"STAGEKEY", &self.key.name, b"ABORT", id])).map(drop)
     }
-    set_ttl(connection, key, 0).map(|()| None)
-}
-
-/// Gives a key what is left of its TTL, if it has one, but at least `ms_min`.
-fn set_ttl(connection: &mut RedisConnection, key: &DumpedKey, ms_min: u64) -> RedisResult<()> {
-    let Some(ms) = key.remaining_ms() else { return Ok(()) };
-    connection.execute(&[b"PEXPIRE", &key.name, ms.max(ms_min).to_string().as_bytes()])
-}
-
-/// The command that counts the items which `commands` leave, and its possible replies. `None` for a string, which takes one step.
-fn expected_length(commands: &[Vec<Bytes>]) -> Option<(&'static str, RangeInclusive<usize>)> {
-    let named = |name: &'static str| commands.iter().filter(move |words| words[0] == name);
-    let arguments = |name| named(name).map(|words| words.len() - 2).sum::<usize>();
-    let (command, length) = match &commands[0][0][..] {
-        b"RPUSH" => ("LLEN", arguments("RPUSH")),
-        b"SADD" => ("SCARD", arguments("SADD")),
-        b"ZADD" => ("ZCARD", arguments("ZADD") / 2),
-        b"HSET" => ("HLEN", arguments("HSET") / 2),
-        _ => ("XLEN", str::from_utf8(named("XTRIM").next()?.last()?).ok()?.parse().ok()?),
-    };
-    Some((command, length - named("HPEXPIREAT").count()..=length))
 }
 
 /// Not a timeout: a node that only hangs would later run the commands that it holds, amid their repetition.
@@ -258,9 +229,13 @@ fn is_full(error: &RedisError) -> bool {
 fn run_pipeline(connection: &mut RedisConnection, commands: &[Vec<u8>]) -> RedisResult<Vec<Option<String>>> {
     connection.send(commands)?;
     let replies = commands.iter().map(|_| connection.receive()).collect::<RedisResult<Vec<_>>>()?;
-    let refusal = |reply| match check_reply(reply) {
+    replies.iter().map(check_reply).map(to_refusal).collect()
+}
+
+/// Why a command was refused, if the error is its own.
+fn to_refusal(result: RedisResult<()>) -> RedisResult<Option<String>> {
+    match result {
         Err(RedisError::Server { code, detail }) if code == "ERR" => Ok(Some(detail)),
         result => result.map(|()| None),
-    };
-    replies.iter().map(refusal).collect()
+    }
 }

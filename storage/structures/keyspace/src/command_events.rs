@@ -139,7 +139,7 @@ impl ExecutedCommand<'_> {
             "expire" | "pexpire" | "expireat" | "pexpireat" => EXPIRE,
             "getex" if has_deadline => EXPIRE,
             "getex" | "persist" => (Generic, "persist"),
-            "restore" => (Generic, "restore"),
+            "restore" | "stagekey" => (Generic, "restore"),
             "set" | "setex" | "psetex" | "setnx" | "getset" | "mset" | "msetnx" | "bitop" => (Text, "set"),
             "sort" => (List, "sortstore"),
             "sinterstore" | "sunionstore" | "sdiffstore" => (Set, self.name),

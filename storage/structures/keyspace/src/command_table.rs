@@ -4,7 +4,7 @@ use crate::error::CommandResult;
 use crate::view::TxnView;
 use crate::{
     bitfield, bitmaps, consumer_groups, dump, functions, geo, hash_expiry, hashes, hyperloglog, keys, lists,
-    memory, script, sets, sort, sorted_sets, stream_info, streams, strings, zset_ranges,
+    memory, script, sets, sort, sorted_sets, stage_key, stream_info, streams, strings, zset_ranges,
 };
 use bytes::Bytes;
 
@@ -190,6 +190,7 @@ pub static COMMANDS: &[CommandSpec] = &[
     command_spec("srandmember", -2, Reads, ONE, sets::srandmember),
     command_spec("srem", -3, Writes, ONE, sets::srem),
     command_spec("sscan", -3, Reads, ONE, sets::sscan),
+    command_spec("stagekey", -3, Writes, ONE, stage_key::stagekey),
     command_spec("strlen", 2, Reads, ONE, strings::strlen),
     command_spec("substr", 4, Reads, ONE, strings::getrange),
     command_spec("sunion", -2, Reads, ALL, sets::sunion),

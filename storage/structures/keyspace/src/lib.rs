@@ -96,6 +96,7 @@ mod settings;
 mod size;
 mod sort;
 mod sorted_sets;
+mod stage_key;
 mod store;
 mod stream_info;
 mod streams;

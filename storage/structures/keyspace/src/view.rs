@@ -15,6 +15,7 @@ mod field_expiry;
 mod item_ranges;
 mod lifecycle;
 mod overflow;
+mod staging;
 mod string_pages;
 
 pub(crate) use event_log::KeyChange;

@@ -14,7 +14,7 @@ use client::{ClusterTime, Code, Error, Transaction};
 use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long the sweep leaves the records to their commit, in ms.
+/// How long the sweep leaves the records to their commit, in ms. It must exceed the time that a staged value lasts.
 const COMMIT_TIME_MS_MAX: u64 = 3_600_000;
 
 /// What one attempt writes ahead.

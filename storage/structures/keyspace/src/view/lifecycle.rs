@@ -85,7 +85,7 @@ impl TxnView<'_> {
     }
 
     /// Newer ids sort first, and an older collection's leftovers cannot be mistaken for a new one's items.
-    fn new_collection_id(&self) -> u64 {
+    pub(super) fn new_collection_id(&self) -> u64 {
         u64::MAX - ((self.rough_time().latest_ms() << 20) | u64::from(rand::random::<u32>() >> 12))
     }
 
