@@ -84,7 +84,6 @@ use parts::{BackupPartReader, PartChecksum};
 pub(crate) use path::BackupPath;
 use raftstore::{SystemClock, WallClockSource};
 use retention::DatedBackupsFolder;
-pub(crate) use rollback::pauses_schedule;
 use rustix::process::{getpriority_process, setpriority_process};
 use serde_json::{Value, json};
 use service_cli::arguments::{parse_bytes, parse_timeout};

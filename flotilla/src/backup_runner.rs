@@ -7,7 +7,6 @@ mod process;
 
 pub(crate) use process::BackupLauncher;
 
-use crate::backup::pauses_schedule;
 use common::backoff::Backoff;
 use kvserver::NodeApi;
 use process::BackupOutcome;
@@ -148,7 +147,6 @@ fn claim_delay(state: &BackupState, node: NodeId, live: &[NodeId]) -> Option<Dur
         return None;
     }
     let (first, backoff) = match &state.last_failure {
-        Some((_, error)) if pauses_schedule(error) => return None,
         Some((failed, _)) => (
             live.partition_point(|it| it <= failed),
             RETRY_DELAYS.delay_after(state.failures.saturating_sub(1)),
@@ -198,8 +196,5 @@ mod tests {
         assert_eq!(seconds_after(finish(3, Some("full".into())), &all), [4, 6, 2].map(Some));
         assert_eq!(seconds_after(begin(4, 3), &all), [None; 3]);
         assert_eq!(seconds_after(finish(5, None), &all), [2, 4, 0].map(Some));
-        seconds_after(begin(6, 3), &all);
-        let rolled_back = Some("the cluster is older than its backup of Monday".into());
-        assert_eq!(seconds_after(finish(7, rolled_back), &all), [None; 3], "the schedule is paused");
     }
 }

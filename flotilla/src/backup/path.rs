@@ -6,6 +6,7 @@ use bytes::Bytes;
 use service_cli::Failure;
 use service_cli::arguments::parent_folder;
 use service_cli::signals::ShutdownSignalReceiver;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
@@ -104,6 +105,15 @@ impl BackupPath {
             Some(bucket) => bucket.run_blocking(bucket.get_small_object(&self.object_key())),
             None => std::fs::read(&self.address).map(Bytes::from),
         }
+    }
+
+    /// Durably writes an empty file.
+    pub(super) fn write_empty_file(&self) -> io::Result<()> {
+        if let Some(bucket) = &self.bucket {
+            return bucket.run_blocking(bucket.put_object(&self.object_key(), Bytes::new()));
+        }
+        File::create(&self.address)?.sync_all()?;
+        File::open(parent_folder(&self.address))?.sync_all()
     }
 
     /// Whether this folder has all these files.

@@ -7,7 +7,7 @@ use super::manifest::{BackupManifest, CHAIN_MAX, StoredBackup};
 use super::order::{RankedBackup, SortedBackupList, is_dated_name};
 use super::path::{BackupPath, MANIFEST};
 use super::removal::{REMOVED, is_absent, remove_unless_in_use};
-use super::rollback::revision_ahead;
+use super::rollback::{pin_name, revision_ahead};
 use super::s3::S3Folder;
 use common::btree::CollectBTree;
 use jiff::Timestamp;
@@ -122,7 +122,7 @@ impl DatedBackupsFolder {
     }
 
     /// Removes the dated backups that the one just `made` displaces, after it has verified those that stay in their place.
-    /// Backups of other clusters stay.
+    /// Pinned backups and those of other clusters stay.
     pub(super) async fn prune_old_backups(&self, made: &BackupPath) -> Result<(), PruneError> {
         let Some(keep) = self.keep else { return Ok(()) };
         let names = self.list_entry_names()?;
@@ -144,6 +144,13 @@ impl DatedBackupsFolder {
             is_dated_name(&backup.folder_name())
                 && !backup.manifest.is_of_other_cluster(made.manifest.cluster_id.as_deref())
         });
+        for backup in dated.iter().filter(|backup| names.contains(&pin_name(backup))) {
+            tracing::warn!(
+                "{} has writes that a rolled-back cluster lacked, and stays until `flotilla backup delete` removes it",
+                backup.folder.display()
+            );
+            staying.push(backup.clone());
+        }
         // Each may be intact, and build on the one before it.
         for name in inaccessible {
             staying.extend(dated.iter().find(|backup| backup.folder_name() < *name).cloned());
@@ -178,12 +185,12 @@ impl DatedBackupsFolder {
     }
 }
 
-/// The backups of `timeline` that may go, the newest first. These stay, with all that they build on: the `pinned` ones, the latest
+/// The backups of `timeline` that may go, the newest first. These stay, with all that they build on: the `protected` ones, the latest
 /// `keep` that are intact, and the latest that has the files or trees which `made` lacks.
 async fn select_displaced<'a>(
     made: &StoredBackup,
     timeline: &'a SortedBackupList,
-    pinned: &[StoredBackup],
+    protected: &[StoredBackup],
     keep: u32,
     depth: VerificationDepth,
 ) -> Result<Vec<&'a StoredBackup>, PruneError> {
@@ -191,7 +198,7 @@ async fn select_displaced<'a>(
     if !verifier.is_intact(made).await {
         return Err(PruneError::NewBackupDamaged);
     }
-    let (mut staying, mut old, mut left) = (pinned.to_vec(), Vec::new(), keep - 1);
+    let (mut staying, mut old, mut left) = (protected.to_vec(), Vec::new(), keep - 1);
     for RankedBackup { backup, is_order_unknown, .. } in timeline.newest_first() {
         let may_go = may_displace(made, backup);
         if may_go && left == 0 {

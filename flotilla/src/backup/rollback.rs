@@ -1,37 +1,40 @@
 //! Notices a cluster that runs on older copies of its volumes, and so lacks writes that its own backups hold.
 //!
-//! A shard's revision never falls, whether keys are deleted or the shard moves or is given up. No clock takes part.
+//! A shard's revision never falls, whether keys are deleted or the shard moves or is given up. No clock takes part. But new writes
+//! raise the revisions until the rollback no longer shows, so a backup that was found ahead is *pinned*: `--keep` never removes it.
 
 use super::manifest::{BackupManifest, StoredBackup};
 use service_cli::Failure;
 
-/// How the refusal begins. The controller keeps a schedule's last error across upgrades, so these words must not change.
-const ROLLED_BACK: &str = "the cluster is older than its backup";
-
-/// Whether this error of a scheduled backup pauses the schedule. Retries would succeed once new writes have raised the revisions.
-pub(crate) fn pauses_schedule(error: &str) -> bool {
-    error.contains(ROLLED_BACK)
+/// The name of the empty file beside `backup` that pins it.
+pub(super) fn pin_name(backup: &StoredBackup) -> String {
+    format!(".{}.pinned", backup.folder_name())
 }
 
-/// Fails if one of the `earlier` backups, which were complete before the `snapshot` began, has writes that it lacks.
+/// Fails if some of the `earlier` backups have writes that the `snapshot` lacks, and pins those. They were complete before the
+/// snapshot began, and the newest comes first.
 pub(super) fn check_not_rolled_back<'a>(
     snapshot: &BackupManifest,
     earlier: impl Iterator<Item = &'a StoredBackup>,
 ) -> Result<(), Failure> {
+    let mut newest = None;
     for backup in earlier {
-        if let Some((saved, current)) = revision_ahead(&backup.manifest, snapshot)
+        if let Some(revisions) = revision_ahead(&backup.manifest, snapshot)
             && backup.has_intact_manifest()
         {
-            return Err(Failure::Failed(format!(
-                "{ROLLED_BACK} of {}: a shard is at revision {current}, but was at {saved}, so the volumes were put back or \
-                 copied. Nothing was written or deleted. To go on with this data, back up to another folder; to get the newer \
-                 data, restore {}",
-                backup.manifest.taken,
-                backup.folder.display()
-            )));
+            let pin = backup.folder.parent().join(pin_name(backup));
+            pin.write_empty_file().map_err(|error| pin.io_failure("write", error))?;
+            newest = newest.or(Some((backup, revisions)));
         }
     }
-    Ok(())
+    let Some((backup, (saved, current))) = newest else { return Ok(()) };
+    Err(Failure::Failed(format!(
+        "the cluster is older than its backup of {}: a shard is at revision {current}, but was at {saved}, so the volumes were \
+         put back or copied. No backup was written or deleted. To go on with this data, back up to another folder; to get the \
+         newer data, restore {}",
+        backup.manifest.taken,
+        backup.folder.display()
+    )))
 }
 
 /// A revision of `backup` that a `snapshot` of the same cluster has not reached, and the snapshot's own.

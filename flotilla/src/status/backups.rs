@@ -1,6 +1,5 @@
 //! The last good backup and the schedule, as `flotilla status` and `flotilla backup schedule` show them.
 
-use crate::backup::pauses_schedule;
 use kvserver::service::BackupStatusJson;
 use service_cli::terminal::{format_duration_ms, format_lines};
 
@@ -15,9 +14,6 @@ pub(crate) fn describe_backups(status: &BackupStatusJson) -> String {
     let schedule = status.schedule.as_ref().map(|schedule| {
         let next = match (status.running_on, status.due_in_ms.unwrap_or(0)) {
             (Some(node), _) => format!("running on n{node}"),
-            (None, _) if status.last_failure.as_deref().is_some_and(pauses_schedule) => {
-                "PAUSED until it is changed".to_owned()
-            }
             (None, 0) => "due".to_owned(),
             (None, ms) => format!("next in {}", format_duration_ms(ms)),
         };

@@ -41,10 +41,10 @@ async fn another_node_takes_over_a_scheduled_backup() {
     until("the schedule is gone", async || status().await["schedule"].is_null()).await;
 }
 
-/// A cluster on an older copy of its volume pauses its schedule, and leaves the newer backup as the latest. With another destination
+/// A cluster on an older copy of its volume takes no backup, and leaves the newer backup as the latest. With another destination
 /// it goes on, but does not create that again once it is gone.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_copy_of_the_volumes_pauses_the_schedule() {
+async fn an_older_copy_of_the_volumes_displaces_no_backup() {
     let mut cluster = Cluster::start(one_node()).await;
     let (directory, address) = (cluster.directory().to_owned(), cluster.seeds().remove(0));
     let (shell, cli) = (Shell::new(&directory, &address), Cli::new(&address));
@@ -66,7 +66,7 @@ async fn an_older_copy_of_the_volumes_pauses_the_schedule() {
     shell.text("rm -r n1; mv copy n1").await;
     cluster.start_all().await;
     shell.text(&format!("{schedule} $PWD/backups")).await;
-    wait_for("PAUSED").await;
+    wait_for("older than its backup").await;
     shell.run("flotilla backup backups/* --dated --keep 1").await.expect(1, &["older than its backup"]);
     assert_eq!(shell.text("flotilla backup list backups").await, listed);
 

@@ -3,6 +3,7 @@
 use super::super::draft::PartialBackupGuard;
 use super::super::manifest::{BackupOrderPosition, BaseBackupRef};
 use super::super::parts::PartChecksum;
+use super::super::rollback::check_not_rolled_back;
 use super::super::stream::write_file;
 use super::*;
 use std::path::PathBuf;
@@ -378,4 +379,25 @@ fn older_data_displaces_no_newer_data() {
         shelf.prune(&put_with_part(path, number, manifest)).unwrap();
     }
     assert_eq!(names(path), [2, 4].map(day));
+}
+
+/// A backup that was found ahead of its cluster stays, even after new writes have taken the cluster past its revisions.
+#[test]
+fn a_rollback_pins_the_newer_backups() {
+    let folder = tempfile::tempdir().unwrap();
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1)));
+    let at = |revision: u64| BackupManifest {
+        cluster_id: Some("a".to_owned()),
+        shard_revisions: vec![Some(revision)],
+        ..BackupManifest::default()
+    };
+    put_with_part(path, 1, at(2));
+    put_with_part(path, 2, at(9));
+    let timeline = shelf.list_in_order(NOW_MS).unwrap();
+    for (revision, is_refused) in [(5, true), (6, true), (10, false)] {
+        let earlier = timeline.newest_first().map(|ranked| &ranked.backup);
+        assert_eq!(check_not_rolled_back(&at(revision), earlier).is_err(), is_refused);
+    }
+    shelf.prune(&put_with_part(path, 3, at(10))).unwrap();
+    assert_eq!(names(path), [format!(".{}.pinned", day(2)), day(2), day(3)]);
 }

@@ -132,7 +132,7 @@ impl S3Bucket {
         }
     }
 
-    pub(super) async fn put_object(&self, key: &str, body: Bytes) -> io::Result<()> {
+    pub(crate) async fn put_object(&self, key: &str, body: Bytes) -> io::Result<()> {
         let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
         self.transport
             .send_action(bucket.put_object(Some(credentials), key), S3Payload::Body(body))
