@@ -86,7 +86,7 @@ use raftstore::{SystemClock, WallClockSource};
 use retention::DatedBackupsFolder;
 use rustix::process::{getpriority_process, setpriority_process};
 use serde_json::{Value, json};
-use service_cli::arguments::{parse_bytes, parse_timeout};
+use service_cli::arguments::{parse_bytes, parse_timeout, parse_wait};
 use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::format_bytes;
@@ -168,6 +168,9 @@ struct BackupArgs {
     /// Go on without the groups that have no quorum and the chunks whose nodes are down, and name what is missing
     #[arg(long)]
     allow_partial: bool,
+    /// How long to wait for a tree that is being imported or deleted
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_wait)]
+    tree_timeout: Duration,
     /// Run as the child of a node, which records the backup, and cancels it by closing standard input
     #[arg(long, hide = true)]
     scheduled: bool,
@@ -469,6 +472,7 @@ async fn write_backup_contents(
         shards: cluster.shards,
         folder,
         allows_partial: args.allow_partial,
+        tree_timeout: args.tree_timeout,
         progress: &progress,
     };
     let mut pace = BackupPacer::new(&client, args.rate);

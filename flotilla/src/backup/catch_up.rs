@@ -126,6 +126,17 @@ impl<'a> CatchUpChunkFetcher<'a> {
         self.fetch_chunks(copies.iter_mut().filter(|copy| needs_keepalive(*copy)), 1).await
     }
 
+    /// Copies what was written since the copies caught up. However often that is repeated, it does not use up the limit.
+    pub(super) async fn follow_writes<C: ChunkedCopy>(
+        &mut self,
+        copies: &mut [C],
+    ) -> Result<(), BackupCopyError> {
+        let before = self.bytes;
+        self.copy_until_nearly_done(copies).await?;
+        self.bytes_max += self.bytes - before;
+        Ok(())
+    }
+
     /// Copies until little remains of each.
     ///
     /// # Errors

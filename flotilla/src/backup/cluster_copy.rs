@@ -5,13 +5,15 @@
 //!            drain transactions ─▶ pause writes ─▶ last chunks ─▶ resume ─▶ did all groups stay paused? ─┘ no
 //! ```
 //!
-//! A pause takes as long as a few commits, whatever the cluster's size.
+//! A pause takes as long as a few commits, whatever the cluster's size. If it falls into the import of a tree, the copies follow the
+//! writes until that has ended, and pause again.
 
 use super::catch_up::CatchUpChunkFetcher;
 use super::error::BackupCopyError;
 use super::group::{
     GroupCopyDownload, PartialGroupSnapshot, random_u64, rejection_error, send_without_shards,
 };
+use super::kinds::find_space_id;
 use super::lost_groups::LostGroups;
 use super::pacing::BackupPacer;
 use super::space_list::{self, SpaceListFetcher};
@@ -41,6 +43,9 @@ const LONG_TRY: Duration = Duration::from_secs(600);
 
 /// Backoff after a failed attempt; grows linearly.
 const PAUSE: Duration = Duration::from_millis(200);
+
+/// How often the copies catch up while they wait for a tree.
+const TREE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// All groups as they were at one moment.
 pub(crate) struct ClusterSnapshot {
@@ -97,6 +102,8 @@ pub(crate) struct ClusterCopier<'a> {
     pub(crate) folder: &'a Path,
     /// Whether to go on without the shards that no group serves.
     pub(crate) allows_partial: bool,
+    /// How long to wait, in all, for trees that are being imported or deleted.
+    pub(crate) tree_timeout: Duration,
     pub(crate) progress: &'a ProgressBar,
 }
 
@@ -124,10 +131,10 @@ impl ClusterCopier<'_> {
         pace: &mut BackupPacer,
     ) -> Result<BackupClusterMetadata, Failure> {
         let mut way = CatchUpChunkFetcher::new(pace, self.progress.clone());
-        let (mut tries, mut lost) = (0, LostGroups::default());
+        let (mut tries, mut lost, mut tree_deadline) = (0, LostGroups::default(), None);
         loop {
             let began = Instant::now();
-            let why = match self.try_copy(groups, &mut way, &mut lost).await {
+            let why = match self.try_copy(groups, &mut way, &mut lost, &mut tree_deadline).await {
                 Ok(moment) => return Ok(moment),
                 Err(BackupCopyError::Permanent(failure)) => return Err(failure),
                 Err(BackupCopyError::Transient(why)) => why,
@@ -147,10 +154,25 @@ impl ClusterCopier<'_> {
         groups: &mut Vec<GroupCopyDownload>,
         way: &mut CatchUpChunkFetcher<'_>,
         lost: &mut LostGroups,
+        tree_deadline: &mut Option<Instant>,
     ) -> Result<BackupClusterMetadata, BackupCopyError> {
-        lost.probe(self.client, self.allows_partial).await?;
-        self.catch_up_groups(groups, way, lost).await?;
-        self.pause_and_finish(groups, lost).await
+        loop {
+            lost.probe(self.client, self.allows_partial).await?;
+            self.catch_up_groups(groups, way, lost).await?;
+            let moment = self.pause_and_finish(groups, lost).await?;
+            let Some(tree) = find_incomplete_tree(groups, &moment) else { return Ok(moment) };
+            let deadline = *tree_deadline.get_or_insert_with(|| Instant::now() + self.tree_timeout);
+            if Instant::now() >= deadline {
+                return Ok(moment);
+            }
+            tracing::warn!(
+                "the backup waits for the tree {tree}, which is being imported or deleted; --tree-timeout limits that"
+            );
+            while Instant::now() < deadline && find_incomplete_tree(groups, &moment).is_some() {
+                sleep(TREE_POLL_INTERVAL).await;
+                way.follow_writes(groups).await?;
+            }
+        }
     }
 
     /// Copies until little remains of each group. A group whose copy is lost begins again.
@@ -346,6 +368,19 @@ impl ClusterCopier<'_> {
         }
         Ok(())
     }
+}
+
+/// The name of a tree that is incomplete in the copy of the group that had its shard at `moment`.
+fn find_incomplete_tree(groups: &[GroupCopyDownload], moment: &BackupClusterMetadata) -> Option<String> {
+    let space = find_space_id(&moment.listed, trees::SPACE)?;
+    for (index, copy) in groups.iter().enumerate() {
+        for (root, name) in &copy.snapshot.incomplete_roots {
+            if root.space == space && moment.owners.get(root.shard as usize) == Some(&Some(index)) {
+                return Some(name.clone());
+            }
+        }
+    }
+    None
 }
 
 fn no_leader_error(group: GroupId) -> BackupCopyError {

@@ -2,6 +2,7 @@
 
 use super::catch_up::ChunkedCopy;
 use super::error::BackupCopyError;
+use super::inventory::incomplete_tree_name;
 use super::spool::EntrySpool;
 use bytes::Bytes;
 use client::Client;
@@ -15,6 +16,7 @@ use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::path::Path;
 use tokio::time::Instant;
+use trees::layout::TreeRoot;
 
 /// The nodes' backup endpoint.
 const PATH: &str = "/v1/backup";
@@ -33,6 +35,8 @@ pub(crate) struct PartialGroupSnapshot {
     pub(crate) shards: BTreeMap<ShardId, ShardState>,
     /// Empty if a node of level 4 sent the copy.
     pub(crate) revisions: BTreeMap<ShardId, Revision>,
+    /// The names in the keys that look like the root of an incomplete tree. A copy does not say which space is that of the trees.
+    pub(super) incomplete_roots: BTreeMap<EntrySortKey, String>,
     /// Versions and values.
     pub(crate) keys: EntrySpool<(u64, Vec<u8>)>,
     /// Expiries of the keys that have one.
@@ -62,6 +66,7 @@ impl PartialGroupSnapshot {
             spaces: GroupKnownSpaces::default(),
             shards: BTreeMap::new(),
             revisions: BTreeMap::new(),
+            incomplete_roots: BTreeMap::new(),
             keys: EntrySpool::new(folder)?,
             stays: EntrySpool::new(folder)?,
             sequences: EntrySpool::new(folder)?,
@@ -93,8 +98,16 @@ impl PartialGroupSnapshot {
                     self.stays.clear_shard(shard.0);
                     self.sequences.clear_shard(shard.0);
                     self.leases.retain(|lease, _| lease.shard() != shard);
+                    self.incomplete_roots.retain(|root, _| root.shard != shard.0);
                 }
                 BackupRecord::Key { shard, space, key, held } => {
+                    if TreeRoot::parse(key).is_some() {
+                        let root = place(KeyOrSequenceKind::Key, shard, space, key);
+                        match held.as_ref().and_then(|(_, value)| incomplete_tree_name(key, value)) {
+                            Some(name) => self.incomplete_roots.insert(root, name),
+                            None => self.incomplete_roots.remove(&root),
+                        };
+                    }
                     let held = held.map(|(version, value)| (version.0, value.to_vec()));
                     self.keys.add_entry(place(KeyOrSequenceKind::Key, shard, space, key), held)?;
                 }

@@ -94,7 +94,7 @@ impl BackupInventory {
 }
 
 /// The name of the tree whose root this record is, unless that tree is complete.
-fn incomplete_tree_name(key: &[u8], value: &[u8]) -> Option<String> {
+pub(super) fn incomplete_tree_name(key: &[u8], value: &[u8]) -> Option<String> {
     let root = TreeRoot::parse(key)?;
     (!RootRecord::decode(value)?.is_complete).then(|| root.name().to_owned())
 }

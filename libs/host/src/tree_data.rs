@@ -83,7 +83,7 @@ async fn find_closed_trees(client: &Client) -> Result<Vec<DataFinding>, TreeErro
         let name = tree.name();
         if matches!(state.phase, TreePhase::Clearing | TreePhase::Loading) {
             findings.push(DataFinding::warning(
-                format!("the tree {name} is being imported or restored, so it serves no client, and backups lack it"),
+                format!("the tree {name} is being imported or restored, so it serves no client, and holds up backups"),
                 "if the command has ended, run it again, or `flotilla tree delete` the tree",
             ));
         } else if state.write_blocks > 0 {

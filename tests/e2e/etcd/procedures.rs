@@ -2,7 +2,7 @@
 
 use super::cluster::EtcdCluster;
 use super::gateway::{list, number, revision};
-use crate::support::{ClusterExt, RunExt, in_time, until};
+use crate::support::{ChildExt, ClusterExt, RunExt, in_time, until};
 use serde_json::{Value, json};
 
 fn column<'a>(rows: &'a Value, field: &str) -> Vec<&'a Value> {
@@ -70,6 +70,21 @@ async fn a_restore_compacts_every_watch() {
     assert_eq!(watch.revisions_through(written).await, [written]);
 }
 
+/// A backup that meets an import waits for its end, and has the tree.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_waits_for_an_import() {
+    let (etcd, node) = EtcdCluster::start_one().await;
+    node.put("replaced", "v").await;
+    let (cli, folder) = (etcd.cluster.cli(), etcd.cluster.path("backup"));
+    let import = etcd.tree().await.begin_load(1, true).await.expect("it begins");
+    let mut backup = cli.spawn(&format!("backup {folder}"));
+    let mut notes = backup.stderr_lines();
+    notes.line_with("waits for the tree etcd").await;
+    import.finish(9, None).await.expect("it ends");
+    assert_eq!(backup.exit_code().await, Some(0));
+    cli.text(&format!("backup check {folder}")).await;
+}
+
 /// `doctor` and backups name a tree whose import was interrupted. Once that is deleted, the endpoint serves again, and repeats no revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_import_is_reported() {
@@ -84,7 +99,7 @@ async fn an_interrupted_import_is_reported() {
     })
     .await;
     let backup = etcd.cluster.path("backup");
-    for command in ["create", "check"] {
+    for command in ["create --tree-timeout 1s", "check"] {
         cli.run(&format!("backup {command} {backup}")).await.expect(3, &["being imported or deleted: etcd"]);
     }
     assert!(cli.json("backup schedule").await["last_good"].is_null());
