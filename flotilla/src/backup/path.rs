@@ -107,12 +107,13 @@ impl BackupPath {
         }
     }
 
-    /// Durably writes an empty file.
-    pub(super) fn write_empty_file(&self) -> io::Result<()> {
+    /// Durably writes a small file that is never encrypted.
+    pub(super) fn write_plain_file(&self, text: &'static str) -> io::Result<()> {
         if let Some(bucket) = &self.bucket {
-            return bucket.run_blocking(bucket.put_object(&self.object_key(), Bytes::new()));
+            return bucket.run_blocking(bucket.put_object(&self.object_key(), text.into()));
         }
-        File::create(&self.address)?.sync_all()?;
+        std::fs::write(&self.address, text)?;
+        File::open(&self.address)?.sync_all()?;
         File::open(parent_folder(&self.address))?.sync_all()
     }
 

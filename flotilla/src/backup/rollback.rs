@@ -6,7 +6,11 @@
 use super::manifest::{BackupManifest, StoredBackup};
 use service_cli::Failure;
 
-/// The name of the empty file beside `backup` that pins it.
+/// For people only: the name of a pin counts, whatever it holds.
+const PIN_TEXT: &str =
+    "This backup has writes that a rolled-back cluster lacked. --keep leaves it while this file exists.\n";
+
+/// The name of the file beside `backup` that pins it.
 pub(super) fn pin_name(backup: &StoredBackup) -> String {
     format!(".{}.pinned", backup.folder_name())
 }
@@ -23,7 +27,7 @@ pub(super) fn check_not_rolled_back<'a>(
             && backup.has_intact_manifest()
         {
             let pin = backup.folder.parent().join(pin_name(backup));
-            pin.write_empty_file().map_err(|error| pin.io_failure("write", error))?;
+            pin.write_plain_file(PIN_TEXT).map_err(|error| pin.io_failure("write", error))?;
             newest = newest.or(Some((backup, revisions)));
         }
     }
