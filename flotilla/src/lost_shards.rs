@@ -2,6 +2,7 @@
 
 use crate::services::all_data_kinds;
 use client::Client;
+use raftstore::mutation::{Mutation, is_on};
 use service_cli::Failure;
 use service_host::{ConsumerOffsets, EndSource, LostShards};
 
@@ -9,7 +10,9 @@ use service_host::{ConsumerOffsets, EndSource, LostShards};
 pub(crate) async fn repair_lost_shards(client: &Client, lost: &LostShards) -> Result<(), Failure> {
     let kinds = all_data_kinds();
     // First, because a lost partition takes records again once it is repaired.
-    ConsumerOffsets::new(&kinds).lower(client, EndSource::ClusterWithLostPartitions).await?;
+    if !is_on(Mutation::KeepOffsetsBeyondEnd) {
+        ConsumerOffsets::new(&kinds).lower(client, EndSource::ClusterWithLostPartitions).await?;
+    }
     for kind in kinds {
         for note in kind.repair_lost_shards(client, lost).await.map_err(Failure::from_error)? {
             tracing::warn!("{note}");

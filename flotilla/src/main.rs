@@ -164,6 +164,11 @@ fn main() -> ExitCode {
 
 /// Parses the command line and runs its command.
 fn parse_and_run_command() -> Result<ExitCode, Failure> {
+    if raftstore::mutation::COMPILED
+        && let Ok(name) = std::env::var("TEST_MUTATION")
+    {
+        raftstore::mutation::turn_on(name.parse::<raftstore::mutation::Mutation>().map_err(Failure::Usage)?);
+    }
     let commands = all_commands();
     let mut matches = synonyms::parse_command_line(&commands, std::env::args_os().collect());
     let mut invocation = GlobalFlagsAndEnv::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());

@@ -1,11 +1,12 @@
 //! Deliberate bugs, each of which removes one guarantee, to test that the simulator detects them.
 //!
 //! In a debug build, or with the feature `mutations`, [`turn_on`] selects one for the whole process before anything else runs.
-//! Only the simulator calls it. In other builds [`is_on`] is a constant, and the production binary refuses a release build with the
-//! feature (see [`COMPILED`]).
+//! Only the simulator calls it, and a debug binary that has `TEST_MUTATION` in its environment. In other builds [`is_on`] is a constant,
+//! and the production binary refuses a release build with the feature (see [`COMPILED`]).
 
 use crate::disk::{DiskError, NumberKeyedTable};
 use std::fmt;
+use std::str::FromStr;
 use std::sync::Arc;
 
 /// Whether mutations were compiled in. Released binaries assert at compile time that they were not.
@@ -51,10 +52,22 @@ pub enum Mutation {
     CacheOutdatedValue,
     /// A replica that receives a snapshot keeps its own value of a key, whatever its revision.
     ReuseOutdatedValue,
+    /// A node on an empty disk founds a cluster although another calls it as a member.
+    IgnoreCallers,
+    /// `recover` orders replicas by term alone, whichever disks were rolled back.
+    IgnoreRollbacks,
+    /// Restored retention and lifecycle rules run without a review.
+    ResumeDeletingRules,
+    /// A give-up leaves consumers' offsets beyond the end of their partitions.
+    KeepOffsetsBeyondEnd,
+    /// A replica or a shard is discarded before the copies that stay are verified.
+    DiscardUnverified,
+    /// An empty disk retires its predecessor although a group needs that for its quorum.
+    RetireNeededDisk,
 }
 
 impl Mutation {
-    /// All of them.
+    /// All that the simulator's faults and scripted orders catch.
     pub const ALL: [Self; 18] = [
         Self::AcknowledgeBeforeSync,
         Self::SkipSync,
@@ -74,6 +87,16 @@ impl Mutation {
         Self::SkipValueFileSync,
         Self::CacheOutdatedValue,
         Self::ReuseOutdatedValue,
+    ];
+
+    /// The others, which only the random operator catches.
+    const OF_PROCEDURES: [Self; 6] = [
+        Self::IgnoreCallers,
+        Self::IgnoreRollbacks,
+        Self::ResumeDeletingRules,
+        Self::KeepOffsetsBeyondEnd,
+        Self::DiscardUnverified,
+        Self::RetireNeededDisk,
     ];
 
     /// Its name on the simulator's command line.
@@ -97,7 +120,24 @@ impl Mutation {
             Self::SkipValueFileSync => "skip-value-file-sync",
             Self::CacheOutdatedValue => "cache-outdated-value",
             Self::ReuseOutdatedValue => "reuse-outdated-value",
+            Self::IgnoreCallers => "ignore-callers",
+            Self::IgnoreRollbacks => "ignore-rollbacks",
+            Self::ResumeDeletingRules => "resume-deleting-rules",
+            Self::KeepOffsetsBeyondEnd => "keep-offsets-beyond-end",
+            Self::DiscardUnverified => "discard-unverified",
+            Self::RetireNeededDisk => "retire-needed-disk",
         }
+    }
+}
+
+impl FromStr for Mutation {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        let known = || Self::ALL.into_iter().chain(Self::OF_PROCEDURES);
+        known().find(|mutation| mutation.name() == name).ok_or_else(|| {
+            format!("the mutations are {}", Vec::from_iter(known().map(Self::name)).join(", "))
+        })
     }
 }
 

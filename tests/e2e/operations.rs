@@ -15,6 +15,7 @@ mod low_memory;
 mod manifests;
 mod offline;
 mod procedures;
+mod random_operator;
 mod released;
 mod request_memory;
 mod restore;

@@ -3,6 +3,7 @@
 use super::pauses::BACKUP_PRUNING;
 use super::tokens::{INACTIVE_TOKENS, TOKENS};
 use common::btree::CollectBTree;
+use raftstore::mutation::{Mutation, is_on};
 use service_catalog::{all_data_kinds, all_services};
 use service_host::{Automation, LostShards};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +54,9 @@ impl RestoredRules {
 
     /// Those that delete data, each with the space of that data.
     pub(crate) fn deleting(&self) -> Vec<(&'static str, &'static str)> {
+        if is_on(Mutation::ResumeDeletingRules) {
+            return Vec::new();
+        }
         let returning = self.declared.iter().filter(|it| self.rules.contains_key(it.name));
         returning.filter_map(|it| Some((it.name, it.deletes_in?))).collect()
     }

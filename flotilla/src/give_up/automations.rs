@@ -8,6 +8,7 @@ use crate::services::all_data_kinds;
 use client::Client;
 use common::btree::CollectBTree;
 use kvserver::service::BackupStatusJson;
+use raftstore::mutation::{Mutation, is_on};
 use raftstore::{SystemClock, WallClockSource};
 use service_cli::Failure;
 use service_host::{ConsumerOffsets, EndSource, LostShards};
@@ -46,6 +47,9 @@ pub(super) async fn lower_offsets(
     source: &ShardSource,
     waiting: &LostShards,
 ) -> Result<(), Failure> {
+    if is_on(Mutation::KeepOffsetsBeyondEnd) {
+        return Ok(());
+    }
     let offsets = ConsumerOffsets::new(&all_data_kinds());
     let (ends, client) = (source.find_ends(waiting, &offsets).await?, client.with_deadline(OFFSET_TIMEOUT)?);
     // A transaction with the lost group may lock an offset until the shards serve, so this must not keep them from it.

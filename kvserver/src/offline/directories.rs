@@ -4,6 +4,7 @@ use super::error::OfflineError;
 use crate::machine::bounds::SHARDS_MAX;
 use crate::startup::cluster_shape::load_shape;
 use proto::{ClusterId, GroupId};
+use raftstore::mutation::{Mutation, is_on};
 use raftstore::{DiskError, OfflineDisk, OfflineReplica, SledDisk, StorageError, stored_cluster_id};
 use shardctrler::AttributedMap;
 use std::path::{Path, PathBuf};
@@ -63,7 +64,9 @@ pub(super) async fn open_all(
             is_rolled_back: false,
         });
     }
-    mark_rolled_back(&mut nodes, problems);
+    if !is_on(Mutation::IgnoreRollbacks) {
+        mark_rolled_back(&mut nodes, problems);
+    }
     if nodes.is_empty() { Err(OfflineError::Unreadable(problems.join("\n"))) } else { Ok(nodes) }
 }
 

@@ -6,6 +6,7 @@ use super::directories::{StoppedNode, replicas_of};
 use common::sort::SortIndirect;
 use proto::GroupId;
 use raftstore::OfflineReplica;
+use raftstore::mutation::{Mutation, is_on};
 use std::cmp::Reverse;
 
 /// Replicas of one group, of which each may have acknowledged writes that the other lacks.
@@ -38,7 +39,7 @@ pub(super) fn find_conflict(nodes: &[StoppedNode], group: GroupId) -> Option<His
         let state = if node.is_rolled_back { "rolled back, " } else { "" };
         format!("{} ({state}up to entry {index} of term {term})", node.directory.display())
     };
-    (!rejected.is_empty()).then(|| HistoryConflict {
+    (!rejected.is_empty() && !is_on(Mutation::IgnoreRollbacks)).then(|| HistoryConflict {
         description: format!(
             "{group} has two histories: that of {} is taken, and that of {} is left out",
             describe(&chosen),

@@ -16,6 +16,7 @@ use proto::{
     BootstrapConfig, ClusterMap, ControllerChange, ControllerError, Epoch, FormatLevel, GroupId, NodeId,
     NodeSpec, NodeState,
 };
+use raftstore::mutation::{Mutation, is_on};
 use raftstore::{RaftMemberAddresses, sleep_aligned};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -56,7 +57,7 @@ impl ControllerHandle {
         let node = self.host.node();
         let change = ControllerChange::NodeJoin { node, spec: self.settings.spec.clone() };
         let mut attempts = 1..ADMISSIONS_MAX;
-        let mut may_retire = false;
+        let mut may_retire = is_on(Mutation::RetireNeededDisk);
         let why = loop {
             // Once is enough: on a map that keeps changing, every check would outdate the epoch.
             if !may_retire {

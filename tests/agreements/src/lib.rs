@@ -4,6 +4,7 @@
 //! | Who | What must hold |
 //! |---|---|
 //! | [`Bank`] | money is moved, never made or lost: each audit sees all of it |
+//! | [`Ledger`] | every acknowledged item stays, unless a command has named its loss |
 //! | [`Lists`] | there is an order of all transactions that explains what each has read |
 //! | [`Holders`] | only a lock's holder increments the counter, however long it sleeps |
 //! | [`Numbers`] | numbers come in the order of the writes, without a gap |
@@ -13,6 +14,7 @@
 mod bank;
 mod ground;
 mod holders;
+mod ledger;
 mod lists;
 mod numbers;
 mod read_your_writes;
@@ -21,6 +23,7 @@ mod watchers;
 pub use bank::Bank;
 pub use ground::{Ground, Promise};
 pub use holders::Holders;
+pub use ledger::Ledger;
 pub use lists::Lists;
 pub use numbers::Numbers;
 pub use read_your_writes::ReadYourWrites;

@@ -39,6 +39,10 @@
 //! All of the above runs the store alone. [`services`] is a second mode, in which nodes run all services and each has a
 //! runtime of its own, so that a pause stops its timers, too.
 //!
+//! # Procedures
+//!
+//! [`random_operator`] is a third mode, with an operator's procedures and mistakes in place of the faults.
+//!
 //! # Whether it would notice
 //!
 //! [`mutants`] leaves out one guarantee of the product after the other, and a run must fail: see
@@ -59,6 +63,7 @@ pub mod node_returns;
 pub mod operator;
 pub mod partial_faults;
 pub mod plan;
+pub mod random_operator;
 pub mod replay;
 pub mod replication;
 pub mod report;

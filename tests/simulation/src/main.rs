@@ -61,6 +61,9 @@ struct Cli {
     /// of --seconds, and at most 60 s
     #[arg(long, conflicts_with_all = ["mutation", "lying_disks"])]
     services: bool,
+    /// Runs a random operator's procedures and mistakes, in place of the faults. It ignores --seconds
+    #[arg(long, conflicts_with_all = ["services", "lying_disks", "timeline", "page"])]
+    operator: bool,
     /// The kinds of pauses to choose from [default: freeze for every third seed, else stop,suspend]
     #[arg(long, requires = "services", value_name = "KINDS", value_delimiter = ',')]
     pauses: Vec<PauseKind>,
@@ -77,10 +80,7 @@ fn mutations(name: &str) -> Result<Mutations, String> {
     if !raftstore::mutation::COMPILED {
         return Err("an optimised build needs `--features mutations`".to_owned());
     }
-    let named: Vec<Mutation> =
-        Mutation::ALL.into_iter().filter(|mutation| name == "all" || name == mutation.name()).collect();
-    let names = || Mutation::ALL.map(Mutation::name).join(", ");
-    if named.is_empty() { Err(format!("must be all or one of {}", names())) } else { Ok(Mutations(named)) }
+    Ok(Mutations(if name == "all" { Mutation::ALL.to_vec() } else { vec![name.parse::<Mutation>()?] }))
 }
 
 /// What tasks panicked with: their waiters may not care, the verdict does.
@@ -103,6 +103,8 @@ fn run(cli: &Cli, seed: u64) -> anyhow::Result<bool> {
     let recorder = cli.timeline.as_ref().map(|_| TimelineRecorder::new(GroupId(cli.group)));
     let mut report = if cli.services {
         services::run(Scenario { seed, duration, pause_kinds: cli.pauses.clone() }, cli.trace)?
+    } else if cli.operator {
+        simulation::random_operator::run(seed, mutation, cli.trace)?
     } else {
         let plan = Plan { lying_disks: cli.lying_disks, mutation, ..Plan::new(seed, duration) };
         simulation::run::run(plan.with_varied_replicas().with_varied_memory(), cli.trace, recorder.clone())?
@@ -142,9 +144,11 @@ fn main() -> anyhow::Result<ExitCode> {
             return Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         None => {
+            let mode: &[&str] = if cli.operator { &["--operator"] } else { &[] };
             let Cli { first, seeds, seconds, processes, mutation, page, services, pauses, .. } = cli;
             if let Some(Mutations(named)) = mutation {
-                let found = Hunt { first, seeds, seconds }.run(&named).context("the hunt was cut short")?;
+                let found =
+                    Hunt { first, seeds, seconds, mode }.run(&named).context("the hunt was cut short")?;
                 write!(std::io::stdout(), "\n{}", table(&found))?;
                 if let Some(path) = page {
                     let name = || path.display().to_string();
@@ -157,7 +161,7 @@ fn main() -> anyhow::Result<ExitCode> {
                 found.iter().all(|found| found.caught.is_some())
             } else {
                 let sweep = Sweep { first, seeds, seconds, processes };
-                let failed = if services { sweep.run_services(&pauses) } else { sweep.run() };
+                let failed = if services { sweep.run_services(&pauses) } else { sweep.run(mode) };
                 failed.context("the sweep was cut short")?.is_empty()
             }
         }

@@ -20,6 +20,8 @@ pub struct Hunt {
     pub seeds: u64,
     /// For how long clients call and faults happen, in simulated seconds.
     pub seconds: u64,
+    /// The arguments that select the kind of run.
+    pub mode: &'static [&'static str],
 }
 
 /// What became of one mutation.
@@ -45,12 +47,13 @@ impl Hunt {
 
     fn one(self, program: &Path, mutation: Mutation) -> io::Result<Found> {
         writeln!(io::stdout(), "{mutation}\n{HEAD}")?;
+        let mutated = Vec::from_iter(self.mode.iter().copied().chain(["--mutation", mutation.name()]));
         for number in 0..self.seeds {
             let seed = self.first + number;
-            let report = one(program, seed, self.seconds, Some(mutation))?;
+            let report = one(program, seed, self.seconds, &mutated)?;
             writeln!(io::stdout(), "{}", row(&report))?;
             let Some(violation) = report.violations.first() else { continue };
-            let well = one(program, seed, self.seconds, None)?;
+            let well = one(program, seed, self.seconds, self.mode)?;
             if well.violations.is_empty() {
                 let caught = Some((violation.check, seed));
                 return Ok(Found { mutation, caught, seeds: number + 1 });

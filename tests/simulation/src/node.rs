@@ -18,7 +18,7 @@ pub fn http_address(node: u64) -> String {
     format!("{}:7101", host(node))
 }
 
-fn peer_address(node: u64) -> String {
+pub(crate) fn peer_address(node: u64) -> String {
     format!("{}:7201", host(node))
 }
 

@@ -36,6 +36,8 @@ pub struct Report {
 pub enum Check {
     /// The clients' history is linearizable.
     Linearizability,
+    /// Every acknowledged item is still there after an operator's step.
+    Durability,
     /// Replicas that have applied the same entries are the same.
     EvenReplicas,
     /// A group has one leader a term.
@@ -66,7 +68,7 @@ pub enum Check {
     Expiry,
     /// Services keep their promises, as the crate `service-model` states them.
     Services,
-    /// The model of the services has made enough checks of each kind; a longer run makes more.
+    /// The run has made enough checks of each kind; a longer run makes more.
     Coverage,
     /// What clients ask is not refused.
     Refusals,
@@ -87,6 +89,7 @@ impl Check {
     pub fn name(self) -> &'static str {
         match self {
             Self::Linearizability => "linearizability",
+            Self::Durability => "acknowledged items stay",
             Self::EvenReplicas => "even replicas",
             Self::OneLeader => "one leader a term",
             Self::FreshReads => "fresh reads",

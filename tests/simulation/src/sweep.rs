@@ -4,7 +4,6 @@
 use crate::lock;
 use crate::report::{Check, Report, Violation};
 use crate::services::PauseKind;
-use raftstore::mutation::Mutation;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -50,12 +49,12 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Runs all seeds and prints a row for each as it ends; those that failed.
+    /// Runs all seeds with the arguments that select their `mode`, and prints a row for each as it ends; those that failed.
     ///
     /// # Errors
     /// Where this program cannot be started, or nothing can be printed.
-    pub fn run(self) -> io::Result<Vec<u64>> {
-        self.run_with(&[], HEAD, row)
+    pub fn run(self, mode: &[&str]) -> io::Result<Vec<u64>> {
+        self.run_with(mode, HEAD, row)
     }
 
     /// The same with all services, under pauses of these kinds.
@@ -80,7 +79,7 @@ impl Sweep {
                     return Ok(());
                 }
                 let seed = self.first + number;
-                let report = one_with(&program, seed, self.seconds, arguments)?;
+                let report = one(&program, seed, self.seconds, arguments)?;
                 writeln!(io::stdout(), "{}", row(&report))?;
                 if !report.violations.is_empty() {
                     lock(&failed).push(seed);
@@ -111,18 +110,11 @@ impl Sweep {
     }
 }
 
-/// Runs one seed in a process of its own.
+/// Runs one seed in a process of its own, with further `arguments`.
 ///
 /// # Errors
 /// Where this program cannot be started.
-pub fn one(program: &Path, seed: u64, seconds: u64, mutation: Option<Mutation>) -> io::Result<Report> {
-    match mutation {
-        Some(mutation) => one_with(program, seed, seconds, &["--mutation", mutation.name()]),
-        None => one_with(program, seed, seconds, &[]),
-    }
-}
-
-fn one_with(program: &Path, seed: u64, seconds: u64, arguments: &[&str]) -> io::Result<Report> {
+pub fn one(program: &Path, seed: u64, seconds: u64, arguments: &[&str]) -> io::Result<Report> {
     let output = seed_command(program, seed, seconds).args(arguments).stdin(Stdio::null()).output()?;
     Ok(serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
         let stderr = String::from_utf8_lossy(&output.stderr);

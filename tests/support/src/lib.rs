@@ -11,5 +11,5 @@ mod wait;
 
 pub use dice::{Dice, printed_seed};
 pub use paths::{in_package, output_folder, profile_folder, read_page};
-pub use rounds::{rounds, seed_of};
+pub use rounds::{rounds, seed_of, seeds_from_env};
 pub use wait::{TEST_TIMEOUT, eventually, eventually_within};

@@ -7,4 +7,5 @@ mod child;
 mod determinism;
 mod mutations;
 mod orders;
+mod random_operator;
 mod services;

@@ -1,0 +1,303 @@
+//! The operator's machines. Each has a disk and settings that can be exchanged, and a supervisor that restarts a node that exits.
+
+use crate::node::{self, empty_disk, host, http_address, peer_address};
+use crate::trace::Trace;
+use crate::wire::{Detail, Plug, Wire};
+use common::btree::CollectBTree;
+use futures_util::FutureExt;
+use kvserver::{JoinConfig, Node, NodeConfig, ServiceHttpHooks, StartError};
+use proto::{ClusterMap, GroupState, NodeId, NodeState};
+use raftstore::{LinkConfig, RaftMemberAddresses, SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use rand::RngExt;
+use rand::rngs::StdRng;
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+pub(super) const SHARDS: u32 = 6;
+
+/// The default of `flotilla server`.
+const FOUNDING_WAIT: Duration = Duration::from_millis(1_200);
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What the tasks of a killed node get to end.
+const KILL_TIMEOUT: Duration = Duration::from_millis(10);
+
+/// How a cluster came to be.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClusterOrigin {
+    pub(super) founders: u64,
+    /// With those that joined before the first write.
+    pub(super) nodes: u64,
+    replicas: u32,
+    groups: u32,
+    has_cold_values: bool,
+    snapshot_log_bytes: u64,
+}
+
+impl ClusterOrigin {
+    pub(super) fn random(rng: &mut StdRng) -> Self {
+        let founders = pick(rng, &[1, 1, 1, 2, 3, 3, 5]);
+        Self {
+            founders,
+            nodes: pick::<u64>(rng, &[1, 2, 3, 3, 3, 4, 5]).max(founders),
+            replicas: pick(rng, &[1, 2, 3, 3, 3, 3, 5]),
+            groups: rng.random_range(1..=3),
+            has_cold_values: rng.random_bool(0.75),
+            snapshot_log_bytes: pick(rng, &[2 << 10, 8 << 10, 1 << 20]),
+        }
+    }
+}
+
+/// The setting by which a node on an empty disk finds its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SeedSetting {
+    /// `members` names the founders.
+    Members,
+    /// `join` names all other machines.
+    Join,
+    /// It has neither.
+    Forgotten,
+}
+
+/// Changes take effect at the next start.
+pub(super) struct Machine {
+    /// The node's id. It differs from the machine's only on a clone.
+    pub(super) node: u64,
+    pub(super) seeds: SeedSetting,
+    pub(super) disk: SimulatedDisk,
+    process: Process,
+    plug: Plug,
+}
+
+enum Process {
+    Stopped,
+    /// A node that joins starts only once its previous disk counts as dead.
+    Starting(JoinHandle<Result<Node, StartError>>),
+    Running(Box<Node>),
+    Exited {
+        restart_at: Instant,
+        reason: String,
+    },
+}
+
+/// See the module.
+pub(super) struct Machines {
+    pub(super) origin: ClusterOrigin,
+    pub(super) network: SimulatedNetwork,
+    machines: BTreeMap<u64, Machine>,
+    last_id: u64,
+    clock: SimulatedClock,
+    trace: Trace,
+    journal: Vec<String>,
+}
+
+impl Machines {
+    pub(super) fn new(origin: ClusterOrigin, trace: &Trace) -> Self {
+        let network = SimulatedNetwork::new();
+        network.set_default_link(LinkConfig { delay_max: Duration::from_millis(2), ..LinkConfig::default() });
+        let (clock, trace) = (SimulatedClock::starting_at(1_000_000), trace.clone());
+        Self { origin, network, machines: BTreeMap::new(), last_id: 0, clock, trace, journal: Vec::new() }
+    }
+
+    /// Adds a line to the journal, and prints it at once, in case the run hangs.
+    pub(super) fn note(&mut self, event: &str) {
+        self.trace.note(format_args!("{event}"));
+        let line = format!("{:>14.1} s  {event}", Duration::from_nanos(self.trace.now_ns()).as_secs_f64());
+        // Without a reader the run goes on, for its verdict.
+        drop(writeln!(std::io::stderr(), "{line}"));
+        self.journal.push(line);
+    }
+
+    pub(super) fn journal(&self) -> String {
+        self.journal.join("\n")
+    }
+
+    pub(super) fn ids(&self) -> Vec<u64> {
+        self.machines.keys().copied().collect()
+    }
+
+    pub(super) fn machine(&mut self, id: u64) -> &mut Machine {
+        self.machines.get_mut(&id).expect("the machine was not removed")
+    }
+
+    /// Adds a stopped machine with an empty disk, and returns its id.
+    pub(super) fn add(&mut self, seeds: SeedSetting) -> u64 {
+        self.last_id += 1;
+        let node = self.last_id;
+        self.machines.insert(
+            node,
+            Machine { node, seeds, disk: new_disk(), process: Process::Stopped, plug: Plug::default() },
+        );
+        node
+    }
+
+    pub(super) async fn remove(&mut self, id: u64) {
+        self.kill(id).await;
+        self.machines.remove(&id);
+    }
+
+    /// Starts a stopped node, and does not wait for it.
+    pub(super) fn start(&mut self, id: u64) {
+        let (plug, name) = (Plug::default(), format!("n{id}"));
+        let wire =
+            |detail| Arc::new(Wire::new(self.network.host(&host(id)), &name, &plug, &self.trace, detail));
+        let disk = self.machines[&id].disk.clone();
+        let dependencies = node::dependencies(disk, wire(Detail::Bytes), wire(Detail::Length), self.clock);
+        let hooks = ServiceHttpHooks::new(|_| Vec::new())
+            .with_cut_off_detection()
+            .with_founding_replicas(self.origin.replicas)
+            .with_founding_wait(FOUNDING_WAIT);
+        let task = common::task::spawn(Node::start_with_services(self.config(id), dependencies, hooks));
+        let machine = self.machine(id);
+        (machine.process, machine.plug) = (Process::Starting(task), plug);
+    }
+
+    /// Shuts a node down in order, and switches its machine off.
+    pub(super) async fn stop(&mut self, id: u64) {
+        if let Some(node) = self.take_node(id).await
+            && let Err(error) = node.shutdown(SHUTDOWN_TIMEOUT).await
+        {
+            self.note(&format!("n{id} did not stop cleanly: {error}"));
+        }
+        self.kill(id).await;
+    }
+
+    /// Cuts a machine's power, so that its disk loses unsynced writes.
+    pub(super) async fn kill(&mut self, id: u64) {
+        let node = self.take_node(id).await;
+        self.network.crash_process(&host(id));
+        let machine = self.machine(id);
+        machine.disk = machine.disk.crash(raftstore::random().random());
+        machine.plug.pull();
+        if let Some(node) = node {
+            // Its log cannot be closed any more.
+            drop(node.shutdown(KILL_TIMEOUT).await);
+        }
+    }
+
+    /// Lets time pass. The supervisor works only meanwhile.
+    pub(super) async fn run_for(&mut self, time: Duration) {
+        let until = Instant::now() + time;
+        while Instant::now() < until {
+            sleep(POLL_INTERVAL.min(until - Instant::now())).await;
+            for id in self.ids() {
+                self.supervise(id).await;
+            }
+        }
+    }
+
+    /// The node, if it is ready.
+    pub(super) fn ready_node(&self, id: u64) -> Result<&Node, String> {
+        match &self.machines[&id].process {
+            Process::Running(node) => {
+                node.replica_readiness().map(|()| &**node).map_err(|why| format!("n{id} is not ready: {why}"))
+            }
+            Process::Exited { reason, .. } => Err(format!("n{id} has exited: {reason}")),
+            Process::Stopped | Process::Starting(_) => Err(format!("n{id} has not started")),
+        }
+    }
+
+    /// The map of a running node.
+    pub(super) fn map(&self, id: u64) -> Option<Arc<ClusterMap>> {
+        let Process::Running(node) = &self.machines[&id].process else { return None };
+        node.watch().map()
+    }
+
+    /// Checks that every node is ready, and that its map has all nodes and no change in progress.
+    pub(super) fn check_settled(&self) -> Result<(), String> {
+        for id in self.ids() {
+            self.ready_node(id)?;
+            let map = self.map(id).ok_or_else(|| format!("n{id} has no map"))?;
+            let live = map.nodes.iter().filter(|view| view.state != NodeState::Dead).count();
+            if live != self.machines.len() || !map.moves.is_empty() {
+                return Err(format!("n{id} knows {live} live nodes and {} moves", map.moves.len()));
+            }
+            let changing = map.groups.iter().find(|view| {
+                view.voters != view.replicas || !view.learners.is_empty() || view.state != GroupState::Serving
+            });
+            if let Some(view) = changing {
+                return Err(format!("a group is incomplete: {view:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn supervise(&mut self, id: u64) {
+        let value_memory_bytes = if self.origin.has_cold_values { 0 } else { u64::MAX };
+        let machine = self.machine(id);
+        let reason = match &mut machine.process {
+            Process::Exited { restart_at, .. } if *restart_at <= Instant::now() => return self.start(id),
+            Process::Running(node) => node.failed().now_or_never(),
+            Process::Starting(task) if task.is_finished() => {
+                let started = task.await;
+                machine.process = Process::Stopped;
+                match started {
+                    Ok(Ok(node)) => {
+                        node.limit_value_memory(value_memory_bytes);
+                        machine.process = Process::Running(Box::new(node));
+                        None
+                    }
+                    Ok(Err(error)) => Some(error.to_string()),
+                    Err(panic) => Some(panic.to_string()),
+                }
+            }
+            _ => None,
+        };
+        if let Some(reason) = reason {
+            self.note(&format!("n{id} exits: {reason}"));
+            self.kill(id).await;
+            self.machine(id).process = Process::Exited { restart_at: Instant::now() + RESTART_DELAY, reason };
+        }
+    }
+
+    async fn take_node(&mut self, id: u64) -> Option<Node> {
+        match std::mem::replace(&mut self.machine(id).process, Process::Stopped) {
+            Process::Running(node) => Some(*node),
+            Process::Starting(task) => {
+                task.abort();
+                task.await.ok()?.ok()
+            }
+            Process::Stopped | Process::Exited { .. } => None,
+        }
+    }
+
+    /// The settings that `flotilla server` would derive.
+    fn config(&self, id: u64) -> NodeConfig {
+        let (machine, origin) = (&self.machines[&id], self.origin);
+        let address = |id| RaftMemberAddresses { peer: peer_address(id), http: http_address(id) };
+        let seeds = Vec::from_iter(self.ids().into_iter().filter(|other| *other != id).map(peer_address));
+        let mut config = node::config(id, origin.founders, origin.groups);
+        (config.members, config.join) = match machine.seeds {
+            SeedSetting::Members => {
+                ((1..=origin.founders).map(|id| (NodeId(id), address(id))).collect_map(), None)
+            }
+            SeedSetting::Join if !seeds.is_empty() => {
+                (BTreeMap::new(), Some(JoinConfig { seeds, address: address(id) }))
+            }
+            SeedSetting::Join | SeedSetting::Forgotten => {
+                (BTreeMap::from([(NodeId(machine.node), address(id))]), None)
+            }
+        };
+        (config.node, config.shards) = (NodeId(machine.node), SHARDS);
+        config.raft.snapshot_log_bytes_min = origin.snapshot_log_bytes;
+        config.raft.log_bytes_kept = origin.snapshot_log_bytes / 4;
+        config.storage.segment_bytes = 16 << 10;
+        config
+    }
+}
+
+pub(super) fn new_disk() -> SimulatedDisk {
+    empty_disk(Duration::from_millis(1))
+}
+
+/// One of `choices`, which must not be empty. Repeating a choice makes it likelier.
+pub(super) fn pick<T: Clone>(rng: &mut StdRng, choices: &[T]) -> T {
+    choices[rng.random_range(0..choices.len())].clone()
+}

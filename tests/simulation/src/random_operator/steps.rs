@@ -1,0 +1,294 @@
+//! The procedures of docs/reference/operations.md and the mistakes beside them. After a mistake, the operator does what that page says.
+
+use super::machines::{SHARDS, SeedSetting, new_disk, pick};
+use super::session::{DEAD_AFTER_MS, OperatorSession, SETTLING_TIMEOUT};
+use crate::report::Violation;
+use hyper::Method;
+use proto::{ClusterMap, GroupId};
+use raftstore::{Disk, DiskError, SimulatedDisk};
+use rand::RngExt;
+use std::time::Duration;
+
+const NODES_MAX: usize = 5;
+const GROUPS_MAX: usize = 3;
+const BAD_SECTORS_PER_FILE: usize = 3;
+
+/// How long the operator waits for a node that may need the next volume too.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Restart,
+    SetReplicas,
+    ChangeGroups,
+    AddNode,
+    RemoveNode,
+    ReplaceDisks,
+    BootWithoutVolumes,
+    RollBackDisk,
+    RunClone,
+    DamageTable,
+}
+
+/// Takes one of the steps that the settled cluster must survive, and waits until it has settled again.
+pub(super) async fn take_random_step(session: &mut OperatorSession) -> Result<(), Violation> {
+    let (map, nodes) = (session.map()?, session.machines.ids().len());
+    let is_redundant = map.groups.iter().all(|view| view.voters.len() >= 3);
+    let weights = [
+        (Step::Restart, 1, true),
+        (Step::SetReplicas, 3, true),
+        (Step::ChangeGroups, 2, true),
+        (Step::AddNode, 2, nodes < NODES_MAX),
+        (Step::RemoveNode, 2, nodes > 1),
+        (Step::BootWithoutVolumes, 2, nodes > 1),
+        (Step::ReplaceDisks, 2, is_redundant),
+        (Step::RollBackDisk, 1, is_redundant),
+        (Step::RunClone, 1, is_redundant),
+        (Step::DamageTable, 1, is_redundant),
+    ];
+    let possible = weights.into_iter().filter(|(_, _, is_possible)| *is_possible);
+    let step =
+        pick(&mut session.rng, &Vec::from_iter(possible.flat_map(|(step, weight, _)| vec![step; weight])));
+    session.machines.note(&format!("--- {step:?}"));
+    session.tally.count(&format!("{step:?}"));
+    if is_redundant && session.rng.random_bool(0.3) {
+        snapshot_disks(session);
+    }
+    if is_redundant && session.rng.random_bool(0.5) {
+        damage_values(session);
+    }
+    match step {
+        Step::Restart => restart(session).await,
+        Step::SetReplicas => {
+            let replicas: u32 = pick(&mut session.rng, &[1, 1, 1, 2, 3, 3, 5]);
+            change_map(session, Method::PUT, "replicas", &format!(r#"{{"replicas":{replicas}}}"#)).await;
+        }
+        Step::ChangeGroups => change_groups(session, &map).await,
+        Step::AddNode => add_node(session).await,
+        Step::RemoveNode => remove_node(session).await?,
+        Step::ReplaceDisks => replace_disks(session).await?,
+        Step::BootWithoutVolumes => boot_without_volumes(session, is_redundant).await,
+        Step::RollBackDisk => {
+            let (id, older) = choose_older_copy(session).await;
+            session.swap_disk(id, older, "an older copy of its disk").await;
+            session.maybe_interrupt(id).await;
+        }
+        Step::RunClone => run_clone(session).await,
+        Step::DamageTable => {
+            damage_table(session).await.expect("a stopped node's disk can be read and written")
+        }
+    }
+    session.settle().await
+}
+
+/// Any number of nodes are down together, perhaps until they count as dead.
+async fn restart(session: &mut OperatorSession) {
+    let count = session.rng.random_range(1..=session.machines.ids().len());
+    let ids = session.some_machines(count);
+    for id in &ids {
+        session.take_down(*id).await;
+    }
+    session.pause(0..2 * DEAD_AFTER_MS).await;
+    for id in ids {
+        session.start(id, "the same disk");
+        session.pause(0..1_000).await;
+    }
+}
+
+async fn change_map(session: &mut OperatorSession, method: Method, path: &str, body: &str) {
+    session.command(method, path, body).await;
+    let id = session.any_machine();
+    session.maybe_interrupt(id).await;
+}
+
+async fn change_groups(session: &mut OperatorSession, map: &ClusterMap) {
+    let groups = Vec::from_iter(
+        map.groups.iter().map(|view| view.group).filter(|group| *group != GroupId::CONTROLLER),
+    );
+    let (group, shard) = (pick(&mut session.rng, &groups).0, session.rng.random_range(0..SHARDS));
+    match session.rng.random_range(0..8) {
+        // These two are for disasters, and must be refused.
+        0 => session.command(Method::PUT, &format!("given-up/{group}"), "{}").await,
+        1 => session.command(Method::POST, "controller/rebuild?confirm=true", "").await,
+        2 | 3 => change_map(session, Method::DELETE, &format!("groups/{group}"), "").await,
+        4 | 5 if groups.len() < GROUPS_MAX => {
+            change_map(session, Method::POST, "groups", r#"{"count":1}"#).await
+        }
+        _ => {
+            change_map(
+                session,
+                Method::POST,
+                &format!("shards/{shard}/move"),
+                &format!(r#"{{"to":{group}}}"#),
+            )
+            .await
+        }
+    }
+}
+
+/// The first attempt may lack `--join`, or use another node's disk image. Either directory is then replaced.
+async fn add_node(session: &mut OperatorSession) {
+    let template = session.any_machine();
+    let id = session.machines.add(SeedSetting::Join);
+    match session.rng.random_range(0..4) {
+        0 => {
+            session.machines.machine(id).seeds = SeedSetting::Forgotten;
+            session.start(id, "an empty disk");
+            session.pause(2_000..4_000).await;
+            session.take_down(id).await;
+            session.machines.machine(id).seeds = SeedSetting::Join;
+            session.start(id, "the same disk");
+            session.pause(1_000..6_000).await;
+            session.swap_disk(id, new_disk(), "an empty disk").await;
+        }
+        1 => {
+            let image = copy_disk(session, template);
+            session.machines.machine(id).disk = image;
+            session.start(id, &format!("a clone of the disk of n{template}"));
+            session.pause(500..2_000).await;
+            session.swap_disk(id, new_disk(), "an empty disk").await;
+        }
+        _ => session.start(id, "an empty disk"),
+    }
+    session.maybe_interrupt(id).await;
+}
+
+/// The operator may forget the drain, or not wait for it. It discards the disk if the cluster removes the node.
+async fn remove_node(session: &mut OperatorSession) -> Result<(), Violation> {
+    let id = session.any_machine();
+    if session.rng.random_bool(0.85) {
+        change_map(session, Method::POST, &format!("nodes/{id}/drain"), "").await;
+    }
+    if session.rng.random_bool(0.85) {
+        session.settle().await?;
+    }
+    session.command(Method::DELETE, &format!("nodes/{id}"), "").await;
+    session.pause(2_000..3_000).await;
+    if session.map()?.nodes.iter().any(|view| view.node.0 == id) {
+        session.command(Method::POST, &format!("nodes/{id}/undrain"), "").await;
+        return Ok(());
+    }
+    session.machines.remove(id).await;
+    session.failing_machine.take_if(|failing| *failing == id);
+    if id <= session.machines.origin.founders {
+        for other in session.machines.ids() {
+            session.machines.machine(other).seeds = SeedSetting::Join;
+        }
+    }
+    Ok(())
+}
+
+/// Replaces one disk, or all in turn. In between it waits only for what the manual names.
+async fn replace_disks(session: &mut OperatorSession) -> Result<(), Violation> {
+    let count = if session.rng.random_bool(0.25) { session.machines.ids().len() } else { 1 };
+    for id in session.some_machines(count) {
+        maybe_forget_join(session, id);
+        session.swap_disk(id, new_disk(), "an empty disk").await;
+        session.maybe_interrupt(id).await;
+        session.wait_until_ready(id, SETTLING_TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+/// One node always keeps its volume: otherwise nothing tells the empty ones from a new cluster.
+async fn boot_without_volumes(session: &mut OperatorSession, is_redundant: bool) {
+    let count = if is_redundant { session.rng.random_range(1..=2) } else { 1 };
+    let mut volumes = Vec::new();
+    for id in session.some_machines(count) {
+        maybe_forget_join(session, id);
+        volumes.push((id, session.swap_disk(id, new_disk(), "its empty mount point").await));
+    }
+    session.pause(2_000..3 * DEAD_AFTER_MS).await;
+    for (id, volume) in volumes {
+        session.swap_disk(id, volume, "its volume").await;
+        if let Err(unready) = session.wait_until_ready(id, MOUNT_TIMEOUT).await {
+            session.machines.note(&unready.what);
+        }
+    }
+}
+
+fn maybe_forget_join(session: &mut OperatorSession, id: u64) {
+    let machine = session.machines.machine(id);
+    if machine.seeds != SeedSetting::Members {
+        machine.seeds = pick(&mut session.rng, &[SeedSetting::Join, SeedSetting::Forgotten]);
+    }
+}
+
+/// A copy of a machine runs beside the original for a while, with the same node id.
+async fn run_clone(session: &mut OperatorSession) {
+    let (original, disk) = choose_older_copy(session).await;
+    let id = session.machines.add(SeedSetting::Join);
+    let clone = session.machines.machine(id);
+    (clone.node, clone.disk) = (original, disk);
+    session.start(id, &format!("an older copy of the disk of n{original}, with that id"));
+    session.pause(1_000..DEAD_AFTER_MS).await;
+    session.take_down(id).await;
+    session.machines.remove(id).await;
+}
+
+fn copy_disk(session: &mut OperatorSession, id: u64) -> SimulatedDisk {
+    session.machines.machine(id).disk.duplicate().crash(session.rng.random())
+}
+
+fn snapshot_disks(session: &mut OperatorSession) {
+    session.machines.note("copy all disks");
+    for id in session.machines.ids() {
+        let copy = copy_disk(session, id);
+        session.disk_snapshots.insert(id, copy);
+    }
+}
+
+/// Any machine, and a copy of its disk that is seconds or whole steps old.
+async fn choose_older_copy(session: &mut OperatorSession) -> (u64, SimulatedDisk) {
+    let id = session.any_machine();
+    let copy = session.disk_snapshots.remove(&id).unwrap_or_else(|| copy_disk(session, id));
+    // Peers learn a disk's position once a second, and cannot recognise a younger copy.
+    session.pause(3_000..4_000).await;
+    (id, copy)
+}
+
+fn failing_machine(session: &mut OperatorSession) -> u64 {
+    let any = session.any_machine();
+    *session.failing_machine.get_or_insert(any)
+}
+
+/// Damages a running node's value files, which it notices only when it reads them.
+fn damage_values(session: &mut OperatorSession) {
+    let id = failing_machine(session);
+    let disk = session.machines.machine(id).disk.clone();
+    let files = disk.value_folder().and_then(|folder| folder.list().ok()).unwrap_or_default();
+    for (file, bytes) in files.into_iter().filter(|(_, bytes)| *bytes > 0) {
+        let offsets = (0..BAD_SECTORS_PER_FILE).map(|_| session.rng.random_range(0..bytes));
+        let damaged = Vec::from_iter(offsets.filter(|offset| disk.damage_value_file(&file, *offset)));
+        session.machines.note(&format!("damage the value file {file} of n{id} at {damaged:?}"));
+    }
+}
+
+/// Flips a bit in a log segment or a snapshot while its node is down.
+async fn damage_table(session: &mut OperatorSession) -> Result<(), DiskError> {
+    let id = failing_machine(session);
+    session.take_down(id).await;
+    let (disk, mut candidates) = (session.machines.machine(id).disk.clone(), Vec::new());
+    for name in disk.tables()? {
+        let mut records = disk.open(&name)?.scan(0, 1 << 20)?;
+        // No reader can tell a damaged last record of the log from a torn write.
+        if name.starts_with("log-") {
+            records.pop();
+        }
+        records.retain(|(_, record)| !record.is_empty());
+        if !records.is_empty() {
+            candidates.push((name, pick(&mut session.rng, &records)));
+        }
+    }
+    if !candidates.is_empty() {
+        let (name, (key, record)) = pick(&mut session.rng, &candidates);
+        let (table, mut damaged) = (disk.open(&name)?, record.to_vec());
+        damaged[session.rng.random_range(0..record.len())] ^= 1;
+        table.put(key, &damaged)?;
+        table.sync().await?;
+        session.machines.note(&format!("damage record {key} in {name} of n{id}"));
+    }
+    session.start(id, "the same disk");
+    session.maybe_interrupt(id).await;
+    Ok(())
+}
