@@ -10,6 +10,7 @@ mod disk_conflict;
 mod heartbeat;
 mod leader_rpc;
 mod map_sync;
+mod member_probes;
 mod rebuild;
 #[cfg(test)]
 mod tests;
@@ -194,6 +195,7 @@ impl ControllerHandle {
         tasks.spawn_boxed(handle.clone().discover_cluster_level());
         tasks.spawn_boxed(handle.clone().run_heartbeat_loop());
         tasks.spawn_boxed(handle.clone().run_leader_loop());
+        tasks.spawn_boxed(handle.clone().probe_uncalled_members());
         tasks.spawn_boxed(handle.clone().run_balancer());
         tasks.spawn_boxed(handle.clone().look_for_successor());
         (handle, tasks)

@@ -90,6 +90,22 @@ async fn a_sole_founder_rejoins_on_a_new_disk() {
     assert_eq!(machines.node(1).api().cluster_identity(), identity);
 }
 
+/// So does one that was down until the others had taken over all its replicas, although no group calls it.
+#[tokio::test(start_paused = true)]
+async fn a_founder_without_replicas_rejoins_on_a_new_disk() {
+    let mut machines = Machines::settled(1, 4, 3).await;
+    let cluster_id = machines.node(1).api().cluster_identity().cluster_id;
+    machines.stop(1).await;
+    eventually_within(TIMEOUT, "n1 has no vote", async || {
+        machines.groups(2).iter().all(|view| !view.voters.contains_key(&NodeId(1))).then_some(())
+    })
+    .await;
+    sleep(SETTLING_TIME).await;
+    machines.start(1, SimulatedDisk::new()).await;
+    machines.node(1).ready(TIMEOUT).await.unwrap();
+    assert_eq!(machines.node(1).api().cluster_identity().cluster_id, cluster_id);
+}
+
 /// Founders that all lose their disks at once found no second cluster beside the nodes that joined them.
 #[tokio::test(start_paused = true)]
 async fn empty_founders_do_not_outvote_a_later_node() {
