@@ -53,7 +53,9 @@ mod scan;
 mod session;
 mod shard;
 mod shard_copy;
+mod shard_hash;
 mod spaces;
+mod state_hash;
 mod stored_chunk;
 mod system_writes;
 #[cfg(test)]
@@ -104,8 +106,11 @@ use proto::{
     SpaceId, TransactionId, TransactionStep, Write,
 };
 use raftstore::mutation::{Mutation, is_on};
-use raftstore::{ApplyContext, LoadError, Machine, MachineCopyId, SnapshotChunk, TieredMachine, ValueUsage};
+use raftstore::{
+    ApplyContext, HashStep, LoadError, Machine, MachineCopyId, SnapshotChunk, TieredMachine, ValueUsage,
+};
 use shard::Shard;
+use state_hash::MachineHash;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -156,6 +161,8 @@ pub struct KvMachine {
     idleness: ShardIdleIndex,
     bounds: SessionLimits,
     copies: CopyTracker,
+    /// Not replicated.
+    hash: Option<MachineHash>,
     /// The most key bytes in a shard's history; not replicated.
     history_bytes_max: usize,
     /// Dropped data that waits to be freed; not replicated.
@@ -218,6 +225,7 @@ impl KvMachine {
             idleness: ShardIdleIndex::default(),
             bounds,
             copies: CopyTracker::default(),
+            hash: None,
             history_bytes_max: HISTORY_BYTES_MAX,
             garbage: Mutex::default(),
             answer: Vec::new(),
@@ -402,7 +410,14 @@ impl KvMachine {
         self.values -= shard.values;
         self.receipt_bytes -= shard.receipt_bytes;
         self.tree_deletion_bytes -= shard.derived.tree_deletion_bytes;
+        let is_hashed = shard.hash.is_some();
+        if is_hashed {
+            shard.hash_header();
+        }
         let changed = change(shard, &mut self.copies);
+        if is_hashed && let Some(hash) = &mut self.hash {
+            hash.collect_terms(shard);
+        }
         self.values += shard.values;
         self.receipt_bytes += shard.receipt_bytes;
         self.tree_deletion_bytes += shard.derived.tree_deletion_bytes;
@@ -554,6 +569,19 @@ impl Machine for KvMachine {
 
     fn load(&mut self, piece: &[u8]) -> Result<(), LoadError> {
         chunk::decode_records(piece).and_then(|records| self.load_records(records)).map_err(LoadError)
+    }
+
+    fn hash_begin(&mut self, part: Option<u32>) -> HashStep {
+        self.begin_hash(part.map(ShardId));
+        self.continue_hash(0)
+    }
+
+    fn hash_next(&mut self, bytes_max: u64) -> HashStep {
+        self.continue_hash(bytes_max)
+    }
+
+    fn hash_end(&mut self) {
+        self.end_hash();
     }
 
     fn tiered(&self) -> Option<&dyn TieredMachine> {

@@ -16,6 +16,7 @@ mod peer;
 mod reads;
 mod status;
 mod values;
+pub(crate) mod verification;
 
 pub(crate) use admission::GroupWriteAdmission;
 pub(crate) use catch_up::CatchUpQuery;

@@ -94,6 +94,7 @@
 //! consensus/   between openraft and the machine: entries are made and applied, reads confirmed, the log compacted
 //! failover/    an election at once when a leader's process has crashed
 //! amnesia/     what keeps a node whose disk has forgotten something from voting as if it had not
+//! verification/   reads all of a replica, and hashes its state at one log index
 //! offline      replays the replicas of a stopped node, without a quorum
 //! storage/     log/ and snapshot/ of all groups, one writer for both
 //! capacity/    running short of disk or memory: the reserve, write admission, flow control
@@ -136,6 +137,7 @@ mod storage;
 mod transport;
 mod types;
 mod values;
+mod verification;
 
 pub use amnesia::cluster_id::stored_cluster_id;
 pub use amnesia::disk_reset::reset_disk;
@@ -151,8 +153,10 @@ pub use disk::{
     ValueFolder,
 };
 pub use error::{FatalNodeError, MemberError, ProposeError, ReadError, StorageError};
+pub use group::verification::ReplicaVerifier;
 pub use group::{Group, GroupStatus, LogEntryOutline, LogOutline, RaftRole};
 pub use host::{Host, HostConfig};
+pub use machine::hash::{HashStep, StateHash, ValueHasher, hash_record};
 pub use machine::tiered::{
     ChunkSplitter, ColdValue, EvictionStep, PartialChunk, TieredMachine, ValueAppender, ValueCaching,
     ValueDeduplicator, ValueUsage,
@@ -179,6 +183,7 @@ pub use values::chunk::PinnedChunk;
 pub use values::location::{ValueAddress, ValueLocation};
 pub use values::read::{PinnedValue, ValueReadError};
 pub use values::stats::ValueStats;
+pub use verification::report::{VerificationReport, VerificationRequest};
 
 #[doc(hidden)]
 pub use compat::*;

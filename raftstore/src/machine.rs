@@ -3,12 +3,17 @@
 //! A machine is pure. It never sees a clock, a socket or a random source: time comes with each command, and
 //! every replica that applies the same commands holds the same state and gives the same answers.
 
+pub(crate) mod hash;
 pub(crate) mod tiered;
 
 use bytes::Bytes;
+use hash::{HashStep, hash_record};
 use std::any::Any;
 use std::fmt;
 use tiered::TieredMachine;
+
+/// The size of the chunks in which a machine is hashed by default.
+const HASHED_CHUNK_BYTES: usize = 1 << 20;
 
 /// The log index and time at which a command is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +116,30 @@ pub trait Machine: Any + Send + Sync {
     /// # Errors
     /// [`LoadError`] if the bytes are not a valid chunk; the machine is then unusable.
     fn load(&mut self, piece: &[u8]) -> Result<(), LoadError>;
+
+    /// Begins a hash of the present state, or of one `part` of it, such as a shard. Commands are applied between the steps, and the
+    /// terms of all steps add up to the hash of the state at this call.
+    ///
+    /// The default hashes a whole copy at once. That suits a small machine whose copies are equal on all replicas.
+    fn hash_begin(&mut self, _part: Option<u32>) -> HashStep {
+        let (copy, mut step) = (self.copy_begin(), HashStep::default());
+        while !step.is_complete {
+            let chunk = self.copy_next(copy, HASHED_CHUNK_BYTES);
+            step.sum += hash_record(&chunk.bytes);
+            step.passed_bytes += chunk.bytes.len() as u64;
+            step.is_complete = chunk.remaining == 0;
+        }
+        self.copy_end(copy);
+        step
+    }
+
+    /// Passes about `bytes_max` more of the state. After each entry it is called with 0, for the terms of what that has changed.
+    fn hash_next(&mut self, _bytes_max: u64) -> HashStep {
+        HashStep { is_interrupted: true, ..HashStep::default() }
+    }
+
+    /// Ends the hash, if there is one.
+    fn hash_end(&mut self) {}
 
     /// The machine itself, if its values can be in files.
     fn tiered(&self) -> Option<&dyn TieredMachine> {

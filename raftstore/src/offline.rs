@@ -10,7 +10,7 @@ mod history;
 use crate::amnesia::damaged_log::load_quarantine;
 use crate::amnesia::evidence::RollbackEvidence;
 use crate::amnesia::formation::IncarnationAndInitialMembers;
-use crate::consensus::commands::decode_commands;
+use crate::consensus::commands::{decode_commands, decode_verification};
 use crate::consensus::state_machine::load_chunk;
 use crate::disk::{
     Disk, DiskError, RealValueFolder, SledDisk, ValueFolder, copy_to_scratch, lock_for_reading,
@@ -228,6 +228,7 @@ impl OfflineDisk {
                     match entry.payload {
                         Payload::Blank => machine.apply_leader_change(),
                         Payload::Membership(changed) => membership = changed,
+                        Payload::Normal(data) if decode_verification(&data.0).is_some() => {}
                         Payload::Normal(data) => {
                             let (time_ms, commands) =
                                 decode_commands(&data.0).map_err(|error| damaged(error.to_string()))?;

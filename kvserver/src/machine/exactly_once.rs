@@ -221,6 +221,7 @@ pub(super) fn touch_session(
     (now_s, copies): (u64, &mut CopyTracker),
 ) -> Result<Option<StampedWriteAttemptResult>, Error> {
     let client = stamp.client;
+    shard.hash_changing_session(client);
     let Some(session) = shard.sessions.get_mut(&client) else {
         return Ok(Some(StampedWriteAttemptResult::NoSession));
     };

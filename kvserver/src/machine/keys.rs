@@ -118,10 +118,8 @@ impl SpaceShardKeyMap {
         self.index.locate(key).ok().map(|at| self.remove(at))
     }
 
-    /// Removes and returns the first key.
-    pub(super) fn pop_first(&mut self) -> Option<(Vec<u8>, VersionedValue)> {
-        let at = self.index.first_position()?;
-        Some((self.index.at(at).key.to_vec(), self.remove(at)))
+    pub(super) fn first_key(&self) -> Option<Vec<u8>> {
+        Some(self.index.at(self.index.first_position()?).key.to_vec())
     }
 
     /// Removes the last key, which costs least; `false` if there is none.

@@ -95,6 +95,7 @@ impl KvMachine {
         body: &[u8],
     ) {
         self.update_shard(id, |shard, copies| {
+            shard.hash_changing_session(stamp.client);
             let session = shard.sessions.get_mut(&stamp.client).expect("an active session is not evicted");
             shard.usage.answers -= session.cached_reply_count();
             shard.receipt_bytes -= session.receipt_bytes();

@@ -12,6 +12,7 @@ use super::keys::{DeleteFailure, SpaceShardKeyMap};
 use super::outcome::WriteOutcome;
 use super::record_index::SystemRecordIndex;
 use super::session::ClientSession;
+use super::shard_hash::{ShardHash, TermSign};
 use super::usage::StoreUsage;
 use super::value::StoredValue;
 use proto::{ClientSessionId, Operation, Revision, ShardState, SpaceId, WritePrecondition};
@@ -43,6 +44,8 @@ pub(super) struct Shard {
     pub(super) values: ValueUsage,
     /// The author of the write being applied; `None` between commands, so not part of the state.
     pub(super) author: Option<Box<WriteAuthor>>,
+    /// Set while a hash has yet to pass the shard; not part of the state.
+    pub(super) hash: Option<Box<ShardHash>>,
 }
 
 impl Shard {
@@ -78,6 +81,7 @@ impl Shard {
 
     /// Removes the session of `client`; returns whether one existed.
     pub(super) fn remove_session(&mut self, client: ClientSessionId) -> bool {
+        self.hash_changing_session(client);
         let Some(session) = self.sessions.remove(&client) else { return false };
         self.usage.sessions -= 1;
         self.usage.named_sessions -= u64::from(client.is_named());
@@ -85,6 +89,14 @@ impl Shard {
         self.receipt_bytes -= session.receipt_bytes();
         self.idle.idle_order_for_client(client).remove(&(session.last_active_s(), client));
         true
+    }
+
+    /// Must precede a command's first change to the session of `client`.
+    #[inline]
+    pub(super) fn hash_changing_session(&mut self, client: ClientSessionId) {
+        if let Some(hash) = &mut self.hash {
+            hash.add_changing_session(client, self.sessions.get(&client));
+        }
     }
 
     /// The keys of a space, if it has any.
@@ -105,7 +117,35 @@ impl Shard {
         default.into_iter().chain(self.spaces.range(first..).map(|(space, keys)| (*space, keys)))
     }
 
-    /// Runs `change` on the keys of a space and updates the usage.
+    /// Runs `change`, which must change only `key`, on the keys of a space, and updates the usage and the running hash.
+    #[inline]
+    pub(super) fn change_key<T>(
+        &mut self,
+        space: SpaceId,
+        key: &[u8],
+        change: impl FnOnce(&mut SpaceShardKeyMap) -> T,
+    ) -> T {
+        let is_hashed = self.hash.as_ref().is_some_and(|hash| hash.is_ahead(space, key));
+        if is_hashed {
+            self.hash_key(TermSign::Plus, space, key);
+        }
+        let changed = self.change_keys(space, change);
+        if is_hashed {
+            self.hash_key(TermSign::Minus, space, key);
+        }
+        changed
+    }
+
+    #[cold]
+    fn hash_key(&mut self, sign: TermSign, space: SpaceId, key: &[u8]) {
+        let Some(mut hash) = self.hash.take() else { return };
+        if let Some(found) = self.find(space, key) {
+            hash.add_key(sign, space, key, found.entry);
+        }
+        self.hash = Some(hash);
+    }
+
+    /// Runs `change` on the keys of a space and updates the usage. A command must use [`change_key`](Self::change_key).
     pub(super) fn change_keys<T>(
         &mut self,
         space: SpaceId,
@@ -153,7 +193,7 @@ impl Shard {
     ) -> T {
         match space {
             SpaceId::SYSTEM => self.change_system_record(key, change),
-            _ => self.change_keys(space, change),
+            _ => self.change_key(space, key, change),
         }
     }
 
@@ -167,7 +207,7 @@ impl Shard {
         if let Some(record) = self.system_record(key) {
             derived.remove_record(key, record);
         }
-        let changed = self.change_keys(SpaceId::SYSTEM, change);
+        let changed = self.change_key(SpaceId::SYSTEM, key, change);
         if let Some(record) = self.system_record(key) {
             derived.add_record(key, record);
         }
@@ -188,7 +228,7 @@ impl Shard {
                 self.update_value(space, key, expect, length, |stored| stored.append(value))
             }
             Operation::Delete { key, expect } => {
-                match self.change_keys(space, |keys| keys.delete_if(key, expect)) {
+                match self.change_key(space, key, |keys| keys.delete_if(key, expect)) {
                     Ok(()) => {
                         self.events.push_event(KeyEventKind::Deleted, space, key);
                         WriteOutcome::Deleted { revision: self.events.shard_revision() }
@@ -223,7 +263,7 @@ impl Shard {
             return WriteOutcome::ValueTooLarge { length: length as u64 };
         }
         let revision = Revision(self.events.shard_revision().0 + 1);
-        match self.change_keys(space, |keys| keys.update_value_if(key, expect, revision, change)) {
+        match self.change_key(space, key, |keys| keys.update_value_if(key, expect, revision, change)) {
             Ok(version) => {
                 self.events.push_event(KeyEventKind::Written, space, key);
                 WriteOutcome::Written { version, revision, length: length as u64 }

@@ -88,20 +88,13 @@ impl KvMachine {
         for (id, space) in dropped {
             self.update_shard(id, |shard, copies| {
                 free_space_records(id, shard, space, &mut left, copies);
-                shard.change_keys(space, |keys| {
-                    while left > 0
-                        && let Some((key, entry)) = keys.pop_first()
-                    {
-                        freed.push(entry);
-                        copies.record_change(
-                            id,
-                            &CopyPositionInShard::Key(space, Cow::Owned(key)),
-                            true,
-                            false,
-                        );
-                        left -= 1;
-                    }
-                });
+                while left > 0
+                    && let Some(key) = shard.keys_in_space(space).and_then(|keys| keys.first_key())
+                {
+                    freed.extend(shard.change_key(space, &key, |keys| keys.take(&key)));
+                    copies.record_change(id, &CopyPositionInShard::Key(space, Cow::Owned(key)), true, false);
+                    left -= 1;
+                }
             });
         }
         self.defer_free_entries(freed);

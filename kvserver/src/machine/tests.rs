@@ -11,6 +11,7 @@ mod receipts;
 mod revision_floor;
 mod sessions;
 mod spaces;
+mod state_hash;
 mod tiering;
 mod transactions;
 mod tree_store;
@@ -53,7 +54,8 @@ impl MachineHarness {
 
     pub(super) fn apply_bytes(&mut self, command: &[u8]) -> Bytes {
         self.index += 1;
-        let answer = self.machine.apply(ApplyContext { index: self.index, time_ms: self.time_ms }, command);
+        let at = ApplyContext { index: self.index, time_ms: self.time_ms };
+        let answer = state_hash::apply_during_hash(&mut self.machine, at, command);
         check_invariants(&self.machine);
         answer
     }

@@ -122,7 +122,7 @@ impl TreeStore for ShardTreeStore<'_> {
     /// All records of a revision get the shard's next revision, which [`publish`](Self::publish) then uses up.
     fn set_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<usize> {
         let revision = Revision(self.shard_revision() + 1);
-        let old = self.shard.change_keys(self.space, |keys| {
+        let old = self.shard.change_key(self.space, key, |keys| {
             let Some(value) = value else { return keys.take(key).map(|entry| entry.value.len()) };
             let mut length = 0;
             let version = keys.update_value_if(key, WritePrecondition::Any, revision, |stored| {

@@ -80,6 +80,9 @@ impl FormatLevel {
     /// Snapshot transfers that resume after a lost connection.
     pub const SNAPSHOT_RESUMPTION: Self = Self(5);
 
+    /// The log entry at which all replicas of a group hash their state.
+    pub const VERIFICATION: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }

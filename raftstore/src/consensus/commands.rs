@@ -2,12 +2,17 @@
 //!
 //! ```text
 //! version u8 (1) · time_ms u64 · count u32 · per command: length u32 · bytes
+//! version u8 (2) · id u64 · [part u32]
 //! ```
+//!
+//! Version 2, from level 5 on, has no commands and begins a [verification](crate::verification).
 
 use crate::codec::{DecodeError, expect_end, take_u8, take_u32, take_u64};
+use crate::verification::report::VerificationRequest;
 use bytes::{BufMut, Bytes};
 
 const VERSION: u8 = 1;
+const VERIFICATION_VERSION: u8 = 2;
 
 /// The bytes around one command.
 pub(crate) const COMMAND_OVERHEAD: usize = 4;
@@ -28,6 +33,24 @@ pub(crate) fn encode_commands(time_ms: u64, commands: &[&[u8]]) -> Bytes {
     }
     debug_assert_eq!(bytes.len(), length);
     Bytes::from(bytes)
+}
+
+/// The data of an entry that begins a verification.
+pub(crate) fn encode_verification(request: VerificationRequest) -> Bytes {
+    let mut bytes = vec![VERIFICATION_VERSION];
+    bytes.put_u64_le(request.id);
+    if let Some(part) = request.part {
+        bytes.put_u32_le(part);
+    }
+    Bytes::from(bytes)
+}
+
+/// `None` unless `data` was written by [`encode_verification`].
+pub(crate) fn decode_verification(data: &[u8]) -> Option<VerificationRequest> {
+    let [VERIFICATION_VERSION, fields @ ..] = data else { return None };
+    let (id, part) = fields.split_first_chunk::<8>()?;
+    let part = if part.is_empty() { None } else { Some(u32::from_le_bytes(part.try_into().ok()?)) };
+    Some(VerificationRequest::new(u64::from_le_bytes(*id), part))
 }
 
 /// The time and the commands of an entry's data.
@@ -66,6 +89,17 @@ mod tests {
     fn golden_bytes() {
         let packed = encode_commands(258, &[b"a", b""]);
         assert_eq!(&packed[..], [1, 2, 1, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 1, 0, 0, 0, b'a', 0, 0, 0, 0]);
+    }
+
+    /// Neither does that of a verification's entry, which never passes for commands.
+    #[test]
+    fn golden_verification() {
+        let bytes = [2, 2, 1, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0];
+        for (part, data) in [(Some(7), &bytes[..]), (None, &bytes[..9])] {
+            let request = VerificationRequest::new(258, part);
+            assert_eq!((&encode_verification(request)[..], decode_verification(data)), (data, Some(request)));
+            assert!(decode_commands(data).is_err() && decode_verification(&data[..data.len() - 1]).is_none());
+        }
     }
 
     proptest! {

@@ -23,6 +23,7 @@ use crate::types::{EntryReplies, LogId, Payload, SnapshotMeta, StoredMembership,
 use crate::values::file::ValueFiles;
 use crate::values::file_set::ValueFileSet;
 use crate::values::replica::ReplicaValues;
+use crate::verification::state::VerificationState;
 use bytes::Bytes;
 use futures_util::future::join;
 use futures_util::{Stream, StreamExt};
@@ -70,6 +71,7 @@ pub(crate) struct SharedStateMachine {
     time: Arc<ReplicatedClock>,
     state: RwLock<StateMachineState>,
     pub(crate) values: ReplicaValues,
+    pub(crate) verification: VerificationState,
     /// `None` unless the machine is tiered.
     splitter: Option<ChunkSplitter>,
     /// Whether the machine was freed for a snapshot. Changes only under the write lock; stays set if the load fails.
@@ -103,6 +105,7 @@ impl SharedStateMachine {
             factory,
             time,
             values,
+            verification: VerificationState::default(),
             splitter: state.machine.tiered().map(TieredMachine::chunk_splitter),
             state: RwLock::new(state),
             is_loading: AtomicBool::new(false),
@@ -244,6 +247,13 @@ impl SharedStateMachine {
         Some(self.values.update(state.machine.tiered_mut()?, update))
     }
 
+    /// Runs `work`, which must not change the replicated state, with the machine and the index of its last entry.
+    pub(crate) fn lock_machine<T>(&self, work: impl FnOnce(&mut dyn Machine, u64) -> T) -> T {
+        let mut state = self.lock_write();
+        let index = state.applied.map_or(0, |applied| applied.index());
+        work(&mut *state.machine, index)
+    }
+
     /// The memory of `machine` that eviction cannot free.
     fn fixed_memory_bytes(&self, machine: &dyn Machine) -> u64 {
         let evictable_bytes = if self.uses_value_files() { value_usage_of(machine).memory_bytes } else { 0 };
@@ -300,24 +310,40 @@ impl SharedStateMachine {
                 }
                 Payload::Normal(data) => {
                     bytes += data.0.len();
-                    let (time_ms, commands) = commands::decode_commands(&data.0).map_err(io::Error::other)?;
-                    let time_ms = time_ms.max(state.machine.time_ms());
-                    let at = ApplyContext { index: log_id.index(), time_ms };
-                    if own {
-                        answers.extend(commands.into_iter().map(|command| state.machine.apply(at, command)));
-                    } else {
-                        commands.into_iter().for_each(|command| state.machine.apply_unanswered(at, command));
-                        self.time.resync_to(state.machine.time_ms());
+                    let (machine, index) = (&mut *state.machine, log_id.index());
+                    match commands::decode_verification(&data.0) {
+                        Some(request) => self.verification.begin(request, index, machine, &self.values),
+                        None => answers = self.apply_commands(machine, index, &data.0, own)?,
                     }
-                    self.values.record_memory(value_usage_of(&*state.machine).memory_bytes);
                 }
             }
+            self.verification.collect_terms(0, &mut *state.machine, &self.values);
             state.applied = Some(log_id);
         }
         self.applied_entries.fetch_add(1, Ordering::Relaxed);
         self.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.watch_applied_index.send_replace(log_id.index());
         Ok(EntryReplies { answers, committed })
+    }
+
+    /// Returns the replies, if the entry is this replica's `own`.
+    fn apply_commands(
+        &self,
+        machine: &mut dyn Machine,
+        index: u64,
+        data: &[u8],
+        own: bool,
+    ) -> io::Result<Vec<Bytes>> {
+        let (time_ms, commands) = commands::decode_commands(data).map_err(io::Error::other)?;
+        let (at, mut answers) = (ApplyContext { index, time_ms: time_ms.max(machine.time_ms()) }, Vec::new());
+        if own {
+            answers.extend(commands.into_iter().map(|command| machine.apply(at, command)));
+        } else {
+            commands.into_iter().for_each(|command| machine.apply_unanswered(at, command));
+            self.time.resync_to(machine.time_ms());
+        }
+        self.values.record_memory(value_usage_of(machine).memory_bytes);
+        Ok(answers)
     }
 
     /// Frees the machine, then loads the current snapshot into a new one, which nobody sees until it is whole. After an error

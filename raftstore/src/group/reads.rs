@@ -78,7 +78,7 @@ impl<M: Machine + ?Sized> Group<M> {
     }
 
     /// As [`wait_for_read_index`](Self::wait_for_read_index), on any replica.
-    async fn wait_for_leader_read_index(&self, deadline: Duration) -> Result<(), ReadError> {
+    pub(super) async fn wait_for_leader_read_index(&self, deadline: Duration) -> Result<(), ReadError> {
         let index = self.leader_read_index(deadline).await?;
         self.wait_until_applied(index).await
     }

@@ -34,6 +34,8 @@ pub(super) struct ReplicaDamageState {
     /// The tables and value files that it keeps.
     quarantined: Vec<String>,
     discarded: BTreeMap<GroupId, String>,
+    /// The replicas that were closed for damage that their own checksums do not show.
+    reported: BTreeMap<GroupId, String>,
 }
 
 impl Host {
@@ -46,7 +48,15 @@ impl Host {
             let state = lock_mutex(&self.damage);
             state.quarantine.covers(id).then(|| state.quarantine.cause.clone())
         };
-        in_log.or_else(|| self.snapshot_damage(id))
+        in_log
+            .or_else(|| self.snapshot_damage(id))
+            .or_else(|| lock_mutex(&self.damage).reported.get(&id).cloned())
+    }
+
+    /// Makes this node's replica of `id` count as damaged once it is [closed](Self::close_group), as when its state differs from that of
+    /// the others. A restart forgets this.
+    pub fn report_replica_damage(&self, id: GroupId, cause: String) {
+        lock_mutex(&self.damage).reported.insert(id, cause);
     }
 
     /// The stored replicas that have [such damage](Self::replica_damage).
@@ -130,6 +140,7 @@ impl Host {
             self.store_quarantine(quarantine).await?;
         }
         write_lock(&self.dispatcher.successors).remove(&id);
+        lock_mutex(&self.damage).reported.remove(&id);
         lock_mutex(&self.damage).discarded.extend(damage.map(|cause| (id, cause)));
         Ok(())
     }
@@ -181,7 +192,10 @@ pub(super) async fn recover_storage(
         let (node, cause) = (config.node, &quarantine.cause);
         tracing::error!(%node, "replicas stay closed until their groups have replaced them; check this disk: {cause}");
     }
-    Ok((storage, ReplicaDamageState { quarantine, quarantined, discarded: BTreeMap::new() }))
+    Ok((
+        storage,
+        ReplicaDamageState { quarantine, quarantined, discarded: BTreeMap::new(), reported: BTreeMap::new() },
+    ))
 }
 
 #[cfg(test)]

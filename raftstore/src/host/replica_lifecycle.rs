@@ -28,6 +28,7 @@ use crate::values::release::ValueFileReleaser;
 use crate::values::repair::ValueReader;
 use crate::values::replica::ReplicaValues;
 use crate::values::scrub::scrub_values;
+use crate::verification::task::VerificationTask;
 use futures_util::future::{BoxFuture, FutureExt};
 use openraft::async_runtime::AsyncRuntime;
 use proto::GroupId;
@@ -185,6 +186,13 @@ impl Host {
                 maintain_values(raft.clone(), value_reader.clone(), releaser, raft_config.clone());
             supervisor.supervise_spawned_tasks(async { drop(RaftRuntime::spawn(maintenance)) }).await;
         }
+        let task = VerificationTask {
+            reader: value_reader.clone(),
+            snapshots: snapshots.clone(),
+            log: self.storage.group_log(id),
+        };
+        let verifications = run_verifications(raft.clone(), task);
+        supervisor.supervise_spawned_tasks(async { drop(RaftRuntime::spawn(verifications)) }).await;
         let group = AnyGroup::from_replica(Arc::new(SharedReplicaState {
             id,
             node: self.config.node,
@@ -405,6 +413,15 @@ async fn maintain_values(raft: Raft, reader: ValueReader, releaser: ValueFileRel
         _ = wait_for_stop_reason(&raft) => {}
         () = reclaimer.run() => {}
         () = scrub_values(&reader.shared) => {}
+    }
+}
+
+/// Runs a replica's verifications until it stops.
+async fn run_verifications(raft: Raft, task: VerificationTask) {
+    tokio::select! {
+        biased;
+        _ = wait_for_stop_reason(&raft) => {}
+        () = task.run() => {}
     }
 }
 

@@ -167,6 +167,30 @@ impl GroupLog {
         rx.await.unwrap_or(Err(StorageError::Closed))
     }
 
+    /// Reads some entries of a range from the disk, even if they are in memory, and returns the index to go on from unless none is
+    /// left. Unlike that of other reads, an error does not stop the storage.
+    pub(crate) async fn verify_stored_entries(
+        &self,
+        start: u64,
+        end: u64,
+    ) -> Result<Option<u64>, StorageError> {
+        let bytes_max = self.shared_storage().config.read_bytes_max as u64;
+        let plan = || self.group.lock_state().stored_runs(start, end, bytes_max);
+        let runs = plan();
+        let Some(next) = runs.last().map(|run| run.last + 1) else { return Ok(None) };
+        match self.read_runs(runs.clone()).await {
+            Ok(_) => Ok(Some(next)),
+            Err(_) if plan() != runs => Ok(Some(start)),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn read_runs(&self, runs: Vec<LogEntryRun>) -> Result<Vec<Entry>, StorageError> {
+        let (shared, group) = (Arc::clone(self.shared_storage()), self.group.id);
+        let work = async move { shared.open_segments.read_runs(group, &runs) };
+        run_blocking_io(&self.shared_storage().disk, work).await.map_err(StorageError::from).flatten()
+    }
+
     /// Reads about `bytes_max` of the entries that exist in a range, from the first on.
     async fn read_entries(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, StorageError> {
         let mut plan = self.group.lock_state().plan_read(start, end, bytes_max);
@@ -175,13 +199,7 @@ impl GroupLog {
                 break;
             }
             increment_by(&self.shared_storage().counters.disk_reads, 1);
-            let (shared, group, runs) = (Arc::clone(self.shared_storage()), self.group.id, plan.runs.clone());
-            let work = async move { shared.open_segments.read_runs(group, &runs) };
-            let read = run_blocking_io(&self.shared_storage().disk, work)
-                .await
-                .map_err(StorageError::from)
-                .flatten();
-            match read {
+            match self.read_runs(plan.runs.clone()).await {
                 Ok(mut entries) => {
                     entries.append(&mut plan.memory);
                     return Ok(limit_entry_bytes(entries, bytes_max));
@@ -207,6 +225,20 @@ impl GroupLog {
 }
 
 impl GroupLogState {
+    /// The durable entries of a range, up to about `bytes_max`.
+    fn stored_runs(&self, start: u64, end: u64, bytes_max: u64) -> Vec<LogEntryRun> {
+        let start = start.max(index_after(self.view.purged.as_ref()));
+        let (mut runs, mut bytes) = (Vec::new(), 0);
+        for run in self.durable.index.runs_in_range(start, end) {
+            bytes += run.bytes;
+            runs.push(run);
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        runs
+    }
+
     /// Locates the entries of a range, up to about `bytes_max`.
     fn plan_read(&self, start: u64, end: u64, bytes_max: usize) -> LogReadPlan {
         let Self { view, durable, .. } = self;

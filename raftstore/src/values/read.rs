@@ -80,6 +80,11 @@ impl PinnedValue {
         self.files.iter().any(|file| file.id == ValueFileId::NONE && file.is_damaged())
     }
 
+    /// The numbers of its files that are known to be damaged.
+    pub(crate) fn damaged_files(&self) -> impl Iterator<Item = u32> {
+        self.files.iter().filter(|file| file.is_damaged()).map(|file| file.number)
+    }
+
     pub(super) fn records(&self) -> impl Iterator<Item = FileRecord<'_>> {
         self.files.iter().zip(self.value.extents())
     }

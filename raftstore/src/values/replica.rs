@@ -36,7 +36,7 @@ pub(crate) struct ReplicaValues {
     /// Damaged values for which the last repair found no intact copy.
     pub(super) unreadable: AtomicU64,
     /// The rounds of reclamation since a file has been damaged.
-    pub(super) repair_rounds: AtomicU64,
+    pub(crate) repair_rounds: AtomicU64,
     /// How much a snapshot had written when the disk was full, and when.
     pub(super) overflow: Mutex<Option<(u64, Instant)>>,
     /// Set by reclamation, which needs a snapshot to release files, and cleared once the compactor has made a whole one since.

@@ -14,6 +14,9 @@ use tokio::sync::Semaphore;
 /// The most memory of replies that wait for values.
 pub(crate) const WAITING_REPLY_BYTES_MAX: usize = 16 << 20;
 
+/// How many replicas read a batch of values for their verifications at once.
+const VERIFYING_REPLICAS_MAX: usize = 2;
+
 /// See the [module](self).
 pub(crate) struct NodeValueState {
     pub(super) directory: Arc<SharedValueFileState>,
@@ -24,6 +27,9 @@ pub(crate) struct NodeValueState {
     pub(crate) waiting_replies: Arc<Semaphore>,
     /// Held while a replica copies values to reclaim space, so that the room which it has measured stays its own.
     pub(super) reclaiming: tokio::sync::Mutex<()>,
+    /// These bound the memory of all replicas' verifications: a permit for a batch of values, and the lock for a snapshot and a log.
+    pub(crate) verifying_values: Semaphore,
+    pub(crate) verifying_tables: tokio::sync::Mutex<()>,
     /// Stops the storage.
     stop: Box<dyn Fn(StorageError) + Send + Sync>,
 }
@@ -42,6 +48,8 @@ impl NodeValueState {
             counters,
             waiting_replies: Arc::new(Semaphore::new(WAITING_REPLY_BYTES_MAX)),
             reclaiming: Default::default(),
+            verifying_values: Semaphore::new(VERIFYING_REPLICAS_MAX),
+            verifying_tables: Default::default(),
             stop: Box::new(stop),
         })
     }

@@ -9,7 +9,7 @@ use trees::{Instruction, KeyRange, QueryKind, TreeCommand, TreeQuery};
 
 /// A replica's value files: an address is a position in the list.
 #[derive(Default)]
-struct FakeValueFiles(Vec<Bytes>);
+pub(super) struct FakeValueFiles(Vec<Bytes>);
 
 impl FakeValueFiles {
     fn append(&mut self, value: &[u8]) -> ValueLocation {
@@ -20,7 +20,7 @@ impl FakeValueFiles {
         }
     }
 
-    fn read(&self, value: &ColdValue) -> Bytes {
+    pub(super) fn read(&self, value: &ColdValue) -> Bytes {
         let extents = Vec::from_iter(value.extents().map(|it| &self.0[it.address.to_bits() as usize][..]));
         Bytes::from(extents.concat())
     }
@@ -29,7 +29,7 @@ impl FakeValueFiles {
         self.0.iter().map(Bytes::len).sum()
     }
 
-    fn snapshot(&mut self, machine: &mut KvMachine) -> Vec<u8> {
+    pub(super) fn snapshot(&mut self, machine: &mut KvMachine) -> Vec<u8> {
         let copy = machine.copy_begin();
         let (chunk, _) = machine.copy_next_to_files(copy, 4 << 20, &mut |value| self.append(value));
         machine.copy_end(copy);
@@ -46,7 +46,7 @@ impl FakeValueFiles {
     }
 
     /// Moves the hand until `machine` has at most `bytes` of values in memory.
-    fn evict_to(&mut self, machine: &mut KvMachine, bytes: u64) {
+    pub(super) fn evict_to(&mut self, machine: &mut KvMachine, bytes: u64) {
         while machine.value_usage().memory_bytes > bytes {
             for value in machine.evict_values(100, Some(&mut |value| self.append(value))).appended {
                 machine.rewrite_value(&value, &self.read(&value), &mut |value| self.append(value));

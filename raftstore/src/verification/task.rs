@@ -1,0 +1,211 @@
+//! The task that runs a replica's verifications. It never stops the node: the machine may be the last intact copy.
+
+use super::report::VerificationReport;
+use crate::error::StorageError;
+use crate::machine::hash::StateHash;
+use crate::storage::log::GroupLog;
+use crate::storage::snapshot::SnapshotStore;
+use crate::values::read::{PinnedValue, ValueReadError};
+use crate::values::repair::ValueReader;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The timeout of one read.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a verification waits for a repair, which continues afterwards, and how often it looks.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The rounds of repair that it waits for: the first may have begun before the damage was known.
+const REPAIR_ROUNDS: u64 = 2;
+
+/// See the [module](self).
+pub(crate) struct VerificationTask {
+    pub(crate) reader: ValueReader,
+    pub(crate) snapshots: SnapshotStore,
+    pub(crate) log: GroupLog,
+}
+
+/// Why a replica is not known to be intact.
+enum VerificationFailure {
+    Damage(String),
+    Interruption(String),
+}
+
+/// What reading the values has shown.
+#[derive(Default)]
+struct ValueFindings {
+    sum: StateHash,
+    damaged_files: BTreeSet<u32>,
+    /// That of a value that no replica sent; of a lost one, if there is any.
+    error: Option<ValueReadError>,
+}
+
+impl VerificationTask {
+    /// Never returns.
+    pub(crate) async fn run(&self) {
+        let state = &self.reader.shared.verification;
+        let mut reports = state.reports.subscribe();
+        state.is_enabled.store(true, Ordering::Relaxed);
+        loop {
+            let begun = reports.borrow_and_update().back().filter(|report| !report.is_done).cloned();
+            let Some(begun) = begun else {
+                reports.changed().await.expect("the sender lives in what this task shares");
+                continue;
+            };
+            let result = Box::pin(self.verify(&begun)).await;
+            self.update_report(|report| {
+                report.is_done = true;
+                match result {
+                    Ok(()) => {}
+                    Err(VerificationFailure::Damage(what)) => report.damage = Some(what),
+                    Err(VerificationFailure::Interruption(why)) => report.interruption = Some(why),
+                }
+            });
+        }
+    }
+
+    fn update_report(&self, update: impl FnOnce(&mut VerificationReport)) {
+        let reports = &self.reader.shared.verification.reports;
+        reports.send_modify(|reports| update(reports.back_mut().expect("a verification has a report")));
+    }
+
+    async fn verify(&self, begun: &VerificationReport) -> Result<(), VerificationFailure> {
+        let (shared, is_whole) = (&self.reader.shared, begun.request.part.is_none());
+        let total_bytes = shared.size().disk_bytes;
+        self.update_report(|report| report.total_bytes = total_bytes);
+        let findings = self.read_values().await;
+        shared.lock_machine(|machine, _| shared.verification.end_hash(machine));
+        let ValueFindings { sum, mut damaged_files, error } = findings?;
+        match &error {
+            None => self.update_report(|report| report.hash = Some(sum.0)),
+            Some(error) if error.is_lost() => {
+                return Err(VerificationFailure::Damage(format!("{error}; see `flotilla damage list`")));
+            }
+            Some(_) => {}
+        }
+        if is_whole {
+            damaged_files.extend(shared.values.lock_files().damaged_files());
+        }
+        match (self.wait_for_value_repair(&damaged_files).await, error) {
+            (0, None) if is_whole => self.verify_tables(begun.index).await,
+            (0, None) => Ok(()),
+            (0, Some(error)) => Err(VerificationFailure::Interruption(error.to_string())),
+            (_, Some(error)) => Err(VerificationFailure::Damage(error.to_string())),
+            (left, None) => Err(VerificationFailure::Damage(format!(
+                "{left} damaged value files are not replaced yet; the repair continues, and needs free disk space"
+            ))),
+        }
+    }
+
+    /// A failed read reports its file, which reclamation then replaces.
+    async fn read_values(&self) -> Result<ValueFindings, VerificationFailure> {
+        let (shared, mut findings) = (&self.reader.shared, ValueFindings::default());
+        loop {
+            let _turn = shared.values.store.verifying_values.acquire().await;
+            let batch =
+                shared.lock_machine(|machine, _| shared.verification.next_batch(machine, &shared.values));
+            let batch = batch.map_err(|why| VerificationFailure::Interruption(why.into()))?;
+            let results = read_in_time(self.reader.read_boxed(&batch.values)).await?;
+            findings.sum += batch.sum;
+            findings.damaged_files.extend(batch.values.iter().flat_map(PinnedValue::damaged_files));
+            for (&(hasher, offset), result) in batch.hashers.iter().zip(results) {
+                match result {
+                    Ok(bytes) => findings.sum += hasher.hash(offset, &bytes),
+                    Err(error) if error.is_lost() || findings.error.is_none() => findings.error = Some(error),
+                    Err(_) => {}
+                }
+            }
+            self.update_report(|report| report.passed_bytes += batch.passed_bytes);
+            if batch.is_last {
+                return Ok(findings);
+            }
+            yield_now().await;
+        }
+    }
+
+    /// Returns how many of the `damaged` files are left. The replica releases one only once a restart would not need it.
+    async fn wait_for_value_repair(&self, damaged: &BTreeSet<u32>) -> usize {
+        let values = &self.reader.shared.values;
+        let rounds = || values.repair_rounds.load(Ordering::Relaxed);
+        let (last_round, until) = (rounds() + REPAIR_ROUNDS, Instant::now() + REPAIR_TIMEOUT);
+        loop {
+            let is_late = rounds() >= last_round || Instant::now() >= until;
+            let left = values.lock_files().damaged_files().filter(|file| damaged.contains(file)).count();
+            if left == 0 || is_late {
+                self.update_report(|report| report.repaired_files += (damaged.len() - left) as u64);
+                return left;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Reads what a restart would: the snapshot, and the log up to `index`.
+    async fn verify_tables(&self, index: u64) -> Result<(), VerificationFailure> {
+        let turn = self.reader.shared.values.store.verifying_tables.lock().await;
+        let snapshot_damage = self.read_snapshot().await?;
+        let mut next = Some(0);
+        while let Some(start) = next {
+            next =
+                read_in_time(self.log.verify_stored_entries(start, index + 1)).await?.map_err(log_failure)?;
+        }
+        drop(turn);
+        match snapshot_damage {
+            Some(damage) => self.replace_snapshot(damage).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the snapshot's damage.
+    async fn read_snapshot(&self) -> Result<Option<StorageError>, VerificationFailure> {
+        let Some(snapshot) = self.snapshots.current_snapshot() else { return Ok(None) };
+        let mut reader = snapshot.open_reader();
+        loop {
+            match read_in_time(reader.next()).await? {
+                Ok(Some(_)) => yield_now().await,
+                Err(error) if snapshot.damage().is_none() => {
+                    return Err(VerificationFailure::Interruption(error.to_string()));
+                }
+                Ok(None) | Err(_) => return Ok(snapshot.damage()),
+            }
+        }
+    }
+
+    async fn replace_snapshot(&self, damage: StorageError) -> Result<(), VerificationFailure> {
+        // Wakes the compactor, which then finds the damage.
+        self.reader.shared.values.wants_snapshot.send_modify(|_| {});
+        let until = Instant::now() + REPAIR_TIMEOUT;
+        while self.snapshots.current_snapshot().is_some_and(|snapshot| snapshot.damage().is_some()) {
+            if Instant::now() >= until {
+                return Err(VerificationFailure::Damage(format!(
+                    "{damage}; no other snapshot is written yet"
+                )));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.update_report(|report| report.repaired_files += 1);
+        Ok(())
+    }
+}
+
+async fn read_in_time<T>(read: impl Future<Output = T>) -> Result<T, VerificationFailure> {
+    timeout(READ_TIMEOUT, read).await.map_err(|_| {
+        VerificationFailure::Interruption(format!(
+            "its disk did not answer within {} s",
+            READ_TIMEOUT.as_secs()
+        ))
+    })
+}
+
+fn log_failure(error: StorageError) -> VerificationFailure {
+    if !error.is_corruption() {
+        return VerificationFailure::Interruption(error.to_string());
+    }
+    VerificationFailure::Damage(format!(
+        "{error}; take a backup, then restart the node, whose replicas are rebuilt if the others have a quorum"
+    ))
+}
