@@ -45,6 +45,7 @@ mod status;
 mod tokens;
 mod transactions;
 mod upgrade;
+mod verification;
 mod watch;
 
 use crate::http::route::Route;
@@ -68,6 +69,7 @@ pub(crate) fn routes() -> Vec<Route> {
         groups::routes(),
         give_up::routes(),
         leadership::routes(),
+        verification::routes(),
         leader_zone::routes(),
         rate_limits::routes(),
         hot_keys::routes(),

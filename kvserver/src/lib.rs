@@ -10,6 +10,7 @@
 //!   leadership moves leaders away from a slow node, or where an operator wants them
 //!   cut_off    notices that this node reaches no leader, so that it sends its clients away
 //!   moves      brings shards in and hands them out
+//!   verification  compares a group's replicas, on request and before a copy is discarded
 //!   transactions  atomic changes to many keys
 //!   watching   delivers changes to watchers
 //!   offline    reads the data directories of stopped nodes
@@ -53,6 +54,7 @@ mod startup;
 mod test_map;
 mod tokens;
 mod transactions;
+mod verification;
 mod watching;
 
 pub use config::{JoinConfig, NodeConfig};

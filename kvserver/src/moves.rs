@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!   controller: a move starts
-//!   source:      Export; a copy begins
+//!   source:      its replicas are compared ─▶ Export; a copy begins
 //!   destination: ImportBegin ─▶ chunks, while the source serves ─▶ little is left ─▶ ask it to freeze
 //!   source:      Freeze; from here it only redirects requests for the shard
-//!   destination: the last chunk and Activate, in one command; serves ─▶ tells the controller
+//!   destination: the last chunk and Activate, in one command; serves ─▶ verifies its replicas ─▶ tells the controller
 //!   source:      sees on the map that the shard is elsewhere ─▶ Drop; or that the move was given up ─▶ Thaw
 //! ```
 //!

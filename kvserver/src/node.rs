@@ -51,6 +51,7 @@ use crate::tokens::{TokenStore, TokenSyncTask};
 use crate::transactions::InternalShardClient;
 use crate::transactions::driver::RecoveryAndExpiryDriver;
 use crate::transactions::lost_leases::release_lost_leases;
+use crate::verification::{DiscardGuard, GroupVerifier, VERIFICATION_SERVICE};
 use crate::watching;
 use crate::watching::dispatcher::{FILTERED_WATCH_SERVICE, WATCH_SERVICE};
 use access::{Authenticator, RequestMemory, Token, TokenMode};
@@ -509,7 +510,9 @@ impl Node {
             ));
         }
         let (host, controller) = (host.clone(), controller.clone());
+        let discards = Arc::new(DiscardGuard::new(GroupVerifier::new(&host, &controller, &replicas)));
         let moves = ShardMoveSupervisor {
+            discards: discards.clone(),
             host: host.clone(),
             controller: controller.clone(),
             replicas: replicas.clone(),
@@ -539,6 +542,7 @@ impl Node {
             SpaceListPropagator { spaces: controller.spaces(), replicas: replicas.clone() }.run(),
         );
         let renewal = StaleDiskWipeScheduler {
+            discards: discards.clone(),
             host: host.clone(),
             controller: controller.clone(),
             replicas: replicas.clone(),
@@ -561,11 +565,16 @@ impl Node {
         let latency_monitor = tasks.spawn_boxed(monitor::run(leadership.clone()));
         tasks.spawn_boxed(watchdog::run(leadership.clone()));
         tasks.spawn_boxed(stall_monitor::run(router.clone(), leadership.clone()));
-        let membership_driver =
-            MembershipDriver { controller: controller.clone(), replicas: replicas.clone(), leadership };
+        let membership_driver = MembershipDriver {
+            controller: controller.clone(),
+            replicas: replicas.clone(),
+            leadership,
+            discards: discards.clone(),
+        };
         tasks.spawn_boxed(membership_driver.run());
         let remembered_peers = known.as_ref().map(|known| known.peers.clone());
         let reconciler = ReplicaReconciler {
+            discards,
             host,
             controller,
             replicas,
@@ -916,6 +925,9 @@ impl PeerRequestHandler for PeerRpcHandler {
                     rate_limit_sync::serve_report(router.authenticator.rate_limiter(), &body)
                 }
                 LOST_VALUE_SERVICE => router.replicas.serve_loss_request(&body).await,
+                VERIFICATION_SERVICE => {
+                    GroupVerifier::new(&router.host, &controller, &router.replicas).serve(&body).await
+                }
                 MOVE_SERVICE => source.serve_request(&body).await,
                 WATCH_SERVICE => watching::dispatcher::serve_watch_poll(&router, &body, deadline).await,
                 FILTERED_WATCH_SERVICE => {

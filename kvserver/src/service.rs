@@ -19,6 +19,7 @@ mod tokens;
 mod traffic;
 mod transaction;
 mod upgrade;
+mod verification;
 mod watch;
 
 pub use backup::{
@@ -55,6 +56,7 @@ pub use transaction::{
     BULK_ACTIONS_MAX, BULK_BYTES_MAX, TRANSACTION_ACTIONS_MAX, Transaction, TransactionBatchResults,
 };
 pub use upgrade::{NodeBuildJson, UpgradeJson};
+pub use verification::{GroupVerificationJson, ReplicaVerdict, ReplicaVerificationJson, VerificationStep};
 pub use watch::WatchOptions;
 pub(crate) use watch::{WATCH_BEGIN_TIME, wait_for_changes};
 
@@ -252,6 +254,19 @@ pub trait NodeApi: Send + Sync + 'static {
     /// If a group's leader does not answer, or a loss is not confirmed.
     fn lost_values(&self, _query: LostValueQuery) -> BoxFuture<'_, Result<LostValuePage, Error>> {
         Box::pin(async { Ok(LostValuePage::default()) })
+    }
+
+    /// Takes a step in verifying the replicas of `group`, and returns their reports.
+    ///
+    /// # Errors
+    /// [`Code::Overloaded`] while another verification runs; [`Code::Unavailable`] without a leader.
+    fn verify_group(
+        &self,
+        _group: GroupId,
+        _step: VerificationStep,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<GroupVerificationJson, Error>> {
+        Box::pin(async { Err(Error::new(Code::Unavailable, "this node verifies no group")) })
     }
 
     /// The keys on which this node executes the most operations, the hottest first.

@@ -55,6 +55,12 @@ pub(super) fn map_change_doc(id: &'static str, summary: &'static str) -> RouteDo
 pub(super) const ID: ParameterDoc =
     ParameterDoc::path_parameter("id", "", || json::integer_schema(1..=u64::MAX));
 
+/// The id of any group, in the path.
+pub(super) const GROUP: ParameterDoc =
+    ParameterDoc::path_parameter("id", "The group; 0 is the controller.", || {
+        json::integer_schema(0..=u64::MAX)
+    });
+
 /// A shard id in the path.
 pub(super) const fn shard_parameter(name: &'static str) -> ParameterDoc {
     ParameterDoc::path_parameter(name, "", || json::integer_schema(0..=u32::MAX.into()))

@@ -50,7 +50,7 @@ pub(super) const KEY_OR_SPACE_NOT_FOUND: ResponseDoc = problem_doc(
     "The key does not exist, or there is no such space: `not_found`, `unknown_space`.",
     READ_HEADERS,
 );
-const UNKNOWN_PART: ResponseDoc = problem_doc(
+pub(super) const UNKNOWN_PART: ResponseDoc = problem_doc(
     404,
     "UnknownPart",
     "There is no such node, group, shard, space or epoch: `unknown_node`, `unknown_group`, `unknown_shard`, \

@@ -1,6 +1,6 @@
 //! `/v1/cluster/groups/{id}/lead`: transfers a group's leadership.
 
-use crate::api::controller::{self, map_change_doc};
+use crate::api::controller::{self, GROUP, map_change_doc};
 use crate::api::error_responses::TRANSFER_REFUSED;
 use crate::http::condition;
 use crate::http::context::RequestContext;
@@ -11,7 +11,7 @@ use crate::http::{json, problem};
 use crate::json_integer::deserialize_integer;
 use crate::service::{LeaderTransferError, LeaderTransferResultJson};
 use http_routes::RoutePermission::Cluster;
-use http_routes::{BodyContentDoc, ParameterDoc, Problem};
+use http_routes::{BodyContentDoc, Problem};
 use hyper::StatusCode;
 use proto::{Code, Error, GroupId, NodeId, Right};
 use schemars::JsonSchema;
@@ -39,10 +39,6 @@ pub(super) fn routes() -> Vec<Route> {
         ),
     ]
 }
-
-const GROUP: ParameterDoc = ParameterDoc::path_parameter("id", "The group; 0 is the controller.", || {
-    json::integer_schema(0..=u64::MAX)
-});
 
 /// The transfer's target node.
 #[derive(Deserialize, JsonSchema)]

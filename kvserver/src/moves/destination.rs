@@ -1,7 +1,7 @@
 //! The destination's side of a move: the group's leader imports the shard, from whatever state it finds.
 //!
 //! Keeps no durable state: a new leader reads the move's progress from the machine. Must never report a move as done before
-//! the shard is served, nor as aborted before the abort is committed.
+//! the shard is served and verified, because the source then drops it, nor as aborted before the abort is committed.
 
 use super::failpoint::{Failpoint, forward_controller_failpoints, hit_failpoint};
 use super::progress::{FreezeInterval, MovePhase, MoveProgressGuard, MoveProgressTracker};
@@ -9,6 +9,7 @@ use super::source::{MoveSourceServer, end_stale_exports, resolve_frozen_shards};
 use super::source_client::{MoveSourceClient, REQUEST_TIMEOUT};
 use super::{propose_step, propose_steps};
 use crate::replica::{LocalReplicas, Replica};
+use crate::verification::{Discard, DiscardGuard, DiscardRefusal, Survivors};
 use common::backoff::Backoff;
 use common::task::SpawnBoxed;
 use proto::{
@@ -45,6 +46,9 @@ fn retry_backoff(setbacks: u32) -> Duration {
 const FREED_RECORDS: usize = 1_024;
 const FREE_INTERVAL: Duration = Duration::from_millis(1);
 
+/// How long the destination may take to commit the start of a verification.
+const VERIFICATION_START_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The most consecutive failed attempts without an imported chunk before the move aborts.
 const FAILURES_MAX: u32 = 15;
 
@@ -53,6 +57,7 @@ pub(crate) struct ShardMoveSupervisor {
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) discards: Arc<DiscardGuard>,
     /// Serves the copy directly if this node also leads the source group.
     pub(crate) source: Arc<MoveSourceServer>,
     /// The status of the moves that this node drives.
@@ -92,6 +97,7 @@ impl ShardMoveSupervisor {
                     let drive = IncomingMoveDriver {
                         link,
                         replica,
+                        discards: self.discards.clone(),
                         moving: moving.clone(),
                         failed_moves: setbacks.map_or(0, |setback| setback.count),
                         tracked: self.progress.track_move(moving),
@@ -158,6 +164,7 @@ pub(super) enum CopyAttemptError {
 pub(super) struct IncomingMoveDriver {
     pub(super) link: MoveSourceClient,
     pub(super) replica: Arc<Replica>,
+    discards: Arc<DiscardGuard>,
     pub(super) moving: MoveView,
     failed_moves: u32,
     pub(super) tracked: MoveProgressGuard,
@@ -205,8 +212,9 @@ impl IncomingMoveDriver {
             self.link.end_copy(holder, copy).await;
         }
         self.tracked.set_phase(MovePhase::Reporting);
+        let may_report = aborted.is_some() || self.verify_destination().await;
         // Retry until the map shows it; the next leader will also report it.
-        while self.is_on_map() && self.is_leader() {
+        while may_report && self.is_on_map() && self.is_leader() {
             match self.link.controller.execute(None, change.clone(), REQUEST_TIMEOUT).await {
                 Ok(_) | Err(ExecuteError::Refused(_)) => {
                     tracing::info!(
@@ -222,9 +230,42 @@ impl IncomingMoveDriver {
         self.tracked.record_result(aborted, self.freeze);
         self.hit_failpoint(failpoint).await;
         // This node's map lags behind the controller: if the driver exited earlier, another would start.
-        while self.is_on_map() && self.is_leader() {
+        while may_report && self.is_on_map() && self.is_leader() {
             sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Waits until the source's replicas have confirmed their leader's state of the shard, which is all that the move keeps.
+    pub(super) async fn verify_source(&self) -> Result<(), CopyAttemptError> {
+        let MoveView { shard, from, .. } = self.moving;
+        let discard = Discard { group: from, shard: Some(shard), survivors: Survivors::LeaderState };
+        loop {
+            match self.discards.check(discard.clone(), REQUEST_TIMEOUT).await {
+                Ok(()) => return Ok(()),
+                Err(DiscardRefusal::Pending)
+                    if self.is_on_map() && self.is_leader() && !self.is_cancelled() =>
+                {
+                    sleep(RETRY_DELAY).await
+                }
+                Err(refusal @ DiscardRefusal::Damaged(_)) => {
+                    return Err(CopyAttemptError::Abort(refusal.to_string()));
+                }
+                Err(refusal) => return Err(CopyAttemptError::Retry(refusal.to_string())),
+            }
+        }
+    }
+
+    /// Waits until this group's replicas have read the shard back; false if the move is left to another leader.
+    async fn verify_destination(&self) -> bool {
+        let MoveView { shard, to, .. } = self.moving;
+        let discard = Discard { group: to, shard: Some(shard), survivors: Survivors::Voters };
+        while self.is_on_map() && self.is_leader() {
+            if self.discards.check(discard.clone(), VERIFICATION_START_TIMEOUT).await.is_ok() {
+                return true;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        false
     }
 
     /// Waits out the shard's backoff, unless the move is cancelled or leadership changes.

@@ -136,7 +136,10 @@ impl IncomingMoveDriver {
                     None => self.begin_copy().await?,
                 }
             }
-            _ => self.begin_copy().await?,
+            _ => {
+                self.verify_source().await?;
+                self.begin_copy().await?
+            }
         };
         self.token = Some(copying.copy);
         self.tracked.update_progress(|moving| {

@@ -15,14 +15,16 @@ use crate::routing::stamps::SessionStampAllocator;
 use crate::service::{
     ActiveLeaseStatus, ClusterIdentityJson, ClusterNodeAddress, ClusterRoutingView, ClusterViewGroup,
     ControllerRebuildJson, DiskConflictJson, DiskSpaceStatus, EndedMoveStatus, ExtraMetricsHook,
-    FollowerStatus, ForeignNodeJson, GroupReplicaStatus, HotKey, LeaderTransferError, MetricKind,
-    MetricsText, MoveStatus, NodeApi, NodeStatus, ReceiptStore, RecreationRequest, RequestByteLimits, Role,
-    ShardListJson, SnapshotStatus, SpacesJson, UpgradeJson, WatchTarget, WatchedKeyStatus,
+    FollowerStatus, ForeignNodeJson, GroupReplicaStatus, GroupVerificationJson, HotKey, LeaderTransferError,
+    MetricKind, MetricsText, MoveStatus, NodeApi, NodeStatus, ReceiptStore, RecreationRequest,
+    RequestByteLimits, Role, ShardListJson, SnapshotStatus, SpacesJson, UpgradeJson, VerificationStep,
+    WatchTarget, WatchedKeyStatus,
 };
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use crate::tokens::LoadedTokens;
 use crate::transactions::InternalShardClient;
 use crate::transactions::coordinator::TransactionCoordinator;
+use crate::verification::GroupVerifier;
 use crate::watching::dispatcher::WatchDispatcher;
 use access::RequestMemory;
 use futures_util::future::{BoxFuture, FutureExt};
@@ -352,6 +354,16 @@ impl NodeApi for NodeService {
 
     fn lost_values(&self, query: LostValueQuery) -> BoxFuture<'_, Result<LostValuePage, Error>> {
         self.query_lost_values(query).boxed()
+    }
+
+    fn verify_group(
+        &self,
+        group: GroupId,
+        step: VerificationStep,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<GroupVerificationJson, Error>> {
+        let verifier = GroupVerifier::new(&self.router.host, &self.controller, &self.router.replicas);
+        verifier.execute_step(group, step, deadline).boxed()
     }
 
     fn hot_keys(&self) -> Vec<HotKey> {

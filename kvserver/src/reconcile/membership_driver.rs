@@ -3,10 +3,11 @@
 //!
 //! The controller group's leader does the same for that group. Relies on [`shardctrler::next_membership_step`] to choose steps and on
 //! raftstore to make them safe: a successor may repeat any step, and a step based on a stale map is rejected or harmless.
-//! Must never run two steps at once in one group.
+//! Must never run two steps at once in one group, nor discard a copy before those that stay are verified.
 
 use crate::leadership::transfer::LeaderTransferHandler;
 use crate::replica::{LocalReplicas, Replica};
+use crate::verification::{Discard, DiscardGuard, Survivors};
 use common::btree::CollectBTree;
 use common::task::SpawnBoxed;
 use proto::{
@@ -51,6 +52,7 @@ const LAG_ENTRIES_MAX: u64 = 1_000;
 pub(crate) struct MembershipDriver {
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) discards: Arc<DiscardGuard>,
     pub(crate) leadership: Arc<LeaderTransferHandler>,
 }
 
@@ -64,6 +66,29 @@ impl MembershipDriver {
     fn allows_action(&self, duty: &MembershipAction, status: &GroupStatus) -> bool {
         let MembershipAction::TransferLeader(to) = duty else { return true };
         self.leadership.may_transfer_to_preferred(status.group, status.term, *to)
+    }
+
+    /// A step that executes `action` if the `survivors` are verified, or there are none. A long verification takes many such steps,
+    /// so it holds up no other action.
+    fn verify_and_execute(
+        &self,
+        held: LocalGroupHandle,
+        survivors: Vec<NodeId>,
+        action: MembershipAction,
+    ) -> impl Future<Output = MembershipActionResult> + Send + use<> {
+        let (controller, discards) = (self.controller.clone(), self.discards.clone());
+        async move {
+            if !survivors.is_empty() {
+                let discard =
+                    Discard { group: held.group_id(), shard: None, survivors: Survivors::Nodes(survivors) };
+                if let Err(refusal) = discards.check(discard, STEP_TIMEOUT).await {
+                    return MembershipActionResult::Refused(format!(
+                        "members do not change yet ({action}): {refusal}"
+                    ));
+                }
+            }
+            held.execute_membership_action(&controller, action).await
+        }
     }
 
     /// Runs until it is dropped, which also cancels its steps.
@@ -145,10 +170,14 @@ impl MembershipDriver {
                         at_rest.extend(position.map(|position| (group, position)));
                     }
                     if let Some(duty) = duty.filter(|duty| self.allows_action(duty, &status)) {
-                        let controller = self.controller.clone();
-                        in_flight.spawn_step(group, async move {
-                            held.execute_membership_action(&controller, duty).await
-                        });
+                        let survivors = voters_to_verify(&map, &status, lost, &duty);
+                        // A learner is verified once it has the data.
+                        if survivors
+                            .iter()
+                            .all(|node| status.voters.contains(node) || has_caught_up(&status, *node))
+                        {
+                            in_flight.spawn_step(group, self.verify_and_execute(held, survivors, duty));
+                        }
                     }
                 }
             }
@@ -426,6 +455,30 @@ fn next_action(
     ready.then_some(MembershipAction::TransferLeader(preferred))
 }
 
+/// The voters after `action`, if it discards a voter's copy; otherwise none. Replacing a dead voter must not wait, and its successor
+/// is a fresh copy.
+fn voters_to_verify(
+    map: &ClusterMap,
+    status: &GroupStatus,
+    lost: Option<&BTreeSet<NodeId>>,
+    action: &MembershipAction,
+) -> Vec<NodeId> {
+    let after = match action {
+        MembershipAction::Step(ConfChange::ChangeVoters(voters)) => Vec::from_iter(voters.iter().copied()),
+        MembershipAction::Step(ConfChange::Remove(node)) => {
+            Vec::from_iter(status.voters.iter().copied().filter(|voter| voter != node))
+        }
+        _ => return Vec::new(),
+    };
+    let discards_copy = map.nodes.iter().any(|view| {
+        let is_removed = status.voters.contains(&view.node) && !after.contains(&view.node);
+        let has_copy = status.incarnations.get(&view.node) == Some(&view.spec.incarnation)
+            && lost.is_none_or(|lost| !lost.contains(&view.node));
+        is_removed && has_copy && (view.state != NodeState::Dead || after.len() < status.voters.len())
+    });
+    if discards_copy { after } else { Vec::new() }
+}
+
 /// Whether `node` answers this leader and has nearly all of its log. One that needs a snapshot has not, however few entries it lacks.
 fn has_caught_up(status: &GroupStatus, node: NodeId) -> bool {
     let matched = status.matched.get(&node).copied().flatten().filter(|_| status.heard.contains(&node));
@@ -530,118 +583,4 @@ async fn execute_action<M: Machine>(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use proto::{BootstrapConfig, ControllerCommand};
-    use shardctrler::Controller;
-    use std::future::{pending, ready};
-
-    const NODES: [u64; 3] = [1, 2, 3];
-
-    fn spec(node: u64) -> NodeSpec {
-        let (peer, http) = (format!("n{node}:1"), format!("n{node}:2"));
-        NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation: Incarnation(node.into()) }
-    }
-
-    /// g1 as its leader n1 sees it.
-    fn leader_status() -> GroupStatus {
-        let members = NODES.map(|node| {
-            let NodeSpec { peer, http, .. } = spec(node);
-            (NodeId(node), RaftMemberAddresses { peer, http })
-        });
-        GroupStatus {
-            group: GroupId(1),
-            node: NodeId(1),
-            role: RaftRole::Leader,
-            term: 2,
-            leader: Some(NodeId(1)),
-            voters: NODES.map(NodeId).to_vec(),
-            learners: Vec::new(),
-            joint: false,
-            settled: true,
-            membership_index: Some(1),
-            members: members.into(),
-            incarnations: NODES.map(|node| (NodeId(node), spec(node).incarnation)).into(),
-            last_index: Some(7),
-            committed_index: Some(7),
-            applied_index: Some(7),
-            snapshot_index: None,
-            snapshot_bytes: 0,
-            purged_index: None,
-            log_bytes: 0,
-            matched: BTreeMap::new(),
-            heard: BTreeSet::new(),
-            lag: Some(Duration::ZERO),
-            recovered: true,
-        }
-    }
-
-    /// The next action of n1 for g1, whose initial members it has reported.
-    fn due(controller: &Controller) -> Option<MembershipAction> {
-        let status = leader_status();
-        let voters: BTreeMap<NodeId, Incarnation> = status.incarnations.clone();
-        let (group, learners, leader) = (status.group, BTreeMap::new(), Some(NodeId(1)));
-        let heard = MembersReport { group, term: 2, index: 7, voters, learners, leader };
-        next_action(&controller.cluster_map().unwrap(), &status, Some(&heard), None, false)
-    }
-
-    /// If the map shows a member at a new address, its leader updates the group once; a node without an address keeps its
-    /// old one.
-    #[test]
-    fn members_are_where_the_map_says() {
-        let mut controller = Controller::new();
-        let mut apply = |change| {
-            controller.execute(&ControllerCommand { expect: None, change }).unwrap();
-            due(&controller)
-        };
-        let nodes = NODES.map(|node| (NodeId(node), spec(node))).into();
-        assert_eq!(
-            apply(ControllerChange::Birth(BootstrapConfig { shards: 8, groups: 1, replicas: 3, nodes })),
-            None
-        );
-        let mut join = |spec: NodeSpec| apply(ControllerChange::NodeJoin { node: NodeId(3), spec });
-        assert_eq!(join(NodeSpec { peer: String::new(), ..spec(3) }), None);
-        let there = |peer: &str, http: &str| {
-            let address = RaftMemberAddresses { peer: peer.into(), http: http.into() };
-            Some(MembershipAction::Step(ConfChange::SetAddress(NodeId(3), address)))
-        };
-        assert_eq!(join(NodeSpec { peer: "m3:1".into(), ..spec(3) }), there("m3:1", "n3:2"));
-        assert_eq!(join(NodeSpec { http: "m3:2".into(), ..spec(3) }), there("n3:1", "m3:2"));
-        assert_eq!(join(spec(3)), None);
-    }
-
-    /// A shrinking group keeps a voter while those that would remain lag; one that lags itself may always go.
-    #[test]
-    fn shrinking_waits_for_the_remaining_voters() {
-        let needed = |matched_by_third| {
-            let matched = [(NodeId(2), Some(5_000)), (NodeId(3), Some(matched_by_third))].into();
-            let status = GroupStatus {
-                matched,
-                heard: NODES.map(NodeId).into(),
-                last_index: Some(5_000),
-                ..leader_status()
-            };
-            NODES.map(|node| is_needed_for_commits(&status, NodeId(node)))
-        };
-        assert_eq!((needed(7), needed(4_990)), ([true, true, false], [false; 3]));
-    }
-
-    /// A group whose step panicked is checked again, even while other groups' steps run.
-    #[tokio::test]
-    async fn a_lost_step_holds_no_group_up() {
-        let (lost, slow, quick) = (GroupId(1), GroupId(2), GroupId(3));
-        let mut in_flight = InflightMembershipSteps::default();
-        in_flight.spawn_step(lost, async { panic!("lost") });
-        in_flight.spawn_step(slow, pending());
-        let (voters, learners) = (BTreeMap::new(), BTreeMap::new());
-        let report = MembersReport { group: quick, term: 1, index: 1, voters, learners, leader: None };
-        in_flight.spawn_step(quick, ready(MembershipActionResult::Reported(report.clone())));
-        let mut outcomes = Vec::new();
-        while in_flight.has_step_for_group(lost) || in_flight.has_step_for_group(quick) {
-            outcomes.extend(in_flight.take_finished());
-            tokio::task::yield_now().await;
-        }
-        assert_eq!(outcomes, [(quick, MembershipActionResult::Reported(report))]);
-        assert!(in_flight.has_step_for_group(slow));
-    }
-}
+mod tests;

@@ -5,18 +5,19 @@
 //! member, or the whole group has ended. A map may be stale, especially after a start, and so may a report: neither alone
 //! ever justifies a drop. The controller's own replica, which supplies the map where it exists, follows the same rules.
 //!
-//! A damaged replica stays closed, and is dropped once a quorum without it has added its successor.
+//! A damaged or diverged replica stays closed, and is dropped once a quorum without it has added its successor and is verified.
 
 use crate::machine::KvMachine;
 use crate::replica::{LocalReplicas, Replica, ReplicaSizeLimits};
 use crate::startup::cluster_shape::BootstrapClusterShape;
 use crate::startup::known_peers::PersistedPeerList;
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
+use crate::verification::{Discard, DiscardGuard, Survivors};
 use common::btree::CollectBTree;
 use common::task::SpawnBoxed;
 use futures_util::future::{FutureExt, join_all};
 use proto::{ClusterMap, Epoch, GroupId, GroupView, Incarnation, NodeId, ShardId, ShardSet};
-use raftstore::{Disk, FatalNodeError, Group, Host, Member, RaftMemberAddresses, RaftRole};
+use raftstore::{Disk, FatalNodeError, Group, Host, Member, MemberError, RaftMemberAddresses, RaftRole};
 use shardctrler::{ControllerHandle, ControllerLineage, ControllerMachine};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub(crate) struct ReplicaReconciler {
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) discards: Arc<DiscardGuard>,
     pub(crate) voter_readiness: Arc<VoterRecoveryReadinessGate>,
     pub(crate) bounds: ReplicaSizeLimits,
     /// The cluster's initial shape, from this node's settings or its disk.
@@ -70,6 +72,7 @@ impl ReplicaReconciler {
     /// Runs until it is dropped.
     pub(crate) async fn run(mut self) {
         let mut map = self.controller.map();
+        let mut diverged = self.replicas.diverged.subscribe();
         let mut births = JoinSet::new();
         loop {
             while births.try_join_next().is_some() {}
@@ -91,6 +94,7 @@ impl ReplicaReconciler {
             let changed = async {
                 tokio::select! {
                     changed = map.changed() => changed,
+                    changed = diverged.changed() => changed,
                     () = self.host.vouched(), if awaits_vouching => Ok(()),
                     () = sleep(RETRY_DELAY), if !done => Ok(()),
                 }
@@ -129,7 +133,8 @@ impl ReplicaReconciler {
     async fn reconcile_replicas(&self, map: &ClusterMap, births: &mut JoinSet<()>) -> bool {
         let wanted: BTreeSet<GroupId> = expected_groups(map, &self.host).collect_set();
         let (is_vouched, stored) = (self.host.is_vouched(), self.host.stored_groups());
-        let mut done = self.reconcile_controller_replica(map).await;
+        let mut done = self.close_diverged_replicas(map).await;
+        done &= self.reconcile_controller_replica(map).await;
         for view in map.groups.iter().filter(|view| wanted.contains(&view.group)) {
             if let Some(replica) = self.replicas.get(view.group) {
                 // One that a failure has stopped may be the best copy.
@@ -187,7 +192,7 @@ impl ReplicaReconciler {
         if damaged.is_empty() && !host.is_quarantine_pending() {
             return true;
         }
-        let requests = Vec::from_iter(damaged.iter().map(|(group, _)| host.request_replacement(*group)));
+        let requests = Vec::from_iter(damaged.iter().map(|(group, _)| self.is_replaced(*group)));
         let are_replaced = join_all(requests).await;
         // Until a group has replaced one, the directory stays as it is, and an operator may repair it.
         if !damaged.is_empty() && !are_replaced.contains(&true) {
@@ -216,6 +221,51 @@ impl ReplicaReconciler {
             }
         }
         false
+    }
+
+    /// Asks the group to replace a damaged replica; returns whether that may be dropped.
+    async fn is_replaced(&self, group: GroupId) -> bool {
+        let discard = Discard { group, shard: None, survivors: Survivors::VotersWithout(self.host.node()) };
+        self.host.request_replacement(group).await
+            && self.discards.check(discard, REQUEST_TIMEOUT).await.is_ok()
+    }
+
+    /// Closes the diverged replicas, which then count as damaged; returns whether none is left.
+    async fn close_diverged_replicas(&self, map: &ClusterMap) -> bool {
+        let diverged = self.replicas.diverged.borrow().clone();
+        for (group, index) in diverged {
+            // The controller's replica is opened and closed only under this lock.
+            let Some(_alone) = self.controller.lock_replica(ControllerLineage::of(map.shard_map.epoch)).await
+            else {
+                return false;
+            };
+            if let Err(error) = self.hand_over(group).await {
+                tracing::debug!(%group, %error, "a diverged replica leaves its group to an election");
+            }
+            let cause = format!("its state at entry {index} differs from that of the other replicas");
+            tracing::error!(%group, cause, "the replica is closed, and will be rebuilt; check this machine");
+            self.host.report_replica_damage(group, cause);
+            self.replicas.remove_replica(group);
+            if group == GroupId::CONTROLLER {
+                self.controller.set_group(None);
+            }
+            if self.host.close_group(group).await.is_err() {
+                return false;
+            }
+            self.replicas.diverged.send_modify(|diverged| diverged.retain(|other, _| *other != group));
+        }
+        true
+    }
+
+    /// Transfers the leadership of `group`, if this node has it.
+    async fn hand_over(&self, group: GroupId) -> Result<(), MemberError> {
+        match (self.replicas.get(group), self.controller.group().filter(|own| own.id() == group)) {
+            (Some(replica), _) if replica.group.leads() => {
+                replica.group.hand_over(None, REQUEST_TIMEOUT).await
+            }
+            (_, Some(own)) if own.leads() => own.hand_over(None, REQUEST_TIMEOUT).await,
+            _ => Ok(()),
+        }
     }
 
     /// Stops a replica of a group that is given up; returns whether it did. Its data may be the last copy, and stays.

@@ -6,12 +6,15 @@ use proto::GroupId;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
+use tokio::sync::watch;
 
 /// The replicas on this node, by group.
 #[derive(Default)]
 pub(crate) struct LocalReplicas {
     by_group: RwLock<BTreeMap<GroupId, Arc<Replica>>>,
     are_opened: AtomicBool,
+    /// The replicas that the reconciler has yet to close, the controller's too, each with an index at which its state was wrong.
+    pub(crate) diverged: watch::Sender<BTreeMap<GroupId, u64>>,
 }
 
 impl LocalReplicas {
@@ -48,6 +51,11 @@ impl LocalReplicas {
     /// Whether the replicas on the disk have been opened since the start, and so take their memory.
     pub(crate) fn are_opened(&self) -> bool {
         self.are_opened.load(Ordering::Relaxed)
+    }
+
+    /// Has the replica of `group` closed and rebuilt.
+    pub(crate) fn report_divergence(&self, group: GroupId, index: u64) {
+        self.diverged.send_modify(|diverged| diverged.extend([(group, index)]));
     }
 
     pub(crate) fn insert(&self, replica: Arc<Replica>) {

@@ -4,7 +4,7 @@
 //!
 //! raftstore keeps such a disk's replicas silent. Their data may still be the last copy, for example if several directories
 //! were restored or other nodes were lost. It is therefore wiped only once every group stored here has a leader confirmed by
-//! a quorum without this node. The node then stops, and wipes the directory at its next start. The others may be lost by
+//! a quorum without this node, and has verified its other replicas. The node then stops, and wipes the directory at its next start. The others may be lost by
 //! then, so it first asks them again, from an in-memory host. The leaders of another cluster of the same name do not count.
 //!
 //! ```text
@@ -15,6 +15,7 @@
 use super::disk_cell::{DurableFlag, decode_checksummed, encode_checksummed, run_disk_task};
 use super::known_peers::PersistedPeerList;
 use crate::replica::LocalReplicas;
+use crate::verification::{Discard, DiscardGuard, Survivors};
 use proto::{ClusterId, Epoch, GroupId, NodeId};
 use raftstore::{Disk, FatalNodeError, Host, HostConfig, Network, SimulatedDisk, WallClockSource};
 use shardctrler::{ControllerHandle, fetch_extended_map, groups_without_other_leader};
@@ -122,6 +123,7 @@ pub(crate) struct StaleDiskWipeScheduler {
     pub(crate) host: Arc<Host>,
     pub(crate) controller: Arc<ControllerHandle>,
     pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) discards: Arc<DiscardGuard>,
     pub(crate) disk: Arc<dyn Disk>,
 }
 
@@ -146,6 +148,14 @@ impl StaleDiskWipeScheduler {
                 last_logged = needing;
             }
             sleep(POLL_INTERVAL).await;
+        }
+        for group in self.host.stored_groups() {
+            let discard = Discard { group, shard: None, survivors: Survivors::VotersWithout(node) };
+            while self.discards.check(discard.clone(), CONFIRM_TIMEOUT).await.is_err()
+                && self.host.stored_groups().contains(&group)
+            {
+                sleep(POLL_INTERVAL).await;
+            }
         }
         let saved = match save_wipe_groups(&self.disk, self.host.stored_groups()).await {
             Ok(()) => DUE.store_flag(&self.disk, true).await,

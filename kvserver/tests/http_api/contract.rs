@@ -31,6 +31,9 @@ fn route(path: &str) -> String {
         return if rest.ends_with("/rotate") { "/v1/tokens/{name}/rotate" } else { "/v1/tokens/{name}" }
             .into();
     }
+    if let Some((_, word)) = path.strip_prefix("/v1/cluster/groups/").and_then(|rest| rest.split_once('/')) {
+        return format!("/v1/cluster/groups/{{id}}/{word}");
+    }
     let in_space = path.strip_prefix("/v1/spaces/").and_then(|rest| rest.split_once('/'));
     if let Some((_, rest)) = in_space {
         let rest = match rest.split_once('/') {
@@ -125,6 +128,7 @@ async fn every_status_of_every_route() {
     back_up(&stand, &document, &mut served).await;
     give_up_group(&stand, &document, &mut served).await;
     raise_revisions(&stand, &document, &mut served).await;
+    verify_group(&stand, &document, &mut served).await;
     administer(&stand, &document, &mut served).await;
     for path in [
         "/v1/cluster",
@@ -213,6 +217,19 @@ async fn raise_revisions(stand: &Stand, document: &Value, served: &mut Served) {
     stand.fake.state.lock().unwrap().level = Some(proto::FormatLevel::FIRST);
     note(document, served, line, &stand.ask(line, &[json], body).await);
     stand.fake.state.lock().unwrap().level = None;
+}
+
+/// The routes of `flotilla verify`, with success and every error.
+async fn verify_group(stand: &Stand, document: &Value, served: &mut Served) {
+    stand.fake.bear();
+    for (method, rest) in [("POST", "verification"), ("GET", "verification?run=7"), ("POST", "repair?run=7")]
+    {
+        let lines = [0, 99].map(|group| format!("{method} /v1/cluster/groups/{group}/{rest}"));
+        refuse(stand, document, served, (&lines[0], &[], b""), [Code::Unavailable]).await;
+        for line in &lines {
+            note(document, served, line, &stand.ask(line, &[], b"").await);
+        }
+    }
 }
 
 /// A request that succeeds, fails with each of `codes`, and has a body of another type, a stalled one and a large one.

@@ -485,6 +485,15 @@ impl NodeApi for Fake {
         })
     }
 
+    fn verify_group(
+        &self,
+        _group: GroupId,
+        _step: kvserver::service::VerificationStep,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<kvserver::service::GroupVerificationJson, Error>> {
+        Box::pin(async { self.state.lock().unwrap().failure.clone().map_or(Ok(Default::default()), Err) })
+    }
+
     fn raise_revisions(&self, _floor: Revision, _deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async { self.state.lock().unwrap().failure.clone().map_or(Ok(()), Err) })
     }

@@ -1,6 +1,7 @@
 //! Opens and drops replicas by handmade maps, on one node with its own controller.
 
 use super::*;
+use crate::verification::GroupVerifier;
 use common::btree::CollectBTree;
 use proto::{Epoch, GroupState, NodeSpec, NodeState, NodeView, ShardMap, ShardRangeAssignment};
 use raftstore::{
@@ -52,10 +53,12 @@ impl ReconcilerHarness {
         let mut map = controller.map();
         let born = timeout(TIMEOUT, map.wait_for(Option::is_some)).await.unwrap().unwrap().clone();
         let voter_readiness = VoterRecoveryReadinessGate::new(NodeId(1), host.incarnation(), true);
+        let replicas = Arc::new(LocalReplicas::default());
         let reconciler = ReplicaReconciler {
+            discards: Arc::new(DiscardGuard::new(GroupVerifier::new(&host, &controller, &replicas))),
             host,
             controller,
-            replicas: Arc::default(),
+            replicas,
             voter_readiness: Arc::new(voter_readiness),
             bounds: ReplicaSizeLimits {
                 shards: SHARDS,

@@ -104,7 +104,27 @@ async fn a_leader_writes_its_damaged_snapshot_again() {
     for node in [1, 2] {
         damage(&cluster, node, "snap-g1").await;
     }
+    // The replacement of an empty disk waits for no verification, so only the transfer reads the snapshot.
+    put(&cluster, "/v1/cluster/nodes", r#"{"dead_after_ms":5000}"#).await;
+    cluster.start_node(3).await;
+    cluster.replace_disk(3).await;
+    let digest = |node| cluster.node(node).watch().digest(GroupId(1));
+    eventually_within(2 * REBUILD_TIMEOUT, "the replicas are equal", async || {
+        (digest(3) == digest(1)).then_some(())
+    })
+    .await;
+}
+
+/// Before a damaged replica is dropped, the others read their snapshots, and replace a damaged one.
+#[tokio::test(start_paused = true)]
+async fn the_other_replicas_are_verified_first() {
+    let mut cluster = cluster_without_third_node().await;
+    let unnoticed = damage(&cluster, 2, "snap-g1").await;
     let damaged = damage(&cluster, 3, "snap-g1").await;
     cluster.start_node(3).await;
     assert_rebuilt(&cluster, &damaged).await;
+    eventually_within(REBUILD_TIMEOUT, "the follower has another snapshot", async || {
+        unnoticed.iter().all(|name| cluster.disk(2).open(name).is_err()).then_some(())
+    })
+    .await;
 }

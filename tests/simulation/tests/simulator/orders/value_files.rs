@@ -4,6 +4,7 @@ mod identity;
 mod lost_values;
 mod power_loss;
 mod space;
+mod verification;
 
 use super::cluster::{Cluster, ClusterShape};
 use super::partial_failures::send_backup_request;

@@ -7,7 +7,7 @@ use raftstore::{Disk, RaftConfig, SimulatedDisk};
 use test_support::{TEST_TIMEOUT, eventually_within};
 
 /// The names and contents of a disk's value files.
-fn read_files(disk: &SimulatedDisk) -> Vec<(String, Vec<u8>)> {
+pub(super) fn read_files(disk: &SimulatedDisk) -> Vec<(String, Vec<u8>)> {
     let folder = disk.value_folder().unwrap();
     let read = |(name, bytes): (String, u64)| {
         let mut content = vec![0; bytes as usize];
@@ -17,7 +17,7 @@ fn read_files(disk: &SimulatedDisk) -> Vec<(String, Vec<u8>)> {
     folder.list().unwrap().into_iter().map(read).collect()
 }
 
-async fn replace_file(disk: &SimulatedDisk, name: &str, content: &[u8]) {
+pub(super) async fn replace_file(disk: &SimulatedDisk, name: &str, content: &[u8]) {
     let folder = disk.value_folder().unwrap();
     folder.remove(name).unwrap();
     folder.write(name, 0, content).await.unwrap();

@@ -1,0 +1,218 @@
+//! The rule for every procedure that discards a replica or a shard: verify the copies that stay first.
+//!
+//! A majority of the survivors must have read everything from their own disks, and have the hash of a majority of the voters. A procedure
+//! thus needs no more nodes than Raft does. The copy that goes is still a member meanwhile, so the others repair from it.
+//!
+//! The guard runs no task: the caller asks again until it may go on. It never rebuilds a replica.
+
+use super::message::VerificationError;
+use super::survey::GroupSurvey;
+use super::verifier::{GroupVerifier, REPORT_TIMEOUT};
+use crate::service::ReplicaVerdict;
+use futures_util::future::BoxFuture;
+use proto::{GroupId, NodeId, ShardId};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A run that nobody has asked about for this long proves nothing any more.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// After damage was found, the next run waits for this multiple of the time that the last took, and at least this long.
+const REST_FACTOR: u32 = 4;
+const REST_MIN: Duration = Duration::from_secs(5);
+
+/// What must be intact before a copy is discarded.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Discard {
+    /// The group of the copies that stay.
+    pub(crate) group: GroupId,
+    /// `None` for all of it.
+    pub(crate) shard: Option<ShardId>,
+    pub(crate) survivors: Survivors,
+}
+
+/// The replicas whose data stays.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Survivors {
+    Nodes(Vec<NodeId>),
+    Voters,
+    VotersWithout(NodeId),
+    /// A copy of the leader's state. Its disk may be damaged, because it fetches what it has lost.
+    LeaderState,
+}
+
+/// Why a copy must stay for now.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum DiscardRefusal {
+    #[error("the replicas are being verified")]
+    Pending,
+    #[error("the replicas cannot be verified: {0}")]
+    Unavailable(String),
+    /// It may last until an operator acts.
+    #[error("{0}; run `flotilla verify`")]
+    Damaged(String),
+}
+
+/// See the [module](self).
+pub(crate) struct DiscardGuard {
+    verifier: GroupVerifier,
+    /// Each with the time at which it is forgotten.
+    checks: Mutex<BTreeMap<Discard, (DiscardCheck, Instant)>>,
+}
+
+enum DiscardCheck {
+    /// With the time at which it began.
+    Running(Box<GroupSurvey>, Instant),
+    Refused(String),
+}
+
+impl DiscardGuard {
+    pub(crate) fn new(verifier: GroupVerifier) -> Self {
+        Self { verifier, checks: Mutex::default() }
+    }
+
+    /// Begins or continues the verification, and returns within seconds. Success holds for one discard, now.
+    ///
+    /// While a member runs an earlier build, nothing is verified: a drain must work during an upgrade.
+    pub(crate) fn check(
+        &self,
+        discard: Discard,
+        leader_timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), DiscardRefusal>> {
+        Box::pin(async move {
+            let (mut survey, began) = match self.take_running(&discard)? {
+                Some(running) => running,
+                None => match self.verifier.begin(discard.group, discard.shard, leader_timeout).await {
+                    Ok(survey) => (Box::new(survey), Instant::now()),
+                    Err(VerificationError::Busy) => return Err(DiscardRefusal::Pending),
+                    Err(VerificationError::Unavailable(why)) => return Err(DiscardRefusal::Unavailable(why)),
+                    Err(VerificationError::EarlierBuild(_)) => return Ok(()),
+                },
+            };
+            let is_safe = |survey: &GroupSurvey| discard.survivors.are_verified(survey);
+            self.verifier.collect_reports(&mut survey, REPORT_TIMEOUT, &is_safe).await;
+            if discard.survivors.are_verified(&survey) {
+                Ok(())
+            } else {
+                Err(self.refuse(discard, survey, began))
+            }
+        })
+    }
+
+    fn lock_checks(&self) -> MutexGuard<'_, BTreeMap<Discard, (DiscardCheck, Instant)>> {
+        self.checks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take_running(&self, discard: &Discard) -> Result<Option<(Box<GroupSurvey>, Instant)>, DiscardRefusal> {
+        let mut checks = self.lock_checks();
+        checks.retain(|_, (_, until)| Instant::now() < *until);
+        if let Some((DiscardCheck::Refused(why), _)) = checks.get(discard) {
+            return Err(DiscardRefusal::Damaged(why.clone()));
+        }
+        Ok(match checks.remove(discard) {
+            Some((DiscardCheck::Running(survey, began), _)) => Some((survey, began)),
+            _ => None,
+        })
+    }
+
+    /// Also keeps what the next check needs.
+    fn refuse(&self, discard: Discard, survey: Box<GroupSurvey>, began: Instant) -> DiscardRefusal {
+        use ReplicaVerdict::{Damaged, Disputed, Diverged, Interrupted, Running, Uncompared, Unreachable};
+        let (group, survivors) = (discard.group, discard.survivors.nodes(&survey));
+        let concerned = [&survivors[..], &survey.members.voters[..]].concat();
+        if find_verdict(&survey, &concerned, &[Running]).is_some() {
+            self.lock_checks()
+                .insert(discard, (DiscardCheck::Running(survey, began), Instant::now() + IDLE_TIMEOUT));
+            return DiscardRefusal::Pending;
+        }
+        if let Some(why) = find_verdict(&survey, &concerned, &[Damaged, Disputed, Diverged]) {
+            tracing::warn!(%group, "no copy is discarded until `flotilla verify` succeeds: {why}");
+            let until = Instant::now() + (began.elapsed() * REST_FACTOR).max(REST_MIN);
+            self.lock_checks().insert(discard, (DiscardCheck::Refused(why.clone()), until));
+            return DiscardRefusal::Damaged(why);
+        }
+        if let Some(why) = find_verdict(&survey, &concerned, &[Interrupted]) {
+            tracing::info!(%group, "a verification starts over: {why}");
+            return DiscardRefusal::Pending;
+        }
+        let why = find_verdict(&survey, &concerned, &[Unreachable, Uncompared]);
+        DiscardRefusal::Unavailable(why.unwrap_or_else(|| format!("{group} has no other voter")))
+    }
+}
+
+impl Survivors {
+    fn nodes(&self, survey: &GroupSurvey) -> Vec<NodeId> {
+        let voters = &survey.members.voters;
+        match self {
+            Self::Nodes(nodes) => nodes.clone(),
+            Self::Voters => voters.clone(),
+            Self::VotersWithout(node) => voters.iter().copied().filter(|voter| voter != node).collect(),
+            Self::LeaderState => vec![survey.members.leader],
+        }
+    }
+
+    fn are_verified(&self, survey: &GroupSurvey) -> bool {
+        let is_upgrading =
+            survey.reports.values().any(|report| matches!(report, Err(VerificationError::EarlierBuild(_))));
+        // Below level 5, replicas under writes hash at different indexes.
+        let cannot_compare =
+            !survey.members.is_logged && survey.is_majority(|voter| survey.hash_of(voter).is_some());
+        let is_verified = |node: &&NodeId| {
+            let verdict = if *self == Self::LeaderState {
+                survey.compare(**node)
+            } else {
+                Some(survey.judge(**node).0)
+            };
+            verdict == Some(ReplicaVerdict::Intact)
+                || cannot_compare && verdict == Some(ReplicaVerdict::Uncompared)
+        };
+        let nodes = self.nodes(survey);
+        is_upgrading || 2 * nodes.iter().filter(is_verified).count() > nodes.len()
+    }
+}
+
+/// Describes the first of `nodes` that has one of the `verdicts`.
+fn find_verdict(survey: &GroupSurvey, nodes: &[NodeId], verdicts: &[ReplicaVerdict]) -> Option<String> {
+    nodes.iter().find_map(|node| {
+        let (verdict, why) = survey.judge(*node);
+        verdicts
+            .contains(&verdict)
+            .then(|| format!("{} on {node}: {}", survey.group, why.unwrap_or_default()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::verification::survey::tests::survey;
+
+    /// A majority of the survivors must be right and intact; a silent or wrong minority holds nothing up.
+    #[test]
+    fn a_majority_of_the_survivors_is_verified() {
+        let choices = [
+            Survivors::Voters,
+            Survivors::VotersWithout(NodeId(1)),
+            Survivors::VotersWithout(NodeId(3)),
+            Survivors::LeaderState,
+        ];
+        let verified = |survey: &GroupSurvey| choices.each_ref().map(|choice| choice.are_verified(survey));
+        assert_eq!(verified(&survey(3, &[(7, 9), (7, 1), (7, 1)])), [true, true, false, false]);
+        let mut equal = survey(3, &[(7, 1); 3]);
+        equal.reports.remove(&NodeId(3));
+        assert_eq!(verified(&equal), [true, false, true, true]);
+        equal.reports.get_mut(&NodeId(1)).unwrap().as_mut().unwrap().damage = Some("a bad sector".into());
+        assert_eq!(verified(&equal), [false, false, false, true]);
+    }
+
+    /// Hashes of different indexes suffice only below level 5, and different hashes of one index never do.
+    #[test]
+    fn level_four_compares_what_it_can() {
+        for (other_index, is_logged, expected) in [(8, false, true), (8, true, false), (7, false, false)] {
+            let mut survey = survey(2, &[(7, 1), (other_index, 2)]);
+            survey.members.is_logged = is_logged;
+            assert_eq!(Survivors::Nodes(vec![NodeId(1)]).are_verified(&survey), expected);
+        }
+    }
+}
