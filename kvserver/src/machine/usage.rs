@@ -74,7 +74,8 @@ impl StoreUsage {
 
     /// About how much memory this takes.
     pub(super) fn estimated_memory_bytes(&self, values: ValueUsage) -> u64 {
-        self.estimated_snapshot_bytes() + KEY_MEMORY_OVERHEAD_BYTES * self.keys - values.cold_bytes()
+        self.estimated_snapshot_bytes() + KEY_MEMORY_OVERHEAD_BYTES * self.keys + values.extent_list_bytes
+            - values.cold_bytes()
     }
 
     /// About how many bytes one record of a copy takes.

@@ -8,7 +8,7 @@ use std::ops::Range;
 /// The longest value that is kept in its key's slot, and so never leaves memory.
 pub(super) const INLINE_BYTES_MAX: usize = 22;
 
-/// The memory of a tail beside its bytes. It is within what the machine's estimate counts for a key.
+/// The allocation of an [`AppendedValue`]. It counts as evictable while there is a tail, so that many short tails get merged too.
 const APPENDED_OVERHEAD_BYTES: u64 = 48;
 
 /// What the index holds for a key.
@@ -63,6 +63,7 @@ impl AppendedValue {
         let overhead_bytes = if tail_bytes > 0 { APPENDED_OVERHEAD_BYTES } else { 0 };
         usage.memory_bytes = self.bytes.len() as u64 + overhead_bytes;
         usage.unwritten_bytes = tail_bytes + overhead_bytes;
+        usage.extent_list_bytes = APPENDED_OVERHEAD_BYTES + size_of_val(&*self.extents) as u64;
         (usage.file_bytes, usage.file_values) =
             (total_length(&self.extents) as u64, self.extents.len() as u64);
         usage

@@ -25,6 +25,8 @@ pub struct ValueUsage {
     pub file_bytes: u64,
     /// How many records those are: one for each extent.
     pub file_values: u64,
+    /// The memory of the lists of extents, which stay when their values are evicted.
+    pub extent_list_bytes: u64,
 }
 
 /// A value, or consecutive extents of one, that must be read from files. Each extent is a record.
@@ -166,6 +168,7 @@ impl AddAssign for ValueUsage {
         self.unwritten_bytes += other.unwritten_bytes;
         self.file_bytes += other.file_bytes;
         self.file_values += other.file_values;
+        self.extent_list_bytes += other.extent_list_bytes;
     }
 }
 
@@ -176,6 +179,7 @@ impl SubAssign for ValueUsage {
         self.unwritten_bytes -= other.unwritten_bytes;
         self.file_bytes -= other.file_bytes;
         self.file_values -= other.file_values;
+        self.extent_list_bytes -= other.extent_list_bytes;
     }
 }
 

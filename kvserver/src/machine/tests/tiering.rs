@@ -213,6 +213,19 @@ fn eviction_writes_in_proportion_to_appends() {
     assert_eq!(files.read(&first_value(&rig.machine)), expected);
 }
 
+/// The estimate of memory includes a cold value's list of extents, until they are merged.
+#[test]
+fn extent_lists_count_as_memory() {
+    let (mut rig, mut files) = (MachineHarness::new(), FakeValueFiles::default());
+    rig.machine.enable_extents();
+    let [one, two, three, merged] = [4_000, 1_000, 100, 9_000].map(|bytes| {
+        append_to(&mut rig, "k", &vec![1; bytes]);
+        files.evict_to(&mut rig.machine, 0);
+        rig.machine.memory_bytes()
+    });
+    assert_eq!([two - one, three - two, merged], [72, 12, one]);
+}
+
 /// The record of several extents keeps its layout. One of them moves without the others, and a received snapshot reuses them all.
 #[test]
 fn extents_move_alone_and_are_reused() {
