@@ -314,6 +314,11 @@ impl SimulatedCluster {
         self.nodes.lock()[&node].disk.lock().damage(path, fault, offset);
     }
 
+    /// Gives a file on a node's disk the content of another.
+    pub fn copy_over(&self, node: u64, from: &str, to: &str) {
+        self.nodes.lock()[&node].disk.lock().copy_over(from, to);
+    }
+
     /// Deletes every copy of a blob's first chunk, once all are written.
     pub async fn lose_blob(&self, blob: chunks::Blob) {
         self.settle().await;

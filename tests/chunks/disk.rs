@@ -107,6 +107,12 @@ impl DiskState {
         *synced_bytes = data.len().min(*synced_bytes);
     }
 
+    /// Gives a file the content of another.
+    pub(crate) fn copy_over(&mut self, from: &str, to: &str) {
+        let data = self.files[from].lock().data.clone();
+        *self.files[to].lock() = Inode { synced_bytes: data.len(), data, is_unreadable: false };
+    }
+
     fn used_bytes(&self) -> u64 {
         self.files.values().map(size).sum()
     }

@@ -9,12 +9,15 @@ use proto::{Code, NodeState};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// A start lists each slot of its own disk once, to check the files.
+const START_LISTINGS: usize = 256;
+
 /// Repairs one of the test's objects in a second.
 fn slow_repair() -> Config {
     Config { repair_bytes_per_second: 10_000, ..Config::default() }
 }
 
-async fn with_objects(cluster: &SimulatedCluster, count: usize) -> Model {
+pub(super) async fn with_objects(cluster: &SimulatedCluster, count: usize) -> Model {
     let model = Model::new(cluster).await;
     model.write_all(cluster, 0..count, 10_000).await;
     cluster.settle().await;
@@ -89,7 +92,7 @@ async fn a_joining_node_need_not_wait_for_its_share() {
     assert!(cluster.chunks(4).status().missing_chunks > 15);
 }
 
-/// After a plain restart a node is ready at once. No node lists its chunks, and it fetches only what it has missed.
+/// After a plain restart a node is ready at once. No listings are compared, and it fetches only what it has missed.
 #[tokio::test(start_paused = true)]
 async fn a_restart_repeats_no_check() {
     let cluster = SimulatedCluster::new(1, 3);
@@ -105,7 +108,10 @@ async fn a_restart_repeats_no_check() {
     wait(60).await;
     let after = cluster.chunks(3).status();
     assert_eq!((after.chunks, after.bytes, after.unchecked_slots), (status.chunks, status.bytes, 0));
-    assert!(cluster.slot_listings() <= listings + 3, "only the scrubs have listed a slot");
+    assert!(
+        cluster.slot_listings() <= listings + START_LISTINGS + 3,
+        "only the start and the scrubs list slots"
+    );
 }
 
 /// A full node that lacks chunks is ready after its upgrade, as it was before. With a new disk it is not, and says why.
@@ -148,11 +154,15 @@ async fn a_lost_chunk_holds_up_no_repair() {
 async fn a_census_is_continued_and_not_repeated() {
     let cluster = SimulatedCluster::new(1, 3);
     with_objects(&cluster, 40).await;
-    let (listings, before) = (cluster.slot_listings(), cluster.chunks(1).census().await.unwrap());
-    cluster.delay_listings(Duration::from_millis(100));
+    let (listings, before) =
+        (cluster.slot_listings() + START_LISTINGS, cluster.chunks(1).census().await.unwrap());
     // The crash makes n3 ask for a census, and run it.
     cluster.kill(3);
     cluster.restart_killed();
+    while cluster.slot_listings() < listings {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    cluster.delay_listings(Duration::from_millis(100));
     let began = Instant::now();
     cluster.wait_until("half is counted", async || cluster.slot_listings() > listings + 3 * 128).await;
     assert!(began.elapsed() > 3 * 128 * Duration::from_millis(100), "the census is paced");

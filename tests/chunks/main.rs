@@ -28,6 +28,7 @@ mod process;
 mod replication;
 mod series;
 mod store;
+mod verification;
 
 use cluster::{SimulatedCluster, run, wait};
 use disk::SilentFault;

@@ -1,4 +1,4 @@
-//! `/v1/services/chunks`: chunk storage for operators and for `flotilla backup`, `restore` and `node drain`.
+//! `/v1/services/chunks`: chunk storage for operators and for `flotilla backup`, `restore`, `verify` and `node drain`.
 //!
 //! Every node serves these routes, whichever services are enabled. Chunks bypass the permissions of files, so only the roles
 //! `backup` and `admin` may reach them. The handlers check that themselves: `backup` is not a [`Right`](proto::Right), and
@@ -12,7 +12,7 @@ use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, NoContent, Response};
 use axum::{Extension, Json};
 use bytes::{Bytes, BytesMut};
-use chunks::{Blob, BlobId, CHUNK_BYTES, ChunkStatus, ReleasedBlobs};
+use chunks::{Blob, BlobId, CHUNK_BYTES, ChunkStatus, ChunkVerification, ReleasedBlobs};
 use futures_util::StreamExt;
 use http_routes::{BodyContentDoc, Problem, ReservedBody};
 use proto::NodeId;
@@ -57,6 +57,12 @@ pub(crate) fn chunk_routes(data: &Arc<StoredData>) -> Routes {
         .body_bytes_max(CHUNK_BYTES)
         .route("PUT /chunks/holds/{holder}", Read, hold, "holdChunks", "Keep the chunks of deleted files")
         .extend_route_doc(|doc| doc.with_details(FOR_BACKUPS))
+        .route("PUT /chunks/verifications/{id}", Write, verify, "verifyChunks", "Read and repair all chunks")
+        .extend_route_doc(|doc| {
+            doc.with_details(
+                "Choose a random id, and repeat the request for the progress. It needs the role `admin`.",
+            )
+        })
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -204,6 +210,35 @@ async fn hold(
     }
     host.chunks()?.hold_collection(&holder, Duration::from_millis(ttl_ms)).await?;
     Ok(NoContent)
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ChunkVerificationList {
+    /// Empty if the cluster stores no chunks.
+    nodes: Vec<NodeChunkVerification>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct NodeChunkVerification {
+    id: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    progress: Option<ChunkVerification>,
+    /// Why there is no progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+async fn verify(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<u64>,
+) -> Result<Json<ChunkVerificationList>, Problem> {
+    caller.may(Admin, PermissionTarget::Cluster)?;
+    let nodes = host.chunks()?.verify(id).await?.into_iter().map(|(NodeId(id), reply)| match reply {
+        Ok(progress) => NodeChunkVerification { id, progress: Some(progress), error: None },
+        Err(error) => NodeChunkVerification { id, progress: None, error: Some(error) },
+    });
+    Ok(Json(ChunkVerificationList { nodes: nodes.collect() }))
 }
 
 fn parse_blob_id(text: &str) -> Result<BlobId, Problem> {

@@ -18,14 +18,12 @@ use crate::status::{ChunkCensus, empty_copy_counts};
 use client::Value;
 use common::btree::CollectBTree;
 use proto::{NodeId, WritePrecondition};
-use record::{CensusRecord, CensusTally, CensusTrigger};
+use record::{CensusRecord, CensusTally, CensusTrigger, KEY};
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-
-const KEY: &str = "nodes/census";
 
 /// How often every node reads the census and the losses.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -7,18 +7,20 @@ use crate::node::{ChunkNode, Environment};
 use crate::ownerless::BlobOwners;
 use crate::pins::BlobPin;
 use crate::records::without_effect;
-use crate::status::{ChunkCensus, ChunkStatus, ReleasedBlobs};
+use crate::status::{ChunkCensus, ChunkStatus, ChunkVerification, ReleasedBlobs};
 use crate::writer::BlobWriter;
 use crate::{census, checkpoint, chunk_hints, collector, download, losses, memory, ownerless, reader};
-use crate::{readiness, removal, repair, replication, scrub};
+use crate::{readiness, removal, repair, replication, scrub, verification};
 use access::{MemoryAccount, RequestMemory};
 use bytes::Bytes;
 use client::{Client, Transaction};
+use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use futures_util::stream::BoxStream;
 use proto::{Code, Error, IntoError, NodeId};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::ops::Range;
@@ -258,6 +260,23 @@ impl Chunks {
         statuses.map(|(node, status)| (node, status.map_err(unavailable))).collect()
     }
 
+    /// Makes every node read all its chunks and restore the damaged ones, and returns their progress. Later calls with the same
+    /// random `id` only return that. Empty if the cluster stores no chunks.
+    ///
+    /// # Errors
+    /// If this node has no map yet.
+    pub async fn verify(
+        &self,
+        id: u64,
+    ) -> Result<BTreeMap<NodeId, Result<ChunkVerification, String>>, Error> {
+        if !self.is_in_use() {
+            return Ok(BTreeMap::new());
+        }
+        let nodes = Vec::from_iter(self.node.membership()?.nodes.iter().map(|view| view.node));
+        let replies = verification::survey(&self.node, nodes, id).await.into_iter();
+        Ok(replies.map(|(node, reply)| (node, reply.map_err(|error| error.to_string()))).collect_map())
+    }
+
     /// Checks that `node` has handed off its chunks, or that the others have replaced them.
     ///
     /// # Errors
@@ -282,7 +301,8 @@ impl Chunks {
     pub async fn run(&self) -> Infallible {
         let node = &self.node;
         // If the disk cannot be read, the first check of a slot reports that.
-        if !node.store.was_used().await.unwrap_or(true) {
+        let was_used = node.store.was_used().await.unwrap_or(true);
+        if !was_used {
             node.wait_until_active().await;
         }
         while let Err(error) = prepare(node).await {
@@ -298,7 +318,8 @@ impl Chunks {
             never = checkpoint::run(node) => never,
             never = census::run(node) => never,
             never = collector::run(node) => never,
-            never = scrub::run(node) => never,
+            never = scrub::run(node, was_used) => never,
+            never = verification::run(node) => never,
         }
     }
 

@@ -77,6 +77,7 @@ mod schedule;
 mod scrub;
 mod status;
 mod store;
+mod verification;
 mod writer;
 
 pub use blob::{Blob, BlobId, CHUNK_BYTES, ParseBlobIdError};
@@ -90,5 +91,5 @@ pub use offline::read_chunk_offline;
 pub use ownerless::BlobOwners;
 pub use pins::BlobPin;
 pub use records::{LOST_PLACEMENT_KEY, SPACE, encode_blob_record, parse_blob_record, parse_garbage_record};
-pub use status::{ChunkCensus, ChunkStatus, ReleasedBlobs};
+pub use status::{ChunkCensus, ChunkStatus, ChunkVerification, ReleasedBlobs};
 pub use writer::{BlobWriter, StagedBlob};

@@ -7,7 +7,7 @@
 
 use crate::blob::{Blob, BlobId, CHUNK_BYTES, ChunkId, Slot};
 use crate::format::{ChunkHeader, HEADER_BYTES, SpaceIncarnation};
-use crate::status::ChunkStatus;
+use crate::status::{ChunkStatus, ChunkVerification};
 use bincode::{BorrowDecode, Decode, Encode};
 use bytes::{Buf, BufMut, Bytes};
 use proto::Error;
@@ -38,6 +38,8 @@ pub(crate) enum Request {
     HintChunks(Vec<ChunkId>),
     /// Asks which of the blobs its readers use. A node of level 3 fails it. Reply: `Blobs`.
     Pinned(Vec<BlobId>),
+    /// Asks for the progress of this verification, which begins if it is unknown. A node of level 4 fails it. Reply: `Verification`.
+    Verify(u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -51,6 +53,7 @@ pub(crate) enum Reply {
     Chunks(Vec<ChunkId>),
     Status(ChunkStatus),
     Blobs(Vec<BlobId>),
+    Verification(ChunkVerification),
 }
 
 /// Why a node did not do what was asked, split by what the caller does next.
@@ -161,6 +164,21 @@ mod tests {
         let version = proto::encode(&())[0];
         assert_eq!(encode(&Request::Hint(vec![Slot(9)]), b"x"), [4, 0, 0, 0, version, 4, 1, 9, b'x']);
         assert_eq!(encode(&Err::<Reply, _>(ChunkError::Full), b""), [3, 0, 0, 0, version, 1, 2]);
+        assert_eq!(encode(&Request::Verify(7), b""), [3, 0, 0, 0, version, 9, 7]);
+        let progress = ChunkVerification {
+            slots_left: 1,
+            chunks: 2,
+            bytes: 3,
+            repaired_chunks: 4,
+            damaged_chunks: 5,
+            damage: Some("d".into()),
+            error: None,
+            chunks_without_copy: Some(6),
+        };
+        assert_eq!(
+            proto::encode(&Reply::Verification(progress)),
+            [version, 5, 1, 2, 3, 4, 5, 1, 1, b'd', 0, 1, 6]
+        );
     }
 
     /// A damaged message is an error or another message, never a panic.

@@ -6,6 +6,7 @@
 mod incarnation;
 mod peers;
 mod server;
+mod verification_runs;
 
 use crate::blob::{ChunkId, Slot};
 use crate::cluster::{Cluster, Membership, RESTORE_SPACE};
@@ -37,6 +38,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::{OnceCell, RwLock, Semaphore, watch};
 use tokio::time::Instant;
+use verification_runs::VerificationRuns;
 
 /// The timeout of requests that wait for a disk.
 pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -78,6 +80,7 @@ pub(crate) struct ChunkNode {
     pub(crate) upload_window: Arc<Semaphore>,
     pub(crate) repair_limiter: ByteThrottle,
     pub(crate) pinned: PinnedBlobs,
+    pub(crate) verifications: VerificationRuns,
     /// As this node last read it.
     pub(crate) last_census: Mutex<ChunkCensus>,
     pub(crate) checkpoint_loaded: OnceCell<()>,
@@ -112,6 +115,7 @@ impl ChunkNode {
             ),
             repair_limiter: ByteThrottle::new(config.repair_bytes_per_second),
             pinned: PinnedBlobs::default(),
+            verifications: VerificationRuns::default(),
             last_census: Mutex::default(),
             checkpoint_loaded: OnceCell::new(),
             complete_for: Mutex::default(),

@@ -1,14 +1,14 @@
 //! Decides whether a node may leave the cluster without costing a chunk a copy.
 
 use crate::blob::Slot;
-use crate::census;
 use crate::message::{ChunkError, Reply, Request};
 use crate::node::{ChunkNode, PING_TIMEOUT};
 use crate::records::without_effect;
-use crate::status::ChunkStatus;
+use crate::status::{ChunkStatus, ChunkVerification};
+use crate::{census, verification};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use proto::{Code, Error, NodeId, NodeState, NodeView};
+use proto::{Code, Error, FormatLevel, NodeId, NodeState, NodeView};
 use std::sync::Arc;
 
 /// The status of every node. Dead nodes are not asked. Empty in a cluster whose nodes may not know the request.
@@ -80,7 +80,10 @@ pub(crate) async fn check_removable(node: &Arc<ChunkNode>, leaver: NodeId) -> Re
     })?;
     // The others have copied all that they could find, but the silent node may have had the only copy.
     match census::count_without(node, leaver, placement.generation).await.map_err(without_effect)? {
-        Some(0) => Ok(()),
+        Some(0) => {
+            let others = Vec::from_iter(statuses.iter().map(|(id, _)| *id).filter(is_asked));
+            check_copies_intact(node, others, leaver, placement.generation).await
+        }
         Some(lost) => refuse(format!(
             "{leaver} does not answer, and may hold the only copies of {lost} chunks: see `flotilla damage list`"
         )),
@@ -88,6 +91,37 @@ pub(crate) async fn check_removable(node: &Arc<ChunkNode>, leaver: NodeId) -> Re
             refuse(format!("{leaver} does not answer, and the other nodes' copies are still being counted"))
         }
     }
+}
+
+/// A silent node has had none of its copies confirmed, and a census counts only names. So the `others` read theirs, in the run whose
+/// id is the `generation`.
+async fn check_copies_intact(
+    node: &Arc<ChunkNode>,
+    others: Vec<NodeId>,
+    leaver: NodeId,
+    generation: u64,
+) -> Result<(), Error> {
+    let is_upgrading = node.membership()?.level < FormatLevel::VERIFICATION;
+    for (other, progress) in verification::survey(node, others, generation).await {
+        let why = match progress {
+            Ok(ChunkVerification { slots_left: left @ 1.., .. }) => {
+                format!("still verifies its copies: {left} of 256 slots are left")
+            }
+            Ok(ChunkVerification { error: Some(error), .. }) => format!("verifies its copies again: {error}"),
+            Ok(ChunkVerification {
+                damaged_chunks: damaged @ 1..,
+                chunks_without_copy: None | Some(1..),
+                ..
+            }) => {
+                format!("cannot restore {damaged} chunks without it: see `flotilla damage list`")
+            }
+            Ok(_) => continue,
+            Err(ChunkError::Failed(_)) if is_upgrading => continue,
+            Err(error) => format!("does not verify its copies: {error}"),
+        };
+        return refuse(format!("{leaver} does not answer, and {other} {why}"));
+    }
+    Ok(())
 }
 
 async fn is_empty(node: &Arc<ChunkNode>, other: NodeId) -> bool {

@@ -35,6 +35,28 @@ pub struct ChunkStatus {
     pub generation: u64,
 }
 
+/// One node's progress in verifying its chunks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ChunkVerification {
+    /// The slots, out of 256, that it has yet to read.
+    pub slots_left: u64,
+    /// The chunks that it has found intact.
+    pub chunks: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
+    /// The corrupt or missing copies that it has restored.
+    pub repaired_chunks: u64,
+    /// Those that it could not restore.
+    pub damaged_chunks: u64,
+    /// The first of those, with the reason.
+    pub damage: Option<String>,
+    /// Why it has skipped a slot. After the last slot, the next request then begins the run again.
+    pub error: Option<String>,
+    /// The cluster's chunks that no running node holds intact; `None` until a count after its last slot has ended.
+    pub chunks_without_copy: Option<u64>,
+}
+
 /// The copies of all chunks of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]

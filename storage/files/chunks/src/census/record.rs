@@ -8,6 +8,9 @@ use bincode::{Decode, Encode};
 use proto::NodeId;
 use std::collections::BTreeSet;
 
+/// The key of the [`CensusRecord`].
+pub(crate) const KEY: &str = "nodes/census";
+
 /// Another node continues a census whose node has not saved its progress for this long.
 const TAKEOVER_MS: u64 = 30_000;
 

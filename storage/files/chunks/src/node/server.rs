@@ -71,6 +71,7 @@ impl ChunkNode {
                 Reply::Done
             }
             Request::Pinned(blobs) => Reply::Blobs(self.pinned.filter(blobs)),
+            Request::Verify(id) => Reply::Verification(Box::pin(self.serve_verification(id)).await?),
             Request::Collect(blobs) => {
                 let unreferenced =
                     self.records.find_unreferenced(blobs.iter().map(|blob| blob.id).collect()).await?;
