@@ -56,6 +56,7 @@ mod shard_copy;
 mod shard_hash;
 mod spaces;
 mod state_hash;
+mod step_format;
 mod stored_chunk;
 mod system_writes;
 #[cfg(test)]
@@ -81,7 +82,7 @@ pub use lifecycle::DeferredFreeQueue;
 pub(crate) use offline::{TransactionPhase, TransactionTrace};
 pub(crate) use ranges::KeyRange;
 pub(crate) use reads::PendingColdReads;
-pub(crate) use receipt_format::{CLIENT_STAMP_PREFIX, ReceiptChange, ReceiptQuery, split_receipt};
+pub(crate) use receipt_format::{CLIENT_STAMP_PREFIX, ReceiptChange, ReceiptQuery};
 pub(crate) use records::{BULK_ID_BITS, BULK_PREPARE_MS, last_change_key};
 pub use recreation::RecreatedEntry;
 pub(crate) use recreation::recreation_piece;
@@ -90,6 +91,7 @@ pub(crate) use revision_floor::{REVISION_FLOOR_MAX, REVISION_FLOOR_MIN, floor_ad
 pub use revision_floor::{highest_revision, revision_floor};
 pub use scan::ScanParams;
 pub use shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused, ShardCopyStep};
+pub(crate) use step_format::decode_step;
 pub use transactions::TransactionRecoveryTask;
 pub use usage::{SpaceUsage, StoreUsage};
 pub(crate) use value_id::ValueId;
@@ -500,15 +502,7 @@ pub(crate) fn decode_transaction_step<'a>(
         Operation::Transact { .. } if operation.is_tree_command() => {
             trees::TreeCommand::decode(operation).map(|_| None)
         }
-        Operation::Transact { step, .. } => {
-            let (_, message) = split_receipt(step);
-            match proto::decode(message) {
-                Ok(TransactionStep::Prepare { .. }) if message.len() < step.len() => {
-                    Err("only a commit has a receipt".to_owned())
-                }
-                decoded => decoded.map(Some).map_err(|error| error.to_string()),
-            }
-        }
+        Operation::Transact { step, .. } => decode_step(step).map(Some),
         _ => Ok(None),
     }
 }

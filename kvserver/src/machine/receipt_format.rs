@@ -41,7 +41,7 @@ impl<'a> ReceiptChange<'a> {
 
 /// The change that precedes a step, and the step's message. A malformed prefix stays in place, so the message fails to decode.
 #[inline]
-pub(crate) fn split_receipt(step: &[u8]) -> (Option<ReceiptChange<'_>>, &[u8]) {
+pub(super) fn split_receipt(step: &[u8]) -> (Option<ReceiptChange<'_>>, &[u8]) {
     match step {
         [RECEIPT_STEP_MARK, 0, message @ ..] => (None, message),
         [RECEIPT_STEP_MARK, VERSION, rest @ ..] => match proto::decode_part::<ReceiptChange<'_>>(rest) {

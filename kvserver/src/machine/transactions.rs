@@ -20,6 +20,7 @@ use super::records::{
 };
 use super::revision_floor::raise_shard_revision;
 use super::shard::Shard;
+use super::step_format::{WriteMode, split_write_mode};
 use super::system_writes::set_system_record;
 use super::tree_store::raise_trees;
 use super::{KvMachine, execute_write, leases};
@@ -156,7 +157,7 @@ impl KvMachine {
     ) -> Option<WriteOutcome> {
         let (standing, revision) = (ShardTransactionStatus::CalledOff, Revision(0));
         let refusal = |(id, part): &(ShardId, ShardTransactionPart<'_>)| match self.served_shard(*id) {
-            Ok(shard) => check_transaction_part(shard, part, 0),
+            Ok(shard) => check_transaction_part(shard, part, WriteMode::Replace, 0),
             Err(_) => Some(WriteOutcome::Transaction { standing, revision }),
         };
         parts.iter().find_map(refusal)
@@ -167,7 +168,7 @@ impl KvMachine {
         let now_ms = self.time_ms;
         for (id, part) in parts {
             self.update_shard(*id, |shard, copies| {
-                apply_transaction_part(*id, shard, part, (now_ms, copies))
+                apply_transaction_part(*id, shard, part, WriteMode::Replace, (now_ms, copies))
             });
         }
     }
@@ -230,10 +231,11 @@ pub(super) fn apply_transaction_step(
     (step, bytes): (&TransactionStep<'_>, &[u8]),
     (now_ms, copies): (u64, &mut CopyTracker),
 ) -> WriteOutcome {
+    let (mode, _) = split_write_mode(bytes);
     let standing = match *step {
         TransactionStep::Prepare { transaction, ref part, .. } => {
             let record = encode_prepared_record(now_ms, bytes);
-            if let Some(refused) = check_transaction_part(shard, part, record.len()) {
+            if let Some(refused) = check_transaction_part(shard, part, mode, record.len()) {
                 return refused;
             }
             set_system_record(
@@ -251,10 +253,10 @@ pub(super) fn apply_transaction_step(
             if let Some(standing) = recorded_decision(shard, &key) {
                 return WriteOutcome::Transaction { standing, revision: shard.events.shard_revision() };
             }
-            if let Some(refused) = check_transaction_part(shard, part, 0) {
+            if let Some(refused) = check_transaction_part(shard, part, mode, 0) {
                 return refused;
             }
-            apply_transaction_part(id, shard, part, (now_ms, copies));
+            apply_transaction_part(id, shard, part, mode, (now_ms, copies));
             if !others.is_empty() {
                 let decision =
                     TransactionDecisionRecord { since_ms: now_ms, committed: true, others: others.clone() };
@@ -263,10 +265,10 @@ pub(super) fn apply_transaction_step(
             ShardTransactionStatus::Committed
         }
         TransactionStep::CommitTogether { ref part, .. } => {
-            if let Some(refused) = check_transaction_part(shard, part, 0) {
+            if let Some(refused) = check_transaction_part(shard, part, mode, 0) {
                 return refused;
             }
-            apply_transaction_part(id, shard, part, (now_ms, copies));
+            apply_transaction_part(id, shard, part, mode, (now_ms, copies));
             ShardTransactionStatus::Committed
         }
     };
@@ -296,7 +298,7 @@ pub(super) fn apply_resolution_message(
                 set_system_record(id, shard, &key, None, copies);
                 shard.author = take_stored_author(id, shard, transaction, copies);
                 if let (true, Some(part)) = (committed, decode_prepared_part(&key, &record)) {
-                    apply_transaction_part(id, shard, &part, (now_ms, copies));
+                    apply_transaction_part(id, shard, &part, WriteMode::Replace, (now_ms, copies));
                 }
                 shard.author = None;
             }
@@ -324,6 +326,7 @@ fn recorded_decision(shard: &Shard, key: &[u8]) -> Option<ShardTransactionStatus
 fn check_transaction_part(
     shard: &Shard,
     part: &ShardTransactionPart<'_>,
+    mode: WriteMode,
     record_bytes: usize,
 ) -> Option<WriteOutcome> {
     // Sequences first: a writer with a stale number learns the current one, whatever else fails.
@@ -353,7 +356,13 @@ fn check_transaction_part(
     {
         return Some(WriteOutcome::LeaseEnded { lease: *lease });
     }
-    let lengths = part.effects.iter().map(|effect| (effect.key.len(), effect.value.map_or(0, <[u8]>::len)));
+    let lengths = part.effects.iter().map(|effect| {
+        let kept = match mode {
+            WriteMode::Replace => None,
+            WriteMode::Append => shard.keys_in_space(effect.space).and_then(|keys| keys.get(effect.key)),
+        };
+        (effect.key.len(), kept.map_or(0, |entry| entry.value.len()) + effect.value.map_or(0, <[u8]>::len))
+    });
     for (key, value) in lengths.chain([(0, record_bytes)]) {
         if key > KEY_BYTES_MAX {
             return Some(WriteOutcome::KeyTooLarge { length: key as u64 });
@@ -370,10 +379,11 @@ fn apply_transaction_part(
     id: ShardId,
     shard: &mut Shard,
     part: &ShardTransactionPart<'_>,
+    mode: WriteMode,
     (now_ms, copies): (u64, &mut CopyTracker),
 ) {
     for effect in &part.effects {
-        apply_effect(id, shard, effect, (now_ms, copies));
+        apply_effect(id, shard, effect, mode, (now_ms, copies));
     }
     part.ties.iter().for_each(|tie| leases::record_attached_shard(id, shard, tie, copies));
     for tally in &part.tallies {
@@ -399,6 +409,7 @@ fn apply_effect(
     id: ShardId,
     shard: &mut Shard,
     effect: &KeyMutation<'_>,
+    mode: WriteMode,
     (now_ms, copies): (u64, &mut CopyTracker),
 ) {
     let (key, expect, place) = (effect.key, WritePrecondition::Any, (effect.space, effect.key));
@@ -409,6 +420,11 @@ fn apply_effect(
         KeyExpiry::For(ms) => Some(KeyExpiryRule::Until(now_ms.saturating_add(ms))),
     };
     let operation = match effect.value {
+        Some(value) if mode == WriteMode::Append => {
+            // A put clears it by itself.
+            leases::clear_key_expiry(id, shard, place, copies);
+            Operation::Append { key, value, expect }
+        }
         Some(value) => Operation::Put { key, value, expect },
         None => Operation::Delete { key, expect },
     };

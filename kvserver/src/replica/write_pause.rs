@@ -10,7 +10,7 @@
 //!
 //! On slow links prepared transactions take longer to finish than a pause may last. A *drain* before it rejects only prepares.
 
-use crate::machine::split_receipt;
+use crate::machine::decode_step;
 use crate::service::HOLD_MS_MAX;
 use proto::{Code, Epoch, Error, Item, Operation, ShardId, TransactionStep};
 use std::collections::VecDeque;
@@ -142,7 +142,7 @@ enum WritePauseTreatment {
 fn classify_for_write_pause(operation: &Operation<'_>) -> WritePauseTreatment {
     match operation {
         Operation::Conclude { .. } => WritePauseTreatment::Always,
-        Operation::Transact { step, .. } => match proto::decode(split_receipt(step).1) {
+        Operation::Transact { step, .. } => match decode_step(step) {
             Ok(TransactionStep::Commit { others, .. }) if !others.is_empty() => WritePauseTreatment::Always,
             Ok(TransactionStep::Prepare { .. }) => WritePauseTreatment::Never,
             _ => WritePauseTreatment::Waits,

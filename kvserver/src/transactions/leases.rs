@@ -15,8 +15,8 @@ use crate::service::{
 use bytes::Bytes;
 use common::btree::CollectBTree;
 use proto::{
-    Code, Error, KeyExpiry, LeaseCommand, LeaseId, RequestStamp, SessionStamp, ShardId, SpaceId, Version,
-    WritePrecondition,
+    Code, Error, FormatLevel, KeyExpiry, LeaseCommand, LeaseId, RequestStamp, SessionStamp, ShardId, SpaceId,
+    Version, WritePrecondition,
 };
 use raftstore::random;
 use rand::RngExt;
@@ -69,6 +69,13 @@ impl TransactionCoordinator {
 }
 
 impl TransactionExecution {
+    /// Whether the commit of a write in `shard` can leave out the old value. That shard must decide, and a stamp's shard always does.
+    fn commits_as_append(&self, operation: &Operation, shard: ShardId) -> bool {
+        matches!(operation, Operation::Append { .. })
+            && self.shards.router.cluster_format_level() >= FormatLevel::APPEND_STEPS
+            && self.stamp.as_ref().is_none_or(|stamp| stamp.shard == shard)
+    }
+
     /// Writes a key if it is unchanged since it was read and the lease is alive.
     async fn write_if_unchanged(
         &self,
@@ -124,6 +131,9 @@ impl TransactionExecution {
         let plan = ConditionalWritePlan {
             guards: vec![guard],
             changes,
+            kept_bytes: found
+                .filter(|_| self.commits_as_append(operation, shard))
+                .map_or(0, |it| it.value.len()),
             leases,
             receipt,
             ..ConditionalWritePlan::default()

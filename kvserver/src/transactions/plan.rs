@@ -6,9 +6,10 @@ use crate::service::{KeyAction, Operation, QualifiedKey};
 use bytes::Bytes;
 use common::btree::CollectBTree;
 use proto::{
-    KeyExpiry, KeyMutation, KeyPrecondition, LeaseDependency, LeaseId, SequenceAdvance, ShardId,
-    ShardTransactionPart, SpaceId, TransactionId, TransactionStep, WritePrecondition,
+    APPEND_STEP_MARK, KeyExpiry, KeyMutation, KeyPrecondition, LeaseDependency, LeaseId, SequenceAdvance,
+    ShardId, ShardTransactionPart, SpaceId, TransactionId, TransactionStep, WritePrecondition,
 };
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// A key of a known space.
@@ -22,6 +23,9 @@ pub(super) type PlannedWrite = (SpaceKey, Option<Bytes>, KeyExpiry);
 pub(super) struct ConditionalWritePlan {
     pub(super) guards: Vec<(SpaceKey, WritePrecondition)>,
     pub(super) changes: Vec<PlannedWrite>,
+    /// How many leading bytes of its value the key has already, so that the commit appends the rest. Above 0 only if there is one
+    /// change, whose key is guarded and in the deciding shard.
+    pub(super) kept_bytes: usize,
     /// Leases that must be alive.
     pub(super) leases: Vec<LeaseId>,
     /// The sequence numbers that it takes: the prefix, the previous number and the new one.
@@ -42,6 +46,7 @@ pub(super) struct ConditionalWritePlan {
 pub(super) struct ShardTransactionPlan<'a> {
     part: ShardTransactionPart<'a>,
     adds_data: bool,
+    appends: bool,
 }
 
 /// Whether `changes` delete a key, and store values only in protected spaces. Deleting a file or a topic's oldest records also
@@ -103,7 +108,9 @@ impl ConditionalWritePlan {
         for (place, value, stay) in &self.changes {
             let home = shard(place);
             let plan = parts.entry(home).or_default();
-            let (space, key, value) = (place.space, &*place.key, value.as_deref());
+            let (space, key, value) =
+                (place.space, &*place.key, value.as_deref().map(|value| &value[self.kept_bytes..]));
+            plan.appends = self.kept_bytes > 0;
             plan.part.effects.push(KeyMutation { space, key, value, stay: *stay });
             plan.adds_data |= value.is_some() && !self.is_cleanup;
             if let KeyExpiry::WithLease(lease) = *stay {
@@ -153,6 +160,7 @@ impl ShardTransactionPlan<'_> {
         transaction: TransactionId,
         decider: ShardId,
     ) -> Operation {
+        assert!(!self.appends, "only the deciding shard appends");
         let step = TransactionStep::Prepare { transaction, part: self.part, decider };
         transact_operation(shards, at, self.adds_data, &[], &step)
     }
@@ -165,8 +173,9 @@ impl ShardTransactionPlan<'_> {
         others: &[ShardId],
         prefix: &[u8],
     ) -> Operation {
+        let prefix = self.step_prefix(prefix);
         let step = TransactionStep::Commit { transaction, part: self.part, others: others.to_vec() };
-        transact_operation(shards, at, self.adds_data, prefix, &step)
+        transact_operation(shards, at, self.adds_data, &prefix, &step)
     }
 
     /// Commits in several shards of one group.
@@ -177,15 +186,26 @@ impl ShardTransactionPlan<'_> {
         others: BTreeMap<ShardId, Self>,
         prefix: &[u8],
     ) -> Operation {
+        assert!(others.values().all(|plan| !plan.appends), "only the deciding shard appends");
+        let prefix = self.step_prefix(prefix);
         let adds_data = self.adds_data || others.values().any(|plan| plan.adds_data);
         let others = others.into_iter().map(|(at, plan)| (at, plan.part)).collect();
         transact_operation(
             shards,
             at,
             adds_data,
-            prefix,
+            &prefix,
             &TransactionStep::CommitTogether { part: self.part, others },
         )
+    }
+
+    /// All bytes before the message of its commit.
+    fn step_prefix<'p>(&self, receipt: &'p [u8]) -> Cow<'p, [u8]> {
+        let mut prefix = Cow::Borrowed(receipt);
+        if self.appends {
+            prefix.to_mut().push(APPEND_STEP_MARK);
+        }
+        prefix
     }
 }
 

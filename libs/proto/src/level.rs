@@ -53,6 +53,9 @@ impl FormatLevel {
     /// Checksums that tie a file to its replica, and values that are stored in several extents.
     pub const FILE_IDS: Self = Self(5);
 
+    /// Commits that append to a value instead of replacing it.
+    pub const APPEND_STEPS: Self = Self(5);
+
     /// The tombstones of deleted trees.
     pub const TREE_TOMBSTONES: Self = Self(5);
 

@@ -13,6 +13,9 @@ pub const TREE_COMMAND_MARK: u8 = 0xA2;
 /// The first byte of a transaction step that leaves a receipt for its request. No version of a message may ever be this.
 pub const RECEIPT_STEP_MARK: u8 = 0xA7;
 
+/// The byte before a transaction step whose write is an append. No version of a message may ever be this.
+pub const APPEND_STEP_MARK: u8 = 0xAC;
+
 /// The precondition of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, bincode::Decode)]
 pub enum WritePrecondition {
@@ -163,6 +166,7 @@ impl<'a> Operation<'a> {
         match self {
             Self::Transact { .. } if self.is_tree_command() => FormatLevel::TREES,
             Self::Transact { step: [RECEIPT_STEP_MARK, ..], .. } => FormatLevel::RECEIPTS,
+            Self::Transact { step: [APPEND_STEP_MARK, ..], .. } => FormatLevel::APPEND_STEPS,
             Self::Last { .. } if self.is_tree_query() => FormatLevel::TREES,
             Self::Put { expect, .. } | Self::Append { expect, .. } | Self::Delete { expect, .. } => {
                 if matches!(expect, WritePrecondition::Exactly { .. }) {

@@ -2,6 +2,8 @@
 
 use super::tree_store::run_tree_command;
 use super::*;
+use crate::machine::bounds::VALUE_BYTES_MAX;
+use proto::{FormatLevel, KeyExpiry, KeyMutation, ShardTransactionPart};
 use raftstore::{ColdValue, PartialChunk, ValueAddress, ValueCaching, ValueLocation};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -254,6 +256,38 @@ fn extents_move_alone_and_are_reused() {
     let sent = files.fill(&rig.machine.chunk_splitter()(&stored, 1 << 20).unwrap()[0]);
     let received = rig.machine.move_values_to_files(&sent, &mut |_, present| present.unwrap()).unwrap();
     assert_eq!([loaded(&[sent]).digest(), files.digest(&load_stored(&[received]))], [digest; 2]);
+}
+
+/// A commit that appends keeps the value's extent, replaces its expiry, and cannot make it too long. Its mark keeps its place.
+#[test]
+fn a_commit_appends_to_a_cold_value() {
+    let step = |receipt: &[u8], value: &[u8], stay: KeyExpiry, count: usize| {
+        let effects =
+            vec![KeyMutation { space: SpaceId::DEFAULT, key: b"k", value: Some(value), stay }; count];
+        let part = ShardTransactionPart { effects, ..Default::default() };
+        let mut bytes = receipt.to_vec();
+        bytes.push(0xAC);
+        proto::encode_into(&TransactionStep::CommitTogether { part, others: Vec::new() }, &mut bytes);
+        bytes
+    };
+    let (mut rig, mut files) = (MachineHarness::new(), FakeValueFiles::default());
+    put(&mut rig, "k", &[1; 100]);
+    files.evict_to(&mut rig.machine, 0);
+    let receipt = ReceiptChange { stamp: stamp(9, 1, 1), expected: None, next: Some(b"r") }.to_step_prefix();
+    for (step, expires) in [
+        (step(b"", b"a", KeyExpiry::For(10), 1), true),
+        (step(&receipt, b"b", KeyExpiry::AsBefore, 1), true),
+        (step(b"", &vec![0; VALUE_BYTES_MAX], KeyExpiry::Forever, 1), true),
+        (step(b"", b"c", KeyExpiry::Forever, 1), false),
+    ] {
+        let commit = Operation::Transact { key: b"k", adds_data: true, step: &step };
+        assert_eq!(commit.level(), FormatLevel::APPEND_STEPS);
+        rig.write(commit);
+        assert_eq!(rig.machine.due_shards(rig.time_ms + 60_000).contains(&S0), expires);
+    }
+    let head = first_value(&rig.machine);
+    assert_eq!(rig.machine.find_value(&head.id), Some((Some(head.location), &b"abc"[..])));
+    assert!(decode_step(&step(b"", b"d", KeyExpiry::Forever, 2)).is_err());
 }
 
 /// Of a tree, a snapshot leaves in memory only the current versions that were read. Other keys stay, whatever their names.

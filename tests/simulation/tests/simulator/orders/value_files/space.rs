@@ -1,6 +1,8 @@
 //! What appends write to a disk, and what deletes free on a full one.
 
 use super::power_loss::{Contents, KEYS, SingleReplica};
+use crate::orders::cluster::{Cluster, ClusterShape};
+use hyper::Method;
 use proto::{Operation, WritePrecondition};
 use raftstore::{Disk, RaftConfig, SimulatedDisk};
 use std::time::Duration;
@@ -64,6 +66,25 @@ async fn small_appends_write_little() {
         assert!(replica.group.status().snapshot_index > snapshot);
         assert!(replica.restart(&disk).await.contents().await == expected);
     }
+}
+
+/// Ten appends that set a TTL write less than one copy of their value.
+#[tokio::test(start_paused = true)]
+async fn appends_with_a_ttl_write_little() {
+    let cluster = Cluster::start(ClusterShape::default()).await;
+    let (client, mut expected) = (cluster.connect(1).await, vec![b'.'; VALUE_BYTES]);
+    client.put("log", &expected).await.unwrap();
+    // By then every replica has written it, and leadership has gone to the preferred nodes.
+    sleep(Duration::from_secs(20)).await;
+    let before = cluster.disk(1).counters().bytes_written;
+    for _ in 0..10 {
+        let (status, answer) = cluster.ask(Method::POST, "/v1/kv/log?ttl=600000", "line").await;
+        assert_eq!(status, 200, "{answer}");
+        expected.extend(b"line");
+    }
+    let written = cluster.disk(1).counters().bytes_written - before;
+    assert!(written < VALUE_BYTES as u64, "{written}");
+    assert!(client.get("log").await.unwrap().unwrap().bytes == expected);
 }
 
 /// A node that refuses new data copies a file for one dead value in it.
