@@ -47,6 +47,9 @@ const UNKNOWN_PATH: &str = "unknown_path";
 /// Error code for a request that needs a finished upgrade.
 const LEVEL_TOO_LOW: &str = "level_too_low";
 
+/// Error code for a request that the node has no capacity for now.
+const OVERLOADED: &str = "overloaded";
+
 /// Maximum response size.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
@@ -167,9 +170,25 @@ pub(crate) async fn get_if_served<T: DeserializeOwned>(
     args: &AdminConnectionArgs,
     asking: AdminRequest,
 ) -> Result<Option<T>, Failure> {
+    get_unless_rejected(args, asking, UNKNOWN_PATH).await
+}
+
+/// As [`get_from_any_node`]; `None` if the request should be repeated later.
+pub(crate) async fn get_unless_overloaded<T: DeserializeOwned>(
+    args: &AdminConnectionArgs,
+    asking: AdminRequest,
+) -> Result<Option<T>, Failure> {
+    get_unless_rejected(args, asking, OVERLOADED).await
+}
+
+async fn get_unless_rejected<T: DeserializeOwned>(
+    args: &AdminConnectionArgs,
+    asking: AdminRequest,
+    expected_code: &str,
+) -> Result<Option<T>, Failure> {
     match send_to_first_reachable(args, &asking).await? {
         AdminSuccessOrRejection::Success(body) => parse_json_response(&asking, &body).map(Some),
-        AdminSuccessOrRejection::Rejection { code, .. } if code == UNKNOWN_PATH => Ok(None),
+        AdminSuccessOrRejection::Rejection { code, .. } if code == expected_code => Ok(None),
         AdminSuccessOrRejection::Rejection { failure, .. } => Err(failure),
     }
 }

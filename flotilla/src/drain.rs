@@ -111,7 +111,8 @@ async fn wait_until_drained(
     let timed_out = |why: String| {
         let waited = format_duration_ms(to_millis(timeout));
         format!(
-            "n{node} is not drained after {waited}: {why}. The drain continues; `flotilla node undrain n{node}` cancels it"
+            "n{node} is not drained after {waited}: {why}. The drain continues; `flotilla node undrain n{node}` cancels it, and \
+             `flotilla verify` shows whether damage holds it up"
         )
     };
     let (reader, mut shown_chunks) = (admin.without_expect_flag(), String::new());

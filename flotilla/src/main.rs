@@ -54,6 +54,7 @@ mod top;
 mod trace_export;
 mod unready_report;
 mod upgrade;
+mod verify;
 
 use crate::supervisor::SystemdNotifier;
 use clap::FromArgMatches;
@@ -125,6 +126,7 @@ fn all_commands() -> Vec<CliCommand> {
             block_on(1, inspect::run(args, std::env::temp_dir()))?
         }),
         CliCommand::new("automation", Keys, "Resume what a restore has paused", automation::run),
+        CliCommand::new("verify", Keys, "Read, compare and repair all copies", verify::run),
         CliCommand::new("damage", Keys, "List and give up lost data", damage::run),
         #[cfg(feature = "bench")]
         CliCommand::new("bench", CommandHelpGroup::Benchmarks, "Measure throughput and latency", bench::run),

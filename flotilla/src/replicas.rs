@@ -106,7 +106,7 @@ async fn wait_until_replicated(
         if Instant::now() >= until {
             let waited = format_duration_ms(to_millis(timeout));
             return Err(Failure::Failed(format!(
-                "the change is not complete after {waited}, and continues: {why}"
+                "the change is not complete after {waited}, and continues: {why}. `flotilla verify` shows whether damage holds it up"
             )));
         }
         if Instant::now() >= next_note {

@@ -1,8 +1,8 @@
 //! Data larger than memory, on real disks.
 
 use crate::support::{
-    ClusterExt, NodeExt, RedisConnection, RunExt, ShapeExt, assert_file, content, flotilla, one_node, output,
-    put_file, start_redis, until,
+    ClusterExt, NodeExt, RedisConnection, RunExt, ShapeExt, assert_file, chunks_of, content, flotilla,
+    one_node, output, put_file, start_redis, until,
 };
 use client::Client;
 use std::fs;
@@ -133,6 +133,43 @@ async fn readiness_waits_for_the_repair() {
         cluster.node(node).start_and_wait().await;
     }
     verify(&client, 0..10).await;
+}
+
+/// `flotilla verify` repairs a value and a chunk that nobody has read, and exits with 1 on a value that is damaged everywhere.
+#[tokio::test(flavor = "multi_thread")]
+async fn verify_repairs_or_fails() {
+    let cluster = Cluster::start(Shape::default().with(&["value_memory_bytes_max=1"])).await;
+    let (client, [mended, doomed]) =
+        (cluster.patient_client().await, ["mended", "doomed"].map(|word| word.repeat(40)));
+    put_file(&cluster.api(1), "photo", &content(1, 100_000)).await;
+    client.put("mended", &mended).await.expect("it is written");
+    until("the value is on disk", async || damage_value(&cluster, 2, mended.as_bytes())).await;
+    let stored_chunk = || chunks_of(&cluster, 3).into_iter().find(|path| path.extension().is_some());
+    until("the chunk is on disk", async || stored_chunk().is_some()).await;
+    let chunk = stored_chunk().expect("it stays");
+    let intact = fs::read(&chunk).expect("it is read");
+    fs::write(&chunk, &intact[..1_000]).expect("it is written");
+    let ran = cluster.flotilla(0, "verify").await;
+    assert!(
+        ran.text().ends_with("everything is intact\n") && ran.stderr.contains("groups are done"),
+        "{}",
+        ran.text()
+    );
+    assert!(
+        find_value(&cluster, 2, mended.as_bytes()).is_some()
+            && fs::read(&chunk).expect("it is read") == intact
+    );
+
+    client.put("doomed", &doomed).await.expect("it is written");
+    for node in 1..=3 {
+        until("the value is on disk", async || damage_value(&cluster, node, doomed.as_bytes())).await;
+    }
+    // A value is read from its write buffer until that is synced.
+    until("the loss is named", async || {
+        let ran = cluster.cli().run("verify --group g1").await;
+        ran.code() == Some(1) && ran.text().contains("key doomed")
+    })
+    .await;
 }
 
 /// `flotilla damage` names lost values and gives them up: a Redis key whole, and metadata only on request.
