@@ -76,6 +76,7 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
     let tolerance = map
         .as_ref()
         .and_then(|map| FailureTolerance::assess(map, &survey.health(), &running, &stored_data.chunks));
+    let damage = metrics().flat_map(|(node, page)| ReplicaDamageReport::from_metrics(node, page)).collect();
     let summary = ClusterStatusSummary {
         cluster_id: identity.ok().and_then(|identity| identity.cluster_id),
         tolerance,
@@ -88,9 +89,6 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
         clock_skew_ms,
         low_inodes: metrics().filter_map(|(node, page)| Some((node, page.describe_low_inodes()?))).collect(),
         cut_off_nodes: metrics().filter(|(_, page)| page.is_cut_off()).map(|(node, _)| node).collect(),
-        damaged_replicas: metrics()
-            .flat_map(|(node, page)| ReplicaDamageReport::from_metrics(node, page))
-            .collect(),
         request_memory: metrics()
             .filter_map(|(node, page)| Some((node, RequestMemoryStatus::from_metrics(page)?)))
             .collect(),
@@ -100,7 +98,7 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
         released_blobs: fetch_released_blobs(&quorum.reader, first, &chunk_storage).await,
         chunk_storage,
         stored_data,
-        ..ClusterStatusSummary::from_survey(survey)
+        ..ClusterStatusSummary::from_survey(survey).with_damage(damage)
     };
     print_text(&match args.output {
         OutputFormat::Text => summary.to_text(),

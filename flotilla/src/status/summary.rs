@@ -84,6 +84,11 @@ impl ClusterStatusSummary {
         Self { cluster, health: survey.health(), moves, nodes: survey.reports, ..Self::default() }
     }
 
+    pub(super) fn with_damage(mut self, reports: Vec<ReplicaDamageReport>) -> Self {
+        self.health.mark_damaged(&reports);
+        Self { damaged_replicas: reports, ..self }
+    }
+
     /// Tables of nodes and groups, plus spaces besides `default`, file storage and moves if there are any.
     pub(super) fn to_text(&self) -> String {
         let header = ["NODE", "ADDRESS", "VERSION", "UPTIME", "DISK", "MEMORY", "REPLICAS", "LEADS"];
@@ -269,6 +274,23 @@ mod tests {
         let text = summary.to_text();
         assert!(text.contains("n3    h3:1     unreachable: connection refused"), "{text}");
         assert!(text.contains("serving") && text.contains("  n3 by 2 (unreachable)\n"), "{text}");
+    }
+
+    /// A closed replica on a node that answers is not called unreachable, and its damage is named.
+    #[test]
+    fn closed_replicas_are_not_unreachable() {
+        let closed = |node| {
+            let status = Some(NodeStatus { id: node, ..NodeStatus::default() });
+            NodeStatusReport { status, ..report(node, Role::Follower, 7, None) }
+        };
+        let page = cluster_health::ScrapedMetrics::parse_prometheus_text(
+            "flotilla_group_damaged{group=\"1\",cause=\"bit\"} 1\n",
+        );
+        let text = summary(vec![report(1, Role::Leader, 7, Some(1)), closed(2), closed(3)])
+            .with_damage(ReplicaDamageReport::from_metrics(3, &page))
+            .to_text();
+        assert!(text.contains("\nn3 has a damaged replica of g1 (bit): keep its directory"), "{text}");
+        assert!(text.contains("  n2 (not open), n3 by 2 (damaged)\n"), "{text}");
     }
 
     /// The JSON keeps its released members and their order.

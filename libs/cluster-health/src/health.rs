@@ -3,6 +3,7 @@
 //! Nodes disagree. A leader that was cut off still calls itself leader, and a candidate that was cut off keeps raising its
 //! term. So a group serves only while a quorum has recently confirmed the leader of its newest term.
 
+use crate::replica_damage::ReplicaDamageReport;
 use crate::status::{DiskSpaceStatus, GroupReplicaStatus, NodeStatus, Role};
 use common::btree::CollectBTree;
 use proto::GroupId;
@@ -66,6 +67,12 @@ pub struct ReplicaHealth {
     pub role: Option<Role>,
     /// How many entries it lacks of the newest known log, if that is known.
     pub lag_entries: Option<u64>,
+    /// Whether its node has answered. Without a role, the replica is then not open.
+    #[serde(skip)]
+    pub is_reachable: bool,
+    /// Whether it is [known](ClusterHealth::mark_damaged) to be closed for damage.
+    #[serde(skip)]
+    pub is_damaged: bool,
 }
 
 /// A resource shortage on a node.
@@ -86,16 +93,29 @@ impl ClusterHealth {
     ) -> Self {
         let mut groups: BTreeMap<u64, (&[u64], Views<'_>)> =
             members.into_iter().map(|(id, nodes)| (id, (nodes, Views::new()))).collect_map();
-        let mut shortages = BTreeMap::new();
+        let (mut shortages, mut reachable) = (BTreeMap::new(), BTreeSet::new());
         for status in statuses {
+            reachable.insert(status.id);
             shortages.extend(ResourceShortage::worst_in_status(status).map(|shortage| (status.id, shortage)));
             for group in &status.groups {
                 groups.entry(group.id).or_default().1.insert(status.id, group);
             }
         }
-        let groups =
-            groups.into_iter().map(|(id, (members, views))| GroupHealth::from_views(id, &views, members));
+        let groups = groups
+            .into_iter()
+            .map(|(id, (members, views))| GroupHealth::from_views(id, &views, members, &reachable));
         Self { groups: groups.collect(), shortages }
+    }
+
+    /// Marks the replicas that wait to be replaced, which only the nodes' metrics show.
+    pub fn mark_damaged(&mut self, reports: &[ReplicaDamageReport]) {
+        for GroupHealth { id, replicas, .. } in &mut self.groups {
+            for replica in replicas {
+                replica.is_damaged = reports
+                    .iter()
+                    .any(|it| !it.replaced && it.node == replica.node && it.groups.contains(id));
+            }
+        }
     }
 
     /// Whether every group serves, the controller's too, and at least one holds data.
@@ -132,7 +152,7 @@ impl GroupHealth {
         GroupId(self.id) == GroupId::CONTROLLER
     }
 
-    fn from_views(id: u64, views: &Views<'_>, members: &[u64]) -> Self {
+    fn from_views(id: u64, views: &Views<'_>, members: &[u64], reachable: &BTreeSet<u64>) -> Self {
         let term = newest_effective_term(views);
         let leader = leader_of_term(views, term);
         let (state, leader_id) = match (leader, find_unreachable_leader(views, term)) {
@@ -145,7 +165,7 @@ impl GroupHealth {
         let newest = views.values().copied().max_by_key(|view| (view.applied_index, view.committed_index));
         let GroupReplicaStatus { committed_index, keys, bytes, log_bytes, .. } =
             leader.or(newest).cloned().unwrap_or_default();
-        let replicas = replica_healths(views, leader, members);
+        let replicas = replica_healths(views, leader, members, reachable);
         Self { id, state, leader: leader_id, term, committed_index, keys, bytes, log_bytes, replicas }
     }
 }
@@ -181,6 +201,7 @@ fn replica_healths(
     views: &Views<'_>,
     leader: Option<&GroupReplicaStatus>,
     members: &[u64],
+    reachable: &BTreeSet<u64>,
 ) -> Vec<ReplicaHealth> {
     let followers = leader.map(|view| view.followers.as_slice()).unwrap_or_default();
     let nodes: BTreeSet<&u64> =
@@ -191,7 +212,13 @@ fn replica_healths(
         // A new leader shows a follower that has not answered yet at 0, as if it lacked the whole log.
         let tracked = followers.iter().find(|follower| follower.node == node && follower.matched_index > 0);
         let lag_entries = tracked.map(|it| it.lag_entries).or_else(|| Some(longest - own?.last_index));
-        ReplicaHealth { node, role: own.map(|view| view.role), lag_entries }
+        ReplicaHealth {
+            node,
+            role: own.map(|view| view.role),
+            lag_entries,
+            is_reachable: reachable.contains(&node),
+            is_damaged: false,
+        }
     };
     nodes.into_iter().copied().map(replica).collect()
 }

@@ -1,6 +1,6 @@
 //! A node's replicas whose snapshot or log is damaged, by its metrics.
 
-use crate::ScrapedMetrics;
+use crate::metrics::ScrapedMetrics;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;

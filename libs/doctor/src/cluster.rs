@@ -44,7 +44,9 @@ pub(crate) fn evaluate_cluster(
         (true, false) => "repair the links",
         (true, true) => "start the nodes that are down",
     };
-    let groups = check_groups(health, remedy);
+    let mut health = health.clone();
+    health.mark_damaged(&damage);
+    let groups = check_groups(&health, remedy);
     findings.extend(links);
     findings.push(groups);
     findings.extend(damage.iter().map(replica_damage_finding));

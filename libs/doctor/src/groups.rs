@@ -25,7 +25,7 @@ pub(crate) fn check_groups(ClusterHealth { groups, .. }: &ClusterHealth, remedy:
     DoctorFinding::ok("groups", "all are served, and no replica is behind")
 }
 
-/// The lagging or unreachable replicas of `group`, as `n2 by 7, n3 (unreachable)`; `None` if all are healthy.
+/// The lagging, closed or unreachable replicas of `group`, as `n2 by 7, n3 (unreachable)`; `None` if all are healthy.
 pub fn describe_lagging_replicas(group: &GroupHealth) -> Option<String> {
     let complaints: Vec<String> = group.replicas.iter().filter_map(describe_replica_problem).collect();
     (!complaints.is_empty()).then(|| complaints.join(", "))
@@ -36,6 +36,8 @@ fn describe_replica_problem(replica: &ReplicaHealth) -> Option<String> {
     let behind =
         replica.lag_entries.filter(|lag| *lag > 0).map(|lag| format!(" by {lag}")).unwrap_or_default();
     let away = match replica.role {
+        None if replica.is_damaged => " (damaged)",
+        None if replica.is_reachable => " (not open)",
         None => " (unreachable)",
         Some(Role::Stopped) => " (stopped)",
         Some(_) => "",
