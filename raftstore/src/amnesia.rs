@@ -3,7 +3,6 @@
 
 mod cell;
 pub(crate) mod cluster_id;
-pub(crate) mod damaged_log;
 pub(crate) mod disk_reset;
 mod disk_rollback;
 pub(crate) mod evidence;

@@ -243,6 +243,15 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// If the disk fails.
     fn remove_leftovers(&self) -> Result<(), DiskError>;
 
+    /// As [`remove_leftovers`](Self::remove_leftovers), but spares the tables that are in use. Only a disk on which a damaged table
+    /// can look like a leftover needs to implement it.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    fn remove_leftovers_except(&self, _is_used: &dyn Fn(&str) -> bool) -> Result<(), DiskError> {
+        self.remove_leftovers()
+    }
+
     /// Releases a table from any thread, including a runtime worker: closing may block, and the caller does not wait for it.
     fn release(&self, table: Arc<dyn NumberKeyedTable>);
 

@@ -53,10 +53,17 @@ pub fn panic_unreadable_command(at: ApplyContext, why: &dyn fmt::Display) -> ! {
     )
 }
 
-/// Why a copy cannot be loaded.
+/// Why a copy cannot be loaded. A snapshot then counts as damaged, unless the text says that it "has format version" such and such.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("copied state is malformed: {0}")]
 pub struct LoadError(pub String);
+
+impl LoadError {
+    /// Whether another build can load the copy, which must therefore stay.
+    pub(crate) fn is_unknown_format(&self) -> bool {
+        self.0.contains("has format version")
+    }
+}
 
 /// A replicated state machine that lives in memory, except for the values that a [tiered](Self::tiered) one has in files.
 ///

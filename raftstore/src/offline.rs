@@ -7,7 +7,6 @@
 
 mod history;
 
-use crate::amnesia::damaged_log::load_quarantine;
 use crate::amnesia::evidence::RollbackEvidence;
 use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::consensus::commands::{decode_commands, decode_verification};
@@ -20,7 +19,6 @@ use crate::machine::tiered::ColdValue;
 use crate::machine::{ApplyContext, Machine};
 use crate::storage::NodeIdentity;
 use crate::storage::log::index::LogEntryRun;
-use crate::storage::log::quarantine::LogQuarantine;
 use crate::storage::log::record::{RecordOwner, index_after};
 use crate::storage::log::salvage::SalvagedLog;
 use crate::storage::log::segment::{RecordReader, segment_name};
@@ -141,10 +139,7 @@ impl OfflineDisk {
             None
         });
         let incarnation = formation.map(|it| it.incarnation);
-        let quarantine = load_quarantine(&copy, incarnation).await.unwrap_or_else(|error| {
-            damage.push(error.to_string());
-            LogQuarantine::default()
-        });
+        let quarantine = NodeIdentity::load_quarantine(&*copy)?;
         let SalvagedLog { groups, damage: log_damage, sequence, .. } =
             SalvagedLog::read(&*copy, incarnation.map(RecordOwner::from), &quarantine).await?;
         damage.extend(log_damage);

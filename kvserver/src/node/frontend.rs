@@ -606,7 +606,10 @@ impl NodeService {
         if let Some(doubt) = self.router.host.doubt() {
             return Err(doubt);
         }
-        let map = self.router.routes.cluster_map().map_err(|error| error.message)?;
+        let map =
+            self.router.routes.cluster_map().map_err(|error| {
+                self.router.host.replica_damage(GroupId::CONTROLLER).unwrap_or(error.message)
+            })?;
         if !self.controller.is_member_of_cluster() {
             let why = self.controller.refused().map(|why| format!(": {why}")).unwrap_or_default();
             return Err(format!("node has not joined the cluster yet{why}"));
@@ -629,7 +632,8 @@ impl NodeService {
                     Some(format!("replica of {group} has no members yet"))
                 }
                 None if is_group_voter(&map, group, &self.router.host) => {
-                    Some(format!("replica of {group} is not open yet"))
+                    let why = self.router.host.replica_open_error(group).map(|why| format!(": {why}"));
+                    Some(format!("replica of {group} is not open yet{}", why.unwrap_or_default()))
                 }
                 Some(_) | None => None,
             }

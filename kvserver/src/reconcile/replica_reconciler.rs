@@ -15,7 +15,7 @@ use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use crate::verification::{Discard, DiscardGuard, Survivors};
 use common::btree::CollectBTree;
 use common::task::SpawnBoxed;
-use futures_util::future::{FutureExt, join_all};
+use futures_util::future::join_all;
 use proto::{ClusterMap, Epoch, GroupId, GroupView, Incarnation, NodeId, ShardId, ShardSet};
 use raftstore::{Disk, FatalNodeError, Group, Host, Member, MemberError, RaftMemberAddresses, RaftRole};
 use shardctrler::{ControllerHandle, ControllerLineage, ControllerMachine};
@@ -139,7 +139,7 @@ impl ReplicaReconciler {
             if let Some(replica) = self.replicas.get(view.group) {
                 // One that a failure has stopped may be the best copy.
                 if replica.group.status().role != RaftRole::Stopped
-                    || self.host.failed().now_or_never().is_some()
+                    || !self.host.has_unfinished_drop(view.group).await
                 {
                     continue;
                 }

@@ -4,8 +4,10 @@
 //! that even after a crash half-way no group mistakes the remains for its former replica.
 
 use crate::amnesia::formation::IncarnationAndInitialMembers;
-use crate::disk::{Disk, DiskError, run_blocking_io};
-use crate::error::FatalNodeError;
+use crate::disk::{Disk, run_blocking_io};
+use crate::error::{FatalNodeError, StorageError};
+use crate::storage::NodeIdentity;
+use crate::storage::log::quarantine::LogQuarantine;
 use std::sync::Arc;
 
 /// Gives a disk that no host is using a new incarnation and erases its logs and snapshots; keeps its owner and the cluster's
@@ -19,7 +21,7 @@ pub async fn reset_disk(disk: &Arc<dyn Disk>) -> Result<(), FatalNodeError> {
     Ok(run_blocking_io(disk, async move { erase_logs_and_snapshots(&*of) }).await??)
 }
 
-fn erase_logs_and_snapshots(disk: &dyn Disk) -> Result<(), DiskError> {
+fn erase_logs_and_snapshots(disk: &dyn Disk) -> Result<(), StorageError> {
     for table in disk.tables()? {
         disk.remove(&table)?;
     }
@@ -27,7 +29,11 @@ fn erase_logs_and_snapshots(disk: &dyn Disk) -> Result<(), DiskError> {
     // There are two copies of the mark, written in turn, and the greater one counts.
     disk.write_mark(0)?;
     disk.write_mark(0)?;
-    disk.sync_mark()
+    disk.sync_mark()?;
+    if !NodeIdentity::load_quarantine(disk)?.groups.is_empty() {
+        NodeIdentity::save_quarantine(disk, &LogQuarantine::default())?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -44,16 +44,20 @@ impl ReplicaGenerationTable {
         self.0.get(&group).copied().unwrap_or(DroppedGroupGeneration { number: 0, forgotten: true })
     }
 
-    /// Sets and persists a group's generation. A cancelled caller cannot know what the disk holds, so memory is ahead of the
-    /// disk, never behind.
+    /// Sets and persists a group's generation. A cancelled caller cannot know what the disk holds, so the number in memory is
+    /// never behind the disk's. But `forgotten` is never ahead: the next start would erase a replica that was opened meanwhile.
     pub(crate) async fn set_and_persist(
         &mut self,
         disk: &Arc<dyn Disk>,
         group: GroupId,
         generation: DroppedGroupGeneration,
     ) -> Result<(), FatalNodeError> {
-        self.0.insert(group, generation);
-        CELL.save_cell(disk, self.encode_generations()).await
+        let mut stored = self.clone();
+        stored.0.insert(group, generation);
+        self.0.insert(group, DroppedGroupGeneration { forgotten: false, ..generation });
+        CELL.save_cell(disk, stored.encode_generations()).await?;
+        *self = stored;
+        Ok(())
     }
 
     fn encode_generations(&self) -> Bytes {
@@ -109,6 +113,19 @@ mod tests {
         }
         for length in 0..cell.len() {
             assert!(ReplicaGenerationTable::decode(cell.slice(..length)).is_err());
+        }
+    }
+
+    /// A drop whose last write has failed is unfinished, so it is repeated before the next replica opens.
+    #[tokio::test]
+    async fn a_drop_ends_only_on_disk() {
+        let full = SimulatedDisk::new();
+        full.fail_next_cell_write(CELL.name, crate::DiskFault::Full);
+        let (disk, mut generations): (Arc<dyn Disk>, _) = (Arc::new(full), ReplicaGenerationTable::default());
+        let ended = DroppedGroupGeneration { number: 1, forgotten: true };
+        for forgotten in [false, true] {
+            assert_eq!(generations.set_and_persist(&disk, GroupId(1), ended).await.is_ok(), forgotten);
+            assert_eq!(generations.generation(GroupId(1)), DroppedGroupGeneration { number: 1, forgotten });
         }
     }
 

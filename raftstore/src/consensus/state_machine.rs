@@ -359,7 +359,10 @@ impl SharedStateMachine {
                 chunks.iter().try_for_each(|chunk| load_chunk(&mut *machine, snapshot.manifest(), chunk))
             };
             let (next, loaded) = join(reader.next_batch(), load).await;
-            loaded.map_err(io::Error::other)?;
+            loaded.map_err(|error| match error.is_unknown_format() {
+                true => io::Error::other(error),
+                false => snapshot.report_damage(error.to_string()).into(),
+            })?;
             chunks = next?;
         }
         let mut state = self.lock_write();

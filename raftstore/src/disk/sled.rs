@@ -281,7 +281,11 @@ impl Disk for SledDisk {
     }
 
     fn remove_leftovers(&self) -> Result<(), DiskError> {
-        for name in self.list_table_dirs(true)? {
+        self.remove_leftovers_except(&|_| false)
+    }
+
+    fn remove_leftovers_except(&self, is_used: &dyn Fn(&str) -> bool) -> Result<(), DiskError> {
+        for name in self.list_table_dirs(true)?.into_iter().filter(|name| !is_used(name)) {
             let folder = self.table_dir(&name);
             fs::remove_dir_all(&folder).map_err(io_error_for("remove", &folder))?;
         }

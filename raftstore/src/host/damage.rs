@@ -9,9 +9,8 @@
 //! membership that names the successor, and that quorum then holds every earlier entry. Must never discard anything before.
 
 use super::{Host, HostConfig};
-use crate::amnesia::damaged_log::{load_quarantine, save_quarantine};
 use crate::amnesia::formation::IncarnationAndInitialMembers;
-use crate::disk::{Disk, run_blocking_io};
+use crate::disk::{Disk, ExpectedSyncFrequency, run_blocking_io};
 use crate::error::{FatalNodeError, StorageError};
 use crate::group::activation::fetch_committed_memberships;
 use crate::locks::{lock_mutex, write_lock};
@@ -19,6 +18,7 @@ use crate::storage::log::quarantine::LogQuarantine;
 use crate::storage::log::record::RecordOwner;
 use crate::storage::log::recovery::LogRecoveryOptions;
 use crate::storage::log::salvage::SalvagedLog;
+use crate::storage::log::segment::segment_name;
 use crate::storage::{NodeIdentity, NodeStorage};
 use crate::types::ReplicaIncarnationId;
 use common::btree::CollectBTree;
@@ -28,12 +28,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// What a host knows of damage, apart from that which each snapshot remembers.
+#[derive(Default)]
 pub(super) struct ReplicaDamageState {
     /// Unless it is pending, as the disk has it.
     quarantine: LogQuarantine,
-    /// The tables and value files that it keeps.
+    /// The snapshot tables and value files that it keeps.
     quarantined: Vec<String>,
     discarded: BTreeMap<GroupId, String>,
+    open_errors: BTreeMap<GroupId, String>,
     /// The replicas that were closed for damage that their own checksums do not show.
     reported: BTreeMap<GroupId, String>,
 }
@@ -49,6 +51,7 @@ impl Host {
             state.quarantine.covers(id).then(|| state.quarantine.cause.clone())
         };
         in_log
+            .or_else(|| self.storage.group_log(id).check_last_term().err())
             .or_else(|| self.snapshot_damage(id))
             .or_else(|| lock_mutex(&self.damage).reported.get(&id).cloned())
     }
@@ -57,6 +60,11 @@ impl Host {
     /// the others. A restart forgets this.
     pub fn report_replica_damage(&self, id: GroupId, cause: String) {
         lock_mutex(&self.damage).reported.insert(id, cause);
+    }
+
+    /// Why the last attempt to open this node's replica of `id` failed, whether for damage or not.
+    pub fn replica_open_error(&self, id: GroupId) -> Option<String> {
+        lock_mutex(&self.damage).open_errors.get(&id).cloned()
     }
 
     /// The stored replicas that have [such damage](Self::replica_damage).
@@ -124,6 +132,12 @@ impl Host {
         }
     }
 
+    pub(super) fn record_open_error(&self, id: GroupId, error: Option<&FatalNodeError>) {
+        let mut state = lock_mutex(&self.damage);
+        state.open_errors.remove(&id);
+        state.open_errors.extend(error.map(|error| (id, error.to_string())));
+    }
+
     pub(super) fn quarantined_groups(&self) -> BTreeSet<GroupId> {
         lock_mutex(&self.damage).quarantine.groups.clone()
     }
@@ -147,7 +161,8 @@ impl Host {
 
     /// Called under the lock of the generations.
     async fn store_quarantine(&self, quarantine: LogQuarantine) -> Result<(), FatalNodeError> {
-        save_quarantine(&self.disk, self.incarnation(), &quarantine).await?;
+        let (disk, stored) = (self.disk.clone(), quarantine.clone());
+        run_blocking_io(&self.disk, async move { write_quarantine(&*disk, &stored).await }).await??;
         let mut state = lock_mutex(&self.damage);
         let (kept, released): (Vec<String>, Vec<String>) =
             std::mem::take(&mut state.quarantined).into_iter().partition(|name| quarantine.keeps(name));
@@ -162,15 +177,34 @@ impl Host {
     }
 }
 
+/// Blocks. Once no group is left, the new log must be readable on its own before the disk forgets where it begins.
+async fn write_quarantine(disk: &dyn Disk, quarantine: &LogQuarantine) -> Result<(), StorageError> {
+    if quarantine.groups.is_empty() {
+        for segment in quarantine.split_segments(&disk.tables()?).0 {
+            disk.remove(&segment_name(segment))?;
+        }
+        // Removals are durable once a later table is. An empty segment that a crash brings back does no harm.
+        let empty = segment_name(quarantine.last_segment);
+        disk.remove(&empty)?;
+        disk.create(&empty, ExpectedSyncFrequency::Seldom)?.sync().await?;
+        disk.remove(&empty)?;
+        disk.sync_mark()?;
+    }
+    NodeIdentity::save_quarantine(disk, quarantine)
+}
+
 /// Opens a host's storage. If it `tolerates_damage`, a damaged log leaves the storage empty, with a pending quarantine.
 pub(super) async fn recover_storage(
     disk: &Arc<dyn Disk>,
     config: &HostConfig,
     tolerates_damage: bool,
 ) -> Result<(NodeStorage, ReplicaDamageState), FatalNodeError> {
-    let incarnation = IncarnationAndInitialMembers::load(disk).await?.map(|formation| formation.incarnation);
-    let (owner, mut quarantine) =
-        (incarnation.map(RecordOwner::from), load_quarantine(disk, incarnation).await?);
+    let stored = disk.clone();
+    let mut quarantine =
+        run_blocking_io(disk, async move { NodeIdentity::load_quarantine(&*stored) }).await??;
+    let owner = IncarnationAndInitialMembers::load(disk)
+        .await?
+        .map(|formation| RecordOwner::from(formation.incarnation));
     let (storage, quarantined) = loop {
         let identity = NodeIdentity { cluster: config.cluster.clone(), node: config.node };
         let options = LogRecoveryOptions { owner, quarantine: quarantine.clone(), tolerates_damage };
@@ -188,14 +222,11 @@ pub(super) async fn recover_storage(
         };
         quarantine = run_blocking_io(disk, survey).await??;
     };
-    if quarantine.is_pending || !quarantine.groups.is_empty() {
+    if !quarantine.groups.is_empty() {
         let (node, cause) = (config.node, &quarantine.cause);
         tracing::error!(%node, "replicas stay closed until their groups have replaced them; check this disk: {cause}");
     }
-    Ok((
-        storage,
-        ReplicaDamageState { quarantine, quarantined, discarded: BTreeMap::new(), reported: BTreeMap::new() },
-    ))
+    Ok((storage, ReplicaDamageState { quarantine, quarantined, ..ReplicaDamageState::default() }))
 }
 
 #[cfg(test)]

@@ -81,7 +81,9 @@ impl Host {
         standing: ReplicaJoinMode,
         fresh: MachineFactory,
     ) -> BoxFuture<'_, Result<Arc<SharedReplicaState>, FatalNodeError>> {
-        self.start_replica(id, standing, fresh).boxed()
+        self.start_replica(id, standing, fresh)
+            .inspect(move |opened| self.record_open_error(id, opened.as_ref().err()))
+            .boxed()
     }
 
     async fn start_replica(
@@ -108,7 +110,6 @@ impl Host {
         self.evictor.register(&shared);
         let snapshots = self.storage.snapshot_store(id);
         let mut log = self.storage.group_log(id);
-        log.check_last_term().map_err(failed)?;
         let covered = snapshots.current_snapshot().and_then(|snapshot| snapshot.meta.last_log_id);
         log.purge_replaced_by_snapshot(covered).await.map_err(|error| failed(error.to_string()))?;
         let log_bytes = {
@@ -280,6 +281,11 @@ impl Host {
     /// Whether this disk has dropped a replica of `id`.
     pub async fn has_dropped_replica(&self, id: GroupId) -> bool {
         self.generations.lock().await.generation(id).number > 0
+    }
+
+    /// Whether a drop of this node's replica of `id` has begun, and has not ended.
+    pub async fn has_unfinished_drop(&self, id: GroupId) -> bool {
+        !self.generations.lock().await.generation(id).forgotten
     }
 
     /// The lineage of this node's replica of `id`, or of its next one; 0 unless one was [begun](Self::begin_lineage).

@@ -2,8 +2,13 @@
 //!
 //! ```text
 //! cell "identity"   version u8 (1) · CRC-32 of what follows u32 · node u64 · cluster: UTF-8 until the end
+//!                   version 2 has a quarantine before the cluster
 //! ```
+//!
+//! The cell has version 2 only while the directory holds a [quarantine](super::log::quarantine). A build that ignored that would
+//! start the quarantined replicas empty, under their old ids. Every release refuses an identity of a later version.
 
+use super::log::quarantine::LogQuarantine;
 use crate::codec::{DecodeError, take_u8, take_u32, take_u64};
 use crate::disk::{Disk, DiskError};
 use crate::error::StorageError;
@@ -11,8 +16,9 @@ use bytes::{BufMut, Bytes};
 use proto::NodeId;
 use std::fmt;
 
-/// The newest format of a data directory as a whole that this build reads, and the one that it writes.
+/// The formats of a data directory as a whole.
 const VERSION: u8 = 1;
+const QUARANTINE_VERSION: u8 = 2;
 const CELL: &str = "identity";
 
 /// The cluster and node that a data directory belongs to.
@@ -34,7 +40,7 @@ impl NodeIdentity {
     /// Compares this identity with the disk's; writes it where the disk is empty.
     pub(super) fn verify_or_write(&self, disk: &dyn Disk) -> Result<(), StorageError> {
         if let Some(cell) = disk.read_cell(CELL)? {
-            let found = Self::decode(cell)?;
+            let (found, _) = Self::decode(cell)?;
             if found != *self {
                 return Err(StorageError::Foreign { found: found.to_string(), wanted: self.to_string() });
             }
@@ -53,40 +59,59 @@ impl NodeIdentity {
         // Write the mark first: an identity without a mark, once there are tables, means data loss.
         disk.write_mark(0)?;
         disk.sync_mark()?;
-        Ok(disk.write_cell(CELL, &self.encode())?)
+        Ok(disk.write_cell(CELL, &self.encode(&LogQuarantine::default()))?)
     }
 
     /// The owner of a disk that a node has used.
     pub(crate) fn load(disk: &dyn Disk) -> Result<Self, StorageError> {
-        Self::decode(
-            disk.read_cell(CELL)?
-                .ok_or_else(|| DiskError::damaged(format!("cell {CELL}"), "it is missing"))?,
-        )
+        let cell = disk
+            .read_cell(CELL)?
+            .ok_or_else(|| DiskError::damaged(format!("cell {CELL}"), "it is missing"))?;
+        Ok(Self::decode(cell)?.0)
     }
 
-    fn encode(&self) -> Vec<u8> {
+    /// The disk's quarantine; the default if it has none.
+    pub(crate) fn load_quarantine(disk: &dyn Disk) -> Result<LogQuarantine, StorageError> {
+        let Some(cell) = disk.read_cell(CELL)? else { return Ok(LogQuarantine::default()) };
+        Ok(Self::decode(cell)?.1)
+    }
+
+    /// Replaces the disk's quarantine. One without groups leaves no trace.
+    pub(crate) fn save_quarantine(disk: &dyn Disk, quarantine: &LogQuarantine) -> Result<(), StorageError> {
+        Ok(disk.write_cell(CELL, &Self::load(disk)?.encode(quarantine))?)
+    }
+
+    fn encode(&self, quarantine: &LogQuarantine) -> Vec<u8> {
+        let version = if quarantine.groups.is_empty() { VERSION } else { QUARANTINE_VERSION };
         let mut rest = Vec::new();
         rest.put_u64_le(self.node.0);
+        if version == QUARANTINE_VERSION {
+            quarantine.encode(&mut rest);
+        }
         rest.put_slice(self.cluster.as_bytes());
-        let mut cell = vec![VERSION];
+        let mut cell = vec![version];
         cell.put_u32_le(crc32fast::hash(&rest));
         cell.put_slice(&rest);
         cell
     }
 
-    fn decode(mut cell: Bytes) -> Result<Self, StorageError> {
+    fn decode(mut cell: Bytes) -> Result<(Self, LogQuarantine), StorageError> {
         let damaged = |why: String| StorageError::from(DiskError::damaged(format!("cell {CELL}"), why));
         let malformed = |error: DecodeError| damaged(error.to_string());
         let found = take_u8(&mut cell, CELL).map_err(malformed)?;
-        if found > VERSION {
-            return Err(StorageError::Version { found, known: VERSION });
+        if found > QUARANTINE_VERSION {
+            return Err(StorageError::Version { found, known: QUARANTINE_VERSION });
         }
         if take_u32(&mut cell, CELL).map_err(malformed)? != crc32fast::hash(&cell) {
             return Err(damaged("checksum does not match".into()));
         }
         let node = NodeId(take_u64(&mut cell, CELL).map_err(malformed)?);
+        let quarantine = match found {
+            QUARANTINE_VERSION => LogQuarantine::decode(&mut cell).map_err(malformed)?,
+            _ => LogQuarantine::default(),
+        };
         let cluster = String::from_utf8(cell.to_vec()).map_err(|error| damaged(error.to_string()))?;
-        Ok(Self { cluster, node })
+        Ok((Self { cluster, node }, quarantine))
     }
 }
 
@@ -98,21 +123,35 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let identity = NodeIdentity { cluster: "c".into(), node: NodeId(2) };
-        let cell = identity.encode();
+        let cell = identity.encode(&LogQuarantine::default());
         let rest = [2, 0, 0, 0, 0, 0, 0, 0, b'c'];
         assert_eq!(cell[0], 1);
         assert_eq!(cell[1..5], crc32fast::hash(&rest).to_le_bytes());
         assert_eq!(cell[5..], rest);
-        assert_eq!(NodeIdentity::decode(cell.into()).unwrap(), identity);
+        assert_eq!(NodeIdentity::decode(cell.into()).unwrap().0, identity);
+
+        let quarantine = LogQuarantine {
+            cause: "x".into(),
+            groups: [proto::GroupId(4)].into(),
+            last_segment: 3,
+            last_sequence: 258,
+            is_pending: false,
+        };
+        let cell = identity.encode(&quarantine);
+        assert_eq!((cell[0], &cell[5..13]), (2, &rest[..8]));
+        assert_eq!(cell[13..29], [3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(cell[29..], [1, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, b'x', b'c']);
+        assert_eq!(NodeIdentity::decode(cell.into()).unwrap(), (identity, quarantine));
     }
 
     /// A newer format is distinguished from a corrupt cell.
     #[test]
     fn refusals() {
-        let mut cell = NodeIdentity { cluster: "c".into(), node: NodeId(2) }.encode();
-        cell[0] = 2;
+        let mut cell =
+            NodeIdentity { cluster: "c".into(), node: NodeId(2) }.encode(&LogQuarantine::default());
+        cell[0] = 3;
         let newer = NodeIdentity::decode(cell.clone().into()).unwrap_err();
-        assert!(matches!(newer, StorageError::Version { found: 2, known: 1 }), "{newer}");
+        assert!(matches!(newer, StorageError::Version { found: 3, known: 2 }), "{newer}");
         cell[0] = 1;
         cell[9] ^= 1;
         let damaged = NodeIdentity::decode(cell.into()).unwrap_err();

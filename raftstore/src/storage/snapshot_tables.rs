@@ -109,7 +109,7 @@ impl SnapshotHandle {
         self.stored.damage.get().cloned()
     }
 
-    pub(super) fn report_damage(&self, why: String) -> StorageError {
+    pub(crate) fn report_damage(&self, why: String) -> StorageError {
         let error = || StorageError::Snapshot { snapshot: format!("{:?}", self.stored.tables), why };
         self.stored.damage.get_or_init(error).clone()
     }

@@ -124,7 +124,7 @@ impl SnapshotSendContext {
             heard_at: Instant::now(),
         };
         loop {
-            let holds_snapshot = sender.reader.is_some();
+            let (holds_snapshot, acked_before) = (sender.reader.is_some(), sender.acked_pieces);
             let sent = tokio::select! {
                 biased;
                 () = &mut withdrawn, if holds_snapshot => return Err(withdrawn_error()),
@@ -137,7 +137,10 @@ impl SnapshotSendContext {
             match installed {
                 Ok(response) => return Ok(response),
                 Err(StreamError::Interrupted(failure)) if sender.may_resume() => {
-                    tracing::info!(group = %sender.context.group, %failure, "snapshot transfer was interrupted, and resumes");
+                    // A peer that is down refuses every attempt at once.
+                    if sender.acked_pieces > acked_before {
+                        tracing::info!(group = %sender.context.group, %failure, "snapshot transfer was interrupted, and resumes");
+                    }
                 }
                 Err(StreamError::Interrupted(failure)) => return Err(rpc_error(&failure).into()),
                 Err(StreamError::Failed(error)) => return Err(*error),

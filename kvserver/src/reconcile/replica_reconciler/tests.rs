@@ -135,6 +135,18 @@ async fn a_disk_that_had_a_replica_before_opens_one_that_waits() {
     }
 }
 
+/// A replica that has stopped keeps its data, although the host has not reported a failure yet.
+#[tokio::test]
+async fn a_stopped_replica_is_not_dropped() {
+    let mut bench = ReconcilerHarness::start().await;
+    let (host, map) = (bench.reconciler.host.clone(), bench.map_with(&[2, 3], &[2, 3]));
+    assert!(bench.settle(&map).await);
+    host.close_group(GROUP).await.unwrap();
+    assert_eq!(bench.replica().unwrap().group.status().role, RaftRole::Stopped);
+    assert!(bench.settle(&map).await);
+    assert!(!host.has_dropped_replica(GROUP).await);
+}
+
 /// A new disk stores that it waits before it stores that a map has named it, whenever power fails; it also stores when the
 /// wait is over.
 #[tokio::test]

@@ -49,8 +49,12 @@ impl Machine for StubMachine {
 
     fn copy_end(&mut self, _copy: MachineCopyId) {}
 
-    fn load(&mut self, _piece: &[u8]) -> Result<(), LoadError> {
-        Ok(())
+    /// Refuses a piece that begins with `!`, and gives the rest as the reason.
+    fn load(&mut self, piece: &[u8]) -> Result<(), LoadError> {
+        match piece {
+            [b'!', why @ ..] => Err(LoadError(String::from_utf8_lossy(why).into_owned())),
+            _ => Ok(()),
+        }
     }
 }
 

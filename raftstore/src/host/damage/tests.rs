@@ -1,6 +1,8 @@
 //! Short and foreign tables at a start, and the life of a quarantine.
 
 use super::*;
+use crate::amnesia::disk_reset::reset_disk;
+use crate::amnesia::replica_generation::ReplicaGenerationTable;
 use crate::consensus::commands::encode_commands;
 use crate::consensus::ticker::tests::StubMachine;
 use crate::disk::{ExpectedSyncFrequency, InterruptedOperationOutcome, SimulatedDisk, SledDisk};
@@ -33,7 +35,7 @@ async fn start(disk: impl Disk) -> Arc<Host> {
 }
 
 /// Stores the same two replicas on every disk, each with a snapshot and an entry after it. The last record is a vote.
-async fn fill(host: &Host) {
+async fn fill(host: &Host, state: &str) {
     let id = |index| LogId::new(CommittedLeaderId::new(1), index);
     let payload = Payload::Normal(LogEntryPayload(encode_commands(0, &[&[7; 10]])));
     for group in [G1, G2] {
@@ -43,7 +45,7 @@ async fn fill(host: &Host) {
         log.append(entries, IOFlushed::<TypeConfig>::signal(flushed)).await.unwrap();
         is_flushed.await.unwrap().unwrap();
         let mut writer = snapshots.create_writer(0).await.unwrap();
-        writer.append_chunk(b"state").await.unwrap();
+        writer.append_chunk(state).await.unwrap();
         let meta = SnapshotMeta { last_log_id: Some(id(0)), ..SnapshotMeta::default() };
         snapshots.make_current(&writer.finish_without_installing(meta).await.unwrap()).await.unwrap();
         log.save_vote(&Vote::new(1, 1)).await.unwrap();
@@ -54,7 +56,7 @@ async fn filled_disk(level: FormatLevel) -> SimulatedDisk {
     let disk = SimulatedDisk::new();
     let host = start(disk.clone()).await;
     host.raise_format_level(level);
-    fill(&host).await;
+    fill(&host, "state").await;
     host.shutdown().await.unwrap();
     disk
 }
@@ -165,4 +167,97 @@ async fn a_quarantine_keeps_each_replica_until_it_is_dropped() {
             break;
         }
     }
+}
+
+/// Whether a release of level 4 starts on `disk`: it reads only the first version of the identity, and replays all segments.
+async fn opens_in_earlier_release(disk: &SimulatedDisk) -> bool {
+    let (copy, identity) = (Arc::new(disk.duplicate()), NodeIdentity::load(disk).unwrap());
+    disk.read_cell("identity").unwrap().unwrap()[0] == 1
+        && NodeStorage::open_storage(copy, identity, StorageConfig::default()).await.is_ok()
+}
+
+/// Wherever power fails in a rebuild, an earlier release starts only if no replica can return under its old id. It starts
+/// after the rebuild, even if the log had left no trace of any replica.
+#[tokio::test(start_paused = true)]
+async fn a_downgrade_is_refused_until_the_rebuild_ends() {
+    let whole = filled_disk(FormatLevel::VALUE_FILES).await;
+    let short = with_table(&whole, SEGMENT, &whole, 1).await;
+    for missing in [&[][..], &[SEGMENT], &[SEGMENT, SNAPSHOTS[0], SNAPSHOTS[1]]] {
+        for at in 0.. {
+            let disk = short.duplicate();
+            missing.iter().for_each(|name| disk.remove(name).unwrap());
+            let host = start(disk.clone()).await;
+            let groups = host.stored_groups();
+            disk.die_at(at, InterruptedOperationOutcome::Done);
+            let mut has_ended = host.quarantine_log().await.is_ok();
+            for group in &groups {
+                has_ended = has_ended && host.drop_group(*group).await.is_ok();
+            }
+            let disk = disk.crash(at);
+            drop(host.shutdown().await);
+
+            let opens = opens_in_earlier_release(&disk).await;
+            let disk: Arc<dyn Disk> = Arc::new(disk);
+            let generations = ReplicaGenerationTable::load(&disk).await.unwrap();
+            assert!(
+                !opens || groups.iter().all(|group| generations.generation(*group).number == 1),
+                "{missing:?} {at}"
+            );
+            if has_ended {
+                assert!(opens, "{missing:?}");
+                break;
+            }
+        }
+    }
+}
+
+/// A disk that is emptied in the middle of a rebuild has no quarantine.
+#[tokio::test(start_paused = true)]
+async fn a_reset_ends_the_quarantine() {
+    let disk = filled_disk(FormatLevel::VALUE_FILES).await;
+    disk.remove(SEGMENT).unwrap();
+    let host = start(disk.clone()).await;
+    host.quarantine_log().await.unwrap();
+    host.shutdown().await.unwrap();
+    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+    reset_disk(&shared).await.unwrap();
+    assert!(opens_in_earlier_release(&disk).await);
+}
+
+/// A snapshot that the machine refuses is damaged, and so is a log that is ahead of its vote. A later build's snapshot is only named.
+#[tokio::test(start_paused = true)]
+async fn intact_checksums_hide_no_damage() {
+    for (state, term, cause, is_damage) in [
+        ("!nonsense", 1, "nonsense", true),
+        ("state", 0, "its log is corrupt", true),
+        ("!piece has format version 9", 1, "version 9", false),
+    ] {
+        let host = start(SimulatedDisk::new()).await;
+        fill(&host, state).await;
+        host.storage.group_log(G1).save_vote(&Vote::new(term, 1)).await.unwrap();
+        assert!(host.open_learner(G1, StubMachine::default).await.is_err());
+        assert!(host.replica_open_error(G1).unwrap().contains(cause), "{cause}");
+        assert_eq!(host.replica_damage(G1).is_some(), is_damage, "{cause}");
+        host.drop_group(G1).await.unwrap();
+        assert!(host.open_learner(G1, StubMachine::default).await.is_ok());
+        assert_eq!(host.replica_open_error(G1), None);
+        host.shutdown().await.unwrap();
+    }
+}
+
+/// A snapshot's table that has lost its marker looks like a leftover, but may be the best copy.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_without_its_marker_is_kept() {
+    let folder = tempfile::tempdir().unwrap();
+    let [own, copy] = ["own", "copy"].map(|name| folder.path().join(name));
+    let host = start(SledDisk::open(&own).unwrap()).await;
+    fill(&host, "state").await;
+    host.shutdown().await.unwrap();
+    crate::disk::copy_to_scratch(&own, &copy).await.unwrap();
+    let table = copy.join("tables").join(SNAPSHOTS[0]);
+    std::fs::remove_file(table.join("made")).unwrap();
+    let host = start(SledDisk::open(&copy).unwrap()).await;
+    assert!(host.open_learner(G1, StubMachine::default).await.is_err());
+    assert!(host.replica_damage(G1).is_some() && table.join("db").exists());
+    host.shutdown().await.unwrap();
 }

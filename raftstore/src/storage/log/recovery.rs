@@ -44,7 +44,7 @@ pub(crate) struct LogRecoveryResult {
     pub(crate) groups: BTreeMap<GroupId, Arc<GroupStorage>>,
     pub(crate) next_snapshot: u64,
     pub(crate) log: LogWriterSegmentState,
-    /// The tables and value files that only the quarantine keeps.
+    /// The snapshot tables and value files that only the quarantine keeps.
     pub(crate) quarantined: Vec<String>,
 }
 
@@ -298,9 +298,11 @@ impl LogReplayState {
             }
         }
         if !quarantine.is_pending {
-            disk.remove_leftovers()?;
+            disk.remove_leftovers_except(&|name| {
+                parse_table_name(name).is_some_and(|(group, number, _)| current.contains(&(group, number)))
+            })?;
         }
-        let mut unused = Vec::from_iter(quarantine.split_segments(tables).0.into_iter().map(segment_name));
+        let mut unused = Vec::new();
         for name in tables {
             let Some((group, number, _)) = parse_table_name(name) else { continue };
             next_snapshot = next_snapshot.max(number + 1);
@@ -309,7 +311,7 @@ impl LogReplayState {
             }
         }
         for name in unused.iter().filter(|name| !quarantine.keeps(name)) {
-            tracing::info!(table = name, "removing what is left of an old or unfinished table");
+            tracing::info!(table = name, "removing what is left of an old or unfinished snapshot");
             disk.remove(name)?;
         }
         bin.schedule_removal(unowned_files.keys().filter(|name| !quarantine.keeps(name)).cloned());

@@ -66,6 +66,10 @@ impl SalvagedLog {
         let stored = log.groups.iter().filter(|(_, state)| state.checkpoint != GroupLogCheckpoint::default());
         groups.extend(stored.map(|(group, _)| *group));
         groups.extend(tables.iter().filter_map(|name| Some(parse_table_name(name)?.0)));
+        // A quarantine ends with its last drop, whose record also makes the new log reach the mark.
+        if groups.is_empty() {
+            groups.insert(GroupId::CONTROLLER);
+        }
         let last_segment =
             tables.iter().filter_map(|name| parse_segment_name(name)).fold(earlier.last_segment, u64::max);
         // Peers take a disk whose records go back for an older copy.

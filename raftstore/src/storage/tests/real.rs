@@ -405,7 +405,7 @@ fn a_foreign_directory_is_left_as_it_is() {
         }
         let cell = folder.path().join("cells/identity");
         let own = fs::read(&cell).unwrap();
-        fs::write(&cell, [&[own[0] + 1], &own[1..]].concat()).unwrap();
+        fs::write(&cell, [&[u8::MAX], &own[1..]].concat()).unwrap();
         let newer = read_directory_tree(folder.path());
         let error = refused(identity()).await;
         assert!(matches!(error, StorageError::Version { .. }), "{error}");
