@@ -11,6 +11,7 @@ use super::verifier::{GroupVerifier, REPORT_TIMEOUT};
 use crate::service::ReplicaVerdict;
 use futures_util::future::BoxFuture;
 use proto::{GroupId, NodeId, ShardId};
+use raftstore::mutation::{Mutation, is_on};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -82,6 +83,9 @@ impl DiscardGuard {
         leader_timeout: Duration,
     ) -> BoxFuture<'_, Result<(), DiscardRefusal>> {
         Box::pin(async move {
+            if is_on(Mutation::DiscardUnverified) {
+                return Ok(());
+            }
             let (mut survey, began) = match self.take_running(&discard)? {
                 Some(running) => running,
                 None => match self.verifier.begin(discard.group, discard.shard, leader_timeout).await {
