@@ -9,7 +9,9 @@ use parking_lot::Mutex;
 use proto::{Code, Error, FormatLevel};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -106,6 +108,8 @@ impl AutomationPauseList {
 pub struct AutomationPauses {
     store: Option<Arc<dyn PauseStore>>,
     refresh_failed_at: Arc<Mutex<Option<Instant>>>,
+    /// For each automation, the hash of the rules that the controller last let act.
+    confirmed_rules: Arc<Mutex<BTreeMap<&'static str, u64>>>,
 }
 
 impl AutomationPauses {
@@ -118,17 +122,14 @@ impl AutomationPauses {
         self.list().contains(automation.name)
     }
 
-    /// Asks the controller whether `automation` may act. Call it **after** reading the rule, because a pause precedes the rules that
-    /// it holds back.
-    pub async fn may_act(&self, automation: &Automation) -> bool {
-        if self.is_paused(automation) {
-            return false;
+    /// Call it **before** reading a rule, and [`PauseCheck::may_act`] after.
+    pub fn begin_check(&self, automation: &Automation) -> PauseCheck<'_> {
+        PauseCheck {
+            pauses: self,
+            name: automation.name,
+            was_paused: self.is_paused(automation),
+            rules: None,
         }
-        let failed_at = *self.refresh_failed_at.lock();
-        if failed_at.is_none_or(|at| at.elapsed() >= REFRESH_RETRY_DELAY) {
-            self.refresh().await;
-        }
-        !self.is_paused(automation)
     }
 
     pub(crate) fn list(&self) -> AutomationPauseList {
@@ -136,10 +137,12 @@ impl AutomationPauses {
         AutomationPauseList { is_supported: pauses.is_some(), pauses: pauses.unwrap_or_default() }
     }
 
-    pub(crate) async fn refresh(&self) {
-        let Some(store) = &self.store else { return };
+    /// Returns whether the copy is up to date.
+    pub(crate) async fn refresh(&self) -> bool {
+        let Some(store) = &self.store else { return true };
         let is_current = store.refresh(Instant::now() + REFRESH_TIMEOUT).await;
         *self.refresh_failed_at.lock() = (!is_current).then(Instant::now);
+        is_current
     }
 
     pub(crate) async fn change(
@@ -170,5 +173,41 @@ impl AutomationPauses {
 impl fmt::Debug for AutomationPauses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.list().pauses).finish()
+    }
+}
+
+/// Spans the read of a rule. A pause precedes the rules that it holds back, and its end follows their correction, so a rule may act
+/// only if there was no pause before the read and is none after it.
+#[derive(Clone, Copy, Debug)]
+pub struct PauseCheck<'a> {
+    pauses: &'a AutomationPauses,
+    name: &'static str,
+    was_paused: bool,
+    rules: Option<u64>,
+}
+
+impl PauseCheck<'_> {
+    /// For a caller that checks periodically: the controller is asked only if `rules`, which must be all of the automation's, have changed.
+    #[must_use]
+    pub fn for_rules(self, rules: &impl Hash) -> Self {
+        let mut hasher = DefaultHasher::new();
+        rules.hash(&mut hasher);
+        Self { rules: Some(hasher.finish()), ..self }
+    }
+
+    /// Whether this node knows of a pause.
+    pub fn is_paused(self) -> bool {
+        self.was_paused || self.pauses.list().contains(self.name)
+    }
+
+    /// Whether the rule that was read may act. Asks the controller, too.
+    pub async fn may_act(self) -> bool {
+        let Self { pauses, name, rules, .. } = self;
+        let is_confirmed = rules.is_some() && pauses.confirmed_rules.lock().get(name) == rules.as_ref();
+        let may_ask = pauses.refresh_failed_at.lock().is_none_or(|at| at.elapsed() >= REFRESH_RETRY_DELAY);
+        if !is_confirmed && may_ask && !self.is_paused() && pauses.refresh().await && !self.is_paused() {
+            pauses.confirmed_rules.lock().extend(rules.map(|rules| (name, rules)));
+        }
+        !self.is_paused()
     }
 }

@@ -57,13 +57,15 @@ impl ClusterSettings {
     /// # Errors
     /// If the cluster does not answer.
     pub async fn for_deletion(host: &Host) -> Result<Self, Error> {
+        let check = host.automation_pauses().begin_check(&SETTINGS_RETENTION);
         let survey = Survey::take(host).await?;
         // A cluster that is too full for this write needs its retention all the more.
         if let Err(error) = survey.store_changes(host).await {
             tracing::debug!(node = %host.node(), %error, "the nodes' settings were not stored");
         }
         let mut states = survey.states(host);
-        if !host.automation_pauses().may_act(&SETTINGS_RETENTION).await {
+        let values = Vec::from_iter(states.iter().map(|state| state.value));
+        if !check.for_rules(&values).may_act().await {
             states.iter_mut().for_each(|state| state.value = records::UNLIMITED);
         }
         Ok(Self { service: host.name(), states })

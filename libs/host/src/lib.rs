@@ -111,7 +111,7 @@ pub use aligned_sleep::sleep_aligned;
 pub use auth::{ConnectionAuth, NodeAccessConfig};
 pub use automation::Automation;
 pub use automation_pauses::{
-    AutomationPause, AutomationPauseList, AutomationPauses, PauseReason, PauseStore,
+    AutomationPause, AutomationPauseList, AutomationPauses, PauseCheck, PauseReason, PauseStore,
 };
 pub use bounded_cache::BoundedCache;
 pub use builtin_kinds::all_data_kinds;

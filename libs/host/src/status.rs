@@ -15,7 +15,7 @@ pub struct PartStatus {
     pub kind: &'static str,
     /// The part's name.
     pub name: &'static str,
-    /// `waiting` to start, to take over from another node or to reach the cluster, `running`, `failed` until it restarts, or `done`.
+    /// `waiting` to start, to take over from another node or to reach the cluster, `running`, `paused` with its automation, `failed` until it restarts, or `done`.
     pub state: &'static str,
     /// A listener's address.
     pub listen: Option<String>,

@@ -100,7 +100,7 @@ impl Task {
     ) -> Result<(), Failure> {
         if !self.is_singleton {
             part.set_state("running");
-            return self.run_locally(host).await;
+            return self.run_locally(host, part).await;
         }
         let (node, service) = (host.node(), host.name());
         let duty = SingletonTask::new(&host.space(), format!("tasks/{}", self.name), node.to_string());
@@ -115,7 +115,7 @@ impl Task {
                 if !*is_done {
                     part.set_state("running");
                     tracing::info!(%node, service, task = self.name, "task runs on this node");
-                    self.run_locally(host).await?;
+                    self.run_locally(host, part).await?;
                     *is_done = true;
                 }
                 // Keep the claim, so that no other node starts the finished task.
@@ -141,30 +141,32 @@ impl Task {
     }
 
     /// Runs the task on this node; shutdown counts as success.
-    async fn run_locally(&self, host: &Host) -> Result<(), Failure> {
+    async fn run_locally(&self, host: &Host, part: &PartStatusTracker) -> Result<(), Failure> {
         let over = async {
             host.stopping().await;
             sleep(STOP_TIME).await;
         };
         tokio::select! {
             biased;
-            ended = catch_panic(self.run_while_allowed(host)) => ended,
+            ended = catch_panic(self.run_while_allowed(host, part)) => ended,
             () = over => Ok(()),
         }
     }
 
-    async fn run_while_allowed(&self, host: &Host) -> Result<(), Failure> {
+    async fn run_while_allowed(&self, host: &Host, part: &PartStatusTracker) -> Result<(), Failure> {
         let Some(automation) = &self.automation else { return (self.run)(host.clone()).await };
         let pauses = host.automation_pauses();
         loop {
-            if pauses.may_act(automation).await {
+            if pauses.begin_check(automation).may_act().await {
                 tokio::select! {
                     biased;
                     () = pauses.wait_until(automation, true) => {}
                     ended = (self.run)(host.clone()) => return ended,
                 }
             }
+            part.set_state("paused");
             pauses.wait_until(automation, false).await;
+            part.set_state("running");
         }
     }
 }

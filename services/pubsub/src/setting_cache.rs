@@ -84,10 +84,11 @@ impl TopicSettingCache {
         topic: &str,
         cached: &TopicRetentionSetting,
     ) -> Result<Option<WritePrecondition>, Error> {
+        let check = self.pauses.begin_check(&PUBSUB_RETENTION);
         // The setting is read after the epoch, so the epoch covers it.
         let epoch = self.client.get(EPOCH_KEY).await?;
         let is_current = self.read_uncached(topic).await? == Some(cached.limits());
-        let applies = is_current && self.pauses.may_act(&PUBSUB_RETENTION).await;
+        let applies = is_current && check.may_act().await;
         Ok(applies.then(|| Value::unchanged(epoch.as_ref())))
     }
 

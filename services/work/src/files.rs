@@ -9,6 +9,7 @@
 //! A file that is removed and uploaded again gets a new generation (`LIFE`), so deleting the old chunks never touches the
 //! new ones.
 
+use crate::automation::may_work;
 use crate::key_layout;
 use crate::task::{TaskSpec, UploadedFile};
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use client::{Client, ClusterTime, Error, Operation, Range, Reply, Value, WritePr
 use common::btree::CollectBTree;
 use common::hex;
 use serde::{Deserialize, Serialize};
+use service_host::AutomationPauses;
 use service_recipes::{bad_request, from_json, to_json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -208,9 +210,13 @@ pub(crate) async fn download_file(client: &Client, digest: &str) -> Result<Optio
 }
 
 /// Removes the files that no job needs.
-pub(crate) async fn remove_unused_files(client: &Client) -> Result<(), Error> {
+pub(crate) async fn remove_unused_files(
+    client: &Client,
+    pauses: Option<&AutomationPauses>,
+) -> Result<(), Error> {
     let heads = client.scan(Range::prefix(METADATA_PREFIX)).collect(usize::MAX).await?;
-    if heads.is_empty() {
+    // Between the reads of the files and of their references, so that the restore which wrote a file has ended.
+    if heads.is_empty() || !may_work(client, pauses).await {
         return Ok(());
     }
     let time = client.time().await?;

@@ -155,10 +155,7 @@ impl Worker {
 async fn sweep_files_periodically(space: &Client, pauses: Option<&AutomationPauses>) -> Infallible {
     loop {
         sleep(SWEEP_INTERVAL).await;
-        if !may_work(space, pauses).await {
-            continue;
-        }
-        match files::remove_unused_files(space).await {
+        match files::remove_unused_files(space, pauses).await {
             Ok(()) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {}
             Err(error) => tracing::debug!(%error, "cannot remove unused files"),
         }

@@ -7,8 +7,8 @@ use service_host::{
     Automation, AutomationPause, Host, HostEnvironment, NodeAccessConfig, Parts, PauseReason, PauseStore,
     Service, Services, Settings, Task, with_state,
 };
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -20,6 +20,7 @@ const CALLS: Automation = Automation::new("calls", "madeup", "calls/");
 struct LaggingStore {
     at_controller: AtomicBool,
     at_node: watch::Sender<bool>,
+    refreshes: AtomicUsize,
 }
 
 impl PauseStore for LaggingStore {
@@ -35,6 +36,7 @@ impl PauseStore for LaggingStore {
 
     fn refresh(&self, _: Instant) -> BoxFuture<'_, bool> {
         self.at_node.send_replace(self.at_controller.load(Relaxed));
+        self.refreshes.fetch_add(1, Relaxed);
         Box::pin(async { true })
     }
 
@@ -46,6 +48,41 @@ impl PauseStore for LaggingStore {
     ) -> BoxFuture<'_, Result<(), proto::Error>> {
         unreachable!("the test sends no request")
     }
+}
+
+async fn assemble(
+    store: &Arc<LaggingStore>,
+    parts: impl Fn(&Host) -> Parts + Send + Sync + 'static,
+) -> Services {
+    let service: Box<dyn Service> = Box::new(StubService(parts));
+    let context = context(1, Arc::new(Network::calm()), NodeAccessConfig::default()).await;
+    let environment = HostEnvironment::default().with_pause_store(store.clone());
+    Services::assemble_with(environment, context, [(service, Settings::default())]).0
+}
+
+/// Unchanged rules cost no request. Changed ones wait even on a node that has missed the pause, and one that was read during the pause
+/// does not act after it.
+#[tokio::test(start_paused = true)]
+async fn only_changed_rules_are_confirmed() {
+    let (store, host) = (Arc::new(LaggingStore::default()), Arc::new(OnceLock::<Host>::new()));
+    let seen = host.clone();
+    let _services = assemble(&store, move |host| {
+        seen.get_or_init(|| host.clone());
+        Parts::new()
+    })
+    .await;
+    let pauses = host.get().unwrap().automation_pauses();
+    for _ in 0..3 {
+        assert!(pauses.begin_check(&CALLS).for_rules(&"a year").may_act().await);
+    }
+    assert_eq!(store.refreshes.load(Relaxed), 1);
+    store.at_controller.store(true, Relaxed);
+    assert!(!pauses.begin_check(&CALLS).for_rules(&"a day").may_act().await);
+    let slow = pauses.begin_check(&CALLS);
+    store.at_controller.store(false, Relaxed);
+    store.at_node.send_replace(false);
+    assert!(!slow.may_act().await);
+    assert!(pauses.begin_check(&CALLS).may_act().await);
 }
 
 /// A task runs only while its automation is not paused, even on a node that starts with a map from before the pause.
@@ -60,10 +97,7 @@ async fn a_paused_task_does_not_run() {
         }
     });
     let task = Task::on_every_node("call", call).for_automation(CALLS).survive_pauses();
-    let service: Box<dyn Service> = Box::new(StubService(move |_: &Host| Parts::new().task(task.clone())));
-    let context = context(1, Arc::new(Network::calm()), NodeAccessConfig::default()).await;
-    let environment = HostEnvironment::default().with_pause_store(store.clone());
-    let (services, _) = Services::assemble_with(environment, context, [(service, Settings::default())]);
+    let services = assemble(&store, move |_| Parts::new().task(task.clone())).await;
     services.start().await;
     for is_paused in [true, false, true, false] {
         sleep(Duration::from_secs(1)).await;

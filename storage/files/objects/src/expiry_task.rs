@@ -37,7 +37,7 @@ struct ExpiryMetrics {
 }
 
 /// One edition of a bucket's rules.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct RulesId {
     bucket: String,
     set_ms: u64,
@@ -101,6 +101,7 @@ impl Objects {
 
     /// Runs the turns that are due; returns whether all have succeeded. A pass that fails starts again.
     async fn run_round(&self, host: &Host, schedule: &mut Schedule, metrics: &ExpiryMetrics) -> bool {
+        let check = host.automation_pauses().begin_check(&LIFECYCLE_RULES);
         let all_rules = match self.find_rules().await {
             Ok(all_rules) => all_rules,
             Err(Error::Store(proto::Error { code: Code::UnknownSpace, .. })) => Vec::new(),
@@ -112,7 +113,8 @@ impl Objects {
                 return false;
             }
         };
-        if !all_rules.is_empty() && !host.automation_pauses().may_act(&LIFECYCLE_RULES).await {
+        // Also without rules: those that were removed must count as new if they return.
+        if !check.for_rules(&all_rules).may_act().await {
             return true;
         }
         let (mut earlier, mut has_succeeded) = (std::mem::take(schedule), true);

@@ -11,7 +11,6 @@
 //! get no horizon, aborted transactions keep their keys, and the stored clean part does not grow. The node remembers the pass's
 //! progress instead, until the entry is given up, expires or is readable again.
 
-use crate::automation::TOPIC_RETENTION;
 use crate::compaction_filter::{CompactionFilter, FilteredBatches};
 use crate::config::TopicConfig;
 use crate::entry::{Entry, LARGE_ENTRY_BYTES};
@@ -28,6 +27,7 @@ use chunks::CHUNK_BYTES;
 use client::ClusterTime;
 use record_batch::{BatchError, ExpansionLimit, RecordBatch};
 use service_host::MemoryClass;
+use service_host::PauseCheck;
 
 /// The size of the index of one pass on a large node. The rest of the dirty part is left to the next pass.
 const INDEX_BYTES_MAX: usize = 25 << 20;
@@ -42,16 +42,21 @@ const BLOCKING_BYTES_MIN: usize = 64 << 10;
 /// The largest segment of a log without chunks, where it is a value.
 const INLINE_SEGMENT_BYTES_MAX: u64 = 128 << 10;
 
-/// Makes a pass if one is due. `time` must have been taken before the topic's settings were read.
-pub(crate) async fn compact(store: &LogStore, partition: &Partition, time: ClusterTime) -> Result<(), Error> {
-    if !partition.topic.config.compacts() {
+/// Makes a pass if one is due. `time` and `check` must have been taken before the topic's settings were read.
+pub(crate) async fn compact(
+    store: &LogStore,
+    partition: &Partition,
+    time: ClusterTime,
+    check: PauseCheck<'_>,
+) -> Result<(), Error> {
+    if !partition.topic.config.compacts() || check.is_paused() {
         return Ok(());
     }
     let state = store.state(partition).await?;
     let partial = last_partial_pass(store, partition, &state).await?;
     let progress = partial.map_or(state.tail.compaction, |(_, progress)| progress);
     let Some(limit) = find_limit(store, partition, &state, progress, time).await? else { return Ok(()) };
-    if !store.pauses.may_act(&TOPIC_RETENTION).await {
+    if !check.may_act().await {
         return Ok(());
     }
     let start_offset = state.tail.start_offset;

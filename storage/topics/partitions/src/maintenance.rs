@@ -5,6 +5,7 @@
 //! is down are left out, so that they do not hold up the others.
 
 use crate::abort_removal::remove_old_aborts;
+use crate::automation::TOPIC_RETENTION;
 use crate::catalog::{fresh_topic, list_topics};
 use crate::compaction::compact;
 use crate::error::Error;
@@ -63,21 +64,23 @@ async fn trim_and_seal(
     // The time comes first: what is too old by it and by later settings has been too old at some moment, even after a pause.
     let time = store.client.time().await?;
     let mut state = store.state(partition).await?;
+    let check = store.pauses.begin_check(&TOPIC_RETENTION);
     let partition =
         Partition { topic: fresh_topic(store, &partition.topic.name).await?, index: partition.index };
     if partition.topic.id != state.head.topic_id {
         return Err(store.topic_is_gone(&partition));
     }
     store.remember_start(&partition, state.tail.start_offset);
-    enforce_retention(store, &partition, &mut state, time).await?;
+    enforce_retention(store, &partition, &mut state, time, check).await?;
     seal(store, &partition, &mut state, time.latest_ms()).await?;
     Ok((partition, state))
 }
 
 pub(crate) async fn maintain(store: &LogStore, partition: &Partition) -> Result<(), Error> {
     let time = store.client.time().await?;
+    let check = store.pauses.begin_check(&TOPIC_RETENTION);
     let (partition, mut state) = trim_and_seal(store, partition).await?;
-    compact(store, &partition, time).await?;
+    compact(store, &partition, time, check).await?;
     remove_old_aborts(store, &partition, &mut state).await
 }
 

@@ -1,6 +1,5 @@
 //! Removes a partition's oldest entries. It writes no chunk, so it also works on a full disk.
 
-use crate::automation::TOPIC_RETENTION;
 use crate::entry::Entry;
 use crate::error::Error;
 use crate::keys;
@@ -10,6 +9,7 @@ use crate::state::{AbortedTransactionRecord, PartitionState};
 use crate::store::{BATCH_KEYS, LogStore, decode};
 use crate::topic::{Partition, Topic};
 use client::{ClusterTime, Range, Transaction};
+use service_host::PauseCheck;
 
 /// How often a new start is tried while maintenance changes the tail.
 const ATTEMPTS_MAX: usize = 32;
@@ -31,9 +31,10 @@ pub(crate) async fn enforce_retention(
     partition: &Partition,
     state: &mut PartitionState,
     time: ClusterTime,
+    check: PauseCheck<'_>,
 ) -> Result<(), Error> {
     let config = &partition.topic.config;
-    let has_limits = config.deletes() && !store.pauses.is_paused(&TOPIC_RETENTION);
+    let has_limits = config.deletes() && !check.is_paused();
     let (age_ms_max, bytes_max) =
         if has_limits { (config.retention_ms(), config.retention_bytes()) } else { (None, None) };
     let mut has_removed = false;
@@ -58,7 +59,7 @@ pub(crate) async fn enforce_retention(
             expired.push(entry);
         }
         let moves_start = tail.start_offset > bounds.start_offset;
-        if expired.is_empty() || (moves_start && !store.pauses.may_act(&TOPIC_RETENTION).await) {
+        if expired.is_empty() || (moves_start && !check.may_act().await) {
             break;
         }
         tail.record_removal(&expired);
