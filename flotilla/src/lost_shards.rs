@@ -1,6 +1,6 @@
 //! The repair that follows both `flotilla group give-up` and the restore of a partial backup.
 
-use crate::services::all_data_kinds;
+use crate::services::{all_data_kinds, all_services};
 use client::Client;
 use raftstore::mutation::{Mutation, is_on};
 use service_cli::Failure;
@@ -11,7 +11,9 @@ pub(crate) async fn repair_lost_shards(client: &Client, lost: &LostShards) -> Re
     let kinds = all_data_kinds();
     // First, because a lost partition takes records again once it is repaired.
     if !is_on(Mutation::KeepOffsetsBeyondEnd) {
-        ConsumerOffsets::new(&kinds).lower(client, EndSource::ClusterWithLostPartitions).await?;
+        ConsumerOffsets::new(&all_services(), &kinds)
+            .lower(client, EndSource::ClusterWithLostPartitions)
+            .await?;
     }
     for kind in kinds {
         for note in kind.repair_lost_shards(client, lost).await.map_err(Failure::from_error)? {

@@ -4,7 +4,7 @@
 use super::source::ShardSource;
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
 use crate::automation::{BACKUP_PRUNING, PauseClient, RestoredRules};
-use crate::services::all_data_kinds;
+use crate::services::{all_data_kinds, all_services};
 use client::Client;
 use common::btree::CollectBTree;
 use kvserver::service::BackupStatusJson;
@@ -50,7 +50,7 @@ pub(super) async fn lower_offsets(
     if is_on(Mutation::KeepOffsetsBeyondEnd) {
         return Ok(());
     }
-    let offsets = ConsumerOffsets::new(&all_data_kinds());
+    let offsets = ConsumerOffsets::new(&all_services(), &all_data_kinds());
     let (ends, client) = (source.find_ends(waiting, &offsets).await?, client.with_deadline(OFFSET_TIMEOUT)?);
     // A transaction with the lost group may lock an offset until the shards serve, so this must not keep them from it.
     if let Err(error) = offsets.lower(&client, EndSource::Backup(&waiting.shards, &ends)).await {

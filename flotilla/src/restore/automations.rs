@@ -3,7 +3,7 @@
 use super::checkpoint::RestoreOwnershipClaim;
 use super::contents::RestoreContents;
 use crate::automation::{PauseClient, TOKENS, activate_tokens};
-use crate::services::all_data_kinds;
+use crate::services::{all_data_kinds, all_services};
 use client::Client;
 use kvserver::service::SpaceJson;
 use raftstore::{SystemClock, WallClockSource};
@@ -31,7 +31,7 @@ pub(super) async fn find_automations_to_review(
 
 /// Offsets and their partitions may come from different backups, and those of `flotilla recover` from different moments.
 pub(super) async fn lower_offsets(contents: &RestoreContents, client: &Client) -> Result<(), Failure> {
-    let offsets = ConsumerOffsets::new(&all_data_kinds());
+    let offsets = ConsumerOffsets::new(&all_services(), &all_data_kinds());
     if contents.spaces.values().any(|space| offsets.depend_on(&space.name)) {
         offsets.lower(client, EndSource::Cluster).await?;
     }

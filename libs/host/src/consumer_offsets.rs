@@ -5,6 +5,7 @@
 
 use crate::data_kind::DataKind;
 use crate::offset_keys::{OffsetKeys, PartitionEnds, PartitionHeads};
+use crate::service::Service;
 use client::{Client, Error, Range, Record, WritePrecondition};
 use futures_util::future::join_all;
 use proto::ShardSet;
@@ -35,11 +36,12 @@ pub struct ConsumerOffsets {
 }
 
 impl ConsumerOffsets {
-    /// Those of `kinds`.
-    pub fn new(kinds: &[Box<dyn DataKind>]) -> Self {
+    /// Those of `services` and `kinds`. The services' are lowered first, because a commit may copy one into a kind's at any time.
+    pub fn new(services: &[Box<dyn Service>], kinds: &[Box<dyn DataKind>]) -> Self {
+        let of_services = services.iter().flat_map(|service| service.offset_keys());
         Self {
             heads: kinds.iter().filter_map(|kind| kind.partition_heads()).collect(),
-            offsets: kinds.iter().flat_map(|kind| kind.offset_keys()).copied().collect(),
+            offsets: of_services.chain(kinds.iter().flat_map(|kind| kind.offset_keys())).copied().collect(),
         }
     }
 

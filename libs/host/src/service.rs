@@ -6,6 +6,7 @@ use crate::connect_hint::ConnectHint;
 use crate::data_kind::DataKind;
 use crate::host::{ConsolePage, Host};
 use crate::listener::Listener;
+use crate::offset_keys::OffsetKeys;
 use crate::restore_plan::RestorePlan;
 use crate::routes::Routes;
 use crate::settings::{CustomSetting, Settings};
@@ -75,6 +76,11 @@ pub trait Service: Send + Sync + 'static {
     /// Its stored rules that act without a request, apart from [those of its kinds](DataKind::automations).
     fn automations(&self) -> Vec<Automation> {
         Vec::new()
+    }
+
+    /// The keys in which it keeps offsets in partitions, apart from [those of its kinds](DataKind::offset_keys).
+    fn offset_keys(&self) -> &'static [OffsetKeys] {
+        &[]
     }
 
     /// Whether the keys under `tasks/` and `gossip/` in the space of its name describe nodes, as those of

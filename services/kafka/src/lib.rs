@@ -47,8 +47,8 @@ mod transaction;
 use broker::Broker;
 use connection::{RequestBudget, serve_connection};
 use service_host::{
-    ConnectHint, CustomSetting, Host, Listener, Parts, RestorePlan, Right, Service, Settings, Task,
-    with_state,
+    ConnectHint, CustomSetting, Host, Listener, OffsetKeys, Parts, RestorePlan, Right, Service, Settings,
+    Task, with_state,
 };
 use service_partitions::{KAFKA_SPACE as SPACE, Log};
 use std::sync::Arc;
@@ -108,6 +108,10 @@ impl Service for KafkaService {
             let options = at.options(r#"-X ssl.ca.location="$FLOTILLA_CA_FILE""#, sasl);
             format!("kcat -b {}{protocol}{options} -L", at.address())
         })]
+    }
+
+    fn offset_keys(&self) -> &'static [OffsetKeys] {
+        transaction::OFFSET_KEYS
     }
 
     fn parts(&self, host: &Host) -> Parts {

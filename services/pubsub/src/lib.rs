@@ -41,8 +41,8 @@ mod window;
 
 use service_cli::CliCommand;
 use service_host::{
-    Automation, Command, ConnectHint, DataKind, Host, Listener, Parts, RequiredSpace, RestorePlan, Right,
-    Service, Settings, Task, with_state,
+    Automation, Command, ConnectHint, DataKind, Host, Listener, OffsetKeys, Parts, RequiredSpace,
+    RestorePlan, Right, Service, Settings, Task, with_state,
 };
 use std::sync::Arc;
 use topics::TopicBroker;
@@ -92,9 +92,7 @@ impl Service for PubSubService {
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
         let why = "it holds the retention of persistent topics, whose messages are in the partitioned log; \
                    `flotilla topic delete` deletes a topic";
-        vec![Box::new(
-            RequiredSpace::new("subscriptions", self.name(), why).with_offset_keys(log_store::OFFSET_KEYS),
-        )]
+        vec![Box::new(RequiredSpace::new("subscriptions", self.name(), why))]
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
@@ -107,6 +105,10 @@ impl Service for PubSubService {
 
     fn automations(&self) -> Vec<Automation> {
         vec![setting_cache::PUBSUB_RETENTION]
+    }
+
+    fn offset_keys(&self) -> &'static [OffsetKeys] {
+        log_store::OFFSET_KEYS
     }
 
     fn parts(&self, host: &Host) -> Parts {

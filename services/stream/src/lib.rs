@@ -82,7 +82,7 @@ pub use jobs::{
 pub use routes::parse_interval_mode;
 
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{Automation, DataKind, Host, Parts, RequiredSpace, Service, Task};
+use service_host::{Automation, DataKind, Host, OffsetKeys, Parts, RequiredSpace, Service, Task};
 use service_work::ExecutorFactory;
 use std::any::Any;
 use std::sync::Arc;
@@ -143,11 +143,15 @@ impl Service for StreamService {
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
         let why = "its jobs would keep running, with their state in the space work; `flotilla stream delete` deletes both";
-        vec![Box::new(RequiredSpace::new("streams", SPACE, why).with_offset_keys(restore::OFFSET_KEYS))]
+        vec![Box::new(RequiredSpace::new("streams", SPACE, why))]
     }
 
     fn automations(&self) -> Vec<Automation> {
         vec![restore::STREAM_JOBS]
+    }
+
+    fn offset_keys(&self) -> &'static [OffsetKeys] {
+        restore::OFFSET_KEYS
     }
 
     fn parts(&self, _host: &Host) -> Parts {

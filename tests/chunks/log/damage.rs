@@ -272,7 +272,7 @@ async fn offsets_beyond_the_end_are_lowered() {
     for (source, offsets) in
         [(EndSource::Cluster, [0, 1, 100]), (EndSource::ClusterWithLostPartitions, [0, 1, 0])]
     {
-        ConsumerOffsets::new(&kinds).lower(&client, source).await.unwrap();
+        ConsumerOffsets::new(&[], &kinds).lower(&client, source).await.unwrap();
         for (key, offset) in keys.iter().zip(offsets) {
             let stored = CommittedOffset::decode(&client.get(key).await.unwrap().unwrap().bytes).unwrap();
             assert_eq!(stored, CommittedOffset::new(topic.partition.topic.id, offset, 5), "{key}");

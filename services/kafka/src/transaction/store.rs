@@ -12,7 +12,7 @@ use super::machine::{OpenTransaction, TransactionRecord, TransactionState};
 use crate::pending_offsets;
 use client::{Client, Code, Error, Range, Scan, Transaction, Value, WritePrecondition};
 use common::btree::CollectBTree;
-use service_host::Host;
+use service_host::{Host, LoweredOffset, OffsetKeys, PartitionEnds};
 use service_recipes::{from_json, missing_space_as_empty, stable_hash, to_json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,6 +28,8 @@ const MARKER_GRACE_MS: u64 = 1000;
 
 const RECORDS: &str = "transactions/";
 pub(crate) const DEADLINES: &str = "transaction-deadlines/";
+
+pub(crate) const OFFSET_KEYS: &[OffsetKeys] = &[OffsetKeys::new(crate::SPACE, RECORDS, lower_offsets)];
 
 /// A record as it was read.
 pub(super) struct StoredRecord {
@@ -171,9 +173,52 @@ fn put_offsets(transaction: Transaction, committed: &OpenTransaction) -> Transac
     transaction
 }
 
+/// Lowers the offsets that an open transaction will commit. Its other keys name only partitions, and stay right.
+fn lower_offsets(key: &[u8], value: &[u8], ends: &PartitionEnds) -> Option<LoweredOffset> {
+    let (id, mut notes) = (parse_record_key(key)?, Vec::new());
+    let mut record: TransactionRecord = from_json(value)?;
+    let TransactionState::Ongoing(open) = &mut record.state else { return None };
+    for (group, topics) in &mut open.groups {
+        for (topic, offsets) in topics {
+            for (&index, pending) in offsets {
+                if let Ok(offset) = u64::try_from(pending.offset)
+                    && let Some(end) = ends.end_below(pending.topic_id, index, offset)
+                {
+                    let consumer = format!("the group {group} of the topic {topic} in the transaction {id}");
+                    notes.push(LoweredOffset::note(&consumer, index, offset, end));
+                    pending.offset = end.cast_signed();
+                }
+            }
+        }
+    }
+    (!notes.is_empty()).then(|| LoweredOffset::new(to_json(&record), notes))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use client::log::CommittedOffset;
+
+    /// An open transaction's offset follows its partition back, and the rest of the record stays.
+    #[test]
+    fn pending_offsets_follow_their_partition_back() {
+        let record_with = |offset: u64| {
+            let mut record = TransactionRecord::new(7, 1_000);
+            let offsets = BTreeMap::from([
+                (0, CommittedOffset::new(5, offset, 0)),
+                (1, CommittedOffset::new(5, 100, 0)),
+            ]);
+            record.add_group(record.producer(), "g", 5).unwrap();
+            record
+                .add_offsets(record.producer(), "g", &BTreeMap::from([("orders".to_owned(), offsets)]))
+                .unwrap();
+            to_json(&record)
+        };
+        let (key, ends) = (record_key("billing"), PartitionEnds::of_partition(5, 0, 10));
+        let lowered = lower_offsets(key.as_bytes(), record_with(100).as_bytes(), &ends).unwrap();
+        assert_eq!((lowered.value, lowered.notes.len()), (Some(record_with(10)), 1));
+        assert_eq!(lower_offsets(key.as_bytes(), record_with(10).as_bytes(), &ends), None);
+    }
 
     /// Any id comes back out of its keys, which share a shard.
     #[test]
