@@ -260,10 +260,8 @@ impl ReplicaReconciler {
     /// Transfers the leadership of `group`, if this node has it.
     async fn hand_over(&self, group: GroupId) -> Result<(), MemberError> {
         match (self.replicas.get(group), self.controller.group().filter(|own| own.id() == group)) {
-            (Some(replica), _) if replica.group.leads() => {
-                replica.group.hand_over(None, REQUEST_TIMEOUT).await
-            }
-            (_, Some(own)) if own.leads() => own.hand_over(None, REQUEST_TIMEOUT).await,
+            (Some(replica), _) => replica.group.hand_over(None, REQUEST_TIMEOUT).await,
+            (_, Some(own)) => own.hand_over(None, REQUEST_TIMEOUT).await,
             _ => Ok(()),
         }
     }
