@@ -4,8 +4,9 @@
 //!
 //! raftstore keeps such a disk's replicas silent. Their data may still be the last copy, for example if several directories
 //! were restored or other nodes were lost. It is therefore wiped only once every group stored here has a leader confirmed by
-//! a quorum without this node, and has verified its other replicas. The node then stops, and wipes the directory at its next start. The others may be lost by
-//! then, so it first asks them again, from an in-memory host. The leaders of another cluster of the same name do not count.
+//! a quorum without this node, and has verified its other replicas. The node then stops, and wipes the directory at its next
+//! start. The others may be lost by then, so it first asks them again, from an in-memory host. The leaders of another cluster
+//! of the same name do not count.
 //!
 //! ```text
 //! flag "renewal"                  "due" until the directory is emptied
