@@ -102,6 +102,7 @@ proto::settings! {
         pub(crate) shards: u32 = SHARDS_DEFAULT; range = 1..=SHARDS_MAX,
         /// Time for which a founder on an empty directory listens for its former cluster, in ms. It joins a cluster that calls
         /// it as a member, and founds none. Raise it if other nodes take longer to reach a restarted one, as with cached names.
+        /// A call within the first hour takes the new cluster out of service. 0 turns both off, and puts such a cluster back.
         pub(crate) founding_wait_ms: u64 = 1_200,
         /// Founding members, the same on every node. Empty: this node is a cluster of its own. Write one line for each:
         /// 1 = { peer = "10.0.0.1:7201", http = "10.0.0.1:7101" }

@@ -43,6 +43,7 @@ use crate::stages::SlowLogRateLimiter;
 use crate::startup::cluster_shape::{self, BootstrapClusterShape};
 use crate::startup::known_peers::PersistedPeerList;
 use crate::startup::member_list::{self, MEMBER_LIST_SERVICE};
+use crate::startup::probation::{self, FounderProbation};
 use crate::startup::stale_disk::{self, StaleDiskWipeScheduler};
 use crate::startup::stored_map::MapPersister;
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
@@ -139,6 +140,7 @@ impl ServiceHttpHooks {
     }
 
     /// Sets how long a founder on a new disk listens for a cluster that calls it as a member, which it then joins; by default not at all.
+    /// Unless it is zero, such a call in the first hour takes the new cluster out of service.
     #[must_use]
     pub fn with_founding_wait(self, founding_wait: Duration) -> Self {
         Self { founding_wait, ..self }
@@ -385,6 +387,9 @@ impl Node {
         }
         register_addresses(config, host, known.as_ref());
         let is_first = known.is_none();
+        let is_confirmed = hooks.founding_wait.is_zero();
+        let may_found = is_first && host.cluster_id().is_none();
+        let is_on_probation = probation::begin_or_resume(disk, may_found && !is_confirmed).await?;
         let bounds = ReplicaSizeLimits {
             shards: born.shards,
             value_bytes_max: config.limits.value_bytes_max,
@@ -419,6 +424,7 @@ impl Node {
             routes: RoutingTable::new(controller.map()),
             spaces: SpaceDirectory::new(controller.spaces()),
             level: controller.level(),
+            attributes: controller.attributes(),
             shards: born.shards,
             traffic: ShardTrafficCounters::new(born.shards),
             slow_log: SlowLogRateLimiter::new(Duration::from_millis(config.http.slow_ms)),
@@ -501,6 +507,10 @@ impl Node {
                 members,
                 hooks.founding_wait,
             ));
+        }
+        if is_on_probation {
+            let (host, controller, disk) = (host.clone(), controller.clone(), disk.clone());
+            tasks.spawn_boxed(FounderProbation { host, controller, disk, is_confirmed }.run());
         }
         if let Some(join) = &config.join {
             tasks.spawn_boxed(join::poll_seeds_while_isolated(

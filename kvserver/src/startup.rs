@@ -7,6 +7,7 @@ pub(crate) mod join;
 pub(crate) mod known_peers;
 pub(crate) mod level;
 pub(crate) mod member_list;
+pub(crate) mod probation;
 pub(crate) mod stale_disk;
 pub(crate) mod stored_map;
 pub(crate) mod voter_readiness;

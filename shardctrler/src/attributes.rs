@@ -6,16 +6,19 @@
 use crate::automation_pause::AutomationPause;
 use crate::backups::BackupState;
 use crate::balance_plan::BalancerState;
+use crate::founding::FoundingVerdict;
 use bincode::de::Decoder;
 use bincode::de::read::Reader;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
-use proto::{ClusterMap, ControllerLevelAndSpaces};
+use proto::{ClusterMap, ControllerLevelAndSpaces, Incarnation};
 use std::collections::BTreeSet;
 
-/// Precedes the pauses, which come first if there are any. The attributes of level 4 start with 0 or 1.
+/// The attributes of level 5 come first, each behind its tag and only if it is set. Those of level 4 start with 0 or 1.
 const PAUSES_TAG: u8 = 2;
+const REMOVED_DISKS_TAG: u8 = 3;
+const FOUNDING_TAG: u8 = 4;
 
 /// The cluster-wide state that [`ClusterMap`] has no field for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,13 +36,24 @@ pub struct ClusterAttributes {
     pub rate_limits: std::collections::BTreeMap<proto::RateLimitSubject, u32>,
     /// The paused automations; empty below level 5.
     pub pauses: BTreeSet<AutomationPause>,
+    /// The disks whose nodes were removed while dead, newest last; empty below level 5.
+    pub(crate) removed_disks: Vec<Incarnation>,
+    /// `None` below level 5, and in a cluster that was neither contested nor restored.
+    pub founding: Option<FoundingVerdict>,
 }
 
 impl Encode for ClusterAttributes {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { balancer, given_up, backups, leaders, rate_limits, pauses } = self;
+        let Self { balancer, given_up, backups, leaders, rate_limits, pauses, removed_disks, founding } =
+            self;
         if !pauses.is_empty() {
             (PAUSES_TAG, pauses).encode(encoder)?;
+        }
+        if !removed_disks.is_empty() {
+            (REMOVED_DISKS_TAG, removed_disks).encode(encoder)?;
+        }
+        if let Some(verdict) = founding {
+            (FOUNDING_TAG, verdict).encode(encoder)?;
         }
         (balancer, given_up, backups, leaders, rate_limits).encode(encoder)
     }
@@ -47,17 +61,26 @@ impl Encode for ClusterAttributes {
 
 impl<Context> Decode<Context> for ClusterAttributes {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let mut pauses = BTreeSet::new();
-        if decoder.reader().peek_read(1) == Some(&[PAUSES_TAG]) {
-            u8::decode(decoder)?;
-            pauses = Decode::decode(decoder)?;
-        }
+        let pauses: BTreeSet<AutomationPause> = decode_tagged(decoder, PAUSES_TAG)?.unwrap_or_default();
+        let removed_disks: Vec<Incarnation> = decode_tagged(decoder, REMOVED_DISKS_TAG)?.unwrap_or_default();
+        let founding = decode_tagged(decoder, FOUNDING_TAG)?;
         let (balancer, given_up, backups, leaders, rate_limits) = Decode::decode(decoder)?;
-        Ok(Self { balancer, given_up, backups, leaders, rate_limits, pauses })
+        Ok(Self { balancer, given_up, backups, leaders, rate_limits, pauses, removed_disks, founding })
     }
 }
 
 bincode::impl_borrow_decode!(ClusterAttributes);
+
+fn decode_tagged<D: Decoder, T: Decode<D::Context>>(
+    decoder: &mut D,
+    tag: u8,
+) -> Result<Option<T>, DecodeError> {
+    if decoder.reader().peek_read(1) != Some(&[tag][..]) {
+        return Ok(None);
+    }
+    u8::decode(decoder)?;
+    T::decode(decoder).map(Some)
+}
 
 /// A map with everything that travels with it, all of one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

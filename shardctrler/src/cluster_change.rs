@@ -88,6 +88,8 @@ pub enum ClusterChange {
         /// The pauses that end.
         remove: Vec<AutomationPause>,
     },
+    /// Records a verdict on the cluster's founding, unless that is confirmed; from level 5 on.
+    JudgeFounding(crate::founding::FoundingVerdict),
 }
 
 impl ClusterChange {
@@ -95,6 +97,7 @@ impl ClusterChange {
     pub(crate) fn check_level(&self, level: FormatLevel) -> Result<(), ControllerError> {
         let needed = match self {
             Self::ChangePauses { .. } => FormatLevel::GUARDED_RESTORES,
+            Self::JudgeFounding(_) => FormatLevel::FOUNDING_VERDICTS,
             _ => FormatLevel::CLUSTER_SETTINGS,
         };
         if level < needed { Err(ControllerError::LevelTooLow { level, needed }) } else { Ok(()) }

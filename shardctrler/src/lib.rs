@@ -101,6 +101,7 @@ mod cluster_change;
 mod compat;
 mod controller;
 pub mod failpoint;
+mod founding;
 mod given_up;
 mod handle;
 mod leader_preferences;
@@ -121,6 +122,7 @@ pub use balance_plan::{BalancePlan, BalancerState};
 pub use balancer::{BalanceSummary, NodeBalance, ShardBalancer, balancing_obstacle, growth_obstacle};
 pub use cluster_change::{ClusterChange, ClusterCommand};
 pub use controller::Controller;
+pub use founding::FoundingVerdict;
 pub use given_up::GivenUpGroup;
 pub use handle::{
     ControllerHandle, ControllerHandleConfig, DiskConflict, ExecuteError, InitialClusterLayout, NodeBuilds,

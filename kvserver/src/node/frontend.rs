@@ -404,7 +404,16 @@ impl NodeApi for NodeService {
     }
 
     fn raise_revisions(&self, floor: Revision, deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
-        self.coordinator.raise_revisions(floor, deadline).boxed()
+        Box::pin(async move {
+            self.coordinator.raise_revisions(floor, deadline).await?;
+            // A cluster that continues above another replaces it on purpose, so that one's nodes must not contest it.
+            if self.level() >= FormatLevel::FOUNDING_VERDICTS && self.attributes().founding.is_none() {
+                let change = ClusterChange::JudgeFounding(shardctrler::FoundingVerdict::Confirmed);
+                let confirmed = self.change_cluster(None, change, deadline).await;
+                confirmed.map_err(|error| Error::new(proto::Code::Unavailable, error.to_string()))?;
+            }
+            Ok(())
+        })
     }
 
     fn level(&self) -> FormatLevel {

@@ -45,6 +45,7 @@ use proto::{
 };
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{CallError, CallRejection, Host, random};
+use shardctrler::{ClusterAttributes, DiskConflict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -96,6 +97,7 @@ pub(crate) struct GroupRequestRouter {
     pub(crate) spaces: SpaceDirectory,
     /// The cluster's format level.
     pub(crate) level: watch::Receiver<FormatLevel>,
+    pub(crate) attributes: watch::Receiver<Arc<ClusterAttributes>>,
     /// The cluster's shard count, fixed at bootstrap.
     pub(crate) shards: u32,
     pub(crate) traffic: ShardTrafficCounters,
@@ -330,6 +332,9 @@ impl GroupRequestRouter {
         items: &[&Item<'_>],
         terms: BatchRoutingOptions<'_>,
     ) -> (RoutedReplies, bool) {
+        if let Some(refusal) = self.refusal_if_contested() {
+            return (RoutedReplies::from_errors(items, |_| refusal.clone()), false);
+        }
         let (routed, sent_on) = match self.replica_of(id) {
             Some(replica) => self.route_with_local_replica(map, &replica, items, terms).await,
             None if terms.forward => (self.forward_to_leader(map, id, None, items, terms).await, true),
@@ -340,6 +345,12 @@ impl GroupRequestRouter {
             self.routes.learn_from_error(id, &error.code);
         }
         (routed, sent_on)
+    }
+
+    /// A cluster that may have been founded by mistake refuses reads too: it would deny keys that the other one has.
+    fn refusal_if_contested(&self) -> Option<Error> {
+        let conflict = DiskConflict::of_cluster(&self.attributes.borrow())?;
+        Some(Error::new(Code::Unavailable, format!("{conflict}; {}", conflict.advice())))
     }
 
     /// Routes items of a group that has a local replica.

@@ -123,7 +123,8 @@ async fn find_claimant(
     members: &BTreeMap<NodeId, RaftMemberAddresses>,
 ) -> Option<PeerCaller> {
     let mut unreached = None;
-    for caller in host.callers() {
+    let callers = host.callers().borrow().clone();
+    for caller in callers {
         if members.get(&caller.node).is_some_and(|member| member.peer == caller.address) {
             continue;
         }
@@ -157,6 +158,11 @@ async fn wait_for_role_in_map(
             return pending().await;
         }
     }
+}
+
+/// Whether the disk of `host` is one of those that founded the cluster of `map`.
+pub(super) fn is_founder(map: &ClusterMap, host: &Host) -> bool {
+    matches!(role_in_map(map, host.node(), host.incarnation()), Ok(StartupRole::InitialMember))
 }
 
 fn role_in_map(map: &ClusterMap, node: NodeId, disk: Incarnation) -> Result<StartupRole, FatalNodeError> {

@@ -202,7 +202,8 @@ async fn find_foreign_seed<'a>(
         }
         foreign = Some(seed);
     }
-    foreign.map(Some)
+    // A seed that this cluster lists is the one that runs on a wrong disk.
+    foreign.filter(|seed| ours.nodes.iter().all(|view| view.spec.peer != *seed)).map(Some)
 }
 
 /// Polls the seeds while this node has no contact with the controller's leader: its known peers may all have moved or left.

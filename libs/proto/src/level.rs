@@ -77,6 +77,9 @@ impl FormatLevel {
     /// The controller's list of the disks whose nodes were removed while they were dead.
     pub const REMOVED_DISKS: Self = Self(5);
 
+    /// The controller's record of whether another cluster contests this one's founding.
+    pub const FOUNDING_VERDICTS: Self = Self(5);
+
     /// Paused automations, and batches of a restore, which pass the rules of spaces.
     pub const GUARDED_RESTORES: Self = Self(5);
 

@@ -8,6 +8,7 @@ use crate::error::FatalNodeError;
 use crate::transport::{AdoptedCluster, ClusterClaim, ClusterIdentity, PeerCaller};
 use proto::{ClusterId, ClusterMap, FormatLevel, NodeId};
 use std::sync::Arc;
+use tokio::sync::watch;
 
 impl Host {
     /// The id of this node's cluster; `None` until the node has founded one or seen its map.
@@ -48,14 +49,9 @@ impl Host {
         Ok(())
     }
 
-    /// The nodes that have called this one as a member of their cluster since it started.
-    pub fn callers(&self) -> Vec<PeerCaller> {
+    /// Follows the nodes that have called this one as a member of their cluster since it started.
+    pub fn callers(&self) -> watch::Receiver<Vec<PeerCaller>> {
         self.transport.identity().callers()
-    }
-
-    /// One of the [callers](Self::callers) of the last seconds whose cluster is not this node's.
-    pub fn foreign_caller(&self) -> Option<PeerCaller> {
-        self.transport.identity().foreign_caller()
     }
 
     /// The nodes of another cluster of the same name that this one has met in the last seconds, with their peer addresses.

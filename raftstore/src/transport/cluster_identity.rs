@@ -87,7 +87,6 @@ pub struct PeerCaller {
     pub address: String,
     /// Its cluster; `None` if that has not formed, or is below [`FormatLevel::CLUSTER_ID`].
     pub cluster: Option<ClusterId>,
-    last_handshake: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -106,7 +105,7 @@ pub(crate) struct ClusterIdentity {
     /// The last refused handshake of each foreign node, by its id and peer address.
     foreign: Mutex<BTreeMap<(NodeId, String), Instant>>,
     /// The callers since this process started, the latest first.
-    callers: Mutex<Vec<PeerCaller>>,
+    callers: watch::Sender<Vec<PeerCaller>>,
 }
 
 impl ClusterIdentity {
@@ -188,26 +187,15 @@ impl ClusterIdentity {
             Some(ClusterClaim::Id(id)) => Some(id),
             _ => None,
         };
-        let mut callers = lock_mutex(&self.callers);
-        callers.retain(|caller| caller.node != node || caller.address != address);
-        callers.insert(
-            0,
-            PeerCaller { node, address: address.to_owned(), cluster, last_handshake: Instant::now() },
-        );
-        callers.truncate(FOREIGN_NODES_MAX);
+        self.callers.send_modify(|callers| {
+            callers.retain(|caller| caller.node != node || caller.address != address);
+            callers.insert(0, PeerCaller { node, address: address.to_owned(), cluster });
+            callers.truncate(FOREIGN_NODES_MAX);
+        });
     }
 
-    pub(crate) fn callers(&self) -> Vec<PeerCaller> {
-        lock_mutex(&self.callers).clone()
-    }
-
-    /// The recent caller from another cluster that has the lowest id.
-    pub(crate) fn foreign_caller(&self) -> Option<PeerCaller> {
-        let ClusterClaim::Id(own) = self.claim() else { return None };
-        let is_foreign = |caller: &PeerCaller| {
-            caller.cluster.is_some_and(|id| id != own) && caller.last_handshake.elapsed() < FOREIGN_NODE_TTL
-        };
-        self.callers().into_iter().filter(is_foreign).min_by_key(|caller| caller.node)
+    pub(crate) fn callers(&self) -> watch::Receiver<Vec<PeerCaller>> {
+        self.callers.subscribe()
     }
 
     /// Records that a handshake with `node` at `address` failed over the cluster's id.

@@ -8,6 +8,7 @@ use crate::balance_plan::{BalancePlan, BalancerState};
 use crate::cluster_change::{ClusterChange, ClusterCommand};
 use crate::controller::Controller;
 use crate::controller::tests::ControllerFixture;
+use crate::founding::FoundingVerdict;
 use crate::given_up::GivenUpGroup;
 use crate::leader_preferences::LeaderPreferences;
 use proto::{Epoch, GroupId, NodeId, RateLimitSubject, Revision, ShardId, ShardSet};
@@ -64,6 +65,7 @@ pub(super) fn sample_changes() -> Vec<(ClusterChange, Vec<u8>)> {
             },
             vec![11, 1, 1, b'a', 0, 1, 1, b'b', 1],
         ),
+        (Change::JudgeFounding(FoundingVerdict::Confirmed), vec![12, 1]),
     ]
 }
 
@@ -101,7 +103,7 @@ pub(super) fn sample_map() -> AttributedMap {
             round_trips_ms: [(NODE, [(NodeId(4), 9)].into())].into(),
         },
         rate_limits: [(RateLimitSubject::space("s"), 8)].into(),
-        pauses: [].into(),
+        ..ClusterAttributes::default()
     };
     AttributedMap { attributes, ..ControllerFixture::bootstrapped(1, 1).controller.attributed_map().unwrap() }
 }
@@ -159,5 +161,18 @@ fn golden_pauses() {
     assert_eq!(proto::encode(&attributes), golden);
     assert_eq!(proto::decode(&golden), Ok(attributes));
     let change = ClusterChange::ChangePauses { add: vec![pause], remove: Vec::new() };
+    assert!(change.check_level(proto::FormatLevel::CLUSTER_SETTINGS).is_err());
+}
+
+/// Removed disks and the verdict on the founding precede the attributes of level 4, and no cluster of that level takes a verdict.
+#[test]
+fn golden_disks_and_founding() {
+    let mut attributes = sample_map().attributes;
+    let golden = [vec![1, 3, 1, 9, 4, 0, 3, 1, b'a'], bytes_of(&attributes)].concat();
+    attributes.removed_disks.push(proto::Incarnation(9));
+    attributes.founding = Some(FoundingVerdict::Contested { by: NODE, address: "a".into() });
+    assert_eq!(proto::encode(&attributes), golden);
+    assert_eq!(proto::decode(&golden), Ok(attributes));
+    let change = ClusterChange::JudgeFounding(FoundingVerdict::Confirmed);
     assert!(change.check_level(proto::FormatLevel::CLUSTER_SETTINGS).is_err());
 }

@@ -3,6 +3,7 @@
 use super::Controller;
 use super::state::ClusterState;
 use crate::cluster_change::{ClusterChange, ClusterCommand};
+use crate::founding::FoundingVerdict;
 use proto::{ControllerError, ControllerReply, ControllerResult, PlannedMove};
 
 impl Controller {
@@ -61,6 +62,12 @@ impl ClusterState {
                 self.set_rate_limit(subject, per_second)
             }
             ClusterChange::ChangePauses { ref add, ref remove } => self.change_pauses(add, remove),
+            ClusterChange::JudgeFounding(ref verdict) => {
+                if self.attributes.founding != Some(FoundingVerdict::Confirmed) {
+                    self.attributes.founding = Some(verdict.clone());
+                }
+                Ok(())
+            }
             ClusterChange::Rebuild { .. } => Err(ControllerError::Born),
         }
     }

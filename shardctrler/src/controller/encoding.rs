@@ -2,7 +2,6 @@
 //!
 //! ```text
 //! state without attributes · leader hints · history · level and spaces · [layout u8 (1) · attributes]
-//! · [layout u8 (5) · removed disks, if there are any]
 //! ```
 //!
 //! Default attributes are omitted, which leaves the bytes of earlier releases. Others exist only from level 4 on, where the level
@@ -19,7 +18,6 @@ use bincode::{Decode, Encode};
 use proto::{ControllerLevelAndSpaces, FormatLevel};
 
 const ATTRIBUTES_LAYOUT: u8 = 1;
-const REMOVED_DISKS_LAYOUT: u8 = 5;
 
 impl Encode for Controller {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
@@ -35,15 +33,11 @@ impl Encode for Controller {
             moves,
             setbacks,
             attributes,
-            removed_disks,
         } = state;
         (epoch, birth, settings, nodes, groups, group_last, shards, moves, setbacks).encode(encoder)?;
         (hints, history, extension).encode(encoder)?;
         if *attributes != ClusterAttributes::default() {
             (ATTRIBUTES_LAYOUT, attributes).encode(encoder)?;
-        }
-        if !removed_disks.is_empty() {
-            (REMOVED_DISKS_LAYOUT, removed_disks).encode(encoder)?;
         }
         Ok(())
     }
@@ -62,13 +56,6 @@ impl<Context> Decode<Context> for Controller {
             u8::decode(decoder)?;
             attributes = Decode::decode(decoder)?;
         }
-        let mut removed_disks = Vec::new();
-        if extension.level >= FormatLevel::REMOVED_DISKS
-            && decoder.reader().peek_read(1) == Some(&[REMOVED_DISKS_LAYOUT])
-        {
-            u8::decode(decoder)?;
-            removed_disks = Decode::decode(decoder)?;
-        }
         let state = ClusterState {
             epoch,
             birth,
@@ -80,7 +67,6 @@ impl<Context> Decode<Context> for Controller {
             moves,
             setbacks,
             attributes,
-            removed_disks,
         };
         Ok(Self { state, hints, history, extension })
     }

@@ -21,7 +21,7 @@ impl NodeRecord {
 
 impl ClusterState {
     pub(super) fn join_node(&mut self, id: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
-        if self.removed_disks.contains(&spec.incarnation) {
+        if self.attributes.removed_disks.contains(&spec.incarnation) {
             return Err(ControllerError::UnknownNode { node: id });
         }
         self.check_node_spec(id, spec)?;
@@ -121,9 +121,9 @@ impl ClusterState {
         if let Some(node) =
             self.nodes.remove(&id).filter(|node| node.dead && level >= FormatLevel::REMOVED_DISKS)
         {
-            self.removed_disks.push(node.spec.incarnation);
-            let forgotten = self.removed_disks.len().saturating_sub(NODES_MAX);
-            self.removed_disks.drain(..forgotten);
+            self.attributes.removed_disks.push(node.spec.incarnation);
+            let forgotten = self.attributes.removed_disks.len().saturating_sub(NODES_MAX);
+            self.attributes.removed_disks.drain(..forgotten);
         }
         Ok(())
     }

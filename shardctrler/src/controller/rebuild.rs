@@ -74,7 +74,6 @@ impl ClusterState {
             moves: moves.collect(),
             setbacks: BTreeMap::new(),
             attributes: attributes.clone(),
-            removed_disks: Vec::new(),
         }
     }
 }

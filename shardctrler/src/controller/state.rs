@@ -33,8 +33,6 @@ pub(super) struct ClusterState {
     pub(super) setbacks: BTreeMap<ShardId, MoveFailureRecord>,
     /// At their defaults below level 4.
     pub(super) attributes: ClusterAttributes,
-    /// The disks whose nodes were removed while dead, newest last; empty below level 5.
-    pub(super) removed_disks: Vec<Incarnation>,
 }
 
 impl Default for ClusterState {
@@ -57,7 +55,6 @@ impl Default for ClusterState {
             moves: BTreeMap::new(),
             setbacks: BTreeMap::new(),
             attributes: ClusterAttributes::default(),
-            removed_disks: Vec::new(),
         }
     }
 }

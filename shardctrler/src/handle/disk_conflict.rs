@@ -4,10 +4,12 @@
 //! joins, the exchange of maps, the controller's rebuild and `flotilla doctor` all ask here.
 
 use super::ControllerHandle;
+use crate::attributes::ClusterAttributes;
+use crate::founding::FoundingVerdict;
 use crate::liveness::drained_groups;
 use crate::seed::groups_without_other_leader;
-use proto::{Epoch, GroupId, NodeState};
-use raftstore::{FatalNodeError, PeerCaller};
+use proto::{Epoch, GroupId, NodeId, NodeState};
+use raftstore::FatalNodeError;
 
 /// Why another disk may know more than this node's.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -22,12 +24,22 @@ pub enum DiskConflict {
     /// The map has this disk's successor.
     #[error("the data directory was retired when this node ran with another one")]
     Retired,
-    /// This node is a cluster by itself, and another cluster takes it for a member.
-    #[error("this node is a cluster by itself, but {} at {} calls it as a member of another", .0.node, .0.address)]
-    Contested(PeerCaller),
+    /// This node at this address has [contested](FoundingVerdict::Contested) the cluster's founding.
+    #[error(
+        "this new cluster serves no keys, because {0} at {1} has called its founder as a member of another"
+    )]
+    Contested(NodeId, String),
 }
 
 impl DiskConflict {
+    /// The conflict that all disks of a cluster with these `attributes` have, if any.
+    pub fn of_cluster(attributes: &ClusterAttributes) -> Option<Self> {
+        match attributes.founding.as_ref()? {
+            FoundingVerdict::Contested { by, address } => Some(Self::Contested(*by, address.clone())),
+            FoundingVerdict::Confirmed => None,
+        }
+    }
+
     /// What the operator should do.
     pub fn advice(&self) -> &'static str {
         match self {
@@ -43,9 +55,10 @@ impl DiskConflict {
                 "it rejoins by itself once no group needs either directory. Keep both: if a group has no quorum, start it \
                  with the other one, which may lie hidden under the mount point"
             }
-            Self::Contested(_) => {
-                "if its disk was replaced or is not mounted, the other cluster has the data: stop this node, and start it with \
-                 its old directory, or with --join and a new one. Stop the other nodes only if you have replaced their cluster"
+            Self::Contested(..) => {
+                "if a disk was replaced or is not mounted, the other cluster has the data: stop this node, keep this directory for \
+                 `flotilla recover`, and start it with its old one, or with --join and a new one. If this cluster is to replace \
+                 the other, stop that one's nodes, and restart the founders once with --set founding_wait_ms=0"
             }
         }
     }
@@ -59,8 +72,7 @@ impl ControllerHandle {
         }
         let map = self.map.borrow().clone()?;
         if self.own_node_view(&map)?.spec.incarnation == self.host.incarnation() {
-            let caller = if map.nodes.len() == 1 { self.host.foreign_caller() } else { None };
-            return caller.map(DiskConflict::Contested);
+            return DiskConflict::of_cluster(&self.attributes.borrow());
         }
         match self.named() {
             Epoch(0) => Some(DiskConflict::Unadmitted),

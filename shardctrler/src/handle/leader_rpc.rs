@@ -126,7 +126,7 @@ impl ControllerHandle {
             // the first.
             ControllerChange::NodeJoin { node: newcomer, spec } => {
                 if *newcomer != node
-                    && let Some(conflict @ DiskConflict::Contested(_)) = self.disk_conflict()
+                    && let Some(conflict @ DiskConflict::Contested(..)) = self.disk_conflict()
                 {
                     let why = format!("{node} admits no node, and says: {conflict}");
                     return ControllerRpcResponse::Executed(Err(ControllerError::Invalid { why }));

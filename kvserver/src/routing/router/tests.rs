@@ -99,6 +99,7 @@ async fn node(
         routes: RoutingTable::new(map),
         spaces: SpaceDirectory::new(spaces),
         level: watch::Sender::new(FormatLevel::LATEST).subscribe(),
+        attributes: watch::Sender::new(Arc::default()).subscribe(),
         shards: SHARDS,
         traffic: ShardTrafficCounters::new(SHARDS),
         slow_log: SlowLogRateLimiter::new(Duration::ZERO),

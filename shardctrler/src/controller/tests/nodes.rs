@@ -306,8 +306,8 @@ fn a_dead_nodes_address_is_free() {
     rig.apply_change(remove(3)).unwrap();
 }
 
-/// From level 5 on, a node that was removed while dead joins only with another disk, also after a snapshot. Logs of level 4
-/// replay as they did.
+/// From level 5 on, a node that was removed while dead joins only with another disk, also after a snapshot and a rebuild.
+/// Logs of level 4 replay as they did.
 #[test]
 fn a_removed_disk_does_not_rejoin() {
     for (level, is_barred) in [(FormatLevel::CLUSTER_SETTINGS, false), (FormatLevel::REMOVED_DISKS, true)] {
@@ -316,9 +316,10 @@ fn a_removed_disk_does_not_rejoin() {
         rig.apply_change(join(4, spec(4, "", 1))).unwrap();
         rig.set_liveness(4, true).unwrap();
         rig.apply_change(remove(4)).unwrap();
-        let snapshot = proto::encode(&rig.controller);
-        assert_eq!(snapshot.ends_with(&[5, 1, 4]), is_barred);
-        rig.controller = proto::decode(&snapshot).unwrap();
+        rig.controller = proto::decode(&proto::encode(&rig.controller)).unwrap();
+        let rebuilt =
+            Controller::from_rebuilt_map(&rig.controller.attributed_map().unwrap(), GroupId(1)).unwrap();
+        assert_eq!(rebuilt.attributes().removed_disks.len(), usize::from(is_barred));
         rig.clone().apply_change(join(4, wiped_node_spec(4, 1))).unwrap();
         let refusal = rig.apply_change(join(4, spec(4, "", 1))).err();
         assert_eq!(refusal, is_barred.then_some(ControllerError::UnknownNode { node: node(4) }));

@@ -1,9 +1,11 @@
 //! An empty, older or silent disk never takes the place of one that knows more.
 
+use hyper::Method;
 use kvserver::{Node, NodeStopReason, ServiceHttpHooks};
-use proto::{GroupId, GroupView, NodeId};
+use proto::{GroupId, GroupView, NodeId, Revision};
 use raftstore::{SimulatedClock, SimulatedDisk, SimulatedNetwork};
 use shardctrler::ClusterChange;
+use simulated_http::{Http, Message};
 use simulation::node::{self, host};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,10 +18,13 @@ const SETTLING_TIME: Duration = Duration::from_secs(20);
 /// Long enough for both.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
+const CONTESTED: &str = "has called its founder as a member of another";
+
 /// A cluster with as many groups as founders, whose nodes keep their settings when they get other disks.
 struct Machines {
     founders: u64,
     replicas: u32,
+    founding_wait: Duration,
     network: SimulatedNetwork,
     clock: SimulatedClock,
     running: BTreeMap<u64, (Node, SimulatedDisk)>,
@@ -29,7 +34,9 @@ impl Machines {
     async fn settled(founders: u64, nodes: u64, replicas: u32) -> Self {
         raftstore::seed(7);
         let (network, clock) = (SimulatedNetwork::new(), SimulatedClock::starting_at(1_000_000));
-        let mut machines = Self { founders, replicas, network, clock, running: BTreeMap::new() };
+        let founding_wait = Duration::from_millis(1_200);
+        let mut machines =
+            Self { founders, replicas, founding_wait, network, clock, running: BTreeMap::new() };
         for id in 1..=nodes {
             machines.start(id, SimulatedDisk::new()).await;
         }
@@ -46,7 +53,7 @@ impl Machines {
         let parts = node::dependencies(disk.clone(), network.clone(), network, self.clock);
         let hooks = ServiceHttpHooks::new(|_| Vec::new())
             .with_founding_replicas(self.replicas)
-            .with_founding_wait(Duration::from_millis(1_200));
+            .with_founding_wait(self.founding_wait);
         self.running.insert(id, (Node::start_with_services(config, parts, hooks).await.unwrap(), disk));
     }
 
@@ -61,6 +68,30 @@ impl Machines {
         let before = self.stop(id).await;
         self.start(id, disk).await;
         before
+    }
+
+    /// Stops all nodes, and lets the founders found another cluster on empty disks. Returns the disks of the first.
+    async fn found_again(&mut self) -> BTreeMap<u64, SimulatedDisk> {
+        let mut disks = BTreeMap::new();
+        for id in 1..=self.running.len() as u64 {
+            disks.insert(id, self.stop(id).await);
+        }
+        for id in 1..=self.founders {
+            self.start(id, SimulatedDisk::new()).await;
+        }
+        self.node(1).ready(TIMEOUT).await.unwrap();
+        disks
+    }
+
+    async fn takes_writes(&self, id: u64) -> bool {
+        let put = Message {
+            address: node::http_address(id),
+            method: Method::PUT,
+            path: "/v1/kv/key".to_owned(),
+            headers: Vec::new(),
+            body: "value".into(),
+        };
+        Http::new(self.network.host("10.0.1.1")).exchange(&put).await.unwrap().status.is_success()
     }
 
     fn node(&self, id: u64) -> &Node {
@@ -119,18 +150,65 @@ async fn empty_founders_do_not_outvote_a_later_node() {
     assert!(machines.node(1).replica_readiness().is_err());
 }
 
-/// A founder that its cluster reaches too late turns unready, and admits no other node.
+/// A founder that its cluster reaches too late takes no writes, admits no node, and stops none whose seed it is. That outlasts
+/// the calls and a restart, until the operator confirms the new cluster.
 #[tokio::test(start_paused = true)]
-async fn a_second_cluster_does_not_grow() {
+async fn a_second_cluster_takes_no_writes() {
     let mut machines = Machines::settled(1, 3, 3).await;
-    machines.stop(1).await;
-    machines.network.partition(&[&host(1)], &[&host(2), &host(3)]);
-    machines.start(1, SimulatedDisk::new()).await;
-    machines.node(1).ready(TIMEOUT).await.unwrap();
-    machines.network.heal();
-    machines.wait_until_unready(1, "calls it as a member of another").await;
+    let disks = machines.found_again().await;
+    for id in [2, 3] {
+        machines.start(id, disks[&id].clone()).await;
+    }
+    machines.wait_until_unready(1, CONTESTED).await;
+    assert!(!machines.takes_writes(1).await);
+    assert!(timeout(SETTLING_TIME, machines.node(2).failure()).await.is_err());
     machines.swap_disk(2, SimulatedDisk::new()).await;
     machines.wait_until_unready(2, "n1 admits no node").await;
+    for id in [2, 3] {
+        machines.stop(id).await;
+    }
+    for founding_wait in [machines.founding_wait, Duration::ZERO] {
+        machines.founding_wait = founding_wait;
+        let disk = machines.stop(1).await;
+        machines.start(1, disk).await;
+        sleep(SETTLING_TIME).await;
+        assert_eq!(machines.takes_writes(1).await, founding_wait.is_zero());
+    }
+}
+
+/// A call to one founder stops them all. The second cluster's calls do not stop the first, although that is new too.
+#[tokio::test(start_paused = true)]
+async fn only_the_second_cluster_is_contested() {
+    let mut machines = Machines::settled(2, 3, 3).await;
+    let disks = machines.found_again().await;
+    machines.network.partition(&[&host(2)], &[&host(3)]);
+    machines.start(3, disks[&3].clone()).await;
+    machines.wait_until_unready(2, CONTESTED).await;
+    assert!(!machines.takes_writes(2).await);
+    machines.swap_disk(1, disks[&1].clone()).await;
+    sleep(SETTLING_TIME).await;
+    assert!(machines.takes_writes(1).await);
+}
+
+/// An old node stops neither a cluster that was restored nor one that has run for an hour.
+#[tokio::test(start_paused = true)]
+async fn an_old_node_stops_no_successor() {
+    for is_restored in [true, false] {
+        let mut machines = Machines::settled(1, 2, 3).await;
+        let disks = machines.found_again().await;
+        if is_restored {
+            let deadline = Instant::now() + SETTLING_TIME;
+            machines.node(1).api().raise_revisions(Revision(1 << 46), deadline).await.unwrap();
+        } else {
+            sleep(Duration::from_secs(3_601)).await;
+        }
+        let disk = machines.stop(1).await;
+        machines.start(1, disk).await;
+        machines.start(2, disks[&2].clone()).await;
+        sleep(SETTLING_TIME).await;
+        assert!(!machines.node(1).api().cluster_identity().foreign_nodes.is_empty());
+        assert!(machines.node(1).replica_readiness().is_ok() && machines.takes_writes(1).await);
+    }
 }
 
 /// A start without the volume retires no disk that a group needs, so the node serves again once that is mounted.
