@@ -12,13 +12,14 @@ use bincode::de::read::Reader;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
-use proto::{ClusterMap, ControllerLevelAndSpaces, Incarnation};
+use proto::{ClusterMap, ControllerLevelAndSpaces, Incarnation, NodeId};
 use std::collections::BTreeSet;
 
 /// The attributes of level 5 come first, each behind its tag and only if it is set. Those of level 4 start with 0 or 1.
 const PAUSES_TAG: u8 = 2;
 const REMOVED_DISKS_TAG: u8 = 3;
 const FOUNDING_TAG: u8 = 4;
+const REPLACED_NODES_TAG: u8 = 5;
 
 /// The cluster-wide state that [`ClusterMap`] has no field for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,12 +41,23 @@ pub struct ClusterAttributes {
     pub(crate) removed_disks: Vec<Incarnation>,
     /// `None` below level 5, and in a cluster that was neither contested nor restored.
     pub founding: Option<FoundingVerdict>,
+    /// The nodes whose present disk has retired another, from level 5 on.
+    pub replaced_nodes: BTreeSet<NodeId>,
 }
 
 impl Encode for ClusterAttributes {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { balancer, given_up, backups, leaders, rate_limits, pauses, removed_disks, founding } =
-            self;
+        let Self {
+            balancer,
+            given_up,
+            backups,
+            leaders,
+            rate_limits,
+            pauses,
+            removed_disks,
+            founding,
+            replaced_nodes,
+        } = self;
         if !pauses.is_empty() {
             (PAUSES_TAG, pauses).encode(encoder)?;
         }
@@ -54,6 +66,9 @@ impl Encode for ClusterAttributes {
         }
         if let Some(verdict) = founding {
             (FOUNDING_TAG, verdict).encode(encoder)?;
+        }
+        if !replaced_nodes.is_empty() {
+            (REPLACED_NODES_TAG, replaced_nodes).encode(encoder)?;
         }
         (balancer, given_up, backups, leaders, rate_limits).encode(encoder)
     }
@@ -64,8 +79,20 @@ impl<Context> Decode<Context> for ClusterAttributes {
         let pauses: BTreeSet<AutomationPause> = decode_tagged(decoder, PAUSES_TAG)?.unwrap_or_default();
         let removed_disks: Vec<Incarnation> = decode_tagged(decoder, REMOVED_DISKS_TAG)?.unwrap_or_default();
         let founding = decode_tagged(decoder, FOUNDING_TAG)?;
+        let replaced_nodes: BTreeSet<NodeId> =
+            decode_tagged(decoder, REPLACED_NODES_TAG)?.unwrap_or_default();
         let (balancer, given_up, backups, leaders, rate_limits) = Decode::decode(decoder)?;
-        Ok(Self { balancer, given_up, backups, leaders, rate_limits, pauses, removed_disks, founding })
+        Ok(Self {
+            balancer,
+            given_up,
+            backups,
+            leaders,
+            rate_limits,
+            pauses,
+            removed_disks,
+            founding,
+            replaced_nodes,
+        })
     }
 }
 

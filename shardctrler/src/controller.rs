@@ -209,7 +209,7 @@ impl ClusterState {
                 Ok(())
             }
             _ if self.birth.is_none() => Err(ControllerError::Unborn),
-            Change::NodeJoin { node, ref spec } => self.join_node(node, spec),
+            Change::NodeJoin { node, ref spec } => self.join_node(node, spec, extension.level),
             Change::NodeDrain { node } => self.drain_node(node),
             Change::NodeUndrain { node } => self.undrain_node(node),
             Change::NodeRemove { node } => self.remove_node(node, extension.level),

@@ -82,6 +82,7 @@ impl SimulatedCluster {
             spaces: None,
             servers: BTreeMap::new(),
             isolated: BTreeSet::new(),
+            replaced: BTreeSet::new(),
         }));
         let cluster =
             Self { world: World::new(seed), config, store: Arc::default(), network, nodes: Mutex::default() };
@@ -112,6 +113,9 @@ impl SimulatedCluster {
 
     /// Joins a new node, or replaces the disk of an old one.
     pub fn start_with_empty_disk(&self, node: u64) {
+        if self.nodes.lock().contains_key(&node) {
+            self.network.lock().replaced.insert(NodeId(node));
+        }
         let incarnation = Incarnation(self.below(usize::MAX) as u128);
         let spec = NodeSpec {
             peer: String::new(),

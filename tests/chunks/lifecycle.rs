@@ -146,7 +146,35 @@ async fn a_lost_chunk_holds_up_no_repair() {
     assert_eq!(cluster.chunks(1).is_lost(lost[3..35].parse().unwrap(), 0).await, Ok(true));
     cluster.start_with_empty_disk(3);
     cluster.wait_until("the other is repaired", async || cluster.files()[other] == [1, 2, 3]).await;
-    wait_until_ready(&cluster, 3).await;
+    wait_until_only_a_loss_is_left(&cluster, 3).await;
+}
+
+/// Fails if the node is ready meanwhile.
+async fn wait_until_only_a_loss_is_left(cluster: &SimulatedCluster, node: u64) {
+    let names_loss = async || {
+        let why = cluster.chunks(node).missing_copies().await.expect("the old disk is still needed");
+        why.contains("the only copies of 1 chunks")
+    };
+    cluster.wait_until("the node names the loss", names_loss).await;
+}
+
+/// A node is not ready while the disk that it has replaced may have a chunk's last intact copy. One that joins is.
+#[test]
+fn a_disk_with_a_last_copy_is_not_released() {
+    for fault in [SilentFault::Deleted, SilentFault::Flipped] {
+        run(async {
+            let cluster = SimulatedCluster::new(1, 2);
+            let model = with_objects(&cluster, 1).await;
+            cluster.damage(1, cluster.files().keys().next().unwrap(), fault, 1_000);
+            cluster.start_with_empty_disk(2);
+            wait_until_only_a_loss_is_left(&cluster, 2).await;
+            cluster.start_with_empty_disk(3);
+            wait_until_ready(&cluster, 3).await;
+            assert!(cluster.chunks(2).missing_copies().await.is_some());
+            assert!(model.write(&cluster, 1, "0", None).await);
+            wait_until_ready(&cluster, 2).await;
+        });
+    }
 }
 
 /// A census that is interrupted continues at its saved slot on another node, and counts every chunk once.

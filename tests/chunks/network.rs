@@ -22,6 +22,8 @@ pub(crate) struct Network {
     pub(crate) servers: BTreeMap<NodeId, (Arc<Process>, Chunks)>,
     /// Nodes whose chunk traffic is lost. They still reach the keys, which makes for the most confusion.
     pub(crate) isolated: BTreeSet<NodeId>,
+    /// Nodes that have had another disk.
+    pub(crate) replaced: BTreeSet<NodeId>,
 }
 
 /// One process's end of the network.
@@ -54,6 +56,10 @@ impl Cluster for Endpoint {
     fn membership_and_replicas(&self) -> Option<(Membership, usize)> {
         let network = self.network.lock();
         Some((network.membership.clone(), network.replicas))
+    }
+
+    fn has_replaced_disk(&self) -> bool {
+        self.network.lock().replaced.contains(&self.node)
     }
 
     /// That of a small node.

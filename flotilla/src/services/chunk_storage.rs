@@ -146,6 +146,10 @@ impl Cluster for ChunkLaneClusterAdapter {
         self.memory.clone()
     }
 
+    fn has_replaced_disk(&self) -> bool {
+        self.lane.has_replaced_disk()
+    }
+
     fn log_entries(&self) -> u64 {
         self.lane.log_records()
     }

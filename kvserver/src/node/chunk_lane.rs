@@ -40,6 +40,12 @@ impl ChunkLane {
         router.routes.cluster_map().is_ok().then(|| router.spaces.space_list())
     }
 
+    /// Whether this node's disk has retired another, by its copy of the map.
+    pub fn has_replaced_disk(&self) -> bool {
+        self.router()
+            .is_some_and(|router| router.attributes.borrow().replaced_nodes.contains(&router.host.node()))
+    }
+
     /// How many records this node's log has written since the start.
     pub fn log_records(&self) -> u64 {
         let (Some(attached), Some(router)) = (self.0.get(), self.router()) else { return 0 };

@@ -74,7 +74,7 @@ impl FormatLevel {
     /// Receipts of requests in sessions, with which transactions, sequences and services take idempotency keys.
     pub const RECEIPTS: Self = Self(5);
 
-    /// The controller's list of the disks whose nodes were removed while they were dead.
+    /// The controller's lists of the disks whose nodes were removed while dead, and of the nodes whose disks were replaced.
     pub const REMOVED_DISKS: Self = Self(5);
 
     /// The controller's record of whether another cluster contests this one's founding.

@@ -168,8 +168,9 @@ fn golden_pauses() {
 #[test]
 fn golden_disks_and_founding() {
     let mut attributes = sample_map().attributes;
-    let golden = [vec![1, 3, 1, 9, 4, 0, 3, 1, b'a'], bytes_of(&attributes)].concat();
+    let golden = [vec![1, 3, 1, 9, 4, 0, 3, 1, b'a', 5, 1, 3], bytes_of(&attributes)].concat();
     attributes.removed_disks.push(proto::Incarnation(9));
+    attributes.replaced_nodes.insert(NODE);
     attributes.founding = Some(FoundingVerdict::Contested { by: NODE, address: "a".into() });
     assert_eq!(proto::encode(&attributes), golden);
     assert_eq!(proto::decode(&golden), Ok(attributes));

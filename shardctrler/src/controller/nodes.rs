@@ -20,7 +20,12 @@ impl NodeRecord {
 }
 
 impl ClusterState {
-    pub(super) fn join_node(&mut self, id: NodeId, spec: &NodeSpec) -> Result<(), ControllerError> {
+    pub(super) fn join_node(
+        &mut self,
+        id: NodeId,
+        spec: &NodeSpec,
+        level: FormatLevel,
+    ) -> Result<(), ControllerError> {
         if self.attributes.removed_disks.contains(&spec.incarnation) {
             return Err(ControllerError::UnknownNode { node: id });
         }
@@ -55,6 +60,7 @@ impl ClusterState {
         }
         node.spec = spec.clone();
         if wiped {
+            self.attributes.replaced_nodes.extend((level >= FormatLevel::REMOVED_DISKS).then_some(id));
             self.replace_lost_replicas(id, spec.incarnation);
         } else {
             self.place_replicas();
@@ -117,6 +123,7 @@ impl ClusterState {
         if replicas > 0 {
             return Err(ControllerError::NodeInUse { node: id, replicas });
         }
+        self.attributes.replaced_nodes.remove(&id);
         // A live node has shown by its heartbeats that it knows of its membership. A dead one may take itself for new.
         if let Some(node) =
             self.nodes.remove(&id).filter(|node| node.dead && level >= FormatLevel::REMOVED_DISKS)

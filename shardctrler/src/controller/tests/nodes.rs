@@ -325,3 +325,17 @@ fn a_removed_disk_does_not_rejoin() {
         assert_eq!(refusal, is_barred.then_some(ControllerError::UnknownNode { node: node(4) }));
     }
 }
+
+/// From level 5 on, the map names the nodes whose disk has retired another.
+#[test]
+fn replaced_nodes_are_named() {
+    for (level, is_named) in [(FormatLevel::CLUSTER_SETTINGS, false), (FormatLevel::REMOVED_DISKS, true)] {
+        let mut rig = ControllerFixture::bootstrapped(3, 1);
+        rig.apply_change(ControllerChange::Raise { level }).unwrap();
+        rig.apply_change(join(4, spec(4, "", 1))).unwrap();
+        assert!(rig.controller.attributes().replaced_nodes.is_empty());
+        rig.set_liveness(4, true).unwrap();
+        rig.apply_change(join(4, wiped_node_spec(4, 1))).unwrap();
+        assert_eq!(rig.controller.attributes().replaced_nodes.contains(&node(4)), is_named);
+    }
+}

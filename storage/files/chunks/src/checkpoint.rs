@@ -7,6 +7,7 @@
 //! readable file, the node treats its disk as new, unless an earlier release has used it.
 
 use crate::blob::{ChunkId, SLOTS, Slot};
+use crate::census;
 use crate::node::ChunkNode;
 use crate::store::Usage;
 use bincode::{Decode, Encode};
@@ -139,9 +140,26 @@ async fn mark_if_complete(node: &ChunkNode) {
     }
     // The cached placement may be from before this disk was a member, and then has asked nothing of it.
     let (incarnation, Ok(placement)) = (node.incarnation(), node.refresh_placement().await) else { return };
-    if was_whole(placement.generation) && (placement.is_member(node.id) || node.is_draining()) {
+    if was_whole(placement.generation)
+        && (placement.is_member(node.id) || node.is_draining())
+        && is_old_disk_expendable(node, placement.generation).await
+    {
         *node.complete_for.lock() = incarnation;
     }
+}
+
+/// Whether the disk that this one has replaced, if any, holds no chunk's last copy. The repair has read all that it copied, but
+/// only a census shows a chunk that no node lists.
+async fn is_old_disk_expendable(node: &ChunkNode, generation: u64) -> bool {
+    if !node.cluster.has_replaced_disk() {
+        return true;
+    }
+    // A long list of losses is not read in every round.
+    if node.last_census.lock().lost_chunks > 0 {
+        return false;
+    }
+    let census = census::read(node).await;
+    census.is_ok_and(|it| it.generation >= generation && it.lost_chunks + it.chunks_with(0) == 0)
 }
 
 #[cfg(test)]

@@ -29,6 +29,11 @@ pub trait Cluster: Send + Sync + 'static {
         None
     }
 
+    /// Whether this node's disk has taken the place of another. Must be cheap.
+    fn has_replaced_disk(&self) -> bool {
+        false
+    }
+
     /// The node's memory budget. It is asked for once.
     fn request_memory(&self) -> RequestMemory {
         RequestMemory::default()

@@ -22,6 +22,15 @@ pub(crate) async fn missing_copies(node: &ChunkNode) -> Option<String> {
         Ok(placement) => placement,
         Err(error) => return Some(format!("the placement of chunks is not known yet: {error}")),
     };
+    if node.cluster.has_replaced_disk() && node.schedule.lock().was_whole(placement.generation) {
+        let lost = node.last_census.lock().lost_chunks;
+        return Some(match lost {
+            0 => "chunks are being counted without the previous disk".to_owned(),
+            _ => format!(
+                "the previous disk may hold the only copies of {lost} chunks: put it back, or give up what `flotilla damage list` names"
+            ),
+        });
+    }
     let (RepairBacklog { lacking_copies, single_copies, .. }, uncounted) = {
         let schedule = node.schedule.lock();
         (schedule.total_backlog(), schedule.uncounted_slots(placement.generation))
