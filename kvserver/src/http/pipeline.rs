@@ -186,7 +186,7 @@ async fn handle_write<T: HandlerOutput>(
     if context.has_unread_body() {
         context.check_unread_body().await?;
     }
-    let (connection, writer) = (context.connection, WriterIdentity::Caller(context.caller.clone()));
+    let (connection, writer) = (context.connection, context.writer());
     let output = WriterIdentity::run_as_writer(Some(writer), handler(context)).await?;
     Ok(output.into_response(&connection.activity))
 }
