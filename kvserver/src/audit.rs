@@ -34,6 +34,11 @@ impl WriterIdentity {
         WRITER.try_with(Clone::clone).ok().flatten()
     }
 
+    /// The name of the current task's token; empty if it works for no caller.
+    pub(crate) fn current_name() -> String {
+        Self::current_writer().map(|writer| writer.writer_name().to_owned()).unwrap_or_default()
+    }
+
     /// Whether the current task serves `flotilla restore`.
     pub(crate) fn is_restore() -> bool {
         WRITER.try_with(|writer| matches!(writer, Some(Self::Restore(_)))).unwrap_or(false)

@@ -16,7 +16,8 @@ use proto::request::{
     RequiredPermission, WriteLeaseOptions, item,
 };
 use proto::{
-    BatchReply, BatchRequest, Code, Error, KeyExpiry, LeaseId, RequestStamp, Right, WritePrecondition,
+    BatchReply, BatchRequest, Code, Error, FailureOutcome, Item, KeyExpiry, LeaseId, RequestStamp, Right,
+    WritePrecondition,
 };
 use std::future::ready;
 use std::time::Duration;
@@ -102,6 +103,22 @@ pub(crate) fn check_allowed_for_services(request: &Request<'_>) -> Result<(), Er
         | RequiredPermission::Lease(..) => Ok(()),
         RequiredPermission::Backup | RequiredPermission::Internal => Err(node_only_error()),
     })
+}
+
+/// Rejects the stamps with which a token could get more than it covers. That of an idempotency key reaches another token's reply. That of
+/// a renewal would pass for a grant's, and make the token the owner of another's lease.
+fn check_stamp_allowed(item: &Item<'_>) -> Result<(), Error> {
+    match item.stamp {
+        Some(stamp)
+            if stamp.client.is_named() || matches!(item.operation, proto::Operation::Lease { .. }) =>
+        {
+            Err(Error::new(
+                Code::Forbidden,
+                "this token may neither stamp a renewal nor use a reserved session",
+            ))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn signing_space_error() -> Error {
@@ -203,6 +220,7 @@ impl<'a> CallerScopedService<'a> {
                 // The node rejects a malformed batch.
                 if let Ok(batch) = proto::decode::<BatchRequest<'_>>(message) {
                     for item in &batch.items {
+                        check_stamp_allowed(item)?;
                         self.check_permission(
                             space,
                             RequiredPermission::for_operation(space, &item.operation, KeyExpiry::Forever),
@@ -258,10 +276,11 @@ impl<'a> CallerScopedService<'a> {
         {
             // The lease of an earlier attempt may have its owner, be protected by now, or have ended.
             let expect = if may_be_retry { WritePrecondition::Absent } else { WritePrecondition::Any };
-            // If this fails the caller never learns of the lease, and it expires.
+            // If this fails the lease expires, unless a retry gets it.
             let recorded = self.set_lease_owner(view.lease, &holder.token, expect, lookup).await;
             recorded.or_else(|error| match error.code {
                 Code::VersionMismatch { .. } | Code::LeaseEnded if may_be_retry => Ok(()),
+                _ if may_be_retry => Err(Error { outcome: FailureOutcome::Unknown, ..error }),
                 _ => Err(error),
             })?;
         }

@@ -299,8 +299,13 @@ fn would_delay_batch() -> Error {
 fn decode_transaction_status(answer: Answer) -> Result<(ShardTransactionStatus, Revision), Error> {
     match answer? {
         Reply::Transaction { standing, revision } => Ok((standing, revision)),
-        other => unreachable!("a step of a transaction is answered with how it stands, not {other:?}"),
+        _ => Err(stamp_reused_error()),
     }
+}
+
+/// The error for a reply of another kind of request, which a shard has cached under the caller's stamp.
+fn stamp_reused_error() -> Error {
+    Error::new(Code::IdempotencyKeyReused, "the stamp was given to another request before")
 }
 
 fn random_transaction_id() -> TransactionId {

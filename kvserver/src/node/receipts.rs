@@ -9,6 +9,7 @@
 //! condition false, or may still commit. What this module hashes is part of the format, because a retry may reach another build.
 
 use super::frontend::NodeService;
+use crate::audit::WriterIdentity;
 use crate::service::{NamedRequest, ReceiptApi, ReceiptCall, RetryKey, TransactionBatchResults, named_stamp};
 use crate::transactions::stored_reply::{Receipt, StoredReply};
 use bytes::Bytes;
@@ -18,8 +19,10 @@ use proto::request::{
     WriteLeaseOptions, item,
 };
 use proto::{
-    Code, Error, FailureOutcome, RequestStamp, Revision, WritePrecondition, encode, encode_into, shard_of,
+    ClientSessionId, Code, Error, FailureOutcome, RequestStamp, Revision, SessionStamp, WritePrecondition,
+    encode, encode_into, shard_of,
 };
+use sha2::{Digest, Sha256};
 
 impl ReceiptApi for NodeService {
     fn execute_once<'a>(
@@ -29,13 +32,13 @@ impl ReceiptApi for NodeService {
     ) -> BoxFuture<'a, Result<Reply, Error>> {
         Box::pin(async move {
             match self.locate_receipt(&request, &key).await? {
-                Some(call) if !is_one_command(&request.operation) => {
+                None => self.dispatch_request(request, None).await,
+                Some(call) if is_one_command(&request.operation) => {
+                    self.execute_under_stamp(request, call).await
+                }
+                Some(call) => {
                     let reply = self.execute_with_receipt(&request, call).await?;
                     self.complete_reply(&request, call, reply).await
-                }
-                call => {
-                    let stamp = call.map(|call| Box::new(call.stamp));
-                    self.dispatch_request(request, stamp).await
                 }
             }
         })
@@ -81,6 +84,17 @@ impl ReceiptApi for NodeService {
 }
 
 impl NodeService {
+    /// Executes a request that is one log command.
+    async fn execute_under_stamp(&self, request: Request<'_>, call: ReceiptCall) -> Result<Reply, Error> {
+        let result = self.dispatch_request(request.clone(), Some(Box::new(call.stamp))).await;
+        if !result.as_ref().is_err_and(|error| error.code == Code::SessionExpired) {
+            return result;
+        }
+        // Such a command opens a session only at its first sequence. A change of a receipt opens it at any.
+        self.coordinator.swap_receipt(call, None, None).await?;
+        self.dispatch_request(request, Some(Box::new(call.stamp))).await
+    }
+
     async fn execute_with_receipt(&self, request: &Request<'_>, call: ReceiptCall) -> Result<Reply, Error> {
         if call.stamp.is_retry
             && let Some(reply) = self.recorded_reply(request, call).await?
@@ -132,7 +146,7 @@ impl NodeService {
         let revision = self.coordinator.creation_revision(space, &numbered.key, call).await?;
         let number = numbered.number;
         let [before, after] =
-            [None, Some(revision)].map(|revision| encode(&StoredReply::Numbered { number, revision }));
+            [None, Some(revision)].map(|revision| StoredReply::Numbered { number, revision }.to_body());
         // The Rust client takes only one reply, so its replies need not agree.
         if call.stamp.session.client.is_named()
             && !self.coordinator.swap_receipt(call, Some(&before), Some(&after)).await?
@@ -151,6 +165,10 @@ impl NodeService {
         let stamp = match (&request.operation, key) {
             (Operation::Transaction(transaction), _) if !may_write(transaction) => None,
             (_, RetryKey::Named(named)) => self.derive_stamp(request, named).await?,
+            (Operation::Lease(LeaseRequest::Grant { near, .. }), RetryKey::Stamped(stamp)) => {
+                let shard = near.as_deref().map_or(stamp.shard, |near| shard_of(near, self.router.shards));
+                Some(RequestStamp::new(shard, grant_session(stamp.session), stamp.is_retry))
+            }
             (operation, RetryKey::Stamped(_)) if is_one_command(operation) => {
                 return Err(Error::new(
                     Code::BadRequest,
@@ -228,6 +246,13 @@ fn is_one_command(operation: &Operation) -> bool {
     }
 }
 
+/// The place of a stamped grant. Each token has its own, because the token that gets a grant's reply becomes the lease's owner.
+fn grant_session(stamp: SessionStamp) -> SessionStamp {
+    let digest = Sha256::digest(encode(&("grant", WriterIdentity::current_name(), stamp.client.0)));
+    let client = u128::from_le_bytes(*digest.first_chunk().expect("a sha256 digest has 32 bytes"));
+    SessionStamp { client: ClientSessionId(client), ..stamp }
+}
+
 fn has_writes(actions: &[KeyAction]) -> bool {
     actions.iter().any(|action| !matches!(action, KeyAction::Get(_)))
 }
@@ -250,7 +275,7 @@ fn unrecorded_reply(operation: &Operation, result: &Result<Reply, Error>) -> Opt
         (_, Err(error)) if StoredReply::is_refusal(error) => StoredReply::Refused(error.clone()),
         _ => return None,
     };
-    Some(encode(&stored))
+    Some(stored.to_body())
 }
 
 fn missing_receipt_error() -> Error {

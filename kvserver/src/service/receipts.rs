@@ -116,7 +116,7 @@ impl NamedRequest {
 
 /// The error for a retry whose receipt has no reply.
 pub(crate) fn reply_not_kept_error() -> Error {
-    let why = "an earlier attempt of this request was executed, but its reply was not kept: read to find out what it did";
+    let why = "an earlier attempt of this request was executed, but its reply was not kept or is another token's: read to find out what it did";
     Error::unknown(Code::SessionExpired, why)
 }
 

@@ -369,7 +369,7 @@ impl TransactionExecution {
     /// [`ConditionalWritePlan::receipt`] for a plan whose commit is answered with `reply`.
     pub(super) fn plan_receipt<'r>(&self, reply: impl FnOnce() -> StoredReply<'r>) -> Vec<u8> {
         let Some(stamp) = &self.stamp else { return Vec::new() };
-        let body = proto::encode(&reply());
+        let body = reply().to_body();
         receipt_prefix(stamp.session, (None, Some(body.as_slice())), &self.shards.router.limits)
     }
 

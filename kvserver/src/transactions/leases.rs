@@ -7,7 +7,7 @@ use super::coordinator::{
 };
 use super::plan::{ConditionalWritePlan, SpaceKey};
 use super::stored_reply::StoredReply;
-use super::{CONCLUDE_TIMEOUT, InternalShardClient};
+use super::{CONCLUDE_TIMEOUT, InternalShardClient, stamp_reused_error};
 use crate::request::RequestMetadata;
 use crate::service::{
     Answer, KeyReadResult, LeaseRequest, LeaseTtlStatus, Operation, Reply, WriteLeaseOptions,
@@ -192,7 +192,7 @@ impl InternalShardClient {
             };
             match answer {
                 Ok(Reply::Lease(view)) => return Ok(view),
-                Ok(other) => unreachable!("a lease is answered with how it stands, not {other:?}"),
+                Ok(_) => return Err(stamp_reused_error()),
                 Err(error) if error.code == Code::NotFound => return Err(unknown()),
                 Err(error) if error.code == Code::Contended => backoff.wait_or_fail(error).await?,
                 Err(error) => return Err(error),

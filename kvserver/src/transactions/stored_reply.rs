@@ -1,5 +1,10 @@
 //! A reply as the body of a receipt. It leaves out what the request or the shard knows. Variants are only added at the end.
+//!
+//! The name of the caller's token precedes the reply, and no other token gets it: a stamp is not derived from its request, so the
+//! permissions of a retry say nothing about the keys that the first attempt read.
 
+use super::stamp_reused_error;
+use crate::audit::WriterIdentity;
 use crate::machine::ReceiptChange;
 use crate::machine::bounds::SESSION_RECEIPT_BYTES_MAX;
 use crate::service::reply_not_kept_error;
@@ -55,6 +60,17 @@ impl<'a> StoredReply<'a> {
         Self::Transaction { held: result.held, found: found.collect() }
     }
 
+    /// The body of a receipt for the current task's caller.
+    pub(crate) fn to_body(&self) -> Vec<u8> {
+        proto::encode(&(WriterIdentity::current_name(), self))
+    }
+
+    /// `None` if the body was not kept, or is another caller's.
+    fn from_body(body: &'a [u8]) -> Option<Self> {
+        let (owner, reply): (String, Self) = proto::decode(body).ok()?;
+        (owner == WriterIdentity::current_name()).then_some(reply)
+    }
+
     /// Whether an error follows from the stored data, and so ends its request as a reply does.
     pub(crate) fn is_refusal(error: &Error) -> bool {
         matches!(error.code, Code::VersionMismatch { .. } | Code::NotFound | Code::LeaseEnded)
@@ -68,9 +84,11 @@ impl Receipt {
         let without_reads = |held| StoredReply::Transaction { held, found: Vec::new() };
         let is_transaction = matches!(operation, Operation::Transaction(_));
         match self {
-            Self::Body(body, revision) => {
-                restore_reply(proto::decode(&body).map_err(|_| reply_not_kept_error())?, revision, operation)
-            }
+            Self::Body(body, revision) => restore_reply(
+                StoredReply::from_body(&body).ok_or_else(reply_not_kept_error)?,
+                revision,
+                operation,
+            ),
             Self::Outcome(Ok(item::Reply::Transaction { revision, .. })) => {
                 restore_reply(without_reads(true), revision, operation)
             }
@@ -95,14 +113,13 @@ pub(super) fn receipt_prefix(
 }
 
 fn restore_reply(stored: StoredReply<'_>, revision: Revision, operation: &Operation) -> Result<Reply, Error> {
-    let other = || Error::new(Code::IdempotencyKeyReused, "the stamp was given to another request before");
     Ok(match (stored, operation) {
         (StoredReply::Transaction { held, found }, Operation::Transaction(transaction)) => {
             let count = if held { transaction.then.len() } else { transaction.otherwise.len() };
             let mut results: Vec<Option<KeyReadResult>> = vec![None; count];
             for (at, TransactionReadValue { value, version, revision }) in found {
                 let read = KeyReadResult { value: Bytes::copy_from_slice(value), version, revision };
-                *results.get_mut(at).ok_or_else(other)? = Some(read);
+                *results.get_mut(at).ok_or_else(stamp_reused_error)? = Some(read);
             }
             Reply::Transaction(TransactionResult { held, results })
         }
@@ -110,7 +127,9 @@ fn restore_reply(stored: StoredReply<'_>, revision: Revision, operation: &Operat
             let (key, length) = (proto::numbered_key(prefix, number).into(), value.len() as u64);
             Reply::Numbered(SequencedKey { key, number, revision: own.unwrap_or(revision), length })
         }
-        (StoredReply::Transaction { .. } | StoredReply::Numbered { .. }, _) => return Err(other()),
+        (StoredReply::Transaction { .. } | StoredReply::Numbered { .. }, _) => {
+            return Err(stamp_reused_error());
+        }
         (StoredReply::Extended(reply), _) => Reply::Extended(reply),
         (StoredReply::Written { version, length }, _) => {
             Reply::Item(item::Reply::Written { version, revision, length })
@@ -148,5 +167,25 @@ mod tests {
         ] {
             assert_eq!(proto::encode(&reply), bytes, "{reply:?}");
         }
+    }
+
+    /// A body names its token, and opens for no other.
+    #[tokio::test]
+    async fn only_its_token_reads_a_reply() {
+        let writer = |name: &str| Some(WriterIdentity::Service(name.into()));
+        let body =
+            WriterIdentity::run_as_writer(writer("a"), async { StoredReply::Number(7).to_body() }).await;
+        assert_eq!(body, [1, 1, b'a', 5, 7]);
+        for name in ["a", "b"] {
+            let opens = async { StoredReply::from_body(&body).is_some() };
+            assert_eq!(WriterIdentity::run_as_writer(writer(name), opens).await, name == "a");
+        }
+    }
+
+    /// A transaction under the stamp of a plain write is refused.
+    #[test]
+    fn the_outcome_of_another_write_is_an_error() {
+        let cached = Ok(item::Reply::Deleted { revision: Revision(1) });
+        assert_eq!(crate::transactions::decode_transaction_status(cached), Err(stamp_reused_error()));
     }
 }

@@ -66,9 +66,6 @@ async fn every_write_takes_an_idempotency_key() {
     let number = twice(&admin, publish, json!(1)).await["number"].as_u64().unwrap();
     admin.send_with(publish, &[("idempotency-key", "k")], json!(2)).await.expect(422);
     assert_eq!(twice(&writer, publish, json!(1)).await["number"], number + 1);
-    // The Rust client repeats a message like this.
-    admin.send(&format!("{publish}?stamp=s&retry=true"), "m").await.expect(200);
-    admin.send("POST /v1/pubsub/topics/live?stamp=s&retry=true", "m").await.expect(400);
 
     let limited = json!({"name": "app", "role": "write", "keys": ["default/app/"]});
     let (app, grant) =
@@ -77,6 +74,16 @@ async fn every_write_takes_an_idempotency_key() {
     twice(&app, &format!("DELETE /v1/leases/{}", lease["lease"]), Value::Null).await;
     assert_eq!(twice(&app, grant, Value::Null).await, lease);
     assert_ne!(twice(&admin, grant, Value::Null).await, lease);
+
+    // A stamp of the Rust client, as a proxy's log may show it, gives another token neither values nor a lease.
+    let stamp = format!("flotilla-stamp=a60100000000{}{}", "07".repeat(16), "0100000000000000".repeat(2));
+    let (txn, grant) = (format!("POST /v1/txn?{stamp}"), format!("{grant}&{stamp}"));
+    let swap =
+        |key: &str| json!({"then": [{"op": "get", "key": key}, {"op": "put", "key": key, "value": "v"}]});
+    admin.call("PUT /v1/kv/private", "secret").await;
+    twice(&admin, &txn, swap("private")).await;
+    app.send(&txn, swap("app/k")).await.expect(409);
+    assert_ne!(twice(&admin, &grant, Value::Null).await, twice(&app, &grant, Value::Null).await);
 }
 
 /// A route's parameters, body and response come from its handler's types; a service that is off has no routes in the document.

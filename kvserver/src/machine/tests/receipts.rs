@@ -138,3 +138,33 @@ fn golden_receipts() {
     let session = &rig.machine.shards[&S0].sessions[&ClientSessionId(9)];
     assert_eq!(session.encode_cached_replies(), [1, 11, 1, 1, b'r']);
 }
+
+/// A replica that has loaded a snapshot drops the same bodies and evicts the same sessions as one that never stopped.
+#[test]
+fn replicas_evict_the_same_receipts() {
+    let (mut rig, large) = (harness(), vec![7; SESSION_RECEIPT_BYTES_MAX]);
+    // A removed body leaves an empty entry in memory, and none in the snapshot.
+    let removal = ReceiptChange { stamp: stamp(9, 1, 1), expected: Some(&b"r"[..]), next: None };
+    assert_eq!(commit(&mut rig, &first_receipt(removal.stamp, b"r")), Ok(()));
+    assert_eq!(commit(&mut rig, &removal.to_step_prefix()), Ok(()));
+    assert_eq!(commit(&mut rig, &first_receipt(named(2, 1), &large)), Ok(()));
+    assert_eq!(commit(&mut rig, &first_receipt(named(1, 1), &large)), Ok(()));
+    let restored = MachineHarness::over(loaded(&copy_chunks(&mut rig.machine, 1)));
+    let [first, second] = [rig, restored].map(|mut rig| {
+        // Stands for the bodies of other shards, which the harness would count again.
+        rig.machine.receipt_bytes += RECEIPT_BYTES_MAX - 2 * large.len() as u64;
+        for (name, idle_ms) in [(3, 0), (4, SESSION_IDLE_MIN_MS + 1_000)] {
+            let mut step = first_receipt(named(name, 1), &large);
+            let empty = TransactionStep::CommitTogether { part: Default::default(), others: Vec::new() };
+            proto::encode_into(&empty, &mut step);
+            let operation = Operation::Transact { key: b"own", adds_data: false, step: &step };
+            let command = proto::encode(&Command::Write(Write { shard: S0, stamp: None, operation }));
+            rig.machine
+                .apply(ApplyContext { index: 100 + idle_ms, time_ms: rig.time_ms + idle_ms }, &command);
+        }
+        let kept = [1, 2, 3, 4].map(|name| receipt_body(&rig, named(name, 1)).map(|body| body.len()));
+        assert_eq!(kept, [None, Some(large.len()), Some(0), Some(large.len())]);
+        rig.machine.digest()
+    });
+    assert_eq!(first, second);
+}
