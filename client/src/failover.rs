@@ -2,6 +2,7 @@
 //!
 //! It resends a request that may have taken effect only if its [`RetryAndTimeoutPolicy`] allows that.
 
+use crate::config::DEADLINE_MAX;
 use crate::directory::{NodePreference, TriedNodes};
 use crate::fault::{AttemptFailure, AttemptFailureCause};
 use crate::health::ResponseWaitKind;
@@ -12,7 +13,7 @@ use futures_util::future::BoxFuture;
 use proto::request::{Operation, Reply, Request};
 use proto::{Code, FailureOutcome, GroupId, ShardId, shard_of};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// Every running node answers this path.
@@ -172,7 +173,11 @@ impl Client {
         // Whether an unanswered attempt may have taken effect.
         let mut is_unsettled = false;
         let mut next = None;
+        let stamped_at = (retry == RetryAndTimeoutPolicy::Stamped).then(wall_time);
         while is_long_poll || Instant::now() < deadline {
+            if is_unsettled && stamped_at.is_some_and(has_slept_since) {
+                break;
+            }
             let lane = next.take().unwrap_or_else(|| directory.pick_node(aim, &tried, spin));
             tried.count_attempt(&lane);
             attempts += 1;
@@ -295,11 +300,34 @@ impl Client {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "the monotonic clock stops while a host is suspended")]
+fn wall_time() -> SystemTime {
+    SystemTime::now()
+}
+
+/// Whether a call is older than any deadline allows. Its receipt may be gone, and a retry would take effect again. A clock that jumps
+/// ahead costs only that retry.
+fn has_slept_since(began: SystemTime) -> bool {
+    wall_time().duration_since(began).is_ok_and(|age| age > DEADLINE_MAX)
+}
+
 /// The shard that keeps an operation's receipt: one that it needs anyway.
 fn receipt_shard(operation: &Operation, shards: u32) -> Option<ShardId> {
     match operation {
         Operation::Transaction(transaction) => Some(transaction.receipt_shard(shards)),
         Operation::PutNext { prefix, .. } => Some(shard_of(prefix, shards)),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Only a wall clock that has run past every deadline ends the retries, and not one that was set back.
+    #[test]
+    fn a_long_sleep_is_noticed() {
+        let (now, hour) = (wall_time(), Duration::from_secs(3_600));
+        assert_eq!([now - hour, now, now + hour].map(has_slept_since), [true, false, false]);
     }
 }

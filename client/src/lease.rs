@@ -2,15 +2,19 @@
 
 use crate::failover::RetryAndTimeoutPolicy;
 use crate::fault::AttemptFailureCause;
-use crate::lane::AttemptTimeouts;
+use crate::lane::{AttemptTimeouts, NodeSendQueue};
 use crate::operation::{
     self, AnyBatchOperation, AnyOperationReply, copy_to_bytes, panic_on_unexpected_reply,
 };
+use crate::request_sessions::OpenRequest;
 use crate::space::SelectedSpaceName;
+use crate::sync::lock_ignoring_poison;
 use crate::{Client, Error};
 use bytes::Bytes;
-use proto::request::{LeaseRequest, LeaseTtlStatus, Operation, Request, item};
-use proto::{DEFAULT_SPACE, LeaseCommand, LeaseId};
+use futures_util::future::BoxFuture;
+use proto::request::{LeaseRequest, LeaseTtlStatus, Operation, Reply, Request, item};
+use proto::{DEFAULT_SPACE, FailureOutcome, LeaseCommand, LeaseId, ShardId, shard_of};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -99,13 +103,50 @@ impl Client {
 
     async fn grant_lease(&self, near: Option<Bytes>, ttl: Duration) -> Result<Lease, Error> {
         let (mut client, began) = (self.linearizable_in_space(SelectedSpaceName::default()), Instant::now());
-        let grant = LeaseRequest::Grant { ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX), near };
-        // If the grant's reply is lost, the lease simply expires.
-        let LeaseTtlStatus { lease, ttl_ms, .. } =
-            client.send_operation(Operation::Lease(grant), RetryAndTimeoutPolicy::Safe).await?;
+        let reply = client.send_grant(near, u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)).await?;
+        let LeaseTtlStatus { lease, ttl_ms, .. } = reply.try_into().map_err(Error::malformed_reply)?;
         let ttl = Duration::from_millis(ttl_ms);
         client.options.trace = None;
         Ok(Lease { client, id: lease, ttl, until: began + ttl })
+    }
+
+    /// Keeps a stamp from the first attempt that may have granted a lease. Until then each attempt chooses its shard anew, so that a
+    /// group that is down fails no grant. If no attempt is answered, the lease simply expires.
+    fn send_grant(&self, near: Option<Bytes>, ttl_ms: u64) -> BoxFuture<'_, Result<Reply, Error>> {
+        Box::pin(async move {
+            let (shared, near) = (&self.core.shared, &near);
+            let (retry, deadline) = (RetryAndTimeoutPolicy::Safe, self.options.deadline_from_now());
+            let request_id = shared.random.new_request_id();
+            let in_doubt: &Mutex<Option<OpenRequest<'_>>> = &Mutex::default();
+            let attempt = |lane: Arc<NodeSendQueue>| async move {
+                let timing = self.prepare_attempt_timing(&lane, retry, deadline).await?;
+                let earlier = lock_ignoring_poison(in_doubt).take();
+                let was_in_doubt = earlier.is_some();
+                let open = earlier.or_else(|| self.open_grant(near.as_deref()));
+                let stamp = open.as_ref().map(OpenRequest::next_stamp);
+                let grant = Operation::Lease(LeaseRequest::Grant { ttl_ms, near: near.clone() });
+                let request = Request {
+                    trace: self.options.trace(),
+                    ..Request::new(DEFAULT_SPACE, timing.deadline, request_id, grant)
+                };
+                let reply = lane.send_request(request, stamp.as_ref(), timing, || {}).await;
+                if was_in_doubt || reply.as_ref().is_err_and(|fault| fault.outcome == FailureOutcome::Unknown)
+                {
+                    *lock_ignoring_poison(in_doubt) = open;
+                }
+                reply
+            };
+            self.run_with_failover(retry, deadline, attempt).await
+        })
+    }
+
+    /// The lease will be in the shard of its stamp.
+    fn open_grant(&self, near: Option<&[u8]>) -> Option<OpenRequest<'_>> {
+        let shared = &self.core.shared;
+        shared.requests.open(&shared.random, |shards| {
+            let any = || ShardId(shared.random.tie_break_offset() as u32 % shards);
+            Some(near.map_or_else(any, |near| shard_of(near, shards)))
+        })
     }
 }
 

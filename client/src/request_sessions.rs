@@ -21,6 +21,15 @@ pub(crate) struct RequestSessions {
     shards: AtomicU32,
     /// A shard has at most as many sessions as it once had open requests.
     by_shard: Mutex<Vec<Vec<RequestSession>>>,
+    /// At most as many as there once were messages in flight.
+    idle_senders: Mutex<Vec<MessageSender>>,
+}
+
+/// Stamps pub/sub messages, one at a time, so that a topic has to remember only its last.
+#[derive(Debug)]
+pub(crate) struct MessageSender {
+    pub(crate) id: ClientSessionId,
+    pub(crate) sequence: u64,
 }
 
 #[derive(Debug)]
@@ -45,6 +54,19 @@ impl RequestSessions {
     /// Records what a node's view of the cluster says.
     pub(crate) fn set_support(&self, has_receipts: bool, shards: u32) {
         self.shards.store(if has_receipts { shards } else { 0 }, Relaxed);
+    }
+
+    /// A sender at its next sequence. `None` if the cluster keeps no receipts.
+    pub(crate) fn take_sender(&self, random: &ClientRng) -> Option<MessageSender> {
+        (self.shards.load(Relaxed) > 0).then(|| match lock_ignoring_poison(&self.idle_senders).pop() {
+            Some(MessageSender { id, sequence }) => MessageSender { id, sequence: sequence + 1 },
+            None => MessageSender { id: random.new_client_id(), sequence: 1 },
+        })
+    }
+
+    /// Takes back a sender whose message will not be sent again.
+    pub(crate) fn return_sender(&self, sender: MessageSender) {
+        lock_ignoring_poison(&self.idle_senders).push(sender);
     }
 
     /// Opens a request in the shard that `choose` picks, given their number. `None` if the cluster keeps no receipts.

@@ -12,11 +12,14 @@ use crate::{Client, Error, TopologyNode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
+use proto::FailureOutcome;
 use serde::Deserialize;
 use std::fmt::{self, Write};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -114,7 +117,7 @@ fn end_when_silent(pieces: ChunkStream, health: Arc<NodeHealth>) -> ChunkStream 
 
 impl Client {
     /// Publishes a message on a topic, such as `orders.new`. On a retained topic, calls with the same `stamp` publish only
-    /// once, and the client repeats one whose reply is lost.
+    /// once. The client repeats a message whose reply is lost, with or without a `stamp`, unless its topic is live.
     ///
     /// # Errors
     /// [`Error::Indeterminate`] if it may have been published; [`Error::Unavailable`] or [`Error::Rejected`].
@@ -124,19 +127,42 @@ impl Client {
         payload: impl AsRef<[u8]>,
         stamp: Option<&str>,
     ) -> Result<Published, Error> {
-        let stamp = stamp.map(|stamp| format!("?stamp={}", url_escape(stamp))).unwrap_or_default();
-        let path = format!("/v1/pubsub/topics/{}{stamp}", url_escape(topic));
-        let (body, deadline) = (Some(copy_to_bytes(payload)), self.options.deadline_from_now());
-        let answer = match self.send_http(&path, body.clone(), RetryAndTimeoutPolicy::Never).await {
-            // A topic that ignores stamps refuses this, as does a node of an earlier build.
-            Err(lost @ Error::Indeterminate { .. }) if !stamp.is_empty() && Instant::now() < deadline => {
-                let path = format!("{path}&retry=true");
-                let retry = self.send_http(&path, body, RetryAndTimeoutPolicy::Idempotent);
-                tokio::time::timeout_at(deadline, retry).await.ok().and_then(Result::ok).ok_or(lost)?
-            }
-            answer => answer?,
+        let (path, payload) = (format!("/v1/pubsub/topics/{}", url_escape(topic)), copy_to_bytes(payload));
+        let shared = &self.core.shared;
+        let answer = if let Some(stamp) = stamp {
+            let path = format!("{path}?stamp={}", url_escape(stamp));
+            self.publish_stamped(&path, &payload).await
+        } else if let Some(sender) = shared.requests.take_sender(&shared.random) {
+            let path = format!("{path}?stamp={}&sequence={}", sender.id, sender.sequence);
+            let answer = self.publish_stamped(&path, &payload).await;
+            shared.requests.return_sender(sender);
+            answer
+        } else {
+            self.send_http(&path, Some(payload), RetryAndTimeoutPolicy::Never).await
         };
-        serde_json::from_slice(&answer).map_err(Error::malformed_reply)
+        serde_json::from_slice(&answer?).map_err(Error::malformed_reply)
+    }
+
+    fn publish_stamped<'a>(
+        &'a self,
+        path: &'a str,
+        payload: &'a Bytes,
+    ) -> BoxFuture<'a, Result<Bytes, Error>> {
+        Box::pin(async move {
+            let (retry, deadline) = (RetryAndTimeoutPolicy::Stamped, self.options.deadline_from_now());
+            let is_in_doubt = &AtomicBool::new(false);
+            let attempt = |lane: Arc<NodeSendQueue>| async move {
+                let timing = self.prepare_attempt_timing(&lane, retry, deadline).await?;
+                // A live topic, which ignores stamps, refuses this parameter. So does a node of an earlier build.
+                let path = path.to_owned() + if is_in_doubt.load(Relaxed) { "&retry=true" } else { "" };
+                let answer =
+                    lane.call_http_route(&path, Some(payload.clone()), self.options.trace(), timing).await;
+                answer.inspect_err(|fault| {
+                    is_in_doubt.fetch_or(fault.outcome == FailureOutcome::Unknown, Relaxed);
+                })
+            };
+            self.run_with_failover(retry, deadline, attempt).await
+        })
     }
 
     /// Subscribes to a topic, or to all topics that match a pattern such as `orders.*` or `orders.>`.

@@ -37,7 +37,7 @@ pub(crate) struct EncodedHttpRequest {
 
 type Decoded = Result<Reply, Box<dyn std::error::Error>>;
 
-/// Encodes a request. Lease terms are left out: the client's methods set none. Only transactions and numbered puts have a `stamp`.
+/// Encodes a request. Lease terms are left out: the client's methods set none. Only transactions, numbered puts and grants have a `stamp`.
 pub(crate) fn encode_request(request: &Request<'_>, stamp: Option<&RequestStamp>) -> EncodedHttpRequest {
     let get = |path: String, decode| EncodedHttpRequest { path: path.into(), body: None, decode };
     let post =
@@ -50,8 +50,9 @@ pub(crate) fn encode_request(request: &Request<'_>, stamp: Option<&RequestStamp>
         }
     };
     let timeout = || Instant::from_std(request.deadline).duration_since(Instant::now()).as_millis().max(1);
-    let lease =
-        |path: String| post(format!("/v1/leases{path}&timeout={}", timeout()), Bytes::new(), decode_lease);
+    let lease = |path: String| {
+        post(with_stamp(format!("/v1/leases{path}&timeout={}", timeout()), stamp), Bytes::new(), decode_lease)
+    };
     match &request.operation {
         Operation::Batch { message, after } => {
             let path = match (request.space, &after[..]) {

@@ -6,6 +6,7 @@ mod live_limits;
 mod log_faults;
 
 mod partitioned_topics;
+mod publish_retries;
 mod pubsub_log;
 mod pubsub_migration;
 mod topic_limits;

@@ -19,7 +19,8 @@ pub(crate) use offsets::OFFSET_KEYS;
 use crate::address::TopicAddress;
 use crate::catalog::TopicCatalog;
 use crate::message::{
-    MessagePage, STAMP_WINDOW, StoredMessage, TopicLogBounds, TopicLogEntry, hold_payloads, parse_integer,
+    MessagePage, MessageStamp, STAMP_WINDOW, StoredMessage, TopicLogBounds, TopicLogEntry, hold_payloads,
+    parse_integer,
 };
 use crate::overview::TopicSummary;
 use crate::setting::TopicRetentionSetting;
@@ -216,9 +217,9 @@ impl LogStore {
         caller: &Caller,
         address: &TopicAddress,
         entry: TopicLogEntry,
-        stamp: Option<&str>,
+        stamp: Option<&MessageStamp>,
     ) -> Result<StoredMessage, Problem> {
-        if stamp.is_some_and(|stamp| stamp.len() > STAMP_BYTES_MAX) {
+        if stamp.is_some_and(|stamp| stamp.name.len() > STAMP_BYTES_MAX) {
             return Err(Problem::bad_request(format!("a stamp has at most {STAMP_BYTES_MAX} bytes")));
         }
         let topic = self.find_or_create(address).await?;
@@ -232,7 +233,7 @@ impl LogStore {
         let has_several = topic.partitions > 1;
         let index = if has_several && address.partition.is_none() {
             // A retry must reach the partition that knows its stamp.
-            let hash = stamp.map_or_else(rand::random, |stamp| stable_hash(stamp.as_bytes(), 0));
+            let hash = stamp.map_or_else(rand::random, |stamp| stable_hash(stamp.message_id().as_bytes(), 0));
             (hash % u64::from(topic.partitions)) as u32
         } else {
             address.select_partition(topic.partitions)?
@@ -242,10 +243,17 @@ impl LogStore {
             true => batch.with_log_append_time(batch.max_timestamp_ms()),
             false => batch,
         };
-        let appended = match stamp {
-            Some(stamp) => self.log.for_sender(caller).append_once(&partition, batch, stamp, STAMP_WINDOW),
-            None => self.log.append(&partition, batch),
-        };
+        let appended =
+            match stamp {
+                Some(MessageStamp { name, sequence: None }) => {
+                    self.log.for_sender(caller).append_once(&partition, batch, name, STAMP_WINDOW)
+                }
+                Some(MessageStamp { name, sequence: Some(sequence) }) => self
+                    .log
+                    .for_sender(caller)
+                    .append_from(&partition, batch, (name.as_str(), *sequence), STAMP_WINDOW),
+                None => self.log.append(&partition, batch),
+            };
         let appended = appended.await.map_err(log_problem)?;
         let (number, is_duplicate) = (appended.base_offset + 1, appended.is_duplicate);
         Ok(StoredMessage { number, partition: has_several.then_some(index), is_duplicate })

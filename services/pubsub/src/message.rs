@@ -14,6 +14,20 @@ pub(crate) const PAGE_MESSAGES_MAX: usize = 64;
 /// A page of up to this many bytes needs no reservation, so a subscriber that keeps up holds none.
 const SMALL_PAGE_BYTES_MAX: usize = 8 << 10;
 
+/// What all attempts to publish a message have in common.
+#[derive(Clone, Debug)]
+pub(crate) struct MessageStamp {
+    /// Names the message; with a `sequence`, its sender.
+    pub(crate) name: String,
+    pub(crate) sequence: Option<u64>,
+}
+
+impl MessageStamp {
+    pub(crate) fn message_id(&self) -> String {
+        self.sequence.map_or_else(|| self.name.clone(), |sequence| format!("{}/{sequence}", self.name))
+    }
+}
+
 /// A message of a persistent topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TopicLogEntry {

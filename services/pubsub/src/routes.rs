@@ -4,6 +4,7 @@ use crate::ack::acknowledge;
 use crate::address::TopicAddress;
 use crate::delivery::SubscriptionEvent;
 use crate::encoding::TextPieces;
+use crate::message::MessageStamp;
 use crate::overview::TopicsOverview;
 use crate::request::SubscribeRequest;
 use crate::session::PubSubSession;
@@ -39,6 +40,8 @@ struct PublishQuery {
     reply: Option<String>,
     /// An idempotency key: a persistent topic stores a message with the same stamp only once.
     stamp: Option<String>,
+    /// Makes `stamp` the name of a sender that publishes one message at a time, each with a higher sequence.
+    sequence: Option<u64>,
     /// Refuses the message unless its `stamp` keeps it from being published twice.
     retry: Option<bool>,
     /// If present, the topic retains the message for later subscribers.
@@ -174,8 +177,9 @@ async fn publish(
     Query(query): Query<PublishQuery>,
     payload: Bytes,
 ) -> Result<Response, Problem> {
-    if query.retry == Some(true) && (query.stamp.is_none() || !topics.is_persistent(&caller, &topic).await?) {
-        return Err(Problem::bad_request("a retry needs a stamp and a persistent topic"));
+    let (is_retry, sequence) = (query.retry == Some(true), query.sequence);
+    if query.stamp.is_none() && (is_retry || sequence.is_some()) {
+        return Err(Problem::bad_request("retry and sequence need a stamp"));
     }
     if let Some(wait) = query.wait {
         if query.reply.is_some() || query.stamp.is_some() || query.keep.is_some() {
@@ -194,7 +198,8 @@ async fn publish(
         topic,
         payload,
         reply: query.reply.unwrap_or_default(),
-        stamp: query.stamp,
+        stamp: query.stamp.map(|name| MessageStamp { name, sequence }),
+        is_retry,
         retain: stays,
     };
     Ok(Json(topics.publish(&caller, request).await?).into_response())

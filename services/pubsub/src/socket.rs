@@ -1,6 +1,7 @@
 //! `GET /v1/pubsub/socket`: a WebSocket with one JSON object per command or message.
 
 use crate::encoding::TextPieces;
+use crate::message::MessageStamp;
 use crate::request::SubscribeRequest;
 use crate::session::PubSubSession;
 use crate::topics::{PublishRequest, TopicBroker};
@@ -159,8 +160,14 @@ async fn execute_request(
         }
         (None, None, Some(topic), None, None) => {
             let (name, reply) = (topic.clone(), request.reply.unwrap_or_default());
-            let publish_request =
-                PublishRequest { topic, payload, reply, stamp: request.stamp, retain: request.keep };
+            let publish_request = PublishRequest {
+                topic,
+                payload,
+                reply,
+                stamp: request.stamp.map(|name| MessageStamp { name, sequence: None }),
+                is_retry: false,
+                retain: request.keep,
+            };
             let published = talk.topics.publish(&talk.caller, publish_request).await?;
             let mut answer = json!({"ok": name, "heard": published.heard, "number": published.number});
             if let Some(partition) = published.partition {

@@ -5,7 +5,7 @@ use crate::consumer::{GroupConsumer, GroupFetch};
 use crate::legacy_streams::LegacyStreams;
 use crate::log_store::LogStore;
 use crate::message::{
-    MessagePage, PAGE_MESSAGES_MAX, StoredMessage, TopicLogBounds, TopicLogEntry, hold_payloads,
+    MessagePage, MessageStamp, PAGE_MESSAGES_MAX, StoredMessage, TopicLogBounds, TopicLogEntry, hold_payloads,
 };
 use crate::overview::TopicSummary;
 use crate::setting::{TopicRetentionSetting, is_pattern};
@@ -170,9 +170,10 @@ impl TopicStore {
         address: &TopicAddress,
         setting: &TopicRetentionSetting,
         entry: TopicLogEntry,
-        stamp: Option<&str>,
+        stamp: Option<&MessageStamp>,
     ) -> Result<StoredMessage, Problem> {
-        return_if_stream!(address, self.streams.append(&address.topic, setting, &entry, stamp));
+        let id = stamp.map(MessageStamp::message_id);
+        return_if_stream!(address, self.streams.append(&address.topic, setting, &entry, id.as_deref()));
         self.logs.append(caller, address, entry, stamp).await
     }
 

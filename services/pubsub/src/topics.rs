@@ -1,7 +1,7 @@
 //! Publishes messages and manages topics' settings.
 
 use crate::address::TopicAddress;
-use crate::message::TopicLogEntry;
+use crate::message::{MessageStamp, TopicLogEntry};
 use crate::permission::{TopicAction, new_request_inbox, service_right};
 use crate::setting::{TopicRetentionSetting, is_pattern, validate_topic_name};
 use crate::setting_cache::TopicSettingCache;
@@ -58,7 +58,9 @@ pub(crate) struct PublishRequest {
     pub(crate) payload: Bytes,
     pub(crate) reply: String,
     /// An idempotency key: messages with the same stamp are published once.
-    pub(crate) stamp: Option<String>,
+    pub(crate) stamp: Option<MessageStamp>,
+    /// Whether an earlier attempt may have published it.
+    pub(crate) is_retry: bool,
     /// Whether the topic retains it for later subscribers, until it is replaced.
     pub(crate) retain: bool,
 }
@@ -122,22 +124,21 @@ impl TopicBroker {
         Ok(())
     }
 
-    /// Whether a topic that `caller` may publish to stores its messages, and so their stamps.
-    pub(crate) async fn is_persistent(&self, caller: &Caller, topic: &str) -> Result<bool, Problem> {
-        let address = TopicAddress::parse(topic, TopicAction::Publish, caller)?;
-        Ok(self.store.describe(&address).await?.is_some())
-    }
-
     /// Publishes a message. On a persistent topic, it is on a quorum's disks when this returns.
     pub(crate) async fn publish(
         &self,
         caller: &Caller,
         request: PublishRequest,
     ) -> Result<PublishResult, Problem> {
-        let PublishRequest { topic, payload, reply, stamp, retain: stays } = request;
+        let PublishRequest { topic, payload, reply, stamp, is_retry, retain: stays } = request;
         let action = if stays { TopicAction::Retain } else { TopicAction::Publish };
         let (address, reply) = (TopicAddress::parse(&topic, action, caller)?, validate_reply(caller, reply)?);
         let Some(persistent) = self.store.describe(&address).await? else {
+            if is_retry {
+                return Err(Problem::bad_request(
+                    "a live topic takes no retry, because it delivers a message at most once",
+                ));
+            }
             if stays {
                 self.retain(&address.topic, &payload).await?;
             }
@@ -152,8 +153,7 @@ impl TopicBroker {
             None => self.host.cluster_time().await?,
         };
         let entry = TopicLogEntry::new(payload.clone(), reply.clone(), now);
-        let stored =
-            self.store.append(caller, &address, &persistent.setting, entry, stamp.as_deref()).await?;
+        let stored = self.store.append(caller, &address, &persistent.setting, entry, stamp.as_ref()).await?;
         // Only now, so that a message that the log refuses replaces nothing.
         let retained = if stays { self.retain(&address.topic, &payload).await } else { Ok(()) };
         // The bus names no partition, and a number without one means nothing.

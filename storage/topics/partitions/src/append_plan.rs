@@ -27,7 +27,7 @@ const OPEN_TRANSACTIONS_MAX: usize = 1_000;
 /// The values of keys that have been read, `None` for absent ones.
 pub(crate) type KnownValues = HashMap<String, Option<Bytes>>;
 
-/// The keys that planning `payload` reads. Those of producers change only with the head, so they may be cached with it.
+/// The keys that planning `payload` reads. Those of producers and senders change only with the head, so they may be cached with it.
 pub(crate) fn keys_to_read(
     partition: &Partition,
     head: &PartitionHead,
@@ -47,6 +47,9 @@ pub(crate) fn keys_to_read(
     if let AppendPayload::BatchOnce { key, .. } = payload {
         wanted.extend(scopes().map(|scope| keys::idempotency(partition, scope, key)));
     }
+    if let AppendPayload::BatchFrom { scope, sender, .. } = payload {
+        wanted.push(keys::sender(partition, *scope, sender));
+    }
     wanted
 }
 
@@ -57,6 +60,8 @@ pub(crate) struct AppendPlan<'a> {
     time: ClusterTime,
     /// Whether all nodes read the scopes of tokens.
     has_token_scopes: bool,
+    /// The same for the sequences of senders.
+    has_senders: bool,
     pub(crate) head: PartitionHead,
     header: EntryHeader,
     inline: BytesMut,
@@ -93,6 +98,7 @@ impl<'a> AppendPlan<'a> {
             known,
             time,
             has_token_scopes: level >= FormatLevel::TOPIC_CLIENT_TOKENS,
+            has_senders: level >= FormatLevel::RECEIPTS,
             head,
             header,
             inline: BytesMut::new(),
@@ -110,6 +116,9 @@ impl<'a> AppendPlan<'a> {
             }
             AppendPayload::BatchOnce { batch, scope, key, window } => {
                 self.add_batch_once(batch, *scope, key, *window)
+            }
+            AppendPayload::BatchFrom { batch, scope, sender, sequence, window } => {
+                self.add_batch_from(batch, *scope, sender, *sequence, *window)
             }
             AppendPayload::Marker { transaction, epoch, commit } => {
                 self.add_marker(*transaction, *epoch, *commit)
@@ -179,6 +188,32 @@ impl<'a> AppendPlan<'a> {
         let scope = if self.has_token_scopes { scope } else { DedupScope::Shared };
         self.put(keys::idempotency(self.partition, scope, key), &appended.base_offset, Some(window));
         Ok(appended)
+    }
+
+    fn add_batch_from(
+        &mut self,
+        batch: &RecordBatch,
+        scope: DedupScope,
+        sender: &str,
+        sequence: u64,
+        window: Duration,
+    ) -> Result<Appended, Error> {
+        if !self.has_senders {
+            // The sender may have learned of a raised level just before this node.
+            return Err(Error::unavailable("a sender's sequence needs `flotilla upgrade finish`"));
+        }
+        let key = keys::sender(self.partition, scope, sender);
+        match self.get::<(u64, u64)>(&key)? {
+            Some((last, base_offset)) if last == sequence => Ok(Appended { base_offset, is_duplicate: true }),
+            Some((last, _)) if last > sequence => {
+                Err(Error::OutOfOrderSequence(format!("the sender has passed sequence {sequence}: {last}")))
+            }
+            _ => {
+                let appended = self.add_batch(batch, scope)?;
+                self.put(key, &(sequence, appended.base_offset), Some(window));
+                Ok(appended)
+            }
+        }
     }
 
     /// A producer's state as `scope` sees it, and the key for its next one.
@@ -365,5 +400,22 @@ mod tests {
         }
         assert!(stored.append(5, &sequenced(Shared, 1, 0)).unwrap());
         assert!(matches!(stored.append(5, &sequenced(scope, 0, 3)), Err(Error::FencedProducer(_))));
+    }
+
+    /// Each batch of a sender is appended once, a late one never, and all share one key.
+    #[test]
+    fn a_sender_needs_one_key() {
+        let (mut stored, window) = (StoredKeys::default(), PRODUCER_TTL);
+        let from = |scope: DedupScope, sequence: u64| {
+            let batch = RecordBatch::encode(&[Record::default()]);
+            AppendPayload::BatchFrom { batch, scope, sender: "s".into(), sequence, window }
+        };
+        assert!(stored.append(4, &from(Shared, 1)).is_err() && stored.0.is_empty());
+        for payload in [from(Token(1), 9), from(Shared, 1), from(Shared, 2), from(Shared, 7)] {
+            assert_eq!([5, 5].map(|level| stored.append(level, &payload).unwrap()), [true, false]);
+        }
+        assert!(matches!(stored.append(5, &from(Shared, 2)), Err(Error::OutOfOrderSequence(_))));
+        assert_eq!(stored.0.len(), 2);
+        assert_eq!(stored.0["data/0000000000000000/{t/0}/sender/s"], Some(Bytes::from_static(&[1, 7, 0])));
     }
 }

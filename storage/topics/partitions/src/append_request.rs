@@ -59,6 +59,14 @@ pub(crate) enum AppendPayload {
         key: String,
         window: Duration,
     },
+    /// A batch that is skipped if it was its sender's last one. A sender has one batch in flight, with a rising `sequence`.
+    BatchFrom {
+        batch: RecordBatch,
+        scope: DedupScope,
+        sender: String,
+        sequence: u64,
+        window: Duration,
+    },
     /// A batch with the caller's conditions and writes. It is committed alone.
     BatchWith(RecordBatch, Box<ExtendTransaction>),
     Marker {
@@ -72,14 +80,17 @@ impl AppendPayload {
     /// The producer's batch. A marker's is made when it is committed.
     pub(crate) fn batch(&self) -> Option<&RecordBatch> {
         match self {
-            Self::Batch(batch, _) | Self::BatchOnce { batch, .. } | Self::BatchWith(batch, _) => Some(batch),
+            Self::Batch(batch, _)
+            | Self::BatchOnce { batch, .. }
+            | Self::BatchFrom { batch, .. }
+            | Self::BatchWith(batch, _) => Some(batch),
             Self::Marker { .. } => None,
         }
     }
 
     pub(crate) fn scope(&self) -> DedupScope {
         match self {
-            Self::Batch(_, scope) | Self::BatchOnce { scope, .. } => *scope,
+            Self::Batch(_, scope) | Self::BatchOnce { scope, .. } | Self::BatchFrom { scope, .. } => *scope,
             Self::BatchWith(..) | Self::Marker { .. } => DedupScope::Shared,
         }
     }

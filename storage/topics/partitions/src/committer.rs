@@ -39,7 +39,7 @@ pub(crate) struct AppendCommitter {
     partition: Partition,
     /// The last head that this node has seen.
     head: Option<PartitionHead>,
-    /// The producers' states that go with that head.
+    /// The states of producers and senders that go with that head.
     producers: KnownValues,
     /// That head's version, if it is known and no other node has competed lately.
     uncontended_version: Option<Version>,
@@ -171,8 +171,9 @@ impl AppendCommitter {
         if self.producers.len() >= CACHED_PRODUCERS_MAX {
             self.producers.clear();
         }
-        let prefix = keys::producers(&self.partition);
-        self.producers.extend(values.filter(|(key, _)| key.starts_with(&prefix)));
+        let (producers, senders) = (keys::producers(&self.partition), keys::senders(&self.partition));
+        self.producers
+            .extend(values.filter(|(key, _)| key.starts_with(&producers) || key.starts_with(&senders)));
     }
 
     /// Commits the transaction that turns the head `base` into `planned`, and finds out what became of it if a reply is lost.

@@ -10,7 +10,8 @@
 //! | `data/<topic id>/{tag}/producer/<id>` | a producer's epoch and last sequences; expires |
 //! | `data/<topic id>/{tag}/transaction/<producer id>` | a transaction that may write to the partition; expires |
 //! | `data/<topic id>/{tag}/once/<idempotency key>` | the offset that an append got; expires |
-//! | `…/producer@<token hash>/<id>`, `…/once@<token hash>/<key>` | those of an [add-only token](crate::dedup_scope); level 5 |
+//! | `data/<topic id>/{tag}/sender/<name>` | the sequence and offset of a sender's last append; expires; level 5 |
+//! | `…/producer@<token hash>/<id>`, and likewise `once` and `sender` | those of an [add-only token](crate::dedup_scope); level 5 |
 //! | `data/<topic id>/{tag}/conflict` | the last append that lost against another node's; expires |
 //! | `purge/{topics}/<topic id>` | a deleted topic whose data is not gone yet |
 //! | `deleted/{topics}/<name>` | when a topic of this name was last deleted; expires |
@@ -126,6 +127,15 @@ pub(crate) fn transaction(partition: &Partition, producer_id: i64) -> String {
 
 pub(crate) fn idempotency(partition: &Partition, scope: DedupScope, key: &str) -> String {
     format!("{}/once{scope}/{key}", data(partition))
+}
+
+/// The prefix of the senders of all scopes.
+pub(crate) fn senders(partition: &Partition) -> String {
+    data(partition) + "/sender"
+}
+
+pub(crate) fn sender(partition: &Partition, scope: DedupScope, name: &str) -> String {
+    format!("{}{scope}/{name}", senders(partition))
 }
 
 pub(crate) fn conflict(partition: &Partition) -> String {

@@ -280,6 +280,19 @@ impl Log {
         self.appenders.enqueue(partition, AppendPayload::BatchOnce { batch, scope, key, window })
     }
 
+    /// As [`append_once`](Self::append_once), for a `sender` that raises `sequence` with each batch and sends one at a time. The
+    /// partition remembers only its last batch, however many it sends, and refuses earlier ones. Needs format level 5.
+    pub fn append_from(
+        &self,
+        partition: &Partition,
+        batch: RecordBatch,
+        (sender, sequence): (&str, u64),
+        window: Duration,
+    ) -> PendingAppend {
+        let (scope, sender) = (self.scope, sender.to_owned());
+        self.appenders.enqueue(partition, AppendPayload::BatchFrom { batch, scope, sender, sequence, window })
+    }
+
     /// As [`append`](Self::append), in one transaction with the conditions and writes that `extend` adds after it has chosen a space.
     /// It must add no read and no else branch. If a condition does not hold, the result is [`Error::ConditionFailed`].
     pub fn append_with(

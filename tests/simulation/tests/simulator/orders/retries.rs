@@ -203,3 +203,26 @@ async fn the_client_retries_whole_requests() {
         cluster.stop().await;
     }
 }
+
+/// However its attempts arrive, a grant makes one lease: in a new session, and in one that a transaction has advanced.
+#[tokio::test(start_paused = true)]
+async fn a_retried_grant_leaves_no_unused_lease() {
+    let (cluster, ttl) = (start(Duration::ZERO).await, Duration::from_secs(3_000));
+    let grant = async |client: &Client| client.lease_near("k", ttl).await.unwrap().id().0;
+    let direct = cluster.connect(1).await;
+    let mut ids = vec![grant(&direct).await, grant(&direct).await];
+    for (host, delivers, has_written) in [(2, true, false), (3, true, true), (4, false, true)] {
+        let breaker =
+            Arc::new(FirstAttemptBreaker { http: cluster.http(host), delivers, attempts: Mutex::default() });
+        let client = cluster.connect_through(host, breaker.clone()).await;
+        if has_written {
+            client.transaction().put("k", "v").commit().await.unwrap();
+        }
+        ids.push(grant(&client).await);
+        let late = breaker.attempts.lock().unwrap().pop().unwrap();
+        assert!(late.path.starts_with("/v1/leases"));
+        breaker.http.exchange(&late).await.unwrap();
+    }
+    ids.push(grant(&direct).await);
+    assert!(ids[0] < ids[1] && ids.windows(2).all(|pair| pair[1] - pair[0] == ids[1] - ids[0]), "{ids:?}");
+}
