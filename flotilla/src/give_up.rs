@@ -14,7 +14,7 @@ mod source;
 mod upload;
 
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
-use crate::automation::{PauseClient, TOKENS, list_token_names};
+use crate::automation::{PauseClient, TOKENS};
 use crate::backup::StorageArgs;
 use crate::kv::{ask_confirmation, require_terminal};
 use crate::lost_shards::repair_lost_shards;
@@ -108,7 +108,7 @@ pub(crate) async fn run(admin: &AdminConnectionArgs, args: GiveUpArgs) -> Result
     }
     let repairer =
         client.with_deadline(if advice.is_some() { BLOCKED_REPAIR_TIMEOUT } else { REQUEST_TIMEOUT })?;
-    repair(&repairer, reader, &lost, &source).await.map_err(|why| match advice {
+    repair(&repairer, (reader, &pauses), &lost, &source).await.map_err(|why| match advice {
         Some(advice) => {
             Failure::Failed(format!("the shards of {names} serve, but are not repaired: {why}\n{advice}"))
         }
@@ -270,19 +270,15 @@ async fn recreate(
 
 async fn repair(
     client: &Client,
-    admin: &AdminConnectionArgs,
+    (admin, pauses): (&AdminConnectionArgs, &PauseClient),
     lost: &LostShards,
     source: &ShardSource,
 ) -> Result<(), Failure> {
-    repair_kinds(client, admin, lost).await?;
-    blobs::restore_chunks(client, &admin.nodes, source).await?;
     if lost.contain(TOKENS.prefix) {
-        let names = list_token_names(client).await?.join(" ");
-        if !names.is_empty() {
-            tracing::warn!("these tokens are valid; revoke any that should not be: {names}");
-        }
+        automations::report_tokens(client, pauses).await?;
     }
-    Ok(())
+    repair_kinds(client, admin, lost).await?;
+    blobs::restore_chunks(client, &admin.nodes, source).await
 }
 
 /// If several groups are lost, the first repair that can read all shards must not take any of them for a survivor.

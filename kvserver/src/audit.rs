@@ -49,7 +49,7 @@ impl WriterIdentity {
         WRITER.scope(writer, work)
     }
 
-    fn writer_name(&self) -> &str {
+    pub(crate) fn writer_name(&self) -> &str {
         match self {
             Self::Caller(caller) | Self::Restore(caller) => caller.name(),
             Self::Service(name) => name,

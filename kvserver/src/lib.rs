@@ -70,7 +70,8 @@ pub use service::{BatchWithDeadline, NodeApi};
 pub use stages::traced;
 pub use startup::member_list::fetch_configured_members;
 pub use tokens::{
-    IMPORTED_SECRET_PREFIX, RecoveryKey, SEALED_SIGNING_KEY, TOKEN_KEY_PREFIX, fresh_token, is_node_token,
+    IMPORTED_SECRET_PREFIX, INACTIVE_TOKEN_PREFIX, RecoveryKey, SEALED_SIGNING_KEY, TOKEN_KEY_PREFIX,
+    fresh_token, is_node_token,
 };
 
 #[doc(hidden)]

@@ -48,7 +48,7 @@ use crate::startup::stale_disk::{self, StaleDiskWipeScheduler};
 use crate::startup::stored_map::MapPersister;
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use crate::startup::{formation, join, level};
-use crate::tokens::{TokenStore, TokenSyncTask};
+use crate::tokens::{LoadedTokens, TOKEN_COPY_SERVICE, TokenStore, TokenSyncTask};
 use crate::transactions::InternalShardClient;
 use crate::transactions::driver::RecoveryAndExpiryDriver;
 use crate::transactions::lost_leases::release_lost_leases;
@@ -82,6 +82,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use traces::Tracer;
@@ -451,7 +452,9 @@ impl Node {
             replicas: replicas.clone(),
             stored_map,
         });
+        let loaded_tokens = watch::Sender::new(LoadedTokens::default());
         let peers = PeerRpcHandler {
+            loaded_tokens: loaded_tokens.subscribe(),
             rebuilder: Arc::downgrade(&rebuilder),
             chunks,
             router: served,
@@ -468,6 +471,7 @@ impl Node {
         let frontend = Arc::new(NodeService {
             is_renewed,
             request_memory,
+            loaded_tokens,
             more_metrics: metrics,
             readiness_hook: hooks.readiness,
             removal_hook: hooks.removal,
@@ -866,6 +870,7 @@ fn controller_settings(
 
 /// Serves RPCs from other nodes. The host owns it, so it holds weak references: a stopped node must release its disk.
 struct PeerRpcHandler {
+    loaded_tokens: watch::Receiver<LoadedTokens>,
     router: Weak<GroupRequestRouter>,
     controller: Weak<ControllerHandle>,
     source: Arc<MoveSourceServer>,
@@ -908,6 +913,10 @@ impl PeerRequestHandler for PeerRpcHandler {
             && let Some(rebuilder) = self.rebuilder.upgrade()
         {
             return async move { rebuilder.serve(&body).await }.boxed();
+        }
+        if service == TOKEN_COPY_SERVICE {
+            let copy = self.loaded_tokens.borrow().to_copy();
+            return std::future::ready(Ok(Bytes::from(proto::encode(&copy)))).boxed();
         }
         if service == MEMBER_LIST_SERVICE {
             let members =

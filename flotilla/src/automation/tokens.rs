@@ -1,7 +1,7 @@
 //! Restored tokens. They wait under keys that no node reads, so that old clients cannot reach partial data or a drill.
 //!
 //! ```text
-//!   {tokens}inactive/NAME   the backup's record
+//!   {tokens}inactive/NAME   the backup's record, or after a give-up one on which the nodes disagree
 //!   {tokens}retired/NAME    the cluster's record, if the backup's cluster had rotated or revoked its secrets
 //! ```
 //! A token is *retired* when new nodes have imported the old nodes' `access.first_token_file`. Otherwise the cluster's token of a
@@ -10,13 +10,12 @@
 use access::{Role, SPACE, StoredSecret, StoredToken};
 use client::{Client, Transaction, WritePrecondition};
 use common::btree::CollectBTree;
-use kvserver::{IMPORTED_SECRET_PREFIX, TOKEN_KEY_PREFIX};
+use kvserver::{IMPORTED_SECRET_PREFIX, INACTIVE_TOKEN_PREFIX as INACTIVE, TOKEN_KEY_PREFIX};
 use service_cli::Failure;
 use service_host::{Automation, RestoreTarget};
 use service_recipes::{from_json, scan_prefix, to_json};
 use std::collections::{BTreeMap, BTreeSet};
 
-const INACTIVE: &str = "{tokens}inactive/";
 const RETIRED: &str = "{tokens}retired/";
 
 pub(crate) const TOKENS: Automation = Automation::new("tokens", SPACE, TOKEN_KEY_PREFIX);
@@ -136,10 +135,11 @@ pub(crate) async fn replace_retired_tokens(client: &Client) -> Result<(), Failur
     commit(transaction).await
 }
 
-/// The cluster's tokens, without those of its nodes.
-pub(crate) async fn list_token_names(client: &Client) -> Result<Vec<String>, Failure> {
-    let records = read_records(&client.space(SPACE), TOKEN_KEY_PREFIX).await?;
-    Ok(records.into_keys().filter(|name| !name.starts_with(access::NODE_PREFIX)).collect())
+/// The names of the valid tokens, without those of the nodes, and of the inactive ones.
+pub(crate) async fn list_token_names(client: &Client) -> Result<[Vec<String>; 2], Failure> {
+    let client = client.space(SPACE);
+    let records = [read_records(&client, TOKEN_KEY_PREFIX).await?, read_records(&client, INACTIVE).await?];
+    Ok(records.map(|it| it.into_keys().filter(|name| !name.starts_with(access::NODE_PREFIX)).collect()))
 }
 
 async fn read_records(client: &Client, prefix: &str) -> Result<TokenRecords, Failure> {

@@ -3,7 +3,7 @@
 
 use super::source::ShardSource;
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
-use crate::automation::{BACKUP_PRUNING, PauseClient, RestoredRules};
+use crate::automation::{BACKUP_PRUNING, PauseClient, RestoredRules, TOKENS, list_token_names};
 use crate::services::{all_data_kinds, all_services};
 use client::Client;
 use common::btree::CollectBTree;
@@ -28,6 +28,22 @@ pub(super) async fn pause_automations(
         review.insert(BACKUP_PRUNING.to_owned());
     }
     pauses.pause(&rules.names(), &review).await
+}
+
+/// Names the tokens of the recreated shard. Those that the nodes have stored as inactive get a pause, so that `doctor` recalls them.
+pub(super) async fn report_tokens(client: &Client, pauses: &PauseClient) -> Result<(), Failure> {
+    let [valid, inactive] = list_token_names(client).await?.map(|names| names.join(" "));
+    if !valid.is_empty() {
+        tracing::warn!("these tokens stay valid: {valid}");
+    }
+    if inactive.is_empty() {
+        return Ok(());
+    }
+    tracing::warn!(
+        "these tokens may have been revoked, and wait for `flotilla automation resume tokens`; first revoke any that must not return: {inactive}"
+    );
+    let names = [TOKENS.name.to_owned()].collect_set();
+    pauses.pause(&names, &names).await
 }
 
 /// Whether the last good backup may be the only copy of data that does not return.

@@ -96,7 +96,7 @@ impl ShardSource {
         Ok(counts)
     }
 
-    /// The rules that return in the `lost` shards. Tokens are not among them: a node writes those that it has.
+    /// The rules that return in the `lost` shards. Tokens are not among them: the nodes decide which return.
     pub(super) async fn find_rules(&self, lost: &LostShards) -> Result<RestoredRules, Failure> {
         let mut rules = RestoredRules::new();
         rules.collect_fallbacks(lost, |space| self.space_id(space).is_some());

@@ -1,18 +1,20 @@
 //! The part of `flotilla group give-up` that the node which receives its requests does.
 
 use super::frontend::NodeService;
+use crate::audit::WriterIdentity;
 use crate::machine::{KvMachine, revision_floor};
 use crate::moves::recreation::{RECREATION_SERVICE, given_up_group, serve_recreation};
 use crate::routing::routes::RoutingTable;
 use crate::service::{NodeApi, RecreationRequest, RecreationStep};
+use crate::tokens::{TOKEN_COPY_SERVICE, TOKEN_KEY_PREFIX, TokenCopies, TokenCopy};
 use bytes::Bytes;
-use futures_util::future::join_all;
-use proto::{Code, Error, GroupId, NodeId, Revision, ShardSet, SpaceId};
+use futures_util::future::{join_all, try_join_all};
+use proto::{Code, Error, FormatLevel, GroupId, NodeId, NodeState, NodeView, Revision, ShardSet, SpaceId};
 use shardctrler::ClusterChange;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// How long a group's leader has to show that a quorum follows it.
+/// How long a group's leader has to show that a quorum follows it, and a node to send its tokens.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl NodeService {
@@ -69,10 +71,20 @@ impl NodeService {
             ));
         }
         if let RecreationStep::Load { shard, entries, is_last, .. } = &mut request.step {
+            let is_in_shard = |key: &[u8]| proto::shard_of(key, shards) == *shard;
+            let has_tokens = tokens.is_some()
+                && is_in_shard(TOKEN_KEY_PREFIX.as_bytes())
+                && (*is_last || entries.iter().any(|entry| Some(entry.space) == tokens));
+            let copies = if has_tokens { self.collect_token_copies().await? } else { TokenCopies::default() };
             let loaded = self.loaded_tokens.borrow();
-            entries.retain(|entry| Some(entry.space) != tokens || !loaded.replaces(&entry.key));
+            entries.retain_mut(|entry| {
+                Some(entry.space) != tokens
+                    || (!loaded.replaces(&entry.key) && copies.admit_backup_key(&mut entry.key))
+            });
             if *is_last {
-                entries.extend(loaded.entries(tokens, signing, |key| proto::shard_of(key, shards) == *shard));
+                let caller = WriterIdentity::current_writer();
+                let records = copies.records(caller.as_ref().map_or("", WriterIdentity::writer_name));
+                entries.extend(loaded.entries(&records, tokens, signing, is_in_shard));
             }
         }
         if matches!(request.step, RecreationStep::Begin | RecreationStep::Finish) {
@@ -93,6 +105,37 @@ impl NodeService {
             finished.map_err(|error| Error::new(Code::Unavailable, error.to_string()))?;
         }
         Ok(waiting)
+    }
+
+    /// Below level 5, only this node's.
+    async fn collect_token_copies(&self) -> Result<TokenCopies, Error> {
+        let (map, own) = (self.router.routes.cluster_map()?, self.router.host.node());
+        let mut calls = Vec::new();
+        if self.router.cluster_format_level() >= FormatLevel::GUARDED_RESTORES {
+            let others = map.nodes.iter().filter(|view| view.node != own && view.state != NodeState::Dead);
+            calls.extend(others.map(|view| self.fetch_token_copy(view)));
+        }
+        let others = try_join_all(calls).await?;
+        let own = self.loaded_tokens.borrow().to_copy();
+        Ok(TokenCopies(own.into_iter().chain(others.into_iter().flatten()).collect()))
+    }
+
+    async fn fetch_token_copy(&self, view: &NodeView) -> Result<Option<TokenCopy>, Error> {
+        let call = self.router.host.call(
+            view.node,
+            &view.spec.peer,
+            TOKEN_COPY_SERVICE,
+            Bytes::new(),
+            PROBE_TIMEOUT,
+        );
+        let reply = call.await.map_err(|error| {
+            let advice = "start it, or wait until it counts as dead";
+            Error::new(
+                Code::Unavailable,
+                format!("{} may know of revoked tokens; {advice}: {error}", view.node),
+            )
+        })?;
+        proto::decode(&reply).map_err(|error| Error::new(Code::Internal, error.to_string()))
     }
 
     async fn call_successor(

@@ -1,16 +1,18 @@
 //! The tokens as this node last read them, kept on its disk for the time when their group does not answer.
 //!
-//! They also refill that group's shards if it is given up: they are newer than any backup, which may hold revoked ones.
+//! They also [refill](super::copies) that group's shards if it is given up: they are newer than any backup, which may hold revoked ones.
 //!
 //! ```text
 //! checked cell "tokens"   a `LoadedTokens`; written from level 4 on, when no earlier build can run here and let it grow old
 //! ```
 
-use super::store::{TOKENS, imported_marker_key};
+use super::copies::TokenCopy;
+use super::store::imported_marker_key;
 use crate::machine::RecreatedEntry;
 use crate::startup::disk_cell::{decode_checksummed, encode_checksummed, run_disk_task};
 use access::{SECRET_BYTES, SIGNING_KEY_NAME, StoredToken, Token};
 use bincode::{Decode, Encode};
+use common::btree::CollectBTree;
 use proto::{FormatLevel, SpaceId, Version};
 use raftstore::Disk;
 use std::sync::Arc;
@@ -64,15 +66,19 @@ impl LoadedTokens {
         self.imported_marker = Some(imported_marker_key(first).into());
     }
 
-    /// Whether [`entries`](Self::entries) decides about this key of the tokens' space, whatever a backup says.
-    pub(crate) fn replaces(&self, key: &[u8]) -> bool {
-        (self.records.is_some() && key.starts_with(TOKENS.as_bytes()))
-            || self.imported_marker.as_deref() == Some(key)
+    pub(crate) fn to_copy(&self) -> Option<TokenCopy> {
+        Some(self.records.as_ref()?.iter().cloned().collect_map())
     }
 
-    /// The keys that `is_lost` selects, in those of the two spaces that exist.
+    /// Whether [`entries`](Self::entries) has this key of the tokens' space, whatever a backup says.
+    pub(crate) fn replaces(&self, key: &[u8]) -> bool {
+        self.imported_marker.as_deref() == Some(key)
+    }
+
+    /// The `records` and this node's other keys, as far as `is_lost` selects them, in those of the two spaces that exist.
     pub(crate) fn entries(
         &self,
+        records: &[(String, &[u8])],
         tokens: Option<SpaceId>,
         signing: Option<SpaceId>,
         is_lost: impl Fn(&[u8]) -> bool,
@@ -86,11 +92,7 @@ impl LoadedTokens {
                 None,
             ))
         };
-        let records = self
-            .records
-            .iter()
-            .flatten()
-            .map(|(name, json)| entry(tokens, format!("{TOKENS}{name}").as_bytes(), json));
+        let records = records.iter().map(|(key, json)| entry(tokens, key.as_bytes(), json));
         let marker = self.imported_marker.iter().map(|key| entry(tokens, key, b""));
         let secret = self.signing_secret.iter().map(|secret| entry(signing, SIGNING_KEY_NAME, secret));
         records.chain(marker).chain(secret).flatten().collect()
@@ -127,7 +129,7 @@ mod tests {
     use super::*;
     use raftstore::SimulatedDisk;
 
-    /// The cell's layout is stable, and a damaged cell yields no token.
+    /// The layouts of the cell and of a peer's reply are stable, and a damaged cell yields no token.
     #[tokio::test]
     async fn golden_cell() {
         let records = Some(vec![("a".into(), b"{}".into())]);
@@ -136,6 +138,7 @@ mod tests {
             signing_secret: Some([7; SECRET_BYTES]),
             imported_marker: Some(b"m".into()),
         };
+        assert_eq!(proto::encode(&loaded.to_copy()), b"\x01\x01\x01\x01a\x02{}");
         let (cell, disk) = (encode_checksummed(&loaded), Arc::new(SimulatedDisk::new()) as Arc<dyn Disk>);
         assert_eq!(
             cell[4..],

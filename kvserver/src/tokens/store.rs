@@ -18,6 +18,9 @@ use tokio::time::Instant;
 /// The key prefix of token records. All are in one shard, so that nodes watch only that shard.
 pub const TOKENS: &str = "{tokens}/";
 
+/// The key prefix of tokens that a restore or a give-up has brought back, and that are not valid yet.
+pub const INACTIVE_TOKEN_PREFIX: &str = "{tokens}inactive/";
+
 /// The key prefix that marks imported first tokens, and issued ones that could pass for one, so that none is imported again
 /// after it is revoked.
 pub const IMPORTED_PREFIX: &str = "founded/";
@@ -186,10 +189,19 @@ impl TokenStore {
         }
     }
 
-    /// Deletes a token.
+    /// Deletes a token, valid or inactive. In the other order, one that is being resumed could escape.
     pub(crate) async fn revoke_token(&self, name: &str, deadline: Instant) -> Result<(), Error> {
-        let delete = Operation::Delete { key: prefixed_key(TOKENS, name), expect: WritePrecondition::Any };
-        self.execute_operation(delete, deadline).await.map(drop)
+        let mut is_found = false;
+        for prefix in [INACTIVE_TOKEN_PREFIX, TOKENS] {
+            let delete =
+                Operation::Delete { key: prefixed_key(prefix, name), expect: WritePrecondition::Any };
+            match self.execute_operation(delete, deadline).await {
+                Ok(_) => is_found = true,
+                Err(error) if error.code == Code::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if is_found { Ok(()) } else { Err(Error::new(Code::NotFound, NO_SUCH_TOKEN)) }
     }
 
     /// Stores this node's token, replacing that of its previous run.

@@ -80,7 +80,7 @@ impl FormatLevel {
     /// The controller's record of whether another cluster contests this one's founding.
     pub const FOUNDING_VERDICTS: Self = Self(5);
 
-    /// Paused automations, and batches of a restore, which pass the rules of spaces.
+    /// Paused automations, the comparison of the nodes' tokens in a give-up, and batches of a restore, which pass the rules of spaces.
     pub const GUARDED_RESTORES: Self = Self(5);
 
     /// Snapshot transfers that resume after a lost connection.
