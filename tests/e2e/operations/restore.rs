@@ -343,7 +343,9 @@ async fn a_killed_restore_lifts_no_rule_and_runs_no_schedule() {
     sleep(Duration::from_secs(3)).await;
     assert!(said(&cli, 0, &format!("restore {backup}")).await.contains("schedules: clean-up"));
     until("the doctor names the pause", async || {
-        cli.run("doctor").await.text().contains("automation resume schedules")
+        Vec::from_iter(cli.run("doctor").await.text().split_whitespace())
+            .join(" ")
+            .contains("automation resume schedules")
     })
     .await;
     assert!(!was_called.load(Ordering::Relaxed));
