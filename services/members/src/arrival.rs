@@ -1,7 +1,7 @@
 //! Estimates the arrival time of datagrams that may have waited in the socket while this process was paused.
 //!
 //! A datagram carries no time of arrival. For a moment after a pause, each one therefore counts as having arrived when the pause
-//! began.
+//! began. That bound decides whether a heartbeat is still valid, and must never shorten a member's TTL.
 
 use std::time::Duration;
 use tokio::time::Instant;

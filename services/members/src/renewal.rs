@@ -6,7 +6,7 @@
 use crate::arrival::DatagramArrivalTime;
 use crate::heartbeats::DueKeyRenewal;
 use crate::{HeartbeatMemberRecord, MEMBERS_PREFIX, MembershipServiceState};
-use client::{Client, Error, WritePrecondition};
+use client::{Client, Error, Transaction, WritePrecondition};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, stream};
 use service_host::{Failure, Host, sleep_aligned};
@@ -143,44 +143,30 @@ async fn renew_member(
         ttl: Duration::from_millis(heard.ttl_ms),
         arrival: *arrival,
     };
-    Ok((!extend_member_key(&client, &write).await?).then_some(write))
+    let extension = put_member_key(&client, &write).when(member_key(id), WritePrecondition::Present);
+    Ok((!extension.commit().await?.held).then_some(write))
 }
 
-/// False if the key does not exist.
-async fn extend_member_key(
-    client: &Client,
-    MemberKeyWriteParams { id, value, ttl, .. }: &MemberKeyWriteParams,
-) -> Result<bool, Error> {
-    let key = member_key(id);
-    let extension =
-        client.transaction().when(&key, WritePrecondition::Present).put_for(&key, value, *ttl + WRITE_GRACE);
-    Ok(extension.commit().await?.held)
+/// Every write grants the whole TTL: a heartbeat that may have waited through a pause may also have just arrived.
+fn put_member_key(client: &Client, write: &MemberKeyWriteParams) -> Transaction {
+    client.transaction().put_for(member_key(&write.id), &write.value, write.ttl + WRITE_GRACE)
 }
 
-/// Creates a sender's key for the time that its heartbeat has left.
+/// Creates a sender's key, unless its heartbeat may have expired.
 async fn create_member_key(
     ear: &MembershipServiceState,
     host: &Host,
     write: &MemberKeyWriteParams,
 ) -> Result<(), Error> {
-    let (client, key) = (host.space(), format!("{MEMBERS_PREFIX}{}", write.id));
+    let client = host.space();
     let time_left = || ear.arrivals.lock().time_left(write.arrival, write.ttl, || host.pause_count());
-    while let Some(left) = time_left() {
-        // A TTL would start when the write is applied, however late. A lease has started by the second check.
-        let lease = client.lease_near(&key, left + WRITE_GRACE).await?;
-        // This makes the host count a pause that no local clock has shown.
-        host.fresh_time().await?;
-        if time_left().is_none() {
-            break;
-        }
-        let creation = client.transaction().when(&key, WritePrecondition::Absent).put_leased(
-            &key,
-            &write.value,
-            lease.id(),
-        );
-        if creation.commit().await?.held || extend_member_key(&client, write).await? {
-            break;
-        }
+    let Some(left) = time_left() else { return Ok(()) };
+    // The write may be applied arbitrarily late. This lease is its deadline, and has started by the second check.
+    let deadline = client.lease_near(member_key(&write.id), left + WRITE_GRACE).await?;
+    // This makes the host count a pause that no local clock has shown.
+    host.fresh_time().await?;
+    if time_left().is_some() {
+        put_member_key(&client, write).while_alive(deadline.id()).commit().await?;
     }
     Ok(())
 }

@@ -16,6 +16,8 @@ mod cluster;
 #[cfg(test)]
 mod in_process_tests;
 mod machine;
+#[cfg(test)]
+mod members_tests;
 mod network;
 mod node;
 mod site;
