@@ -16,12 +16,14 @@
 
 mod budget;
 mod inodes;
+mod loan;
 mod plan;
 #[cfg(test)]
 mod tests;
 
 pub use budget::DiskWritePermit;
 pub use inodes::InodeMeasurement;
+pub(crate) use loan::SnapshotSpaceGuard;
 
 use crate::capacity::admission::{ScarceResourceKind, WriteAdmissionGate};
 use crate::config::StorageConfig;
@@ -31,7 +33,10 @@ use crate::locks::lock_mutex;
 use crate::runtime::timer_grid::sleep_aligned;
 use budget::DiskWriteBudget;
 use common::units::format_bytes;
-use plan::{DiskSpacePlan, SnapshotSpaceNeeds, free_bytes_min, reserve_bytes, snapshot_disk_bytes};
+use plan::{
+    DiskSpacePlan, SnapshotSpaceNeeds, free_bytes_min, low_watermark_bytes, reserve_bytes,
+    snapshot_disk_bytes,
+};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -121,12 +126,6 @@ struct DiskReserveState {
 pub(crate) struct ReserveDrawGuard {
     reserve: Arc<DiskReserve>,
     bytes: u64,
-}
-
-/// Disk space reserved for a snapshot that is being written; released on drop.
-pub(crate) struct SnapshotSpaceGuard {
-    reserve: Arc<DiskReserve>,
-    number: u64,
 }
 
 impl DiskReserve {
@@ -265,7 +264,7 @@ impl DiskReserve {
         let space = self.quota_adjusted_space(space, keeping, now);
         let plan = DiskSpacePlan::new(&self.config, space, needs);
         let must_shrink = std::mem::take(&mut keeping.is_write_blocked) && space.ballast > plan.ballast_bytes;
-        let (space, plan) = if must_shrink || plan.needs_ballast_resize(space, needs.lent_bytes) {
+        let (space, plan) = if must_shrink || plan.needs_ballast_resize(space) {
             self.resize_ballast(plan, needs, keeping, now)?
         } else {
             (space, plan)
@@ -459,7 +458,7 @@ impl DiskReserve {
         if room.space.free >= PLENTY_BYTES {
             return;
         }
-        let free_min = self.log_headroom_bytes(room.space);
+        let free_min = low_watermark_bytes(reserve_bytes(&self.config, room.space));
         let suffices = |space: DiskSpace| space.ballast == 0 || space.free >= free_min.saturating_add(bytes);
         if !matches!(self.disk.space(), Ok(Some(space)) if suffices(space)) {
             self.measure_and_adjust();
@@ -524,38 +523,6 @@ impl DiskReserve {
                 room.space.room() >= snapshot_disk_bytes(data_bytes) + self.log_headroom_bytes(room.space)
             })
     }
-
-    /// Shrinks the ballast to make space for a snapshot of `data_bytes`. Blocks.
-    ///
-    /// # Errors
-    /// [`StorageError::NoRoom`] if there is not as much.
-    pub(crate) fn reserve_for_snapshot(
-        self: &Arc<Self>,
-        data_bytes: u64,
-    ) -> Result<SnapshotSpaceGuard, StorageError> {
-        self.measure_and_adjust();
-        if let Some(short) = self.inodes().filter(|it| !it.fits_snapshot(&self.config, data_bytes)) {
-            return Err(StorageError::NoRoom(short.describe()));
-        }
-        let bytes = snapshot_disk_bytes(data_bytes);
-        let number = {
-            let mut keeping = lock_mutex(&self.state);
-            if let Some(DiskSpaceMeasurement { space, .. }) = *self.watch_headroom.borrow() {
-                let taken = keeping.lent.values().sum::<u64>().saturating_add(self.log_headroom_bytes(space));
-                if space.room() < bytes.saturating_add(taken) {
-                    let why = format!("it takes {}, {}", format_bytes(bytes), format_space_left(space));
-                    return Err(StorageError::NoRoom(why));
-                }
-            }
-            keeping.next_loan += 1;
-            let number = keeping.next_loan;
-            keeping.lent.insert(number, bytes);
-            number
-        };
-        let loan = SnapshotSpaceGuard { reserve: Arc::clone(self), number };
-        self.measure_and_adjust();
-        Ok(loan)
-    }
 }
 
 impl Drop for ReserveDrawGuard {
@@ -564,33 +531,9 @@ impl Drop for ReserveDrawGuard {
     }
 }
 
-impl SnapshotSpaceGuard {
-    /// Ensures that `bytes` can be written without using the space that the log needs, and counts them against this. Blocks.
-    pub(crate) fn ensure_space(&self, bytes: u64) -> Result<(), StorageError> {
-        self.reserve.ensure_free(bytes)?;
-        if let Some(lent) = lock_mutex(&self.reserve.state).lent.get_mut(&self.number) {
-            *lent = lent.saturating_sub(bytes);
-        }
-        Ok(())
-    }
-}
-
-impl Drop for SnapshotSpaceGuard {
-    fn drop(&mut self) {
-        lock_mutex(&self.reserve.state).lent.remove(&self.number);
-        self.reserve.due.notify_one();
-    }
-}
-
 impl fmt::Debug for DiskReserve {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Reserve").field(&*self.watch_headroom.borrow()).finish()
-    }
-}
-
-impl fmt::Debug for SnapshotSpaceGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Loan").field(&self.number).finish()
     }
 }
 

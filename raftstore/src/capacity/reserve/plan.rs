@@ -5,7 +5,7 @@
 //!  needed   = the next snapshot, or what is left to be written of those under way · the reserve
 //!  spare    = room - needed: for new data, which is written twice, into the log and into the next snapshot
 //!
-//!  free     ≥ half of the reserve: for the log · what is left of the snapshots under way
+//!  free     ≥ half of the reserve: for the log
 //!  ballast  = whatever else of `needed` there is
 //! ```
 
@@ -26,7 +26,12 @@ const WARNING_SHARE: u64 = 10;
 
 /// The disk space that a snapshot of `data_bytes` takes.
 pub(super) fn snapshot_disk_bytes(data_bytes: u64) -> u64 {
-    data_bytes.saturating_add(data_bytes / TABLE_SHARE).saturating_add(TABLE_BYTES)
+    with_table_overhead(data_bytes).saturating_add(TABLE_BYTES)
+}
+
+/// The disk space that `bytes` add to a snapshot.
+pub(super) fn with_table_overhead(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / TABLE_SHARE)
 }
 
 /// The space that snapshots need.
@@ -55,21 +60,22 @@ pub(super) struct DiskSpacePlan {
 impl DiskSpacePlan {
     pub(super) fn new(config: &StorageConfig, space: DiskSpace, needs: SnapshotSpaceNeeds) -> Self {
         let reserve_bytes = reserve_bytes(config, space);
-        let (copy, lent) = match needs.lent_bytes {
-            // Snapshots in progress are written first, and free space when they are done.
-            Some(lent) => (0, lent),
-            None => (snapshot_disk_bytes(needs.data_bytes), 0),
+        let next_bytes = snapshot_disk_bytes(needs.data_bytes);
+        let snapshot_bytes = match needs.lent_bytes {
+            // Snapshots in progress are written first, and free space when they are done. A small one must not give away what the
+            // ballast already holds for the largest group.
+            Some(lent) => lent.max(next_bytes.min(space.ballast.saturating_sub(reserve_bytes / 2))),
+            None => next_bytes,
         };
-        let needed_bytes = reserve_bytes.saturating_add(copy).saturating_add(lent);
+        let needed_bytes = reserve_bytes.saturating_add(snapshot_bytes);
         let spare_bytes = space.room().saturating_sub(needed_bytes);
-        let free_bytes = free_bytes_min(reserve_bytes).saturating_add(lent);
-        let ballast_bytes = space.room().saturating_sub(free_bytes);
+        let ballast_bytes = space.room().min(needed_bytes).saturating_sub(free_bytes_min(reserve_bytes));
         let warning_bytes = config.low_room_bytes.min(space.total / WARNING_SHARE);
         Self {
             reserve_bytes,
             needed_bytes,
             spare_bytes,
-            ballast_bytes: ballast_bytes.min(reserve_bytes / 2 + copy),
+            ballast_bytes,
             is_low: spare_bytes < warning_bytes.max(needed_bytes / 4),
         }
     }
@@ -88,9 +94,8 @@ impl DiskSpacePlan {
     }
 
     /// Whether the ballast must be resized: the log lacks space, or the size is far from its target.
-    pub(super) fn needs_ballast_resize(&self, space: DiskSpace, lent_bytes: Option<u64>) -> bool {
-        let lacks =
-            space.free < (free_bytes_min(self.reserve_bytes) / 2).saturating_add(lent_bytes.unwrap_or(0));
+    pub(super) fn needs_ballast_resize(&self, space: DiskSpace) -> bool {
+        let lacks = space.free < low_watermark_bytes(self.reserve_bytes);
         let differs = space.ballast.abs_diff(self.ballast_bytes) > self.ballast_bytes / 8;
         differs || lacks && space.ballast > self.ballast_bytes
     }
@@ -104,6 +109,12 @@ pub(super) fn reserve_bytes(config: &StorageConfig, space: DiskSpace) -> u64 {
 /// The space kept free for the log, which may need it before the next measurement.
 pub(super) fn free_bytes_min(reserve_bytes: u64) -> u64 {
     reserve_bytes / 2
+}
+
+/// The free space below which the ballast shrinks. It is close to [`free_bytes_min`], because replicas that share a disk all check
+/// it and then write the same entry at once.
+pub(super) fn low_watermark_bytes(reserve_bytes: u64) -> u64 {
+    free_bytes_min(reserve_bytes) / 8 * 7
 }
 
 #[cfg(test)]
@@ -144,7 +155,7 @@ mod tests {
         // Another program has filled it to the last byte.
         let full = plan(0, 366, 320, None);
         assert_eq!((full.spare_bytes, full.ballast_bytes), (0, 334 * MIB));
-        assert!(full.needs_ballast_resize(DiskSpace { ballast: 366 * MIB, ..DiskSpace::default() }, None));
+        assert!(full.needs_ballast_resize(DiskSpace { ballast: 366 * MIB, ..DiskSpace::default() }));
         assert_eq!(plan(0, 10, 320, None).ballast_bytes, 0);
     }
 
@@ -159,13 +170,13 @@ mod tests {
         assert_eq!([drawn(0, 366), drawn(32, 334), drawn(0, 398)], [0, 0, 0]);
     }
 
-    /// A snapshot is written where the ballast was that was kept for it.
+    /// The ballast holds what a snapshot has yet to write.
     #[test]
     fn a_snapshot_takes_the_ballasts_place() {
         let begins = plan(32, 366, 320, Some(334));
-        assert_eq!((begins.ballast_bytes, begins.spare_bytes), (32 * MIB, 0));
-        let half_way = plan(32 + 167, 32, 320, Some(167));
-        assert_eq!((half_way.ballast_bytes, half_way.spare_bytes), (32 * MIB, 0));
+        assert_eq!((begins.ballast_bytes, begins.spare_bytes), (366 * MIB, 0));
+        let half_way = plan(32, 32 + 167, 320, Some(167));
+        assert_eq!((half_way.ballast_bytes, half_way.spare_bytes), ((32 + 167) * MIB, 0));
     }
 
     /// A small disk reserves only as much as it needs to keep running.
