@@ -6,7 +6,7 @@ use crate::support::kafka::{
 };
 use crate::support::{NodeExt, RunExt, SecuredCluster, ShapeExt, one_node, until, until_some};
 use bytes::Buf;
-use client::log::Record;
+use client::log::{Record, SPACE as OFFSETS_SPACE, offset_key};
 use serde_json::json;
 use tokio::net::TcpStream;
 
@@ -59,21 +59,21 @@ async fn topics_hold_against_limited_tokens() {
     saved_files_give_the_same_records(&broker.node).await;
 }
 
-/// A token at its quota keeps its groups and hinders no other. Deleting a group gives the quota back.
+/// A token at its quota keeps its groups and hinders no other. Deleting offsets in any way gives the quota back.
 async fn offsets_are_capped_for_each_token(broker: &Broker) {
     let (node, (greedy, mut kafka)) = (&broker.node, broker.user("greedy", "read").await);
     node.api(1).call("POST /v1/topics", r#"{"name":"wide","partitions":100}"#).await;
-    let mut commit_with_metadata = async |group: &str, bytes: usize| {
+    let commit_with_metadata = async |kafka: &mut RawClient, group: &str| {
         let fields = EncodedFields::default().string(group).i32(-1).string("").i64(-1).topic("wide", 1);
-        let mut response = kafka.call(8, 2, fields.i32(0).i64(0).string(&"\0".repeat(bytes))).await;
+        let mut response = kafka.call(8, 2, fields.i32(0).i64(0).string(&"\0".repeat(3_870))).await;
         skip_to_partition_error(&mut response);
         response.get_i16()
     };
     // Each NUL takes six bytes in each partition. This leaves room for one group without metadata.
     for group in 0..7 {
-        assert_eq!(commit_with_metadata(&format!("k{group}"), 3_870).await, 0);
+        assert_eq!(commit_with_metadata(&mut kafka, &format!("k{group}")).await, 0);
     }
-    assert_eq!(commit_with_metadata("k7", 3_870).await, INVALID_COMMIT_OFFSET_SIZE);
+    assert_eq!(commit_with_metadata(&mut kafka, "k7").await, INVALID_COMMIT_OFFSET_SIZE);
     let commit = async |token: &str, group: &str| {
         node.api_as(1, token).send(&format!("PUT /v1/topics/wide/groups/{group}"), r#"{"next":"0:0"}"#).await
     };
@@ -89,12 +89,25 @@ async fn offsets_are_capped_for_each_token(broker: &Broker) {
     assert_eq!(commit(&greedy, "b").await.status, 204);
     assert!(kafka.call(42, 0, EncodedFields::default().i32(1).string("k0")).await.ends_with(&[0, 0]));
     assert_eq!(commit(&greedy, "d").await.status, 204, "Kafka's deletion frees the quota at once");
+    assert_eq!(commit_with_metadata(&mut kafka, "k7").await, INVALID_COMMIT_OFFSET_SIZE);
+    let deletion = kafka.call(47, 0, EncodedFields::default().string("k1").topic("wide", 1).i32(0)).await;
+    assert!(deletion.starts_with(&[0, 0]) && deletion.ends_with(&[0, 0]));
+    assert_eq!(commit_with_metadata(&mut kafka, "k7").await, 0, "OffsetDelete frees the quota at once");
 
     let client = node.client_as(&node.admin).await;
     let topic = client.describe_topic("plain").await.expect("a topic");
     client.transact(async |t| t.commit_offset(&topic, "program", 0, 0).await).await.expect("a commit");
     until("a program's group is listed", async || {
         node.admin_json(1, "GET /v1/topics/plain", "").await["details"]["groups"][0]["group"] == "program"
+    })
+    .await;
+
+    // The index starts its watch before it adds a program's group, so it cannot miss this deletion.
+    assert_eq!(commit_with_metadata(&mut kafka, "k8").await, INVALID_COMMIT_OFFSET_SIZE);
+    client.space(OFFSETS_SPACE).delete(offset_key("k2", "wide", 0)).await.expect("a deletion");
+    let kafka = tokio::sync::Mutex::new(kafka);
+    until("the watch frees the quota", async || {
+        commit_with_metadata(&mut *kafka.lock().await, "k8").await == 0
     })
     .await;
 }

@@ -1,11 +1,11 @@
 //! DescribeGroups, ListGroups and DeleteGroups. A group that has offsets but no record, as a Rust program's does, is empty.
 
 use super::access::{authorize_deletion, authorize_group, authorize_offsets, with_authorized_group};
-use super::offsets::{OffsetStore, StoredOffset};
+use super::offsets::{OffsetStore, StoredOffset, delete_offsets};
 use super::protocols::GroupMachine;
 use super::quota::delete_with_charge;
 use super::record::{GroupState, GroupSummary, MemberRecord};
-use super::store::{GroupStore, routing_key, store_failure};
+use super::store::{GroupStore, routing_key};
 use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
@@ -203,15 +203,8 @@ async fn delete_group(context: &RequestContext, group_id: &str) -> Result<(), Er
     if deletions.is_empty() && !fence.is_stored() {
         return Err(ErrorCode::GroupIdNotFound);
     }
-    let host = &context.broker.host;
-    let is_deleted = OffsetStore::of(host).write(&fence, &deletions).await.map_err(store_failure)?
+    let is_deleted = delete_offsets(&context.broker, &fence, group_id, &deletions).await?
         && delete_with_charge(&context.broker, &fence, group_id).await?;
-    if !is_deleted {
-        // A client has used the group meanwhile; this code makes the caller try again.
-        return Err(ErrorCode::CoordinatorLoadInProgress);
-    }
-    for topic in topics {
-        context.broker.log.groups().release_if_empty(&topic, group_id).await;
-    }
-    Ok(())
+    // A client has used the group meanwhile; this code makes the caller try again.
+    if is_deleted { Ok(()) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
 }

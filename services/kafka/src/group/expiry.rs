@@ -2,7 +2,7 @@
 //! retention time. An empty group goes with its last offset. The service `topics` sees to groups that no Kafka client has used.
 
 use super::coordinator::with_group;
-use super::offsets::{OffsetStore, StoredOffset};
+use super::offsets::{OffsetStore, StoredOffset, delete_offsets};
 use super::quota::{charge_failure, charged_groups, delete_with_charge};
 use super::record::{GroupRecord, GroupState};
 use super::settings::{GroupSettings, OFFSETS_RETENTION};
@@ -93,7 +93,7 @@ async fn expire_empty_group(
         }
     }
     let fence = GroupFence::of(group, Some(record));
-    if !store.write(&fence, &expired).await.map_err(store_failure)? {
+    if !delete_offsets(broker, &fence, group, &expired).await? {
         return Ok(());
     }
     if expired.len() == offsets.len() && delete_with_charge(broker, &fence, group).await? {

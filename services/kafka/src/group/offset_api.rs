@@ -6,7 +6,7 @@ use super::access::{
 };
 use super::loaded::LoadedGroup;
 use super::machine::ClaimedMemberIdentity;
-use super::offsets::{OffsetChange, OffsetStore};
+use super::offsets::{OffsetChange, OffsetStore, delete_offsets};
 use super::quota::charge_offsets;
 use super::record::GroupState;
 use super::store::{space_client, store_failure};
@@ -367,13 +367,8 @@ async fn delete(
     }
     authorize_offsets(context, group_id, &changed_topics).await?;
     let deletions: Vec<_> = keys.into_iter().map(OffsetChange::Delete).collect();
-    if !store.write(&fence, &deletions).await.map_err(store_failure)? {
-        return Err(ErrorCode::CoordinatorLoadInProgress);
-    }
-    for topic in changed_topics {
-        context.broker.log.groups().release_if_empty(&topic, group_id).await;
-    }
-    Ok(topics)
+    let is_deleted = delete_offsets(&context.broker, &fence, group_id, &deletions).await?;
+    if is_deleted { Ok(topics) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
 }
 
 /// The topics whose offsets the group's members are using.

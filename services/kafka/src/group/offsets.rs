@@ -2,6 +2,7 @@
 //! may have offsets without a record.
 
 use super::store::{GroupFence, space_client, store_failure};
+use crate::broker::Broker;
 use crate::error_code::ErrorCode;
 use crate::response_memory::ResponseMemory;
 use client::log::{CommittedOffset, OFFSETS_PREFIX, OffsetKey, SPACE, group_offsets_prefix, offset_key};
@@ -56,7 +57,11 @@ impl OffsetChange {
     }
 
     fn committed_topic(&self) -> Option<String> {
-        let Self::Put(key, _) = self else { return None };
+        if matches!(self, Self::Put(..)) { self.topic() } else { None }
+    }
+
+    fn topic(&self) -> Option<String> {
+        let (Self::Put(key, _) | Self::Delete(key) | Self::DeleteIfUnchanged(key, _)) = self;
         Some(OffsetKey::parse(key.as_bytes())?.topic)
     }
 
@@ -137,13 +142,8 @@ impl OffsetStore {
         Ok(group_ids)
     }
 
-    /// Applies changes to distinct keys while `fence` holds. They are atomic if they fit one transaction. Returns false if a
-    /// condition failed, in which case earlier transactions have taken effect.
-    pub(super) async fn write(&self, fence: &GroupFence, changes: &[OffsetChange]) -> Result<bool, Error> {
-        self.write_charged(fence, &BTreeMap::new(), changes).await
-    }
-
-    /// As [`write`](Self::write), and only while the `charges` of the offsets' topics are unchanged.
+    /// Applies changes to distinct keys while `fence` holds and the `charges` of the committed topics are unchanged. They are atomic
+    /// if they fit one transaction. Returns false if a condition failed, in which case earlier transactions have taken effect.
     pub(super) async fn write_charged(
         &self,
         fence: &GroupFence,
@@ -168,6 +168,24 @@ impl OffsetStore {
         }
         Ok(true)
     }
+}
+
+/// Applies `deletions` as [`OffsetStore::write_charged`] does, then releases the group's charge in each topic that they leave empty.
+pub(super) async fn delete_offsets(
+    broker: &Broker,
+    fence: &GroupFence,
+    group_id: &str,
+    deletions: &[OffsetChange],
+) -> Result<bool, ErrorCode> {
+    let store = OffsetStore::of(&broker.host);
+    if !store.write_charged(fence, &BTreeMap::new(), deletions).await.map_err(store_failure)? {
+        return Ok(false);
+    }
+    let topics = deletions.iter().filter_map(OffsetChange::topic).collect_set();
+    for topic in topics {
+        broker.log.groups().release_if_empty(&topic, group_id).await;
+    }
+    Ok(true)
 }
 
 fn batches(mut changes: &[OffsetChange]) -> Vec<&[OffsetChange]> {
