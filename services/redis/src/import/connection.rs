@@ -218,6 +218,22 @@ mod tests {
         }
     }
 
+    /// If a server requires a password, the error says where to give it.
+    #[test]
+    fn a_missing_password_gets_a_hint() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("redis://{}", listener.local_addr().unwrap());
+        let peer = std::thread::Builder::new().spawn(move || {
+            let (mut socket, _) = listener.accept()?;
+            socket.write_all(b"-NOAUTH Authentication required.\r\n")?;
+            io::read_to_string(socket)
+        });
+        let server = RedisServer::new("source", &url, None, None).unwrap();
+        let failure = server.open(Duration::from_secs(60)).err().unwrap().to_string();
+        assert!(failure.contains("NOAUTH") && failure.contains("REDISCLI_AUTH"), "{failure}");
+        peer.unwrap().join().unwrap().unwrap();
+    }
+
     /// A server that never replies causes a timeout, with TLS or without.
     #[test]
     fn a_silent_server_times_out() {
