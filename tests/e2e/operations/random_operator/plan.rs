@@ -106,9 +106,9 @@ fn disaster(dice: &mut Dice, layout: &mut ClusterLayout) -> Step {
     let (survivor, into) = (dice.within(0..layout.nodes) as usize, ClusterLayout::random(dice));
     let step = match (layout.nodes, dice.within(0..8)) {
         (2, 0..=5) => return Step::GiveUp { is_disk_left: dice.within(0..4) == 0 },
-        (3, 0..=3) => Step::RollBackMajority { survivor, starts: dice.within(0..3), into },
+        (3, 0..4) => Step::RollBackMajority { survivor, starts: dice.within(0..3), into },
         (3, 4..=6) => Step::Recover { survivor, lost: dice.within(1..3) as usize, into },
-        (_, 3..=6) => Step::Recover { survivor, lost: 0, into },
+        (1 | 2, 3..=6) => Step::Recover { survivor, lost: 0, into },
         _ => Step::LoseAllDisks(into),
     };
     *layout = into;
