@@ -20,6 +20,10 @@ use tokio::time::Instant;
 /// A run that nobody has asked about for this long proves nothing any more.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A run waits for a silent or lagging replica as long as it has worked, and at least this long. Another run would read everything
+/// again, at an index that is further ahead.
+const SILENCE_TIMEOUT_MIN: Duration = Duration::from_secs(15);
+
 /// After damage was found, the next run waits for this multiple of the time that the last took, and at least this long.
 const REST_FACTOR: u32 = 4;
 const REST_MIN: Duration = Duration::from_secs(5);
@@ -64,9 +68,15 @@ pub(crate) struct DiscardGuard {
 }
 
 enum DiscardCheck {
-    /// With the time at which it began.
-    Running(Box<GroupSurvey>, Instant),
+    Running(Box<DiscardRun>),
     Refused(String),
+}
+
+struct DiscardRun {
+    survey: GroupSurvey,
+    began: Instant,
+    /// From then until a replica was last seen at work.
+    work_time: Duration,
 }
 
 impl DiscardGuard {
@@ -76,7 +86,7 @@ impl DiscardGuard {
 
     /// Begins or continues the verification, and returns within seconds. Success holds for one discard, now.
     ///
-    /// While a member runs an earlier build, nothing is verified: a drain must work during an upgrade.
+    /// A drain must work during an upgrade, so a replica of an earlier build passes unread. Its whole group may, unless this node leads.
     pub(crate) fn check(
         &self,
         discard: Discard,
@@ -86,22 +96,23 @@ impl DiscardGuard {
             if is_on(Mutation::DiscardUnverified) {
                 return Ok(());
             }
-            let (mut survey, began) = match self.take_running(&discard)? {
+            let mut run = match self.take_running(&discard)? {
                 Some(running) => running,
                 None => match self.verifier.begin(discard.group, discard.shard, leader_timeout).await {
-                    Ok(survey) => (Box::new(survey), Instant::now()),
+                    Ok(survey) => DiscardRun::new(survey, Instant::now()),
                     Err(VerificationError::Busy) => return Err(DiscardRefusal::Pending),
                     Err(VerificationError::Unavailable(why)) => return Err(DiscardRefusal::Unavailable(why)),
                     Err(VerificationError::EarlierBuild(_)) => return Ok(()),
                 },
             };
             let is_safe = |survey: &GroupSurvey| discard.survivors.are_verified(survey);
-            self.verifier.collect_reports(&mut survey, REPORT_TIMEOUT, &is_safe).await;
-            if discard.survivors.are_verified(&survey) {
-                Ok(())
-            } else {
-                Err(self.refuse(discard, survey, began))
+            self.verifier.collect_reports(&mut run.survey, REPORT_TIMEOUT, &is_safe).await;
+            if discard.survivors.are_verified(&run.survey) {
+                return Ok(());
             }
+            let (refusal, next) = run.refuse(&discard.survivors, Instant::now());
+            self.lock_checks().extend(next.map(|next| (discard, next)));
+            Err(refusal)
         })
     }
 
@@ -109,40 +120,55 @@ impl DiscardGuard {
         self.checks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take_running(&self, discard: &Discard) -> Result<Option<(Box<GroupSurvey>, Instant)>, DiscardRefusal> {
+    fn take_running(&self, discard: &Discard) -> Result<Option<Box<DiscardRun>>, DiscardRefusal> {
         let mut checks = self.lock_checks();
         checks.retain(|_, (_, until)| Instant::now() < *until);
         if let Some((DiscardCheck::Refused(why), _)) = checks.get(discard) {
             return Err(DiscardRefusal::Damaged(why.clone()));
         }
         Ok(match checks.remove(discard) {
-            Some((DiscardCheck::Running(survey, began), _)) => Some((survey, began)),
+            Some((DiscardCheck::Running(run), _)) => Some(run),
             _ => None,
         })
     }
+}
 
-    /// Also keeps what the next check needs.
-    fn refuse(&self, discard: Discard, survey: Box<GroupSurvey>, began: Instant) -> DiscardRefusal {
+impl DiscardRun {
+    fn new(survey: GroupSurvey, began: Instant) -> Box<Self> {
+        Box::new(Self { survey, began, work_time: Duration::ZERO })
+    }
+
+    /// Why the `survivors` have not passed, and what the next check needs until when.
+    fn refuse(
+        mut self: Box<Self>,
+        survivors: &Survivors,
+        now: Instant,
+    ) -> (DiscardRefusal, Option<(DiscardCheck, Instant)>) {
         use ReplicaVerdict::{Damaged, Disputed, Diverged, Interrupted, Running, Uncompared, Unreachable};
-        let (group, survivors) = (discard.group, discard.survivors.nodes(&survey));
-        let concerned = [&survivors[..], &survey.members.voters[..]].concat();
-        if find_verdict(&survey, &concerned, &[Running]).is_some() {
-            self.lock_checks()
-                .insert(discard, (DiscardCheck::Running(survey, began), Instant::now() + IDLE_TIMEOUT));
-            return DiscardRefusal::Pending;
+        let (survey, group, age) = (&self.survey, self.survey.group, now - self.began);
+        let concerned = [&survivors.nodes(survey)[..], &survey.members.voters[..]].concat();
+        let keep = |run: Box<Self>| (DiscardCheck::Running(run), now + IDLE_TIMEOUT);
+        if find_verdict(survey, &concerned, &[Running]).is_some() {
+            self.work_time = age;
+            return (DiscardRefusal::Pending, Some(keep(self)));
         }
-        if let Some(why) = find_verdict(&survey, &concerned, &[Damaged, Disputed, Diverged]) {
+        if let Some(why) = find_verdict(survey, &concerned, &[Damaged, Disputed, Diverged]) {
             tracing::warn!(%group, "no copy is discarded until `flotilla verify` succeeds: {why}");
-            let until = Instant::now() + (began.elapsed() * REST_FACTOR).max(REST_MIN);
-            self.lock_checks().insert(discard, (DiscardCheck::Refused(why.clone()), until));
-            return DiscardRefusal::Damaged(why);
+            let until = now + (age * REST_FACTOR).max(REST_MIN);
+            return (DiscardRefusal::Damaged(why.clone()), Some((DiscardCheck::Refused(why), until)));
         }
-        if let Some(why) = find_verdict(&survey, &concerned, &[Interrupted]) {
+        if let Some(why) = find_verdict(survey, &concerned, &[Interrupted]) {
             tracing::info!(%group, "a verification starts over: {why}");
-            return DiscardRefusal::Pending;
+            return (DiscardRefusal::Pending, None);
         }
-        let why = find_verdict(&survey, &concerned, &[Unreachable, Uncompared]);
-        DiscardRefusal::Unavailable(why.unwrap_or_else(|| format!("{group} has no other voter")))
+        let silence = find_verdict(survey, &concerned, &[Unreachable]);
+        // Only another run finds the successor of a silent leader.
+        let waits = silence.is_some()
+            && *survivors != Survivors::LeaderState
+            && age < self.work_time + self.work_time.max(SILENCE_TIMEOUT_MIN);
+        let why = silence.or_else(|| find_verdict(survey, &concerned, &[Uncompared]));
+        let why = why.unwrap_or_else(|| format!("{group} has no other voter"));
+        (DiscardRefusal::Unavailable(why), waits.then_some(self).map(keep))
     }
 }
 
@@ -158,22 +184,23 @@ impl Survivors {
     }
 
     fn are_verified(&self, survey: &GroupSurvey) -> bool {
-        let is_upgrading =
-            survey.reports.values().any(|report| matches!(report, Err(VerificationError::EarlierBuild(_))));
+        let is_earlier_build =
+            |node: NodeId| matches!(survey.reports.get(&node), Some(Err(VerificationError::EarlierBuild(_))));
         // Below level 5, replicas under writes hash at different indexes.
-        let cannot_compare =
-            !survey.members.is_logged && survey.is_majority(|voter| survey.hash_of(voter).is_some());
+        let cannot_compare = !survey.members.is_logged
+            && survey.is_majority(|voter| survey.hash_of(voter).is_some() || is_earlier_build(voter));
         let is_verified = |node: &&NodeId| {
             let verdict = if *self == Self::LeaderState {
                 survey.compare(**node)
             } else {
                 Some(survey.judge(**node).0)
             };
-            verdict == Some(ReplicaVerdict::Intact)
+            is_earlier_build(**node)
+                || verdict == Some(ReplicaVerdict::Intact)
                 || cannot_compare && verdict == Some(ReplicaVerdict::Uncompared)
         };
         let nodes = self.nodes(survey);
-        is_upgrading || 2 * nodes.iter().filter(is_verified).count() > nodes.len()
+        2 * nodes.iter().filter(is_verified).count() > nodes.len()
     }
 }
 
@@ -218,5 +245,39 @@ mod tests {
             survey.members.is_logged = is_logged;
             assert_eq!(Survivors::Nodes(vec![NodeId(1)]).are_verified(&survey), expected);
         }
+    }
+
+    /// A member of an earlier build holds nothing up, and excuses no other survivor.
+    #[test]
+    fn an_earlier_build_hides_no_damage() {
+        let mut survey = survey(2, &[(7, 1); 2]);
+        survey.members.is_logged = false;
+        survey.reports.insert(NodeId(2), Err(VerificationError::EarlierBuild(NodeId(2))));
+        let verified = |survey: &GroupSurvey| {
+            [1, 2].map(|node| Survivors::Nodes(vec![NodeId(node)]).are_verified(survey))
+        };
+        assert_eq!(verified(&survey), [true, true]);
+        survey.reports.get_mut(&NodeId(1)).unwrap().as_mut().unwrap().damage = Some("a bad sector".into());
+        assert_eq!(verified(&survey), [false, true]);
+    }
+
+    /// A lost reply or a lagging replica does not end a run, but a long silence does.
+    #[test]
+    fn a_run_waits_for_a_silent_replica() {
+        let is_kept = |survivors: Survivors, work_s: u64, age_s: u64| {
+            let began = Instant::now();
+            let mut run = DiscardRun::new(survey(2, &[(7, 1); 2]), began);
+            run.survey.reports.remove(&NodeId(1));
+            let (_, next) = run.refuse(&survivors, began + Duration::from_secs(work_s));
+            let Some((DiscardCheck::Running(mut run), _)) = next else { panic!("n1 is at work") };
+            run.survey.reports.insert(NodeId(1), Err(VerificationError::Unavailable("late".into())));
+            run.refuse(&survivors, began + Duration::from_secs(age_s)).1.is_some()
+        };
+        for (work_s, age_s, expected) in
+            [(0, 14, true), (0, 15, false), (600, 1_199, true), (600, 1_200, false)]
+        {
+            assert_eq!(is_kept(Survivors::Voters, work_s, age_s), expected);
+        }
+        assert!(!is_kept(Survivors::LeaderState, 0, 1));
     }
 }

@@ -145,6 +145,9 @@ impl GroupVerifier {
     ) -> Result<GroupMembers, VerificationError> {
         let until = Instant::now() + time_max + self.host.link_allowance(None);
         let (mut asked, mut replies) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut failure = unavailable(format!("{group} has no leader that answers"));
+        let leads =
+            || self.local_replica(group).is_ok_and(|replica| replica.status().role == RaftRole::Leader);
         while Instant::now() < until {
             for node in self.known_members(group) {
                 if asked.insert(node) {
@@ -152,12 +155,14 @@ impl GroupVerifier {
                 }
             }
             match timeout_at(until.min(Instant::now() + RETRY_DELAY), replies.next()).await {
+                // An earlier build does not say whether it leads.
+                Ok(Some(Err(error @ VerificationError::EarlierBuild(_)))) if leads() => failure = error,
                 Ok(Some(reply)) => return reply,
                 Ok(None) => sleep(RETRY_DELAY).await,
                 Err(_) => {}
             }
         }
-        Err(VerificationError::Unavailable(format!("{group} has no leader that answers")))
+        Err(failure)
     }
 
     async fn call_until_leading(

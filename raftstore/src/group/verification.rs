@@ -80,11 +80,11 @@ impl ReplicaVerifier {
                     }
                 });
             }
-            let has_ended = self.wait_for_end(request.id, REPORT_WAIT).await;
-            // While another verification runs here, the next would be missed too.
+            // While another verification runs here, the next would be missed too. One that may begin does so at the next request.
+            let is_missed = self.wait_for_end(request.id, REPORT_WAIT).await && !may_begin;
             Ok(self.find(request.id).unwrap_or_else(|| VerificationReport {
-                is_done: has_ended,
-                interruption: has_ended
+                is_done: is_missed,
+                interruption: is_missed
                     .then(|| "it has restarted, was rebuilt, or ran another verification".to_owned()),
                 ..VerificationReport::default()
             }))
