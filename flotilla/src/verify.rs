@@ -81,7 +81,8 @@ pub(crate) async fn run(
     }
     // After the groups, which hold the chunks' records.
     if is_whole {
-        match chunks::verify_chunks(&admin).await {
+        let can_count = report.groups.iter().all(GroupOutcome::is_readable);
+        match chunks::verify_chunks(&admin, can_count).await {
             Ok(nodes) => report.chunks = nodes,
             Err(failure) => report.problems.push(format!("chunks: {failure}")),
         }

@@ -24,9 +24,10 @@ pub(super) struct NodeChunkVerification {
     error: Option<String>,
 }
 
-/// Empty if the cluster stores no chunks.
+/// Empty if the cluster stores no chunks. Waits for a count of all copies only if the nodes `can_count`: that needs every group.
 pub(super) async fn verify_chunks(
     admin: &AdminConnectionArgs,
+    can_count: bool,
 ) -> Result<Vec<NodeChunkVerification>, Failure> {
     let path = format!("/v1/services/chunks/verifications/{}", raftstore::random().random::<u64>());
     let (mut poller, mut nodes) = (ProgressPoller::new(), BTreeMap::<u64, NodeChunkVerification>::new());
@@ -42,11 +43,11 @@ pub(super) async fn verify_chunks(
             Ok(list) => list,
         };
         // A node that has ended may start over, as after a restart.
-        nodes.retain(|_, node| node.progress.is_some() && node.activity().is_none());
+        nodes.retain(|_, node| node.progress.is_some() && node.activity(can_count).is_none());
         for node in list.nodes {
             nodes.entry(node.id).or_insert(node);
         }
-        let running = Vec::from_iter(nodes.values().filter_map(NodeChunkVerification::activity));
+        let running = Vec::from_iter(nodes.values().filter_map(|node| node.activity(can_count)));
         if !running.is_empty() {
             poller.wait(&format!("chunks: {}", running.join(", "))).await;
         } else if nodes.values().all(|node| node.progress.is_some()) || !poller.may_retry().await {
@@ -60,9 +61,13 @@ pub(super) fn problems(nodes: &[NodeChunkVerification]) -> Vec<String> {
     let of_nodes =
         nodes.iter().filter_map(|node| Some(format!("chunks on n{}: {}", node.id, node.problem()?.1)));
     let lost = nodes.iter().filter_map(|node| node.progress.as_ref()?.chunks_without_copy).max();
-    let lost = lost.filter(|lost| *lost > 0).map(|lost| {
-        format!("{lost} chunks have no intact copy on a running node: see `flotilla damage list`")
-    });
+    let lost = match lost {
+        None => (!nodes.is_empty()).then(|| "chunks: their copies were not counted".to_owned()),
+        Some(0) => None,
+        Some(lost) => {
+            Some(format!("{lost} chunks have no intact copy on a running node: see `flotilla damage list`"))
+        }
+    };
     of_nodes.chain(lost).collect()
 }
 
@@ -81,10 +86,10 @@ impl NodeChunkVerification {
     }
 
     /// What the node is doing, unless it has ended or is silent.
-    fn activity(&self) -> Option<String> {
+    fn activity(&self, can_count: bool) -> Option<String> {
         let (id, progress) = (self.id, self.progress.as_ref()?);
         match progress.slots_left {
-            0 if progress.error.is_some() || progress.chunks_without_copy.is_some() => None,
+            0 if !can_count || progress.error.is_some() || progress.chunks_without_copy.is_some() => None,
             0 => Some(format!("n{id} waits for a count of all copies")),
             left => Some(format!(
                 "n{id} has read {}, with {left} of 256 slots left",
@@ -104,5 +109,19 @@ impl NodeChunkVerification {
             }
             None => progress.error.clone().map(|error| ("interrupted", error)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A count that cannot end is reported, and not waited for.
+    #[test]
+    fn an_impossible_count_is_a_problem() {
+        let node = NodeChunkVerification { id: 1, progress: Some(ChunkVerification::default()), error: None };
+        assert!(node.activity(true).is_some() && node.activity(false).is_none());
+        assert_eq!(problems(&[node]), ["chunks: their copies were not counted"]);
+        assert!(problems(&[]).is_empty());
     }
 }

@@ -61,6 +61,11 @@ impl GroupOutcome {
         lines.chain(self.error.iter().map(|error| format!("g{group}: {error}"))).collect()
     }
 
+    /// Whether the group has a leader, and a replica that has read all its values.
+    pub(super) fn is_readable(&self) -> bool {
+        self.error.is_none() && self.replicas.iter().any(|replica| replica.hash.is_some())
+    }
+
     pub(super) fn rows(&self) -> Vec<Vec<String>> {
         let row = |replica: &ReplicaVerificationJson| {
             let hash =
