@@ -116,10 +116,12 @@ async fn the_upgrade_loses_nothing() {
         None => upgrade::open_fixture().await,
     };
     ledger.verify_and_write(&installation, "starting the new build").await;
-    kinds::check_s3_refusals(&installation).await;
-    kafka::check_unfinished_upgrade(&installation).await;
-    let has_value_files = || installation.cluster.directory().join("n1/values").exists();
-    assert!(!has_value_files(), "the previous release could not open the directory");
+    if installation.format_level().await < 4 {
+        kinds::check_s3_refusals(&installation).await;
+        kafka::check_unfinished_upgrade(&installation).await;
+        let has_value_files = || installation.cluster.directory().join("n1/values").exists();
+        assert!(!has_value_files(), "the previous release could not open the directory");
+    }
     installation.command(&["upgrade", "finish"]).await;
     kafka::await_cluster_id(&installation).await;
     ledger.verify_and_write(&installation, "finishing the upgrade").await;

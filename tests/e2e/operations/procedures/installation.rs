@@ -169,7 +169,7 @@ impl Installation {
         }
     }
 
-    /// Turns on etcd and ZooKeeper, which the previous release lacks.
+    /// Turns on etcd and ZooKeeper, which a build of level 3 lacks.
     pub fn enable_tree_services(&mut self, id: u64) {
         ["etcd", "zookeeper"].into_iter().for_each(|service| self.enable_service(id, service));
     }

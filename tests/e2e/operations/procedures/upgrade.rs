@@ -26,6 +26,10 @@ pub fn previous_release() -> Option<Program> {
 /// Upgrades node by node, goes back, and upgrades again. Every kind writes in each mix of builds.
 pub async fn upgrade_there_and_back(old: Program) -> (Installation, Ledger) {
     let mut installation = Installation::start(shape(old.clone())).await;
+    let has_trees = installation.format_level().await >= 4;
+    if has_trees {
+        enable_level_4_settings(&mut installation).await;
+    }
     let mut ledger = Ledger::begin(&installation).await;
     for (program, order) in
         [(Program::default(), [1, 2, 3]), (old, [2, 1, 3]), (Program::default(), [3, 1, 2])]
@@ -37,11 +41,18 @@ pub async fn upgrade_there_and_back(old: Program) -> (Installation, Ledger) {
             installation.command(&["status", "--timeout", "20s"]).await;
         }
     }
-    for id in installation.node_ids() {
-        installation.enable_tree_services(id);
-        nodes::restart(&mut installation, id, |cluster| cluster.node(id).set(kafka::LONG_SESSIONS)).await;
+    if !has_trees {
+        enable_level_4_settings(&mut installation).await;
     }
     (installation, ledger)
+}
+
+/// Restarts the nodes with the settings that a build of level 3 refuses.
+async fn enable_level_4_settings(installation: &mut Installation) {
+    for id in installation.node_ids() {
+        installation.enable_tree_services(id);
+        nodes::restart(installation, id, |cluster| cluster.node(id).set(kafka::LONG_SESSIONS)).await;
+    }
 }
 
 pub async fn open_fixture() -> (Installation, Ledger) {
