@@ -21,6 +21,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The level at which this build founds a cluster.
 const LATEST_FORMAT_LEVEL: u64 = 5;
 
+/// Not for a build of level 3. With them nearly every value is read from a file, and many are in snapshots.
+pub const LEVEL_4_SETTINGS: [&str; 3] =
+    ["value_memory_bytes_max=16384", "raft.snapshot_log_bytes_min=262144", kafka::LONG_SESSIONS];
+
 /// What clients hold. It outlives a cluster, in its backups and in its disks.
 #[derive(Clone, Default)]
 pub struct Credentials {
@@ -69,12 +73,9 @@ impl Installation {
             "access.tokens=required".into(),
             "access.public=balancer".into(),
         ]);
-        shape.settings.extend(shape.program.path.is_none().then(|| kafka::LONG_SESSIONS.into()));
-        // Nearly every value is read from a file, and many are in snapshots.
-        let value_files = ["value_memory_bytes_max=16384", "raft.snapshot_log_bytes_min=262144"];
-        shape
-            .settings
-            .splice(..0, value_files.into_iter().filter(|_| shape.program.path.is_none()).map(Into::into));
+        if shape.program.path.is_none() {
+            shape.settings.splice(..0, LEVEL_4_SETTINGS.map(Into::into));
+        }
         let mut cluster = Cluster::prepare(&shape);
         let admin = require_tokens(&mut cluster).await;
         let mut installation = Self {

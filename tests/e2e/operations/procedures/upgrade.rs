@@ -1,7 +1,6 @@
 //! `docs/upgrading.md`: with the previous release's program, or from the data directories that it wrote.
 
-use super::installation::{Credentials, Installation};
-use super::kafka;
+use super::installation::{Credentials, Installation, LEVEL_4_SETTINGS};
 use super::ledger::Ledger;
 use super::nodes;
 use crate::support::s3::S3Key;
@@ -51,7 +50,10 @@ pub async fn upgrade_there_and_back(old: Program) -> (Installation, Ledger) {
 async fn enable_level_4_settings(installation: &mut Installation) {
     for id in installation.node_ids() {
         installation.enable_tree_services(id);
-        nodes::restart(installation, id, |cluster| cluster.node(id).set(kafka::LONG_SESSIONS)).await;
+        nodes::restart(installation, id, |cluster| {
+            LEVEL_4_SETTINGS.into_iter().for_each(|setting| cluster.node(id).set(setting))
+        })
+        .await;
     }
 }
 
