@@ -7,6 +7,7 @@ use crate::proxy_protocol::encode_proxy_header;
 use rustix::io::Errno;
 use service_host::ConnectionKind;
 use service_http1::BufferedStream;
+use socket2::SockRef;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -25,6 +26,11 @@ const IDLE_TIME: Duration = Duration::from_secs(20);
 /// after as little as 2 s, and a request that crosses the close is lost.
 const FRESH_IDLE_TIME: Duration = Duration::from_secs(1);
 
+/// A connection with a larger receive buffer is not reused. Linux enlarges the buffer for a fast client, never shrinks it, and
+/// reopens a full one only once a 16th is free. A slow client that inherited it would seem stalled to the backend. A fixed size
+/// would limit the throughput of distant backends.
+const RECEIVE_BUFFER_BYTES_MAX: usize = 4 << 20;
+
 /// Consecutive failures after which a backend is ejected for a while.
 const FAILURES_MAX: u32 = 5;
 
@@ -40,6 +46,8 @@ pub(crate) struct Backend {
     /// The parsed address, unless it is a host name.
     socket_address: Option<SocketAddr>,
     idle: Mutex<Vec<(Http1Connection, Instant)>>,
+    /// [`RECEIVE_BUFFER_BYTES_MAX`], except in tests: the system may not let them set so large a buffer.
+    receive_buffer_bytes_max: usize,
     http2_pool: Mutex<Http2ConnectionPool>,
     /// Requests and connections in flight.
     in_flight: AtomicU32,
@@ -89,6 +97,7 @@ impl Backend {
             socket_address: address.parse().ok(),
             address,
             idle: Mutex::default(),
+            receive_buffer_bytes_max: RECEIVE_BUFFER_BYTES_MAX,
             http2_pool: Mutex::default(),
             check_failure: Mutex::default(),
             last_failure: Mutex::default(),
@@ -201,8 +210,13 @@ impl Backend {
         }
     }
 
-    /// Returns a connection to the idle pool.
+    /// Returns a connection to the idle pool, or closes it if the pool is full or its receive buffer has grown too large.
     pub(crate) fn release_connection(&self, connection: Http1Connection) {
+        let stream: &TcpStream = connection.writer.as_ref();
+        let buffer_bytes = SockRef::from(stream).recv_buffer_size();
+        if buffer_bytes.is_ok_and(|bytes| bytes > self.receive_buffer_bytes_max) {
+            return;
+        }
         let mut idle = lock_mutex(&self.idle);
         if idle.len() < IDLE_MAX {
             idle.push((connection, Instant::now()));
@@ -268,6 +282,21 @@ mod tests {
                 "{idle_time:?} {is_closed} {is_safe}"
             );
             tokio::time::resume();
+        }
+    }
+
+    /// No request inherits a large receive buffer from an earlier one.
+    #[tokio::test]
+    async fn connections_with_large_buffers_are_not_reused() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut backend = Backend::new(listener.local_addr().unwrap().to_string());
+        backend.receive_buffer_bytes_max = 100_000;
+        // Linux doubles these sizes.
+        for (bytes, is_reused) in [(40_000, true), (160_000, false)] {
+            let stream = TcpStream::connect(&backend.address).await.unwrap();
+            SockRef::from(&stream).set_recv_buffer_size(bytes).unwrap();
+            backend.release_connection(Http1Connection::new(stream));
+            assert_eq!(backend.take_idle_connection(true).is_some(), is_reused, "{bytes}");
         }
     }
 
