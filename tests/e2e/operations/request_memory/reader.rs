@@ -1,16 +1,24 @@
 //! One request for much data, by a client that reads promptly, slowly or not at all.
 
 use crate::support::kafka::fetch_result;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 const SLOW_BYTES_PER_SECOND: f64 = 80_000.0;
+
+/// The size of a read, and of a slow client's receive buffer. Larger buffers empty in bursts, so that the node would see pauses
+/// of [`PAUSE_MAX`] although the client reads steadily.
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Hundreds of clients share the CPUs of an unoptimised node.
 const READ_TIMEOUT: Duration = Duration::from_secs(480);
@@ -73,9 +81,7 @@ impl HeavyReader {
         let time_max = if is_kafka { KAFKA_RESPONSE_TIMEOUT } else { RESPONSE_GRACE };
         let read = async {
             match &*self.request {
-                ReadRequest::Http(request) => {
-                    self.read_http(request, &throttle).await.map_err(io::Error::other)
-                }
+                ReadRequest::Http(request) => self.read_http(request, &throttle).await,
                 ReadRequest::Redis { address, command } => self.read_redis(address, command, &throttle).await,
                 ReadRequest::KafkaFetch { address, frame } => {
                     self.read_kafka(address, frame, &throttle).await
@@ -96,19 +102,20 @@ impl HeavyReader {
         &self,
         request: &reqwest::RequestBuilder,
         throttle: &ReadThrottle,
-    ) -> reqwest::Result<ReadOutcome> {
-        let mut response =
-            request.try_clone().expect("a whole body").timeout(2 * READ_TIMEOUT).send().await?;
+    ) -> io::Result<ReadOutcome> {
+        let mut response = send_http(request, throttle.pace).await?;
         let (status, mut bytes) = (response.status().as_u16(), 0);
         if status != 200 {
-            let reason = response.text().await?;
+            let body = response.into_body().collect().await.map_err(io::Error::other)?.to_bytes();
+            let reason = String::from_utf8_lossy(&body);
             // Consul's clients retry after 500.
             let is_retryable =
                 matches!(status, 429 | 503 | 504) || (status == 500 && self.name.starts_with("consul"));
             assert!(is_retryable && !reason.is_empty(), "{}: {status} {reason}", self.name);
             return Ok(ReadOutcome::Refused);
         }
-        while let Some(chunk) = response.chunk().await? {
+        while let Some(frame) = response.body_mut().frame().await {
+            let chunk = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
             bytes += chunk.len();
             throttle.pause_after(chunk.len()).await;
         }
@@ -121,7 +128,7 @@ impl HeavyReader {
         command: &str,
         throttle: &ReadThrottle,
     ) -> io::Result<ReadOutcome> {
-        let mut stream = send(address, format!("{command}\r\n").as_bytes()).await?;
+        let mut stream = send(address, format!("{command}\r\n").as_bytes(), throttle.pace).await?;
         let (mut values_left, mut bytes) = (1, 0);
         while values_left > 0 {
             let mut line = String::new();
@@ -150,7 +157,7 @@ impl HeavyReader {
         frame: &[u8],
         throttle: &ReadThrottle,
     ) -> io::Result<ReadOutcome> {
-        let mut stream = send(address, frame).await?;
+        let mut stream = send(address, frame, throttle.pace).await?;
         let bytes = stream.read_u32().await? as usize;
         let response = bytes::Bytes::from(throttle.read(&mut stream, bytes).await?);
         Ok(match &fetch_result(response.slice(4..))[0] {
@@ -183,15 +190,43 @@ impl ReadThrottle {
 
     async fn read(&self, stream: &mut BufReader<TcpStream>, bytes: usize) -> io::Result<Vec<u8>> {
         let mut data = vec![0; bytes];
-        for piece in data.chunks_mut(64 << 10) {
+        for piece in data.chunks_mut(BUFFER_BYTES) {
             self.pause_after(stream.read_exact(piece).await?).await;
         }
         Ok(data)
     }
 }
 
-async fn send(address: &str, request: &[u8]) -> io::Result<BufReader<TcpStream>> {
-    let mut stream = TcpStream::connect(address).await?;
+async fn connect(address: &str, pace: ClientPace) -> io::Result<TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    if pace == ClientPace::Slow {
+        socket.set_recv_buffer_size(BUFFER_BYTES as u32)?;
+    }
+    socket.connect(address.parse().expect("an address")).await
+}
+
+/// Sends with hyper, because reqwest can limit neither its own buffer nor the socket's.
+async fn send_http(
+    request: &reqwest::RequestBuilder,
+    pace: ClientPace,
+) -> io::Result<hyper::Response<Incoming>> {
+    let request = request.try_clone().expect("a whole body").build().expect("a valid request");
+    let address = request.url().authority().to_owned();
+    let mut request = hyper::Request::<reqwest::Body>::try_from(request).expect("a valid request");
+    let target = request.uri().path_and_query().expect("a path").clone();
+    *request.uri_mut() = target.into();
+    request.headers_mut().insert("host", address.parse().expect("a host"));
+    request.headers_mut().insert("accept", "*/*".parse().expect("a media range"));
+    let stream = TokioIo::new(connect(&address, pace).await?);
+    let (mut sender, connection) =
+        http1::Builder::new().max_buf_size(BUFFER_BYTES).handshake(stream).await.map_err(io::Error::other)?;
+    // It ends with the response, which also reports its errors.
+    common::task::spawn(connection);
+    sender.send_request(request).await.map_err(io::Error::other)
+}
+
+async fn send(address: &str, request: &[u8], pace: ClientPace) -> io::Result<BufReader<TcpStream>> {
+    let mut stream = connect(address, pace).await?;
     stream.write_all(request).await?;
     Ok(BufReader::new(stream))
 }
