@@ -254,13 +254,16 @@ pub(crate) async fn run_until_stopped(
     };
     tracing::error!(node = %id, reason = %failure, "node must stop");
     let is_permanent = node.has_failed_permanently();
-    match timeout(FAILED_STOP_DEADLINE, node.shutdown_node(FAILED_STOP_DEADLINE)).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::warn!(node = %id, %error, "failed node did not close cleanly"),
+    // In its own task, so that a late shutdown still frees the data directory.
+    let stopping = common::task::spawn(node.shutdown_node(FAILED_STOP_DEADLINE));
+    match timeout(FAILED_STOP_DEADLINE, stopping).await {
+        Ok(Ok(Ok(()))) => {}
+        Ok(Ok(Err(error))) => tracing::warn!(node = %id, %error, "failed node did not close cleanly"),
+        Ok(Err(error)) => tracing::warn!(node = %id, %error, "failed node's shutdown was aborted"),
         Err(_) => tracing::warn!(node = %id, "failed node did not close in time"),
     }
     let why = format!("{id} had to stop: {failure}");
-    // A failed node may never release its files: only a new process is sure to find the directory free.
+    // A call to a failed disk may never return: only a new process is sure to find the directory free.
     Err(match failure {
         kvserver::NodeStopReason::Full(_) => Failure::Full(why),
         kvserver::NodeStopReason::Outdated(_) => Failure::Outdated(why),

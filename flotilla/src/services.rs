@@ -91,7 +91,9 @@ pub(crate) fn create_service_hooks(
     let http_config = config.http.clone();
     let removal_hook = chunk_storage.downgrade().removal_hook();
     let (lane, chunk_handler) = (ChunkLane::default(), Arc::new(chunk_storage.downgrade()));
-    let (chunks, chunk_storage) = (chunk_environment(config, chunks, lane.clone()), chunk_storage.clone());
+    let chunk_disk = Arc::new(chunks::LocalDisk::new(config.data.join(raftstore::CHUNKS_FOLDER)));
+    let chunks = chunk_environment(node, chunk_disk.clone(), chunks, lane.clone());
+    let chunk_storage = chunk_storage.clone();
     let (sender, receiver) = oneshot::channel();
     let mount = move |service: Arc<dyn kvserver::NodeApi>| {
         let guard = Arc::new(kvserver::OriginChecker::new(&http_config, service.clone()));
@@ -140,6 +142,7 @@ pub(crate) fn create_service_hooks(
         .with_founding_replicas(founding_replicas)
         .with_founding_wait(founding_wait)
         .with_chunk_lane(lane, chunk_handler)
+        .with_close_hook(move || chunk_disk.close())
         .with_required_spaces(spaces.filter_map(|space| Some((space.name, space.removal_refusal?))))
         // Every cluster has this space, so the kinds of data always decide.
         .with_removal_check(proto::DEFAULT_SPACE, removal_hook);

@@ -1,6 +1,7 @@
 //! A node: disk, groups, router and front end, started and stopped in order.
 
 mod chunk_lane;
+mod data_directory;
 mod dispatch;
 mod frontend;
 mod give_up;
@@ -61,6 +62,7 @@ use chunk_lane::CHUNK_SERVICE;
 pub use chunk_lane::ChunkLane;
 use common::btree::CollectBTree;
 use common::task::SpawnBoxed;
+use data_directory::{CloseHook, DataDirectory};
 use frontend::NodeService;
 pub use frontend::{NodeRemovalHook, ReadinessHook};
 use futures_util::future::{BoxFuture, FutureExt};
@@ -69,8 +71,8 @@ use memory::MemoryMonitor;
 pub use memory::memory_bound;
 use proto::{Epoch, FormatLevel, GroupId, NodeId, NodeSpec};
 use raftstore::{
-    CallRejection, Disk, FatalNodeError, Host, HostConfig, Network, PeerRequestHandler, RaftMemberAddresses,
-    SledDisk, SystemClock, TcpNetwork, ValueStats, WallClockSource, has_formed,
+    CallRejection, ClosableDisk, Disk, FatalNodeError, Host, HostConfig, Network, PeerRequestHandler,
+    RaftMemberAddresses, SledDisk, SystemClock, TcpNetwork, ValueStats, WallClockSource, has_formed,
 };
 use shardctrler::bounds::REPLICATION_FACTOR_DEFAULT;
 use shardctrler::{
@@ -111,6 +113,7 @@ pub struct ServiceHttpHooks {
     detects_cut_off: bool,
     founding_replicas: u32,
     founding_wait: Duration,
+    close_hooks: Vec<CloseHook>,
 }
 
 impl ServiceHttpHooks {
@@ -125,6 +128,7 @@ impl ServiceHttpHooks {
             detects_cut_off: false,
             founding_replicas: REPLICATION_FACTOR_DEFAULT,
             founding_wait: Duration::ZERO,
+            close_hooks: Vec::new(),
         }
     }
 
@@ -154,10 +158,18 @@ impl ServiceHttpHooks {
     }
 
     /// Connects `lane` to the node, and lets `handler` answer the calls that other nodes make on theirs. The node owns
-    /// `handler`, so `handler` must not own the node's [`NodeApi`]: a stopped node would never release its disk.
+    /// `handler`, so `handler` must not own the node's [`NodeApi`]: a stopped node would never free its memory.
     #[must_use]
     pub fn with_chunk_lane(self, lane: ChunkLane, handler: Arc<dyn PeerRequestHandler>) -> Self {
         Self { chunks: Some((lane, handler)), ..self }
+    }
+
+    /// Runs `hook` on a blocking thread before the node unlocks a data directory that it has opened itself. A service that keeps
+    /// files there must not write to them once `hook` has returned.
+    #[must_use]
+    pub fn with_close_hook(mut self, hook: impl FnOnce() + Send + Sync + 'static) -> Self {
+        self.close_hooks.push(Box::new(hook));
+        self
     }
 
     /// Lets `removal` refuse `DELETE /v1/cluster/nodes/{id}`. A cluster without `space`, which records the chunks, skips it.
@@ -232,6 +244,8 @@ pub struct Node {
     latency_monitor: tokio::task::AbortHandle,
     /// The background tasks.
     tasks: JoinSet<()>,
+    /// `None` if the disk belongs to the caller.
+    directory: Option<DataDirectory>,
 }
 
 impl Node {
@@ -305,7 +319,7 @@ impl Node {
     pub fn start_with_services(
         config: NodeConfig,
         parts: NodeDependencies,
-        hooks: ServiceHttpHooks,
+        mut hooks: ServiceHttpHooks,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             if let Some(disk) = parts.disk.clone() {
@@ -313,9 +327,21 @@ impl Node {
             }
             // With its own data directory, the node also enforces its memory limit.
             let memory = MemoryMonitor::for_process(config.memory_bytes_max);
-            let disk = Arc::new(SledDisk::open(&config.data).map_err(FatalNodeError::from)?);
+            let disk =
+                Arc::new(ClosableDisk::new(SledDisk::open(&config.data).map_err(FatalNodeError::from)?));
+            let directory =
+                DataDirectory { disk: disk.clone(), close_hooks: std::mem::take(&mut hooks.close_hooks) };
             let (config, requests) = (memory.cap_config_to_limit(config), memory.request_budget());
-            let mut node = Self::start_on_disk(config, disk, requests.clone(), parts, hooks).await?;
+            let mut node = match Self::start_on_disk(config, disk, requests.clone(), parts, hooks).await {
+                Ok(node) => node,
+                Err(error) => {
+                    if let Err(also) = directory.close(Instant::now() + CLOSE_TIME_MAX).await {
+                        tracing::warn!(%also, "data directory is still locked after the node could not start");
+                    }
+                    return Err(error);
+                }
+            };
+            node.directory = Some(directory);
             let (host, replicas) = (node.router.host.clone(), node.router.replicas.clone());
             node.tasks.spawn_boxed(memory.run(host, replicas, requests));
             Ok(node)
@@ -599,7 +625,16 @@ impl Node {
             disk: disk.clone(),
         };
         tasks.spawn_boxed(reconciler.run());
-        Ok(Self { router, frontend, remembered_peers, server, spread_groups, latency_monitor, tasks })
+        Ok(Self {
+            router,
+            frontend,
+            remembered_peers,
+            server,
+            spread_groups,
+            latency_monitor,
+            tasks,
+            directory: None,
+        })
     }
 
     /// Where clients reach this node, with the port that was taken for port 0.
@@ -764,7 +799,8 @@ impl Node {
     }
 
     /// Shuts down: transfers leaderships while still serving, stops accepting requests, finishes those in flight, and closes
-    /// the disk. The first three steps take about `deadline` at most, the last ten seconds.
+    /// the disk. The first three steps take about `deadline` at most, the last ten seconds. A data directory that the node has
+    /// opened itself is then unlocked, and tasks that outlive the node cannot write to it.
     ///
     /// # Errors
     /// If the log could not be closed cleanly; acknowledged writes are still safe.
@@ -773,15 +809,20 @@ impl Node {
     }
 
     async fn stop_node(self, deadline: Duration) -> Result<(), FatalNodeError> {
-        let Self { router, server, mut tasks, .. } = self;
+        let Self { router, server, mut tasks, directory, .. } = self;
         router.stopping.store(true, Ordering::Relaxed);
         tasks.shutdown().await;
         router.host.hand_over(deadline / 2).await;
         let drained = server.shutdown(deadline / 2).await;
         tracing::debug!(?drained, "front end stopped");
-        let closed = tokio::time::timeout(CLOSE_TIME_MAX, router.host.shutdown()).await;
+        let until = Instant::now() + CLOSE_TIME_MAX;
+        let closed = tokio::time::timeout_at(until, router.host.shutdown()).await;
+        let unlocked = match directory {
+            Some(directory) => directory.close(until).await,
+            None => Ok(()),
+        };
         let late = format!("groups and log did not close within {} ms", CLOSE_TIME_MAX.as_millis());
-        closed.unwrap_or(Err(FatalNodeError::Storage(late)))
+        closed.unwrap_or(Err(FatalNodeError::Storage(late))).and(unlocked)
     }
 }
 
@@ -868,7 +909,7 @@ fn controller_settings(
     ControllerHandleConfig { seeds, named: known.map_or(Epoch(0), |known| known.named), spec, birth }
 }
 
-/// Serves RPCs from other nodes. The host owns it, so it holds weak references: a stopped node must release its disk.
+/// Serves RPCs from other nodes. The host owns it, so it holds weak references: a stopped node must free its memory.
 struct PeerRpcHandler {
     loaded_tokens: watch::Receiver<LoadedTokens>,
     router: Weak<GroupRequestRouter>,

@@ -17,6 +17,7 @@ mod value_folder;
 
 pub use self::simulated::{DiskCounters, DiskFault, InterruptedOperationOutcome, SimulatedDisk};
 pub use self::sled::SledDisk;
+pub use self::sled::closable::ClosableDisk;
 pub(crate) use self::sled::scratch_copy::{copy_to_scratch, lock_for_reading};
 pub(crate) use self::sled::value_files::RealValueFolder;
 pub use self::value_folder::{FileRange, ValueFolder};

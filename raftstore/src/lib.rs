@@ -148,9 +148,9 @@ pub use config::{RaftConfig, StorageConfig};
 pub use consensus::proposer::ProposalStageDurations;
 pub use consensus::state_machine::COPY_LAST_BYTES;
 pub use disk::{
-    CHUNKS_FOLDER, Disk, DiskCounters, DiskError, DiskFault, DiskInodes, DiskSpace, ExpectedSyncFrequency,
-    FileRange, InterruptedOperationOutcome, NumberKeyedTable, SimulatedDisk, SledDisk, VALUE_BYTES_MAX,
-    ValueFolder,
+    CHUNKS_FOLDER, ClosableDisk, Disk, DiskCounters, DiskError, DiskFault, DiskInodes, DiskSpace,
+    ExpectedSyncFrequency, FileRange, InterruptedOperationOutcome, NumberKeyedTable, SimulatedDisk, SledDisk,
+    VALUE_BYTES_MAX, ValueFolder,
 };
 pub use error::{FatalNodeError, MemberError, ProposeError, ReadError, StorageError};
 pub use group::verification::ReplicaVerifier;

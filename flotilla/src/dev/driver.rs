@@ -39,7 +39,7 @@ const STOP_DEADLINE: Duration = Duration::from_secs(1);
 /// How long a paused node still answers clients, since the pause command may have come through it.
 const PAUSE_GRACE: Duration = Duration::from_millis(200);
 
-/// Timeout and poll interval for a stopped node's tasks to release its data directory.
+/// Timeout and poll interval for a late shutdown to release the data directory.
 const RELEASE_TIME: Duration = Duration::from_secs(10);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -267,7 +267,7 @@ async fn wait_for_shutdown(ending: &mut watch::Receiver<bool>) {
     drop(ending.wait_for(|ending| *ending).await);
 }
 
-/// Waits until a stopped node's tasks have released its data directory.
+/// Waits until a shutdown that has missed its deadline has released the data directory.
 async fn wait_for_data_release(data: &Path) {
     let released = async {
         while matches!(SledDisk::open(data), Err(DiskError::InUse(_))) {

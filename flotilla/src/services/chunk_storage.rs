@@ -1,13 +1,13 @@
 //! Connects [`Chunks`] to its node: the disk, the chunk lane in both directions, the removal of nodes, and the metrics page.
 //!
-//! `Chunks` owns a client of the node, so whatever the node owns refers to it weakly. Otherwise a stopped node would never release
-//! its data directory.
+//! `Chunks` owns a client of the node, so whatever the node owns refers to it weakly. Otherwise a stopped node would never free
+//! its memory.
 
 use access::RequestMemory;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use kvserver::service::{MetricKind, MetricsText};
-use kvserver::{ChunkLane, NodeConfig, NodeRemovalHook};
+use kvserver::{ChunkLane, NodeRemovalHook};
 use proto::{NodeId, Spaces};
 use raftstore::{CallRejection, PeerRequestHandler};
 use service_host::StoredData;
@@ -106,11 +106,11 @@ impl PeerRequestHandler for WeakChunkStorage {
 
 /// The dependencies of the chunk storage of `node`, which reaches the other nodes on `lane`. Its memory budget comes later.
 pub(super) fn chunk_environment(
-    node: &NodeConfig,
+    node: NodeId,
+    disk: Arc<LocalDisk>,
     config: chunks::Config,
     lane: ChunkLane,
 ) -> impl FnOnce(RequestMemory) -> Environment + use<> {
-    let (node, disk) = (node.node, Arc::new(LocalDisk::new(node.data.join(raftstore::CHUNKS_FOLDER))));
     move |memory| Environment {
         node,
         config,

@@ -32,6 +32,7 @@
 //!   Opening waits for that lock first.
 
 mod ballast;
+pub(super) mod closable;
 mod data_dir;
 mod descriptor_cache;
 mod inode_ballast;
@@ -65,6 +66,7 @@ use std::sync::{Arc, Mutex};
 use syncer::{FileSyncer, SystemSyncer};
 use table::SledTable;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use value_files::RealValueFolder;
 
 const REMOVED: &str = "removed.";
@@ -95,10 +97,25 @@ pub struct SledDisk {
 struct LockedDataDir {
     path: PathBuf,
     syncer: Arc<dyn FileSyncer>,
-    _lock: File,
+    lock: File,
+    /// Never sends: its receivers wait for it to be dropped.
+    unlocked: watch::Sender<()>,
+}
+
+impl Drop for LockedDataDir {
+    /// Closing the file is not enough: a forked child shares the lock until it executes its program.
+    fn drop(&mut self) {
+        if let Err(error) = self.lock.unlock() {
+            tracing::warn!(data = %self.path.display(), %error, "cannot unlock the data directory");
+        }
+    }
 }
 
 impl LockedDataDir {
+    fn new(path: &Path, syncer: Arc<dyn FileSyncer>, lock: File) -> Self {
+        Self { path: path.to_path_buf(), syncer, lock, unlocked: watch::Sender::new(()) }
+    }
+
     fn sync_data(&self, file: &File, path: &Path) -> Result<(), DiskError> {
         self.syncer.sync_data(file, path).map_err(io_error_for("sync", path))
     }
@@ -181,7 +198,7 @@ impl SledDisk {
         Ok(Self {
             ballast,
             inode_ballast,
-            root: Arc::new(LockedDataDir { path: path.to_path_buf(), syncer, _lock: lock }),
+            root: Arc::new(LockedDataDir::new(path, syncer, lock)),
             mark: Mutex::new(DurableMarkFile { file: None, named: false, next_slot: 0 }),
             cells: Mutex::default(),
             registry: Arc::default(),
@@ -408,25 +425,11 @@ impl Disk for SledDisk {
     }
 
     fn drive(&self, name: &str, task: BoxFuture<'static, ()>) -> Result<(), DiskError> {
-        let runtime = Handle::current();
-        std::thread::Builder::new()
-            .name(name.to_owned())
-            .spawn(move || runtime.block_on(task))
-            .map(|_| ())
-            .map_err(DiskError::io_error_mapper(format!("start thread {name}")))
+        drive_on_thread(name, task)
     }
 
     fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let runtime = Handle::current();
-            match common::task::spawn_blocking(move || runtime.block_on(work)).await {
-                Ok(()) => {}
-                // The runtime is shutting down and never started the work. The waiter is about to be dropped too, and must
-                // not mistake this for a disk failure.
-                Err(error) if error.is_cancelled() => std::future::pending().await,
-                Err(error) => tracing::error!(%error, "disk work was lost"),
-            }
-        })
+        offload_to_pool(work)
     }
 }
 
@@ -436,6 +439,28 @@ impl Drop for SledDisk {
     fn drop(&mut self) {
         self.registry.wait_for_releases();
     }
+}
+
+fn drive_on_thread(name: &str, task: BoxFuture<'static, ()>) -> Result<(), DiskError> {
+    let runtime = Handle::current();
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(move || runtime.block_on(task))
+        .map(|_| ())
+        .map_err(DiskError::io_error_mapper(format!("start thread {name}")))
+}
+
+fn offload_to_pool(work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let runtime = Handle::current();
+        match common::task::spawn_blocking(move || runtime.block_on(work)).await {
+            Ok(()) => {}
+            // The runtime is shutting down and never started the work. The waiter is about to be dropped too, and must
+            // not mistake this for a disk failure.
+            Err(error) if error.is_cancelled() => std::future::pending().await,
+            Err(error) => tracing::error!(%error, "disk work was lost"),
+        }
+    })
 }
 
 fn io_error_for(what: &str, path: &Path) -> impl FnOnce(std::io::Error) -> DiskError {

@@ -196,7 +196,8 @@ impl SharedStorage {
             failure.get_or_insert_with(|| error.clone());
             first
         });
-        if first {
+        // Work that outlives the writer may find the disk closed.
+        if first && !*self.ended.borrow() {
             tracing::error!(%error, "storage stops");
         }
         let stopped = self.stop_error();

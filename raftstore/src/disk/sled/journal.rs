@@ -177,7 +177,7 @@ mod tests {
     use proptest::prelude::*;
     fn root(folder: &Path) -> LockedDataDir {
         let lock = super::super::open_file(&folder.join("lock")).unwrap();
-        LockedDataDir { path: folder.to_path_buf(), syncer: Arc::new(SystemSyncer), _lock: lock }
+        LockedDataDir::new(folder, Arc::new(SystemSyncer), lock)
     }
 
     fn sync(journal: &mut TableJournal) {

@@ -15,7 +15,7 @@ use service_segments::run_blocking;
 use service_series::intake::SampleQueue;
 use service_series::{AppendReport, Labels, Sample, SampleBatch};
 use std::collections::HashSet;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -30,9 +30,25 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPTS_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The queue of all changes at one node.
+/// The queue of all changes at one node. Weak, because the host owns this and the queue owns the host.
 #[derive(Default)]
-struct ChangeQueue(OnceLock<SampleQueue>);
+struct ChangeQueue(OnceLock<Weak<SampleQueue>>);
+
+impl ChangeQueue {
+    /// `None` once the service has stopped.
+    fn get(&self, host: &Host) -> Option<Arc<SampleQueue>> {
+        let create = || {
+            let (queue, stopping) = (Arc::new(SampleQueue::new(host)), host.stopping());
+            let weak = Arc::downgrade(&queue);
+            common::task::spawn(async move {
+                stopping.await;
+                drop(queue);
+            });
+            weak
+        };
+        self.0.get_or_init(create).upgrade()
+    }
+}
 
 /// A group as it was read.
 pub(super) struct StoredGroup {
@@ -82,8 +98,7 @@ impl GroupChange {
 
     /// Waits while the record is `unchanged`.
     async fn append(&mut self, unchanged: Option<WritePrecondition>) -> Option<AppendReport> {
-        let shared = self.host.shared::<ChangeQueue>();
-        let queue = shared.0.get_or_init(|| SampleQueue::new(&self.host)).clone();
+        let queue = self.host.shared::<ChangeQueue>().get(&self.host)?;
         let (time_ms, group) = loop {
             let time_ms = queue.wait_for_time().await;
             match self.read_within_budget().await {

@@ -7,18 +7,27 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
 /// A directory of the local file system.
 #[derive(Clone, Debug)]
 pub struct LocalDisk {
     root: PathBuf,
+    is_closed: ClosedFlag,
 }
+
+/// Read-locked during each operation.
+type ClosedFlag = Arc<RwLock<bool>>;
 
 impl LocalDisk {
     /// The disk at `root`, which is created on first use.
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        Self { root: root.into() }
+        Self { root: root.into(), is_closed: Arc::default() }
+    }
+
+    /// Blocks until the operations in progress have ended. All later ones fail, also those of clones and open files.
+    pub fn close(&self) {
+        *self.is_closed.write().unwrap_or_else(PoisonError::into_inner) = true;
     }
 
     fn run_at<T: Send + 'static>(
@@ -27,7 +36,7 @@ impl LocalDisk {
         operation: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> BoxFuture<'static, io::Result<T>> {
         let path = self.root.join(path);
-        run_blocking(move || operation(&path))
+        run_blocking(self.is_closed.clone(), move || operation(&path))
     }
 }
 
@@ -65,7 +74,10 @@ impl Disk for LocalDisk {
     }
 
     fn create(&self, path: &str) -> BoxFuture<'static, io::Result<Box<dyn DiskFile>>> {
-        self.run_at(path, |path| Ok(Box::new(LocalFile(Arc::new(File::create(path)?))) as Box<dyn DiskFile>))
+        let is_closed = self.is_closed.clone();
+        self.run_at(path, move |path| {
+            Ok(Box::new(LocalFile { file: Arc::new(File::create(path)?), is_closed }) as Box<dyn DiskFile>)
+        })
     }
 
     fn read(&self, path: &str, ranges: [Range<u64>; 2]) -> BoxFuture<'static, io::Result<[Bytes; 2]>> {
@@ -107,23 +119,26 @@ impl Disk for LocalDisk {
     }
 }
 
-struct LocalFile(Arc<File>);
+struct LocalFile {
+    file: Arc<File>,
+    is_closed: ClosedFlag,
+}
 
 impl DiskFile for LocalFile {
     fn append(&self, data: Bytes) -> BoxFuture<'static, io::Result<()>> {
-        let file = self.0.clone();
-        run_blocking(move || file.as_ref().write_all(&data))
+        let file = self.file.clone();
+        run_blocking(self.is_closed.clone(), move || file.as_ref().write_all(&data))
     }
 
     fn sync(&self) -> BoxFuture<'static, io::Result<()>> {
-        let file = self.0.clone();
-        run_blocking(move || file.sync_data())
+        let file = self.file.clone();
+        run_blocking(self.is_closed.clone(), move || file.sync_data())
     }
 
     #[cfg(target_os = "linux")]
     fn allocate(&self, bytes: u64) -> BoxFuture<'static, io::Result<()>> {
-        let file = self.0.clone();
-        run_blocking(move || {
+        let file = self.file.clone();
+        run_blocking(self.is_closed.clone(), move || {
             match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
                 Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
                 result => Ok(result?),
@@ -132,8 +147,8 @@ impl DiskFile for LocalFile {
     }
 
     fn append_direct(&self, data: Bytes) -> BoxFuture<'static, io::Result<()>> {
-        let file = self.0.clone();
-        run_blocking(move || {
+        let file = self.file.clone();
+        run_blocking(self.is_closed.clone(), move || {
             let written = write_direct(&file, &data)?;
             file.as_ref().write_all(&data[written..])?;
             // Without direct I/O, only a sync hands the data to the device.
@@ -170,9 +185,14 @@ fn write_direct(_: &File, _: &[u8]) -> io::Result<usize> {
 }
 
 fn run_blocking<T: Send + 'static>(
+    is_closed: ClosedFlag,
     operation: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> BoxFuture<'static, io::Result<T>> {
-    Box::pin(async move { common::task::spawn_blocking(operation).await? })
+    let unless_closed = move || {
+        let is_closed = is_closed.read().unwrap_or_else(PoisonError::into_inner);
+        if *is_closed { Err(io::Error::other("the disk was closed")) } else { operation() }
+    };
+    Box::pin(async move { common::task::spawn_blocking(unless_closed).await? })
 }
 
 fn read_range(mut file: &File, range: Range<u64>) -> io::Result<Bytes> {
@@ -210,6 +230,19 @@ mod tests {
         }
         file.sync().await.unwrap();
         assert!(fs::read(folder.path().join("f")).unwrap() == data);
+    }
+
+    /// A closed disk changes nothing, not even through an open file or an operation that was prepared before.
+    #[tokio::test]
+    async fn a_closed_disk_writes_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = LocalDisk::new(folder.path());
+        let file = disk.create("f").await.unwrap();
+        let removal = disk.remove("f");
+        disk.close();
+        assert!(removal.await.is_err());
+        assert!(file.append("late".into()).await.is_err());
+        assert!(fs::read(folder.path().join("f")).unwrap().is_empty());
     }
 
     /// The local disk behaves as the trait says for missing files, short files and replaced files.
