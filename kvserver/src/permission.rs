@@ -105,20 +105,14 @@ pub(crate) fn check_allowed_for_services(request: &Request<'_>) -> Result<(), Er
     })
 }
 
-/// Rejects the stamps with which a token could get more than it covers. That of an idempotency key reaches another token's reply. That of
-/// a renewal would pass for a grant's, and make the token the owner of another's lease.
+/// Rejects the stamps with which a token could get more than it covers. The session of an idempotency key has another token's reply. In
+/// one of grants, a renewal would pass for a grant, and make the token the owner of another's lease. Renewals with other stamps
+/// must pass: the Rust client of format level 2 sends them.
 fn check_stamp_allowed(item: &Item<'_>) -> Result<(), Error> {
-    match item.stamp {
-        Some(stamp)
-            if stamp.client.is_named() || matches!(item.operation, proto::Operation::Lease { .. }) =>
-        {
-            Err(Error::new(
-                Code::Forbidden,
-                "this token may neither stamp a renewal nor use a reserved session",
-            ))
-        }
-        _ => Ok(()),
+    if item.stamp.is_some_and(|stamp| stamp.client.is_reserved()) {
+        return Err(Error::new(Code::Forbidden, "this token may not use a reserved session"));
     }
+    Ok(())
 }
 
 fn signing_space_error() -> Error {

@@ -40,9 +40,9 @@ impl RequestContext<'_> {
         }
     }
 
-    /// Refuses a stamp that could reach the receipt of another caller's idempotency key.
+    /// Refuses a stamp that could reach the receipt of another caller's idempotency key or grant.
     pub(crate) fn validate_stamp(&self, stamp: RequestStamp) -> Result<RetryKey, Error> {
-        if stamp.shard.0 >= self.server.shards || stamp.session.client.is_named() {
+        if stamp.shard.0 >= self.server.shards || stamp.session.client.is_reserved() {
             return Err(Error::new(
                 Code::BadRequest,
                 "the stamp names an unknown shard or a reserved session",

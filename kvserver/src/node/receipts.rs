@@ -250,7 +250,7 @@ fn is_one_command(operation: &Operation) -> bool {
 fn grant_session(stamp: SessionStamp) -> SessionStamp {
     let digest = Sha256::digest(encode(&("grant", WriterIdentity::current_name(), stamp.client.0)));
     let client = u128::from_le_bytes(*digest.first_chunk().expect("a sha256 digest has 32 bytes"));
-    SessionStamp { client: ClientSessionId(client), ..stamp }
+    SessionStamp { client: ClientSessionId::for_grants(client), ..stamp }
 }
 
 fn has_writes(actions: &[KeyAction]) -> bool {
@@ -318,4 +318,20 @@ fn encode_without_keys(
     }
     reliance.claims.iter().for_each(|claim| encode_into(&(claim.last, claim.taken), &mut bytes));
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// No client can stamp a write into a session of grants, which still takes many sequences, unlike a named one.
+    #[test]
+    fn grants_have_a_reserved_session() {
+        let sequence = proto::Sequence(1);
+        let client =
+            grant_session(SessionStamp { client: ClientSessionId(9), sequence, lowest_open: sequence })
+                .client;
+        assert!(client.is_reserved() && !client.is_named());
+        assert_eq!(client.0 >> 80, 0x666c_6f74_6772);
+    }
 }

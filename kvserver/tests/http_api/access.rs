@@ -226,16 +226,20 @@ async fn binary_batches_are_authorized() {
     }
 }
 
-/// A token for some keys reaches no idempotency key's session, and cannot make a renewal pass for a grant.
+/// A token for some keys reaches no idempotency key's session, and cannot make a renewal pass for a grant. It may stamp
+/// a renewal with its own session, as a released client does.
 #[tokio::test]
-async fn limited_tokens_stamp_only_their_writes() {
+async fn limited_tokens_use_no_reserved_session() {
     let stand = Stand::asking(authenticator()).await;
     let put = || Operation::Put { key: b"app/1", value: b"v", expect: WritePrecondition::Any };
-    let renew = Operation::Lease { key: b"k", word: LeaseCommand::KeepAlive(LeaseId(7)) };
+    let grants = proto::ClientSessionId::for_grants(9);
+    let renew = || Operation::Lease { key: b"k", word: LeaseCommand::KeepAlive(LeaseId(7)) };
     let (own, named, sequence) =
         (proto::ClientSessionId(9), proto::ClientSessionId::named(9), proto::Sequence(1));
     assert_eq!(stand.ask_as("app", "POST /v1/leases?near=app/1", b"").await.status, 200);
-    for (operation, client, status) in [(put(), own, 200), (put(), named, 403), (renew, own, 403)] {
+    for (operation, client, status) in
+        [(put(), own, 200), (put(), named, 403), (renew(), own, 200), (renew(), grants, 403)]
+    {
         let stamp = Some(proto::SessionStamp { client, sequence, lowest_open: sequence });
         let (items, consistency) = (vec![Item { stamp, operation }], Consistency::Linearizable);
         let batch = proto::encode(&BatchRequest { deadline_ms: 1_000, consistency, request_id: 1, items });

@@ -75,6 +75,9 @@ pub struct ClientSessionId(pub u128);
 /// The upper 48 bits of session ids that derive from an idempotency key. One in 2^48 random ids has them too.
 const NAMED: u128 = 0x666c_6f74_6e6d << ClientSessionId::NAME_BITS;
 
+/// The upper 48 bits of the sessions in which nodes keep the replies to stamped grants of leases.
+const GRANTS: u128 = 0x666c_6f74_6772 << ClientSessionId::NAME_BITS;
+
 impl ClientSessionId {
     const NAME_BITS: u32 = 80;
 
@@ -86,6 +89,16 @@ impl ClientSessionId {
     /// Whether this session derives from an idempotency key.
     pub fn is_named(self) -> bool {
         self.0 >> Self::NAME_BITS == NAMED >> Self::NAME_BITS
+    }
+
+    /// The session of one client's grants of leases, from the lowest 80 bits of a digest.
+    pub fn for_grants(digest: u128) -> Self {
+        Self(GRANTS | digest & ((1 << Self::NAME_BITS) - 1))
+    }
+
+    /// Whether a node derives this session, so that a client's stamp must not name it.
+    pub fn is_reserved(self) -> bool {
+        self.is_named() || self.0 >> Self::NAME_BITS == GRANTS >> Self::NAME_BITS
     }
 }
 
