@@ -57,7 +57,7 @@ fn convert_entry(
     remarks: &mut Vec<String>,
 ) -> Result<Vec<Alertmanager>, String> {
     let mut keys = mapping("it", entry)?;
-    let mut token = take_secret(&mut keys, "bearer_token", directory, remarks)?;
+    let mut token = take_secret(&mut keys, "bearer_token", directory, remarks)??;
     let mut take = |key: &str| keys.remove(key).unwrap_or_default();
     if !["", "v2"].contains(&text("api_version", &take("api_version"))?.as_str()) {
         remarks.push("api_version is not applied: alerts are sent by v2".to_owned());
@@ -73,9 +73,9 @@ fn convert_entry(
 
     let (mut basic, mut header) =
         (mapping("basic_auth", &take("basic_auth"))?, mapping("authorization", &take("authorization"))?);
-    let user = take_secret(&mut basic, "username", directory, remarks)?;
-    let password = take_secret(&mut basic, "password", directory, remarks)?;
-    token += &take_secret(&mut header, "credentials", directory, remarks)?;
+    let user = take_secret(&mut basic, "username", directory, remarks)??;
+    let password = take_secret(&mut basic, "password", directory, remarks)??;
+    token += &take_secret(&mut header, "credentials", directory, remarks)??;
     let kind = Some(text("authorization.type", &header.remove("type").unwrap_or_default())?)
         .filter(|kind| !kind.is_empty());
     let authorization =

@@ -258,11 +258,13 @@ impl JobConversion<'_> {
         let mut basic = mapping("basic_auth", &self.take("basic_auth"))?;
         if !basic.is_empty() {
             let (username, password) = (
-                take_secret(&mut basic, "username", self.directory, &mut self.remarks)?,
-                take_secret(&mut basic, "password", self.directory, &mut self.remarks)?,
+                self.take_credential(&mut basic, "username")?,
+                self.take_credential(&mut basic, "password")?,
             );
             self.review_remaining_credentials("basic_auth", &basic)?;
-            self.set("basic_auth", json!({"username": username, "password": password}));
+            if self.unsupported.is_empty() {
+                self.set("basic_auth", json!({"username": username, "password": password}));
+            }
         }
         let mut authorization = mapping("authorization", &self.take("authorization"))?;
         let scheme = text("authorization.type", &authorization.remove("type").unwrap_or_default())?;
@@ -272,8 +274,8 @@ impl JobConversion<'_> {
         let mut legacy =
             Map::from_iter(["bearer_token", "bearer_token_file"].map(|key| (key.to_owned(), self.take(key))));
         let tokens = [
-            take_secret(&mut authorization, "credentials", self.directory, &mut self.remarks)?,
-            take_secret(&mut legacy, "bearer_token", self.directory, &mut self.remarks)?,
+            self.take_credential(&mut authorization, "credentials")?,
+            self.take_credential(&mut legacy, "bearer_token")?,
         ];
         self.review_remaining_credentials("authorization", &authorization)?;
         if tokens.iter().all(|token| !token.is_empty()) {
@@ -284,6 +286,15 @@ impl JobConversion<'_> {
             self.set("bearer_token", tokens.concat().into());
         }
         Ok(())
+    }
+
+    /// A file that cannot be read here is no mistake: it may exist only where Prometheus runs.
+    fn take_credential(&mut self, section: &mut Map<String, Value>, key: &str) -> Result<String, String> {
+        let secret = take_secret(section, key, self.directory, &mut self.remarks)?;
+        Ok(secret.unwrap_or_else(|why| {
+            self.unsupported.push(why);
+            String::new()
+        }))
     }
 
     fn review_remaining_credentials(
@@ -312,7 +323,12 @@ impl JobConversion<'_> {
     fn convert_addresses(&mut self) -> Result<(), String> {
         let mut groups = discovery::convert_static_groups(&self.take("static_configs"))?;
         let files = self.take("file_sd_configs");
-        groups.extend(discovery::read_file_groups(&files, self.directory, &mut self.remarks)?);
+        groups.extend(discovery::read_file_groups(
+            &files,
+            self.directory,
+            &mut self.remarks,
+            &mut self.unsupported,
+        )?);
         groups.retain(|group| !group.targets.is_empty());
         for key in Vec::from_iter(self.keys.keys().filter(|key| key.ends_with("_sd_configs")).cloned()) {
             self.take(&key);
@@ -356,22 +372,24 @@ fn remark_on_optional(key: &str, value: &Value) -> Option<Option<String>> {
     Some((!is_followed).then(|| format!("{key} is not applied: {instead}")))
 }
 
-/// Takes `key` out of `section`, or else the content of the file that `key_file` names.
+/// Takes `key` out of `section`, or else the content of the file that `key_file` names. The outer error is a mistake in `section`, and
+/// the inner one says why that file cannot be read.
 pub(super) fn take_secret(
     section: &mut Map<String, Value>,
     key: &str,
     directory: &Path,
     remarks: &mut Vec<String>,
-) -> Result<String, String> {
+) -> Result<Result<String, String>, String> {
     let file_key = format!("{key}_file");
     let [secret, file] = [key, &file_key].map(|key| text(key, &section.remove(key).unwrap_or_default()));
     match (secret?, file?) {
-        (secret, file) if file.is_empty() => Ok(secret),
+        (secret, file) if file.is_empty() => Ok(Ok(secret)),
         (secret, _) if !secret.is_empty() => Err(format!("it has both {key} and {file_key}")),
         (_, file) => {
             let content = read_text_file(directory.join(&file), SECRET_BYTES_MAX);
             remarks.push(format!("{file_key} is read once: import again after {file} changes"));
-            Ok(content.map_err(|error| format!("cannot read {file_key} {file}: {error}"))?.trim().to_owned())
+            let secret = content.map(|content| content.trim().to_owned());
+            Ok(secret.map_err(|error| format!("cannot read {file_key} {file}: {error}")))
         }
     }
 }

@@ -36,11 +36,12 @@ pub(super) fn convert_static_groups(groups: &Value) -> Result<Vec<AddressGroup>,
     list("static_configs", groups)?.iter().map(convert).collect()
 }
 
-/// A file that cannot be read fails the job, whose target would otherwise lose that file's addresses.
+/// Names the files that cannot be read in `unreadable`. Their job must be left out, or its target would lose their addresses.
 pub(super) fn read_file_groups(
     configs: &Value,
     directory: &Path,
     remarks: &mut Vec<String>,
+    unreadable: &mut Vec<String>,
 ) -> Result<Vec<AddressGroup>, String> {
     let mut groups = Vec::new();
     for config in list("file_sd_configs", configs)? {
@@ -53,16 +54,17 @@ pub(super) fn read_file_groups(
         for pattern in texts("files", &config["files"])? {
             let found = glob::expand(&directory.join(&pattern), &[])?;
             if let Some((path, error)) = found.unreadable.first() {
-                return Err(format!("cannot read {}: {error}", path.display()));
+                unreadable.push(format!("cannot read {}: {error}", path.display()));
             }
             remarks.push(match found.paths.is_empty() {
                 true => format!("file_sd_configs finds no file {pattern}: import again once there is one"),
                 false => format!("file_sd_configs is read once: import again after {pattern} changes"),
             });
             for path in found.paths {
-                groups.extend(
-                    read_groups(&path).map_err(|why| format!("cannot read {}: {why}", path.display()))?,
-                );
+                match read_groups(&path) {
+                    Ok(read) => groups.extend(read),
+                    Err(why) => unreadable.push(format!("cannot read {}: {why}", path.display())),
+                }
             }
         }
     }

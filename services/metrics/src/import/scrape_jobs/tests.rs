@@ -109,3 +109,21 @@ fn files_are_read_once() {
     std::fs::write(directory.path().join("c.json"), "[").unwrap();
     assert!(convert(Value::Null, job, directory.path()).1.contains("is not imported: cannot read"));
 }
+
+/// A file that cannot be read costs its job, and does not stop the import.
+#[test]
+fn an_unreadable_file_is_no_mistake() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("torn.json"), "[").unwrap();
+    for (key, value) in [
+        ("bearer_token_file", json!("missing")),
+        ("basic_auth", json!({"username_file": "missing", "password": "p"})),
+        ("file_sd_configs", json!([{"files": ["torn.json"]}])),
+    ] {
+        let mut job = json!({"job_name": "web", "static_configs": [{"targets": ["a:81"]}]});
+        job[key] = value;
+        let converted = convert_scrape_jobs(&json!({"scrape_configs": [job]}), directory.path());
+        assert!(converted.invalid.is_empty() && converted.targets.is_empty(), "{key}");
+        assert!(converted.unapplied.concat().contains("is not imported: cannot read"), "{key}");
+    }
+}
