@@ -281,6 +281,11 @@ impl SimulatedCluster {
         self.store.lock().unavailable_prefix = prefix;
     }
 
+    /// Makes scans fail, as if some group had no quorum.
+    pub fn fail_scans(&self, fails: bool) {
+        self.store.lock().fails_scans = fails;
+    }
+
     /// Makes writes to a node's disk fail once it holds this much.
     pub fn set_disk_capacity(&self, node: u64, bytes: Option<u64>) {
         self.nodes.lock()[&node].disk.lock().capacity_bytes = bytes;

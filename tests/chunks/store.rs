@@ -44,6 +44,8 @@ pub(crate) struct Store {
     pub(crate) applies_late: bool,
     /// Reads of keys with this prefix fail, as if their group had no quorum.
     pub(crate) unavailable_prefix: Option<&'static str>,
+    /// Whether scans fail, as if some group had no quorum.
+    pub(crate) fails_scans: bool,
     /// Whether reads take time, so that other nodes can write between two of them.
     pub(crate) delays_reads: bool,
     /// The next read of a key or prefix that contains this text is delayed for this long.
@@ -138,6 +140,9 @@ impl Store {
                 let KeyReadResult { value, version, revision } =
                     self.keys.get(&at(key)).ok_or_else(not_found)?;
                 Ok(Reply::Value { value, version: *version, revision: *revision })
+            }
+            Operation::Scan { .. } if self.fails_scans => {
+                Err(Error::new(Code::NoLeader, "a group has no quorum"))
             }
             Operation::Scan { prefix, after, start, limit, .. } => {
                 let from = self.keys.range(at(prefix.max(start).max(after.unwrap_or_default()))..);

@@ -61,6 +61,22 @@ async fn a_run_repairs_what_it_can() {
     assert_eq!(figures(verify(&cluster, 101).await), [(0, 1, Some(2)); 3]);
 }
 
+/// A run says that its census cannot end while a group has no quorum, and ends once that is back.
+#[tokio::test(start_paused = true)]
+async fn a_run_reports_a_census_without_a_quorum() {
+    let (cluster, _) = cluster_with(1).await;
+    cluster.fail_scans(true);
+    cluster
+        .wait_until("every node says so", async || {
+            let nodes = cluster.chunks(1).verify(100).await.unwrap();
+            let errors = nodes.into_values().filter_map(|progress| progress.ok()?.error);
+            errors.filter(|error| error.contains("cannot be counted")).count() == 3
+        })
+        .await;
+    cluster.fail_scans(false);
+    assert!(verify(&cluster, 100).await.iter().all(|it| it.error.is_none()));
+}
+
 /// A dead node is not removable while it has the only intact copy of a chunk, although the others have files of that name.
 #[tokio::test(start_paused = true)]
 async fn a_removal_verifies_the_copies_that_stay() {

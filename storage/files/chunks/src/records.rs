@@ -156,6 +156,14 @@ impl Records {
         self.client.scan(Range::prefix(prefix))
     }
 
+    /// Fails soon unless all that a census needs answers: the cluster's time, and every group.
+    pub(crate) async fn check_available(&self) -> Result<(), Error> {
+        let client = self.client.with_deadline(READ_DEADLINE)?;
+        client.time().await?;
+        client.scan(Range { page_records: 1, ..Range::prefix(COMMITTED) }).next_page().await?;
+        Ok(())
+    }
+
     /// A key as it was found, and its decoded value.
     pub(crate) async fn get<T: for<'a> BorrowDecode<'a, ()>>(
         &self,

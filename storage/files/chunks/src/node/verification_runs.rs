@@ -16,6 +16,9 @@ const RUNS_MAX: usize = 16;
 /// How long a request waits for the last slot of its run.
 const PROGRESS_WAIT: Duration = Duration::from_millis(500);
 
+/// A run reports that its census cannot end once so many requests in a row have found the records unavailable. An election is shorter.
+const FAILED_CHECKS_MAX: u32 = 4;
+
 /// The oldest first.
 #[derive(Default)]
 pub(crate) struct VerificationRuns(watch::Sender<VecDeque<VerificationRun>>);
@@ -25,6 +28,8 @@ struct VerificationRun {
     progress: ChunkVerification,
     /// The censuses that may have begun before its last slot was read.
     earlier_censuses: Option<u64>,
+    /// In a row, while it waits for a census.
+    failed_checks: u32,
 }
 
 impl VerificationRuns {
@@ -64,7 +69,7 @@ impl VerificationRuns {
                     runs.pop_front();
                 }
                 let progress = ChunkVerification { slots_left: SLOTS as u64, ..ChunkVerification::default() };
-                runs.push_back(VerificationRun { id, progress, earlier_censuses: None });
+                runs.push_back(VerificationRun { id, progress, earlier_censuses: None, failed_checks: 0 });
             }
             change(runs.iter_mut().find(|run| run.id == id).expect("it was just added"));
         });
@@ -107,6 +112,15 @@ impl ChunkNode {
             }
             Some(_) => {}
         });
+        if progress.chunks_without_copy.is_none() {
+            let failure = self.records.check_available().await.err();
+            self.verifications.update(id, |run| {
+                run.failed_checks = if failure.is_some() { run.failed_checks + 1 } else { 0 };
+                if run.failed_checks >= FAILED_CHECKS_MAX {
+                    progress.error = failure.map(|error| format!("the copies cannot be counted: {error}"));
+                }
+            });
+        }
         Ok(progress)
     }
 }
