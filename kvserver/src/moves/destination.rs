@@ -4,6 +4,7 @@
 //! the shard is served and verified, because the source then drops it, nor as aborted before the abort is committed.
 
 use super::failpoint::{Failpoint, forward_controller_failpoints, hit_failpoint};
+use super::message::{MoveSourceReply, MoveSourceRequest};
 use super::progress::{FreezeInterval, MovePhase, MoveProgressGuard, MoveProgressTracker};
 use super::source::{MoveSourceServer, end_stale_exports, resolve_frozen_shards};
 use super::source_client::{MoveSourceClient, REQUEST_TIMEOUT};
@@ -22,7 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// How often the map is polled without a change notification.
 pub(super) const MAP_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,6 +49,12 @@ const FREE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How long the destination may take to commit the start of a verification.
 const VERIFICATION_START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a frozen shard waits for the verification of its source. The move then aborts, so that the shard is served again.
+const FROZEN_VERIFICATION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Why a move aborts whose shard would stay frozen for long.
+pub(super) const FROZEN_COPY_LOST: &str = "the copy was lost after the shard was frozen";
 
 /// The most consecutive failed attempts without an imported chunk before the move aborts.
 const FAILURES_MAX: u32 = 15;
@@ -101,6 +108,7 @@ impl ShardMoveSupervisor {
                         moving: moving.clone(),
                         failed_moves: setbacks.map_or(0, |setback| setback.count),
                         tracked: self.progress.track_move(moving),
+                        verified_source: None,
                         token: None,
                         holder: None,
                         lost: None,
@@ -168,6 +176,8 @@ pub(super) struct IncomingMoveDriver {
     pub(super) moving: MoveView,
     failed_moves: u32,
     pub(super) tracked: MoveProgressGuard,
+    /// The last source node whose state the other replicas have confirmed.
+    verified_source: Option<NodeId>,
     /// The copy being imported.
     pub(super) token: Option<ShardCopyId>,
     /// The node that serves the copy.
@@ -235,13 +245,28 @@ impl IncomingMoveDriver {
         }
     }
 
-    /// Waits until the source's replicas have confirmed their leader's state of the shard, which is all that the move keeps.
-    pub(super) async fn verify_source(&self) -> Result<(), CopyAttemptError> {
+    /// Returns the source's leader, once its replicas have confirmed its state of the shard. That is all that the move keeps, so no
+    /// other node may begin or resume a copy.
+    pub(super) async fn verify_source(&mut self) -> Result<NodeId, CopyAttemptError> {
         let MoveView { shard, from, .. } = self.moving;
-        let discard = Discard { group: from, shard: Some(shard), survivors: Survivors::LeaderState };
+        let (question, mut deadline) = (MoveSourceRequest::State { group: from, shard }, None);
         loop {
-            match self.discards.check(discard.clone(), REQUEST_TIMEOUT).await {
-                Ok(()) => return Ok(()),
+            let (leader, state) = self.link.call_leader(&question).await.map_err(CopyAttemptError::Retry)?;
+            if self.verified_source == Some(leader) {
+                return Ok(leader);
+            }
+            let discard = Discard { group: from, shard: Some(shard), survivors: Survivors::StateOf(leader) };
+            let is_frozen =
+                matches!(state, MoveSourceReply::State { frozen: Some(epoch) } if epoch == self.moving.id);
+            let checked = if is_frozen {
+                let until = *deadline.get_or_insert_with(|| Instant::now() + FROZEN_VERIFICATION_TIMEOUT);
+                let checked = timeout_at(until, self.discards.check(discard, REQUEST_TIMEOUT)).await;
+                checked.map_err(|_| CopyAttemptError::Abort(FROZEN_COPY_LOST.to_owned()))?
+            } else {
+                self.discards.check(discard, REQUEST_TIMEOUT).await
+            };
+            match checked {
+                Ok(()) => self.verified_source = Some(leader),
                 Err(DiscardRefusal::Pending)
                     if self.is_on_map() && self.is_leader() && !self.is_cancelled() =>
                 {

@@ -6,7 +6,8 @@
 //! freeze. The shard is then unavailable for the commit of the freeze at the source and of the last chunk here.
 
 use super::destination::{
-    CopyAttemptError, IncomingMoveDriver, IncomingMoveOutcome, MAP_POLL_INTERVAL, check_step_reply,
+    CopyAttemptError, FROZEN_COPY_LOST, IncomingMoveDriver, IncomingMoveOutcome, MAP_POLL_INTERVAL,
+    check_step_reply,
 };
 use super::failpoint::Failpoint;
 use super::message::{CHUNK_BYTES, MoveSourceReply, MoveSourceRequest, WINDOW_CHUNKS};
@@ -136,10 +137,7 @@ impl IncomingMoveDriver {
                     None => self.begin_copy().await?,
                 }
             }
-            _ => {
-                self.verify_source().await?;
-                self.begin_copy().await?
-            }
+            _ => self.begin_copy().await?,
         };
         self.token = Some(copying.copy);
         self.tracked.update_progress(|moving| {
@@ -156,9 +154,10 @@ impl IncomingMoveDriver {
             return Err(CopyAttemptError::Abort("every copy was interrupted".to_owned()));
         }
         self.holder = None;
+        let node = self.verify_source().await?;
         let question = MoveSourceRequest::Begin { group: from, shard, epoch: id };
         let (began_with, frozen, copy) =
-            match self.link.call_leader(&question).await.map_err(CopyAttemptError::Retry)?.1 {
+            match self.link.call_if_leading(node, &question).await.map_err(CopyAttemptError::Retry)? {
                 MoveSourceReply::Begun { bytes, frozen, copy } => (bytes, frozen == Some(id), copy),
                 MoveSourceReply::Taken(Err(MoveStepError::Stale { .. })) => {
                     return Err(CopyAttemptError::Abort("the source has seen a later move".to_owned()));
@@ -171,7 +170,7 @@ impl IncomingMoveDriver {
             moving.copies = self.copies;
         });
         if frozen && began_with > FROZEN_COPY_BYTES_MAX {
-            return Err(CopyAttemptError::Abort("the copy was lost after the shard was frozen".to_owned()));
+            return Err(CopyAttemptError::Abort(FROZEN_COPY_LOST.to_owned()));
         }
         self.commit_move_step(MoveStep::ImportBegin { from, copy }).await?;
         tracing::info!(
@@ -213,8 +212,9 @@ impl IncomingMoveDriver {
             other => return Err(CopyAttemptError::Retry(format!("the shard is {other}"))),
         };
         self.holder = None;
+        let node = self.verify_source().await?;
         let question = MoveSourceRequest::Resume { group: from, shard, copy, number, held };
-        let (node, word) = self.link.call_leader(&question).await.map_err(CopyAttemptError::Retry)?;
+        let word = self.link.call_if_leading(node, &question).await.map_err(CopyAttemptError::Retry)?;
         let MoveSourceReply::Begun { frozen, .. } = word else {
             tracing::info!(%shard, %id, %copy, why = %word, "cannot resume the shard copy");
             return Ok(None);

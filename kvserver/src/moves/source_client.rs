@@ -119,6 +119,21 @@ impl MoveSourceClient {
         Err(why)
     }
 
+    /// Like [`call_leader`](Self::call_leader), but asks only `node`, once.
+    pub(super) async fn call_if_leading(
+        &self,
+        node: NodeId,
+        question: &MoveSourceRequest,
+    ) -> Result<MoveSourceReply, String> {
+        let address = self.peer_address_of(node).ok_or_else(|| format!("{node} is not on the map"))?;
+        let answer = self.call_node(node, &address, question, REQUEST_TIMEOUT).await;
+        let answer = answer.map_err(|error| error.to_string())?;
+        match proto::decode::<MoveSourceReply>(&answer).map_err(|error| error.to_string())? {
+            MoveSourceReply::NotLeader(_) => Err(format!("{node} does not lead the source")),
+            reply => Ok(reply),
+        }
+    }
+
     /// Fetches a chunk from any source node that knows the copy, `holder` first. `None` if the chunk is undecodable, or if
     /// no node knows the copy and no silent one returns within `patience`.
     pub(super) async fn fetch_chunk(

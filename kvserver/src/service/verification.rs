@@ -52,7 +52,7 @@ pub struct ReplicaVerificationJson {
     pub index: Option<u64>,
     /// That hash, in hexadecimal.
     pub hash: Option<String>,
-    /// The damaged value files and snapshots that it has replaced.
+    /// The damaged value files, snapshots and logs that it has replaced.
     pub repaired_files: u64,
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A majority of the survivors must have read everything from their own disks, and have the hash of a majority of the voters. A procedure
 //! thus needs no more nodes than Raft does. The copy that goes is still a member meanwhile, so the others repair from it.
+//! Where writes make a comparison impossible, the reads alone suffice.
 //!
 //! The guard runs no task: the caller asks again until it may go on. It never rebuilds a replica.
 
@@ -44,8 +45,8 @@ pub(crate) enum Survivors {
     Nodes(Vec<NodeId>),
     Voters,
     VotersWithout(NodeId),
-    /// A copy of the leader's state. Its disk may be damaged, because it fetches what it has lost.
-    LeaderState,
+    /// A copy of this node's state. Its disk may be damaged, because it fetches what it has lost.
+    StateOf(NodeId),
 }
 
 /// Why a copy must stay for now.
@@ -162,10 +163,7 @@ impl DiscardRun {
             return (DiscardRefusal::Pending, None);
         }
         let silence = find_verdict(survey, &concerned, &[Unreachable]);
-        // Only another run finds the successor of a silent leader.
-        let waits = silence.is_some()
-            && *survivors != Survivors::LeaderState
-            && age < self.work_time + self.work_time.max(SILENCE_TIMEOUT_MIN);
+        let waits = silence.is_some() && age < self.work_time + self.work_time.max(SILENCE_TIMEOUT_MIN);
         let why = silence.or_else(|| find_verdict(survey, &concerned, &[Uncompared]));
         let why = why.unwrap_or_else(|| format!("{group} has no other voter"));
         (DiscardRefusal::Unavailable(why), waits.then_some(self).map(keep))
@@ -179,25 +177,33 @@ impl Survivors {
             Self::Nodes(nodes) => nodes.clone(),
             Self::Voters => voters.clone(),
             Self::VotersWithout(node) => voters.iter().copied().filter(|voter| voter != node).collect(),
-            Self::LeaderState => vec![survey.members.leader],
+            Self::StateOf(node) => vec![*node],
         }
     }
 
     fn are_verified(&self, survey: &GroupSurvey) -> bool {
         let is_earlier_build =
             |node: NodeId| matches!(survey.reports.get(&node), Some(Err(VerificationError::EarlierBuild(_))));
+        // Another run would be outpaced too. The hashes that there are must still agree.
+        let is_outpaced = survey.reports.keys().any(|node| survey.is_outpaced(*node))
+            && find_verdict(
+                survey,
+                &survey.members.voters,
+                &[ReplicaVerdict::Running, ReplicaVerdict::Disputed],
+            )
+            .is_none();
+        let has_read = |node: NodeId| survey.hash_of(node).is_some() || survey.is_outpaced(node);
         // Below level 5, replicas under writes hash at different indexes.
-        let cannot_compare = !survey.members.is_logged
-            && survey.is_majority(|voter| survey.hash_of(voter).is_some() || is_earlier_build(voter));
+        let cannot_compare = (is_outpaced || !survey.members.is_logged)
+            && survey.is_majority(|voter| has_read(voter) || is_earlier_build(voter));
         let is_verified = |node: &&NodeId| {
-            let verdict = if *self == Self::LeaderState {
-                survey.compare(**node)
-            } else {
-                Some(survey.judge(**node).0)
+            let verdict = match (self, survey.compare(**node)) {
+                (Self::StateOf(_), Some(verdict)) => verdict,
+                _ => survey.judge(**node).0,
             };
             is_earlier_build(**node)
-                || verdict == Some(ReplicaVerdict::Intact)
-                || cannot_compare && verdict == Some(ReplicaVerdict::Uncompared)
+                || verdict == ReplicaVerdict::Intact
+                || cannot_compare && verdict == ReplicaVerdict::Uncompared
         };
         let nodes = self.nodes(survey);
         2 * nodes.iter().filter(is_verified).count() > nodes.len()
@@ -226,7 +232,7 @@ mod tests {
             Survivors::Voters,
             Survivors::VotersWithout(NodeId(1)),
             Survivors::VotersWithout(NodeId(3)),
-            Survivors::LeaderState,
+            Survivors::StateOf(NodeId(1)),
         ];
         let verified = |survey: &GroupSurvey| choices.each_ref().map(|choice| choice.are_verified(survey));
         assert_eq!(verified(&survey(3, &[(7, 9), (7, 1), (7, 1)])), [true, true, false, false]);
@@ -247,6 +253,23 @@ mod tests {
         }
     }
 
+    /// Writes that outpace a hash hold nothing up, and excuse neither damage nor a dispute.
+    #[test]
+    fn an_outpaced_replica_passes_by_its_reads() {
+        for (outpaced, damage, expected) in
+            [(3, None, true), (2, None, true), (1, None, false), (3, Some("a bad sector"), false)]
+        {
+            let mut survey = survey(3, &[(7, 1), (7, 1), (7, 9)]);
+            for report in survey.reports.values_mut().flatten().take(outpaced) {
+                report.hash = None;
+            }
+            survey.reports.get_mut(&NodeId(1)).unwrap().as_mut().unwrap().damage = damage.map(String::from);
+            for survivors in [Survivors::VotersWithout(NodeId(3)), Survivors::StateOf(NodeId(1))] {
+                assert_eq!(survivors.are_verified(&survey), expected, "{outpaced} {survivors:?}");
+            }
+        }
+    }
+
     /// A member of an earlier build holds nothing up, and excuses no other survivor.
     #[test]
     fn an_earlier_build_hides_no_damage() {
@@ -264,8 +287,8 @@ mod tests {
     /// A lost reply or a lagging replica does not end a run, but a long silence does.
     #[test]
     fn a_run_waits_for_a_silent_replica() {
-        let is_kept = |survivors: Survivors, work_s: u64, age_s: u64| {
-            let began = Instant::now();
+        let is_kept = |work_s: u64, age_s: u64| {
+            let (survivors, began) = (Survivors::Voters, Instant::now());
             let mut run = DiscardRun::new(survey(2, &[(7, 1); 2]), began);
             run.survey.reports.remove(&NodeId(1));
             let (_, next) = run.refuse(&survivors, began + Duration::from_secs(work_s));
@@ -276,8 +299,7 @@ mod tests {
         for (work_s, age_s, expected) in
             [(0, 14, true), (0, 15, false), (600, 1_199, true), (600, 1_200, false)]
         {
-            assert_eq!(is_kept(Survivors::Voters, work_s, age_s), expected);
+            assert_eq!(is_kept(work_s, age_s), expected);
         }
-        assert!(!is_kept(Survivors::LeaderState, 0, 1));
     }
 }

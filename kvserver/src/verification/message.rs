@@ -28,7 +28,6 @@ pub(super) enum VerificationCall {
 /// A group as its confirmed leader sees it.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(super) struct GroupMembers {
-    pub(super) leader: NodeId,
     pub(super) voters: Vec<NodeId>,
     /// The peer addresses of the voters and learners.
     pub(super) addresses: BTreeMap<NodeId, String>,
@@ -40,6 +39,7 @@ pub(super) struct GroupMembers {
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(super) struct ReplicaReport {
     pub(super) hash: Option<IndexedHash>,
+    pub(super) has_unconfirmed_values: bool,
     pub(super) passed_bytes: u64,
     pub(super) total_bytes: u64,
     pub(super) repaired_files: u64,
@@ -71,11 +71,19 @@ impl VerificationRun {
     }
 }
 
+impl ReplicaReport {
+    /// Whether the replica has read everything, but writes have outpaced its hash.
+    pub(super) fn is_outpaced(&self) -> bool {
+        self.is_done && self.hash.is_none() && self.damage.is_none() && self.interruption.is_none()
+    }
+}
+
 impl From<VerificationReport> for ReplicaReport {
     fn from(report: VerificationReport) -> Self {
         let VerificationReport {
             index,
             hash,
+            has_unconfirmed_values,
             passed_bytes,
             total_bytes,
             repaired_files,
@@ -85,7 +93,16 @@ impl From<VerificationReport> for ReplicaReport {
             ..
         } = report;
         let hash = hash.map(|hash| IndexedHash { index, hash });
-        Self { hash, passed_bytes, total_bytes, repaired_files, damage, interruption, is_done }
+        Self {
+            hash,
+            has_unconfirmed_values,
+            passed_bytes,
+            total_bytes,
+            repaired_files,
+            damage,
+            interruption,
+            is_done,
+        }
     }
 }
 
@@ -100,11 +117,12 @@ mod tests {
         assert_eq!(proto::encode(&VerificationCall::Begin(Some(run))), [1, 0, 1, 9, 1, 3]);
         assert_eq!(proto::encode(&VerificationCall::Report { run, may_begin: true }), [1, 1, 9, 1, 3, 1]);
         assert_eq!(proto::encode(&VerificationCall::Rebuild(run)), [1, 2, 9, 1, 3]);
-        let (leader, addresses) = (NodeId(2), [(NodeId(2), "a".to_owned())].into());
-        let members = GroupMembers { leader, voters: vec![leader], addresses, is_logged: true };
-        assert_eq!(proto::encode(&members), [1, 2, 1, 2, 1, 2, 1, b'a', 1]);
+        let (voters, addresses) = (vec![NodeId(2)], [(NodeId(2), "a".to_owned())].into());
+        let members = GroupMembers { voters, addresses, is_logged: true };
+        assert_eq!(proto::encode(&members), [1, 1, 2, 1, 2, 1, b'a', 1]);
         let report = ReplicaReport {
             hash: Some(IndexedHash { index: 4, hash: 5 }),
+            has_unconfirmed_values: false,
             passed_bytes: 6,
             total_bytes: 7,
             repaired_files: 8,
@@ -112,7 +130,7 @@ mod tests {
             interruption: None,
             is_done: true,
         };
-        assert_eq!(proto::encode(&report), [1, 1, 4, 5, 6, 7, 8, 1, 1, b'd', 0, 1]);
+        assert_eq!(proto::encode(&report), [1, 1, 4, 5, 0, 6, 7, 8, 1, 1, b'd', 0, 1]);
         assert_eq!(proto::encode(&Err::<(), _>(VerificationError::Busy)), [1, 1, 0]);
     }
 }

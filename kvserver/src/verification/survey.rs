@@ -31,12 +31,31 @@ impl GroupSurvey {
         self.report_of(node)?.hash
     }
 
+    /// Whether a majority has `hash`. A voter with unconfirmed values counts only if no other differs, or still may.
+    fn is_right(&self, hash: IndexedHash) -> bool {
+        let is_contested = self.members.voters.iter().any(|voter| match self.reports.get(voter) {
+            Some(Ok(report)) => {
+                report.hash.map_or(!report.is_done, |other| other.index == hash.index && other != hash)
+            }
+            Some(Err(_)) => false,
+            None => true,
+        });
+        let counts = |report: &ReplicaReport| {
+            report.hash == Some(hash) && !(is_contested && report.has_unconfirmed_values)
+        };
+        self.is_majority(|voter| self.report_of(voter).is_some_and(counts))
+    }
+
+    pub(super) fn is_outpaced(&self, node: NodeId) -> bool {
+        self.report_of(node).is_some_and(ReplicaReport::is_outpaced)
+    }
+
     /// The verdict by the hashes alone; `None` if the replica has none.
     pub(super) fn compare(&self, node: NodeId) -> Option<ReplicaVerdict> {
         let own = self.hash_of(node)?;
         let hashes = || self.members.voters.iter().filter_map(|voter| self.hash_of(*voter));
         let differs = |other: IndexedHash| other.index == own.index && other != own;
-        let right = hashes().find(|hash| self.is_majority(|voter| self.hash_of(voter) == Some(*hash)));
+        let right = hashes().find(|hash| self.is_right(*hash));
         Some(match right {
             Some(right) if right == own => ReplicaVerdict::Intact,
             Some(right) if differs(right) => ReplicaVerdict::Diverged,
@@ -65,6 +84,9 @@ impl GroupSurvey {
                 (Some(Disputed), ..) => (Disputed, "the replicas differ, and no majority agrees"),
                 (.., Some(why)) => (Interrupted, why),
                 (Some(Intact), ..) => return (Intact, None),
+                _ if report.is_outpaced() => {
+                    (Uncompared, "writes replace its values faster than its disk reads them")
+                }
                 _ if self.members.is_logged => (Uncompared, "no majority has a hash at its index"),
                 _ => (Uncompared, "below format level 5, only a group without writes can be compared"),
             };
@@ -113,7 +135,7 @@ pub(super) mod tests {
     use super::*;
     use ReplicaVerdict::{Disputed, Diverged, Intact, Uncompared};
 
-    /// A finished run of a group that n1 leads. Each node has an index and a hash, and the first `voters` vote.
+    /// A finished run of a group. Each node has an index and a hash, and the first `voters` vote.
     pub(in crate::verification) fn survey(voters: u64, hashes: &[(u64, u128)]) -> GroupSurvey {
         let voters = (1..=voters).map(NodeId).collect();
         let (mut addresses, mut reports) = (BTreeMap::new(), BTreeMap::new());
@@ -122,7 +144,7 @@ pub(super) mod tests {
             addresses.insert(node, String::new());
             reports.insert(node, Ok(ReplicaReport { hash, is_done: true, ..ReplicaReport::default() }));
         }
-        let members = GroupMembers { leader: NodeId(1), voters, addresses, is_logged: true };
+        let members = GroupMembers { voters, addresses, is_logged: true };
         GroupSurvey { group: GroupId(1), run: VerificationRun { id: 1, shard: None }, members, reports }
     }
 
@@ -138,6 +160,20 @@ pub(super) mod tests {
         );
         assert_eq!(verdicts(survey(2, &[(7, 9), (7, 1), (7, 9)])), [Disputed; 3]);
         assert_eq!(verdicts(survey(3, &[(8, 9), (7, 1), (7, 1)])), [Uncompared, Intact, Intact]);
+    }
+
+    /// A replica with unconfirmed values outvotes no other, even one that has yet to report.
+    #[test]
+    fn unconfirmed_values_outvote_nobody() {
+        for (third, expected) in [(9, Intact), (1, Disputed)] {
+            let mut survey = survey(3, &[(7, 9), (7, 9), (7, third)]);
+            survey.reports.get_mut(&NodeId(2)).unwrap().as_mut().unwrap().has_unconfirmed_values = true;
+            assert_eq!(survey.judge(NodeId(3)).0, expected);
+            survey.reports.remove(&NodeId(3));
+            assert_eq!(survey.judge(NodeId(1)).0, Uncompared);
+            survey.reports.insert(NodeId(3), Err(VerificationError::Unavailable("down".into())));
+            assert_eq!(survey.judge(NodeId(1)).0, Intact);
+        }
     }
 
     /// A diverged replica stays while one of the majority is damaged.

@@ -242,7 +242,7 @@ impl GroupVerifier {
         };
         let status = replica.status();
         let addresses = status.members.into_iter().map(|(node, address)| (node, address.peer)).collect_map();
-        Ok(GroupMembers { leader: status.node, voters: status.voters, addresses, is_logged })
+        Ok(GroupMembers { voters: status.voters, addresses, is_logged })
     }
 
     async fn serve_report(

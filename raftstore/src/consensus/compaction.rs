@@ -286,6 +286,7 @@ impl LogCompactor {
         loop {
             self.release_cached_entries();
             self.replace_damaged_snapshot();
+            self.cover_damaged_entries();
             let mut sizes = self.replica_sizes();
             let is_low = *low.borrow_and_update();
             let comes = turn.should_snapshot(
@@ -343,6 +344,15 @@ impl LogCompactor {
             && !self.shared.values.wants_snapshot.send_replace(true)
         {
             tracing::error!(%damage, "the replica writes its snapshot again; check this disk");
+        }
+    }
+
+    /// Asks for a snapshot of the entries in [damaged segments](crate::storage::log::damage), once they are applied.
+    fn cover_damaged_entries(&self) {
+        let Some(last) = self.log.last_damaged_index() else { return };
+        let covered = self.snapshots.current_snapshot().and_then(|snapshot| snapshot.meta.last_log_id);
+        if covered.is_none_or(|id| id.index() < last) && last <= self.shared.applied_index() {
+            self.shared.values.wants_snapshot.send_replace(true);
         }
     }
 
@@ -461,7 +471,10 @@ impl LogCompactor {
                     index >= purged && (index >= snapshot || self.log.bytes_after(index) < held_bytes_max)
                 },
             );
-        let Some(upto) = last_purgeable_index(view, kept_bytes, held) else { return true };
+        // Damaged entries are kept for no follower.
+        let damaged =
+            self.log.last_damaged_index().map(|last| last.min(snapshot)).filter(|last| *last > purged);
+        let Some(upto) = last_purgeable_index(view, kept_bytes, held).max(damaged) else { return true };
         let purged_or_postponed = self.raft.trigger().purge_log(upto).await.is_ok();
         // openraft postpones a purge as long as a stream is open to a follower that is below it.
         if followers.iter().any(|matched| (purged..upto).contains(matched)) {

@@ -4,6 +4,7 @@
 //! once the node's log writer has synced their record. See [`record`] for the format, [`writer`] for writing, [`recovery`]
 //! for replay, and [`relocate_live_entries`] for reclaiming disk space.
 
+pub(crate) mod damage;
 pub(crate) mod index;
 pub(crate) mod quarantine;
 pub(crate) mod queue;
@@ -168,21 +169,41 @@ impl GroupLog {
     }
 
     /// Reads some entries of a range from the disk, even if they are in memory, and returns the index to go on from unless none is
-    /// left. Unlike that of other reads, an error does not stop the storage.
+    /// left. Unlike that of other reads, an error does not stop the storage. Corruption is recorded as [`damage`](Self::damage).
     pub(crate) async fn verify_stored_entries(
         &self,
         start: u64,
         end: u64,
     ) -> Result<Option<u64>, StorageError> {
         let bytes_max = self.shared_storage().config.read_bytes_max as u64;
-        let plan = || self.group.lock_state().stored_runs(start, end, bytes_max);
-        let runs = plan();
+        let runs = self.group.lock_state().stored_runs(start, end, bytes_max);
         let Some(next) = runs.last().map(|run| run.last + 1) else { return Ok(None) };
-        match self.read_runs(runs.clone()).await {
-            Ok(_) => Ok(Some(next)),
-            Err(_) if plan() != runs => Ok(Some(start)),
-            Err(error) => Err(error),
+        let Err(error) = self.read_runs(runs.clone()).await else { return Ok(Some(next)) };
+        // The lock keeps the segment from being removed before it is reported.
+        let state = self.group.lock_state();
+        if state.stored_runs(start, end, bytes_max) != runs {
+            return Ok(Some(start));
         }
+        if !error.is_corruption() {
+            return Err(error);
+        }
+        let segment = runs.iter().map(|run| run.segment).fold(0, u64::max);
+        self.shared_storage().damaged_segments.report(segment, error);
+        self.shared_storage().queue.wake_writer();
+        Ok(Some(next))
+    }
+
+    /// The damage that is still in the node's log, whichever group has found it.
+    pub(crate) fn damage(&self) -> Option<StorageError> {
+        self.shared_storage().damaged_segments.cause()
+    }
+
+    /// The index up to which this group must purge before that damage can go. At least 1, because 0 stands for no purge.
+    pub(crate) fn last_damaged_index(&self) -> Option<u64> {
+        let segment = self.shared_storage().damaged_segments.last()?;
+        let state = self.group.lock_state();
+        let runs = state.durable.index.runs_in_range(0, u64::MAX);
+        runs.filter(|run| run.segment <= segment).map(|run| run.last.max(1)).max()
     }
 
     async fn read_runs(&self, runs: Vec<LogEntryRun>) -> Result<Vec<Entry>, StorageError> {

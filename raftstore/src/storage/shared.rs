@@ -1,6 +1,7 @@
 //! State shared by the storage's handles, its log writer and its snapshots: the disk, the queue, the groups, and the error
 //! that stopped them, if any.
 
+use super::log::damage::DamagedSegments;
 use super::log::queue::{LogWriteQueue, QueuedWrite};
 use super::log::record::RecordOwner;
 use super::log::segment::OpenSegmentCache;
@@ -44,6 +45,7 @@ pub(crate) struct SharedStorage {
     pub(crate) queue: Arc<LogWriteQueue>,
     pub(crate) bin: Arc<TableRemovalQueue>,
     pub(crate) open_segments: OpenSegmentCache,
+    pub(crate) damaged_segments: DamagedSegments,
     pub(crate) counters: StorageCounters,
     pub(crate) reserve: Arc<DiskReserve>,
     pub(crate) values: Arc<NodeValueState>,
@@ -90,6 +92,7 @@ impl SharedStorage {
                 open_segments: OpenSegmentCache::new(Arc::clone(&disk)),
                 values: NodeValueState::new(values, Arc::clone(&reserve), stop),
                 reserve,
+                damaged_segments: DamagedSegments::default(),
                 owner: OnceLock::new(),
                 machines: OnceLock::new(),
                 disk,

@@ -19,6 +19,7 @@ use futures_util::{StreamExt, stream};
 use openraft::async_runtime::WatchReceiver;
 use proto::{GroupId, NodeId};
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -30,6 +31,14 @@ const FETCHES_MAX: usize = 8;
 
 /// The members that did not answer, and that a caller does not ask again.
 pub(super) type SilentMembers = Mutex<BTreeSet<NodeId>>;
+
+/// Why the other members have supplied no value.
+enum FetchError {
+    /// None has sent it. Names a member that has not confirmed the loss, if there is one.
+    Missing(Option<NodeId>),
+    /// These have sent different bytes, and no majority agrees.
+    Disputed(NodeId, NodeId),
+}
 
 /// See the [module](self).
 #[derive(Clone)]
@@ -79,16 +88,25 @@ impl ValueReader {
         let fetches = failed.map(|at| async move { (at, self.fetch(&values[at].value, silent).await) });
         let (mut fetched, mut replaced) = (stream::iter(Vec::from_iter(fetches)).buffered(FETCHES_MAX), 0);
         while let Some((at, copy)) = fetched.next().await {
+            let key = || {
+                self.shared
+                    .read_values(|machine| machine.describe_value(&values[at].value.id))
+                    .unwrap_or_default()
+            };
             match (copy, &mut results[at]) {
                 (Ok(bytes), result) => (*result, replaced) = (Ok(bytes), replaced + 1),
-                (Err(undecided), Err(ValueReadError { why, is_lost })) => {
-                    let key = self.shared.read_values(|machine| machine.describe_value(&values[at].value.id));
-                    *why = format!("{why}, and no other replica sent key {}", key.unwrap_or_default());
+                (Err(FetchError::Disputed(one, other)), result) => {
+                    let why =
+                        format!("{one} and {other} have different copies of key {}; write it again", key());
+                    *result = Err(ValueReadError { why, is_lost: false });
+                }
+                (Err(FetchError::Missing(undecided)), Err(ValueReadError { why, is_lost })) => {
+                    *why = format!("{why}, and no other replica sent key {}", key());
                     if let Some(node) = undecided {
                         (*why, *is_lost) = (format!("{why}; {node} may still have it"), false);
                     }
                 }
-                (Err(_), Ok(_)) => {}
+                (Err(FetchError::Missing(_)), Ok(_)) => {}
             }
         }
         replaced
@@ -103,30 +121,47 @@ impl ValueReader {
         copy.flatten()
     }
 
-    /// The error names a member that has not confirmed the loss, if there is one.
-    async fn fetch(&self, value: &ColdValue, silent: &SilentMembers) -> Result<Bytes, Option<NodeId>> {
+    /// The copy of a majority of the voters, or else of all members that send one. With the first copy alone, this replica and a
+    /// diverged one could outvote the right one.
+    async fn fetch(&self, value: &ColdValue, silent: &SilentMembers) -> Result<Bytes, FetchError> {
         if let Some(bytes) = self.copy_from_memory(value) {
             return Ok(bytes);
         }
-        let (members, purged) = {
+        let (members, voters, purged) = {
             let metrics = self.metrics.borrow_watched();
             let members = metrics.membership_config.membership().nodes().map(|(node, _)| NodeId(*node));
             (
                 Vec::from_iter(members.filter(|node| *node != self.node)),
+                Vec::from_iter(metrics.membership_config.membership().voter_ids().map(NodeId)),
                 metrics.purged.map_or(0, |id| id.index()),
             )
         };
         let question =
             Bytes::from([&self.group.0.to_le_bytes(), &purged.to_le_bytes(), &value.id[..]].concat());
-        let (range, mut undecided) = (value.range(), None);
+        let (range, mut copies, mut undecided) = (value.range(), Vec::<(NodeId, Bytes)>::new(), None);
         for node in members {
             match self.call_member(node, question.clone(), silent).await {
-                Some(whole) if whole.len() >= range.end => return Ok(whole.slice(range)),
+                Some(whole) if whole.len() >= range.end => {
+                    let bytes = whole.slice(range.clone());
+                    copies.push((node, bytes.clone()));
+                    let votes = copies
+                        .iter()
+                        .filter(|(sender, copy)| voters.contains(sender) && *copy == bytes)
+                        .count();
+                    if 2 * votes > voters.len() {
+                        return Ok(bytes);
+                    }
+                }
                 Some(_) => {}
                 None => undecided = Some(node),
             }
         }
-        Err(undecided)
+        let (last, bytes) = copies.pop().ok_or(FetchError::Missing(undecided))?;
+        if let Some((other, _)) = copies.iter().find(|(_, copy)| *copy != bytes) {
+            return Err(FetchError::Disputed(*other, last));
+        }
+        self.shared.values.has_unconfirmed_values.fetch_or(undecided.is_some(), Ordering::Relaxed);
+        Ok(bytes)
     }
 
     async fn call_member(&self, node: NodeId, question: Bytes, silent: &SilentMembers) -> Option<Bytes> {

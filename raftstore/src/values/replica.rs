@@ -10,7 +10,7 @@ use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::machine::tiered::{ColdValue, TieredMachine};
 use proto::{FormatLevel, GroupId};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -37,6 +37,8 @@ pub(crate) struct ReplicaValues {
     pub(super) unreadable: AtomicU64,
     /// The rounds of reclamation since a file has been damaged.
     pub(crate) repair_rounds: AtomicU64,
+    /// Whether the replica has fetched a value since it opened that no majority sent, while another member may have had other bytes.
+    pub(crate) has_unconfirmed_values: AtomicBool,
     /// How much a snapshot had written when the disk was full, and when.
     pub(super) overflow: Mutex<Option<(u64, Instant)>>,
     /// Set by reclamation, which needs a snapshot to release files, and cleared once the compactor has made a whole one since.
@@ -56,6 +58,7 @@ impl ReplicaValues {
             memory_bytes: AtomicU64::new(0),
             unreadable: AtomicU64::new(0),
             repair_rounds: AtomicU64::new(0),
+            has_unconfirmed_values: AtomicBool::new(false),
             overflow: Mutex::default(),
             wants_snapshot: watch::Sender::new(false),
         }

@@ -29,8 +29,11 @@ pub struct VerificationReport {
     /// About the size of the whole state.
     pub total_bytes: u64,
     /// Known before the repairs end. Values that this replica has lost count as the others have sent them.
+    /// A final report without a hash, damage or interruption has read everything, under writes that outpaced the hash.
     pub hash: Option<u128>,
-    /// The damaged value files and snapshots that were replaced.
+    /// Whether the hash may only repeat another replica's: this one has taken a value from a minority, while a member did not answer.
+    pub has_unconfirmed_values: bool,
+    /// The damaged value files, snapshots and logs that were replaced.
     pub repaired_files: u64,
     /// What is still damaged.
     pub damage: Option<String>,

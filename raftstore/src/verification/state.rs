@@ -25,7 +25,8 @@ const STEP_BYTES: u64 = 96 << 10;
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_VALUES: usize = 1_024;
 
-/// The most memory of the reads that wait. Beyond it the hash is given up, because writes must not wait for the disk.
+/// The most memory of the reads that wait. Beyond it the hash is given up, because writes must not wait for the disk. The pass
+/// goes on, and reads the values as it finds them.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
 
 /// The memory of a waiting read beside its value's id.
@@ -53,6 +54,8 @@ struct PendingTerms {
     reads: VecDeque<PendingRead>,
     /// The memory of `reads`.
     queue_bytes: usize,
+    /// Whether reads were dropped, which makes the sum wrong.
+    is_outpaced: bool,
     interruption: Option<&'static str>,
 }
 
@@ -71,6 +74,7 @@ pub(super) struct TermBatch {
     pub(super) values: Vec<PinnedValue>,
     /// For each of `values`, with the offset of its bytes.
     pub(super) hashers: Vec<(ValueHasher, usize)>,
+    pub(super) is_outpaced: bool,
     pub(super) is_last: bool,
 }
 
@@ -89,7 +93,7 @@ impl VerificationState {
         }
         self.is_hashing.store(true, Ordering::Relaxed);
         let step = machine.hash_begin(request.part);
-        self.add_terms(step, machine, values);
+        self.add_terms(step, false, machine, values);
         self.reports.send_modify(|reports| {
             if reports.len() == REPORTS_MAX {
                 reports.pop_front();
@@ -102,7 +106,7 @@ impl VerificationState {
     pub(crate) fn collect_terms(&self, bytes_max: u64, machine: &mut dyn Machine, values: &ReplicaValues) {
         if self.is_hashing.load(Ordering::Relaxed) {
             let step = machine.hash_next(bytes_max);
-            self.add_terms(step, machine, values);
+            self.add_terms(step, bytes_max == 0, machine, values);
         }
     }
 
@@ -129,6 +133,7 @@ impl VerificationState {
             batch.hashers.push((read.hasher, read.range.start));
             batch.values.push(read.value);
         }
+        batch.is_outpaced = terms.is_outpaced;
         batch.is_last = terms.reads.is_empty() && !self.is_hashing.load(Ordering::Relaxed);
         Ok(batch)
     }
@@ -144,22 +149,71 @@ impl VerificationState {
         machine.hash_end();
     }
 
-    fn add_terms(&self, step: HashStep, machine: &mut dyn Machine, values: &ReplicaValues) {
-        let mut terms = lock_mutex(&self.terms);
-        terms.sum += step.sum;
-        terms.passed_bytes += step.passed_bytes;
+    fn add_terms(
+        &self,
+        step: HashStep,
+        is_from_writes: bool,
+        machine: &mut dyn Machine,
+        values: &ReplicaValues,
+    ) {
+        let has_ended = step.is_complete || step.is_interrupted;
+        lock_mutex(&self.terms).add(step, is_from_writes, values);
+        if has_ended {
+            self.stop_gathering(machine);
+        }
+    }
+}
+
+impl PendingTerms {
+    fn add(&mut self, step: HashStep, is_from_writes: bool, values: &ReplicaValues) {
+        self.sum += step.sum;
+        self.passed_bytes += step.passed_bytes;
         for (value, hasher) in step.reads {
+            if is_from_writes && (self.is_outpaced || self.queue_bytes > QUEUE_BYTES_MAX) {
+                self.is_outpaced = true;
+                break;
+            }
             let (range, queue_bytes) = (value.range(), value.id.len() + READ_OVERHEAD_BYTES);
-            terms.queue_bytes += queue_bytes;
-            terms.reads.push_back(PendingRead { value: values.pin(value), range, hasher, queue_bytes });
+            self.queue_bytes += queue_bytes;
+            self.reads.push_back(PendingRead { value: values.pin(value), range, hasher, queue_bytes });
         }
         if step.is_interrupted {
-            terms.interruption = Some("a snapshot or a shard move replaced its data");
-        } else if terms.queue_bytes > QUEUE_BYTES_MAX {
-            terms.interruption = Some("writes replace its values faster than its disk reads them");
+            self.interruption = Some("a snapshot or a shard move replaced its data");
         }
-        if step.is_complete || terms.interruption.is_some() {
-            self.stop_gathering(machine);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{RaftConfig, StorageConfig};
+    use crate::disk::SimulatedDisk;
+    use crate::machine::tiered::ColdValue;
+    use crate::storage::{NodeIdentity, NodeStorage};
+    use proto::{GroupId, NodeId};
+    use std::sync::Arc;
+
+    /// Once writes have filled the queue they add no more reads, even if it empties, and the pass goes on.
+    #[tokio::test(start_paused = true)]
+    async fn a_pass_outlasts_any_overwrites() {
+        let identity = NodeIdentity { cluster: "test".into(), node: NodeId(1) };
+        let storage =
+            NodeStorage::open_storage(Arc::new(SimulatedDisk::new()), identity, StorageConfig::default())
+                .await
+                .unwrap();
+        let values = ReplicaValues::new(storage.value_store().clone(), GroupId(1), &RaftConfig::default());
+        let value = ColdValue::new(vec![0; QUEUE_BYTES_MAX / 2], values.lock_files().append(b"cold"));
+        let step =
+            || HashStep { reads: vec![(value.clone(), ValueHasher::new(b"key"))], ..HashStep::default() };
+        let mut terms = PendingTerms::default();
+        for expected in [(1, false), (2, false), (2, true)] {
+            terms.add(step(), true, &values);
+            assert_eq!((terms.reads.len(), terms.is_outpaced), expected);
+        }
+        (terms.reads, terms.queue_bytes) = (VecDeque::new(), 0);
+        for (is_from_writes, reads) in [(true, 0), (false, 1)] {
+            terms.add(step(), is_from_writes, &values);
+            assert_eq!((terms.reads.len(), terms.interruption), (reads, None));
         }
     }
 }

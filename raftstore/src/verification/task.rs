@@ -40,6 +40,8 @@ enum VerificationFailure {
 #[derive(Default)]
 struct ValueFindings {
     sum: StateHash,
+    /// Whether writes have made the sum wrong.
+    is_outpaced: bool,
     damaged_files: BTreeSet<u32>,
     /// That of a value that no replica sent; of a lost one, if there is any.
     error: Option<ValueReadError>,
@@ -80,9 +82,16 @@ impl VerificationTask {
         self.update_report(|report| report.total_bytes = total_bytes);
         let findings = self.read_values().await;
         shared.lock_machine(|machine, _| shared.verification.end_hash(machine));
-        let ValueFindings { sum, mut damaged_files, error } = findings?;
+        let ValueFindings { sum, is_outpaced, mut damaged_files, error } = findings?;
         match &error {
-            None => self.update_report(|report| report.hash = Some(sum.0)),
+            None if is_outpaced => tracing::warn!(
+                group = %self.reader.group,
+                "the replica was read but not compared, because writes outpaced its disk; run `flotilla verify` later"
+            ),
+            None => self.update_report(|report| {
+                report.hash = Some(sum.0);
+                report.has_unconfirmed_values = shared.values.has_unconfirmed_values.load(Ordering::Relaxed);
+            }),
             Some(error) if error.is_lost() => {
                 return Err(VerificationFailure::Damage(format!("{error}; see `flotilla damage list`")));
             }
@@ -112,6 +121,7 @@ impl VerificationTask {
             let batch = batch.map_err(|why| VerificationFailure::Interruption(why.into()))?;
             let results = read_in_time(self.reader.read_boxed(&batch.values)).await?;
             findings.sum += batch.sum;
+            findings.is_outpaced = batch.is_outpaced;
             findings.damaged_files.extend(batch.values.iter().flat_map(PinnedValue::damaged_files));
             for (&(hasher, offset), result) in batch.hashers.iter().zip(results) {
                 match result {
@@ -150,14 +160,28 @@ impl VerificationTask {
         let snapshot_damage = self.read_snapshot().await?;
         let mut next = Some(0);
         while let Some(start) = next {
-            next =
-                read_in_time(self.log.verify_stored_entries(start, index + 1)).await?.map_err(log_failure)?;
+            let read = read_in_time(self.log.verify_stored_entries(start, index + 1)).await?;
+            next = read.map_err(|error| VerificationFailure::Interruption(error.to_string()))?;
         }
         drop(turn);
-        match snapshot_damage {
-            Some(damage) => self.replace_snapshot(damage).await,
-            None => Ok(()),
+        let log_damage = self.log.damage();
+        if snapshot_damage.is_some() || log_damage.is_some() {
+            // Wakes the compactor, which then finds the damage.
+            self.reader.shared.values.wants_snapshot.send_modify(|_| {});
         }
+        if let Some(damage) = log_damage {
+            let failure = format!(
+                "{damage}; keep the node running until snapshots have replaced that part of its log, which needs free disk \
+                 space and all of its replicas open"
+            );
+            self.wait_for_table_repair(|| self.log.damage().is_some(), failure).await?;
+        }
+        if let Some(damage) = snapshot_damage {
+            let is_damaged = || self.snapshots.current_snapshot().is_some_and(|it| it.damage().is_some());
+            self.wait_for_table_repair(is_damaged, format!("{damage}; no other snapshot is written yet"))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Returns the snapshot's damage.
@@ -175,15 +199,15 @@ impl VerificationTask {
         }
     }
 
-    async fn replace_snapshot(&self, damage: StorageError) -> Result<(), VerificationFailure> {
-        // Wakes the compactor, which then finds the damage.
-        self.reader.shared.values.wants_snapshot.send_modify(|_| {});
+    async fn wait_for_table_repair(
+        &self,
+        is_damaged: impl Fn() -> bool,
+        failure: String,
+    ) -> Result<(), VerificationFailure> {
         let until = Instant::now() + REPAIR_TIMEOUT;
-        while self.snapshots.current_snapshot().is_some_and(|snapshot| snapshot.damage().is_some()) {
+        while is_damaged() {
             if Instant::now() >= until {
-                return Err(VerificationFailure::Damage(format!(
-                    "{damage}; no other snapshot is written yet"
-                )));
+                return Err(VerificationFailure::Damage(failure));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -199,13 +223,4 @@ async fn read_in_time<T>(read: impl Future<Output = T>) -> Result<T, Verificatio
             READ_TIMEOUT.as_secs()
         ))
     })
-}
-
-fn log_failure(error: StorageError) -> VerificationFailure {
-    if !error.is_corruption() {
-        return VerificationFailure::Interruption(error.to_string());
-    }
-    VerificationFailure::Damage(format!(
-        "{error}; take a backup, then restart the node, whose replicas are rebuilt if the others have a quorum"
-    ))
 }

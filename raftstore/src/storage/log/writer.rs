@@ -17,7 +17,7 @@ use super::queue::{QueuedWrite, WriteCompletionCallback};
 use super::record::{GroupLogCheckpoint, LogWriteOperation, RecordEncoder};
 use super::recovery::{LogWriterSegmentState, SegmentInfo};
 use super::relocation::relocate_live_entries;
-use super::segment::segment_name;
+use super::segment::{parse_segment_name, segment_name};
 use super::state::{GroupStorage, trim_tail_caches};
 use crate::disk::{DiskError, ExpectedSyncFrequency, NumberKeyedTable, run_blocking_io};
 use crate::error::StorageError;
@@ -203,7 +203,7 @@ impl LogWriter {
     async fn write_until_closed(&mut self) -> Result<(), StorageError> {
         while let Some(batch) = self.shared.queue.next_batch(self.shared.config.record_bytes_max).await {
             self.write_batch(batch).await?;
-            self.rotate_if_space_is_low().await?;
+            self.rotate_early_if_due().await?;
             self.run_maintenance();
         }
         let chores = [
@@ -248,11 +248,14 @@ impl LogWriter {
         written
     }
 
-    /// Starts a new segment if space is low and that frees much of it.
-    async fn rotate_if_space_is_low(&mut self) -> Result<(), StorageError> {
-        let Some(active) = self.log.segments.back().filter(|_| self.active.is_some()) else { return Ok(()) };
-        let needed = self.log.ledger.segment_usage(active.number).bytes;
-        if active.bytes < EARLY_ROTATION_BYTES_MIN.max(2 * needed) || !self.shared.reserve.is_space_low() {
+    /// Starts a new segment if the last is damaged, or if space is low and that frees much of it.
+    async fn rotate_early_if_due(&mut self) -> Result<(), StorageError> {
+        let Some(last) = self.log.segments.back() else { return Ok(()) };
+        let needed = self.log.ledger.segment_usage(last.number).bytes;
+        let frees_space = self.active.is_some()
+            && last.bytes >= EARLY_ROTATION_BYTES_MIN.max(2 * needed)
+            && self.shared.reserve.is_space_low();
+        if !frees_space && !self.shared.damaged_segments.contains(last.number) {
             return Ok(());
         }
         self.shared.check_not_failed()?;
@@ -491,7 +494,8 @@ impl LogWriter {
             true => ledger.live_bytes() + slack_bytes / SPARSE_SLACK_SHARE,
             false => 2 * ledger.live_bytes() + slack_bytes,
         };
-        if total > bound && self.emptying.is_idle() {
+        // Reading a damaged segment would stop the storage.
+        if total > bound && self.emptying.is_idle() && !self.shared.damaged_segments.contains(oldest.number) {
             self.emptying.start_disk_task(
                 &self.shared,
                 relocate_live_entries(Arc::clone(&self.shared), oldest.number),
@@ -504,13 +508,18 @@ impl LogWriter {
         if !self.removing.is_idle() || self.shared.bin.has_nothing_to_remove() {
             return;
         }
-        let (disk, tables) = (Arc::clone(&self.shared.disk), self.shared.bin.take_all());
-        let values = Arc::clone(&self.shared.values);
+        let (shared, tables) = (Arc::clone(&self.shared), self.shared.bin.take_all());
         let work = async move {
-            tables.iter().try_for_each(|name| match parse_value_file_name(name) {
-                Some(_) => values.remove_file(name),
-                None => Ok(disk.remove(name)?),
-            })
+            for name in &tables {
+                match parse_value_file_name(name) {
+                    Some(_) => shared.values.remove_file(name)?,
+                    None => shared.disk.remove(name)?,
+                }
+                if let Some(segment) = parse_segment_name(name) {
+                    shared.damaged_segments.record_removal(segment);
+                }
+            }
+            Ok::<_, StorageError>(())
         };
         self.removing.start_disk_task(&self.shared, work);
     }

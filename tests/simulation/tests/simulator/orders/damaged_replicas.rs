@@ -37,15 +37,21 @@ async fn put(cluster: &Cluster, path: &str, body: &str) {
 
 /// Flips a bit in each table whose name begins with `prefix`, and returns their names.
 async fn damage(cluster: &Cluster, node: u64, prefix: &str) -> Vec<String> {
+    damage_records(cluster, node, prefix, 1).await
+}
+
+/// The same in so many first records of each table.
+async fn damage_records(cluster: &Cluster, node: u64, prefix: &str, count: usize) -> Vec<String> {
     let mut names = cluster.disk(node).tables().unwrap();
     names.retain(|name| name.starts_with(prefix));
     assert!(!names.is_empty(), "n{node} has no table {prefix}");
     for name in &names {
         let table = cluster.disk(node).open(name).unwrap();
-        let (key, value) = table.scan(0, 1).unwrap().remove(0);
-        let mut value = value.to_vec();
-        *value.last_mut().unwrap() ^= 1;
-        table.put(key, &value).unwrap();
+        for (key, value) in table.scan(0, 1 << 20).unwrap().into_iter().take(count) {
+            let mut value = value.to_vec();
+            *value.last_mut().unwrap() ^= 1;
+            table.put(key, &value).unwrap();
+        }
         table.sync().await.unwrap();
     }
     names
@@ -127,4 +133,24 @@ async fn the_other_replicas_are_verified_first() {
         unnoticed.iter().all(|name| cluster.disk(2).open(name).is_err()).then_some(())
     })
     .await;
+}
+
+/// A node that the quorum needs replaces its damaged log while it runs. The rebuild goes on, and the node can restart afterwards.
+#[tokio::test(start_paused = true)]
+async fn a_running_node_replaces_its_damaged_log() {
+    let mut cluster = Cluster::start(ClusterShape::default()).await;
+    sleep(Duration::from_secs(8)).await;
+    put(&cluster, "/v1/kv/before", "v").await;
+    cluster.stop_node(3).await;
+    let unnoticed = damage_records(&cluster, 2, "log-", usize::MAX).await;
+    let damaged = damage(&cluster, 3, "log-").await;
+    cluster.start_node(3).await;
+    eventually_within(REBUILD_TIMEOUT, "the damaged segments are gone", async || {
+        unnoticed.iter().all(|name| cluster.disk(2).open(name).is_err()).then_some(())
+    })
+    .await;
+    assert_rebuilt(&cluster, &damaged).await;
+    cluster.stop_node(1).await;
+    cluster.restart_node(2).await;
+    assert_eq!(cluster.connect(1).await.get("before").await.unwrap().unwrap().bytes, "v");
 }

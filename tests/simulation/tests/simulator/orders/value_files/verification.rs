@@ -1,10 +1,10 @@
 //! Verifying a group's replicas: on request, and before a copy is discarded.
 
 use super::identity::{read_files, replace_file};
-use super::{KEYS, NODES, TieredCluster, VALUE_BYTES, key, value};
+use super::{Cluster, KEYS, NODES, TieredCluster, VALUE_BYTES, key, value};
 use futures_util::future::join;
 use hyper::Method;
-use kvserver::service::ReplicaVerdict::{Damaged, Diverged, Intact, Running};
+use kvserver::service::ReplicaVerdict::{Damaged, Disputed, Diverged, Intact, Running};
 use kvserver::service::{GroupVerificationJson, ReplicaVerdict};
 use proto::{GroupId, ShardId, ShardState, shard_of};
 use serde_json::Value;
@@ -57,6 +57,15 @@ impl TieredCluster {
                 replace_file(self.cluster.disk(node), &name, &content).await;
             }
         }
+    }
+
+    async fn begin_slow_move(&self, name: &str, shard: ShardId) {
+        // These follow the rare value, and take the copy over a minute.
+        for number in 0..30 {
+            self.client.put(format!("{name}/{number}"), vec![7_u8; 40_000]).await.unwrap();
+        }
+        self.request(1, Method::PUT, "moves", r#"{"copy_bytes_per_second":10000,"moves_max":1}"#).await;
+        self.request(1, Method::POST, &format!("shards/{}/move", shard.0), r#"{"to":2}"#).await;
     }
 
     fn source_state(&self, shard: ShardId) -> ShardState {
@@ -118,6 +127,23 @@ async fn a_diverged_leader_is_rebuilt() {
     assert_eq!(store.client.get(&name).await.unwrap().unwrap().bytes, RARE);
 }
 
+/// A repair gives a diverged replica no second vote, whether or not the right one is running meanwhile.
+#[tokio::test(start_paused = true)]
+async fn a_repair_outvotes_no_replica() {
+    let mut store = TieredCluster::start(1).await;
+    store.put_rare().await;
+    store.forge_rare(1).await;
+    store.damage_values(2, RARE);
+    assert_eq!(verdicts(&store.verify_group(1).await), [Disputed, Damaged, Disputed]);
+    store.cluster.stop_node(3).await;
+    eventually_within(TIMEOUT, "n2 has the only copy on offer", async || {
+        (store.stats(2).damaged_files == 0).then_some(())
+    })
+    .await;
+    store.cluster.start_ready(3).await;
+    assert_eq!(verdicts(&store.verify_group(1).await), [Disputed; 3]);
+}
+
 /// Whichever replica stays, it repairs its unnoticed damage before the others go.
 #[tokio::test(start_paused = true)]
 async fn the_last_replica_is_verified() {
@@ -152,17 +178,33 @@ async fn a_move_verifies_its_source() {
     assert!(matches!(store.source_state(shard), ShardState::Serving { .. }));
 }
 
+/// A source's new leader resumes no copy unless the others confirm its state.
+#[tokio::test(start_paused = true)]
+async fn a_move_verifies_a_new_source_leader() {
+    let mut store = TieredCluster::start(2).await;
+    let ((name, shard), leader) = (store.put_rare().await, store.leader().await);
+    let follower = leader % 3 + 1;
+    store.forge_rare(follower).await;
+    store.begin_slow_move(&name, shard).await;
+    sleep(Duration::from_secs(15)).await;
+    let is_refused = async |cluster: &Cluster| {
+        let (_, map) = cluster.ask_node(follower, Method::GET, "/v1/cluster/map", "").await;
+        map["setbacks"].to_string().contains("differ")
+    };
+    assert!(!is_refused(&store.cluster).await);
+    store.cluster.stop_node(leader).await;
+    eventually_within(TIMEOUT, "the move is aborted", async || {
+        is_refused(&store.cluster).await.then_some(())
+    })
+    .await;
+}
+
 /// The source keeps a shard as long as the destination cannot read it back.
 #[tokio::test(start_paused = true)]
 async fn a_move_verifies_its_destination() {
     let store = TieredCluster::start(2).await;
     let (name, shard) = store.put_rare().await;
-    // These follow the rare value, and take the copy over a minute.
-    for number in 0..30 {
-        store.client.put(format!("{name}/{number}"), vec![7_u8; 40_000]).await.unwrap();
-    }
-    store.request(1, Method::PUT, "moves", r#"{"copy_bytes_per_second":10000,"moves_max":1}"#).await;
-    store.request(1, Method::POST, &format!("shards/{}/move", shard.0), r#"{"to":2}"#).await;
+    store.begin_slow_move(&name, shard).await;
     sleep(Duration::from_secs(35)).await;
     NODES.into_iter().for_each(|node| store.damage_values(node, RARE));
     store.wait_for_source(shard, |state| matches!(state, ShardState::Frozen { .. })).await;
