@@ -6,7 +6,7 @@
 //! 1. remove learners that are unwanted or have lost their disks: they only cost traffic;
 //! 2. remove a voter that lost its disk: it must neither vote without its state nor count as holding lost entries;
 //! 3. promote a learner that has caught up, in one joint change with the removal of an unwanted voter (Raft, section 6),
-//!    so that the number of voters stays odd;
+//!    so that the number of voters stays odd. A group that lacks voters keeps its live ones, and grows first;
 //! 4. add a missing replica as a learner;
 //! 5. remove surplus voters.
 //!
@@ -103,7 +103,10 @@ pub fn next_membership_step(
         return remove_voter(node);
     }
     // Remove dead voters before live ones, and the leader last.
-    let unwanted = voters.iter().filter(|(node, _)| !is_wanted(node));
+    let lacks_voters = voters.len() < replicas.len();
+    let unwanted = voters
+        .iter()
+        .filter(|(node, disk)| !(is_wanted(node) || lacks_voters && is_live(**node, **disk, disks)));
     let replacing =
         unwanted.min_by_key(|(node, disk)| (is_live(**node, **disk, disks), leader == Some(**node)));
     let replacing = replacing.map(|(&node, _)| node);

@@ -109,6 +109,16 @@ fn a_group_grows_and_shrinks() {
     }
 }
 
+/// A group that has lost a voter regains its size before it gives up a live one: with two, its newest disk would decide its quorum.
+#[test]
+fn a_short_group_grows_before_it_moves() {
+    let mut world = GroupModel::new(&[2, 3, 5], &[1, 3], &[]);
+    for step in [add_learner(2), promote(2, None), add_learner(5), promote(5, Some(1)), None] {
+        assert_eq!(world.next(), step);
+        step.into_iter().for_each(|step| world.apply_step(step));
+    }
+}
+
 /// Of the voters to be replaced the dead go first and the leader last.
 #[test]
 fn the_dead_go_first_and_the_leader_last() {
