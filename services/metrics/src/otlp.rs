@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn a_request_beyond_a_limit_is_refused_for_good() {
         let memory = RequestMemory::with_capacity(16 << 20);
-        let _readers = memory.account("panels", MemoryClass::Read).try_reserve(12 << 20).unwrap();
+        let readers = memory.account("panels", MemoryClass::Read).try_reserve(12 << 20).unwrap();
         // Each point has 100 samples of a kilobyte.
         let decode = |points: u64| {
             let point = |second: u64| {
@@ -193,9 +193,11 @@ mod tests {
             let meter = MemoryMeter::new(&memory.account("pushes", MemoryClass::Write));
             decode_metrics(&request, &meter).map(|(pushed, _)| pushed.batch.len())
         };
-        assert_eq!(decode(10), Ok(1_000));
+        assert_eq!(decode(3), Ok(300));
         assert!(matches!(decode(30), Err(DecodeError::Node(error)) if error.code == Code::Overloaded));
         assert!(matches!(decode(100), Err(DecodeError::Node(error)) if error.code == Code::BatchTooLarge));
         assert_eq!(decode(2_001), Err(DecodeError::TooLarge));
+        drop(readers);
+        assert_eq!(decode(30), Ok(3_000));
     }
 }

@@ -4,6 +4,7 @@ use super::cluster::EtcdCluster;
 use super::gateway::{list, number, revision};
 use crate::support::{ChildExt, ClusterExt, RunExt, in_time, until};
 use serde_json::{Value, json};
+use tests::run;
 
 fn column<'a>(rows: &'a Value, field: &str) -> Vec<&'a Value> {
     list(rows).iter().map(|row| &row[field]).collect()
@@ -82,7 +83,7 @@ async fn a_backup_waits_for_an_import() {
     notes.line_with("waits for the tree etcd").await;
     import.finish(9, None).await.expect("it ends");
     assert_eq!(backup.exit_code().await, Some(0));
-    cli.text(&format!("backup check {folder}")).await;
+    run(["backup", "check", &folder]).await.expect(0, &[]);
 }
 
 /// `doctor` and backups name a tree whose import was interrupted. Once that is deleted, the endpoint serves again, and repeats no revision.
@@ -99,9 +100,9 @@ async fn an_interrupted_import_is_reported() {
     })
     .await;
     let backup = etcd.cluster.path("backup");
-    for command in ["create --tree-timeout 1s", "check"] {
-        cli.run(&format!("backup {command} {backup}")).await.expect(3, &["being imported or deleted: etcd"]);
-    }
+    let warning = ["being imported or deleted: etcd"];
+    cli.run(&format!("backup create --tree-timeout 1s {backup}")).await.expect(3, &warning);
+    run(["backup", "check", &backup]).await.expect(3, &warning);
     assert!(cli.json("backup schedule").await["last_good"].is_null());
     cli.text("tree delete etcd --yes").await;
     assert!(node.put("k", "v").await > earlier);

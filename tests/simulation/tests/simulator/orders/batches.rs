@@ -242,7 +242,8 @@ async fn a_lost_reply_and_a_shard_move_repeat_no_transaction() {
     for moved in [0, 1] {
         let cluster = Cluster::start(shape).await;
         sleep(Duration::from_secs(8)).await;
-        for group in [1, 2] {
+        // The controller too: the request to move must not go to the frozen node.
+        for group in [0, 1, 2] {
             assert_eq!(cluster.lead(group, 1).await.0, 200);
         }
         let client = cluster.connect(1).await;
