@@ -517,10 +517,11 @@ impl CachedRoutingTable {
         self.leaders.get(&group).and_then(|leader| leader.node).and_then(|node| self.queue_for_node(node))
     }
 
-    /// A silent node is skipped while another one responds.
+    /// A silent node is skipped while another one responds. The client's own node only loses its preference: it cannot hang while
+    /// the client runs, and the others may not know its token yet.
     fn should_avoid(&self, lane: &NodeSendQueue, tried: &TriedNodes) -> bool {
         let has_substitute = || self.peers.iter().any(|peer| peer.lane.health.is_responsive());
-        lane.health.check_silent_and_probe() && !tried.includes_silent && has_substitute()
+        lane.health.check_silent_and_probe() && !lane.is_local() && !tried.includes_silent && has_substitute()
     }
 
     fn pick_node(&self, aim: NodePreference, tried: &TriedNodes, spin: usize) -> Arc<NodeSendQueue> {

@@ -3,10 +3,12 @@
 use crate::network::Network;
 use bytes::Bytes;
 use flotilla_client::{
-    Client, Config, Error, Request, Response, StreamingResponse, Transport, TransportError, WatchTarget,
+    Client, ClusterTopology, Config, Error, LocalTransport, Request, Response, StreamingResponse, Transport,
+    TransportError, WatchTarget,
 };
 use futures_util::future::{BoxFuture, pending};
 use futures_util::stream::{self, StreamExt};
+use proto::request::{Operation, Reply};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,6 +25,7 @@ struct Nodes {
     network: Network,
     sends_keep_alives: bool,
     has_news: AtomicBool,
+    rejects_token: AtomicBool,
     /// Nodes that run but apply nothing.
     stalled: Mutex<BTreeSet<u64>>,
     /// The delay before a node handles each request.
@@ -45,6 +48,7 @@ impl Nodes {
             network: Network::calm(),
             sends_keep_alives,
             has_news: AtomicBool::new(false),
+            rejects_token: AtomicBool::new(false),
             stalled: Mutex::default(),
             latency: Mutex::default(),
             requests: Mutex::default(),
@@ -85,6 +89,9 @@ impl Transport for Nodes {
             let node = self.log(request.address, request.path);
             let latency = *lock(&self.latency);
             sleep(latency).await;
+            if request.path != "/readyz" && self.rejects_token.load(Ordering::Relaxed) {
+                return Ok(response(401, ""));
+            }
             match request.path == "/readyz" && lock(&self.stalled).contains(&node) {
                 true => Ok(response(503, "")),
                 false => self.network.send(request).await,
@@ -126,6 +133,41 @@ impl Transport for Nodes {
             Ok((200, stream::iter(events).chain(stream::pending()).boxed()))
         })
     }
+}
+
+/// The node n1, which embeds a client, and serves only the cluster view.
+#[derive(Debug)]
+struct UnreadyNode(ClusterTopology);
+
+impl LocalTransport for UnreadyNode {
+    fn address(&self) -> &str {
+        &self.0.nodes[0].http
+    }
+
+    fn send<'a>(
+        &'a self,
+        request: proto::request::Request<'a>,
+        _on_keep_alive: &'a (dyn Fn() + Sync),
+    ) -> BoxFuture<'a, Result<Reply, proto::Error>> {
+        match request.operation {
+            Operation::Cluster => Box::pin(async move { Ok(Reply::Cluster(self.0.clone())) }),
+            _ => Box::pin(pending()),
+        }
+    }
+}
+
+/// A client still asks its own node after a watch has left it, as when the node has restarted without the group of the tokens.
+#[tokio::test(start_paused = true)]
+async fn the_own_node_is_never_skipped() {
+    let (remote, nodes) = Nodes::connect(true, 1).await;
+    let local = Arc::new(UnreadyNode(remote.cluster().await.unwrap()));
+    let builder = nodes.network.builder(Config::default()).transport(nodes.clone());
+    let client = builder.with_local_transport(local).connect().await.unwrap();
+    lock(&nodes.stalled).insert(1);
+    nodes.has_news.store(true, Ordering::Relaxed);
+    client.watch_from(WatchTarget::key("k"), "t").next().await.unwrap();
+    nodes.rejects_token.store(true, Ordering::Relaxed);
+    assert_eq!(client.cluster().await.unwrap().nodes.len(), 3);
 }
 
 /// A watch stays at a healthy node and leaves a frozen or stalled one in time, with and without keep-alives, although its

@@ -82,7 +82,8 @@ async fn change(
     JsonBody(PauseChange { add, remove }): JsonBody<PauseChange>,
 ) -> Result<NoContent, Problem> {
     host.automation_pauses().change(add, remove, deadline(query.timeout)).await?;
-    let mut others = host.nodes().await?;
+    // The change is committed, so nothing below may fail the request.
+    let mut others = host.nodes().await.unwrap_or_else(|_| host.client().cached_cluster().nodes.clone());
     others.retain(|node| node.id != host.node());
     join_all(others.into_iter().map(|node| request_refresh(&host, node))).await;
     Ok(NoContent)
