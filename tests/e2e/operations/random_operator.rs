@@ -136,9 +136,9 @@ impl Operator {
                 Box::pin(self.restore(&backup, into)).await;
             }
             Step::RollBackMajority { survivor, starts, into } => {
-                let position = self.kill_all().await;
+                self.kill_all().await;
                 let majority = Vec::from_iter(ids.iter().copied().filter(|id| *id != ids[survivor]));
-                Box::pin(self.roll_back(&majority, starts)).await;
+                let position = Box::pin(self.roll_back(&majority, starts)).await;
                 let backup = self.recover(&ids, position).await;
                 Box::pin(self.restore(&backup, into)).await;
             }
@@ -176,12 +176,13 @@ impl Operator {
         position
     }
 
-    /// The cluster is stopped before and afterwards.
-    async fn roll_back(&mut self, majority: &[u64], starts: u64) {
+    /// The cluster is stopped before and afterwards. Returns a position before which the intact disk has all items, also those
+    /// that the `majority` has lost.
+    async fn roll_back(&mut self, majority: &[u64], starts: u64) -> u64 {
         majority.iter().for_each(|id| self.site.cluster.back_up(*id));
         self.site.cluster.start_all().await;
         self.write(WRITE_ROUNDS).await;
-        self.kill_all().await;
+        let position = self.kill_all().await;
         majority.iter().for_each(|id| self.site.cluster.put_back(*id));
         for _ in 0..starts {
             majority.iter().for_each(|id| self.site.cluster.node(*id).start());
@@ -191,6 +192,7 @@ impl Operator {
             self.write(WRITE_ROUNDS).await;
             self.site.cluster.kill_all().await;
         }
+        position
     }
 
     /// Turns the directories of stopped nodes, which have all items before `position`, into a backup.
@@ -238,6 +240,11 @@ impl Operator {
         let position = self.workload.ledger.position();
         let backup =
             if is_disk_left { self.recover(&[lost], position).await } else { self.last_backup.clone() };
+        until("the node is dead", async || {
+            let map = self.site.map().await;
+            list(&map["nodes"]).iter().any(|node| node["id"] == lost && node["state"] == "dead")
+        })
+        .await;
 
         let line = format!("group give-up {groups} --from {}", backup.path);
         let preview = self.site.run(&line).await.expect(2, &["lose all later writes"]).stderr;
@@ -247,11 +254,6 @@ impl Operator {
             .filter_map(|it| Some(it.split_once(" shards: ")?.1));
         self.excuse(&backup, &parse_shards(named));
         let (site, kill_after, line) = (&self.site, self.kill_after, format!("{line} --yes"));
-        until("the node is dead", async || {
-            let map = site.map().await;
-            list(&map["nodes"]).iter().any(|node| node["id"] == lost && node["state"] == "dead")
-        })
-        .await;
         let commands = async {
             site.run_and_kill(&line, kill_after).await;
             site.complete(&line).await;

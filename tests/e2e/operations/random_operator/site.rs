@@ -72,8 +72,12 @@ impl Site {
         Api::new(&self.address())
     }
 
+    /// A new cluster's map lacks the controller until its leader has reported.
     pub async fn map(&self) -> Value {
-        until_some("a node has the map", || self.cluster.map()).await
+        until_some("the map has the controller", async || {
+            self.cluster.map().await.filter(|map| map["controller"].is_object())
+        })
+        .await
     }
 
     /// Waits until every replica has applied what any has applied so far.
@@ -133,6 +137,7 @@ impl Site {
     }
 }
 
+#[track_caller]
 pub fn list(array: &Value) -> &[Value] {
     array.as_array().expect("a list")
 }
