@@ -171,12 +171,13 @@ impl EventLoop {
     /// Hands a connection back to its own task, or else the error that ends it.
     fn remove_member(&mut self, index: usize, result: io::Result<()>) {
         let slot = &mut self.slots[index];
-        slot.member.take().expect("a slot is emptied once").leave(result);
-        self.members -= 1;
         match &slot.batch {
             Some(batch) => batch.withdraw(),
             None => self.free_slots.push(index),
         }
+        // Last: another thread may close the socket at once, and no write may be sent after the client has seen that.
+        slot.member.take().expect("a slot is emptied once").leave(result);
+        self.members -= 1;
     }
 
     /// Adds a connection's new commands to their batch.
