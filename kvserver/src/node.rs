@@ -714,6 +714,8 @@ impl Node {
                 if let Some(why) = self.frontend.controller.refused() {
                     missing = format!("the node has not joined the cluster yet: {why}");
                 }
+            } else if let Err(why) = self.frontend.controller.check_zone_and_weight() {
+                missing = why;
             } else if let Ok(map) = self.router.routes.cluster_map() {
                 let open: Vec<_> = expected_groups(&map, &self.router.host)
                     .map(|group| (group, self.router.replicas.get(group)))

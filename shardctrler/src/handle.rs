@@ -238,6 +238,21 @@ impl ControllerHandle {
         own == Some(self.host.incarnation())
     }
 
+    /// Checks that the latest map has this node's configured zone and weight. A cluster is bootstrapped with the defaults, and a
+    /// restart may change them; the node reports them before its next heartbeat.
+    ///
+    /// # Errors
+    /// A readable description of what is missing.
+    pub fn check_zone_and_weight(&self) -> Result<(), String> {
+        let (map, own) = (self.map.borrow().clone(), &self.settings.spec);
+        let listed = map.as_ref().and_then(|map| self.own_node_view(map));
+        if listed.is_some_and(|view| view.spec.zone == own.zone && view.spec.weight == own.weight) {
+            return Ok(());
+        }
+        let why = self.refused().map(|why| format!(": {why}")).unwrap_or_default();
+        Err(format!("the controller has not recorded the node's zone and weight yet{why}"))
+    }
+
     /// The epoch of the latest map that named this node; 0 where none did.
     pub fn named(&self) -> Epoch {
         self.lock_own_membership().named

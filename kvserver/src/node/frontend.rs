@@ -648,7 +648,7 @@ impl NodeService {
             }
         });
         let missing: Vec<String> = serving.chain(self.voter_readiness.describe_shortfalls(&map)).collect();
-        if missing.is_empty() { Ok(()) } else { Err(missing.join(", ")) }
+        if missing.is_empty() { self.controller.check_zone_and_weight() } else { Err(missing.join(", ")) }
     }
 
     /// A group as this node knows it: by its own replica, where it has one, or by the map.

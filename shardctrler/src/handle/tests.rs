@@ -89,6 +89,28 @@ async fn a_forming_node_does_not_join() {
     }
 }
 
+/// A founder is a member from the first map on, but its zone and weight are known only after its join.
+#[tokio::test(start_paused = true)]
+async fn a_founder_waits_for_its_zone_and_weight() {
+    for (zone, weight, is_default) in [("", 1, true), ("east", 1, false), ("", 2, false)] {
+        let (other, _tasks) = start_node(&SimulatedNetwork::new(), 1).await;
+        let listed = NodeSpec { incarnation: other.host.incarnation(), ..spec(1) };
+        let own = NodeSpec { zone: zone.into(), weight, ..listed.clone() };
+        let join = ControllerChange::NodeJoin { node: NodeId(1), spec: own.clone() };
+        let settings = ControllerHandleConfig { seeds: [].into(), named: Epoch(0), spec: own, birth: None };
+        let (handle, _tasks) = ControllerHandle::start(other.host.clone(), None, settings);
+        let birth =
+            BootstrapConfig { shards: 8, groups: 1, replicas: 1, nodes: [(NodeId(1), listed)].into() };
+        let mut controller = Controller::new();
+        for (change, is_known) in [(ControllerChange::Birth(birth), is_default), (join, true)] {
+            controller.execute(&ControllerCommand { expect: None, change }).unwrap();
+            handle.learn(controller.cluster_map().unwrap());
+            assert!(handle.is_member_of_cluster());
+            assert_eq!(handle.check_zone_and_weight().is_ok(), is_known, "{zone:?}, {weight}");
+        }
+    }
+}
+
 /// A node whose number another disk has taken was removed, once no group has its own for a member: an earlier
 /// map, and one that still does, say nothing of the kind.
 #[tokio::test(start_paused = true)]
