@@ -23,6 +23,12 @@ const SYNC_TIME_MAX: Duration = Duration::from_millis(100);
 /// Warn above this fraction of the open-file limit.
 const FILES_SHARE_MAX: f64 = 0.9;
 
+/// Part of the refusal by a node that runs, but has not reached the group with the tokens.
+const TOKENS_NOT_LOADED: &str = "has not read the cluster's tokens";
+
+const UNREADY_ADVICE: &str = "it runs, but has not reached its cluster: if that lasts, see its log, and check that its data \
+                              directory belongs to this cluster and that most nodes run and reach each other";
+
 /// All findings for a cluster; `answers` is keyed by node. The `excluded` nodes are silent because of their directories, so the
 /// network is not blamed for them.
 pub(crate) fn evaluate_cluster(
@@ -73,22 +79,29 @@ fn check_reachability(
     map: Option<&ControllerMapJson>,
     excluded: &BTreeSet<u64>,
 ) -> Vec<DoctorFinding> {
-    let mut silent: BTreeMap<Option<ConnectionAdvice>, Vec<String>> = BTreeMap::new();
+    let mut silent: BTreeMap<(Option<ConnectionAdvice>, bool), Vec<String>> = BTreeMap::new();
     for report in reports.iter().filter(|report| report.status.is_none()) {
         let name =
             report.id.map_or_else(|| report.address.clone(), |id| format!("n{id} at {}", report.address));
         let why = report.error.as_ref().map_or("no answer", |error| &error.why);
         let remedy = report.error.as_ref().and_then(|error| error.remedy);
-        silent.entry(remedy).or_default().push(format!("{name}: {why}"));
+        silent.entry((remedy, why.contains(TOKENS_NOT_LOADED))).or_default().push(format!("{name}: {why}"));
     }
     if !silent.is_empty() {
-        return silent.into_iter().map(|(remedy, silent)| unreachable_finding(remedy, &silent)).collect();
+        return silent
+            .into_iter()
+            .map(|((remedy, is_running), silent)| unreachable_finding(remedy, is_running, &silent))
+            .collect();
     }
     vec![check_peer_connectivity(reports, map, excluded)]
 }
 
 /// The finding for nodes that fail to respond for the same reason.
-fn unreachable_finding(remedy: Option<ConnectionAdvice>, silent: &[String]) -> DoctorFinding {
+fn unreachable_finding(
+    remedy: Option<ConnectionAdvice>,
+    is_running: bool,
+    silent: &[String],
+) -> DoctorFinding {
     let check = match remedy {
         None => "ports",
         Some(ConnectionAdvice::Token) => "access",
@@ -96,10 +109,11 @@ fn unreachable_finding(remedy: Option<ConnectionAdvice>, silent: &[String]) -> D
             "certificates"
         }
     };
-    let advice = remedy.map_or(
-        "start it with the directory that it had; where it runs, check for a firewall",
-        ConnectionAdvice::advice,
-    );
+    let advice = match remedy {
+        Some(remedy) => remedy.advice(),
+        None if is_running => UNREADY_ADVICE,
+        None => "start it with the directory that it had; where it runs, check for a firewall",
+    };
     DoctorFinding::bad(check, format!("no answer from {}", silent.join("; ")), advice)
 }
 
@@ -422,5 +436,14 @@ mod tests {
         assert_eq!(found[0].saw, "releases differ: 0.1.0 on n1, n3; 0.2.0 on n2");
         assert_eq!(found[1].saw, "limits of keys/values/batches differ: 0/0/0 on n1; 0/7/0 on n2");
         assert_eq!(check_settings_match(&statuses[..1], &BTreeMap::new())[0].level, FindingSeverity::Ok);
+    }
+
+    /// A node that answers without knowing the tokens needs no start.
+    #[test]
+    fn a_running_node_is_not_called_stopped() {
+        let why = "answered 503: this node has not read the cluster's tokens yet".to_owned();
+        let reports = [NodeStatusReport::new(Some(3), "h3:1", Err(why.into()))];
+        let found = check_reachability(&reports, None, &BTreeSet::new());
+        assert_eq!(found[0].advice.as_deref(), Some(UNREADY_ADVICE));
     }
 }

@@ -63,6 +63,9 @@ pub async fn examine_cluster(
     let (directories, excluded) = identity::check_directories(&identities, &survey.reports, all_groups_serve);
     let mut findings = Vec::from_iter(foreign_nodes::check_cluster_ids(&identities));
     findings.extend(directories);
+    if foreign_nodes::mixes_clusters(&identities, &survey.reports) {
+        return ClusterDiagnosis { findings, unchecked };
+    }
     findings.extend(cluster::evaluate_cluster(survey, &health, map.as_ref(), &answers, &excluded));
     if survey.cluster.epoch > 0 {
         findings
@@ -89,5 +92,31 @@ fn data_finding(KindFinding { finding, .. }: KindFinding) -> DoctorFinding {
     match finding.is_loss {
         true => DoctorFinding::bad("data", finding.problem, finding.advice),
         false => DoctorFinding::warning("data", finding.problem, finding.advice),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::survey::NodeStatusReport;
+    use cluster_health::status::{ClusterRoutingView, NodeStatus};
+    use std::time::Duration;
+
+    /// If a member's address has a node of another cluster, nothing else is blamed.
+    #[tokio::test]
+    async fn two_clusters_are_not_judged_as_one() {
+        let reader = TimedFetcher::new(Duration::from_secs(2), |address, path| async move {
+            match path.as_str() {
+                "/v1/cluster/identity" => Ok(format!(r#"{{"cluster_id":"{address}"}}"#).into_bytes()),
+                _ => Err("not served".to_owned()),
+            }
+        });
+        let reports = [(1, "new"), (2, "old")].map(|(id, address)| {
+            NodeStatusReport::new(None, address, Ok(NodeStatus { id, ..NodeStatus::default() }))
+        });
+        let survey = ClusterStatusReports { cluster: ClusterRoutingView::default(), reports: reports.into() };
+        let addresses = BTreeSet::from(["new".to_owned(), "old".to_owned()]);
+        let findings = examine_cluster(&reader, &survey, &addresses, 1).await.findings;
+        assert_eq!(Vec::from_iter(findings.iter().map(|it| it.check)), ["cluster"]);
     }
 }

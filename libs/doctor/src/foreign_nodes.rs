@@ -2,6 +2,7 @@
 
 use crate::finding::DoctorFinding;
 use crate::identity::{ClusterIdentity, ForeignNode};
+use crate::survey::NodeStatusReport;
 use std::collections::{BTreeMap, BTreeSet};
 
 const ADVICE: &str = "find out which cluster has your data: a node that started on an empty directory may have founded the other. \
@@ -26,4 +27,15 @@ pub(crate) fn check_cluster_ids(identities: &BTreeMap<String, ClusterIdentity>) 
         Vec::from_iter(foreign.iter().map(|node| format!("n{} at {}", node.id, node.peer))).join(", ");
     let saw = format!("nodes of another cluster of the same name are refused: {names}");
     (!foreign.is_empty()).then(|| DoctorFinding::warning("cluster", saw, ADVICE))
+}
+
+/// Whether `reports` come from several clusters. Their terms, maps and links cannot be compared then: an old node's higher term
+/// would make a healthy group look leaderless.
+pub(crate) fn mixes_clusters(
+    identities: &BTreeMap<String, ClusterIdentity>,
+    reports: &[NodeStatusReport],
+) -> bool {
+    let mut ids = reports.iter().filter_map(|it| identities.get(&it.address)?.cluster_id.as_deref());
+    let first = ids.next();
+    ids.any(|id| Some(id) != first)
 }
