@@ -441,7 +441,9 @@ fn unknown_token_error(name: &str) -> Error {
     match name.starts_with(NODE_PREFIX) {
         true => Error::new(Code::Unavailable, format!("this token of {name} is not known here yet")),
         false => {
-            let why = format!("the token {name} is unknown, was revoked or has expired");
+            let why = format!(
+                "the token {name} is unknown, was revoked or has expired; a restored token may be paused: see `flotilla automation list`"
+            );
             Error::new(Code::Unauthorized, why)
         }
     }
@@ -609,5 +611,11 @@ mod tests {
             authenticator.learn(both(role, &[(secret, None)]), 0);
             assert!(revoked.as_mut().now_or_never().is_some());
         }
+    }
+
+    /// Nodes do not load paused tokens, so the refusal of an unknown one names that cause too.
+    #[test]
+    fn a_refusal_names_paused_tokens() {
+        assert!(unknown_token_error("app").to_string().contains("flotilla automation list"));
     }
 }

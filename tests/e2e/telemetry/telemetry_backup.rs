@@ -77,6 +77,14 @@ async fn logs_and_metrics_are_merged_into_a_new_cluster_once() {
             warnings.contains("logs are left out") && warnings.contains("metrics are left out"),
             "{warnings}"
         );
+        if *backup == monday {
+            let was_restored = count > APPENDS;
+            assert_eq!(
+                warnings.contains("has restored all of the backup's logs"),
+                was_restored,
+                "{warnings}"
+            );
+        }
         assert_orders(cluster, count).await;
     }
 

@@ -291,9 +291,13 @@ impl RestorePlan for StoreRestorePlan {
                 return Ok(preview);
             }
             let name = backup.name;
-            preview
-                .warnings
-                .push(format!("the backup's {name} are left out: the cluster has {name} of the same origin"));
+            // An unfinished restore was continued above, so any progress is that of a finished one.
+            let store = client.space(SPACE).with_consistency(Consistency::Linearizable);
+            let progress = RestoreProgress::read(&store, &backup.keys, backup.id()).await?;
+            preview.warnings.push(match progress.finished_steps() {
+                0 => format!("the backup's {name} are left out: the cluster has {name} of the same origin"),
+                _ => format!("an earlier run has restored all of the backup's {name}, so the {name} are left out of this run"),
+            });
             preview.omitted_blobs = backup.blobs()?;
             backup.records.clear();
             Ok(preview)
