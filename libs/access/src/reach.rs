@@ -254,6 +254,7 @@ mod tests {
             "write | * | pubsub",
             "write | topics | pubsub",
             "write | topics/a | kafka",
+            "read | topics/orders/ topics/@offsets/{billing}/ | topics",
         ] {
             assert_eq!(reach(limits).warnings.join("\n"), "", "{limits}");
         }

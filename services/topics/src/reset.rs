@@ -92,7 +92,11 @@ async fn commit_reset(
             let why = "the group has Kafka consumers, which would overwrite the new offsets; stop them first";
             return Err(Problem::new_with_code(StatusCode::CONFLICT, "group_active", why));
         }
-        let charge = log.groups().admit(caller, topic, group, 0).await.map_err(to_problem)?;
+        let charge = log.groups().admit_reset(caller, topic, group).await.map_err(to_problem)?;
+        // A group that was deleted since the plan must not return without owners. A later deletion changes the charge.
+        if log.groups().offsets(topic, group).await.map_err(to_problem)?.is_empty() {
+            return Err(unknown_group(group));
+        }
         if charge.guard(membership.guard(transaction.clone())).commit().await?.held {
             return Ok(());
         }

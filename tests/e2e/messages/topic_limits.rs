@@ -183,6 +183,13 @@ async fn readers_move_only_their_own_offsets(broker: &Broker) {
         assert_eq!(commit(token, group).await, status, "{group}");
     }
 
+    for (group, status) in [("bills", 200), ("unborn", 404)] {
+        let line = format!("POST /v1/topics/plain/groups/{group}/reset");
+        assert_eq!(node.api(1).send(&line, r#"{"to":"start"}"#).await.status, status, "{group}");
+        assert_eq!(commit(&owner, group).await, 204, "{group}");
+        assert_eq!(commit(&reader, group).await, 403, "a reset opens no group: {group}");
+    }
+
     let (group, refused) = (|| fields().string("bills"), GROUP_AUTHORIZATION_FAILED.to_be_bytes());
     let offset = fields().topic("plain", 1).i32(0).i64(0).string("").0;
     let offset_commit = group().i32(-1).string("").i64(-1).raw(&offset);

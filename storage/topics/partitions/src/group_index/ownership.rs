@@ -100,6 +100,23 @@ impl GroupIndex {
         }
     }
 
+    /// As [`admit`](Self::admit), for a reset. A Rust program's group gets no payer, with which it would take readers as owners.
+    ///
+    /// # Errors
+    /// [`Error::GroupQuotaExceeded`].
+    pub async fn admit_reset(
+        &self,
+        caller: &Caller,
+        topic: &Topic,
+        group: &str,
+    ) -> Result<GroupCharge, Error> {
+        let charge = self.quota.read(&TopicGroup::new(topic, group).charge_key()).await?;
+        if charge.payer().is_none() {
+            return Ok(charge);
+        }
+        self.admit(caller, topic, group, 0).await
+    }
+
     /// Checks that `user` may move or delete the offsets of `group` in a topic, which need not exist. It stores nothing.
     ///
     /// # Errors
