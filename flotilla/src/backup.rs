@@ -382,7 +382,7 @@ async fn take_backup(
     let writing = args.node_disk.run_while_room(node_data, writing);
     let manifest = match args.without_files {
         true => writing.await?,
-        false => CollectionHold::run_while_held(client, chunks.clone(), writing).await?,
+        false => CollectionHold::run_while_held(client, chunks.clone(), args.allow_partial, writing).await?,
     };
     Ok((place, manifest))
 }

@@ -4,11 +4,13 @@
 //! full disk, does not stop the backup; a chunk that is then gone counts as lost.
 
 use super::chunk_client::ChunkClient;
+use super::lost_groups::SKIP_AFTER;
 use super::random_u64;
 use client::Client;
 use common::task::SpawnBoxed;
 use kvserver::service::SpacesJson;
 use service_host::chunks;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -36,11 +38,12 @@ impl CollectionHold {
     pub(super) async fn run_while_held<T>(
         client: Client,
         chunks: Arc<ChunkClient>,
+        allows_partial: bool,
         work: impl Future<Output = T>,
     ) -> T {
         let holder = format!("backup-{:016x}", random_u64());
         let hold = Arc::new(Self { client, chunks, holder, is_needed: AtomicBool::new(false) });
-        hold.renew().await;
+        await_first_hold(hold.renew(), allows_partial).await;
         let output = run_with_renewal(work, hold.clone().renew_forever()).await;
         hold.release().await;
         output
@@ -83,6 +86,25 @@ impl CollectionHold {
     }
 }
 
+/// The hold's key may be in a lost group, for which every node would time out in turn. A partial backup waits no longer for it than
+/// for the group itself, and leaves further attempts to the renewals.
+async fn await_first_hold(hold: impl Future<Output = ()>, allows_partial: bool) {
+    let mut hold = pin!(hold);
+    if timeout(SKIP_AFTER, hold.as_mut()).await.is_ok() {
+        return;
+    }
+    if allows_partial {
+        tracing::warn!(
+            "a file that is deleted while the backup runs may be damaged in it: cannot keep its chunks: no answer in time"
+        );
+    } else {
+        tracing::warn!(
+            "the backup waits for the cluster to keep the chunks of deleted files; a group may have no quorum"
+        );
+        hold.await;
+    }
+}
+
 /// `renewal` gets a task of its own, because a slow store blocks the thread of `work` for minutes.
 async fn run_with_renewal<T>(
     work: impl Future<Output = T>,
@@ -108,5 +130,14 @@ mod tests {
             sender.send(()).unwrap();
         };
         run_with_renewal(async { renewed.recv_timeout(TTL) }, renewal).await.unwrap();
+    }
+
+    /// Only a partial backup starts without a hold that takes too long.
+    #[tokio::test(start_paused = true)]
+    async fn a_lost_group_does_not_hold_up_a_partial_backup() {
+        for allows_partial in [false, true] {
+            let waiting = await_first_hold(std::future::pending(), allows_partial);
+            assert_eq!(timeout(SKIP_AFTER * 2, waiting).await.is_ok(), allows_partial);
+        }
     }
 }

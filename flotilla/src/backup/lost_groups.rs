@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long a group has to show a quorum before it is left out, and before the backup fails. Both cover several elections.
-const SKIP_AFTER: Duration = Duration::from_secs(9);
+pub(super) const SKIP_AFTER: Duration = Duration::from_secs(9);
 const FAIL_AFTER: Duration = Duration::from_secs(25);
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
