@@ -88,6 +88,11 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
         idle_nodes: map.unwrap_or_default().idle_nodes(),
         clock_skew_ms,
         low_inodes: metrics().filter_map(|(node, page)| Some((node, page.describe_low_inodes()?))).collect(),
+        storage_damage: metrics()
+            .filter_map(|(node, page)| {
+                page.describe_storage_damage().map(|(what, advice)| (node, format!("{what}; {advice}")))
+            })
+            .collect(),
         cut_off_nodes: metrics().filter(|(_, page)| page.is_cut_off()).map(|(node, _)| node).collect(),
         request_memory: metrics()
             .filter_map(|(node, page)| Some((node, RequestMemoryStatus::from_metrics(page)?)))

@@ -100,10 +100,12 @@ impl VerifyReport {
             .flat_map(GroupOutcome::rows)
             .chain(self.chunks.iter().map(NodeChunkVerification::row));
         let table = format_table(&["DATA", "NODE", "READ", "INDEX", "HASH", "REPAIRED", "RESULT"], rows);
-        let summary = if self.problems.is_empty() {
-            "everything is intact".to_owned()
-        } else {
-            self.problems.join("\n")
+        let has_repairs = self.groups.iter().any(GroupOutcome::has_repairs)
+            || self.chunks.iter().any(NodeChunkVerification::has_repairs);
+        let summary = match (self.problems.is_empty(), has_repairs) {
+            (true, false) => "everything is intact".to_owned(),
+            (true, true) => "all damaged or missing copies were repaired".to_owned(),
+            (false, _) => self.problems.join("\n"),
         };
         format!("{table}\n{summary}\n")
     }

@@ -231,6 +231,23 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// [`DiskError::Missing`], [`DiskError::Damaged`], or if the disk fails.
     fn open(&self, table: &str) -> Result<Arc<dyn NumberKeyedTable>, DiskError>;
 
+    /// A table as a start after a kill would find it: from its files, even if it is open. Only for reading. It has at least the values
+    /// that were synced before the call.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    fn open_uncached(&self, table: &str) -> Result<Arc<dyn NumberKeyedTable>, DiskError> {
+        self.open(table)
+    }
+
+    /// Writes those cells again, and the mark, whose files differ from what this disk has read or written. Returns their number.
+    ///
+    /// # Errors
+    /// [`DiskError::Damaged`] if one stays damaged; another if one cannot be checked.
+    fn repair_cells_and_mark(&self) -> Result<u64, DiskError> {
+        Ok(0)
+    }
+
     /// Removes a table and frees its space. Readers that have it open can keep reading.
     ///
     /// # Errors

@@ -151,6 +151,13 @@ impl NodeStorage {
         self.group_log(group).erase_group().await
     }
 
+    /// What verifications have found in the log, the cells and the mark, and is not repaired yet.
+    pub(crate) fn unrepaired_damage(&self) -> Vec<StorageError> {
+        let shared = &self.handle.shared;
+        let in_cells = crate::locks::lock_mutex(&shared.cell_damage).clone();
+        shared.damaged_segments.cause().into_iter().chain(in_cells).collect()
+    }
+
     /// The first error, as soon as there is one: the node must stop.
     pub(crate) fn watch_failure(&self) -> watch::Receiver<Option<StorageError>> {
         self.handle.shared.failure.subscribe()

@@ -4,6 +4,7 @@ use crate::lifecycle::with_objects;
 use crate::{SilentFault, SimulatedCluster, wait};
 use chunks::ChunkVerification;
 use proto::{NodeId, NodeState};
+use std::time::Duration;
 
 /// Three nodes with so many chunks, and their paths.
 async fn cluster_with(count: usize) -> (SimulatedCluster, Vec<String>) {
@@ -59,6 +60,16 @@ async fn a_run_repairs_what_it_can() {
         cluster.damage(node, &paths[1], SilentFault::Deleted, 0);
     }
     assert_eq!(figures(verify(&cluster, 101).await), [(0, 1, Some(2)); 3]);
+}
+
+/// A run begins its census at once, although a slow one has just ended and would be followed by minutes of rest.
+#[tokio::test(start_paused = true)]
+async fn a_run_does_not_wait_for_a_resting_census() {
+    let (cluster, _) = cluster_with(1).await;
+    cluster.delay_listings(Duration::from_millis(50));
+    verify(&cluster, 100).await;
+    cluster.delay_listings(Duration::ZERO);
+    tokio::time::timeout(Duration::from_secs(180), verify(&cluster, 101)).await.unwrap();
 }
 
 /// A run says that its census cannot end while a group has no quorum, and ends once that is back.

@@ -51,6 +51,9 @@ pub(super) struct ClusterStatusSummary {
     /// By node, how many inodes are left where they are running out.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) low_inodes: BTreeMap<u64, String>,
+    /// By node, the damage to files that it needs to restart.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) storage_damage: BTreeMap<u64, String>,
     /// The nodes that reach no group's leader.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) cut_off_nodes: Vec<u64>,
@@ -96,7 +99,12 @@ impl ClusterStatusSummary {
         let mut words: String = self.health.shortages.iter().map(shortage_lines).collect();
         words.extend(self.cut_off_nodes.iter().map(|node| format!("n{node} {CUT_OFF}\n")));
         words.extend(self.damaged_replicas.iter().map(|damage| format!("{damage}: {}\n", damage.advice())));
-        words.extend(self.low_inodes.iter().map(|(node, what)| format!("n{node}: {what}\n")));
+        words.extend(
+            self.storage_damage
+                .iter()
+                .chain(&self.low_inodes)
+                .map(|(node, what)| format!("n{node}: {what}\n")),
+        );
         words.extend(self.clock_skew_ms.iter().filter_map(|(node, skew_ms)| {
             Some(format!("n{node}: clock is {}\n", SharedClockSkew::describe_skew(*skew_ms)?))
         }));
@@ -274,6 +282,14 @@ mod tests {
         let text = summary.to_text();
         assert!(text.contains("n3    h3:1     unreachable: connection refused"), "{text}");
         assert!(text.contains("serving") && text.contains("  n3 by 2 (unreachable)\n"), "{text}");
+    }
+
+    /// Damage under replicas that still run is named.
+    #[test]
+    fn unrepaired_damage_is_named() {
+        let mut status = summary(vec![report(1, Role::Leader, 7, Some(1))]);
+        status.storage_damage.insert(1, "log is damaged".to_owned());
+        assert!(status.to_text().contains("\nn1: log is damaged\n"));
     }
 
     /// A closed replica on a node that answers is not called unreachable, and its damage is named.

@@ -72,6 +72,10 @@ pub(super) fn problems(nodes: &[NodeChunkVerification]) -> Vec<String> {
 }
 
 impl NodeChunkVerification {
+    pub(super) fn has_repairs(&self) -> bool {
+        self.progress.as_ref().is_some_and(|progress| progress.repaired_chunks > 0)
+    }
+
     pub(super) fn row(&self) -> Vec<String> {
         let progress = self.progress.clone().unwrap_or_default();
         vec![

@@ -66,6 +66,10 @@ impl GroupOutcome {
         self.error.is_none() && self.replicas.iter().any(|replica| replica.hash.is_some())
     }
 
+    pub(super) fn has_repairs(&self) -> bool {
+        !self.rebuilt.is_empty() || self.replicas.iter().any(|replica| replica.repaired_files > 0)
+    }
+
     pub(super) fn rows(&self) -> Vec<Vec<String>> {
         let row = |replica: &ReplicaVerificationJson| {
             let hash =

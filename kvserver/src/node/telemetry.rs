@@ -155,6 +155,11 @@ fn write_damage_metrics(host: &Host, into: &mut MetricsText) {
             u8::from(damaged.contains_key(group)),
         );
     }
+    let name = "flotilla_storage_damaged";
+    into.family(name, MetricKind::Gauge, "1 while a file that the node needs to restart is damaged.");
+    for cause in host.unrepaired_damage() {
+        into.sample(name, &[("cause", cause.as_str())], 1_u8);
+    }
 }
 
 /// Counts of this node's spans, by export outcome.

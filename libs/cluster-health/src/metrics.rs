@@ -82,6 +82,15 @@ impl ScrapedMetrics {
         self.sum_series("flotilla_cut_off").is_some_and(|cut_off| cut_off > 0.0)
     }
 
+    /// The damage to files that the node needs to restart, if it knows of any, and what to do.
+    pub fn describe_storage_damage(&self) -> Option<(String, &'static str)> {
+        let causes = Vec::from_iter(
+            self.samples_named("flotilla_storage_damaged").map(|sample| sample.label("cause")),
+        );
+        let advice = "keep the node running, check its disk and free space, and run `flotilla verify`";
+        (!causes.is_empty()).then(|| (causes.join("; "), advice))
+    }
+
     /// How many inodes are left, if the node is running out of them.
     pub fn describe_low_inodes(&self) -> Option<String> {
         self.sum_series("flotilla_disk_inodes_low").filter(|low| *low > 0.0)?;

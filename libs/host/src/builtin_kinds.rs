@@ -59,9 +59,22 @@ impl DataKind for KeyData {
                 "if the command has ended, run it again to resume, or abandon the restore",
             )
         });
-        let paused = host.automation_pauses().list().pauses.into_iter().map(pause_finding);
+        let paused = pause_findings(host.automation_pauses().list().pauses);
         Box::pin(std::future::ready(Ok(Vec::from_iter(unfinished.into_iter().chain(paused)))))
     }
+}
+
+/// One for each automation. Its review is due only once nothing else pauses it.
+fn pause_findings(pauses: Vec<AutomationPause>) -> Vec<DataFinding> {
+    let mut shown: Vec<AutomationPause> = Vec::new();
+    for pause in pauses {
+        match shown.iter_mut().find(|other| other.name == pause.name) {
+            Some(other) if matches!(other.reason, PauseReason::Review) => *other = pause,
+            Some(_) => {}
+            None => shown.push(pause),
+        }
+    }
+    shown.into_iter().map(pause_finding).collect()
 }
 
 fn pause_finding(AutomationPause { name, reason }: AutomationPause) -> DataFinding {
@@ -147,4 +160,23 @@ fn census_findings(census: &ChunkCensus) -> Vec<DataFinding> {
         ));
     }
     findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An automation with two pauses is listed once, for the one that must end first.
+    #[test]
+    fn a_paused_automation_is_listed_once() {
+        let pause = |reason| AutomationPause { name: "retention".to_owned(), reason };
+        for reasons in
+            [[PauseReason::Restore, PauseReason::Review], [PauseReason::Review, PauseReason::Restore]]
+        {
+            assert_eq!(
+                pause_findings(reasons.map(pause).into()),
+                [pause_finding(pause(PauseReason::Restore))]
+            );
+        }
+    }
 }

@@ -43,6 +43,7 @@ pub(super) mod scratch_copy;
 mod syncer;
 mod table;
 pub(super) mod value_files;
+mod verification;
 
 #[cfg(test)]
 mod tests;
@@ -58,6 +59,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use inode_ballast::InodeBallast;
 use registry::TableRegistry;
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
@@ -89,7 +91,19 @@ pub struct SledDisk {
     mark: Mutex<DurableMarkFile>,
     /// Held while a cell is written: a cancelled caller may start the next write before the last one ends.
     cells: Mutex<()>,
+    known_cells: Mutex<KnownCells>,
     registry: Arc<TableRegistry<SledTable>>,
+}
+
+/// Each cell as it was last written, or else first read.
+#[derive(Default)]
+struct KnownCells(BTreeMap<String, Vec<u8>>);
+
+impl std::fmt::Debug for KnownCells {
+    /// Leaves out the values, some of which are secret.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.0.keys()).finish()
+    }
 }
 
 /// The directory, locked. Open tables hold it too, so that the lock outlives them.
@@ -136,6 +150,8 @@ struct DurableMarkFile {
     named: bool,
     /// The slot that the next mark goes to: never the one that holds the greatest.
     next_slot: usize,
+    /// The mark as it was last written, or else first read.
+    known: Option<u64>,
 }
 
 impl SledDisk {
@@ -199,7 +215,8 @@ impl SledDisk {
             ballast,
             inode_ballast,
             root: Arc::new(LockedDataDir::new(path, syncer, lock)),
-            mark: Mutex::new(DurableMarkFile { file: None, named: false, next_slot: 0 }),
+            mark: Mutex::new(DurableMarkFile { file: None, named: false, next_slot: 0, known: None }),
+            known_cells: Mutex::default(),
             cells: Mutex::default(),
             registry: Arc::default(),
         })
@@ -235,6 +252,22 @@ impl SledDisk {
     #[cfg(test)]
     pub(crate) fn open_table_names(&self) -> Vec<String> {
         self.registry.open_table_names()
+    }
+
+    /// The caller holds the lock of the cells.
+    fn replace_cell(&self, name: &str, value: &[u8]) -> Result<(), DiskError> {
+        let folder = self.root.path.join("cells");
+        let (path, next) = (folder.join(name), folder.join(format!("{name}.next")));
+        self.inode_ballast.make_free(1)?;
+        let write = || {
+            let file = owner_only_options().truncate(true).open(&next)?;
+            file.write_all_at(value, 0)?;
+            self.root.syncer.sync_all(&file, &next)?;
+            fs::rename(&next, &path)
+        };
+        write().map_err(io_error_for("write", &path))?;
+        lock_mutex(&self.known_cells).0.insert(name.to_owned(), value.to_vec());
+        self.root.sync_folder(&folder)
     }
 
     fn mark_path(&self) -> PathBuf {
@@ -282,6 +315,18 @@ impl Disk for SledDisk {
         Ok(opened)
     }
 
+    fn open_uncached(&self, table: &str) -> Result<Arc<dyn NumberKeyedTable>, DiskError> {
+        // Ends the claim of a closed table, which opening takes again.
+        let open = self.registry.find_or_claim(table).ok();
+        let Some(open) = open else { return Disk::open(self, table) };
+        let copy = self.copy_open_table(table, open)?;
+        Ok(copy)
+    }
+
+    fn repair_cells_and_mark(&self) -> Result<u64, DiskError> {
+        Ok(self.repair_mark()? + self.repair_cells()?)
+    }
+
     fn remove(&self, table: &str) -> Result<(), DiskError> {
         let (folder, removed) = (self.table_dir(table), self.table_dir(&format!("{REMOVED}{table}")));
         // Renamed first: a crash half-way must not leave what looks like an empty table.
@@ -322,7 +367,10 @@ impl Disk for SledDisk {
     fn read_cell(&self, name: &str) -> Result<Option<Bytes>, DiskError> {
         let path = self.root.path.join("cells").join(name);
         match fs::read(&path) {
-            Ok(bytes) => Ok(Some(bytes.into())),
+            Ok(bytes) => {
+                lock_mutex(&self.known_cells).0.entry(name.to_owned()).or_insert_with(|| bytes.clone());
+                Ok(Some(bytes.into()))
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(io_error_for("read", &path)(error)),
         }
@@ -330,17 +378,7 @@ impl Disk for SledDisk {
 
     fn write_cell(&self, name: &str, value: &[u8]) -> Result<(), DiskError> {
         let _alone = lock_mutex(&self.cells);
-        let folder = self.root.path.join("cells");
-        let (path, next) = (folder.join(name), folder.join(format!("{name}.next")));
-        self.inode_ballast.make_free(1)?;
-        let write = || {
-            let file = owner_only_options().truncate(true).open(&next)?;
-            file.write_all_at(value, 0)?;
-            self.root.syncer.sync_all(&file, &next)?;
-            fs::rename(&next, &path)
-        };
-        write().map_err(io_error_for("write", &path))?;
-        self.root.sync_folder(&folder)
+        self.replace_cell(name, value)
     }
 
     fn read_mark(&self) -> Result<Option<u64>, DiskError> {
@@ -350,13 +388,11 @@ impl Disk for SledDisk {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(io_error_for("read", &path)(error)),
         };
-        let slot = |offset: u64| {
-            let from = usize::try_from(offset).ok()?;
-            decode_slot(bytes.get(from..from + SLOT_BYTES)?)
-        };
-        let [first, second] = SLOT_OFFSETS.map(slot);
+        let [first, second] = decode_mark_slots(&bytes);
         let greatest = first.max(second);
-        lock_mutex(&self.mark).next_slot = usize::from(first >= second);
+        let mut state = lock_mutex(&self.mark);
+        state.next_slot = usize::from(first >= second);
+        state.known = state.known.or(greatest);
         match greatest {
             // Nothing whole, but nothing else either: its creation was cut short.
             None if bytes.iter().all(|&byte| byte == 0) => Ok(None),
@@ -371,6 +407,7 @@ impl Disk for SledDisk {
         let offset = SLOT_OFFSETS[mark.next_slot];
         file.write_all_at(&encode_slot(value), offset).map_err(io_error_for("write", &self.mark_path()))?;
         mark.next_slot = 1 - mark.next_slot;
+        mark.known = Some(value);
         Ok(())
     }
 
@@ -439,6 +476,13 @@ impl Drop for SledDisk {
     fn drop(&mut self) {
         self.registry.wait_for_releases();
     }
+}
+
+fn decode_mark_slots(bytes: &[u8]) -> [Option<u64>; 2] {
+    SLOT_OFFSETS.map(|offset| {
+        let from = usize::try_from(offset).ok()?;
+        decode_slot(bytes.get(from..from + SLOT_BYTES)?)
+    })
 }
 
 fn drive_on_thread(name: &str, task: BoxFuture<'static, ()>) -> Result<(), DiskError> {

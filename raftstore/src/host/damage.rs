@@ -72,6 +72,13 @@ impl Host {
         self.stored_groups().into_iter().filter_map(|id| Some((id, self.replica_damage(id)?))).collect_map()
     }
 
+    /// The known damage to the files of replicas that still run. A restart before its repair would close them.
+    pub fn unrepaired_damage(&self) -> Vec<String> {
+        let open = self.stored_groups().into_iter().filter(|id| self.replicas.find_by_group(*id).is_some());
+        let shared = self.storage.unrepaired_damage();
+        shared.iter().map(ToString::to_string).chain(open.filter_map(|id| self.snapshot_damage(id))).collect()
+    }
+
     /// The damaged replicas that were dropped since this host started.
     pub fn discarded_replicas(&self) -> BTreeMap<GroupId, String> {
         lock_mutex(&self.damage).discarded.clone()

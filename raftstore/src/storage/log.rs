@@ -15,6 +15,7 @@ pub(crate) mod salvage;
 pub(crate) mod segment;
 pub(crate) mod state;
 mod tail;
+mod verification;
 pub(crate) mod writer;
 
 use crate::disk::run_blocking_io;
@@ -168,31 +169,6 @@ impl GroupLog {
         rx.await.unwrap_or(Err(StorageError::Closed))
     }
 
-    /// Reads some entries of a range from the disk, even if they are in memory, and returns the index to go on from unless none is
-    /// left. Unlike that of other reads, an error does not stop the storage. Corruption is recorded as [`damage`](Self::damage).
-    pub(crate) async fn verify_stored_entries(
-        &self,
-        start: u64,
-        end: u64,
-    ) -> Result<Option<u64>, StorageError> {
-        let bytes_max = self.shared_storage().config.read_bytes_max as u64;
-        let runs = self.group.lock_state().stored_runs(start, end, bytes_max);
-        let Some(next) = runs.last().map(|run| run.last + 1) else { return Ok(None) };
-        let Err(error) = self.read_runs(runs.clone()).await else { return Ok(Some(next)) };
-        // The lock keeps the segment from being removed before it is reported.
-        let state = self.group.lock_state();
-        if state.stored_runs(start, end, bytes_max) != runs {
-            return Ok(Some(start));
-        }
-        if !error.is_corruption() {
-            return Err(error);
-        }
-        let segment = runs.iter().map(|run| run.segment).fold(0, u64::max);
-        self.shared_storage().damaged_segments.report(segment, error);
-        self.shared_storage().queue.wake_writer();
-        Ok(Some(next))
-    }
-
     /// The damage that is still in the node's log, whichever group has found it.
     pub(crate) fn damage(&self) -> Option<StorageError> {
         self.shared_storage().damaged_segments.cause()
@@ -246,20 +222,6 @@ impl GroupLog {
 }
 
 impl GroupLogState {
-    /// The durable entries of a range, up to about `bytes_max`.
-    fn stored_runs(&self, start: u64, end: u64, bytes_max: u64) -> Vec<LogEntryRun> {
-        let start = start.max(index_after(self.view.purged.as_ref()));
-        let (mut runs, mut bytes) = (Vec::new(), 0);
-        for run in self.durable.index.runs_in_range(start, end) {
-            bytes += run.bytes;
-            runs.push(run);
-            if bytes >= bytes_max {
-                break;
-            }
-        }
-        runs
-    }
-
     /// Locates the entries of a range, up to about `bytes_max`.
     fn plan_read(&self, start: u64, end: u64, bytes_max: usize) -> LogReadPlan {
         let Self { view, durable, .. } = self;

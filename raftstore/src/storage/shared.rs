@@ -4,6 +4,7 @@
 use super::log::damage::DamagedSegments;
 use super::log::queue::{LogWriteQueue, QueuedWrite};
 use super::log::record::RecordOwner;
+use super::log::recovery::SegmentInfo;
 use super::log::segment::OpenSegmentCache;
 use super::log::state::{GroupLogState, GroupStorage};
 use super::snapshot_tables::TableRemovalQueue;
@@ -16,7 +17,7 @@ use crate::locks::lock_mutex;
 use crate::values::file::SharedValueFileState;
 use crate::values::store::NodeValueState;
 use proto::{FormatLevel, GroupId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -46,6 +47,10 @@ pub(crate) struct SharedStorage {
     pub(crate) bin: Arc<TableRemovalQueue>,
     pub(crate) open_segments: OpenSegmentCache,
     pub(crate) damaged_segments: DamagedSegments,
+    /// The writer's segments. Each leaves this list before it leaves the disk.
+    pub(super) segments: Mutex<VecDeque<SegmentInfo>>,
+    /// The damage to a cell or the mark that the last verification could not repair.
+    pub(super) cell_damage: Mutex<Option<StorageError>>,
     pub(crate) counters: StorageCounters,
     pub(crate) reserve: Arc<DiskReserve>,
     pub(crate) values: Arc<NodeValueState>,
@@ -93,6 +98,8 @@ impl SharedStorage {
                 values: NodeValueState::new(values, Arc::clone(&reserve), stop),
                 reserve,
                 damaged_segments: DamagedSegments::default(),
+                segments: Mutex::default(),
+                cell_damage: Mutex::default(),
                 owner: OnceLock::new(),
                 machines: OnceLock::new(),
                 disk,

@@ -179,8 +179,9 @@ impl SnapshotTables {
         Ok(OpenTableHandle::new(Arc::clone(&self.disk), table))
     }
 
-    pub(super) fn open_part(&self, part: u32) -> Result<OpenTableHandle, StorageError> {
-        let table = self.disk.open(&self.part_table_name(part))?;
+    pub(super) fn open_part(&self, part: u32, is_uncached: bool) -> Result<OpenTableHandle, StorageError> {
+        let name = self.part_table_name(part);
+        let table = if is_uncached { self.disk.open_uncached(&name)? } else { self.disk.open(&name)? };
         Ok(OpenTableHandle::new(Arc::clone(&self.disk), table))
     }
 
@@ -207,7 +208,7 @@ impl Drop for SnapshotTables {
 
 impl fmt::Debug for SnapshotTables {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} snapshot {} in {} tables", self.group, self.number, self.part_count())
+        write!(f, "{} of {}", self.number, self.group)
     }
 }
 

@@ -8,6 +8,7 @@ mod offline;
 mod real;
 mod segments;
 mod snapshots;
+mod verification;
 
 use super::*;
 use crate::disk::{SimulatedDisk, SledDisk};

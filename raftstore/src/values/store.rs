@@ -29,7 +29,8 @@ pub(crate) struct NodeValueState {
     pub(super) reclaiming: tokio::sync::Mutex<()>,
     /// These bound the memory of all replicas' verifications: a permit for a batch of values, and the lock for a snapshot and a log.
     pub(crate) verifying_values: Semaphore,
-    pub(crate) verifying_tables: tokio::sync::Mutex<()>,
+    /// Holds when the last complete read of the log began.
+    pub(crate) verifying_tables: tokio::sync::Mutex<Option<tokio::time::Instant>>,
     /// Stops the storage.
     stop: Box<dyn Fn(StorageError) + Send + Sync>,
 }

@@ -33,7 +33,7 @@ pub struct VerificationReport {
     pub hash: Option<u128>,
     /// Whether the hash may only repeat another replica's: this one has taken a value from a minority, while a member did not answer.
     pub has_unconfirmed_values: bool,
-    /// The damaged value files, snapshots and logs that were replaced.
+    /// The damaged value files, snapshots, logs, cells and marks that were replaced.
     pub repaired_files: u64,
     /// What is still damaged.
     pub damage: Option<String>,

@@ -36,6 +36,16 @@ enum VerificationFailure {
     Interruption(String),
 }
 
+impl From<StorageError> for VerificationFailure {
+    fn from(error: StorageError) -> Self {
+        if error.is_corruption() {
+            Self::Damage(error.to_string())
+        } else {
+            Self::Interruption(error.to_string())
+        }
+    }
+}
+
 /// What reading the values has shown.
 #[derive(Default)]
 struct ValueFindings {
@@ -101,7 +111,7 @@ impl VerificationTask {
             damaged_files.extend(shared.values.lock_files().damaged_files());
         }
         match (self.wait_for_value_repair(&damaged_files).await, error) {
-            (0, None) if is_whole => self.verify_tables(begun.index).await,
+            (0, None) if is_whole => self.verify_tables().await,
             (0, None) => Ok(()),
             (0, Some(error)) => Err(VerificationFailure::Interruption(error.to_string())),
             (_, Some(error)) => Err(VerificationFailure::Damage(error.to_string())),
@@ -154,21 +164,28 @@ impl VerificationTask {
         }
     }
 
-    /// Reads what a restart would: the snapshot, and the log up to `index`.
-    async fn verify_tables(&self, index: u64) -> Result<(), VerificationFailure> {
-        let turn = self.reader.shared.values.store.verifying_tables.lock().await;
+    /// Reads what a restart would: the snapshot, and the node's log, cells and mark.
+    async fn verify_tables(&self) -> Result<(), VerificationFailure> {
+        let asked = Instant::now();
+        let mut turn = self.reader.shared.values.store.verifying_tables.lock().await;
         let snapshot_damage = self.read_snapshot().await?;
-        let mut next = Some(0);
-        while let Some(start) = next {
-            let read = read_in_time(self.log.verify_stored_entries(start, index + 1)).await?;
-            next = read.map_err(|error| VerificationFailure::Interruption(error.to_string()))?;
+        let mut log_damage = self.log.damage();
+        // The groups that have waited together share one read.
+        if turn.is_none_or(|began| began <= asked) {
+            let began = Instant::now();
+            for segment in self.log.segments_to_verify() {
+                read_in_time(self.log.verify_segment(segment)).await??;
+                log_damage = self.log.damage().or(log_damage);
+            }
+            *turn = Some(began);
         }
         drop(turn);
-        let log_damage = self.log.damage();
         if snapshot_damage.is_some() || log_damage.is_some() {
             // Wakes the compactor, which then finds the damage.
             self.reader.shared.values.wants_snapshot.send_modify(|_| {});
         }
+        let repaired = read_in_time(self.log.repair_cells_and_mark()).await??;
+        self.update_report(|report| report.repaired_files += repaired);
         if let Some(damage) = log_damage {
             let failure = format!(
                 "{damage}; keep the node running until snapshots have replaced that part of its log, which needs free disk \
@@ -187,7 +204,7 @@ impl VerificationTask {
     /// Returns the snapshot's damage.
     async fn read_snapshot(&self) -> Result<Option<StorageError>, VerificationFailure> {
         let Some(snapshot) = self.snapshots.current_snapshot() else { return Ok(None) };
-        let mut reader = snapshot.open_reader();
+        let mut reader = snapshot.open_uncached_reader();
         loop {
             match read_in_time(reader.next()).await? {
                 Ok(Some(_)) => yield_now().await,

@@ -151,7 +151,7 @@ async fn verify_repairs_or_fails() {
     fs::write(&chunk, &intact[..1_000]).expect("it is written");
     let ran = cluster.flotilla(0, "verify").await;
     assert!(
-        ran.text().ends_with("everything is intact\n") && ran.stderr.contains("groups are done"),
+        ran.text().ends_with("copies were repaired\n") && ran.stderr.contains("groups are done"),
         "{}",
         ran.text()
     );

@@ -86,6 +86,14 @@ impl Disk for ClosableDisk {
         self.register_table(&Disk::open(&*self.disk()?, table)?)
     }
 
+    fn open_uncached(&self, table: &str) -> Result<Arc<dyn NumberKeyedTable>, DiskError> {
+        self.register_table(&self.disk()?.open_uncached(table)?)
+    }
+
+    fn repair_cells_and_mark(&self) -> Result<u64, DiskError> {
+        self.disk()?.repair_cells_and_mark()
+    }
+
     fn release(&self, table: Arc<dyn NumberKeyedTable>) {
         // Not through the real disk: the handle may be its last owner, and it would wait for its own release.
         if Handle::try_current().is_ok() {

@@ -18,7 +18,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 /// The journals' names in the table's folder.
-const JOURNAL_FILE_NAMES: [&str; 2] = ["journal", "journal.2"];
+pub(super) const JOURNAL_FILE_NAMES: [&str; 2] = ["journal", "journal.2"];
 
 /// See the [module](self).
 #[derive(Debug)]

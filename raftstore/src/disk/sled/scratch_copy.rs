@@ -52,12 +52,12 @@ pub(crate) async fn copy_to_scratch(directory: &Path, scratch: &Path) -> Result<
     Ok(unreadable)
 }
 
-fn create_folder(path: &Path) -> Result<(), DiskError> {
+pub(super) fn create_folder(path: &Path) -> Result<(), DiskError> {
     DirBuilder::new().mode(0o700).create(path).map_err(io_error_for("create", path))
 }
 
 /// The outer error concerns the copy, and the inner one the original.
-fn copy_file(from: &Path, to: &Path) -> Result<io::Result<()>, DiskError> {
+pub(super) fn copy_file(from: &Path, to: &Path) -> Result<io::Result<()>, DiskError> {
     let mut original = match File::open(from) {
         Ok(file) => BufReader::with_capacity(BUFFER_BYTES, file),
         Err(error) => return Ok(Err(error)),

@@ -2,8 +2,9 @@
 
 use super::super::{DiskError, ExpectedSyncFrequency, NumberKeyedTable, VALUE_BYTES_MAX, take_up_to_bytes};
 use super::data_dir::restrict_path;
-use super::journal_pair::JournalPair;
+use super::journal_pair::{JOURNAL_FILE_NAMES, JournalPair};
 use super::registry::TableRegistry;
+use super::scratch_copy::{copy_file, create_folder};
 use super::{CREATED_MARKER, LockedDataDir, SledDisk, io_error_for, open_file};
 use crate::locks::lock_mutex;
 use bytes::Bytes;
@@ -47,7 +48,8 @@ pub(super) struct SledTable {
     sled_write_lock: Mutex<()>,
     /// The tree that takes the next value, and the bytes in it. New trees only ever follow it.
     last_tree: Mutex<Option<(u64, usize)>>,
-    registry: Arc<TableRegistry<SledTable>>,
+    /// `None` for a copy.
+    registry: Option<Arc<TableRegistry<SledTable>>>,
     root: Arc<LockedDataDir>,
 }
 
@@ -74,7 +76,49 @@ impl SledTable {
         name: &str,
         new: Option<ExpectedSyncFrequency>,
     ) -> Result<Arc<Self>, DiskError> {
-        let (folder, root) = (disk.table_dir(name), &disk.root);
+        Self::open_folder(&disk.root, Some(Arc::clone(&disk.registry)), name, disk.table_dir(name), new)
+    }
+
+    /// Fails if a file that this table writes is gone, or if a start would refuse a journal.
+    pub(super) fn check_files(&self) -> Result<(), DiskError> {
+        let journals = JOURNAL_FILE_NAMES.into_iter().filter(|_| self.journals.is_some());
+        for name in journals.chain(["db", CREATED_MARKER]) {
+            let path = self.folder.join(name);
+            if !path.try_exists().map_err(io_error_for("look for", &path))? {
+                return Err(DiskError::damaged(path.display().to_string(), "it is missing"));
+            }
+        }
+        JournalPair::read_leftover_journals(&self.folder).map(drop)
+    }
+
+    /// Copies the files to the new folder `scratch`, and opens them there. Puts go on meanwhile, until both journals are full.
+    pub(super) fn open_copy(&self, scratch: &Path) -> Result<Arc<Self>, DiskError> {
+        create_folder(scratch)?;
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&self.folder).map_err(io_error_for("list", &self.folder))? {
+            let entry = entry.map_err(io_error_for("list", &self.folder))?;
+            if entry.path().is_file() && entry.path() != self.path {
+                names.push(entry.file_name());
+            }
+        }
+        // Last: a value leaves its journal only once it is in this file.
+        names.push("db".into());
+        let alone = lock_mutex(&self.sled_write_lock);
+        for name in &names {
+            let from = self.folder.join(name);
+            copy_file(&from, &scratch.join(name))?.map_err(io_error_for("read", &from))?;
+        }
+        drop(alone);
+        Self::open_folder(&self.root, None, &self.name, scratch.to_path_buf(), None)
+    }
+
+    fn open_folder(
+        root: &Arc<LockedDataDir>,
+        registry: Option<Arc<TableRegistry<Self>>>,
+        name: &str,
+        folder: PathBuf,
+        new: Option<ExpectedSyncFrequency>,
+    ) -> Result<Arc<Self>, DiskError> {
         let path = folder.join("db");
         if new.is_none() && path.exists() {
             // Wait for a straggler's lock, and sync what an earlier process may have left in the page cache before sled
@@ -120,7 +164,7 @@ impl SledTable {
             journals: newest,
             sled_write_lock: Mutex::default(),
             last_tree: Mutex::new(None),
-            registry: Arc::clone(&disk.registry),
+            registry,
             root: Arc::clone(root),
         };
         let last = table.tree_first_keys().last().copied();
@@ -397,7 +441,9 @@ impl Drop for SledTable {
         for _ in 0..EPOCHS_TO_FREE {
             crossbeam_epoch::pin().flush();
         }
-        self.registry.mark_closed(&self.name);
+        if let Some(registry) = &self.registry {
+            registry.mark_closed(&self.name);
+        }
     }
 }
 
@@ -412,7 +458,15 @@ fn catch_sled_panic<T>(table: &str, work: impl FnOnce() -> ::sled::Result<T>) ->
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(::sled::Error::Io(error))) => Err(DiskError::io_error_mapper(format!("table {table}"))(error)),
-        Ok(Err(error)) => Err(DiskError::damaged(format!("table {table}"), error.to_string())),
-        Err(_) => Err(DiskError::damaged(format!("table {table}"), "sled panicked")),
+        failed => {
+            let error = failed.ok().and_then(Result::err);
+            Err(corrupt_table_error(table, error.as_ref()))
+        }
     }
+}
+
+/// sled's `error` means nothing to an operator. There is none after a panic.
+fn corrupt_table_error(table: &str, error: Option<&::sled::Error>) -> DiskError {
+    tracing::debug!(table, ?error, "sled cannot read a table");
+    DiskError::damaged(format!("table {table}"), "its files are corrupt or cut short")
 }

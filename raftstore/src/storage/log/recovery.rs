@@ -60,11 +60,30 @@ pub(crate) struct LogWriterSegmentState {
 }
 
 /// A segment on disk.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SegmentInfo {
     pub(crate) number: u64,
     /// The size of its records.
     pub(crate) bytes: u64,
+    /// How many durable records it has, and the sequence after the last of them.
+    records: u64,
+    end_sequence: u64,
+}
+
+impl SegmentInfo {
+    pub(super) fn empty(number: u64) -> Self {
+        Self { number, ..Self::default() }
+    }
+
+    pub(super) fn add_record(&mut self, sequence: u64, bytes: u64) {
+        self.bytes += bytes;
+        self.records += 1;
+        self.end_sequence = sequence + 1;
+    }
+
+    pub(super) fn sequences(self) -> std::ops::Range<u64> {
+        (self.end_sequence - self.records)..self.end_sequence
+    }
 }
 
 /// Replays the whole log. Its only change to the disk is to remove leftovers, at the very end.
@@ -145,7 +164,7 @@ struct LogReplayState {
 
 impl LogReplayState {
     fn replay_segment(&mut self, segment: u64, mut reader: RecordReader) -> Result<(), StorageError> {
-        self.end.segments.push_back(SegmentInfo { number: segment, bytes: 0 });
+        self.end.segments.push_back(SegmentInfo::empty(segment));
         let mut first = true;
         loop {
             match reader.next() {
@@ -210,7 +229,7 @@ impl LogReplayState {
         self.has_read_record = true;
         self.end.sequence = sequence;
         if let Some(last) = self.end.segments.back_mut() {
-            last.bytes += bytes;
+            last.add_record(sequence, bytes);
         }
         if self.fresh > self.tail_bytes_max / 16 {
             self.fresh = 0;

@@ -182,6 +182,7 @@ impl LogWriter {
             syncing_mark: BackgroundDiskTask::default(),
         };
         writer.update_gauges();
+        writer.publish_segments();
         writer
     }
 
@@ -318,8 +319,9 @@ impl LogWriter {
         self.shared.reserve.record_log_growth(bytes);
         self.log.sequence = sequence;
         if let Some(segment) = self.log.segments.back_mut() {
-            segment.bytes += bytes;
+            segment.add_record(sequence, bytes);
         }
+        self.publish_segments();
         self.shared.disk.write_mark(sequence)?;
         Ok(())
     }
@@ -347,7 +349,7 @@ impl LogWriter {
             Some(spare) => spare,
             None => self.shared.disk.create(&segment_name(number), ExpectedSyncFrequency::Often)?,
         };
-        self.log.segments.push_back(SegmentInfo { number, bytes: 0 });
+        self.log.segments.push_back(SegmentInfo::empty(number));
         self.active = Some(Arc::clone(&table));
         record.push_operation(GroupId(0), &LogWriteOperation::Begin(number));
         for group in self.shared.all_groups() {
@@ -466,6 +468,7 @@ impl LogWriter {
         {
             self.shared.bin.schedule_removal(std::iter::once(segment_name(oldest.number)));
             self.log.segments.pop_front();
+            self.publish_segments();
             self.log.ledger.remove_segment(oldest.number);
             increment_by(&self.shared.counters.segments_removed, 1);
         }
@@ -522,6 +525,10 @@ impl LogWriter {
             Ok::<_, StorageError>(())
         };
         self.removing.start_disk_task(&self.shared, work);
+    }
+
+    fn publish_segments(&self) {
+        lock_mutex(&self.shared.segments).clone_from(&self.log.segments);
     }
 
     fn update_gauges(&self) {

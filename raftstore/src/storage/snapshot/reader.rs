@@ -24,14 +24,25 @@ struct SnapshotReadCursor {
     bytes: u64,
     part: u32,
     table: Option<OpenTableHandle>,
+    is_uncached: bool,
 }
 
 impl SnapshotHandle {
     /// Reads the chunks in order, from the first.
     pub(crate) fn open_reader(&self) -> SnapshotReader {
+        self.new_reader(false)
+    }
+
+    /// The same from the files, even of a part that another reader has open.
+    pub(crate) fn open_uncached_reader(&self) -> SnapshotReader {
+        self.new_reader(true)
+    }
+
+    fn new_reader(&self, is_uncached: bool) -> SnapshotReader {
         let unpacker =
             SnapshotChunkUnpacker::new(self.tables().group, self.manifest().number, self.manifest().id);
-        let progress = SnapshotReadCursor { unpacker, pieces: 0, bytes: 0, part: 0, table: None };
+        let progress =
+            SnapshotReadCursor { unpacker, pieces: 0, bytes: 0, part: 0, table: None, is_uncached };
         SnapshotReader { snapshot: self.clone(), progress: Some(progress) }
     }
 }
@@ -116,7 +127,7 @@ impl SnapshotReadCursor {
             }
             let table = match &self.table {
                 Some(table) => table,
-                None => self.table.insert(tables.open_part(self.part)?),
+                None => self.table.insert(tables.open_part(self.part, self.is_uncached)?),
             };
             let values = table.scan(self.unpacker.next_value_number(), READ_BYTES)?;
             let ended = values.is_empty();

@@ -131,7 +131,9 @@ async fn poll(node: &Arc<ChunkNode>, awaited: &mut Option<(u64, u64)>) -> Result
         interval_ms: node.config.sweep_interval_ms,
         is_requested: awaited.is_some(),
     };
-    if !record.is_due(&trigger) {
+    // A verification has read every chunk, which costs more than a census, so it does not wait for the rest between two.
+    let is_urgent = record.running.is_none() && node.verifications.awaits_next_census(record.begun);
+    if !is_urgent && !record.is_due(&trigger) {
         return Ok(());
     }
     record.begun += u64::from(record.running.is_none());

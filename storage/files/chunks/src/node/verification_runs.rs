@@ -46,6 +46,11 @@ impl VerificationRuns {
         (!ids.is_empty()).then_some(ids)
     }
 
+    /// Whether a run needs the next census, when so many have `begun`.
+    pub(crate) fn awaits_next_census(&self, begun: u64) -> bool {
+        self.0.borrow().iter().any(|run| run.earlier_censuses == Some(begun))
+    }
+
     /// Adds what one slot has shown to the runs that were [unfinished](Self::unfinished) before it was read.
     pub(crate) fn add_slot(&self, ids: &[u64], found: &ChunkVerification) {
         self.0.send_modify(|runs| {
