@@ -56,6 +56,8 @@ pub(crate) fn evaluate_cluster(
     findings.extend(links);
     findings.push(groups);
     findings.extend(damage.iter().map(replica_damage_finding));
+    findings
+        .extend(answers.iter().filter_map(|(node, answers)| check_storage_damage(*node, &answers.metrics)));
     findings.extend(balance::check_latency_and_idleness(
         answers.iter().map(|(node, answers)| (*node, &answers.metrics)),
         map,
@@ -217,6 +219,11 @@ fn replica_damage_finding(damage: &ReplicaDamageReport) -> DoctorFinding {
     }
 }
 
+fn check_storage_damage(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
+    let (what, advice) = metrics.describe_storage_damage()?;
+    Some(DoctorFinding::bad("disk", format!("n{node}: {what}"), advice))
+}
+
 fn check_value_files(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
     let damage = ValueStorageStatus::from_metrics(metrics)?.damage()?;
     let finding = if damage.is_loss { DoctorFinding::bad } else { DoctorFinding::warning };
@@ -318,6 +325,15 @@ mod tests {
             metrics: ScrapedMetrics::parse_prometheus_text(page),
             limits: Some(RequestByteLimits::default()),
         }
+    }
+
+    /// Damage under replicas that still run is bad.
+    #[test]
+    fn unrepaired_damage_is_named() {
+        let page = answers(0, "flotilla_storage_damaged{cause=\"bit\"} 1\n").metrics;
+        let finding = check_storage_damage(3, &page).unwrap();
+        assert_eq!((finding.level, finding.saw.as_str()), (FindingSeverity::Bad, "n3: bit"));
+        assert_eq!(check_storage_damage(3, &answers(0, "").metrics), None);
     }
 
     /// Clocks are compared with each other, not with this machine's; differences within the error bound are ignored.
