@@ -29,7 +29,7 @@ impl DamagedSegments {
         self.last().is_some_and(|last| segment <= last)
     }
 
-    pub(super) fn cause(&self) -> Option<StorageError> {
+    pub(crate) fn cause(&self) -> Option<StorageError> {
         lock_mutex(&self.0).as_ref().map(|(_, damage)| damage.clone())
     }
 
