@@ -17,7 +17,7 @@ use crate::service::ControllerRebuildJson;
 use crate::startup::stored_map::MapPersister;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
-use futures_util::future::join_all;
+use common::task::join_all;
 use proto::{ControllerError, Epoch, NodeId, NodeView};
 use raftstore::{CallRejection, Host};
 use shardctrler::{

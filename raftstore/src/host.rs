@@ -35,9 +35,10 @@ use crate::transport::{
 };
 use crate::values::eviction::ValueEvictor;
 use bytes::Bytes;
+use common::task::join_all;
 use damage::ReplicaDamageState;
 use dispatcher::InboundDispatcher;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use node_heartbeats::send_node_heartbeats;
 use proto::{GroupId, Incarnation, NodeId};
 use std::sync::atomic::{AtomicBool, Ordering};

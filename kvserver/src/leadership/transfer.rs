@@ -13,7 +13,7 @@ use bincode::BorrowDecode;
 use bytes::Bytes;
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
-use futures_util::future::join_all;
+use common::task::join_all;
 use proto::{ClusterMap, ControllerError, Epoch, GroupId, NodeId, NodeState, NodeView};
 use raftstore::{CallError, CallRejection, Group, GroupStatus, Host, Machine, RaftRole};
 use shardctrler::ControllerHandle;

@@ -9,7 +9,8 @@
 use super::message::Request;
 use super::transfer::LeaderTransferHandler;
 use common::btree::CollectBTree;
-use futures_util::future::{join, join_all};
+use common::task::join_all;
+use futures_util::future::join;
 use proto::{GroupId, NodeId};
 use raftstore::{GroupStatus, RaftRole, sleep_aligned};
 use std::collections::{BTreeMap, BTreeSet};

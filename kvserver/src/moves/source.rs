@@ -11,7 +11,7 @@ use super::propose_step;
 use crate::machine::{CopyResumePoint, CopyStep, KvMachine, ShardCopyRefused};
 use crate::replica::{LocalReplicas, Replica};
 use bytes::Bytes;
-use futures_util::future::join_all;
+use common::task::join_all;
 use proto::{ClusterMap, Epoch, GroupId, MoveCommand, MoveStep, MoveView, ShardCopyId, ShardId, ShardState};
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{CallRejection, PinnedChunk, ProposeError, RaftRole};

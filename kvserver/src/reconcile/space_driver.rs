@@ -6,7 +6,7 @@
 use crate::machine::KvMachine;
 use crate::replica::{LocalReplicas, Replica};
 use bytes::Bytes;
-use futures_util::future::join_all;
+use common::task::join_all;
 use proto::{Command, GroupKnownSpaces, Spaces};
 use raftstore::sleep_aligned;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use access::{consumer_state_prefixes, display_key, is_protected_space};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use common::btree::CollectBTree;
-use futures_util::future::join_all;
+use common::task::join_all;
 use proto::{
     Caller, ClusterMap, Code, Error, GroupId, GroupKnownSpaces, NodeId, NodeState, Operation, Right,
     SpaceAccessMode, SpaceId, SpaceLimits, SpaceLookupStatus, Spaces, permit,

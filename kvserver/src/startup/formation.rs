@@ -9,7 +9,7 @@
 //! member, so a founder listens for them first. Must never found a cluster while another calls this node its member.
 
 use super::member_list::knows_no_cluster;
-use futures_util::future::join_all;
+use common::task::join_all;
 use proto::{ClusterMap, GroupId, Incarnation, NodeId, NodeState};
 use raftstore::{FatalNodeError, Group, Host, PeerCaller, RaftMemberAddresses};
 use shardctrler::{ControllerHandle, ControllerMachine, fetch_attributed_map};

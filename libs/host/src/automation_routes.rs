@@ -8,7 +8,7 @@ use access::{Caller, PermissionTarget};
 use axum::extract::{Query, State};
 use axum::response::NoContent;
 use axum::{Extension, Json};
-use futures_util::future::join_all;
+use common::task::join_all;
 use http_routes::Problem;
 use proto::Right::{Admin, Read};
 use schemars::JsonSchema;

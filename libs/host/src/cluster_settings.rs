@@ -26,7 +26,7 @@ use crate::host::Host;
 use crate::settings::CustomSetting;
 use client::{Consistency, WritePrecondition};
 use common::btree::CollectBTree;
-use futures_util::future::join_all;
+use common::task::join_all;
 use proto::{Error, IntoError, NodeId};
 use records::{NodeReport, StoredSettings};
 use service_recipes::{from_json, to_json};

@@ -7,7 +7,7 @@ use crate::data_kind::DataKind;
 use crate::offset_keys::{OffsetKeys, PartitionEnds, PartitionHeads};
 use crate::service::Service;
 use client::{Client, Error, Range, Record, WritePrecondition};
-use futures_util::future::join_all;
+use common::task::join_all;
 use proto::ShardSet;
 use service_recipes::missing_space_as_empty;
 

@@ -12,7 +12,7 @@ use crate::services;
 use crate::transport::PeerTransport;
 use crate::types::StoredMembership;
 use bytes::{Bytes, BytesMut};
-use futures_util::future::join_all;
+use common::task::join_all;
 use openraft::async_runtime::WatchReceiver;
 use proto::{GroupId, NodeId};
 use std::collections::BTreeSet;

@@ -29,7 +29,7 @@ use crate::types::{
 };
 use bytes::{Bytes, BytesMut};
 use common::btree::CollectBTree;
-use futures_util::future::join_all;
+use common::task::join_all;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;

@@ -8,7 +8,7 @@ use crate::transport::ClusterClaim;
 use crate::types::RaftMemberAddresses;
 use bytes::Bytes;
 use common::btree::CollectBTree;
-use futures_util::future::join_all;
+use common::task::join_all;
 use proto::{ClusterId, Incarnation, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;

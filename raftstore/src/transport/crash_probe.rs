@@ -8,7 +8,7 @@ use super::handshake::{ANY_NODE, HelloMessage};
 use super::handshake_error::HandshakeError;
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
-use futures_util::future::join_all;
+use common::task::join_all;
 use proto::NodeId;
 use std::io;
 use std::time::Duration;

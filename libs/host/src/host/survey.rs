@@ -2,7 +2,7 @@
 
 use super::Host;
 use client::TopologyNode;
-use futures_util::future::join_all;
+use common::task::join_all;
 use maud::{Markup, html};
 use serde::de::DeserializeOwned;
 use std::time::Duration;
