@@ -2,7 +2,6 @@
 
 use crate::metrics::ScrapedMetrics;
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::fmt;
 
 /// One damage that a node has found since it started. Its JSON is part of `flotilla status --output json`.
@@ -22,15 +21,17 @@ pub struct ReplicaDamageReport {
 impl ReplicaDamageReport {
     /// All that the metrics of `node` report.
     pub fn from_metrics(node: u64, page: &ScrapedMetrics) -> Vec<Self> {
-        let mut by_cause: BTreeMap<(bool, &str), Vec<u64>> = BTreeMap::new();
+        let mut reports: Vec<Self> = Vec::new();
         for sample in page.samples_named("flotilla_group_damaged") {
-            let groups = by_cause.entry((sample.value < 1.0, sample.label("cause"))).or_default();
-            groups.extend(sample.label("group").parse::<u64>().ok());
+            let (replaced, cause) = (sample.value < 1.0, sample.label("cause"));
+            let found = reports.binary_search_by_key(&(replaced, cause), |it| (it.replaced, &it.cause));
+            let at = found.unwrap_or_else(|at| {
+                reports.insert(at, Self { node, groups: Vec::new(), cause: cause.to_owned(), replaced });
+                at
+            });
+            reports[at].groups.extend(sample.label("group").parse::<u64>().ok());
         }
-        by_cause
-            .into_iter()
-            .map(|((replaced, cause), groups)| Self { node, groups, cause: cause.to_owned(), replaced })
-            .collect()
+        reports
     }
 
     /// What to do.
