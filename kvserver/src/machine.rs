@@ -314,12 +314,12 @@ impl KvMachine {
         if write.shard.0 >= SHARDS_MAX {
             return Err(Error::new(Code::BadRequest, format!("shard is out of range: {}", write.shard)));
         }
-        let holds_any = self.served_shard(write.shard)?.derived.locks.locked_key_count() > 0;
+        let shard = self.served_shard(write.shard)?;
         if space != SpaceId::DEFAULT {
             self.check_space_writable(space)?;
         }
-        if holds_any || write.operation.is_internal() {
-            self.check_lock_conflicts(space, write, step)?;
+        if shard.derived.locks.locked_key_count() > 0 || write.operation.is_internal() {
+            self.check_lock_conflicts_in(shard, space, write, step)?;
         }
         let stamp = write.stamp.as_ref().filter(|_| !is_on(Mutation::SkipSessionTable));
         let mut elsewhere = step.map_or(&[][..], TransactionStep::parts_elsewhere);

@@ -71,6 +71,9 @@ const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A transaction that is still prepared this long after its recovery was due is stuck: its deciding group is down.
 const STUCK_AFTER_MS: u64 = 2_000;
 
+/// About what a stamped command takes beside its key and value.
+const COMMAND_OVERHEAD_BYTES: usize = 48;
+
 /// A group's replica on this node.
 pub(crate) struct Replica {
     pub(crate) group: Group<KvMachine>,
@@ -438,7 +441,8 @@ impl Replica {
         let holds_any = self.group.leads() && self.group.read_stale(|machine| machine.usage().held > 0);
         let mut answers: Vec<Option<EncodedReply>> = vec![None; items.len()];
         let (mut in_flight, is_batch) = (Vec::with_capacity(items.len()), items.len() > 1);
-        let (mut commands, mut ends) = (Vec::new(), Vec::with_capacity(items.len()));
+        let bytes = items.clone().map(|item| item.operation.payload_bytes() + COMMAND_OVERHEAD_BYTES).sum();
+        let (mut commands, mut ends) = (Vec::with_capacity(bytes), Vec::with_capacity(items.len()));
         for (at, item) in items.enumerate() {
             let key = item.operation.key().expect("writes have keys: scans are reads");
             let shard = proto::shard_of(key, self.bounds.shards);

@@ -65,7 +65,18 @@ impl KvMachine {
         write: &Write<'_>,
         step: Option<&TransactionStep<'_>>,
     ) -> Result<(), Error> {
-        let locks = &self.served_shard(write.shard)?.derived.locks;
+        self.check_lock_conflicts_in(self.served_shard(write.shard)?, space, write, step)
+    }
+
+    /// The same for a caller that has looked up the write's `shard`.
+    pub(super) fn check_lock_conflicts_in(
+        &self,
+        shard: &Shard,
+        space: SpaceId,
+        write: &Write<'_>,
+        step: Option<&TransactionStep<'_>>,
+    ) -> Result<(), Error> {
+        let locks = &shard.derived.locks;
         let is_held = match (&write.operation, step) {
             (_, Some(step)) => {
                 let elsewhere = step.parts_elsewhere();
