@@ -76,7 +76,7 @@ def import_records(cluster: Cluster) -> None:
 
 
 def write_chunks(cluster: Cluster) -> None:
-    """The format is in storage/files/chunks/src/format.rs. Without their checkpoints, the nodes check everything, as on new disks."""
+    """The format is in libs/service-kit/chunks/src/format.rs. Without their checkpoints, the nodes check everything, as on new disks."""
     folders = [cluster.data_folder(node) / "chunks" for node in cluster.ids]
     space = next(folders[0].glob("??/*.0")).read_bytes()[32:40]
     for blob in blob_ids(cluster.options.chunks):

@@ -125,7 +125,7 @@ mod tests {
             let file =
                 format!("{}/src/{}.rs", name.trim_start_matches("service_"), module.replace("::", "/"));
             let exists = |parent| root.join(parent).join(&file).exists();
-            assert!(["", "libs", "services"].into_iter().any(exists), "{target}: no {file}");
+            assert!(["", "libs/service-kit", "services"].into_iter().any(exists), "{target}: no {file}");
         }
     }
 

@@ -1,4 +1,4 @@
-// Runs the actions that `ActionForm` in libs/host renders: opens the dialog, and sends one request to the HTTP API.
+// Runs the actions that `ActionForm` in libs/service-kit/host renders: opens the dialog, and sends one request to the HTTP API.
 
 import { describeFailure, nodeUrl, parseBody, parsePage } from "./api.js";
 import { isShown, openDialog, showCommand } from "./dialog.js";

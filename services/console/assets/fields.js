@@ -1,4 +1,4 @@
-// Builds an action's request and its equal command from the fields of its form. `FormField` in libs/host renders them.
+// Builds an action's request and its equal command from the fields of its form. `FormField` in libs/service-kit/host renders them.
 
 import { shellQuote } from "./api.js";
 

@@ -27,7 +27,7 @@ const EXIT_ERROR: u8 = 2;
   {"process":2,"type":"invoke","f":"get","key":"a"}
   {"process":2,"type":"ok","f":"get","value":"x"}
 type is invoke, and later ok, fail (no effect) or info (unknown outcome). f is get, put, append, cas, delete or scan.
-`flotilla lab cap` records such a history; libs/checker/README.md has all fields.
+`flotilla lab cap` records such a history; libs/general/checker/README.md has all fields.
 
 Example:
   flotilla check history.jsonl --html failure.html

@@ -26,7 +26,7 @@ Settings = dict[str, Any]
 
 
 class Context:
-    """Prints the history in the format of libs/checker/src/partitioned_log/event.rs. All methods are thread-safe."""
+    """Prints the history in the format of libs/general/checker/src/partitioned_log/event.rs. All methods are thread-safe."""
 
     def __init__(self, brokers: str, seed: int) -> None:
         self.seed = seed

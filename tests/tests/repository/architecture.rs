@@ -46,9 +46,6 @@ const CORE: &[(&str, &[&str])] = &[
 /// The crates that no service may use: a service sees only what an external program can see.
 const HIDDEN_FROM_SERVICES: [&str; 5] = ["raftstore", "shardctrler", "kvserver", "flotilla", "bench"];
 
-/// The one dependency of `libs/` on `storage/`: the host's public interface hands services the node's chunk store.
-const HOST_TO_CHUNKS: (&str, &str) = ("service-host", "chunks");
-
 /// Each service on which others are built, with those. Code that services merely share belongs in `libs/` or `storage/`.
 const SERVICE_USERS: &[(&str, &[&str])] = &[
     ("service-bus", &["service-chat", "service-pubsub", "service-redis"]),
@@ -157,7 +154,7 @@ fn may_depend(package: &str, other: &str, folders: &BTreeMap<String, String>) ->
         "flotilla" => folders[other] != "tests",
         // Demonstrations run the product's own code, in a process or on a network of their own.
         "lab" => !["tests", "flotilla"].contains(&folders[other].as_str()),
-        "libs" => ["libs", "client"].contains(&folders[other].as_str()) || (package, other) == HOST_TO_CHUNKS,
+        "libs" => ["libs", "client"].contains(&folders[other].as_str()),
         "storage" => ["storage", "libs", "client"].contains(&folders[other].as_str()),
         "services" if folders[other] == "services" => {
             SERVICE_USERS.iter().any(|(used, users)| *used == other && users.contains(&package))

@@ -1,5 +1,5 @@
 //! Histories as files: JSON Lines, one event a line. The format is documented in
-//! `libs/checker/README.md`.
+//! `libs/general/checker/README.md`.
 
 use crate::{Answer, Entry, Event, History, Item, Operation, OrderError};
 use base64::Engine as _;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Checks whether a history of the store is linearizable. The format is in libs/checker/README.md.
+/// Checks whether a history of the store is linearizable. The format is in libs/general/checker/README.md.
 #[derive(Parser)]
 struct Args {
     /// The history, as JSON Lines.

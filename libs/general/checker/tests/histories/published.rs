@@ -13,7 +13,7 @@ use std::time::Duration;
 const LIMITS: Limits = Limits { time: Duration::from_secs(10), memo_bytes: 256 << 20 };
 
 fn folder() -> Option<PathBuf> {
-    let beside = std::path::absolute("../../../shared/histories").expect("a test runs in its package");
+    let beside = std::path::absolute("../../../../shared/histories").expect("a test runs in its package");
     let folder = std::env::var_os("FLOTILLA_HISTORIES").map_or(beside, PathBuf::from);
     let found = folder.is_dir();
     if !found {

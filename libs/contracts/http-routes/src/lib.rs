@@ -7,7 +7,7 @@
 //! ```text
 //!   kvserver/src/api ──Route──┐                 ┌─▶ kvserver/src/http: lookup, permission, limits, trace, handler
 //!                             ├─▶ RouteTable ───┤
-//!   libs/host ─────────Route──┘                 └─▶ /openapi.json
+//!   libs/service-kit/host ─────────Route──┘                 └─▶ /openapi.json
 //! ```
 //!
 //! The node's port and the services' HTTP listeners also treat bodies alike: see [`ClientBody`], [`BodyFormats`],

@@ -147,12 +147,13 @@ mod tests {
     /// No command bypasses this module to write to stdout or stderr.
     #[test]
     fn all_output_passes_here() {
-        let root = std::path::Path::new("../..");
+        let root = std::path::Path::new("../../..");
         let children =
             |folder| std::fs::read_dir(root.join(folder)).unwrap().map(|entry| entry.unwrap().path());
-        let parents = ["libs", "services", "storage/files", "storage/telemetry", "storage/topics"];
+        let kinds = ["libs", "storage"].map(std::path::PathBuf::from).into_iter().flat_map(children);
+        let parents = kinds.map(|kind| kind.canonicalize().unwrap()).chain(["services".into()]);
         // The checker is a program of its own.
-        let crates = parents.into_iter().flat_map(children).filter(|path| !path.ends_with("checker"));
+        let crates = parents.flat_map(children).filter(|path| !path.ends_with("checker"));
         let crates = crates.chain(["flotilla", "flotilla/catalog"].map(|folder| root.join(folder)));
         let mut paths: Vec<_> = crates.map(|folder| folder.join("src")).collect();
         while let Some(path) = paths.pop() {
