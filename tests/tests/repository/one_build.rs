@@ -68,7 +68,7 @@ fn documented_commands_resolve_the_same_features() {
             let package = variant.split('[').next().unwrap();
             assert!(
                 workspace.contains(&variant),
-                "`cargo {command}` compiles {variant}, and tests/run {:?}; see tests/features",
+                "`cargo {command}` compiles {variant}, and tests/run {:?}; see tests/unified-features",
                 Vec::from_iter(workspace.iter().filter(|it| it.starts_with(package)))
             );
         }
@@ -82,11 +82,11 @@ fn every_package_tests_with_the_unified_features() {
         let dependencies = package["dependencies"].as_array().unwrap();
         let unified = dependencies.iter().filter(|it| it["name"] == "unified-features");
         let kinds = Vec::from_iter(unified.map(|it| &it["kind"]));
-        assert!(dependencies.is_empty() || kinds == ["dev"], "{}: see tests/features", package["name"]);
+        assert!(dependencies.is_empty() || kinds == ["dev"], "{}: see tests/unified-features", package["name"]);
     }
 }
 
-/// No code embeds a page or its checkout's path: see `tests/support/src/paths.rs`.
+/// No code embeds a page or its checkout's path: see `tests/test-support/src/paths.rs`.
 #[test]
 fn no_page_and_no_path_is_compiled_in() {
     let macros = ["MANIFEST", "BIN_EXE", "TARGET_TMPDIR"].map(|name| format!("env!(\"CARGO_{name}"));

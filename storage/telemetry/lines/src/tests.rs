@@ -1,4 +1,4 @@
-//! The stored formats and the search, from a batch through a segment and back. `tests/chunks` tests the store as a whole.
+//! The stored formats and the search, from a batch through a segment and back. `tests/chunk-simulation` tests the store as a whole.
 
 use crate::batch::LineBatch;
 use crate::block::LineBlock;

@@ -1,4 +1,4 @@
-//! Pipelines on single lines, and what is refused. `tests/chunks` runs queries against a store.
+//! Pipelines on single lines, and what is refused. `tests/chunk-simulation` runs queries against a store.
 
 use crate::entry::StoredLine;
 use crate::fuzzing::{check, run, samples};

@@ -3,7 +3,7 @@
 pub(super) use service_catalog::all_services;
 use service_host::{Service, Settings};
 
-/// These compute on other threads and read /proc even when idle, so a run would not be repeatable. `tests/chunks` simulates their stores.
+/// These compute on other threads and read /proc even when idle, so a run would not be repeatable. `tests/chunk-simulation` simulates their stores.
 const THREADED_SERVICES: [&str; 5] = ["logs", "syslog", "metrics", "graphite", "statsd"];
 
 /// The default settings of `service`, enabled and listening on `host`.

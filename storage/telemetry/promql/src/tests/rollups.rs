@@ -1,5 +1,5 @@
 //! Queries over rollups from before format level 4, which have only totals, compared with the same queries over the samples that they
-//! replaced. `tests/chunks/rollups.rs` does so for the rollups that the store makes.
+//! replaced. `tests/chunk-simulation/rollups.rs` does so for the rollups that the store makes.
 
 use super::{TestStore, assert_rows, is_close};
 use crate::duration::{HOUR_MS, MINUTE_MS};
