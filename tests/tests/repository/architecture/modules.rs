@@ -71,6 +71,10 @@ impl Modules {
                     depth -= 1;
                     behind
                 }
+                // A visibility names a module without using it.
+                [Token::Name(word), behind @ ..] if word == "pub" && starts_with_scope(behind) => {
+                    bracketed(behind).1
+                }
                 // `use<…>` says which lifetimes a type captures.
                 [Token::Name(word), trees @ ..]
                     if word == "use" && trees.first() != Some(&Token::Sign('<')) =>
@@ -274,6 +278,11 @@ fn bracketed(tokens: &[Token]) -> (&[Token], &[Token]) {
         }
     }
     panic!("a bracket without its partner: {tokens:?}")
+}
+
+/// Whether `tokens` begin with the `(in path)` of a visibility.
+fn starts_with_scope(tokens: &[Token]) -> bool {
+    matches!(tokens, [Token::Sign('('), Token::Name(word), ..] if word == "in")
 }
 
 /// Whether an attribute is `cfg(test)`.
