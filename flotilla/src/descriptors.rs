@@ -89,7 +89,7 @@ impl Listener for FdLimitedListener {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::server::config::Config;
 
     /// At any limit, connections leave descriptors for the disk; a typical limit caps nothing.
     #[test]

@@ -1,63 +1,23 @@
 //! flotilla: one binary to run and use a cluster. `main` handles the top-level command line, the environment, the runtime
 //! and the exit code; each command has its own module and is passed what it needs.
 
-mod admin;
-mod atomic_file;
-mod automation;
-mod backup;
-mod backup_runner;
-#[cfg(feature = "bench")]
-mod bench;
-mod cert;
-mod cluster_identity;
-mod config;
-mod controller;
-mod damage;
+mod commands;
 mod descriptors;
-mod dev;
-mod doctor;
-mod drain;
-mod give_up;
-mod group;
-mod help;
-mod inspect;
-mod kv;
 mod logging;
-mod lost_shards;
-mod manual;
-mod node_access;
-mod node_command;
-mod node_lifecycle;
-mod offline;
 mod ownership;
-mod peer_check;
-mod rate_limit;
-mod readiness;
-mod ready;
-mod reexec;
-mod released_forms;
-mod reload;
-mod replicas;
-mod restore;
 mod server;
-mod services;
-mod setting;
-mod shard;
-mod space;
-mod status;
 mod suggestion;
-mod supervisor;
-mod synonyms;
-mod tls_network;
-mod token;
-mod top;
-mod trace_export;
-mod unready_report;
-mod upgrade;
-mod verify;
 
-use crate::supervisor::SystemdNotifier;
 use clap::FromArgMatches;
+#[cfg(feature = "bench")]
+use commands::bench;
+use commands::{
+    automation, backup, cert, controller, damage, doctor, group, help, inspect, kv, manual, node_command,
+    rate_limit, ready, replicas, restore, setting, shard, space, status, synonyms, token, top, upgrade,
+    verify,
+};
+use server::supervisor::SystemdNotifier;
+use server::{config, dev, node_lifecycle, reexec, reload};
 use service_cli::{
     CliCommand, CommandHelpGroup, Failure, GlobalFlagsAndEnv, block_on, credentials, terminal,
 };
@@ -132,7 +92,7 @@ fn all_commands() -> Vec<CliCommand> {
         CliCommand::new("bench", CommandHelpGroup::Benchmarks, "Measure throughput and latency", bench::run),
     ];
     commands.extend(service_recipes::commands());
-    commands.extend(services::all_services().iter().flat_map(|service| service.commands()));
+    commands.extend(service_catalog::all_services().iter().flat_map(|service| service.commands()));
     commands
 }
 

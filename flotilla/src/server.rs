@@ -1,31 +1,45 @@
 //! `flotilla server`: runs one node in the foreground until a signal.
 
-use crate::backup_runner::BackupLauncher;
-use crate::config::{self, Config};
+mod backup_runner;
+pub(crate) mod config;
+pub(crate) mod dev;
+pub(crate) mod node_access;
+pub(crate) mod node_lifecycle;
+pub(crate) mod peer_check;
+mod readiness;
+pub(crate) mod reexec;
+pub(crate) mod reload;
+mod services;
+pub(crate) mod supervisor;
+pub(crate) mod tls_network;
+pub(crate) mod trace_export;
+mod unready_report;
+
+use crate::commands::status::survey::ReqwestNodeFetcher;
 use crate::descriptors;
-use crate::dev::is_dev_directory;
-use crate::node_access::{build_access, read_first_token};
-use crate::node_lifecycle;
 use crate::ownership;
-use crate::peer_check::{PeerCheckContext, PeerCheckFindings, PeerProber};
-use crate::reload::{ConfigReloader, ConfigSources};
-use crate::services::ServiceStartupContext;
-use crate::status::survey::ReqwestNodeFetcher;
-use crate::supervisor::SystemdNotifier;
-use crate::tls_network::TlsNetwork;
+use backup_runner::BackupLauncher;
 use cluster_health::NodeHttpFetcher;
+use config::Config;
+use dev::is_dev_directory;
 use kvserver::{NodeConfig, NodeDependencies};
+use node_access::{build_access, read_first_token};
+use peer_check::{PeerCheckContext, PeerCheckFindings, PeerProber};
 use proto::NodeId;
 use raftstore::TcpNetwork;
+use reload::{ConfigReloader, ConfigSources};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_text;
 use service_cli::{Failure, credentials};
 use service_host::LogTail;
+use services::ServiceStartupContext;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
+use supervisor::SystemdNotifier;
 use tls::TlsListenerAudience;
+use tls_network::TlsNetwork;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

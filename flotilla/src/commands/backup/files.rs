@@ -1,0 +1,100 @@
+//! Copies chunks into a backup. Blobs are immutable, so an incremental backup copies only the chunks that its base lacks.
+
+use super::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
+use super::cluster_copy::BackupClusterMetadata;
+use super::damage::ChunkSet;
+use super::kinds::is_bulk_space;
+use super::pacing::BackupPacer;
+use super::packs::PackWriter;
+use super::parts::PartChecksum;
+use super::path::BackupPath;
+use super::stored_files::StoredFiles;
+use crate::commands::kv::progress::progress_bar;
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use proto::SpaceId;
+use service_cli::Failure;
+use service_host::chunks::{Blob, read_chunk_offline};
+use std::path::PathBuf;
+
+/// Where a backup reads chunks.
+#[derive(Clone, Copy)]
+pub(super) enum ChunkSource<'a> {
+    Cluster(&'a ChunkClient),
+    /// The chunk folders of stopped nodes.
+    Folders(&'a [PathBuf]),
+}
+
+impl ChunkSource<'_> {
+    /// `None` if the chunk is lost.
+    async fn read_chunk(self, blob: Blob, number: u32) -> Result<Option<Bytes>, Failure> {
+        match self {
+            Self::Cluster(client) => client.read_chunk(blob, number).await.map_err(|why| {
+                Failure::Failed(format!(
+                    "cannot read chunk {number} of blob {} ({} bytes), so no backup was made: {why}. Start the nodes that are \
+                     down and try again; --without-files backs up everything but files and topics",
+                    blob.id, blob.length
+                ))
+            }),
+            Self::Folders(folders) => {
+                // Lets the command notice a signal.
+                tokio::task::yield_now().await;
+                read_chunk_offline(folders, blob, number).map_err(|error| Failure::Failed(format!("cannot read {error}")))
+            }
+        }
+    }
+}
+
+/// Makes the snapshot treat the bulk spaces as removed.
+pub(super) fn omit_files(moment: &mut BackupClusterMetadata) {
+    let all = moment.listed.clone();
+    for space in moment.listed.extract_if(.., |space| is_bulk_space(&all, &space.name)) {
+        moment.spaces.live.remove(&SpaceId(space.id));
+    }
+}
+
+/// Copies to `folder` the chunks that `files` lacks. Returns the packs, and the chunks that the cluster has lost. `pace` limits
+/// the rate.
+///
+/// # Errors
+/// If a chunk that may still exist cannot be read, or a write fails.
+pub(super) async fn copy_chunks(
+    source: ChunkSource<'_>,
+    folder: &BackupPath,
+    files: &StoredFiles,
+    mut pace: BackupPacer,
+) -> Result<(Vec<PartChecksum>, ChunkSet), Failure> {
+    let (mut packs, mut lost, mut batch, mut bytes) =
+        (PackWriter::new(folder), ChunkSet::new(), Vec::new(), 0);
+    let progress = progress_bar(None, "bytes").with_message("of files");
+    for (id, number) in files.missing_chunks().await? {
+        let blob = files.blob(id);
+        let range = blob.chunk_range(number);
+        batch.push((blob, number));
+        bytes += range.end - range.start;
+        if batch.len() >= BATCH_CHUNKS_MAX || bytes >= BATCH_BYTES_MAX as u64 {
+            copy_batch(source, &std::mem::take(&mut batch), &mut packs, &mut lost).await?;
+            progress.inc(bytes);
+            pace.charge_and_wait(std::mem::take(&mut bytes)).await;
+        }
+    }
+    copy_batch(source, &batch, &mut packs, &mut lost).await?;
+    progress.finish_and_clear();
+    Ok((packs.finish_packs()?, lost))
+}
+
+async fn copy_batch(
+    source: ChunkSource<'_>,
+    batch: &[(Blob, u32)],
+    packs: &mut PackWriter,
+    lost: &mut ChunkSet,
+) -> Result<(), Failure> {
+    let reads = batch.iter().map(|&(blob, number)| source.read_chunk(blob, number));
+    for (&(blob, number), data) in batch.iter().zip(try_join_all(reads).await?) {
+        match data {
+            Some(data) => packs.append_chunk(blob.id, number, &data)?,
+            None => drop(lost.insert((blob.id, number))),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,142 @@
+//! `flotilla backup schedule`, and what else a backup command tells the cluster or its parent node.
+
+use super::storage::bucket_name;
+use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest, EXIT_CODES};
+use crate::commands::status::backups::describe_backups;
+use common::units::parse_duration;
+use kvserver::service::{BackupScheduleJson, BackupStatusJson};
+use rustix::process::{Signal, getpid, kill_process};
+use serde_json::json;
+use service_cli::arguments::to_millis;
+use service_cli::{Failure, NodesFlag};
+use shardctrler::{BackupRecord, BackupSchedule};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+/// How long a finished backup waits for the controller, which may have no quorum.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXIT_CODES)]
+pub(super) struct BackupScheduleArgs {
+    #[command(flatten)]
+    admin: AdminConnectionArgs,
+    #[command(subcommand)]
+    command: Option<BackupScheduleCommand>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum BackupScheduleCommand {
+    /// Show the schedule and the last good backup; the default
+    #[command(after_long_help = "Example:\n  flotilla backup schedule show")]
+    Show,
+    /// Have the nodes take backups, the first at once. They read their secrets from the settings backup.*
+    ///
+    /// A cluster has one schedule, which this replaces.
+    #[command(visible_alias = "set")]
+    #[command(
+        after_long_help = "Example:\n  flotilla backup schedule create s3://backups/flotilla --every 6h --keep 28"
+    )]
+    Create {
+        /// s3://BUCKET/PATH, or an absolute path on the nodes. The backups go to a subfolder named after the cluster's id
+        destination: String,
+        /// The time between backups: 30m, 6h, 1d
+        #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_interval_ms)]
+        every: u64,
+        /// The time of day in UTC from which the intervals count
+        #[arg(long, value_name = "HH:MM", default_value = "03:00", value_parser = parse_time_of_day_ms)]
+        at: u64,
+        /// Keep this many backups, and those that they build on
+        #[arg(long, value_name = "COUNT", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
+        keep: u32,
+        /// Leave out buckets, files, topics, logs and metrics
+        #[arg(long)]
+        without_files: bool,
+    },
+    /// Stop taking backups; the existing ones stay
+    #[command(visible_alias = "remove")]
+    #[command(after_long_help = "Example:\n  flotilla backup schedule delete")]
+    Delete,
+}
+
+pub(super) async fn run_schedule_command(
+    BackupScheduleArgs { admin, command }: &BackupScheduleArgs,
+) -> Result<(), Failure> {
+    match command {
+        None | Some(BackupScheduleCommand::Show) => {
+            let text = |status: &BackupStatusJson| {
+                describe_backups(status)
+                    + if status.schedule.is_none() { "backup schedule: none\n" } else { "" }
+            };
+            admin::request_and_print(admin, AdminRequest::new_get(BackupStatusJson::PATH), text).await
+        }
+        Some(BackupScheduleCommand::Create { destination, every, at, keep, without_files }) => {
+            if bucket_name(Path::new(destination))?.is_none() && !destination.starts_with('/') {
+                return Err(Failure::Usage(format!(
+                    "the nodes write the backups, so the path must be absolute: {destination}"
+                )));
+            }
+            let body = json!({
+                "destination": destination, "interval_ms": every, "offset_ms": at, "keep": keep, "without_files": without_files,
+            });
+            let done = "backups are scheduled; `flotilla backup schedule` shows whether they succeed";
+            admin::request_map_change(admin, AdminRequest::put(BackupScheduleJson::PATH, body), done).await
+        }
+        Some(BackupScheduleCommand::Delete) => {
+            admin::request_map_change(
+                admin,
+                AdminRequest::delete(BackupScheduleJson::PATH),
+                "no backups are scheduled",
+            )
+            .await
+        }
+    }
+}
+
+/// Reports a backup that was taken by hand. One `without_files` does not stand in for scheduled backups with files.
+pub(super) async fn record_good_backup(nodes: &NodesFlag, backup: BackupRecord, without_files: bool) {
+    let admin = AdminConnectionArgs::for_nodes(nodes.clone(), RECORD_TIMEOUT);
+    let record = async {
+        if without_files {
+            let status = admin::get_if_served::<BackupStatusJson>(
+                &admin,
+                AdminRequest::new_get(BackupStatusJson::PATH),
+            )
+            .await?;
+            if status.and_then(|status| status.schedule).is_some_and(|schedule| !schedule.without_files) {
+                return Ok(false);
+            }
+        }
+        let body = json!({"taken_ms": backup.taken_ms, "location": backup.location});
+        admin::send_if_supported(&admin, &AdminRequest::new_post(BackupStatusJson::PATH, body)).await
+    };
+    if let Err(why) = record.await {
+        tracing::warn!("the backup is complete, but `flotilla status` may not show it: {why}");
+    }
+}
+
+/// Sends this process SIGTERM once the node that started it closes its standard input, or dies.
+pub(super) fn terminate_with_parent() -> Result<(), Failure> {
+    let watch = || {
+        let closed = io::copy(&mut io::stdin(), &mut io::sink());
+        let signalled = kill_process(getpid(), Signal::TERM);
+        tracing::debug!(?closed, ?signalled, "the node has cancelled the backup");
+    };
+    let thread = std::thread::Builder::new().name("parent-watch".into()).spawn(watch);
+    thread.map(drop).map_err(|error| Failure::Failed(format!("cannot start a thread: {error}")))
+}
+
+fn parse_interval_ms(text: &str) -> Result<u64, String> {
+    // `--every 24` is not meant as seconds.
+    let ms = Some(to_millis(parse_duration(text)?)).filter(|_| text.ends_with(char::is_alphabetic));
+    ms.filter(|ms| BackupSchedule::INTERVAL_MS.contains(ms))
+        .ok_or_else(|| "expected 1s to 366d, with its unit".to_owned())
+}
+
+fn parse_time_of_day_ms(text: &str) -> Result<u64, String> {
+    match text.split_once(':').map(|(hour, minute)| (hour.parse::<u64>(), minute.parse::<u64>())) {
+        Some((Ok(hour @ 0..24), Ok(minute @ 0..60))) => Ok((hour * 60 + minute) * 60_000),
+        _ => Err("expected a time from 00:00 to 23:59".to_owned()),
+    }
+}

@@ -1,0 +1,254 @@
+//! `flotilla cert`: creates a private certificate authority and a certificate for each node.
+
+mod host;
+
+use crate::commands::atomic_file::{AtomicFile, OPEN, SECRET};
+use crate::ownership::print_required_owner;
+use common::text::{TextError, read_bytes, read_text_file};
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use raftstore::{SystemClock, WallClockSource};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, date_time_ymd,
+};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde_json::json;
+use service_cli::Failure;
+use service_cli::arguments::parse_duration;
+use service_cli::output::OutputFormat;
+use service_cli::terminal::print_text;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+const PEM_BYTES_MAX: usize = 16 << 20;
+
+/// The name of every generated authority; their keys distinguish them.
+const AUTHORITY: &str = "flotilla";
+
+/// The authority's validity period.
+const AUTHORITY_YEARS: i64 = 10;
+
+/// Create a certificate authority and a certificate for each node; an existing authority is reused.
+///
+/// FOLDER then holds authority.pem, which nodes and clients trust; authority-key.pem, which signs certificates and belongs
+/// on no node; and NAME.pem and NAME-key.pem for each node.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  flotilla cert certs n1=10.0.0.1 n2=10.0.0.2 n3=db3.example.com,10.0.0.3
+  flotilla server --config node.toml --set tls.mode=required --set tls.authority=certs/authority.pem \\
+    --set tls.certificate=certs/n1.pem --set tls.key=certs/n1-key.pem
+
+Exit codes: 0 done, 1 a file cannot be written, 2 wrong command line.")]
+pub(crate) struct CertArgs {
+    /// The folder for the files; created if missing
+    folder: PathBuf,
+    /// A node: the name of its files, and the hosts at which it is reached
+    #[arg(value_name = "NAME=HOST,HOST", required = true, value_parser = parse_node_cert_spec)]
+    nodes: Vec<NodeCertSpec>,
+    /// Validity period of the certificates: 90d, 2160h
+    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_duration)]
+    lasts: Duration,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+#[derive(Clone, Debug)]
+struct NodeCertSpec {
+    name: String,
+    hosts: Vec<String>,
+}
+
+fn parse_node_cert_spec(text: &str) -> Result<NodeCertSpec, String> {
+    let wrong = || format!("expected a name and the node's hosts, as in n1=10.0.0.1,db1.example.com: {text}");
+    let (name, hosts) = text.split_once('=').ok_or_else(wrong)?;
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    if name.is_empty() || !name.bytes().all(is_plain) || name == "authority" || hosts.is_empty() {
+        return Err(wrong());
+    }
+    let hosts = hosts.split(',').map(host::parse_host).collect::<Result<_, _>>()?;
+    Ok(NodeCertSpec { name: name.to_owned(), hosts })
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
+    let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make a certificate: {error}"));
+    fs::create_dir_all(&args.folder).map_err(|error| Failure::on_path("write", &args.folder, error))?;
+    let authority = load_or_create_authority(&args.folder, args.output)?;
+    for node in &args.nodes {
+        let key = KeyPair::generate().map_err(failed)?;
+        let mut params = CertificateParams::new(node.hosts.clone())
+            .map_err(|error| Failure::Usage(format!("{}: invalid certificate host: {error}", node.name)))?;
+        params.distinguished_name = distinguished_name(&node.name);
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        set_validity(&mut params, args.lasts);
+        let certificate = params.signed_by(&key, &authority).map_err(failed)?;
+        let (path, key_path) = (
+            args.folder.join(format!("{}.pem", node.name)),
+            args.folder.join(format!("{}-key.pem", node.name)),
+        );
+        write_pem(&key_path, &key.serialize_pem(), SECRET)?;
+        write_pem(&path, &certificate.pem(), OPEN)?;
+        print_written(args.output, &path, &key_path)?;
+    }
+    if let Some(node) = args.nodes.first() {
+        print_required_owner("a node's key", Path::new(&format!("{}-key.pem", node.name)))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Loads the folder's authority, or creates one.
+fn load_or_create_authority(
+    folder: &Path,
+    output: OutputFormat,
+) -> Result<Issuer<'static, KeyPair>, Failure> {
+    let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make an authority: {error}"));
+    let (path, key_path) = (folder.join("authority.pem"), folder.join("authority-key.pem"));
+    let mut params = CertificateParams::default();
+    params.distinguished_name = distinguished_name(AUTHORITY);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    set_validity(&mut params, Duration::from_secs(AUTHORITY_YEARS as u64 * 365 * 24 * 3_600));
+    let key = match read_text_file(&key_path, PEM_BYTES_MAX) {
+        Ok(text) => {
+            let key = KeyPair::from_pem(&text)
+                .map_err(|error| Failure::Failed(format!("{} is no key: {error}", key_path.display())))?;
+            check_key_matches(&path, &key_path, &key)?;
+            key
+        }
+        Err(error) if error.is_not_found() => {
+            if path.exists() {
+                let why = format!("{} is there without its key {}", path.display(), key_path.display());
+                return Err(Failure::Failed(why));
+            }
+            let key = KeyPair::generate().map_err(failed)?;
+            write_pem(&key_path, &key.serialize_pem(), SECRET)?;
+            write_pem(&path, &params.self_signed(&key).map_err(failed)?.pem(), OPEN)?;
+            print_written(output, &path, &key_path)?;
+            key
+        }
+        Err(error) => return Err(Failure::on_path("read", &key_path, error)),
+    };
+    Ok(Issuer::new(params, key))
+}
+
+/// Rejects a key that does not match the authority certificate beside it. That file may be absent, or list several
+/// authorities during a rotation.
+fn check_key_matches(path: &Path, key_path: &Path, key: &KeyPair) -> Result<(), Failure> {
+    let text = match fs::File::open(path)
+        .map_err(TextError::from)
+        .and_then(|file| read_bytes(file, PEM_BYTES_MAX))
+    {
+        Err(error) if error.is_not_found() => return Ok(()),
+        text => text.map_err(|error| Failure::on_path("read", path, error))?,
+    };
+    let known = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
+    let known = known.map_err(|error| {
+        Failure::Failed(format!("{} has a certificate that cannot be read: {error}", path.display()))
+    })?;
+    // A certificate contains the raw bytes of its public key.
+    let own = key.public_key_raw();
+    match known.iter().any(|certificate| certificate.windows(own.len()).any(|bytes| bytes == own)) {
+        true => Ok(()),
+        false => Err(Failure::Failed(format!(
+            "{} does not belong to {}: put the right key there, or begin in an empty folder",
+            key_path.display(),
+            path.display()
+        ))),
+    }
+}
+
+fn distinguished_name(name: &str) -> DistinguishedName {
+    let mut names = DistinguishedName::new();
+    names.push(DnType::CommonName, name);
+    names
+}
+
+/// Sets the validity period: from a day ago, to allow for clock skew, until exactly `lasts` from now.
+fn set_validity(params: &mut CertificateParams, lasts: Duration) {
+    let now = i64::try_from(SystemClock.now_ms() / 1_000).unwrap_or_default();
+    let now = Timestamp::from_second(now).unwrap_or_default();
+    let moment = |time: Timestamp| {
+        let at = TimeZone::UTC.to_datetime(time);
+        let day = date_time_ymd(at.year().into(), at.month().unsigned_abs(), at.day().unsigned_abs());
+        let [hours, minutes, seconds] =
+            [at.hour(), at.minute(), at.second()].map(|part| u64::from(part.unsigned_abs()));
+        day + Duration::from_secs((hours * 60 + minutes) * 60 + seconds)
+    };
+    let after = |time: SignedDuration| now.checked_add(time).unwrap_or(Timestamp::MAX);
+    params.not_before = moment(after(SignedDuration::from_hours(-24)));
+    params.not_after = moment(after(SignedDuration::try_from(lasts).unwrap_or(SignedDuration::MAX)));
+}
+
+fn print_written(output: OutputFormat, certificate: &Path, key: &Path) -> Result<(), Failure> {
+    let [certificate, key] = [certificate, key].map(Path::to_string_lossy);
+    print_text(&match output {
+        OutputFormat::Text => format!("{certificate} and {key}\n"),
+        OutputFormat::Json => format!("{}\n", json!({"certificate": certificate, "key": key})),
+    })
+}
+
+fn write_pem(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+    let written = AtomicFile::create_replacement(path, mode).and_then(|file| file.append_and_commit(text));
+    written.map_err(|error| Failure::on_path("write", path, error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An authority accepts its own key, also when listed beside another authority, and rejects the other's key.
+    #[test]
+    fn keys_belong_to_their_authority() {
+        let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
+        let [own, other] = folders.each_ref().map(|folder| folder.path());
+        for folder in [own, other, own] {
+            load_or_create_authority(folder, OutputFormat::Text).expect("an authority");
+        }
+        let both = [other, own].map(|folder| fs::read_to_string(folder.join("authority.pem")).expect("read"));
+        fs::write(own.join("authority.pem"), both.concat()).expect("written");
+        load_or_create_authority(own, OutputFormat::Text).expect("one of two");
+        fs::copy(other.join("authority.pem"), own.join("authority.pem")).expect("copied");
+        let Err(refused) = load_or_create_authority(own, OutputFormat::Text) else {
+            panic!("it is another's")
+        };
+        let refused = refused.to_string();
+        assert!(refused.contains("does not belong"), "{refused}");
+    }
+
+    /// A node's hosts may be separated by spaces, and an invalid host is named.
+    #[test]
+    fn nodes_are_read() {
+        let node = parse_node_cert_spec("n1=a, 10.0.0.1,[::1]").expect("a node");
+        assert_eq!(node.hosts, ["a", "10.0.0.1", "::1"]);
+        for (text, why) in [
+            ("n1=", "as in n1="),
+            ("n1", "as in n1="),
+            ("n1=a,,b", "missing"),
+            ("n1=a:1", "leave the port out"),
+        ] {
+            let error = parse_node_cert_spec(text).expect_err(text);
+            assert!(error.contains(why), "{text}: {error}");
+        }
+    }
+
+    /// A certificate is valid for the requested time, not rounded to a midnight.
+    #[test]
+    fn certificates_last_to_the_second() {
+        let now = || i64::try_from(SystemClock.now_ms() / 1_000).expect("a time of day");
+        for hours in [12, 36] {
+            let (mut params, began) = (CertificateParams::default(), now());
+            set_validity(&mut params, Duration::from_secs(hours * 3_600));
+            let lasts = i64::try_from(hours * 3_600).expect("few");
+            let ends = params.not_after.unix_timestamp();
+            assert!((began + lasts..=now() + lasts).contains(&ends), "{hours} h: {ends}");
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! The contents of recreated shards: those of a backup, or none.
+//!
+//! Keys come back as they were, without the plans of a restore: the cluster and its clock are the same, and the shards appear whole.
+
+use super::upload::ShardUploader;
+use crate::commands::automation::{RestoredRules, TOKENS};
+use crate::commands::backup::{
+    self, BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue, SortedEntrySource,
+    StoredBackup,
+};
+use crate::commands::cluster_identity::fetch_cluster_id;
+use client::Client;
+use common::btree::CollectBTree;
+use kvserver::machine::RecreatedEntry;
+use kvserver::service::SpaceJson;
+use proto::{SpaceId, Version};
+use raftstore::{SystemClock, WallClockSource};
+use service_catalog::all_data_kinds;
+use service_cli::{Failure, NodesFlag};
+use service_host::chunks::{self, Blob};
+use service_host::{CentralKey, ConsumerOffsets, LostShards, PartitionEnds};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::task::coop::consume_budget;
+
+/// See the module.
+pub(super) struct ShardSource {
+    /// Empty without a backup.
+    pub(super) chain: Vec<StoredBackup>,
+    /// The cluster's spaces.
+    spaces: Vec<SpaceJson>,
+}
+
+impl ShardSource {
+    /// Verifies the backup in `folder`, and that it is this cluster's and has shards of each of the `groups`.
+    pub(super) async fn open(
+        folder: Option<&backup::BackupPath>,
+        client: &Client,
+        nodes: &NodesFlag,
+        groups: &[&LostShards],
+    ) -> Result<Self, Failure> {
+        let spaces = backup::fetch_spaces(client, nodes).await?;
+        backup::check_features(&Vec::from_iter(&spaces))?;
+        let Some(folder) = folder else { return Ok(Self { chain: Vec::new(), spaces }) };
+        let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
+        let manifest = &chain[0].manifest;
+        let is_renamed =
+            |old: &SpaceJson| spaces.iter().any(|space| space.id == old.id && space.name != old.name);
+        let is_own = match manifest.cluster_id.as_ref().zip(fetch_cluster_id(nodes).await?) {
+            Some((of_backup, own)) => *of_backup == own,
+            None => {
+                manifest.cluster == client.cluster().await?.name && !manifest.spaces.iter().any(is_renamed)
+            }
+        };
+        if !is_own || groups.iter().any(|lost| manifest.shards != lost.shard_count) {
+            return Err(Failure::Failed(format!("{} is a backup of another cluster", folder.display())));
+        }
+        let missing = manifest.missing_shard_set();
+        let is_missing = |lost: &LostShards| {
+            !lost.shards.is_empty() && lost.shards.iter().all(|shard| missing.contains(shard))
+        };
+        if let Some(lost) = groups.iter().find(|lost| is_missing(lost)) {
+            return Err(Failure::Failed(format!(
+                "{} was taken without the shards {}: name an earlier backup",
+                folder.display(),
+                lost.shards
+            )));
+        }
+        backup::verify_backups(&chain, manifest.needs_packs()).await?;
+        Ok(Self { chain, spaces })
+    }
+
+    pub(super) fn backup(&self) -> Option<&StoredBackup> {
+        self.chain.first()
+    }
+
+    pub(super) fn space_id(&self, name: &str) -> Option<SpaceId> {
+        backup::find_space_id(&self.spaces, name).map(SpaceId)
+    }
+
+    /// Those that are in the `lost` shards, in spaces that exist.
+    pub(super) fn central_keys(&self, lost: &LostShards) -> Vec<(SpaceId, CentralKey)> {
+        let keys = all_data_kinds().into_iter().flat_map(|kind| kind.central_keys());
+        keys.filter(|it| lost.contain(&it.key))
+            .filter_map(|it| Some((self.space_id(it.space)?, it)))
+            .collect()
+    }
+
+    /// The keys of the `lost` shards in each space of the cluster. A space that the backup lacks shows with none.
+    pub(super) async fn count_keys(&self, lost: &LostShards) -> Result<BTreeMap<&str, u64>, Failure> {
+        let mut counts = self.loaded_spaces().into_values().map(|name| (name, 0)).collect_map();
+        let count = async |space, _, content| {
+            *counts.entry(space).or_default() += u64::from(matches!(content, KeyOrSequenceValue::Key { .. }));
+            Ok(())
+        };
+        self.for_each_entry(lost, count).await?;
+        Ok(counts)
+    }
+
+    /// The rules that return in the `lost` shards. Tokens are not among them: the nodes decide which return.
+    pub(super) async fn find_rules(&self, lost: &LostShards) -> Result<RestoredRules, Failure> {
+        let mut rules = RestoredRules::new();
+        rules.collect_fallbacks(lost, |space| self.space_id(space).is_some());
+        self.for_each_key(lost, |space, key, value| rules.collect(space, key, value)).await?;
+        rules.remove(&TOKENS);
+        Ok(rules)
+    }
+
+    /// The ends of the partitions that return in the `lost` shards.
+    pub(super) async fn find_ends(
+        &self,
+        lost: &LostShards,
+        offsets: &ConsumerOffsets,
+    ) -> Result<PartitionEnds, Failure> {
+        let mut ends = PartitionEnds::default();
+        self.for_each_key(lost, |space, key, value| offsets.collect_end(&mut ends, space, key, value))
+            .await?;
+        Ok(ends)
+    }
+
+    /// Uploads all but the records of blobs, and returns the blobs that the keys own.
+    pub(super) async fn upload(&self, uploader: &mut ShardUploader) -> Result<BTreeSet<Blob>, Failure> {
+        let (lost, mut owned) = (uploader.waiting().clone(), BTreeSet::new());
+        let rewrites = self
+            .central_keys(&lost)
+            .into_iter()
+            .filter_map(|(space, it)| Some((space, it.key, it.rewrite?, None)));
+        let mut rewrites = Vec::from_iter(rewrites);
+        let upload = async |name, place: EntrySortKey, content| {
+            let (space, key) = (SpaceId(place.space), place.key);
+            let (value, version, expiry) = match content {
+                KeyOrSequenceValue::Key { value, version, stay } => (value, Version(version), stay),
+                KeyOrSequenceValue::Sequence(last) => {
+                    return uploader.add(RecreatedEntry::sequence(space, key, last)).await;
+                }
+            };
+            if let Some((.., old)) = rewrites.iter_mut().find(|it| it.0 == space && it.1.as_bytes() == key) {
+                *old = Some(value);
+                return Ok(());
+            }
+            owned.extend(owned_blobs(name, &key, &value)?);
+            uploader.add(RecreatedEntry::key(space, key, value, version, self.ttl_ms(expiry))).await
+        };
+        self.for_each_entry(&lost, upload).await?;
+        for (space, key, rewrite, old) in rewrites {
+            let value = rewrite(old.as_deref(), SystemClock.now_ms());
+            uploader.add(RecreatedEntry::key(space, key.into(), value, Version(1), None)).await?;
+        }
+        Ok(owned)
+    }
+
+    /// As in a restore, a key keeps the time that it had left, and one on a lease gets the lease's TTL.
+    fn ttl_ms(&self, expiry: BackupKeyExpiry) -> Option<u64> {
+        match expiry {
+            BackupKeyExpiry::Forever => None,
+            BackupKeyExpiry::Until(until_ms) => {
+                Some(until_ms.saturating_sub(self.backup()?.manifest.taken_ms))
+            }
+            BackupKeyExpiry::Lease(ttl_ms) => Some(ttl_ms),
+        }
+    }
+
+    /// By id. The blobs' records follow from their owners, and the nodes know the signing key.
+    fn loaded_spaces(&self) -> BTreeMap<u32, &str> {
+        let all = self.spaces.iter().map(|space| (space.id, space.name.as_str()));
+        all.filter(|(_, name)| ![chunks::SPACE, access::SIGNING_SPACE].contains(name)).collect_map()
+    }
+
+    async fn for_each_key(
+        &self,
+        lost: &LostShards,
+        mut visit: impl FnMut(&str, &[u8], &[u8]),
+    ) -> Result<(), Failure> {
+        let visit_entry = async |space, place: EntrySortKey, content| {
+            if let KeyOrSequenceValue::Key { value, .. } = content {
+                visit(space, &place.key, &value);
+            }
+            Ok(())
+        };
+        self.for_each_entry(lost, visit_entry).await
+    }
+
+    /// Visits the backup's entries of the `lost` shards, each with the name of its space.
+    async fn for_each_entry<'a>(
+        &'a self,
+        lost: &LostShards,
+        mut visit: impl AsyncFnMut(&'a str, EntrySortKey, KeyOrSequenceValue) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let (spaces, mut entries) = (self.loaded_spaces(), backup::merge_chain(&self.chain)?);
+        while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
+            consume_budget().await;
+            if let (Some(space), Some(content), true) =
+                (spaces.get(&place.space), held, lost.contain(&place.key))
+            {
+                visit(space, place, content).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// # Errors
+/// If the key is unreadable. To go on would let the nodes delete its chunks.
+pub(super) fn owned_blobs(space: &str, key: &[u8], value: &[u8]) -> Result<Vec<Blob>, Failure> {
+    let blobs = backup::blob_owners(space).iter().map(|kind| kind.blobs_of(key, value));
+    let unreadable = |error| {
+        Failure::Failed(format!(
+            "cannot tell which chunks the key {} of {space} needs: {error}",
+            key.escape_ascii()
+        ))
+    };
+    Ok(blobs.collect::<Result<Vec<_>, _>>().map_err(unreadable)?.concat())
+}

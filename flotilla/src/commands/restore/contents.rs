@@ -1,0 +1,219 @@
+//! What one restore takes from a backup, and the services' plans for it.
+
+use super::checkpoint::PutGuard;
+use super::clock::BackupMoment;
+use super::node_keys::NodeKeyFilter;
+use crate::commands::automation::{BackupTokens, RestoredRules};
+use crate::commands::backup::{self, BackupInventory, StoredBackup, StoredFiles};
+use client::Client;
+use common::btree::CollectBTree;
+use kvserver::service::SpaceJson;
+use proto::FormatLevel;
+use service_cli::Failure;
+use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget, SETTINGS_RETENTION, chunks};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How the keys of a space are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SpaceHandling {
+    /// Not one by one: they are the blobs' records, or a plan merges them.
+    Separate,
+    Staged,
+    Trees,
+    Ordinary,
+}
+
+/// A space that the restore writes.
+pub(super) struct RestoredSpace {
+    /// Its name in the cluster.
+    pub(super) name: String,
+    pub(super) handling: SpaceHandling,
+    /// The indexes of the plans that cover it.
+    plans: Vec<usize>,
+}
+
+/// See the module.
+pub(super) struct RestoreContents {
+    /// By their ids in the backup.
+    pub(super) spaces: BTreeMap<u32, RestoredSpace>,
+    /// The stages that have keys.
+    pub(super) stages: BTreeSet<RestoreStage>,
+    /// `None` unless a space that names blobs has keys.
+    pub(super) files: Option<StoredFiles>,
+    /// Whether some of those keys cannot be merged with the cluster's own.
+    pub(super) needs_empty_bulk_spaces: bool,
+    pub(super) moment: Option<BackupMoment>,
+    pub(super) sealed_signing_key: Option<String>,
+    pub(super) node_keys: NodeKeyFilter,
+    pub(super) rules: RestoredRules,
+    pub(super) tokens: BackupTokens,
+    plans: Vec<Box<dyn RestorePlan>>,
+}
+
+impl RestoreContents {
+    /// The id of the trees' space in the backup, if it is restored.
+    pub(super) fn tree_space(&self) -> Option<u32> {
+        self.spaces.iter().find(|(_, space)| space.handling == SpaceHandling::Trees).map(|(id, _)| *id)
+    }
+
+    /// Reads the keys of the `selected` spaces once, and warns of what the restore will lack.
+    pub(super) async fn read(chain: &[StoredBackup], selected: &[&SpaceJson]) -> Result<Self, Failure> {
+        let manifest = &chain[0].manifest;
+        let (mut plans, node_keys) = (backup::new_restore_plans(), NodeKeyFilter::new());
+        let has = |name: &str| backup::find_space_id(&manifest.spaces, name).is_some();
+        let writes = |name: &str| selected.iter().any(|space| space.name == name);
+        for warning in plans.iter().filter_map(|plan| plan.partial_restore_warning(&has, &writes)) {
+            tracing::warn!("{warning}");
+        }
+        let spaces = selected
+            .iter()
+            .map(|it| (it.id, RestoredSpace::new(&it.name, &manifest.spaces, &plans)))
+            .collect_map();
+        let (mut stages, mut has_files, mut needs_empty_bulk_spaces) = (BTreeSet::new(), false, false);
+        let (mut rules, mut tokens) = (RestoredRules::new(), BackupTokens::default());
+        let visit = |space: &SpaceJson, key: &[u8], value: &[u8]| {
+            let restored = spaces.get(&space.id);
+            let name = restored.map_or(&space.name, |it| &it.name);
+            plans.iter_mut().for_each(|plan| plan.collect(name, restored.is_some(), key, value));
+            let Some(space) = restored.filter(|it| !node_keys.is_node_key(&it.name, key)) else { return };
+            let (is_staged, names_blobs) =
+                (space.handling == SpaceHandling::Staged, backup::names_blobs(&space.name));
+            stages.extend(is_staged.then(|| space.stage(&plans, key)));
+            has_files |= names_blobs;
+            needs_empty_bulk_spaces |= names_blobs && is_staged;
+            rules.collect(name, key, value);
+            tokens.collect(name, key, value);
+            for kind in backup::blob_owners(name).iter().filter(|kind| kind.expires_by_settings(name, key)) {
+                rules.add(&SETTINGS_RETENTION, kind.name());
+            }
+        };
+        let mut inventory =
+            BackupInventory::read(&manifest.spaces, backup::merge_chain(chain)?, visit).await?;
+        let moment = BackupMoment::new(manifest.taken_ms, inventory.clock.as_deref());
+        let (sealed_signing_key, mut files) = (inventory.sealed_signing_key.take(), None);
+        if has_files {
+            let (stored, damage) = StoredFiles::from_chain(chain, inventory).await?;
+            if let Some(damage) = damage {
+                damage.to_string().lines().for_each(|line| tracing::warn!("{line}"));
+                tracing::warn!(
+                    "`flotilla damage list` shows these items once the cluster has counted its chunks"
+                );
+            }
+            files = Some(stored);
+        }
+        Ok(Self {
+            spaces,
+            stages,
+            files,
+            needs_empty_bulk_spaces,
+            moment,
+            sealed_signing_key,
+            node_keys,
+            rules,
+            tokens,
+            plans,
+        })
+    }
+
+    /// Leaves out what would repeat data of the cluster. It writes nothing.
+    pub(super) async fn compare_with_cluster(&mut self, client: &Client) -> Result<(), Failure> {
+        for plan in &mut self.plans {
+            let preview = plan.prepare(client).await.map_err(Failure::from_error)?;
+            preview.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            self.files.iter_mut().for_each(|files| files.omit_blobs(&preview.omitted_blobs));
+        }
+        Ok(())
+    }
+
+    /// The spaces that the restore writes to even if the backup lacks them, as that of the blobs' records after its removal.
+    pub(super) fn implied_spaces(&self) -> impl Iterator<Item = &'static str> {
+        let merged = self.plans.iter().filter_map(|plan| plan.merged_space());
+        merged.chain(self.files.is_some().then_some(chunks::SPACE))
+    }
+
+    /// The level that a cluster needs for the backup's files.
+    pub(super) fn format_level(&self) -> FormatLevel {
+        self.plans.iter().map(|plan| plan.format_level()).fold(FormatLevel::CHUNKS, FormatLevel::max)
+    }
+
+    /// A restored space without blobs whose keys a cluster at `level` cannot store.
+    pub(super) fn space_above_level(&self, level: FormatLevel) -> Option<&str> {
+        let mut spaces = self
+            .spaces
+            .values()
+            .filter(|space| !backup::names_blobs(&space.name) && space.handling != SpaceHandling::Staged);
+        spaces
+            .find(|space| space.plans.iter().any(|index| self.plans[*index].format_level() > level))
+            .map(|space| &*space.name)
+    }
+
+    /// Whether a restore adds to the cluster's keys in `space`, whatever these are.
+    pub(super) fn is_merged(&self, space: &str) -> bool {
+        is_written_separately(space, &self.plans)
+    }
+
+    /// The time since the backup; none if no plan covers a restored space, since reading the cluster's clock starts it.
+    pub(super) async fn gap_until_now(&self, client: &Client) -> Result<RestoreGap, Failure> {
+        match self.moment.filter(|_| self.spaces.values().any(|space| !space.plans.is_empty())) {
+            Some(moment) => moment.gap_until_now(client).await,
+            None => Ok(RestoreGap::default()),
+        }
+    }
+
+    pub(super) async fn merge(&self, target: &RestoreTarget) -> Result<(), Failure> {
+        for plan in &self.plans {
+            plan.merge(target).await.map_err(Failure::from_error)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn stage(&self, space: &RestoredSpace, key: &[u8]) -> RestoreStage {
+        space.stage(&self.plans, key)
+    }
+
+    pub(super) fn guard(&self, space: &RestoredSpace, key: &[u8], value: &[u8]) -> Option<PutGuard<'_>> {
+        let mut plans = space.plans.iter().map(|index| &*self.plans[*index]);
+        plans.find_map(|plan| Some(PutGuard { key: plan.guard_key(&space.name, key, value)?, plan }))
+    }
+
+    pub(super) fn replaced_prefix(&self, space: &RestoredSpace, key: &[u8]) -> Option<Vec<u8>> {
+        space.plans.iter().find_map(|index| self.plans[*index].replaced_prefix(&space.name, key))
+    }
+
+    /// The value to write for a key.
+    pub(super) fn shifted(
+        &self,
+        space: &RestoredSpace,
+        key: &[u8],
+        mut value: Vec<u8>,
+        gap: &RestoreGap,
+    ) -> Vec<u8> {
+        for plan in space.plans.iter().filter(|_| self.moment.is_some()) {
+            if let Err(error) = self.plans[*plan].shift_times(&space.name, key, &mut value, gap) {
+                tracing::warn!(space = space.name, key = %key.escape_ascii(), %error, "an unreadable key is restored as it is");
+            }
+        }
+        value
+    }
+}
+
+impl RestoredSpace {
+    fn new(name: &str, all: &[SpaceJson], plans: &[Box<dyn RestorePlan>]) -> Self {
+        let handling = match backup::is_bulk_space(all, name) {
+            _ if is_written_separately(name, plans) => SpaceHandling::Separate,
+            _ if name == trees::SPACE => SpaceHandling::Trees,
+            true => SpaceHandling::Staged,
+            false => SpaceHandling::Ordinary,
+        };
+        let plans = (0..plans.len()).filter(|index| plans[*index].covers(name)).collect();
+        Self { name: name.to_owned(), handling, plans }
+    }
+
+    fn stage(&self, plans: &[Box<dyn RestorePlan>], key: &[u8]) -> RestoreStage {
+        self.plans.first().map_or(RestoreStage::Contents, |plan| plans[*plan].stage(&self.name, key))
+    }
+}
+
+fn is_written_separately(space: &str, plans: &[Box<dyn RestorePlan>]) -> bool {
+    space == chunks::SPACE || plans.iter().any(|plan| plan.covers(space) && plan.merges_all_keys())
+}

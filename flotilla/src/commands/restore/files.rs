@@ -1,0 +1,194 @@
+//! Restores blobs: first their records, because the nodes delete a chunk that has none, and then their chunks. Their owners come
+//! later, so that a file appears only once it can be read. The cluster releases no ownerless blob while the restore's space exists.
+//!
+//! Files and topics are never merged into a cluster that has either: a restored key could replace a newer one without releasing
+//! its blobs. Nor is a blob that the cluster knows ever adopted: it has another owner, or its release may be under way.
+
+use super::checkpoint::{self, CountedWriter, FencedPut, RestoreCounter, RestoreOwnershipClaim};
+use super::contents::RestoreContents;
+use super::puts::CHECKPOINT_INTERVAL;
+use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
+use crate::commands::backup::{self, BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient, StoredFiles};
+use crate::commands::kv::progress::progress_bar;
+use client::{Client, Consistency, Range, Record};
+use futures_util::future::try_join_all;
+use kvserver::service::{SpaceJson, UpgradeJson};
+use proto::FormatLevel;
+use service_cli::nodes::REQUEST_TIMEOUT;
+use service_cli::{Failure, NodesFlag};
+use service_host::chunks;
+use service_recipes::missing_space_as_empty;
+use std::time::Duration;
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, sleep};
+
+const ADVICE: &str = "--without-files restores everything else";
+
+/// How long a restore waits for the cluster to forget the backup's blobs, and how often it looks.
+const REMAINS_TIMEOUT: Duration = Duration::from_secs(60);
+const REMAINS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The count of chunks once all are restored. A later run may omit blobs that have found their owners, and would count fewer.
+const ALL_CHUNKS: u64 = u64::MAX;
+
+/// Fails if some keys have a layout that a node of the cluster may not read.
+pub(super) async fn check_cluster_takes_layouts(
+    contents: &RestoreContents,
+    nodes: &NodesFlag,
+) -> Result<(), Failure> {
+    if contents.space_above_level(FormatLevel::CHUNKS).is_some()
+        && let Some(space) = contents.space_above_level(fetch_level(nodes).await?)
+    {
+        return Err(Failure::Failed(format!(
+            "the backup's space {space} has data that this cluster cannot store before `flotilla upgrade finish`"
+        )));
+    }
+    Ok(())
+}
+
+async fn fetch_level(nodes: &NodesFlag) -> Result<FormatLevel, Failure> {
+    let admin = AdminConnectionArgs::for_nodes(nodes.clone(), REQUEST_TIMEOUT);
+    let upgrade: UpgradeJson =
+        admin::get_from_any_node(&admin, AdminRequest::new_get("/v1/cluster/upgrade")).await?;
+    Ok(FormatLevel(upgrade.level))
+}
+
+/// Fails unless the cluster can store chunks, and has none of the backup's blobs or anything that they would have to be merged with.
+pub(super) async fn check_cluster_takes_files(
+    contents: &RestoreContents,
+    (client, nodes): (&Client, &NodesFlag),
+    spaces: &[SpaceJson],
+) -> Result<(), Failure> {
+    let Some(files) = &contents.files else { return Ok(()) };
+    if fetch_level(nodes).await? < contents.format_level() {
+        return Err(Failure::Failed(format!(
+            "the backup has files, topics, logs or metrics, which this cluster cannot store before `flotilla upgrade finish`; {ADVICE}"
+        )));
+    }
+    let must_be_empty = |name: &str| {
+        contents.needs_empty_bulk_spaces && backup::names_blobs(name) && !contents.is_merged(name)
+    };
+    for SpaceJson { name, .. } in spaces.iter().filter(|space| must_be_empty(&space.name)) {
+        if !contents.node_keys.has_only_node_keys(client, name).await? {
+            return Err(Failure::Failed(format!(
+                "the cluster has buckets, files or topics, or remains of deleted ones, in the space {name}, and those of the \
+                 backup cannot be merged with them: restore into a new cluster and copy from there, or remove that space if it \
+                 holds only an abandoned restore; {ADVICE}"
+            )));
+        }
+    }
+    wait_for_remains(client, files).await
+}
+
+async fn wait_for_remains(client: &Client, files: &StoredFiles) -> Result<(), Failure> {
+    const REMAINS: &str = "the cluster still has blobs of this backup: the remains of an abandoned restore go within seconds, \
+                           and those of deleted data after chunks.grace_ms";
+    if !has_record_of_any(client, files).await? {
+        return Ok(());
+    }
+    tracing::warn!("{REMAINS}; waiting");
+    let until = Instant::now() + REMAINS_TIMEOUT;
+    while Instant::now() < until {
+        sleep(REMAINS_POLL_INTERVAL).await;
+        if !has_record_of_any(client, files).await? {
+            return Ok(());
+        }
+    }
+    Err(Failure::Failed(format!("{REMAINS}: try again later; {ADVICE}")))
+}
+
+/// Whether the cluster knows one of the blobs, as committed or as released.
+async fn has_record_of_any(client: &Client, files: &StoredFiles) -> Result<bool, Failure> {
+    let mut scan =
+        client.space(chunks::SPACE).with_consistency(Consistency::Linearizable).scan(Range::default());
+    let unknown = |error| Failure::Failed(format!("it is not known which chunks the cluster has: {error}"));
+    while let Some(page) = missing_space_as_empty(scan.next_page().await).map_err(unknown)? {
+        let mut blobs = page.records.iter().flat_map(|Record { key, value, .. }| {
+            let released = chunks::parse_garbage_record(key, value).into_iter().flatten();
+            released.chain(chunks::parse_blob_record(key, value))
+        });
+        if blobs.any(|blob| files.contains(blob)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Restores the records and chunks of `files`, from the checkpoint on.
+pub(super) async fn restore_blobs(
+    files: &StoredFiles,
+    (client, nodes): (&Client, &NodesFlag),
+    run: &RestoreOwnershipClaim,
+) -> Result<(), Failure> {
+    let restored = run.read_count(RestoreCounter::Chunks).await?;
+    if restored == Some(ALL_CHUNKS) {
+        return Ok(());
+    }
+    // Another restore may have begun and been abandoned since the first check. From here on, nobody else writes these records.
+    if run.read_count(RestoreCounter::BlobRecords).await?.is_none()
+        && has_record_of_any(client, files).await?
+    {
+        return Err(Failure::Failed(format!(
+            "the cluster has blobs of this backup that this restore has not written: abandon it with `flotilla space delete \
+             {}`, and start it again",
+            checkpoint::SPACE
+        )));
+    }
+    let mut writer = CountedWriter::resume(run, RestoreCounter::BlobRecords).await?;
+    for (key, value) in files.blobs().map(chunks::encode_blob_record) {
+        let key = key.into_bytes();
+        writer
+            .put(FencedPut {
+                space: chunks::SPACE,
+                key,
+                value,
+                ttl: None,
+                keeps_existing: false,
+                guard: None,
+            })
+            .await?;
+    }
+    writer.flush().await?;
+    put_chunks(files, &ChunkClient::new(client, nodes).await?, restored.unwrap_or(0), run).await
+}
+
+/// Writes all chunks but the first `restored`, which an earlier run has written.
+async fn put_chunks(
+    files: &StoredFiles,
+    client: &ChunkClient,
+    restored: u64,
+    run: &RestoreOwnershipClaim,
+) -> Result<(), Failure> {
+    let (progress, mut stored) = (progress_bar(Some(files.bytes()), "bytes"), files.chunks());
+    let (mut batch, mut bytes, mut count, mut saved) = (Vec::new(), 0, 0, Instant::now());
+    while let Some(header) = stored.next_header()? {
+        consume_budget().await;
+        progress.inc(header.length.into());
+        count += 1;
+        if count <= restored {
+            continue;
+        }
+        let data = stored.read_data(&header)?;
+        bytes += data.len();
+        batch.push(async move {
+            client.restore_chunk(header.blob, header.number, data).await.map_err(|why| {
+                Failure::Failed(format!(
+                    "cannot restore chunk {} of blob {}: {why}",
+                    header.number, header.blob
+                ))
+            })
+        });
+        if batch.len() < BATCH_CHUNKS_MAX && bytes < BATCH_BYTES_MAX {
+            continue;
+        }
+        try_join_all(std::mem::take(&mut batch)).await?;
+        bytes = 0;
+        if saved.elapsed() >= CHECKPOINT_INTERVAL {
+            run.save_count(RestoreCounter::Chunks, count).await?;
+            saved = Instant::now();
+        }
+    }
+    try_join_all(batch).await?;
+    progress.finish_and_clear();
+    run.save_count(RestoreCounter::Chunks, ALL_CHUNKS).await
+}

@@ -1,0 +1,66 @@
+//! Keeps rate limits from slowing a restore, and brings those of the backup into the cluster.
+
+use crate::commands::admin::{self, AdminConnectionArgs};
+use crate::commands::backup::StoredBackup;
+use crate::commands::rate_limit::{change_request, fetch_limits};
+use client::Client;
+use kvserver::service::SpaceJson;
+use proto::RateLimitSubject;
+use service_cli::nodes::REQUEST_TIMEOUT;
+use service_cli::{Failure, NodesFlag};
+use std::time::Duration;
+
+/// A client that no limit or access mode applies to: it has an admin's token, or else nodes believe its marks.
+pub(super) async fn connect_unlimited(nodes: &NodesFlag, timeout: Duration) -> Result<Client, Failure> {
+    let credentials = nodes
+        .connect_with_timeout(timeout)
+        .await?
+        .credentials()
+        .clone()
+        .mark_as_node_service()
+        .mark_as_restore();
+    Ok(Client::builder()
+        .config(client::Config { credentials, ..nodes.client_config(timeout)? })
+        .connect()
+        .await?)
+}
+
+/// Sets the limits of the `restored` spaces under their new names, and of the tokens if those are restored. A whole backup also
+/// brings the limits of spaces that did not exist yet. A limit that the cluster has already stays.
+pub(super) async fn restore_rate_limits(
+    nodes: &NodesFlag,
+    StoredBackup { manifest, .. }: &StoredBackup,
+    restored: &[&SpaceJson],
+    is_whole: bool,
+) -> Result<(), Failure> {
+    if manifest.rate_limits.is_empty() {
+        return Ok(());
+    }
+    let in_cluster = |subject: RateLimitSubject| {
+        if subject.is_token {
+            return restored.iter().any(|space| space.name == access::SPACE).then_some(subject);
+        }
+        match manifest.spaces.iter().find(|space| space.name == subject.name) {
+            Some(old) => restored
+                .iter()
+                .find(|space| space.id == old.id)
+                .map(|space| RateLimitSubject::space(&space.name)),
+            None => is_whole.then_some(subject),
+        }
+    };
+    let (admin, existing) = (
+        AdminConnectionArgs::for_nodes(nodes.clone(), REQUEST_TIMEOUT),
+        fetch_limits(nodes).await?.by_subject(),
+    );
+    for (subject, rate) in manifest.rate_limits.by_subject() {
+        if let Some(subject) = in_cluster(subject).filter(|subject| !existing.contains_key(subject))
+            && !admin::send_if_supported(&admin, &change_request(&subject, Some(rate))).await?
+        {
+            let command = format!("flotilla rate-limit set --{} {} {rate}", subject.kind(), subject.name);
+            tracing::warn!(
+                "this cluster has no rate limits until its upgrade is finished; then run `{command}`"
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! Raises sequences to the last numbers in the backup.
+//!
+//! This must precede restoring keys: otherwise a client could take the number of a key that is yet to be restored.
+
+use crate::commands::backup::{
+    self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup,
+};
+use client::{Client, Code, Error};
+use common::btree::CollectBTree;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use kvserver::service::SpaceJson;
+use service_cli::Failure;
+use std::collections::BTreeMap;
+use tokio::task::coop::consume_budget;
+
+/// How many sequences are raised at once.
+const IN_FLIGHT_MAX: usize = 100;
+
+/// Raises all sequences of `spaces`. Idempotent.
+///
+/// # Errors
+/// If reading the backup or writing to the cluster fails.
+pub(super) async fn raise_sequences(
+    chain: &[StoredBackup],
+    client: &Client,
+    spaces: &[&SpaceJson],
+) -> Result<(), Failure> {
+    if spaces.is_empty() {
+        return Ok(());
+    }
+    let homes: BTreeMap<u32, Client> =
+        spaces.iter().map(|space| (space.id, client.space(&space.name))).collect_map();
+    let ends = chain.iter().map(parts_with_sequences).collect::<Result<Vec<_>, _>>()?;
+    let (mut entries, mut raising) = (backup::merge_chain(&ends)?, FuturesUnordered::new());
+    while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
+        consume_budget().await;
+        let (Some(KeyOrSequenceValue::Sequence(last)), Some(client)) = (held, homes.get(&place.space)) else {
+            continue;
+        };
+        if raising.len() >= IN_FLIGHT_MAX {
+            raising.next().await.transpose()?;
+        }
+        let client = client.clone();
+        raising.push(async move { client.raise_sequence(place.key, last).await.map_err(sequence_failure) });
+    }
+    while raising.next().await.transpose()?.is_some() {}
+    Ok(())
+}
+
+fn sequence_failure(error: Error) -> Failure {
+    match error {
+        Error::Rejected { code: Code::NotFound, .. } => Failure::Failed(
+            "a node runs an earlier build, which cannot continue the backup's sequences: upgrade it first"
+                .to_owned(),
+        ),
+        error => error.into(),
+    }
+}
+
+/// The backup reduced to its last parts, since sequences sort after all keys.
+fn parts_with_sequences(backup: &StoredBackup) -> Result<StoredBackup, Failure> {
+    let mut end = backup.clone();
+    for name in std::mem::take(&mut end.manifest.parts).into_iter().rev() {
+        end.manifest.parts.insert(0, name);
+        // A tombstone does not show what kind of value it replaced.
+        if let Some(BackupEntryOrTombstone { held: Some(KeyOrSequenceValue::Key { .. }), .. }) =
+            end.read_entries().next()?
+        {
+            break;
+        }
+    }
+    Ok(end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::backup::{BackupKeyExpiry, EntrySortKey};
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+    use std::io::Write;
+
+    /// Only the parts that hold sequences are read.
+    #[test]
+    fn sequences_are_at_the_end() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let key =
+            Some(KeyOrSequenceValue::Key { value: b"v".into(), version: 1, stay: BackupKeyExpiry::Forever });
+        let sequence = |last| Some(KeyOrSequenceValue::Sequence(last));
+        let parts = [
+            ("1", vec![("a", key.clone())]),
+            ("2", vec![("b", key), ("c", sequence(3))]),
+            ("3", vec![("d", None), ("e", sequence(5))]),
+            ("4", vec![("f", sequence(7))]),
+        ];
+        for (name, entries) in &parts {
+            let file = std::fs::File::create(folder.path().join(name)).expect("a file");
+            let mut file = GzEncoder::new(file, Compression::fast());
+            file.write_all(b"flotilla backup 1\n").expect("written");
+            for (key, held) in entries {
+                let place = EntrySortKey { key: key.as_bytes().into(), ..EntrySortKey::default() };
+                BackupEntryOrTombstone { place, held: held.clone() }.write_entry(&mut file).expect("written");
+            }
+            file.finish().expect("written");
+        }
+        let mut backup =
+            StoredBackup { folder: folder.path().into(), manifest: Default::default(), _lock: None };
+        backup.manifest.parts = parts.iter().map(|(name, _)| (*name).to_owned()).collect();
+        let end = parts_with_sequences(&backup).expect("readable");
+        assert_eq!(end.manifest.parts, ["2", "3", "4"]);
+    }
+}

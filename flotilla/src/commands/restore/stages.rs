@@ -1,0 +1,63 @@
+//! Writes the keys of the bulk spaces, one [`RestoreStage`] after another.
+//!
+//! The nodes act on these keys at once. So each batch is fenced and counts itself in the checkpoint: a resumed run, or one that has
+//! slept, never brings back a key that the nodes have deleted since, nor one whose blobs were released with an abandoned restore.
+
+use super::checkpoint::{CountedWriter, FencedPut, RestoreCounter, RestoreOwnershipClaim};
+use super::contents::{RestoreContents, SpaceHandling};
+use crate::commands::backup::{
+    self, BackupEntryOrTombstone, BackupKeyExpiry, KeyOrSequenceValue, SortedEntrySource, StoredBackup,
+};
+use client::WritePrecondition;
+use service_cli::Failure;
+use service_host::{RestoreGap, RestoreStage};
+use std::time::Duration;
+use tokio::task::coop::consume_budget;
+
+/// Restores all stages from the checkpoint on. `expect`, which is `Absent` or `Any`, applies where no key names blobs.
+pub(super) async fn restore_stages(
+    (chain, contents): (&[StoredBackup], &RestoreContents),
+    (expect, gap): (WritePrecondition, &RestoreGap),
+    run: &RestoreOwnershipClaim,
+) -> Result<(), Failure> {
+    if contents.stages.contains(&RestoreStage::Dormant)
+        && run.read_count(RestoreCounter::Stage(RestoreStage::Catalog)).await?.is_none()
+    {
+        run.save_count(RestoreCounter::Stage(RestoreStage::Dormant), 0).await?;
+    }
+    for &stage in &contents.stages {
+        let mut writer = CountedWriter::resume(run, RestoreCounter::Stage(stage)).await?;
+        let mut entries = backup::merge_chain(chain)?;
+        while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
+            consume_budget().await;
+            let (Some(space), Some(KeyOrSequenceValue::Key { value, stay, .. })) =
+                (contents.spaces.get(&place.space), held)
+            else {
+                continue;
+            };
+            let ttl_ms = match stay {
+                BackupKeyExpiry::Forever => None,
+                BackupKeyExpiry::Until(until_ms) => Some(until_ms.saturating_sub(chain[0].manifest.taken_ms)),
+                BackupKeyExpiry::Lease(ttl_ms) => Some(ttl_ms),
+            };
+            if space.handling != SpaceHandling::Staged
+                || ttl_ms == Some(0)
+                || contents.stage(space, &place.key) != stage
+            {
+                continue;
+            }
+            let keeps_existing = stage != RestoreStage::Dormant
+                && (backup::names_blobs(&space.name)
+                    || expect == WritePrecondition::Absent
+                    || matches!(stay, BackupKeyExpiry::Lease(_)));
+            let guard = contents.guard(space, &place.key, &value);
+            let (value, ttl) =
+                (contents.shifted(space, &place.key, value, gap), ttl_ms.map(Duration::from_millis));
+            writer
+                .put(FencedPut { space: &space.name, key: place.key, value, ttl, keeps_existing, guard })
+                .await?;
+        }
+        writer.flush().await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,385 @@
+//! `flotilla token …` and `flotilla audit`: access tokens and the admin audit log.
+
+mod logins;
+
+use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest, EXIT_CODES};
+use crate::commands::atomic_file::{AtomicFile, SECRET};
+use crate::ownership::print_required_owner;
+use access::{AssignableTokenRole, Grant, KeyScope, NODE_PREFIX, RESOURCE_SCOPES, TokenReach, is_token_name};
+use clap::Subcommand;
+use kvserver::service::{
+    AuditEntryJson, AuditLogJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson, TokenJson,
+    TokenListJson, TokenReachJson,
+};
+use kvserver::{RecoveryKey, fresh_token};
+use logins::ChosenLoginArgs;
+use serde_json::json;
+use service_cli::Failure;
+use service_cli::arguments::{parse_duration, to_millis};
+use service_cli::terminal::{self, print_text};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Where to write a new token.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TokenOutputArgs {
+    /// Write the token to this file, readable only by its owner, instead of printing it; it may be the file with this
+    /// command's own token
+    #[arg(long, value_name = "FILE")]
+    to: Option<PathBuf>,
+}
+
+/// The subcommand.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Create a token and print it; it is shown only once
+    #[command(after_long_help = "Examples:
+  flotilla token create ci --role write --keys default/builds/ --lasts 90d --to ci-token
+  flotilla token create photos --role read --keys files/photos/ --s3
+  flotilla token create shop --role write --service s3 --s3-key-from shop.env")]
+    Create {
+        /// The token's name: lowercase letters, digits and dashes
+        #[arg(value_parser = parse_token_name)]
+        name: String,
+        /// The role: read, write, admin, backup (take backups, change nothing), send (add logs, metrics and records, read
+        /// nothing), or append (read and add files and records, never delete or overwrite)
+        #[arg(long, value_name = "ROLE")]
+        role: AssignableTokenRole,
+        /// Restrict it to these keys: a space, a space and key prefix such as default/users/, or *. files/BUCKET/PREFIX names
+        /// files, topics/PREFIX topics, and topics/NAME/ one topic; may be repeated
+        #[arg(long, value_name = "KEYS")]
+        keys: Vec<KeyScope>,
+        /// Restrict it to this service, besides the keys; cluster covers the cluster's own status; may be repeated
+        #[arg(long, value_name = "NAME")]
+        service: Vec<String>,
+        /// How long it is valid: 12h, 90d; by default it never expires
+        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+        lasts: Option<Duration>,
+        /// Also print the token as an S3 key, in the form of environment variables
+        #[arg(long)]
+        s3: bool,
+        #[command(flatten)]
+        logins: ChosenLoginArgs,
+        #[command(flatten)]
+        goal: TokenOutputArgs,
+    },
+    /// List the tokens and what each reaches, without their secrets
+    #[command(after_long_help = "Example:\n  flotilla token list")]
+    List,
+    /// Show what a token reaches and when it expires, without its secret
+    #[command(after_long_help = "Example:\n  flotilla token show ci")]
+    Show {
+        /// The token's name
+        #[arg(value_parser = parse_any_name)]
+        name: String,
+    },
+    /// Revoke a token on all nodes
+    #[command(after_long_help = "Example:\n  flotilla token delete ci")]
+    Delete(DeleteTokenArgs),
+    /// As `delete`, but exits with 1 if the token does not exist
+    #[command(after_long_help = "Example:\n  flotilla token revoke ci")]
+    Revoke(DeleteTokenArgs),
+    /// Give a token a new secret and print it; it is shown only once
+    #[command(after_long_help = "Example:\n  flotilla token rotate ci --keep 1h --to ci-token")]
+    Rotate {
+        /// The token's name
+        #[arg(value_parser = parse_token_name)]
+        name: String,
+        /// How long the old secret and its chosen logins stay valid: 10m, 1h
+        #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "0")]
+        keep: Duration,
+        /// How long the new secret is valid, 0 for ever; by default the old one's lifetime, counted from now
+        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+        lasts: Option<Duration>,
+        /// Also print the new secret as an S3 key, in the form of environment variables
+        #[arg(long)]
+        s3: bool,
+        #[command(flatten)]
+        logins: ChosenLoginArgs,
+        #[command(flatten)]
+        goal: TokenOutputArgs,
+    },
+    /// Let later backups carry the signing key of S3 keys, encrypted under a recovery key that `flotilla restore` then needs
+    #[command(after_long_help = "Example:\n  flotilla token recovery-key --to recovery-key")]
+    RecoveryKey {
+        /// The file with the recovery key, which is created if it is missing; keep it apart from the backups
+        #[arg(long, value_name = "FILE")]
+        to: PathBuf,
+    },
+    /// Generate the first admin token for access.first_token_file, without contacting a node
+    ///
+    /// It prints the content of a token file, so --output has no effect.
+    #[command(after_long_help = "Example:\n  flotilla token first --to first-token")]
+    First {
+        /// The token's name
+        #[arg(value_parser = parse_token_name, default_value = "first")]
+        name: String,
+        #[command(flatten)]
+        goal: TokenOutputArgs,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeleteTokenArgs {
+    /// The token's name; a node's token can be revoked only after the node is removed
+    #[arg(value_parser = parse_any_name)]
+    name: String,
+    /// Revoke even the last admin token, after which no tokens can be created
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Show the audit log of admin actions: time, caller, request and response status.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXIT_CODES)]
+pub(crate) struct AuditArgs {
+    #[command(flatten)]
+    pub(crate) admin: AdminConnectionArgs,
+    /// Number of latest entries to show
+    #[arg(long, global = true, value_name = "COUNT", default_value_t = 100)]
+    limit: u64,
+    #[command(subcommand)]
+    command: Option<AuditCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum AuditCommand {
+    /// List the latest entries; the default
+    #[command(after_long_help = "Example:\n  flotilla audit list --limit 20")]
+    List,
+}
+
+fn parse_token_name(name: &str) -> Result<String, String> {
+    match is_token_name(name) && !name.starts_with(NODE_PREFIX) {
+        true => Ok(name.to_owned()),
+        false => Err(format!(
+            "expected 1 to 40 lowercase letters, digits and dashes, not starting with {NODE_PREFIX}: {name}"
+        )),
+    }
+}
+
+fn parse_any_name(name: &str) -> Result<String, String> {
+    match is_token_name(name) {
+        true => Ok(name.to_owned()),
+        false => Err(format!("expected 1 to 40 lowercase letters, digits and dashes: {name}")),
+    }
+}
+
+/// Runs the command.
+pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Failure> {
+    let AdminCommandArgs { admin, command } = args;
+    match command {
+        TokenCommand::Create { name, role, keys, service: services, lasts, s3, logins, goal } => {
+            let mut new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(to_millis)});
+            if let Some(logins) = logins.read(&admin).await? {
+                new["logins"] = logins;
+            }
+            issue_token(&admin, AdminRequest::new_post("/v1/tokens", new), s3, goal).await
+        }
+        TokenCommand::List => {
+            admin::request_and_print(&admin, AdminRequest::new_get("/v1/tokens"), format_tokens).await
+        }
+        TokenCommand::Show { name } => show_token(&admin, &name).await,
+        TokenCommand::Delete(args) => delete_token(&admin, args).await,
+        TokenCommand::Revoke(args) => delete_token(&admin, args).await.map_err(Failure::missing_as_failed),
+        TokenCommand::Rotate { name, keep, lasts, s3, logins, goal } => {
+            let logins = logins.read(&admin).await?;
+            let asking = AdminRequest::new_post(format!("/v1/tokens/{name}/rotate"), logins)
+                .with_param("keep", to_millis(keep));
+            let asking = match lasts {
+                Some(lasts) => asking.with_param("lasts", to_millis(lasts)),
+                None => asking,
+            };
+            issue_token(&admin, asking, s3, goal).await
+        }
+        TokenCommand::RecoveryKey { to } => seal_signing_key(&admin, &to).await,
+        TokenCommand::First { name, goal } => {
+            let token = format!("{}\n", fresh_token(&name).reveal());
+            match goal.to {
+                None => print_text(&token),
+                Some(file) => {
+                    let written = AtomicFile::create_replacement(&file, SECRET)
+                        .and_then(|place| place.append_and_commit(&token));
+                    written.map_err(|error| token_write_failure(&file, &error))?;
+                    print_text(&format!("{name} is in {}\n", file.display()))?;
+                    print_required_owner("this file", &file)
+                }
+            }
+        }
+    }
+}
+
+async fn show_token(admin: &AdminConnectionArgs, name: &str) -> Result<(), Failure> {
+    let mut list: TokenListJson =
+        admin::get_from_any_node(admin, AdminRequest::new_get("/v1/tokens")).await?;
+    list.listed.tokens.retain(|token| token.name == name);
+    let token =
+        list.listed.tokens.first().ok_or_else(|| Failure::Missing(format!("there is no token {name}")))?;
+    let mut json = json!(token);
+    json["reach"] = json!(reach_of(token, list.reach.get(name)));
+    json["logins"] = json!(list.logins.get(name).cloned().unwrap_or_default());
+    admin::print_response(admin, &json.to_string(), || Ok(format_tokens(&list)))
+}
+
+async fn delete_token(admin: &AdminConnectionArgs, args: DeleteTokenArgs) -> Result<(), Failure> {
+    let DeleteTokenArgs { name, yes } = args;
+    let request = AdminRequest::delete(format!("/v1/tokens/{name}")).reporting_missing();
+    // Earlier builds do not know this parameter.
+    let request = if yes { request.with_param("last-admin", true) } else { request };
+    admin::request_and_confirm(admin, request, &format!("{name} is refused from now on")).await
+}
+
+/// The file comes first, so that no backup depends on a recovery key that was never stored.
+async fn seal_signing_key(admin: &AdminConnectionArgs, file: &Path) -> Result<(), Failure> {
+    let key = read_or_create_recovery_key(file)?;
+    let asking = AdminRequest::put("/v1/signing-key", json!({"recovery_key": key.reveal()}));
+    let done = format!("later backups need the recovery key {}, which is in {}", key.id(), file.display());
+    admin::request_and_confirm(admin, asking, &done).await
+}
+
+/// The recovery key in `file`, which gets a new one if it is missing.
+pub(crate) fn read_or_create_recovery_key(file: &Path) -> Result<RecoveryKey, Failure> {
+    if !file.try_exists().map_err(|error| Failure::on_path("read", file, error))? {
+        let text = format!("{}\n", RecoveryKey::random().reveal());
+        let written = AtomicFile::create_replacement(file, SECRET).and_then(|it| it.append_and_commit(&text));
+        written.map_err(|error| Failure::on_path("write", file, error))?;
+    }
+    read_recovery_key(file)
+}
+
+/// Reads the file of `flotilla token recovery-key`.
+pub(crate) fn read_recovery_key(file: &Path) -> Result<RecoveryKey, Failure> {
+    const FILE_BYTES_MAX: usize = 4 << 10;
+    let text = common::text::read_text_file(file, FILE_BYTES_MAX)
+        .map_err(|error| Failure::on_path("read", file, error))?;
+    text.trim().parse().map_err(|why: &str| Failure::on_path("use", file, why))
+}
+
+/// Requests a new secret and prints or stores it. The file is opened first, so that no secret is created that cannot be
+/// stored.
+async fn issue_token(
+    admin: &AdminConnectionArgs,
+    asking: AdminRequest,
+    wants_s3_key: bool,
+    goal: TokenOutputArgs,
+) -> Result<(), Failure> {
+    // Earlier builds do not know this parameter.
+    let asking = if wants_s3_key { asking.with_param("s3", true) } else { asking };
+    let Some(file) = goal.to else {
+        let credentials = request_credentials(admin, asking).await?;
+        return admin::print_response(admin, &json!(credentials).to_string(), || {
+            Ok(format_credentials(&credentials))
+        });
+    };
+    let place =
+        AtomicFile::create_replacement(&file, SECRET).map_err(|error| token_write_failure(&file, &error))?;
+    let credentials = request_credentials(admin, asking).await?;
+    let IssuedTokenJson { token, about } = &credentials.issued;
+    if let Err(error) = place.append_and_commit(&format!("{token}\n")) {
+        // The cluster reveals it only once.
+        print_text(&format_credentials(&credentials))?;
+        return Err(Failure::Failed(format!("{}, and so was printed", token_write_failure(&file, &error))));
+    }
+    // The file holds only the token, as every reader of a token file expects.
+    let (json, text) = match &credentials.s3 {
+        Some(key) => (json!({"about": about, "s3": key}), format_s3_key(key)),
+        None => (json!(about), format!("{} is in {}\n", about.name, file.display())),
+    };
+    admin::print_response(admin, &json.to_string(), || Ok(text))
+}
+
+/// Sends the request for a secret, and prints the warnings about its token.
+async fn request_credentials(
+    admin: &AdminConnectionArgs,
+    asking: AdminRequest,
+) -> Result<IssuedCredentialsJson, Failure> {
+    let credentials: IssuedCredentialsJson = admin::get_from_any_node(admin, asking).await?;
+    for warning in reach_of(&credentials.issued.about, credentials.reach.as_ref()).warnings {
+        terminal::print_note(&format!("warning: {warning}"));
+    }
+    Ok(credentials)
+}
+
+fn format_credentials(credentials: &IssuedCredentialsJson) -> String {
+    let token = &credentials.issued.token;
+    match &credentials.s3 {
+        Some(key) => format!("FLOTILLA_TOKEN={token}\n{}", format_s3_key(key)),
+        None => format!("{token}\n"),
+    }
+}
+
+fn format_s3_key(key: &S3KeyJson) -> String {
+    format!("AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}\n", key.access_key_id, key.secret_access_key)
+}
+
+fn token_write_failure(file: &Path, error: &io::Error) -> Failure {
+    Failure::Failed(format!("the token cannot be written to {}: {error}", file.display()))
+}
+
+/// Runs `flotilla audit`.
+pub(crate) async fn run_audit(args: AuditArgs) -> Result<(), Failure> {
+    let (None | Some(AuditCommand::List)) = args.command;
+    let asking = AdminRequest::new_get("/v1/audit").with_param("limit", args.limit);
+    admin::request_and_print(&args.admin, asking, |response: &AuditLogJson| format_audit_log(&response.deeds))
+        .await
+}
+
+fn format_tokens(list: &TokenListJson) -> String {
+    let format_names = |names: Vec<String>| match &names[..] {
+        [] => "none".to_owned(),
+        [only] if only == "*" => "all".to_owned(),
+        _ => names.join(" "),
+    };
+    let rows = list.listed.tokens.iter().map(|token| {
+        let reach = reach_of(token, list.reach.get(&token.name));
+        let [keys, services, files, topics] =
+            [reach.keys, reach.services, reach.files, reach.topics].map(format_names);
+        let until = token.until_ms.iter().map(|until| until.map_or("for ever".to_owned(), format_timestamp));
+        vec![token.name.clone(), reach.role, keys, services, files, topics, Vec::from_iter(until).join(", ")]
+    });
+    let mut text =
+        terminal::format_table(&["TOKEN", "ROLE", "KEYS", "SERVICES", "FILES", "TOPICS", "GOOD UNTIL"], rows);
+    for TokenJson { name, .. } in &list.listed.tokens {
+        text.extend(
+            list.logins.get(name).map(|logins| format!("{name} has the logins {}\n", logins.join(" "))),
+        );
+    }
+    text
+}
+
+/// The reach that the node `reported`. A node of an earlier release reports none, so the token's grant alone decides.
+fn reach_of(token: &TokenJson, reported: Option<&TokenReachJson>) -> TokenReachJson {
+    reported.cloned().unwrap_or_else(|| {
+        let keys = token.keys.iter().filter_map(|keys| keys.parse().ok()).collect();
+        let grant = Grant { role: token.role, keys, services: token.services.clone() };
+        let has_space = |name: &str| RESOURCE_SCOPES.iter().all(|resource| resource.name != name);
+        TokenReach::new(&grant, None, &has_space).into()
+    })
+}
+
+fn format_audit_log(deeds: &[AuditEntryJson]) -> String {
+    let row = |deed: &AuditEntryJson| {
+        vec![format_timestamp(deed.at_ms), deed.who.clone(), deed.status.to_string(), deed.what.clone()]
+    };
+    terminal::format_table(&["WHEN", "WHO", "STATUS", "WHAT"], deeds.iter().map(row))
+}
+
+fn format_timestamp(ms: u64) -> String {
+    let seconds = i64::try_from(ms / 1_000).unwrap_or(i64::MAX);
+    jiff::Timestamp::from_second(seconds).map_or_else(|_| "never".to_owned(), |time| time.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The list of a node that reports no reach still shows what the grants allow.
+    #[test]
+    fn lists_of_earlier_releases_show_the_reach() {
+        let token = json!({"name": "t", "role": "write", "keys": [], "services": ["pubsub"], "created_ms": 0, "until_ms": [null]});
+        let table = format_tokens(&serde_json::from_value(json!({"tokens": [token]})).unwrap());
+        let words = Vec::from_iter(table.split_whitespace()).join(" ");
+        assert!(words.ends_with("t write none pubsub none all for ever"), "{table}");
+    }
+}

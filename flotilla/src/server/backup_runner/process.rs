@@ -1,0 +1,123 @@
+//! Runs `flotilla backup` as a child of the node: at a lower priority, and with memory and failures of its own.
+
+use crate::commands::backup::{DAMAGED_EXIT_CODE, node_free_bytes_min};
+use crate::server::config::{BackupConfig, Config};
+use crate::server::reexec::own_program;
+use proto::{ClusterMap, NodeId};
+use serde_json::Value;
+use shardctrler::BackupState;
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use std::sync::Arc;
+use tls::Tls;
+use tokio::process::Command;
+
+/// What a node passes to its backups.
+#[derive(Clone)]
+pub(crate) struct BackupLauncher {
+    pub(super) settings: BackupConfig,
+    data: PathBuf,
+    chunk_reserve_bytes: u64,
+    tls: Arc<Tls>,
+}
+
+/// How a run ended. It may have both a backup and an error, as when old backups cannot be deleted.
+pub(super) struct BackupOutcome {
+    /// The backup that it wrote.
+    pub(super) location: Option<String>,
+    pub(super) is_damaged: bool,
+    pub(super) error: Option<String>,
+}
+
+impl BackupLauncher {
+    pub(crate) fn new(config: &Config, tls: Arc<Tls>) -> Self {
+        Self {
+            settings: config.backup.clone(),
+            data: config.data.clone(),
+            chunk_reserve_bytes: config.chunks.reserve_bytes,
+            tls,
+        }
+    }
+
+    /// Takes one backup. If the future is dropped or the node dies, the child's standard input closes, and it cleans up and exits.
+    pub(super) async fn run_backup_process(
+        &self,
+        state: &BackupState,
+        map: &ClusterMap,
+        node: NodeId,
+        key_reserve_bytes: u64,
+    ) -> Result<BackupOutcome, String> {
+        let failed = |error| format!("cannot run `flotilla backup`: {error}");
+        let mut child = self.build_command(state, map, node, key_reserve_bytes)?.spawn().map_err(failed)?;
+        let _stdin = child.stdin.take();
+        let output = child.wait_with_output().await.map_err(failed)?;
+        for line in String::from_utf8_lossy(&output.stderr).lines() {
+            tracing::warn!(%node, "scheduled backup: {line}");
+        }
+        Ok(BackupOutcome::from_output(&output))
+    }
+
+    fn build_command(
+        &self,
+        state: &BackupState,
+        map: &ClusterMap,
+        node: NodeId,
+        key_reserve_bytes: u64,
+    ) -> Result<Command, String> {
+        let schedule = state.schedule.as_ref().ok_or("the schedule has been removed")?;
+        // With a folder of its own, a restored cluster never touches the backups of its predecessor.
+        let folder = Path::new(&schedule.destination)
+            .join(map.cluster_id().ok_or("the cluster has no id")?.to_string());
+        let own = map.nodes.iter().find(|it| it.node == node).ok_or("the node has been removed")?;
+        let mut command = Command::new(own_program());
+        command.arg("backup").arg(&folder).args([
+            "--dated",
+            "--since=last",
+            "--scheduled",
+            "--output=json",
+            "--log=warn",
+        ]);
+        command.args(["--keep", &schedule.keep.to_string(), "--nodes", &own.spec.http]);
+        command.args(schedule.without_files.then_some("--without-files"));
+        let has_used_folder = state.completed.is_some()
+            || state.last_good.as_ref().is_some_and(|good| Path::new(&good.location).starts_with(&folder));
+        command.args(has_used_folder.then_some("--expect-folder"));
+        let free_bytes_min = node_free_bytes_min(&self.data, key_reserve_bytes, self.chunk_reserve_bytes)
+            .map_err(|error| format!("cannot measure the free space in {}: {error}", self.data.display()))?;
+        command.arg("--node-data").arg(&self.data).arg(format!("--node-free-bytes-min={free_bytes_min}"));
+        let authority = self.tls.authority_file().unwrap_or_default();
+        let BackupConfig { token_file, passphrase_file, .. } = &self.settings;
+        for (flag, file) in
+            [("--ca-file", &authority), ("--token-file", token_file), ("--passphrase-file", passphrase_file)]
+        {
+            if !file.as_os_str().is_empty() {
+                command.arg(flag).arg(file);
+            }
+        }
+        command
+            .env_remove("FLOTILLA_CA_FILE")
+            .env("TMPDIR", &self.data)
+            .envs(self.settings.read_variables()?);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        Ok(command)
+    }
+}
+
+impl BackupOutcome {
+    pub(super) fn failed(error: String) -> Self {
+        Self { location: None, is_damaged: false, error: Some(error) }
+    }
+
+    fn from_output(Output { status, stdout, stderr }: &Output) -> Self {
+        let (summary, stderr) =
+            (serde_json::from_slice::<Value>(stdout).unwrap_or_default(), String::from_utf8_lossy(stderr));
+        let location = summary["folder"].as_str().map(str::to_owned);
+        let error = (!status.success() || location.is_none()).then(|| {
+            match stderr.lines().find_map(|line| line.strip_prefix("flotilla: ")) {
+                Some(why) => why.chars().take(BackupState::TEXT_CHARS_MAX).collect(),
+                None => format!("`flotilla backup` ended with {status}"),
+            }
+        });
+        Self { location, is_damaged: status.code() == Some(DAMAGED_EXIT_CODE.into()), error }
+    }
+}

@@ -1,0 +1,183 @@
+//! Mounts the [catalog](service_catalog)'s services in a node.
+
+mod chunk_storage;
+mod pause_store;
+
+pub(crate) use chunk_storage::ChunkStorageCell;
+
+use crate::server::backup_runner::BackupLauncher;
+use crate::server::trace_export::TraceExportConfig;
+use chunk_storage::chunk_environment;
+use client::Credentials;
+use in_process::InProcessTransport;
+use kvserver::{ChunkLane, NodeConfig, ServiceHttpHooks};
+use pause_store::ControllerPauseStore;
+use service_catalog::{all_data_kinds, all_services};
+use service_cli::Failure;
+use service_host::{
+    CustomSetting, HostEnvironment, LogTail, NodeAccessConfig, NodeContext, Playground, Services, Settings,
+    SharedClockSkew, chunks,
+};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tls::Tls;
+use tokio::sync::oneshot;
+use traces::Tracer;
+
+/// The settings and dependencies of a node's services.
+#[derive(Clone)]
+pub(crate) struct ServiceStartupContext {
+    /// By service name.
+    pub(crate) settings: BTreeMap<String, Settings>,
+    /// Service-specific settings, by service name.
+    pub(crate) custom_settings: BTreeMap<String, Vec<CustomSetting>>,
+    /// The settings of the node's chunk storage.
+    pub(crate) chunks: chunks::Config,
+    /// The replication factor, if the node founds a cluster.
+    pub(crate) founding_replicas: u32,
+    /// How long it listens for a cluster that calls it, before it founds one.
+    pub(crate) founding_wait: Duration,
+    /// The last lines of this process's log.
+    pub(crate) log: Arc<LogTail>,
+    /// In `flotilla dev`.
+    pub(crate) playground: Option<Arc<dyn Playground>>,
+    /// Authentication.
+    pub(crate) access: NodeAccessConfig,
+    /// The node's TLS state.
+    pub(crate) tls: Arc<Tls>,
+    /// How the node takes scheduled backups.
+    pub(crate) backups: BackupLauncher,
+    /// Where traces go, if anywhere.
+    pub(crate) traces: Option<TraceExportConfig>,
+}
+
+/// Creates the hooks that serve the services' routes in the node. The receiver yields the services, not yet started, once
+/// the node is up. `tracer` traces their requests, and `clock_skew` reports the node's clock skew. The hooks fill
+/// `chunk_storage`, which must live as long as the node.
+///
+/// # Errors
+/// If the HTTP client cannot be created.
+pub(crate) fn create_service_hooks(
+    config: &NodeConfig,
+    surroundings: ServiceStartupContext,
+    tracer: Tracer,
+    clock_skew: SharedClockSkew,
+    chunk_storage: &ChunkStorageCell,
+) -> Result<(ServiceHttpHooks, oneshot::Receiver<Services>), Failure> {
+    let ServiceStartupContext {
+        mut settings,
+        custom_settings,
+        chunks,
+        founding_replicas,
+        founding_wait,
+        log,
+        playground,
+        access,
+        tls,
+        ..
+    } = surroundings;
+    let node = config.node;
+    let refused = |error| Failure::Failed(format!("{node} cannot ask other nodes by HTTP: {error}"));
+    let credentials = match access.authenticator.own() {
+        Some(token) => Credentials::default().with_token(&token.reveal()).map_err(refused)?,
+        None => Credentials::default(),
+    };
+    // Even if TLS is off now: SIGHUP may turn it on.
+    let credentials = credentials.with_tls(tls.clone()).mark_as_node_service();
+    let client =
+        client::Config { seeds: own_node_dial_addresses(config), credentials, ..client::Config::default() };
+    let http = client::Http::new(&client).map_err(refused)?;
+    let http_config = config.http.clone();
+    let removal_hook = chunk_storage.downgrade().removal_hook();
+    let (lane, chunk_handler) = (ChunkLane::default(), Arc::new(chunk_storage.downgrade()));
+    let chunk_disk = Arc::new(chunks::LocalDisk::new(config.data.join(raftstore::CHUNKS_FOLDER)));
+    let chunks = chunk_environment(node, chunk_disk.clone(), chunks, lane.clone());
+    let chunk_storage = chunk_storage.clone();
+    let (sender, receiver) = oneshot::channel();
+    let mount = move |service: Arc<dyn kvserver::NodeApi>| {
+        let guard = Arc::new(kvserver::OriginChecker::new(&http_config, service.clone()));
+        let (local, remote) = ((service.clone(), tracer.clone()), (Arc::new(http.clone()) as _, client));
+        let [client, founder] =
+            InProcessTransport::create_clients(node, local, remote, http_config.connections_max);
+        let context = NodeContext { node, client, founder, log, playground, http: http.clone(), access, tls };
+        let wanted = all_services().into_iter().map(|service| {
+            let settings = settings.remove(service.name()).unwrap_or_else(|| service.settings());
+            (service, settings)
+        });
+        let guard: Arc<service_host::Guard> = Arc::new(move |head| {
+            let guard = guard.clone();
+            Box::pin(async move { guard.admit(head).await })
+        });
+        let api = service.clone();
+        let lost_values: Arc<service_host::LostValueSource> = Arc::new(move |query| {
+            let api = api.clone();
+            Box::pin(async move { api.lost_values(query).await })
+        });
+        let environment = HostEnvironment::default()
+            .with_tracer(tracer)
+            .with_guard(guard)
+            .with_lost_values(lost_values)
+            .with_pause_store(Arc::new(ControllerPauseStore(service.clone())))
+            .with_cut_off_signal(service.cut_off_signal())
+            .with_request_memory(service.request_memory())
+            .with_clock_skew(clock_skew)
+            .with_chunk_storage(chunks(service.request_memory()))
+            .with_custom_settings(custom_settings);
+        let (services, routes) = Services::assemble_with_kinds(
+            environment,
+            context,
+            wanted,
+            service_catalog::missing_data_kinds(),
+        );
+        let chunks = services.chunks().expect("the environment has chunk storage");
+        chunk_storage.fill(chunks.clone(), services.stored_data().clone());
+        // An aborted start needs no services.
+        drop(sender.send(services));
+        routes
+    };
+    let spaces = all_data_kinds().into_iter().flat_map(|kind| kind.spaces());
+    let hooks = ServiceHttpHooks::new(mount)
+        .with_cut_off_detection()
+        .with_founding_replicas(founding_replicas)
+        .with_founding_wait(founding_wait)
+        .with_chunk_lane(lane, chunk_handler)
+        .with_close_hook(move || chunk_disk.close())
+        .with_required_spaces(spaces.filter_map(|space| Some((space.name, space.removal_refusal?))))
+        // Every cluster has this space, so the kinds of data always decide.
+        .with_removal_check(proto::DEFAULT_SPACE, removal_hook);
+    Ok((hooks, receiver))
+}
+
+/// The addresses at which services reach their own node: first the advertised one, which its certificate names, then the
+/// listen address as a fallback.
+fn own_node_dial_addresses(config: &NodeConfig) -> Vec<String> {
+    let known = match &config.join {
+        Some(join) => Some(&join.address),
+        None => config.members.get(&config.node),
+    };
+    known.map(|address| address.http.clone()).into_iter().chain([config.http_listen.clone()]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvserver::JoinConfig;
+    use proto::NodeId;
+    use raftstore::RaftMemberAddresses;
+
+    /// Services try the advertised address before the listen address.
+    #[test]
+    fn services_ask_a_node_as_others_do() {
+        let address = |http: &str| RaftMemberAddresses { peer: "db1:7201".to_owned(), http: http.to_owned() };
+        let members = BTreeMap::from([(NodeId(1), address("db1:7101")), (NodeId(2), address("db2:7101"))]);
+        let first = NodeConfig {
+            http_listen: "0.0.0.0:7101".to_owned(),
+            ..NodeConfig::founder("a", NodeId(1), members)
+        };
+        assert_eq!(own_node_dial_addresses(&first), ["db1:7101", "0.0.0.0:7101"]);
+        let join = Some(JoinConfig { seeds: vec!["db2:7201".to_owned()], address: address("db3:7101") });
+        let later = NodeConfig { node: NodeId(3), members: BTreeMap::new(), join, ..first };
+        assert_eq!(own_node_dial_addresses(&later), ["db3:7101", "0.0.0.0:7101"]);
+    }
+}
