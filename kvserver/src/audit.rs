@@ -7,9 +7,9 @@
 //! ```
 //! The node that authenticates a request sets its author. A caller cannot supply one.
 
-use crate::machine::{WriteAuthor, decode_transaction_step};
 use crate::request::space_name;
 use access::{Authenticator, Caller};
+use kvserver_machine::{WriteAuthor, decode_transaction_step};
 use proto::{Item, Operation, SpaceId, Spaces, TransactionStep};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -5,16 +5,12 @@
 
 use crate::encoded::ANSWER_OVERHEAD;
 use crate::http;
-use crate::machine::bounds::{KEY_BYTES_MAX, SHARDS_MAX, VALUE_BYTES_MAX};
 use crate::request::FRAME_RESERVED_BYTES;
+use kvserver_machine::bounds::{COMMAND_OVERHEAD, KEY_BYTES_MAX, SHARDS_MAX, VALUE_BYTES_MAX};
 use proto::{Limits, NodeId, ShardId, ShardSet};
 use raftstore::{RaftConfig, RaftMemberAddresses, StorageConfig, TransportConfig};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-
-/// A command's bytes beyond its key and value: shard, stamp, condition, lengths. The largest case is a shard copy's chunk
-/// with one key, so that every writable key can also be moved.
-pub(crate) const COMMAND_OVERHEAD: usize = 96;
 
 /// A generous bound on a frame's bytes beyond an entry's commands, or beyond a copy chunk's only key and value.
 const FRAME_OVERHEAD: usize = 64 << 10;

@@ -10,7 +10,6 @@
 //! The coordinator keeps no state: after an interruption, the next rebuild takes a higher lineage. Must never found a controller
 //! before every group with a quorum is fenced, because a move could otherwise begin behind the plan.
 
-use crate::machine::KvMachine;
 use crate::moves::fence::fence_served_shards;
 use crate::replica::{LocalReplicas, Replica};
 use crate::service::ControllerRebuildJson;
@@ -18,6 +17,7 @@ use crate::startup::stored_map::MapPersister;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use common::task::join_all;
+use kvserver_machine::KvMachine;
 use proto::{ControllerError, Epoch, NodeId, NodeView};
 use raftstore::{CallRejection, Host};
 use shardctrler::{

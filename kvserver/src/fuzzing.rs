@@ -1,7 +1,6 @@
 //! Drives the front end and the state machine with arbitrary bytes. A task's panic does not reach the caller, who must watch for it.
 
-pub mod agreements;
 pub mod controller;
 pub mod http;
-pub mod later_build;
-pub mod machine;
+
+pub use kvserver_machine::fuzzing::{agreements, machine};

@@ -24,12 +24,12 @@ pub use shards::{ShardSource, StaleReason};
 pub use transactions::ResolvedTransaction;
 pub use values::ValueVerificationMode;
 
-use crate::machine::{KvMachine, TransactionTrace};
 use crate::service::SpaceJson;
 use crate::tokens::{RecoveryKey, SEALED_SIGNING_KEY};
 use access::{SECRET_BYTES, SIGNING_KEY_NAME, SIGNING_SPACE};
 use common::btree::CollectBTree;
 use histories::HistoryConflict;
+use kvserver_machine::{KvMachine, TransactionTrace};
 use proto::{
     DEFAULT_SPACE, GroupId, GroupKnownSpaces, Operation, ShardId, ShardSet, Space, SpaceAccessMode, SpaceId,
     Spaces, TransactionResolutionMessage, WritePrecondition, shard_of,

@@ -2,7 +2,7 @@
 //!
 //! Must never say "no effect" of a write that may have reached a log.
 
-use crate::machine::bounds::KEY_BYTES_MAX;
+use kvserver_machine::bounds::KEY_BYTES_MAX;
 use proto::request::{self, LeaseRequest, SEQUENCE_NUMBER_MAX, WatchRequest, WatchTarget};
 use proto::{Code, Error, GroupId, Item, LEASE_TTL_MS_MAX, Limits, NodeId, Operation};
 use raftstore::{CallError, CallRejection, ProposeError, ReadError};

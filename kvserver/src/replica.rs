@@ -18,9 +18,6 @@ pub(crate) use local::LocalReplicas;
 
 use crate::audit::needs_author;
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
-use crate::machine::{
-    KvMachine, PendingColdReads, StoreUsage, TransactionLockKey, decode_transaction_step, encode_authored,
-};
 use crate::rejection::{from_propose_error, from_read_error, too_stale_error};
 use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier, RoutedReplies};
 use crate::stages::{self, RequestStage};
@@ -31,6 +28,9 @@ use cold_reads::PartialReplies;
 use common::btree::CollectBTree;
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
+use kvserver_machine::{
+    KvMachine, PendingColdReads, StoreUsage, TransactionLockKey, decode_transaction_step, encode_authored,
+};
 use proto::{
     Code, Command, Consistency, Epoch, Error, Item, LeaseCommand, Operation, OperationResult, Record, Reply,
     ShardId, ShardSet, ShardState, SpaceId, TransactionId, TransactionStep, Write,

@@ -1,8 +1,7 @@
 //! The options and results of a batch on its way to a replica.
 
 use crate::encoded::EncodedReply;
-use crate::machine::WriteAuthor;
-use crate::scan_projection::ScanProjection;
+use kvserver_machine::{ScanProjection, WriteAuthor};
 use proto::{Consistency, DEFAULT_SPACE, Error, Item, Revision, ShardId, SpaceId, Spaces, WriteToken};
 use std::collections::BTreeMap;
 use std::time::Duration;

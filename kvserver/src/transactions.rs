@@ -32,7 +32,6 @@ mod validation;
 
 use crate::encoded::EncodedReply;
 use crate::http::TIMEOUT_MAX;
-use crate::machine::bounds::SESSION_IDLE_MIN_MS;
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
 use crate::request::{BatchRoutingOptions, RequestMetadata, RoutedReplies};
 use crate::routing::retry::execute_with_retries;
@@ -41,6 +40,7 @@ use crate::routing::stamps::SessionStampAllocator;
 use crate::service::{Answer, BatchWithDeadline, Operation, Reply};
 use bytes::Bytes;
 use common::btree::CollectBTree;
+use kvserver_machine::bounds::SESSION_IDLE_MIN_MS;
 use proto::{
     Code, Error, FailureOutcome, GroupId, Item, Revision, SessionStamp, ShardId, ShardTransactionStatus,
     SpaceId, TransactionId, TransactionResolutionMessage,

@@ -17,7 +17,6 @@ use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, GET, HEAD, POST, PUT, Route, limited_handler};
 use crate::http::state::HttpServerState;
 use crate::http::target::{PlusSignMode, percent_decode};
-use crate::machine::bounds::KEY_BYTES_MAX;
 use crate::rejection::check_key_length;
 use crate::service::{Answer, BatchResults, IdempotencyKey, Operation, Reply, RetryKey, WriteLeaseOptions};
 use bytes::Bytes;
@@ -27,6 +26,7 @@ use http_routes::{
 };
 use hyper::header::{ETAG, HeaderName, HeaderValue};
 use hyper::{Method, StatusCode};
+use kvserver_machine::bounds::KEY_BYTES_MAX;
 use proto::request::{self, SessionlessBatch};
 use proto::{
     Code, Error, FailureOutcome, FormatLevel, Limits, Revision, Right, Version, WritePrecondition, shard_of,

@@ -11,12 +11,13 @@ use crate::http::reply_memory::ReplyBound;
 use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, Route, limited_handler};
 use crate::partial_scan::PartialScan;
-use crate::scan_projection::ScanProjection;
+use crate::scan_projection;
 use crate::service::{Operation, Record, Reply};
 use bytes::Bytes;
 use http_routes::RoutePermission::Keys;
 use http_routes::{ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
+use kvserver_machine::ScanProjection;
 use proto::request::SessionlessBatch;
 use proto::{FailureOutcome, Right};
 use schemars::JsonSchema;
@@ -173,8 +174,10 @@ async fn read_page(context: &RequestContext<'_>) -> Result<Response, Problem> {
     let skipped = String::from_utf8_lossy(query.param_bytes("skip-shards").unwrap_or_default())
         .parse::<proto::ShardSet>();
     let projection = if keys_only { ScanProjection::KeysOnly } else { ScanProjection::KeysAndValues };
-    let (skipped, scanning) =
-        (skipped.map_err(Problem::bad_request)?, projection.scope(context.execute_items(deadline, items)));
+    let (skipped, scanning) = (
+        skipped.map_err(Problem::bad_request)?,
+        scan_projection::scope(projection, context.execute_items(deadline, items)),
+    );
     let (mut answers, missing_shards) = if query.parse_bool_param("partial")? {
         let (answers, missing) = Box::pin(PartialScan::allow(skipped, deadline, scanning)).await;
         (answers?, Some(missing.iter().map(|shard| shard.0).collect()))

@@ -12,7 +12,7 @@ use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, POST, Route, limited_handler};
-use crate::scan_projection::ScanProjection;
+use crate::scan_projection;
 use crate::service::{Operation, Reply};
 use access::{PermissionTarget, Reservation, display_key};
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use http_routes::RoutePermission::Keys;
 use http_routes::{ParameterDoc, Problem, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
+use kvserver_machine::ScanProjection;
 use proto::request::SessionlessBatch;
 use proto::{Code, DEFAULT_SPACE, Error, FailureOutcome, Right, WritePrecondition, rate_limit_delay};
 use schemars::JsonSchema;
@@ -200,8 +201,10 @@ impl PrefixDeleter<'_> {
         let scan =
             Operation::Scan { prefix: self.prefix.clone(), after, start: Bytes::new(), limit, bytes_max };
         let scan = self.context.execute_items(self.step_deadline(), SessionlessBatch::new(vec![scan]));
-        let (results, mut memory) =
-            self.context.counted_scan(bytes_max, ScanProjection::KeysOnly.scope(scan)).await?;
+        let (results, mut memory) = self
+            .context
+            .counted_scan(bytes_max, scan_projection::scope(ScanProjection::KeysOnly, scan))
+            .await?;
         let Some(Reply::Page { records, more }) = results?.answers.pop().transpose()? else {
             return Err(Problem::internal("unexpected reply type for a scan", FailureOutcome::None));
         };

@@ -135,7 +135,7 @@ impl ShardMoveSupervisor {
     /// Frees dropped data gradually, so that no request is delayed.
     fn free_dropped_data(&self, tasks: &mut JoinSet<()>) {
         for replica in self.replicas.all() {
-            let mut garbage = replica.group.read_stale(crate::machine::KvMachine::take_garbage);
+            let mut garbage = replica.group.read_stale(kvserver_machine::KvMachine::take_garbage);
             if !garbage.is_empty() {
                 tasks.spawn_boxed(async move {
                     while !garbage.is_empty() {

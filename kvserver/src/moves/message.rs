@@ -1,7 +1,7 @@
 //! The messages between a move's destination and its source, on the request lane.
 
-use crate::machine::CopyResumePoint;
 use bincode::{Decode, Encode};
+use kvserver_machine::CopyResumePoint;
 use proto::{Epoch, GroupId, NodeId, ShardCopyId, ShardId, ShardLifecycleResult};
 use std::fmt;
 

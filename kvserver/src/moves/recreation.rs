@@ -4,11 +4,11 @@
 //! a service that saw half a shard would act on it, and delete the chunks that seem to have no record.
 
 use super::{STEPS_IN_FLIGHT_MAX, propose_steps};
-use crate::machine::{KvMachine, recreation_piece};
 use crate::rejection::{from_propose_error, from_read_error, not_leader_error};
 use crate::replica::{LocalReplicas, Replica};
 use crate::service::{RecreationRequest, RecreationStep};
 use bytes::Bytes;
+use kvserver_machine::{KvMachine, recreation_piece};
 use proto::{
     AfterChunkAction, Code, Error, GroupId, MoveCommand, MoveStep, MoveStepError, ShardId, ShardSet,
     ShardState,

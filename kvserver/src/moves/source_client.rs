@@ -4,10 +4,10 @@
 
 use super::message::{MOVE_SERVICE, MoveSourceReply, MoveSourceRequest};
 use super::source::MoveSourceServer;
-use crate::machine::check_piece;
 use crate::replica::LocalReplicas;
 use crate::routing::routes::RoutingTable;
 use bytes::Bytes;
+use kvserver_machine::check_piece;
 use proto::{ClusterMap, Epoch, GroupId, NodeId, ShardCopyId};
 use raftstore::{CallError, Host};
 use shardctrler::ControllerHandle;

@@ -1,7 +1,7 @@
 //! Lets tests inspect a node's replicas, whether they serve or not.
 
-use crate::machine::{KvMachine, ShardSummary, StoreUsage};
 use crate::replica::LocalReplicas;
+use kvserver_machine::{KvMachine, ShardSummary, StoreUsage};
 use proto::{ClusterMap, GroupId, NodeId, ShardId};
 use raftstore::{GroupStatus, LogOutline, MemberError};
 use shardctrler::ControllerHandle;

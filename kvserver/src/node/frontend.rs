@@ -6,7 +6,6 @@ use crate::controller_rebuild::ControllerRebuilder;
 use crate::cut_off::CUT_OFF_REASON;
 use crate::leadership::monitor;
 use crate::leadership::transfer::LeaderTransferHandler;
-use crate::machine::{KvMachine, StoreUsage};
 use crate::moves::{EndedMove, MoveProgress, MoveProgressTracker};
 use crate::reconcile::replica_reconciler::{expected_damaged_replicas, expected_groups};
 use crate::replica::{self, Replica};
@@ -28,6 +27,7 @@ use crate::verification::GroupVerifier;
 use crate::watching::dispatcher::WatchDispatcher;
 use access::RequestMemory;
 use futures_util::future::{BoxFuture, FutureExt};
+use kvserver_machine::{KvMachine, StoreUsage};
 use proto::request::{Reply, Request};
 use proto::{
     ClusterMap, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, FormatLevel, GroupId,

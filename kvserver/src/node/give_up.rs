@@ -2,7 +2,6 @@
 
 use super::frontend::NodeService;
 use crate::audit::WriterIdentity;
-use crate::machine::{KvMachine, revision_floor};
 use crate::moves::recreation::{RECREATION_SERVICE, given_up_group, serve_recreation};
 use crate::routing::routes::RoutingTable;
 use crate::service::{NodeApi, RecreationRequest, RecreationStep};
@@ -10,6 +9,7 @@ use crate::tokens::{TOKEN_COPY_SERVICE, TOKEN_KEY_PREFIX, TokenCopies, TokenCopy
 use bytes::Bytes;
 use common::task::join_all;
 use futures_util::future::try_join_all;
+use kvserver_machine::{KvMachine, revision_floor};
 use proto::{Code, Error, FormatLevel, GroupId, NodeId, NodeState, NodeView, Revision, ShardSet, SpaceId};
 use shardctrler::ClusterChange;
 use std::time::Duration;

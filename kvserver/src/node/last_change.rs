@@ -1,12 +1,12 @@
 //! Looks up the record of a key's last change, which the key's shard keeps among its own keys.
 
 use super::frontend::NodeService;
-use crate::machine::last_change_key;
 use crate::request::RequestMetadata;
 use crate::routing::retry::execute_with_retries;
 use crate::service::{BatchWithDeadline, Operation, Reply};
 use access::display_key;
 use bytes::Bytes;
+use kvserver_machine::last_change_key;
 use proto::{Code, Error, FormatLevel, SpaceId, request};
 
 impl NodeService {

@@ -1,11 +1,11 @@
 //! Lists the keys attached to a lease, by scanning every shard's system keys.
 
 use super::frontend::NodeService;
-use crate::machine::{attached_keys_prefix, parse_attached_key};
 use crate::request::{BatchRoutingOptions, RoutedReplies, space_name};
 use crate::routing::router::BatchRouter;
 use crate::service::QualifiedKey;
 use bytes::Bytes;
+use kvserver_machine::{attached_keys_prefix, parse_attached_key};
 use proto::{Error, Item, LeaseId, Operation, Reply, SpaceId, request};
 use tokio::time::Instant;
 

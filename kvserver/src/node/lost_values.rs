@@ -1,12 +1,12 @@
 //! Gathers the values that no replica can read, from the leader of one group after another.
 
 use super::frontend::NodeService;
-use crate::machine::ValueId;
 use crate::replica::lost_values::{LOSS_PAGE_TIME, LOST_VALUE_SERVICE, LostValueReply, LostValueRequest};
 use crate::request::space_name;
 use crate::routing::router::BatchRouter;
 use bytes::Bytes;
 use common::btree::CollectBTree;
+use kvserver_machine::ValueId;
 use proto::{Code, Error, FormatLevel, GroupId, LostValue, LostValuePage, LostValueQuery};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,12 +1,12 @@
 //! The node's own metrics, beside those of its front end.
 
-use crate::machine::{KvMachine, SpaceUsage, StoreUsage};
 use crate::replica::Replica;
 use crate::request::space_name;
 use crate::routing::router::GroupRequestRouter;
 use crate::routing::shard_traffic::ShardTrafficCounters;
 use crate::service::{MetricKind, MetricsText};
 use common::sort::SortIndirect;
+use kvserver_machine::{KvMachine, SpaceUsage, StoreUsage};
 use proto::{GroupId, ShardId, SpaceId};
 use raftstore::{
     DiskSpaceMeasurement, Group, GroupStatus, Host, LATENCY_BUCKETS, LaneStats, RaftRole, RaftRpcCounts,

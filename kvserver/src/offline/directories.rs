@@ -1,8 +1,8 @@
 //! Opens the directories of stopped nodes, and checks that they are of one cluster.
 
 use super::error::OfflineError;
-use crate::machine::bounds::SHARDS_MAX;
 use crate::startup::cluster_shape::load_shape;
+use kvserver_machine::bounds::SHARDS_MAX;
 use proto::{ClusterId, GroupId};
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{DiskError, OfflineDisk, OfflineReplica, SledDisk, StorageError, stored_cluster_id};

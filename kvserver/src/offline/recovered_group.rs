@@ -1,9 +1,9 @@
 //! A group's keys as they were read from a stopped node. Values that are in files stay there until they are asked for.
 
 use super::error::OfflineError;
-use crate::machine::KvMachine;
 use access::SIGNING_KEY_NAME;
 use bytes::Bytes;
+use kvserver_machine::KvMachine;
 use proto::{LeaseId, Record, Revision, ShardCopyId, ShardSet, SpaceId, Version};
 use raftstore::{ColdValue, OfflineValues, SnapshotChunk};
 

@@ -3,9 +3,9 @@
 use super::directories::{StoppedNode, replicas_of};
 use super::error::OfflineError;
 use super::values::{ValueDamage, ValueVerificationMode};
-use crate::machine::{KvMachine, ShardSummary, TransactionTrace};
 use crate::startup::stored_map::load_stored_map;
 use common::sort::SortIndirect;
+use kvserver_machine::{KvMachine, ShardSummary, TransactionTrace};
 use proto::{GroupId, NodeId, ShardId};
 use raftstore::{OfflineReplica, StorageError};
 use shardctrler::{AttributedMap, ControllerMachine};

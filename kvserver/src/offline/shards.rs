@@ -93,7 +93,7 @@ fn recency(state: ShardState) -> Option<(Epoch, u8)> {
 mod tests {
     use super::StaleReason::{Minority, Moved};
     use super::*;
-    use crate::machine::{ShardSummary, StoreUsage};
+    use kvserver_machine::{ShardSummary, StoreUsage};
     use proto::{Revision, ShardCopyId};
 
     /// The choice among g1, g2 and so on, which have these `states`.

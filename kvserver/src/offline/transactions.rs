@@ -4,8 +4,8 @@
 //! may be stale leave doubt.
 
 use super::shards::ShardSource;
-use crate::machine::{TransactionPhase, TransactionTrace};
 use common::sort::SortIndirect;
+use kvserver_machine::{TransactionPhase, TransactionTrace};
 use proto::{GroupId, ShardId, ShardSet, TransactionId};
 
 /// A transaction that was in progress, and its outcome.

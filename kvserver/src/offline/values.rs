@@ -2,8 +2,8 @@
 
 use super::directories::StoppedNode;
 use super::error::OfflineError;
-use crate::machine::KvMachine;
 use bytes::Bytes;
+use kvserver_machine::KvMachine;
 use proto::GroupId;
 use raftstore::{ColdValue, OfflineValues, TieredMachine};
 

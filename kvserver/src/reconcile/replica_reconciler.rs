@@ -7,7 +7,6 @@
 //!
 //! A damaged or diverged replica stays closed, and is dropped once a quorum without it has added its successor and is verified.
 
-use crate::machine::KvMachine;
 use crate::replica::{LocalReplicas, Replica, ReplicaSizeLimits};
 use crate::startup::cluster_shape::BootstrapClusterShape;
 use crate::startup::known_peers::PersistedPeerList;
@@ -15,6 +14,7 @@ use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use crate::verification::{Discard, DiscardGuard, Survivors};
 use common::btree::CollectBTree;
 use common::task::{SpawnBoxed, join_all};
+use kvserver_machine::KvMachine;
 use proto::{ClusterMap, Epoch, GroupId, GroupView, Incarnation, NodeId, ShardId, ShardSet};
 use raftstore::{Disk, FatalNodeError, Group, Host, Member, MemberError, RaftMemberAddresses, RaftRole};
 use shardctrler::{ControllerHandle, ControllerLineage, ControllerMachine};

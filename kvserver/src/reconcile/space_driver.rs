@@ -3,10 +3,10 @@
 //!
 //! Relies on machines to merge lists, so repeating another leader's list changes nothing.
 
-use crate::machine::KvMachine;
 use crate::replica::{LocalReplicas, Replica};
 use bytes::Bytes;
 use common::task::join_all;
+use kvserver_machine::KvMachine;
 use proto::{Command, GroupKnownSpaces, Spaces};
 use raftstore::sleep_aligned;
 use std::sync::Arc;

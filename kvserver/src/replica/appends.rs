@@ -5,7 +5,7 @@
 //! unknown outcome is no longer counted, so after a leader change or a deadline a value may exceed the limit by what is
 //! already in a log, but never the format's limit.
 
-use crate::machine::KvMachine;
+use kvserver_machine::KvMachine;
 use proto::{Code, Error, Item, Operation, ShardId, SpaceId};
 use raftstore::Group;
 use std::collections::BTreeMap;

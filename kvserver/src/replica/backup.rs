@@ -4,9 +4,9 @@
 
 use super::write_pause::pause_duration;
 use super::{INITIAL_EPOCH, LocalReplicas, Replica};
-use crate::machine::{CopyStep, KvMachine};
 use crate::service::{BACKUP_PIECE_BYTES_MAX, BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
 use bytes::Bytes;
+use kvserver_machine::{CopyStep, KvMachine};
 use proto::{Command, Epoch, ShardCopyId, ShardId, ShardSet};
 use raftstore::{CallRejection, Group, PinnedChunk, RaftRole};
 use std::collections::BTreeMap;

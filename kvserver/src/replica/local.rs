@@ -1,7 +1,7 @@
 //! The replicas on this node, found by their group.
 
-use crate::machine::KvMachine;
 use crate::replica::Replica;
+use kvserver_machine::KvMachine;
 use proto::GroupId;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -2,11 +2,10 @@
 //! the leader for it, so the leader knows of each loss that any has met.
 
 use super::{LocalReplicas, Replica};
-use crate::machine::{KvMachine, PendingColdReads, ValueId};
 use crate::rejection::{from_read_error, not_leader_error};
-use crate::scan_projection::ScanProjection;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
+use kvserver_machine::{KvMachine, PendingColdReads, ScanProjection, ValueId};
 use proto::{Code, Error, GroupId, Operation, SpaceId};
 use raftstore::{CallRejection, ColdValue, TieredMachine};
 use std::time::Duration;

@@ -3,7 +3,7 @@
 //! Flow control holds writes back while a snapshot is made. If the disk stalls then, the snapshot never ends, yet heartbeats go
 //! on, so no election would replace the leader.
 
-use crate::machine::KvMachine;
+use kvserver_machine::KvMachine;
 use raftstore::{Group, GroupStatus, ProcessPauseStopwatch, RaftRole};
 use std::pin::pin;
 use std::sync::{Mutex, PoisonError};

@@ -10,7 +10,7 @@
 //!   orders would block both forever.
 //! - A plain write blocks all later ones, because it holds no locks itself.
 
-use crate::machine::{KeyRange, TransactionLockKey};
+use kvserver_machine::{KeyRange, TransactionLockKey};
 use proto::{Operation, SessionStamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -10,8 +10,8 @@
 //!
 //! On slow links prepared transactions take longer to finish than a pause may last. A *drain* before it rejects only prepares.
 
-use crate::machine::decode_step;
 use crate::service::HOLD_MS_MAX;
+use kvserver_machine::decode_step;
 use proto::{Code, Epoch, Error, Item, Operation, ShardId, TransactionStep};
 use std::collections::VecDeque;
 use std::pin::pin;

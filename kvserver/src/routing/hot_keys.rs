@@ -3,11 +3,11 @@
 //! A key with more than one in [`KEYS_MAX`] of the samples is always found. Its samples count from when it entered the summary, so
 //! the summary never makes a cold key look hot.
 
-use crate::machine::decode_transaction_step;
 use crate::request::space_name;
 use crate::service::{HotKey, HotKeyJson};
 use common::escape::escape_controls;
 use common::sort::SortIndirect;
+use kvserver_machine::decode_transaction_step;
 use proto::{Operation, ShardId, SpaceId, Spaces};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -25,7 +25,6 @@ pub(crate) use traced::NodesWithoutTracing;
 use crate::audit::{self, WriterIdentity};
 use crate::encoded::{self, EncodedReply};
 use crate::gathering;
-use crate::machine::{KvMachine, WriteAuthor};
 use crate::rejection::{check_size_limits, lost_reply_error, not_leader_error};
 use crate::replica::{LocalReplicas, Replica};
 use crate::request::{BatchRoutingOptions, ITEMS_MAX, RoutedReplies};
@@ -39,6 +38,7 @@ use common::backoff::{Backoff, jitter};
 use common::btree::CollectBTree;
 use envelope::ForwardedBatch;
 use futures_util::future::join_all;
+use kvserver_machine::{KvMachine, WriteAuthor};
 use proto::{
     BatchRequest, ClusterMap, Code, Consistency, ControllerError, Error, FormatLevel, GroupId, Item, Limits,
     NodeId, Operation, SessionStamp, ShardId, ShardState, SpaceId,

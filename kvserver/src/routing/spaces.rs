@@ -5,13 +5,13 @@
 //! to reject writes to dropped spaces.
 
 use crate::audit::WriterIdentity;
-use crate::machine::{KvMachine, SpaceUsage};
 use crate::replica::LocalReplicas;
 use access::{consumer_state_prefixes, display_key, is_protected_space};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use common::btree::CollectBTree;
 use common::task::join_all;
+use kvserver_machine::{KvMachine, SpaceUsage};
 use proto::{
     Caller, ClusterMap, Code, Error, GroupId, GroupKnownSpaces, NodeId, NodeState, Operation, Right,
     SpaceAccessMode, SpaceId, SpaceLimits, SpaceLookupStatus, Spaces, permit,

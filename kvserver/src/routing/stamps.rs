@@ -14,7 +14,7 @@
 //! call with many writes takes turns with others. If the session is replaced, waiters queue again.
 
 use crate::http::TIMEOUT_MAX;
-use crate::machine::bounds::SESSION_IDLE_MIN_MS;
+use kvserver_machine::bounds::SESSION_IDLE_MIN_MS;
 use proto::{ClientSessionId, Sequence, SessionStamp, ShardId};
 use raftstore::random;
 use rand::Rng;

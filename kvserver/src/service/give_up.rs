@@ -1,7 +1,7 @@
 //! The messages of `flotilla group give-up`.
 
-use crate::machine::RecreatedEntry;
 use bincode::{Decode, Encode};
+use kvserver_machine::RecreatedEntry;
 use proto::{GroupId, ShardCopyId, ShardId, ShardSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

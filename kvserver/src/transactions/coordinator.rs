@@ -13,7 +13,6 @@ use super::stored_reply::{StoredReply, receipt_prefix};
 use super::{InternalShardClient, decode_transaction_status, random_transaction_id, would_delay_batch};
 use crate::audit::WriterIdentity;
 use crate::gathering;
-use crate::machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, meets_condition};
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
 use crate::rejection::check_size_limits;
 use crate::routing::spaces::UsageRefreshAwaitedNodes;
@@ -24,6 +23,7 @@ use crate::service::{
 use common::btree::CollectBTree;
 use common::task::SpawnBoxed;
 use futures_util::future::{TryFutureExt, join, join_all};
+use kvserver_machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, meets_condition};
 use proto::{
     Code, Error, FailureOutcome, GroupId, RequestStamp, Revision, ShardId, ShardTransactionStatus, SpaceId,
     SpaceLimits, TransactionId, WritePrecondition,

@@ -5,11 +5,11 @@
 //! idempotent.
 
 use super::InternalShardClient;
-use crate::machine::bounds::OUTAGE_GAP_MS;
-use crate::machine::{KvMachine, TransactionRecoveryTask};
 use crate::replica::Replica;
 use common::task::SpawnBoxed;
 use futures_util::{StreamExt, stream};
+use kvserver_machine::bounds::OUTAGE_GAP_MS;
+use kvserver_machine::{KvMachine, TransactionRecoveryTask};
 use proto::{GroupId, ShardId, ShardTransactionStatus, TransactionResolutionMessage};
 use raftstore::{random, sleep_aligned};
 use rand::RngExt;

@@ -1,8 +1,8 @@
 //! Deletes the keys whose leases were in a group that is given up. Nothing else would, and a lock would be held for ever.
 
 use super::InternalShardClient;
-use crate::machine::KvMachine;
 use futures_util::{StreamExt, stream};
+use kvserver_machine::KvMachine;
 use proto::{GroupId, LeaseId, ShardId};
 use raftstore::sleep_aligned;
 use shardctrler::{ClusterAttributes, GivenUpGroup};

@@ -7,10 +7,10 @@ use super::coordinator::{
 };
 use super::plan::{ConditionalWritePlan, SpaceKey, planned_writes};
 use super::stored_reply::StoredReply;
-use crate::machine::KeyRange;
 use crate::service::{KeyAction, KeyCondition, SEQUENCE_NUMBER_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 use bytes::Bytes;
 use common::btree::CollectBTree;
+use kvserver_machine::KeyRange;
 use proto::request::{RangeAndSequenceDependencies, ScannedRangeCondition, SequenceNumberClaim};
 use proto::{
     Code, Error, OptimisticTransactionReply, RangeDigest, RequestStamp, SCANNED_KEYS_MAX, ShardId, SpaceId,

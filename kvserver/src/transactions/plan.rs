@@ -1,10 +1,10 @@
 //! A transaction's commit plan, and each shard's part of it.
 
 use super::{InternalShardClient, random_transaction_id};
-use crate::machine::CLIENT_STAMP_PREFIX;
 use crate::service::{KeyAction, Operation, QualifiedKey};
 use bytes::Bytes;
 use common::btree::CollectBTree;
+use kvserver_machine::CLIENT_STAMP_PREFIX;
 use proto::{
     APPEND_STEP_MARK, KeyExpiry, KeyMutation, KeyPrecondition, LeaseDependency, LeaseId, SequenceAdvance,
     ShardId, ShardTransactionPart, SpaceId, TransactionId, TransactionStep, WritePrecondition,

@@ -2,9 +2,9 @@
 
 use super::coordinator::TransactionCoordinator;
 use super::{decode_transaction_status, random_transaction_id};
-use crate::machine::floor_advance;
 use crate::service::Operation;
 use bytes::Bytes;
+use kvserver_machine::floor_advance;
 use proto::{Error, Revision, ShardId, ShardTransactionPart, TransactionStep};
 use tokio::time::Instant;
 

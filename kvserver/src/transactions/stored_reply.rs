@@ -5,11 +5,11 @@
 
 use super::stamp_reused_error;
 use crate::audit::WriterIdentity;
-use crate::machine::ReceiptChange;
-use crate::machine::bounds::SESSION_RECEIPT_BYTES_MAX;
 use crate::service::reply_not_kept_error;
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
+use kvserver_machine::ReceiptChange;
+use kvserver_machine::bounds::SESSION_RECEIPT_BYTES_MAX;
 use proto::request::{KeyReadResult, Operation, Reply, SequencedKey, TransactionResult, item};
 use proto::{
     Code, Error, FailureOutcome, Limits, OptimisticTransactionReply, Revision, SessionStamp,

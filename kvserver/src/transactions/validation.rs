@@ -8,10 +8,10 @@ use super::coordinator::{
     ReadSet, ReadValidationOutcome, ShardRevisions, TransactionAttemptFailure, TransactionExecution,
 };
 use super::plan::SpaceKey;
-use crate::machine::AbsenceQuery;
 use crate::service::{Answer, Operation, Reply};
 use common::btree::CollectBTree;
 use futures_util::future::try_join;
+use kvserver_machine::AbsenceQuery;
 use proto::{Code, Error, Revision, ShardId, SpaceId, Version};
 use std::collections::BTreeSet;
 

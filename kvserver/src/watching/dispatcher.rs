@@ -4,7 +4,6 @@
 //! replica in contact with its leader will do: all report the same changes at the same revisions, some a little later. One
 //! that is catching up or partitioned is skipped. The router's [`RoutingTable`] remembers which member answers, across watches.
 
-use crate::machine::KvMachine;
 use crate::replica::Replica;
 use crate::request::FRAME_RESERVED_BYTES;
 use crate::routing::router::GroupRequestRouter;
@@ -20,6 +19,7 @@ use crate::watching::selection::WatchSelection;
 use bytes::Bytes;
 use common::btree::CollectBTree;
 use common::task::SpawnBoxed;
+use kvserver_machine::KvMachine;
 use proto::{Code, Error, GroupId, NodeId, Revision, ShardId, SpaceId};
 use raftstore::{CallError, CallRejection, Group, PinnedValue, sleep_aligned};
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! The changes that a replica reports to watchers, locally or on another node.
 
-use crate::machine::{KeyEventKind, KvMachine};
 use crate::watching::filter::{NodeWatchKeyFilter, WatchKeyPattern};
 use bincode::{Decode, Encode};
+use kvserver_machine::{KeyEventKind, KvMachine};
 use proto::{GroupId, Revision, ShardId, ShardState, SpaceId, Version};
 use raftstore::ColdValue;
 

@@ -34,9 +34,20 @@ const CORE: &[(&str, &[&str])] = &[
     ("chunks", &["access", "flotilla-client", "proto"]),
     ("record-batch", &[]),
     ("shardctrler", &["raftstore", "proto"]),
+    ("kvserver-machine", &["access", "proto", "raftstore", "trees"]),
     (
         "kvserver",
-        &["access", "cluster-health", "http-routes", "raftstore", "shardctrler", "proto", "traces", "trees"],
+        &[
+            "access",
+            "cluster-health",
+            "http-routes",
+            "kvserver-machine",
+            "raftstore",
+            "shardctrler",
+            "proto",
+            "traces",
+            "trees",
+        ],
     ),
     ("bench", &["flotilla-client", "zookeeper-wire"]),
     // The checker judges the product, so it shares no code with it.
@@ -44,7 +55,8 @@ const CORE: &[(&str, &[&str])] = &[
 ];
 
 /// The crates that no service may use: a service sees only what an external program can see.
-const HIDDEN_FROM_SERVICES: [&str; 5] = ["raftstore", "shardctrler", "kvserver", "flotilla", "bench"];
+const HIDDEN_FROM_SERVICES: &[&str] =
+    &["raftstore", "shardctrler", "kvserver", "kvserver-machine", "flotilla", "bench"];
 
 /// Each service on which others are built, with those. Code that services merely share belongs in `libs/` or `storage/`.
 const SERVICE_USERS: &[(&str, &[&str])] = &[
@@ -176,7 +188,7 @@ fn dependencies_follow_the_layers() {
             assert!(is_allowed, "forbidden dependency: {package} → {other}");
         }
     }
-    for package in CORE.iter().map(|(name, _)| name).chain(&HIDDEN_FROM_SERVICES) {
+    for package in CORE.iter().map(|(name, _)| name).chain(HIDDEN_FROM_SERVICES) {
         assert!(dependencies.contains_key(*package), "{package} is listed and does not exist");
     }
     for (used, users) in SERVICE_USERS {

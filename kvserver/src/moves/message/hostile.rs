@@ -1,8 +1,8 @@
 //! Fuzzes the decoding of move requests and replies.
 
 use super::{MoveSourceReply, MoveSourceRequest};
-use crate::machine::CopyResumePoint;
 use damage::damaged;
+use kvserver_machine::CopyResumePoint;
 use memory::Bound;
 use proptest::prelude::*;
 use proto::{

@@ -10,9 +10,8 @@
 //!   TRACED_SERVICE            format u8 · service u8 · traceparent, 55 bytes · length u16 · tracestate · one of the above
 //! ```
 
-use crate::machine::WriteAuthor;
-use crate::scan_projection::ScanProjection;
 use bytes::Bytes;
+use kvserver_machine::{ScanProjection, WriteAuthor};
 use proto::{GroupId, SpaceId, VERSION};
 use traces::TraceContext;
 

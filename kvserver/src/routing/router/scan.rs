@@ -6,7 +6,7 @@ use crate::gathering;
 use crate::partial_scan::PartialScan;
 use crate::request::{BatchRoutingOptions, RoutedReplies};
 use crate::routing::merge;
-use crate::scan_projection::ScanProjection;
+use crate::scan_projection;
 use futures_util::future::join_all;
 use proto::{ClusterMap, Code, Error, FormatLevel, Item, Operation};
 use std::time::Duration;
@@ -49,7 +49,7 @@ impl GroupRequestRouter {
         mut terms: BatchRoutingOptions<'_>,
     ) -> (EncodedReply, Duration) {
         if self.cluster_format_level() >= FormatLevel::VALUE_FILES {
-            terms.projection = ScanProjection::current();
+            terms.projection = scan_projection::current();
         }
         let item = &self.cap_scan_reply_size(item);
         let Operation::Scan { prefix, .. } = item.operation else { unreachable!("only scans have no key") };

@@ -4,10 +4,10 @@
 //! a moving shard.
 
 use super::{ARRIVAL_WAIT, GroupRequestRouter, admitted_items, merge_rejections_with_replies};
-use crate::machine::{KvMachine, SpaceUsage};
 use crate::replica::Replica;
 use crate::request::{BatchRoutingOptions, RoutedReplies};
 use crate::routing::spaces::{SpaceAdmissionRules, UsageRefreshAwaitedNodes};
+use kvserver_machine::{KvMachine, SpaceUsage};
 use proto::{ClusterMap, Code, Error, Item, Operation, ShardState, SpaceId, SpaceLimits, SpaceLookupStatus};
 use raftstore::sleep_aligned;
 use std::sync::Arc;

@@ -5,12 +5,12 @@ mod locks;
 mod spaces;
 
 use super::*;
-use crate::machine::bounds::KEY_BYTES_MAX;
 use crate::replica::ReplicaSizeLimits;
 use crate::routing::shard_traffic::ShardTrafficCounters;
 use crate::watching::dispatcher::{FILTERED_WATCH_SERVICE, serve_filtered_watch_poll};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use kvserver_machine::bounds::KEY_BYTES_MAX;
 use proto::{
     AfterChunkAction, ClientSessionId, ClusterSettings, Command, Epoch, FailureOutcome, GroupState,
     GroupView, MoveCancellationState, MoveCommand, MoveStep, MoveView, NodeId, NodeSpec, NodeState, NodeView,

@@ -1,7 +1,7 @@
 use super::*;
-use crate::machine::KvMachine;
 use crate::watching::poll::collect_changes;
 use crate::watching::poll::tests::{apply_put, test_machine};
+use kvserver_machine::KvMachine;
 use proto::{Version, shard_of};
 
 const GROUP: GroupId = GroupId(1);

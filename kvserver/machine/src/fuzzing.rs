@@ -1,0 +1,5 @@
+//! Drives the state machine with arbitrary bytes.
+
+pub mod agreements;
+pub mod later_build;
+pub mod machine;

@@ -1,0 +1,98 @@
+//! Range guards: a transaction's condition that the keys of a range in one shard are as a scan found them.
+//!
+//! A range guard is a [`KeyPrecondition`] on a key of [`SpaceId::SYSTEM`] that no shard stores. The key encodes the range; its
+//! expected version and revision are the two numbers of a [`RangeDigest`]. A prepared transaction locks that key like any
+//! guard's, which [`locks`](super::locks) treats as a shared lock on the whole range. Only clusters at
+//! [`Level::RANGES`](proto::Level::RANGES) log one: an earlier build would look the key up.
+
+use super::index::IndexEntry;
+use super::keys::SpaceShardKeyMap;
+use proto::{KeyPrecondition, RangeDigest, Revision, SpaceId, Version, WritePrecondition};
+use std::ops::Bound;
+
+/// The first byte of a range guard's key; no kind of [record](super::records) has it.
+pub(super) const RANGE: u8 = b'r';
+
+/// The keys of a space that start with `prefix`, from `start` to `last`, both inclusive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyRange<'a> {
+    /// The space.
+    pub space: SpaceId,
+    /// What every key starts with.
+    pub prefix: &'a [u8],
+    /// The lowest key.
+    pub start: &'a [u8],
+    /// The highest key, if there is a limit.
+    pub last: Option<&'a [u8]>,
+}
+
+impl<'a> KeyRange<'a> {
+    /// The key of the guard on this range.
+    pub fn guard_key(&self) -> Vec<u8> {
+        let mut key = vec![RANGE];
+        proto::encode_into(&(self.space, self.prefix, self.start, self.last), &mut key);
+        key
+    }
+
+    /// The guard's condition for a scan that found `digest`.
+    pub fn precondition_for_digest(digest: RangeDigest) -> WritePrecondition {
+        WritePrecondition::Exactly { version: Version(digest.keys), revision: Revision(digest.sum) }
+    }
+
+    /// The range that a guarded or locked key stands for, if any.
+    pub fn from_guard_key(space: SpaceId, key: &'a [u8]) -> Option<Self> {
+        let encoded = key.strip_prefix(&[RANGE]).filter(|_| space == SpaceId::SYSTEM)?;
+        let (space, prefix, start, last) = proto::decode(encoded).ok()?;
+        Some(Self { space, prefix, start, last })
+    }
+
+    pub(super) fn from_precondition(guard: &KeyPrecondition<'a>) -> Option<Self> {
+        Self::from_guard_key(guard.space, guard.key)
+    }
+
+    /// No key of the range is below this one, and the range is contiguous from it on.
+    pub fn lower_bound(&self) -> &'a [u8] {
+        self.prefix.max(self.start)
+    }
+
+    /// Whether the key is in the range.
+    pub fn contains(&self, space: SpaceId, key: &[u8]) -> bool {
+        space == self.space
+            && key.starts_with(self.prefix)
+            && key >= self.start
+            && self.last.is_none_or(|last| key <= last)
+    }
+
+    /// Whether the range matches `expect` in `keys`, a shard's keys of its space. Reads at most one key more than expected.
+    pub(super) fn matches_precondition(
+        &self,
+        keys: Option<&SpaceShardKeyMap>,
+        expect: WritePrecondition,
+    ) -> bool {
+        let WritePrecondition::Exactly { version: Version(count), .. } = expect else { return false };
+        let from = Bound::Included(self.lower_bound());
+        let mut digest = RangeDigest::default();
+        for IndexEntry { key, entry, .. } in keys.into_iter().flat_map(|keys| keys.keys_from(from)) {
+            if digest.keys > count || !self.contains(self.space, key) {
+                break;
+            }
+            digest.add_key(key, entry.modified);
+        }
+        Self::precondition_for_digest(digest) == expect
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The encoding of a guard's key is stable, and only the system space has such keys.
+    #[test]
+    fn golden_guard_key() {
+        let range = KeyRange { space: SpaceId(2), prefix: b"p", start: b"pa", last: Some(b"pz") };
+        let key = range.guard_key();
+        assert_eq!(key, b"r\x01\x02\x01p\x02pa\x01\x02pz");
+        assert_eq!(KeyRange::from_guard_key(SpaceId::SYSTEM, &key), Some(range));
+        assert_eq!(KeyRange::from_guard_key(SpaceId::DEFAULT, &key), None);
+    }
+}

@@ -1,0 +1,88 @@
+//! Makes a shard continue above every revision and lease id that a lost predecessor can have issued.
+//!
+//! Nobody knows how far the predecessor counted, and it may have been restored from the same backup. So the floor rises with the
+//! time of day, faster than any shard counts. Lease ids follow the revision, and all stay below 2^53, which JSON clients read
+//! exactly.
+//!
+//! The command is a transaction that advances the sequence of [`SpaceId::SYSTEM`], which no shard stores, so it is routed and
+//! retried like any write. Only clusters at [`proto::FormatLevel::REVISION_FLOOR`] log one.
+
+use super::chunk::{self, MachineStateRecord};
+use super::copy::{CopyPositionInShard, CopyTracker};
+use super::records::{COUNTER, parse_be_u64};
+use super::shard::Shard;
+use proto::{Revision, SHARDS_MAX, SequenceAdvance, ShardId, SpaceId};
+
+/// The lowest floor. No shard counts this far by itself, so a revision above it shows that the shard was raised.
+pub const REVISION_FLOOR_MIN: u64 = 1 << 46;
+
+/// The highest floor; it leaves 2^50 revisions below 2^53.
+pub const REVISION_FLOOR_MAX: u64 = 7 << 50;
+
+/// The least distance from the highest known revision: 68 billion writes, or a million leases, in one shard.
+const GAP: u64 = 1 << 36;
+
+/// How fast the floor rises: by two million writes, or 31 leases, per shard and second.
+const REVISIONS_PER_MS: u64 = 1 << 11;
+
+/// The times of day that are believed: from 2026 to 2095.
+const PLAUSIBLE_MS: std::ops::Range<u64> = 1_767_225_600_000..1_767_225_600_000 + (1 << 41);
+
+/// A wrong clock still ticks, and counts within this period: 50 days.
+const WRONG_CLOCK_PERIOD_MS: u64 = 1 << 32;
+
+/// The revision above which a restored or recreated shard continues. `highest` is the highest revision or lease id that was known at
+/// `known_at_ms`; both times are Unix milliseconds.
+pub fn revision_floor(highest: Revision, known_at_ms: u64, now_ms: u64) -> Revision {
+    let at_time = |ms: u64| match PLAUSIBLE_MS.contains(&ms) {
+        true => REVISION_FLOOR_MIN + (ms - PLAUSIBLE_MS.start) * REVISIONS_PER_MS,
+        false => REVISION_FLOOR_MIN,
+    };
+    let (now, then) = (at_time(now_ms), at_time(known_at_ms));
+    let floor = match PLAUSIBLE_MS.contains(&now_ms) && now >= then {
+        // `highest` may be ahead of the clock, and must rise too.
+        true => now.max(highest.0.saturating_add(GAP + (now - then))),
+        false => highest.0.max(then).saturating_add(GAP + now_ms % WRONG_CLOCK_PERIOD_MS * REVISIONS_PER_MS),
+    };
+    Revision(floor.min(REVISION_FLOOR_MAX))
+}
+
+/// The highest revision or lease id in a piece of a backup.
+///
+/// # Errors
+/// The reason why this build cannot decode the piece.
+pub fn highest_revision(piece: &[u8]) -> Result<Revision, String> {
+    chunk::decode_records(piece)?.try_fold(Revision(0), |highest, record| {
+        Ok(highest.max(match record? {
+            (SpaceId::SYSTEM, MachineStateRecord::Key { key: [COUNTER], value, modified, .. }) => {
+                modified.max(Revision(parse_be_u64(value).unwrap_or(0).saturating_mul(SHARDS_MAX.into())))
+            }
+            (_, MachineStateRecord::Key { modified, .. }) => modified,
+            _ => Revision(0),
+        }))
+    })
+}
+
+/// The part of a transaction that raises its shard to `floor`.
+pub fn floor_advance(floor: Revision) -> SequenceAdvance<'static> {
+    SequenceAdvance { space: SpaceId::SYSTEM, prefix: b"", last: 0, next: floor.0 }
+}
+
+/// The number that a shard's next lease must exceed.
+pub(super) fn lease_number_floor(shard: &Shard) -> u64 {
+    let Revision(revision) = shard.events.shard_revision();
+    if revision >= REVISION_FLOOR_MIN { revision / u64::from(SHARDS_MAX) } else { 0 }
+}
+
+/// Raises a shard's revision to `floor`, and returns false if it is there already. Earlier watch positions are then compacted.
+pub(super) fn raise_shard_revision(
+    id: ShardId,
+    shard: &mut Shard,
+    floor: Revision,
+    copies: &mut CopyTracker,
+) -> bool {
+    let before = shard.events.shard_revision();
+    shard.events.skip_to(floor.min(Revision(REVISION_FLOOR_MAX)));
+    copies.record_change(id, &CopyPositionInShard::Tail, true, true);
+    shard.events.shard_revision() > before
+}
