@@ -4,7 +4,6 @@ mod chunks;
 mod groups;
 
 use crate::admin::{self, AdminConnectionArgs};
-use chunks::NodeChunkVerification;
 use futures_util::{StreamExt, stream};
 use groups::GroupOutcome;
 use serde::Serialize;
@@ -12,6 +11,7 @@ use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{parse_group, parse_wait};
 use service_cli::terminal::{format_table, print_note};
+use service_host::chunks::NodeChunkVerification;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -94,14 +94,10 @@ pub(crate) async fn run(
 
 impl VerifyReport {
     fn format(&self) -> String {
-        let rows = self
-            .groups
-            .iter()
-            .flat_map(GroupOutcome::rows)
-            .chain(self.chunks.iter().map(NodeChunkVerification::row));
+        let rows = self.groups.iter().flat_map(GroupOutcome::rows).chain(self.chunks.iter().map(chunks::row));
         let table = format_table(&["DATA", "NODE", "READ", "INDEX", "HASH", "REPAIRED", "RESULT"], rows);
-        let has_repairs = self.groups.iter().any(GroupOutcome::has_repairs)
-            || self.chunks.iter().any(NodeChunkVerification::has_repairs);
+        let has_repairs =
+            self.groups.iter().any(GroupOutcome::has_repairs) || self.chunks.iter().any(chunks::has_repairs);
         let summary = match (self.problems.is_empty(), has_repairs) {
             (true, false) => "everything is intact".to_owned(),
             (true, true) => "all damaged or missing copies were repaired".to_owned(),

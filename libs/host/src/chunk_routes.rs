@@ -12,7 +12,7 @@ use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, NoContent, Response};
 use axum::{Extension, Json};
 use bytes::{Bytes, BytesMut};
-use chunks::{Blob, BlobId, CHUNK_BYTES, ChunkStatus, ChunkVerification, ReleasedBlobs};
+use chunks::{Blob, BlobId, CHUNK_BYTES, ChunkStatus, ChunkVerificationList, ReleasedBlobs};
 use futures_util::StreamExt;
 use http_routes::{BodyContentDoc, Problem, ReservedBody};
 use proto::NodeId;
@@ -212,33 +212,13 @@ async fn hold(
     Ok(NoContent)
 }
 
-#[derive(Serialize, JsonSchema)]
-struct ChunkVerificationList {
-    /// Empty if the cluster stores no chunks.
-    nodes: Vec<NodeChunkVerification>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct NodeChunkVerification {
-    id: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    progress: Option<ChunkVerification>,
-    /// Why there is no progress.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
-}
-
 async fn verify(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<u64>,
 ) -> Result<Json<ChunkVerificationList>, Problem> {
     caller.may(Admin, PermissionTarget::Cluster)?;
-    let nodes = host.chunks()?.verify(id).await?.into_iter().map(|(NodeId(id), reply)| match reply {
-        Ok(progress) => NodeChunkVerification { id, progress: Some(progress), error: None },
-        Err(error) => NodeChunkVerification { id, progress: None, error: Some(error) },
-    });
-    Ok(Json(ChunkVerificationList { nodes: nodes.collect() }))
+    Ok(Json(host.chunks()?.verify(id).await?.into()))
 }
 
 fn parse_blob_id(text: &str) -> Result<BlobId, Problem> {

@@ -2,8 +2,10 @@
 
 use crate::cluster::REPLICAS_DEFAULT;
 use bincode::{Decode, Encode};
+use proto::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The state of one node's chunk storage. All figures are 0 until the cluster stores its first chunk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize, JsonSchema)]
@@ -55,6 +57,38 @@ pub struct ChunkVerification {
     pub error: Option<String>,
     /// The cluster's chunks that no running node holds intact; `None` until a count after its last slot has ended.
     pub chunks_without_copy: Option<u64>,
+}
+
+/// Every node's progress in verifying its chunks.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ChunkVerificationList {
+    /// Empty if the cluster stores no chunks.
+    pub nodes: Vec<NodeChunkVerification>,
+}
+
+impl From<BTreeMap<NodeId, Result<ChunkVerification, String>>> for ChunkVerificationList {
+    fn from(replies: BTreeMap<NodeId, Result<ChunkVerification, String>>) -> Self {
+        let nodes = replies.into_iter().map(|(NodeId(id), reply)| match reply {
+            Ok(progress) => NodeChunkVerification { id, progress: Some(progress), error: None },
+            Err(error) => NodeChunkVerification { id, progress: None, error: Some(error) },
+        });
+        Self { nodes: nodes.collect() }
+    }
+}
+
+/// One node's progress, or the reason why it reported none.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct NodeChunkVerification {
+    /// The node's id.
+    pub id: u64,
+    /// What it has verified so far.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress: Option<ChunkVerification>,
+    /// Why there is no progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// The copies of all chunks of the cluster.
