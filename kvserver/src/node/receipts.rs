@@ -23,6 +23,7 @@ use proto::{
     encode, encode_into, shard_of,
 };
 use sha2::{Digest, Sha256};
+use std::collections::btree_map::{BTreeMap, Entry};
 
 impl ReceiptApi for NodeService {
     fn execute_once<'a>(
@@ -201,9 +202,14 @@ impl NodeService {
             Operation::Transaction(transaction) => {
                 let places = Vec::from_iter(transaction.qualified_keys());
                 let mut keys = Vec::new();
+                let mut spaces = BTreeMap::new();
+                spaces.insert(request.space, space);
                 for place in places {
-                    let space =
-                        self.resolve_space(place.space.as_deref().unwrap_or(request.space), deadline).await?;
+                    let name = place.space.as_deref().unwrap_or(request.space);
+                    let space = match spaces.entry(name) {
+                        Entry::Occupied(entry) => *entry.get(),
+                        Entry::Vacant(entry) => *entry.insert(self.resolve_space(name, deadline).await?),
+                    };
                     encode_into(&(space, &place.key[..]), &mut keys);
                 }
                 let stamp =
