@@ -25,6 +25,11 @@ use proto::{
 };
 
 impl KvMachine {
+    /// The size of all receipts' bodies.
+    pub(crate) fn receipt_bytes(&self) -> u64 {
+        self.receipt_bytes
+    }
+
     /// Opens the caller's session in a served shard, and checks that the receipt is the expected one.
     pub(super) fn admit_receipt(&mut self, id: ShardId, change: &ReceiptChange<'_>) -> Result<(), Error> {
         let (stamp, now_s) = (&change.stamp, self.time_ms / 1000);

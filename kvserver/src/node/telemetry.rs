@@ -53,11 +53,22 @@ const GROUP: &[GroupMetric<GroupStatus>] = &[
     ),
 ];
 
+/// What a replica of a data group holds.
+struct ReplicaUsage {
+    store: StoreUsage,
+    receipt_bytes: u64,
+}
+
 /// Metrics of data groups.
-const DATA: &[GroupMetric<StoreUsage>] = &[
-    ("flotilla_group_keys", MetricKind::Gauge, "Keys present.", |usage| usage.keys),
-    ("flotilla_group_bytes", MetricKind::Gauge, "Bytes of keys and values.", |usage| usage.bytes),
-    ("flotilla_group_sessions", MetricKind::Gauge, "Client sessions remembered.", |usage| usage.sessions),
+const DATA: &[GroupMetric<ReplicaUsage>] = &[
+    ("flotilla_group_keys", MetricKind::Gauge, "Keys present.", |usage| usage.store.keys),
+    ("flotilla_group_bytes", MetricKind::Gauge, "Bytes of keys and values.", |usage| usage.store.bytes),
+    ("flotilla_group_sessions", MetricKind::Gauge, "Client sessions remembered.", |usage| {
+        usage.store.sessions
+    }),
+    ("flotilla_group_receipt_bytes", MetricKind::Gauge, "Bytes of replies kept for retries.", |usage| {
+        usage.receipt_bytes
+    }),
 ];
 
 /// Metrics of each space in each group.
@@ -111,9 +122,13 @@ pub(crate) fn write_node_metrics(
     write_group_samples(GROUP, &groups, into);
     // A replica that loads a snapshot has no size, rather than a size of zero.
     let usage = |replica: &Arc<Replica>| {
-        replica.group.try_read_stale(KvMachine::usage).map(|usage| (id(replica.group.id()), usage))
+        let read = |machine: &KvMachine| ReplicaUsage {
+            store: machine.usage(),
+            receipt_bytes: machine.receipt_bytes(),
+        };
+        replica.group.try_read_stale(read).map(|usage| (id(replica.group.id()), usage))
     };
-    let data: Vec<(String, StoreUsage)> = replicas.iter().filter_map(usage).collect();
+    let data: Vec<(String, ReplicaUsage)> = replicas.iter().filter_map(usage).collect();
     write_group_samples(DATA, &data, into);
     write_space_metrics(router, &replicas, into);
     write_lag_metrics(&groups, into);

@@ -6,6 +6,7 @@ use crate::settings::{NODES, Settings, others};
 use reqwest::Method;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use test_support::eventually;
 
 /// Puts a fresh key through `door` within `timeout_ms`.
 async fn put(http_client: &NodeHttpClient, key: &str, timeout_ms: u64) -> Answer {
@@ -166,6 +167,15 @@ async fn idempotency_key_reuse_is_rejected() {
     for (key, value) in [("a", "once,"), ("b", "once,x"), ("c", "x")] {
         assert_eq!(fleet.http_client(1).value(key).await.unwrap(), value);
     }
+    // A transaction's reply is kept in a receipt, whose size is a metric.
+    let transaction = r#"{"then":[{"op":"put","key":"d","value":"x"}]}"#.to_owned();
+    assert_eq!(fleet.http_client(1).ask(Method::POST, "/v1/txn", &headers, transaction).await.status, 200);
+    eventually("the receipt is counted", async || {
+        let page = fleet.http_client(1).get("/metrics").await;
+        let is_used = |line: &str| line.starts_with("flotilla_group_receipt_bytes{") && !line.ends_with(" 0");
+        page.text().lines().any(is_used).then_some(())
+    })
+    .await;
 }
 
 /// Plain appends, which the front ends send again under sessions of their own, take effect exactly once each
