@@ -4,7 +4,7 @@ use crate::services::{all_data_kinds, all_services};
 use client::Client;
 use raftstore::mutation::{Mutation, is_on};
 use service_cli::Failure;
-use service_host::{ConsumerOffsets, EndSource, LostShards};
+use service_host::{ConsumerOffsets, LostShards, PartitionEndSource};
 
 /// Makes every kind of data consistent again, and warns of what that changes.
 pub(crate) async fn repair_lost_shards(client: &Client, lost: &LostShards) -> Result<(), Failure> {
@@ -12,7 +12,7 @@ pub(crate) async fn repair_lost_shards(client: &Client, lost: &LostShards) -> Re
     // First, because a lost partition takes records again once it is repaired.
     if !is_on(Mutation::KeepOffsetsBeyondEnd) {
         ConsumerOffsets::new(&all_services(), &kinds)
-            .lower(client, EndSource::ClusterWithLostPartitions)
+            .lower(client, PartitionEndSource::ClusterWithLostPartitions)
             .await?;
     }
     for kind in kinds {

@@ -43,7 +43,7 @@ pub use proto::request::{
 };
 pub use receipts::ReceiptStore;
 pub(crate) use receipts::{
-    NamedRequest, ReceiptApi, ReceiptCall, RetryKey, named_stamp, reply_not_kept_error,
+    IdempotentRequest, ReceiptApi, ReceiptCall, RetryKey, named_stamp, reply_not_kept_error,
 };
 pub use shard_list::{NodeShareJson, ShardListJson, ShardLoadJson};
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};

@@ -11,7 +11,7 @@ use kvserver::service::BackupStatusJson;
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{SystemClock, WallClockSource};
 use service_cli::Failure;
-use service_host::{ConsumerOffsets, EndSource, LostShards};
+use service_host::{ConsumerOffsets, LostShards, PartitionEndSource};
 use std::time::Duration;
 
 /// How long an offset in another lost group is waited for.
@@ -69,7 +69,7 @@ pub(super) async fn lower_offsets(
     let offsets = ConsumerOffsets::new(&all_services(), &all_data_kinds());
     let (ends, client) = (source.find_ends(waiting, &offsets).await?, client.with_deadline(OFFSET_TIMEOUT)?);
     // A transaction with the lost group may lock an offset until the shards serve, so this must not keep them from it.
-    if let Err(error) = offsets.lower(&client, EndSource::Backup(&waiting.shards, &ends)).await {
+    if let Err(error) = offsets.lower(&client, PartitionEndSource::Backup(&waiting.shards, &ends)).await {
         tracing::warn!(
             "some offsets are lowered only when the shards serve, and their consumers skip what is produced until then: {error}"
         );

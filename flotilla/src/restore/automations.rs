@@ -8,7 +8,7 @@ use client::Client;
 use kvserver::service::SpaceJson;
 use raftstore::{SystemClock, WallClockSource};
 use service_cli::Failure;
-use service_host::{ConsumerOffsets, EndSource, RestoreGap};
+use service_host::{ConsumerOffsets, PartitionEndSource, RestoreGap};
 use std::collections::BTreeSet;
 
 /// The automations whose restored rules could delete data that the cluster has in its `spaces`. Merged rules only keep more.
@@ -33,7 +33,7 @@ pub(super) async fn find_automations_to_review(
 pub(super) async fn lower_offsets(contents: &RestoreContents, client: &Client) -> Result<(), Failure> {
     let offsets = ConsumerOffsets::new(&all_services(), &all_data_kinds());
     if contents.spaces.values().any(|space| offsets.depend_on(&space.name)) {
-        offsets.lower(client, EndSource::Cluster).await?;
+        offsets.lower(client, PartitionEndSource::Cluster).await?;
     }
     Ok(())
 }

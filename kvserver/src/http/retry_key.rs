@@ -1,7 +1,7 @@
 //! Reads what identifies a request across its attempts: the header `Idempotency-Key`, or the Rust client's stamp.
 
 use crate::http::context::RequestContext;
-use crate::service::{IdempotencyKey, NamedRequest, RetryKey};
+use crate::service::{IdempotencyKey, IdempotentRequest, RetryKey};
 use http_routes::Problem;
 use hyper::header::HeaderName;
 use hyper::http::request::Parts;
@@ -22,8 +22,12 @@ impl RequestContext<'_> {
         if let Some(stamp) = self.head.extensions.get::<RequestStamp>() {
             return Ok(Some(self.validate_stamp(*stamp)?));
         }
-        let named =
-            |key| NamedRequest { key, caller: self.caller.name().to_owned(), position: 0, condition: None };
+        let named = |key| IdempotentRequest {
+            key,
+            caller: self.caller.name().to_owned(),
+            position: 0,
+            condition: None,
+        };
         Ok(parse_idempotency_key(&self.head.headers)?.map(|key| RetryKey::Named(Box::new(named(key)))))
     }
 

@@ -10,7 +10,9 @@
 
 use super::frontend::NodeService;
 use crate::audit::WriterIdentity;
-use crate::service::{NamedRequest, ReceiptApi, ReceiptCall, RetryKey, TransactionBatchResults, named_stamp};
+use crate::service::{
+    IdempotentRequest, ReceiptApi, ReceiptCall, RetryKey, TransactionBatchResults, named_stamp,
+};
 use crate::transactions::stored_reply::{Receipt, StoredReply};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -189,7 +191,7 @@ impl NodeService {
     async fn derive_stamp(
         &self,
         request: &Request<'_>,
-        named: &NamedRequest,
+        named: &IdempotentRequest,
     ) -> Result<Option<RequestStamp>, Error> {
         let (shards, deadline) = (self.router.shards, request.deadline.into());
         let space = self.resolve_space(request.space, deadline).await?;

@@ -17,12 +17,12 @@ pub struct ReceiptStore<'a>(pub(crate) &'a dyn ReceiptApi);
 pub(crate) enum RetryKey {
     /// The Rust client's stamp, which the front end has validated.
     Stamped(RequestStamp),
-    Named(Box<NamedRequest>),
+    Named(Box<IdempotentRequest>),
 }
 
 /// A request with an idempotency key.
 #[derive(Clone, Debug)]
-pub(crate) struct NamedRequest {
+pub(crate) struct IdempotentRequest {
     pub(crate) key: IdempotencyKey,
     /// The name of the caller's token. It separates requests that name no key of the store.
     pub(crate) caller: String,
@@ -105,7 +105,7 @@ impl RetryKey {
     }
 }
 
-impl NamedRequest {
+impl IdempotentRequest {
     /// The stamp of a request whose subject is no single key. Its shard, one of `shards`, follows from the session.
     pub(crate) fn to_stamp(&self, subject: &[&[u8]], request: &[u8], shards: u32) -> RequestStamp {
         let session =
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn golden_named_stamp() {
         let key = IdempotencyKey::new(b"order-17").unwrap();
-        let named = NamedRequest { key, caller: String::new(), position: 2, condition: None };
+        let named = IdempotentRequest { key, caller: String::new(), position: 2, condition: None };
         let stamp = named.to_stamp(&[b"a", b"bc"], b"body", 256);
         assert_eq!(stamp.session.client.to_string(), "666c6f746e6dad5c1e50bc346b462f32");
         assert_eq!(

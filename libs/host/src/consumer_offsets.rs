@@ -19,7 +19,7 @@ const ATTEMPTS_MAX: usize = 8;
 /// Where the ends of partitions come from.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-pub enum EndSource<'a> {
+pub enum PartitionEndSource<'a> {
     /// These shards do not serve yet, and will have these ends. Once they serve, producers may pass an offset that is too high.
     Backup(&'a ShardSet, &'a PartitionEnds),
     /// The cluster. An offset in a partition that it lacks stays, because another restore may bring that.
@@ -62,7 +62,7 @@ impl ConsumerOffsets {
     ///
     /// # Errors
     /// The first; an offset that cannot be written does not hold up the others.
-    pub async fn lower(&self, client: &Client, source: EndSource<'_>) -> Result<(), Error> {
+    pub async fn lower(&self, client: &Client, source: PartitionEndSource<'_>) -> Result<(), Error> {
         let ends = self.read_ends(client, source).await?;
         if ends.known.is_empty() && ends.of_others.is_none() {
             return Ok(());
@@ -79,11 +79,11 @@ impl ConsumerOffsets {
         &self,
         client: &Client,
         keys: &OffsetKeys,
-        source: EndSource<'_>,
+        source: PartitionEndSource<'_>,
         earlier: &PartitionEnds,
     ) -> Result<(), Error> {
         let (mut scan, mut candidates) = (client.scan(Range::prefix(keys.prefix)), Vec::new());
-        if let EndSource::Backup(waiting, _) = source {
+        if let PartitionEndSource::Backup(waiting, _) = source {
             scan = scan.skip_shards(waiting);
         }
         while let Some(page) = missing_space_as_empty(scan.next_page().await)? {
@@ -111,11 +111,15 @@ impl ConsumerOffsets {
         Err(Error::Rejected { code: proto::Code::Contended, message })
     }
 
-    async fn read_ends(&self, client: &Client, source: EndSource<'_>) -> Result<PartitionEnds, Error> {
+    async fn read_ends(
+        &self,
+        client: &Client,
+        source: PartitionEndSource<'_>,
+    ) -> Result<PartitionEnds, Error> {
         let mut ends = match source {
-            EndSource::Backup(_, ends) => return Ok(ends.clone()),
-            EndSource::Cluster => PartitionEnds::default(),
-            EndSource::ClusterWithLostPartitions => {
+            PartitionEndSource::Backup(_, ends) => return Ok(ends.clone()),
+            PartitionEndSource::Cluster => PartitionEnds::default(),
+            PartitionEndSource::ClusterWithLostPartitions => {
                 PartitionEnds { of_others: Some(0), ..PartitionEnds::default() }
             }
         };

@@ -125,7 +125,7 @@ pub use cluster_settings::{
 pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, send_change};
 pub use connect_hint::{ConnectHint, Endpoint};
 pub use connection::Connection;
-pub use consumer_offsets::{ConsumerOffsets, EndSource};
+pub use consumer_offsets::{ConsumerOffsets, PartitionEndSource};
 pub use data_kind::{DamagedKey, DataFinding, DataKind, DataSpace};
 pub use descriptors::{ConnectionKind, descriptor_reserve};
 pub use environment::{HostEnvironment, LostValueSource};

@@ -10,7 +10,9 @@ use futures_util::future::try_join_all;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Caller, Host, JsonBody, Problem, Right};
-use service_partitions::{GroupUser, Log, Partition, PartitionBounds, Topic, encode_expiring_offset};
+use service_partitions::{
+    ConsumerGroupCaller, Log, Partition, PartitionBounds, Topic, encode_expiring_offset,
+};
 use std::collections::BTreeMap;
 
 /// A topic's description starts no further group after this many offsets.
@@ -137,7 +139,7 @@ pub(crate) async fn commit_offsets(
         retries.begin_attempt().await?;
         let charge = log
             .groups()
-            .admit_user(GroupUser::new(&host, &caller), &topic, &group, 0)
+            .admit_user(ConsumerGroupCaller::new(&host, &caller), &topic, &group, 0)
             .await
             .map_err(to_problem)?;
         if charge.guard(transaction.clone()).commit().await?.held {

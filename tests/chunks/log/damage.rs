@@ -8,7 +8,7 @@ use client::Range;
 use client::log::{CommittedOffset, offset_key};
 use futures_util::TryStreamExt;
 use proto::ShardId;
-use service_host::{ConsumerOffsets, DataKind, EndSource, LostShards};
+use service_host::{ConsumerOffsets, DataKind, LostShards, PartitionEndSource};
 use service_partitions::{
     Error, Isolation, Partition, Producer, Record, RecordBatch, SPACE, TOPIC_KEY_PREFIX, TopicData,
     TransactionId,
@@ -269,9 +269,10 @@ async fn offsets_beyond_the_end_are_lowered() {
         client.put(key, CommittedOffset::new(topic.partition.topic.id, offset, 5).encode()).await.unwrap();
     }
     let kinds: [Box<dyn DataKind>; 1] = [Box::new(TopicData::default())];
-    for (source, offsets) in
-        [(EndSource::Cluster, [0, 1, 100]), (EndSource::ClusterWithLostPartitions, [0, 1, 0])]
-    {
+    for (source, offsets) in [
+        (PartitionEndSource::Cluster, [0, 1, 100]),
+        (PartitionEndSource::ClusterWithLostPartitions, [0, 1, 0]),
+    ] {
         ConsumerOffsets::new(&[], &kinds).lower(&client, source).await.unwrap();
         for (key, offset) in keys.iter().zip(offsets) {
             let stored = CommittedOffset::decode(&client.get(key).await.unwrap().unwrap().bytes).unwrap();

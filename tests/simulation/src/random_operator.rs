@@ -8,9 +8,9 @@
 //! all items must stay. The procedures that do are commands of the binary, and `tests/e2e/operations/random_operator.rs` runs them.
 //!
 //! The operator must never destroy the last copy itself. It discards a disk only while every group has three voters, and only one
-//! machine has bad sectors.
+//! host has bad sectors.
 
-mod machines;
+mod hosts;
 mod session;
 mod steps;
 
@@ -53,7 +53,7 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, prints: bool) -> Report
     let (mut session, mut ledger) = (OperatorSession::new(seed, &trace), Ledger::default());
     let violation = Box::pin(operate(&mut session, &mut ledger)).await.err();
     let with_steps =
-        |it: Violation| Violation::new(it.check, format!("{}\n{}", it.what, session.machines.journal()));
+        |it: Violation| Violation::new(it.check, format!("{}\n{}", it.what, session.hosts.journal()));
     let (hash, events) = trace.hash();
     Report {
         seed,

@@ -13,7 +13,7 @@ use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use access::PermissionTarget;
 use service_host::{Caller, Right};
-use service_partitions::GroupUser;
+use service_partitions::ConsumerGroupCaller;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -55,7 +55,7 @@ pub(super) async fn authorize_offsets(
     group_id: &str,
     topics: &BTreeSet<String>,
 ) -> Result<(), ErrorCode> {
-    let user = GroupUser::coordinated(&context.broker.host, &context.caller);
+    let user = ConsumerGroupCaller::coordinated(&context.broker.host, &context.caller);
     for topic in topics {
         context.broker.log.groups().authorize(user, topic, group_id).await.map_err(charge_failure)?;
     }

@@ -10,7 +10,7 @@ use crate::error_code::ErrorCode;
 use client::Range;
 use client::log::{CommittedOffset, OFFSETS_PREFIX, OffsetKey};
 use service_host::Caller;
-use service_partitions::{Error, GroupCharge, GroupUser, Topic, kafka_group_key};
+use service_partitions::{ConsumerGroupCaller, Error, GroupCharge, Topic, kafka_group_key};
 use service_recipes::{missing_space_as_empty, to_json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,7 +64,7 @@ pub(crate) async fn charge_offsets(
     }
     // As it is stored, without its quotes.
     let metadata_bytes = offsets.values().map(|offset| to_json(&offset.metadata).len() - 2).max();
-    let user = GroupUser::coordinated(&context.broker.host, &context.caller);
+    let user = ConsumerGroupCaller::coordinated(&context.broker.host, &context.caller);
     let charge = groups.admit_user(user, topic, group_id, metadata_bytes.unwrap_or(0)).await;
     charge.map_err(charge_failure).map_err(to_commit_error)
 }

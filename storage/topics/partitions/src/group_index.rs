@@ -7,7 +7,7 @@
 mod ownership;
 mod upkeep;
 
-pub use ownership::GroupUser;
+pub use ownership::ConsumerGroupCaller;
 
 use crate::catalog::fresh_topic;
 use crate::error::Error;

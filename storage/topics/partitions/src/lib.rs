@@ -79,7 +79,7 @@ pub use append_watch::AppendWatch;
 pub use config::*;
 pub use data_kind::{KAFKA_GROUPS, KAFKA_SPACE, TopicData, kafka_group_key};
 pub use error::Error;
-pub use group_index::{GroupIndex, GroupUser, encode_expiring_offset};
+pub use group_index::{ConsumerGroupCaller, GroupIndex, encode_expiring_offset};
 pub use group_quota::{GroupCharge, GroupQuota};
 pub use kafka_membership::KafkaMembership;
 pub use keys::{SPACE, TOPICS as TOPIC_KEY_PREFIX};

@@ -1,6 +1,6 @@
 //! What the operator's steps are made of: commands, restarts and waits, each with its own random mishaps.
 
-use super::machines::{ClusterOrigin, Machines, POLL_INTERVAL, SeedSetting, pick};
+use super::hosts::{ClusterOrigin, POLL_INTERVAL, SeedSetting, SimulatedHosts, pick};
 use crate::fleet::{client_host, operator_host};
 use crate::node::http_address;
 use crate::plan::Stream;
@@ -32,13 +32,13 @@ const COMMAND_ATTEMPTS_MAX: usize = 5;
 
 /// The operator, and all that it remembers between steps.
 pub(super) struct OperatorSession {
-    pub(super) machines: Machines,
+    pub(super) hosts: SimulatedHosts,
     pub(super) rng: StdRng,
     pub(super) tally: Tally,
-    /// Older copies of disks, by machine.
+    /// Older copies of disks, by host.
     pub(super) disk_snapshots: BTreeMap<u64, SimulatedDisk>,
-    /// The only machine whose disks get damaged.
-    pub(super) failing_machine: Option<u64>,
+    /// The only host whose disks get damaged.
+    pub(super) failing_host: Option<u64>,
     cluster_id: Option<String>,
     http: Http,
 }
@@ -46,86 +46,86 @@ pub(super) struct OperatorSession {
 impl OperatorSession {
     pub(super) fn new(seed: u64, trace: &Trace) -> Self {
         let origin = ClusterOrigin::random(&mut Stream::Plan.rng(seed, 0));
-        let mut machines = Machines::new(origin, trace);
-        machines.note(&format!("seed {seed}: {origin:?}"));
+        let mut hosts = SimulatedHosts::new(origin, trace);
+        hosts.note(&format!("seed {seed}: {origin:?}"));
         Self {
-            http: Http::new(machines.network.host(&operator_host())),
-            machines,
+            http: Http::new(hosts.network.host(&operator_host())),
+            hosts,
             rng: Stream::Operator.rng(seed, 0),
             tally: Tally::default(),
             disk_snapshots: BTreeMap::new(),
-            failing_machine: None,
+            failing_host: None,
             cluster_id: None,
         }
     }
 
     pub(super) async fn found_cluster(&mut self) -> Result<(), Violation> {
-        let ClusterOrigin { founders, nodes, .. } = self.machines.origin;
+        let ClusterOrigin { founders, nodes, .. } = self.hosts.origin;
         for (count, seeds) in [(founders, SeedSetting::Members), (nodes - founders, SeedSetting::Join)] {
             for _ in 0..count {
-                let id = self.machines.add(seeds);
-                self.machines.start(id);
+                let id = self.hosts.add(seeds);
+                self.hosts.start(id);
             }
             self.settle().await?;
         }
-        self.cluster_id = cluster_of_ready_node(&self.machines, 1);
+        self.cluster_id = cluster_of_ready_node(&self.hosts, 1);
         self.command(Method::PUT, "nodes", &format!(r#"{{"dead_after_ms":{DEAD_AFTER_MS}}}"#)).await;
         Ok(())
     }
 
     /// A new client of all nodes.
     pub(super) async fn connect(&mut self) -> Result<Client, Violation> {
-        let seeds = self.machines.ids().into_iter().map(http_address).collect();
+        let seeds = self.hosts.ids().into_iter().map(http_address).collect();
         let config = Config { seeds, seed: Some(self.rng.random()), ..Config::default() };
-        let transport = Arc::new(Http::new(self.machines.network.host(&client_host(1))));
+        let transport = Arc::new(Http::new(self.hosts.network.host(&client_host(1))));
         let client = Client::builder().config(config).transport(transport).connect().await;
         client.map_err(|error| Violation::new(Check::Rest, format!("no client can connect: {error}")))
     }
 
-    pub(super) fn any_machine(&mut self) -> u64 {
-        pick(&mut self.rng, &self.machines.ids())
+    pub(super) fn any_host(&mut self) -> u64 {
+        pick(&mut self.rng, &self.hosts.ids())
     }
 
-    /// `count` different machines, in a random order.
-    pub(super) fn some_machines(&mut self, count: usize) -> Vec<u64> {
-        let mut ids = self.machines.ids();
+    /// `count` different hosts, in a random order.
+    pub(super) fn some_hosts(&mut self, count: usize) -> Vec<u64> {
+        let mut ids = self.hosts.ids();
         (0..count).map(|_| ids.swap_remove(self.rng.random_range(0..ids.len()))).collect()
     }
 
     /// The latest map that any node has.
     pub(super) fn map(&self) -> Result<Arc<ClusterMap>, Violation> {
-        let maps = self.machines.ids().into_iter().filter_map(|id| self.machines.map(id));
+        let maps = self.hosts.ids().into_iter().filter_map(|id| self.hosts.map(id));
         maps.max_by_key(|map| map.shard_map.epoch)
             .ok_or_else(|| Violation::new(Check::Rest, "no node has a map"))
     }
 
     pub(super) async fn pause(&mut self, range_ms: Range<u64>) {
-        self.machines.run_for(Duration::from_millis(self.rng.random_range(range_ms))).await;
+        self.hosts.run_for(Duration::from_millis(self.rng.random_range(range_ms))).await;
     }
 
     /// Stops a node, or kills it.
     pub(super) async fn take_down(&mut self, id: u64) {
         if self.rng.random_bool(0.5) {
-            self.machines.note(&format!("stop n{id}"));
-            self.machines.stop(id).await;
+            self.hosts.note(&format!("stop n{id}"));
+            self.hosts.stop(id).await;
         } else {
-            self.machines.note(&format!("kill n{id}"));
-            self.machines.kill(id).await;
+            self.hosts.note(&format!("kill n{id}"));
+            self.hosts.kill(id).await;
         }
     }
 
     /// Restarts a node on `disk`, which is `described` for the journal, and returns the disk that it had.
     pub(super) async fn swap_disk(&mut self, id: u64, disk: SimulatedDisk, described: &str) -> SimulatedDisk {
         self.take_down(id).await;
-        let before = std::mem::replace(&mut self.machines.machine(id).disk, disk);
+        let before = std::mem::replace(&mut self.hosts.host(id).disk, disk);
         self.start(id, described);
         before
     }
 
     pub(super) fn start(&mut self, id: u64, disk: &str) {
-        let seeds = self.machines.machine(id).seeds;
-        self.machines.note(&format!("start n{id} on {disk} (seeds: {seeds:?})"));
-        self.machines.start(id);
+        let seeds = self.hosts.host(id).seeds;
+        self.hosts.note(&format!("start n{id} on {disk} (seeds: {seeds:?})"));
+        self.hosts.start(id);
     }
 
     /// Sometimes restarts a node while a procedure is in progress.
@@ -154,25 +154,25 @@ impl OperatorSession {
 
     /// Waits as `flotilla ready` does.
     pub(super) async fn wait_until_ready(&mut self, id: u64, limit: Duration) -> Result<(), Violation> {
-        self.wait_for(limit, &|machines| machines.ready_node(id).map(|_| ())).await
+        self.wait_for(limit, &|hosts| hosts.ready_node(id).map(|_| ())).await
     }
 
     /// Waits until the cluster has nothing left to do. No node may be ready with another cluster, which would lack all items.
     pub(super) async fn settle(&mut self) -> Result<(), Violation> {
         let own = self.cluster_id.clone();
-        let find_foreign = |machines: &Machines| {
+        let find_foreign = |hosts: &SimulatedHosts| {
             let own = own.as_ref()?;
-            machines
+            hosts
                 .ids()
                 .into_iter()
-                .find(|id| cluster_of_ready_node(machines, *id).is_some_and(|its| its != *own))
+                .find(|id| cluster_of_ready_node(hosts, *id).is_some_and(|its| its != *own))
         };
-        let has_ended = |machines: &Machines| match find_foreign(machines) {
+        let has_ended = |hosts: &SimulatedHosts| match find_foreign(hosts) {
             Some(_) => Ok(()),
-            None => machines.check_settled(),
+            None => hosts.check_settled(),
         };
         self.wait_for(SETTLING_TIMEOUT, &has_ended).await?;
-        match find_foreign(&self.machines) {
+        match find_foreign(&self.hosts) {
             Some(id) => {
                 Err(Violation::new(Check::Durability, format!("n{id} is ready, and serves another cluster")))
             }
@@ -183,12 +183,12 @@ impl OperatorSession {
     async fn wait_for(
         &mut self,
         limit: Duration,
-        check: &dyn Fn(&Machines) -> Result<(), String>,
+        check: &dyn Fn(&SimulatedHosts) -> Result<(), String>,
     ) -> Result<(), Violation> {
         let (until, mut last_failure) = (Instant::now() + limit, Instant::now());
         while last_failure.elapsed() < STABLE_TIME {
-            self.machines.run_for(POLL_INTERVAL).await;
-            match check(&self.machines) {
+            self.hosts.run_for(POLL_INTERVAL).await;
+            match check(&self.hosts) {
                 Ok(()) => {}
                 Err(why) if Instant::now() >= until => return Err(Violation::new(Check::Rest, why)),
                 Err(_) => last_failure = Instant::now(),
@@ -199,7 +199,7 @@ impl OperatorSession {
 
     /// Returns the status, if any node's reply arrives within `limit`.
     async fn send(&mut self, method: &Method, path: &str, body: &str, limit: Duration) -> Option<u16> {
-        let via = self.any_machine();
+        let via = self.any_host();
         let message = Message {
             address: http_address(via),
             method: method.clone(),
@@ -210,11 +210,11 @@ impl OperatorSession {
         let reply = timeout(limit, self.http.exchange(&message)).await.ok().and_then(Result::ok);
         let status = reply.map(|reply| reply.status.as_u16());
         let outcome = status.map_or_else(|| "no reply".to_owned(), |status| status.to_string());
-        self.machines.note(&format!("{method} {} {body} at n{via}: {outcome}", message.path));
+        self.hosts.note(&format!("{method} {} {body} at n{via}: {outcome}", message.path));
         status
     }
 }
 
-fn cluster_of_ready_node(machines: &Machines, id: u64) -> Option<String> {
-    machines.ready_node(id).ok()?.api().cluster_identity().cluster_id
+fn cluster_of_ready_node(hosts: &SimulatedHosts, id: u64) -> Option<String> {
+    hosts.ready_node(id).ok()?.api().cluster_identity().cluster_id
 }

@@ -1,6 +1,6 @@
 //! The procedures of docs/reference/operations.md and the mistakes beside them. After a mistake, the operator does what that page says.
 
-use super::machines::{SHARDS, SeedSetting, new_disk, pick};
+use super::hosts::{SHARDS, SeedSetting, new_disk, pick};
 use super::session::{DEAD_AFTER_MS, OperatorSession, SETTLING_TIMEOUT};
 use crate::report::Violation;
 use hyper::Method;
@@ -32,7 +32,7 @@ enum Step {
 
 /// Takes one of the steps that the settled cluster must survive, and waits until it has settled again.
 pub(super) async fn take_random_step(session: &mut OperatorSession) -> Result<(), Violation> {
-    let (map, nodes) = (session.map()?, session.machines.ids().len());
+    let (map, nodes) = (session.map()?, session.hosts.ids().len());
     let is_redundant = map.groups.iter().all(|view| view.voters.len() >= 3);
     let weights = [
         (Step::Restart, 1, true),
@@ -49,7 +49,7 @@ pub(super) async fn take_random_step(session: &mut OperatorSession) -> Result<()
     let possible = weights.into_iter().filter(|(_, _, is_possible)| *is_possible);
     let step =
         pick(&mut session.rng, &Vec::from_iter(possible.flat_map(|(step, weight, _)| vec![step; weight])));
-    session.machines.note(&format!("--- {step:?}"));
+    session.hosts.note(&format!("--- {step:?}"));
     session.tally.count(&format!("{step:?}"));
     if is_redundant && session.rng.random_bool(0.3) {
         snapshot_disks(session);
@@ -83,8 +83,8 @@ pub(super) async fn take_random_step(session: &mut OperatorSession) -> Result<()
 
 /// Any number of nodes are down together, perhaps until they count as dead.
 async fn restart(session: &mut OperatorSession) {
-    let count = session.rng.random_range(1..=session.machines.ids().len());
-    let ids = session.some_machines(count);
+    let count = session.rng.random_range(1..=session.hosts.ids().len());
+    let ids = session.some_hosts(count);
     for id in &ids {
         session.take_down(*id).await;
     }
@@ -97,7 +97,7 @@ async fn restart(session: &mut OperatorSession) {
 
 async fn change_map(session: &mut OperatorSession, method: Method, path: &str, body: &str) {
     session.command(method, path, body).await;
-    let id = session.any_machine();
+    let id = session.any_host();
     session.maybe_interrupt(id).await;
 }
 
@@ -128,22 +128,22 @@ async fn change_groups(session: &mut OperatorSession, map: &ClusterMap) {
 
 /// The first attempt may lack `--join`, or use another node's disk image. Either directory is then replaced.
 async fn add_node(session: &mut OperatorSession) {
-    let template = session.any_machine();
-    let id = session.machines.add(SeedSetting::Join);
+    let template = session.any_host();
+    let id = session.hosts.add(SeedSetting::Join);
     match session.rng.random_range(0..4) {
         0 => {
-            session.machines.machine(id).seeds = SeedSetting::Forgotten;
+            session.hosts.host(id).seeds = SeedSetting::Forgotten;
             session.start(id, "an empty disk");
             session.pause(2_000..4_000).await;
             session.take_down(id).await;
-            session.machines.machine(id).seeds = SeedSetting::Join;
+            session.hosts.host(id).seeds = SeedSetting::Join;
             session.start(id, "the same disk");
             session.pause(1_000..6_000).await;
             session.swap_disk(id, new_disk(), "an empty disk").await;
         }
         1 => {
             let image = copy_disk(session, template);
-            session.machines.machine(id).disk = image;
+            session.hosts.host(id).disk = image;
             session.start(id, &format!("a clone of the disk of n{template}"));
             session.pause(500..2_000).await;
             session.swap_disk(id, new_disk(), "an empty disk").await;
@@ -155,7 +155,7 @@ async fn add_node(session: &mut OperatorSession) {
 
 /// The operator may forget the drain, or not wait for it. It discards the disk if the cluster removes the node.
 async fn remove_node(session: &mut OperatorSession) -> Result<(), Violation> {
-    let id = session.any_machine();
+    let id = session.any_host();
     if session.rng.random_bool(0.85) {
         change_map(session, Method::POST, &format!("nodes/{id}/drain"), "").await;
     }
@@ -168,11 +168,11 @@ async fn remove_node(session: &mut OperatorSession) -> Result<(), Violation> {
         session.command(Method::POST, &format!("nodes/{id}/undrain"), "").await;
         return Ok(());
     }
-    session.machines.remove(id).await;
-    session.failing_machine.take_if(|failing| *failing == id);
-    if id <= session.machines.origin.founders {
-        for other in session.machines.ids() {
-            session.machines.machine(other).seeds = SeedSetting::Join;
+    session.hosts.remove(id).await;
+    session.failing_host.take_if(|failing| *failing == id);
+    if id <= session.hosts.origin.founders {
+        for other in session.hosts.ids() {
+            session.hosts.host(other).seeds = SeedSetting::Join;
         }
     }
     Ok(())
@@ -180,8 +180,8 @@ async fn remove_node(session: &mut OperatorSession) -> Result<(), Violation> {
 
 /// Replaces one disk, or all in turn. In between it waits only for what the manual names.
 async fn replace_disks(session: &mut OperatorSession) -> Result<(), Violation> {
-    let count = if session.rng.random_bool(0.25) { session.machines.ids().len() } else { 1 };
-    for id in session.some_machines(count) {
+    let count = if session.rng.random_bool(0.25) { session.hosts.ids().len() } else { 1 };
+    for id in session.some_hosts(count) {
         maybe_forget_join(session, id);
         session.swap_disk(id, new_disk(), "an empty disk").await;
         session.maybe_interrupt(id).await;
@@ -194,7 +194,7 @@ async fn replace_disks(session: &mut OperatorSession) -> Result<(), Violation> {
 async fn boot_without_volumes(session: &mut OperatorSession, is_redundant: bool) {
     let count = if is_redundant { session.rng.random_range(1..=2) } else { 1 };
     let mut volumes = Vec::new();
-    for id in session.some_machines(count) {
+    for id in session.some_hosts(count) {
         maybe_forget_join(session, id);
         volumes.push((id, session.swap_disk(id, new_disk(), "its empty mount point").await));
     }
@@ -202,73 +202,73 @@ async fn boot_without_volumes(session: &mut OperatorSession, is_redundant: bool)
     for (id, volume) in volumes {
         session.swap_disk(id, volume, "its volume").await;
         if let Err(unready) = session.wait_until_ready(id, MOUNT_TIMEOUT).await {
-            session.machines.note(&unready.what);
+            session.hosts.note(&unready.what);
         }
     }
 }
 
 fn maybe_forget_join(session: &mut OperatorSession, id: u64) {
-    let machine = session.machines.machine(id);
-    if machine.seeds != SeedSetting::Members {
-        machine.seeds = pick(&mut session.rng, &[SeedSetting::Join, SeedSetting::Forgotten]);
+    let host = session.hosts.host(id);
+    if host.seeds != SeedSetting::Members {
+        host.seeds = pick(&mut session.rng, &[SeedSetting::Join, SeedSetting::Forgotten]);
     }
 }
 
-/// A copy of a machine runs beside the original for a while, with the same node id.
+/// A copy of a host runs beside the original for a while, with the same node id.
 async fn run_clone(session: &mut OperatorSession) {
     let (original, disk) = choose_older_copy(session).await;
-    let id = session.machines.add(SeedSetting::Join);
-    let clone = session.machines.machine(id);
+    let id = session.hosts.add(SeedSetting::Join);
+    let clone = session.hosts.host(id);
     (clone.node, clone.disk) = (original, disk);
     session.start(id, &format!("an older copy of the disk of n{original}, with that id"));
     session.pause(1_000..DEAD_AFTER_MS).await;
     session.take_down(id).await;
-    session.machines.remove(id).await;
+    session.hosts.remove(id).await;
 }
 
 fn copy_disk(session: &mut OperatorSession, id: u64) -> SimulatedDisk {
-    session.machines.machine(id).disk.duplicate().crash(session.rng.random())
+    session.hosts.host(id).disk.duplicate().crash(session.rng.random())
 }
 
 fn snapshot_disks(session: &mut OperatorSession) {
-    session.machines.note("copy all disks");
-    for id in session.machines.ids() {
+    session.hosts.note("copy all disks");
+    for id in session.hosts.ids() {
         let copy = copy_disk(session, id);
         session.disk_snapshots.insert(id, copy);
     }
 }
 
-/// Any machine, and a copy of its disk that is seconds or whole steps old.
+/// Any host, and a copy of its disk that is seconds or whole steps old.
 async fn choose_older_copy(session: &mut OperatorSession) -> (u64, SimulatedDisk) {
-    let id = session.any_machine();
+    let id = session.any_host();
     let copy = session.disk_snapshots.remove(&id).unwrap_or_else(|| copy_disk(session, id));
     // Peers learn a disk's position once a second, and cannot recognise a younger copy.
     session.pause(3_000..4_000).await;
     (id, copy)
 }
 
-fn failing_machine(session: &mut OperatorSession) -> u64 {
-    let any = session.any_machine();
-    *session.failing_machine.get_or_insert(any)
+fn failing_host(session: &mut OperatorSession) -> u64 {
+    let any = session.any_host();
+    *session.failing_host.get_or_insert(any)
 }
 
 /// Damages a running node's value files, which it notices only when it reads them.
 fn damage_values(session: &mut OperatorSession) {
-    let id = failing_machine(session);
-    let disk = session.machines.machine(id).disk.clone();
+    let id = failing_host(session);
+    let disk = session.hosts.host(id).disk.clone();
     let files = disk.value_folder().and_then(|folder| folder.list().ok()).unwrap_or_default();
     for (file, bytes) in files.into_iter().filter(|(_, bytes)| *bytes > 0) {
         let offsets = (0..BAD_SECTORS_PER_FILE).map(|_| session.rng.random_range(0..bytes));
         let damaged = Vec::from_iter(offsets.filter(|offset| disk.damage_value_file(&file, *offset)));
-        session.machines.note(&format!("damage the value file {file} of n{id} at {damaged:?}"));
+        session.hosts.note(&format!("damage the value file {file} of n{id} at {damaged:?}"));
     }
 }
 
 /// Flips a bit in a log segment or a snapshot while its node is down.
 async fn damage_table(session: &mut OperatorSession) -> Result<(), DiskError> {
-    let id = failing_machine(session);
+    let id = failing_host(session);
     session.take_down(id).await;
-    let (disk, mut candidates) = (session.machines.machine(id).disk.clone(), Vec::new());
+    let (disk, mut candidates) = (session.hosts.host(id).disk.clone(), Vec::new());
     for name in disk.tables()? {
         let mut records = disk.open(&name)?.scan(0, 1 << 20)?;
         // No reader can tell a damaged last record of the log from a torn write.
@@ -286,7 +286,7 @@ async fn damage_table(session: &mut OperatorSession) -> Result<(), DiskError> {
         damaged[session.rng.random_range(0..record.len())] ^= 1;
         table.put(key, &damaged)?;
         table.sync().await?;
-        session.machines.note(&format!("damage record {key} in {name} of n{id}"));
+        session.hosts.note(&format!("damage record {key} in {name} of n{id}"));
     }
     session.start(id, "the same disk");
     session.maybe_interrupt(id).await;

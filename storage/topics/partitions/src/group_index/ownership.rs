@@ -18,13 +18,13 @@ const OPEN_PERIOD_MS: u64 = 7 * 24 * 3_600_000;
 
 /// A caller that uses a consumer group.
 #[derive(Clone, Copy)]
-pub struct GroupUser<'a> {
+pub struct ConsumerGroupCaller<'a> {
     host: &'a Host,
     caller: &'a Caller,
     is_coordinated: bool,
 }
 
-impl<'a> GroupUser<'a> {
+impl<'a> ConsumerGroupCaller<'a> {
     /// A caller that knows nothing of the group's Kafka members.
     pub fn new(host: &'a Host, caller: &'a Caller) -> Self {
         Self { host, caller, is_coordinated: false }
@@ -75,7 +75,7 @@ impl GroupIndex {
     /// [`Error::ForeignGroup`], [`Error::GroupQuotaExceeded`].
     pub async fn admit_user(
         &self,
-        user: GroupUser<'_>,
+        user: ConsumerGroupCaller<'_>,
         topic: &Topic,
         group: &str,
         metadata_bytes: usize,
@@ -121,7 +121,12 @@ impl GroupIndex {
     ///
     /// # Errors
     /// [`Error::ForeignGroup`].
-    pub async fn authorize(&self, user: GroupUser<'_>, topic: &str, group: &str) -> Result<(), Error> {
+    pub async fn authorize(
+        &self,
+        user: ConsumerGroupCaller<'_>,
+        topic: &str,
+        group: &str,
+    ) -> Result<(), Error> {
         if user.caller.may_access_topic(Right::Write, topic).is_ok() || !self.checks_owners(user)? {
             return Ok(());
         }
@@ -131,7 +136,7 @@ impl GroupIndex {
         self.next_owners(user, &topic, &id, &charge).await.map(drop)
     }
 
-    fn checks_owners(&self, user: GroupUser<'_>) -> Result<bool, Error> {
+    fn checks_owners(&self, user: ConsumerGroupCaller<'_>) -> Result<bool, Error> {
         Ok(matches!(user.caller, Caller::Holder(_))
             && self.store.format_level()? >= FormatLevel::TOPIC_CLIENT_TOKENS)
     }
@@ -139,7 +144,7 @@ impl GroupIndex {
     /// The owners to store before `user` commits, if they change.
     async fn next_owners(
         &self,
-        user: GroupUser<'_>,
+        user: ConsumerGroupCaller<'_>,
         topic: &Topic,
         id: &TopicGroup,
         charge: &GroupCharge,
@@ -167,7 +172,7 @@ impl GroupIndex {
 
     async fn read_ownership<'c>(
         &self,
-        user: GroupUser<'_>,
+        user: ConsumerGroupCaller<'_>,
         topic: &Topic,
         id: &TopicGroup,
         charge: &'c GroupCharge,

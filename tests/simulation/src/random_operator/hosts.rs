@@ -1,6 +1,6 @@
-//! The operator's machines. Each has a disk and settings that can be exchanged, and a supervisor that restarts a node that exits.
+//! The operator's hosts. Each has a disk and settings that can be exchanged, and a supervisor that restarts a node that exits.
 
-use crate::node::{self, empty_disk, host, http_address, peer_address};
+use crate::node::{self, empty_disk, http_address, peer_address};
 use crate::trace::Trace;
 use crate::wire::{Detail, Plug, Wire};
 use common::btree::CollectBTree;
@@ -60,15 +60,15 @@ impl ClusterOrigin {
 pub(super) enum SeedSetting {
     /// `members` names the founders.
     Members,
-    /// `join` names all other machines.
+    /// `join` names all other hosts.
     Join,
     /// It has neither.
     Forgotten,
 }
 
 /// Changes take effect at the next start.
-pub(super) struct Machine {
-    /// The node's id. It differs from the machine's only on a clone.
+pub(super) struct SimulatedHost {
+    /// The node's id. It differs from the host's only on a clone.
     pub(super) node: u64,
     pub(super) seeds: SeedSetting,
     pub(super) disk: SimulatedDisk,
@@ -88,22 +88,22 @@ enum Process {
 }
 
 /// See the module.
-pub(super) struct Machines {
+pub(super) struct SimulatedHosts {
     pub(super) origin: ClusterOrigin,
     pub(super) network: SimulatedNetwork,
-    machines: BTreeMap<u64, Machine>,
+    hosts: BTreeMap<u64, SimulatedHost>,
     last_id: u64,
     clock: SimulatedClock,
     trace: Trace,
     journal: Vec<String>,
 }
 
-impl Machines {
+impl SimulatedHosts {
     pub(super) fn new(origin: ClusterOrigin, trace: &Trace) -> Self {
         let network = SimulatedNetwork::new();
         network.set_default_link(LinkConfig { delay_max: Duration::from_millis(2), ..LinkConfig::default() });
         let (clock, trace) = (SimulatedClock::starting_at(1_000_000), trace.clone());
-        Self { origin, network, machines: BTreeMap::new(), last_id: 0, clock, trace, journal: Vec::new() }
+        Self { origin, network, hosts: BTreeMap::new(), last_id: 0, clock, trace, journal: Vec::new() }
     }
 
     /// Adds a line to the journal, and prints it at once, in case the run hangs.
@@ -120,46 +120,47 @@ impl Machines {
     }
 
     pub(super) fn ids(&self) -> Vec<u64> {
-        self.machines.keys().copied().collect()
+        self.hosts.keys().copied().collect()
     }
 
-    pub(super) fn machine(&mut self, id: u64) -> &mut Machine {
-        self.machines.get_mut(&id).expect("the machine was not removed")
+    pub(super) fn host(&mut self, id: u64) -> &mut SimulatedHost {
+        self.hosts.get_mut(&id).expect("the host was not removed")
     }
 
-    /// Adds a stopped machine with an empty disk, and returns its id.
+    /// Adds a stopped host with an empty disk, and returns its id.
     pub(super) fn add(&mut self, seeds: SeedSetting) -> u64 {
         self.last_id += 1;
         let node = self.last_id;
-        self.machines.insert(
+        self.hosts.insert(
             node,
-            Machine { node, seeds, disk: new_disk(), process: Process::Stopped, plug: Plug::default() },
+            SimulatedHost { node, seeds, disk: new_disk(), process: Process::Stopped, plug: Plug::default() },
         );
         node
     }
 
     pub(super) async fn remove(&mut self, id: u64) {
         self.kill(id).await;
-        self.machines.remove(&id);
+        self.hosts.remove(&id);
     }
 
     /// Starts a stopped node, and does not wait for it.
     pub(super) fn start(&mut self, id: u64) {
         let (plug, name) = (Plug::default(), format!("n{id}"));
-        let wire =
-            |detail| Arc::new(Wire::new(self.network.host(&host(id)), &name, &plug, &self.trace, detail));
-        let disk = self.machines[&id].disk.clone();
+        let wire = |detail| {
+            Arc::new(Wire::new(self.network.host(&node::host(id)), &name, &plug, &self.trace, detail))
+        };
+        let disk = self.hosts[&id].disk.clone();
         let dependencies = node::dependencies(disk, wire(Detail::Bytes), wire(Detail::Length), self.clock);
         let hooks = ServiceHttpHooks::new(|_| Vec::new())
             .with_cut_off_detection()
             .with_founding_replicas(self.origin.replicas)
             .with_founding_wait(FOUNDING_WAIT);
         let task = common::task::spawn(Node::start_with_services(self.config(id), dependencies, hooks));
-        let machine = self.machine(id);
-        (machine.process, machine.plug) = (Process::Starting(task), plug);
+        let host = self.host(id);
+        (host.process, host.plug) = (Process::Starting(task), plug);
     }
 
-    /// Shuts a node down in order, and switches its machine off.
+    /// Shuts a node down in order, and switches its host off.
     pub(super) async fn stop(&mut self, id: u64) {
         if let Some(node) = self.take_node(id).await
             && let Err(error) = node.shutdown(SHUTDOWN_TIMEOUT).await
@@ -169,13 +170,13 @@ impl Machines {
         self.kill(id).await;
     }
 
-    /// Cuts a machine's power, so that its disk loses unsynced writes.
+    /// Cuts a host's power, so that its disk loses unsynced writes.
     pub(super) async fn kill(&mut self, id: u64) {
         let node = self.take_node(id).await;
-        self.network.crash_process(&host(id));
-        let machine = self.machine(id);
-        machine.disk = machine.disk.crash(raftstore::random().random());
-        machine.plug.pull();
+        self.network.crash_process(&node::host(id));
+        let host = self.host(id);
+        host.disk = host.disk.crash(raftstore::random().random());
+        host.plug.pull();
         if let Some(node) = node {
             // Its log cannot be closed any more.
             drop(node.shutdown(KILL_TIMEOUT).await);
@@ -195,7 +196,7 @@ impl Machines {
 
     /// The node, if it is ready.
     pub(super) fn ready_node(&self, id: u64) -> Result<&Node, String> {
-        match &self.machines[&id].process {
+        match &self.hosts[&id].process {
             Process::Running(node) => {
                 node.replica_readiness().map(|()| &**node).map_err(|why| format!("n{id} is not ready: {why}"))
             }
@@ -206,7 +207,7 @@ impl Machines {
 
     /// The map of a running node.
     pub(super) fn map(&self, id: u64) -> Option<Arc<ClusterMap>> {
-        let Process::Running(node) = &self.machines[&id].process else { return None };
+        let Process::Running(node) = &self.hosts[&id].process else { return None };
         node.watch().map()
     }
 
@@ -216,7 +217,7 @@ impl Machines {
             self.ready_node(id)?;
             let map = self.map(id).ok_or_else(|| format!("n{id} has no map"))?;
             let live = map.nodes.iter().filter(|view| view.state != NodeState::Dead).count();
-            if live != self.machines.len() || !map.moves.is_empty() {
+            if live != self.hosts.len() || !map.moves.is_empty() {
                 return Err(format!("n{id} knows {live} live nodes and {} moves", map.moves.len()));
             }
             let changing = map.groups.iter().find(|view| {
@@ -231,17 +232,17 @@ impl Machines {
 
     async fn supervise(&mut self, id: u64) {
         let value_memory_bytes = if self.origin.has_cold_values { 0 } else { u64::MAX };
-        let machine = self.machine(id);
-        let reason = match &mut machine.process {
+        let host = self.host(id);
+        let reason = match &mut host.process {
             Process::Exited { restart_at, .. } if *restart_at <= Instant::now() => return self.start(id),
             Process::Running(node) => node.failed().now_or_never(),
             Process::Starting(task) if task.is_finished() => {
                 let started = task.await;
-                machine.process = Process::Stopped;
+                host.process = Process::Stopped;
                 match started {
                     Ok(Ok(node)) => {
                         node.limit_value_memory(value_memory_bytes);
-                        machine.process = Process::Running(Box::new(node));
+                        host.process = Process::Running(Box::new(node));
                         None
                     }
                     Ok(Err(error)) => Some(error.to_string()),
@@ -253,12 +254,12 @@ impl Machines {
         if let Some(reason) = reason {
             self.note(&format!("n{id} exits: {reason}"));
             self.kill(id).await;
-            self.machine(id).process = Process::Exited { restart_at: Instant::now() + RESTART_DELAY, reason };
+            self.host(id).process = Process::Exited { restart_at: Instant::now() + RESTART_DELAY, reason };
         }
     }
 
     async fn take_node(&mut self, id: u64) -> Option<Node> {
-        match std::mem::replace(&mut self.machine(id).process, Process::Stopped) {
+        match std::mem::replace(&mut self.host(id).process, Process::Stopped) {
             Process::Running(node) => Some(*node),
             Process::Starting(task) => {
                 task.abort();
@@ -270,11 +271,11 @@ impl Machines {
 
     /// The settings that `flotilla server` would derive.
     fn config(&self, id: u64) -> NodeConfig {
-        let (machine, origin) = (&self.machines[&id], self.origin);
+        let (host, origin) = (&self.hosts[&id], self.origin);
         let address = |id| RaftMemberAddresses { peer: peer_address(id), http: http_address(id) };
         let seeds = Vec::from_iter(self.ids().into_iter().filter(|other| *other != id).map(peer_address));
         let mut config = node::config(id, origin.founders, origin.groups);
-        (config.members, config.join) = match machine.seeds {
+        (config.members, config.join) = match host.seeds {
             SeedSetting::Members => {
                 ((1..=origin.founders).map(|id| (NodeId(id), address(id))).collect_map(), None)
             }
@@ -282,10 +283,10 @@ impl Machines {
                 (BTreeMap::new(), Some(JoinConfig { seeds, address: address(id) }))
             }
             SeedSetting::Join | SeedSetting::Forgotten => {
-                (BTreeMap::from([(NodeId(machine.node), address(id))]), None)
+                (BTreeMap::from([(NodeId(host.node), address(id))]), None)
             }
         };
-        (config.node, config.shards) = (NodeId(machine.node), SHARDS);
+        (config.node, config.shards) = (NodeId(host.node), SHARDS);
         config.raft.snapshot_log_bytes_min = origin.snapshot_log_bytes;
         config.raft.log_bytes_kept = origin.snapshot_log_bytes / 4;
         config.storage.segment_bytes = 16 << 10;
