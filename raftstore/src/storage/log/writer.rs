@@ -182,7 +182,7 @@ impl LogWriter {
             syncing_mark: BackgroundDiskTask::default(),
         };
         writer.update_gauges();
-        writer.publish_segments();
+        lock_mutex(&writer.shared.segments).clone_from(&writer.log.segments);
         writer
     }
 
@@ -320,8 +320,8 @@ impl LogWriter {
         self.log.sequence = sequence;
         if let Some(segment) = self.log.segments.back_mut() {
             segment.add_record(sequence, bytes);
+            publish_last_segment(&self.shared, *segment);
         }
-        self.publish_segments();
         self.shared.disk.write_mark(sequence)?;
         Ok(())
     }
@@ -468,7 +468,7 @@ impl LogWriter {
         {
             self.shared.bin.schedule_removal(std::iter::once(segment_name(oldest.number)));
             self.log.segments.pop_front();
-            self.publish_segments();
+            lock_mutex(&self.shared.segments).pop_front();
             self.log.ledger.remove_segment(oldest.number);
             increment_by(&self.shared.counters.segments_removed, 1);
         }
@@ -527,10 +527,6 @@ impl LogWriter {
         self.removing.start_disk_task(&self.shared, work);
     }
 
-    fn publish_segments(&self) {
-        lock_mutex(&self.shared.segments).clone_from(&self.log.segments);
-    }
-
     fn update_gauges(&self) {
         let counters = &self.shared.counters;
         let bytes = self.log.segments.iter().map(|segment| segment.bytes).sum();
@@ -538,6 +534,15 @@ impl LogWriter {
         counters.sequence.store(self.log.sequence, Ordering::Relaxed);
         counters.segment_bytes.store(bytes, Ordering::Relaxed);
         counters.live_bytes.store(self.log.ledger.live_bytes(), Ordering::Relaxed);
+    }
+}
+
+/// Shows verifications a record that has become durable, which may be the first of its `segment`.
+fn publish_last_segment(shared: &SharedStorage, segment: SegmentInfo) {
+    let mut published = lock_mutex(&shared.segments);
+    match published.back_mut() {
+        Some(last) if last.number == segment.number => *last = segment,
+        _ => published.push_back(segment),
     }
 }
 
