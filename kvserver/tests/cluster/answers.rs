@@ -1,12 +1,11 @@
 //! Write outcomes are accurate: acknowledged writes persist, `none` never takes effect, and `unknown` may.
 
-use crate::fleet::Fleet;
+use crate::fleet::{Fleet, eventually};
 use crate::http_client::{Answer, NodeHttpClient};
 use crate::settings::{NODES, Settings, others};
 use reqwest::Method;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use test_support::eventually;
 
 /// Puts a fresh key through `door` within `timeout_ms`.
 async fn put(http_client: &NodeHttpClient, key: &str, timeout_ms: u64) -> Answer {
