@@ -11,6 +11,14 @@ use std::path::Path;
 /// How the table of mutations begins, on any page.
 const TABLE_HEAD: &str = "| Mutation | Caught by | Seeds needed | Seed |\n";
 
+/// The mutations that no seed is known to catch, each with the scripted order that does. The test `guarantees_left_out_are_noticed`
+/// checks that the order fails with it.
+pub const CAUGHT_BY_ORDERS: [(Mutation, &str); 3] = [
+    (Mutation::SkipValueFileSync, "value_files::power_loss::power_loss_at_any_step_loses_nothing"),
+    (Mutation::CacheOutdatedValue, "value_files::a_slow_read_is_overtaken_by_a_write"),
+    (Mutation::ReuseOutdatedValue, "value_files::a_follower_reuses_its_files"),
+];
+
 /// Where to look.
 #[derive(Clone, Copy, Debug)]
 pub struct Hunt {
@@ -77,7 +85,10 @@ pub fn table(found: &[Found]) -> String {
     for Found { mutation, caught, seeds } in found {
         let row = match caught {
             Some((check, seed)) => format!("| `{mutation}` | {} | {seeds} | {seed} |", check.name()),
-            None => format!("| `{mutation}` | **not caught** | {seeds} | |"),
+            None => match CAUGHT_BY_ORDERS.iter().find(|(scripted, _)| scripted == mutation) {
+                Some((_, order)) => format!("| `{mutation}` | `orders::{order}` | | |"),
+                None => format!("| `{mutation}` | **not caught** | {seeds} | |"),
+            },
         };
         writeln!(table, "{row}").expect("text can be written to a string");
     }

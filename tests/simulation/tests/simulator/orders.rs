@@ -23,21 +23,20 @@ mod value_files;
 
 use cluster::MUTATION;
 use raftstore::mutation::Mutation;
+use simulation::mutants::CAUGHT_BY_ORDERS;
 use std::process::Command;
 
 /// Each guarantee that these tests are about is missed by one of them where the product lacks it.
 #[test]
 fn guarantees_left_out_are_noticed() {
-    for (mutation, test) in [
+    let also_caught_by_seeds = [
         (Mutation::StarveWriters, "fairness::a_lease_that_is_relied_on_ends"),
         (Mutation::StarveWriters, "fairness::transactions_that_change_a_key_get_their_turn"),
         (Mutation::ReadBesideTransactions, "session::a_client_sees_its_transactions"),
         (Mutation::LoseTimeInRestarts, "time::a_rolling_restart_lends_no_time"),
         (Mutation::CountOnDroppedReplicas, "membership::a_voter_is_there"),
-        (Mutation::SkipValueFileSync, "value_files::power_loss::power_loss_at_any_step_loses_nothing"),
-        (Mutation::CacheOutdatedValue, "value_files::a_slow_read_is_overtaken_by_a_write"),
-        (Mutation::ReuseOutdatedValue, "value_files::a_follower_reuses_its_files"),
-    ] {
+    ];
+    for (mutation, test) in also_caught_by_seeds.into_iter().chain(CAUGHT_BY_ORDERS) {
         let mut program = Command::new(std::env::current_exe().unwrap());
         let ended = program
             .args(["--exact", &format!("orders::{test}")])
