@@ -168,8 +168,12 @@ async fn idempotency_key_reuse_is_rejected() {
     }
     // A transaction's reply is kept in a receipt, whose size is a metric.
     let transaction = r#"{"then":[{"op":"put","key":"d","value":"x"}]}"#.to_owned();
-    assert_eq!(fleet.http_client(1).ask(Method::POST, "/v1/txn", &headers, transaction).await.status, 200);
     eventually("the receipt is counted", async || {
+        // A node ignores the header until it knows the format level.
+        assert_eq!(
+            fleet.http_client(1).ask(Method::POST, "/v1/txn", &headers, transaction.clone()).await.status,
+            200
+        );
         let page = fleet.http_client(1).get("/metrics").await;
         let is_used = |line: &str| line.starts_with("flotilla_group_receipt_bytes{") && !line.ends_with(" 0");
         page.text().lines().any(is_used).then_some(())
