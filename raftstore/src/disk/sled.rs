@@ -73,6 +73,9 @@ use value_files::RealValueFolder;
 
 const REMOVED: &str = "removed.";
 
+/// The prefix of an open table's copy. It begins with [`REMOVED`], so that a start removes what a crash leaves.
+const COPY_PREFIX: &str = "removed.copy.";
+
 /// The file that marks a table's creation as complete.
 const CREATED_MARKER: &str = "made";
 
@@ -319,7 +322,7 @@ impl Disk for SledDisk {
         // Ends the claim of a closed table, which opening takes again.
         let open = self.registry.find_or_claim(table).ok();
         let Some(open) = open else { return Disk::open(self, table) };
-        let copy = self.copy_open_table(table, open)?;
+        let copy = self.copy_open_table(table, &open, self.space()?)?;
         Ok(copy)
     }
 

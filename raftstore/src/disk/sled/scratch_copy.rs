@@ -2,11 +2,12 @@
 //!
 //! Must never open a file of the original for writing: it may be the last copy, on a read-only mount or a failing disk.
 
-use super::{io_error_for, open_file};
+use super::{COPY_PREFIX, io_error_for, open_file};
 use crate::disk::DiskError;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
 const BUFFER_BYTES: usize = 128 << 10;
@@ -31,6 +32,10 @@ pub(crate) async fn copy_to_scratch(directory: &Path, scratch: &Path) -> Result<
     create_folder(scratch)?;
     let (mut pending, mut unreadable) = (["cells", "mark", "tables"].map(PathBuf::from).to_vec(), Vec::new());
     while let Some(name) = pending.pop() {
+        // Its links would name descriptors of this process.
+        if name.file_name().is_some_and(|name| name.to_string_lossy().starts_with(COPY_PREFIX)) {
+            continue;
+        }
         let (from, to) = (directory.join(&name), scratch.join(&name));
         let read = if from.is_dir() {
             create_folder(&to)?;
@@ -54,6 +59,17 @@ pub(crate) async fn copy_to_scratch(directory: &Path, scratch: &Path) -> Result<
 
 pub(super) fn create_folder(path: &Path) -> Result<(), DiskError> {
     DirBuilder::new().mode(0o700).create(path).map_err(io_error_for("create", path))
+}
+
+/// Makes `path` a link to a new file in memory. The link must not be followed once the descriptor is closed.
+pub(super) fn link_to_memory(path: &Path) -> io::Result<OwnedFd> {
+    #[cfg(target_os = "linux")]
+    let file = rustix::fs::memfd_create(c"table-copy", rustix::fs::MemfdFlags::CLOEXEC);
+    #[cfg(not(target_os = "linux"))]
+    let file = Err::<OwnedFd, _>(rustix::io::Errno::NOSYS);
+    let file = file?;
+    symlink(format!("/proc/self/fd/{}", file.as_raw_fd()), path)?;
+    Ok(file)
 }
 
 /// The outer error concerns the copy, and the inner one the original.

@@ -4,7 +4,7 @@ use super::super::{DiskError, ExpectedSyncFrequency, NumberKeyedTable, VALUE_BYT
 use super::data_dir::restrict_path;
 use super::journal_pair::{JOURNAL_FILE_NAMES, JournalPair};
 use super::registry::TableRegistry;
-use super::scratch_copy::{copy_file, create_folder};
+use super::scratch_copy::{copy_file, create_folder, link_to_memory};
 use super::{CREATED_MARKER, LockedDataDir, SledDisk, io_error_for, open_file};
 use crate::locks::lock_mutex;
 use bytes::Bytes;
@@ -92,7 +92,8 @@ impl SledTable {
     }
 
     /// Copies the files to the new folder `scratch`, and opens them there. Puts go on meanwhile, until both journals are full.
-    pub(super) fn open_copy(&self, scratch: &Path) -> Result<Arc<Self>, DiskError> {
+    /// For a copy `in_memory`, the folder holds only links and the metadata that sled writes at every opening.
+    pub(super) fn open_copy(&self, scratch: &Path, in_memory: bool) -> Result<Arc<Self>, DiskError> {
         create_folder(scratch)?;
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.folder).map_err(io_error_for("list", &self.folder))? {
@@ -103,10 +104,15 @@ impl SledTable {
         }
         // Last: a value leaves its journal only once it is in this file.
         names.push("db".into());
+        // Open until sled has its own descriptor.
+        let mut memory_files = Vec::new();
         let alone = lock_mutex(&self.sled_write_lock);
         for name in &names {
-            let from = self.folder.join(name);
-            copy_file(&from, &scratch.join(name))?.map_err(io_error_for("read", &from))?;
+            let (from, to) = (self.folder.join(name), scratch.join(name));
+            if in_memory {
+                memory_files.push(link_to_memory(&to).map_err(io_error_for("create", &to))?);
+            }
+            copy_file(&from, &to)?.map_err(io_error_for("read", &from))?;
         }
         drop(alone);
         Self::open_folder(&self.root, None, &self.name, scratch.to_path_buf(), None)
