@@ -565,6 +565,11 @@ impl Machine for KvMachine {
         chunk::decode_records(piece).and_then(|records| self.load_records(records)).map_err(LoadError)
     }
 
+    fn is_unknown_format(&self, piece: &[u8]) -> bool {
+        // Reads only the version: the records are decoded on demand.
+        chunk::decode_stored_records(piece).is_err()
+    }
+
     fn hash_begin(&mut self, part: Option<u32>) -> HashStep {
         self.begin_hash(part.map(ShardId));
         self.continue_hash(0)

@@ -53,17 +53,10 @@ pub fn panic_unreadable_command(at: ApplyContext, why: &dyn fmt::Display) -> ! {
     )
 }
 
-/// Why a copy cannot be loaded. A snapshot then counts as damaged, unless the text says that it "has format version" such and such.
+/// Why a copy cannot be loaded. A snapshot then counts as damaged, unless its [format is unknown](Machine::is_unknown_format).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("copied state is malformed: {0}")]
 pub struct LoadError(pub String);
-
-impl LoadError {
-    /// Whether another build can load the copy, which must therefore stay.
-    pub(crate) fn is_unknown_format(&self) -> bool {
-        self.0.contains("has format version")
-    }
-}
 
 /// A replicated state machine that lives in memory, except for the values that a [tiered](Self::tiered) one has in files.
 ///
@@ -123,6 +116,12 @@ pub trait Machine: Any + Send + Sync {
     /// # Errors
     /// [`LoadError`] if the bytes are not a valid chunk; the machine is then unusable.
     fn load(&mut self, piece: &[u8]) -> Result<(), LoadError>;
+
+    /// Whether the chunk that this machine has just refused is in a format of another build. Its snapshot then stays for that
+    /// build, and does not count as damaged.
+    fn is_unknown_format(&self, _chunk: &[u8]) -> bool {
+        false
+    }
 
     /// Begins a hash of the present state, or of one `part` of it, such as a shard. Commands are applied between the steps, and the
     /// terms of all steps add up to the hash of the state at this call.

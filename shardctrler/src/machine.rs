@@ -95,4 +95,8 @@ impl Machine for ControllerMachine {
         }
         Ok(())
     }
+
+    fn is_unknown_format(&self, piece: &[u8]) -> bool {
+        self.loading.is_unknown_format(piece)
+    }
 }

@@ -356,10 +356,13 @@ impl SharedStateMachine {
         while !chunks.is_empty() {
             // The read is polled first, so the disk's thread works while this one loads.
             let load = async {
-                chunks.iter().try_for_each(|chunk| load_chunk(&mut *machine, snapshot.manifest(), chunk))
+                chunks.iter().try_for_each(|chunk| {
+                    load_chunk(&mut *machine, snapshot.manifest(), chunk)
+                        .map_err(|error| (error, machine.is_unknown_format(chunk)))
+                })
             };
             let (next, loaded) = join(reader.next_batch(), load).await;
-            loaded.map_err(|error| match error.is_unknown_format() {
+            loaded.map_err(|(error, is_unknown_format)| match is_unknown_format {
                 true => io::Error::other(error),
                 false => snapshot.report_damage(error.to_string()).into(),
             })?;

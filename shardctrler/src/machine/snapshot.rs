@@ -91,9 +91,17 @@ impl OutgoingControllerSnapshot {
 pub(super) struct ControllerSnapshotAssembler {
     gathered: Vec<u8>,
     whole: usize,
+    /// The first byte of the encoded state.
+    state_version: Option<u8>,
 }
 
 impl ControllerSnapshotAssembler {
+    /// Whether `piece`, or the state that it belongs to, has a version that this build does not read.
+    pub(super) fn is_unknown_format(&self, piece: &[u8]) -> bool {
+        piece.first_chunk::<HEAD_BYTES>().is_some_and(|head| head[0] != VERSION)
+            || self.state_version.is_some_and(|version| version != proto::VERSION)
+    }
+
     /// Adds a chunk; returns the snapshot once it is complete.
     pub(super) fn add_chunk(&mut self, piece: &[u8]) -> Result<Option<Vec<u8>>, String> {
         let Some((&[version, ref head @ ..], bytes)) = piece.split_first_chunk::<HEAD_BYTES>() else {
@@ -121,6 +129,7 @@ impl ControllerSnapshotAssembler {
             return Err(format!("piece with {} bytes at {offset} of {whole}", bytes.len()));
         }
         self.gathered.extend_from_slice(bytes);
+        self.state_version = self.gathered.first().copied();
         Ok((end == whole).then(|| std::mem::take(&mut self.gathered)))
     }
 }

@@ -187,6 +187,17 @@ fn a_usual_state_is_small() {
     assert!(bytes < 8 << 10, "{bytes}");
 }
 
+/// A refused chunk belongs to another build only if it, or the state in it, has another version.
+#[test]
+fn the_versions_tell_an_unknown_format_from_damage() {
+    for (chunk_version, state_version, expected) in [(1, 1, false), (2, 1, true), (1, 2, true)] {
+        let piece = [chunk_version, 0, 0, 0, 0, 1, 0, 0, 0, state_version];
+        let mut machine = ControllerMachine::new();
+        machine.load(&piece).unwrap_err();
+        assert_eq!(machine.is_unknown_format(&piece), expected);
+    }
+}
+
 /// The layout of a copy, byte for byte: these bytes are on disks.
 #[test]
 fn golden_copy() {

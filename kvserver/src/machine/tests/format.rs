@@ -215,6 +215,16 @@ fn load(records: &[MachineStateRecord<'_>]) -> Result<(), LoadError> {
     KvMachine::new().load(&piece)
 }
 
+/// Of the chunks that are refused, only one with another version belongs to another build.
+#[test]
+fn the_version_tells_an_unknown_format_from_damage() {
+    for (piece, expected) in [([VERSION, 0xFF], false), ([99, 0xFF], true)] {
+        let mut machine = KvMachine::new();
+        machine.load(&piece).unwrap_err();
+        assert_eq!(machine.is_unknown_format(&piece), expected);
+    }
+}
+
 /// Records that cannot come next in any copy are rejected, each with its reason.
 #[test]
 fn impossible_records_are_refused() {

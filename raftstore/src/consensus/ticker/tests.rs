@@ -49,12 +49,16 @@ impl Machine for StubMachine {
 
     fn copy_end(&mut self, _copy: MachineCopyId) {}
 
-    /// Refuses a piece that begins with `!`, and gives the rest as the reason.
+    /// Refuses a piece that begins with `!` or `?`, and gives the rest as the reason.
     fn load(&mut self, piece: &[u8]) -> Result<(), LoadError> {
         match piece {
-            [b'!', why @ ..] => Err(LoadError(String::from_utf8_lossy(why).into_owned())),
+            [b'!' | b'?', why @ ..] => Err(LoadError(String::from_utf8_lossy(why).into_owned())),
             _ => Ok(()),
         }
+    }
+
+    fn is_unknown_format(&self, chunk: &[u8]) -> bool {
+        chunk.starts_with(b"?")
     }
 }
 

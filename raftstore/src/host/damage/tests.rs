@@ -230,7 +230,8 @@ async fn intact_checksums_hide_no_damage() {
     for (state, term, cause, is_damage) in [
         ("!nonsense", 1, "nonsense", true),
         ("state", 0, "its log is corrupt", true),
-        ("!piece has format version 9", 1, "version 9", false),
+        ("?it is of version 9", 1, "version 9", false),
+        ("!a key named has format version", 1, "a key named", true),
     ] {
         let host = start(SimulatedDisk::new()).await;
         fill(&host, state).await;
