@@ -87,6 +87,7 @@ impl VerificationTask {
     }
 
     async fn verify(&self, begun: &VerificationReport) -> Result<(), VerificationFailure> {
+        let asked = Instant::now();
         let (shared, is_whole) = (&self.reader.shared, begun.request.part.is_none());
         let total_bytes = shared.size().disk_bytes;
         self.update_report(|report| report.total_bytes = total_bytes);
@@ -111,7 +112,7 @@ impl VerificationTask {
             damaged_files.extend(shared.values.lock_files().damaged_files());
         }
         match (self.wait_for_value_repair(&damaged_files).await, error) {
-            (0, None) if is_whole => self.verify_tables().await,
+            (0, None) if is_whole => self.verify_tables(asked).await,
             (0, None) => Ok(()),
             (0, Some(error)) => Err(VerificationFailure::Interruption(error.to_string())),
             (_, Some(error)) => Err(VerificationFailure::Damage(error.to_string())),
@@ -165,12 +166,11 @@ impl VerificationTask {
     }
 
     /// Reads what a restart would: the snapshot, and the node's log, cells and mark.
-    async fn verify_tables(&self) -> Result<(), VerificationFailure> {
-        let asked = Instant::now();
+    async fn verify_tables(&self, asked: Instant) -> Result<(), VerificationFailure> {
         let mut turn = self.reader.shared.values.store.verifying_tables.lock().await;
         let snapshot_damage = self.read_snapshot().await?;
         let mut log_damage = self.log.damage();
-        // The groups that have waited together share one read.
+        // A complete read that began after this verification counts for it too, whichever group made it.
         if turn.is_none_or(|began| began <= asked) {
             let began = Instant::now();
             for segment in self.log.segments_to_verify() {
