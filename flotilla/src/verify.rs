@@ -5,7 +5,7 @@ mod groups;
 
 use crate::admin::{self, AdminConnectionArgs};
 use futures_util::{StreamExt, stream};
-use groups::GroupOutcome;
+use groups::GroupVerificationOutcome;
 use serde::Serialize;
 use serde_json::json;
 use service_cli::Failure;
@@ -50,7 +50,7 @@ pub(crate) struct VerifyArgs {
 
 #[derive(Serialize)]
 struct VerifyReport {
-    groups: Vec<GroupOutcome>,
+    groups: Vec<GroupVerificationOutcome>,
     chunks: Vec<NodeChunkVerification>,
     /// What is still damaged, or was not verified.
     problems: Vec<String>,
@@ -81,7 +81,7 @@ pub(crate) async fn run(
     }
     // After the groups, which hold the chunks' records.
     if is_whole {
-        let can_count = report.groups.iter().all(GroupOutcome::is_readable);
+        let can_count = report.groups.iter().all(GroupVerificationOutcome::is_readable);
         match chunks::verify_chunks(&admin, can_count).await {
             Ok(nodes) => report.chunks = nodes,
             Err(failure) => report.problems.push(format!("chunks: {failure}")),
@@ -94,10 +94,14 @@ pub(crate) async fn run(
 
 impl VerifyReport {
     fn format(&self) -> String {
-        let rows = self.groups.iter().flat_map(GroupOutcome::rows).chain(self.chunks.iter().map(chunks::row));
+        let rows = self
+            .groups
+            .iter()
+            .flat_map(GroupVerificationOutcome::rows)
+            .chain(self.chunks.iter().map(chunks::row));
         let table = format_table(&["DATA", "NODE", "READ", "INDEX", "HASH", "REPAIRED", "RESULT"], rows);
-        let has_repairs =
-            self.groups.iter().any(GroupOutcome::has_repairs) || self.chunks.iter().any(chunks::has_repairs);
+        let has_repairs = self.groups.iter().any(GroupVerificationOutcome::has_repairs)
+            || self.chunks.iter().any(chunks::has_repairs);
         let summary = match (self.problems.is_empty(), has_repairs) {
             (true, false) => "everything is intact".to_owned(),
             (true, true) => "all damaged or missing copies were repaired".to_owned(),

@@ -550,6 +550,7 @@ impl Node {
             ));
         }
         let (host, controller) = (host.clone(), controller.clone());
+        tasks.spawn_boxed(GroupVerifier::new(&host, &controller, &replicas).confirm_copies());
         let discards = Arc::new(DiscardGuard::new(GroupVerifier::new(&host, &controller, &replicas)));
         let moves = ShardMoveSupervisor {
             discards: discards.clone(),

@@ -4,9 +4,10 @@
 //!  the entry is applied ─▶ hash, and read the values ─▶ damaged files are replaced ─▶ read snapshot and log ─▶ report
 //! ```
 //!
-//! A replica runs one verification at a time, and ignores the entries of others meanwhile. Nothing here is durable: whoever finds no
+//! A replica runs one verification at a time, and ignores the entries of others meanwhile. Reports are not durable: whoever finds no
 //! report begins another verification. Comparing the reports is left to the caller.
 
+pub(crate) mod provenance;
 pub(crate) mod report;
 pub(crate) mod state;
 pub(crate) mod task;

@@ -18,7 +18,7 @@ const HASH_DIGITS: usize = 12;
 
 /// How a group's verification has ended.
 #[derive(Default, Serialize)]
-pub(super) struct GroupOutcome {
+pub(super) struct GroupVerificationOutcome {
     group: u64,
     /// By the last run, with the repairs of all.
     replicas: Vec<ReplicaVerificationJson>,
@@ -38,9 +38,11 @@ pub(super) async fn verify_group(
     admin: &AdminConnectionArgs,
     group: u64,
     rebuild_time_max: Duration,
-) -> GroupOutcome {
-    let (requests, mut outcome) =
-        (GroupRequests { admin, group }, GroupOutcome { group, ..GroupOutcome::default() });
+) -> GroupVerificationOutcome {
+    let (requests, mut outcome) = (
+        GroupRequests { admin, group },
+        GroupVerificationOutcome { group, ..GroupVerificationOutcome::default() },
+    );
     for _ in 0..RUNS_MAX {
         match requests.run_once(&mut outcome, rebuild_time_max).await {
             Ok(true) => continue,
@@ -52,7 +54,7 @@ pub(super) async fn verify_group(
     outcome
 }
 
-impl GroupOutcome {
+impl GroupVerificationOutcome {
     pub(super) fn problems(&self) -> Vec<String> {
         let group = self.group;
         let unwell = self.replicas.iter().filter(|replica| replica.verdict != ReplicaVerdict::Intact);
@@ -101,7 +103,7 @@ impl GroupRequests<'_> {
     /// Returns whether another run may find more intact replicas.
     async fn run_once(
         &self,
-        outcome: &mut GroupOutcome,
+        outcome: &mut GroupVerificationOutcome,
         rebuild_time_max: Duration,
     ) -> Result<bool, Failure> {
         let report = self.wait_for_verdicts(self.begin().await?).await?;

@@ -10,7 +10,7 @@ use super::source::{MoveSourceServer, end_stale_exports, resolve_frozen_shards};
 use super::source_client::{MoveSourceClient, REQUEST_TIMEOUT};
 use super::{propose_step, propose_steps};
 use crate::replica::{LocalReplicas, Replica};
-use crate::verification::{Discard, DiscardGuard, DiscardRefusal, Survivors};
+use crate::verification::{DiscardGuard, DiscardPrecondition, DiscardRefusal, Survivors};
 use common::backoff::Backoff;
 use common::task::SpawnBoxed;
 use proto::{
@@ -255,7 +255,11 @@ impl IncomingMoveDriver {
             if self.verified_source == Some(leader) {
                 return Ok(leader);
             }
-            let discard = Discard { group: from, shard: Some(shard), survivors: Survivors::StateOf(leader) };
+            let discard = DiscardPrecondition {
+                group: from,
+                shard: Some(shard),
+                survivors: Survivors::StateOf(leader),
+            };
             let is_frozen =
                 matches!(state, MoveSourceReply::State { frozen: Some(epoch) } if epoch == self.moving.id);
             let checked = if is_frozen {
@@ -283,7 +287,7 @@ impl IncomingMoveDriver {
     /// Waits until this group's replicas have read the shard back; false if the move is left to another leader.
     async fn verify_destination(&self) -> bool {
         let MoveView { shard, to, .. } = self.moving;
-        let discard = Discard { group: to, shard: Some(shard), survivors: Survivors::Voters };
+        let discard = DiscardPrecondition { group: to, shard: Some(shard), survivors: Survivors::Voters };
         while self.is_on_map() && self.is_leader() {
             if self.discards.check(discard.clone(), VERIFICATION_START_TIMEOUT).await.is_ok() {
                 return true;

@@ -7,7 +7,7 @@
 
 use crate::leadership::transfer::LeaderTransferHandler;
 use crate::replica::{LocalReplicas, Replica};
-use crate::verification::{Discard, DiscardGuard, Survivors};
+use crate::verification::{DiscardGuard, DiscardPrecondition, Survivors};
 use common::btree::CollectBTree;
 use common::task::SpawnBoxed;
 use proto::{
@@ -79,8 +79,11 @@ impl MembershipDriver {
         let (controller, discards) = (self.controller.clone(), self.discards.clone());
         async move {
             if !survivors.is_empty() {
-                let discard =
-                    Discard { group: held.group_id(), shard: None, survivors: Survivors::Nodes(survivors) };
+                let discard = DiscardPrecondition {
+                    group: held.group_id(),
+                    shard: None,
+                    survivors: Survivors::Nodes(survivors),
+                };
                 if let Err(refusal) = discards.check(discard, STEP_TIMEOUT).await {
                     return MembershipActionResult::Refused(format!(
                         "members do not change yet ({action}): {refusal}"

@@ -12,7 +12,7 @@ use crate::replica::{LocalReplicas, Replica, ReplicaSizeLimits};
 use crate::startup::cluster_shape::BootstrapClusterShape;
 use crate::startup::known_peers::PersistedPeerList;
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
-use crate::verification::{Discard, DiscardGuard, Survivors};
+use crate::verification::{DiscardGuard, DiscardPrecondition, Survivors};
 use common::btree::CollectBTree;
 use common::task::{SpawnBoxed, join_all};
 use proto::{ClusterMap, Epoch, GroupId, GroupView, Incarnation, NodeId, ShardId, ShardSet};
@@ -224,7 +224,8 @@ impl ReplicaReconciler {
 
     /// Asks the group to replace a damaged replica; returns whether that may be dropped.
     async fn is_replaced(&self, group: GroupId) -> bool {
-        let discard = Discard { group, shard: None, survivors: Survivors::VotersWithout(self.host.node()) };
+        let discard =
+            DiscardPrecondition { group, shard: None, survivors: Survivors::VotersWithout(self.host.node()) };
         self.host.request_replacement(group).await
             && self.discards.check(discard, REQUEST_TIMEOUT).await.is_ok()
     }

@@ -16,7 +16,7 @@
 use super::disk_cell::{DurableFlag, decode_checksummed, encode_checksummed, run_disk_task};
 use super::known_peers::PersistedPeerList;
 use crate::replica::LocalReplicas;
-use crate::verification::{Discard, DiscardGuard, Survivors};
+use crate::verification::{DiscardGuard, DiscardPrecondition, Survivors};
 use proto::{ClusterId, Epoch, GroupId, NodeId};
 use raftstore::{Disk, FatalNodeError, Host, HostConfig, Network, SimulatedDisk, WallClockSource};
 use shardctrler::{ControllerHandle, fetch_extended_map, groups_without_other_leader};
@@ -151,7 +151,8 @@ impl StaleDiskWipeScheduler {
             sleep(POLL_INTERVAL).await;
         }
         for group in self.host.stored_groups() {
-            let discard = Discard { group, shard: None, survivors: Survivors::VotersWithout(node) };
+            let discard =
+                DiscardPrecondition { group, shard: None, survivors: Survivors::VotersWithout(node) };
             while self.discards.check(discard.clone(), CONFIRM_TIMEOUT).await.is_err()
                 && self.host.stored_groups().contains(&group)
             {

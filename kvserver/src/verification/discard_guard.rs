@@ -2,7 +2,7 @@
 //!
 //! A majority of the survivors must have read everything from their own disks, and have the hash of a majority of the voters. A procedure
 //! thus needs no more nodes than Raft does. The copy that goes is still a member meanwhile, so the others repair from it.
-//! Where writes make a comparison impossible, the reads alone suffice.
+//! Below level 5, where writes make a comparison impossible, the reads alone suffice.
 //!
 //! The guard runs no task: the caller asks again until it may go on. It never rebuilds a replica.
 
@@ -31,7 +31,7 @@ const REST_MIN: Duration = Duration::from_secs(5);
 
 /// What must be intact before a copy is discarded.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Discard {
+pub(crate) struct DiscardPrecondition {
     /// The group of the copies that stay.
     pub(crate) group: GroupId,
     /// `None` for all of it.
@@ -65,7 +65,7 @@ pub(crate) enum DiscardRefusal {
 pub(crate) struct DiscardGuard {
     verifier: GroupVerifier,
     /// Each with the time at which it is forgotten.
-    checks: Mutex<BTreeMap<Discard, (DiscardCheck, Instant)>>,
+    checks: Mutex<BTreeMap<DiscardPrecondition, (DiscardCheck, Instant)>>,
 }
 
 enum DiscardCheck {
@@ -90,7 +90,7 @@ impl DiscardGuard {
     /// A drain must work during an upgrade, so a replica of an earlier build passes unread. Its whole group may, unless this node leads.
     pub(crate) fn check(
         &self,
-        discard: Discard,
+        discard: DiscardPrecondition,
         leader_timeout: Duration,
     ) -> BoxFuture<'_, Result<(), DiscardRefusal>> {
         Box::pin(async move {
@@ -117,11 +117,11 @@ impl DiscardGuard {
         })
     }
 
-    fn lock_checks(&self) -> MutexGuard<'_, BTreeMap<Discard, (DiscardCheck, Instant)>> {
+    fn lock_checks(&self) -> MutexGuard<'_, BTreeMap<DiscardPrecondition, (DiscardCheck, Instant)>> {
         self.checks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take_running(&self, discard: &Discard) -> Result<Option<Box<DiscardRun>>, DiscardRefusal> {
+    fn take_running(&self, discard: &DiscardPrecondition) -> Result<Option<Box<DiscardRun>>, DiscardRefusal> {
         let mut checks = self.lock_checks();
         checks.retain(|_, (_, until)| Instant::now() < *until);
         if let Some((DiscardCheck::Refused(why), _)) = checks.get(discard) {
@@ -184,18 +184,9 @@ impl Survivors {
     fn are_verified(&self, survey: &GroupSurvey) -> bool {
         let is_earlier_build =
             |node: NodeId| matches!(survey.reports.get(&node), Some(Err(VerificationError::EarlierBuild(_))));
-        // Another run would be outpaced too. The hashes that there are must still agree.
-        let is_outpaced = survey.reports.keys().any(|node| survey.is_outpaced(*node))
-            && find_verdict(
-                survey,
-                &survey.members.voters,
-                &[ReplicaVerdict::Running, ReplicaVerdict::Disputed],
-            )
-            .is_none();
-        let has_read = |node: NodeId| survey.hash_of(node).is_some() || survey.is_outpaced(node);
         // Below level 5, replicas under writes hash at different indexes.
-        let cannot_compare = (is_outpaced || !survey.members.is_logged)
-            && survey.is_majority(|voter| has_read(voter) || is_earlier_build(voter));
+        let cannot_compare = !survey.members.is_logged
+            && survey.is_majority(|voter| survey.hash_of(voter).is_some() || is_earlier_build(voter));
         let is_verified = |node: &&NodeId| {
             let verdict = match (self, survey.compare(**node)) {
                 (Self::StateOf(_), Some(verdict)) => verdict,
@@ -253,20 +244,13 @@ mod tests {
         }
     }
 
-    /// Writes that outpace a hash hold nothing up, and excuse neither damage nor a dispute.
+    /// Checksums alone let no survivor pass.
     #[test]
-    fn an_outpaced_replica_passes_by_its_reads() {
-        for (outpaced, damage, expected) in
-            [(3, None, true), (2, None, true), (1, None, false), (3, Some("a bad sector"), false)]
-        {
-            let mut survey = survey(3, &[(7, 1), (7, 1), (7, 9)]);
-            for report in survey.reports.values_mut().flatten().take(outpaced) {
-                report.hash = None;
-            }
-            survey.reports.get_mut(&NodeId(1)).unwrap().as_mut().unwrap().damage = damage.map(String::from);
-            for survivors in [Survivors::VotersWithout(NodeId(3)), Survivors::StateOf(NodeId(1))] {
-                assert_eq!(survivors.are_verified(&survey), expected, "{outpaced} {survivors:?}");
-            }
+    fn a_survivor_needs_a_hash() {
+        let mut survey = survey(3, &[(7, 1); 3]);
+        survey.reports.get_mut(&NodeId(1)).unwrap().as_mut().unwrap().hash = None;
+        for survivors in [Survivors::VotersWithout(NodeId(3)), Survivors::StateOf(NodeId(1))] {
+            assert!(!survivors.are_verified(&survey), "{survivors:?}");
         }
     }
 

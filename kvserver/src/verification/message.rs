@@ -23,6 +23,8 @@ pub(super) enum VerificationCall {
     Report { run: VerificationRun, may_begin: bool },
     /// Has the replica that took part in the run rebuilt. The reply is empty.
     Rebuild(VerificationRun),
+    /// See [`raftstore::ReplicaVerifier::confirm`]. The reply is empty.
+    Confirm(VerificationRun),
 }
 
 /// A group as its confirmed leader sees it.
@@ -39,7 +41,7 @@ pub(super) struct GroupMembers {
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub(super) struct ReplicaReport {
     pub(super) hash: Option<IndexedHash>,
-    pub(super) has_unconfirmed_values: bool,
+    pub(super) is_unconfirmed_copy: bool,
     pub(super) passed_bytes: u64,
     pub(super) total_bytes: u64,
     pub(super) repaired_files: u64,
@@ -71,19 +73,12 @@ impl VerificationRun {
     }
 }
 
-impl ReplicaReport {
-    /// Whether the replica has read everything, but writes have outpaced its hash.
-    pub(super) fn is_outpaced(&self) -> bool {
-        self.is_done && self.hash.is_none() && self.damage.is_none() && self.interruption.is_none()
-    }
-}
-
 impl From<VerificationReport> for ReplicaReport {
     fn from(report: VerificationReport) -> Self {
         let VerificationReport {
             index,
             hash,
-            has_unconfirmed_values,
+            is_unconfirmed_copy,
             passed_bytes,
             total_bytes,
             repaired_files,
@@ -95,7 +90,7 @@ impl From<VerificationReport> for ReplicaReport {
         let hash = hash.map(|hash| IndexedHash { index, hash });
         Self {
             hash,
-            has_unconfirmed_values,
+            is_unconfirmed_copy,
             passed_bytes,
             total_bytes,
             repaired_files,
@@ -117,12 +112,13 @@ mod tests {
         assert_eq!(proto::encode(&VerificationCall::Begin(Some(run))), [1, 0, 1, 9, 1, 3]);
         assert_eq!(proto::encode(&VerificationCall::Report { run, may_begin: true }), [1, 1, 9, 1, 3, 1]);
         assert_eq!(proto::encode(&VerificationCall::Rebuild(run)), [1, 2, 9, 1, 3]);
+        assert_eq!(proto::encode(&VerificationCall::Confirm(run)), [1, 3, 9, 1, 3]);
         let (voters, addresses) = (vec![NodeId(2)], [(NodeId(2), "a".to_owned())].into());
         let members = GroupMembers { voters, addresses, is_logged: true };
         assert_eq!(proto::encode(&members), [1, 1, 2, 1, 2, 1, b'a', 1]);
         let report = ReplicaReport {
             hash: Some(IndexedHash { index: 4, hash: 5 }),
-            has_unconfirmed_values: false,
+            is_unconfirmed_copy: false,
             passed_bytes: 6,
             total_bytes: 7,
             repaired_files: 8,

@@ -31,23 +31,35 @@ impl GroupSurvey {
         self.report_of(node)?.hash
     }
 
-    /// Whether a majority has `hash`. A voter with unconfirmed values counts only if no other differs, or still may.
+    /// Whether `hash` outvotes the voters that differ, or may yet do so in this run or the next.
     fn is_right(&self, hash: IndexedHash) -> bool {
-        let is_contested = self.members.voters.iter().any(|voter| match self.reports.get(voter) {
-            Some(Ok(report)) => {
-                report.hash.map_or(!report.is_done, |other| other.index == hash.index && other != hash)
-            }
+        self.outvotes(hash, &|voter| match self.reports.get(&voter) {
+            Some(Ok(ReplicaReport { hash: Some(other), .. })) => other.index == hash.index && *other != hash,
+            Some(Ok(report)) => !report.is_done || report.interruption.is_some(),
             Some(Err(_)) => false,
             None => true,
-        });
-        let counts = |report: &ReplicaReport| {
-            report.hash == Some(hash) && !(is_contested && report.has_unconfirmed_values)
-        };
-        self.is_majority(|voter| self.report_of(voter).is_some_and(counts))
+        })
     }
 
-    pub(super) fn is_outpaced(&self, node: NodeId) -> bool {
-        self.report_of(node).is_some_and(ReplicaReport::is_outpaced)
+    /// Whether a majority has `hash`, and outnumbers the opponents without its unconfirmed copies, which may all repeat one replica.
+    fn outvotes(&self, hash: IndexedHash, is_opponent: &dyn Fn(NodeId) -> bool) -> bool {
+        let voters = || self.members.voters.iter().copied();
+        let agrees = |voter: NodeId| self.hash_of(voter) == Some(hash);
+        let votes = voters().filter(|voter| agrees(*voter) && !self.is_unconfirmed_copy(*voter)).count();
+        self.is_majority(agrees) && votes.max(1) > voters().filter(|voter| is_opponent(*voter)).count()
+    }
+
+    fn is_unconfirmed_copy(&self, node: NodeId) -> bool {
+        self.report_of(node).is_some_and(|report| report.is_unconfirmed_copy)
+    }
+
+    /// Whether the replica is an unconfirmed copy whose whole state is right, whatever the voters without a hash may hold.
+    pub(super) fn is_confirmable(&self, node: NodeId) -> bool {
+        let is_certain = |hash: IndexedHash| self.outvotes(hash, &|voter| self.hash_of(voter) != Some(hash));
+        self.run.shard.is_none()
+            && self.report_of(node).is_some_and(|report| {
+                report.is_done && report.is_unconfirmed_copy && report.hash.is_some_and(is_certain)
+            })
     }
 
     /// The verdict by the hashes alone; `None` if the replica has none.
@@ -81,12 +93,9 @@ impl GroupSurvey {
             match (self.compare(node), report.damage.as_deref(), report.interruption.as_deref()) {
                 (Some(Diverged), ..) => (Diverged, "its state differs from that of a majority"),
                 (_, Some(damage), _) => (Damaged, damage),
-                (Some(Disputed), ..) => (Disputed, "the replicas differ, and no majority agrees"),
+                (Some(Disputed), ..) => (Disputed, "the replicas differ, and no independent majority agrees"),
                 (.., Some(why)) => (Interrupted, why),
                 (Some(Intact), ..) => return (Intact, None),
-                _ if report.is_outpaced() => {
-                    (Uncompared, "writes replace its values faster than its disk reads them")
-                }
                 _ if self.members.is_logged => (Uncompared, "no majority has a hash at its index"),
                 _ => (Uncompared, "below format level 5, only a group without writes can be compared"),
             };
@@ -162,18 +171,29 @@ pub(super) mod tests {
         assert_eq!(verdicts(survey(3, &[(8, 9), (7, 1), (7, 1)])), [Uncompared, Intact, Intact]);
     }
 
-    /// A replica with unconfirmed values outvotes no other, even one that has yet to report.
+    /// An unconfirmed copy outvotes no replica, even one that has yet to report, and silence does not confirm it.
     #[test]
-    fn unconfirmed_values_outvote_nobody() {
+    fn an_unconfirmed_copy_outvotes_nobody() {
         for (third, expected) in [(9, Intact), (1, Disputed)] {
             let mut survey = survey(3, &[(7, 9), (7, 9), (7, third)]);
-            survey.reports.get_mut(&NodeId(2)).unwrap().as_mut().unwrap().has_unconfirmed_values = true;
+            survey.reports.get_mut(&NodeId(2)).unwrap().as_mut().unwrap().is_unconfirmed_copy = true;
             assert_eq!(survey.judge(NodeId(3)).0, expected);
+            assert_eq!(survey.is_confirmable(NodeId(2)), expected == Intact);
             survey.reports.remove(&NodeId(3));
             assert_eq!(survey.judge(NodeId(1)).0, Uncompared);
             survey.reports.insert(NodeId(3), Err(VerificationError::Unavailable("down".into())));
             assert_eq!(survey.judge(NodeId(1)).0, Intact);
+            assert!(!survey.is_confirmable(NodeId(2)));
         }
+    }
+
+    /// The new replica of a drain does not keep two independent ones from outvoting a third.
+    #[test]
+    fn an_unconfirmed_copy_blocks_no_repair() {
+        let mut survey = survey(4, &[(7, 9), (7, 1), (7, 1), (7, 1)]);
+        survey.reports.get_mut(&NodeId(4)).unwrap().as_mut().unwrap().is_unconfirmed_copy = true;
+        assert_eq!(survey.rebuildable(), [NodeId(1)]);
+        assert!(survey.is_confirmable(NodeId(4)));
     }
 
     /// A diverged replica stays while one of the majority is damaged.

@@ -6,7 +6,7 @@ use super::message::{
 use super::survey::GroupSurvey;
 use crate::replica::LocalReplicas;
 use crate::routing::routes::RoutingTable;
-use crate::service::{GroupVerificationJson, VerificationStep};
+use crate::service::{GroupVerificationJson, ReplicaVerdict, VerificationStep};
 use bincode::BorrowDecode;
 use bytes::Bytes;
 use common::btree::CollectBTree;
@@ -27,6 +27,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The timeout for a replica's report.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The timeout for confirming a copy. A later run makes up for a failure.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often a node verifies the groups in which it has unconfirmed copies. The interval doubles while that confirms none.
+const CONFIRM_INTERVAL_MIN: Duration = Duration::from_secs(600);
+const CONFIRM_INTERVAL_MAX: Duration = Duration::from_secs(6 * 3_600);
 
 /// The ids of runs are below this, so that every JSON parser keeps them.
 const RUN_ID_END: u64 = 1 << 53;
@@ -84,6 +91,30 @@ impl GroupVerifier {
         Ok(json)
     }
 
+    /// Has this node's unconfirmed copies verified, so that they can outvote a replica that diverges later. Never returns.
+    pub(crate) async fn confirm_copies(self) {
+        let mut interval = CONFIRM_INTERVAL_MIN;
+        loop {
+            sleep(interval).await;
+            if *self.controller.level().borrow() < FormatLevel::VERIFICATION {
+                continue;
+            }
+            let (mut has_tried, mut has_confirmed) = (false, false);
+            for group in self.host.stored_groups() {
+                if self.has_unconfirmed_copy(group).await {
+                    self.verify_to_end(group).await;
+                    has_tried = true;
+                    has_confirmed |= !self.has_unconfirmed_copy(group).await;
+                }
+            }
+            interval = if has_tried && !has_confirmed {
+                (2 * interval).min(CONFIRM_INTERVAL_MAX)
+            } else {
+                CONFIRM_INTERVAL_MIN
+            };
+        }
+    }
+
     /// Answers a node, which may be this one.
     pub(crate) fn serve<'a>(&'a self, body: &'a [u8]) -> BoxFuture<'a, Result<Bytes, CallRejection>> {
         Box::pin(async move {
@@ -95,6 +126,7 @@ impl GroupVerifier {
                     proto::encode(&self.serve_report(group, run, may_begin).await)
                 }
                 VerificationCall::Rebuild(run) => proto::encode(&self.serve_rebuild(group, run).await),
+                VerificationCall::Confirm(run) => proto::encode(&self.serve_confirm(group, run).await),
             };
             Ok(Bytes::from(reply))
         })
@@ -112,7 +144,7 @@ impl GroupVerifier {
         Ok(GroupSurvey { group, run, members, reports: BTreeMap::new() })
     }
 
-    /// Asks each member without a final report once, until the survey `is_decided`.
+    /// Asks each member without a final report once, until the survey `is_decided`. Then confirms the copies that are right.
     pub(super) async fn collect_reports(
         &self,
         survey: &mut GroupSurvey,
@@ -133,6 +165,35 @@ impl GroupVerifier {
             && let Some((node, report)) = replies.next().await
         {
             survey.reports.insert(node, report);
+        }
+        drop(replies);
+        let confirm = VerificationCall::Confirm(survey.run);
+        for (&node, address) in &survey.members.addresses {
+            if survey.is_confirmable(node)
+                && let Err(error) =
+                    self.call::<()>((node, address.as_str()), group, confirm, CONFIRM_TIMEOUT).await
+            {
+                tracing::debug!(%group, %node, %error, "a copy stays unconfirmed");
+            }
+        }
+    }
+
+    async fn has_unconfirmed_copy(&self, group: GroupId) -> bool {
+        let Ok(replica) = self.local_replica(group) else { return false };
+        replica.is_unconfirmed_copy().await
+    }
+
+    async fn verify_to_end(&self, group: GroupId) {
+        let Ok(mut survey) = self.begin(group, None, REPORT_TIMEOUT).await else { return };
+        let has_verdict = |survey: &GroupSurvey, verdict: ReplicaVerdict| {
+            survey.members.addresses.keys().any(|node| survey.judge(*node).0 == verdict)
+        };
+        while has_verdict(&survey, ReplicaVerdict::Running) {
+            sleep(RETRY_DELAY).await;
+            self.collect_reports(&mut survey, REPORT_TIMEOUT, &|_| false).await;
+        }
+        if has_verdict(&survey, ReplicaVerdict::Disputed) || has_verdict(&survey, ReplicaVerdict::Diverged) {
+            tracing::warn!(%group, "the replicas differ; run `flotilla verify`");
         }
     }
 
@@ -254,6 +315,11 @@ impl GroupVerifier {
         let replica = self.local_replica(group)?;
         let report = replica.report(run.to_request(), may_begin).await;
         report.map(ReplicaReport::from).map_err(|_| unavailable("it has not caught up with a leader"))
+    }
+
+    async fn serve_confirm(&self, group: GroupId, run: VerificationRun) -> Result<(), VerificationError> {
+        let replica = self.local_replica(group)?;
+        replica.confirm(run.id).await.map_err(unavailable)
     }
 
     async fn serve_rebuild(&self, group: GroupId, run: VerificationRun) -> Result<(), VerificationError> {

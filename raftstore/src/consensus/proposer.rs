@@ -244,6 +244,7 @@ impl ProposalBatcher {
             let Some(first) = self.next_proposal().await else { return };
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
             self.flow.wait_for_log_capacity().await;
+            self.machine.verification.wait_for_room(0).await;
             self.machine.values.store.memory.wait_for_room().await;
             self.quiescence.leader.wake_for_write().await;
             let term = match self.wait_for_earlier_terms().await {

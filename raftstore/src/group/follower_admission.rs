@@ -137,6 +137,7 @@ impl FollowerAdmission {
 
     /// Waits until this follower takes `entries`. The caller holds the result until they are written.
     pub(super) async fn admit_entries(&self, entries: IncomingEntries) -> Option<ReserveDrawGuard> {
+        self.shared.verification.wait_for_room(entries.bytes as usize).await;
         self.shared.values.store.memory.wait_for_room().await;
         self.wait_for_memory(entries).await;
         self.wait_for_disk(entries).await

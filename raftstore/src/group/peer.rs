@@ -288,6 +288,8 @@ impl SnapshotSink for IncomingSnapshot {
             if shared.conflicts_with_applied(vote.leader_id().term, meta.last_log_id) {
                 return Err(io::Error::other(CONTRADICTS));
             }
+            let index = meta.last_log_id.map_or(0, |id| id.index());
+            shared.values.provenance.record_copy(index).await.map_err(io::Error::other)?;
             let snapshot: SnapshotHandle = writer.finish_without_installing(meta.clone()).await?;
             let _reserved = admitted.reservation.begin_loading();
             let received = openraft::Snapshot { meta, snapshot };

@@ -2,7 +2,7 @@
 
 use super::{AnyGroup, Group, GroupStatus};
 use crate::consensus::commands::encode_verification;
-use crate::error::{ProposeError, ReadError};
+use crate::error::{ProposeError, ReadError, StorageError};
 use crate::machine::Machine;
 use crate::types::{LogEntryPayload, ProposalCallback, TypeConfig};
 use crate::verification::report::{VerificationReport, VerificationRequest};
@@ -88,6 +88,25 @@ impl ReplicaVerifier {
                     .then(|| "it has restarted, was rebuilt, or ran another verification".to_owned()),
                 ..VerificationReport::default()
             }))
+        })
+    }
+
+    /// Whether this replica has taken a snapshot or a value from another since it was last [confirmed](Self::confirm).
+    pub fn is_unconfirmed_copy(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.0.inner.shared.values.provenance.is_unconfirmed_copy())
+    }
+
+    /// Durably records that this replica's hash in verification `id` was right. Has no effect unless that hash covers the whole
+    /// machine, with all that it has copied.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn confirm(&self, id: u64) -> BoxFuture<'_, Result<(), StorageError>> {
+        let report = self.find(id).filter(|report| report.hash.is_some() && report.request.part.is_none());
+        let index = report.map(|report| report.index);
+        Box::pin(async move {
+            let Some(index) = index else { return Ok(()) };
+            self.0.inner.shared.values.provenance.confirm(index).await.map_err(StorageError::from)
         })
     }
 

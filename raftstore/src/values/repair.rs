@@ -8,6 +8,7 @@
 use super::read::{PinnedValue, ValueReadError, read_pinned};
 use crate::codec::take_u64;
 use crate::consensus::state_machine::SharedStateMachine;
+use crate::disk::DiskError;
 use crate::locks::lock_mutex;
 use crate::machine::tiered::{ColdValue, ValueCaching};
 use crate::services;
@@ -19,7 +20,6 @@ use futures_util::{StreamExt, stream};
 use openraft::async_runtime::WatchReceiver;
 use proto::{GroupId, NodeId};
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -38,6 +38,8 @@ enum FetchError {
     Missing(Option<NodeId>),
     /// These have sent different bytes, and no majority agrees.
     Disputed(NodeId, NodeId),
+    /// The disk has failed to record that this replica takes a copy.
+    Unrecorded(DiskError),
 }
 
 /// See the [module](self).
@@ -100,6 +102,9 @@ impl ValueReader {
                         format!("{one} and {other} have different copies of key {}; write it again", key());
                     *result = Err(ValueReadError { why, is_lost: false });
                 }
+                (Err(FetchError::Unrecorded(error)), result) => {
+                    *result = Err(ValueReadError { why: error.to_string(), is_lost: false });
+                }
                 (Err(FetchError::Missing(undecided)), Err(ValueReadError { why, is_lost })) => {
                     *why = format!("{why}, and no other replica sent key {}", key());
                     if let Some(node) = undecided {
@@ -149,7 +154,8 @@ impl ValueReader {
                         .filter(|(sender, copy)| voters.contains(sender) && *copy == bytes)
                         .count();
                     if 2 * votes > voters.len() {
-                        return Ok(bytes);
+                        let others = voters.len() - usize::from(voters.contains(&self.node));
+                        return self.accept_copy(bytes, votes == others).await;
                     }
                 }
                 Some(_) => {}
@@ -160,7 +166,15 @@ impl ValueReader {
         if let Some((other, _)) = copies.iter().find(|(_, copy)| *copy != bytes) {
             return Err(FetchError::Disputed(*other, last));
         }
-        self.shared.values.has_unconfirmed_values.fetch_or(undecided.is_some(), Ordering::Relaxed);
+        self.accept_copy(bytes, undecided.is_none()).await
+    }
+
+    /// A copy `is_unanimous` if no other voter can have different bytes, so that there is nobody to outvote.
+    async fn accept_copy(&self, bytes: Bytes, is_unanimous: bool) -> Result<Bytes, FetchError> {
+        if !is_unanimous {
+            let next_index = self.shared.applied_index() + 1;
+            self.shared.values.provenance.record_copy(next_index).await.map_err(FetchError::Unrecorded)?;
+        }
         Ok(bytes)
     }
 

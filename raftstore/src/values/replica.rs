@@ -9,8 +9,9 @@ use crate::config::RaftConfig;
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::machine::tiered::{ColdValue, TieredMachine};
+use crate::verification::provenance::ReplicaProvenance;
 use proto::{FormatLevel, GroupId};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -37,8 +38,7 @@ pub(crate) struct ReplicaValues {
     pub(super) unreadable: AtomicU64,
     /// The rounds of reclamation since a file has been damaged.
     pub(crate) repair_rounds: AtomicU64,
-    /// Whether the replica has fetched a value since it opened that no majority sent, while another member may have had other bytes.
-    pub(crate) has_unconfirmed_values: AtomicBool,
+    pub(crate) provenance: ReplicaProvenance,
     /// How much a snapshot had written when the disk was full, and when.
     pub(super) overflow: Mutex<Option<(u64, Instant)>>,
     /// Set by reclamation, which needs a snapshot to release files, and cleared once the compactor has made a whole one since.
@@ -53,12 +53,12 @@ impl ReplicaValues {
             config.snapshot_log_bytes_min / FILE_BYTES_SHARE,
         );
         Self {
+            provenance: ReplicaProvenance::new(store.directory.disk.clone(), group),
             store,
             files: Mutex::new(files),
             memory_bytes: AtomicU64::new(0),
             unreadable: AtomicU64::new(0),
             repair_rounds: AtomicU64::new(0),
-            has_unconfirmed_values: AtomicBool::new(false),
             overflow: Mutex::default(),
             wants_snapshot: watch::Sender::new(false),
         }

@@ -29,10 +29,10 @@ pub struct VerificationReport {
     /// About the size of the whole state.
     pub total_bytes: u64,
     /// Known before the repairs end. Values that this replica has lost count as the others have sent them.
-    /// A final report without a hash, damage or interruption has read everything, under writes that outpaced the hash.
     pub hash: Option<u128>,
-    /// Whether the hash may only repeat another replica's: this one has taken a value from a minority, while a member did not answer.
-    pub has_unconfirmed_values: bool,
+    /// Whether the hash may only repeat another replica's: this one has copied state since it was last
+    /// [confirmed](crate::ReplicaVerifier::confirm).
+    pub is_unconfirmed_copy: bool,
     /// The damaged value files, snapshots, logs, cells and marks that were replaced.
     pub repaired_files: u64,
     /// What is still damaged.

@@ -2,6 +2,8 @@
 //!
 //! A command may discard a value that the hash has yet to read. So the machine's terms are taken, and their files pinned, under the same
 //! hold of the machine's lock. The locks here are taken after that one.
+//!
+//! Applying never waits for those reads. While too many are queued, the replica takes no new entries into its log instead.
 
 use super::report::{VerificationReport, VerificationRequest};
 use crate::locks::lock_mutex;
@@ -13,7 +15,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
 /// How many reports a replica keeps.
 const REPORTS_MAX: usize = 32;
@@ -25,8 +29,11 @@ const STEP_BYTES: u64 = 96 << 10;
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_VALUES: usize = 1_024;
 
-/// The most memory of the reads that wait. Beyond it the hash is given up, because writes must not wait for the disk. The pass
-/// goes on, and reads the values as it finds them.
+/// New entries wait while the queued reads of overwritten values take this much memory, and check at this interval.
+const BACKPRESSURE_BYTES: usize = 1 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The entries that are in the log by then may fill the queue up to this. More interrupts the verification.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
 
 /// The memory of a waiting read beside its value's id.
@@ -35,7 +42,7 @@ const READ_OVERHEAD_BYTES: usize = 192;
 /// See the [module](self).
 #[derive(Default)]
 pub(crate) struct VerificationState {
-    /// False while a start replays the log.
+    /// False while a start replays the log, and once the replica has stopped.
     pub(super) is_enabled: AtomicBool,
     /// Whether the machine gathers terms. Changes only under its write lock.
     is_hashing: AtomicBool,
@@ -51,11 +58,15 @@ pub(crate) struct VerificationState {
 struct PendingTerms {
     sum: StateHash,
     passed_bytes: u64,
-    reads: VecDeque<PendingRead>,
-    /// The memory of `reads`.
+    /// The values that the pass has reached, and those that commands have changed ahead of it.
+    passed: VecDeque<PendingRead>,
+    overwritten: VecDeque<PendingRead>,
+    /// The two queues take turns, so that writes cannot starve the pass.
+    is_turn_of_pass: bool,
+    /// The memory of `overwritten`.
     queue_bytes: usize,
-    /// Whether reads were dropped, which makes the sum wrong.
-    is_outpaced: bool,
+    /// The entries that were admitted since the last batch. They stand in for their reads, which are known only once they are applied.
+    admitted_bytes: usize,
     interruption: Option<&'static str>,
 }
 
@@ -74,7 +85,6 @@ pub(super) struct TermBatch {
     pub(super) values: Vec<PinnedValue>,
     /// For each of `values`, with the offset of its bytes.
     pub(super) hashers: Vec<(ValueHasher, usize)>,
-    pub(super) is_outpaced: bool,
     pub(super) is_last: bool,
 }
 
@@ -110,31 +120,32 @@ impl VerificationState {
         }
     }
 
+    /// Waits until the log may take entries of `bytes`. A leader passes 0, because it has few entries in flight.
+    pub(crate) async fn wait_for_room(&self, bytes: usize) {
+        while self.is_hashing.load(Ordering::Relaxed)
+            && self.is_enabled.load(Ordering::Relaxed)
+            && !lock_mutex(&self.terms).try_admit(bytes)
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// The next terms, or why there will be none. The machine goes on only while the reads keep up.
     pub(super) fn next_batch(
         &self,
         machine: &mut dyn Machine,
         values: &ReplicaValues,
     ) -> Result<TermBatch, &'static str> {
-        let has_room = lock_mutex(&self.terms).reads.len() < BATCH_VALUES;
+        let has_room = lock_mutex(&self.terms).passed.len() < BATCH_VALUES;
         self.collect_terms(if has_room { STEP_BYTES } else { 0 }, machine, values);
         let mut terms = lock_mutex(&self.terms);
         if let Some(why) = terms.interruption {
             return Err(why);
         }
-        let (sum, passed_bytes) = (std::mem::take(&mut terms.sum), std::mem::take(&mut terms.passed_bytes));
-        let (mut batch, mut bytes) = (TermBatch { sum, passed_bytes, ..TermBatch::default() }, 0);
-        while bytes < BATCH_BYTES
-            && batch.values.len() < BATCH_VALUES
-            && let Some(read) = terms.reads.pop_front()
-        {
-            terms.queue_bytes -= read.queue_bytes;
-            bytes += read.range.len();
-            batch.hashers.push((read.hasher, read.range.start));
-            batch.values.push(read.value);
-        }
-        batch.is_outpaced = terms.is_outpaced;
-        batch.is_last = terms.reads.is_empty() && !self.is_hashing.load(Ordering::Relaxed);
+        let mut batch = terms.take_batch();
+        batch.is_last = terms.passed.is_empty()
+            && terms.overwritten.is_empty()
+            && !self.is_hashing.load(Ordering::Relaxed);
         Ok(batch)
     }
 
@@ -165,17 +176,49 @@ impl VerificationState {
 }
 
 impl PendingTerms {
+    fn try_admit(&mut self, bytes: usize) -> bool {
+        let has_room = self.queue_bytes + self.admitted_bytes < BACKPRESSURE_BYTES;
+        if has_room && !self.overwritten.is_empty() {
+            self.admitted_bytes += bytes;
+        }
+        has_room
+    }
+
+    fn take_batch(&mut self) -> TermBatch {
+        self.admitted_bytes = 0;
+        self.is_turn_of_pass =
+            self.overwritten.is_empty() || !(self.is_turn_of_pass || self.passed.is_empty());
+        let (sum, passed_bytes) = (std::mem::take(&mut self.sum), std::mem::take(&mut self.passed_bytes));
+        let (mut batch, mut bytes) = (TermBatch { sum, passed_bytes, ..TermBatch::default() }, 0);
+        let queue = if self.is_turn_of_pass { &mut self.passed } else { &mut self.overwritten };
+        while bytes < BATCH_BYTES
+            && batch.values.len() < BATCH_VALUES
+            && let Some(read) = queue.pop_front()
+        {
+            self.queue_bytes -= read.queue_bytes;
+            bytes += read.range.len();
+            batch.hashers.push((read.hasher, read.range.start));
+            batch.values.push(read.value);
+        }
+        batch
+    }
+
     fn add(&mut self, step: HashStep, is_from_writes: bool, values: &ReplicaValues) {
         self.sum += step.sum;
         self.passed_bytes += step.passed_bytes;
         for (value, hasher) in step.reads {
-            if is_from_writes && (self.is_outpaced || self.queue_bytes > QUEUE_BYTES_MAX) {
-                self.is_outpaced = true;
+            if self.queue_bytes > QUEUE_BYTES_MAX {
+                self.interruption =
+                    Some("a burst of writes replaced more values than it can queue for reading");
                 break;
             }
-            let (range, queue_bytes) = (value.range(), value.id.len() + READ_OVERHEAD_BYTES);
+            let (queue, queue_bytes) = match is_from_writes {
+                true => (&mut self.overwritten, value.id.len() + READ_OVERHEAD_BYTES),
+                false => (&mut self.passed, 0),
+            };
+            let range = value.range();
+            queue.push_back(PendingRead { value: values.pin(value), range, hasher, queue_bytes });
             self.queue_bytes += queue_bytes;
-            self.reads.push_back(PendingRead { value: values.pin(value), range, hasher, queue_bytes });
         }
         if step.is_interrupted {
             self.interruption = Some("a snapshot or a shard move replaced its data");
@@ -190,30 +233,49 @@ mod tests {
     use crate::disk::SimulatedDisk;
     use crate::machine::tiered::ColdValue;
     use crate::storage::{NodeIdentity, NodeStorage};
+    use futures_util::FutureExt;
     use proto::{GroupId, NodeId};
     use std::sync::Arc;
 
-    /// Once writes have filled the queue they add no more reads, even if it empties, and the pass goes on.
+    /// Writers that take all the room that they get neither lose a read nor starve the pass. A burst beyond that interrupts the hash.
     #[tokio::test(start_paused = true)]
-    async fn a_pass_outlasts_any_overwrites() {
+    async fn overwrites_wait_for_the_hash() {
         let identity = NodeIdentity { cluster: "test".into(), node: NodeId(1) };
         let storage =
             NodeStorage::open_storage(Arc::new(SimulatedDisk::new()), identity, StorageConfig::default())
                 .await
                 .unwrap();
         let values = ReplicaValues::new(storage.value_store().clone(), GroupId(1), &RaftConfig::default());
-        let value = ColdValue::new(vec![0; QUEUE_BYTES_MAX / 2], values.lock_files().append(b"cold"));
-        let step =
-            || HashStep { reads: vec![(value.clone(), ValueHasher::new(b"key"))], ..HashStep::default() };
-        let mut terms = PendingTerms::default();
-        for expected in [(1, false), (2, false), (2, true)] {
-            terms.add(step(), true, &values);
-            assert_eq!((terms.reads.len(), terms.is_outpaced), expected);
+        let value = ColdValue::new(vec![0; 64], values.lock_files().append(b"cold"));
+        let state = VerificationState {
+            is_enabled: true.into(),
+            is_hashing: true.into(),
+            ..VerificationState::default()
+        };
+        let terms = || lock_mutex(&state.terms);
+        let add = |count: usize, is_from_writes: bool| {
+            let reads = vec![(value.clone(), ValueHasher::new(b"key")); count];
+            terms().add(HashStep { reads, ..HashStep::default() }, is_from_writes, &values);
+        };
+        let admits = |bytes: usize| state.wait_for_room(bytes).now_or_never().is_some();
+        let mut unread = 4 * BATCH_VALUES;
+        add(unread, false);
+        for _ in 0..8 {
+            while admits(0) {
+                add(128, true);
+                unread += 128;
+                assert_eq!(terms().interruption, None);
+            }
+            unread -= terms().take_batch().values.len();
         }
-        (terms.reads, terms.queue_bytes) = (VecDeque::new(), 0);
-        for (is_from_writes, reads) in [(true, 0), (false, 1)] {
-            terms.add(step(), is_from_writes, &values);
-            assert_eq!((terms.reads.len(), terms.interruption), (reads, None));
-        }
+        assert!(terms().passed.is_empty());
+        assert_eq!(terms().overwritten.len(), unread);
+
+        assert!(admits(BACKPRESSURE_BYTES));
+        assert!(!admits(1), "a follower's entries count before they are applied");
+        add(QUEUE_BYTES_MAX / READ_OVERHEAD_BYTES, true);
+        assert!(terms().interruption.is_some());
+        state.is_enabled.store(false, Ordering::Relaxed);
+        assert!(admits(0), "nobody waits for a replica that has stopped");
     }
 }

@@ -50,8 +50,6 @@ impl From<StorageError> for VerificationFailure {
 #[derive(Default)]
 struct ValueFindings {
     sum: StateHash,
-    /// Whether writes have made the sum wrong.
-    is_outpaced: bool,
     damaged_files: BTreeSet<u32>,
     /// That of a value that no replica sent; of a lost one, if there is any.
     error: Option<ValueReadError>,
@@ -93,16 +91,14 @@ impl VerificationTask {
         self.update_report(|report| report.total_bytes = total_bytes);
         let findings = self.read_values().await;
         shared.lock_machine(|machine, _| shared.verification.end_hash(machine));
-        let ValueFindings { sum, is_outpaced, mut damaged_files, error } = findings?;
+        let ValueFindings { sum, mut damaged_files, error } = findings?;
         match &error {
-            None if is_outpaced => tracing::warn!(
-                group = %self.reader.group,
-                "the replica was read but not compared, because writes outpaced its disk; run `flotilla verify` later"
-            ),
-            None => self.update_report(|report| {
-                report.hash = Some(sum.0);
-                report.has_unconfirmed_values = shared.values.has_unconfirmed_values.load(Ordering::Relaxed);
-            }),
+            None => {
+                let is_copy = read_in_time(shared.values.provenance.is_unconfirmed_copy()).await?;
+                self.update_report(|report| {
+                    (report.hash, report.is_unconfirmed_copy) = (Some(sum.0), is_copy)
+                });
+            }
             Some(error) if error.is_lost() => {
                 return Err(VerificationFailure::Damage(format!("{error}; see `flotilla damage list`")));
             }
@@ -132,7 +128,6 @@ impl VerificationTask {
             let batch = batch.map_err(|why| VerificationFailure::Interruption(why.into()))?;
             let results = read_in_time(self.reader.read_boxed(&batch.values)).await?;
             findings.sum += batch.sum;
-            findings.is_outpaced = batch.is_outpaced;
             findings.damaged_files.extend(batch.values.iter().flat_map(PinnedValue::damaged_files));
             for (&(hasher, offset), result) in batch.hashers.iter().zip(results) {
                 match result {
@@ -230,6 +225,13 @@ impl VerificationTask {
         }
         self.update_report(|report| report.repaired_files += 1);
         Ok(())
+    }
+}
+
+impl Drop for VerificationTask {
+    /// Releases the writers that wait for this task's reads.
+    fn drop(&mut self) {
+        self.reader.shared.verification.is_enabled.store(false, Ordering::Relaxed);
     }
 }
 

@@ -7,6 +7,7 @@ use hyper::Method;
 use kvserver::service::ReplicaVerdict::{Damaged, Disputed, Diverged, Intact, Running};
 use kvserver::service::{GroupVerificationJson, ReplicaVerdict};
 use proto::{GroupId, ShardId, ShardState, shard_of};
+use raftstore::Disk;
 use serde_json::Value;
 use std::time::Duration;
 use test_support::eventually_within;
@@ -142,6 +143,33 @@ async fn a_repair_outvotes_no_replica() {
     .await;
     store.cluster.start_ready(3).await;
     assert_eq!(verdicts(&store.verify_group(1).await), [Disputed; 3]);
+    store.cluster.restart_node(2).await;
+    assert_eq!(verdicts(&store.verify_group(1).await), [Disputed; 3]);
+}
+
+/// A replica that has caught up by a snapshot outvotes no other, even after a restart, until its node has had it confirmed.
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_votes_once_it_is_confirmed() {
+    let mut store = TieredCluster::start(1).await;
+    store.cluster.replace_disk(3).await;
+    eventually_within(TIMEOUT, "n3 has a snapshot", async || {
+        store.cluster.disk(3).read_cell("provenance-1").unwrap()
+    })
+    .await;
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(store.cluster.lacking(TIMEOUT, |group| group.voters.len() == 3).await, []);
+    store.cluster.restart_node(3).await;
+    store.put_rare().await;
+    let intact = read_files(store.cluster.disk(2));
+    store.forge_rare(2).await;
+    assert_eq!(verdicts(&store.verify_group(1).await), [Disputed; 3]);
+
+    for (name, content) in intact {
+        replace_file(store.cluster.disk(2), &name, &content).await;
+    }
+    sleep(Duration::from_secs(600)).await;
+    store.forge_rare(2).await;
+    assert_eq!(verdicts(&store.verify_group(1).await), [Intact, Diverged, Intact]);
 }
 
 /// Whichever replica stays, it repairs its unnoticed damage before the others go.
