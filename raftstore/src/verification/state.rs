@@ -17,7 +17,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// How many reports a replica keeps.
 const REPORTS_MAX: usize = 32;
@@ -32,6 +32,9 @@ const BATCH_VALUES: usize = 1_024;
 /// New entries wait while the queued reads of overwritten values take this much memory, and check at this interval.
 const BACKPRESSURE_BYTES: usize = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// An entry that has waited this long interrupts the verification: a read that hangs must not stop the group's writes.
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The entries that are in the log by then may fill the queue up to this. More interrupts the verification.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
@@ -122,10 +125,15 @@ impl VerificationState {
 
     /// Waits until the log may take entries of `bytes`. A leader passes 0, because it has few entries in flight.
     pub(crate) async fn wait_for_room(&self, bytes: usize) {
+        let mut waiting_since = None;
         while self.is_hashing.load(Ordering::Relaxed)
             && self.is_enabled.load(Ordering::Relaxed)
             && !lock_mutex(&self.terms).try_admit(bytes)
         {
+            if waiting_since.get_or_insert_with(Instant::now).elapsed() >= BACKPRESSURE_TIMEOUT {
+                lock_mutex(&self.terms).interruption = Some("its disk reads too slowly beside the writes");
+                return;
+            }
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -181,7 +189,7 @@ impl PendingTerms {
         if has_room && !self.overwritten.is_empty() {
             self.admitted_bytes += bytes;
         }
-        has_room
+        has_room || self.interruption.is_some()
     }
 
     fn take_batch(&mut self) -> TermBatch {
@@ -273,8 +281,13 @@ mod tests {
 
         assert!(admits(BACKPRESSURE_BYTES));
         assert!(!admits(1), "a follower's entries count before they are applied");
+        let began = Instant::now();
+        state.wait_for_room(1).await;
+        assert_eq!(began.elapsed(), BACKPRESSURE_TIMEOUT);
+        assert!(admits(1), "only the first entry waits for reads that hang");
+        assert!(terms().interruption.take().is_some());
         add(QUEUE_BYTES_MAX / READ_OVERHEAD_BYTES, true);
-        assert!(terms().interruption.is_some());
+        assert!(terms().interruption.take().is_some());
         state.is_enabled.store(false, Ordering::Relaxed);
         assert!(admits(0), "nobody waits for a replica that has stopped");
     }
