@@ -4,14 +4,14 @@ mod chunks;
 mod groups;
 
 use crate::commands::admin::{self, AdminConnectionArgs};
-use chunks::NodeChunkVerification;
 use futures_util::{StreamExt, stream};
-use groups::GroupOutcome;
+use groups::GroupVerificationOutcome;
 use serde::Serialize;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{parse_group, parse_wait};
 use service_cli::terminal::{format_table, print_note};
+use service_host::chunks::NodeChunkVerification;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -50,7 +50,7 @@ pub(crate) struct VerifyArgs {
 
 #[derive(Serialize)]
 struct VerifyReport {
-    groups: Vec<GroupOutcome>,
+    groups: Vec<GroupVerificationOutcome>,
     chunks: Vec<NodeChunkVerification>,
     /// What is still damaged, or was not verified.
     problems: Vec<String>,
@@ -81,7 +81,7 @@ pub(crate) async fn run(
     }
     // After the groups, which hold the chunks' records.
     if is_whole {
-        let can_count = report.groups.iter().all(GroupOutcome::is_readable);
+        let can_count = report.groups.iter().all(GroupVerificationOutcome::is_readable);
         match chunks::verify_chunks(&admin, can_count).await {
             Ok(nodes) => report.chunks = nodes,
             Err(failure) => report.problems.push(format!("chunks: {failure}")),
@@ -97,11 +97,11 @@ impl VerifyReport {
         let rows = self
             .groups
             .iter()
-            .flat_map(GroupOutcome::rows)
-            .chain(self.chunks.iter().map(NodeChunkVerification::row));
+            .flat_map(GroupVerificationOutcome::rows)
+            .chain(self.chunks.iter().map(chunks::row));
         let table = format_table(&["DATA", "NODE", "READ", "INDEX", "HASH", "REPAIRED", "RESULT"], rows);
-        let has_repairs = self.groups.iter().any(GroupOutcome::has_repairs)
-            || self.chunks.iter().any(NodeChunkVerification::has_repairs);
+        let has_repairs = self.groups.iter().any(GroupVerificationOutcome::has_repairs)
+            || self.chunks.iter().any(chunks::has_repairs);
         let summary = match (self.problems.is_empty(), has_repairs) {
             (true, false) => "everything is intact".to_owned(),
             (true, true) => "all damaged or missing copies were repaired".to_owned(),

@@ -1,6 +1,6 @@
 //! Write outcomes are accurate: acknowledged writes persist, `none` never takes effect, and `unknown` may.
 
-use crate::fleet::Fleet;
+use crate::fleet::{Fleet, eventually};
 use crate::http_client::{Answer, NodeHttpClient};
 use crate::settings::{NODES, Settings, others};
 use reqwest::Method;
@@ -166,6 +166,19 @@ async fn idempotency_key_reuse_is_rejected() {
     for (key, value) in [("a", "once,"), ("b", "once,x"), ("c", "x")] {
         assert_eq!(fleet.http_client(1).value(key).await.unwrap(), value);
     }
+    // A transaction's reply is kept in a receipt, whose size is a metric.
+    let transaction = r#"{"then":[{"op":"put","key":"d","value":"x"}]}"#.to_owned();
+    eventually("the receipt is counted", async || {
+        // A node ignores the header until it knows the format level.
+        assert_eq!(
+            fleet.http_client(1).ask(Method::POST, "/v1/txn", &headers, transaction.clone()).await.status,
+            200
+        );
+        let page = fleet.http_client(1).get("/metrics").await;
+        let is_used = |line: &str| line.starts_with("flotilla_group_receipt_bytes{") && !line.ends_with(" 0");
+        page.text().lines().any(is_used).then_some(())
+    })
+    .await;
 }
 
 /// Plain appends, which the front ends send again under sessions of their own, take effect exactly once each

@@ -50,8 +50,6 @@ impl From<StorageError> for VerificationFailure {
 #[derive(Default)]
 struct ValueFindings {
     sum: StateHash,
-    /// Whether writes have made the sum wrong.
-    is_outpaced: bool,
     damaged_files: BTreeSet<u32>,
     /// That of a value that no replica sent; of a lost one, if there is any.
     error: Option<ValueReadError>,
@@ -87,21 +85,20 @@ impl VerificationTask {
     }
 
     async fn verify(&self, begun: &VerificationReport) -> Result<(), VerificationFailure> {
+        let asked = Instant::now();
         let (shared, is_whole) = (&self.reader.shared, begun.request.part.is_none());
         let total_bytes = shared.size().disk_bytes;
         self.update_report(|report| report.total_bytes = total_bytes);
         let findings = self.read_values().await;
         shared.lock_machine(|machine, _| shared.verification.end_hash(machine));
-        let ValueFindings { sum, is_outpaced, mut damaged_files, error } = findings?;
+        let ValueFindings { sum, mut damaged_files, error } = findings?;
         match &error {
-            None if is_outpaced => tracing::warn!(
-                group = %self.reader.group,
-                "the replica was read but not compared, because writes outpaced its disk; run `flotilla verify` later"
-            ),
-            None => self.update_report(|report| {
-                report.hash = Some(sum.0);
-                report.has_unconfirmed_values = shared.values.has_unconfirmed_values.load(Ordering::Relaxed);
-            }),
+            None => {
+                let is_copy = read_in_time(shared.values.provenance.is_unconfirmed_copy()).await?;
+                self.update_report(|report| {
+                    (report.hash, report.is_unconfirmed_copy) = (Some(sum.0), is_copy)
+                });
+            }
             Some(error) if error.is_lost() => {
                 return Err(VerificationFailure::Damage(format!("{error}; see `flotilla damage list`")));
             }
@@ -111,7 +108,7 @@ impl VerificationTask {
             damaged_files.extend(shared.values.lock_files().damaged_files());
         }
         match (self.wait_for_value_repair(&damaged_files).await, error) {
-            (0, None) if is_whole => self.verify_tables().await,
+            (0, None) if is_whole => self.verify_tables(asked).await,
             (0, None) => Ok(()),
             (0, Some(error)) => Err(VerificationFailure::Interruption(error.to_string())),
             (_, Some(error)) => Err(VerificationFailure::Damage(error.to_string())),
@@ -131,7 +128,6 @@ impl VerificationTask {
             let batch = batch.map_err(|why| VerificationFailure::Interruption(why.into()))?;
             let results = read_in_time(self.reader.read_boxed(&batch.values)).await?;
             findings.sum += batch.sum;
-            findings.is_outpaced = batch.is_outpaced;
             findings.damaged_files.extend(batch.values.iter().flat_map(PinnedValue::damaged_files));
             for (&(hasher, offset), result) in batch.hashers.iter().zip(results) {
                 match result {
@@ -165,12 +161,11 @@ impl VerificationTask {
     }
 
     /// Reads what a restart would: the snapshot, and the node's log, cells and mark.
-    async fn verify_tables(&self) -> Result<(), VerificationFailure> {
-        let asked = Instant::now();
+    async fn verify_tables(&self, asked: Instant) -> Result<(), VerificationFailure> {
         let mut turn = self.reader.shared.values.store.verifying_tables.lock().await;
         let snapshot_damage = self.read_snapshot().await?;
         let mut log_damage = self.log.damage();
-        // The groups that have waited together share one read.
+        // A complete read that began after this verification counts for it too, whichever group made it.
         if turn.is_none_or(|began| began <= asked) {
             let began = Instant::now();
             for segment in self.log.segments_to_verify() {
@@ -230,6 +225,13 @@ impl VerificationTask {
         }
         self.update_report(|report| report.repaired_files += 1);
         Ok(())
+    }
+}
+
+impl Drop for VerificationTask {
+    /// Releases the writers that wait for this task's reads.
+    fn drop(&mut self) {
+        self.reader.shared.verification.is_enabled.store(false, Ordering::Relaxed);
     }
 }
 
