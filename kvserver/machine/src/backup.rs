@@ -3,7 +3,6 @@
 //! Like shard copies, they are not replicated and end with the machine that began them. They use the common copy format;
 //! [`backup_records`] extracts the records that matter outside a group.
 
-use super::KvMachine;
 use super::chunk::{self, MachineStateRecord};
 use super::copy::IncrementalCopyState;
 use super::records::{
@@ -12,6 +11,7 @@ use super::records::{
 };
 use super::shard::Shard;
 use super::shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused};
+use super::state::KvMachine;
 use proto::{
     Epoch, GroupKnownSpaces, LeaseId, Revision, ShardCopyId, ShardId, ShardSet, ShardState, SpaceId,
     TransactionStep, Version,

@@ -83,3 +83,19 @@ pub const SCAN_BYTES_MAX: usize = 16 << 20;
 /// A command's bytes beyond its key and value: shard, stamp, condition, lengths. The largest case is a shard copy's chunk
 /// with one key, so that every writable key can also be moved.
 pub const COMMAND_OVERHEAD: usize = 96;
+
+/// The limits on a machine's sessions and cached replies; [`FORMAT`](Self::FORMAT) except in tests.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SessionLimits {
+    pub(super) sessions_max: u64,
+    pub(super) sessions_max_for_named: u64,
+    pub(super) answers_max: u64,
+}
+
+impl SessionLimits {
+    pub(super) const FORMAT: Self = Self {
+        sessions_max: SESSIONS_MAX,
+        sessions_max_for_named: SESSIONS_MAX_FOR_NAMED,
+        answers_max: ANSWERS_MAX,
+    };
+}

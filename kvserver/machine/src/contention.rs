@@ -2,13 +2,14 @@
 //!
 //! Owns no state and is not replicated: the leader checks before it proposes a command, so that locks are granted fairly.
 
-use super::KvMachine;
+use super::key_expiry::key_expiry;
 use super::leases;
 use super::locks::{KeyLockHolderCounts, locks_of_part};
 use super::ranges::KeyRange;
 use super::records::{
     ATTACHED, DueExpiration, KeyExpiryRule, lease_lock_key, lease_record_key, parse_space_key,
 };
+use super::state::KvMachine;
 use proto::{
     LeaseCommand, LeaseId, Operation, ShardId, ShardTransactionPart, SpaceId, TransactionStep, Write,
 };
@@ -108,7 +109,8 @@ impl KvMachine {
     pub fn relies_on_expired(&self, shard: ShardId, part: &ShardTransactionPart<'_>, now_ms: u64) -> bool {
         let Ok(shard) = self.served_shard(shard) else { return false };
         let has_ended = |lease| leases::lease_expires_ms(shard, lease).is_some_and(|at_ms| at_ms <= now_ms);
-        let has_gone = |place| matches!(leases::key_expiry(shard, place), Some(KeyExpiryRule::Until(at_ms)) if at_ms <= now_ms);
+        let has_gone =
+            |place| matches!(key_expiry(shard, place), Some(KeyExpiryRule::Until(at_ms)) if at_ms <= now_ms);
         let has_gone_in = |range: KeyRange<'_>| {
             let mut due = shard.derived.due_expirations(now_ms).take(DUE_KEYS_MAX);
             due.any(|due| matches!(due, DueExpiration::Key(space, key) if range.contains(*space, key)))

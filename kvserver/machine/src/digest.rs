@@ -4,10 +4,10 @@
 //! digests on every node and in every build with the same copy format. It does not protect against tampering: FNV collisions
 //! are easy to construct.
 
-use super::KvMachine;
 use super::chunk::MachineStateRecord;
 use super::index::IndexEntry;
 use super::shard::Shard;
+use super::state::KvMachine;
 use super::value::VersionedValue;
 use super::value_id::ValueId;
 use bytes::Bytes;
@@ -29,8 +29,24 @@ impl FnvHasher {
 /// Reads the part of a value that is on disk, if it can.
 pub type BlockingValueReader<'a> = &'a dyn Fn(ColdValue) -> Option<Bytes>;
 
+impl KvMachine {
+    /// A hash of the whole state, equal on all replicas; for tests and replica comparison. Walks all data.
+    ///
+    /// # Panics
+    /// At a value that is on disk; see [`get`](Self::get).
+    pub fn digest(&self) -> u64 {
+        self.digest_with(&|_| None).expect("a value that is on disk is read through its replica")
+    }
+
+    /// The same wherever the values are; `None` if one cannot be read.
+    #[doc(hidden)]
+    pub fn digest_with(&self, read: BlockingValueReader<'_>) -> Option<u64> {
+        machine_digest(self, read)
+    }
+}
+
 /// The digest of everything that a copy of `machine` would hold; `None` if a value cannot be read.
-pub(super) fn machine_digest(machine: &KvMachine, read: BlockingValueReader<'_>) -> Option<u64> {
+fn machine_digest(machine: &KvMachine, read: BlockingValueReader<'_>) -> Option<u64> {
     let mut fnv = FnvHasher(0xcbf2_9ce4_8422_2325);
     let mut bytes = Vec::new();
     let mut add = |record: &MachineStateRecord<'_>| {

@@ -25,8 +25,7 @@
 //! lose it.
 
 use super::bounds::{
-    ANSWERS_MAX, EVICTED_PER_COMMAND_MAX, EXPIRED_PER_COMMAND_MAX, SESSION_IDLE_MIN_MS, SESSION_TTL_MS,
-    SESSIONS_MAX, SESSIONS_MAX_FOR_NAMED, WINDOW,
+    EVICTED_PER_COMMAND_MAX, EXPIRED_PER_COMMAND_MAX, SESSION_IDLE_MIN_MS, SESSION_TTL_MS, WINDOW,
 };
 use super::copy::{CopyPositionInShard, CopyTracker};
 use super::idle_sessions::IdleOrder;
@@ -34,24 +33,9 @@ use super::outcome::WriteOutcome;
 use super::receipt_format::has_client_stamp;
 use super::session::{ClientSession, is_expired, is_idle};
 use super::shard::Shard;
-use super::{AdmittedWrite, KvMachine};
+use super::state::KvMachine;
+use super::write::AdmittedWrite;
 use proto::{ClientSessionId, Code, Error, OperationResult, Sequence, SessionStamp, ShardId};
-
-/// The limits on a machine's sessions and cached replies; [`FORMAT`](Self::FORMAT) except in tests.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SessionLimits {
-    pub(super) sessions_max: u64,
-    pub(super) sessions_max_for_named: u64,
-    pub(super) answers_max: u64,
-}
-
-impl SessionLimits {
-    pub(super) const FORMAT: Self = Self {
-        sessions_max: SESSIONS_MAX,
-        sessions_max_for_named: SESSIONS_MAX_FOR_NAMED,
-        answers_max: ANSWERS_MAX,
-    };
-}
 
 /// Which sessions may be evicted.
 #[derive(Clone, Copy)]

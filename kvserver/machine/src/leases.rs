@@ -9,18 +9,19 @@
 
 use super::bounds::FREED_PER_COMMAND_MAX;
 use super::copy::CopyTracker;
+use super::key_expiry::clear_key_expiry;
+use super::key_write::execute_key_write;
 use super::locks::{KeyLockHolderCounts, TransactionLockTable};
 use super::outcome::WriteOutcome;
 use super::records::{
-    ALIVE, ATTACHED, ATTACHED_SHARD, COUNTER, DECIDED, DueExpiration, ENDED, EXPIRY, KeyExpiryRule,
-    LeaseTimer, encode_space_key, lease_lock_key, lease_record_key, parse_be_u64, parse_space_key,
-    transaction_record_key,
+    ALIVE, ATTACHED, ATTACHED_SHARD, COUNTER, DECIDED, DueExpiration, ENDED, LeaseTimer, lease_lock_key,
+    lease_record_key, parse_be_u64, parse_space_key, transaction_record_key,
 };
 use super::revision_floor::lease_number_floor;
 use super::shard::Shard;
+use super::state::KvMachine;
 use super::system_writes::set_system_record;
 use super::tree_store::ShardTreeStore;
-use super::{KvMachine, execute_write};
 use proto::{
     LEASE_TTL_MS_MAX, LeaseCommand, LeaseDependency, LeaseId, Operation, ShardId, SpaceId, WritePrecondition,
 };
@@ -66,55 +67,6 @@ pub fn attached_keys_prefix(lease: LeaseId) -> Vec<u8> {
 /// The attached key that such a record names; `None` if it belongs to another lease.
 pub fn parse_attached_key(record: &[u8], lease: LeaseId) -> Option<(SpaceId, &[u8])> {
     parse_space_key(record.strip_prefix(&*attached_keys_prefix(lease))?)
-}
-
-fn expiry_record_key(place: (SpaceId, &[u8])) -> Vec<u8> {
-    [vec![EXPIRY], encode_space_key(place)].concat()
-}
-
-/// The lease or deadline with which a key of this shard expires.
-pub(super) fn key_expiry(shard: &Shard, place: (SpaceId, &[u8])) -> Option<KeyExpiryRule> {
-    proto::decode(shard.system_record(&expiry_record_key(place))?).ok()
-}
-
-/// Sets the expiry of a key that has none.
-pub(super) fn set_key_expiry(
-    id: ShardId,
-    shard: &mut Shard,
-    place: (SpaceId, &[u8]),
-    bond: KeyExpiryRule,
-    copies: &mut CopyTracker,
-) {
-    if let KeyExpiryRule::Lease(lease) = bond {
-        set_system_record(
-            id,
-            shard,
-            &[lease_record_key(ATTACHED, lease), encode_space_key(place)].concat(),
-            Some(&[]),
-            copies,
-        );
-    }
-    set_system_record(id, shard, &expiry_record_key(place), Some(&proto::encode(&bond)), copies);
-}
-
-/// Clears the expiry of a key that was written or removed.
-pub(super) fn clear_key_expiry(
-    id: ShardId,
-    shard: &mut Shard,
-    place: (SpaceId, &[u8]),
-    copies: &mut CopyTracker,
-) {
-    let Some(bond) = key_expiry(shard, place) else { return };
-    set_system_record(id, shard, &expiry_record_key(place), None, copies);
-    if let KeyExpiryRule::Lease(lease) = bond {
-        set_system_record(
-            id,
-            shard,
-            &[lease_record_key(ATTACHED, lease), encode_space_key(place)].concat(),
-            None,
-            copies,
-        );
-    }
 }
 
 /// Executes a lease operation.
@@ -170,9 +122,9 @@ pub(super) fn execute_lease_operation(
             }
             None => WriteOutcome::NotFound,
         },
-        LeaseCommand::Release(lease) => WriteOutcome::Released {
-            more: remove_attached_keys(id, shard, lease, &mut left, (now_ms, copies)),
-        },
+        LeaseCommand::Release(lease) => {
+            WriteOutcome::Released { more: remove_attached_keys(id, shard, lease, &mut left, copies) }
+        }
         LeaseCommand::Forget(lease) => {
             delete_lease(id, shard, lease, copies);
             WriteOutcome::Released { more: false }
@@ -207,7 +159,7 @@ pub(super) fn apply_due_expirations(
             DueExpiration::Lease(lease) if is_lease_locked(&shard.derived.locks, lease) => {}
             DueExpiration::Lease(lease) => end_lease(id, shard, lease, &mut left, (now_ms, copies)),
             DueExpiration::Key(space, key) => {
-                remove_expired_key(id, shard, (space, &key), (now_ms, copies));
+                remove_expired_key(id, shard, (space, &key), copies);
             }
             DueExpiration::TreeTimer(space, key) => {
                 left = left.saturating_sub(trees::fire_timer(
@@ -232,7 +184,7 @@ fn end_lease(
     (now_ms, copies): (u64, &mut CopyTracker),
 ) {
     set_system_record(id, shard, &lease_record_key(ALIVE, lease), None, copies);
-    let more = remove_attached_keys(id, shard, lease, left, (now_ms, copies));
+    let more = remove_attached_keys(id, shard, lease, left, copies);
     if more || attached_shards(shard, lease).iter().any(|home| *home != id) {
         set_system_record(id, shard, &lease_record_key(ENDED, lease), Some(&now_ms.to_be_bytes()), copies);
     } else {
@@ -255,7 +207,7 @@ fn remove_attached_keys(
     shard: &mut Shard,
     lease: LeaseId,
     left: &mut usize,
-    (now_ms, copies): (u64, &mut CopyTracker),
+    copies: &mut CopyTracker,
 ) -> bool {
     let prefix = lease_record_key(ATTACHED, lease);
     let mut more =
@@ -264,7 +216,7 @@ fn remove_attached_keys(
     let places: Vec<Vec<u8>> = attached.map(|(key, _)| key[prefix.len()..].to_vec()).collect();
     more |= places.len() > *left;
     for place in places.iter().take(*left).filter_map(|place| parse_space_key(place)) {
-        if remove_expired_key(id, shard, place, (now_ms, copies)) {
+        if remove_expired_key(id, shard, place, copies) {
             *left -= 1;
         } else {
             more = true;
@@ -278,13 +230,13 @@ fn remove_expired_key(
     id: ShardId,
     shard: &mut Shard,
     (space, key): (SpaceId, &[u8]),
-    (now_ms, copies): (u64, &mut CopyTracker),
+    copies: &mut CopyTracker,
 ) -> bool {
     if shard.derived.locks.key_lock_counts(space, key) != KeyLockHolderCounts::default() {
         return false;
     }
     let operation = Operation::Delete { key, expect: WritePrecondition::Any };
-    if execute_write(id, shard, space, &operation, (now_ms, copies)) == WriteOutcome::NotFound {
+    if execute_key_write(id, shard, space, &operation, copies) == WriteOutcome::NotFound {
         // The key was freed with its dropped space.
         clear_key_expiry(id, shard, (space, key), copies);
     }

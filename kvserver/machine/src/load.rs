@@ -4,7 +4,6 @@
 //! record that cannot come next is rejected, because chunks were lost, reordered or corrupted. It must never panic on input,
 //! nor allocate out of proportion to it.
 
-use super::KvMachine;
 use super::bounds::{COUNTER_MAX, KEY_BYTES_MAX, SHARDS_MAX, VALUE_BYTES_MAX};
 use super::chunk::{self, ChunkReader, MachineStateRecord};
 use super::copy::{CopyPositionInShard, CopyTracker};
@@ -13,6 +12,7 @@ use super::keys::SpaceShardKeyMap;
 use super::records;
 use super::session::{ClientSession, rebase_active_s};
 use super::shard::Shard;
+use super::state::KvMachine;
 use super::value::VersionedValue;
 use proto::{Revision, ShardId, ShardState, SpaceId, Version};
 use raftstore::mutation::{Mutation, is_on};

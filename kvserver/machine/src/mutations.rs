@@ -1,8 +1,8 @@
 //! Faults for mutation tests, see [`raftstore::mutation`]. Without a mutation, this changes nothing.
 
-use super::KvMachine;
 use super::chunk::MachineStateRecord;
 use super::shard::Shard;
+use super::state::KvMachine;
 use proto::{Error, ShardId, ShardState, SpaceId};
 use raftstore::mutation::{Mutation, is_on};
 

@@ -3,14 +3,16 @@
 //! These calls ignore the shards' states, because a frozen shard may be the last copy, and change the machine outside its log. A
 //! node must never use them.
 
+use super::author;
 use super::reads::partial_record;
 use super::records::{
     ALIVE, DECIDED, LeaseTimer, PREPARED, TransactionDecisionRecord, decode_prepared_step, parse_be_u64,
     parse_transaction_id,
 };
+use super::state::KvMachine;
 use super::tree_store::ShardTreeStore;
 use super::value_id::ValueId;
-use super::{KvMachine, author, execute_write};
+use super::write::execute_write;
 use proto::{
     Command, LeaseId, Operation, Record, ShardId, SpaceId, TransactionId, TransactionResolutionMessage,
     TransactionStep, WritePrecondition,

@@ -1,12 +1,12 @@
 //! Gets and scans. A reply has the bytes that are in memory; the rest is listed beside it, and read after the machine's lock is released.
 
-use super::KvMachine;
 use super::absence::AbsenceQuery;
 use super::index::IndexEntry;
 use super::receipt_format::ReceiptQuery;
 use super::scan::ScanProjection;
 use super::scan::{self, ScanPage, ScanParams};
 use super::shard::Shard;
+use super::state::KvMachine;
 use super::value_id::ValueId;
 use proto::{Code, Error, Operation, OperationResult, Record, Reply, ShardId, ShardSet, ShardState, SpaceId};
 use raftstore::{ColdValue, ValueCaching};

@@ -7,7 +7,6 @@
 //! The machine never interprets a receipt's body. If there is no room for the body it stores an empty one: a reply may be lost, but
 //! never the fact that its request took effect.
 
-use super::KvMachine;
 use super::bounds::{
     EVICTED_PER_COMMAND_MAX, RECEIPT_BYTES_MAX, SESSION_RECEIPT_BYTES_MAX, SMALL_RECEIPT_BYTES_MAX,
 };
@@ -19,6 +18,7 @@ use super::outcome::WriteOutcome;
 use super::receipt_format::{ReceiptChange, ReceiptQuery};
 use super::session::ClientSession;
 use super::shard::Shard;
+use super::state::KvMachine;
 use proto::{
     Code, Error, OperationResult, Reply, Revision, SessionStamp, ShardId, ShardTransactionStatus,
     TransactionStep, Version,

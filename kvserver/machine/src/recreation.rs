@@ -1,12 +1,12 @@
 //! Builds the pieces from which a group imports a lost shard, as if its old group had sent them.
 
-use super::KvMachine;
 use super::chunk::{ChunkWriter, MachineStateRecord};
 use super::events::KeyEventKind;
 use super::records::{
     ATTACHED, EXPIRY, KeyExpiryRule, SEQUENCE, lease_record_key, parse_be_u64, space_record_prefix,
 };
 use super::shard::Shard;
+use super::state::KvMachine;
 use bincode::{Decode, Encode};
 use proto::{LeaseId, Revision, ShardId, SpaceId, Version};
 use std::ops::Bound;

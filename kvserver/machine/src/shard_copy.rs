@@ -6,10 +6,10 @@
 //! and the loader starts a new copy. Steps use a shared reference, so they do not wait for readers and only the log's
 //! commands change a machine. They do delay commands, so each should take tens of microseconds.
 
-use super::KvMachine;
 use super::chunk::whole_chunk;
 use super::copy::{CopyStep, IncrementalCopyState, MachineMetadata};
 use super::resume_point::CopyResumePoint;
+use super::state::KvMachine;
 use proto::{Epoch, ShardCopyId, ShardId, ShardState, SpaceId};
 
 /// The most concurrent single-shard copies; each tracks the writes to its shard.

@@ -5,12 +5,12 @@
 //! left](KvMachine::holds_dropped). Only served shards are freed: a frozen one must arrive unchanged, and an importing one
 //! is freed once it is served.
 
-use super::KvMachine;
 use super::bounds::FREED_PER_COMMAND_MAX;
 use super::copy::{CopyPositionInShard, CopyTracker};
-use super::leases::clear_key_expiry;
+use super::key_expiry::clear_key_expiry;
 use super::records::{EXPIRY, LAST_CHANGE, SEQUENCE, TREE_STATE, TREE_TIMER, space_record_prefix};
 use super::shard::Shard;
+use super::state::KvMachine;
 use super::system_writes::set_system_record;
 use super::usage::SpaceUsage;
 use common::btree::CollectBTree;

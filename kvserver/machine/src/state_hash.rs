@@ -6,30 +6,17 @@
 //! A session changes with every write of its client, so it is hashed once, before its first change, and remembered. The pass therefore
 //! takes the sessions of all shards first, which needs no disk. Clearing a shard that it has not left interrupts the hash.
 
-use super::KvMachine;
 use super::chunk::MachineStateRecord;
+use super::machine_hash::{HashPhase, MachineHash};
 use super::shard::Shard;
 use super::shard_hash::ShardHash;
+use super::state::KvMachine;
 use proto::{Revision, ShardId, SpaceId};
 use raftstore::{HashStep, hash_record};
 use std::ops::Bound;
 
 /// What entering a shard counts for, so that a step through empty ones ends too.
 const SHARD_OVERHEAD_BYTES: u64 = 16;
-
-/// The running hash of a machine.
-#[derive(Debug)]
-pub(super) struct MachineHash {
-    /// What the pass has yet to do, the next last.
-    remaining: Vec<(HashPhase, ShardId)>,
-    terms: HashStep,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum HashPhase {
-    Sessions,
-    Keys,
-}
 
 impl KvMachine {
     /// Begins the hash of one shard, or of the whole machine.
@@ -81,16 +68,6 @@ impl KvMachine {
     pub(super) fn end_hash(&mut self) {
         for (_, id) in self.hash.take().into_iter().flat_map(|hash| hash.remaining) {
             self.shards.get_mut(&id).expect("a machine forgets no shard").hash = None;
-        }
-    }
-}
-
-impl MachineHash {
-    /// Takes the terms of a change to a shard that the pass had not left.
-    pub(super) fn collect_terms(&mut self, shard: &mut Shard) {
-        match &mut shard.hash {
-            Some(hash) => hash.move_terms_to(&mut self.terms),
-            None => self.terms.is_interrupted = true,
         }
     }
 }

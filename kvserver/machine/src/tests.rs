@@ -17,12 +17,22 @@ mod transactions;
 mod tree_store;
 mod writes;
 
-use super::idle_sessions::IdleSessions;
+use super::bounds::SessionLimits;
+use super::idle_sessions::{IdleSessions, ShardIdleIndex};
+use super::outcome::WriteOutcome;
 use super::record_index::SystemRecordIndex;
 use super::*;
+use bytes::Bytes;
 use proto::{
-    ClientSessionId, Epoch, Sequence, SessionStamp, ShardLifecycleResult, Version, WritePrecondition,
+    ClientSessionId, Code, Command, Epoch, Error, GroupKnownSpaces, MoveCommand, MoveStep, Operation,
+    OperationResult, Reply, Revision, Sequence, SessionStamp, ShardId, ShardLifecycleResult, ShardSet,
+    ShardState, ShardTransactionStatus, SpaceId, TransactionId, TransactionStep, Version, Write,
+    WritePrecondition,
 };
+use raftstore::{
+    ApplyContext, HashStep, LoadError, Machine, MachineCopyId, SnapshotChunk, TieredMachine, ValueUsage,
+};
+use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 
 pub(super) const S0: ShardId = ShardId(0);

@@ -6,9 +6,10 @@ use super::copy::MachineMetadata;
 use super::extents::count_unmerged;
 use super::index::IndexEntry;
 use super::shard::Shard;
+use super::state::{ClockHand, KvMachine};
 use super::value::{StoredValue, VersionedValue};
 use super::value_id::ValueId;
-use super::{KvMachine, chunk, stored_chunk};
+use super::{chunk, stored_chunk};
 use proto::{ShardId, SpaceId};
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{
@@ -23,14 +24,6 @@ const SELECTED_MAX: usize = 256;
 
 /// What the clock's hand is charged for passing a space of a shard, and at least for a value, in bytes of evicted values.
 const SWEEP_COST: u64 = 128;
-
-/// Where the clock's hand stands: before this key, in the order of a copy.
-#[derive(Debug, Default)]
-pub(super) struct ClockHand {
-    shard: u32,
-    space: u32,
-    key: Vec<u8>,
-}
 
 impl KvMachine {
     /// The entry of a key in a shard in any state.

@@ -10,7 +10,10 @@ use super::absence::AbsenceQuery;
 use super::audit::{store_prepared_transaction_author, take_stored_author};
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::copy::CopyTracker;
+use super::key_expiry::{clear_key_expiry, key_expiry, set_key_expiry};
+use super::key_write::execute_key_write;
 use super::keys::meets_condition;
+use super::leases;
 use super::outcome::WriteOutcome;
 use super::ranges::KeyRange;
 use super::records::{
@@ -20,10 +23,10 @@ use super::records::{
 };
 use super::revision_floor::raise_shard_revision;
 use super::shard::Shard;
+use super::state::KvMachine;
 use super::step_format::{WriteMode, split_write_mode};
 use super::system_writes::set_system_record;
 use super::tree_store::raise_trees;
-use super::{KvMachine, execute_write, leases};
 use proto::{
     Code, Error, KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, Operation, Revision,
     ShardId, ShardTransactionPart, ShardTransactionStatus, SpaceId, TransactionId,
@@ -428,26 +431,26 @@ fn apply_effect(
     let (key, expect, place) = (effect.key, WritePrecondition::Any, (effect.space, effect.key));
     let bond = match effect.stay {
         KeyExpiry::Forever => None,
-        KeyExpiry::AsBefore => leases::key_expiry(shard, place),
+        KeyExpiry::AsBefore => key_expiry(shard, place),
         KeyExpiry::WithLease(lease) => Some(KeyExpiryRule::Lease(lease)),
         KeyExpiry::For(ms) => Some(KeyExpiryRule::Until(now_ms.saturating_add(ms))),
     };
     let operation = match effect.value {
         Some(value) if mode == WriteMode::Append => {
             // A put clears it by itself.
-            leases::clear_key_expiry(id, shard, place, copies);
+            clear_key_expiry(id, shard, place, copies);
             Operation::Append { key, value, expect }
         }
         Some(value) => Operation::Put { key, value, expect },
         None => Operation::Delete { key, expect },
     };
-    let outcome = execute_write(id, shard, effect.space, &operation, (now_ms, copies));
+    let outcome = execute_key_write(id, shard, effect.space, &operation, copies);
     let is_done = matches!(
         outcome,
         WriteOutcome::Written { .. } | WriteOutcome::Deleted { .. } | WriteOutcome::NotFound
     );
     assert!(is_done, "a change without a condition, of a size that was checked, was refused: {outcome:?}");
     if let (Some(bond), Some(_)) = (bond, effect.value) {
-        leases::set_key_expiry(id, shard, place, bond, copies);
+        set_key_expiry(id, shard, place, bond, copies);
     }
 }

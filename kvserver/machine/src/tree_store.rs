@@ -1,6 +1,5 @@
 //! Runs [`trees`] on a shard. Their records are keys of a space; their states and timers are system [records](super::records).
 
-use super::KvMachine;
 use super::copy::{CopyPositionInShard, CopyTracker};
 use super::events::KeyEventKind;
 use super::index::IndexEntry;
@@ -11,6 +10,7 @@ use super::records::{
 };
 use super::revision_floor::REVISION_FLOOR_MIN;
 use super::shard::Shard;
+use super::state::KvMachine;
 use super::system_writes::set_system_record;
 use super::value::INLINE_BYTES_MAX;
 use proto::{Operation, Revision, ShardId, SpaceId, WritePrecondition};
