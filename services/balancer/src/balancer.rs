@@ -10,7 +10,7 @@ use crate::table::RoutingTable;
 use client::Error;
 use service_host::{Failure, Host, OperationMetrics};
 use service_recipes::Mirror;
-use service_registry::{HealthProber, RegistryCache};
+use service_registry_engine::{HealthProber, RegistryCache};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -90,7 +90,7 @@ impl BalancerState {
 
     /// Watches the registry's instances.
     pub(crate) async fn follow_registry(&self) -> Error {
-        self.catalogue.follow(&self.host.client().space(service_registry::SPACE)).await
+        self.catalogue.follow(&self.host.client().space(service_registry_engine::SPACE)).await
     }
 
     /// Rebuilds the table after each change of the configuration, the drains or the registry.

@@ -4,7 +4,7 @@
 
 use common::sort::SortIndirect;
 use service_http1::reason_phrase;
-use service_registry::{Check, CheckResult};
+use service_registry_engine::{Check, CheckResult};
 use std::collections::BTreeMap;
 use std::{fmt, io};
 

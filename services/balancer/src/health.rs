@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, Deserializer, MapAccess, Visitor};
 use service_http1::{is_hop_by_hop, is_valid_host};
-use service_registry::{Check, HealthProber, HealthStatus};
+use service_registry_engine::{Check, HealthProber, HealthStatus};
 use std::collections::BTreeMap;
 use std::fmt;
 

@@ -99,7 +99,7 @@ impl Service for BalancerService {
     }
 
     fn required_services(&self) -> &'static [&'static str] {
-        &[service_registry::SPACE]
+        &[service_registry_engine::SPACE]
     }
 
     fn settings(&self) -> Settings {

@@ -13,7 +13,7 @@ use crate::selection::{BackendSelector, WeightedBackend};
 use crate::trusts::TrustedIpRange;
 use common::sort::SortIndirect;
 use service_http1::strip_port;
-use service_registry::{HealthStatus, InstanceWithHealth};
+use service_registry_engine::{HealthStatus, InstanceWithHealth};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 

@@ -1,44 +1,24 @@
 //! Live messages: a subscriber at any node receives what is published at any other, immediately and at most once. Nothing is
 //! written to disk.
 //!
-//! ```text
-//!   publishers ──▶ bus of this node ──┬──▶ local subscribers of the topic
-//!                                     └──▶ feeds to other nodes that subscribe ──▶ their subscribers
-//! ```
-//! Each node keeps a feed open from every other node and reports its subscriptions there. So a message without subscribers
-//! is not forwarded, and a partitioned node receives nothing until it reconnects. Listeners that carry clients' messages
-//! share their node's [`Bus`], and keep their connections within the node's memory by [`BufferMemory`] and [`ClientWebSocket`].
+//! The service keeps its node's [`Bus`] linked to those of the other nodes, and serves their feeds under `/v1/bus/feeds`.
 
-mod backlog;
-mod buffer_memory;
-mod bus;
 mod compat;
-mod feed;
-#[cfg(any(test, debug_assertions, feature = "fuzzing"))]
-pub mod fuzzing;
-mod link;
-mod message;
-mod pool;
-mod queue;
-mod quota;
 mod routes;
-mod subscriber;
-mod topic_filter;
-mod websocket;
 
-pub use backlog::OutgoingPayload;
-pub use buffer_memory::BufferMemory;
-pub use bus::Bus;
 pub use common::escape::escape_controls;
 pub use common::pattern::matches;
-pub use message::Message;
-pub use queue::{OverflowPolicy, QueueLimits, QueuedMessage, SharedQueueByteBudget, SubscriberEvent};
-pub use quota::{SubscriptionPermit, SubscriptionQuota};
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
+pub use service_bus_engine::fuzzing;
+pub use service_bus_engine::{
+    BufferMemory, Bus, ClientMessage, ClientWebSocket, KEYSPACE_EVENT_PREFIXES, Message, OutgoingPayload,
+    OverflowPolicy, QueueLimits, QueuedMessage, SharedQueueByteBudget, Subscriber, SubscriberEvent,
+    SubscriptionPermit, SubscriptionQuota, TopicFilter, WebSocketEnd, WebSocketHandshake, is_internal_topic,
+    is_keyspace_event_topic,
+};
 pub use service_host::{close_for_shutdown, close_websocket, is_private_topic};
-pub use subscriber::Subscriber;
-pub use topic_filter::{KEYSPACE_EVENT_PREFIXES, TopicFilter, is_internal_topic, is_keyspace_event_topic};
-pub use websocket::{ClientMessage, ClientWebSocket, WebSocketEnd, WebSocketHandshake};
 
+use service_bus_engine::maintain_links;
 use service_host::{Host, Parts, Service, Task};
 
 #[doc(hidden)]
@@ -66,6 +46,6 @@ impl Service for BusService {
         // The links decide nothing, and a restart would drop the messages that wait in them.
         Parts::new()
             .routes(routes::routes().serve_while_cut_off())
-            .task(Task::on_every_node("links", link::maintain_links).survive_pauses())
+            .task(Task::on_every_node("links", maintain_links).survive_pauses())
     }
 }

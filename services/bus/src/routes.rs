@@ -1,23 +1,15 @@
 //! `/v1/bus/feeds`: the routes by which other nodes subscribe to this node's messages.
 
-use crate::bus::Bus;
-use crate::feed::{OutboundPeerFeed, RemoteSubscription};
-use crate::message::TaggedPartReader;
-use crate::quota::INTEREST_BYTES_MAX;
-use crate::topic_filter::TopicFilter;
 use axum::body::Body;
 use axum::extract::{Extension, Path, Query, State};
 use axum::response::Response;
 use bytes::Bytes;
 use client::NodeId;
-use futures_util::stream;
-use proto::FormatLevel;
 use schemars::JsonSchema;
 use serde::Deserialize;
+use service_bus_engine::{INTEREST_BYTES_MAX, open_feed, replace_feed_subscriptions};
 use service_host::Right::Write;
 use service_host::{Caller, Host, Problem, Routes};
-use std::io;
-use std::sync::Arc;
 
 /// Only nodes call these. A feed can join consumer groups, so a token that only reads may not open one.
 pub(crate) fn routes() -> Routes {
@@ -46,15 +38,6 @@ struct FeedQueryParams {
     node: Option<u64>,
 }
 
-/// Removes a feed when its response stream is dropped.
-struct FeedGuard(Arc<Bus>, u64);
-
-impl Drop for FeedGuard {
-    fn drop(&mut self) {
-        self.0.close_feed(self.1);
-    }
-}
-
 async fn stream_messages(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
@@ -62,12 +45,7 @@ async fn stream_messages(
     Query(FeedQueryParams { node }): Query<FeedQueryParams>,
 ) -> Result<Response, Problem> {
     refuse_topic_scope(&caller)?;
-    let bus = Bus::of(&host);
-    let feed = Arc::new(OutboundPeerFeed::new(node.map(NodeId), &bus.backlog));
-    bus.open_feed(id, feed.clone());
-    let frames = stream::try_unfold((host, feed, FeedGuard(bus, id)), async |(host, feed, open)| {
-        Ok::<_, io::Error>(Some((feed.next_chunk(host.stopping()).await?, (host, feed, open))))
-    });
+    let frames = open_feed(host, id, node.map(NodeId));
     Ok(Response::new(Body::from_stream(frames)))
 }
 
@@ -78,25 +56,7 @@ async fn replace_subscriptions(
     body: Bytes,
 ) -> Result<(), Problem> {
     refuse_topic_scope(&caller)?;
-    let feed = Bus::of(&host).find_feed(id).ok_or_else(Problem::unknown_path)?;
-    let (mut bytes, mut all) = (TaggedPartReader(body), Vec::new());
-    while let Some(interest) = TopicFilter::decode(&mut bytes) {
-        let (Some((has_group, group)), Some((_, ears))) = (bytes.next_part(), bytes.next_part()) else {
-            break;
-        };
-        let ears = ears.first_chunk::<4>().map_or(1, |ears| u32::from_be_bytes(*ears));
-        all.push(RemoteSubscription {
-            interest,
-            group: (has_group == 1).then_some(group),
-            subscribers: ears,
-        });
-    }
-    Bus::of(&host).set_feed_subscriptions(id, &feed, all);
-    let level = host.chunks().ok().and_then(|chunks| chunks.format_level().ok());
-    if level >= Some(FormatLevel::CLUSTER_SETTINGS) {
-        feed.announce_position();
-    }
-    Ok(())
+    replace_feed_subscriptions(&host, id, body).then_some(()).ok_or_else(Problem::unknown_path)
 }
 
 /// A feed carries all topics.

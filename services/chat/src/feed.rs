@@ -2,7 +2,7 @@
 
 use crate::event::RoomEvent;
 use parking_lot::Mutex;
-use service_bus::{SubscriptionPermit, SubscriptionQuota};
+use service_bus_engine::{SubscriptionPermit, SubscriptionQuota};
 use service_host::Right;
 use std::collections::VecDeque;
 use std::sync::Arc;

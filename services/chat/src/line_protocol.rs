@@ -3,7 +3,7 @@
 use crate::event::RoomEvent;
 use crate::rooms::{NewChatMessage, RoomStore};
 use crate::session::{ChatNotification, ChatSession};
-use service_bus::escape_controls;
+use common::escape::escape_controls;
 use service_host::{Connection, Failure, Host, Problem};
 use std::collections::BTreeMap;
 use std::sync::Arc;

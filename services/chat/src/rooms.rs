@@ -7,7 +7,7 @@ use crate::presence::{PresenceTracker, nickname_key};
 use crate::presence_state::ConnectionPresence;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use service_bus::Bus;
+use service_bus_engine::Bus;
 use service_host::{Host, Problem};
 use service_keyspace::{InProcessRedisClient, KeyWatcher, Reply, build_command, reply_to_problem};
 use std::collections::HashMap;

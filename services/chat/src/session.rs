@@ -7,7 +7,9 @@ use crate::presence_state::ConnectionPresence;
 use crate::rooms::{NewChatMessage, PAGE_BYTES_MAX, RoomStore};
 use bytes::Bytes;
 use common::task::SpawnBoxed;
-use service_bus::{Message, QueueLimits, Subscriber, SubscriberEvent, SubscriptionPermit, TopicFilter};
+use service_bus_engine::{
+    Message, QueueLimits, Subscriber, SubscriberEvent, SubscriptionPermit, TopicFilter,
+};
 use service_host::{BudgetHolder, MemoryAccount, MemoryClass, Problem, Reservation, Right};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use axum::extract::{Extension, State};
 use axum::response::Response;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service_bus::{BufferMemory, ClientMessage, ClientWebSocket, WebSocketEnd, WebSocketHandshake};
+use service_bus_engine::{BufferMemory, ClientMessage, ClientWebSocket, WebSocketEnd, WebSocketHandshake};
 use service_host::{BudgetHolder, Host, MemoryClass, Problem};
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -19,7 +19,7 @@ use axum::response::{IntoResponse, Response};
 use client::TopologyNode;
 use serde_json::{Value, json};
 use service_host::{HttpPeer, ListenerRoutes};
-use service_registry::{HealthStatus, InstanceWithHealth, RegistrySnapshot, without_brackets};
+use service_registry_engine::{HealthStatus, InstanceWithHealth, RegistrySnapshot, without_brackets};
 
 /// The Consul version that this API imitates.
 const VERSION: &str = "1.21.0";

@@ -17,7 +17,7 @@ use axum::body::Bytes;
 use axum::extract::Path;
 use serde_json::{Value, json};
 use service_host::ListenerRoutes;
-use service_registry::{Check, CheckResult, CheckSubject, CheckWithInitialResult, HealthStatus};
+use service_registry_engine::{Check, CheckResult, CheckSubject, CheckWithInitialResult, HealthStatus};
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     let set = |status: HealthStatus| {

@@ -11,7 +11,9 @@ use crate::state::{ConsulApiState, RegistryQueryScope};
 use client::Error;
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
-use service_registry::{CheckId, CheckWithResult, InstanceWithHealth, RegistryCache, RegistrySnapshot};
+use service_registry_engine::{
+    CheckId, CheckWithResult, InstanceWithHealth, RegistryCache, RegistrySnapshot,
+};
 
 /// The field that marks an instance whose ID several machines have registered.
 pub(crate) const SHARED: &str = "Shared";

@@ -23,7 +23,7 @@ use axum::response::{IntoResponse, Response};
 use client::Error;
 use serde_json::{Map, Value, json};
 use service_host::ListenerRoutes;
-use service_registry::{
+use service_registry_engine::{
     CheckSubject, CheckWithInitialResult, InstanceWithHealth, MACHINE_FIELD, MirrorCursor, Registration,
     is_owner_conflict, machine_name_for_host,
 };

@@ -10,7 +10,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use serde_json::{Map, Value};
 use service_host::{Host, HttpPeer};
-use service_registry::{MACHINE_FIELD, machine_name_for_host, without_brackets};
+use service_registry_engine::{MACHINE_FIELD, machine_name_for_host, without_brackets};
 use std::net::IpAddr;
 use tokio::net::lookup_host;
 use tokio::sync::OnceCell;

@@ -17,7 +17,7 @@ use axum::extract::Path;
 use common::sort::SortIndirect;
 use serde_json::{Value, json};
 use service_host::{HttpPeer, ListenerRoutes};
-use service_registry::{InstanceWithHealth, RegistrySnapshot};
+use service_registry_engine::{InstanceWithHealth, RegistrySnapshot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 

@@ -18,7 +18,7 @@ use axum::Json;
 use axum::body::Bytes;
 use serde_json::{Map, Value, json};
 use service_host::ListenerRoutes;
-use service_registry::{
+use service_registry_engine::{
     CheckSubject, CheckWithInitialResult, InstanceWithHealth, Registration, RegistrySnapshot,
     without_brackets,
 };

@@ -5,7 +5,7 @@ use crate::json_fields::{JsonBodyFields, duration_to_ms, format_go_duration, is_
 use crate::response::ConsulApiError;
 use crate::rows::STATIC_TTL_MS;
 use serde_json::{Map, Value, json};
-use service_registry::{Check, CheckOptions, CheckResult, CheckWithInitialResult, HealthStatus};
+use service_registry_engine::{Check, CheckOptions, CheckResult, CheckWithInitialResult, HealthStatus};
 use std::collections::BTreeMap;
 
 /// The default of `Interval` and of `Timeout`.

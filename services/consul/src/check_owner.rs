@@ -1,6 +1,6 @@
 //! Identifies an instance or a machine in the registry.
 
-use service_registry::{CheckSubject, InstanceWithHealth};
+use service_registry_engine::{CheckSubject, InstanceWithHealth};
 
 /// The instance or machine that a check belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]

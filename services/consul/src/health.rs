@@ -12,7 +12,7 @@ use axum::extract::Path;
 use common::sort::SortIndirect;
 use serde_json::{Value, json};
 use service_host::{HttpPeer, ListenerRoutes};
-use service_registry::{HealthStatus, InstanceWithHealth, RegistrySnapshot};
+use service_registry_engine::{HealthStatus, InstanceWithHealth, RegistrySnapshot};
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/health")

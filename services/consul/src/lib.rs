@@ -73,7 +73,7 @@ impl Service for Consul {
     }
 
     fn required_services(&self) -> &'static [&'static str] {
-        &[service_registry::SPACE]
+        &[service_registry_engine::SPACE]
     }
 
     fn settings(&self) -> Settings {

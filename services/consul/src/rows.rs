@@ -3,7 +3,7 @@
 use crate::json_fields::format_go_duration;
 use common::btree::CollectBTree;
 use serde_json::{Map, Value, json};
-use service_registry::{
+use service_registry_engine::{
     Check, CheckWithResult, HealthStatus, Instance, InstanceWithHealth, RegisteredMachine, Registration,
     RegistrySnapshot, machine_host,
 };

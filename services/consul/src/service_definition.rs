@@ -6,7 +6,7 @@ use crate::response::ConsulApiError;
 use crate::rows::TAGS;
 use common::btree::CollectBTree;
 use serde_json::{Map, Value, json};
-use service_registry::{Registration, without_brackets};
+use service_registry_engine::{Registration, without_brackets};
 
 /// Consul's limit of a weight, which an SRV record must hold.
 const WEIGHT_MAX: u32 = u16::MAX as u32;

@@ -5,7 +5,7 @@ use crate::state::{ConsulApiState, RegistryQueryScope};
 use client::{Error, Transaction};
 use common::btree::CollectBTree;
 use serde_json::Value;
-use service_registry::{
+use service_registry_engine::{
     CheckId, CheckSubject, GuardedCheckSnapshot, HealthStatus, RegistryCache, RegistrySnapshot, SPACE,
 };
 use std::collections::BTreeSet;

@@ -16,7 +16,7 @@ use axum::extract::Path;
 use client::{Client, Error, LeaseId};
 use serde_json::{Value, json};
 use service_host::{ListenerRoutes, count_scans};
-use service_registry::HealthStatus;
+use service_registry_engine::HealthStatus;
 use tokio::time::timeout_at;
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {

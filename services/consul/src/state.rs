@@ -10,7 +10,9 @@ use axum::http::request::Parts;
 use client::{Client, Error};
 use serde_json::Value;
 use service_host::{BudgetHolder, Host, MemoryAccount, MemoryClass, count_scans};
-use service_registry::{InstanceWithHealth, MirrorCursor, Registry, RegistryCache, RegistrySnapshot, SPACE};
+use service_registry_engine::{
+    InstanceWithHealth, MirrorCursor, Registry, RegistryCache, RegistrySnapshot, SPACE,
+};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;

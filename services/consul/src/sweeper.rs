@@ -11,7 +11,7 @@ use crate::session_record::{self, SESSIONS, SessionRecord};
 use crate::state::ConsulApiState;
 use client::{Change, ChangeKind, Client, WatchTarget};
 use common::btree::CollectBTree;
-use service_registry::{CheckId, MirrorCursor};
+use service_registry_engine::{CheckId, MirrorCursor};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
@@ -170,7 +170,7 @@ impl SessionCheckIndex {
 mod tests {
     use super::*;
     use serde_json::json;
-    use service_registry::CheckSubject;
+    use service_registry_engine::CheckSubject;
 
     /// A changed check makes the sweeper examine that check alone, however many sessions there are.
     #[test]

@@ -5,7 +5,7 @@ use crate::query_name::{ParsedQueryName, canonical_name, encode_address_name, zo
 use crate::zone::ZoneRegistryCache;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use service_registry::{HealthStatus, InstanceWithHealth};
+use service_registry_engine::{HealthStatus, InstanceWithHealth};
 use std::collections::HashSet;
 use std::net::IpAddr;
 

@@ -2,7 +2,7 @@
 
 use hickory_proto::rr::{Name, RecordType};
 use serde_json::{Map, Value};
-use service_registry::{HealthStatus, InstanceWithHealth};
+use service_registry_engine::{HealthStatus, InstanceWithHealth};
 use std::net::IpAddr;
 
 /// The SRV weight of an instance that was registered without `Weights`.

@@ -43,7 +43,7 @@ impl Service for Dns {
     }
 
     fn required_services(&self) -> &'static [&'static str] {
-        &[service_registry::SPACE]
+        &[service_registry_engine::SPACE]
     }
 
     fn settings(&self) -> Settings {

@@ -4,7 +4,7 @@ use crate::endpoint::{AddressOrHostName, RegisteredEndpoint};
 use crate::query_name::canonical_name;
 use hickory_proto::rr::Name;
 use serde_json::Value;
-use service_registry::RegistrySnapshot;
+use service_registry_engine::RegistrySnapshot;
 use std::collections::HashMap;
 use std::net::IpAddr;
 

@@ -4,7 +4,7 @@ use crate::endpoint::RegisteredEndpoint;
 use crate::node_index::NodeLookupIndex;
 use parking_lot::Mutex;
 use service_host::{Failure, Host};
-use service_registry::{InstanceWithHealth, RegistryCache, SPACE};
+use service_registry_engine::{InstanceWithHealth, RegistryCache, SPACE};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

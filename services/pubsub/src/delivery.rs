@@ -2,7 +2,7 @@
 
 use crate::message::TopicLogEntry;
 use bytes::Bytes;
-use service_bus::OutgoingPayload;
+use service_bus_engine::OutgoingPayload;
 
 /// An event for a subscriber.
 #[derive(Debug)]

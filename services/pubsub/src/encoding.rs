@@ -4,8 +4,9 @@ use crate::delivery::SubscriptionEvent;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use common::escape::escape_controls;
 use serde_json::{Value, json};
-use service_bus::{OutgoingPayload, escape_controls};
+use service_bus_engine::OutgoingPayload;
 use std::io;
 
 /// The most bytes of a payload in one piece. A multiple of three, so that only the last piece of base64 is padded.

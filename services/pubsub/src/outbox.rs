@@ -2,7 +2,7 @@
 //! subscriptions it has.
 
 use crate::delivery::SubscriptionEvent;
-use service_bus::SharedQueueByteBudget;
+use service_bus_engine::SharedQueueByteBudget;
 use service_host::MemoryAccount;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};

@@ -5,7 +5,7 @@ use crate::permission::TopicAction;
 use crate::setting::is_pattern;
 use crate::window::PREFETCH_MAX;
 use bytes::Bytes;
-use service_bus::TopicFilter;
+use service_bus_engine::TopicFilter;
 use service_host::{Caller, Problem};
 
 /// The longest name of a group or a subscriber, in bytes: what a stream can store.

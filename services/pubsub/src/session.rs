@@ -8,7 +8,7 @@ use crate::permission::service_right;
 use crate::request::SubscribeRequest;
 use crate::subscription::Subscription;
 use crate::topics::TopicBroker;
-use service_bus::{BufferMemory, SubscriptionPermit};
+use service_bus_engine::{BufferMemory, SubscriptionPermit};
 use service_host::{BudgetHolder, Caller, MemoryClass, Problem};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_bus::{TopicFilter, is_keyspace_event_topic, is_private_topic};
-use service_host::Problem;
+use service_bus_engine::{TopicFilter, is_keyspace_event_topic};
+use service_host::{Problem, is_private_topic};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 

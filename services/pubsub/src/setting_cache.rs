@@ -6,7 +6,7 @@ use crate::setting::TopicRetentionSetting;
 use bytes::Bytes;
 use client::{Client, Error, Range, Record, Value, WritePrecondition};
 use common::btree::CollectBTree;
-use service_bus::TopicFilter;
+use service_bus_engine::TopicFilter;
 use service_host::{Automation, AutomationPauses, Host, Problem};
 use service_recipes::Mirror;
 use std::collections::BTreeMap;

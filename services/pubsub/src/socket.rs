@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service_bus::{
+use service_bus_engine::{
     BufferMemory, ClientMessage, ClientWebSocket, OutgoingPayload, WebSocketEnd, WebSocketHandshake,
 };
 use service_host::{Caller, Host, Problem};

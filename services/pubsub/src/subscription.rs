@@ -16,7 +16,7 @@ use crate::topics::TopicBroker;
 use axum::http::StatusCode;
 use common::btree::CollectBTree;
 use futures_util::future::try_join_all;
-use service_bus::{OverflowPolicy, QueueLimits, Subscriber, SubscriberEvent, SubscriptionPermit};
+use service_bus_engine::{OverflowPolicy, QueueLimits, Subscriber, SubscriberEvent, SubscriptionPermit};
 use service_host::Problem;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::FailureOutcome;
 use schemars::JsonSchema;
 use serde::Serialize;
-use service_bus::{Bus, Message, OutgoingPayload, QueueLimits, TopicFilter};
+use service_bus_engine::{Bus, Message, OutgoingPayload, QueueLimits, TopicFilter};
 use service_host::{Caller, Host, MemoryAccount, MemoryClass, Problem};
 use service_keyspace::{InProcessRedisClient, Reply, reply_to_problem};
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use crate::server_command_table::SERVER_COMMANDS;
 use bytes::Bytes;
-use service_bus::matches;
+use common::pattern::matches;
 use service_keyspace::{
     COMMANDS, CommandEffect, CommandResult, Reply, check_pattern, find_command, help_reply, is_keyword,
     matches_arity, parse_integer, reject_command, syntax_error, unknown_subcommand_error,

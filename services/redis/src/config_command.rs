@@ -2,7 +2,8 @@
 
 use crate::context::ConnectionContext;
 use bytes::Bytes;
-use service_bus::{KEYSPACE_EVENT_PREFIXES, matches};
+use common::pattern::matches;
+use service_bus_engine::KEYSPACE_EVENT_PREFIXES;
 use service_keyspace::{
     CommandError, CommandResult, EventFlags, EvictionPolicy, Reply, check_pattern, error_text,
     invalid_subcommand_error, is_keyword, parse_integer, reject_command, syntax_error,

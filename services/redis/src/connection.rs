@@ -10,7 +10,7 @@ use crate::subscriptions::ChannelSubscriptions;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
-use service_bus::BufferMemory;
+use service_bus_engine::BufferMemory;
 use service_host::Connection;
 use service_keyspace::{Reply, ValidatedCommand};
 use std::collections::VecDeque;

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   connection ──▶ request ──▶ session ──┬──▶ service_keyspace: data types, commands and scripts
-//!                                        └──▶ service_bus: channels
+//!                                        └──▶ service_bus_engine: channels
 //! ```
 //! Each connection has a task. While it sends only simple commands, an event loop serves it together with the others.
 

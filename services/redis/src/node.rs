@@ -7,7 +7,7 @@ use crate::redelivery_mode::{REDELIVERY, RedeliveryMode};
 use crate::sentinel::monitor::Sentinel;
 use crate::slow_log::SlowLog;
 use client::Client;
-use service_bus::Bus;
+use service_bus_engine::Bus;
 use service_host::{BudgetHolder, Host, Problem, Task, TopicScope, with_state};
 use service_keyspace::{
     CommandEngine, DATABASES, KeyLayout, Reply, ReplyMemory, ScriptCache, ValidatedCommand, build_command,

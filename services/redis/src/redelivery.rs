@@ -2,7 +2,7 @@
 
 use crate::node::RedisNodeState;
 use crate::redelivery_mode::RedeliveryMode;
-use service_bus::{QueueLimits, SubscriberEvent, TopicFilter};
+use service_bus_engine::{QueueLimits, SubscriberEvent, TopicFilter};
 use service_host::{Task, with_state};
 use service_keyspace::delivery_topic;
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use crate::node::RedisNodeState;
 use crate::server_commands::{execute_node_command, wrong_arity_error};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use service_bus::{Bus, Message};
+use service_bus_engine::{Bus, Message};
 use service_host::TopicScope;
 use service_keyspace::{CommandError, Reply, ScriptEndpoint, register_script_endpoint};
 use std::sync::{Arc, Weak};

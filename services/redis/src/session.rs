@@ -15,7 +15,7 @@ use crate::subscriptions::{ChannelSubscriptions, is_subscription_command, publis
 use bytes::Bytes;
 use client::{AuditPrincipal, Error};
 use common::sort::SortIndirect;
-use service_bus::BufferMemory;
+use service_bus_engine::BufferMemory;
 use service_host::{ConnectionAuth, OperationMetrics};
 use service_keyspace::{
     AtomicCommandBatch, CommandEffect, CommandEngine, CommandError, CommandResult, CommandSpec, NO_SCRIPT,

@@ -4,10 +4,11 @@ use crate::context::ConnectionContext;
 use crate::sentinel::events::{EVENT_CHANNELS, SentinelEventLog, is_event_channel};
 use bytes::Bytes;
 use common::btree::CollectBTree;
+use common::pattern::matches;
 use futures_util::future::join_all;
-use service_bus::{
+use service_bus_engine::{
     BufferMemory, Bus, Message, OutgoingPayload, OverflowPolicy, QueueLimits, QueuedMessage, Subscriber,
-    SubscriptionPermit, TopicFilter, is_internal_topic, matches,
+    SubscriptionPermit, TopicFilter, is_internal_topic,
 };
 use service_host::{Problem, Right, TopicScope};
 use service_keyspace::{

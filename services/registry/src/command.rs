@@ -7,9 +7,9 @@ mod script_check;
 
 pub(crate) use instances::word_command;
 
-use crate::SPACE;
 use service_cli::program::EXIT_CLUSTER;
 use service_cli::{CliCommand, CommandHelpGroup};
+use service_registry_engine::SPACE;
 
 pub(crate) fn cli_commands() -> Vec<CliCommand> {
     let run = async |args| {

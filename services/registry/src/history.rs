@@ -2,11 +2,11 @@
 //!
 //! The history is not stored in the registry's space: every write there wakes all caches and Consul's blocking queries.
 
-use crate::check::HealthStatus;
 use crate::timeline::{HealthTimeline, MinuteHealth};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use service_registry_engine::HealthStatus;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

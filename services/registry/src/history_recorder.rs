@@ -1,14 +1,12 @@
 //! Feeds a node's [`HealthHistory`] from its cache, and after a restart or an outage from other nodes.
 
-use crate::SPACE;
-use crate::catalogue::RegistryCache;
 use crate::history::{HealthHistory, SharedHealthHistory};
-use crate::keys::CHECKERS;
 use crate::timeline::MINUTE_MS;
 use client::Error;
 use futures_util::future::join_all;
 use service_host::{Failure, Host};
 use service_recipes::{MirrorCursor, scan_prefix};
+use service_registry_engine::{CHECKERS, RegistryCache, SPACE};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};

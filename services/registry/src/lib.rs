@@ -4,54 +4,29 @@
 //! Each node serves all of it: `/v1/registry`, `flotilla registry` and the console's page. Only the last hour's health history
 //! lives in the nodes' memory.
 
-mod assignment;
-mod catalogue;
-mod check;
-mod check_id;
-mod check_options;
-mod check_runner;
-mod check_state;
-mod check_writes;
-mod checker;
 mod command;
 mod compat;
 mod history;
 mod history_recorder;
-mod instance;
-mod keys;
-mod machine;
-mod name_index;
 mod page;
-mod probe;
-mod probe_tls;
-mod registration;
-mod registry;
 mod routes;
-mod snapshot;
 mod timeline;
 
-pub use catalogue::RegistryCache;
-pub use check::{Check, CheckResult, CheckWithResult, HealthStatus};
-pub use check_id::{CheckId, CheckSubject};
-pub use check_options::CheckOptions;
-pub use check_state::GuardedCheckSnapshot;
-pub use check_writes::CheckWithInitialResult;
-pub use instance::{Instance, Registration};
-pub use machine::{MACHINE_FIELD, machine_host, machine_name_for_host, without_brackets};
-pub use probe::HealthProber;
-pub use registry::{Registry, is_owner_conflict};
-pub use service_recipes::MirrorCursor;
-pub use snapshot::{InstanceWithHealth, RegisteredMachine, RegistrySnapshot};
+pub use service_registry_engine::{
+    Check, CheckId, CheckOptions, CheckResult, CheckSubject, CheckWithInitialResult, CheckWithResult,
+    GuardedCheckSnapshot, HealthProber, HealthStatus, Instance, InstanceWithHealth, MACHINE_FIELD,
+    MirrorCursor, RegisteredMachine, Registration, Registry, RegistryCache, RegistrySnapshot, SPACE,
+    is_owner_conflict, machine_host, machine_name_for_host, without_brackets,
+};
 
 use history::SharedHealthHistory;
 use service_cli::CliCommand;
 use service_host::{Automation, Host, Parts, Service, Task, with_state};
+use service_registry_engine::{HEALTH_CHECKS, run_checker};
 use std::sync::Arc;
 
 #[doc(hidden)]
 pub use compat::*;
-
-const HEALTH_CHECKS: Automation = Automation::new("health-checks", SPACE, keys::CHECKS);
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -61,9 +36,6 @@ pub fn service() -> impl Service {
 /// The registry service.
 #[derive(Clone, Copy, Debug)]
 pub struct RegistryService;
-
-/// The space that stores registrations, which is also the service's name.
-pub const SPACE: &str = "registry";
 
 impl Service for RegistryService {
     fn name(&self) -> &'static str {
@@ -100,7 +72,7 @@ impl Service for RegistryService {
             .routes(routes::routes(&catalogue, &history).count_scans(routes::READS))
             .task(Task::on_every_node("follow", follow))
             .task(
-                Task::on_every_node("checks", move |host| checker::run_checker(host, catalogue.clone()))
+                Task::on_every_node("checks", move |host| run_checker(host, catalogue.clone()))
                     .for_automation(HEALTH_CHECKS),
             )
             .task(Task::on_every_node("history", record))

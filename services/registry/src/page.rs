@@ -2,8 +2,6 @@
 
 mod service;
 
-use crate::SPACE;
-use crate::check::HealthStatus::{self, Critical, Passing, Warning};
 use crate::history::{HealthHistory, SharedHealthHistory};
 use crate::history_recorder::confirm_available;
 use crate::timeline::{HealthTimeline, MINUTE_MS, MINUTES, MinuteHealth};
@@ -17,6 +15,8 @@ use service_host::{
     Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, Markup, NavGroup,
     PermissionTarget, Right, SearchHit, SearchRequest, SearchResults,
 };
+use service_registry_engine::HealthStatus::{self, Critical, Passing, Warning};
+use service_registry_engine::SPACE;
 use std::cmp::Reverse;
 use std::future::ready;
 

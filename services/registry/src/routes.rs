@@ -2,11 +2,6 @@
 
 use crate::history::{HealthHistory, SharedHealthHistory};
 use crate::history_recorder::HISTORY_PATH;
-use crate::instance::validate_printable;
-use crate::{
-    Check, CheckOptions, CheckResult, CheckSubject, HealthStatus, Instance, InstanceWithHealth, Registration,
-    Registry, RegistryCache,
-};
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::response::sse::{Event, KeepAlive, Sse};
@@ -22,6 +17,10 @@ use service_host::{
     BodyContentDoc, Host, JsonBody, MemoryAccount, MemoryClass, Problem, Routes, count_scans,
 };
 use service_recipes::MirrorCursor;
+use service_registry_engine::{
+    Check, CheckOptions, CheckResult, CheckSubject, HealthStatus, Instance, InstanceWithHealth, Registration,
+    Registry, RegistryCache, validate_printable,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The health of one instance or service in each minute of an hour.
 
-use crate::check::HealthStatus;
 use serde::{Deserialize, Serialize};
+use service_registry_engine::HealthStatus;
 
 /// The length of a timeline.
 pub(crate) const MINUTES: usize = 60;

@@ -60,10 +60,8 @@ const HIDDEN_FROM_SERVICES: &[&str] =
 
 /// Each service on which others are built, with those. Code that services merely share belongs in `libs/` or `storage/`.
 const SERVICE_USERS: &[(&str, &[&str])] = &[
-    ("service-bus", &["service-chat", "service-pubsub", "service-redis"]),
     ("service-lab", &["service-learn"]),
     ("service-mapreduce", &["service-scheduler"]),
-    ("service-registry", &["service-balancer", "service-consul", "service-dns", "service-metrics"]),
     ("service-work", &["service-mapreduce", "service-scheduler", "service-stream"]),
 ];
 

@@ -14,7 +14,7 @@ use client::{Client, Error, NodeId, Record, Value};
 use common::task::SpawnBoxed;
 use service_host::{Failure, Host};
 use service_recipes::{Mirror, stable_hash};
-use service_registry::RegistryCache;
+use service_registry_engine::RegistryCache;
 use service_segments::run_blocking;
 use service_series::intake::SampleQueue;
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ struct ScrapeAssignment {
 /// Scrapes the endpoints that are assigned to this node. `queue` outlives the task, which restarts after a pause.
 pub(crate) async fn run_scraper(queue: SampleQueue, host: Host) -> Result<(), Failure> {
     // These clients create no space.
-    let (space, registry) = (host.client().space(SPACE), host.client().space(service_registry::SPACE));
+    let (space, registry) = (host.client().space(SPACE), host.client().space(service_registry_engine::SPACE));
     let assignment = ScrapeAssignment {
         host,
         targets: Mirror::new(|record| ScrapeJob::from_record(record).map(Arc::new)),

@@ -10,7 +10,7 @@ use common::sort::SortIndirect;
 use futures_util::future::{join_all, try_join_all};
 use service_host::{Host, Problem};
 use service_recipes::{from_json, missing_space_as_empty};
-use service_registry::Registry;
+use service_registry_engine::Registry;
 use service_segments::run_blocking;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub(super) async fn read_jobs(
     let records = listing.read(prefix).await?;
     let jobs =
         run_blocking(move || Vec::from_iter(records.iter().filter_map(ScrapeJob::from_record))).await?;
-    let registry = &Registry::new(host.client().space(service_registry::SPACE));
+    let registry = &Registry::new(host.client().space(service_registry_engine::SPACE));
     let instances = try_join_all(jobs.iter().map(|job| async move {
         match &job.definition.service {
             Some(service) => missing_space_as_empty(registry.instances(service).await),

@@ -14,7 +14,7 @@ use client::Record;
 use reqwest::Url;
 use service_promql::parse_duration_ms;
 use service_recipes::{from_json, to_json};
-use service_registry::Registration;
+use service_registry_engine::Registration;
 use service_series::Labels;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

@@ -5,7 +5,7 @@ use crate::topics::{TopicBroker, parse_retained_message_key, retained_message_ke
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use maud::{Markup, html};
-use service_bus::{is_internal_topic, is_keyspace_event_topic};
+use service_bus_engine::{is_internal_topic, is_keyspace_event_topic};
 use service_cli::escape::escape_line;
 use service_host::html::{Listing, copyable, empty_state, render_table};
 use service_host::{Caller, Failure, Problem, Right};

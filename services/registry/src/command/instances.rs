@@ -1,16 +1,14 @@
 //! `flotilla registry`: lists, shows, registers and deregisters instances.
 
-use crate::SPACE;
-use crate::check::HealthStatus;
-use crate::instance::{Instance, Registration};
-use crate::registry::{Registry, is_owner_conflict};
-use crate::snapshot::InstanceWithHealth;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns, format_duration_ms, format_table, print_text};
 use service_cli::{Failure, ResourceFlags};
+use service_registry_engine::{
+    HealthStatus, Instance, InstanceWithHealth, Registration, Registry, SPACE, is_owner_conflict,
+};
 use std::time::Duration;
 
 /// List, register and deregister the instances of services.

@@ -2,11 +2,6 @@
 
 use super::owner_file::{OwnerLockFile, random_owner};
 use super::script_check::HealthCheckScript;
-use crate::check::{Check, CheckResult, HealthStatus};
-use crate::check_id::CheckSubject;
-use crate::instance::Registration;
-use crate::machine::without_brackets;
-use crate::registry::{Registry, is_owner_conflict};
 use clap::Args;
 use client::{Client, Error};
 use common::btree::CollectBTree;
@@ -17,6 +12,10 @@ use service_cli::program::{
     is_shutdown_request,
 };
 use service_cli::{Failure, NodesFlag};
+use service_registry_engine::{
+    Check, CheckResult, CheckSubject, HealthStatus, Registration, Registry, is_owner_conflict,
+    without_brackets,
+};
 use std::ffi::OsString;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -137,7 +136,7 @@ impl RunArgs {
         };
         let instance = self.instance.clone().unwrap_or_else(|| registration.endpoint());
         let (owner, owner_file) = self.acquire_owner(&instance);
-        let mut registry = Registry::new(client.space(crate::SPACE));
+        let mut registry = Registry::new(client.space(service_registry_engine::SPACE));
         if let Some(owner) = owner {
             registry = registry.with_owner(owner)?;
         }

@@ -1,7 +1,7 @@
 //! The health check of `flotilla run --check`: a shell command that runs beside the program.
 
-use crate::check::{CheckResult, HealthStatus};
 use service_cli::program::{AwaitedChildGuard, ProcessGroupGuard};
+use service_registry_engine::{CheckResult, HealthStatus};
 use std::io;
 use std::process::{Output, Stdio};
 use std::time::Duration;

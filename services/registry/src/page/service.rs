@@ -1,12 +1,7 @@
 //! One service in the console: its instances with their checks, read from the cluster.
 
 use super::{PATH, STATUSES, appearance, register_action, render_counts, render_timeline, timeline_legend};
-use crate::SPACE;
-use crate::check::HealthStatus;
 use crate::history::SharedHealthHistory;
-use crate::instance::Instance;
-use crate::registry::Registry;
-use crate::snapshot::{InstanceWithHealth, RegistrySnapshot};
 use crate::timeline::MINUTE_MS;
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
@@ -16,6 +11,9 @@ use service_host::html::{
 };
 use service_host::{
     Caller, ConsolePageRequest, Failure, Host, Markup, PageNotFound, PermissionTarget, Right,
+};
+use service_registry_engine::{
+    HealthStatus, Instance, InstanceWithHealth, Registry, RegistrySnapshot, SPACE,
 };
 use std::cmp::Reverse;
 

@@ -111,7 +111,7 @@ fn is_word(text: &str) -> bool {
 }
 
 /// Rejects control characters in a name given to the registry's own API.
-pub(crate) fn validate_printable(what: &str, name: &str) -> Result<(), Error> {
+pub fn validate_printable(what: &str, name: &str) -> Result<(), Error> {
     match name.contains(char::is_control) {
         true => Err(bad_request(format!("the name of the {what} must have no control characters: {name:?}"))),
         false => Ok(()),

@@ -3,11 +3,10 @@
 //! An instance may have an owner (see [`Registry::with_owner`]). Every write here is conditional on the entry that it read, so
 //! no writer replaces or removes an entry of another owner, however late its request arrives.
 
-use crate::SPACE;
 use crate::check_id::CheckSubject;
 use crate::check_writes::{CheckWithInitialResult, put_record, validate_checks};
 use crate::instance::{Instance, Registration, StoredInstance, validate_printable};
-use crate::keys::instance_key;
+use crate::keys::{SPACE, instance_key};
 use crate::registry::{Registry, did_commit};
 use client::{Code, Error, LeaseId, Transaction, Value};
 use serde_json::Map;

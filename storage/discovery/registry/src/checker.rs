@@ -7,21 +7,23 @@
 //! All nodes compute the same assignment from the same list. While their views of it differ, a check may briefly run on two
 //! nodes, with the same result, or on none.
 
-use crate::SPACE;
 use crate::assignment::AssignedCheckRunners;
 use crate::catalogue::RegistryCache;
 use crate::check_runner::{CheckRunner, CheckRunnerContext};
-use crate::keys::CHECKERS;
+use crate::keys::{CHECKERS, CHECKS, SPACE};
 use crate::probe::HealthProber;
 use crate::registry::Registry;
 use client::{Client, Code, Error, LeaseId, NodeId, Value};
 use common::task::SpawnBoxed;
-use service_host::{Failure, Host, sleep_aligned};
+use service_host::{Automation, Failure, Host, sleep_aligned};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
+
+/// The health checks, which an operator can pause.
+pub const HEALTH_CHECKS: Automation = Automation::new("health-checks", SPACE, CHECKS);
 
 /// The TTL of a checker's lease, and its renewal interval.
 const CHECKER_TTL: Duration = Duration::from_secs(6);
@@ -43,7 +45,7 @@ impl Drop for CheckRunnerGuard {
 }
 
 /// Runs the checks that are assigned to this node.
-pub(crate) async fn run_checker(host: Host, catalogue: Arc<RegistryCache>) -> Result<(), Failure> {
+pub async fn run_checker(host: Host, catalogue: Arc<RegistryCache>) -> Result<(), Failure> {
     // A cluster without instances needs no registry space.
     let client = host.client().space(SPACE);
     let (leases, lease) = watch::channel(None);

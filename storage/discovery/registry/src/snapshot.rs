@@ -62,10 +62,7 @@ pub struct RegistrySnapshot {
 
 impl RegistrySnapshot {
     /// The checks that decide the health of `instance`, with names for display: its own, then its machine's.
-    pub(crate) fn check_results<'a>(
-        &'a self,
-        instance: &'a InstanceWithHealth,
-    ) -> Vec<(String, &'a CheckResult)> {
+    pub fn check_results<'a>(&'a self, instance: &'a InstanceWithHealth) -> Vec<(String, &'a CheckResult)> {
         let machine = instance.machine_name();
         let shared = self.machines.get(&machine).into_iter().flat_map(|machine| &machine.checks);
         let shared = shared.map(|(name, check)| (format!("{name} of machine {machine}"), &check.finding));

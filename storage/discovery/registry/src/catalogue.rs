@@ -100,10 +100,8 @@ impl RegistryCache {
         self.snapshot_of(targets)
     }
 
-    pub(crate) fn snapshot_of(
-        &self,
-        targets: impl IntoIterator<Item = InstanceOrMachineName>,
-    ) -> RegistrySnapshot {
+    /// A snapshot of only `targets`: each is a service and an instance, or `None` and a machine.
+    pub fn snapshot_of(&self, targets: impl IntoIterator<Item = InstanceOrMachineName>) -> RegistrySnapshot {
         let mut gathering = RegistrySnapshotBuilder::default();
         for (service, of) in targets {
             let subject = service
@@ -158,7 +156,7 @@ impl RegistryCache {
 
     /// The services and names of the instances whose health may have changed after `cursor`, which moves past the changes. `None`
     /// means any instance, as after a change of a machine's check.
-    pub(crate) fn changed_instances(&self, cursor: &mut MirrorCursor) -> Option<Vec<(String, String)>> {
+    pub fn changed_instances(&self, cursor: &mut MirrorCursor) -> Option<Vec<(String, String)>> {
         let mut changed = BTreeSet::new();
         for key in self.mirror.changed_keys(cursor)? {
             changed.extend(match CheckId::from_store_key(&key) {

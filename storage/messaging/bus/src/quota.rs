@@ -6,7 +6,7 @@ use service_host::{Problem, RequestMemory, Right};
 use std::sync::Arc;
 
 /// The most bytes in the list of all topics, patterns and groups that one node subscribes to.
-pub(crate) const INTEREST_BYTES_MAX: usize = 16 << 20;
+pub const INTEREST_BYTES_MAX: usize = 16 << 20;
 
 /// What a subscription takes besides its names: in that list, and in the tables of the bus and the service.
 const ENCODING_BYTES: usize = 19;

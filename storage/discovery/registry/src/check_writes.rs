@@ -1,10 +1,10 @@
 //! Writes that add, report and remove the checks of instances and machines.
 
-use crate::SPACE;
 use crate::check::{Check, CheckResult, HealthStatus, StoredCheck};
 use crate::check_id::{CheckId, CheckSubject};
 use crate::check_options::CheckOptions;
 use crate::instance::StoredInstance;
+use crate::keys::SPACE;
 use crate::registry::{Registry, did_commit};
 #[cfg(doc)]
 use client::Client;

@@ -60,7 +60,7 @@ pub(crate) struct ProbeStreak {
 
 impl CheckOptions {
     /// The JSON names of the options.
-    pub(crate) const NAMES: [&str; 9] = [
+    pub const NAMES: [&str; 9] = [
         "body",
         "disable_redirects",
         "tcp_use_tls",

@@ -28,7 +28,7 @@ const LINK_TIMEOUT: Duration = HEARTBEAT.saturating_mul(4);
 const KEPT_BUFFER_BYTES_MAX: usize = 1 << 20;
 
 /// Maintains a link to every other node.
-pub(crate) async fn maintain_links(host: Host) -> Result<(), Failure> {
+pub async fn maintain_links(host: Host) -> Result<(), Failure> {
     let (bus, mut links) = (Bus::of(&host), HashMap::<NodeId, (String, AbortHandle)>::new());
     let mut tasks = JoinSet::new();
     loop {

@@ -8,6 +8,9 @@
 use client::Error;
 use service_recipes::bad_request;
 
+/// The space that stores registrations, which is also the service's name.
+pub const SPACE: &str = "registry";
+
 pub(crate) const PREFIX: &str = "services/";
 pub(crate) const CHECKS: &str = "checks/";
 
@@ -15,7 +18,7 @@ pub(crate) const CHECKS: &str = "checks/";
 pub(crate) const REPORTS: &str = "reports/";
 
 /// The nodes that run checks, each on a lease.
-pub(crate) const CHECKERS: &str = "checkers/";
+pub const CHECKERS: &str = "checkers/";
 
 pub(crate) const MACHINES: &str = "machines/";
 
