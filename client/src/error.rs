@@ -1,7 +1,7 @@
 //! The errors of a call, grouped by what the caller does next: accept the result, fix the request, retry, or check the
 //! outcome first.
 
-use proto::{Code, FailureOutcome, Version};
+use proto::{Code, ErrorClass, ErrorReason, FailureOutcome, Version};
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,6 +70,28 @@ impl Error {
         matches!(self, Self::Unavailable { .. })
     }
 
+    /// The class, which decides how each protocol reports the error.
+    pub fn class(&self) -> ErrorClass {
+        self.code().class()
+    }
+
+    /// The reason for a rejection, if it is one that the code alone does not tell.
+    pub fn reason(&self) -> Option<ErrorReason> {
+        let Self::Rejected { code, message } = self else { return None };
+        ErrorReason::decode(code.class(), message)
+    }
+
+    fn code(&self) -> Code {
+        match self {
+            Self::NotFound => Code::NotFound,
+            Self::VersionMismatch { current } => Code::VersionMismatch { current: *current },
+            Self::Rejected { code, .. } => code.clone(),
+            Self::Unavailable { .. } => Code::Unavailable,
+            Self::Indeterminate { .. } => Code::Timeout,
+            Self::Config { .. } => Code::Internal,
+        }
+    }
+
     pub(crate) fn rejected(code: Code, message: impl Into<String>) -> Self {
         Self::Rejected { code, message: message.into() }
     }
@@ -96,16 +118,11 @@ impl Error {
 
 impl proto::IntoError for Error {
     fn into_error(self) -> proto::Error {
-        let (outcome, text) = (self.outcome(), self.to_string());
-        let (code, outcome, message) = match self {
-            Self::NotFound => (Code::NotFound, outcome, text),
-            Self::VersionMismatch { current } => (Code::VersionMismatch { current }, outcome, text),
-            Self::Rejected { code, message } => (code, outcome, message),
-            Self::Unavailable { .. } => (Code::Unavailable, outcome, text),
-            Self::Indeterminate { .. } => (Code::Timeout, outcome, text),
-            Self::Config { .. } => (Code::Internal, FailureOutcome::Unknown, text),
-        };
-        proto::Error { code, outcome, message }
+        match self {
+            Self::Rejected { code, message } => proto::Error::new(code, message),
+            Self::Config { .. } => proto::Error::unknown(self.code(), self.to_string()),
+            _ => proto::Error { code: self.code(), outcome: self.outcome(), message: self.to_string() },
+        }
     }
 
     /// A write with an unknown outcome is not retryable: the retry would be a second write.

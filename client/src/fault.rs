@@ -156,7 +156,7 @@ impl AttemptFailure {
         ProblemDetailsJson { code, detail, retryable, outcome }: ProblemDetailsJson,
     ) -> Self {
         // A service passes on the message of its own client.
-        let prefix = format!("status {status}: ");
+        let prefix = status_prefix(status);
         let fault =
             Self::transport_failure(outcome, format!("{prefix}{}", detail.trim_start_matches(&prefix)));
         let fault = Self { code: parse_error_code(&code, retryable), retryable, ..fault }
@@ -217,6 +217,19 @@ impl AttemptFailure {
             None => format!("{}: {}", self.code, self.message),
         }
     }
+}
+
+impl Error {
+    /// The node's explanation, if it serves the route but has no such resource. The code of that rejection is `bad_request`.
+    pub fn missing_resource(&self) -> Option<&str> {
+        let Self::Rejected { message, .. } = self else { return None };
+        message.strip_prefix(&status_prefix(404))
+    }
+}
+
+/// Begins the message of a rejected request: [`Error::Rejected`] has no field for the status.
+fn status_prefix(status: u16) -> String {
+    format!("status {status}: ")
 }
 
 impl From<TransportError> for AttemptFailure {

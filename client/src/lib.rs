@@ -166,8 +166,8 @@ pub use principal::AuditPrincipal;
 pub use proto::request::item::Record;
 pub use proto::request::{ClusterTopology, LastWriterRecord, TopologyGroup, TopologyNode};
 pub use proto::{
-    Code, Consistency, FailureOutcome, GroupId, LeaseId, Limits, NodeId, Revision, SCANNED_KEYS_MAX, ShardId,
-    ShardSet, Version, WritePrecondition,
+    Code, Consistency, ErrorClass, ErrorReason, FailureOutcome, GroupId, LeaseId, Limits, NodeId, Revision,
+    SCANNED_KEYS_MAX, ShardId, ShardSet, Version, WritePrecondition,
 };
 pub use recipes::{Election, Held, HolderInfo, Lock};
 pub use retry_limit::RetryLimit;

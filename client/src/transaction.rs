@@ -283,11 +283,11 @@ pub(crate) fn ttl_to_expiry(ttl: Duration) -> KeyExpiry {
 
 /// Explains the rejection from a node whose build does not know the message's extension.
 fn explain_unknown_extension(error: Error) -> Error {
-    match error {
-        Error::Rejected { code: code @ Code::BadRequest, message } if message.ends_with("stray bytes") => {
+    match error.reason() {
+        Some(proto::ErrorReason::UnknownExtension) => {
             let why = "a node's build has no scans or sequences in transactions: upgrade all nodes, then run `flotilla upgrade finish`";
-            Error::rejected(code, why)
+            Error::rejected(Code::BadRequest, why)
         }
-        other => other,
+        _ => error,
     }
 }

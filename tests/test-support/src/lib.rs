@@ -2,6 +2,7 @@
 
 pub mod damage;
 mod dice;
+mod error_codes;
 pub mod memory;
 pub mod panics;
 mod paths;
@@ -10,6 +11,7 @@ mod rounds;
 mod wait;
 
 pub use dice::{Dice, printed_seed};
+pub use error_codes::assert_code_table;
 pub use paths::{in_package, output_folder, profile_folder, read_page};
 pub use rounds::{rounds, seed_of, seeds_from_env};
 pub use wait::{TEST_TIMEOUT, eventually, eventually_within};

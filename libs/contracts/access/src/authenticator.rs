@@ -15,7 +15,7 @@ use crate::redaction::redact_audit_entry;
 use crate::s3_key::{S3Key, SigningKey, token_name_of};
 use crate::stored_token::{SecretLogins, StoredToken};
 use crate::token::Token;
-use proto::{Code, Error};
+use proto::{Code, Error, ErrorReason};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use tokio::sync::{Notify, mpsc, watch};
@@ -433,7 +433,7 @@ impl Authenticator {
 }
 
 fn tokens_not_loaded_error() -> Error {
-    Error::new(Code::Unavailable, "this node has not read the cluster's tokens yet")
+    Error::new(Code::Unavailable, ErrorReason::TokensNotLoaded.to_string())
 }
 
 /// A node creates a new token at each start, so it must retry until the other nodes have loaded that token.

@@ -339,4 +339,28 @@ mod tests {
         assert_eq!(Problem::bad_request("").code, "bad_request");
         assert_eq!(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "").code, "payload_too_large");
     }
+
+    /// Each code keeps its status, and whether it is retryable.
+    #[test]
+    fn statuses_of_codes() {
+        let convert = |code| {
+            let problem = Problem::from(Error::new(code, ""));
+            (problem.status.as_u16(), problem.retryable)
+        };
+        let rows = [
+            ("bad_request key_too_large", (400, false)),
+            ("unauthorized", (401, false)),
+            ("forbidden", (403, false)),
+            ("not_found unknown_space", (404, false)),
+            ("session_expired sequence_out_of_window", (409, false)),
+            ("version_mismatch lease_ended", (412, false)),
+            ("value_too_large batch_too_large", (413, false)),
+            ("idempotency_key_reused", (422, false)),
+            ("overloaded", (429, true)),
+            ("internal", (500, true)),
+            ("timeout", (504, true)),
+            ("insufficient_storage", (507, false)),
+        ];
+        test_support::assert_code_table(convert, &rows, (503, true));
+    }
 }

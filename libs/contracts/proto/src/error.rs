@@ -1,5 +1,7 @@
 //! Errors as they cross the wire: what went wrong, whether to try again, whether it may have happened.
 
+use crate::error_class::ErrorClass;
+use crate::error_reason::ErrorReason;
 use crate::{Epoch, GroupId, NodeId, ShardId, Version};
 use bincode::{Decode, Encode};
 use std::fmt;
@@ -100,27 +102,39 @@ impl Code {
         }
     }
 
-    /// The corresponding HTTP status.
-    pub fn http_status(&self) -> u16 {
+    /// The class, which decides how each protocol reports the code.
+    pub fn class(&self) -> ErrorClass {
         match self {
-            Self::BadRequest | Self::KeyTooLarge => 400,
-            Self::Unauthorized => 401,
-            Self::Forbidden => 403,
-            Self::NotFound | Self::UnknownSpace => 404,
-            Self::SessionExpired | Self::SequenceOutOfWindow => 409,
-            Self::VersionMismatch { .. } | Self::LeaseEnded => 412,
-            Self::ValueTooLarge | Self::BatchTooLarge => 413,
-            Self::IdempotencyKeyReused => 422,
-            Self::Overloaded => 429,
-            Self::Internal => 500,
+            Self::BadRequest => ErrorClass::Invalid,
+            Self::KeyTooLarge | Self::ValueTooLarge | Self::BatchTooLarge => ErrorClass::TooLarge,
+            Self::Unauthorized => ErrorClass::Unauthenticated,
+            Self::Forbidden => ErrorClass::PermissionDenied,
+            Self::NotFound | Self::UnknownSpace => ErrorClass::NotFound,
+            Self::SessionExpired | Self::SequenceOutOfWindow | Self::IdempotencyKeyReused => {
+                ErrorClass::Conflict
+            }
+            Self::VersionMismatch { .. } | Self::LeaseEnded => ErrorClass::PreconditionFailed,
+            Self::InsufficientStorage => ErrorClass::StorageFull,
+            Self::Overloaded => ErrorClass::Overloaded,
             Self::NotLeader { .. }
             | Self::NoLeader
             | Self::TooStale
             | Self::Unavailable
             | Self::Contended
-            | Self::WrongGroup { .. } => 503,
-            Self::Timeout => 504,
-            Self::InsufficientStorage => 507,
+            | Self::WrongGroup { .. } => ErrorClass::Unavailable,
+            Self::Timeout => ErrorClass::Timeout,
+            Self::Internal => ErrorClass::Internal,
+        }
+    }
+
+    /// The corresponding HTTP status.
+    pub fn http_status(&self) -> u16 {
+        match self {
+            // A key is part of the URL, and 413 is about the body.
+            Self::KeyTooLarge => 400,
+            // Clients of `Idempotency-Key` take 409 to mean that the first request is still running.
+            Self::IdempotencyKeyReused => 422,
+            _ => self.class().http_status(),
         }
     }
 }
@@ -177,31 +191,12 @@ impl Error {
 
     /// Whether the same request, sent again (under the same stamp, if it is a write), may succeed.
     pub fn retryable(&self) -> bool {
-        match self.code {
-            Code::NotLeader { .. }
-            | Code::NoLeader
-            | Code::Timeout
-            | Code::Overloaded
-            | Code::TooStale
-            | Code::Unavailable
-            | Code::Internal
-            | Code::Contended
-            | Code::WrongGroup { .. } => true,
-            Code::BadRequest
-            | Code::NotFound
-            | Code::VersionMismatch { .. }
-            | Code::KeyTooLarge
-            | Code::ValueTooLarge
-            | Code::BatchTooLarge
-            | Code::SessionExpired
-            | Code::SequenceOutOfWindow
-            | Code::IdempotencyKeyReused
-            | Code::InsufficientStorage
-            | Code::Forbidden
-            | Code::Unauthorized
-            | Code::LeaseEnded
-            | Code::UnknownSpace => false,
-        }
+        self.code.class().is_retryable()
+    }
+
+    /// The reason in the message, if it has one that callers act on.
+    pub fn reason(&self) -> Option<ErrorReason> {
+        ErrorReason::decode(self.code.class(), &self.message)
     }
 }
 

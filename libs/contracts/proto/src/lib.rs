@@ -23,6 +23,8 @@ mod compat;
 mod controller;
 mod empty_body;
 mod error;
+mod error_class;
+mod error_reason;
 #[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod headers;
@@ -60,6 +62,8 @@ pub use controller::{
 };
 pub use empty_body::{EMPTY_BODY_BYTES_MAX, is_empty_body};
 pub use error::{Code, Error, FailureOutcome, IntoError};
+pub use error_class::ErrorClass;
+pub use error_reason::ErrorReason;
 pub use headers::{PROGRAM_HEADER, RESTORE_HEADER};
 pub use ids::{
     ClientSessionId, Epoch, GroupId, LeaseId, NodeId, Revision, Sequence, ShardId, SpaceId, Version,

@@ -3,10 +3,12 @@
 use crate::escape;
 use crate::output::is_closed_pipe;
 use crate::remedy::ConnectionAdvice;
-use client::Code;
+use client::{Code, ErrorClass};
 use std::path::Path;
 use std::process::ExitCode;
 use std::{fmt, io};
+
+const PRECONDITION_EXIT_CODE: u8 = 4;
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +61,24 @@ impl Failure {
         Self::Failed(escape::escape_line(error.to_string()))
     }
 
+    /// A refusal that had no effect, with the exit code of its class.
+    pub fn from_class(class: ErrorClass, message: String) -> Self {
+        match class {
+            ErrorClass::NotFound => Self::Missing(message),
+            ErrorClass::PreconditionFailed => Self::Exit(PRECONDITION_EXIT_CODE, message),
+            ErrorClass::Invalid
+            | ErrorClass::TooLarge
+            | ErrorClass::Unauthenticated
+            | ErrorClass::PermissionDenied
+            | ErrorClass::Conflict
+            | ErrorClass::StorageFull
+            | ErrorClass::Overloaded
+            | ErrorClass::Unavailable
+            | ErrorClass::Timeout
+            | ErrorClass::Internal => Self::Failed(message),
+        }
+    }
+
     /// [`Failed`](Self::Failed) for a file operation: "cannot `action` `path`: `error`".
     pub fn on_path(action: &str, path: &Path, error: impl fmt::Display) -> Self {
         Self::Failed(format!("cannot {action} {}: {error}", path.display()))
@@ -89,7 +109,7 @@ impl Failure {
             Self::Failed(_) | Self::Full(_) | Self::Outdated(_) => 1,
             Self::Usage(_) => 2,
             Self::NotFound | Self::Missing(_) | Self::Permanent(_) => 3,
-            Self::VersionMismatch(_) | Self::NotHeld => 4,
+            Self::VersionMismatch(_) | Self::NotHeld => PRECONDITION_EXIT_CODE,
             Self::Unknown(_) => 5,
             Self::Interrupted(signal, _) => return signal.exit_code(),
             Self::Exit(code, _) => *code,
@@ -125,6 +145,7 @@ impl From<client::Error> for Failure {
             (_, client::Error::Rejected { code: Code::BadRequest | Code::NotFound, message }) => {
                 Self::from_error(message)
             }
+            // Here 3 and 4 are about the key: a script must not take a missing space for a missing key.
             (_, error) => Self::from_error(error),
         }
     }
@@ -170,5 +191,25 @@ impl fmt::Display for ShutdownSignal {
             Self::Interrupt => "SIGINT",
             Self::Terminate => "SIGTERM",
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A refusal exits with the code of its class, and a rejected operation on keys with 1.
+    #[test]
+    fn exit_codes() {
+        test_support::assert_code_table(
+            |code| Failure::from_class(code.class(), String::new()).exit_code(),
+            &[
+                ("not_found unknown_space", ExitCode::from(3)),
+                ("version_mismatch lease_ended", ExitCode::from(4)),
+            ],
+            ExitCode::from(1),
+        );
+        let rejected = |code| Failure::from(client::Error::Rejected { code, message: String::new() });
+        test_support::assert_code_table(|code| rejected(code).exit_code(), &[], ExitCode::from(1));
     }
 }

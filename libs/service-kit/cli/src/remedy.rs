@@ -1,6 +1,6 @@
 //! What the user can do about a node that refuses the TLS settings or the token.
 
-use client::Code;
+use client::ErrorClass;
 use reqwest::StatusCode;
 
 /// The fix for a failure that a retry cannot cure.
@@ -21,8 +21,7 @@ impl ConnectionAdvice {
     pub fn for_error(error: &client::Error) -> Option<Self> {
         match error {
             client::Error::Config { field, .. } => Self::for_setting(field),
-            client::Error::Rejected { code: Code::Unauthorized | Code::Forbidden, .. } => Some(Self::Token),
-            _ => None,
+            _ => error.class().is_access_denied().then_some(Self::Token),
         }
     }
 
@@ -38,7 +37,7 @@ impl ConnectionAdvice {
 
     /// The fix for an HTTP error status.
     pub fn for_status(status: StatusCode) -> Option<Self> {
-        matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN).then_some(Self::Token)
+        ErrorClass::from_http_status(status.as_u16())?.is_access_denied().then_some(Self::Token)
     }
 
     /// The advice for the user.

@@ -5,6 +5,7 @@ use crate::groups::check_groups;
 use crate::node_probe::{MeasuredClockOffset, NodeDiagnosticData};
 use crate::survey::{ClusterStatusReports, NodeStatusReport};
 use crate::{balance, certificates, links};
+use client::{ErrorClass, ErrorReason};
 use cluster_health::map::ControllerMapJson;
 use cluster_health::status::{NodeStatus, RequestByteLimits};
 use cluster_health::{
@@ -22,9 +23,6 @@ const SYNC_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// Warn above this fraction of the open-file limit.
 const FILES_SHARE_MAX: f64 = 0.9;
-
-/// Part of the refusal by a node that runs, but has not reached the group with the tokens.
-const TOKENS_NOT_LOADED: &str = "has not read the cluster's tokens";
 
 const UNREADY_ADVICE: &str = "it runs, but has not reached its cluster: if that lasts, see its log, and check that its data \
                               directory belongs to this cluster and that most nodes run and reach each other";
@@ -87,7 +85,9 @@ fn check_reachability(
             report.id.map_or_else(|| report.address.clone(), |id| format!("n{id} at {}", report.address));
         let why = report.error.as_ref().map_or("no answer", |error| &error.why);
         let remedy = report.error.as_ref().and_then(|error| error.remedy);
-        silent.entry((remedy, why.contains(TOKENS_NOT_LOADED))).or_default().push(format!("{name}: {why}"));
+        let is_running =
+            ErrorReason::decode(ErrorClass::Unavailable, why) == Some(ErrorReason::TokensNotLoaded);
+        silent.entry((remedy, is_running)).or_default().push(format!("{name}: {why}"));
     }
     if !silent.is_empty() {
         return silent

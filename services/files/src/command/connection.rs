@@ -10,6 +10,7 @@ use client::Credentials;
 use client::any_node::FailureKind::{Refused, Unavailable, Unreachable};
 use client::any_node::{AnyNode, FailedRound, RetryPolicy, is_transient_status};
 use futures_util::stream;
+use proto::{ErrorClass, ErrorReason};
 use reqwest::{Method, Response, StatusCode};
 use serde_json::Value;
 use service_cli::cause::{RequestFailureCause, format_error_chain};
@@ -297,7 +298,11 @@ fn classify_refusal(node: &str, status: StatusCode, body: &[u8]) -> AttemptError
             AttemptError::Unavailable("does not run the service `files` (services.files.enabled)".to_owned())
         }
         // That refusal has its own advice.
-        StatusCode::INSUFFICIENT_STORAGE if detail.contains("`flotilla file quota`") => fatal(detail),
+        StatusCode::INSUFFICIENT_STORAGE
+            if ErrorReason::decode(ErrorClass::StorageFull, &detail) == Some(ErrorReason::BucketQuota) =>
+        {
+            fatal(detail)
+        }
         StatusCode::INSUFFICIENT_STORAGE => {
             fatal(format!("{detail}; delete files or add disk space, then try again"))
         }

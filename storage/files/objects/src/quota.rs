@@ -8,7 +8,7 @@ use crate::bucket::QUOTA;
 use crate::usage::UsageMeter;
 use crate::{Bucket, CountUrgency, Error, ObjectInfo, ObjectPath, Objects, Versioning, record};
 use common::units::format_bytes;
-use proto::Code;
+use proto::{Code, ErrorReason};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -108,7 +108,8 @@ impl Objects {
             let ([used, bytes, quota], name) = ([used, bytes, quota].map(format_bytes), &bucket.name);
             let why = format!(
                 "the bucket {name} holds {used}, and {bytes} more would exceed its quota of {quota}; delete files, old \
-                 versions or unfinished uploads, or raise it with `flotilla file quota`"
+                 versions or unfinished uploads, or {}",
+                ErrorReason::BucketQuota
             );
             return Err(proto::Error::new(Code::InsufficientStorage, why).into());
         }
