@@ -136,8 +136,7 @@ fn parse_numeric_header<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T
 /// A failure to connect: the request was not sent. Only the innermost cause adds useful detail.
 fn connect_failure(error: &(dyn Error + 'static)) -> TransportError {
     let why = format!("cannot connect: {}", iter_error_sources(error).last().unwrap_or(error));
-    let mut io_errors = iter_error_sources(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
-    match io_errors.any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused) {
+    match common::error::io_error_kinds(error).any(|kind| kind == io::ErrorKind::ConnectionRefused) {
         true => TransportError::Refused(why),
         false => TransportError::NotSent(why),
     }

@@ -4,8 +4,8 @@
 //! a machine that panics while being copied would leave the group waiting for its snapshot for ever, its log growing. So
 //! every task inherits the supervisor of the task that spawns it.
 
+use common::error::panic_message;
 use futures_util::FutureExt;
-use std::any::Any;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ impl PanicSupervisor {
             match AssertUnwindSafe(supervisor.supervise_spawned_tasks(future)).catch_unwind().await {
                 Ok(output) => output,
                 Err(panic) => {
-                    let message = panic_message(&*panic);
+                    let message = panic_message(&*panic).unwrap_or("without a message").to_owned();
                     supervisor
                         .wait_for_panic
                         .send_if_modified(|first| first.is_none() && first.replace(message).is_none());
@@ -55,11 +55,6 @@ impl PanicSupervisor {
             }
         }
     }
-}
-
-fn panic_message(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "without a message".to_owned())
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use super::queue::{LaneCallError, LaneCallQueue, StreamCallHandle};
 use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejected_error};
 use crate::types::{SnapshotMeta, SnapshotResponse, TypeConfig, Vote};
 use bytes::{BufMut, Bytes};
+use common::error::find_cause;
 use futures_util::future::BoxFuture;
 use openraft::StorageError;
 use openraft::errors::{ErrorSource, NetworkError, RPCError, StreamingError};
@@ -309,9 +310,8 @@ fn protocol_error(why: String) -> StreamError {
 
 fn snapshot_read_error(error: &io::Error) -> StreamError {
     // The compactor replaces a damaged snapshot by a copy of the machine.
-    let stored = error.get_ref().and_then(|error| error.downcast_ref::<crate::error::StorageError>());
-    if stored.is_some_and(|error| error.is_corruption())
-        || error.get_ref().is_some_and(|error| error.is::<SnapshotUnavailable>())
+    let stored = find_cause::<crate::error::StorageError>(error);
+    if stored.is_some_and(|error| error.is_corruption()) || find_cause::<SnapshotUnavailable>(error).is_some()
     {
         return rejected_error(error.to_string());
     }

@@ -7,10 +7,10 @@ use axum::body::{Body, HttpBody};
 use axum::http::header::CONTENT_ENCODING;
 use axum::http::{HeaderMap, HeaderName};
 use bytes::Bytes;
+use common::error::io_error_kinds;
 use futures_util::StreamExt;
 use service_host::Problem;
 use service_objects::{Error, Hashes, OBJECT_BYTES_MAX, ObjectPath, Objects, Staged};
-use std::error::Error as _;
 use std::io;
 
 /// A request's body, as a stream of at most `bytes_max`.
@@ -93,9 +93,7 @@ impl BodyReader {
 }
 
 fn interruption(error: axum::Error) -> Problem {
-    let causes = std::iter::successors(error.source(), |&cause| cause.source());
-    let mut kinds = causes.filter_map(|cause| cause.downcast_ref().map(io::Error::kind));
-    match kinds.any(|kind| kind == io::ErrorKind::TimedOut) {
+    match io_error_kinds(&error).any(|kind| kind == io::ErrorKind::TimedOut) {
         true => Problem::request_timeout("the rest of the body did not arrive in time"),
         false => Problem::bad_request(format!("the body did not arrive whole: {error}")),
     }

@@ -20,12 +20,12 @@ use axum::http::request::Parts;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use common::error::io_error_kinds;
 use common::hex;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use md5::Md5;
 use sha2::{Digest, Sha256};
-use std::error::Error as _;
 use std::io;
 
 pub(crate) struct Payload {
@@ -256,8 +256,7 @@ fn parse_content_md5(text: &str) -> Result<[u8; 16], S3Error> {
 
 /// Explains why a body could not be read. The host reports a client that stalls as a timeout.
 pub(crate) fn body_error(error: axum::Error) -> S3Error {
-    let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
-    match causes.find_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind) {
+    match io_error_kinds(&error).next() {
         Some(io::ErrorKind::TimedOut) => {
             S3Error::new(ErrorCode::RequestTimeout, "the rest of the body did not arrive in time")
         }

@@ -6,9 +6,9 @@
 use crate::problem::Problem;
 use access::BudgetHolder;
 use axum::response::Response;
+use common::error::io_error_kinds;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use proto::FailureOutcome;
-use std::error::Error;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -125,7 +125,7 @@ pub fn poll_client_frame(
 /// 400 for malformed chunks, and a retryable 408 for a body that broke off.
 pub fn broken_body_problem(error: &hyper::Error) -> Problem {
     let detail = format!("body did not arrive whole: {error}");
-    match error.source().and_then(|cause| cause.downcast_ref().map(io::Error::kind)) {
+    match io_error_kinds(error).next() {
         Some(io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData) => Problem::bad_request(detail),
         _ => Problem::request_timeout(detail),
     }

@@ -11,7 +11,7 @@ pub struct ErrorExplainingStream<S>(pub S);
 
 /// Replaces a known TLS error with an explanation; returns other errors unchanged.
 pub fn explain_tls_error(error: io::Error) -> io::Error {
-    let meaning = error.get_ref().and_then(|inner| inner.downcast_ref()).and_then(describe_tls_error);
+    let meaning = common::error::find_cause(&error).and_then(describe_tls_error);
     meaning.map_or_else(|| error, |meaning| io::Error::new(io::ErrorKind::InvalidData, meaning))
 }
 

@@ -165,10 +165,10 @@ async fn run_handler(
     let principal = host.principal_of_request(&caller, request.method());
     let handler = |request| AuditPrincipal::run_as_principal(principal, mounted.call(request, next));
     let response = catch_panic(async {
-        Ok(match adapter.ends_when_cut_off {
+        match adapter.ends_when_cut_off {
             true => host.cut_off_signal().run_route(request, handler).await,
             false => Ok(handler(request).await),
-        })
+        }
     });
     let mut response = response.await.map_err(|panic| {
         tracing::error!(node = %host.node(), service = host.name(), "request failed: {panic}");

@@ -4,7 +4,7 @@ use crate::auth::ConnectionAuth;
 use crate::boxed_handler::BoxedHandler;
 use crate::buffered_body::grow_to;
 use crate::connection::Connection;
-use crate::error::Failure;
+use crate::error::{Failure, PanicError};
 use crate::host::Host;
 use crate::listener::{Listener, ListenerRouteDoc};
 use crate::methods::method_filter;
@@ -206,7 +206,7 @@ impl HttpListenerState {
         }
     }
 
-    fn report_panic(&self, host: &Host, panic: &Failure) -> Response {
+    fn report_panic(&self, host: &Host, panic: &PanicError) -> Response {
         tracing::error!(node = %host.node(), service = host.name(), "request failed: {panic}");
         let message = "the service failed while handling this request";
         self.error_response(StatusCode::INTERNAL_SERVER_ERROR, message.to_owned())
@@ -358,7 +358,7 @@ async fn handle_request(
     let principal = host.principal_of_request(&caller, &head.method);
     head.extensions.insert(visitor);
     let answering = catch_panic(async {
-        Ok(AuditPrincipal::run_as_principal(principal, state.respond(host, head, body)).await)
+        AuditPrincipal::run_as_principal(principal, state.respond(host, head, body)).await
     });
     let answered = tokio::select! {
         // Revocation first: the rest of a body that arrived with it must not reach the handler.
@@ -386,7 +386,7 @@ async fn handle_unidentified(
     let authorizer =
         RequestAuthorizer::new(host.clone(), pass.policy().clone(), state.quota.clone(), head.method.clone());
     head.extensions.insert(authorizer.clone());
-    match catch_panic(async { Ok(state.respond(host, head, body).await) }).await {
+    match catch_panic(async { state.respond(host, head, body).await }).await {
         Ok(response) if authorizer.has_admitted() => response,
         Ok(response) => reject_and_close(response),
         Err(panic) => state.report_panic(host, &panic),

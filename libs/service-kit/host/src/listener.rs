@@ -537,24 +537,25 @@ impl ListenerContext {
         let answering = catch_panic(async { serve(self.host.clone(), datagram).await });
         if self.dispatch == DatagramDispatch::LongRunning {
             let outcome = answering.await;
-            self.host.operation_metrics("session").record(outcome.is_err(), None);
+            self.host.operation_metrics("session").record(!matches!(outcome, Ok(Ok(()))), None);
             return self.log_outcome(outcome);
         }
         let limit = Duration::from_millis(self.settings.message_timeout_ms);
-        let answering =
-            async { timeout(limit, answering).await.map_err(|_| "datagram was not answered in time")? };
-        self.log_outcome(self.host.measured("datagram", answering).await);
+        let began = Instant::now();
+        let outcome = timeout(limit, answering)
+            .await
+            .unwrap_or_else(|_| Ok(Err("datagram was not answered in time".into())));
+        self.host.operation_metrics("datagram").record(!matches!(outcome, Ok(Ok(()))), Some(began.elapsed()));
+        self.log_outcome(outcome);
     }
 
     /// Logs a client's failure at debug level, and a handler's panic as an error.
-    fn log_outcome(&self, ended: Result<(), Failure>) {
+    fn log_outcome(&self, ended: Result<Result<(), Failure>, PanicError>) {
         let (node, service) = (self.host.node(), self.host.name());
         match ended {
-            Ok(()) => {}
-            Err(failure) if failure.is::<PanicError>() => {
-                tracing::error!(%node, service, "connection handler failed: {failure}");
-            }
-            Err(failure) => tracing::debug!(%node, service, "client disconnected: {failure}"),
+            Ok(Ok(())) => {}
+            Ok(Err(failure)) => tracing::debug!(%node, service, "client disconnected: {failure}"),
+            Err(panic) => tracing::error!(%node, service, "connection handler failed: {panic}"),
         }
     }
 }

@@ -4,6 +4,7 @@ use crate::error::{Failure, PanicError};
 use crate::host::Host;
 use crate::status::PartStatusTracker;
 use common::backoff::Backoff;
+use common::error::panic_message;
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -24,7 +25,7 @@ where
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
         let began = Instant::now();
-        let ended = catch_panic(async { work().await }).await;
+        let ended = catch_panic(async { work().await }).await.unwrap_or_else(|panic| Err(panic.into()));
         let Err(failure) = ended else { return part.set_state("done") };
         if host.is_stopping() {
             return;
@@ -44,12 +45,11 @@ where
     }
 }
 
-/// Runs `work` and converts a panic into a failure.
-pub(crate) async fn catch_panic<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+/// Runs `work` and converts a panic into an error.
+pub(crate) async fn catch_panic<T>(work: impl Future<Output = T>) -> Result<T, PanicError> {
     // Partial state is dropped with the future after a panic: a service keeps its state in the cluster.
-    AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| {
-        let words = panic.downcast_ref::<&str>().map(|words| (*words).to_owned());
-        let words = words.or_else(|| panic.downcast_ref::<String>().cloned());
-        Err(PanicError(words.unwrap_or_else(|| "without a word".to_owned())).into())
-    })
+    AssertUnwindSafe(work)
+        .catch_unwind()
+        .await
+        .map_err(|panic| PanicError(panic_message(&*panic).unwrap_or("without a word").to_owned()))
 }

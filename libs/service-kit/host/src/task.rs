@@ -148,7 +148,7 @@ impl Task {
         };
         tokio::select! {
             biased;
-            ended = catch_panic(self.run_while_allowed(host, part)) => ended,
+            ended = catch_panic(self.run_while_allowed(host, part)) => ended?,
             () = over => Ok(()),
         }
     }

@@ -91,7 +91,7 @@ impl From<TextErrorKind> for TextError {
 
 impl From<io::Error> for TextError {
     fn from(error: io::Error) -> Self {
-        error.downcast().unwrap_or_else(|error| TextErrorKind::Io(error).into())
+        crate::error::take_wrapped(error).unwrap_or_else(|error| TextErrorKind::Io(error).into())
     }
 }
 
