@@ -15,7 +15,7 @@ use service_cli::output::OutputFormat;
 use service_cli::terminal::print_data;
 use service_cli::{Failure, ResourceFlags};
 use service_host::html::url_encode;
-use service_host::send_change;
+use service_host::request_change;
 
 /// Far above what a node accepts.
 const FILE_BYTES_MAX: usize = 16 << 20;
@@ -163,14 +163,14 @@ async fn set_config(
     let json = json.map_err(|error| Failure::from_error(format!("cannot read {file}: {error}")))?;
     ConfigDocument::parse_and_validate(json.as_bytes()).map_err(Failure::from_error)?;
     let answer =
-        send_change(client, (Method::PUT, SPACE, &condition.query()), json.into(), OUTCOME_UNKNOWN).await;
-    format_revision(&answer.map_err(change_failure)?, &escape_line(file), output)
+        request_change(client, (Method::PUT, SPACE, &condition.query()), json.into(), OUTCOME_UNKNOWN).await;
+    format_revision(&answer?, &escape_line(file), output)
 }
 
 async fn roll_back(client: &Client, args: RollbackArgs, output: OutputFormat) -> Result<String, Failure> {
     let path = format!("/revisions/{}{}", args.revision, args.condition.query());
-    let answer = send_change(client, (Method::POST, SPACE, &path), Vec::new(), OUTCOME_UNKNOWN).await;
-    format_revision(&answer.map_err(change_failure)?, &args.revision.to_string(), output)
+    let answer = request_change(client, (Method::POST, SPACE, &path), Vec::new(), OUTCOME_UNKNOWN).await;
+    format_revision(&answer?, &args.revision.to_string(), output)
 }
 
 async fn set_drained(
@@ -181,9 +181,7 @@ async fn set_drained(
 ) -> Result<(), Failure> {
     let (method, done) = if is_drained { (Method::PUT, "drained") } else { (Method::DELETE, "undrained") };
     let path = format!("/pools/{}/drained/{}", url_encode(&pool), url_encode(&address));
-    send_change(client, (method, SPACE, &path), Vec::new(), "it is safe to repeat the command")
-        .await
-        .map_err(change_failure)?;
+    request_change(client, (method, SPACE, &path), Vec::new(), "it is safe to repeat the command").await?;
     let json = json!({"pool": pool, "address": address, "drained": is_drained});
     Ok(output.write_text_or_json(format!("{done} {address} in pool {pool}"), json)?)
 }
@@ -195,8 +193,4 @@ fn format_revision(answer: &Value, source: &str, output: OutputFormat) -> Result
         OutputFormat::Text => format!("revision {revision}: {source}\n"),
         OutputFormat::Json => format!("{answer}\n"),
     })
-}
-
-fn change_failure(error: service_host::Failure) -> Failure {
-    error.downcast::<Failure>().map_or_else(Failure::from_error, |failure| *failure)
 }

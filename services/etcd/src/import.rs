@@ -14,7 +14,7 @@ use serde_json::json;
 use service_cli::arguments::parse_wait;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, ResourceFlags};
-use service_host::send_change;
+use service_host::request_change;
 use source::{ImportSource, ResponseStream, SourceArgs};
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -87,7 +87,7 @@ pub(crate) async fn run(
     }
     let (mut source, client) = (ImportSource::new(&args.source)?, flags.connect().await?);
     let tree = client.tree(&args.tree)?;
-    send_change(
+    request_change(
         &client,
         (Method::PUT, "trees", &format!("/{}", args.tree)),
         "{}".into(),

@@ -16,7 +16,7 @@ use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::print_text;
 use service_cli::{CliCommand, CommandHelpGroup, Failure, ResourceFlags};
 use service_host::html::url_encode;
-use service_host::{Command, send_change};
+use service_host::{Command, request_change};
 use service_recipes::to_json;
 use std::time::Duration;
 
@@ -238,10 +238,7 @@ async fn send(
     body: String,
     if_unknown: &str,
 ) -> Result<(), Failure> {
-    let answer = send_change(client, (method, "pubsub", path), body.into_bytes(), if_unknown).await;
-    answer
-        .map(drop)
-        .map_err(|error| error.downcast::<Failure>().map_or_else(Failure::from_error, |failure| *failure))
+    request_change(client, (method, "pubsub", path), body.into_bytes(), if_unknown).await.map(drop)
 }
 
 /// `setting_of` names the topic or pattern whose setting applies.

@@ -8,7 +8,7 @@ use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_table, print_text};
 use service_cli::{Failure, ResourceFlags};
-use service_host::send_change;
+use service_host::request_change;
 
 /// List, configure and delete trees, the versioned keyspaces of the etcd endpoint.
 #[derive(Debug, clap::Args)]
@@ -89,8 +89,7 @@ async fn fetch_trees(client: &Client) -> Result<Vec<TreeSummary>, Failure> {
 
 async fn change_tree(client: &Client, method: Method, name: &str, body: String) -> Result<Value, Failure> {
     let path = format!("/{}", client.tree(name)?.name());
-    let sent = send_change(client, (method, "trees", &path), body.into(), "see `flotilla tree list`").await;
-    sent.map_err(|error| error.downcast().map_or_else(Failure::from_error, |failure| *failure))
+    request_change(client, (method, "trees", &path), body.into(), "see `flotilla tree list`").await
 }
 
 fn parse_retention_ms(text: &str) -> Result<u64, String> {

@@ -13,7 +13,7 @@ use serde_json::json;
 use service_cli::escape::escape_line;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, ResourceFlags};
-use service_host::send_change;
+use service_host::request_change;
 use source::{ImportSource, SourceArgs, SourceZnode};
 use std::collections::BTreeMap;
 use trees::znodes::{
@@ -78,7 +78,7 @@ pub(crate) async fn run(
     let tree = client.tree(TREE)?;
     let settings = json!({"retention_ms": RETENTION_MS}).to_string();
     let is_new = !tree.exists().await?;
-    send_change(
+    request_change(
         &client,
         (Method::PUT, "trees", &format!("/{TREE}")),
         if is_new { settings } else { "{}".into() }.into(),

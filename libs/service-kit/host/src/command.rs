@@ -3,7 +3,7 @@
 
 use crate::error::{Failure, root_cause};
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
-use client::{Client, Error};
+use client::{Client, Error, ErrorClass};
 use futures_util::future::BoxFuture;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
@@ -169,17 +169,19 @@ impl Command {
 /// JSON. `path` follows `/v1/<service>`. The request is never repeated, since that could undo another admin's change.
 ///
 /// # Errors
-/// The node's refusal; or a message that ends in `if_unknown`, if the change may have taken effect. Both downcast to a
-/// [`service_cli::Failure`] with the standard exit code.
-pub async fn send_change(
+/// The node's refusal; or a message that ends in `if_unknown`, if the change may have taken effect.
+pub async fn request_change(
     client: &Client,
     (method, service, path): (Method, &str, &str),
     body: Vec<u8>,
     if_unknown: &str,
-) -> Result<Value, Failure> {
-    let (node, credentials) = (serving_node(client, service).await?, client.credentials());
+) -> Result<Value, service_cli::Failure> {
+    let node = serving_node(client, service).await.map_err(service_cli::Failure::from_error)?;
+    let credentials = client.credentials();
     let url = credentials.url(&node, &format!("/v1/{service}{path}"));
-    let request = credentials.http().timeout(CHANGE_TIMEOUT).build()?.request(method, url);
+    let http =
+        credentials.http().timeout(CHANGE_TIMEOUT).build().map_err(service_cli::Failure::from_error)?;
+    let request = http.request(method, url);
     let unknown = |why: String| service_cli::Failure::Unknown(escape_line(format!("{why}; {if_unknown}")));
     let unanswered = |error: reqwest::Error| match error.is_connect() {
         true => service_cli::Failure::from_error(format!("cannot connect to {node}: {}", root_cause(&error))),
@@ -193,17 +195,29 @@ pub async fn send_change(
     let text = |member: &str| answer[member].as_str().unwrap_or_default();
     match text("outcome") {
         _ if status.is_success() => Ok(answer),
-        "none" => Err(refusal_failure(status, text("code"), text("detail")).into()),
-        _ => Err(unknown(format!("{node} answered {status}: {}", text("detail"))).into()),
+        "none" => Err(refusal_failure(status, text("code"), text("detail"))),
+        _ => Err(unknown(format!("{node} answered {status}: {}", text("detail")))),
     }
+}
+
+/// As [`request_change`], for a [`Command`].
+///
+/// # Errors
+/// A boxed [`service_cli::Failure`].
+pub async fn send_change(
+    client: &Client,
+    route: (Method, &str, &str),
+    body: Vec<u8>,
+    if_unknown: &str,
+) -> Result<Value, Failure> {
+    Ok(request_change(client, route, body, if_unknown).await?)
 }
 
 fn refusal_failure(status: StatusCode, code: &str, detail: &str) -> service_cli::Failure {
     let message = escape_line(format!("{code}: {detail}"));
-    match status {
+    match ErrorClass::from_http_status(status.as_u16()) {
         // A node that lacks the route says nothing about the resource.
-        StatusCode::NOT_FOUND if code != "unknown_path" => service_cli::Failure::Missing(message),
-        StatusCode::PRECONDITION_FAILED => service_cli::Failure::Exit(4, message),
+        Some(class) if code != "unknown_path" => service_cli::Failure::from_class(class, message),
         _ => service_cli::Failure::Failed(message),
     }
 }

@@ -5,7 +5,7 @@ use client::Client;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use service_cli::Failure;
-use service_host::send_change;
+use service_host::request_change;
 
 pub(super) async fn get_json<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
     let answer = client.get_from_any_node(&format!("/v1/metrics{path}")).await?;
@@ -19,9 +19,7 @@ pub(super) async fn change(
     body: String,
     if_unknown: &str,
 ) -> Result<Value, Failure> {
-    send_change(client, (method, "metrics", path), body.into_bytes(), if_unknown)
-        .await
-        .map_err(|error| error.downcast::<Failure>().map_or_else(Failure::from_error, |failure| *failure))
+    request_change(client, (method, "metrics", path), body.into_bytes(), if_unknown).await
 }
 
 pub(super) fn unreadable_answer(error: serde_json::Error) -> Failure {

@@ -1,11 +1,11 @@
 //! The requests of `flotilla topic` that the client has no method for. Paths follow `/v1/topics`.
 
 use axum::http::Method;
-use client::{Client, Error};
+use client::Client;
 use serde::de::DeserializeOwned;
 use service_cli::Failure;
 use service_cli::escape::escape_line;
-use service_host::send_change;
+use service_host::request_change;
 
 /// As [`get_resource`], for the verbs that exit with 1 if the topic does not exist.
 pub(super) async fn get_json<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
@@ -14,14 +14,11 @@ pub(super) async fn get_json<T: DeserializeOwned>(client: &Client, path: &str) -
 
 /// Fails with [`Failure::Missing`] if the topic does not exist.
 pub(super) async fn get_resource<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
-    let answer = client.get_from_any_node(&format!("/v1/topics{path}")).await.map_err(|error| {
-        // The client has no code for a route's 404. If no node runs the service, the message has another prefix.
-        if let Error::Rejected { message, .. } = &error
-            && let Some(reason) = message.strip_prefix("status 404: ")
-        {
-            return Failure::Missing(escape_line(reason));
-        }
-        Failure::from(error)
+    let answer = client.get_from_any_node(&format!("/v1/topics{path}")).await.map_err(|error| match error
+        .missing_resource()
+    {
+        Some(reason) => Failure::Missing(escape_line(reason)),
+        None => Failure::from(error),
     })?;
     serde_json::from_slice(&answer)
         .map_err(|error| Failure::from_error(format!("cannot read the node's answer: {error}")))
@@ -35,8 +32,7 @@ pub(super) async fn send(
     body: String,
 ) -> Result<serde_json::Value, Failure> {
     let if_unknown = "`flotilla topic show` tells whether the change took effect";
-    let answer = send_change(client, (method, "topics", path), body.into_bytes(), if_unknown).await;
-    answer.map_err(|error| error.downcast::<Failure>().map_or_else(Failure::from_error, |failure| *failure))
+    request_change(client, (method, "topics", path), body.into_bytes(), if_unknown).await
 }
 
 /// As [`send`], for the verbs that exit with 1 after any failed change.
