@@ -8,54 +8,11 @@
 //! The node that authenticates a request sets its author. A caller cannot supply one.
 
 use crate::request::space_name;
-use access::{Authenticator, Caller};
+use access::Authenticator;
+use kvserver_http::WriterIdentity;
 use kvserver_machine::{WriteAuthor, decode_transaction_step};
 use proto::{Item, Operation, SpaceId, Spaces, TransactionStep};
 use std::collections::BTreeSet;
-use std::sync::Arc;
-
-tokio::task_local! {
-    static WRITER: Option<WriterIdentity>;
-}
-
-/// The identity on whose behalf the current task writes.
-#[derive(Clone, Debug)]
-pub(crate) enum WriterIdentity {
-    /// The caller of an HTTP request.
-    Caller(Caller),
-    /// An admin who runs `flotilla restore`. A node that gets a forwarded batch does not know which.
-    Restore(Caller),
-    /// A service in this process, under this token name.
-    Service(Arc<str>),
-}
-
-impl WriterIdentity {
-    pub(crate) fn current_writer() -> Option<Self> {
-        WRITER.try_with(Clone::clone).ok().flatten()
-    }
-
-    /// The name of the current task's token; empty if it works for no caller.
-    pub(crate) fn current_name() -> String {
-        Self::current_writer().map(|writer| writer.writer_name().to_owned()).unwrap_or_default()
-    }
-
-    /// Whether the current task serves `flotilla restore`.
-    pub(crate) fn is_restore() -> bool {
-        WRITER.try_with(|writer| matches!(writer, Some(Self::Restore(_)))).unwrap_or(false)
-    }
-
-    /// Runs `work` for `writer`. Tasks that it spawns do not inherit it.
-    pub(crate) fn run_as_writer<F: Future>(writer: Option<Self>, work: F) -> impl Future<Output = F::Output> {
-        WRITER.scope(writer, work)
-    }
-
-    pub(crate) fn writer_name(&self) -> &str {
-        match self {
-            Self::Caller(caller) | Self::Restore(caller) => caller.name(),
-            Self::Service(name) => name,
-        }
-    }
-}
 
 /// The author of `items` in `space`, if any of them changes a space listed in `audited`. `local_ms` reads this node's clock.
 pub(crate) fn author_if_audited(

@@ -14,8 +14,6 @@
 mod detector;
 mod monitor;
 mod report;
-mod signal;
 
 pub(crate) use monitor::run_monitor;
 pub(crate) use report::{CONTACT_SERVICE, serve_probe};
-pub(crate) use signal::{CUT_OFF_REASON, CutOffSignal, QuorumNeed};

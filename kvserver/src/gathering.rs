@@ -1,34 +1,8 @@
-//! Tells a request's front end what the router has gathered for its reply so far, and whether a group keeps it waiting.
-//! Outside of [`observe`], reports do nothing.
+//! Reports the groups' replies to the front end, which [accounts for their memory](kvserver_http::gathering).
 
 use crate::encoded::EncodedReply;
+use kvserver_http::gathering::report;
 use proto::Code;
-use tokio::sync::watch;
-
-tokio::task_local! {
-    static PROGRESS: Option<watch::Sender<GatherProgress>>;
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct GatherProgress {
-    /// The size of the groups' replies, including those of a transaction's earlier attempts.
-    pub(crate) bytes: usize,
-    /// Whether it has met a lock, or a group that does not answer; never cleared.
-    pub(crate) is_stalled: bool,
-}
-
-/// `work`, and the progress that it reports.
-pub(crate) fn observe<F: Future>(
-    work: F,
-) -> (impl Future<Output = F::Output>, watch::Receiver<GatherProgress>) {
-    let (sender, progress) = watch::channel(GatherProgress::default());
-    (PROGRESS.scope(Some(sender), work), progress)
-}
-
-/// Lets `task` report for the request that spawns it.
-pub(crate) fn inherit<F: Future>(task: F) -> impl Future<Output = F::Output> {
-    PROGRESS.scope(PROGRESS.try_with(Clone::clone).ok().flatten(), task)
-}
 
 /// Reports what a group has answered.
 pub(crate) fn report_replies(replies: &[EncodedReply]) {
@@ -58,8 +32,31 @@ pub(crate) fn report_stall_if(is_stalled: impl FnOnce() -> bool) {
     report(|progress| progress.is_stalled |= is_stalled());
 }
 
-fn report(change: impl FnOnce(&mut GatherProgress)) {
-    if let Ok(Some(progress)) = PROGRESS.try_with(Clone::clone) {
-        progress.send_modify(change);
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kvserver_http::gathering::observe;
+    use proto::{Error, Reply, Revision, Version};
+
+    /// Values count until a merge drops them, and a group without a leader stalls the request.
+    #[tokio::test]
+    async fn replies_become_progress() {
+        let value = Reply::Value { value: &[0; 100], version: Version(1), revision: Revision(1) };
+        let replies =
+            [EncodedReply::encode(&Ok(value)), EncodedReply::from_error(Error::new(Code::NoLeader, ""))];
+        let bytes = replies[0].encoded_len();
+        for (count, is_merged, expected) in
+            [(1, false, (bytes, false)), (2, false, (bytes, true)), (1, true, (0, false))]
+        {
+            let (work, progress) = observe(async {
+                report_replies(&replies[..count]);
+                if is_merged {
+                    report_merge(&replies[..count], &replies[1]);
+                }
+            });
+            work.await;
+            let progress = *progress.borrow();
+            assert_eq!((progress.bytes, progress.is_stalled), expected);
+        }
     }
 }

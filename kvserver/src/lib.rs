@@ -1,9 +1,9 @@
-//! The node: the key/value state machine, request routing and the HTTP server.
+//! The node: request routing, replicas and shard moves, between the front end (`kvserver-http`) and the state machine (`kvserver-machine`).
 //!
 //! ```text
-//!   http, api ──┬─ Request ─▶ permission ─▶ node::dispatch ──── routing: retry ─────▶ router ──▶ replica ── group ──▶ machine
-//!   in_process ─┘                           Service::execute_request              stamps,         here, or one hop away on     keys,
-//!   (services)                                                         retries         the leader's node            sessions
+//!   front end ── Request ─▶ node::dispatch ─▶ routing: retry ─▶ router ─────────────▶ replica ── group ──▶ machine
+//!                           implements        stamps, retries   here, or one hop away                      keys,
+//!                           NodeApi                             on the leader's node                       sessions
 //!
 //!   startup    what the disk remembers, forming a cluster, joining one
 //!   reconcile  makes this node match the controller's map: replicas opened and dropped, members added and removed
@@ -17,10 +17,8 @@
 //!   tokens     access tokens
 //!   audit      who changed a key
 //!   gathering  what a request holds of its reply, and whether a group keeps it waiting
-//!   stages     how long a request spent where, for the log of slow ones and for traces
 //! ```
 
-mod api;
 mod audit;
 mod compat;
 mod config;
@@ -31,24 +29,16 @@ mod error;
 #[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gathering;
-pub mod http;
-mod in_process;
-mod json_integer;
 mod leadership;
 pub mod machine;
 pub mod moves;
 mod node;
 pub mod offline;
-mod partial_scan;
-mod permission;
 mod reconcile;
 mod rejection;
 mod replica;
 mod request;
 mod routing;
-mod scan_projection;
-pub mod service;
-mod stages;
 mod startup;
 #[cfg(test)]
 mod test_map;
@@ -60,19 +50,20 @@ mod watching;
 pub use config::{JoinConfig, NodeConfig};
 pub use error::{NodeStopReason, StartError};
 pub use http::{Config as HttpConfig, OriginChecker};
-pub use in_process::send_from_service;
+pub use kvserver_http::stages::traced;
+pub use kvserver_http::{
+    IMPORTED_SECRET_PREFIX, INACTIVE_TOKEN_PREFIX, RecoveryKey, SEALED_SIGNING_KEY, TOKEN_KEY_PREFIX,
+    fresh_token, is_node_token, send_from_service,
+};
+#[doc(inline)]
+pub use kvserver_http::{http, service};
 pub use machine::revision_floor;
 pub use node::{
     ChunkLane, Node, NodeDependencies, NodeRemovalHook, ReadinessHook, RouterFactory, ServiceHttpHooks,
     memory_bound,
 };
 pub use service::{BatchWithDeadline, NodeApi};
-pub use stages::traced;
 pub use startup::member_list::fetch_configured_members;
-pub use tokens::{
-    IMPORTED_SECRET_PREFIX, INACTIVE_TOKEN_PREFIX, RecoveryKey, SEALED_SIGNING_KEY, TOKEN_KEY_PREFIX,
-    fresh_token, is_node_token,
-};
 
 #[doc(hidden)]
 pub use compat::*;

@@ -25,10 +25,10 @@ pub use transactions::ResolvedTransaction;
 pub use values::ValueVerificationMode;
 
 use crate::service::SpaceJson;
-use crate::tokens::{RecoveryKey, SEALED_SIGNING_KEY};
 use access::{SECRET_BYTES, SIGNING_KEY_NAME, SIGNING_SPACE};
 use common::btree::CollectBTree;
 use histories::HistoryConflict;
+use kvserver_http::{RecoveryKey, SEALED_SIGNING_KEY};
 use kvserver_machine::{KvMachine, TransactionTrace};
 use proto::{
     DEFAULT_SPACE, GroupId, GroupKnownSpaces, Operation, ShardId, ShardSet, Space, SpaceAccessMode, SpaceId,

@@ -19,8 +19,7 @@ pub(crate) use local::LocalReplicas;
 use crate::audit::needs_author;
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
 use crate::rejection::{from_propose_error, from_read_error, too_stale_error};
-use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier, RoutedReplies};
-use crate::stages::{self, RequestStage};
+use crate::request::{BatchRoutingOptions, RoutedReplies};
 use appends::InflightValueSizeLimiter;
 use backup::BackupCopyRegistry;
 use bytes::Bytes;
@@ -28,6 +27,8 @@ use cold_reads::PartialReplies;
 use common::btree::CollectBTree;
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
+use kvserver_http::ReadAfterWriteBarrier;
+use kvserver_http::stages::{self, RequestStage};
 use kvserver_machine::{
     KvMachine, PendingColdReads, StoreUsage, TransactionLockKey, decode_transaction_step, encode_authored,
 };

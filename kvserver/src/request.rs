@@ -1,9 +1,9 @@
 //! The options and results of a batch on its way to a replica.
 
 use crate::encoded::EncodedReply;
+use kvserver_http::ReadAfterWriteBarrier;
 use kvserver_machine::{ScanProjection, WriteAuthor};
-use proto::{Consistency, DEFAULT_SPACE, Error, Item, Revision, ShardId, SpaceId, Spaces, WriteToken};
-use std::collections::BTreeMap;
+use proto::{Consistency, DEFAULT_SPACE, Error, Item, SpaceId, Spaces};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -12,9 +12,6 @@ pub(crate) const ITEMS_MAX: usize = 2_048;
 
 /// The bytes that a peer message reserves beyond keys and values: 512 per item, for its stamp and counters or its error.
 pub(crate) const FRAME_RESERVED_BYTES: usize = ITEMS_MAX * 512;
-
-/// How long a read waits for a replica that lacks the writes that it must see.
-const READ_AFTER_TIME: Duration = Duration::from_millis(100);
 
 /// A request without its operation. Its space is a name until the node has looked up the id.
 #[derive(Clone, Copy, Debug)]
@@ -29,27 +26,6 @@ pub(crate) fn space_name(spaces: &Spaces, space: SpaceId) -> Option<&str> {
     match space {
         SpaceId::DEFAULT => Some(DEFAULT_SPACE),
         _ => spaces.live.get(&space).map(|space| &*space.name),
-    }
-}
-
-/// The writes that a read must see, whichever replica answers it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ReadAfterWriteBarrier {
-    /// The revision that each shard must have reached.
-    pub(crate) revisions: BTreeMap<ShardId, Revision>,
-    /// When the read stops waiting for a replica that lags.
-    pub(crate) until: Instant,
-}
-
-impl ReadAfterWriteBarrier {
-    /// `None` without tokens.
-    pub(crate) fn from_tokens(tokens: &[WriteToken]) -> Option<Self> {
-        let mut revisions = BTreeMap::new();
-        for WriteToken { shard, revision } in tokens {
-            let highest = revisions.entry(*shard).or_insert(*revision);
-            *highest = (*revision).max(*highest);
-        }
-        (!tokens.is_empty()).then(|| Self { revisions, until: Instant::now() + READ_AFTER_TIME })
     }
 }
 

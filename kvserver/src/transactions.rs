@@ -31,7 +31,6 @@ pub(crate) mod stored_reply;
 mod validation;
 
 use crate::encoded::EncodedReply;
-use crate::http::TIMEOUT_MAX;
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
 use crate::request::{BatchRoutingOptions, RequestMetadata, RoutedReplies};
 use crate::routing::retry::execute_with_retries;
@@ -40,6 +39,7 @@ use crate::routing::stamps::SessionStampAllocator;
 use crate::service::{Answer, BatchWithDeadline, Operation, Reply};
 use bytes::Bytes;
 use common::btree::CollectBTree;
+use kvserver_http::TIMEOUT_MAX;
 use kvserver_machine::bounds::SESSION_IDLE_MIN_MS;
 use proto::{
     Code, Error, FailureOutcome, GroupId, Item, Revision, SessionStamp, ShardId, ShardTransactionStatus,

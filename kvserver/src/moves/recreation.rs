@@ -37,7 +37,7 @@ pub(crate) fn given_up_group(controller: &ControllerHandle, group: GroupId) -> R
 async fn execute(
     replicas: &LocalReplicas,
     controller: &ControllerHandle,
-    RecreationRequest { group, copy, step }: RecreationRequest,
+    RecreationRequest { group, copy, step, .. }: RecreationRequest,
 ) -> Result<ShardSet, Error> {
     let given_up = given_up_group(controller, group)?;
     let replica =
@@ -56,6 +56,7 @@ async fn execute(
         }
         RecreationStep::Activate => (waiting.iter().collect(), MoveStep::Activate { copy }),
         RecreationStep::Finish => return Ok(waiting),
+        _ => return Err(Error::new(Code::BadRequest, "this node does not implement the step")),
     };
     for shards in shards.chunks(STEPS_IN_FLIGHT_MAX) {
         let commands = Vec::from_iter(shards.iter().map(|&shard| MoveCommand {

@@ -2,16 +2,15 @@
 
 use super::frontend::{LEARN_TIME_MAX, NodeService, saturating_millis};
 use crate::encoded;
-use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier, RequestMetadata};
+use crate::request::{BatchRoutingOptions, RequestMetadata};
 use crate::routing::retry::execute_with_retries;
-use crate::service::{
-    BatchWithDeadline, NodeApi, Transaction, TransactionBatchResults, topology_for_clients, wait_for_changes,
-};
+use crate::service::{BatchWithDeadline, NodeApi, Transaction, TransactionBatchResults};
 use crate::transactions::coordinator::TransactionSizeClass;
 use crate::watching::selection::WatchSelection;
 use crate::watching::watcher::ActiveWatchStream;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
+use kvserver_http::{ReadAfterWriteBarrier, topology_for_clients, wait_for_changes};
 use proto::request::{
     self, BatchResults, EncodedBatchReply, Operation, Reply, Request, SessionlessBatch, WatchRequest,
 };
@@ -237,8 +236,10 @@ impl NodeService {
         };
         let (results, forwarded) =
             self.coordinator.execute_batch(requests.into_iter().map(resolve).collect(), &stamps).await;
-        let replies = results.into_iter().map(|result| result.map(Reply::Transaction)).collect();
-        TransactionBatchResults { replies, forwarded }
+        let mut batch = TransactionBatchResults::default();
+        batch.replies = results.into_iter().map(|result| result.map(Reply::Transaction)).collect();
+        batch.forwarded = forwarded;
+        batch
     }
 
     /// Adds the spaces of a request to `ids`. False unless it is a batched transaction whose spaces this node knows.

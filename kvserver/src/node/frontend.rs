@@ -3,7 +3,6 @@
 use super::{process, telemetry};
 use crate::config::NodeConfig;
 use crate::controller_rebuild::ControllerRebuilder;
-use crate::cut_off::CUT_OFF_REASON;
 use crate::leadership::monitor;
 use crate::leadership::transfer::LeaderTransferHandler;
 use crate::moves::{EndedMove, MoveProgress, MoveProgressTracker};
@@ -27,6 +26,7 @@ use crate::verification::GroupVerifier;
 use crate::watching::dispatcher::WatchDispatcher;
 use access::RequestMemory;
 use futures_util::future::{BoxFuture, FutureExt};
+use kvserver_http::CUT_OFF_REASON;
 use kvserver_machine::{KvMachine, StoreUsage};
 use proto::request::{Reply, Request};
 use proto::{
@@ -185,7 +185,7 @@ impl NodeApi for NodeService {
         // A node without a map does not know the level.
         self.router.routes.cluster_map()?;
         self.router.require_level(FormatLevel::RECEIPTS)?;
-        Ok(ReceiptStore(self))
+        Ok(ReceiptStore::new(self))
     }
 
     fn execute_for_old_method<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
@@ -389,18 +389,16 @@ impl NodeApi for NodeService {
 
     fn cluster_identity(&self) -> ClusterIdentityJson {
         let host = &self.router.host;
-        let foreign =
-            host.foreign_nodes().into_iter().map(|(node, peer)| ForeignNodeJson { id: node.0, peer });
-        ClusterIdentityJson {
-            cluster_id: host.cluster_id().map(|id| id.to_string()),
-            foreign_nodes: foreign.collect(),
-            disk_conflict: self.controller.disk_conflict().map(|conflict| DiskConflictJson {
-                problem: conflict.to_string(),
-                advice: conflict.advice().to_owned(),
-            }),
-            lacks_seeds: self.members.len() == 1
-                && self.router.routes.cluster_map().is_ok_and(|map| map.nodes.len() > 1),
-        }
+        let foreign = host.foreign_nodes().into_iter().map(|(node, peer)| ForeignNodeJson::new(node.0, peer));
+        let conflict = self.controller.disk_conflict();
+        let mut identity = ClusterIdentityJson::default();
+        identity.cluster_id = host.cluster_id().map(|id| id.to_string());
+        identity.foreign_nodes = foreign.collect();
+        identity.disk_conflict =
+            conflict.map(|it| DiskConflictJson::new(it.to_string(), it.advice().to_owned()));
+        identity.lacks_seeds =
+            self.members.len() == 1 && self.router.routes.cluster_map().is_ok_and(|map| map.nodes.len() > 1);
+        identity
     }
 
     fn raise_revisions(&self, floor: Revision, deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
@@ -541,7 +539,7 @@ impl NodeApi for NodeService {
         into.single("flotilla_ready", MetricKind::Gauge, "1 while /readyz answers 200.", is_ready);
         let help = "1 while the node reaches no group's leader and sends its clients away.";
         into.single("flotilla_cut_off", MetricKind::Gauge, help, u64::from(*self.is_cut_off.borrow()));
-        crate::service::write_backup_metrics(&self.attributes().backups, self.majority_time_ms(), into);
+        kvserver_http::write_backup_metrics(&self.attributes().backups, self.majority_time_ms(), into);
         let clock = self.router.host.clock_ms() as f64 / 1e3;
         let help = "The time of day by the node's clock, in seconds since 1970.";
         into.single("flotilla_clock_seconds", MetricKind::Gauge, help, clock);

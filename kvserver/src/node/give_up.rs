@@ -1,14 +1,14 @@
 //! The part of `flotilla group give-up` that the node which receives its requests does.
 
 use super::frontend::NodeService;
-use crate::audit::WriterIdentity;
 use crate::moves::recreation::{RECREATION_SERVICE, given_up_group, serve_recreation};
 use crate::routing::routes::RoutingTable;
 use crate::service::{NodeApi, RecreationRequest, RecreationStep};
-use crate::tokens::{TOKEN_COPY_SERVICE, TOKEN_KEY_PREFIX, TokenCopies, TokenCopy};
+use crate::tokens::{TOKEN_COPY_SERVICE, TokenCopies, TokenCopy};
 use bytes::Bytes;
 use common::task::join_all;
 use futures_util::future::try_join_all;
+use kvserver_http::{TOKEN_KEY_PREFIX, WriterIdentity};
 use kvserver_machine::{KvMachine, revision_floor};
 use proto::{Code, Error, FormatLevel, GroupId, NodeId, NodeState, NodeView, Revision, ShardSet, SpaceId};
 use shardctrler::ClusterChange;

@@ -12,10 +12,10 @@ mod value_budget;
 pub(super) use requests::write_request_metrics;
 
 use crate::config::NodeConfig;
-use crate::http;
 use crate::replica::LocalReplicas;
 use access::RequestMemory;
 use cgroup::Cgroup;
+use kvserver_http::json_bytes_max;
 use pressure::{MemoryHeadroom, MemoryLimitUsage, MemoryPressureTracker};
 use raftstore::{Host, ScarceResourceKind, sleep_aligned};
 use requests::RequestUsageEstimator;
@@ -93,7 +93,7 @@ impl MemoryMonitor {
     pub(crate) fn cap_config_to_limit(&self, mut config: NodeConfig) -> NodeConfig {
         let Some((limit, _)) = self.smallest_limit() else { return config };
         let share = usize::try_from(limit / SHARES).unwrap_or(usize::MAX);
-        let body_bytes_max = http::json_bytes_max(&config.limits);
+        let body_bytes_max = json_bytes_max(&config.limits);
         let NodeConfig { storage, transport, http, .. } = &mut config;
         for (bytes, least) in [
             (&mut storage.tail_bytes_max, 0),

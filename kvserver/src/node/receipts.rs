@@ -9,13 +9,11 @@
 //! condition false, or may still commit. What this module hashes is part of the format, because a retry may reach another build.
 
 use super::frontend::NodeService;
-use crate::audit::WriterIdentity;
-use crate::service::{
-    IdempotentRequest, ReceiptApi, ReceiptCall, RetryKey, TransactionBatchResults, named_stamp,
-};
+use crate::service::TransactionBatchResults;
 use crate::transactions::stored_reply::{Receipt, StoredReply};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use kvserver_http::{IdempotentRequest, ReceiptApi, ReceiptCall, RetryKey, WriterIdentity, named_stamp};
 use proto::request::{
     KeyAction, KeyCondition, LeaseRequest, Operation, Reply, Request, SequencedKey, Transaction,
     WriteLeaseOptions, item,

@@ -240,8 +240,8 @@ impl LocalReplicas {
         question: &[u8],
         link_allowance: Duration,
     ) -> Result<Bytes, CallRejection> {
-        let (question, lost) =
-            ReplicaBackupRequest::decode_with_shards(question).map_err(CallRejection::Unsupported)?;
+        let (question, lost) = ReplicaBackupRequest::decode_with_shards(question)
+            .map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         Ok(match self.get(question.group) {
             Some(replica) => replica.handle_backup_request(question.ask, &lost, link_allowance).await,
             None => encode_backup_reply(&ReplicaBackupReply::Refused(format!(

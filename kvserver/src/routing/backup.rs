@@ -17,7 +17,7 @@ impl GroupRequestRouter {
     ) -> Result<Bytes, Error> {
         let (ReplicaBackupRequest { node, group, .. }, _) =
             ReplicaBackupRequest::decode_with_shards(&question)
-                .map_err(|why| Error::new(Code::BadRequest, why))?;
+                .map_err(|why| Error::new(Code::BadRequest, why.to_string()))?;
         let unavailable = |why: String| Error::new(Code::Unavailable, format!("{node}: {why}"));
         if node == self.host.node() {
             let answered =

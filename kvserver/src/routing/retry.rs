@@ -9,14 +9,15 @@
 //! never restamp a write once an attempt may have taken effect, nor report "no effect" in that case.
 
 use crate::encoded::EncodedReply;
-use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier};
+use crate::request::BatchRoutingOptions;
 use crate::routing::router::BatchRouter;
 use crate::routing::stamps::{OpenSequenceGuard, SessionStampAllocator, SessionWindowPermit};
-use crate::service::{Answer, BatchWithDeadline, IdempotencyKey, Operation, Reply, named_stamp};
+use crate::service::{Answer, BatchWithDeadline, IdempotencyKey, Operation, Reply};
 use common::backoff::{Backoff, jitter};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::FuturesUnordered;
+use kvserver_http::{ReadAfterWriteBarrier, named_stamp};
 use proto::{Code, Error, FailureOutcome, GroupId, Item, SessionStamp, ShardId, SpaceId};
 use raftstore::random;
 use std::collections::BTreeMap;

@@ -22,7 +22,7 @@ pub(crate) use envelope::{
 };
 pub(crate) use traced::NodesWithoutTracing;
 
-use crate::audit::{self, WriterIdentity};
+use crate::audit;
 use crate::encoded::{self, EncodedReply};
 use crate::gathering;
 use crate::rejection::{check_size_limits, lost_reply_error, not_leader_error};
@@ -31,13 +31,14 @@ use crate::request::{BatchRoutingOptions, ITEMS_MAX, RoutedReplies};
 use crate::routing::routes::RoutingTable;
 use crate::routing::shard_traffic::ShardTrafficCounters;
 use crate::routing::spaces::{SpaceAdmissionRules, SpaceDirectory};
-use crate::stages::{RequestStageTimings, SlowLogRateLimiter};
 use access::Authenticator;
 use bytes::Bytes;
 use common::backoff::{Backoff, jitter};
 use common::btree::CollectBTree;
 use envelope::ForwardedBatch;
 use futures_util::future::join_all;
+use kvserver_http::WriterIdentity;
+use kvserver_http::stages::{RequestStageTimings, SlowLogRateLimiter};
 use kvserver_machine::{KvMachine, WriteAuthor};
 use proto::{
     BatchRequest, ClusterMap, Code, Consistency, ControllerError, Error, FormatLevel, GroupId, Item, Limits,

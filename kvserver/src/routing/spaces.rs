@@ -4,13 +4,13 @@
 //! old, and are refreshed on demand when a space is nearly full, so only concurrent writes overshoot. Relies on the machines
 //! to reject writes to dropped spaces.
 
-use crate::audit::WriterIdentity;
 use crate::replica::LocalReplicas;
 use access::{consumer_state_prefixes, display_key, is_protected_space};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use common::btree::CollectBTree;
 use common::task::join_all;
+use kvserver_http::WriterIdentity;
 use kvserver_machine::{KvMachine, SpaceUsage};
 use proto::{
     Caller, ClusterMap, Code, Error, GroupId, GroupKnownSpaces, NodeId, NodeState, Operation, Right,

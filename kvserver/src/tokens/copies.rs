@@ -3,9 +3,9 @@
 //! A node that was away may hold a revoked token, and nothing tells that from a new one which the others have missed. So only a token on
 //! which all copies agree stays valid. Any other is stored as inactive, until an operator resumes or revokes it.
 
-use super::store::{INACTIVE_TOKEN_PREFIX, TOKENS};
 use access::{NODE_PREFIX, StoredToken};
 use common::btree::CollectBTree;
+use kvserver_http::{INACTIVE_TOKEN_PREFIX, TOKEN_KEY_PREFIX};
 use std::collections::BTreeMap;
 
 /// The peer service for a node's copy, from level 5 on. The request is empty, and the reply an `Option<TokenCopy>`.
@@ -21,7 +21,7 @@ pub(crate) struct TokenCopies(pub(crate) Vec<TokenCopy>);
 impl TokenCopies {
     /// Whether a backup's key of the tokens' space is loaded. A token is only if no node has a copy, and then as inactive.
     pub(crate) fn admit_backup_key(&self, key: &mut Vec<u8>) -> bool {
-        let Some(name) = key.strip_prefix(TOKENS.as_bytes()) else { return true };
+        let Some(name) = key.strip_prefix(TOKEN_KEY_PREFIX.as_bytes()) else { return true };
         let is_wanted = self.0.is_empty() && !name.starts_with(NODE_PREFIX.as_bytes());
         *key = [INACTIVE_TOKEN_PREFIX.as_bytes(), name].concat();
         is_wanted
@@ -34,7 +34,7 @@ impl TokenCopies {
             let found = Vec::from_iter(self.0.iter().filter_map(|copy| copy.get(name)).map(Vec::as_slice));
             let is_agreed = found.len() == self.0.len() && found.iter().all(|json| *json == found[0]);
             if is_agreed || name == caller {
-                records.push((format!("{TOKENS}{name}"), found[0]));
+                records.push((format!("{TOKEN_KEY_PREFIX}{name}"), found[0]));
             } else if !name.starts_with(NODE_PREFIX) {
                 // A running node writes its own token again.
                 let latest = found.into_iter().max_by_key(|json| created_ms(json));

@@ -7,11 +7,11 @@
 //! ```
 
 use super::copies::TokenCopy;
-use super::store::imported_marker_key;
 use crate::startup::disk_cell::{decode_checksummed, encode_checksummed, run_disk_task};
 use access::{SECRET_BYTES, SIGNING_KEY_NAME, StoredToken, Token};
 use bincode::{Decode, Encode};
 use common::btree::CollectBTree;
+use kvserver_http::imported_marker_key;
 use kvserver_machine::RecreatedEntry;
 use proto::{FormatLevel, SpaceId, Version};
 use raftstore::Disk;

@@ -1,13 +1,13 @@
 //! Keeps this node's token cache in sync with the cluster.
 
 use super::loaded::{LoadedTokens, save_changes};
-use super::store::{TOKENS, TokenStore};
 use crate::service::{WatchNotification, WatchOptions, WatchStream, WatchTarget};
 use access::{
     AdminAuditEvent, Authenticator, Grant, Role, SIGNING_SPACE, SPACE, SigningKey, StoredToken, Token,
     TokenMode,
 };
 use bytes::Bytes;
+use kvserver_http::{TOKEN_KEY_PREFIX, TokenStore};
 use proto::request::Request;
 use proto::{Error, FormatLevel};
 use raftstore::{Disk, sleep_aligned};
@@ -182,11 +182,15 @@ impl TokenSyncTask {
         self.store.ensure_space(SPACE, request_deadline()).await?;
         let mut map = self.controller.map();
         let mut is_written = self.try_register_tokens().await?;
-        let watched = WatchTarget::Prefix(Bytes::from_static(TOKENS.as_bytes()));
+        let watched = WatchTarget::Prefix(Bytes::from_static(TOKEN_KEY_PREFIX.as_bytes()));
         let wanted = WatchOptions { watched, values: false, token: None };
         // The watch starts before the tokens are read, so it misses no change.
-        let mut watch: Box<dyn WatchStream> =
-            self.store.service.send_typed(Request::new(SPACE, request_deadline(), 0, wanted.into())).await?;
+        let mut watch: Box<dyn WatchStream> = self
+            .store
+            .service
+            .execute_request(Request::new(SPACE, request_deadline(), 0, wanted.into()))
+            .await?
+            .try_into()?;
         loop {
             let records = self.store.list(request_deadline()).await?;
             if is_written && !self.contains_own_token(&records) {

@@ -11,8 +11,6 @@ use super::relief::{ReliefBudget, ReliefCost, ReliefRefusal};
 use super::sequence_cache::LastSequenceNumberCache;
 use super::stored_reply::{StoredReply, receipt_prefix};
 use super::{InternalShardClient, decode_transaction_status, random_transaction_id, would_delay_batch};
-use crate::audit::WriterIdentity;
-use crate::gathering;
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
 use crate::rejection::check_size_limits;
 use crate::routing::spaces::UsageRefreshAwaitedNodes;
@@ -23,6 +21,7 @@ use crate::service::{
 use common::btree::CollectBTree;
 use common::task::SpawnBoxed;
 use futures_util::future::{TryFutureExt, join, join_all};
+use kvserver_http::{WriterIdentity, gathering};
 use kvserver_machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, meets_condition};
 use proto::{
     Code, Error, FailureOutcome, GroupId, RequestStamp, Revision, ShardId, ShardTransactionStatus, SpaceId,

@@ -3,8 +3,9 @@
 use super::coordinator::TransactionCoordinator;
 use super::plan::ShardTransactionPlan;
 use super::stored_reply::{Receipt, StoredReply, receipt_prefix};
-use crate::service::{Answer, BatchWithDeadline, Operation, ReceiptCall, Reply};
+use crate::service::{Answer, BatchWithDeadline, Operation, Reply};
 use bytes::Bytes;
+use kvserver_http::ReceiptCall;
 use kvserver_machine::{AbsenceQuery, ReceiptQuery};
 use proto::{Code, Error, Revision, SpaceId, Version};
 use std::collections::BTreeMap;

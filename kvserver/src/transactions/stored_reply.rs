@@ -4,10 +4,9 @@
 //! permissions of a retry say nothing about the keys that the first attempt read.
 
 use super::stamp_reused_error;
-use crate::audit::WriterIdentity;
-use crate::service::reply_not_kept_error;
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
+use kvserver_http::{WriterIdentity, reply_not_kept_error};
 use kvserver_machine::ReceiptChange;
 use kvserver_machine::bounds::SESSION_RECEIPT_BYTES_MAX;
 use proto::request::{KeyReadResult, Operation, Reply, SequencedKey, TransactionResult, item};

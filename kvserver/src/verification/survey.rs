@@ -116,26 +116,22 @@ impl GroupSurvey {
         let replicas = self.members.addresses.keys().map(|&node| {
             let ((verdict, detail), report) =
                 (self.judge(node), self.report_of(node).cloned().unwrap_or_default());
-            ReplicaVerificationJson {
-                node: node.0,
-                voter: self.members.voters.contains(&node),
-                verdict,
-                detail,
-                read_bytes: report
-                    .hash
-                    .map_or(report.passed_bytes.min(report.total_bytes), |_| report.total_bytes),
-                total_bytes: report.total_bytes,
-                index: report.hash.map(|it| it.index),
-                hash: report.hash.map(|it| format!("{:032x}", it.hash)),
-                repaired_files: report.repaired_files,
-            }
+            let mut json = ReplicaVerificationJson::new(node.0, verdict);
+            json.voter = self.members.voters.contains(&node);
+            json.detail = detail;
+            json.read_bytes =
+                report.hash.map_or(report.passed_bytes.min(report.total_bytes), |_| report.total_bytes);
+            json.total_bytes = report.total_bytes;
+            json.index = report.hash.map(|it| it.index);
+            json.hash = report.hash.map(|it| format!("{:032x}", it.hash));
+            json.repaired_files = report.repaired_files;
+            json
         });
-        GroupVerificationJson {
-            group: self.group.0,
-            run: self.run.id,
-            replicas: replicas.collect(),
-            rebuilding: Vec::new(),
-        }
+        let mut json = GroupVerificationJson::default();
+        json.group = self.group.0;
+        json.run = self.run.id;
+        json.replicas = replicas.collect();
+        json
     }
 }
 

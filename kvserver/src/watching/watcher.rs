@@ -4,12 +4,12 @@
 //! position. The caller notices only if the missing changes have been compacted by then.
 
 use crate::service::{FreshnessCheck, KeyChange, WatchNotification, WatchStream};
-use crate::stages::RequestIdleGuard;
 use crate::watching::dispatcher::WatchDispatcher;
 use crate::watching::registry::{WatcherChangeBatch, WatcherId, WatcherMessage};
 use crate::watching::selection::WatchSelection;
 use crate::watching::token::{ResumeTokenCodec, WatchPositions};
 use futures_util::future::BoxFuture;
+use kvserver_http::stages::RequestIdleGuard;
 use proto::{Code, Error, GroupId, Revision, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

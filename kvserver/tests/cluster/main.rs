@@ -19,6 +19,7 @@ mod largest;
 mod leaders;
 mod leases;
 mod listing;
+mod metrics;
 mod moves;
 mod reads;
 mod replicated;

@@ -36,11 +36,24 @@ const CORE: &[(&str, &[&str])] = &[
     ("shardctrler", &["raftstore", "proto"]),
     ("kvserver-machine", &["access", "proto", "raftstore", "trees"]),
     (
-        "kvserver",
+        "kvserver-http",
         &[
             "access",
             "cluster-health",
             "http-routes",
+            "kvserver-machine",
+            "proto",
+            "raftstore",
+            "shardctrler",
+            "traces",
+        ],
+    ),
+    (
+        "kvserver",
+        &[
+            "access",
+            "http-routes",
+            "kvserver-http",
             "kvserver-machine",
             "raftstore",
             "shardctrler",
@@ -56,7 +69,7 @@ const CORE: &[(&str, &[&str])] = &[
 
 /// The crates that no service may use: a service sees only what an external program can see.
 const HIDDEN_FROM_SERVICES: &[&str] =
-    &["raftstore", "shardctrler", "kvserver", "kvserver-machine", "flotilla", "bench"];
+    &["raftstore", "shardctrler", "kvserver", "kvserver-http", "kvserver-machine", "flotilla", "bench"];
 
 /// Each service on which others are built, with those. Code that services merely share belongs in `libs/` or `storage/`.
 const SERVICE_USERS: &[(&str, &[&str])] = &[

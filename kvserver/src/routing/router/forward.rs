@@ -1,15 +1,15 @@
 //! Forwards items to the node that leads their group.
 
 use super::{GroupRequestRouter, envelope};
-use crate::audit::WriterIdentity;
 use crate::encoded::{self, EncodedReply};
 use crate::gathering;
 use crate::rejection::{from_call_error, lost_reply_error, not_leader_error};
 use crate::request::{BatchRoutingOptions, ITEMS_MAX, RoutedReplies};
 use crate::routing::routes::RoutingTable;
-use crate::stages::{self, RequestStage};
 use common::btree::CollectBTree;
 use futures_util::future::join_all;
+use kvserver_http::WriterIdentity;
+use kvserver_http::stages::{self, RequestStage};
 use proto::{
     BatchRequest, ClusterMap, Code, Consistency, FailureOutcome, FormatLevel, GroupId, Item, NodeId,
 };

@@ -3,11 +3,11 @@
 use super::GroupRequestRouter;
 use crate::encoded::EncodedReply;
 use crate::gathering;
-use crate::partial_scan::PartialScan;
 use crate::request::BatchRoutingOptions;
 use crate::routing::merge;
 use common::btree::CollectBTree;
 use futures_util::future::join_all;
+use kvserver_http::PartialScan;
 use proto::{ClusterMap, Code, Consistency, Error, GroupId, Item, Reply, ShardId, ShardSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};

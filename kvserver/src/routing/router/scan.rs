@@ -3,11 +3,10 @@
 use super::{GroupRequestRouter, reply_limit_error, unmapped_shard_error};
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
 use crate::gathering;
-use crate::partial_scan::PartialScan;
 use crate::request::{BatchRoutingOptions, RoutedReplies};
 use crate::routing::merge;
-use crate::scan_projection;
 use futures_util::future::join_all;
+use kvserver_http::{PartialScan, scan_projection};
 use proto::{ClusterMap, Code, Error, FormatLevel, Item, Operation};
 use std::time::Duration;
 

@@ -5,7 +5,7 @@
 //! table ([`generate_openapi`]). Every error response is a [`Problem`].
 //!
 //! ```text
-//!   kvserver/src/api ──Route──┐                 ┌─▶ kvserver/src/http: lookup, permission, limits, trace, handler
+//!   the node's API ────Route──┐                 ┌─▶ kvserver/http: lookup, permission, limits, trace, handler
 //!                             ├─▶ RouteTable ───┤
 //!   libs/service-kit/host ─────────Route──┘                 └─▶ /openapi.json
 //! ```

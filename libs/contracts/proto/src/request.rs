@@ -1,7 +1,7 @@
 //! A caller's request to a node, and the node's reply.
 //!
 //! ```text
-//!   client method ── Request ──▶ transport ── HTTP ──▶ kvserver::api ── Request ──▶ permissions ──▶ NodeApi::execute_request
+//!   client method ── Request ──▶ transport ── HTTP ──▶ kvserver-http ── Request ──▶ permissions ──▶ NodeApi::execute_request
 //!   service in a node ── Request ─────────────────────────────────────────────────▶ permissions ──▶ NodeApi::execute_request
 //! ```
 //!

@@ -1,7 +1,7 @@
 //! Routing to new, dropped and full spaces.
 
 use super::*;
-use crate::audit::WriterIdentity;
+use kvserver_http::WriterIdentity;
 use proto::{GroupKnownSpaces, Space, SpaceAccessMode, SpaceLimits};
 use std::pin::pin;
 use tokio::time::timeout;

@@ -1,0 +1,183 @@
+//! How a handler sends its operation to the node: in the space of its path, under its request id, with its caller's permissions.
+
+use crate::argument_ranges::check_argument_ranges;
+use crate::cut_off::QuorumNeed;
+use crate::http::context::RequestContext;
+use crate::http::state::GRACE;
+use crate::service::{RetryKey, TransactionBatchResults};
+use futures_util::future::{join, join_all};
+use futures_util::{FutureExt, TryFutureExt};
+use http_routes::Problem;
+use proto::request::{
+    BatchResults, KeyAction, KeyCondition, Operation, Reply, Request, SessionlessBatch, item,
+};
+use proto::{Code, Consistency, DEFAULT_SPACE, Error, FailureOutcome};
+use tokio::time::{Instant, timeout_at};
+
+/// A request, and what identifies it across its attempts.
+pub(super) type KeyedRequest<'a> = (Request<'a>, Option<RetryKey>);
+
+impl<'a> RequestContext<'a> {
+    /// The request's deadline: now plus the query's `timeout`.
+    pub(super) fn deadline(&self) -> Result<Instant, Problem> {
+        self.server.request_deadline(&self.parse_query()?)
+    }
+
+    pub(super) fn build_request(&self, deadline: Instant, operation: Operation) -> Request<'a> {
+        Request::new(self.space().unwrap_or(DEFAULT_SPACE), deadline, self.id.0, operation)
+    }
+
+    /// Sends `request` if the caller may, and waits for a reply of type `T` until shortly after the deadline, or
+    /// until the node is cut off.
+    pub(super) fn authorize_and_send<T: TryFrom<Reply, Error = Error>>(
+        &self,
+        request: Request<'a>,
+    ) -> impl Future<Output = Result<T, Error>> {
+        self.authorize_and_send_once::<T>(request, None)
+    }
+
+    /// As [`authorize_and_send`](Self::authorize_and_send). Of all attempts with the same `key`, one takes effect.
+    pub(super) fn authorize_and_send_once<T: TryFrom<Reply, Error = Error>>(
+        &self,
+        request: Request<'a>,
+        key: Option<RetryKey>,
+    ) -> impl Future<Output = Result<T, Error>> {
+        let (until, outcome) =
+            (Instant::from(request.deadline) + GRACE, outcome_on_timeout(&request.operation));
+        let (signal, service) = (&self.server.cut_off, self.server.authorized_service(&self.caller));
+        let counts = self.count_operations(&request);
+        // Outside the future, which would hold a copy of the request.
+        let sent = check_argument_ranges(&request.operation)
+            .and_then(|()| signal.admit(&request.operation))
+            .and_then(|need| {
+                Ok((need, service.authorize_and_send(request, key, || self.admit_counted(counts))?))
+            });
+        async move {
+            let (need, reply) = sent?;
+            let reply = timeout_at(until, signal.clone().run(need, outcome, reply)).await;
+            reply.map_err(|_| late_error(outcome))??.try_into()
+        }
+    }
+
+    /// As [`authorize_and_send`](Self::authorize_and_send), for the independent transactions of a batch. One that is malformed or
+    /// refused fails alone.
+    pub(super) async fn authorize_and_send_transactions(
+        &self,
+        requests: impl Iterator<Item = Result<KeyedRequest<'a>, Error>>,
+    ) -> TransactionBatchResults {
+        let (mut reading, mut positions) = (Vec::new(), Vec::new());
+        let mut writing = Vec::with_capacity(requests.size_hint().0);
+        for (position, request) in requests.enumerate() {
+            match request {
+                // It has a result of its own even if the node is cut off before the others are answered.
+                Ok((request, key)) if reads_keys(&request.operation) => {
+                    reading.push(self.authorize_and_send_once(request, key).map_ok(Reply::Transaction));
+                    positions.push(position);
+                }
+                other => writing.push(other),
+            }
+        }
+        let (replies, mut results) = join(join_all(reading), self.send_transactions_together(writing)).await;
+        positions
+            .into_iter()
+            .zip(replies)
+            .for_each(|(position, reply)| results.replies.insert(position, reply));
+        results
+    }
+
+    async fn send_transactions_together(
+        &self,
+        requests: Vec<Result<KeyedRequest<'a>, Error>>,
+    ) -> TransactionBatchResults {
+        let (signal, service) = (&self.server.cut_off, self.server.authorized_service(&self.caller));
+        let (mut batch, mut deadline) = (Vec::with_capacity(requests.len()), Instant::now());
+        let admit = |request: Result<KeyedRequest<'a>, Error>| {
+            let (request, key) = request?;
+            check_argument_ranges(&request.operation)?;
+            signal.admit(&request.operation)?;
+            deadline = deadline.max(request.deadline.into());
+            let counts = self.count_operations(&request);
+            let authorized = service.authorize(request, key)?;
+            self.admit_counted(counts).map(|()| batch.push(authorized))
+        };
+        let admissions: Vec<Result<(), Error>> = requests.into_iter().map(admit).collect();
+        let (count, outcome) = (batch.len(), FailureOutcome::Unknown);
+        let sent = signal.clone().run(QuorumNeed::Yes, outcome, service.send_transactions(batch).map(Ok));
+        let (replies, forwarded) =
+            match timeout_at(deadline + GRACE, sent).await.unwrap_or_else(|_| Err(late_error(outcome))) {
+                Ok(TransactionBatchResults { replies, forwarded }) => (replies, forwarded),
+                Err(error) => ((0..count).map(|_| Err(error.clone())).collect(), 0),
+            };
+        let missing = || Err(Error::unknown(Code::Internal, "there are fewer replies than transactions"));
+        let mut replies = replies.into_iter();
+        let reply =
+            |admission: Result<(), Error>| admission.and_then(|()| replies.next().unwrap_or_else(missing));
+        TransactionBatchResults { replies: admissions.into_iter().map(reply).collect(), forwarded }
+    }
+
+    /// Executes items, and checks that each has an answer.
+    pub(super) async fn execute_items(
+        &self,
+        deadline: Instant,
+        items: SessionlessBatch,
+    ) -> Result<BatchResults, Problem> {
+        let (count, outcome) = (items.operations.len(), outcome_if_reply_lost(&items.operations));
+        let answers: BatchResults =
+            self.authorize_and_send(self.build_request(deadline, Operation::Items(items))).await?;
+        if answers.answers.len() != count {
+            return Err(Problem::internal(
+                "the number of replies differs from the number of operations",
+                outcome,
+            ));
+        }
+        Ok(answers)
+    }
+
+    /// Executes items whose reads must see earlier writes: at this node's replicas if these have the writes in time, else at the
+    /// leaders. Also returns the consistency of the least fresh answer.
+    pub(super) async fn execute_after_writes(
+        &self,
+        deadline: Instant,
+        items: SessionlessBatch,
+    ) -> Result<(BatchResults, Consistency), Problem> {
+        let mut answers = self.execute_items(deadline, items.clone()).await?;
+        let lags =
+            |at: &usize| answers.answers[*at].as_ref().is_err_and(|error| error.code == Code::TooStale);
+        let late: Vec<usize> = (0..items.operations.len()).filter(lags).collect();
+        if late.is_empty() {
+            return Ok((answers, items.consistency));
+        }
+        let is_fresh = late.len() == items.operations.iter().filter(|item| item.is_read()).count();
+        let again = SessionlessBatch::new(late.iter().map(|&at| items.operations[at].clone()).collect());
+        let by_leaders = self
+            .execute_items(deadline, SessionlessBatch { answer_bytes_max: items.answer_bytes_max, ..again })
+            .await?;
+        late.into_iter().zip(by_leaders.answers).for_each(|(at, answer)| answers.answers[at] = answer);
+        Ok((answers, if is_fresh { Consistency::Linearizable } else { items.consistency }))
+    }
+}
+
+/// Whether a transaction needs values before it can commit.
+fn reads_keys(operation: &Operation) -> bool {
+    matches!(operation, Operation::Transaction(transaction) if !transaction.otherwise.is_empty()
+        || transaction.conditions.iter().any(|(_, condition)| matches!(condition, KeyCondition::Holds(_)))
+        || transaction.then.iter().any(|action| matches!(action, KeyAction::Get(_))))
+}
+
+fn late_error(outcome: FailureOutcome) -> Error {
+    Error { code: Code::Timeout, outcome, message: "the service did not answer within the deadline".into() }
+}
+
+/// The outcome of items whose answer never reaches the caller.
+fn outcome_if_reply_lost(items: &[item::Operation]) -> FailureOutcome {
+    if items.iter().all(item::Operation::is_read) { FailureOutcome::None } else { FailureOutcome::Unknown }
+}
+
+/// The same for any operation: unknown, unless it certainly changes nothing.
+fn outcome_on_timeout(operation: &Operation) -> FailureOutcome {
+    match operation {
+        Operation::Items(items) => outcome_if_reply_lost(&items.operations),
+        Operation::Watch(_) | Operation::LastChange { .. } | Operation::Backup(_) => FailureOutcome::None,
+        _ => FailureOutcome::Unknown,
+    }
+}

@@ -1,0 +1,54 @@
+//! Internal: a node's front end. Programs use it through `kvserver`, which re-exports [`http`] and [`service`].
+//!
+//! It reads and checks a request, and passes it to a [`NodeApi`](service::NodeApi). That is a trait object, so the routes are compiled
+//! once, here, and the tests put a fake in the node's place. It must never route a key, retry at a group or touch a replica.
+//!
+//! ```text
+//!   socket ─▶ http ─▶ api ──┬─ Request ─▶ argument_ranges, permission, cut_off ─▶ service::NodeApi
+//!   service ─▶ in_process ──┘
+//!
+//!   tokens   the token records and the audit log, stored through the same trait
+//! ```
+//!
+//! Some facts travel with a request's task instead:
+//!
+//! ```text
+//!   to the node     writer_identity, scan_projection, partial_scan
+//!   from the node   stages (where the time went), gathering (how large the reply has grown)
+//! ```
+
+mod api;
+mod argument_ranges;
+mod compat;
+mod cut_off;
+#[cfg(any(debug_assertions, feature = "fuzzing"))]
+pub mod fuzzing;
+pub mod gathering;
+pub mod http;
+mod in_process;
+mod json_integer;
+mod partial_scan;
+mod permission;
+mod read_barrier;
+pub mod scan_projection;
+pub mod service;
+pub mod stages;
+mod tokens;
+mod writer_identity;
+
+pub use cut_off::CUT_OFF_REASON;
+pub use http::config::{TIMEOUT_MAX, json_bytes_max};
+pub use in_process::send_from_service;
+pub use partial_scan::PartialScan;
+pub use read_barrier::ReadAfterWriteBarrier;
+pub use service::backup_status::write_backup_metrics;
+pub use service::receipts::{
+    IdempotentRequest, ReceiptApi, ReceiptCall, RetryKey, named_stamp, reply_not_kept_error,
+};
+pub use service::topology::topology_for_clients;
+pub use service::watch::wait_for_changes;
+pub use tokens::{
+    IMPORTED_SECRET_PREFIX, INACTIVE_TOKEN_PREFIX, RecoveryKey, SEALED_SIGNING_KEY, TOKEN_KEY_PREFIX,
+    TokenStore, fresh_token, imported_marker_key, is_node_token,
+};
+pub use writer_identity::WriterIdentity;

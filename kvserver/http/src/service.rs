@@ -1,0 +1,428 @@
+//! The node as HTTP and the services see it: one object-safe trait, and the values of its status and administration.
+//!
+//! It must never know of HTTP: `api` converts requests to a [`Request`] and replies back, so that a test can put a fake in the
+//! node's place and the services can send the same value directly.
+
+mod backup;
+pub(crate) mod backup_status;
+mod controller_rebuild;
+mod give_up;
+mod identity;
+mod last_change;
+mod leadership;
+mod metrics;
+mod per_operation;
+pub(crate) mod receipts;
+mod shard_list;
+mod spaces;
+mod tokens;
+pub(crate) mod topology;
+mod traffic;
+mod transaction;
+mod upgrade;
+mod verification;
+pub(crate) mod watch;
+
+pub use backup::{
+    BACKUP_PIECE_BYTES_MAX, BackupOperation, HOLD_MS_MAX, ReplicaBackupReply, ReplicaBackupRequest,
+};
+pub use backup_status::{BackupScheduleJson, BackupStatusJson};
+pub use cluster_health::map::*;
+pub use cluster_health::status::*;
+pub use controller_rebuild::{ControllerRebuildJson, RebuiltGroupJson};
+pub use give_up::{GivenUpGroupJson, GivenUpGroupsJson, RecreationRequest, RecreationStep};
+pub use identity::{ClusterIdentityJson, DiskConflictJson, ForeignNodeJson};
+pub use last_change::KeyLastChangeJson;
+pub use leadership::{LeaderTransferError, LeaderTransferResultJson};
+pub use metrics::{ExtraMetricsHook, MetricKind, MetricsText};
+pub use proto::request::item::{Answer, Operation, Record, Reply};
+pub use proto::request::{
+    BatchResults, EncodedBatchReply, FreshnessCheck, IdempotencyKey, KeyAction, KeyChange, KeyCondition,
+    KeyReadResult, LeaseRequest, LeaseTtlStatus, QualifiedKey, SEQUENCE_NUMBER_MAX, SequencedKey,
+    TransactionResult, WatchNotification, WatchStream, WatchTarget, WriteLeaseOptions,
+};
+pub use receipts::ReceiptStore;
+pub(crate) use receipts::{IdempotentRequest, ReceiptApi, ReceiptCall, RetryKey, reply_not_kept_error};
+pub use shard_list::{NodeShareJson, ShardListJson, ShardLoadJson};
+pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
+pub use tokens::{
+    AuditEntryJson, AuditLogJson, CreateTokenRequestJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson,
+    TokenJson, TokenListJson, TokenReachJson, TokensJson,
+};
+pub use traffic::{HotKey, HotKeyJson, HotKeysJson, LeaderZoneJson, RateLimitsJson};
+pub use transaction::{
+    BULK_ACTIONS_MAX, BULK_BYTES_MAX, TRANSACTION_ACTIONS_MAX, Transaction, TransactionBatchResults,
+};
+pub use upgrade::{NodeBuildJson, UpgradeJson};
+pub use verification::{GroupVerificationJson, ReplicaVerdict, ReplicaVerificationJson, VerificationStep};
+pub use watch::WatchOptions;
+pub(crate) use watch::{WATCH_BEGIN_TIME, wait_for_changes};
+
+use common::task::spawn_blocking;
+use futures_util::future::BoxFuture;
+use proto::request::{self, Request, SessionlessBatch};
+use proto::{
+    ClusterMap, Code, Consistency, ControllerChange, ControllerReply, Epoch, Error, FormatLevel, GroupId,
+    Limits, LostValuePage, LostValueQuery, NodeId, ShardMap,
+};
+use shardctrler::{ClusterAttributes, ClusterChange, ExecuteError, ShardMovePlan};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use tokio::sync::watch::Receiver;
+use tokio::time::Instant;
+
+#[doc(hidden)]
+pub use crate::compat::service_names::*;
+
+/// The node, as its front end sees it.
+///
+/// Futures may be dropped at any time, for example at shutdown. A write that was already submitted may still take effect;
+/// anything else must leave no trace.
+pub trait NodeApi: Send + Sync + 'static {
+    /// Executes a request on keys, leases, sequences or watches. It checks no permissions: callers go through HTTP or
+    /// [`send_from_service`](crate::send_from_service). The default calls the deprecated method for each operation.
+    ///
+    /// # Errors
+    /// An error for the request as a whole, whose outcome covers all its writes. The error of one item is in that item's answer.
+    fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>> {
+        Box::pin(per_operation::dispatch(self, request))
+    }
+
+    /// Executes the independent transactions of one batch, each as [`execute_request`](Self::execute_request) does.
+    fn execute_transaction_batch<'a>(
+        &'a self,
+        requests: Vec<Request<'a>>,
+    ) -> BoxFuture<'a, TransactionBatchResults> {
+        Box::pin(TransactionBatchResults::of_separate(
+            requests.into_iter().map(|request| self.execute_request(request)),
+        ))
+    }
+
+    /// The receipts with which every write takes an idempotency key, and not only puts, appends and deletes.
+    ///
+    /// # Errors
+    /// `bad_request` if there are none, as by default and below [`FormatLevel::RECEIPTS`]. Any other error if that is not known yet.
+    fn receipt_store(&self) -> Result<ReceiptStore<'_>, Error> {
+        Err(Error::new(
+            Code::BadRequest,
+            "this node keeps no receipts, so this request takes no idempotency-key",
+        ))
+    }
+
+    per_operation::per_operation_methods!();
+
+    /// All spaces, and how much each holds.
+    ///
+    /// # Errors
+    /// If this node has no map yet.
+    fn spaces(&self) -> BoxFuture<'_, Result<SpacesJson, Error>> {
+        Box::pin(async { Ok(SpacesJson::default()) })
+    }
+
+    /// Resolves once this node knows a space of that name; it asks no other node. The default resolves at once.
+    fn wait_for_space<'a>(&'a self, _name: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
+
+    /// The controller's map, as far as this node knows.
+    ///
+    /// # Errors
+    /// If this node has no map yet.
+    fn cluster_map(&self) -> Result<ClusterMap, Error>;
+
+    /// Fetches from the controller which group served each shard at an epoch.
+    ///
+    /// # Errors
+    /// [`ExecuteError`].
+    fn shard_map(&self, epoch: Epoch, deadline: Instant) -> BoxFuture<'_, Result<ShardMap, ExecuteError>>;
+
+    /// Submits a change to the controller, which executes it at most once, and only if the map is at epoch `expect`.
+    ///
+    /// # Errors
+    /// [`ExecuteError`] says whether it may have been executed.
+    fn change(
+        &self,
+        expect: Option<Epoch>,
+        change: ControllerChange,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<ControllerReply, ExecuteError>>;
+
+    /// The moves that a change would cause, without executing it.
+    ///
+    /// # Errors
+    /// The [`ExecuteError`] with which the controller would reject the change.
+    fn plan(
+        &self,
+        expect: Option<Epoch>,
+        change: ControllerChange,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<ShardMovePlan, ExecuteError>>;
+
+    /// As [`change`](Self::change), for a change that needs level 4.
+    ///
+    /// # Errors
+    /// [`ExecuteError`] says whether it may have been executed.
+    fn change_cluster(
+        &self,
+        _expect: Option<Epoch>,
+        _change: ClusterChange,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<ControllerReply, ExecuteError>> {
+        Box::pin(async { Err(ExecuteError::Unreached("this node sends no cluster changes".to_owned())) })
+    }
+
+    /// As [`plan`](Self::plan), for a change that needs level 4.
+    ///
+    /// # Errors
+    /// The [`ExecuteError`] with which the controller would reject the change.
+    fn plan_cluster_change(
+        &self,
+        _expect: Option<Epoch>,
+        _change: ClusterChange,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<ShardMovePlan, ExecuteError>> {
+        Box::pin(async { Err(ExecuteError::Unreached("this node sends no cluster changes".to_owned())) })
+    }
+
+    /// The time of day by most nodes' clocks, in milliseconds since 1970.
+    fn majority_time_ms(&self) -> u64 {
+        self.status().clock_ms
+    }
+
+    /// The cluster's attributes, as far as this node knows.
+    fn attributes(&self) -> Arc<ClusterAttributes> {
+        Arc::default()
+    }
+
+    /// Completes when the [attributes](Self::attributes) have changed since this call.
+    fn attributes_changed(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
+    }
+
+    /// Waits until this node has the controller's current map; false if it has not by the deadline.
+    fn refresh_map(&self, _deadline: Instant) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(true))
+    }
+
+    /// Makes `node` the leader of `group` and returns its term; fails unless the map is at epoch `expect`.
+    ///
+    /// # Errors
+    /// [`LeaderTransferError`] says whether leadership may have moved.
+    fn transfer_leadership(
+        &self,
+        _expect: Option<Epoch>,
+        _group: GroupId,
+        _node: NodeId,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<u64, LeaderTransferError>> {
+        Box::pin(async { Err(LeaderTransferError::Refused("this node transfers no leadership".to_owned())) })
+    }
+
+    /// The size and request rates of each shard, from the nodes that answer.
+    ///
+    /// # Errors
+    /// If this node has no map yet.
+    fn shard_list(&self, _deadline: Instant) -> BoxFuture<'_, Result<ShardListJson, Error>> {
+        Box::pin(async { Ok(ShardListJson::default()) })
+    }
+
+    /// Checks that no quorum follows a leader of `group`, and returns a revision above all that the group can have issued.
+    ///
+    /// # Errors
+    /// If the group has a quorum.
+    fn check_group_is_lost(&self, _group: GroupId) -> BoxFuture<'_, Result<proto::Revision, Error>> {
+        Box::pin(async { Err(Error::new(Code::BadRequest, "this node gives up no group")) })
+    }
+
+    /// Takes a step in recreating the shards of a group that is given up, and returns those that do not serve yet.
+    ///
+    /// # Errors
+    /// If the step is refused or not confirmed. It can be repeated.
+    fn recreate_shards(
+        &self,
+        _request: RecreationRequest,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<proto::ShardSet, Error>> {
+        Box::pin(async { Err(Error::new(Code::BadRequest, "this node recreates no shard")) })
+    }
+
+    /// The keys whose values no replica can read from its disk.
+    ///
+    /// # Errors
+    /// If a group's leader does not answer, or a loss is not confirmed.
+    fn lost_values(&self, _query: LostValueQuery) -> BoxFuture<'_, Result<LostValuePage, Error>> {
+        Box::pin(async { Ok(LostValuePage::default()) })
+    }
+
+    /// Takes a step in verifying the replicas of `group`, and returns their reports.
+    ///
+    /// # Errors
+    /// [`Code::Overloaded`] while another verification runs; [`Code::Unavailable`] without a leader.
+    fn verify_group(
+        &self,
+        _group: GroupId,
+        _step: VerificationStep,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<GroupVerificationJson, Error>> {
+        Box::pin(async { Err(Error::new(Code::Unavailable, "this node verifies no group")) })
+    }
+
+    /// The keys on which this node executes the most operations, the hottest first.
+    fn hot_keys(&self) -> Vec<HotKey> {
+        Vec::new()
+    }
+
+    /// Plans a controller in place of one that has lost its quorum, and founds it if `is_confirmed`. The latest map that any node
+    /// knows must be at epoch `expect`.
+    ///
+    /// # Errors
+    /// After [`ExecuteError::Unknown`], or if the future is dropped, the call must be repeated.
+    fn rebuild_controller(
+        &self,
+        _expect: Option<Epoch>,
+        _is_confirmed: bool,
+    ) -> BoxFuture<'_, Result<ControllerRebuildJson, ExecuteError>> {
+        Box::pin(async { Err(ExecuteError::Unreached("this node rebuilds no controller".to_owned())) })
+    }
+
+    /// Which builds the nodes run.
+    ///
+    /// # Errors
+    /// If this node has no map yet.
+    fn upgrade(&self, _deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>> {
+        Box::pin(async { Ok(UpgradeJson::default()) })
+    }
+
+    /// The cluster that this node belongs to. It asks no other node.
+    fn cluster_identity(&self) -> ClusterIdentityJson {
+        ClusterIdentityJson::default()
+    }
+
+    /// Makes every shard's revisions and lease ids continue above `floor`; idempotent. The caller checks that the cluster is at
+    /// [`FormatLevel::REVISION_FLOOR`].
+    ///
+    /// # Errors
+    /// If a shard does not answer; others may have been raised.
+    fn raise_revisions(
+        &self,
+        _floor: proto::Revision,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Err(Error::new(Code::Unavailable, "this node raises no revisions")) })
+    }
+
+    /// The format level that all nodes can read, as far as this node knows.
+    fn level(&self) -> FormatLevel {
+        FormatLevel::LATEST
+    }
+
+    /// The nodes, groups and shards, as far as this node knows.
+    fn cluster(&self) -> ClusterRoutingView;
+
+    /// A status summary of this node and its replicas.
+    fn status(&self) -> NodeStatus;
+
+    /// Whether this node's voting data replicas serve, and no group lacks this node's vote.
+    ///
+    /// # Errors
+    /// A readable description of what is missing.
+    fn readiness(&self) -> Result<(), String>;
+
+    /// True while the node is cut off: it reaches the leader of no group, and should send its clients to other nodes. By
+    /// default, and without `ServiceHttpHooks::with_cut_off_detection`, it stays false.
+    fn cut_off_signal(&self) -> Receiver<bool> {
+        tokio::sync::watch::channel(false).1
+    }
+
+    /// The node's memory for requests in progress, which its services share. By default, a new budget without a memory limit.
+    fn request_memory(&self) -> access::RequestMemory {
+        access::RequestMemory::default()
+    }
+
+    /// Whether the data that `node` holds outside its replicas is safe without it.
+    ///
+    /// # Errors
+    /// A readable description of what is still to be copied.
+    fn check_node_removable(&self, _node: NodeId, _deadline: Instant) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Why the space `name` must not be removed, if the node's services need it.
+    fn space_removal_refusal(&self, _name: &str) -> Option<&'static str> {
+        None
+    }
+
+    /// Appends the node's own gauges and counters to those of the front end.
+    fn metrics(&self, into: &mut MetricsText);
+
+    /// Runs blocking work on a blocking thread, and waits for it.
+    fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let runtime = Handle::current();
+            if let Err(error) = spawn_blocking(move || runtime.block_on(work)).await {
+                tracing::error!(%error, "work was lost");
+            }
+        })
+    }
+
+    /// The number of shards, fixed at bootstrap.
+    fn shards(&self) -> u32;
+
+    /// The size limits of keys, values and batches; constant while the node runs.
+    fn limits(&self) -> Limits;
+}
+
+impl dyn NodeApi {
+    /// [`execute_request`](NodeApi::execute_request), for a reply of type `T`.
+    pub(crate) async fn send_typed<T: TryFrom<request::Reply, Error = Error>>(
+        &self,
+        request: Request<'_>,
+    ) -> Result<T, Error> {
+        self.execute_request(request).await?.try_into()
+    }
+
+    /// Executes one item, linearizably.
+    pub(crate) async fn execute_operation(
+        &self,
+        space: &str,
+        item: Operation,
+        deadline: Instant,
+        request_id: u128,
+    ) -> Answer {
+        let items = request::Operation::Items(SessionlessBatch::new(vec![item]));
+        let mut answers: BatchResults =
+            self.send_typed(Request::new(space, deadline, request_id, items)).await?;
+        answers
+            .answers
+            .pop()
+            .ok_or_else(|| Error::unknown(Code::Internal, "the node did not answer the item"))?
+    }
+}
+
+/// A [`SessionlessBatch`] with its deadline and request id, as the node stamps and retries it.
+#[derive(Clone, Debug)]
+pub struct BatchWithDeadline {
+    /// Independent operations, executed in any order, each with its own reply. Never empty; a scan is always alone.
+    pub operations: Vec<Operation>,
+    /// The consistency of the reads.
+    pub consistency: Consistency,
+    /// The deadline. The HTTP server waits only slightly longer.
+    pub deadline: Instant,
+    /// The request id, for responses, logs and traces on every node.
+    pub request_id: u128,
+    /// The caller's idempotency key, which makes a repeated request take effect once.
+    pub idempotency_key: Option<IdempotencyKey>,
+    /// The most bytes of values in all replies. Reads beyond it fail with `batch_too_large`, so that many small requests
+    /// cannot exhaust memory.
+    pub answer_bytes_max: usize,
+}
+
+impl BatchWithDeadline {
+    /// Linearizable operations without an idempotency key or a limit on their answers.
+    #[doc(hidden)]
+    #[inline]
+    pub fn new(operations: Vec<Operation>, deadline: Instant, request_id: u128) -> Self {
+        let (consistency, answer_bytes_max) = (Consistency::Linearizable, usize::MAX);
+        Self { operations, consistency, deadline, request_id, idempotency_key: None, answer_bytes_max }
+    }
+}

@@ -1,0 +1,449 @@
+//! Stores token records and the audit log in the cluster.
+
+use crate::service::{NodeApi, Operation, Reply, SequencedKey, WriteLeaseOptions};
+use access::{
+    AdminAuditEvent, Authenticator, Grant, NODE_PREFIX, Role, SECRET_BYTES, SPACE, SealedLogin, StoredSecret,
+    StoredToken, Token, TokenRecord, is_last_admin,
+};
+use bytes::Bytes;
+use proto::request::{self, Request};
+use proto::{Code, ControllerChange, Error, Space, Version, WritePrecondition};
+use raftstore::WallClockSource;
+use rand::Rng;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The key prefix of token records. All are in one shard, so that nodes watch only that shard.
+pub const TOKENS: &str = "{tokens}/";
+
+/// The key prefix of tokens that a restore or a give-up has brought back, and that are not valid yet.
+pub const INACTIVE_TOKEN_PREFIX: &str = "{tokens}inactive/";
+
+/// The key prefix that marks imported first tokens, and issued ones that could pass for one, so that none is imported again
+/// after it is revoked.
+pub const IMPORTED_PREFIX: &str = "founded/";
+
+/// The key prefix of the numbered audit entries.
+const AUDIT: &str = "audit/";
+
+/// The most audit entries kept; older ones are deleted.
+const AUDIT_ENTRIES_MAX: u64 = 10_000;
+
+/// The maximum number of tokens.
+const TOKENS_MAX: usize = 10_000;
+
+/// The page size of scans.
+const PAGE: u32 = 1_000;
+const PAGE_BYTES: u32 = 1 << 20;
+
+pub(crate) const NAME_USED: &str = "there is a token of this name: revoke it first, or rotate it";
+pub(crate) const NO_SUCH_TOKEN: &str = "there is no token of this name";
+const LAST_ADMIN: &str = "this is the last admin's token, and without it nobody can make tokens: make another first, or say --yes, in \
+                          the API last-admin=true";
+
+/// See the module.
+#[derive(Clone)]
+pub struct TokenStore {
+    /// The node that executes its requests.
+    pub service: Arc<dyn NodeApi>,
+    /// This machine's wall clock. Read it through [`majority_wall_clock_ms`](Self::majority_wall_clock_ms).
+    pub clock: Arc<dyn WallClockSource>,
+    /// Corrects the clock by those of the other nodes.
+    pub authenticator: Arc<Authenticator>,
+}
+
+/// A newly issued token with its secret.
+pub(crate) struct IssuedToken {
+    pub(crate) token: Token,
+    pub(crate) record: TokenRecord,
+    /// The chosen logins of earlier secrets, in protocols for which the new one has none.
+    pub(crate) ending_logins: Vec<SealedLogin>,
+}
+
+/// A stored audit entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredAuditEntry {
+    pub(crate) at_ms: u64,
+    pub(crate) who: String,
+    pub(crate) what: String,
+    pub(crate) status: u16,
+}
+
+impl TokenStore {
+    /// The time of day that most nodes agree on, in milliseconds since 1970.
+    pub fn majority_wall_clock_ms(&self) -> u64 {
+        self.authenticator.corrected_time_ms(self.clock.now_ms())
+    }
+
+    /// Creates a space if it does not exist.
+    pub async fn ensure_space(&self, name: &str, deadline: Instant) -> Result<(), Error> {
+        let resolve = || {
+            self.service.execute_request(Request::new(name, deadline, 0, request::Operation::ResolveSpace))
+        };
+        match resolve().await {
+            Err(error) if error.code == Code::UnknownSpace => {}
+            found => return found.map(drop),
+        }
+        let space = Space { name: name.to_owned(), ..Space::default() };
+        match self.service.change(None, ControllerChange::SpaceAdd(space), deadline).await {
+            Ok(_) => Ok(()),
+            // Another node created it first, or a later attempt will.
+            Err(error) => {
+                tracing::debug!(space = name, %error, "the space was not created here");
+                resolve().await.map(drop)
+            }
+        }
+    }
+
+    /// All records, by token name. A malformed record is skipped, so its token is unknown.
+    pub async fn list(&self, deadline: Instant) -> Result<Vec<(String, StoredToken)>, Error> {
+        let mut records = Vec::new();
+        let mut after = None;
+        loop {
+            let (page, more) = self.scan_page(TOKENS, Bytes::new(), after.take(), deadline).await?;
+            after = page.last().map(|(key, _)| key.clone());
+            records.extend(page.iter().filter_map(|(key, value)| {
+                let name = std::str::from_utf8(key.strip_prefix(TOKENS.as_bytes())?).ok()?;
+                match serde_json::from_slice(value) {
+                    Ok(record) => Some((name.to_owned(), record)),
+                    Err(error) => {
+                        tracing::warn!(token = name, %error, "token is unknown to this build, and refused");
+                        None
+                    }
+                }
+            }));
+            if !more {
+                return Ok(records);
+            }
+        }
+    }
+
+    /// Creates a token that is valid for `lasts`, or without expiry.
+    pub(crate) async fn create_token(
+        &self,
+        name: &str,
+        grant: Grant,
+        lasts: Option<Duration>,
+        chosen: &[SealedLogin],
+        deadline: Instant,
+    ) -> Result<IssuedToken, Error> {
+        self.ensure_space(SPACE, deadline).await?;
+        if self.list(deadline).await?.len() >= TOKENS_MAX {
+            return Err(Error::new(
+                Code::BadRequest,
+                format!("there are {TOKENS_MAX} tokens, which is the limit"),
+            ));
+        }
+        let token = fresh_token(name);
+        let record = self.new_token_record(&token, grant, lasts);
+        self.mark_secret_imported(&token, &record.grant, deadline).await?;
+        self.put_issued(&token, record.clone().into(), chosen, WritePrecondition::Absent, deadline).await?;
+        Ok(IssuedToken { token, record, ending_logins: Vec::new() })
+    }
+
+    /// Gives a token a new secret. The old one stays valid for `keeps`, so that clients can switch. The new one is valid for
+    /// `lasts`: zero means no expiry, `None` the old secret's lifetime.
+    pub(crate) async fn rotate(
+        &self,
+        name: &str,
+        keeps: Duration,
+        lasts: Option<Duration>,
+        chosen: &[SealedLogin],
+        deadline: Instant,
+    ) -> Result<IssuedToken, Error> {
+        loop {
+            let (mut stored, version) = self.read_token_record(name, deadline).await?;
+            let (token, now_ms) = (fresh_token(name), self.majority_wall_clock_ms());
+            let is_ending = |old: &&SealedLogin| chosen.iter().all(|new| new.protocol != old.protocol);
+            let ending_logins = stored.chosen_logins(now_ms).filter(is_ending).cloned().collect();
+            let record = &mut stored.record;
+            let lasts_ms = match lasts {
+                Some(lasts) => Some(saturating_millis(lasts)).filter(|lasts_ms| *lasts_ms > 0),
+                None => record.lifetime_ms(),
+            };
+            let ends_ms = now_ms.saturating_add(saturating_millis(keeps));
+            for secret in &mut record.secrets {
+                secret.until_ms = Some(secret.until_ms.map_or(ends_ms, |until| until.min(ends_ms)));
+            }
+            record.secrets.retain(|secret| secret.is_good(now_ms));
+            record.secrets.push(new_stored_secret(&token, now_ms, lasts_ms));
+            record.created_ms = now_ms;
+            self.mark_secret_imported(&token, &record.grant, deadline).await?;
+            let record = stored.record.clone();
+            match self.put_issued(&token, stored, chosen, WritePrecondition::Version(version), deadline).await
+            {
+                Ok(()) => return Ok(IssuedToken { token, record, ending_logins }),
+                // Another admin changed it in between.
+                Err(Error { code: Code::VersionMismatch { .. }, .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Fails if this is the last token that can create others.
+    pub(crate) async fn check_not_last_admin(&self, name: &str, deadline: Instant) -> Result<(), Error> {
+        let records = self.list(deadline).await?.into_iter().map(|(name, stored)| (name, stored.record));
+        match is_last_admin(name, &Vec::from_iter(records), self.majority_wall_clock_ms()) {
+            true => Err(Error::new(Code::BadRequest, LAST_ADMIN)),
+            false => Ok(()),
+        }
+    }
+
+    /// Deletes a token, valid or inactive. In the other order, one that is being resumed could escape.
+    pub(crate) async fn revoke_token(&self, name: &str, deadline: Instant) -> Result<(), Error> {
+        let mut is_found = false;
+        for prefix in [INACTIVE_TOKEN_PREFIX, TOKENS] {
+            let delete =
+                Operation::Delete { key: prefixed_key(prefix, name), expect: WritePrecondition::Any };
+            match self.execute_operation(delete, deadline).await {
+                Ok(_) => is_found = true,
+                Err(error) if error.code == Code::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if is_found { Ok(()) } else { Err(Error::new(Code::NotFound, NO_SUCH_TOKEN)) }
+    }
+
+    /// Stores this node's token, replacing that of its previous run.
+    pub async fn register_node_token(
+        &self,
+        token: &Token,
+        grant: Grant,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let (name, record) = self.local_token_record(token, grant);
+        self.put_token_record(&name, &record.into(), &[], WritePrecondition::Any, deadline).await
+    }
+
+    /// Builds a token's name and record without storing them.
+    pub fn local_token_record(&self, token: &Token, grant: Grant) -> (String, TokenRecord) {
+        (token.name().to_owned(), self.new_token_record(token, grant, None))
+    }
+
+    fn new_token_record(&self, token: &Token, grant: Grant, lasts: Option<Duration>) -> TokenRecord {
+        let created_ms = self.majority_wall_clock_ms();
+        TokenRecord {
+            grant,
+            secrets: vec![new_stored_secret(token, created_ms, lasts.map(saturating_millis))],
+            created_ms,
+        }
+    }
+
+    /// Imports an operator's first token once; it can be revoked like any other. Returns whether this call imported it;
+    /// `None` if its name is in use.
+    pub async fn import_first_token(
+        &self,
+        token: &Token,
+        grant: Grant,
+        deadline: Instant,
+    ) -> Result<Option<bool>, Error> {
+        match self.execute_operation(Operation::Get { key: imported_marker_key(token) }, deadline).await {
+            Err(error) if error.code == Code::NotFound => {}
+            found => return found.map(|_| Some(false)),
+        }
+        let record = self.new_token_record(token, grant, None);
+        let is_new = match self
+            .put_issued(token, record.into(), &[], WritePrecondition::Absent, deadline)
+            .await
+        {
+            Ok(()) => {
+                tracing::info!(token = token.name(), "the first token was imported");
+                true
+            }
+            Err(Error { code: Code::VersionMismatch { .. }, .. }) => {
+                let known = self.read_token_record(token.name(), deadline).await?.0.record;
+                if known.secrets.iter().all(|known| known.sha256 != token.digest()) {
+                    tracing::warn!(token = token.name(), "first token was not imported: its name is in use");
+                    return Ok(None);
+                }
+                false
+            }
+            Err(error) => return Err(error),
+        };
+        let put = Operation::Put {
+            key: imported_marker_key(token),
+            value: Bytes::new(),
+            expect: WritePrecondition::Any,
+        };
+        self.execute_operation(put, deadline).await.map(|_| Some(is_new))
+    }
+
+    /// Marks a new admin secret as imported, so that a first-token file cannot restore it after it is revoked.
+    async fn mark_secret_imported(
+        &self,
+        token: &Token,
+        grant: &Grant,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        if grant.role != Role::Admin {
+            return Ok(());
+        }
+        let put = Operation::Put {
+            key: imported_marker_key(token),
+            value: Bytes::new(),
+            expect: WritePrecondition::Any,
+        };
+        self.execute_operation(put, deadline).await.map(drop)
+    }
+
+    /// Appends an audit entry, and deletes the oldest beyond the limit.
+    pub async fn append_audit_entry(&self, deed: AdminAuditEvent, deadline: Instant) -> Result<(), Error> {
+        let AdminAuditEvent { who, what, status } = deed;
+        let noted = StoredAuditEntry { at_ms: self.majority_wall_clock_ms(), who, what, status };
+        let value = serde_json::to_vec(&noted).expect("text and numbers are JSON").into();
+        let put =
+            request::Operation::PutNext { prefix: AUDIT.into(), value, terms: WriteLeaseOptions::default() };
+        let written: SequencedKey =
+            self.service.send_typed(Request::new(SPACE, deadline, random_request_id(), put)).await?;
+        let Some(old) = written.number.checked_sub(AUDIT_ENTRIES_MAX).filter(|old| *old > 0) else {
+            return Ok(());
+        };
+        let digits = written.key.len() - AUDIT.len();
+        let delete = Operation::Delete {
+            key: prefixed_key(AUDIT, &format!("{old:0digits$}")),
+            expect: WritePrecondition::Any,
+        };
+        match self.execute_operation(delete, deadline).await {
+            Err(error) if error.code != Code::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// The last `count` audit entries, oldest first.
+    pub(crate) async fn audit_entries(
+        &self,
+        count: usize,
+        deadline: Instant,
+    ) -> Result<Vec<StoredAuditEntry>, Error> {
+        let mut noted: Vec<StoredAuditEntry> = Vec::new();
+        let mut after = None;
+        loop {
+            let (page, more) = self.scan_page(AUDIT, Bytes::new(), after.take(), deadline).await?;
+            after = page.last().map(|(key, _)| key.clone());
+            noted.extend(page.iter().filter_map(|(_, value)| serde_json::from_slice(value).ok()));
+            noted.drain(..noted.len().saturating_sub(count));
+            if !more {
+                return Ok(noted);
+            }
+        }
+    }
+
+    async fn read_token_record(
+        &self,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<(StoredToken, Version), Error> {
+        match self.execute_operation(Operation::Get { key: prefixed_key(TOKENS, name) }, deadline).await? {
+            Reply::Value { value, version, .. } => {
+                let why = |error| Error::new(Code::Internal, format!("malformed token record: {error}"));
+                Ok((serde_json::from_slice(&value).map_err(why)?, version))
+            }
+            _ => Err(unexpected_reply_error()),
+        }
+    }
+
+    /// Writes a record whose latest secret is `token`, with that secret's logins if the cluster's level allows them.
+    async fn put_issued(
+        &self,
+        token: &Token,
+        mut stored: StoredToken,
+        chosen: &[SealedLogin],
+        expect: WritePrecondition,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        if self.can_store_logins() {
+            stored.add_logins(token, chosen);
+        }
+        self.put_token_record(token.name(), &stored, chosen, expect, deadline).await
+    }
+
+    async fn put_token_record(
+        &self,
+        name: &str,
+        record: &StoredToken,
+        chosen: &[SealedLogin],
+        expect: WritePrecondition,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let value = serde_json::to_vec(record).expect("a record is JSON").into();
+        if !chosen.is_empty() {
+            return self.put_with_unique_ids(name, value, expect, chosen, deadline).await;
+        }
+        self.execute_operation(Operation::Put { key: prefixed_key(TOKENS, name), value, expect }, deadline)
+            .await
+            .map(drop)
+    }
+
+    async fn scan_page(
+        &self,
+        prefix: &'static str,
+        start: Bytes,
+        after: Option<Bytes>,
+        deadline: Instant,
+    ) -> Result<(Vec<(Bytes, Bytes)>, bool), Error> {
+        let prefix = Bytes::from_static(prefix.as_bytes());
+        let scan = Operation::Scan { prefix, after, start, limit: PAGE, bytes_max: PAGE_BYTES };
+        match self.execute_operation(scan, deadline).await? {
+            Reply::Page { records, more } => {
+                Ok((records.into_iter().map(|record| (record.key, record.value)).collect(), more))
+            }
+            _ => Err(unexpected_reply_error()),
+        }
+    }
+
+    pub(super) async fn execute_operation(
+        &self,
+        operation: Operation,
+        deadline: Instant,
+    ) -> Result<Reply, Error> {
+        self.service.execute_operation(SPACE, operation, deadline, random_request_id()).await
+    }
+}
+
+/// The stored digest and expiry of a secret created at `now_ms`.
+fn new_stored_secret(token: &Token, now_ms: u64, lasts_ms: Option<u64>) -> StoredSecret {
+    let until_ms = lasts_ms.map(|lasts_ms| now_ms.saturating_add(lasts_ms));
+    StoredSecret { sha256: token.digest(), until_ms }
+}
+
+pub(super) fn unexpected_reply_error() -> Error {
+    Error::unknown(Code::Internal, "unexpected reply type")
+}
+
+/// The key that marks a secret as imported.
+pub fn imported_marker_key(token: &Token) -> Bytes {
+    let digest = serde_json::to_string(&token.digest()).expect("a digest is text");
+    prefixed_key(IMPORTED_PREFIX, digest.trim_matches('"'))
+}
+
+pub(super) fn prefixed_key(prefix: &str, name: &str) -> Bytes {
+    format!("{prefix}{name}").into()
+}
+
+fn saturating_millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+pub(super) fn random_request_id() -> u128 {
+    let mut random = raftstore::random();
+    u128::from(random.next_u64()) << 64 | u128::from(random.next_u64())
+}
+
+/// Whether a key of the token space holds a node's token. Such a token is valid for one run of the node, in its own cluster
+/// only.
+pub fn is_node_token(key: &[u8]) -> bool {
+    let name = key.strip_prefix(TOKENS.as_bytes());
+    name.is_some_and(|name| name.starts_with(NODE_PREFIX.as_bytes()))
+}
+
+/// A token with a new secret.
+///
+/// # Panics
+/// If `name` is not a valid token name.
+pub fn fresh_token(name: &str) -> Token {
+    let mut secret = [0; SECRET_BYTES];
+    raftstore::random().fill_bytes(&mut secret);
+    Token::new(name, secret)
+}
