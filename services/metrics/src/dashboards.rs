@@ -8,9 +8,6 @@ mod model;
 
 pub(crate) use built_in::built_in_dashboard;
 
-use crate::SPACE;
-use crate::listing::RecordListing;
-use crate::slot::BlockingWorkPermit;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
@@ -22,6 +19,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
 use service_host::{Host, JsonBody, Problem, Routes};
+use service_metrics_definitions::{BlockingWorkPermit, RecordListing, SPACE};
 use service_recipes::{from_json, missing_space_as_empty, to_json};
 use tokio::sync::Semaphore;
 

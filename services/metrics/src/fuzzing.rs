@@ -1,10 +1,10 @@
 //! A body from anybody to the routes that take samples, and a page from any endpoint. Nothing panics, and a sample that is written as
 //! text is read back as it was.
 
-use crate::exposition::{ExpositionFormat, parse_page, write_sample_line};
 use crate::pushed_samples::test_meter;
 use crate::pushgateway::{GroupingKey, PushedFamilies, decode_delimited, decode_text};
 use crate::remote_write::decode_write_request;
+use service_metrics_scrape::{ExpositionFormat, parse_page, write_sample_line};
 use service_series::Labels;
 
 /// Recorded from client_golang 1.14: a counter, a summary and a histogram.

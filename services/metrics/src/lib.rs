@@ -8,25 +8,20 @@
 //!                         services graphite and statsd
 //! ```
 //! Nodes keep no state of their own. Samples are in the series store; targets, pushed groups, rules and dashboards are JSON
-//! records in the space `flotilla-metrics`, which the first write creates.
+//! records in the space `flotilla-metrics`, which the first write creates. The crates `service-metrics-scrape` and
+//! `service-metrics-alerts` scrape and evaluate; their routes, pages and commands are here.
 
 mod alerts;
-mod bound;
 mod command;
-mod compression;
 mod dashboards;
-mod exposition;
-mod format_level;
 #[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod graphite_pattern;
 mod graphs;
 mod import;
-mod listing;
 mod maintenance;
 mod otlp;
 mod overview;
-mod own_metrics;
 mod panel_query;
 mod prometheus_api;
 mod push;
@@ -37,18 +32,17 @@ mod remote_write;
 mod repair;
 mod scrape;
 mod settings;
-mod slot;
 
 use service_cli::CliCommand;
 use service_host::{
     Automation, ConnectHint, CustomSetting, DataKind, DataSpace, Host, Parts, Routes, Service, Task,
     with_state,
 };
+use service_metrics_alerts::run_alerts;
+use service_metrics_definitions::SPACE;
+use service_metrics_scrape::{record_own_metrics, run_scraper};
 use service_series::SeriesStore;
 use service_series::intake::SampleQueue;
-
-/// The space of targets, rules and dashboards.
-const SPACE: &str = "flotilla-metrics";
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -110,7 +104,7 @@ impl Service for MetricsService {
             .site(otlp::trace_routes())
             .page(graphs::console_page().with_problems(|host, _| scrape::find_problems(host)))
             .page(alerts::console_page())
-            .task(Task::on_every_node("alerts", alerts::run_alerts).for_automation(alerts::ALERT_RULES))
+            .task(Task::on_every_node("alerts", run_alerts).for_automation(alerts::ALERT_RULES))
             .task(service_partitions::Log::maintenance_task())
     }
 }
@@ -119,10 +113,12 @@ impl Service for MetricsService {
 fn ingestion_parts(host: &Host) -> Parts {
     let store = SeriesStore::of(host);
     store.configure(settings::store_config(host));
+    let interval_ms = settings::scrape_interval_ms(host);
+    let scraper = move |queue, host| run_scraper(queue, host, interval_ms);
     let parts = Parts::new()
         .task(Task::on_every_node("maintenance", with_state(&store, maintenance::maintain_store)))
         .task(
-            Task::on_every_node("scrape", with_state(&SampleQueue::new(host), scrape::run_scraper))
+            Task::on_every_node("scrape", with_state(&SampleQueue::new(host), scraper))
                 .for_automation(scrape::SCRAPES),
         )
         .task(Task::on_every_node(
@@ -132,6 +128,7 @@ fn ingestion_parts(host: &Host) -> Parts {
     if !settings::records_own(host) {
         return parts;
     }
-    let record = with_state(&SampleQueue::new(host), own_metrics::record_own_metrics);
+    let record =
+        with_state(&SampleQueue::new(host), move |queue, host| record_own_metrics(queue, host, interval_ms));
     parts.task(Task::on_every_node("record-own", record))
 }

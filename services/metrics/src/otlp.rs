@@ -1,8 +1,7 @@
 //! `POST /v1/metrics`: OpenTelemetry's OTLP over HTTP. `service_otlp` translates the request, and has the replies.
 
-use crate::compression::{decode_file, decompress_gzip};
 use crate::push_request::{append_pushed, decode_request, header_text};
-use crate::pushed_samples::{DECODED_BYTES_MAX, DecodeError, PushedSamples, SAMPLES_MAX};
+use crate::pushed_samples::PushedSamples;
 use axum::Extension;
 use axum::extract::{Query, State};
 use axum::http::HeaderMap;
@@ -12,6 +11,7 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use service_host::{BodyContentDoc, BodyFormats, Caller, Host, Problem, Right, Routes};
+use service_metrics_scrape::{DECODED_BYTES_MAX, DecodeError, SAMPLES_MAX, decode_file, decompress_gzip};
 use service_otlp::{
     Encoding, MetricsReport, Rejections, Signal, json_to_protobuf, protobuf_bytes_max, read_metrics,
 };

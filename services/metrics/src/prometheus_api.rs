@@ -11,7 +11,6 @@ mod parameters;
 mod queries;
 mod response;
 
-use crate::slot::BlockingWorkPermit;
 use axum::extract::{Extension, Path, State};
 use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
@@ -22,6 +21,7 @@ use parameters::{LIMIT_PER_METRIC, METRIC};
 use response::success;
 use serde_json::json;
 use service_host::{BodyContentDoc, BodyFormats, BudgetHolder, Host, MemoryClass, Right, RouteDoc, Routes};
+use service_metrics_definitions::BlockingWorkPermit;
 use service_promql::QueryError;
 use service_series::MemoryMeter;
 use tokio::sync::Semaphore;

@@ -2,11 +2,8 @@
 //!
 //! The status tells a sender what to do: after a 5xx it sends the request again, which is harmless; after a 4xx it must not.
 
-use crate::compression::{decode_file, decompress_gzip, decompress_snappy};
-use crate::exposition::{ExpositionFormat, parse_page};
-use crate::format_level::has_level_4;
 use crate::push_request::{append_pushed, decode_request, header_text};
-use crate::pushed_samples::{DECODED_BYTES_MAX, DecodeError, PushedSamples, SAMPLES_MAX};
+use crate::pushed_samples::PushedSamples;
 use crate::remote_write::{VERSION_ADVICE, decode_write_request};
 use axum::extract::{Query, State};
 use axum::http::HeaderMap;
@@ -17,6 +14,11 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use service_host::{BodyFormats, Caller, Host, Problem, Right, Routes};
+use service_metrics_definitions::has_level_4;
+use service_metrics_scrape::{
+    DECODED_BYTES_MAX, DecodeError, ExpositionFormat, SAMPLES_MAX, decode_file, decompress_gzip,
+    decompress_snappy, parse_page,
+};
 use service_segments::{ClusterSenders, cluster_senders, sender_name};
 use service_series::{MemoryMeter, Sample, SeriesStore};
 use std::net::IpAddr;

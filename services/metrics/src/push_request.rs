@@ -1,11 +1,12 @@
 //! What all pushes of samples share: their memory, the counting of refusals, and the durable append.
 
-use crate::pushed_samples::{DecodeError, PushedSamples};
-use crate::slot::BlockingWorkPermit;
+use crate::pushed_samples::PushedSamples;
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use futures_util::FutureExt;
 use proto::{Code, Error};
 use service_host::{Caller, Host, MemoryClass, Problem};
+use service_metrics_definitions::BlockingWorkPermit;
+use service_metrics_scrape::DecodeError;
 use service_series::{AppendReport, MemoryMeter, SeriesStore};
 use tokio::sync::Semaphore;
 

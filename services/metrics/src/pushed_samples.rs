@@ -1,12 +1,7 @@
-//! What the body of a request that pushes samples decodes to, and the limits of decoding.
+//! What the body of a request that pushes samples decodes to.
 
 use proto::Error;
 use service_series::{MemoryCharge, MemoryMeter, SampleBatch};
-use std::fmt;
-
-/// The limits of one request or scrape, after decompression.
-pub(crate) const DECODED_BYTES_MAX: usize = 16 << 20;
-pub(crate) const SAMPLES_MAX: usize = 200_000;
 
 /// How far the charge of a batch is ahead of it.
 const CHARGE_STEP_BYTES: usize = 64 << 10;
@@ -50,35 +45,6 @@ impl PushedSamples {
     pub(crate) fn add_malformed(&mut self, samples: usize, describe: impl FnOnce() -> String) {
         self.malformed += samples;
         self.first_malformed.get_or_insert_with(describe);
-    }
-}
-
-/// Why nothing of a body can be used.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum DecodeError {
-    TooLarge,
-    Malformed(String),
-    /// It has another format.
-    Unsupported(String),
-    /// The node could not decode it, usually for lack of memory.
-    Node(Error),
-}
-
-impl From<Error> for DecodeError {
-    fn from(error: Error) -> Self {
-        Self::Node(error)
-    }
-}
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLarge => {
-                write!(f, "the body has more than {} MiB or {SAMPLES_MAX} samples", DECODED_BYTES_MAX >> 20)
-            }
-            Self::Malformed(why) | Self::Unsupported(why) => f.write_str(why),
-            Self::Node(error) => f.write_str(&error.message),
-        }
     }
 }
 

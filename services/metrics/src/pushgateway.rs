@@ -25,10 +25,7 @@ pub(crate) use {
     families::PushedFamilies, grouping_key::GroupingKey, protobuf::decode_delimited, text::decode_text,
 };
 
-use crate::compression::{decode_file, decompress_framed_snappy, decompress_gzip};
-use crate::format_level::require_level_4;
 use crate::push_request::{decode_request, header_text, retry_later};
-use crate::pushed_samples::DECODED_BYTES_MAX;
 use axum::Extension;
 use axum::extract::{Path, State};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
@@ -37,6 +34,8 @@ use bytes::Bytes;
 use change::PushMode;
 use proto::FormatLevel;
 use service_host::{BodyContentDoc, BodyFormats, Caller, Host, Problem, Right, Routes};
+use service_metrics_definitions::require_level_4;
+use service_metrics_scrape::{DECODED_BYTES_MAX, decode_file, decompress_framed_snappy, decompress_gzip};
 use service_segments::sender_name;
 use service_series::{MemoryMeter, SeriesStore};
 use std::net::IpAddr;

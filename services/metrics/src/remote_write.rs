@@ -6,8 +6,9 @@
 //! ```
 //! Metadata, which is types and help texts, is not stored.
 
-use crate::pushed_samples::{DecodeError, PushedSamples, SAMPLES_MAX};
+use crate::pushed_samples::PushedSamples;
 use protobuf_wire::WireValue;
+use service_metrics_scrape::{DecodeError, SAMPLES_MAX};
 use service_series::{Labels, MemoryMeter, Sample};
 
 /// Bounds the work for one series. The store's own limit is lower.
@@ -142,9 +143,9 @@ fn not_protobuf() -> DecodeError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compression::decompress_snappy;
     use crate::pushed_samples::test_meter;
     use proptest::prelude::*;
+    use service_metrics_scrape::decompress_snappy;
 
     /// Recorded from Prometheus 2.42: two scrapes, with an exemplar, and a stale marker for a series that the second one lacked.
     const SAMPLES: &str = "\

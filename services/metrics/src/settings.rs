@@ -1,16 +1,13 @@
 //! The service's settings: what a node records by itself, how long samples are kept, and how many series are accepted.
 
 use service_host::{ClusterSettings, CustomSetting, Host};
+use service_metrics_scrape::{INTERVAL_MS_MAX, INTERVAL_MS_MIN};
 use service_series::SeriesStoreConfig;
 use std::str::FromStr;
 use std::time::Duration;
 
 /// A century, in days.
 const DAYS_MAX: u64 = 36_500;
-
-/// The range of a scrape interval.
-pub(crate) const INTERVAL_MS_MIN: u64 = 100;
-pub(crate) const INTERVAL_MS_MAX: u64 = 3_600_000;
 
 type Days = NumberSetting<1, DAYS_MAX>;
 type SeriesCount = NumberSetting<1, 100_000_000>;

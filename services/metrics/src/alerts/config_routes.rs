@@ -1,14 +1,6 @@
 //! The routes for rule files and for the Alertmanagers. Both make nodes send requests, so only admins write them.
 
-use super::alerting::{ALERTS_PATH, AlertingConfig};
-use super::delivery::ensure_topic;
-use super::query::QueryLanguage;
-use super::records::{ALERTING, RULE_FILES, StoredRecord, delete_record, existing_space};
-use super::rule::{RuleDuration, run_validation};
-use super::rule_file::RuleFile;
-use crate::SPACE;
-use crate::format_level::require_level_4;
-use crate::listing::RecordListing;
+use super::records::delete_record;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::NoContent;
@@ -19,6 +11,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use service_host::Right::{Admin, Read, Write};
 use service_host::{BodyContentDoc, Caller, Host, JsonBody, Problem, Routes};
+use service_metrics_alerts::{
+    ALERTING, ALERTS_PATH, AlertingConfig, QueryLanguage, RULE_FILES, RuleDuration, RuleFile, StoredRecord,
+    ensure_topic, existing_space, run_validation,
+};
+use service_metrics_definitions::{RecordListing, SPACE, require_level_4};
 use service_partitions::Log;
 use service_recipes::{from_json, to_json};
 use service_series::SeriesStore;
@@ -151,7 +148,7 @@ async fn put_file(
         file.assign_ids(&name, &before);
         if file == before { Ok(file) } else { file.validate().map(|()| file) }
     });
-    let file = file.await?.map_err(|why| invalid("rule file", &why))?;
+    let file = file.await?.map_err(|why| invalid("rule file", &why.to_string()))?;
     let json = to_json(&file);
     if !stored.holds(&json) {
         check_total_size(&host, &stored.key, json.len()).await?;
@@ -184,7 +181,7 @@ async fn put_alerting(
     let mut stored = read_alerting(&host).await?;
     config.keep_hidden_credentials(&stored.value.take().unwrap_or_default());
     let json = to_json(&config);
-    run_validation(move || config.validate()).await?.map_err(|why| invalid("alerting", &why))?;
+    run_validation(move || config.validate()).await?.map_err(|why| invalid("alerting", &why.to_string()))?;
     write_config(&host, &stored, &json, dry_run).await
 }
 

@@ -5,10 +5,6 @@ mod details;
 mod preview;
 mod silences;
 
-use super::report::{ActiveAlert, AlertPhase};
-use super::silence_routes::{NamedSilence, read_silences};
-use super::status::{RuleDefinition, RuleStatus, read_alertmanager_problems, read_statuses};
-use crate::listing::RecordListing;
 use common::sort::SortIndirect;
 use maud::{Markup, html};
 use service_host::html::{
@@ -18,6 +14,11 @@ use service_host::{
     ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, NavGroup, PageNotFound, SearchHit,
     SearchRequest, SearchResults,
 };
+use service_metrics_alerts::{
+    ActiveAlert, AlertPhase, NamedSilence, RuleDefinition, RuleStatus, read_alertmanager_problems,
+    read_silences, read_statuses,
+};
+use service_metrics_definitions::RecordListing;
 
 const PATH: &str = "/alerts";
 

@@ -3,11 +3,6 @@
 //! Each standalone rule is a group of its own. The time and duration of its last evaluation are always zero, because an evaluation
 //! that changes nothing is not recorded.
 
-use super::message::{NO_TIME, annotations, format_rfc3339};
-use super::report::{ActiveAlert, AlertPhase};
-use super::rule::run_validation;
-use super::status::{RuleDefinition, RuleStatus, read_statuses};
-use crate::listing::RecordListing;
 use axum::Json;
 use axum::extract::{Query, State};
 use schemars::JsonSchema;
@@ -15,6 +10,11 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use service_host::{Host, Problem};
+use service_metrics_alerts::{
+    ActiveAlert, AlertPhase, NO_TIME, RuleDefinition, RuleStatus, annotations, format_rfc3339, read_statuses,
+    run_validation,
+};
+use service_metrics_definitions::RecordListing;
 use service_series::Matcher;
 use std::str::FromStr;
 

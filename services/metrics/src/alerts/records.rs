@@ -1,57 +1,12 @@
-//! The keys of rules, states, outboxes and silences, and reads that remember the condition for a later write.
+//! The names and the deletion of rules, rule files and silences.
 
-use super::outbox::Outbox;
-use super::rule::Destination;
-use crate::SPACE;
 use axum::response::NoContent;
-use client::{Client, Error, Record, Transaction, Value, WritePrecondition};
-use serde::de::DeserializeOwned;
+use client::Error;
 use service_host::{Host, Problem};
-use service_recipes::{from_json, missing_space_as_empty, stable_hash, to_json};
-use std::time::Duration;
-
-/// Each is followed by a rule's name.
-pub(super) const RULES: &str = "rules/";
-pub(super) const STATES: &str = "alerts/states/";
-pub(super) const OUTBOXES: &str = "alerts/outboxes/";
-
-/// These belong to format level 4. The prefixes are followed by a file's name, and by the ids of a group, a silence and an Alertmanager.
-pub(super) const RULE_FILES: &str = "rule-files/";
-pub(super) const GROUPS: &str = "alerts/groups/";
-pub(super) const SILENCES: &str = "silences/";
-pub(super) const ALERTMANAGER_ERRORS: &str = "alerts/alertmanagers/";
-pub(super) const ALERTING: &str = "alerting";
+use service_metrics_alerts::existing_space;
+use service_recipes::missing_space_as_empty;
 
 const NAME_BYTES_MAX: usize = 100;
-
-/// How often a commit is tried while deliveries change the outboxes. After that, the next round finds the same change.
-const COMMIT_ATTEMPTS_MAX: usize = 4;
-
-/// How long an empty outbox remembers that it dropped notifications.
-const DROPS_TTL: Duration = Duration::from_secs(7 * 24 * 3_600);
-
-/// A key as it was read.
-pub(super) struct StoredRecord<T> {
-    pub(super) key: String,
-    /// `None` if the key is absent or unreadable.
-    pub(super) value: Option<T>,
-    /// The hash of the key's bytes; `None` if it is absent.
-    pub(super) digest: Option<u64>,
-    unchanged: WritePrecondition,
-}
-
-/// A client that does not create the space.
-pub(super) fn existing_space(host: &Host) -> Client {
-    host.client().space(SPACE)
-}
-
-fn outbox_key(rule_name: &str, destination: &Destination) -> String {
-    format!("{OUTBOXES}{rule_name}/{:016x}", digest(to_json(destination).as_bytes()))
-}
-
-pub(super) fn digest(bytes: &[u8]) -> u64 {
-    stable_hash(bytes, 0)
-}
 
 /// `what` is the subject of the error.
 pub(super) fn check_plain_name(what: &str, name: &str) -> Result<(), Problem> {
@@ -73,83 +28,5 @@ pub(super) async fn delete_record(
         Ok(Some(_)) => Ok(NoContent),
         Ok(None) | Err(Error::NotFound) => Err(Problem::not_found(if_missing())),
         Err(error) => Err(error.into()),
-    }
-}
-
-/// Commits `write` atomically with the updates of a rule's outboxes for `destinations`, and says whether its conditions held. `update`
-/// returns how many notifications it has dropped.
-pub(super) async fn commit_with_outboxes(
-    space: &Client,
-    write: Transaction,
-    rule_name: &str,
-    destinations: &[Destination],
-    update: impl Fn(&mut Outbox) -> u64,
-) -> Result<bool, Error> {
-    for _ in 0..if destinations.is_empty() { 1 } else { COMMIT_ATTEMPTS_MAX } {
-        let (mut transaction, mut dropped) = (write.clone(), 0);
-        for destination in destinations {
-            let mut stored = StoredRecord::read(space, outbox_key(rule_name, destination)).await?;
-            let mut outbox =
-                stored.value.take().unwrap_or_else(|| Outbox::new(rule_name, destination.clone()));
-            dropped += update(&mut outbox);
-            transaction = stored.replace(transaction, &outbox);
-        }
-        if transaction.commit().await?.held {
-            if dropped > 0 {
-                tracing::warn!(
-                    rule = rule_name,
-                    dropped,
-                    "an alert rule's outbox is full; its oldest notifications were dropped"
-                );
-            }
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-impl<T: DeserializeOwned> StoredRecord<T> {
-    pub(super) fn absent(key: String) -> Self {
-        Self { key, value: None, digest: None, unchanged: WritePrecondition::Absent }
-    }
-
-    pub(super) fn from_record(Record { key, value, version, revision }: &Record) -> Self {
-        Self {
-            key: String::from_utf8_lossy(key).into_owned(),
-            value: from_json(value),
-            digest: Some(digest(value)),
-            unchanged: WritePrecondition::Exactly { version: *version, revision: *revision },
-        }
-    }
-
-    pub(super) fn holds(&self, json: &str) -> bool {
-        self.digest == Some(digest(json.as_bytes()))
-    }
-
-    pub(super) async fn read(space: &Client, key: String) -> Result<Self, Error> {
-        let found = missing_space_as_empty(space.get(&key).await)?;
-        Ok(Self {
-            key,
-            value: found.as_ref().and_then(|found| from_json(&found.bytes)),
-            digest: found.as_ref().map(|found| digest(&found.bytes)),
-            unchanged: Value::unchanged(found.as_ref()),
-        })
-    }
-
-    /// Makes the transaction conditional on the key being as it was read.
-    pub(super) fn guard(&self, transaction: Transaction) -> Transaction {
-        transaction.space(SPACE).when(&self.key, self.unchanged)
-    }
-}
-
-impl StoredRecord<Outbox> {
-    /// Adds the conditional write of `outbox` to the transaction. An outbox with nothing to tell is deleted.
-    pub(super) fn replace(&self, transaction: Transaction, outbox: &Outbox) -> Transaction {
-        let transaction = self.guard(transaction);
-        match (outbox.queue.len(), outbox.dropped) {
-            (0, 0) => transaction.delete(&self.key),
-            (0, _) => transaction.put_for(&self.key, to_json(outbox), DROPS_TTL),
-            _ => transaction.put(&self.key, to_json(outbox)),
-        }
     }
 }

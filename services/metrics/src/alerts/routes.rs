@@ -1,36 +1,27 @@
 //! The routes for standalone rules, and for all alerts. Rules make nodes send requests, so only admins write and test them.
 
-use super::delivery::{append_to_topic, ensure_topic, post_to_webhook};
-use super::draft::{RuleDryRunReport, evaluate_draft};
-use super::machine::{Alert, AlertCause, AlertEvent, ResolveReason, RuleState};
-use super::outbox::Notification;
-use super::records::{RULES, StoredRecord, check_plain_name, delete_record, existing_space};
-use super::report::{AlertList, RuleProblem};
-use super::rule::{Destination, Rule};
-use super::status::{read_alertmanager_problems, read_statuses};
+use super::records::{check_plain_name, delete_record};
 use super::{config_routes, prometheus, silence_routes};
-use crate::SPACE;
-use crate::format_level::require_level_4;
-use crate::listing::RecordListing;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::NoContent;
 use axum::{Extension, Json};
-use client::{ClusterTime, Value, WritePrecondition};
+use client::{Value, WritePrecondition};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Admin, Read, Write};
 use service_host::{BodyContentDoc, Caller, Host, JsonBody, Problem, Routes};
+use service_metrics_alerts::{
+    AlertList, RULES, Rule, RuleDryRunReport, RuleProblem, StoredRecord, TestReport, ensure_topic,
+    evaluate_draft, existing_space, read_alertmanager_problems, read_statuses, send_test_alert,
+};
+use service_metrics_definitions::{RecordListing, SPACE, require_level_4};
 use service_partitions::Log;
 use service_recipes::{from_json, missing_space_as_empty, to_json};
 use service_series::SeriesStore;
-use std::time::Duration;
 
 /// Rules that are added at the same moment may exceed it by their number.
 const RULES_MAX: usize = 500;
-
-/// A test's two requests must end before the request that asked for them times out.
-const TEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RuleList {
@@ -53,19 +44,6 @@ struct RulePrecondition {
     /// Answers 412 unless the rule has this revision; 0 means that it must not exist. With it, a `webhook` as responses show it
     /// keeps the stored URL.
     if_revision: Option<u64>,
-}
-
-#[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct TestReport {
-    pub(crate) destinations: Vec<DestinationResult>,
-}
-
-#[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct DestinationResult {
-    /// As in `topic alerts`.
-    pub(crate) destination: String,
-    /// Null if the destination took the notifications.
-    pub(crate) error: Option<String>,
 }
 
 pub(crate) fn add_routes(routes: Routes) -> Routes {
@@ -227,60 +205,12 @@ async fn delete_rule(State(host): State<Host>, Path(name): Path<String>) -> Resu
     delete_record(&host, rule_key(&name)?, || unknown_rule(&name)).await
 }
 
-/// Sends at once and only once, past the outboxes, so that the response can say what happened.
 async fn test_rule(State(host): State<Host>, Path(name): Path<String>) -> Result<Json<TestReport>, Problem> {
     let rule = read_rule(&host, &name).await?;
     if rule.destinations().is_empty() {
         return Err(Problem::bad_request(format!("the rule has neither a webhook nor a topic: {name}")));
     }
-    let notifications = test_notifications(&name, &rule, host.cluster_time().await?);
-    let mut destinations = Vec::new();
-    for destination in rule.destinations() {
-        let error = send_directly(&host, &destination, &notifications).await.err();
-        destinations.push(DestinationResult { destination: destination.to_string(), error });
-    }
-    Ok(Json(TestReport { destinations }))
-}
-
-/// An alert that fires and resolves, so that it leaves no incident open. No rule can have its name.
-fn test_notifications(name: &str, rule: &Rule, time: ClusterTime) -> Vec<Notification> {
-    let (name, summary) = (format!("{name}:test"), "This is a test of the rule's notifications".to_owned());
-    let mut state = RuleState::new(Rule { summary, ..rule.clone() }, 0, 0);
-    let alert = Alert::following(None, AlertCause::Matched, Some(1.0), true, time);
-    let to_notifications = |resolved: Option<ResolveReason>| {
-        let event = AlertEvent {
-            labels: [("__name__".to_owned(), "test".to_owned())].into(),
-            alert: alert.clone(),
-            resolved,
-            annotations: None,
-        };
-        let mut notifications = Notification::from_events(&name, &mut state, &[event], time);
-        notifications[0].is_rule_firing = resolved.is_none();
-        notifications
-    };
-    [None, Some(ResolveReason::Recovered)].into_iter().flat_map(to_notifications).collect()
-}
-
-async fn send_directly(
-    host: &Host,
-    destination: &Destination,
-    notifications: &[Notification],
-) -> Result<(), String> {
-    for notification in notifications {
-        match destination {
-            Destination::Webhook(url) => {
-                post_to_webhook(host, url, (notification, 0), TEST_TIMEOUT)
-                    .await
-                    .map_err(|error| error.message)?;
-            }
-            Destination::Topic(topic) => {
-                let appended =
-                    append_to_topic(host, topic, (notification, 0), |transaction| transaction).await;
-                appended.map_err(|error| error.to_string())?;
-            }
-        }
-    }
-    Ok(())
+    Ok(Json(send_test_alert(&host, &name, &rule).await?))
 }
 
 async fn read_rule(host: &Host, name: &str) -> Result<Rule, Problem> {

@@ -1,22 +1,18 @@
 //! The routes for silences. A writer may set them, as it could end an alert by writing samples anyway.
 
-use super::records::{SILENCES, check_plain_name, delete_record, digest};
-use super::rule::run_validation;
-use super::silence::{ActiveSilences, Silence, SilencePhase, SilenceRequest};
-use crate::SPACE;
-use crate::format_level::require_level_4;
-use crate::listing::RecordListing;
+use super::records::{check_plain_name, delete_record};
 use axum::extract::{Path, State};
 use axum::response::NoContent;
 use axum::{Extension, Json};
-use common::sort::SortIndirect;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
 use service_host::{Caller, Host, JsonBody, Problem, Routes};
-use service_recipes::{from_json, to_json};
-use std::cmp::Reverse;
-use std::sync::Arc;
+use service_metrics_alerts::{
+    NamedSilence, SILENCES, SilencePhase, SilenceRequest, digest, read_silences, run_validation,
+};
+use service_metrics_definitions::{RecordListing, SPACE, require_level_4};
+use service_recipes::to_json;
 
 /// The most silences that are active or pending. Those that are added at the same moment may exceed it by their number.
 const SILENCES_MAX: usize = 500;
@@ -28,14 +24,6 @@ const EXPIRED_MAX: usize = 100;
 pub(crate) struct SilenceList {
     /// The active, the pending and the most recently expired ones.
     pub(crate) silences: Vec<NamedSilence>,
-}
-
-#[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct NamedSilence {
-    pub(crate) id: String,
-    pub(crate) state: SilencePhase,
-    #[serde(flatten)]
-    pub(crate) silence: Silence,
 }
 
 pub(super) fn add_routes(routes: Routes) -> Routes {
@@ -50,37 +38,6 @@ pub(super) fn add_routes(routes: Routes) -> Routes {
             "Add or replace a silence with a chosen id",
         )
         .route("DELETE /silences/{id}", Write, delete_silence, "deleteSilence", "End a silence")
-}
-
-/// All that are stored: by state, and then the latest end first.
-pub(super) async fn read_silences(
-    listing: &mut RecordListing<'_>,
-    unix_ms: u64,
-) -> Result<Vec<NamedSilence>, proto::Error> {
-    let records = listing.read(SILENCES).await?;
-    let mut silences = Vec::from_iter(records.iter().filter_map(|record| {
-        let (id, silence) =
-            (String::from_utf8_lossy(&record.key[SILENCES.len()..]), from_json::<Silence>(&record.value)?);
-        Some(NamedSilence { id: id.into_owned(), state: silence.phase(unix_ms), silence })
-    }));
-    silences.sort_indirect_by_key(|named| (named.state, Reverse(named.silence.end_ms)));
-    Ok(silences)
-}
-
-pub(super) async fn read_active_silences(
-    listing: &mut RecordListing<'_>,
-    unix_ms: u64,
-) -> Result<ActiveSilences, proto::Error> {
-    let mut silences = read_silences(listing, unix_ms).await?;
-    silences.retain(|named| named.state == SilencePhase::Active);
-    if silences.is_empty() {
-        return Ok(ActiveSilences::default());
-    }
-    let compile = |named: NamedSilence| named.silence.compile(&named.id).ok().map(Arc::new);
-    run_validation(move || {
-        ActiveSilences::select(silences.into_iter().filter_map(compile).collect(), unix_ms)
-    })
-    .await
 }
 
 async fn list_silences(State(host): State<Host>) -> Result<Json<SilenceList>, Problem> {

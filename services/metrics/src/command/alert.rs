@@ -1,10 +1,7 @@
 //! `flotilla metrics alert`.
 
 use super::api::{change, get_json, parse_label, unreadable_answer};
-use crate::alerts::{
-    ActiveAlert, AlertList, AlertPhase, NamedRule, QueryLanguage, Rule, RuleDryRunReport, RuleDuration,
-    RuleList, TestReport,
-};
+use crate::alerts::{NamedRule, RuleList};
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
@@ -14,6 +11,9 @@ use service_cli::Failure;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns, format_lines, format_table, print_note, print_text};
 use service_host::html::{format_time, url_encode};
+use service_metrics_alerts::{
+    ActiveAlert, AlertList, AlertPhase, QueryLanguage, Rule, RuleDryRunReport, RuleDuration, TestReport,
+};
 use service_recipes::to_json;
 
 const IF_UNKNOWN: &str = "`flotilla metrics alert list` shows whether the change took effect";

@@ -1,13 +1,13 @@
 //! `flotilla metrics alertmanager`.
 
 use super::api::{change, get_json};
-use crate::alerts::{AlertList, AlertingConfig, Alertmanager};
 use axum::http::Method;
 use clap::Subcommand;
 use client::Client;
 use service_cli::Failure;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_lines, print_note, print_text};
+use service_metrics_alerts::{AlertList, AlertingConfig, Alertmanager};
 use service_recipes::to_json;
 
 #[derive(Subcommand)]

@@ -1,7 +1,7 @@
 //! `flotilla metrics import`: reads the files, checks every change at the cluster, and then makes them one by one.
 
 use super::api::{change, get_json, unreadable_answer};
-use crate::alerts::{ConfigWriteEffect, ConfigWriteReport, QueryLanguage, RuleDuration, RuleFileList};
+use crate::alerts::{ConfigWriteEffect, ConfigWriteReport, RuleFileList};
 use crate::import::{
     ClusterContents, ImportChange, ImportContents, ImportPlan, ReadOptions, ReceiverOptions,
 };
@@ -16,6 +16,7 @@ use service_cli::escape::escape_line;
 use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
+use service_metrics_alerts::{QueryLanguage, RuleDuration};
 use std::path::PathBuf;
 
 /// What holds after a run that ended early.

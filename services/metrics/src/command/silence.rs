@@ -1,7 +1,7 @@
 //! `flotilla metrics silence`.
 
 use super::api::{change, get_json, unreadable_answer};
-use crate::alerts::{NamedSilence, RuleDuration, SilenceList, SilencePhase, SilenceRequest, format_matcher};
+use crate::alerts::SilenceList;
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
@@ -10,6 +10,7 @@ use service_cli::Failure;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_table, print_text};
 use service_host::html::{format_time, url_encode};
+use service_metrics_alerts::{NamedSilence, RuleDuration, SilencePhase, SilenceRequest, format_matcher};
 use service_recipes::to_json;
 
 const IF_UNKNOWN: &str = "`flotilla metrics silence list` shows whether the change took effect";

@@ -2,7 +2,6 @@
 
 use super::api::{change, get_json, parse_label, unreadable_answer};
 use crate::import::parse_target;
-use crate::scrape::check_mistakes;
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
@@ -15,6 +14,7 @@ use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns, format_table, print_text};
 use service_host::html::url_encode;
+use service_metrics_scrape::check_mistakes;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -206,7 +206,7 @@ fn to_definition(args: TargetArgs) -> Result<Value, Failure> {
     let definition = Value::from(definition);
     if let Some(path) = &args.definition {
         // The node could only name a line and a column of the request.
-        check_mistakes(&definition).map_err(|why| invalid_definition(path, &why))?;
+        check_mistakes(&definition).map_err(|why| invalid_definition(path, &why.to_string()))?;
     }
     Ok(definition)
 }

@@ -3,7 +3,6 @@
 use super::trace::GraphTrace;
 use super::window::{HOUR_MS, MINUTE_MS, TimeWindow, check_duration};
 use crate::panel_query::PanelQuery;
-use crate::slot::BlockingWorkPermit;
 use axum::Json;
 use axum::extract::{Query, State};
 use common::btree::CollectBTree;
@@ -11,6 +10,7 @@ use common::sort::SortIndirect;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Host, MemoryClass, Problem};
+use service_metrics_definitions::BlockingWorkPermit;
 use service_promql::{Matrix, QUERY_TIMEOUT, QueryError};
 use service_series::{
     Labels, Matcher, MemoryCharge, MemoryMeter, Selection, Series, SeriesReader, SeriesStore,

@@ -3,9 +3,9 @@
 use super::rule_groups::{duration, name_remaining_keys, text_map};
 use super::scrape_jobs::scalars::{is_unset, list, mapping, text, texts};
 use super::scrape_jobs::{convert_rule, take_secret};
-use crate::alerts::Alertmanager;
 use reqwest::Url;
 use serde_json::{Map, Value, json};
+use service_metrics_alerts::Alertmanager;
 use std::path::Path;
 
 /// The switches of Prometheus' HTTP client that make no difference to an Alertmanager.

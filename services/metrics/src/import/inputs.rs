@@ -6,11 +6,11 @@ use super::rule_groups::{GroupDefaults, convert_groups, duration, name_remaining
 use super::scrape_jobs::scalars::{list, mapping, texts};
 use super::scrape_jobs::{convert_scrape_jobs, target_name};
 use super::yaml::parse_documents;
-use crate::alerts::{QueryLanguage, RuleDuration, RuleFile};
 use common::btree::CollectBTree;
 use common::glob;
 use common::text::read_text_file;
 use serde_json::{Map, Value};
+use service_metrics_alerts::{QueryLanguage, RuleDuration, RuleFile};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 

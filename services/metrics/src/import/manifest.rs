@@ -1,8 +1,5 @@
 //! What each imported path has brought, so that the next import of that path can delete what has left it. Nodes only store it.
 
-use crate::SPACE;
-use crate::format_level::require_level_4;
-use crate::listing::RecordListing;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::NoContent;
@@ -11,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::Admin;
 use service_host::{Host, JsonBody, Problem, Routes};
+use service_metrics_definitions::{RecordListing, SPACE, require_level_4};
 use service_recipes::{from_json, to_json};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,10 +5,11 @@
 
 use super::inputs::ImportContents;
 use super::manifest::{ImportManifest, ImportManifestList};
-use crate::alerts::{Alertmanager, RuleDuration, RuleFile, RuleFileSummary};
+use crate::alerts::RuleFileSummary;
 use common::btree::CollectBTree;
 use serde_json::{Map, Value, json};
 use service_host::html::url_encode;
+use service_metrics_alerts::{Alertmanager, RuleDuration, RuleFile};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What the cluster has, as its routes show it.

@@ -1,8 +1,8 @@
 //! Converts the `groups` of a rule file, which Prometheus, its operator and Loki write alike.
 
 use super::scrape_jobs::scalars::{is_unset, list, mapping, text};
-use crate::alerts::{GroupRule, QueryLanguage, RuleDuration, RuleFile, RuleGroup};
 use serde_json::{Map, Value};
+use service_metrics_alerts::{GroupRule, QueryLanguage, RuleDuration, RuleFile, RuleGroup};
 use std::collections::BTreeMap;
 
 /// What `global` sets for the groups that set nothing.
@@ -101,7 +101,8 @@ impl ConvertedGroups {
             }
         }
         self.unapplied.extend(name_remaining_keys(place, &keys));
-        group.validate_settings().map(|()| group)
+        group.validate_settings()?;
+        Ok(group)
     }
 
     fn read_rule(&mut self, place: &str, rule: &Value) -> Result<GroupRule, String> {

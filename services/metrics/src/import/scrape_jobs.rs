@@ -8,10 +8,10 @@ pub(super) mod scalars;
 #[cfg(test)]
 mod tests;
 
-use crate::scrape::{TARGET_NAME_BYTES_MAX, check_mistakes, check_target, is_target_name_letter};
 use common::text::read_text_file;
 use scalars::{duration_ms, is_unset, list, mapping, size_bytes, text, texts};
 use serde_json::{Map, Value, json};
+use service_metrics_scrape::{TARGET_NAME_BYTES_MAX, check_mistakes, check_target, is_target_name_letter};
 use service_recipes::stable_hash;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -161,7 +161,7 @@ impl ConvertedJobs {
                 Ok(endpoints) if (1..endpoints as u64).contains(&target_limit) => {
                     Some(format!("its {endpoints} addresses exceed target_limit"))
                 }
-                checked => checked.err(),
+                checked => checked.err().map(String::from),
             });
         }
         if !job.unsupported.is_empty() {

@@ -4,11 +4,11 @@ use super::inputs::{ImportContents, ReadOptions};
 use super::manifest::ImportManifestList;
 use super::plan::{ClusterContents, ImportPlan, ReceiverOptions};
 use super::yaml::{parse_documents, parse_target};
-use crate::alerts::QueryLanguage;
-use crate::scrape::check_mistakes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
+use service_metrics_alerts::QueryLanguage;
+use service_metrics_scrape::check_mistakes;
 use std::fs;
 
 const RULES: &str = "
@@ -267,7 +267,7 @@ fn a_target_takes_unquoted_texts() {
     });
     assert_eq!(Value::from(parse_target(text).unwrap()), expected);
     let wrong = Value::from(parse_target("labels: {rack: [7]}").unwrap());
-    assert!(check_mistakes(&wrong).unwrap_err().starts_with("labels.rack: "));
+    assert!(check_mistakes(&wrong).unwrap_err().to_string().starts_with("labels.rack: "));
 }
 
 /// No mutation of a valid file panics.

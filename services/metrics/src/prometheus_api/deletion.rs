@@ -3,12 +3,12 @@
 use super::error::ApiError;
 use super::label_search::parse_matchers;
 use super::parameters::{END, MATCH, Parameters, START};
-use crate::slot::BlockingWorkPermit;
 use axum::extract::State;
 use axum::http::Uri;
 use axum::response::NoContent;
 use bytes::Bytes;
 use service_host::{BodyContentDoc, BodyFormats, Host, MemoryClass, Right, Routes};
+use service_metrics_definitions::BlockingWorkPermit;
 use service_series::{Matcher, MemoryMeter, SeriesStore};
 use tokio::sync::Semaphore;
 

@@ -3,12 +3,12 @@
 use super::error::ApiError;
 use super::parameters::{MATCH, Parameters};
 use super::response::{LabelsJson, json_bytes, success};
-use crate::slot::BlockingWorkPermit;
 use axum::response::Response;
 use common::btree::CollectBTree;
 use proto::Error;
 use serde::Serialize;
 use service_host::Host;
+use service_metrics_definitions::BlockingWorkPermit;
 use service_series::{Matcher, MemoryMeter, SeriesReader, SeriesStore};
 use std::collections::BTreeSet;
 

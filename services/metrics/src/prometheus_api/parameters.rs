@@ -1,9 +1,9 @@
 //! The parameters of a request, from its URL and its form, in Prometheus' notations for times and durations.
 
 use super::error::ApiError;
-use crate::slot::BlockingWorkPermit;
 use serde_json::json;
 use service_host::ParameterDoc;
+use service_metrics_definitions::BlockingWorkPermit;
 use service_promql::{QUERY_TIMEOUT, Query, parse_duration_ms};
 use std::time::Duration;
 

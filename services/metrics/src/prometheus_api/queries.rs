@@ -3,10 +3,10 @@
 use super::error::ApiError;
 use super::parameters::{END, Parameters, START, STEP, TIME};
 use super::response::{instant_response, matrix_response, success};
-use crate::slot::BlockingWorkPermit;
 use axum::response::Response;
 use serde_json::json;
 use service_host::Host;
+use service_metrics_definitions::BlockingWorkPermit;
 use service_promql::WithWarnings;
 use service_series::{MemoryMeter, SeriesStore};
 

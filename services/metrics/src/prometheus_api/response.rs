@@ -3,7 +3,6 @@
 //! A response takes its memory out of its request's meter, and keeps it until the connection has sent the last byte.
 
 use super::error::ApiError;
-use crate::slot::BlockingWorkPermit;
 use axum::Extension;
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
@@ -12,6 +11,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde::{Serialize, Serializer};
 use service_host::{Reservation, ReservedBody};
+use service_metrics_definitions::BlockingWorkPermit;
 use service_promql::{Matrix, QueryResult, write_samples_json};
 use service_segments::run_blocking;
 use service_series::{Labels, MemoryMeter, Sample};

@@ -9,12 +9,11 @@ use super::group::{
 };
 use super::grouping_key::{GROUPS, GroupingKey};
 use super::samples::{GroupChange, SERIES_COPIES, read_group};
-use crate::SPACE;
-use crate::listing::RecordListing;
 use axum::http::StatusCode;
 use client::{AuditPrincipal, Range};
 use proto::{Code, Error};
 use service_host::{Host, MemoryClass, Problem, Reservation};
+use service_metrics_definitions::{RecordListing, SPACE};
 use service_recipes::{from_json, missing_space_as_empty, to_json};
 use service_segments::run_blocking;
 use service_series::{Labels, MemoryMeter};

@@ -2,8 +2,7 @@
 
 use super::group::{GROUP_BYTES_MAX, MetricFamily, SAMPLES_MAX, check_series, too_large};
 use super::grouping_key::GroupingKey;
-use crate::exposition::{MetricType, write_sample_line};
-use crate::pushed_samples::DecodeError;
+use service_metrics_scrape::{DecodeError, MetricType, write_sample_line};
 use service_series::{Labels, MemoryCharge, MemoryMeter, NAME_LABEL};
 use std::collections::{BTreeMap, HashSet};
 

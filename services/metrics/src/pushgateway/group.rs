@@ -1,8 +1,8 @@
 //! A group as it is stored, the series that it stands for, and what a push makes of it.
 
-use crate::exposition::{ExpositionFormat, MetricType, parse_page};
 use proto::{Code, Error};
 use serde::{Deserialize, Serialize};
+use service_metrics_scrape::{ExpositionFormat, MetricType, parse_page};
 use service_series::{Labels, NAME_LABEL};
 use std::collections::{BTreeMap, HashSet};
 

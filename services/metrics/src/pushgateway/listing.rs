@@ -2,9 +2,6 @@
 
 use super::group::{MetricFamily, MetricGroup};
 use super::grouping_key::GROUPS;
-use crate::bound::format_shortest;
-use crate::exposition::{MetricType, write_name, write_sample_line};
-use crate::listing::RecordListing;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
@@ -12,6 +9,8 @@ use common::btree::CollectBTree;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use service_host::{Host, Problem};
+use service_metrics_definitions::RecordListing;
+use service_metrics_scrape::{MetricType, format_shortest, write_name, write_sample_line};
 use service_recipes::from_json;
 use service_segments::run_blocking;
 use service_series::NAME_LABEL;

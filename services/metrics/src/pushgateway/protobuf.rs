@@ -9,10 +9,8 @@
 //! ```
 
 use super::families::PushedFamilies;
-use crate::bound::format_bound;
-use crate::exposition::MetricType;
-use crate::pushed_samples::DecodeError;
 use protobuf_wire::{Message, WireError, take_delimited};
+use service_metrics_scrape::{DecodeError, MetricType, format_bound};
 use service_series::NAME_LABEL;
 
 /// Bounds the work for one metric. The store's own limit is lower.

@@ -4,12 +4,11 @@
 
 use super::group::{MetricGroup, TIME_METRICS};
 use super::grouping_key::GROUPS;
-use crate::SPACE;
-use crate::format_level::has_level_4;
 use crate::settings::scrape_interval_ms;
 use client::{Range, Record};
 use proto::{Error, IntoError};
 use service_host::{Failure, Host, MemoryClass};
+use service_metrics_definitions::{SPACE, has_level_4};
 use service_recipes::{from_json, missing_space_as_empty};
 use service_segments::run_blocking;
 use service_series::intake::SampleQueue;

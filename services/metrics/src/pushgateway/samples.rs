@@ -6,10 +6,10 @@
 use super::group::MetricGroup;
 use super::grouping_key::GroupingKey;
 use super::publisher::sender_of_job;
-use crate::SPACE;
 use client::{Value, WritePrecondition};
 use proto::{Code, Error, FailureOutcome, IntoError};
 use service_host::{Host, Problem, Reservation};
+use service_metrics_definitions::SPACE;
 use service_recipes::{from_json, missing_space_as_empty};
 use service_segments::run_blocking;
 use service_series::intake::SampleQueue;

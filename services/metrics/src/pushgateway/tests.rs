@@ -8,9 +8,10 @@ use super::publisher::groups_to_publish;
 use super::samples::batch_after_change;
 use super::{GroupingKey, PushedFamilies, decode_delimited, decode_text};
 use crate::fuzzing::GO_PUSH;
-use crate::pushed_samples::{DecodeError, test_meter};
+use crate::pushed_samples::test_meter;
 use client::{Record, Revision, Version};
 use serde_json::json;
+use service_metrics_scrape::DecodeError;
 use service_recipes::to_json;
 
 fn decode(

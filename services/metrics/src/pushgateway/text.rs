@@ -1,10 +1,9 @@
 //! A push in the text format. Unlike an import, it is used whole or not at all.
 
 use super::families::PushedFamilies;
-use crate::exposition::{
-    ExpositionFormat, MetricType, numbered_lines, parse_metadata_line, parse_sample_line,
+use service_metrics_scrape::{
+    DecodeError, ExpositionFormat, MetricType, numbered_lines, parse_metadata_line, parse_sample_line,
 };
-use crate::pushed_samples::DecodeError;
 use service_series::NAME_LABEL;
 
 pub(crate) fn decode_text(page: &[u8], families: &mut PushedFamilies<'_>) -> Result<(), DecodeError> {

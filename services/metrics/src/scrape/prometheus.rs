@@ -1,12 +1,7 @@
 //! `GET /api/v1/targets` and `GET /api/v1/scrape_pools`, as Prometheus answers them. Its scrape pools are our targets, and its
 //! targets are our endpoints.
 
-use super::endpoint::ScrapeEndpoint;
-use super::health::{ClusterStatuses, read_jobs};
-use super::job::format_duration;
-use super::status::{EndpointHealth, EndpointStatus, label_map};
-use super::target::TARGETS;
-use crate::listing::RecordListing;
+use crate::settings::scrape_interval_ms;
 use axum::Json;
 use axum::extract::{Query, State};
 use common::btree::CollectBTree;
@@ -14,6 +9,11 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Host, Problem, Right, Routes};
+use service_metrics_definitions::RecordListing;
+use service_metrics_scrape::{
+    ClusterStatuses, EndpointHealth, EndpointStatus, ScrapeEndpoint, TARGETS, format_duration, label_map,
+    read_jobs,
+};
 use std::collections::BTreeMap;
 
 /// The zero of Go's times.
@@ -107,7 +107,7 @@ async fn list_targets(
         }
     };
     let mut listing = RecordListing::start(&host).await?;
-    let mut jobs = read_jobs(&host, &mut listing, TARGETS).await?;
+    let mut jobs = read_jobs(&host, &mut listing, TARGETS, scrape_interval_ms(&host)).await?;
     let counts = jobs.iter().map(|(job, endpoints)| (job.name.clone(), endpoints.dropped.len()));
     let dropped_target_counts = shows_dropped.then(|| counts.collect_map());
     let mut data = TargetDiscovery { dropped_target_counts, ..TargetDiscovery::default() };

@@ -1,14 +1,6 @@
 //! The routes that define targets and show their health.
 
-use super::health::{ClusterStatuses, read_jobs};
-use super::job::{JobEndpoints, ScrapeJob};
 use super::prometheus;
-use super::status::{EndpointHealth, EndpointList, EndpointStatus, LocalStatuses};
-use super::target::{ScrapeTarget, TARGET_BYTES_MAX, TARGET_NAME_BYTES_MAX, TARGETS, is_target_name_letter};
-use super::totals::TargetTotals;
-use crate::SPACE;
-use crate::format_level::require_level_4;
-use crate::listing::RecordListing;
 use crate::settings::scrape_interval_ms;
 use axum::Json;
 use axum::extract::{Path, State};
@@ -17,6 +9,12 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use service_host::html::Tone;
 use service_host::{Failure, HealthProblem, Host, JsonBody, Problem, Right, Routes};
+use service_metrics_definitions::{RecordListing, SPACE, require_level_4};
+use service_metrics_scrape::{
+    ClusterStatuses, EndpointHealth, EndpointList, EndpointStatus, JobEndpoints, LocalStatuses, ScrapeJob,
+    ScrapeTarget, TARGET_BYTES_MAX, TARGET_NAME_BYTES_MAX, TARGETS, TargetTotals, is_target_name_letter,
+    read_jobs,
+};
 use service_recipes::{from_json, missing_space_as_empty, to_json};
 use service_segments::run_blocking;
 use std::sync::Arc;
@@ -102,7 +100,7 @@ pub(crate) async fn find_problems(host: Host) -> Result<Vec<HealthProblem>, Fail
 
 async fn list_targets(State(host): State<Host>) -> Result<Json<TargetList>, Problem> {
     let mut listing = RecordListing::start(&host).await?;
-    let targets = read_jobs(&host, &mut listing, TARGETS).await?;
+    let targets = read_jobs(&host, &mut listing, TARGETS, scrape_interval_ms(&host)).await?;
     Ok(Json(TargetList { targets: add_statuses(&host, targets).await? }))
 }
 
@@ -111,7 +109,7 @@ async fn get_target(
     Path(name): Path<String>,
 ) -> Result<Json<TargetStatus>, Problem> {
     let mut listing = RecordListing::start(&host).await?;
-    let mut targets = read_jobs(&host, &mut listing, &target_key(&name)?).await?;
+    let mut targets = read_jobs(&host, &mut listing, &target_key(&name)?, scrape_interval_ms(&host)).await?;
     targets.retain(|(job, _)| job.name == name);
     add_statuses(&host, targets).await?.pop().map(Json).ok_or_else(|| unknown_target(&name))
 }
@@ -124,7 +122,7 @@ async fn put_target(
     let key = target_key(&name)?;
     let (definition, interval_ms) = (target.clone(), scrape_interval_ms(&host));
     let checked = run_blocking(move || ScrapeJob::compile(name, definition)?.check_listed(interval_ms));
-    checked.await?.map_err(Problem::bad_request)?;
+    checked.await?.map_err(|why| Problem::bad_request(why.to_string()))?;
     service_series::SeriesStore::of(&host).check_supported()?;
     // The totals never refuse a target that needs no level 4, because released builds accept it.
     let is_limited = !target.fits_level_3();
@@ -145,7 +143,7 @@ async fn put_target(
     RecordListing::start(&host).await?.visit(TARGETS, count).await?;
     if is_limited {
         after.add(&target);
-        before.check_growth(after).map_err(Problem::bad_request)?;
+        before.check_growth(after).map_err(|why| Problem::bad_request(why.to_string()))?;
     }
     if others >= TARGETS_MAX {
         return Err(Problem::bad_request(format!("a cluster has at most {TARGETS_MAX} targets")));

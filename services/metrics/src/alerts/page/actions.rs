@@ -2,9 +2,9 @@
 
 use super::PATH;
 use super::preview::PREVIEW_URL;
-use crate::alerts::rule::Rule;
 use service_host::html::{ActionForm, FormField, url_encode};
 use service_host::{Caller, PermissionTarget, Right};
+use service_metrics_alerts::Rule;
 
 pub(super) fn create_rule(caller: &Caller) -> ActionForm {
     let name =

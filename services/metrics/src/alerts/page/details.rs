@@ -1,14 +1,12 @@
 //! The settings and buttons on a rule's own page.
 
 use super::actions;
-use crate::alerts::group_status::GroupStatus;
-use crate::alerts::query::QueryLanguage;
-use crate::alerts::rule::RuleDuration;
-use crate::alerts::rule_file::GroupRule;
-use crate::alerts::status::{RuleDefinition, RuleStatus};
 use maud::{Markup, html};
 use service_host::Caller;
 use service_host::html::{format_time, url_encode};
+use service_metrics_alerts::{
+    GroupRule, GroupStatus, QueryLanguage, RuleDefinition, RuleDuration, RuleStatus,
+};
 use std::collections::BTreeMap;
 
 pub(super) fn render_buttons(status: &RuleStatus, caller: &Caller) -> Markup {

@@ -1,11 +1,9 @@
 //! Tests the draft in a rule's dialog while the user types.
 
 use super::render_phase;
-use crate::alerts::draft::{RuleDryRunReport, evaluate_draft};
-use crate::alerts::query::QueryLanguage;
-use crate::alerts::rule::Rule;
 use maud::{Markup, html};
 use service_host::{ConsolePageRequest, Failure, Host, PermissionTarget, Right};
+use service_metrics_alerts::{QueryLanguage, Rule, RuleDryRunReport, evaluate_draft};
 use std::fmt::Display;
 use std::str::FromStr;
 

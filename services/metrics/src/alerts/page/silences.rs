@@ -1,10 +1,9 @@
 //! The silences on the Alerts page, and their buttons.
 
-use crate::alerts::silence::{SilencePhase, format_matcher};
-use crate::alerts::silence_routes::NamedSilence;
 use maud::{Markup, html};
 use service_host::html::{ActionForm, FormField, Tone, badge, format_time, render_table, url_encode};
 use service_host::{Caller, PermissionTarget, Right};
+use service_metrics_alerts::{NamedSilence, SilencePhase, format_matcher};
 
 const SHOWN_EXPIRED_MAX: usize = 5;
 

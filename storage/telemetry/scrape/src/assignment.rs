@@ -1,0 +1,223 @@
+//! Decides which endpoints this node scrapes, and starts and stops their tasks.
+//!
+//! Without targets, a node only watches their keys. It holds a lease, and follows the registry, only while a target needs that.
+
+use crate::endpoint::{EndpointId, ScrapeEndpoint};
+use crate::fetch::PageFetcher;
+use crate::job::ScrapeJob;
+use crate::recorder::RecorderMemory;
+use crate::runner::{EndpointRunner, ScrapeContext};
+use crate::target::{ScrapeTarget, TARGETS};
+use client::{Client, Error, NodeId, Record, Value};
+use common::task::SpawnBoxed;
+use service_host::{Failure, Host};
+use service_metrics_definitions::SPACE;
+use service_recipes::{Mirror, stable_hash};
+use service_registry_engine::RegistryCache;
+use service_segments::run_blocking;
+use service_series::intake::SampleQueue;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+/// The prefix of the keys of the nodes that scrape.
+const SCRAPERS: &str = "scrapers/";
+
+/// Another node takes over this long after a scraper's last heartbeat.
+const SCRAPER_TTL: Duration = Duration::from_secs(6);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Changes come in bursts, as when all nodes register for the first target.
+const DEBOUNCE_DELAY: Duration = Duration::from_millis(250);
+
+const PARSERS_MAX: usize = 4;
+
+/// This node's view of what is scraped, and by whom.
+struct ScrapeAssignment {
+    host: Host,
+    default_interval_ms: u64,
+    targets: Mirror<Arc<ScrapeJob>>,
+    scrapers: Mirror<NodeId>,
+    registry: RegistryCache,
+    is_registered: Arc<AtomicBool>,
+}
+
+/// Scrapes the endpoints that are assigned to this node. `queue` outlives the task, which restarts after a pause.
+pub async fn run_scraper(queue: SampleQueue, host: Host, default_interval_ms: u64) -> Result<(), Failure> {
+    // These clients create no space.
+    let (space, registry) = (host.client().space(SPACE), host.client().space(service_registry_engine::SPACE));
+    let assignment = ScrapeAssignment {
+        host,
+        default_interval_ms,
+        targets: Mirror::new(|record| ScrapeJob::from_record(record).map(Arc::new)),
+        scrapers: Mirror::new(decode_scraper),
+        registry: RegistryCache::default(),
+        is_registered: Arc::default(),
+    };
+    let is_any = |_: &ScrapeTarget| true;
+    let uses_registry = |target: &ScrapeTarget| target.service.is_some();
+    let error = tokio::select! {
+        ended = assignment.run_assigned_endpoints(queue) => return ended,
+        error = assignment.targets.follow(&space, TARGETS) => error,
+        error = assignment.while_a_target(is_any, || assignment.scrapers.follow(&space, SCRAPERS)) => error,
+        error = assignment.while_a_target(is_any, || assignment.stay_registered(&space)) => error,
+        error = assignment.while_a_target(uses_registry, || assignment.registry.follow(&registry)) => error,
+    };
+    Err(error.into())
+}
+
+impl ScrapeAssignment {
+    /// Runs `work` whenever a target that `needs_it` exists, until it fails.
+    async fn while_a_target<F: Future<Output = Error>>(
+        &self,
+        needs_it: fn(&ScrapeTarget) -> bool,
+        work: impl Fn() -> F,
+    ) -> Error {
+        let is_needed = || {
+            let mut is_needed = false;
+            self.targets.each(TARGETS, |_, entry| is_needed |= needs_it(&entry.value.definition));
+            is_needed
+        };
+        let mut changes = self.targets.changes();
+        loop {
+            // Not `wait_for`, which holds a lock that the mirror needs.
+            while !is_needed() {
+                changes.changed().await.expect("the mirror outlives this call");
+            }
+            let until_unneeded = async {
+                while is_needed() {
+                    changes.changed().await.expect("the mirror outlives this call");
+                }
+            };
+            tokio::select! {
+                error = work() => return error,
+                () = until_unneeded => {}
+            }
+        }
+    }
+
+    async fn stay_registered(&self, space: &Client) -> Error {
+        loop {
+            let ended = self.register_and_renew(space).await;
+            self.is_registered.store(false, Ordering::Relaxed);
+            match ended {
+                Err(error) if !error.retryable() => return error,
+                ended => tracing::debug!(error = ?ended.err(), "this node registers for scrapes again"),
+            }
+            sleep(DEBOUNCE_DELAY).await;
+        }
+    }
+
+    async fn register_and_renew(&self, space: &Client) -> Result<(), Error> {
+        let key = format!("{SCRAPERS}{}", self.host.node().0);
+        let before = space.get(&key).await?;
+        let mut lease = space.lease_near(&key, SCRAPER_TTL).await?;
+        // Without the condition, a write from before a pause could attach the key to a lease that no task renews.
+        let write = space.transaction().when(&key, Value::unchanged(before.as_ref()));
+        if write.put_leased(&key, "", lease.id()).commit().await?.held {
+            self.is_registered.store(true, Ordering::Relaxed);
+            while lease.keep_alive().await.is_ok() {
+                sleep(HEARTBEAT_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn run_assigned_endpoints(&self, queue: SampleQueue) -> Result<(), Failure> {
+        let (mut targets, mut scrapers) = (self.targets.changes(), self.scrapers.changes());
+        let mut registry = self.registry.changes();
+        // The HTTP client loads the machine's certificates, which a node without targets need not do.
+        while self.endpoints().await?.is_empty() {
+            tokio::select! {
+                changed = targets.changed() => changed?,
+                changed = registry.changed() => changed?,
+            }
+        }
+        let context = ScrapeContext {
+            host: self.host.clone(),
+            queue,
+            fetcher: PageFetcher::new(self.host.memory())?,
+            recorder_memory: RecorderMemory::new(self.host.memory()),
+            parsers: Arc::new(Semaphore::new(PARSERS_MAX)),
+            is_registered: self.is_registered.clone(),
+        };
+        let (mut running, mut tasks) = (BTreeMap::new(), JoinSet::new());
+        loop {
+            sleep(DEBOUNCE_DELAY).await;
+            for changes in [&mut targets, &mut scrapers, &mut registry] {
+                changes.mark_unchanged();
+            }
+            let endpoints = self.endpoints().await?;
+            for endpoint in self.update_running(endpoints, &mut running) {
+                let (runner, id) = (EndpointRunner::new(context.clone(), &endpoint), endpoint.id());
+                let (updates, receiver) = watch::channel(Some(endpoint));
+                running.insert(id, updates);
+                // A timeout that a pause of this process has caused must not be recorded as the endpoint's.
+                tasks.spawn_boxed(self.host.run_unless_paused(runner.run(receiver)));
+            }
+            tokio::select! {
+                changed = targets.changed() => changed?,
+                changed = scrapers.changed() => changed?,
+                changed = registry.changed() => changed?,
+                Some(ended) = tasks.join_next() => ended?.unwrap_or(Ok(()))?,
+            }
+        }
+    }
+
+    /// Tells the `running` endpoints what has changed, and returns those that this node must start.
+    fn update_running(
+        &self,
+        mut endpoints: BTreeMap<EndpointId, Arc<ScrapeEndpoint>>,
+        running: &mut BTreeMap<EndpointId, watch::Sender<Option<Arc<ScrapeEndpoint>>>>,
+    ) -> Vec<Arc<ScrapeEndpoint>> {
+        let mut scrapers = Vec::new();
+        self.scrapers.each(SCRAPERS, |_, entry| scrapers.push(entry.value));
+        let is_own = |endpoint: &Arc<ScrapeEndpoint>| owner_of(endpoint, &scrapers) == Some(self.host.node());
+        running.retain(|id, updates| {
+            let endpoint = endpoints.remove(id);
+            let is_kept = endpoint.as_ref().is_some_and(is_own);
+            let is_changed = *updates.borrow() != endpoint;
+            if is_changed {
+                updates.send_replace(endpoint);
+            }
+            is_kept
+        });
+        endpoints.into_values().filter(is_own).collect()
+    }
+
+    /// The endpoints of all targets.
+    async fn endpoints(&self) -> Result<BTreeMap<EndpointId, Arc<ScrapeEndpoint>>, proto::Error> {
+        let (mut jobs, interval_ms) = (Vec::new(), self.default_interval_ms);
+        self.targets.each(TARGETS, |_, entry| {
+            let service = entry.value.definition.service.as_ref();
+            jobs.push((
+                entry.value.clone(),
+                service.and_then(|service| self.registry.programs(service).ok()),
+            ));
+        });
+        run_blocking(move || {
+            let mut endpoints = BTreeMap::new();
+            for (job, instances) in &jobs {
+                let instances = instances.iter().flatten().map(|found| &found.instance.registration);
+                let found = job.endpoints(instances, interval_ms);
+                endpoints.extend(found.active.values().map(|endpoint| (endpoint.id(), endpoint.clone())));
+            }
+            endpoints
+        })
+        .await
+    }
+}
+
+fn decode_scraper(record: &Record) -> Option<NodeId> {
+    std::str::from_utf8(&record.key).ok()?.strip_prefix(SCRAPERS)?.parse().ok().map(NodeId)
+}
+
+/// Rendezvous hashing, so that only a lost node's endpoints move.
+fn owner_of(endpoint: &ScrapeEndpoint, scrapers: &[NodeId]) -> Option<NodeId> {
+    let key = endpoint.sender();
+    scrapers.iter().copied().max_by_key(|node| stable_hash(key.as_bytes(), node.0))
+}
