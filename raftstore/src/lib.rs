@@ -102,7 +102,7 @@
 //! disk/ network/ runtime/   what a simulation replaces: files, connections, time and randomness
 //! ```
 //!
-//! Each layer uses only those below it.
+//! Each layer uses only those below it. The [`Machine`] contract is a crate of its own, `raftstore-machine`, which has no runtime.
 //!
 //! # What is missing
 //!
@@ -124,7 +124,6 @@ pub mod fuzzing;
 mod group;
 mod host;
 mod locks;
-mod machine;
 pub mod mutation;
 mod network;
 mod offline;
@@ -146,7 +145,6 @@ pub use capacity::admission::{ScarceResourceKind, WriteAdmissionGate};
 pub use capacity::reserve::{DiskSpaceMeasurement, DiskWritePermit, InodeMeasurement};
 pub use config::{RaftConfig, StorageConfig};
 pub use consensus::proposer::ProposalStageDurations;
-pub use consensus::state_machine::COPY_LAST_BYTES;
 pub use disk::{
     CHUNKS_FOLDER, ClosableDisk, Disk, DiskCounters, DiskError, DiskFault, DiskInodes, DiskSpace,
     ExpectedSyncFrequency, FileRange, InterruptedOperationOutcome, NumberKeyedTable, SimulatedDisk, SledDisk,
@@ -156,23 +154,22 @@ pub use error::{FatalNodeError, MemberError, ProposeError, ReadError, StorageErr
 pub use group::verification::ReplicaVerifier;
 pub use group::{Group, GroupStatus, LogEntryOutline, LogOutline, RaftRole};
 pub use host::{Host, HostConfig};
-pub use machine::hash::{HashStep, StateHash, ValueHasher, hash_record};
-pub use machine::tiered::{
-    ChunkSplitter, ColdValue, EvictionStep, PartialChunk, TieredMachine, ValueAppender, ValueCaching,
-    ValueDeduplicator, ValueUsage,
-};
-pub use machine::{ApplyContext, LoadError, Machine, MachineCopyId, SnapshotChunk, panic_unreadable_command};
 pub use network::{
     LinkConfig, LinkCounters, Listener, Network, SimulatedNetwork, Stream, TcpNetwork, WriteObserver,
 };
 pub use offline::{OfflineDisk, OfflineReplica, OfflineValues, OfflineVoters};
 pub use pause::{ProcessPauseStopwatch, spawn_pause_detector};
 pub use probe::PeerAddressProbe;
+pub use raftstore_machine::{
+    ApplyContext, COPY_LAST_BYTES, ChunkSplitter, ColdValue, EvictionStep, HashStep, LoadError, Machine,
+    MachineCopyId, PIECE_BYTES_MAX, PartialChunk, SnapshotChunk, StateHash, TieredMachine, ValueAddress,
+    ValueAppender, ValueCaching, ValueDeduplicator, ValueHasher, ValueLocation, ValueUsage, hash_record,
+    panic_unreadable_command,
+};
 pub use replicas::ReplicaClaimGuard;
 pub use runtime::timer_grid::sleep_aligned;
 pub use runtime::{SeedableRandom, SimulatedClock, SystemClock, WallClockSource, random, seed};
 pub use services::PeerRequestHandler;
-pub use storage::snapshot::PIECE_BYTES_MAX;
 pub use storage::{LATENCY_BUCKETS, NodeIdentity, StorageStats};
 pub use transport::{
     CHUNK_MESSAGE_BYTES_MAX, CallError, CallRejection, HandshakeError, HandshakeRejection, LaneStats,
@@ -180,7 +177,6 @@ pub use transport::{
 };
 pub use types::{Member, RaftMemberAddresses};
 pub use values::chunk::PinnedChunk;
-pub use values::location::{ValueAddress, ValueLocation};
 pub use values::read::{PinnedValue, ValueReadError};
 pub use values::stats::ValueStats;
 pub use verification::report::{VerificationReport, VerificationRequest};

@@ -15,8 +15,6 @@ use crate::disk::{
     Disk, DiskError, RealValueFolder, SledDisk, ValueFolder, copy_to_scratch, lock_for_reading,
 };
 use crate::error::StorageError;
-use crate::machine::tiered::ColdValue;
-use crate::machine::{ApplyContext, Machine};
 use crate::storage::NodeIdentity;
 use crate::storage::log::index::LogEntryRun;
 use crate::storage::log::record::{RecordOwner, index_after};
@@ -26,11 +24,12 @@ use crate::storage::log::state::DurableLogState;
 use crate::storage::manifest::SnapshotManifest;
 use crate::storage::snapshot_tables::{SnapshotHandle, SnapshotTables, TableRemovalQueue};
 use crate::types::{LogId, Membership, Payload};
-use crate::values::location::{ValueFileId, ValueLocation, value_file_name};
+use crate::values::location::{ValueFileId, value_file_name};
 use crate::values::read::{join_extents, read_value};
 use bytes::Bytes;
 use common::btree::CollectBTree;
 use proto::{GroupId, Incarnation, NodeId};
+use raftstore_machine::{ApplyContext, ColdValue, Machine, ValueLocation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::Path;

@@ -13,8 +13,10 @@ use proto::{
     Code, Command, Error, MoveCommand, MoveStep, Operation, OperationResult, Reply, ShardId,
     ShardLifecycleResult, ShardSet, ShardTransactionStatus, SpaceId, TransactionStep, Write,
 };
-use raftstore::mutation::{Mutation, is_on};
-use raftstore::{ApplyContext, HashStep, LoadError, Machine, MachineCopyId, SnapshotChunk, TieredMachine};
+use raftstore_machine::mutation::{Mutation, is_on};
+use raftstore_machine::{
+    ApplyContext, HashStep, LoadError, Machine, MachineCopyId, SnapshotChunk, TieredMachine,
+};
 
 /// A command of the log, with the transaction step in it, if any.
 struct DecodedCommand<'a> {
@@ -116,8 +118,8 @@ impl Machine for KvMachine {
 
 impl KvMachine {
     fn apply_command(&mut self, at: ApplyContext, command: &[u8]) -> CommandApplyResult {
-        let DecodedCommand { author, command, step } =
-            decode_command(command).unwrap_or_else(|why| raftstore::panic_unreadable_command(at, &why));
+        let DecodedCommand { author, command, step } = decode_command(command)
+            .unwrap_or_else(|why| raftstore_machine::panic_unreadable_command(at, &why));
         if at.time_ms.saturating_sub(self.time_ms) >= bounds::OUTAGE_GAP_MS {
             self.report_outage_to_trees();
         }
@@ -167,7 +169,7 @@ impl KvMachine {
     }
 
     /// Executes a write, or returns its cached reply. `step` is its decoded transaction step, if it has one.
-    fn execute_write_once(
+    pub(super) fn execute_write_once(
         &mut self,
         space: SpaceId,
         write: &Write<'_>,

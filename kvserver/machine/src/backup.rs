@@ -16,7 +16,7 @@ use proto::{
     Epoch, GroupKnownSpaces, LeaseId, Revision, ShardCopyId, ShardId, ShardSet, ShardState, SpaceId,
     TransactionStep, Version,
 };
-use raftstore::SnapshotChunk;
+use raftstore_machine::SnapshotChunk;
 
 /// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

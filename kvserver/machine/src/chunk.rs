@@ -18,7 +18,7 @@ use super::value_id::ValueId;
 use bincode::config::{Configuration, standard};
 use bincode::{BorrowDecode, Encode};
 use proto::{ClientSessionId, GroupKnownSpaces, Revision, Sequence, ShardId, ShardState, SpaceId, Version};
-use raftstore::{PartialChunk, ValueAppender, ValueLocation};
+use raftstore_machine::{PartialChunk, ValueAppender, ValueLocation};
 use std::ops::Range;
 
 /// The version of a chunk with no space but `default`. Before version 2, shards had no states. A new kind of record needs a

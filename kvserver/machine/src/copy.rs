@@ -30,7 +30,7 @@ use super::shard::Shard;
 use super::usage::StoreUsage;
 use super::value::StoredValue;
 use proto::{ClientSessionId, Epoch, GroupKnownSpaces, Revision, SPACES_MAX, ShardCopyId, ShardId, SpaceId};
-use raftstore::{MachineCopyId, PartialChunk, SnapshotChunk};
+use raftstore_machine::{MachineCopyId, PartialChunk, SnapshotChunk};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -41,12 +41,12 @@ type Shards = BTreeMap<ShardId, Shard>;
 /// After the first pass, the sizes of dirty records are summed exactly up to this many bytes; beyond it the remainder is an
 /// estimate above this. It equals what raftstore copies under one hold of its lock, and is no larger because every step
 /// looks up all these records.
-const EXACT_BYTES_MAX: u64 = raftstore::COPY_LAST_BYTES;
+const EXACT_BYTES_MAX: u64 = raftstore_machine::COPY_LAST_BYTES;
 
 /// The longest key with the longest value must fit into one chunk: a rejected copy stops every replica.
 const _: () = assert!(
     KEY_BYTES_MAX + VALUE_BYTES_MAX + SPACES_BYTES_MAX + 4 * RECORD_OVERHEAD_BYTES
-        <= raftstore::PIECE_BYTES_MAX
+        <= raftstore_machine::PIECE_BYTES_MAX
 );
 
 /// The largest encoded size of the list of known spaces.
@@ -719,7 +719,7 @@ fn emit_keys<'a>(
 
 /// Whether a key must not leave the nodes: with the signing key, the digests in a backup would yield every S3 key.
 fn is_kept_from_backups(key: &[u8]) -> bool {
-    key == access::SIGNING_KEY_NAME
+    key == proto::SIGNING_KEY_NAME
 }
 
 /// Emits sessions in order; returns the last one emitted and whether none is left.

@@ -12,7 +12,7 @@ use super::value::VersionedValue;
 use super::value_id::ValueId;
 use bytes::Bytes;
 use proto::{GroupKnownSpaces, Revision, ShardId, SpaceId};
-use raftstore::ColdValue;
+use raftstore_machine::ColdValue;
 use std::ops::Bound;
 
 /// FNV-1a, 64 bits.

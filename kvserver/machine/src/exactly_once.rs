@@ -9,7 +9,7 @@
 //! The machine therefore removes a session only when no client may still send that request: after [`SESSION_TTL_MS`] of
 //! idleness or, if there are too many sessions or cached replies, longest idle first but never before
 //! [`SESSION_IDLE_MIN_MS`]. If that frees nothing, the new write is rejected with `overloaded`: exactly-once takes priority
-//! over availability. Named requests use at most [`SESSIONS_MAX_FOR_NAMED`] sessions. At that limit a new one can evict only
+//! over availability. Named requests use at most `SESSIONS_MAX_FOR_NAMED` sessions. At that limit a new one can evict only
 //! another named session, so a client with many idempotency keys blocks only other named requests.
 //!
 //! A *named* session ([`ClientSessionId::is_named`]) holds one write under one sequence number, a digest of the request. Any stamp

@@ -3,7 +3,7 @@
 //! The appended bytes, the value's tail, become an extent of their own. Eviction merges extents as a binary counter carries, so a byte
 //! is copied about once each time the bytes after it double. A snapshot never merges: it has room only for what no file has.
 
-use raftstore::{ValueAddress, ValueLocation};
+use raftstore_machine::{ValueAddress, ValueLocation};
 use std::ops::Deref;
 
 /// A shorter extent is cheaper to copy than to keep apart.

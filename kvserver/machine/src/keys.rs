@@ -7,7 +7,7 @@ use super::index::{IndexEntry, IndexPosition, IndexRangeIter, KeyIndex};
 use super::usage::SpaceUsage;
 use super::value::{StoredValue, VersionedValue};
 use proto::{Revision, Version, WritePrecondition};
-use raftstore::ValueUsage;
+use raftstore_machine::ValueUsage;
 use std::ops::Bound;
 
 /// See the [module](self).

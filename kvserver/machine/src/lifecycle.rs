@@ -22,7 +22,7 @@ use proto::{
     AfterChunkAction, Code, Epoch, Error, MoveCommand, MoveStep, MoveStepError, ShardCopyId, ShardId,
     ShardLifecycleResult, ShardSet, ShardState,
 };
-use raftstore::mutation::{Mutation, is_on};
+use raftstore_machine::mutation::{Mutation, is_on};
 use std::sync::PoisonError;
 
 /// The effect of a move step on a shard.
@@ -297,7 +297,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use proto::{Command, GroupId, Operation, Write, WritePrecondition};
-    use raftstore::{ApplyContext, Machine};
+    use raftstore_machine::{ApplyContext, Machine};
 
     /// Dropped data is freed in increments of the requested size until none is left.
     #[test]

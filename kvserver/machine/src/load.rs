@@ -15,7 +15,7 @@ use super::shard::Shard;
 use super::state::KvMachine;
 use super::value::VersionedValue;
 use proto::{Revision, ShardId, ShardState, SpaceId, Version};
-use raftstore::mutation::{Mutation, is_on};
+use raftstore_machine::mutation::{Mutation, is_on};
 use std::borrow::Cow;
 
 type RecordInSpace<'a> = (SpaceId, MachineStateRecord<'a>);

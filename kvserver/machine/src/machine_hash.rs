@@ -2,7 +2,7 @@
 
 use super::shard::Shard;
 use proto::ShardId;
-use raftstore::HashStep;
+use raftstore_machine::HashStep;
 
 /// The running hash of a machine.
 #[derive(Debug)]

@@ -1,10 +1,10 @@
-//! Faults for mutation tests, see [`raftstore::mutation`]. Without a mutation, this changes nothing.
+//! Faults for mutation tests, see [`raftstore_machine::mutation`]. Without a mutation, this changes nothing.
 
 use super::chunk::MachineStateRecord;
 use super::shard::Shard;
 use super::state::KvMachine;
 use proto::{Error, ShardId, ShardState, SpaceId};
-use raftstore::mutation::{Mutation, is_on};
+use raftstore_machine::mutation::{Mutation, is_on};
 
 impl KvMachine {
     /// The shard, if it may be read here, which means that it is served.

@@ -17,7 +17,7 @@ use proto::{
     Command, LeaseId, Operation, Record, ShardId, SpaceId, TransactionId, TransactionResolutionMessage,
     TransactionStep, WritePrecondition,
 };
-use raftstore::ColdValue;
+use raftstore_machine::ColdValue;
 use std::ops::Bound;
 
 /// What one shard shows of a transaction across groups.

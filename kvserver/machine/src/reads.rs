@@ -9,7 +9,7 @@ use super::shard::Shard;
 use super::state::KvMachine;
 use super::value_id::ValueId;
 use proto::{Code, Error, Operation, OperationResult, Record, Reply, ShardId, ShardSet, ShardState, SpaceId};
-use raftstore::{ColdValue, ValueCaching};
+use raftstore_machine::{ColdValue, ValueCaching};
 
 /// Only this much at the start of a listing counts as a use of its values. Small collections are read by scans, but a long scan must
 /// not displace what is hot.
@@ -72,7 +72,7 @@ impl PendingColdReads {
 }
 
 /// The public calls return borrowed values. They panic at one that is on disk, which only a machine on a host with
-/// [value files](raftstore::Host::enable_value_files) has.
+/// value files has.
 impl KvMachine {
     /// Looks up a key of the `default` space; `None` if it is absent or its shard is not served here.
     pub fn get<'a>(&'a self, shard: ShardId, key: &[u8]) -> Option<Record<'a>> {

@@ -117,7 +117,7 @@ mod tests {
         AfterChunkAction, Command, Epoch, GroupId, LeaseCommand, MoveCommand, MoveStep, Operation,
         ShardCopyId, Write,
     };
-    use raftstore::{ApplyContext, Machine};
+    use raftstore_machine::{ApplyContext, Machine};
 
     /// A recreated shard has its keys' versions and TTLs, repeats no revision, lease id or watch position, and can be copied.
     #[test]

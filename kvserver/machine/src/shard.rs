@@ -16,7 +16,7 @@ use super::shard_hash::{ShardHash, TermSign};
 use super::usage::StoreUsage;
 use super::value::StoredValue;
 use proto::{ClientSessionId, Operation, Revision, ShardState, SpaceId, WritePrecondition};
-use raftstore::ValueUsage;
+use raftstore_machine::ValueUsage;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 

@@ -5,7 +5,7 @@ use super::session::ClientSession;
 use super::value::VersionedValue;
 use super::value_id::ValueId;
 use proto::{ClientSessionId, ShardId, SpaceId};
-use raftstore::{ColdValue, HashStep, StateHash, ValueHasher, hash_record};
+use raftstore_machine::{ColdValue, HashStep, StateHash, ValueHasher, hash_record};
 use std::collections::BTreeSet;
 
 /// What passing a key counts for beside its bytes, as in the estimate of a snapshot.

@@ -9,7 +9,7 @@ use super::machine_hash::MachineHash;
 use super::shard::Shard;
 use super::usage::StoreUsage;
 use proto::{GroupKnownSpaces, Revision, SessionStamp, ShardId, ShardState};
-use raftstore::ValueUsage;
+use raftstore_machine::ValueUsage;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
@@ -29,7 +29,7 @@ pub struct ShardSummary {
 /// The state of one group.
 ///
 /// Commands are [`Command`](proto::Command)s; replies are [`OperationResult`](proto::OperationResult)s for writes and [`ShardLifecycleResult`](proto::ShardLifecycleResult)s otherwise. Both use
-/// [`proto::encode`]. The node [stops](raftstore::panic_unreadable_command) at a command that this build cannot decode. A machine starts
+/// [`proto::encode`]. The node [stops](raftstore_machine::panic_unreadable_command) at a command that this build cannot decode. A machine starts
 /// with no shards and answers only for those it serves. The caller computes a key's shard, and the machine does not check
 /// it.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use super::shard::Shard;
 use super::shard_hash::ShardHash;
 use super::state::KvMachine;
 use proto::{Revision, ShardId, SpaceId};
-use raftstore::{HashStep, hash_record};
+use raftstore_machine::{HashStep, hash_record};
 use std::ops::Bound;
 
 /// What entering a shard counts for, so that a step through empty ones ends too.

@@ -5,7 +5,7 @@ use super::chunk::{self, ChunkWriter, MachineStateRecord};
 use super::value::{INLINE_BYTES_MAX, StoredValue, VersionedValue};
 use super::value_id::ValueId;
 use proto::SpaceId;
-use raftstore::PartialChunk;
+use raftstore_machine::PartialChunk;
 
 /// Replaces each value that can leave memory by the one on disk that `store` returns for it.
 pub(super) fn move_values_to_files(

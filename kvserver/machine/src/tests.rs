@@ -29,7 +29,7 @@ use proto::{
     ShardState, ShardTransactionStatus, SpaceId, TransactionId, TransactionStep, Version, Write,
     WritePrecondition,
 };
-use raftstore::{
+use raftstore_machine::{
     ApplyContext, HashStep, LoadError, Machine, MachineCopyId, SnapshotChunk, TieredMachine, ValueUsage,
 };
 use std::collections::BTreeMap;

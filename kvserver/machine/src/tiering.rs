@@ -11,8 +11,8 @@ use super::value::{StoredValue, VersionedValue};
 use super::value_id::ValueId;
 use super::{chunk, stored_chunk};
 use proto::{ShardId, SpaceId};
-use raftstore::mutation::{Mutation, is_on};
-use raftstore::{
+use raftstore_machine::mutation::{Mutation, is_on};
+use raftstore_machine::{
     ChunkSplitter, ColdValue, EvictionStep, LoadError, MachineCopyId, SnapshotChunk, TieredMachine,
     ValueAppender, ValueDeduplicator, ValueLocation, ValueUsage,
 };

@@ -3,7 +3,7 @@
 //! Owns the counters only. They are derived from the state: two machines of equal state count alike.
 
 use bincode::{Decode, Encode};
-use raftstore::ValueUsage;
+use raftstore_machine::ValueUsage;
 use std::ops::AddAssign;
 
 /// What a key takes in memory beyond its record in a copy.

@@ -2,7 +2,7 @@
 
 use super::extents::{ExtentList, total_length};
 use proto::{Revision, Version};
-use raftstore::{ValueAddress, ValueLocation, ValueUsage};
+use raftstore_machine::{ValueAddress, ValueLocation, ValueUsage};
 use std::ops::Range;
 
 /// The longest value that is kept in its key's slot, and so never leaves memory.

@@ -4,7 +4,7 @@ use super::value::VersionedValue;
 use bincode::{BorrowDecode, Encode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use proto::{Revision, ShardId, SpaceId, Version};
-use raftstore::ColdValue;
+use raftstore_machine::ColdValue;
 use std::fmt;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');

@@ -7,7 +7,6 @@
 
 mod builder;
 
-pub use builder::COPY_LAST_BYTES;
 pub(crate) use builder::SnapshotBuilder;
 
 use crate::capacity::flow_control::LogFlowControl;
@@ -15,8 +14,6 @@ use crate::codec::ENTRY_OVERHEAD;
 use crate::consensus::commands;
 use crate::consensus::replicated_time::ReplicatedClock;
 use crate::locks::{lock_mutex, read_lock, write_lock};
-use crate::machine::tiered::{ChunkSplitter, TieredMachine, ValueUsage};
-use crate::machine::{ApplyContext, LoadError, Machine};
 use crate::storage::manifest::SnapshotManifest;
 use crate::storage::snapshot::{SnapshotHandle, SnapshotStore};
 use crate::types::{EntryReplies, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
@@ -30,6 +27,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use proto::GroupId;
+use raftstore_machine::{ApplyContext, ChunkSplitter, LoadError, Machine, TieredMachine, ValueUsage};
 use std::any::Any;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

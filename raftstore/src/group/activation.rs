@@ -7,7 +7,6 @@
 use super::membership::{MembershipView, encode_group_request};
 use super::{Group, ReplicaJoinMode};
 use crate::codec::{decode_stored_membership, encode_stored_membership};
-use crate::machine::Machine;
 use crate::services;
 use crate::transport::PeerTransport;
 use crate::types::StoredMembership;
@@ -15,6 +14,7 @@ use bytes::{Bytes, BytesMut};
 use common::task::join_all;
 use openraft::async_runtime::WatchReceiver;
 use proto::{GroupId, NodeId};
+use raftstore_machine::Machine;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

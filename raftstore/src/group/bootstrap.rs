@@ -3,11 +3,11 @@
 use super::{Group, ReplicaJoinMode};
 use crate::error::FatalNodeError;
 use crate::locks::read_lock;
-use crate::machine::Machine;
 use crate::types::{Member, MembershipNodeRecord, Node, RaftMemberAddresses, ReplicaIncarnationId};
 use common::btree::CollectBTree;
 use openraft::errors::{InitializeError, RaftError};
 use proto::{Incarnation, NodeId};
+use raftstore_machine::Machine;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

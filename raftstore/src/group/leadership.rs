@@ -8,10 +8,10 @@
 use super::{Group, GroupStatus, RaftRole};
 use crate::consensus::step_down::step_down;
 use crate::error::MemberError;
-use crate::machine::Machine;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 use proto::NodeId;
+use raftstore_machine::Machine;
 use std::time::Duration;
 
 /// The follower with the highest match index among `followers`.

@@ -2,11 +2,11 @@
 
 use super::Group;
 use crate::consensus::commands::decode_commands;
-use crate::machine::Machine;
 use crate::storage::log::record::index_after;
 use crate::types::{Entry, Payload};
 use bytes::Bytes;
 use proto::NodeId;
+use raftstore_machine::Machine;
 
 /// A replica's vote and its newest log entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -20,7 +20,6 @@ use super::leadership::most_up_to_date;
 use super::{AnyGroup, Group, RaftRole};
 use crate::codec::{DecodeError, decode_replica_id, encode_replica_id, expect_end, take_u64};
 use crate::error::{MemberError, ReadError};
-use crate::machine::Machine;
 use crate::mutation::{Mutation, is_on};
 use crate::services;
 use crate::types::{
@@ -35,6 +34,7 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, ServerState};
 use proto::{GroupId, NodeId};
+use raftstore_machine::Machine;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

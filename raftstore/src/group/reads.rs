@@ -4,10 +4,10 @@
 use super::Group;
 use super::membership::encode_group_request;
 use crate::error::ReadError;
-use crate::machine::Machine;
 use crate::services;
 use bytes::{BufMut, Bytes, BytesMut};
 use proto::{GroupId, NodeId};
+use raftstore_machine::Machine;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -1,12 +1,12 @@
 //! A summary of a group as one of its replicas sees it.
 
 use super::Group;
-use crate::machine::Machine;
 use crate::types::RaftMemberAddresses;
 use common::btree::CollectBTree;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use proto::{GroupId, Incarnation, NodeId};
+use raftstore_machine::Machine;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;

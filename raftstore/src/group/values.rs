@@ -2,8 +2,6 @@
 //! and read them afterwards.
 
 use super::Group;
-use crate::machine::Machine;
-use crate::machine::tiered::{ColdValue, PartialChunk};
 use crate::storage::increment_by;
 use crate::values::chunk::PinnedChunk;
 use crate::values::read::{PinnedValue, ValueReadError};
@@ -11,6 +9,7 @@ use crate::values::scrub::find_unreadable;
 use crate::values::store::WAITING_REPLY_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use raftstore_machine::{ColdValue, Machine, PartialChunk};
 
 impl<M: Machine + ?Sized> Group<M> {
     /// Keeps a value readable. Call it inside the read of the machine that found the value.

@@ -3,12 +3,12 @@
 use super::{AnyGroup, Group, GroupStatus};
 use crate::consensus::commands::encode_verification;
 use crate::error::{ProposeError, ReadError, StorageError};
-use crate::machine::Machine;
 use crate::types::{LogEntryPayload, ProposalCallback, TypeConfig};
 use crate::verification::report::{VerificationReport, VerificationRequest};
 use futures_util::future::BoxFuture;
 use openraft::raft::ClientWriteResult;
 use proto::FormatLevel;
+use raftstore_machine::Machine;
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::oneshot;

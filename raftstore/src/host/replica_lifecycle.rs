@@ -18,7 +18,6 @@ use crate::error::FatalNodeError;
 use crate::group::{
     AnyGroup, FollowerAdmission, Group, GroupWriteAdmission, ReplicaJoinMode, SharedReplicaState, membership,
 };
-use crate::machine::Machine;
 use crate::replicas::ReplicaClaimGuard;
 use crate::runtime::{PanicSupervisor, RaftRuntime};
 use crate::transport::{CrossedPreVotes, LeaderLeaseExpiredFlag, ReplicationLogFloor};
@@ -32,6 +31,7 @@ use crate::verification::task::VerificationTask;
 use futures_util::future::{BoxFuture, FutureExt};
 use openraft::async_runtime::AsyncRuntime;
 use proto::GroupId;
+use raftstore_machine::Machine;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::watch;

@@ -33,9 +33,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The largest chunk of a copy, in bytes: a 4 MiB value plus its framing.
-pub const PIECE_BYTES_MAX: usize = (4 << 20) + (64 << 10);
-
 /// How often to check whether there is disk space again.
 const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -1,7 +1,7 @@
 //! A chunk of a copy whose missing values stay readable until it is sent.
 
 use super::read::PinnedValue;
-use crate::machine::tiered::PartialChunk;
+use raftstore_machine::PartialChunk;
 
 /// A [`PartialChunk`] with the values of its gaps pinned; see [`Group::pin_chunk`](crate::Group::pin_chunk).
 #[derive(Clone, Debug, Default)]

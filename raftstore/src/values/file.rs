@@ -1,12 +1,13 @@
 //! One value file with its write buffer, and the directory of all a node's value files.
 
-use super::location::{ValueAddress, ValueFileId, ValueLocation, parse_value_file_name, value_file_name};
+use super::location::{ValueFileId, parse_value_file_name, value_file_name};
 use crate::disk::{Disk, DiskError, ValueFolder, run_blocking_io};
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::runtime::random;
 use bytes::Bytes;
 use proto::{FormatLevel, GroupId};
+use raftstore_machine::{ValueAddress, ValueLocation};
 use rand::RngExt;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -189,7 +190,7 @@ impl ValueFile {
     pub(super) fn append(&self, value: &[u8], bytes_max: u64) -> Option<ValueLocation> {
         let mut tail = lock_mutex(&self.tail);
         let address = ValueAddress::new(self.number, Some(tail.end()).filter(|end| *end < bytes_max)?);
-        address.encode_record(self.id, value, &mut tail.buffered);
+        self.id.encode_record(address, value, &mut tail.buffered);
         Some(ValueLocation {
             address,
             length: u32::try_from(value.len()).expect("a value fits into a chunk"),

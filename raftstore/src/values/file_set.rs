@@ -1,10 +1,9 @@
 //! The value files that a machine or an incoming snapshot owns, of which one takes new values.
 
 use super::file::{SharedValueFileState, ValueFile, ValueFiles};
-use super::location::{HEADER_BYTES, ValueLocation};
 use super::read::PinnedValue;
-use crate::machine::tiered::{ColdValue, TieredMachine};
 use proto::GroupId;
+use raftstore_machine::{ColdValue, TieredMachine, VALUE_HEADER_BYTES, ValueLocation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -89,7 +88,7 @@ impl ValueFileSet {
             }
             let bytes_max = (self.bytes() / FILE_SHARE)
                 .max(self.file_bytes_min)
-                .clamp(HEADER_BYTES as u64 + 1, FILE_BYTES_MAX);
+                .clamp(VALUE_HEADER_BYTES as u64 + 1, FILE_BYTES_MAX);
             let file = self.directory.create(self.group);
             self.files.insert(file.number, file.clone());
             self.written.push(file.clone());

@@ -1,11 +1,11 @@
 //! Reads values from their files. Neighbouring records share a read, and the disk is told of all reads before the first waits.
 
 use super::file::{ValueFile, ValueFiles};
-use super::location::{HEADER_BYTES, ValueFileId, ValueLocation};
+use super::location::ValueFileId;
 use crate::disk::{DiskError, FileRange, ValueFolder, run_blocking_io};
-use crate::machine::tiered::ColdValue;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use raftstore_machine::{ColdValue, VALUE_HEADER_BYTES, ValueLocation};
 use std::io::ErrorKind;
 use std::sync::Arc;
 
@@ -148,8 +148,8 @@ pub(crate) fn read_value(
 ) -> Result<Bytes, DiskError> {
     let mut record = vec![0; at.record_bytes()];
     folder.read(file, at.offset(), &mut record)?;
-    match at.is_intact(id, &record) {
-        true => Ok(Bytes::from(record).slice(HEADER_BYTES..)),
+    match id.is_intact(at, &record) {
+        true => Ok(Bytes::from(record).slice(VALUE_HEADER_BYTES..)),
         false => {
             Err(DiskError::damaged(file, format!("the checksum at byte {} does not match", at.offset())))
         }
@@ -157,7 +157,7 @@ pub(crate) fn read_value(
 }
 
 fn read_buffered(file: &ValueFile, at: ValueLocation) -> Option<Bytes> {
-    file.buffered_record(at).map(|record| record.slice(HEADER_BYTES..))
+    file.buffered_record(at).map(|record| record.slice(VALUE_HEADER_BYTES..))
 }
 
 fn read_or_report(file: &ValueFile, at: ValueLocation) -> ReadResult {
@@ -231,7 +231,7 @@ async fn read_runs(runs: &[RecordRun], mut buffer: Vec<u8>) -> Vec<(usize, ReadR
         for &(at, location) in &run.records {
             let from = (location.offset() - run.offset) as usize;
             let record = bytes.slice(from..from + location.record_bytes());
-            let intact = location.is_intact(run.file.id, &record).then(|| record.slice(HEADER_BYTES..));
+            let intact = run.file.id.is_intact(location, &record).then(|| record.slice(VALUE_HEADER_BYTES..));
             results.push((at, intact.map_or_else(|| read_or_report(&run.file, location), Ok)));
         }
     }

@@ -8,7 +8,7 @@
 //! out of date. The second proves a file dead, because no value enters a sealed one.
 
 use super::file_set::FLUSH_BYTES;
-use super::location::{HEADER_BYTES, ValueFileId, ValueLocation};
+use super::location::ValueFileId;
 use super::read::{PinnedValue, read_pinned};
 use super::release::ValueFileReleaser;
 use super::repair::{SilentMembers, ValueReader};
@@ -20,6 +20,7 @@ use crate::storage::increment_by;
 use bytes::Bytes;
 use common::sort::SortIndirect;
 use proto::FormatLevel;
+use raftstore_machine::{VALUE_HEADER_BYTES, ValueLocation};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
@@ -351,7 +352,7 @@ fn choose_victims(mut files: Vec<FileOccupancy>, dead: DeadSpace, room_bytes: u6
         (BTreeMap::new(), dead.bytes, 0, 0);
     let is_due = dead.bytes > dead.bytes_max;
     for file in files {
-        let has_gain = file.live_bytes + HEADER_BYTES as u64 + file.bytes / GAIN_SHARE < file.bytes;
+        let has_gain = file.live_bytes + VALUE_HEADER_BYTES as u64 + file.bytes / GAIN_SHARE < file.bytes;
         let is_worth_it =
             file.live_bytes <= file.bytes / 2 || has_gain && dead_bytes > dead.bytes_max / 3 * 2;
         let is_within_round =

@@ -10,7 +10,6 @@ use crate::codec::take_u64;
 use crate::consensus::state_machine::SharedStateMachine;
 use crate::disk::DiskError;
 use crate::locks::lock_mutex;
-use crate::machine::tiered::{ColdValue, ValueCaching};
 use crate::services;
 use crate::transport::{CallError, CallRejection, PeerTransport};
 use crate::types::MetricsReceiver;
@@ -19,6 +18,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use openraft::async_runtime::WatchReceiver;
 use proto::{GroupId, NodeId};
+use raftstore_machine::{ColdValue, ValueCaching};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -66,9 +66,9 @@ impl ValueReader {
         self.replace_failures(values, &mut results, &SilentMembers::default()).await;
         let memory = &self.shared.values.store.memory;
         let returns = |(pinned, _): &(&PinnedValue, _)| match pinned.value.caching {
-            ValueCaching::Never => false,
             ValueCaching::IfRoom => memory.has_spare_room(),
             ValueCaching::Always => memory.is_keeping_up(),
+            _ => false,
         };
         for (pinned, result) in values.iter().zip(&results).filter(returns) {
             if let Ok(bytes) = result {

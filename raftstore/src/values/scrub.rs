@@ -4,9 +4,9 @@ use super::read::read_pinned;
 use super::reclamation::select_pinned;
 use super::repair::ValueReader;
 use crate::consensus::state_machine::SharedStateMachine;
-use crate::machine::tiered::ColdValue;
 use common::btree::CollectBTree;
 use futures_util::future::BoxFuture;
+use raftstore_machine::ColdValue;
 use std::time::Duration;
 use tokio::time::sleep;
 

@@ -3,11 +3,11 @@
 //! The keys say how long each file must be, so this works for files of any level. It runs after the log is replayed: a file that no
 //! key needs by then may have been [released](super::release) on a full disk.
 
-use super::location::ValueLocation;
 use super::read::read_records;
 use super::reclamation::select_pinned;
 use crate::consensus::state_machine::SharedStateMachine;
 use crate::storage::snapshot::SnapshotHandle;
+use raftstore_machine::ValueLocation;
 use std::collections::BTreeMap;
 
 /// A file without an id is tested by its shortest value, unless that is longer than this.

@@ -3,15 +3,14 @@
 
 use super::file::ValueFiles;
 use super::file_set::{FLUSH_BYTES, ValueFileSet, ValueReferences};
-use super::location::ValueLocation;
 use super::read::{PinnedValue, ValueReadError, read_pinned};
 use crate::consensus::state_machine::SharedStateMachine;
 use crate::locks::lock_mutex;
-use crate::machine::tiered::{ChunkSplitter, PartialChunk};
 use crate::storage::snapshot::{SnapshotHandle, SnapshotReader, SnapshotWriter};
 use crate::transport::{SnapshotChunkReader, SnapshotUnavailable};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use raftstore_machine::{ChunkSplitter, PartialChunk, ValueLocation};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;

@@ -7,10 +7,9 @@
 
 use super::report::{VerificationReport, VerificationRequest};
 use crate::locks::lock_mutex;
-use crate::machine::Machine;
-use crate::machine::hash::{HashStep, StateHash, ValueHasher};
 use crate::values::read::PinnedValue;
 use crate::values::replica::ReplicaValues;
+use raftstore_machine::{HashStep, Machine, StateHash, ValueHasher};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Mutex;
@@ -239,10 +238,10 @@ mod tests {
     use super::*;
     use crate::config::{RaftConfig, StorageConfig};
     use crate::disk::SimulatedDisk;
-    use crate::machine::tiered::ColdValue;
     use crate::storage::{NodeIdentity, NodeStorage};
     use futures_util::FutureExt;
     use proto::{GroupId, NodeId};
+    use raftstore_machine::ColdValue;
     use std::sync::Arc;
 
     /// Writers that take all the room that they get neither lose a read nor starve the pass. A burst beyond that interrupts the hash.
@@ -262,8 +261,9 @@ mod tests {
         };
         let terms = || lock_mutex(&state.terms);
         let add = |count: usize, is_from_writes: bool| {
-            let reads = vec![(value.clone(), ValueHasher::new(b"key")); count];
-            terms().add(HashStep { reads, ..HashStep::default() }, is_from_writes, &values);
+            let mut step = HashStep::default();
+            step.reads = vec![(value.clone(), ValueHasher::new(b"key")); count];
+            terms().add(step, is_from_writes, &values);
         };
         let admits = |bytes: usize| state.wait_for_room(bytes).now_or_never().is_some();
         let mut unread = 4 * BATCH_VALUES;

@@ -2,11 +2,11 @@
 
 use super::report::VerificationReport;
 use crate::error::StorageError;
-use crate::machine::hash::StateHash;
 use crate::storage::log::GroupLog;
 use crate::storage::snapshot::SnapshotStore;
 use crate::values::read::{PinnedValue, ValueReadError};
 use crate::values::repair::ValueReader;
+use raftstore_machine::StateHash;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -29,12 +29,13 @@ const CORE: &[(&str, &[&str])] = &[
     ("protobuf-wire", &[]),
     ("traces", &["proto", "protobuf-wire"]),
     ("trees", &["proto"]),
-    ("raftstore", &["proto"]),
+    ("raftstore-machine", &[]),
+    ("raftstore", &["proto", "raftstore-machine"]),
     ("flotilla-client", &["proto", "tls", "traces", "trees"]),
     ("chunks", &["access", "flotilla-client", "proto"]),
     ("record-batch", &[]),
     ("shardctrler", &["raftstore", "proto"]),
-    ("kvserver-machine", &["access", "proto", "raftstore", "trees"]),
+    ("kvserver-machine", &["proto", "raftstore-machine", "trees"]),
     (
         "kvserver-http",
         &[
@@ -68,8 +69,16 @@ const CORE: &[(&str, &[&str])] = &[
 ];
 
 /// The crates that no service may use: a service sees only what an external program can see.
-const HIDDEN_FROM_SERVICES: &[&str] =
-    &["raftstore", "shardctrler", "kvserver", "kvserver-http", "kvserver-machine", "flotilla", "bench"];
+const HIDDEN_FROM_SERVICES: &[&str] = &[
+    "raftstore",
+    "raftstore-machine",
+    "shardctrler",
+    "kvserver",
+    "kvserver-http",
+    "kvserver-machine",
+    "flotilla",
+    "bench",
+];
 
 /// Each service on which others are built, with those. Code that services merely share belongs in `libs/` or `storage/`.
 const SERVICE_USERS: &[(&str, &[&str])] = &[

@@ -7,7 +7,7 @@ use proto::{
     AfterChunkAction, ClientSessionId, Command, Epoch, GroupId, GroupKnownSpaces, MoveCommand, MoveStep,
     Operation, Sequence, SessionStamp, ShardCopyId, ShardId, SpaceId, Write, WritePrecondition,
 };
-use raftstore::{ApplyContext, Machine};
+use raftstore_machine::{ApplyContext, Machine};
 
 const SHARDS: u32 = 8;
 

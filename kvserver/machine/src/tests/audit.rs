@@ -90,7 +90,7 @@ fn backups_omit_the_signing_key() {
     let holds = |piece: &[u8], value: &[u8]| piece.windows(value.len()).any(|window| window == value);
     rig.machine.backup_begin(proto::ShardCopyId(1)).unwrap();
     for (secret, other) in [(b"secret-1", b"public-1"), (b"secret-2", b"public-2")] {
-        rig.write(put(access::SIGNING_KEY_NAME, secret));
+        rig.write(put(proto::SIGNING_KEY_NAME, secret));
         rig.write(put(b"k", other));
         let piece = rig.machine.backup_next(proto::ShardCopyId(1), 1 << 20).unwrap();
         assert!(holds(&piece.bytes, other) && !holds(&piece.bytes, secret));

@@ -51,7 +51,7 @@ fn the_longest_value_fits_a_piece() {
             break;
         }
     }
-    assert!((VALUE_BYTES_MAX..=raftstore::PIECE_BYTES_MAX).contains(&longest), "{longest}");
+    assert!((VALUE_BYTES_MAX..=raftstore_machine::PIECE_BYTES_MAX).contains(&longest), "{longest}");
 }
 
 /// Copies are exact for any chunk size, chunks respect that size, and the remainder decreases.

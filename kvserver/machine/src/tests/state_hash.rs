@@ -2,7 +2,7 @@
 
 use super::tiering::FakeValueFiles;
 use super::*;
-use raftstore::StateHash;
+use raftstore_machine::StateHash;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

@@ -4,7 +4,7 @@ use super::tree_store::run_tree_command;
 use super::*;
 use crate::bounds::VALUE_BYTES_MAX;
 use proto::{FormatLevel, KeyExpiry, KeyMutation, ShardTransactionPart};
-use raftstore::{ColdValue, PartialChunk, ValueAddress, ValueCaching, ValueLocation};
+use raftstore_machine::{ColdValue, PartialChunk, ValueAddress, ValueCaching, ValueLocation};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use trees::{Instruction, KeyRange, QueryKind, TreeCommand, TreeQuery};
@@ -113,7 +113,7 @@ fn values_are_the_same_wherever_they_are() {
                 5 => Operation::Delete { key, expect },
                 6..8 => {
                     let mut append = |value: &[u8]| files.append(value);
-                    let append: Option<raftstore::ValueAppender<'_>> =
+                    let append: Option<raftstore_machine::ValueAppender<'_>> =
                         if rng.random_bool(0.8) { Some(&mut append) } else { None };
                     in_flight.extend(rig.machine.evict_values(rng.random_range(0..20_000), append).appended);
                     continue;

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use proto::{
     ClientSessionId, Operation, OperationResult, Reply, Sequence, SessionStamp, ShardId, WritePrecondition,
 };
-use raftstore::{ApplyContext, Machine};
+use raftstore_machine::{ApplyContext, Machine};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What happens next.

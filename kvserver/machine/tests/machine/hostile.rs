@@ -11,7 +11,7 @@ use proto::{
     AfterChunkAction, ClientSessionId, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation,
     OperationResult, Sequence, SessionStamp, ShardCopyId, ShardId, ShardLifecycleResult, WritePrecondition,
 };
-use raftstore::{ApplyContext, Machine};
+use raftstore_machine::{ApplyContext, Machine};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use test_support::damage;
 

@@ -4,7 +4,7 @@
 use crate::rig::{owning, write};
 use kvserver_machine::KvMachine;
 use proto::{Operation, WritePrecondition};
-use raftstore::{ApplyContext, Machine};
+use raftstore_machine::{ApplyContext, Machine};
 
 const KEYS: u64 = 1_000_000;
 const VALUE_BYTES: usize = 256;

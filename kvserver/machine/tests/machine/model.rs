@@ -10,7 +10,7 @@ use proto::{
     ClientSessionId, Code, Command, Epoch, Error, Operation, OperationResult, Reply, Revision, Sequence,
     SessionStamp, ShardId, SpaceId, Version, WritePrecondition,
 };
-use raftstore::{ApplyContext, Machine, MachineCopyId};
+use raftstore_machine::{ApplyContext, Machine, MachineCopyId};
 use std::collections::BTreeMap;
 
 /// How many spaces there are beside `default`.

@@ -14,7 +14,7 @@ use proto::{
     Operation, OperationResult, Record, Revision, Sequence, SessionStamp, ShardCopyId, ShardId,
     ShardLifecycleResult, ShardState, SpaceId, Version, WritePrecondition,
 };
-use raftstore::{ApplyContext, Machine, MachineCopyId};
+use raftstore_machine::{ApplyContext, Machine, MachineCopyId};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SHARDS: u32 = 2;

@@ -4,7 +4,7 @@ use kvserver_machine::KvMachine;
 use proto::{
     Command, Epoch, GroupKnownSpaces, Operation, SessionStamp, ShardId, ShardLifecycleResult, SpaceId, Write,
 };
-use raftstore::{ApplyContext, Machine};
+use raftstore_machine::{ApplyContext, Machine};
 
 /// The bytes of a write's command.
 pub fn write(shard: ShardId, stamp: Option<SessionStamp>, operation: Operation<'_>) -> Vec<u8> {

@@ -15,10 +15,6 @@ use std::fmt;
 /// The space that holds the signing key. Neither callers nor services can read or write it.
 pub const SIGNING_SPACE: &str = "flotilla-signing";
 
-/// The signing key's name in its space. It is in the shard of the tokens. A replica leaves it out of backups, and knows no space
-/// by name, so the name has a random part that no other key has.
-pub const SIGNING_KEY_NAME: &[u8] = b"{tokens}/signing-key-6f1c0b7e94d2a358";
-
 /// The cluster's secret, from which all S3 secret keys derive. It never changes.
 #[derive(Clone)]
 pub struct SigningKey([u8; SECRET_BYTES]);

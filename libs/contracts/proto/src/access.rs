@@ -3,6 +3,10 @@
 use crate::{Code, Error};
 use bincode::{Decode, Encode};
 
+/// The S3 signing key's name in its space. It is in the shard of the tokens. A replica leaves it out of backups, and knows no space
+/// by name, so the name has a random part that no other key has.
+pub const SIGNING_KEY_NAME: &[u8] = b"{tokens}/signing-key-6f1c0b7e94d2a358";
+
 /// The caller of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

@@ -49,7 +49,7 @@ mod transaction;
 mod transaction_batch;
 mod transaction_status;
 
-pub use access::{Caller, Right, SpaceAccessMode, permit};
+pub use access::{Caller, Right, SIGNING_KEY_NAME, SpaceAccessMode, permit};
 pub use address::{split_address, strip_url_scheme};
 pub use batch::{BatchReply, BatchRequest, Consistency, Item};
 pub use cluster_id::ClusterId;

@@ -4,13 +4,12 @@ use super::{OpenraftSnapshot, SharedStateMachine};
 use crate::capacity::flow_control::LogFlowControl;
 use crate::consensus::snapshot_rate_limit::SnapshotRateLimiter;
 use crate::error::StorageError;
-use crate::machine::{Machine, MachineCopyId, SnapshotChunk};
 use crate::storage::snapshot::{SnapshotBuildGuard, SnapshotHandle, SnapshotStore, SnapshotWriter};
 use crate::types::{LogId, SnapshotMeta, TypeConfig};
 use crate::values::file_set::{FLUSH_BYTES, ValueReferences};
-use crate::values::location::ValueLocation;
 use bytes::Bytes;
 use openraft::storage::RaftSnapshotBuilder;
+use raftstore_machine::{COPY_LAST_BYTES, Machine, MachineCopyId, SnapshotChunk, ValueLocation};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,10 +17,6 @@ use tokio::time::Instant;
 
 /// How much of the machine is copied under one hold of its lock: tens of microseconds of work.
 const COPY_BYTES: usize = 96 << 10;
-
-/// A copy is finished under one hold of the lock once no more than this many bytes are left: a machine counts exactly
-/// what remains, at least when it is this little.
-pub const COPY_LAST_BYTES: u64 = 256 << 10;
 
 /// A copy that has produced this multiple of its initial size is being outrun by writers; it is finished under one long hold
 /// of the lock instead of never.

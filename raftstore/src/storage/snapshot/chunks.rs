@@ -137,7 +137,7 @@ impl SnapshotChunkUnpacker {
         self.stream.extend_from_slice(&decode_value(self.next.next(), value)?);
         while let Some((length, rest)) = self.stream.split_first_chunk::<4>() {
             let length = u32::from_le_bytes(*length) as usize;
-            if length > super::PIECE_BYTES_MAX {
+            if length > raftstore_machine::PIECE_BYTES_MAX {
                 return Err(format!("piece of {length} bytes exceeds the limit"));
             }
             if rest.len() < length {

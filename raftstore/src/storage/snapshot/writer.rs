@@ -1,7 +1,7 @@
 //! Writes a snapshot from its chunks.
 
 use super::chunks::SnapshotChunkPacker;
-use super::{PIECE_BYTES_MAX, SnapshotHandle, SnapshotStore};
+use super::{SnapshotHandle, SnapshotStore};
 use crate::capacity::reserve::SnapshotSpaceGuard;
 use crate::disk::{OpenTableHandle, run_blocking_io};
 use crate::error::StorageError;
@@ -13,6 +13,7 @@ use crate::types::SnapshotMeta;
 use crate::values::file::ValueFile;
 use crate::values::file_set::ValueReferences;
 use proto::FormatLevel;
+use raftstore_machine::PIECE_BYTES_MAX;
 use rand::Rng;
 use std::sync::Arc;
 

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::consensus::commands::encode_commands;
-use crate::machine::{ApplyContext, LoadError, Machine, MachineCopyId, SnapshotChunk};
 use crate::offline::OfflineDisk;
 use crate::types::SnapshotMeta;
+use raftstore_machine::{ApplyContext, LoadError, Machine, MachineCopyId, SnapshotChunk};
 use std::ops::Range;
 
 /// Holds the first byte of each command, which is its entry's term.

@@ -3,14 +3,12 @@
 //! A machine is pure. It never sees a clock, a socket or a random source: time comes with each command, and
 //! every replica that applies the same commands holds the same state and gives the same answers.
 
-pub(crate) mod hash;
-pub(crate) mod tiered;
-
+use crate::copy::{LoadError, MachineCopyId, SnapshotChunk};
+use crate::hash::{HashStep, hash_record};
+use crate::tiered::TieredMachine;
 use bytes::Bytes;
-use hash::{HashStep, hash_record};
 use std::any::Any;
 use std::fmt;
-use tiered::TieredMachine;
 
 /// The size of the chunks in which a machine is hashed by default.
 const HASHED_CHUNK_BYTES: usize = 1 << 20;
@@ -25,20 +23,6 @@ pub struct ApplyContext {
     pub time_ms: u64,
 }
 
-/// One chunk of a copy; see [`Machine::copy_next`].
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct SnapshotChunk {
-    /// Bytes for [`Machine::load`], empty where there was nothing left to copy.
-    pub bytes: Vec<u8>,
-    /// About how many bytes remain to be copied; 0 means that all chunks so far, loaded in order, are exactly the machine's
-    /// current state.
-    pub remaining: u64,
-}
-
-/// Identifies a copy in progress; a machine may have several.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MachineCopyId(pub u64);
-
 /// Stops a machine, and with it the node, at a command that this build cannot decode. A build that can decode it proposed
 /// it, and its replicas execute it; a replica that skipped it would silently diverge from them. Input from clients or other
 /// nodes never gets here: it is decoded before it is proposed.
@@ -52,11 +36,6 @@ pub fn panic_unreadable_command(at: ApplyContext, why: &dyn fmt::Display) -> ! {
         at.index
     )
 }
-
-/// Why a copy cannot be loaded. A snapshot then counts as damaged, unless its [format is unknown](Machine::is_unknown_format).
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("copied state is malformed: {0}")]
-pub struct LoadError(pub String);
 
 /// A replicated state machine that lives in memory, except for the values that a [tiered](Self::tiered) one has in files.
 ///

@@ -4,7 +4,7 @@
 //! parts of a value can therefore be hashed apart, wherever a replica has cut it. The hash detects accidents, not tampering. All builds
 //! of a format level must compute it alike.
 
-use super::tiered::ColdValue;
+use crate::tiered::ColdValue;
 use std::num::Wrapping;
 
 const WORD_BYTES: usize = 8;

@@ -1,7 +1,7 @@
-//! What a machine does to keep values in files. It chooses the cold ones and moves them; [`crate::values`] decides when.
+//! What a machine does to keep values in files. It chooses the cold ones and moves them; its replica decides when.
 
-use super::{LoadError, MachineCopyId, SnapshotChunk};
-use crate::values::location::{HEADER_BYTES, ValueLocation};
+use crate::copy::{LoadError, MachineCopyId, SnapshotChunk};
+use crate::location::{VALUE_HEADER_BYTES, ValueLocation};
 use std::ops::{AddAssign, Range, SubAssign};
 
 /// Appends a value to a write buffer, and returns where it can be read from then on. Does no I/O.
@@ -156,8 +156,10 @@ impl ValueUsage {
     }
 
     /// The bytes of the live records in files.
-    pub(crate) fn record_bytes(&self) -> u64 {
-        self.file_bytes + HEADER_BYTES as u64 * self.file_values
+    #[doc(hidden)]
+    #[inline]
+    pub fn record_bytes(&self) -> u64 {
+        self.file_bytes + VALUE_HEADER_BYTES as u64 * self.file_values
     }
 }
 

@@ -1,0 +1,67 @@
+//! Where a value is in its replica's files. An address has 56 bits: the file's number (30), then the record's offset (26).
+
+const OFFSET_BITS: u32 = 26;
+
+/// Every record begins below this offset.
+const OFFSET_END: u64 = 1 << OFFSET_BITS;
+
+/// The bytes of a record before its value.
+pub const VALUE_HEADER_BYTES: usize = 4;
+
+/// The place of a record. It has seven bytes, so that it fits beside an enum's tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ValueAddress([u8; 7]);
+
+/// A value in a file of its replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ValueLocation {
+    /// Its record.
+    pub address: ValueAddress,
+    /// Its length in bytes.
+    pub length: u32,
+}
+
+impl ValueAddress {
+    /// The address that [`to_bits`](Self::to_bits) returned; `None` if `bits` is too large for one.
+    #[inline]
+    pub fn from_bits(bits: u64) -> Option<Self> {
+        let [low @ .., high] = bits.to_le_bytes();
+        (high == 0).then_some(Self(low))
+    }
+
+    /// The address as a snapshot stores it.
+    #[inline]
+    pub fn to_bits(self) -> u64 {
+        let mut bytes = [0; 8];
+        bytes[..7].copy_from_slice(&self.0);
+        u64::from_le_bytes(bytes)
+    }
+
+    #[doc(hidden)]
+    #[inline]
+    pub fn new(file: u32, offset: u64) -> Self {
+        assert!(offset < OFFSET_END, "a full value file takes no further record: {offset}");
+        Self::from_bits(u64::from(file) << OFFSET_BITS | offset)
+            .expect("a disk has fewer than 2^30 value files")
+    }
+}
+
+impl ValueLocation {
+    #[doc(hidden)]
+    #[inline]
+    pub fn file(self) -> u32 {
+        (self.address.to_bits() >> OFFSET_BITS) as u32
+    }
+
+    #[doc(hidden)]
+    #[inline]
+    pub fn offset(self) -> u64 {
+        self.address.to_bits() % OFFSET_END
+    }
+
+    #[doc(hidden)]
+    #[inline]
+    pub fn record_bytes(self) -> usize {
+        VALUE_HEADER_BYTES + self.length as usize
+    }
+}
