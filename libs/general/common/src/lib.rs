@@ -14,12 +14,14 @@ pub mod escape;
 #[cfg(feature = "glob")]
 pub mod glob;
 pub mod hex;
+pub mod path;
 pub mod pattern;
 #[cfg(feature = "runtime")]
 pub mod resolver;
 pub mod sort;
 #[cfg(feature = "runtime")]
 pub mod task;
+pub mod terminal_escape;
 #[cfg(feature = "text")]
 pub mod text;
 #[cfg(feature = "runtime")]

@@ -1,9 +1,9 @@
 //! Parsers for ids, times, sizes and paths on the command line. They accept every form that a command prints.
 
-use std::path::Path;
 use std::time::Duration;
 
-pub use common::units::{parse_bytes, parse_duration};
+pub use common::path::parent_folder;
+pub use common::units::{parse_bytes, parse_duration, to_millis};
 
 /// The maximum request timeout.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);
@@ -38,16 +38,6 @@ fn parse_id<T: std::str::FromStr>(kind: &str, text: &str) -> Result<T, String> {
     let id = Some(digits).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
     id.and_then(|digits| digits.parse().ok())
         .ok_or_else(|| format!("expected a {kind}, as {letter}7 or 7: {text}"))
-}
-
-/// `time` in milliseconds, as requests and records hold it.
-pub fn to_millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// The folder that holds `path`; `.` for a bare name.
-pub fn parent_folder(path: &Path) -> &Path {
-    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Parses a request timeout.

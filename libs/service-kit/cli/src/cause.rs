@@ -5,8 +5,9 @@ use crate::remedy::ConnectionAdvice;
 use client::TlsMismatch;
 use reqwest::StatusCode;
 use serde::Serialize;
-use std::error::Error as _;
 use std::fmt;
+
+pub use client::any_node::format_error_chain;
 
 /// Why a request to a node failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -67,33 +68,10 @@ impl fmt::Display for RequestFailureCause {
     }
 }
 
-/// The causes from the outermost in, without the URL, which the caller names anyway.
-pub fn format_error_chain(error: reqwest::Error) -> String {
-    let connects = error.is_connect();
-    let timed_out = error.is_timeout();
-    let causes = error_messages(error.without_url());
-    match causes.last() {
-        // The intermediate causes only repeat that the connection failed.
-        Some(innermost) if connects => format!("cannot connect: {innermost}"),
-        _ if timed_out => "no answer in time".into(),
-        _ => causes.join(": "),
-    }
-}
-
 /// The cause at the end of the chain: "connection refused" rather than "error sending request".
 fn root_cause(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".into();
     }
-    error_messages(error).pop().unwrap_or_default()
-}
-
-fn error_messages(error: reqwest::Error) -> Vec<String> {
-    let mut causes = vec![error.to_string()];
-    let mut source = error.source();
-    while let Some(cause) = source {
-        causes.push(cause.to_string());
-        source = cause.source();
-    }
-    causes
+    common::error::root_cause(&error)
 }
