@@ -24,7 +24,7 @@ use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, NodesFlag};
-use service_work::WorkClient;
+use service_work_engine::WorkClient;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;

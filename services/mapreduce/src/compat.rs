@@ -15,6 +15,6 @@ pub type Jobs = crate::MapReduceClient;
 pub type Share = crate::PhaseProgress;
 
 #[deprecated = "use `executors`"]
-pub fn hands(listen: &str) -> Vec<std::sync::Arc<dyn service_work::TaskExecutor>> {
+pub fn hands(listen: &str) -> Vec<std::sync::Arc<dyn service_work_engine::TaskExecutor>> {
     crate::executors(listen)
 }

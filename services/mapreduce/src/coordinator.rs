@@ -17,7 +17,7 @@ use common::sort::SortIndirect;
 use common::task::SpawnBoxed;
 use service_host::{Failure, Host};
 use service_recipes::SingletonTask;
-use service_work::{JobChangeNotifier, TaskInfo, TaskSpec, WorkClient, WriteFence};
+use service_work_engine::{JobChangeNotifier, TaskInfo, TaskSpec, WorkClient, WriteFence};
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::task::JoinSet;

@@ -19,10 +19,11 @@ use crate::record::{
 };
 use crate::run_store::{self, MapOutputStore};
 use crate::store::{JobStore, parse_job_id};
+use client::files::FileClient;
 use common::task::spawn_blocking;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
-use service_work::{AttemptContext, AttemptError, FileClient, OutputStream, StopCause, TaskExecutor};
+use service_work_engine::{AttemptContext, AttemptError, OutputStream, StopCause, TaskExecutor};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,7 @@ use tokio::time::{Instant, sleep};
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The executors with which a worker runs MapReduce tasks. Workers on other machines fetch its map output at `listen`, such
-/// as `10.0.0.7:0`; on a single machine, [`LOOPBACK`](service_work::LOOPBACK) is enough.
+/// as `10.0.0.7:0`; on a single machine, [`LOOPBACK`](service_work_engine::LOOPBACK) is enough.
 pub fn executors(listen: &str) -> Vec<Arc<dyn TaskExecutor>> {
     let depot = Arc::new(MapOutputStore::new(listen.to_owned()));
     let executor =

@@ -4,7 +4,7 @@ use crate::json_bytes::path;
 use client::files::FileUrl;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_work::{TopicUrl, UploadedFile};
+use service_work_engine::{TopicUrl, UploadedFile};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 

@@ -9,7 +9,7 @@ use crate::record::{Counters, JobOutcome, JobPhase, JobRecord, JobState, TIMED_O
 use crate::scheduling::{SchedulableTask, find_plan, parse_task_name, plan_result};
 use crate::skipped::{SKIPPED_FILES, SkippedFiles};
 use crate::store::{JobStore, work_job_name};
-use client::files::FileUrl;
+use client::files::{FileClient, FileUrl};
 use client::{Client, ClusterTime, Error};
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
@@ -17,7 +17,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use service_host::Caller;
 use service_recipes::bad_request;
-use service_work::{AttemptOutput, FileClient, LogLine, TaskInfo, TaskState as Task, TopicUrl, WorkClient};
+use service_work_engine::{AttemptOutput, LogLine, TaskInfo, TaskState as Task, TopicUrl, WorkClient};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

@@ -64,7 +64,7 @@ pub use job::{Job, Map, Reduce};
 pub use jobs::{JobStatus, MapReduceClient, PhaseProgress};
 pub use record::JobState;
 pub use service::{MapReduceService, service};
-pub use service_work::LOOPBACK;
+pub use service_work_engine::LOOPBACK;
 
 #[doc(hidden)]
 pub use compat::*;

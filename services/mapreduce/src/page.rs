@@ -18,8 +18,8 @@ use service_host::{
     Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, Markup, NavGroup, PageNotFound,
     SearchHit, SearchRequest, SearchResults,
 };
-use service_work::html::{featured_task, job_url, paged_task_table, task_badge, task_output};
-use service_work::{TaskInfo, TaskState as Task, WorkClient};
+use service_work_engine::{TaskInfo, TaskState as Task, WorkClient};
+use service_work_ui::{featured_task, job_url, paged_task_table, task_badge, task_output};
 use std::cmp::Reverse;
 
 /// A failed job stays failed, so it counts as a problem only for this long.

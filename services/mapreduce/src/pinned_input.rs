@@ -5,11 +5,11 @@ use crate::input::OffsetRangeSplit;
 use crate::job::Job;
 use crate::record::{JobState, PinnedFile};
 use crate::store::JobStore;
-use client::files::FileUrl;
+use client::files::{FileClient, FileUrl};
 use client::{Client, Error};
 use service_host::{Caller, Right};
 use service_recipes::bad_request;
-use service_work::{FileClient, TopicUrl, check_file_access};
+use service_work_engine::{TopicUrl, check_file_access};
 use std::collections::BTreeMap;
 
 /// The most files of the cluster that a job reads.

@@ -4,10 +4,10 @@ use crate::job::Job;
 use crate::json_bytes::path;
 use crate::skipped::SkippedFiles;
 use client::ClusterTime;
-use client::files::FileUrl;
+use client::files::{FileUrl, FileVersion};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_work::{FileVersion, UndeliveredRevisions};
+use service_work_engine::UndeliveredRevisions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
 use service_host::{Caller, Host, JsonBody, Problem, Routes};
-use service_work::{LogLine, TaskInfo};
+use service_work_engine::{LogLine, TaskInfo};
 
 #[derive(Serialize, JsonSchema)]
 struct JobList {

@@ -11,7 +11,7 @@
 use crate::record::{JobPhase, JobPlan, JobState, PhaseTaskResult, TaskParams};
 use common::btree::CollectBTree;
 use serde_json::Value;
-use service_work::{TaskInfo, TaskState as Task};
+use service_work_engine::{TaskInfo, TaskState as Task};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of executions of a task. A lost worker costs an attempt; lost runs cost an execution.

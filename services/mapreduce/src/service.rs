@@ -4,7 +4,7 @@ use crate::store::RUNNING_JOBS;
 use crate::{SPACE, command, coordinator, executor, page, routes};
 use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{Automation, DataKind, Host, Parts, RequiredSpace, Service, Task};
-use service_work::ExecutorFactory;
+use service_work_engine::ExecutorFactory;
 use std::any::Any;
 
 /// Creates the service for the binary's catalog.
@@ -26,7 +26,7 @@ impl Service for MapReduceService {
     }
 
     fn required_services(&self) -> &'static [&'static str] {
-        &[service_work::SPACE]
+        &[service_work_engine::SPACE]
     }
 
     fn reaches_all_keys(&self) -> bool {

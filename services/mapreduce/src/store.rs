@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use service_host::{Automation, Host, ensure_service_space};
 use service_recipes::{missing_space_as_empty, scan_prefix, to_json};
-use service_work::{JOB_AUTOMATION, WriteFence};
+use service_work_engine::{JOB_AUTOMATION, WriteFence};
 use std::collections::BTreeMap;
 
 const JOBS: &str = "jobs/";

@@ -16,7 +16,7 @@ use client::{ClusterTime, Code, Error, Value};
 use service_host::ensure_service_space;
 use service_mapreduce::MapReduceClient;
 use service_recipes::{bad_request, from_json, to_json};
-use service_work::{UploadedFile, WorkClient};
+use service_work_engine::{UploadedFile, WorkClient};
 
 /// The maximum length of a chain of schedules.
 const CHAIN_MAX: usize = 16;
@@ -180,7 +180,7 @@ impl SchedulerClient {
 
     /// Creates the spaces for schedules and for their runs, unless they exist.
     async fn create_spaces(&self) -> Result<(), Error> {
-        for space in [SPACE, service_work::SPACE] {
+        for space in [SPACE, service_work_engine::SPACE] {
             if !self.has_space(space).await? {
                 ensure_service_space(&self.root, space).await?;
             }

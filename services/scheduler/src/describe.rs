@@ -7,7 +7,7 @@ use crate::store::ScheduleWithState;
 use crate::times::{ParsedTrigger, ScheduleTrigger};
 use service_cli::escape::shell_quote;
 use service_cli::terminal::format_duration_ms;
-use service_work::WORKDIR_VARIABLE;
+use service_work_engine::WORKDIR_VARIABLE;
 
 /// Formats a schedule's times as the user wrote them.
 pub fn format_trigger(when: &ScheduleTrigger) -> String {

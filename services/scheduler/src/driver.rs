@@ -23,7 +23,7 @@ use common::task::SpawnBoxed;
 use futures_util::future::{select_all, try_join_all};
 use service_host::{Failure, Host};
 use service_recipes::{Mirror, from_json, stable_hash, to_json};
-use service_work::{
+use service_work_engine::{
     JobChangeNotifier, TaskExecutor, TaskInfo, TaskSpec, TaskState, Worker, WorkerConfig, is_permanent,
 };
 use std::collections::{BTreeSet, HashMap};

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use service_host::{Failure, root_cause};
 use service_mapreduce::{Job, JobStatus, MapReduceClient, PhaseProgress};
 use service_recipes::stable_hash;
-use service_work::{
+use service_work_engine::{
     AttemptContext, AttemptError, OutputStream, StopCause, TaskExecutor, WorkClient, wait_for_time_limit,
 };
 use std::time::Duration;

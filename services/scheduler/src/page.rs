@@ -20,7 +20,7 @@ use service_host::html::{
 use service_host::{
     ConsolePage, ConsolePageRequest, Failure, Host, Markup, NavGroup, SearchHit, SearchRequest, SearchResults,
 };
-use service_work::WorkerRoster;
+use service_work_engine::WorkerRoster;
 
 /// The most schedules that are read at once.
 const CONCURRENT_READS_MAX: usize = 16;

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
 use service_host::{Caller, Host, JsonBody, Problem, ResponseDoc, Routes};
 use service_mapreduce::MapReduceClient;
-use service_work::{LogLine, OutputStream, output_response};
+use service_work_engine::{LogLine, OutputStream};
+use service_work_ui::output_response;
 
 /// The maximum size of a schedule, in bytes.
 const BODY_BYTES_MAX: usize = 128 << 10;

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use service_recipes::bad_request;
-use service_work::UploadedFile;
+use service_work_engine::UploadedFile;
 use std::collections::BTreeMap;
 
 /// The maximum length of a schedule's name, in bytes.

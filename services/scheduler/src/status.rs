@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use service_mapreduce::MapReduceClient;
 use service_recipes::{from_json, missing_space_as_empty};
-use service_work::{AttemptOutput, TaskInfo as Task, TaskState, WorkerRoster};
+use service_work_engine::{AttemptOutput, TaskInfo as Task, TaskState, WorkerRoster};
 use std::collections::{HashMap, HashSet};
 
 /// The most schedules, and the most runs of each, whose tasks are read at once.

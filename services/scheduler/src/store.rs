@@ -22,7 +22,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_recipes::{bad_request, from_json, scan_prefix, to_json};
-use service_work::{LogLine, WorkClient, WriteFence};
+use service_work_engine::{LogLine, WorkClient, WriteFence};
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -18,8 +18,8 @@ use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, NodesFlag, escape};
-use service_work::command::{print_task_logs, report_skipped};
-use service_work::{UploadedFile, WorkClient};
+use service_work_engine::{UploadedFile, WorkClient};
+use service_work_ui::{print_task_logs, report_skipped};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

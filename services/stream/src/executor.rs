@@ -11,13 +11,12 @@ use crate::source::{SourceReader, initial_position, position_after_batch};
 use crate::store::CheckpointStore;
 use crate::view::read_checkpoint;
 use client::Client;
+use client::files::FileClient;
 use common::backoff::Backoff;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use service_work::{
-    AttemptContext, AttemptError, FileClient, OutputStream, TaskExecutor, UndeliveredRevisions,
-};
+use service_work_engine::{AttemptContext, AttemptError, OutputStream, TaskExecutor, UndeliveredRevisions};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};

@@ -1,10 +1,10 @@
 //! A record's fields, and the parsers for the input formats: JSON, separated lines, a regular expression, or plain text.
 
+use common::text::TextEncoding;
 use csv_core::{ReadRecordResult, Reader as Separated, ReaderBuilder};
 use parking_lot::Mutex;
 use regex_lite::Regex;
 use serde_json::{Map, Value};
-use service_work::TextEncoding;
 use std::sync::Arc;
 
 /// The field that holds an unstructured text record.

@@ -12,6 +12,7 @@ use crate::run::{LateRecord, StreamCheckpoint};
 use crate::source::is_durable_topic;
 use crate::store::delete_prefix;
 use crate::{KIND, SPACE, event_time, result, view};
+use client::files::FileClient;
 use client::{Client, Code, Error, Range, Value};
 use common::sort::SortIndirect;
 use schemars::JsonSchema;
@@ -19,9 +20,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
 use service_host::{Caller, Failure, Right, ensure_service_space};
 use service_recipes::{missing_space_as_empty, scan_prefix, to_json};
-use service_work::{
-    AttemptError, FileClient, TaskInfo, TaskSpec, TaskState, UploadedFile, WorkClient, check_file_access,
-    shebang_problem,
+use service_work_engine::{
+    AttemptError, TaskInfo, TaskSpec, TaskState, UploadedFile, WorkClient, check_file_access, shebang_problem,
 };
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
@@ -201,7 +201,7 @@ impl StreamJobClient {
             }
             // Workers cannot register until the work service's space exists.
             if std::mem::take(&mut is_first) {
-                ensure_service_space(&self.root, service_work::SPACE).await?;
+                ensure_service_space(&self.root, service_work_engine::SPACE).await?;
             }
             if Instant::now() >= until {
                 return Ok(false);
@@ -227,7 +227,7 @@ impl StreamJobClient {
                 let is_program = Some(name) == own;
                 let is_plain = |part: &Component<'_>| matches!(part, Component::Normal(_));
                 let name: std::path::PathBuf = Path::new(name).components().filter(is_plain).collect();
-                let (bytes, is_executable) = service_work::command::read_file(&folder.join(&name)).await?;
+                let (bytes, is_executable) = service_work_ui::read_file(&folder.join(&name)).await?;
                 let is_executable = is_executable || bytes.starts_with(b"#!");
                 let name = name.to_string_lossy().into_owned();
                 if let Some(problem) = shebang_problem(&name, &bytes).filter(|_| is_program) {

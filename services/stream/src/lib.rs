@@ -83,7 +83,7 @@ pub use routes::parse_interval_mode;
 
 use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{Automation, DataKind, Host, OffsetKeys, Parts, RequiredSpace, Service, Task};
-use service_work::ExecutorFactory;
+use service_work_engine::ExecutorFactory;
 use std::any::Any;
 use std::sync::Arc;
 
@@ -119,7 +119,7 @@ impl Service for StreamService {
     }
 
     fn required_services(&self) -> &'static [&'static str] {
-        &[service_work::SPACE]
+        &[service_work_engine::SPACE]
     }
 
     fn reaches_all_keys(&self) -> bool {

@@ -7,7 +7,7 @@ use crate::source::{SourceItem, SourceReadResult, SourceRecord};
 use crate::steps::BuiltinMapStep;
 use futures_util::future::try_join3;
 use serde_json::Value;
-use service_work::{AttemptError, ProgramEnvironment};
+use service_work_engine::{AttemptError, ProgramEnvironment};
 use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::path::Path;

@@ -15,8 +15,8 @@ use service_host::{
     Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, Markup, NavGroup, PageNotFound,
     SearchHit, SearchRequest, SearchResults,
 };
-use service_work::html::{featured_task, job_url, task_badge, task_output};
-use service_work::{TaskInfo, TaskState, WorkClient};
+use service_work_engine::{TaskInfo, TaskState, WorkClient};
+use service_work_ui::{featured_task, job_url, task_badge, task_output};
 
 /// How many of the latest results and late records are shown.
 const RESULTS_SHOWN: usize = 50;

@@ -10,7 +10,7 @@ use crate::steps::{BuiltinMapStep, RecordFilter};
 use crate::window::WindowKind;
 use client::files::FileUrl;
 use regex_lite::Regex;
-use service_work::TopicUrl;
+use service_work_engine::TopicUrl;
 use std::sync::Arc;
 
 /// The maximum size of a group's result, in bytes: a commit holds it twice.

@@ -1,7 +1,7 @@
 //! A job's read position in its source. It is committed atomically with the state derived from the records.
 
+use client::files::FileVersion;
 use serde::{Deserialize, Serialize};
-use service_work::FileVersion;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 

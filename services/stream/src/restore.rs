@@ -6,7 +6,7 @@ use crate::position::{LogPosition, SourcePosition};
 use crate::run::StreamCheckpoint;
 use service_host::{Automation, LoweredOffset, OffsetKeys, PartitionEnds};
 use service_recipes::{from_json, to_json};
-use service_work::JOB_AUTOMATION;
+use service_work_engine::JOB_AUTOMATION;
 
 pub(crate) const STREAM_JOBS: Automation = Automation::new(JOB_AUTOMATION.name, SPACE, JOBS);
 

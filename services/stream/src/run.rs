@@ -10,7 +10,7 @@ use crate::machine::{
 use crate::position::{PositionUpdate, SourcePosition};
 use crate::watermark::WatermarkTracker;
 use serde::{Deserialize, Serialize};
-use service_work::UndeliveredRevisions;
+use service_work_engine::UndeliveredRevisions;
 use std::collections::VecDeque;
 
 /// The maximum stored size of a late record, in bytes.

@@ -17,7 +17,8 @@ use crate::position::{
 };
 use bytes::Bytes;
 use client::Client;
-use service_work::{AttemptError, FileClient};
+use client::files::FileClient;
+use service_work_engine::AttemptError;
 use std::time::Duration;
 
 /// The maximum number of records per read.

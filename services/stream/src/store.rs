@@ -14,7 +14,7 @@ use common::btree::CollectBTree;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Map, Value as Json};
 use service_recipes::to_json;
-use service_work::{AttemptContext, AttemptError};
+use service_work_engine::{AttemptContext, AttemptError};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum cells and bytes per staged write; one cell may exceed the bytes.

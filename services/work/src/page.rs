@@ -1,18 +1,16 @@
 //! Jobs, tasks and workers in the console.
 
 mod actions;
+mod own_jobs;
 mod problems;
 mod workers;
 
-use crate::html::{featured_task, job_url, paged_task_table, task_badge, task_output, task_tone};
-use crate::roster::WorkerRoster;
-use crate::task::{TaskInfo, TaskState};
-use crate::work_client::{JobSummary, JobTaskOverview, WorkClient};
-use crate::{SPACE, summary};
+use crate::summary;
 use client::Error;
 use common::sort::SortIndirect;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use maud::html;
+use own_jobs::list_own_jobs;
 use service_cli::escape::shell_quote;
 use service_cli::terminal::format_duration_ms;
 use service_host::html::{
@@ -23,6 +21,10 @@ use service_host::{
     Caller, ConsolePage, ConsolePageRequest, Failure, Host, Markup, NavGroup, PageNotFound, SearchHit,
     SearchRequest, SearchResults,
 };
+use service_work_engine::{
+    JobSummary, JobTaskOverview, SPACE, TaskInfo, TaskState, WorkClient, WorkerRoster, read_task_overview,
+};
+use service_work_ui::{featured_task, job_url, paged_task_table, task_badge, task_output, task_tone};
 
 /// The most jobs whose tasks are read at once.
 const CONCURRENT_READS_MAX: usize = 16;
@@ -74,16 +76,9 @@ async fn search(host: Host, request: SearchRequest) -> Result<SearchResults, Fai
     Ok(found.map(|job| SearchHit::new("job", &job.name, job_url(SPACE, &job.name, None))).collect())
 }
 
-/// The jobs that no other page shows, the latest first. MapReduce is the only service whose jobs' names have no slash.
-async fn list_own_jobs(work: &WorkClient) -> Result<Vec<JobSummary>, Error> {
-    let mut jobs = work.list_user_jobs().await?;
-    jobs.retain(|job| !job.name.starts_with("mapreduce "));
-    Ok(jobs)
-}
-
 async fn read_tasks(work: &WorkClient, jobs: &[JobSummary]) -> Result<Vec<JobTaskOverview>, Error> {
     let reads = Vec::from_iter(
-        jobs.iter().map(|job| work.read_task_overview(&job.name, LISTED_KEYS_MAX / jobs.len())),
+        jobs.iter().map(|job| read_task_overview(work, &job.name, LISTED_KEYS_MAX / jobs.len())),
     );
     stream::iter(reads).buffered(CONCURRENT_READS_MAX).try_collect().await
 }
@@ -226,32 +221,22 @@ fn render_task(caller: &Caller, task: &TaskInfo, roster: &WorkerRoster) -> Marku
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log_chunk::OutputStream;
-    use crate::output::AttemptOutput;
-    use crate::record::TaskRecord;
-    use crate::task::TaskSpec;
     use serde_json::json;
-
-    fn task_info(name: &str, state: TaskState) -> TaskInfo {
-        let record = TaskRecord::new(
-            TaskSpec::new("a", name, "program", json!(1)),
-            client::ClusterTime::from_exact_ms(5),
-        );
-        TaskInfo { state, ..record.into_info(None, None, false) }
-    }
+    use service_work_engine::fixtures::task_info;
+    use service_work_engine::{AttemptOutput, OutputStream};
 
     /// Names, results and program output are HTML-escaped, and links are URL-encoded.
     #[test]
     fn text_stays_text() {
         let bad = "<img>/&\"";
         let task = task_info(bad, TaskState::Failed { why: bad.to_owned() });
-        let output =
-            AttemptOutput { chunks: vec![(OutputStream::Stdout, bad.into())], ..AttemptOutput::default() };
+        let mut output = AttemptOutput::default();
+        output.chunks.push((OutputStream::Stdout, bad.into()));
         let request = ConsolePageRequest { caller: Caller::Anybody, ..ConsolePageRequest::default() };
         let roster = WorkerRoster::default();
         let job = render_job(&request, bad, std::slice::from_ref(&task), &roster).into_string();
         let page = render_task(&request.caller, &task, &roster).into_string()
-            + &crate::render_output(&output).into_string();
+            + &service_work_ui::render_output(&output).into_string();
         for page in [job, page] {
             assert!(!page.contains("<img") && page.contains("%3Cimg%3E%2F%26%22"), "{page}");
         }

@@ -1,20 +1,19 @@
 //! Tasks over HTTP: `/v1/work/jobs/{job}/tasks/{task}`.
 
-use crate::files::FILE_BYTES_MAX;
-use crate::log_chunk::OutputStream;
-use crate::output::{AttemptOutput, LogLine, MissingOutputPart};
-use crate::roster::{WaitReason, WorkerRoster, WorkerStatus};
-use crate::task::{TaskInfo, TaskSpec, UploadedFile};
-use crate::work_client::{JobSummary, WorkClient};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use axum::response::{AppendHeaders, IntoResponse, NoContent, Response};
+use axum::response::{IntoResponse, NoContent, Response};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
 use service_host::{BodyContentDoc, BodyFormats, Host, JsonBody, Problem, Routes};
+use service_work_engine::{
+    FILE_BYTES_MAX, JobSummary, LogLine, OutputStream, TaskInfo, TaskSpec, UploadedFile, WaitReason,
+    WorkClient, WorkerRoster, WorkerStatus,
+};
+use service_work_ui::output_response;
 use std::collections::BTreeMap;
 
 /// The maximum size of a list of tasks, in bytes.
@@ -138,24 +137,6 @@ pub(crate) fn routes() -> Routes {
         )
         .route("POST /jobs/{job}/tasks/{task}/cancel", Write, cancel_tasks, "cancelTask", "Cancel a task")
         .route("POST /jobs/{job}/tasks/{task}/again", Write, retry_tasks, "retryTask", "Run a task again")
-}
-
-/// A response with the exact bytes of one stream, or of both. Its headers report what is missing.
-pub fn output_response(output: &AttemptOutput, stream: Option<OutputStream>) -> Response {
-    let (mut bytes, mut lines) = (0_u64, 0_u64);
-    for truncation in &output.truncations {
-        match truncation {
-            MissingOutputPart::Bytes { count, .. } => bytes = bytes.saturating_add(*count),
-            MissingOutputPart::Lines { count, .. } => lines = lines.saturating_add(*count),
-        }
-    }
-    let missing = [
-        ("flotilla-truncated-bytes", bytes),
-        ("flotilla-truncated-lines", lines),
-        ("flotilla-end-missing", output.is_end_missing.into()),
-    ];
-    let missing = AppendHeaders(missing.into_iter().filter(|(_, count)| *count > 0));
-    ([(CONTENT_TYPE, "application/octet-stream")], missing, output.bytes(stream)).into_response()
 }
 
 async fn get_script() -> Response {

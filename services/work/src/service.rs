@@ -1,14 +1,12 @@
 //! The service on every node: routes, the console's page, a command, and in `flotilla dev` a worker.
 
-use crate::automation::{FILE_HOLDERS, JOB_AUTOMATION};
-use crate::environment::ProgramEnvironment;
-use crate::executor::{ExecutorFactory, LOOPBACK, TaskExecutor};
-use crate::key_layout::WORKERS;
-use crate::program::ProgramExecutor;
-use crate::worker::{Worker, WorkerConfig};
-use crate::{SPACE, command, page, routes};
+use crate::{command, page, routes};
 use service_cli::CliCommand;
 use service_host::{Automation, Command, Failure, Host, Parts, Service, Task};
+use service_work_engine::{
+    ExecutorFactory, FILE_HOLDERS, JOB_AUTOMATION, LOOPBACK, ProgramEnvironment, ProgramExecutor, SPACE,
+    TaskExecutor, WORKERS, Worker, WorkerConfig,
+};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,17 +1,10 @@
 //! One-line descriptions of jobs, tasks and workers, shared by the command line and the console.
 
-use crate::roster::{WaitReason, WorkerRoster, WorkerStatus};
-use crate::task::{TaskInfo, TaskState};
-use crate::work_client::JobSummary;
 use serde_json::Value;
+use service_work_engine::{TaskInfo, TaskState, WaitReason, WorkerRoster, WorkerStatus};
 
 /// The states of tasks, in the order in which a summary counts them.
 const STATES: [&str; 5] = ["running", "waiting", "done", "failed", "cancelled"];
-
-/// Whether a job belongs to another service, such as `schedule/…`, and is shown there.
-pub(crate) fn is_service_job(job: &JobSummary) -> bool {
-    job.name.contains('/')
-}
 
 /// How many of a job's tasks are in each state, and what keeps waiting ones from starting.
 pub(crate) fn summarize_job(tasks: &[TaskInfo], roster: &WorkerRoster) -> String {

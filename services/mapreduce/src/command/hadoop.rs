@@ -16,7 +16,7 @@ use service_cli::output::{write_stderr, write_text};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::{print_note, print_stderr};
 use service_cli::{Failure, NodesFlag};
-use service_work::command::DelayNoticePrinter;
+use service_work_ui::DelayNoticePrinter;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -114,7 +114,8 @@ fn format_counters(all: &BTreeMap<String, u64>) -> String {
 /// Prints the log of the task that failed the job, which callers show to their users.
 async fn print_failed_task_log(jobs: &MapReduceClient, ended: &JobStatus) -> Result<(), Failure> {
     let tasks = jobs.tasks(&ended.id).await?;
-    let failed = tasks.iter().find(|task| matches!(task.state, service_work::TaskState::Failed { .. }));
+    let failed =
+        tasks.iter().find(|task| matches!(task.state, service_work_engine::TaskState::Failed { .. }));
     let Some(task) = failed else { return Ok(()) };
     let output = jobs.read_attempt_output(task, task.attempt).await?;
     write_stderr(&String::from_utf8_lossy(&output.bytes(None)))?;

@@ -3,8 +3,8 @@
 use service_cli::Failure;
 use service_cli::escape::shell_quote;
 use service_cli::program::is_on_path;
-use service_work::command::read_file;
-use service_work::{UploadedFile, WorkClient, shebang_problem};
+use service_work_engine::{UploadedFile, WorkClient, shebang_problem};
+use service_work_ui::read_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Component, Path, PathBuf};

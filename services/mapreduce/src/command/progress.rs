@@ -4,7 +4,7 @@ use crate::jobs::{JobStatus, PhaseProgress};
 use crate::record::JobState;
 use service_cli::output::write_status_line;
 use service_cli::terminal::format_duration_ms;
-use service_work::command::DelayNoticePrinter;
+use service_work_ui::DelayNoticePrinter;
 use std::io::{IsTerminal, stderr};
 
 /// The progress line. If stderr is not a terminal, only delays are shown.

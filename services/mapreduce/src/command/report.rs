@@ -6,8 +6,8 @@ use serde_json::json;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns, format_duration_ms, format_lines, print_text};
 use service_cli::{Failure, escape};
-use service_work::command::print_task_logs;
-use service_work::{TaskInfo, TaskState as Task, WorkClient};
+use service_work_engine::{TaskInfo, TaskState as Task, WorkClient};
+use service_work_ui::print_task_logs;
 
 /// The job with this id, or with the name that `mapreduce list`, `work`, `hadoop jar` or a program's environment gives it.
 pub(super) async fn find_job(jobs: &MapReduceClient, name: &str) -> Result<JobStatus, Failure> {

@@ -7,8 +7,8 @@ use service_cli::output::write_text;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, escape};
 use service_host::ensure_service_space;
-use service_work::WorkClient;
-use service_work::command::{self, DelayNoticePrinter, wait_or_cancel};
+use service_work_engine::WorkClient;
+use service_work_ui::{DelayNoticePrinter, wait_or_cancel};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -19,7 +19,7 @@ const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Fails if no worker can run the job. Waits briefly, because a worker that has just started takes a moment to register.
 pub(super) async fn check_workers(client: &Client) -> Result<(), Failure> {
     let orders = WorkClient::new(client);
-    ensure_service_space(client, service_work::SPACE).await?;
+    ensure_service_space(client, service_work_engine::SPACE).await?;
     let (until, mut notice) = (Instant::now() + WORKER_TIMEOUT, DelayNoticePrinter::default());
     loop {
         let workers = orders.workers().await?;
@@ -71,7 +71,11 @@ pub(super) async fn report_skipped(
     ended: &JobStatus,
     is_strict: bool,
 ) -> Result<(), Failure> {
-    command::report_skipped(&format!("job {}", ended.id), &jobs.describe_skipped(ended).await?, is_strict)
+    service_work_ui::report_skipped(
+        &format!("job {}", ended.id),
+        &jobs.describe_skipped(ended).await?,
+        is_strict,
+    )
 }
 
 /// Prints the output folder, or returns the job's error.

@@ -40,7 +40,7 @@ impl Error {
     /// Adds `path` to the message if the disk was full.
     pub(crate) fn with_disk_full_path(self, path: &Path) -> Self {
         match self {
-            Self::Retryable(why) => Self::Retryable(service_work::add_full_disk_path(why, path)),
+            Self::Retryable(why) => Self::Retryable(service_work_engine::add_full_disk_path(why, path)),
             other => other,
         }
     }

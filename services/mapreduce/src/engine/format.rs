@@ -2,8 +2,8 @@
 
 use super::error::Error;
 use super::source::InputOpener;
+use client::files::FileVersion;
 use common::text::{TextEncoding, TextError, TextErrorKind, TextReader};
-use service_work::FileVersion;
 use std::io::Read;
 use std::path::Path;
 

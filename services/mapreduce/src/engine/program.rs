@@ -4,7 +4,7 @@ use super::cancel::CancelToken;
 use super::error::Error;
 use super::report::TaskReporter;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
-use service_work::ProgramEnvironment;
+use service_work_engine::ProgramEnvironment;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;

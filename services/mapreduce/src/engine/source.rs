@@ -4,7 +4,8 @@
 use super::cancel::CancelToken;
 use super::error::Error;
 use bytes::{Buf, Bytes};
-use service_work::{FileClient, FileVersion, is_permanent};
+use client::files::{FileClient, FileVersion};
+use service_work_engine::is_permanent;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! Input splits.
 
 use crate::json_bytes::path;
+use client::files::FileVersion;
 use serde::{Deserialize, Serialize};
-use service_work::FileVersion;
 use std::path::PathBuf;
 
 /// A split of a file: the lines that start at or after `begin` and before `end`.

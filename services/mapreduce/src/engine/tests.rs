@@ -16,7 +16,7 @@ use super::split::InputSplit;
 use crate::job::{Map, Reduce};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use service_work::ProgramEnvironment;
+use service_work_engine::ProgramEnvironment;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;

@@ -13,7 +13,7 @@ use crate::json_bytes::JsonBytes;
 use crate::record::{JobPlan, JobRecord, JobState, PhaseTaskResult, PinnedFile};
 use client::files::FileUrl;
 use client::{Code, Range};
-use service_work::TopicUrl;
+use service_work_engine::TopicUrl;
 use std::fs;
 use std::path::PathBuf;
 

@@ -14,7 +14,7 @@ use crate::store::{StagingRoom, staged_pages_prefix};
 use client::log::{Record, Topic};
 use client::{Range, Transaction, WritePrecondition};
 use memchr::memchr;
-use service_work::TopicUrl;
+use service_work_engine::TopicUrl;
 use std::collections::BTreeMap;
 use tokio::fs::File;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};

@@ -4,7 +4,7 @@ use super::{MapReduceClient, validate_job_id};
 use crate::store::work_job_name;
 use client::Error;
 use service_recipes::bad_request;
-use service_work::WriteFence;
+use service_work_engine::WriteFence;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use serde_json::json;
 use service_host::html::{ActionForm, FormField, url_encode};
 use service_host::{Caller, PermissionTarget, Right};
-use service_work::html::job_action;
+use service_work_ui::job_action;
 
 /// The page of the job that an action has submitted.
 const NEW_JOB_URL: &str = "/mapreduce?job={/id}";

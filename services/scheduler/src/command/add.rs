@@ -14,7 +14,7 @@ use service_cli::Failure;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::output::OutputFormat;
 use service_cli::terminal::print_note;
-use service_work::WorkClient;
+use service_work_engine::WorkClient;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -21,7 +21,7 @@ use serde_json::json;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, escape};
-use service_work::WORKDIR_VARIABLE;
+use service_work_engine::WORKDIR_VARIABLE;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;

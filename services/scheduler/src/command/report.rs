@@ -12,8 +12,8 @@ use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::{format_columns, format_columns_within, format_lines, print_note, print_text};
-use service_work::command::print_log_as;
-use service_work::{WaitReason, WorkClient};
+use service_work_engine::{WaitReason, WorkClient};
+use service_work_ui::print_log_as;
 
 /// A column is padded to at most this many characters; a longer cell moves the rest of its own line.
 const COLUMN_CHARS_MAX: usize = 40;

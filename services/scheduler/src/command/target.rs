@@ -8,8 +8,8 @@ use service_cli::escape::shell_quote;
 use service_cli::program::is_on_path;
 use service_cli::terminal::print_note;
 use service_mapreduce::{Job, JobUploadFiles, Map, Reduce};
-use service_work::command::read_file;
-use service_work::{UploadedFile, WORKDIR_VARIABLE, WorkClient, shebang_problem};
+use service_work_engine::{UploadedFile, WORKDIR_VARIABLE, WorkClient, shebang_problem};
+use service_work_ui::read_file;
 use std::path::{Component, Path, PathBuf};
 
 /// Arguments that were most likely meant for a shell.
@@ -114,7 +114,7 @@ pub(super) async fn load_mapreduce_job(
         let is_path = !input.starts_with("job:")
             && !input.starts_with("space:")
             && !input.starts_with(client::files::FileUrl::SCHEME)
-            && !input.starts_with(service_work::TopicUrl::SCHEME)
+            && !input.starts_with(service_work_engine::TopicUrl::SCHEME)
             && !input.contains(['*', '?', '[', '{']);
         if is_path && !job.folder.join(input).exists() {
             print_note(&format!(

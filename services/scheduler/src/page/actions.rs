@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use serde_json::json;
 use service_host::html::{ActionForm, FormField, url_encode};
 use service_host::{Caller, PermissionTarget, Right};
-use service_work::html::job_action;
+use service_work_ui::job_action;
 
 /// A button for each kind of target that needs no uploaded files.
 pub(super) fn render_create_actions(caller: &Caller) -> Markup {

@@ -12,7 +12,7 @@ use service_host::html::{
     Listing, breadcrumbs, copyable, facts, format_time, live_region, render_table, url_encode,
 };
 use service_host::{ConsolePageRequest, Failure, PageNotFound};
-use service_work::html::task_output;
+use service_work_ui::task_output;
 
 /// How many runs have a bar.
 const BARS_SHOWN: usize = 30;

@@ -3,8 +3,8 @@
 use crate::jobs::{StartJobResponse, StreamJobClient};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, escape};
-use service_work::command::{DelayNoticePrinter, wait_or_cancel};
-use service_work::{TaskInfo, TaskState};
+use service_work_engine::{TaskInfo, TaskState};
+use service_work_ui::{DelayNoticePrinter, wait_or_cancel};
 use std::time::Duration;
 use tokio::time::timeout;
 

@@ -5,7 +5,7 @@ use crate::keys::{self, JOBS};
 use client::Error;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use service_recipes::scan_prefix;
-use service_work::TaskInfo;
+use service_work_engine::TaskInfo;
 
 /// The most jobs that are read at once.
 const CONCURRENT_READS_MAX: usize = 16;

@@ -5,7 +5,7 @@ use crate::jobs::StreamJobSummary;
 use maud::{Markup, html};
 use service_host::html::{ActionForm, FormField, url_encode};
 use service_host::{Caller, PermissionTarget, Right};
-use service_work::html::job_action;
+use service_work_ui::job_action;
 
 const EXAMPLE: &str = r#"name = "sales"
 key = "customer"

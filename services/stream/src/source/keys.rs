@@ -15,7 +15,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::{Change, ChangeKind, Client, Error, Range, Watch, WatchTarget};
-use service_work::AttemptError;
+use service_work_engine::AttemptError;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;

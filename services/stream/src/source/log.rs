@@ -9,7 +9,7 @@ use crate::position::{LogPosition, PositionUpdate};
 use client::Client;
 use client::log::{ConsumedRecord, ReadStart, RecordPage, Topic};
 use common::btree::CollectBTree;
-use service_work::{AttemptError, TopicUrl};
+use service_work_engine::{AttemptError, TopicUrl};
 use std::collections::VecDeque;
 use std::time::Duration;
 

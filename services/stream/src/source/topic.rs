@@ -5,7 +5,7 @@ use crate::position::{PositionUpdate, TopicPosition};
 use client::{Client, Message, Subscription};
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use service_work::AttemptError;
+use service_work_engine::AttemptError;
 use std::time::Duration;
 use tokio::time::timeout;
 

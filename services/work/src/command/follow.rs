@@ -1,14 +1,11 @@
 //! Follows one task until it ends: prints its output as the worker stores it, and explains waits on stderr. It survives the
 //! loss of nodes, and prints no byte twice.
 
-use super::printer::{OutputPrinter, format_json_log};
-use crate::output::OutputPosition;
-use crate::roster::WaitReason;
-use crate::task::{TaskInfo, TaskSpec, TaskState};
-use crate::work_client::WorkClient;
 use client::{Error, FailureOutcome};
 use service_cli::output::OutputFormat;
 use service_cli::{Failure, escape};
+use service_work_engine::{OutputPosition, TaskInfo, TaskSpec, TaskState, WaitReason, WorkClient};
+use service_work_ui::{OutputPrinter, format_json_log};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

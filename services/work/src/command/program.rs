@@ -1,12 +1,7 @@
 //! `flotilla work run` and `log`: runs programs on workers and prints their exact output.
 
 use super::follow::{self, OutputFollower};
-use super::printer::{print_log_as, print_notice};
-use super::{read_file, tasks};
-use crate::SPACE;
-use crate::roster::WorkerRoster;
-use crate::task::{TaskInfo, TaskSpec, TaskState};
-use crate::work_client::WorkClient;
+use super::tasks;
 use clap::Args;
 use client::{Client, Error};
 use serde_json::json;
@@ -15,6 +10,8 @@ use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, ShutdownSignal, escape};
 use service_host::ensure_service_space;
+use service_work_engine::{SPACE, TaskInfo, TaskSpec, TaskState, WorkClient, WorkerRoster};
+use service_work_ui::{print_log_as, print_notice, read_file};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;

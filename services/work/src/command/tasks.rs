@@ -1,14 +1,12 @@
 //! The actions of `flotilla work` that list, cancel, retry and delete jobs and tasks.
 
-use crate::roster::WorkerStatus;
 use crate::routes::TaskStatusResponse;
 use crate::summary;
-use crate::task::{TaskInfo, TaskSpec, TaskState};
-use crate::work_client::WorkClient;
 use serde_json::json;
 use service_cli::escape;
 use service_cli::output::OutputFormat;
 use service_host::Failure;
+use service_work_engine::{TaskInfo, TaskSpec, TaskState, WorkClient, WorkerStatus};
 use std::collections::BTreeMap;
 
 const USAGE: &str = "expected nothing, JOB [TASK], WORKER, workers, run JOB -- COMMAND, log JOB [TASK], or show, cancel, again \

@@ -2,11 +2,10 @@
 
 use super::program::{program_task, task_exit_result};
 use super::tasks;
-use crate::task::{TaskInfo, TaskSpec};
-use crate::work_client::WorkClient;
 use client::Client;
 use service_cli::output::OutputFormat;
 use service_host::{Command, Failure};
+use service_work_engine::{TaskInfo, TaskSpec, WorkClient};
 use std::path::PathBuf;
 
 const ABOUT: &str = "List jobs, the tasks of JOB, or `log JOB TASK`; `run JOB -- COMMAND` runs a program on a worker and waits \

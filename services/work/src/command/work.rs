@@ -2,13 +2,13 @@
 
 use super::program::{LogOptions, RunOptions};
 use super::tasks;
-use crate::work_client::WorkClient;
 use clap::{Arg, Args, Subcommand};
 use client::Client;
 use service_cli::arguments::parse_duration;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::print_data;
 use service_cli::{Failure, NodesFlag};
+use service_work_engine::WorkClient;
 use std::time::Duration;
 
 const HELP: &str = "`flotilla work` alone is `list`, and `flotilla work JOB [TASK]` is `show`. `logs` is `log`. To show a job that is

@@ -1,11 +1,6 @@
 //! `flotilla worker`: runs the cluster's tasks on this machine.
 
 use super::tasks::format_worker;
-use crate::SPACE;
-use crate::environment::ProgramEnvironment;
-use crate::executor::{LOOPBACK, TaskExecutor};
-use crate::work_client::WorkClient;
-use crate::worker::{Worker, WorkerConfig};
 use clap::{Args, Subcommand};
 use client::{Client, Code, Error};
 use service_cli::arguments::parse_duration;
@@ -16,6 +11,9 @@ use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_data;
 use service_cli::{Failure, NodesFlag, credentials};
 use service_host::ensure_service_space;
+use service_work_engine::{
+    LOOPBACK, ProgramEnvironment, SPACE, TaskExecutor, WorkClient, Worker, WorkerConfig,
+};
 use std::path::{self, Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;

@@ -1,12 +1,11 @@
 //! The buttons of the Jobs page.
 
-use crate::SPACE;
-use crate::html::{api_path, job_action};
-use crate::task::{TaskInfo, TaskState};
 use maud::{Markup, html};
 use serde_json::json;
 use service_host::html::{ActionForm, FormField};
 use service_host::{Caller, PermissionTarget, Right};
+use service_work_engine::{SPACE, TaskInfo, TaskState};
+use service_work_ui::{api_path, job_action};
 
 const CANCEL_CONSEQUENCE: &str =
     "A running program gets SIGTERM, and SIGKILL a second later. Its output is kept.";

@@ -1,11 +1,11 @@
 //! The workers: the first ones below the jobs, and all of them at `/work?workers=true`.
 
-use crate::roster::WorkerStatus;
 use maud::html;
 use service_host::html::{
     Listing, ROWS_PER_PAGE, Tone, badge, breadcrumbs, copyable, empty_state, live_region, render_table,
 };
 use service_host::{ConsolePageRequest, Markup};
+use service_work_engine::WorkerStatus;
 
 pub(super) fn render_first(workers: &[WorkerStatus]) -> Markup {
     if workers.is_empty() {
@@ -31,7 +31,7 @@ pub(super) fn render_list(request: &ConsolePageRequest, workers: &[WorkerStatus]
 }
 
 fn render_workers(workers: &[WorkerStatus]) -> Markup {
-    let rows = html! { @for WorkerStatus { name, slots, kinds, running } in workers {
+    let rows = html! { @for WorkerStatus { name, slots, kinds, running, .. } in workers {
         tr data-name=(name) {
             td { (name) }
             td { @match running {
@@ -50,12 +50,12 @@ fn render_workers(workers: &[WorkerStatus]) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use service_work_engine::fixtures::worker_status;
 
     /// Only one page of workers appears at once, with a link to the rest.
     #[test]
     fn workers_are_paged() {
-        let worker =
-            |number| WorkerStatus { name: format!("w{number}"), slots: 1, kinds: [].into(), running: None };
+        let worker = |number| worker_status(format!("w{number}"));
         let workers = Vec::from_iter((0..=ROWS_PER_PAGE).map(worker));
         let first = render_first(&workers).into_string();
         assert_eq!(first.matches("<tr data-name").count(), ROWS_PER_PAGE);

@@ -8,7 +8,7 @@ use crate::command::job_files::{JobUploadFiles, current_folder};
 use crate::job::{Job, Map, Reduce};
 use client::Client;
 use service_cli::Failure;
-use service_work::WorkClient;
+use service_work_engine::WorkClient;
 use std::collections::BTreeMap;
 use std::path::Path;
 

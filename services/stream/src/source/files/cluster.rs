@@ -11,9 +11,10 @@ use crate::position::{
 use crate::skipped::{SkipReasonCounts, format_count_with_noun};
 use crate::source::{READ_BYTES_MAX, SourceItem, SourceReadResult};
 use bytes::Bytes;
-use client::files::FileUrl;
+use client::files::{FileClient, FileUrl, FileVersion};
 use common::btree::CollectBTree;
-use service_work::{AttemptError, FileClient, FileVersion, TextEncoding};
+use common::text::TextEncoding;
+use service_work_engine::AttemptError;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};

@@ -3,7 +3,7 @@
 use crate::skipped::SkipReasonCounts;
 use common::glob::{self, is_absent};
 use rustix::io::Errno;
-use service_work::AttemptError;
+use service_work_engine::AttemptError;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,7 @@
 //! Reads many jobs at once.
 
 use super::{JobSummary, WorkClient};
-use crate::key_layout::{self, JOBS, TaskId, TaskKeyKind};
-use crate::summary::is_service_job;
+use crate::key_layout::{self, JOBS};
 use crate::task::TaskInfo;
 use crate::task_cache::CachedJobTasks;
 use client::{Error, Range, Record};
@@ -11,16 +10,6 @@ use common::sort::SortIndirect;
 use service_recipes::{missing_space_as_empty, scan_prefix};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-
-/// What a bounded read finds of a job's tasks.
-pub(crate) enum JobTaskOverview {
-    Complete(Vec<TaskInfo>),
-    /// The job has too many to read.
-    TooLarge {
-        has_running: bool,
-        has_unfinished: bool,
-    },
-}
 
 impl WorkClient {
     /// All jobs, the latest first.
@@ -34,7 +23,7 @@ impl WorkClient {
     }
 
     /// As [`jobs`](Self::jobs), without those of services. The scan jumps over them: each run of a schedule is one.
-    pub(crate) async fn list_user_jobs(&self) -> Result<Vec<JobSummary>, Error> {
+    pub async fn list_user_jobs(&self) -> Result<Vec<JobSummary>, Error> {
         let (mut jobs, mut pages) = (Vec::new(), self.space.scan(Range::prefix(JOBS)));
         while let Some(page) = missing_space_as_empty(pages.next_page().await)? {
             jobs.extend(page.records.iter().filter_map(parse_job).filter(|job| !is_service_job(job)));
@@ -48,28 +37,6 @@ impl WorkClient {
         }
         jobs.sort_indirect_by_key(|job| Reverse(job.since_ms));
         Ok(jobs)
-    }
-
-    /// Reads a job's tasks if they have at most `keys_max` keys. Each has one to four.
-    pub(crate) async fn read_task_overview(
-        &self,
-        job: &str,
-        keys_max: usize,
-    ) -> Result<JobTaskOverview, Error> {
-        let records =
-            self.space.scan(Range::prefix(key_layout::states_prefix(job))).collect(keys_max + 1).await?;
-        if records.len() <= keys_max {
-            return Ok(JobTaskOverview::Complete(CachedJobTasks::from_scan(job, &records).task_infos()));
-        }
-        let any_task = TaskId::new(job, "");
-        let (running, open) = tokio::try_join!(
-            self.space.last(any_task.state_key(TaskKeyKind::Running), None, 1),
-            self.space.last(any_task.open_key(), None, 1),
-        )?;
-        Ok(JobTaskOverview::TooLarge {
-            has_running: !running.records.is_empty(),
-            has_unfinished: !open.records.is_empty(),
-        })
     }
 
     /// The tasks of all jobs whose names begin with `prefix`, by the rest of the job's name, from one scan.
@@ -93,4 +60,9 @@ fn parse_job(record: &Record) -> Option<JobSummary> {
 
 fn job_of(record: &Record) -> Option<&str> {
     key_layout::parse_state_key(&record.key).map(|(job, _)| job)
+}
+
+/// Whether a job belongs to another service, such as `schedule/…`, and is shown there.
+fn is_service_job(job: &JobSummary) -> bool {
+    job.name.contains('/')
 }

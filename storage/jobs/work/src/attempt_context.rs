@@ -1,8 +1,8 @@
 //! The executor's view of a running attempt.
 
-use crate::SPACE;
 use crate::claim::TaskClaim;
 use crate::environment::ProgramEnvironment;
+use crate::key_layout::SPACE;
 use crate::log_buffer::{AttemptLogBuffer, LogWriteBatch};
 use crate::log_chunk::OutputStream;
 use crate::task::TaskSpec;
@@ -129,7 +129,7 @@ impl AttemptContext {
     }
 
     /// A condition for transactions that must only commit while this attempt holds the task. The key is in the space
-    /// [`SPACE`](crate::SPACE), whatever others a transaction has: see [`transaction`](Self::transaction).
+    /// [`SPACE`], whatever others a transaction has: see [`transaction`](Self::transaction).
     pub fn guard(&self) -> (String, WritePrecondition) {
         (self.0.claim.key.clone(), self.0.claim.expect)
     }

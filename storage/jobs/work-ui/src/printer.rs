@@ -1,28 +1,25 @@
 //! Prints a remote program's output to this process's stdout and stderr, and keeps flotilla's own notices on lines of their own.
 
-use crate::log_chunk::OutputStream;
-use crate::output::{AttemptOutput, LogLine};
-use crate::task::TaskInfo;
-use crate::work_client::WorkClient;
 use common::task::spawn_blocking;
 use serde_json::json;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::{print_note, print_stderr};
 use service_cli::{Failure, output};
+use service_work_engine::{AttemptOutput, LogLine, OutputStream, TaskInfo, WorkClient};
 use std::io::{self, IsTerminal};
 
 /// Tracks the state of stdout and of the current line.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct OutputPrinter {
+pub struct OutputPrinter {
     /// Whether the reader of stdout has gone away; further output for it is discarded.
-    pub(super) is_stdout_closed: bool,
+    pub is_stdout_closed: bool,
     /// Whether a notice would continue the program's last line.
     is_line_open: bool,
 }
 
 impl OutputPrinter {
     /// Prints the bytes, then what is missing from them. A slow reader blocks another thread, so that signals are still handled.
-    pub(super) async fn print(&mut self, output: AttemptOutput) -> Result<(), Failure> {
+    pub async fn print(&mut self, output: AttemptOutput) -> Result<(), Failure> {
         let (mut printer, notices) = (*self, output.truncation_notices());
         if !output.chunks.is_empty() {
             let write = move || {
@@ -39,20 +36,21 @@ impl OutputPrinter {
         Ok(())
     }
 
-    pub(super) fn print_notice_line(&mut self, notice: &str) {
+    /// Prints one of flotilla's own lines, after ending the program's.
+    pub fn print_notice_line(&mut self, notice: &str) {
         self.end_line();
         print_notice(notice);
     }
 
     /// Ends the program's last line on stderr, before a message that follows it there.
-    pub(super) fn end_line(&mut self) {
+    pub fn end_line(&mut self) {
         if std::mem::take(&mut self.is_line_open) {
             print_stderr("\n");
         }
     }
 
     /// Leaves a terminal's prompt at the start of a line. Files and pipes get nothing added.
-    pub(super) fn end_terminal_line(&mut self) {
+    pub fn end_terminal_line(&mut self) {
         if io::stderr().is_terminal() {
             self.end_line();
         }
@@ -125,11 +123,7 @@ pub async fn print_task_logs(
 }
 
 /// One chunk of JSON for each line.
-pub(super) fn format_json_log(
-    task: &TaskInfo,
-    attempt: u32,
-    lines: &[LogLine],
-) -> Vec<(OutputStream, Vec<u8>)> {
+pub fn format_json_log(task: &TaskInfo, attempt: u32, lines: &[LogLine]) -> Vec<(OutputStream, Vec<u8>)> {
     let chunks = lines.iter().map(|LogLine { number, at_ms, text }| {
         let line = json!({ "task": task.order.name, "attempt": attempt, "number": number, "at_ms": at_ms, "text": text });
         (OutputStream::Stdout, format!("{line}\n").into_bytes())
@@ -138,6 +132,6 @@ pub(super) fn format_json_log(
 }
 
 /// Prints one of flotilla's own lines on stderr.
-pub(super) fn print_notice(notice: &str) {
+pub fn print_notice(notice: &str) {
     print_note(&format!("flotilla: {notice}"));
 }

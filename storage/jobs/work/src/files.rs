@@ -23,7 +23,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 
 /// The maximum file size, in bytes: nodes keep files in memory.
-pub(crate) const FILE_BYTES_MAX: usize = 64 << 20;
+pub const FILE_BYTES_MAX: usize = 64 << 20;
 
 /// The chunk size, unless the cluster's value limit is lower.
 const CHUNK_BYTES: usize = 512 << 10;

@@ -2,13 +2,10 @@
 
 mod listing;
 
-pub(crate) use listing::JobTaskOverview;
-
-use crate::SPACE;
 use crate::claim::{fail_lost_task, write_cancellation};
 use crate::fence::WriteFence;
 use crate::files;
-use crate::key_layout::{self, TaskId, TaskKeyKind, WORKERS};
+use crate::key_layout::{self, SPACE, TaskId, TaskKeyKind, WORKERS};
 use crate::output::{self, AttemptOutput, AttemptOutputState, LogLine, OutputPosition};
 use crate::queue::ClaimCandidate;
 use crate::record::{AttemptStartRecord, TaskOutcome, TaskQueueEntry, TaskRecord};
@@ -42,7 +39,7 @@ const CONCURRENCY: usize = 16;
 #[derive(Clone, Debug)]
 pub struct WorkClient {
     root: Client,
-    space: Client,
+    pub(crate) space: Client,
     caches: JobTaskCaches,
     fence: Option<WriteFence>,
 }
@@ -548,7 +545,7 @@ impl WorkClient {
     }
 
     /// Builds a task for one attempt at `command`, under the next number in its job.
-    pub(crate) async fn next_program_task(&self, job: &str, command: &[&str]) -> Result<TaskSpec, Error> {
+    pub async fn next_program_task(&self, job: &str, command: &[&str]) -> Result<TaskSpec, Error> {
         // The random suffix separates concurrent submissions with the same number.
         let number = self.look(job).await?.len() + 1;
         let name = format!("{number:04}-{:04x}", rand::random::<u16>());
@@ -559,7 +556,7 @@ impl WorkClient {
     }
 
     /// Whether [`jobs`](Self::jobs) lists this job, which it may do without any tasks.
-    pub(crate) async fn has_job(&self, job: &str) -> Result<bool, Error> {
+    pub async fn has_job(&self, job: &str) -> Result<bool, Error> {
         let [found] = self.get_values(&[key_layout::job_key(job)]).await?;
         Ok(found.is_some())
     }

@@ -1,13 +1,12 @@
 //! A worker: watches the queue, and runs as many attempts as it has slots.
 
-use crate::SPACE;
 use crate::attempt::{WorkerContext, run_attempt};
 use crate::automation::may_work;
 use crate::environment::ProgramEnvironment;
 use crate::executor::TaskExecutor;
 use crate::files;
 use crate::job_lease::{JobLeaseCache, LEASE_TTL};
-use crate::key_layout::{TaskId, WORKERS};
+use crate::key_layout::{SPACE, TaskId, WORKERS};
 use crate::queue::{ClaimCandidate, TaskQueueMirror};
 use crate::roster::WorkerRecord;
 use crate::work_dir::WorkerDir;

@@ -17,12 +17,16 @@
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
+/// The space that stores tasks, which is also the service's name.
+pub const SPACE: &str = "work";
+
 /// Names may contain slashes, which separate the parts of a key.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'%');
 
 pub(crate) const JOBS: &str = "jobs/";
 pub(crate) const QUEUE: &str = "queue/";
-pub(crate) const WORKERS: &str = "workers/";
+/// A worker's key is this prefix and its name.
+pub const WORKERS: &str = "workers/";
 
 /// Identifies a task, and builds its keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,8 +1,7 @@
 //! One watch for any number of jobs. A node limits the watches of each caller, so a service that waits for thousands of jobs cannot
 //! open one for each. Subscribers learn only that their job may have changed, and read it themselves.
 
-use crate::SPACE;
-use crate::key_layout::{self, TaskKeyKind};
+use crate::key_layout::{self, SPACE, TaskKeyKind};
 use client::{Client, Code, Error, WatchChanges, WatchTarget};
 use parking_lot::Mutex;
 use std::collections::HashMap;

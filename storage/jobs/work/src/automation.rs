@@ -1,7 +1,6 @@
 //! Queued tasks as an [`Automation`]. While it is paused, workers finish their attempts and start no others.
 
-use crate::SPACE;
-use crate::key_layout::QUEUE;
+use crate::key_layout::{QUEUE, SPACE};
 use client::{Client, Error};
 use service_host::{Automation, AutomationPauseList, AutomationPauses};
 use service_recipes::from_json;
@@ -10,7 +9,7 @@ use service_recipes::from_json;
 pub const JOB_AUTOMATION: Automation = Automation::new("jobs", SPACE, QUEUE).described_by(describe_job);
 
 /// Workers delete a file whose holder they do not find.
-pub(crate) const FILE_HOLDERS: Automation = Automation::new(JOB_AUTOMATION.name, SPACE, "holders/");
+pub const FILE_HOLDERS: Automation = Automation::new(JOB_AUTOMATION.name, SPACE, "holders/");
 
 /// Whether a worker may act on what it has read. `of_node` is `None` for a worker outside the nodes, which asks one.
 pub(crate) async fn may_work(client: &Client, of_node: Option<&AutomationPauses>) -> bool {

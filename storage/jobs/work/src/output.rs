@@ -94,6 +94,18 @@ impl fmt::Display for MissingOutputPart {
     }
 }
 
+/// How many bytes of `output` the cluster does not keep, and how many lines whose size is unknown.
+pub fn count_missing_output(output: &AttemptOutput) -> (u64, u64) {
+    let (mut bytes, mut lines) = (0_u64, 0_u64);
+    for truncation in &output.truncations {
+        match truncation {
+            MissingOutputPart::Bytes { count, .. } => bytes = bytes.saturating_add(*count),
+            MissingOutputPart::Lines { count, .. } => lines = lines.saturating_add(*count),
+        }
+    }
+    (bytes, lines)
+}
+
 impl AttemptOutput {
     /// The bytes of one stream, or of both.
     pub fn bytes(&self, stream: Option<OutputStream>) -> Vec<u8> {
