@@ -26,7 +26,8 @@ use proto::{
 
 impl KvMachine {
     /// The size of all receipts' bodies.
-    pub(crate) fn receipt_bytes(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn receipt_bytes(&self) -> u64 {
         self.receipt_bytes
     }
 
