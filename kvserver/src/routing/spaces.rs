@@ -5,7 +5,7 @@
 //! to reject writes to dropped spaces.
 
 use crate::replica::LocalReplicas;
-use access::{consumer_state_prefixes, display_key, is_protected_space};
+use access::{consumer_state_prefixes, display_key, is_protected_space, is_task_claim};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use common::btree::CollectBTree;
@@ -29,8 +29,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A space with fewer keys or bytes left is nearly full: one second's writes might far exceed its limit.
 const NEARLY_FULL_MARGIN: SpaceUsage = SpaceUsage { keys: 1 << 10, bytes: 1 << 20 };
-
-const NODE_ID_DIGITS_MAX: usize = 20;
 
 /// The space that exists while `flotilla restore` is unfinished.
 const RESTORE_SPACE: &str = "flotilla-restore";
@@ -72,13 +70,9 @@ pub(crate) enum WriteKind {
 impl SpaceAdmissionRules {
     /// `value` is `None` for a deletion.
     pub(crate) fn classify_write(&self, key: &[u8], value: Option<&[u8]>) -> WriteKind {
-        let is_node_id =
-            |id: &[u8]| (1..=NODE_ID_DIGITS_MAX).contains(&id.len()) && id.iter().all(u8::is_ascii_digit);
         if self.consumer_state_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
             WriteKind::ConsumerState
-        } else if key.starts_with(b"tasks/")
-            && value.and_then(|value| value.strip_prefix(b"n")).is_some_and(is_node_id)
-        {
+        } else if value.is_some_and(|value| is_task_claim(key, value)) {
             WriteKind::TaskClaim
         } else {
             WriteKind::Data

@@ -103,7 +103,8 @@ impl Task {
             return self.run_locally(host, part).await;
         }
         let (node, service) = (host.node(), host.name());
-        let duty = SingletonTask::new(&host.space(), format!("tasks/{}", self.name), node.to_string());
+        let (key, owner) = access::task_claim(self.name, node);
+        let duty = SingletonTask::new(&host.space(), key, owner);
         loop {
             part.set_state(if *is_done { "done" } else { "waiting" });
             let mut turn = tokio::select! {
