@@ -5,6 +5,7 @@
 
 mod backup;
 pub(crate) mod backup_status;
+mod batch;
 mod controller_rebuild;
 mod give_up;
 mod identity;
@@ -27,6 +28,7 @@ pub use backup::{
     BACKUP_PIECE_BYTES_MAX, BackupOperation, HOLD_MS_MAX, ReplicaBackupReply, ReplicaBackupRequest,
 };
 pub use backup_status::{BackupScheduleJson, BackupStatusJson};
+pub use batch::BatchWithDeadline;
 pub use cluster_health::map::*;
 pub use cluster_health::status::*;
 pub use controller_rebuild::{ControllerRebuildJson, RebuiltGroupJson};
@@ -58,6 +60,7 @@ pub use verification::{GroupVerificationJson, ReplicaVerdict, ReplicaVerificatio
 pub use watch::WatchOptions;
 pub(crate) use watch::{WATCH_BEGIN_TIME, wait_for_changes};
 
+use crate::read_barrier::ReadAfterWriteBarrier;
 use common::task::spawn_blocking;
 use futures_util::future::BoxFuture;
 use proto::request::{self, Request, SessionlessBatch};
@@ -85,7 +88,7 @@ pub trait NodeApi: Send + Sync + 'static {
     /// # Errors
     /// An error for the request as a whole, whose outcome covers all its writes. The error of one item is in that item's answer.
     fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>> {
-        Box::pin(per_operation::dispatch(self, request))
+        Box::pin(call_old_method(self, request))
     }
 
     /// Executes the independent transactions of one batch, each as [`execute_request`](Self::execute_request) does.
@@ -399,30 +402,81 @@ impl dyn NodeApi {
     }
 }
 
-/// A [`SessionlessBatch`] with its deadline and request id, as the node stamps and retries it.
-#[derive(Clone, Debug)]
-pub struct BatchWithDeadline {
-    /// Independent operations, executed in any order, each with its own reply. Never empty; a scan is always alone.
-    pub operations: Vec<Operation>,
-    /// The consistency of the reads.
-    pub consistency: Consistency,
-    /// The deadline. The HTTP server waits only slightly longer.
-    pub deadline: Instant,
-    /// The request id, for responses, logs and traces on every node.
-    pub request_id: u128,
-    /// The caller's idempotency key, which makes a repeated request take effect once.
-    pub idempotency_key: Option<IdempotencyKey>,
-    /// The most bytes of values in all replies. Reads beyond it fail with `batch_too_large`, so that many small requests
-    /// cannot exhaust memory.
-    pub answer_bytes_max: usize,
+/// Executes `request` by the method for its operation.
+#[expect(deprecated, reason = "it serves the deprecated methods")]
+async fn call_old_method(
+    node: &(impl NodeApi + ?Sized),
+    request: Request<'_>,
+) -> Result<request::Reply, Error> {
+    use request::{Operation, Reply, WatchRequest};
+    let (space, deadline, request_id) = (request.space, Instant::from(request.deadline), request.request_id);
+    Ok(match request.operation {
+        Operation::Batch { message, after } => match has_writes(node, &after).await {
+            true => Reply::Batch(node.batch_in(space, message).await?),
+            false => {
+                return Err(Error::new(Code::TooStale, "this node lacks a write that the reads must see"));
+            }
+        },
+        Operation::Items(items) => {
+            let SessionlessBatch { operations, consistency, after, idempotency_key, answer_bytes_max } =
+                items;
+            let consistency =
+                if has_writes(node, &after).await { consistency } else { Consistency::Linearizable };
+            let call = BatchWithDeadline {
+                operations,
+                consistency,
+                deadline,
+                request_id,
+                idempotency_key,
+                answer_bytes_max,
+            };
+            Reply::Items(node.execute_in(space, call).await?)
+        }
+        Operation::Transaction(transaction) if transaction.reliance.is_none() => Reply::Transaction(
+            node.transact(space, Transaction::from_request(transaction, deadline, request_id)).await?,
+        ),
+        Operation::Lease(lease) => Reply::Lease(node.lease(lease, deadline, request_id).await?),
+        Operation::LeaseKeys { lease, limit } => {
+            Reply::Keys(node.keys_of_lease(lease, limit, deadline).await?)
+        }
+        Operation::LeasedWrite { write, terms } => {
+            Reply::Item(node.write_leased(space, write, terms, deadline, request_id).await?)
+        }
+        Operation::PutNext { prefix, value, terms } => {
+            Reply::Numbered(node.write_numbered(space, (prefix, value), terms, deadline, request_id).await?)
+        }
+        Operation::ForgetSequence { prefix } => {
+            node.forget_sequence(space, prefix, deadline, request_id).await.map(Reply::Done)?
+        }
+        Operation::RaiseSequence { prefix, last } => {
+            Reply::Number(node.raise_sequence(space, prefix, last, deadline, request_id).await?)
+        }
+        Operation::Watch(WatchRequest { watched, values, token, wait }) => {
+            let (began, options) =
+                (Instant::now(), WatchOptions { watched, values, token: token.as_deref() });
+            match (node.watch(space, options, deadline).await?, wait) {
+                (watch, Some(wait)) => {
+                    Reply::Changes(wait_for_changes(watch, began, wait, token.is_some()).await?)
+                }
+                (watch, None) => Reply::Watch(watch),
+            }
+        }
+        Operation::Cluster => Reply::Cluster(topology::topology_for_clients(node.cluster(), node.limits())?),
+        Operation::ResolveSpace => Reply::Space(node.space(space, deadline).await?),
+        Operation::Backup(message) => Reply::Backup(node.back_up(message, deadline).await?),
+        Operation::Transaction(_) | Operation::LastChange { .. } => {
+            return Err(per_operation::unimplemented());
+        }
+    })
 }
 
-impl BatchWithDeadline {
-    /// Linearizable operations without an idempotency key or a limit on their answers.
-    #[doc(hidden)]
-    #[inline]
-    pub fn new(operations: Vec<Operation>, deadline: Instant, request_id: u128) -> Self {
-        let (consistency, answer_bytes_max) = (Consistency::Linearizable, usize::MAX);
-        Self { operations, consistency, deadline, request_id, idempotency_key: None, answer_bytes_max }
+#[expect(deprecated, reason = "it serves the deprecated methods")]
+async fn has_writes(node: &(impl NodeApi + ?Sized), writes: &[proto::WriteToken]) -> bool {
+    let Some(barrier) = ReadAfterWriteBarrier::from_tokens(writes) else { return true };
+    for (shard, revision) in barrier.revisions {
+        if !node.has_come_to(shard, revision, barrier.until).await {
+            return false;
+        }
     }
+    true
 }

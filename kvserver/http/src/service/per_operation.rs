@@ -1,4 +1,4 @@
-//! The per-operation methods of [`NodeApi`], which [`execute_request`](NodeApi::execute_request) replaces.
+//! The per-operation methods of [`NodeApi`](super::NodeApi), which `execute_request` replaces.
 //!
 //! A program may implement or call either form. Defaults that called each other would recurse, so only the node answers the
 //! old methods through the new one:
@@ -7,14 +7,11 @@
 //!   execute_request (default) ──▶ old method (default) ──▶ execute_for_old_method: the node executes, the default refuses
 //! ```
 
-#![expect(deprecated, reason = "this module serves the deprecated methods")]
-
-use super::{BatchWithDeadline, NodeApi, Transaction, WatchOptions, wait_for_changes};
-use crate::read_barrier::ReadAfterWriteBarrier;
+use super::batch::BatchWithDeadline;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use proto::request::{self, Operation, Reply, Request, SessionlessBatch, WatchRequest};
-use proto::{Code, Consistency, DEFAULT_SPACE, Error, SpaceId, WriteToken};
+use proto::request::{Operation, Reply, Request, SessionlessBatch};
+use proto::{Code, DEFAULT_SPACE, Error, SpaceId};
 use tokio::time::Instant;
 
 /// Declares the methods within the trait.
@@ -31,7 +28,8 @@ macro_rules! per_operation_methods {
         #[doc(hidden)]
         #[deprecated = "use `execute_request` with `Operation::Batch`"]
         fn batch(&self, message: bytes::Bytes) -> per_operation::Call<'_, EncodedBatchReply> {
-            per_operation::send_batch(self, proto::DEFAULT_SPACE, message)
+            let request = per_operation::batch_request(proto::DEFAULT_SPACE, message);
+            per_operation::typed(self.execute_for_old_method(request))
         }
 
         #[doc(hidden)]
@@ -45,14 +43,16 @@ macro_rules! per_operation_methods {
             if space == proto::DEFAULT_SPACE {
                 self.batch(message)
             } else {
-                per_operation::send_batch(self, space, message)
+                let request = per_operation::batch_request(space, message);
+                per_operation::typed(self.execute_for_old_method(request))
             }
         }
 
         #[doc(hidden)]
         #[deprecated = "use `execute_request` with `Operation::Items`"]
         fn execute(&self, call: BatchWithDeadline) -> per_operation::Call<'_, BatchResults> {
-            per_operation::send_items(self, proto::DEFAULT_SPACE, call)
+            let request = per_operation::items_request(proto::DEFAULT_SPACE, call);
+            per_operation::typed(self.execute_for_old_method(request))
         }
 
         #[doc(hidden)]
@@ -66,7 +66,8 @@ macro_rules! per_operation_methods {
             if space == proto::DEFAULT_SPACE {
                 self.execute(call)
             } else {
-                per_operation::send_items(self, space, call)
+                let request = per_operation::items_request(space, call);
+                per_operation::typed(self.execute_for_old_method(request))
             }
         }
 
@@ -91,13 +92,9 @@ macro_rules! per_operation_methods {
             let Transaction { leases, conditions, then, otherwise, deadline, request_id } = transaction;
             let transaction =
                 request::Transaction { leases, conditions, then, otherwise, ..Default::default() };
-            per_operation::send(
-                self,
-                space,
-                deadline,
-                request_id,
-                request::Operation::Transaction(transaction),
-            )
+            let operation = request::Operation::Transaction(transaction);
+            let request = Request::new(space, deadline, request_id, operation);
+            per_operation::typed(self.execute_for_old_method(request))
         }
 
         #[doc(hidden)]
@@ -108,7 +105,9 @@ macro_rules! per_operation_methods {
             deadline: Instant,
             id: u128,
         ) -> per_operation::Call<'_, LeaseTtlStatus> {
-            per_operation::send(self, proto::DEFAULT_SPACE, deadline, id, request::Operation::Lease(lease))
+            let operation = request::Operation::Lease(lease);
+            let request = Request::new(proto::DEFAULT_SPACE, deadline, id, operation);
+            per_operation::typed(self.execute_for_old_method(request))
         }
 
         #[doc(hidden)]
@@ -119,13 +118,9 @@ macro_rules! per_operation_methods {
             limit: u32,
             deadline: Instant,
         ) -> per_operation::Call<'_, Vec<QualifiedKey<String>>> {
-            per_operation::send(
-                self,
-                proto::DEFAULT_SPACE,
-                deadline,
-                0,
-                request::Operation::LeaseKeys { lease, limit },
-            )
+            let operation = request::Operation::LeaseKeys { lease, limit };
+            let request = Request::new(proto::DEFAULT_SPACE, deadline, 0, operation);
+            per_operation::typed(self.execute_for_old_method(request))
         }
 
         #[doc(hidden)]
@@ -138,7 +133,9 @@ macro_rules! per_operation_methods {
             deadline: Instant,
             id: u128,
         ) -> BoxFuture<'a, Answer> {
-            per_operation::send(self, space, deadline, id, request::Operation::LeasedWrite { write, terms })
+            let operation = request::Operation::LeasedWrite { write, terms };
+            let request = Request::new(space, deadline, id, operation);
+            per_operation::typed(self.execute_for_old_method(request))
         }
 
         #[doc(hidden)]
@@ -151,13 +148,9 @@ macro_rules! per_operation_methods {
             deadline: Instant,
             id: u128,
         ) -> per_operation::Call<'a, SequencedKey> {
-            per_operation::send(
-                self,
-                space,
-                deadline,
-                id,
-                request::Operation::PutNext { prefix, value, terms },
-            )
+            let operation = request::Operation::PutNext { prefix, value, terms };
+            let request = Request::new(space, deadline, id, operation);
+            per_operation::typed(self.execute_for_old_method(request))
         }
 
         #[doc(hidden)]
@@ -169,7 +162,9 @@ macro_rules! per_operation_methods {
             deadline: Instant,
             id: u128,
         ) -> per_operation::Call<'a, ()> {
-            per_operation::send(self, space, deadline, id, request::Operation::ForgetSequence { prefix })
+            let operation = request::Operation::ForgetSequence { prefix };
+            let request = Request::new(space, deadline, id, operation);
+            per_operation::typed(self.execute_for_old_method(request))
         }
 
         #[doc(hidden)]
@@ -182,13 +177,17 @@ macro_rules! per_operation_methods {
             deadline: Instant,
             id: u128,
         ) -> per_operation::Call<'a, u64> {
-            per_operation::send(self, space, deadline, id, request::Operation::RaiseSequence { prefix, last })
+            let operation = request::Operation::RaiseSequence { prefix, last };
+            let request = Request::new(space, deadline, id, operation);
+            per_operation::typed(self.execute_for_old_method(request))
         }
 
         #[doc(hidden)]
         #[deprecated = "use `execute_request` with `Operation::ResolveSpace`"]
         fn space<'a>(&'a self, name: &'a str, deadline: Instant) -> per_operation::Call<'a, proto::SpaceId> {
-            per_operation::send(self, name, deadline, 0, request::Operation::ResolveSpace)
+            let operation = request::Operation::ResolveSpace;
+            let request = Request::new(name, deadline, 0, operation);
+            per_operation::typed(self.execute_for_old_method(request))
         }
 
         #[doc(hidden)]
@@ -199,13 +198,17 @@ macro_rules! per_operation_methods {
             options: WatchOptions<'a>,
             deadline: Instant,
         ) -> per_operation::Call<'a, Box<dyn WatchStream>> {
-            per_operation::send(self, space, deadline, 0, options.into())
+            let operation = options.into();
+            let request = Request::new(space, deadline, 0, operation);
+            per_operation::typed(self.execute_for_old_method(request))
         }
 
         #[doc(hidden)]
         #[deprecated = "use `execute_request` with `Operation::Backup`"]
         fn back_up(&self, message: bytes::Bytes, deadline: Instant) -> per_operation::Call<'_, bytes::Bytes> {
-            per_operation::send(self, proto::DEFAULT_SPACE, deadline, 0, request::Operation::Backup(message))
+            let operation = request::Operation::Backup(message);
+            let request = Request::new(proto::DEFAULT_SPACE, deadline, 0, operation);
+            per_operation::typed(self.execute_for_old_method(request))
         }
     };
 }
@@ -213,31 +216,16 @@ pub(super) use per_operation_methods;
 
 pub(super) type Call<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
-pub(super) fn send<'a, T: TryFrom<Reply, Error = Error>>(
-    node: &'a (impl NodeApi + ?Sized),
-    space: &'a str,
-    deadline: Instant,
-    id: u128,
-    operation: Operation,
-) -> Call<'a, T> {
-    let reply = node.execute_for_old_method(Request::new(space, deadline, id, operation));
+pub(super) fn typed<T: TryFrom<Reply, Error = Error>>(reply: Call<'_, Reply>) -> Call<'_, T> {
     Box::pin(async { reply.await?.try_into() })
 }
 
-pub(super) fn send_batch<'a>(
-    node: &'a (impl NodeApi + ?Sized),
-    space: &'a str,
-    message: Bytes,
-) -> Call<'a, request::EncodedBatchReply> {
+pub(super) fn batch_request(space: &str, message: Bytes) -> Request<'_> {
     // The message holds the deadline and the id that count.
-    send(node, space, Instant::now(), 0, Operation::Batch { message, after: Vec::new() })
+    Request::new(space, Instant::now(), 0, Operation::Batch { message, after: Vec::new() })
 }
 
-pub(super) fn send_items<'a>(
-    node: &'a (impl NodeApi + ?Sized),
-    space: &'a str,
-    call: BatchWithDeadline,
-) -> Call<'a, request::BatchResults> {
+pub(super) fn items_request(space: &str, call: BatchWithDeadline) -> Request<'_> {
     let BatchWithDeadline {
         operations,
         consistency,
@@ -248,7 +236,7 @@ pub(super) fn send_items<'a>(
     } = call;
     let items =
         SessionlessBatch { operations, consistency, after: Vec::new(), idempotency_key, answer_bytes_max };
-    send(node, space, deadline, request_id, Operation::Items(items))
+    Request::new(space, deadline, request_id, Operation::Items(items))
 }
 
 /// The reply of an implementation that has no method for `request`. It has only the default space.
@@ -264,79 +252,6 @@ pub(super) fn unimplemented_reply(request: &Request<'_>) -> Result<Reply, Error>
     }
 }
 
-fn unimplemented() -> Error {
+pub(super) fn unimplemented() -> Error {
     Error::new(Code::Unavailable, "this node does not implement the operation")
-}
-
-/// Executes `request` by the method for its operation.
-pub(super) async fn dispatch(node: &(impl NodeApi + ?Sized), request: Request<'_>) -> Result<Reply, Error> {
-    let (space, deadline, request_id) = (request.space, Instant::from(request.deadline), request.request_id);
-    Ok(match request.operation {
-        Operation::Batch { message, after } => match has_writes(node, &after).await {
-            true => Reply::Batch(node.batch_in(space, message).await?),
-            false => {
-                return Err(Error::new(Code::TooStale, "this node lacks a write that the reads must see"));
-            }
-        },
-        Operation::Items(items) => {
-            let SessionlessBatch { operations, consistency, after, idempotency_key, answer_bytes_max } =
-                items;
-            let consistency =
-                if has_writes(node, &after).await { consistency } else { Consistency::Linearizable };
-            let call = BatchWithDeadline {
-                operations,
-                consistency,
-                deadline,
-                request_id,
-                idempotency_key,
-                answer_bytes_max,
-            };
-            Reply::Items(node.execute_in(space, call).await?)
-        }
-        Operation::Transaction(transaction) if transaction.reliance.is_none() => Reply::Transaction(
-            node.transact(space, Transaction::from_request(transaction, deadline, request_id)).await?,
-        ),
-        Operation::Lease(lease) => Reply::Lease(node.lease(lease, deadline, request_id).await?),
-        Operation::LeaseKeys { lease, limit } => {
-            Reply::Keys(node.keys_of_lease(lease, limit, deadline).await?)
-        }
-        Operation::LeasedWrite { write, terms } => {
-            Reply::Item(node.write_leased(space, write, terms, deadline, request_id).await?)
-        }
-        Operation::PutNext { prefix, value, terms } => {
-            Reply::Numbered(node.write_numbered(space, (prefix, value), terms, deadline, request_id).await?)
-        }
-        Operation::ForgetSequence { prefix } => {
-            node.forget_sequence(space, prefix, deadline, request_id).await.map(Reply::Done)?
-        }
-        Operation::RaiseSequence { prefix, last } => {
-            Reply::Number(node.raise_sequence(space, prefix, last, deadline, request_id).await?)
-        }
-        Operation::Watch(WatchRequest { watched, values, token, wait }) => {
-            let (began, options) =
-                (Instant::now(), WatchOptions { watched, values, token: token.as_deref() });
-            match (node.watch(space, options, deadline).await?, wait) {
-                (watch, Some(wait)) => {
-                    Reply::Changes(wait_for_changes(watch, began, wait, token.is_some()).await?)
-                }
-                (watch, None) => Reply::Watch(watch),
-            }
-        }
-        Operation::Cluster => {
-            Reply::Cluster(super::topology::topology_for_clients(node.cluster(), node.limits())?)
-        }
-        Operation::ResolveSpace => Reply::Space(node.space(space, deadline).await?),
-        Operation::Backup(message) => Reply::Backup(node.back_up(message, deadline).await?),
-        Operation::Transaction(_) | Operation::LastChange { .. } => return Err(unimplemented()),
-    })
-}
-
-async fn has_writes(node: &(impl NodeApi + ?Sized), writes: &[WriteToken]) -> bool {
-    let Some(barrier) = ReadAfterWriteBarrier::from_tokens(writes) else { return true };
-    for (shard, revision) in barrier.revisions {
-        if !node.has_come_to(shard, revision, barrier.until).await {
-            return false;
-        }
-    }
-    true
 }
