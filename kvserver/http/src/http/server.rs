@@ -169,9 +169,8 @@ impl Server {
         address: &str,
         config: Config,
         service: Arc<dyn NodeApi>,
-        (beside, mut routes): (HttpServerDependencies, Vec<ServiceRoute>),
+        dependencies: (HttpServerDependencies, Vec<ServiceRoute>),
     ) -> Result<Self, BindError> {
-        let HttpServerDependencies { mounted, authenticator, clock, tracer } = beside;
         config.validate(&service.limits())?;
         let refused = |source: io::Error| match source.kind() {
             io::ErrorKind::AddrInUse => BindError::InUse(address.into()),
@@ -181,6 +180,18 @@ impl Server {
         listener.limit_unsent_bytes();
         let unparsed = |error| refused(io::Error::new(io::ErrorKind::InvalidInput, error));
         let local = listener.local_address().parse().map_err(unparsed)?;
+        Ok(Self::serve(listener, local, config, service, dependencies))
+    }
+
+    /// Not `async`: a future is compiled in the crate that awaits it, and with it every connection's code.
+    fn serve(
+        listener: Box<dyn Listener>,
+        local: SocketAddr,
+        config: Config,
+        service: Arc<dyn NodeApi>,
+        (beside, mut routes): (HttpServerDependencies, Vec<ServiceRoute>),
+    ) -> Self {
+        let HttpServerDependencies { mounted, authenticator, clock, tracer } = beside;
         let (stop, stopped) = watch::channel(false);
         routes.extend(mounted.iter().flat_map(http_routes::routes_from_router));
         let routes = routes.into_iter().map(service_handler::adapt_service_route);
@@ -193,7 +204,7 @@ impl Server {
         ));
         let accepting = common::task::spawn(accept_loop(listener, server, routes, stopped));
         tracing::info!("http listens on {local}");
-        Ok(Self { address: local, stop, accepting })
+        Self { address: local, stop, accepting }
     }
 
     /// The address that the server listens on.
