@@ -11,7 +11,8 @@
 //! before every group with a quorum is fenced, because a move could otherwise begin behind the plan.
 
 use crate::moves::fence::fence_served_shards;
-use crate::replica::{LocalReplicas, Replica};
+use crate::replica::Replica;
+use crate::replica::local::LocalReplicas;
 use crate::service::ControllerRebuildJson;
 use crate::startup::stored_map::MapPersister;
 use bincode::{Decode, Encode};

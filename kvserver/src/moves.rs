@@ -21,6 +21,7 @@ mod import;
 mod message;
 mod pipeline;
 pub mod progress;
+mod proposal;
 pub(crate) mod recreation;
 mod source;
 mod source_client;
@@ -30,36 +31,3 @@ pub(crate) use destination::ShardMoveSupervisor;
 pub(crate) use message::MOVE_SERVICE;
 pub(crate) use progress::{EndedMove, MoveProgress, MoveProgressTracker};
 pub(crate) use source::MoveSourceServer;
-
-use crate::replica::Replica;
-use bytes::Bytes;
-use futures_util::StreamExt;
-use proto::{Command, GroupId, MoveCommand, ShardLifecycleResult};
-use raftstore::ProposeError;
-
-/// The most steps that wait in the group's queue at once.
-const STEPS_IN_FLIGHT_MAX: usize = 256;
-
-/// Proposes a move step in a replica's group.
-async fn propose_step(
-    replica: &Replica,
-    step: MoveCommand<'_>,
-) -> Result<ShardLifecycleResult, ProposeError> {
-    let answer = replica.group.propose(Bytes::from(proto::encode(&Command::Move(step)))).await?;
-    decode_step_reply(replica.group.id(), &answer)
-}
-
-/// Proposes several steps, in one log entry if they fit; returns their replies in any order.
-async fn propose_steps(
-    replica: &Replica,
-    steps: impl Iterator<Item = MoveCommand<'_>>,
-) -> Vec<Result<ShardLifecycleResult, ProposeError>> {
-    let commands = steps.map(|step| Bytes::from(proto::encode(&Command::Move(step))));
-    let answers = replica.group.propose_all(commands, |_| {});
-    answers.map(|(_, answer)| decode_step_reply(replica.group.id(), &answer?)).collect().await
-}
-
-fn decode_step_reply(group: GroupId, answer: &[u8]) -> Result<ShardLifecycleResult, ProposeError> {
-    // The machine answers every step; a malformed reply would come from another build.
-    proto::decode(answer).map_err(|_| ProposeError::Unknown { group, why: "its answer is malformed" })
-}

@@ -30,8 +30,10 @@ use crate::reconcile::idle_node::IdleNodeWorkAssigner;
 use crate::reconcile::membership_driver::MembershipDriver;
 use crate::reconcile::replica_reconciler::{ReplicaReconciler, expected_groups};
 use crate::reconcile::space_driver::SpaceListPropagator;
+use crate::replica::ReplicaSizeLimits;
+use crate::replica::backup::BACKUP_SERVICE;
+use crate::replica::local::LocalReplicas;
 use crate::replica::lost_values::LOST_VALUE_SERVICE;
-use crate::replica::{BACKUP_SERVICE, LocalReplicas, ReplicaSizeLimits};
 use crate::routing::router::{
     AUTHORED_BATCH_SERVICE, BATCH_SERVICE, GroupRequestRouter, KEYS_ONLY_SCAN_SERVICE, NodesWithoutTracing,
     RESTORE_BATCH_SERVICE, SPACE_BATCH_SERVICE, TRACED_SERVICE,

@@ -5,23 +5,21 @@
 //! rest. Must never report "no effect" for a proposed write whose result it has not seen.
 
 mod appends;
-mod backup;
+pub(crate) mod backup;
+mod backup_copies;
 mod cold_reads;
-mod local;
+pub(crate) mod local;
 pub(crate) mod lost_values;
 mod stall;
 mod waiting_writers;
 mod write_pause;
-
-pub(crate) use backup::BACKUP_SERVICE;
-pub(crate) use local::LocalReplicas;
 
 use crate::audit::needs_author;
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
 use crate::rejection::{from_propose_error, from_read_error, too_stale_error};
 use crate::request::{BatchRoutingOptions, RoutedReplies};
 use appends::InflightValueSizeLimiter;
-use backup::BackupCopyRegistry;
+use backup_copies::BackupCopyRegistry;
 use bytes::Bytes;
 use cold_reads::PartialReplies;
 use common::btree::CollectBTree;
@@ -250,7 +248,7 @@ impl Replica {
         if replies.cold.is_empty() {
             return (replies.answers, lag);
         }
-        (Box::pin(self.complete_replies(replies, terms.deadline)).await, lag)
+        (Box::pin(replies.complete(&self.group, terms.deadline)).await, lag)
     }
 
     /// Encodes the machine's replies while they fit. The rest are not even encoded, because the machine is locked meanwhile.

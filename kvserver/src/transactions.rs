@@ -29,6 +29,7 @@ mod sequences;
 mod snapshot;
 pub(crate) mod stored_reply;
 mod validation;
+mod writes;
 
 use crate::encoded::EncodedReply;
 use crate::moves::failpoint::{Failpoint, hit_failpoint};

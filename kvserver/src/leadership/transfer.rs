@@ -7,7 +7,7 @@
 use super::links::PeerLinks;
 use super::message::{LEADERSHIP_SERVICE, LeaderFitnessReport, Request};
 use super::policy::StepDownPolicy;
-use crate::replica::LocalReplicas;
+use crate::replica::local::LocalReplicas;
 use crate::service::LeaderTransferError;
 use bincode::BorrowDecode;
 use bytes::Bytes;

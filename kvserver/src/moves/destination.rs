@@ -6,10 +6,11 @@
 use super::failpoint::{Failpoint, forward_controller_failpoints, hit_failpoint};
 use super::message::{MoveSourceReply, MoveSourceRequest};
 use super::progress::{FreezeInterval, MovePhase, MoveProgressGuard, MoveProgressTracker};
+use super::proposal::{propose_step, propose_steps};
 use super::source::{MoveSourceServer, end_stale_exports, resolve_frozen_shards};
 use super::source_client::{MoveSourceClient, REQUEST_TIMEOUT};
-use super::{propose_step, propose_steps};
-use crate::replica::{LocalReplicas, Replica};
+use crate::replica::Replica;
+use crate::replica::local::LocalReplicas;
 use crate::verification::{DiscardGuard, DiscardPrecondition, DiscardRefusal, Survivors};
 use common::backoff::Backoff;
 use common::task::SpawnBoxed;

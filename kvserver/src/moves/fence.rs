@@ -1,7 +1,7 @@
 //! Keeps a replaced controller from moving shards. A `Thaw` of a serving shard only raises its fence, and no move with a lower id
 //! freezes it afterwards. The fence is in the group's log, so it also binds a leader that knows only the old controller.
 
-use super::{STEPS_IN_FLIGHT_MAX, propose_steps};
+use super::proposal::{STEPS_IN_FLIGHT_MAX, propose_steps};
 use crate::replica::Replica;
 use proto::{Epoch, MoveCommand, MoveStep, ShardState};
 

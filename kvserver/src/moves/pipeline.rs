@@ -10,7 +10,7 @@
 //! request a chunk [`WINDOW_CHUNKS`] or more beyond the last known imported one: the source caches no more for retries.
 
 use super::message::{CHUNK_BYTES, WINDOW_CHUNKS};
-use super::propose_step;
+use super::proposal::propose_step;
 use super::source_client::FetchedChunk;
 use crate::replica::Replica;
 use futures_util::FutureExt;

@@ -3,9 +3,10 @@
 //! They arrive by the steps of a move, with `flotilla group give-up` in the place of the source. So none serves before it is whole:
 //! a service that saw half a shard would act on it, and delete the chunks that seem to have no record.
 
-use super::{STEPS_IN_FLIGHT_MAX, propose_steps};
+use super::proposal::{STEPS_IN_FLIGHT_MAX, propose_steps};
 use crate::rejection::{from_propose_error, from_read_error, not_leader_error};
-use crate::replica::{LocalReplicas, Replica};
+use crate::replica::Replica;
+use crate::replica::local::LocalReplicas;
 use crate::service::{RecreationRequest, RecreationStep};
 use bytes::Bytes;
 use kvserver_machine::{KvMachine, recreation_piece};

@@ -7,8 +7,9 @@
 use super::failpoint::{Failpoint, hit_failpoint};
 use super::fence::fence_served_shards;
 use super::message::{CHUNK_BYTES, MoveSourceReply, MoveSourceRequest, WINDOW_CHUNKS};
-use super::propose_step;
-use crate::replica::{LocalReplicas, Replica};
+use super::proposal::propose_step;
+use crate::replica::Replica;
+use crate::replica::local::LocalReplicas;
 use bytes::Bytes;
 use common::task::join_all;
 use kvserver_machine::{CopyResumePoint, CopyStep, KvMachine, ShardCopyRefused};

@@ -4,7 +4,7 @@
 
 use super::message::{MOVE_SERVICE, MoveSourceReply, MoveSourceRequest};
 use super::source::MoveSourceServer;
-use crate::replica::LocalReplicas;
+use crate::replica::local::LocalReplicas;
 use crate::routing::routes::RoutingTable;
 use bytes::Bytes;
 use kvserver_machine::check_piece;

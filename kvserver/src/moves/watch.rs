@@ -1,6 +1,6 @@
 //! Lets tests inspect a node's replicas, whether they serve or not.
 
-use crate::replica::LocalReplicas;
+use crate::replica::local::LocalReplicas;
 use kvserver_machine::{KvMachine, ShardSummary, StoreUsage};
 use proto::{ClusterMap, GroupId, NodeId, ShardId};
 use raftstore::{GroupStatus, LogOutline, MemberError};

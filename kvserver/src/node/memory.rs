@@ -12,7 +12,7 @@ mod value_budget;
 pub(super) use requests::write_request_metrics;
 
 use crate::config::NodeConfig;
-use crate::replica::LocalReplicas;
+use crate::replica::local::LocalReplicas;
 use access::RequestMemory;
 use cgroup::Cgroup;
 use kvserver_http::json_bytes_max;

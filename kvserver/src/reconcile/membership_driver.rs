@@ -6,7 +6,8 @@
 //! Must never run two steps at once in one group, nor discard a copy before those that stay are verified.
 
 use crate::leadership::transfer::LeaderTransferHandler;
-use crate::replica::{LocalReplicas, Replica};
+use crate::replica::Replica;
+use crate::replica::local::LocalReplicas;
 use crate::verification::{DiscardGuard, DiscardPrecondition, Survivors};
 use common::btree::CollectBTree;
 use common::task::SpawnBoxed;

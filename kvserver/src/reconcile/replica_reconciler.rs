@@ -7,7 +7,8 @@
 //!
 //! A damaged or diverged replica stays closed, and is dropped once a quorum without it has added its successor and is verified.
 
-use crate::replica::{LocalReplicas, Replica, ReplicaSizeLimits};
+use crate::replica::local::LocalReplicas;
+use crate::replica::{Replica, ReplicaSizeLimits};
 use crate::startup::cluster_shape::BootstrapClusterShape;
 use crate::startup::known_peers::PersistedPeerList;
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;

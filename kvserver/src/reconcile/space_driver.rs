@@ -3,7 +3,8 @@
 //!
 //! Relies on machines to merge lists, so repeating another leader's list changes nothing.
 
-use crate::replica::{LocalReplicas, Replica};
+use crate::replica::Replica;
+use crate::replica::local::LocalReplicas;
 use bytes::Bytes;
 use common::task::join_all;
 use kvserver_machine::KvMachine;

@@ -1,85 +1,21 @@
 //! A replica's side of a backup: it serves copies of its keys and, as leader, pauses its group's writes.
-//!
-//! Caches the last chunk of each copy, for a caller that lost the reply.
 
+use super::local::LocalReplicas;
 use super::write_pause::pause_duration;
-use super::{INITIAL_EPOCH, LocalReplicas, Replica};
-use crate::service::{BACKUP_PIECE_BYTES_MAX, BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
+use super::{INITIAL_EPOCH, Replica};
+use crate::service::{BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
 use bytes::Bytes;
-use kvserver_machine::{CopyStep, KvMachine};
+use kvserver_machine::KvMachine;
 use proto::{Command, Epoch, ShardCopyId, ShardId, ShardSet};
-use raftstore::{CallRejection, Group, PinnedChunk, RaftRole};
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use raftstore::{CallRejection, PinnedChunk, RaftRole};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// The request lane's service number for forwarded backup requests.
 pub(crate) const BACKUP_SERVICE: u8 = 22;
 
-/// A copy ends after this long without a request.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// The timeout for confirming leadership, or the read index of an exact chunk.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The backup copies that a replica serves.
-#[derive(Default)]
-pub(super) struct BackupCopyRegistry(Mutex<BTreeMap<ShardCopyId, BackupCopyCursor>>);
-
-/// A chunk, and about how many bytes remain after it.
-type BackupChunk = Arc<(PinnedChunk, u64)>;
-
-struct BackupCopyCursor {
-    /// The number of the next chunk.
-    next: u64,
-    /// The previous chunk.
-    last: Option<BackupChunk>,
-    last_request_at: Instant,
-}
-
-impl BackupCopyRegistry {
-    fn lock_cursors(&self) -> MutexGuard<'_, BTreeMap<ShardCopyId, BackupCopyCursor>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn begin_copy(&self, machine: &KvMachine, copy: ShardCopyId) -> ReplicaBackupReply {
-        if let Err(refused) = machine.backup_begin(copy) {
-            return ReplicaBackupReply::Refused(refused.to_string());
-        }
-        let begun = BackupCopyCursor { next: 0, last: None, last_request_at: Instant::now() };
-        self.lock_cursors().entry(copy).or_insert(begun);
-        ReplicaBackupReply::Begun { bytes: machine.usage().bytes }
-    }
-
-    /// Chunk `number`; `None` if the copy has ended.
-    fn take_chunk(
-        &self,
-        (group, machine): (&Group<KvMachine>, &KvMachine),
-        token: ShardCopyId,
-        number: u64,
-        bytes_max: u32,
-    ) -> Option<BackupChunk> {
-        let mut copies = self.lock_cursors();
-        let copy = copies.get_mut(&token)?;
-        copy.last_request_at = Instant::now();
-        if number == copy.next {
-            let bytes_max = bytes_max.clamp(1, BACKUP_PIECE_BYTES_MAX) as usize;
-            let (CopyStep { chunk, remaining }, _) = machine.partial_copy_next(token, bytes_max).ok()?;
-            copy.last = Some(Arc::new((group.pin_chunk(chunk), remaining)));
-            copy.next += 1;
-        }
-        copy.last.clone().filter(|_| number.checked_add(1) == Some(copy.next))
-    }
-
-    fn take_idle_copies(&self) -> Vec<ShardCopyId> {
-        let mut copies = self.lock_cursors();
-        copies
-            .extract_if(.., |_, copy| copy.last_request_at.elapsed() >= IDLE_TIMEOUT)
-            .map(|(token, _)| token)
-            .collect()
-    }
-}
 
 fn encode_backup_reply(word: &ReplicaBackupReply) -> Bytes {
     Bytes::from(proto::encode(word))
@@ -225,7 +161,7 @@ impl Replica {
     }
 
     fn end_backup(&self, copy: ShardCopyId) {
-        self.copies.lock_cursors().remove(&copy);
+        self.copies.remove_copy(copy);
         self.group.read_stale(|machine| machine.shard_copy_end(copy));
     }
 }

@@ -1,11 +1,11 @@
 //! Completes replies with the values that are on disk. The read took effect when the machine was locked: what a pinned value holds
 //! never changes, however long the disk takes.
 
-use super::Replica;
 use crate::encoded::EncodedReply;
 use bytes::Bytes;
+use kvserver_machine::KvMachine;
 use proto::{Code, Error, Reply};
-use raftstore::{PinnedValue, ValueReadError};
+use raftstore::{Group, PinnedValue, ValueReadError};
 use tokio::time::{Instant, timeout_at};
 
 /// About what a pinned value takes.
@@ -25,21 +25,15 @@ impl PartialReplies {
     pub(super) fn refused(error: Error, count: usize) -> Self {
         Self { answers: vec![EncodedReply::from_error(error); count], ..Self::default() }
     }
-}
 
-impl Replica {
     /// A value that cannot be read fails only its own reply.
-    pub(super) async fn complete_replies(
-        &self,
-        replies: PartialReplies,
-        deadline: Instant,
-    ) -> Vec<EncodedReply> {
-        let PartialReplies { mut answers, cold, places } = replies;
+    pub(super) async fn complete(self, group: &Group<KvMachine>, deadline: Instant) -> Vec<EncodedReply> {
+        let Self { mut answers, cold, places } = self;
         let bytes =
             answers.iter().map(EncodedReply::encoded_len).sum::<usize>() + cold.len() * PINNED_VALUE_BYTES;
-        let values = match self.group.reserve_waiting_replies(bytes) {
+        let values = match group.reserve_waiting_replies(bytes) {
             None => Err(Error::new(Code::Overloaded, "too many reads wait for the disk")),
-            Some(_reserved) => timeout_at(deadline, self.group.read_values(&cold))
+            Some(_reserved) => timeout_at(deadline, group.read_values(&cold))
                 .await
                 .map_err(|_| Error::new(Code::Timeout, "value was not read from disk in time")),
         };

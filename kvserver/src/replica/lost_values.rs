@@ -1,7 +1,8 @@
 //! What a group's leader answers about values that it cannot read, for `flotilla damage`. Every replica that misses a value asks
 //! the leader for it, so the leader knows of each loss that any has met.
 
-use super::{LocalReplicas, Replica};
+use super::Replica;
+use super::local::LocalReplicas;
 use crate::rejection::{from_read_error, not_leader_error};
 use bincode::{Decode, Encode};
 use bytes::Bytes;

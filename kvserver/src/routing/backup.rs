@@ -1,6 +1,6 @@
 //! Forwards a backup request to the node of its replica.
 
-use crate::replica::BACKUP_SERVICE;
+use crate::replica::backup::BACKUP_SERVICE;
 use crate::routing::router::GroupRequestRouter;
 use crate::routing::routes::RoutingTable;
 use crate::service::ReplicaBackupRequest;

@@ -14,19 +14,21 @@ mod scan;
 mod space_admission;
 #[cfg(test)]
 pub(crate) mod tests;
+mod trace_support;
 mod traced;
 
 pub(crate) use envelope::{
     AUTHORED_BATCH_SERVICE, BATCH_SERVICE, KEYS_ONLY_SCAN_SERVICE, RESTORE_BATCH_SERVICE,
     SPACE_BATCH_SERVICE, TRACED_SERVICE,
 };
-pub(crate) use traced::NodesWithoutTracing;
+pub(crate) use trace_support::NodesWithoutTracing;
 
 use crate::audit;
 use crate::encoded::{self, EncodedReply};
 use crate::gathering;
 use crate::rejection::{check_size_limits, lost_reply_error, not_leader_error};
-use crate::replica::{LocalReplicas, Replica};
+use crate::replica::Replica;
+use crate::replica::local::LocalReplicas;
 use crate::request::{BatchRoutingOptions, ITEMS_MAX, RoutedReplies};
 use crate::routing::routes::RoutingTable;
 use crate::routing::shard_traffic::ShardTrafficCounters;

@@ -4,7 +4,7 @@
 //! old, and are refreshed on demand when a space is nearly full, so only concurrent writes overshoot. Relies on the machines
 //! to reject writes to dropped spaces.
 
-use crate::replica::LocalReplicas;
+use crate::replica::local::LocalReplicas;
 use access::{consumer_state_prefixes, display_key, is_protected_space, is_task_claim};
 use bincode::{Decode, Encode};
 use bytes::Bytes;

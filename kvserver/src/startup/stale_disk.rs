@@ -15,7 +15,7 @@
 
 use super::disk_cell::{DurableFlag, decode_checksummed, encode_checksummed, run_disk_task};
 use super::known_peers::PersistedPeerList;
-use crate::replica::LocalReplicas;
+use crate::replica::local::LocalReplicas;
 use crate::verification::{DiscardGuard, DiscardPrecondition, Survivors};
 use proto::{ClusterId, Epoch, GroupId, NodeId};
 use raftstore::{Disk, FatalNodeError, Host, HostConfig, Network, SimulatedDisk, WallClockSource};

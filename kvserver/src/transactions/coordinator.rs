@@ -6,10 +6,11 @@
 
 use super::abandoned::AbandonedReadLimit;
 use super::backoff::Backoff;
-use super::plan::{ConditionalWritePlan, PlannedWrite, SpaceKey, is_cleanup, planned_writes};
+use super::plan::{ConditionalWritePlan, is_cleanup};
 use super::relief::{ReliefBudget, ReliefCost, ReliefRefusal};
 use super::sequence_cache::LastSequenceNumberCache;
 use super::stored_reply::{StoredReply, receipt_prefix};
+use super::writes::{PlannedWrite, SpaceKey, planned_writes};
 use super::{InternalShardClient, decode_transaction_status, random_transaction_id, would_delay_batch};
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
 use crate::rejection::check_size_limits;

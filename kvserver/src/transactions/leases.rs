@@ -5,8 +5,9 @@ use super::coordinator::{
     CommitOutcome, PendingNotification, TransactionAttemptFailure, TransactionCoordinator,
     TransactionExecution, meets_precondition, unchanged_precondition,
 };
-use super::plan::{ConditionalWritePlan, SpaceKey};
+use super::plan::ConditionalWritePlan;
 use super::stored_reply::StoredReply;
+use super::writes::SpaceKey;
 use super::{CONCLUDE_TIMEOUT, InternalShardClient, stamp_reused_error};
 use crate::request::RequestMetadata;
 use crate::service::{

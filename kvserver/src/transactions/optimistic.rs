@@ -5,8 +5,9 @@ use super::coordinator::{
     CommitOutcome, PendingNotification, TransactionAttemptFailure, TransactionCoordinator,
     TransactionExecution, TransactionSizeClass, validate_transaction,
 };
-use super::plan::{ConditionalWritePlan, SpaceKey, planned_writes};
+use super::plan::ConditionalWritePlan;
 use super::stored_reply::StoredReply;
+use super::writes::{SpaceKey, planned_writes};
 use crate::service::{KeyAction, KeyCondition, SEQUENCE_NUMBER_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 use bytes::Bytes;
 use common::btree::CollectBTree;

@@ -1,7 +1,8 @@
 //! A transaction's commit plan, and each shard's part of it.
 
+use super::writes::{PlannedWrite, SpaceKey};
 use super::{InternalShardClient, random_transaction_id};
-use crate::service::{KeyAction, Operation, QualifiedKey};
+use crate::service::Operation;
 use bytes::Bytes;
 use common::btree::CollectBTree;
 use kvserver_machine::CLIENT_STAMP_PREFIX;
@@ -11,12 +12,6 @@ use proto::{
 };
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-
-/// A key of a known space.
-pub(super) type SpaceKey = QualifiedKey<SpaceId>;
-
-/// A key with its new value, if any, and its expiry.
-pub(super) type PlannedWrite = (SpaceKey, Option<Bytes>, KeyExpiry);
 
 /// A transaction's changes and the conditions that they rely on.
 #[derive(Clone, Default)]
@@ -54,16 +49,6 @@ pub(super) struct ShardTransactionPlan<'a> {
 pub(super) fn is_cleanup(changes: &[PlannedWrite], is_protected: impl Fn(SpaceId) -> bool) -> bool {
     changes.iter().any(|(_, value, _)| value.is_none())
         && changes.iter().all(|(place, value, _)| value.is_none() || is_protected(place.space))
-}
-
-/// The changes that actions make.
-pub(super) fn planned_writes(actions: &[KeyAction<SpaceId>]) -> Vec<PlannedWrite> {
-    let change = |action: &KeyAction<SpaceId>| match action {
-        KeyAction::Get(_) => None,
-        KeyAction::Put(place, value, stay) => Some((place.clone(), Some(value.clone()), *stay)),
-        KeyAction::Delete(place) => Some((place.clone(), None, KeyExpiry::Forever)),
-    };
-    actions.iter().filter_map(change).collect()
 }
 
 impl ConditionalWritePlan {

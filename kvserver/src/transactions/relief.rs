@@ -11,7 +11,7 @@
 //! Consumer groups, their offsets and the claims of tasks do not count for these limits. All growth counts against the coordinator's
 //! [`ReliefBudget`], which also paces the writes, because each takes room in the log.
 
-use super::plan::{PlannedWrite, SpaceKey};
+use super::writes::{PlannedWrite, SpaceKey};
 use crate::routing::spaces::{SpaceAdmissionRules, WriteKind};
 use proto::{GroupId, KeyExpiry, SpaceId};
 use std::collections::{BTreeMap, BTreeSet};

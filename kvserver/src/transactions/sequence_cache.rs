@@ -1,6 +1,6 @@
 //! Caches the last number of each sequence that this node writes to; its lock serializes the writers.
 
-use super::plan::SpaceKey;
+use super::writes::SpaceKey;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -6,8 +6,9 @@
 
 use super::backoff::Backoff;
 use super::coordinator::{CommitOutcome, PendingNotification, TransactionCoordinator, TransactionExecution};
-use super::plan::{ConditionalWritePlan, SpaceKey};
+use super::plan::ConditionalWritePlan;
 use super::stored_reply::StoredReply;
+use super::writes::SpaceKey;
 use crate::request::RequestMetadata;
 use crate::service::{Operation, Record, Reply, SEQUENCE_NUMBER_MAX, SequencedKey, WriteLeaseOptions};
 use bytes::Bytes;

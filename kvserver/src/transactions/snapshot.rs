@@ -5,7 +5,8 @@
 
 use super::backoff::Backoff;
 use super::coordinator::{ReadSet, TransactionAttemptFailure, TransactionExecution};
-use super::plan::{ConditionalWritePlan, ShardTransactionPlan, SpaceKey};
+use super::plan::{ConditionalWritePlan, ShardTransactionPlan};
+use super::writes::SpaceKey;
 use super::{decode_transaction_status, random_transaction_id};
 use crate::replica::PREPARES_PAUSED;
 use crate::service::Operation;

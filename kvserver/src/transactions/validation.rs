@@ -7,7 +7,7 @@
 use super::coordinator::{
     ReadSet, ReadValidationOutcome, ShardRevisions, TransactionAttemptFailure, TransactionExecution,
 };
-use super::plan::SpaceKey;
+use super::writes::SpaceKey;
 use crate::service::{Answer, Operation, Reply};
 use common::btree::CollectBTree;
 use futures_util::future::try_join;

@@ -4,7 +4,7 @@ use super::message::{
     GroupMembers, ReplicaReport, VERIFICATION_SERVICE, VerificationCall, VerificationError, VerificationRun,
 };
 use super::survey::GroupSurvey;
-use crate::replica::LocalReplicas;
+use crate::replica::local::LocalReplicas;
 use crate::routing::routes::RoutingTable;
 use crate::service::{GroupVerificationJson, ReplicaVerdict, VerificationStep};
 use bincode::BorrowDecode;

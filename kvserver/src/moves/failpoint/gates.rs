@@ -8,7 +8,7 @@
 //!
 //! A gate pauses one process once: a restarted process passes, and so does its successor.
 
-use super::Failpoint;
+use super::point::Failpoint;
 use proto::{NodeId, ShardId};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
