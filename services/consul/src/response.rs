@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::http::{HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
-use client::{Code, Error};
+use client::{Error, ErrorClass};
 use serde_json::Value;
 use std::fmt;
 
@@ -82,17 +82,22 @@ impl fmt::Display for ConsulApiError {
 
 impl From<Error> for ConsulApiError {
     fn from(error: Error) -> Self {
-        match &error {
-            Error::Rejected { code: Code::BadRequest, message } => Self::bad_request(message),
-            Error::Rejected {
-                code: Code::ValueTooLarge | Code::KeyTooLarge | Code::BatchTooLarge, ..
-            } => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
+        // Clients retry a 500, as they do when Consul has no leader.
+        let Error::Rejected { code, message } = &error else { return Self::internal(error.to_string()) };
+        match code.class() {
             // As from Consul's own rate limits.
-            Error::Rejected { code: Code::Overloaded, message } => {
-                Self::new(StatusCode::TOO_MANY_REQUESTS, message)
-            }
-            // Clients retry a 500, as they do when Consul has no leader.
-            _ => Self::internal(error.to_string()),
+            ErrorClass::Overloaded => Self::new(StatusCode::TOO_MANY_REQUESTS, message),
+            ErrorClass::Invalid => Self::bad_request(message),
+            ErrorClass::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
+            ErrorClass::Unauthenticated
+            | ErrorClass::PermissionDenied
+            | ErrorClass::NotFound
+            | ErrorClass::Conflict
+            | ErrorClass::PreconditionFailed
+            | ErrorClass::StorageFull
+            | ErrorClass::Unavailable
+            | ErrorClass::Timeout
+            | ErrorClass::Internal => Self::internal(error.to_string()),
         }
     }
 }
@@ -100,5 +105,23 @@ impl From<Error> for ConsulApiError {
 impl IntoResponse for ConsulApiError {
     fn into_response(self) -> Response {
         (self.status, self.message).into_response()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each code keeps its status.
+    #[test]
+    fn errors_of_codes() {
+        let convert =
+            |code| ConsulApiError::from(Error::Rejected { code, message: String::new() }).status.as_u16();
+        let rows = [
+            ("bad_request", 400),
+            ("key_too_large value_too_large batch_too_large", 413),
+            ("overloaded", 429),
+        ];
+        test_support::assert_code_table(convert, &rows, 500);
     }
 }

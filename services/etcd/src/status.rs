@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use client::tree::{TreeError, TreeRefusal};
-use proto::{Code, FailureOutcome, IntoError};
+use proto::{Code, ErrorClass, FailureOutcome, IntoError};
 use std::borrow::Cow;
 use tree_watches::FeedOutage;
 
@@ -121,16 +121,21 @@ impl From<proto::Error> for Status {
         // etcd's texts have no room for the cause.
         tracing::debug!(%error, "a request to the etcd endpoint failed");
         let own = |code| Self::new(code, format_args!("flotilla: {}", error.message));
-        match error.code {
+        match error.code.class() {
             _ if error.outcome == FailureOutcome::Unknown => Self::TIMEOUT,
-            Code::ValueTooLarge => Self::TOO_LARGE,
-            Code::BatchTooLarge | Code::KeyTooLarge => own(GrpcCode::InvalidArgument),
-            Code::BadRequest => own(GrpcCode::FailedPrecondition),
-            Code::InsufficientStorage => Self::NO_SPACE,
-            Code::Overloaded => Self::TOO_MANY_REQUESTS,
-            Code::Unauthorized => Self::INVALID_TOKEN,
-            Code::Forbidden => Self::PERMISSION_DENIED,
-            _ => Self::TIMEOUT,
+            ErrorClass::TooLarge if error.code == Code::ValueTooLarge => Self::TOO_LARGE,
+            ErrorClass::TooLarge => own(GrpcCode::InvalidArgument),
+            ErrorClass::Invalid => own(GrpcCode::FailedPrecondition),
+            ErrorClass::StorageFull => Self::NO_SPACE,
+            ErrorClass::Overloaded => Self::TOO_MANY_REQUESTS,
+            ErrorClass::Unauthenticated => Self::INVALID_TOKEN,
+            ErrorClass::PermissionDenied => Self::PERMISSION_DENIED,
+            ErrorClass::NotFound
+            | ErrorClass::Conflict
+            | ErrorClass::PreconditionFailed
+            | ErrorClass::Unavailable
+            | ErrorClass::Timeout
+            | ErrorClass::Internal => Self::TIMEOUT,
         }
     }
 }
@@ -159,5 +164,28 @@ impl From<client::Error> for Status {
 impl From<h2::Error> for Status {
     fn from(error: h2::Error) -> Self {
         Self::new(GrpcCode::Cancelled, error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each code keeps its status, and an unknown outcome is always a timeout.
+    #[test]
+    fn errors_of_codes() {
+        let convert = |code| Status::from(proto::Error::new(code, "why"));
+        let rows = [
+            ("value_too_large", Status::TOO_LARGE),
+            ("key_too_large batch_too_large", Status::new(GrpcCode::InvalidArgument, "flotilla: why")),
+            ("bad_request", Status::new(GrpcCode::FailedPrecondition, "flotilla: why")),
+            ("insufficient_storage", Status::NO_SPACE),
+            ("overloaded", Status::TOO_MANY_REQUESTS),
+            ("unauthorized", Status::INVALID_TOKEN),
+            ("forbidden", Status::PERMISSION_DENIED),
+        ];
+        test_support::assert_code_table(convert, &rows, Status::TIMEOUT);
+        let unknown = |code| Status::from(proto::Error::unknown(code, ""));
+        test_support::assert_code_table(unknown, &[], Status::TIMEOUT);
     }
 }

@@ -2,7 +2,7 @@
 //! metadata or gives up.
 
 use crate::codec::{DecodeError, Decoder, Encoder, WireField};
-use proto::{Code, FailureOutcome};
+use proto::{ErrorClass, FailureOutcome};
 use service_partitions::{BatchError, Error};
 
 macro_rules! error_codes {
@@ -131,13 +131,22 @@ impl From<&Error> for ErrorCode {
             Error::OutOfOrderSequence(_) => Self::OutOfOrderSequenceNumber,
             Error::FencedProducer(_) => Self::InvalidProducerEpoch,
             Error::NotInTransaction(_) => Self::InvalidTxnState,
-            Error::Store(error) => match error.code {
+            Error::Store(error) => match error.code.class() {
                 // Clients take this code to mean that a write may have taken effect.
                 _ if error.outcome == FailureOutcome::Unknown => Self::RequestTimedOut,
-                Code::InsufficientStorage => Self::KafkaStorageError,
-                Code::BadRequest => Self::InvalidRequest,
+                ErrorClass::StorageFull => Self::KafkaStorageError,
+                ErrorClass::Invalid => Self::InvalidRequest,
                 // Clients refresh their metadata and retry, perhaps at another node.
-                _ => Self::NotLeaderOrFollower,
+                ErrorClass::TooLarge
+                | ErrorClass::Unauthenticated
+                | ErrorClass::PermissionDenied
+                | ErrorClass::NotFound
+                | ErrorClass::Conflict
+                | ErrorClass::PreconditionFailed
+                | ErrorClass::Overloaded
+                | ErrorClass::Unavailable
+                | ErrorClass::Timeout
+                | ErrorClass::Internal => Self::NotLeaderOrFollower,
             },
             _ => Self::UnknownServerError,
         }
@@ -147,5 +156,23 @@ impl From<&Error> for ErrorCode {
 impl From<Error> for ErrorCode {
     fn from(error: Error) -> Self {
         Self::from(&error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each of the store's codes keeps its Kafka code, and an unknown outcome is always a timeout.
+    #[test]
+    fn errors_of_codes() {
+        let convert = |code| ErrorCode::from(Error::Store(proto::Error::new(code, "")));
+        let rows = [
+            ("insufficient_storage", ErrorCode::KafkaStorageError),
+            ("bad_request", ErrorCode::InvalidRequest),
+        ];
+        test_support::assert_code_table(convert, &rows, ErrorCode::NotLeaderOrFollower);
+        let unknown = |code| ErrorCode::from(Error::Store(proto::Error::unknown(code, "")));
+        test_support::assert_code_table(unknown, &[], ErrorCode::RequestTimedOut);
     }
 }

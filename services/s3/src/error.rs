@@ -8,7 +8,7 @@ use axum::http::header::{ALLOW, LAST_MODIFIED};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use http_routes::conditions::http_date;
-use proto::Code;
+use proto::{Code, ErrorClass};
 use service_objects::VersionId;
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -162,14 +162,20 @@ impl S3Error {
 
 impl From<proto::Error> for S3Error {
     fn from(error: proto::Error) -> Self {
-        let code = match error.code {
-            Code::Unauthorized | Code::Forbidden => ErrorCode::AccessDenied,
-            Code::InsufficientStorage => ErrorCode::InsufficientStorage,
-            Code::Overloaded | Code::Contended => ErrorCode::SlowDown,
-            Code::BadRequest | Code::KeyTooLarge => ErrorCode::InvalidRequest,
-            Code::Internal => ErrorCode::InternalError,
-            _ if error.retryable() => ErrorCode::ServiceUnavailable,
-            _ => ErrorCode::InternalError,
+        let code = match error.code.class() {
+            // The client chooses the key. The sizes of values and batches are our own doing.
+            ErrorClass::TooLarge if error.code == Code::KeyTooLarge => ErrorCode::InvalidRequest,
+            ErrorClass::Unavailable if error.code == Code::Contended => ErrorCode::SlowDown,
+            ErrorClass::Unauthenticated | ErrorClass::PermissionDenied => ErrorCode::AccessDenied,
+            ErrorClass::StorageFull => ErrorCode::InsufficientStorage,
+            ErrorClass::Overloaded => ErrorCode::SlowDown,
+            ErrorClass::Invalid => ErrorCode::InvalidRequest,
+            ErrorClass::Unavailable | ErrorClass::Timeout => ErrorCode::ServiceUnavailable,
+            ErrorClass::TooLarge
+            | ErrorClass::NotFound
+            | ErrorClass::Conflict
+            | ErrorClass::PreconditionFailed
+            | ErrorClass::Internal => ErrorCode::InternalError,
         };
         Self::new(code, error.message)
     }
@@ -204,5 +210,24 @@ impl From<service_objects::Error> for S3Error {
             _ => ErrorCode::InvalidRequest,
         };
         Self::new(code, error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each of the store's codes keeps its S3 code.
+    #[test]
+    fn errors_of_codes() {
+        let convert = |code| S3Error::from(proto::Error::new(code, "")).code;
+        let rows = [
+            ("unauthorized forbidden", ErrorCode::AccessDenied),
+            ("insufficient_storage", ErrorCode::InsufficientStorage),
+            ("overloaded contended", ErrorCode::SlowDown),
+            ("bad_request key_too_large", ErrorCode::InvalidRequest),
+            ("not_leader no_leader timeout too_stale unavailable wrong_group", ErrorCode::ServiceUnavailable),
+        ];
+        test_support::assert_code_table(convert, &rows, ErrorCode::InternalError);
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::packet::{ErrorCode, encode_error};
 use bytes::Bytes;
-use proto::Code;
+use proto::ErrorClass;
 use service_objects::Error::{InvalidKey, KeyTooLong, NoSuchBucket, NoSuchKey, Store, TooLarge};
 use std::io;
 
@@ -35,15 +35,35 @@ impl TransferError {
             Self::Storage(NoSuchKey | NoSuchBucket) => (ErrorCode::NotFound, "file not found"),
             Self::Storage(InvalidKey | KeyTooLong) => (ErrorCode::AccessViolation, "invalid file name"),
             Self::Storage(TooLarge { .. }) => (ErrorCode::DiskFull, "file is too large"),
-            Self::Storage(Store(error)) if error.code == Code::InsufficientStorage => {
+            Self::Storage(Store(error)) if error.code.class() == ErrorClass::StorageFull => {
                 (ErrorCode::DiskFull, "disk is full")
             }
-            Self::Storage(Store(error)) if error.code == Code::Overloaded => {
+            Self::Storage(Store(error)) if error.code.class() == ErrorClass::Overloaded => {
                 (ErrorCode::Other, "server is busy; try again")
             }
             Self::Storage(_) => (ErrorCode::Other, "storage failed; try again"),
             Self::Aborted | Self::TimedOut | Self::Socket(_) => return None,
         };
         Some(encode_error(code, message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each of the store's codes keeps its packet.
+    #[test]
+    fn errors_of_codes() {
+        let convert = |code| TransferError::Storage(Store(proto::Error::new(code, ""))).to_packet().unwrap();
+        let rows = [
+            ("insufficient_storage", encode_error(ErrorCode::DiskFull, "disk is full")),
+            ("overloaded", encode_error(ErrorCode::Other, "server is busy; try again")),
+        ];
+        test_support::assert_code_table(
+            convert,
+            &rows,
+            encode_error(ErrorCode::Other, "storage failed; try again"),
+        );
     }
 }

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use proto::{Code, Error};
+use proto::Error;
 use service_host::ConnectionAuth;
 use sha1::{Digest, Sha1};
 use trees::znodes::{ACL_BYTES_MAX, AclEntry, Credentials, ZnodeError};
@@ -33,7 +33,7 @@ pub(crate) fn authenticate(
         _ => return Ok(false),
     };
     match token.map(|token| auth.show(token)) {
-        Some(Err(error)) if matches!(error.code, Code::Unauthorized | Code::Forbidden) => return Ok(false),
+        Some(Err(error)) if error.code.class().is_access_denied() => return Ok(false),
         Some(Err(error)) => return Err(error),
         Some(Ok(())) | None => {}
     }

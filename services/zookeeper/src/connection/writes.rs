@@ -5,7 +5,7 @@ use super::{ClientConnection, QueuedRequest};
 use crate::operations::{CompiledWrite, is_write};
 use crate::znode_reader::{StoredZnode, ZnodeLookup, read_znodes};
 use client::tree::{TreeCommand, TreeError, TreeRefusal};
-use proto::Code;
+use proto::ErrorClass;
 use service_host::{Failure, PermissionTarget, Right};
 use std::cmp::Ordering;
 use trees::INSTRUCTIONS_MAX;
@@ -190,9 +190,22 @@ fn failure_result(request: &Request, failed: usize, error: ZnodeError) -> Result
 }
 
 fn is_out_of_room(error: &TreeError) -> bool {
-    matches!(
-        error,
-        TreeError::Refused(TreeRefusal::WritesBlocked)
-            | TreeError::Call(client::Error::Rejected { code: Code::InsufficientStorage, .. })
-    )
+    match error {
+        TreeError::Refused(refusal) => matches!(refusal, TreeRefusal::WritesBlocked),
+        TreeError::Call(error) => error.class() == ErrorClass::StorageFull,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Only a lack of storage counts as an exceeded quota.
+    #[test]
+    fn errors_of_codes() {
+        let convert =
+            |code| is_out_of_room(&TreeError::Call(client::Error::Rejected { code, message: String::new() }));
+        let rows = [("insufficient_storage", true)];
+        test_support::assert_code_table(convert, &rows, false);
+    }
 }
