@@ -9,6 +9,7 @@ use crate::command_table::{CommandEffect, CommandSpec, find_command};
 use crate::consumer_groups::retry_xreadgroup;
 use crate::engine::CommandEngine;
 use crate::error::{CommandError, CommandResult, reject_command};
+use crate::error_prefix::is_lasting_refusal;
 use crate::head::{CollectionType, StringOrCollection};
 use crate::key_layout::encode_head_key;
 use crate::receipts::{PendingDelivery, ReceiptId, pop_with_receipt};
@@ -133,7 +134,7 @@ pub async fn execute_blocking(
         }
         match reply {
             // A full space or node has no room for a receipt, and pops are what empties it.
-            Reply::Error(why) if keeps_receipt && (why.starts_with("OOM") || why.starts_with("ERR")) => {
+            Reply::Error(why) if keeps_receipt && is_lasting_refusal(&why) => {
                 keeps_receipt = false;
                 continue;
             }

@@ -2,6 +2,7 @@
 
 use crate::command_table::{find_command, matches_arity};
 use crate::engine::CommandEngine;
+use crate::error_prefix::ErrorPrefix;
 use crate::key_layout::KeyLayout;
 use crate::reply::{Reply, Resp3Scalar};
 use crate::unit::ValidatedCommand;
@@ -36,14 +37,16 @@ pub fn build_command(words: &[&[u8]]) -> Vec<Bytes> {
 /// Converts an error or unexpected reply into a problem for the service's callers.
 pub fn reply_to_problem(reply: &Reply) -> Problem {
     match reply {
-        Reply::Error(why) => Problem::from(match why.split_once(' ') {
-            Some(("TRYAGAIN", rest)) => {
+        Reply::Error(why) => Problem::from(match ErrorPrefix::decode(why) {
+            Some((ErrorPrefix::TryAgain, rest)) => {
                 client::Error::Rejected { code: Code::Overloaded, message: rest.to_owned() }
             }
-            Some(("OOM", rest)) => {
+            Some((ErrorPrefix::OutOfMemory, rest)) => {
                 client::Error::Rejected { code: Code::InsufficientStorage, message: rest.to_owned() }
             }
-            Some(("UNCERTAIN", rest)) => client::Error::Indeterminate { attempts: 1, last: rest.to_owned() },
+            Some((ErrorPrefix::Uncertain, rest)) => {
+                client::Error::Indeterminate { attempts: 1, last: rest.to_owned() }
+            }
             _ => client::Error::Unavailable { attempts: 1, last: why.to_string() },
         }),
         other => Problem::bad_request(format!("unexpected reply: {other:?}")),

@@ -23,6 +23,11 @@ impl CommandError {
             Self::MissingData => Reply::Nothing,
         }
     }
+
+    /// Whether the key holds another type than the command needs.
+    pub(crate) fn is_wrong_type(&self) -> bool {
+        matches!(self, Self::Rejected(why) if why == WRONG_TYPE)
+    }
 }
 
 /// The result of a command.

@@ -34,6 +34,7 @@ mod dump;
 mod endpoint;
 mod engine;
 mod error;
+mod error_prefix;
 mod events;
 mod eviction;
 mod eviction_policy;

@@ -1,6 +1,6 @@
 //! What databases hold, and what their spaces' quotas allow.
 
-use client::{Client, Code, Error};
+use client::{Client, Error, ErrorReason};
 use serde::Deserialize;
 use std::ops::AddAssign;
 
@@ -96,5 +96,5 @@ pub(crate) async fn is_listed_space(client: &Client, name: &str) -> Result<bool,
 
 /// Whether a quota has refused a write. A full node or disk has the same code, and is no reason to evict.
 pub(crate) fn is_quota_refusal(error: &Error) -> bool {
-    matches!(error, Error::Rejected { code: Code::InsufficientStorage, message } if message.contains("the space is full"))
+    error.reason() == Some(ErrorReason::SpaceQuota)
 }

@@ -1,6 +1,7 @@
 //! The engine's access to the cluster's keys, with a space for each database.
 
 use crate::budget::{MemoryCharge, MemoryMeter};
+use crate::error_prefix::ErrorPrefix;
 use crate::footprint::group_of_key;
 use crate::key_monitor::KeyMonitor;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey, cached_bytes};
@@ -425,11 +426,10 @@ pub fn cluster_error_reply(error: &Error) -> Reply {
 
 /// The text of [`cluster_error_reply`].
 pub fn error_text(error: &Error) -> Cow<'static, str> {
+    let prefix = ErrorPrefix::of(error).word();
     match error {
-        Error::Rejected { code: Code::InsufficientStorage, message } => format!("OOM {message}").into(),
-        Error::Rejected { code: Code::Overloaded, message } => format!("TRYAGAIN {message}").into(),
-        Error::Rejected { message, .. } => format!("ERR {message}").into(),
-        Error::Indeterminate { .. } => format!("UNCERTAIN this may have taken effect: {error}").into(),
-        error => format!("CLUSTERDOWN {error}").into(),
+        Error::Rejected { message, .. } => format!("{prefix} {message}").into(),
+        Error::Indeterminate { .. } => format!("{prefix} this may have taken effect: {error}").into(),
+        error => format!("{prefix} {error}").into(),
     }
 }

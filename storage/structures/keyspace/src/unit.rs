@@ -6,6 +6,7 @@ use crate::command_events::run_with_events;
 use crate::command_table::{CommandEffect, CommandSpec, find_command};
 use crate::dispatch;
 use crate::error::{CommandError, CommandResult};
+use crate::error_prefix::is_lasting_refusal;
 use crate::footprint::{Dependency, Footprint};
 use crate::key_layout::KeyLayout;
 use crate::limits::{INLINE_STRING_BYTES_MAX, SHORT_KEY_BYTES_MAX};
@@ -141,8 +142,7 @@ impl AtomicCommandBatch {
     /// Prepares another attempt if the unit only reads and `error` is the store's refusal of a commit, which can only have removed
     /// expired data. Returns whether it did.
     pub(crate) fn retry_without_removals(&mut self, error: &Reply) -> bool {
-        let is_refusal = *error != TOO_LARGE
-            && matches!(error, Reply::Error(why) if why.starts_with("ERR") || why.starts_with("OOM"));
+        let is_refusal = *error != TOO_LARGE && matches!(error, Reply::Error(why) if is_lasting_refusal(why));
         let only_reads = |request: &ValidatedCommand| {
             request.is_read_only() || matches!(request.spec.name, "eval_ro" | "fcall_ro")
         };

@@ -29,6 +29,11 @@ pub(super) struct UncaughtScriptError {
 }
 
 impl RaisedRedisError {
+    #[expect(clippy::disallowed_methods, reason = "mlua erases the type of an error that passes through Lua")]
+    fn from_lua_error(error: &Error) -> Option<&Self> {
+        root_cause(error).downcast_ref()
+    }
+
     pub(super) fn to_lua_error(text: &str) -> Error {
         Error::external(Self(truncate_message(text.as_bytes())))
     }
@@ -80,7 +85,7 @@ pub(super) fn call_script(
 /// Converts an error to the value that a script catches.
 pub(super) fn convert_caught_error(lua: &Lua, error: Value) -> mlua::Result<Value> {
     let text = match &error {
-        Value::Error(error) => match root_cause(error).downcast_ref::<RaisedRedisError>() {
+        Value::Error(error) => match RaisedRedisError::from_lua_error(error) {
             Some(RaisedRedisError(text)) => return error_table(lua, text),
             None => error_message(error).into_bytes(),
         },
@@ -99,7 +104,7 @@ pub(super) fn error_table(lua: &Lua, text: &str) -> mlua::Result<Value> {
 
 /// The error reply for an error from Rust.
 pub(super) fn error_reply_text(error: &Error) -> String {
-    match root_cause(error).downcast_ref::<RaisedRedisError>() {
+    match RaisedRedisError::from_lua_error(error) {
         Some(RaisedRedisError(text)) => text.clone(),
         None => format!("ERR {}", truncate_message(error_message(error).as_bytes())),
     }

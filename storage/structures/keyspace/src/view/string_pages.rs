@@ -75,7 +75,7 @@ impl TxnView<'_> {
     /// A string; `None` also for a key of another type.
     pub(crate) fn read_if_string(&mut self, key: &[u8]) -> Result<Option<Bytes>, CommandError> {
         match self.read_string(key) {
-            Err(CommandError::Rejected(why)) if why == WRONG_TYPE => Ok(None),
+            Err(error) if error.is_wrong_type() => Ok(None),
             found => Ok(found?.map(|(text, _)| text)),
         }
     }
