@@ -7,7 +7,7 @@ mod words;
 pub(crate) use words::word_command;
 
 use crate::SPACE;
-use crate::error::into_command_failure;
+use crate::error::{SiteError, into_command_failure};
 use crate::public_folders::FolderAuthorizer;
 use crate::publish::{SitePublisher, publish_as_client};
 use crate::sites::ANY;
@@ -159,9 +159,9 @@ async fn run(WebArgs { options, mut hosts, command }: WebArgs) -> Result<(), Fai
     }
 }
 
-type FailureMapping = fn(service_host::Failure) -> Failure;
+type FailureMapping = fn(SiteError) -> Failure;
 
-fn into_exit_1(error: service_host::Failure) -> Failure {
+fn into_exit_1(error: impl Display) -> Failure {
     Failure::Failed(error.to_string())
 }
 

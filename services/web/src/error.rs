@@ -1,51 +1,58 @@
 //! Why a site cannot be read or changed, as an HTTP status and as an exit code.
 
 use axum::http::StatusCode;
-use service_host::{Failure, Problem};
-use std::fmt;
+use service_cli::Failure;
+use service_host::Problem;
 
-/// A mistake of the caller. Nothing has changed, and a retry fails again.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum SiteError {
-    /// The site or version does not exist.
+    /// The site or version does not exist. Nothing has changed.
+    #[error("{0}")]
     Missing(String),
-    /// The host's name or the content is not acceptable.
+    /// The host's name or the content is not acceptable. Nothing has changed.
+    #[error("{0}")]
     Invalid(String),
+    /// This node refused, for lack of memory or of a right.
+    #[error(transparent)]
+    Refused(#[from] Problem),
+    #[error(transparent)]
+    Cluster(#[from] client::Error),
+    /// Anything else, such as a file or a manifest that cannot be read.
+    #[error("{0}")]
+    Other(String),
 }
 
 impl SiteError {
     pub(crate) fn no_site(host: &str) -> Self {
         Self::Missing(format!("{host} has no site"))
     }
-}
 
-impl fmt::Display for SiteError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Missing(message) | Self::Invalid(message)) = self;
-        f.write_str(message)
+    pub(crate) fn other(error: impl ToString) -> Self {
+        Self::Other(error.to_string())
     }
 }
 
-impl std::error::Error for SiteError {}
-
-pub(crate) fn into_problem(error: Failure) -> Problem {
-    let status = match error.downcast_ref() {
-        Some(SiteError::Missing(_)) => StatusCode::NOT_FOUND,
-        Some(SiteError::Invalid(_)) => StatusCode::BAD_REQUEST,
-        None => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    let problem = error.downcast::<Problem>().map(|problem| *problem);
-    problem
-        .or_else(|error| error.downcast::<client::Error>().map(|error| Problem::from(*error)))
-        .unwrap_or_else(|error| Problem::new(status, error.to_string()))
+impl From<serde_json::Error> for SiteError {
+    fn from(error: serde_json::Error) -> Self {
+        Self::other(error)
+    }
 }
 
-pub(crate) fn into_command_failure(error: Failure) -> service_cli::Failure {
-    match error.downcast_ref() {
-        Some(SiteError::Missing(message)) => service_cli::Failure::Missing(message.clone()),
-        Some(SiteError::Invalid(message)) => service_cli::Failure::Usage(message.clone()),
-        None => error
-            .downcast::<client::Error>()
-            .map_or_else(service_cli::Failure::from_error, |error| (*error).into()),
+pub(crate) fn into_problem(error: SiteError) -> Problem {
+    match error {
+        SiteError::Missing(message) => Problem::not_found(message),
+        SiteError::Invalid(message) => Problem::bad_request(message),
+        SiteError::Refused(problem) => problem,
+        SiteError::Cluster(error) => error.into(),
+        SiteError::Other(message) => Problem::new(StatusCode::INTERNAL_SERVER_ERROR, message),
+    }
+}
+
+pub(crate) fn into_command_failure(error: SiteError) -> Failure {
+    match error {
+        SiteError::Missing(message) => Failure::Missing(message),
+        SiteError::Invalid(message) => Failure::Usage(message),
+        SiteError::Cluster(error) => error.into(),
+        SiteError::Refused(_) | SiteError::Other(_) => Failure::from_error(error),
     }
 }

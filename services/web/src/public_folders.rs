@@ -7,6 +7,7 @@
 use crate::blobs::CachedBlobReader;
 use crate::cluster_files::ClusterFileReader;
 use crate::cluster_folder::ClusterFolderSite;
+use crate::error::SiteError;
 use crate::warnings::BoundedWarnings;
 use access::PermissionTarget;
 use axum::extract::State;
@@ -17,7 +18,7 @@ use common::hex;
 use reqwest::Method;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Caller, Failure, Host, JsonBody, Problem, Right, send_change};
+use service_host::{Caller, Host, JsonBody, Problem, Right, request_change};
 use service_recipes::{missing_space_as_empty, scan_prefix};
 use sha2::{Digest, Sha256};
 use std::collections::HashSet;
@@ -52,7 +53,7 @@ pub(crate) enum FolderAuthorizer<'a> {
 
 impl FolderAuthorizer<'_> {
     /// Returns the warnings about the folder's rules.
-    pub(crate) async fn make_public(self, folder: &str) -> Result<String, Failure> {
+    pub(crate) async fn make_public(self, folder: &str) -> Result<String, SiteError> {
         match self {
             Self::Remote(client) => request_permission(client, folder).await,
             Self::Local(host, caller) => Ok(grant_permission(host, caller, folder).await?),
@@ -91,10 +92,12 @@ async fn grant_permission(host: &Host, caller: &Caller, folder: &str) -> Result<
 }
 
 /// Asks a node to allow `folder`, with the token of `client`. Returns the warnings about its rules.
-async fn request_permission(client: &Client, folder: &str) -> Result<String, Failure> {
+async fn request_permission(client: &Client, folder: &str) -> Result<String, SiteError> {
     let body = serde_json::to_vec(&PublicFolderRequest { folder: folder.to_owned() })?;
     let response =
-        send_change(client, (Method::POST, crate::SPACE, "/folders"), body, "no site has changed").await?;
+        request_change(client, (Method::POST, crate::SPACE, "/folders"), body, "no site has changed")
+            .await
+            .map_err(SiteError::other)?;
     Ok(serde_json::from_value::<PublicFolderResponse>(response)?.warnings)
 }
 

@@ -16,7 +16,7 @@ use client::files::FileUrl;
 use client::recipes::Held;
 use client::{Client, Code, Error, Range};
 use common::btree::CollectBTree;
-use service_host::{Failure, ensure_service_space};
+use service_host::ensure_service_space;
 use service_recipes::{RwLock, scan_prefix};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::Path;
@@ -32,15 +32,12 @@ const LOCK_TTL: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// If the name is invalid.
-pub(crate) fn normalize_host(name: &str) -> Result<String, Failure> {
+pub(crate) fn normalize_host(name: &str) -> Result<String, SiteError> {
     let is_of_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
     let is_port = name.rsplit_once(':').is_some_and(|(host, _)| !host.contains(':') && !host.contains('['));
     match name == ANY || (!name.is_empty() && name.bytes().all(is_of_name) && !is_port) {
         true => Ok(name.to_lowercase()),
-        false => {
-            Err(SiteError::Invalid(format!("a host is a name or an address, without its port: {name}"))
-                .into())
-        }
+        false => Err(SiteError::Invalid(format!("a host is a name or an address, without its port: {name}"))),
     }
 }
 
@@ -49,7 +46,7 @@ pub(crate) async fn publish_as_client(
     client: &Client,
     folder: &Path,
     hosts: &[String],
-) -> Result<PublishReport, Failure> {
+) -> Result<PublishReport, SiteError> {
     ensure_service_space(client, SPACE).await?;
     let any = [ANY.to_owned()];
     SitePublisher::new(client.space(SPACE)).publish(folder, if hosts.is_empty() { &any } else { hosts }).await
@@ -73,17 +70,17 @@ impl SitePublisher {
     }
 
     /// Atomically publishes the folder `root` for `hosts`.
-    async fn publish(&self, root: &Path, hosts: &[String]) -> Result<PublishReport, Failure> {
+    async fn publish(&self, root: &Path, hosts: &[String]) -> Result<PublishReport, SiteError> {
         let hosts =
-            hosts.iter().map(|name| normalize_host(name)).collect::<Result<BTreeSet<String>, Failure>>()?;
-        if let Some(folder) = root.to_str().map_or(Ok(None), FileUrl::parse)? {
+            hosts.iter().map(|name| normalize_host(name)).collect::<Result<BTreeSet<String>, SiteError>>()?;
+        if let Some(folder) = root.to_str().map_or(Ok(None), FileUrl::parse).map_err(SiteError::Other)? {
             return self.publish_cluster_folder(&folder.to_folder(), &hosts).await;
         }
         let mut warnings = BoundedWarnings::default();
-        let rules = SiteRules::read_from_folder(root, &mut warnings)?;
-        let files = list_site_files(root, &mut warnings)?;
+        let rules = SiteRules::read_from_folder(root, &mut warnings).map_err(SiteError::Other)?;
+        let files = list_site_files(root, &mut warnings).map_err(SiteError::other)?;
         if files.is_empty() && rules.redirects.to_text().is_empty() {
-            return Err(format!("{} has no files to publish", root.display()).into());
+            return Err(SiteError::Other(format!("{} has no files to publish", root.display())));
         }
         let mut draft = self.begin_draft().await?;
         let mut manifest = SiteManifest { files: BTreeMap::new(), rules: rules.to_stored(), folder: None };
@@ -92,13 +89,13 @@ impl SitePublisher {
                 .uploader
                 .upload_file(&path, &place)
                 .await
-                .map_err(|why| format!("cannot publish {path}: {why}"))?;
+                .map_err(|why| SiteError::Other(format!("cannot publish {path}: {why}")))?;
             manifest.files.insert(path, entry);
         }
         self.commit_draft(draft, &hosts, &manifest, &warnings).await
     }
 
-    pub(crate) async fn begin_draft(&self) -> Result<SiteDraft<'_>, Failure> {
+    pub(crate) async fn begin_draft(&self) -> Result<SiteDraft<'_>, SiteError> {
         let lock = RwLock::new(&self.client, PUBLISHING).ttl(LOCK_TTL).read().await?;
         Ok(SiteDraft { uploader: BlobUploader::new(&self.client, self.stored_hashes().await?), lock })
     }
@@ -110,7 +107,7 @@ impl SitePublisher {
         hosts: &BTreeSet<String>,
         manifest: &SiteManifest,
         warnings: &BoundedWarnings,
-    ) -> Result<PublishReport, Failure> {
+    ) -> Result<PublishReport, SiteError> {
         let hosts = SiteVersionStore::new(&self.client).publish(hosts, manifest, draft.lock.lease()).await?;
         draft.lock.release().await?;
         let (files, new_bytes) = (manifest.files.len(), draft.uploader.uploaded_bytes);
@@ -122,14 +119,14 @@ impl SitePublisher {
         &self,
         folder: &FileUrl,
         hosts: &BTreeSet<String>,
-    ) -> Result<PublishReport, Failure> {
+    ) -> Result<PublishReport, SiteError> {
         // Without the lock, garbage collection could withdraw the permission before a site uses it.
         let held = RwLock::new(&self.client, PUBLISHING).ttl(LOCK_TTL).read().await?;
         let published = async {
             let warnings = FolderAuthorizer::Remote(&self.client).make_public(&folder.to_string()).await?;
             let manifest = SiteManifest { folder: Some(folder.to_string()), ..SiteManifest::default() };
             let hosts = SiteVersionStore::new(&self.client).publish(hosts, &manifest, held.lease()).await?;
-            Ok::<_, Failure>(PublishReport {
+            Ok::<_, SiteError>(PublishReport {
                 hosts,
                 files: 0,
                 new_bytes: 0,
@@ -143,7 +140,7 @@ impl SitePublisher {
     }
 
     /// The hashes of the published sites, which need no upload.
-    async fn stored_hashes(&self) -> Result<HashSet<String>, Failure> {
+    async fn stored_hashes(&self) -> Result<HashSet<String>, SiteError> {
         let (mut known, blobs) = (HashSet::new(), CachedBlobReader::new(self.client.clone()));
         for record in self.client.scan(Range::prefix(SITES)).collect(usize::MAX).await? {
             let Some((_, published)) = decode_site_record(&record) else { continue };
@@ -160,12 +157,12 @@ impl SitePublisher {
         name: &str,
         version: Option<u64>,
         authorizer: FolderAuthorizer<'_>,
-    ) -> Result<RollbackReport, Failure> {
+    ) -> Result<RollbackReport, SiteError> {
         let (host, versions) = (normalize_host(name)?, SiteVersionStore::new(&self.client));
         // Without the lock, the version could be dropped and its files collected while this process is paused.
         let held = match RwLock::new(&self.client, PUBLISHING).ttl(LOCK_TTL).read().await {
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
-                return Err(SiteError::no_site(&host).into());
+                return Err(SiteError::no_site(&host));
             }
             held => held?,
         };
@@ -175,7 +172,7 @@ impl SitePublisher {
                 authorizer.make_public(folder).await?;
             }
             let shown = versions.publish(&[host.clone()].collect_set(), &manifest, held.lease()).await?;
-            Ok::<_, Failure>(RollbackReport {
+            Ok::<_, SiteError>(RollbackReport {
                 host: host.clone(),
                 version: shown[0].version,
                 restored_version,
@@ -187,12 +184,12 @@ impl SitePublisher {
     }
 
     /// Deletes a host's site, and returns the host's normalized name.
-    pub(crate) async fn delete_site(&self, name: &str) -> Result<String, Failure> {
+    pub(crate) async fn delete_site(&self, name: &str) -> Result<String, SiteError> {
         let host = normalize_host(name)?;
         match self.client.delete(format!("{SITES}{host}")).await {
             Ok(_) => Ok(host),
             Err(Error::NotFound | Error::Rejected { code: Code::UnknownSpace, .. }) => {
-                Err(SiteError::no_site(&host).into())
+                Err(SiteError::no_site(&host))
             }
             Err(error) => Err(error.into()),
         }
@@ -214,7 +211,7 @@ impl SitePublisher {
 pub(crate) async fn site_hashes(
     blobs: &CachedBlobReader,
     published: &SiteRecord,
-) -> Result<Option<Vec<String>>, Failure> {
+) -> Result<Option<Vec<String>>, SiteError> {
     if published.folder.is_some() {
         return Ok(Some(Vec::new()));
     }

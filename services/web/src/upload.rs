@@ -18,7 +18,7 @@ use common::btree::CollectBTree;
 use common::task::spawn_blocking;
 use futures_util::StreamExt;
 use serde::Deserialize;
-use service_host::{Failure, MemoryAccount, MemoryError, Problem, Reservation};
+use service_host::{MemoryAccount, MemoryError, Problem, Reservation};
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -63,7 +63,7 @@ pub(crate) async fn publish(
     host: &str,
     body: Body,
     memory: &MemoryAccount,
-) -> Result<PublishReport, Failure> {
+) -> Result<PublishReport, SiteError> {
     let mut reader = UploadReader { pieces: body.into_data_stream(), piece: Bytes::new() };
     let published = publish_files(publisher, host, &mut reader, memory).await;
     if published.is_err() && timeout(DRAIN_TIMEOUT, reader.drain()).await.is_err() {
@@ -77,7 +77,7 @@ async fn publish_files(
     host: &str,
     reader: &mut UploadReader,
     memory: &MemoryAccount,
-) -> Result<PublishReport, Failure> {
+) -> Result<PublishReport, SiteError> {
     let hosts = [normalize_host(host)?].collect_set();
     let mut site = UploadedSite {
         manifest: SiteManifest::default(),
@@ -96,7 +96,7 @@ async fn publish_files(
         [REDIRECTS, HEADERS].map(|name| site.rule_files.remove(name).unwrap_or_default());
     let rules = SiteRules::from_texts(redirects, headers, &mut site.warnings);
     if site.manifest.files.is_empty() && rules.redirects.to_text().is_empty() {
-        return Err(SiteError::Invalid("the folder has no files to publish".to_owned()).into());
+        return Err(SiteError::Invalid("the folder has no files to publish".to_owned()));
     }
     site.manifest.rules = rules.to_stored();
     publisher.commit_draft(draft, &hosts, &site.manifest, &site.warnings).await
@@ -108,14 +108,14 @@ impl UploadedSite {
         uploader: &mut BlobUploader<'_>,
         path: String,
         bytes: Vec<u8>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), SiteError> {
         if self.paths.len() == FILES_MAX {
-            return Err(SiteError::Invalid(format!("a site has at most {FILES_MAX} files")).into());
+            return Err(SiteError::Invalid(format!("a site has at most {FILES_MAX} files")));
         }
         self.memory.grow(COPIES_IN_MEMORY * (ENTRY_COST_BYTES + path.len())).await.map_err(memory_problem)?;
         let path = if is_rule_file(&path[1..]) { path.to_ascii_lowercase() } else { path };
         if !self.paths.insert(path.clone()) {
-            return Err(SiteError::Invalid(format!("{path} appears twice")).into());
+            return Err(SiteError::Invalid(format!("{path} appears twice")));
         }
         let name = &path[1..];
         if is_rule_file(name) {
@@ -127,9 +127,11 @@ impl UploadedSite {
             for rule_file in [REDIRECTS, HEADERS] {
                 rule_file::warn_if_misnamed(name, rule_file, &mut self.warnings);
             }
-            let (file, path) = spawn_blocking(move || (PreparedFile::new(&path, bytes), path)).await?;
+            let (file, path) = spawn_blocking(move || (PreparedFile::new(&path, bytes), path))
+                .await
+                .map_err(SiteError::other)?;
             // The version's own date replaces any later one.
-            let entry = uploader.upload_prepared(file?, u64::MAX).await?;
+            let entry = uploader.upload_prepared(file.map_err(SiteError::other)?, u64::MAX).await?;
             self.manifest.files.insert(path, entry);
         } else {
             self.warnings.add(format!("{path}: skipped: it is hidden, or an editor's backup"));

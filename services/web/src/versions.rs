@@ -10,7 +10,6 @@ use crate::reports::{HostPublishResult, SiteVersion};
 use crate::site::SiteManifest;
 use crate::sites::{ANY, SITES, SiteRecord, decode_site_record};
 use client::{Client, Error, LeaseId, Range, Record, Value};
-use service_host::Failure;
 use service_recipes::missing_space_as_empty;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeSet, HashSet};
@@ -43,7 +42,7 @@ impl<'a> SiteVersionStore<'a> {
         hosts: &BTreeSet<String>,
         manifest: &SiteManifest,
         lease: LeaseId,
-    ) -> Result<Vec<HostPublishResult>, Failure> {
+    ) -> Result<Vec<HostPublishResult>, SiteError> {
         let mut stored = HashSet::new();
         let mut retries = self.client.idempotent_retries("publish a site");
         loop {
@@ -86,7 +85,7 @@ impl<'a> SiteVersionStore<'a> {
         &self,
         host: &str,
         version: Option<u64>,
-    ) -> Result<(u64, SiteManifest), Failure> {
+    ) -> Result<(u64, SiteManifest), SiteError> {
         let (current, shown) = self.current_version(host).await?.ok_or_else(|| SiteError::no_site(host))?;
         let shown = self.load_manifest(&shown).await?;
         for (number, published) in self.retained_versions(host).await?.into_iter().rev() {
@@ -102,11 +101,11 @@ impl<'a> SiteVersionStore<'a> {
             Some(_) => format!("{host} has no such version any more"),
             None => format!("{host} has no earlier version with other content"),
         };
-        Err(SiteError::Missing(message).into())
+        Err(SiteError::Missing(message))
     }
 
     /// The current version, and then the earlier ones, newest first.
-    pub(crate) async fn history(&self, host: &str) -> Result<Vec<SiteVersion>, Failure> {
+    pub(crate) async fn history(&self, host: &str) -> Result<Vec<SiteVersion>, SiteError> {
         let current = missing_space_as_empty(self.current_version(host).await)?;
         let current = current.ok_or_else(|| SiteError::no_site(host))?;
         let mut versions = self.retained_versions(host).await?;
@@ -125,7 +124,7 @@ impl<'a> SiteVersionStore<'a> {
         manifest: &SiteManifest,
         now: &mut u64,
         stored: &mut HashSet<String>,
-    ) -> Result<Option<SiteRecord>, Failure> {
+    ) -> Result<Option<SiteRecord>, SiteError> {
         let current = current.and_then(|current| serde_json::from_slice::<SiteRecord>(&current.bytes).ok());
         let replaced = match &current {
             Some(current) => self.load_manifest(current).await?,
@@ -203,7 +202,7 @@ impl<'a> SiteVersionStore<'a> {
     }
 
     /// `None` if it is missing, which must not keep a host from getting a new site.
-    async fn load_manifest(&self, published: &SiteRecord) -> Result<Option<SiteManifest>, Failure> {
+    async fn load_manifest(&self, published: &SiteRecord) -> Result<Option<SiteManifest>, SiteError> {
         if published.folder.is_some() {
             return Ok(Some(SiteManifest { folder: published.folder.clone(), ..SiteManifest::default() }));
         }

@@ -1,5 +1,6 @@
 //! `flotilla web show`.
 
+use crate::error::SiteError;
 use crate::publish::normalize_host;
 use crate::reports::SiteVersion;
 use crate::traffic::{ClusterSiteTraffic, SiteTraffic};
@@ -8,7 +9,6 @@ use client::Client;
 use serde::Serialize;
 use service_cli::escape::escape_line;
 use service_cli::terminal::format_table;
-use service_host::Failure;
 use std::fmt;
 
 #[derive(Serialize)]
@@ -21,7 +21,7 @@ pub(super) struct SiteDetails {
     omitted_nodes: Vec<String>,
 }
 
-pub(super) async fn read_details(client: &Client, host: &str) -> Result<SiteDetails, Failure> {
+pub(super) async fn read_details(client: &Client, host: &str) -> Result<SiteDetails, SiteError> {
     let host = normalize_host(host)?;
     let versions = SiteVersionStore::new(client).history(&host).await?;
     let traffic = ClusterSiteTraffic::collect(client, &client.cluster().await?.nodes, Some(&host)).await;

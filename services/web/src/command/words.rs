@@ -37,7 +37,7 @@ async fn run(client: Client, words: Vec<String>) -> Result<String, Failure> {
             let version = version.parse().map_err(|_| format!("a version is a number, not {version}"))?;
             roll_back(&client, host, Some(version)).await
         }
-        ["remove", host] => publisher.delete_site(host).await.map(|host| super::describe_deletion(&host)),
+        ["remove", host] => Ok(super::describe_deletion(&publisher.delete_site(host).await?)),
         _ => Err(USAGE.into()),
     }
 }

@@ -19,7 +19,7 @@ pub(super) async fn render(
     name: &str,
 ) -> Result<Markup, Failure> {
     let versions = match SiteVersionStore::new(&host.space()).history(name).await {
-        Err(error) if error.is::<SiteError>() => return Err(PageNotFound::new(error.to_string()).into()),
+        Err(SiteError::Missing(message)) => return Err(PageNotFound::new(message).into()),
         versions => versions?,
     };
     let traffic = ClusterSiteTraffic::collect(host.client(), &host.nodes().await?, Some(name)).await;
