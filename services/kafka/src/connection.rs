@@ -18,12 +18,13 @@ use crate::dispatch::Request;
 use crate::error_code::ErrorCode;
 use crate::fetch::IdlePartitions;
 use crate::produce::ProducePipeline;
-use crate::request::{RequestHeader, decode_request, supported_versions};
+use crate::request::{FrameError, RequestHeader, decode_request, supported_versions};
 use crate::response_memory::ResponseMemory;
 use crate::sasl::SaslState;
 use framing::{Frame, FrameReader, write_frame};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use refusal_log::log_refusal;
 use service_host::{Connection, ConnectionAuth, Failure, MemoryAccount, MemoryClass, TransferPace};
 use std::future::{pending, ready};
 use std::net::SocketAddr;
@@ -87,16 +88,14 @@ pub(crate) async fn serve_connection(
     // Requests that were read are served even if the input has ended: a producer with acks=0 does not wait before it closes.
     tokio::select! {
         never = read_and_start => never,
-        written = write_responses(output, response_receiver, holder.download()) => {
-            written.inspect_err(|failure| refusal_log::log_refusal(&broker.host, peer, failure))
-        }
+        written = write_responses(output, response_receiver, holder.download()) => written,
     }
 }
 
 async fn read_frames(
     mut reader: FrameReader<impl AsyncRead + Unpin>,
     auth: &ConnectionAuth,
-    frames: mpsc::Sender<Result<Frame, Failure>>,
+    frames: mpsc::Sender<Result<Frame, FrameError>>,
 ) {
     while let Some(frame) = reader.read_frame(|| auth.is_good()).await.transpose() {
         let is_last = frame.is_err();
@@ -138,7 +137,7 @@ struct ClientSession {
 
 impl ClientSession {
     /// After an error, the earlier requests still get their responses before the connection closes.
-    async fn start_requests(mut self, mut frames: mpsc::Receiver<Result<Frame, Failure>>) {
+    async fn start_requests(mut self, mut frames: mpsc::Receiver<Result<Frame, FrameError>>) {
         let pipeline = self.pipeline.clone();
         let ended = async {
             loop {
@@ -148,6 +147,9 @@ impl ClientSession {
                     frame = frames.recv() => frame,
                 };
                 let Some(frame) = frame else { return Ok(None) };
+                if let Err(FrameError::Refused(error)) = &frame {
+                    log_refusal(&self.broker.host, self.peer, error);
+                }
                 self.start_request(frame?).await?;
             }
         };
@@ -161,7 +163,8 @@ impl ClientSession {
             reply.put_slice(self.sasl.advance(&self.auth, &bytes)?.as_bytes());
             return self.enqueue(ready(Ok(Some(reply)))).await;
         }
-        let (header, request) = decode_request(bytes)?;
+        let (header, request) =
+            decode_request(bytes).inspect_err(|error| log_refusal(&self.broker.host, self.peer, error))?;
         if header.is_rate_limited() {
             self.auth.wait_for_rate_limit().await?;
         }

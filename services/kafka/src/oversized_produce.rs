@@ -4,7 +4,7 @@
 //! copied field by field, with null in place of each batch that does not fit. Those batches get `MESSAGE_TOO_LARGE`.
 
 use crate::codec::DecodeError;
-use service_host::Failure;
+use crate::request::FrameError;
 
 /// The room for all fields except the batches.
 pub(crate) const FIELD_BYTES_MAX: usize = 256 << 10;
@@ -16,12 +16,12 @@ const FLEXIBLE_VERSION: i16 = 9;
 /// Where a frame's bytes come from.
 pub(crate) trait FrameInput {
     /// Appends exactly `count` bytes to `output`.
-    async fn append_to(&mut self, output: &mut Vec<u8>, count: usize) -> Result<(), Failure>;
+    async fn append_to(&mut self, output: &mut Vec<u8>, count: usize) -> Result<(), FrameError>;
 }
 
 #[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 impl FrameInput for &[u8] {
-    async fn append_to(&mut self, output: &mut Vec<u8>, count: usize) -> Result<(), Failure> {
+    async fn append_to(&mut self, output: &mut Vec<u8>, count: usize) -> Result<(), FrameError> {
         output.extend(self.split_off(..count).ok_or(DecodeError::Truncated)?);
         Ok(())
     }
@@ -33,7 +33,7 @@ pub(crate) async fn read_trimmed(
     output: &mut Vec<u8>,
     length: usize,
     batch_bytes_max: usize,
-) -> Result<(), Failure> {
+) -> Result<(), FrameError> {
     let mut trimmer = ProduceTrimmer {
         input,
         output,
@@ -56,7 +56,7 @@ struct ProduceTrimmer<'a, I> {
 }
 
 impl<I: FrameInput> ProduceTrimmer<'_, I> {
-    async fn copy_request(&mut self) -> Result<(), Failure> {
+    async fn copy_request(&mut self) -> Result<(), FrameError> {
         let version = i16::from_be_bytes(self.copy_fixed().await?);
         let _correlation_id: [u8; 4] = self.copy_fixed().await?;
         // The client id is classic in every version.
@@ -79,7 +79,7 @@ impl<I: FrameInput> ProduceTrimmer<'_, I> {
         self.copy_tagged_fields().await
     }
 
-    async fn copy_batch_if_it_fits(&mut self) -> Result<(), Failure> {
+    async fn copy_batch_if_it_fits(&mut self) -> Result<(), FrameError> {
         let start = self.output.len();
         let length = self.copy_length().await?;
         if let Some(left) = self.batch_bytes_left.checked_sub(length) {
@@ -92,7 +92,7 @@ impl<I: FrameInput> ProduceTrimmer<'_, I> {
         self.discard(length).await
     }
 
-    async fn copy_tagged_fields(&mut self) -> Result<(), Failure> {
+    async fn copy_tagged_fields(&mut self) -> Result<(), FrameError> {
         if self.is_flexible {
             for _ in 0..self.copy_varint().await? {
                 let _tag = self.copy_varint().await?;
@@ -103,7 +103,7 @@ impl<I: FrameInput> ProduceTrimmer<'_, I> {
         Ok(())
     }
 
-    async fn copy_string(&mut self) -> Result<(), Failure> {
+    async fn copy_string(&mut self) -> Result<(), FrameError> {
         let length = match self.is_flexible {
             true => self.copy_length().await?,
             false => i16::from_be_bytes(self.copy_fixed().await?).try_into().unwrap_or(0),
@@ -112,41 +112,41 @@ impl<I: FrameInput> ProduceTrimmer<'_, I> {
     }
 
     /// The length of an array or of bytes. It is 0 for null, and for the negative ones, which the decoder refuses later.
-    async fn copy_length(&mut self) -> Result<usize, Failure> {
+    async fn copy_length(&mut self) -> Result<usize, FrameError> {
         Ok(match self.is_flexible {
             true => self.copy_varint().await?.saturating_sub(1),
             false => i32::from_be_bytes(self.copy_fixed().await?).try_into().unwrap_or(0),
         })
     }
 
-    async fn copy_varint(&mut self) -> Result<usize, Failure> {
+    async fn copy_varint(&mut self) -> Result<usize, FrameError> {
         let start = self.output.len();
         for _ in 0..5 {
             self.copy_field(1).await?;
             if let Some(value) = common::varint::read(&mut &self.output[start..]) {
-                return Ok(value.try_into()?);
+                return Ok(usize::try_from(value).map_err(|_| DecodeError::InvalidLength)?);
             }
         }
         Err(DecodeError::InvalidLength.into())
     }
 
-    async fn copy_fixed<const N: usize>(&mut self) -> Result<[u8; N], Failure> {
+    async fn copy_fixed<const N: usize>(&mut self) -> Result<[u8; N], FrameError> {
         self.copy_field(N).await?;
         Ok(*self.output.last_chunk().expect("the bytes have just been copied"))
     }
 
-    async fn copy_field(&mut self, count: usize) -> Result<(), Failure> {
+    async fn copy_field(&mut self, count: usize) -> Result<(), FrameError> {
         self.field_bytes_left =
             self.field_bytes_left.checked_sub(count).ok_or(DecodeError::TooManyElements)?;
         self.copy(count).await
     }
 
-    async fn copy(&mut self, count: usize) -> Result<(), Failure> {
+    async fn copy(&mut self, count: usize) -> Result<(), FrameError> {
         self.unread_bytes = self.unread_bytes.checked_sub(count).ok_or(DecodeError::Truncated)?;
         self.input.append_to(self.output, count).await
     }
 
-    async fn discard(&mut self, count: usize) -> Result<(), Failure> {
+    async fn discard(&mut self, count: usize) -> Result<(), FrameError> {
         self.unread_bytes = self.unread_bytes.checked_sub(count).ok_or(DecodeError::Truncated)?;
         let mut scratch = Vec::with_capacity(DISCARD_STEP_BYTES);
         for done in (0..count).step_by(DISCARD_STEP_BYTES) {

@@ -25,6 +25,26 @@ pub(crate) enum RequestError {
     ImplausibleLength(i32),
 }
 
+/// Why a frame could not be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FrameError {
+    #[error(transparent)]
+    Refused(#[from] RequestError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    TimedOut(#[from] tokio::time::error::Elapsed),
+    /// The frame got no memory, as when a client that has not authenticated sends a large one.
+    #[error("{0}")]
+    NotAdmitted(service_host::Failure),
+}
+
+impl From<DecodeError> for FrameError {
+    fn from(error: DecodeError) -> Self {
+        Self::Refused(error.into())
+    }
+}
+
 fn describe_unsupported(key: i16, version: i16) -> String {
     let Some(api) = APIS.iter().find(|api| api.key == key) else {
         return format!("a request with the unsupported API key {key}");

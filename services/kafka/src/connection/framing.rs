@@ -2,9 +2,8 @@
 //!
 //! A frame's body is read only once its memory is reserved. Until then it stays in the socket, and TCP slows the client down.
 
-use crate::codec::DecodeError;
 use crate::oversized_produce::{FIELD_BYTES_MAX, FrameInput, read_trimmed};
-use crate::request::RequestError;
+use crate::request::{FrameError, RequestError};
 use bytes::{BufMut, Bytes};
 use service_host::{
     BudgetHolder, Failure, MemoryAccount, MemoryClass, RequestMemory, Reservation, TransferPace,
@@ -100,7 +99,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(super) async fn read_frame(
         &mut self,
         is_authenticated: impl Fn() -> bool,
-    ) -> Result<Option<Frame>, Failure> {
+    ) -> Result<Option<Frame>, FrameError> {
         let claimed = match self.input.read_i32().await {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
             claimed => claimed?,
@@ -108,7 +107,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let length = usize::try_from(claimed).ok().filter(|length| *length <= CLAIMED_BYTES_MAX);
         let (length, limit) = (length.ok_or(RequestError::ImplausibleLength(claimed))?, self.frame_bytes_max);
         let kept_bytes_max = length.min(PRODUCE_KEY.len() + FIELD_BYTES_MAX + limit);
-        let (memory, key) = self.reserve(kept_bytes_max, is_authenticated).await?;
+        let (memory, key) =
+            self.reserve(kept_bytes_max, is_authenticated).await.map_err(FrameError::NotAdmitted)?;
         let (is_trimmed, too_long) = (length > limit, RequestError::TooLong { length, limit });
         if is_trimmed && key != Some(PRODUCE_KEY) {
             return Err(too_long.into());
@@ -119,7 +119,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.holder.upload().restart();
         if is_trimmed {
             let read = timeout(READ_TIMEOUT, Box::pin(read_trimmed(self, &mut bytes, unread, limit))).await?;
-            read.map_err(|error| if error.is::<DecodeError>() { too_long.into() } else { error })?;
+            read.map_err(|error| match error {
+                FrameError::Refused(_) => FrameError::Refused(too_long),
+                error => error,
+            })?;
         } else {
             timeout(READ_TIMEOUT, self.append_to(&mut bytes, unread)).await??;
         }
@@ -168,7 +171,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 }
 
 impl<R: AsyncRead + Unpin> FrameInput for FrameReader<R> {
-    async fn append_to(&mut self, output: &mut Vec<u8>, count: usize) -> Result<(), Failure> {
+    async fn append_to(&mut self, output: &mut Vec<u8>, count: usize) -> Result<(), FrameError> {
         let (end, pace) = (output.len() + count, self.holder.upload());
         while let missing @ 1.. = end - output.len() {
             let mut room = (&mut *output).limit(missing);

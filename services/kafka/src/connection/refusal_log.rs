@@ -2,7 +2,7 @@
 
 use crate::request::RequestError;
 use parking_lot::Mutex;
-use service_host::{Failure, Host};
+use service_host::Host;
 use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
 use std::net::SocketAddr;
@@ -15,9 +15,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Default)]
 struct LastWarnings(Mutex<HashMap<Discriminant<RequestError>, Instant>>);
 
-/// Warns if a request was the cause of `failure`.
-pub(super) fn log_refusal(host: &Host, peer: SocketAddr, failure: &Failure) {
-    let Some(error) = failure.downcast_ref::<RequestError>() else { return };
+pub(super) fn log_refusal(host: &Host, peer: SocketAddr, error: &RequestError) {
     let warnings = host.shared::<LastWarnings>();
     let mut warned = warnings.0.lock();
     if warned.get(&discriminant(error)).is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
