@@ -1,17 +1,10 @@
 //! `flotilla mapreduce`: submits, shows, cancels and deletes jobs.
 
 mod hadoop;
-mod job_files;
 mod progress;
 mod report;
 mod wait;
 
-pub use job_files::JobUploadFiles;
-
-use crate::extension::TokenizerOptions;
-use crate::job::{Job, Map, Reduce};
-use crate::jobs::MapReduceClient;
-use crate::record::JobState;
 use clap::{Args, Subcommand};
 use client::Client;
 use hadoop::HadoopArgs;
@@ -24,7 +17,9 @@ use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, NodesFlag};
+use service_mapreduce_engine::{Job, JobState, Map, MapReduceClient, Reduce, TokenizerOptions};
 use service_work_engine::WorkClient;
+use service_work_ui::{JobUploadFiles, current_folder};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -259,7 +254,7 @@ async fn follow_job(
 impl RunJobArgs {
     /// Builds the job and uploads its files.
     async fn build_job(self, client: &Client) -> Result<Job, Failure> {
-        let folder = job_files::current_folder()?;
+        let folder = current_folder()?;
         let mut files = JobUploadFiles::new(&folder);
         self.files.iter().try_for_each(|file| files.add_file(file))?;
         let (map, reduce) = self.parse_functions(&mut files)?;

@@ -2,12 +2,6 @@
 
 mod actions;
 
-use crate::SPACE;
-use crate::job::Job;
-use crate::jobs::{JobStatus, MapReduceClient, PhaseProgress, skipped_files};
-use crate::record::JobState;
-use crate::store::JobStore;
-use common::sort::SortIndirect;
 use maud::html;
 use service_cli::terminal::format_duration_ms;
 use service_host::html::{
@@ -18,9 +12,12 @@ use service_host::{
     Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, Markup, NavGroup, PageNotFound,
     SearchHit, SearchRequest, SearchResults,
 };
+use service_mapreduce_engine::{
+    Job, JobState, JobStatus, MapReduceClient, PhaseProgress, SPACE, describe_skipped_input,
+    find_unrepeated_failures, list_submissions,
+};
 use service_work_engine::{TaskInfo, TaskState as Task, WorkClient};
 use service_work_ui::{featured_task, job_url, paged_task_table, task_badge, task_output};
-use std::cmp::Reverse;
 
 /// A failed job stays failed, so it counts as a problem only for this long.
 const FAILURE_AGE_MS_MAX: u64 = 3_600_000;
@@ -60,26 +57,21 @@ async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, 
 }
 
 async fn search(host: Host, request: SearchRequest) -> Result<SearchResults, Failure> {
-    let mut jobs = JobStore::new(host.client()).list_jobs().await?;
-    jobs.sort_indirect_by_key(|(_, record)| Reverse(record.submission_order()));
-    let hits = jobs.iter().map(|(id, record)| {
-        SearchHit::new("MapReduce job", job_label(id, &record.job), job_url(SPACE, id, None))
-    });
+    let jobs = list_submissions(host.client()).await?;
+    let hits = jobs
+        .iter()
+        .map(|(id, job)| SearchHit::new("MapReduce job", job_label(id, job), job_url(SPACE, id, None)));
     Ok(hits.filter(|hit| request.matches(&hit.name)).take(request.limit).collect())
 }
 
 /// The jobs that have failed recently and have not been submitted again.
 async fn find_problems(host: Host, _caller: Caller) -> Result<Vec<HealthProblem>, Failure> {
-    let jobs = JobStore::new(host.client()).list_jobs().await?;
     let since_ms = host.cluster_time().await?.agreed_unix_ms().saturating_sub(FAILURE_AGE_MS_MAX);
-    let problems = jobs.iter().filter_map(|(id, record)| {
-        let end = record.end.as_ref().filter(|end| end.state == JobState::Failed && end.at_ms > since_ms)?;
-        let is_repeated = jobs.iter().any(|(_, other)| {
-            other.submission_order() > record.submission_order() && other.job == record.job
-        });
+    let failures = find_unrepeated_failures(host.client(), since_ms).await?;
+    let problems = failures.iter().map(|(id, why)| {
         let summary =
-            format!("MapReduce job {id} failed: {}", end.why.as_deref().unwrap_or("no reason was recorded"));
-        (!is_repeated).then(|| HealthProblem::new(Tone::Warning, summary, job_url(SPACE, id, None)))
+            format!("MapReduce job {id} failed: {}", why.as_deref().unwrap_or("no reason was recorded"));
+        HealthProblem::new(Tone::Warning, summary, job_url(SPACE, id, None))
     });
     Ok(problems.collect())
 }
@@ -152,7 +144,7 @@ fn render_job(request: &ConsolePageRequest, seen: &JobStatus, tasks: &[TaskInfo]
         (actions::render_job_actions(&request.caller, seen))
         div {
             @if let Some(why) = &seen.why { p.error[seen.state == JobState::Failed] { (why) } }
-            @for note in skipped_files(tasks).describe(&seen.counters) { p.warning { (note) } }
+            @for note in describe_skipped_input(seen, tasks) { p.warning { (note) } }
             h3 { "Input" } (copyable(&seen.job.input.join("\n")))
             h3 { "Output" } (copyable(&seen.job.output_folder().to_string_lossy()))
             @if !counters.is_empty() { h3 { "Counters" } (facts(&counters)) }
@@ -187,8 +179,7 @@ fn render_task(seen: &JobStatus, task: &TaskInfo) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::Map;
-    use crate::record::Counters;
+    use service_mapreduce_engine::Map;
 
     /// Names, reasons and program output are HTML-escaped.
     #[test]
@@ -202,7 +193,7 @@ mod tests {
             why: Some(bad.into()),
             since_ms: 1,
             until_ms: Some(2),
-            counters: Counters::from([(bad.to_owned(), 1)]),
+            counters: [(bad.to_owned(), 1)].into(),
             maps: Some(PhaseProgress { done: 1, all: 3, part: 0.5 }),
             reduces: None,
             left_ms: None,

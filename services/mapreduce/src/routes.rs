@@ -1,8 +1,5 @@
 //! Jobs over HTTP: `/v1/mapreduce/jobs/{id}`.
 
-use crate::job::Job;
-use crate::jobs::{JobStatus, MapReduceClient};
-use crate::store::JobStore;
 use axum::extract::{Path, Query, State};
 use axum::response::NoContent;
 use axum::{Extension, Json};
@@ -10,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
 use service_host::{Caller, Host, JsonBody, Problem, Routes};
+use service_mapreduce_engine::{Job, JobStatus, MapReduceClient, create_space};
 use service_work_engine::{LogLine, TaskInfo};
 
 #[derive(Serialize, JsonSchema)]
@@ -56,7 +54,7 @@ pub(crate) fn routes() -> Routes {
 
 /// Also creates the service's space, if it is missing.
 async fn list_jobs(State(host): State<Host>) -> Result<Json<JobList>, Problem> {
-    JobStore::for_host(&host).ensure_space().await?;
+    create_space(&host).await?;
     Ok(Json(JobList { jobs: MapReduceClient::new(host.client()).list().await? }))
 }
 

@@ -1,9 +1,9 @@
 //! The service on every node: routes, the console's page, and the coordinator on one node at a time.
 
-use crate::store::RUNNING_JOBS;
-use crate::{SPACE, command, coordinator, executor, page, routes};
+use crate::{command, page, routes};
 use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{Automation, DataKind, Host, Parts, RequiredSpace, Service, Task};
+use service_mapreduce_engine::{RUNNING_JOBS, SPACE, executors, run_coordinator};
 use service_work_engine::ExecutorFactory;
 use std::any::Any;
 
@@ -43,7 +43,7 @@ impl Service for MapReduceService {
     }
 
     fn extension_for_dependency(&self) -> Option<Box<dyn Any>> {
-        Some(Box::<ExecutorFactory>::new(executor::executors))
+        Some(Box::<ExecutorFactory>::new(executors))
     }
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
@@ -58,9 +58,7 @@ impl Service for MapReduceService {
     fn parts(&self, _host: &Host) -> Parts {
         Parts::new()
             .routes(routes::routes())
-            .task(
-                Task::on_every_node("coordinator", coordinator::run_coordinator).for_automation(RUNNING_JOBS),
-            )
+            .task(Task::on_every_node("coordinator", run_coordinator).for_automation(RUNNING_JOBS))
             .page(page::page())
     }
 }

@@ -14,7 +14,7 @@ use crate::timeline::WallClockHistory;
 use crate::times::ScheduleTrigger;
 use client::{ClusterTime, Code, Error, Value};
 use service_host::ensure_service_space;
-use service_mapreduce::MapReduceClient;
+use service_mapreduce_engine::MapReduceClient;
 use service_recipes::{bad_request, from_json, to_json};
 use service_work_engine::{UploadedFile, WorkClient};
 
@@ -153,7 +153,7 @@ impl SchedulerClient {
         MapReduceClient::new(&self.root).check_file_access(job).await?;
         for input in &job.input {
             if let Some(id) = input.strip_prefix("job:") {
-                use service_mapreduce::JobState::{Done, Running};
+                use service_mapreduce_engine::JobState::{Done, Running};
                 match MapReduceClient::new(&self.root).look(id).await?.map(|job| job.state) {
                     Some(Done | Running) => {}
                     Some(state) => {

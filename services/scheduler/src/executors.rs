@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use reqwest::Method;
 use serde_json::{Value, json};
 use service_host::{Failure, root_cause};
-use service_mapreduce::{Job, JobStatus, MapReduceClient, PhaseProgress};
+use service_mapreduce_engine::{Job, JobStatus, MapReduceClient, PhaseProgress};
 use service_recipes::stable_hash;
 use service_work_engine::{
     AttemptContext, AttemptError, OutputStream, StopCause, TaskExecutor, WorkClient, wait_for_time_limit,
@@ -165,7 +165,7 @@ impl TaskExecutor for MapReduceJobExecutor {
                 }
             };
             match ended.state {
-                service_mapreduce::JobState::Done => {
+                service_mapreduce_engine::JobState::Done => {
                     let note = jobs.describe_skipped(&ended).await?.join("; ");
                     Ok(json!({ "code": 0, "job": id, "counters": ended.counters, "note": note }))
                 }
@@ -214,7 +214,7 @@ async fn submit_or_resume_job(
     let mut failed = 0;
     for attempt in 1..=turn.attempt() {
         match jobs.look(&id(attempt)).await?.map(|known| known.state) {
-            Some(service_mapreduce::JobState::Running | service_mapreduce::JobState::Done) => {
+            Some(service_mapreduce_engine::JobState::Running | service_mapreduce_engine::JobState::Done) => {
                 return Ok((id(attempt), failed));
             }
             Some(_) => failed += 1,

@@ -81,7 +81,7 @@ impl Service for SchedulerService {
     }
 
     fn required_services(&self) -> &'static [&'static str] {
-        &[service_work_engine::SPACE, service_mapreduce::SPACE]
+        &[service_work_engine::SPACE, service_mapreduce_engine::SPACE]
     }
 
     fn reaches_all_keys(&self) -> bool {

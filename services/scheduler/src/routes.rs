@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
 use service_host::{Caller, Host, JsonBody, Problem, ResponseDoc, Routes};
-use service_mapreduce::MapReduceClient;
+use service_mapreduce_engine::MapReduceClient;
 use service_work_engine::{LogLine, OutputStream};
 use service_work_ui::output_response;
 

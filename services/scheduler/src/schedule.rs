@@ -79,7 +79,7 @@ pub enum RunTarget {
     /// A node publishes a message.
     Message(MessageTarget),
     /// Workers run a MapReduce job. Each run writes to a subfolder named after the run.
-    MapReduce(Box<service_mapreduce::Job>),
+    MapReduce(Box<service_mapreduce_engine::Job>),
 }
 
 /// See [`RunTarget::Program`].

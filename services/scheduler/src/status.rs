@@ -11,7 +11,7 @@ use client::{Code, Error, Range};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
-use service_mapreduce::MapReduceClient;
+use service_mapreduce_engine::MapReduceClient;
 use service_recipes::{from_json, missing_space_as_empty};
 use service_work_engine::{AttemptOutput, TaskInfo as Task, TaskState, WorkerRoster};
 use std::collections::{HashMap, HashSet};

@@ -81,8 +81,7 @@ const HIDDEN_FROM_SERVICES: &[&str] = &[
 ];
 
 /// Each service on which others are built, with those. Code that services merely share belongs in `libs/` or `storage/`.
-const SERVICE_USERS: &[(&str, &[&str])] =
-    &[("service-lab", &["service-learn"]), ("service-mapreduce", &["service-scheduler"])];
+const SERVICE_USERS: &[(&str, &[&str])] = &[("service-lab", &["service-learn"])];
 
 /// Crates that any crate's tests may use, but no production code; only the lab ships the checker.
 const FOR_TESTS: [&str; 5] = ["checker", "fake-cluster", "test-support", "tests", "unified-features"];

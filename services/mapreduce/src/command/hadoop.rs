@@ -7,8 +7,6 @@ mod streaming;
 
 use super::progress::{delay_reason, phase_percent};
 use super::wait::{check_workers, report_outcome, report_skipped, wait_for_job};
-use crate::jobs::{JobStatus, MapReduceClient};
-use crate::record::JobState;
 use clap::Args;
 use files::HdfsRoot;
 use service_cli::arguments::parse_duration;
@@ -16,6 +14,7 @@ use service_cli::output::{write_stderr, write_text};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::{print_note, print_stderr};
 use service_cli::{Failure, NodesFlag};
+use service_mapreduce_engine::{JobState, JobStatus, MapReduceClient};
 use service_work_ui::DelayNoticePrinter;
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,9 +1,8 @@
 //! Shows a job's progress on one terminal line that is redrawn.
 
-use crate::jobs::{JobStatus, PhaseProgress};
-use crate::record::JobState;
 use service_cli::output::write_status_line;
 use service_cli::terminal::format_duration_ms;
+use service_mapreduce_engine::{JobState, JobStatus, PhaseProgress};
 use service_work_ui::DelayNoticePrinter;
 use std::io::{IsTerminal, stderr};
 

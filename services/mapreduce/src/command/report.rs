@@ -1,11 +1,11 @@
 //! Finds jobs by name, and prints their list, state and logs.
 
-use crate::jobs::{JobStatus, MapReduceClient};
 use client::{Client, Code, Error};
 use serde_json::json;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns, format_duration_ms, format_lines, print_text};
 use service_cli::{Failure, escape};
+use service_mapreduce_engine::{JobStatus, MapReduceClient};
 use service_work_engine::{TaskInfo, TaskState as Task, WorkClient};
 use service_work_ui::print_task_logs;
 

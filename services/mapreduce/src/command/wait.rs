@@ -1,12 +1,11 @@
 //! Waits for a job, cancels it on a signal, and reports how it ended.
 
-use crate::jobs::{JobStatus, MapReduceClient};
-use crate::record::JobState;
 use client::{Client, Error};
 use service_cli::output::write_text;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, escape};
 use service_host::ensure_service_space;
+use service_mapreduce_engine::{JobState, JobStatus, MapReduceClient};
 use service_work_engine::WorkClient;
 use service_work_ui::{DelayNoticePrinter, wait_or_cancel};
 use std::time::Duration;

@@ -1,12 +1,10 @@
 //! The buttons of the MapReduce page.
 
-use crate::SPACE;
-use crate::jobs::JobStatus;
-use crate::record::JobState;
 use maud::{Markup, html};
 use serde_json::json;
 use service_host::html::{ActionForm, FormField, url_encode};
 use service_host::{Caller, PermissionTarget, Right};
+use service_mapreduce_engine::{JobState, JobStatus, SPACE};
 use service_work_ui::job_action;
 
 /// The page of the job that an action has submitted.

@@ -7,9 +7,9 @@ use service_cli::Failure;
 use service_cli::escape::shell_quote;
 use service_cli::program::is_on_path;
 use service_cli::terminal::print_note;
-use service_mapreduce::{Job, JobUploadFiles, Map, Reduce};
+use service_mapreduce_engine::{Job, Map, Reduce};
 use service_work_engine::{UploadedFile, WORKDIR_VARIABLE, WorkClient, shebang_problem};
-use service_work_ui::read_file;
+use service_work_ui::{JobUploadFiles, read_file};
 use std::path::{Component, Path, PathBuf};
 
 /// Arguments that were most likely meant for a shell.

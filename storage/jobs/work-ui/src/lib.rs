@@ -3,6 +3,7 @@
 
 mod download;
 mod html;
+mod job_files;
 mod local_file;
 mod printer;
 mod wait;
@@ -12,6 +13,7 @@ pub use html::{
     api_path, attempt_links, featured_task, job_action, job_url, paged_task_table, render_output, task_badge,
     task_output, task_table, task_tone,
 };
+pub use job_files::{JobUploadFiles, current_folder};
 pub use local_file::read_file;
 pub use printer::{OutputPrinter, format_json_log, print_log, print_log_as, print_notice, print_task_logs};
 pub use wait::{DelayNoticePrinter, report_skipped, wait_or_cancel};

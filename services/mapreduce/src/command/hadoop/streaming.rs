@@ -4,11 +4,11 @@ use super::files::HdfsRoot;
 use super::settings::{
     HadoopSettings, INPUT_FORMAT, JOB_NAME, OUTPUT_FORMAT, PARTITIONER, REDUCES, class_name,
 };
-use crate::command::job_files::{JobUploadFiles, current_folder};
-use crate::job::{Job, Map, Reduce};
 use client::Client;
 use service_cli::Failure;
+use service_mapreduce_engine::{Job, Map, Reduce};
 use service_work_engine::WorkClient;
+use service_work_ui::{JobUploadFiles, current_folder};
 use std::collections::BTreeMap;
 use std::path::Path;
 

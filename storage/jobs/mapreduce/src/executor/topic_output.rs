@@ -6,11 +6,10 @@
 //! or paused attempt cannot produce them again.
 
 use super::{MapReduceAttempt, TaskExecutionError};
-use crate::SPACE;
 use crate::engine::error::Error;
 use crate::engine::lines::lines;
 use crate::record::StagedOutputFile;
-use crate::store::{StagingRoom, staged_pages_prefix};
+use crate::store::{SPACE, StagingRoom, staged_pages_prefix};
 use client::log::{Record, Topic};
 use client::{Range, Transaction, WritePrecondition};
 use memchr::memchr;

@@ -4,13 +4,12 @@
 //! Every submit, cancel and delete is fenced by the job's record as it was read. A coordinator that was paused therefore
 //! cannot change a job that has since ended, or a later job with the same id.
 
-use crate::SPACE;
 use crate::record::{
     Counters, JobOutcome, JobPhase, JobRecord, JobState, MAP_FILES_KIND, MapOutputLocation,
     REDUCE_FILES_KIND, StagedOutputFile, TaskParams,
 };
 use crate::scheduling::{CoordinatorAction, JobSnapshot, SchedulableTask, find_plan, next_actions};
-use crate::store::{JobStore, TaskOutputKind, WORK_PREFIX, work_job_name};
+use crate::store::{JobStore, SPACE, TaskOutputKind, WORK_PREFIX, work_job_name};
 use client::Error;
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
@@ -58,7 +57,7 @@ struct JobCoordinator {
 }
 
 /// The service's task: runs on every node, and the elected node drives the jobs.
-pub(crate) async fn run_coordinator(host: Host) -> Result<(), Failure> {
+pub async fn run_coordinator(host: Host) -> Result<(), Failure> {
     // A cluster without jobs has no space for them, and is not written to.
     let jobs = host.client().space(SPACE);
     while !matches!(jobs.get(COORDINATOR_KEY).await, Ok(_) | Err(Error::NotFound)) {

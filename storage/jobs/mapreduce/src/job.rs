@@ -142,7 +142,7 @@ impl Job {
     }
 
     /// The output folder's absolute path, or the output's URL.
-    pub(crate) fn output_folder(&self) -> PathBuf {
+    pub fn output_folder(&self) -> PathBuf {
         if self.has_local_output() { self.folder.join(&self.output) } else { self.output.clone() }
     }
 }

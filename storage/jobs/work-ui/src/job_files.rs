@@ -1,10 +1,10 @@
 //! Finds and uploads the files of a job, and rewrites its commands to find them on a worker.
 
+use crate::local_file::read_file;
 use service_cli::Failure;
 use service_cli::escape::shell_quote;
 use service_cli::program::is_on_path;
 use service_work_engine::{UploadedFile, WorkClient, shebang_problem};
-use service_work_ui::read_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -44,7 +44,7 @@ impl JobUploadFiles {
 
     /// Like `new`, but uploads only scripts. Hadoop jobs list their data files with `-file`, and an argument may match a
     /// file name by chance.
-    pub(super) fn scripts_only(folder: &Path) -> Self {
+    pub fn scripts_only(folder: &Path) -> Self {
         Self { sends_data: false, ..Self::new(folder) }
     }
 
@@ -146,7 +146,7 @@ impl JobUploadFiles {
     }
 
     /// Adds a file, or all files of a folder: `FILE` or `FILE#NAME`.
-    pub(super) fn add_file(&mut self, wanted: &str) -> Result<(), Failure> {
+    pub fn add_file(&mut self, wanted: &str) -> Result<(), Failure> {
         let (path, name) = match wanted.rsplit_once('#') {
             Some((path, name)) if !self.folder.join(wanted).exists() => (Path::new(path), name.to_owned()),
             _ => {
@@ -226,7 +226,7 @@ fn quote_local_path(name: &str) -> String {
 }
 
 /// The folder that a job's relative paths start from.
-pub(super) fn current_folder() -> Result<PathBuf, Failure> {
+pub fn current_folder() -> Result<PathBuf, Failure> {
     let folder = std::env::current_dir();
     folder.map_err(|error| Failure::Failed(format!("cannot read the current directory: {error}")))
 }

@@ -321,7 +321,12 @@ impl JobStatus {
     }
 }
 
-pub(crate) fn skipped_files(tasks: &[TaskInfo]) -> SkippedFiles {
+/// One sentence for each reason for which the job with these `tasks` skipped input.
+pub fn describe_skipped_input(status: &JobStatus, tasks: &[TaskInfo]) -> Vec<String> {
+    skipped_files(tasks).describe(&status.counters)
+}
+
+fn skipped_files(tasks: &[TaskInfo]) -> SkippedFiles {
     plan_result(&SchedulableTask::from_tasks(tasks)).unwrap_or_default().skipped
 }
 

@@ -12,7 +12,6 @@
 //! | `pages/{…}/NAME/PAGE` | until it is produced, or the job ends | lines that an attempt has staged for a topic |
 //! | `failures/{…}/NAME` | likewise | one byte per failure of the task |
 
-use crate::SPACE;
 use crate::record::{JobPlan, JobRecord, MapOutputLocation};
 use client::{Client, ClusterTime, Code, Error, Operation, Range, Value, WritePrecondition};
 use serde::de::DeserializeOwned;
@@ -22,9 +21,13 @@ use service_recipes::{missing_space_as_empty, scan_prefix, to_json};
 use service_work_engine::{JOB_AUTOMATION, WriteFence};
 use std::collections::BTreeMap;
 
+/// The space that stores jobs, which is also the service's name.
+pub const SPACE: &str = "mapreduce";
+
 const JOBS: &str = "jobs/";
 
-pub(crate) const RUNNING_JOBS: Automation =
+/// The jobs that have not ended, which an operator can pause.
+pub const RUNNING_JOBS: Automation =
     Automation::new(JOB_AUTOMATION.name, SPACE, JOBS).described_by(|name, value| {
         let record: JobRecord = serde_json::from_slice(value).ok()?;
         record.end.is_none().then(|| name.replace(['{', '}'], ""))
@@ -450,4 +453,9 @@ impl JobStore {
     pub(crate) async fn watch_jobs(&self) -> Result<client::Watch, Error> {
         self.space.watch(client::WatchTarget::prefix(JOBS)).await
     }
+}
+
+/// Creates the space of jobs from within a node, if it is missing.
+pub async fn create_space(host: &Host) -> Result<(), Error> {
+    JobStore::for_host(host).ensure_space().await
 }
