@@ -7,7 +7,7 @@
 //!   flotilla lab NAME ──▶ experiment ─────────────┐                 ┌──▶ terminal
 //!   flotilla lab replay ──▶ validation ───────────┼──▶ playback ────┤
 //!   /lab/NAME ──▶ experiment ──▶ runner ──────────┘                 └──▶ page
-//!   docs/learn ──▶ build.rs ──▶ learn ──▶ /lab/learn, flotilla lab learn
+//!   docs/learn ──▶ lab_library ──▶ /lab/learn, flotilla lab learn
 //! ```
 //! The service has no port and no task, and stores nothing in the cluster. Only `cap` touches the cluster, on request.
 //!
@@ -20,7 +20,6 @@ mod cap;
 mod check;
 mod command;
 mod exercises;
-mod experiment;
 mod learn;
 mod output_flags;
 mod page;
@@ -30,7 +29,7 @@ mod runner;
 mod terminal;
 mod validation;
 
-pub use learn::learn_page;
+pub use lab_library::learn_page;
 
 use runner::DemonstrationRunner;
 use service_cli::CliCommand;

@@ -10,10 +10,10 @@ mod lanes;
 mod player;
 mod summary;
 
-use crate::experiment::{DemonstrationRequest, counterparts, find_demonstration};
 use crate::playback::Playback;
 use crate::runner::DemonstrationRunner;
 use futures_util::future::try_join_all;
+use lab_library::{DemonstrationRequest, counterparts, find_demonstration};
 use lab_timeline::Demonstration;
 use maud::{Markup, html};
 use service_host::html::breadcrumbs;
@@ -68,7 +68,9 @@ async fn render_run(
     let step = field("step").map_or(Ok(1), str::parse::<usize>).map_err(|_| "step must be a whole number")?;
     let given = query.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let given = Vec::from_iter(given.filter(|(name, _)| !VIEW_PARAMETERS.contains(name)));
-    let experiments = DemonstrationRequest::new(demonstration, given)?.with_counterpart(field("beside"))?;
+    let experiments = DemonstrationRequest::new(demonstration, given)
+        .and_then(|experiment| experiment.with_counterpart(field("beside")))
+        .map_err(|error| error.to_string())?;
     let runs = Vec::from_iter(experiments.iter().map(|experiment| runner.run(experiment)));
     let playback = Playback::new(try_join_all(runs).await.map_err(|problem| problem.detail.to_string())?);
     Ok(html! {

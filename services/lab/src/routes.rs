@@ -1,13 +1,13 @@
 //! The routes under `/v1/lab`: the timelines as JSON, and the assets of the console's pages.
 
 use crate::cap;
-use crate::experiment::{DemonstrationRequest, find_demonstration};
 use crate::runner::DemonstrationRunner;
 use axum::extract::Path;
 use axum::http::Uri;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
+use lab_library::{DemonstrationRequest, find_demonstration};
 use lab_timeline::Timeline;
 use service_host::Right::{Admin, Read};
 use service_host::{BodyContentDoc, Problem, Routes};
@@ -51,7 +51,8 @@ async fn run_demonstration(
     let query = Vec::from_iter(form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()));
     let experiment =
         DemonstrationRequest::new(demonstration, query.iter().map(|(name, value)| (&**name, &**value)));
-    let timeline = runner.run(&experiment.map_err(Problem::bad_request)?).await?;
+    let experiment = experiment.map_err(|error| Problem::bad_request(error.to_string()))?;
+    let timeline = runner.run(&experiment).await?;
     Ok(Json(Arc::unwrap_or_clone(timeline)))
 }
 

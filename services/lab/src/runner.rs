@@ -1,9 +1,9 @@
 //! Runs demonstrations for a node's visitors without slowing the node: off the async threads, few at a time, and with a cache,
 //! because each step of a page asks for the same run again.
 
-use crate::experiment::DemonstrationRequest;
-use crate::validation::{TIMELINE_BYTES_MAX, parse_timeline};
+use crate::validation::{TIMELINE_BYTES_MAX, parse_timeline, run_validated};
 use axum::http::StatusCode;
+use lab_library::DemonstrationRequest;
 use lab_timeline::Timeline;
 use parking_lot::Mutex;
 use service_host::{MemoryAccount, MemoryClass, Problem, RequestMemory, Reservation};
@@ -106,7 +106,7 @@ async fn run_on_thread(
     let (sender, receiver) = oneshot::channel();
     let run = move || {
         // The visitor may have left.
-        drop(sender.send(experiment.run()));
+        drop(sender.send(run_validated(&experiment)));
         drop(turn);
     };
     thread::Builder::new().name("lab".to_owned()).spawn(run).map_err(failed)?;

@@ -14,12 +14,12 @@ mod tests;
 
 pub(crate) use arguments::{DemonstrationArgs, ReplayArgs};
 
-use crate::experiment::{DemonstrationRequest, demonstrations, find_demonstration};
 use crate::output_flags::{OutputFlags, print_json};
 use crate::playback::Playback;
-use crate::validation::{TIMELINE_BYTES_MAX, parse_timeline};
+use crate::validation::{TIMELINE_BYTES_MAX, parse_timeline, run_validated};
 use arguments::ViewArgs;
 use common::text::read_text_file;
+use lab_library::{DemonstrationRequest, demonstrations, find_demonstration};
 use lab_timeline::Timeline;
 use line::{plain_text, text_width};
 use service_cli::escape::{escape_line, shell_quote};
@@ -50,11 +50,11 @@ pub(crate) fn print_list(lab: &clap::Command, output: OutputFlags) -> Result<Exi
 
 pub(crate) fn run_demonstration(args: DemonstrationArgs) -> Result<ExitCode, Failure> {
     let given = args.settings.iter().map(|(name, value)| (*name, value.as_str()));
-    let experiment = DemonstrationRequest::new(args.demonstration, given).map_err(Failure::Usage)?;
+    let experiment = DemonstrationRequest::new(args.demonstration, given)?;
     let mut origin = experiment.command_line();
     origin.extend(args.beside.iter().map(|name| format!(" --beside {name}")));
-    let experiments = experiment.with_counterpart(args.beside.as_deref()).map_err(Failure::Usage)?;
-    let timelines: Result<Vec<_>, _> = experiments.iter().map(|it| it.run().map(Arc::new)).collect();
+    let experiments = experiment.with_counterpart(args.beside.as_deref())?;
+    let timelines: Result<Vec<_>, _> = experiments.iter().map(|it| run_validated(it).map(Arc::new)).collect();
     let timelines = timelines.map_err(|why| Failure::Usage(escape_line(why)))?;
     show(timelines, &origin, &args.view)
 }

@@ -1,5 +1,6 @@
 //! Checks a timeline before anything draws it. The views index lanes without further checks, and rely on these limits.
 
+use lab_library::DemonstrationRequest;
 use lab_timeline::{Step, Timeline};
 
 /// The largest JSON that is read from a file or a child process.
@@ -7,6 +8,15 @@ pub(crate) const TIMELINE_BYTES_MAX: u64 = 64 << 20;
 
 const LANES_MAX: usize = 256;
 const STEPS_MAX: usize = 200_000;
+
+/// Runs an experiment on this thread, which must be outside any runtime.
+pub(crate) fn run_validated(experiment: &DemonstrationRequest) -> Result<Timeline, String> {
+    let mut timeline = (experiment.demonstration.run)(&experiment.arguments)?;
+    // So that a saved timeline still tells how to repeat it.
+    timeline.provenance += &format!(" Seed {}.", experiment.arguments.seed);
+    validate_timeline(&timeline).map_err(|why| format!("{} cannot be shown: {why}", experiment.name()))?;
+    Ok(timeline)
+}
 
 /// Parses JSON of which the caller has read at most one byte more than [`TIMELINE_BYTES_MAX`].
 pub(crate) fn parse_timeline(json: &[u8]) -> Result<Timeline, String> {

@@ -28,6 +28,6 @@ impl Service for LearnService {
     }
 
     fn parts(&self, _host: &Host) -> Parts {
-        Parts::new().page(service_lab::learn_page())
+        Parts::new().page(lab_library::learn_page())
     }
 }

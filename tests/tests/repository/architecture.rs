@@ -80,9 +80,6 @@ const HIDDEN_FROM_SERVICES: &[&str] = &[
     "bench",
 ];
 
-/// Each service on which others are built, with those. Code that services merely share belongs in `libs/` or `storage/`.
-const SERVICE_USERS: &[(&str, &[&str])] = &[("service-lab", &["service-learn"])];
-
 /// Crates that any crate's tests may use, but no production code; only the lab ships the checker.
 const FOR_TESTS: [&str; 5] = ["checker", "fake-cluster", "test-support", "tests", "unified-features"];
 
@@ -184,9 +181,8 @@ fn may_depend(package: &str, other: &str, folders: &BTreeMap<String, String>) ->
         "lab" => !["tests", "flotilla"].contains(&folders[other].as_str()),
         "libs" => ["libs", "client"].contains(&folders[other].as_str()),
         "storage" => ["storage", "libs", "client"].contains(&folders[other].as_str()),
-        "services" if folders[other] == "services" => {
-            SERVICE_USERS.iter().any(|(used, users)| *used == other && users.contains(&package))
-        }
+        // What services share belongs in `libs/` or `storage/`.
+        "services" if folders[other] == "services" => false,
         // Examples, like services, see only what a program outside the cluster can.
         "services" | "examples" => folders[other] != "tests" && !HIDDEN_FROM_SERVICES.contains(&other),
         _ => panic!("{package} is a new core crate: add it to CORE and to docs/architecture/README.md"),
@@ -206,12 +202,6 @@ fn dependencies_follow_the_layers() {
     }
     for package in CORE.iter().map(|(name, _)| name).chain(HIDDEN_FROM_SERVICES) {
         assert!(dependencies.contains_key(*package), "{package} is listed and does not exist");
-    }
-    for (used, users) in SERVICE_USERS {
-        assert!(
-            users.iter().all(|user| dependencies[*user].contains(*used)),
-            "a user of {used} is listed needlessly"
-        );
     }
     for package in ["service-recipes", "service-lines", "service-sample"] {
         assert!(!may_depend(package, "service-bus", &folders) && !may_depend(package, "kvserver", &folders));

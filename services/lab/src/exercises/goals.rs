@@ -1,7 +1,8 @@
 //! Exercises in which the learner chooses some parameters of a demonstration, and its `results` decide.
 
 use super::ExerciseVerdict;
-use crate::experiment::{DemonstrationRequest, find_demonstration};
+use crate::validation::run_validated;
+use lab_library::{DemonstrationRequest, find_demonstration};
 use service_cli::Failure;
 use std::collections::BTreeMap;
 
@@ -127,8 +128,8 @@ impl DemonstrationGoal {
         let given = self.parse_flags(words).ok_or_else(usage)?;
         let demonstration = find_demonstration(self.demonstration).expect("a goal names a demonstration");
         let settings = self.fixed.iter().copied().chain(given);
-        let experiment = DemonstrationRequest::new(demonstration, settings).map_err(Failure::Usage)?;
-        let results = experiment.run().map_err(Failure::Usage)?.results;
+        let experiment = DemonstrationRequest::new(demonstration, settings)?;
+        let results = run_validated(&experiment).map_err(Failure::Usage)?.results;
         let figures =
             Vec::from_iter(self.figures.iter().map(|name| *results.get(*name).unwrap_or(&f64::NAN)));
         let (found, command) = (self.describe(&results), experiment.command_line());

@@ -1,7 +1,7 @@
 //! Renders a page for the terminal: wrapped paragraphs, indented commands, and the target of each link after its text.
 
-use super::link::LinkTarget;
 use crate::terminal::line::{PLAIN, plain_text, span, words, wrap};
+use lab_library::LinkTarget;
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use std::mem::take;
 use unicode_width::UnicodeWidthStr;

@@ -1,6 +1,6 @@
 //! The form for a demonstration's seed and parameters. It shows what the visitor has typed, also if that was refused.
 
-use crate::experiment::SEED_DEFAULT;
+use lab_library::SEED_DEFAULT;
 use lab_timeline::{Demonstration, Parameter, ParameterKind};
 use maud::{Markup, html};
 use std::collections::BTreeMap;

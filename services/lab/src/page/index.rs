@@ -1,6 +1,6 @@
 //! The page `/lab`: a card for each demonstration, and the ways to go on.
 
-use crate::experiment::{counterparts, demonstrations};
+use lab_library::{counterparts, demonstrations};
 use maud::{Markup, html};
 
 pub(super) fn render_index() -> Markup {

@@ -2,8 +2,8 @@
 
 use super::diagram::render_diagram;
 use super::lanes::{render_lanes, render_messages};
-use crate::experiment::DemonstrationRequest;
 use crate::playback::{Playback, StepView};
+use lab_library::DemonstrationRequest;
 use maud::{Markup, html};
 
 /// `experiments` are those of the playback's timelines.

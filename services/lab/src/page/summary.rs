@@ -2,8 +2,8 @@
 
 use super::diagram::percent;
 use crate::axis::{Axis, drawable_points, format_number};
-use crate::experiment::DemonstrationRequest;
 use crate::playback::Playback;
+use lab_library::DemonstrationRequest;
 use lab_timeline::{Plot, Table, Timeline};
 use maud::{Markup, html};
 use service_host::html::render_table;

@@ -1,9 +1,9 @@
 //! The command lines of the demonstrations, built from their parameters, and that of `flotilla lab replay`.
 
-use crate::experiment::{SEED_DEFAULT, counterparts, demonstrations, find_demonstration};
 use crate::output_flags::OutputFlags;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
+use lab_library::{SEED_DEFAULT, counterparts, demonstrations, find_demonstration};
 use lab_timeline::{Demonstration, Parameter, ParameterKind};
 use std::path::PathBuf;
 

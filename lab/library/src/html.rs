@@ -1,10 +1,10 @@
 //! Renders a page for the console. Markup in the page's source is left out, and nothing needs an inline style.
 
-use super::link::{LinkTarget, demonstration_path};
+use crate::link::{LinkTarget, demonstration_path};
 use maud::{Markup, html};
 use pulldown_cmark::{Alignment, Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 
-pub(super) fn render_html(markdown: &str) -> String {
+pub(crate) fn render_html(markdown: &str) -> String {
     let mut source = Parser::new_ext(markdown, Options::ENABLE_TABLES);
     let mut events = Vec::new();
     while let Some(event) = source.next() {

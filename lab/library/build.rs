@@ -1,6 +1,6 @@
 //! Writes the list of the pages in `docs/learn`, each as its name and its text, so that the binary serves them offline.
 
-#[path = "src/learn/pages/folder.rs"]
+#[path = "src/pages/folder.rs"]
 mod folder;
 
 use std::error::Error;
@@ -11,7 +11,7 @@ const FOLDER: &str = "../../docs/learn";
 fn main() -> Result<(), Box<dyn Error>> {
     let out = fs::canonicalize(env::var("OUT_DIR")?)?;
     println!("cargo::rustc-check-cfg=cfg(reads_checkout)");
-    // See `src/learn/pages.rs`.
+    // See `src/pages.rs`.
     if env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some()
         && out.starts_with(fs::canonicalize("../..")?.join("target"))
     {

@@ -5,8 +5,9 @@ use crate::experiment::{DemonstrationRequest, find_demonstration};
 /// The address of the first node of `flotilla dev`, by which the pages name the console.
 const DEV_CONSOLE: &str = "http://127.0.0.1:7101";
 
+/// What a link on a page names.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum LinkTarget {
+pub enum LinkTarget {
     /// Another page, by its name and any fragment.
     Page(String),
     /// A URL that a browser can follow.
@@ -16,7 +17,8 @@ pub(super) enum LinkTarget {
 }
 
 impl LinkTarget {
-    pub(super) fn of(destination: &str) -> Self {
+    /// Resolves a link's destination from the pages' folder.
+    pub fn of(destination: &str) -> Self {
         if let Some(path) = destination.strip_prefix(DEV_CONSOLE) {
             return Self::Url(format!("/{}", path.trim_start_matches('/')));
         }
@@ -41,7 +43,7 @@ impl LinkTarget {
 }
 
 /// The console's path for a command such as `flotilla lab raft --nodes 5`; `None` for any other command.
-pub(super) fn demonstration_path(command: &str) -> Option<String> {
+pub(crate) fn demonstration_path(command: &str) -> Option<String> {
     let command =
         command.trim_start_matches("$ ").strip_prefix("flotilla lab ")?.split(['|', '#', '>']).next()?;
     let mut words = Vec::new();

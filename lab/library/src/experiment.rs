@@ -1,61 +1,88 @@
 //! A demonstration with its seed and parameters: the one value behind a command line, a URL and a cached run.
 
-use crate::validation::validate_timeline;
-use lab_timeline::{Arguments, Demonstration, Timeline};
+use lab_timeline::{Arguments, Demonstration};
+use service_cli::Failure;
 use service_cli::escape::{escape_line, shell_quote};
 
-pub(crate) const SEED_DEFAULT: u64 = 1;
+/// The seed of a request that names none.
+pub const SEED_DEFAULT: u64 = 1;
 
 /// Every demonstration, in the order of the lists.
-pub(crate) fn demonstrations() -> impl Iterator<Item = &'static Demonstration> {
+pub fn demonstrations() -> impl Iterator<Item = &'static Demonstration> {
     lab_consensus::DEMONSTRATIONS.iter().chain(lab_models::DEMONSTRATIONS)
 }
 
-pub(crate) fn find_demonstration(name: &str) -> Option<&'static Demonstration> {
+/// The demonstration of this name.
+pub fn find_demonstration(name: &str) -> Option<&'static Demonstration> {
     demonstrations().find(|demonstration| demonstration.name == name)
 }
 
 /// The other demonstrations that take the same parameters, and can therefore run beside this one.
-pub(crate) fn counterparts(of: &'static Demonstration) -> impl Iterator<Item = &'static Demonstration> {
+pub fn counterparts(of: &'static Demonstration) -> impl Iterator<Item = &'static Demonstration> {
     let names = |it: &'static Demonstration| it.parameters.iter().map(|it| (it.name, it.default));
     demonstrations().filter(move |other| other.name != of.name && names(other).eq(names(of)))
 }
 
 /// A demonstration with valid arguments.
 #[derive(Clone, Debug)]
-pub(crate) struct DemonstrationRequest {
-    pub(crate) demonstration: &'static Demonstration,
-    pub(crate) arguments: Arguments,
+pub struct DemonstrationRequest {
+    /// What to run.
+    pub demonstration: &'static Demonstration,
+    /// Its seed and parameters.
+    pub arguments: Arguments,
+}
+
+/// What the user must correct in a request for a demonstration.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// The seed.
+    #[error("seed must be a whole number from 0 to {}", u64::MAX)]
+    Seed,
+    /// A parameter, in the demonstration's words.
+    #[error("{0}")]
+    Parameter(String),
+    /// The first demonstration is no counterpart of the second.
+    #[error("{0} cannot run beside {1}")]
+    Counterpart(String, &'static str),
+}
+
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Self {
+        Self::Usage(error.to_string())
+    }
 }
 
 impl DemonstrationRequest {
     /// Checks names and values, one of which may be `seed`. The error names the wrong one.
-    pub(crate) fn new<'a>(
+    pub fn new<'a>(
         demonstration: &'static Demonstration,
         given: impl IntoIterator<Item = (&'a str, &'a str)>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, RequestError> {
         let (seeds, parameters): (Vec<_>, Vec<_>) = given.into_iter().partition(|(name, _)| *name == "seed");
         let seed = seeds.last().map_or(Ok(SEED_DEFAULT), |(_, seed)| seed.parse());
-        let seed = seed.map_err(|_| format!("seed must be a whole number from 0 to {}", u64::MAX))?;
-        Ok(Self { demonstration, arguments: demonstration.arguments(seed, parameters)? })
+        let seed = seed.map_err(|_| RequestError::Seed)?;
+        Ok(Self {
+            demonstration,
+            arguments: demonstration.arguments(seed, parameters).map_err(RequestError::Parameter)?,
+        })
     }
 
-    pub(crate) fn name(&self) -> &'static str {
+    /// The demonstration's name.
+    pub fn name(&self) -> &'static str {
         self.demonstration.name
     }
 
     /// This experiment, followed by the counterpart `beside` with the same arguments.
-    pub(crate) fn with_counterpart(self, beside: Option<&str>) -> Result<Vec<Self>, String> {
+    pub fn with_counterpart(self, beside: Option<&str>) -> Result<Vec<Self>, RequestError> {
         let Some(name) = beside else { return Ok(vec![self]) };
         let other = counterparts(self.demonstration).find(|other| other.name == name);
-        let other =
-            other.ok_or_else(|| format!("{} cannot run beside {}", escape_line(name), self.name()))?;
+        let other = other.ok_or_else(|| RequestError::Counterpart(escape_line(name), self.name()))?;
         let settings = self.settings();
         Ok(vec![self, Self::new(other, settings.iter().map(|(name, value)| (*name, value.as_str())))?])
     }
 
     /// The seed, and the parameters that differ from their defaults.
-    pub(crate) fn settings(&self) -> Vec<(&'static str, String)> {
+    pub fn settings(&self) -> Vec<(&'static str, String)> {
         let parameters = self.demonstration.parameters.iter();
         let changed = parameters.filter(|it| self.arguments.text(it.name) != it.default);
         let changed = changed.map(|it| (it.name, self.arguments.text(it.name).to_owned()));
@@ -63,26 +90,17 @@ impl DemonstrationRequest {
     }
 
     /// Its path in the console, with a query. Equal experiments have equal paths.
-    pub(crate) fn path(&self) -> String {
+    pub fn path(&self) -> String {
         let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(self.settings()).finish();
         format!("/lab/{}?{query}", self.name())
     }
 
     /// The command that repeats it.
-    pub(crate) fn command_line(&self) -> String {
+    pub fn command_line(&self) -> String {
         let flags = self.settings().into_iter().map(|(name, value)| {
             format!(" --{name}{}{}", if value.starts_with('-') { '=' } else { ' ' }, shell_quote(&value))
         });
         format!("flotilla lab {}{}", self.name(), flags.collect::<String>())
-    }
-
-    /// Runs it on this thread, which must be outside any runtime.
-    pub(crate) fn run(&self) -> Result<Timeline, String> {
-        let mut timeline = (self.demonstration.run)(&self.arguments)?;
-        // So that a saved timeline still tells how to repeat it.
-        timeline.provenance += &format!(" Seed {}.", self.arguments.seed);
-        validate_timeline(&timeline).map_err(|why| format!("{} cannot be shown: {why}", self.name()))?;
-        Ok(timeline)
     }
 }
 
@@ -104,7 +122,7 @@ mod tests {
 
     #[test]
     fn wrong_settings_are_refused() {
-        assert!(raft(&[("seed", "-1")]).unwrap_err().starts_with("seed must be"));
+        assert!(raft(&[("seed", "-1")]).unwrap_err().to_string().starts_with("seed must be"));
         assert!(raft(&[]).unwrap().with_counterpart(Some("raft")).is_err());
     }
 
