@@ -7,11 +7,12 @@ mod report;
 mod scenario;
 
 pub(crate) use page::{post_run, render_page};
+pub(crate) use report::SUMMARY;
 
 use crate::check::text::format_diagram;
 use crate::output_flags::{OutputFlags, print_json};
 use cluster::DevCluster;
-use report::{CapReadConsistency, CapReport};
+use report::{CapReadConsistency, CapReport, PROVENANCE};
 use scenario::StepListener;
 use service_cli::arguments::parse_timeout;
 use service_cli::escape::shell_quote;
@@ -21,10 +22,6 @@ use service_cli::{Failure, GlobalFlagsAndEnv, NodesFlag};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
-
-pub(crate) const SUMMARY: &str = "What does a cluster give up in a partition: consistency or availability?";
-
-const PROVENANCE: &str = "This is production code on your real cluster, so timings vary.";
 
 #[derive(clap::Args)]
 #[command(

@@ -4,6 +4,7 @@
 mod cluster_checks;
 mod goals;
 mod learner_cluster;
+mod verdict;
 
 use crate::exercises::cluster_checks::CLUSTER_EXERCISES;
 use crate::exercises::goals::GOALS;
@@ -15,6 +16,7 @@ use service_cli::output::write_text;
 use service_cli::{Failure, GlobalFlagsAndEnv};
 use std::process::ExitCode;
 use std::time::Duration;
+use verdict::ExerciseVerdict;
 
 const STARTER: &str = include_str!("../../../examples/workbench/echo.py");
 
@@ -61,20 +63,6 @@ struct ExerciseSummary {
     usage: String,
     task: &'static str,
     needs_cluster: bool,
-}
-
-/// What a check has found.
-#[derive(Debug, PartialEq, Eq)]
-enum ExerciseVerdict {
-    Solved,
-    /// With a hint.
-    Unsolved(String),
-}
-
-impl ExerciseVerdict {
-    fn solved_if(is_solved: bool, hint: impl Into<String>) -> Self {
-        if is_solved { Self::Solved } else { Self::Unsolved(hint.into()) }
-    }
 }
 
 /// Must be called outside any runtime, as it may run a demonstration.

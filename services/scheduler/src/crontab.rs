@@ -16,8 +16,6 @@ const JOBS_MAX: usize = 10_000;
 /// The most bytes in the variables of one job, each of which has its own copy.
 const VARIABLES_BYTES_MAX: usize = 16 << 10;
 
-const BLANKS: [char; 2] = [' ', '\t'];
-
 /// Whether a user name stands between the time fields and the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[non_exhaustive]
@@ -173,12 +171,6 @@ impl CrontabParser<'_> {
     }
 }
 
-/// The first word, and the rest without the blanks before it.
-fn split_first_word(text: &str) -> (&str, &str) {
-    let (word, rest) = text.split_once(BLANKS).unwrap_or((text, ""));
-    (word, rest.trim_start_matches(BLANKS))
-}
-
 /// The name and the raw value of a line `NAME = VALUE`. A job has several words before any `=`.
 fn parse_assignment(content: &str) -> Option<(&str, &str)> {
     let (name, value) = content.split_once('=')?;
@@ -198,7 +190,7 @@ fn strip_quotes(text: &str) -> Option<&str> {
 
 /// Splits the user name from the command.
 fn split_user_field(text: &str) -> Result<(&str, &str), String> {
-    let (user, command) = split_first_word(text);
+    let (user, command) = fields::split_first_word(text);
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
     if !user.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') || !user.chars().all(is_plain) {
         return Err(format!("the system format needs a user name after the time fields, not {user:?}"));

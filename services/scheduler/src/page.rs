@@ -5,22 +5,21 @@ mod details;
 mod history;
 mod next_runs;
 mod problems;
+mod summary;
 
 use crate::describe::{format_next_time, format_target, format_trigger};
-use crate::status::{RunPhase, ScheduleStatus};
 use crate::store::{STATES, SchedulerClient, parse_key_name};
 use crate::times::ScheduleTrigger;
 use client::{Code, Error};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use history::RecentRuns;
 use maud::html;
-use service_host::html::{
-    Listing, Tone, badge, copyable, empty_state, live_region, render_table, url_encode,
-};
+use service_host::html::{Listing, Tone, badge, copyable, empty_state, live_region, render_table};
 use service_host::{
     ConsolePage, ConsolePageRequest, Failure, Host, Markup, NavGroup, SearchHit, SearchRequest, SearchResults,
 };
 use service_work_engine::WorkerRoster;
+use summary::{render_state, schedule_url};
 
 /// The most schedules that are read at once.
 const CONCURRENT_READS_MAX: usize = 16;
@@ -64,10 +63,6 @@ async fn list_names(schedules: &SchedulerClient) -> Result<Vec<String>, Error> {
     let mut names = Vec::from_iter(states.iter().filter_map(|state| parse_key_name(&state.key, STATES)));
     names.sort();
     Ok(names)
-}
-
-fn schedule_url(name: &str) -> String {
-    format!("/schedule?name={}", url_encode(name))
 }
 
 async fn render_list(
@@ -141,18 +136,4 @@ async fn render_row(
         td { div { (format_next_time(&status.known)) div.small.soft { (format_trigger(&status.known.schedule.when)) } } }
         td { code { @if let Some(cut) = cut { (&target[..cut]) "…" } @else { (target) } } }
     } })
-}
-
-/// Whether the schedule is paused, how its last run ended and what its oldest active run does, with the reasons.
-fn render_state(ScheduleStatus { known, active, warning, .. }: &ScheduleStatus, runs: &RecentRuns) -> Markup {
-    let (last, active) = (runs.last_result(), active.first());
-    html! { div {
-        @if known.state.is_paused { (badge(Tone::Neutral, "paused")) " " }
-        @if let Some(run) = active { (history::phase_badge(run.phase)) " " }
-        @if let Some(run) = &last { (history::outcome_badge(run.outcome)) }
-        @else if !known.state.is_paused && active.is_none() { (badge(Tone::Neutral, "idle")) }
-        @if let Some(run) = active.filter(|run| run.phase == RunPhase::Waiting) { div.small.soft { (run.status) } }
-        @if let Some(run) = last.as_ref().filter(|run| !run.why.is_empty()) { div.small.soft { (run.why) } }
-        @if let Some(warning) = warning { div.small.soft { (warning) } }
-    } }
 }

@@ -63,7 +63,7 @@ pub(crate) struct StreamTaskSpec {
 
 impl TaskExecutor for StreamExecutor {
     fn kind(&self) -> &'static str {
-        crate::KIND
+        crate::plan::KIND
     }
 
     fn work(&self, turn: AttemptContext) -> BoxFuture<'static, Result<Value, AttemptError>> {
@@ -82,7 +82,7 @@ impl TaskExecutor for StreamExecutor {
 
 impl TaskExecutor for FileStreamExecutor {
     fn kind(&self) -> &'static str {
-        crate::FILES_KIND
+        crate::plan::FILES_KIND
     }
 
     fn work(&self, turn: AttemptContext) -> BoxFuture<'static, Result<Value, AttemptError>> {
@@ -224,7 +224,7 @@ async fn initial_checkpoint(
             part: what.part,
             layer: SourcePassLayer::Batch(base),
         };
-        let head = read_checkpoint(&client.space(crate::SPACE), &place).await?;
+        let head = read_checkpoint(&client.space(crate::keys::SPACE), &place).await?;
         let head =
             head.ok_or_else(|| AttemptError::Again("the previous batch no longer exists".to_owned()))?;
         position_after_batch(&head.position)

@@ -14,6 +14,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+/// The space that stores the jobs, which is also the service's name.
+pub const SPACE: &str = "stream";
+
 pub(crate) const JOBS: &str = "jobs/";
 
 /// The results of one pass over a source.

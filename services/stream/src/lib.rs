@@ -79,6 +79,8 @@ pub use jobs::{
     JobPartProgress, ProcessingMode, StartJobResponse, StreamJobClient, StreamJobError, StreamJobResults,
     StreamJobSummary,
 };
+pub use keys::SPACE;
+pub use plan::KIND;
 pub use routes::parse_interval_mode;
 
 use service_cli::{CliCommand, CommandHelpGroup};
@@ -89,16 +91,6 @@ use std::sync::Arc;
 
 #[doc(hidden)]
 pub use compat::*;
-
-/// The space that stores the jobs, which is also the service's name.
-pub const SPACE: &str = "stream";
-
-/// The kind of task that [`StreamExecutor`] executes.
-pub const KIND: &str = "stream";
-
-/// The kind of the tasks of a job that uses the cluster's files or the partitioned log. Workers of older releases would take
-/// `files://` for a local path and `topic://` for a pub/sub topic, and never claim this kind.
-const FILES_KIND: &str = "stream-files";
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {

@@ -2,9 +2,9 @@
 
 mod actions;
 
-use crate::SPACE;
 use crate::fields::value_text;
 use crate::jobs::{JobPartProgress, StreamJobClient, StreamJobError, StreamJobResults, StreamJobSummary};
+use crate::keys::SPACE;
 use crate::skipped::format_count_with_noun;
 use maud::html;
 use serde_json::Value;

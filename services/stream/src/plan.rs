@@ -13,6 +13,13 @@ use regex_lite::Regex;
 use service_work_engine::TopicUrl;
 use std::sync::Arc;
 
+/// The kind of task that [`StreamExecutor`](crate::StreamExecutor) executes.
+pub const KIND: &str = "stream";
+
+/// The kind of the tasks of a job that uses the cluster's files or the partitioned log. Workers of older releases would take
+/// `files://` for a local path and `topic://` for a pub/sub topic, and never claim this kind.
+pub(crate) const FILES_KIND: &str = "stream-files";
+
 /// The maximum size of a group's result, in bytes: a commit holds it twice.
 const CELL_BYTES_MAX: usize = 256 << 10;
 
@@ -237,8 +244,8 @@ impl StreamJobPlan {
     pub(crate) fn task_kind(&self) -> &'static str {
         match (&self.source, &self.sink) {
             (SourcePlan::ClusterFiles(_) | SourcePlan::Log(_), _)
-            | (_, SinkPlan::ClusterFolder(_) | SinkPlan::Log(_)) => crate::FILES_KIND,
-            _ => crate::KIND,
+            | (_, SinkPlan::ClusterFolder(_) | SinkPlan::Log(_)) => FILES_KIND,
+            _ => KIND,
         }
     }
 

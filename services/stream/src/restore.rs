@@ -1,7 +1,6 @@
 //! What a restore and a give-up must know about stream jobs.
 
-use crate::SPACE;
-use crate::keys::JOBS;
+use crate::keys::{JOBS, SPACE};
 use crate::position::{LogPosition, SourcePosition};
 use crate::run::StreamCheckpoint;
 use service_host::{Automation, LoweredOffset, OffsetKeys, PartitionEnds};

@@ -3,29 +3,24 @@
 mod files;
 mod keys;
 mod log;
+mod record;
 mod topic;
 
-pub(crate) use files::{ClusterFileReader, FileSourceReader};
+pub(crate) use files::FileSourceReader;
+pub(crate) use files::cluster::ClusterFileReader;
 pub(crate) use keys::KeySourceReader;
 pub(crate) use log::LogSourceReader;
+pub(crate) use record::{SourceItem, SourceReadResult, SourceRecord};
 pub(crate) use topic::{TopicSourceReader, is_durable_topic};
 
 use crate::plan::SourcePlan;
 use crate::position::{
-    ClusterSourcePosition, FileSourcePosition, KeySourcePosition, PositionUpdate, SourcePosition,
-    TopicPosition,
+    ClusterSourcePosition, FileSourcePosition, KeySourcePosition, SourcePosition, TopicPosition,
 };
-use bytes::Bytes;
 use client::Client;
 use client::files::FileClient;
 use service_work_engine::AttemptError;
 use std::time::Duration;
-
-/// The maximum number of records per read.
-pub(crate) const READ_RECORDS_MAX: usize = 4_096;
-
-/// The maximum bytes per read, which one record may exceed.
-pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
 /// An open source.
 #[derive(Debug)]
@@ -35,46 +30,6 @@ pub(crate) enum SourceReader {
     Keys(KeySourceReader),
     Files(FileSourceReader),
     ClusterFiles(ClusterFileReader),
-}
-
-/// The result of one read, all from one split.
-#[derive(Debug, Default)]
-pub(crate) struct SourceReadResult {
-    pub(crate) items: Vec<SourceItem>,
-    /// Whether a batch job's input ends here.
-    pub(crate) is_last: bool,
-}
-
-#[derive(Debug)]
-pub(crate) enum SourceItem {
-    Record(SourceRecord),
-    /// A record that cannot be read, with the reason.
-    Unreadable(String),
-    Position(PositionUpdate),
-    HasMore(u32, bool),
-}
-
-#[derive(Debug)]
-pub(crate) struct SourceRecord {
-    pub(crate) bytes: Bytes,
-    /// The key whose value it is, in a space or in the log.
-    pub(crate) key: Option<String>,
-    /// See [`WatermarkTracker`](crate::watermark::WatermarkTracker).
-    pub(crate) split: u32,
-    /// Its sequence number, for records without a timestamp.
-    pub(crate) order: i64,
-}
-
-impl SourceReadResult {
-    /// Whether the read returned nothing new.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.items.iter().all(|item| matches!(item, SourceItem::HasMore(..)))
-    }
-
-    fn push_record_and_position(&mut self, record: SourceRecord, mark: PositionUpdate) {
-        self.items.push(SourceItem::Record(record));
-        self.items.push(SourceItem::Position(mark));
-    }
 }
 
 /// A job's start position. A batch covers the input that exists now.

@@ -59,7 +59,7 @@ impl<'t> CheckpointStore<'t> {
         plan: &'t StreamJobPlan,
         (job, part, batch): (&str, u32, Option<u64>),
     ) -> Result<(Self, Option<StreamCheckpoint>), AttemptError> {
-        let space = turn.client().space(crate::SPACE);
+        let space = turn.client().space(crate::keys::SPACE);
         let found = space.get(keys::base_batch_key(job, part)).await?;
         let base = found.as_ref().and_then(|found| std::str::from_utf8(&found.bytes).ok()?.parse().ok());
         let base = (base.unwrap_or_default(), Value::unchanged(found.as_ref()));
@@ -91,7 +91,7 @@ impl<'t> CheckpointStore<'t> {
 
     /// A transaction that only commits while the attempt holds its task, with keys in the service's space.
     fn claim_guarded_txn(&self) -> Transaction {
-        let held = self.attempt.transaction().space(crate::SPACE);
+        let held = self.attempt.transaction().space(crate::keys::SPACE);
         match self.keys.layer {
             SourcePassLayer::Since(_) => {
                 held.when(keys::base_batch_key(&self.keys.job, self.keys.part), self.base_batch.1)
@@ -161,8 +161,10 @@ impl<'t> CheckpointStore<'t> {
         transaction: Transaction,
         head: &StreamCheckpoint,
     ) -> Result<(), AttemptError> {
-        commit_or_conflict(transaction.space(crate::SPACE).put(self.keys.checkpoint_key(), to_json(head)))
-            .await?;
+        commit_or_conflict(
+            transaction.space(crate::keys::SPACE).put(self.keys.checkpoint_key(), to_json(head)),
+        )
+        .await?;
         self.version.0 += 1;
         Ok(())
     }

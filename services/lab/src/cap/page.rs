@@ -1,9 +1,8 @@
 //! `cap` in the console: `POST /v1/lab/cap` runs it, and the page `/lab/cap` shows this node's last run, which it keeps in memory.
 
 use super::cluster::DevCluster;
-use super::report::{CapReadConsistency, CapReport};
+use super::report::{CapReadConsistency, CapReport, PROVENANCE, SUMMARY};
 use super::scenario::run_scenario;
-use super::{PROVENANCE, SUMMARY};
 use crate::check::text::client_name;
 use axum::Json;
 use axum::extract::{Query, State};

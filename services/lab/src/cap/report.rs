@@ -6,6 +6,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;
 
+pub(crate) const SUMMARY: &str = "What does a cluster give up in a partition: consistency or availability?";
+
+pub(super) const PROVENANCE: &str = "This is production code on your real cluster, so timings vary.";
+
 /// How the clients read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]

@@ -1,8 +1,8 @@
 //! Exercises that are solved in the learner's own cluster. The checks only read, with two exceptions: `rpc` repeats
 //! the learner's append, and `two-phase-commit` resets two keys under `lab/`.
 
-use super::ExerciseVerdict::{self, Solved, Unsolved};
 use super::learner_cluster::{LearnerCluster, problem_detail};
+use super::verdict::ExerciseVerdict::{self, Solved, Unsolved};
 use futures_util::future::LocalBoxFuture;
 use reqwest::StatusCode;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! Exercises in which the learner chooses some parameters of a demonstration, and its `results` decide.
 
-use super::ExerciseVerdict;
+use super::verdict::ExerciseVerdict;
 use crate::validation::run_validated;
 use lab_library::{DemonstrationRequest, find_demonstration};
 use service_cli::Failure;

@@ -1,5 +1,6 @@
 //! The command of a crontab line: cron's `%` signs, and the arguments that run it in a shell.
 
+use super::fields::split_first_word;
 use service_cli::escape::shell_quote;
 
 const DEFAULT_SHELL: &str = "/bin/sh";
@@ -13,7 +14,7 @@ pub(super) fn shell_arguments(shell: Option<&str>, text: &str) -> Result<Vec<Str
             return Err("a crontab line has five time fields, and this one has more".to_owned());
         }
         Some('-') => {
-            return Err(format!("job options are not supported: {}", super::split_first_word(&command).0));
+            return Err(format!("job options are not supported: {}", split_first_word(&command).0));
         }
         Some(_) => {}
     }

@@ -1,7 +1,8 @@
 //! Validates a crontab line's time fields against cron's grammar, and converts them to an equivalent scheduler expression.
 
-use super::split_first_word;
 use std::collections::BTreeSet;
+
+const BLANKS: [char; 2] = [' ', '\t'];
 
 const NICKNAMES: [&str; 7] =
     ["@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
@@ -100,4 +101,10 @@ impl CronFieldSpec {
 /// Accepts only digits: `parse` would also accept a sign.
 fn parse_digits(text: &str) -> Option<u8> {
     text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
+}
+
+/// The first word, and the rest without the blanks before it.
+pub(super) fn split_first_word(text: &str) -> (&str, &str) {
+    let (word, rest) = text.split_once(BLANKS).unwrap_or((text, ""));
+    (word, rest.trim_start_matches(BLANKS))
 }

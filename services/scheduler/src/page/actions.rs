@@ -1,6 +1,6 @@
 //! The buttons of the Schedules page.
 
-use super::schedule_url;
+use super::summary::schedule_url;
 use crate::store::SPACE;
 use maud::{Markup, html};
 use serde_json::json;

@@ -1,8 +1,9 @@
 //! The pages of one schedule and of one run.
 
+use super::actions;
 use super::history::{RecentRuns, duration_ms, outcome_badge, phase_badge};
 use super::next_runs::{TIMES_SHOWN, render_times};
-use super::{actions, render_state, schedule_url};
+use super::summary::{render_state, schedule_url};
 use crate::describe::{describe_settings, format_duration, format_next_time, format_target, format_trigger};
 use crate::status::{RunPhase, RunStatus};
 use crate::store::SchedulerClient;

@@ -4,7 +4,7 @@
 //! have changed, and only those are read again.
 
 use super::history::RecentRuns;
-use super::schedule_url;
+use super::summary::schedule_url;
 use crate::model::{RunOutcome, ScheduleState};
 use crate::store::{STATES, SchedulerClient, parse_key_name};
 use client::{Error, Record, Revision};

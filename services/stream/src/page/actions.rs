@@ -1,7 +1,7 @@
 //! The buttons of the Streams page.
 
-use crate::SPACE;
 use crate::jobs::StreamJobSummary;
+use crate::keys::SPACE;
 use maud::{Markup, html};
 use service_host::html::{ActionForm, FormField, url_encode};
 use service_host::{Caller, PermissionTarget, Right};

@@ -3,12 +3,10 @@
 //! A file is identified by its inode and first bytes, so a renamed file keeps its position and a new file of the same name
 //! is read from its start. Positions are byte offsets in the file, even if it is decoded from UTF-16 or UTF-32.
 
-mod cluster;
+pub(super) mod cluster;
 mod listing;
 
-pub(crate) use cluster::ClusterFileReader;
-
-use super::{READ_BYTES_MAX, SourceItem, SourceReadResult, SourceRecord};
+use super::record::{READ_BYTES_MAX, SourceItem, SourceReadResult, SourceRecord};
 use crate::position::{FileReadPosition, FileSourcePosition, PositionUpdate};
 use crate::skipped::{SkipReasonCounts, format_count_with_noun};
 use bytes::Bytes;

@@ -9,7 +9,7 @@
 //! is processed. A listing visits the shards one by one while they change; it is complete only once the watch has delivered
 //! what it missed.
 
-use super::{READ_BYTES_MAX, READ_RECORDS_MAX, SourceItem, SourceReadResult, SourceRecord};
+use super::record::{READ_BYTES_MAX, READ_RECORDS_MAX, SourceItem, SourceReadResult, SourceRecord};
 use crate::position::{KeyListingProgress, KeySourcePosition, PositionUpdate};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

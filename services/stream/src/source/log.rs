@@ -4,7 +4,7 @@
 //! A partition holds the watermark back until it has reached its end, so no record is late because another partition was read
 //! first.
 
-use super::{READ_RECORDS_MAX, SourceItem, SourceReadResult, SourceRecord};
+use super::record::{READ_RECORDS_MAX, SourceItem, SourceReadResult, SourceRecord};
 use crate::position::{LogPosition, PositionUpdate};
 use client::Client;
 use client::log::{ConsumedRecord, ReadStart, RecordPage, Topic};

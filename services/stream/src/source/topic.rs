@@ -1,6 +1,6 @@
 //! A source that reads a durable topic, whose messages have consecutive numbers.
 
-use super::{READ_BYTES_MAX, READ_RECORDS_MAX, SourceItem, SourceReadResult, SourceRecord};
+use super::record::{READ_BYTES_MAX, READ_RECORDS_MAX, SourceItem, SourceReadResult, SourceRecord};
 use crate::position::{PositionUpdate, TopicPosition};
 use client::{Client, Message, Subscription};
 use serde::Deserialize;

@@ -1,8 +1,10 @@
 //! Finds the input files from the user's paths and patterns, and splits them into map tasks.
 
+mod file;
 mod sample;
 mod topic;
 
+pub(crate) use file::InputFile;
 pub(crate) use sample::sample_lines;
 pub(crate) use topic::{OffsetRangeSplit, split_offset_ranges};
 
@@ -10,7 +12,7 @@ use crate::engine::cancel::CancelToken;
 use crate::engine::error::Error;
 use crate::engine::format::InputFileFormat;
 use crate::engine::source::InputOpener;
-use crate::engine::split::InputSplit;
+use crate::engine::split::{InputSplit, TASKS_MAX};
 use crate::json_bytes::JsonBytes;
 use crate::record::PinnedFile;
 use crate::skipped::SkippedFiles;
@@ -30,9 +32,6 @@ const FILES_MAX: usize = 200_000;
 
 /// The maximum folder depth, because links may form cycles.
 const DEPTH_MAX: usize = 64;
-
-/// The maximum number of map tasks for files, and for topics. Larger inputs get larger splits.
-const TASKS_MAX: u64 = 4_000;
 
 /// The approximate size limit of a task's serialised input.
 const TASK_BYTES_MAX: usize = 128 << 10;
@@ -57,16 +56,6 @@ pub(crate) struct KeyRangeSplit {
     pub(crate) after: Option<JsonBytes>,
     /// The inclusive upper bound; `None` if the range extends to the end of the prefix.
     pub(crate) last: Option<JsonBytes>,
-}
-
-/// A file of the input.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct InputFile {
-    pub(crate) path: PathBuf,
-    /// The version to read, if `path` names a file of the cluster.
-    pub(crate) version: Option<FileVersion>,
-    pub(crate) bytes: u64,
-    pub(crate) format: InputFileFormat,
 }
 
 /// The files of the input, and those that were skipped.

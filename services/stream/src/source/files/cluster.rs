@@ -9,7 +9,7 @@ use crate::position::{
     ClusterFilePosition, ClusterSourcePosition, FileReadPosition, PositionUpdate, file_version_hash,
 };
 use crate::skipped::{SkipReasonCounts, format_count_with_noun};
-use crate::source::{READ_BYTES_MAX, SourceItem, SourceReadResult};
+use crate::source::record::{READ_BYTES_MAX, SourceItem, SourceReadResult};
 use bytes::Bytes;
 use client::files::{FileClient, FileUrl, FileVersion};
 use common::btree::CollectBTree;

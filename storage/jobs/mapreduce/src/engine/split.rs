@@ -5,6 +5,9 @@ use client::files::FileVersion;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
+/// The maximum number of map tasks for files, and for topics. Larger inputs get larger splits.
+pub(crate) const TASKS_MAX: u64 = 4_000;
+
 /// A split of a file: the lines that start at or after `begin` and before `end`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct InputSplit {

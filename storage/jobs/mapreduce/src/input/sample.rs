@@ -1,6 +1,6 @@
 //! Samples lines from the whole input to choose the reducers' ranges.
 
-use super::InputFile;
+use super::file::InputFile;
 use crate::engine::error::Error;
 use crate::engine::format::open_text;
 use crate::engine::source::InputOpener;

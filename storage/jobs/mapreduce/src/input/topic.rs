@@ -1,6 +1,6 @@
 //! A topic as input: the offsets that each partition held at submission, divided among map tasks.
 
-use super::TASKS_MAX;
+use crate::engine::split::TASKS_MAX;
 use client::log::Topic;
 use serde::{Deserialize, Serialize};
 
