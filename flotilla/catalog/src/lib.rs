@@ -35,6 +35,13 @@ pub const PORT_ORDER: &[&str] = &[
     "zookeeper",
 ];
 
+/// The services whose tasks every worker runs, besides programs.
+#[cfg(feature = "jobs")]
+const EXECUTORS: &[(&str, service_work::ExecutorFactory)] = &[
+    (service_mapreduce::SPACE, service_mapreduce::executors),
+    (service_stream::SPACE, service_stream::executors),
+];
+
 /// Every service, in start order.
 pub fn all_services() -> Vec<Box<dyn Service>> {
     let mut services: Vec<Box<dyn Service>> = vec![
@@ -62,7 +69,7 @@ pub fn all_services() -> Vec<Box<dyn Service>> {
         #[cfg(feature = "messaging")]
         Box::new(service_chat::service()),
         #[cfg(feature = "jobs")]
-        Box::new(service_work::service()),
+        Box::new(service_work::service_with_executors(EXECUTORS)),
         #[cfg(feature = "jobs")]
         Box::new(service_mapreduce::service()),
         #[cfg(feature = "jobs")]

@@ -85,7 +85,7 @@ pub use routes::parse_interval_mode;
 
 use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{Automation, DataKind, Host, OffsetKeys, Parts, RequiredSpace, Service, Task};
-use service_work_engine::ExecutorFactory;
+use service_work_engine::{ExecutorFactory, TaskExecutor};
 use std::any::Any;
 use std::sync::Arc;
 
@@ -95,6 +95,11 @@ pub use compat::*;
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
     StreamService
+}
+
+/// Creates one worker's executors of stream tasks. They serve nothing to other workers.
+pub fn executors(_listen: &str) -> Vec<Arc<dyn TaskExecutor>> {
+    vec![Arc::new(StreamExecutor), Arc::new(executor::FileStreamExecutor)]
 }
 
 /// The stream processing service.
@@ -128,9 +133,7 @@ impl Service for StreamService {
     }
 
     fn extension_for_dependency(&self) -> Option<Box<dyn Any>> {
-        Some(Box::<ExecutorFactory>::new(|_| {
-            vec![Arc::new(StreamExecutor), Arc::new(executor::FileStreamExecutor)]
-        }))
+        Some(Box::<ExecutorFactory>::new(executors))
     }
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {

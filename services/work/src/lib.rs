@@ -32,7 +32,7 @@ mod summary;
 
 pub use client::files::{FileClient, FileVersion};
 pub use common::text::{InvalidTextError, TextEncoding};
-pub use service::{WorkService, service};
+pub use service::{WorkService, service, service_with_executors};
 pub use service_work_engine::{
     AttemptContext, AttemptError, AttemptOutput, ExecutorFactory, JOB_AUTOMATION, JobChangeNotifier,
     JobSubscription, JobSummary, LOOPBACK, LogLine, MissingOutputPart, OutputPosition, OutputStream,

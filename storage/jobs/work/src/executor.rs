@@ -9,8 +9,8 @@ use std::sync::Arc;
 /// Where a worker serves its files to other workers by default: only workers on the same machine reach it.
 pub const LOOPBACK: &str = "127.0.0.1:0";
 
-/// The [extension](service_host::Service::extension_for_dependency) by which a service adds kinds of tasks to every worker. It creates the
-/// executors of one worker, which other workers reach at the given address.
+/// Creates a service's executors for one worker, which other workers reach at the given address. The catalog lists these for the
+/// work service. A service outside it returns one as its [extension](service_host::Service::extension_for_dependency).
 pub type ExecutorFactory = fn(&str) -> Vec<Arc<dyn TaskExecutor>>;
 
 /// Executes tasks of one kind.
