@@ -189,16 +189,19 @@ pub enum FatalNodeError {
     },
 }
 
+/// How [`StorageError::Foreign`] begins.
+const FOREIGN_DIRECTORY: &str = "data directory belongs to";
+
 /// Phrases of the storage errors that every start on the same directory meets again. [`FatalNodeError`] keeps only their text.
-const PERMANENT_STORAGE_ERRORS: [&str; 5] = [
-    "data directory belongs to",
-    "has format version",
-    " is damaged",
-    "records are lost",
-    "table is missing",
-];
+const PERMANENT_STORAGE_ERRORS: [&str; 5] =
+    [FOREIGN_DIRECTORY, "has format version", " is damaged", "records are lost", "table is missing"];
 
 impl FatalNodeError {
+    /// Whether the data directory belongs to another node or cluster.
+    pub fn is_foreign_directory(&self) -> bool {
+        matches!(self, Self::Storage(why) if why.contains(FOREIGN_DIRECTORY))
+    }
+
     /// Whether a restart with the same configuration and data directory fails in the same way.
     pub fn recurs_after_restart(&self) -> bool {
         match self {
@@ -231,7 +234,7 @@ pub enum StorageError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The data directory belongs to another node or cluster.
-    #[error("data directory belongs to {found}, not to {wanted}; each node has one of its own (--data)")]
+    #[error("{FOREIGN_DIRECTORY} {found}, not to {wanted}; each node has one of its own (--data)")]
     Foreign {
         /// The actual owner.
         found: String,

@@ -110,6 +110,7 @@ mod tests {
 
     fn raft(given: &[(&str, &str)]) -> Result<DemonstrationRequest, String> {
         DemonstrationRequest::new(find_demonstration("raft").unwrap(), given.iter().copied())
+            .map_err(|error| error.to_string())
     }
 
     #[test]

@@ -39,8 +39,9 @@ pub(crate) struct NodeView {
     pub(crate) report: Option<Arc<NodeStatus>>,
     /// Its playground state, in `flotilla dev`.
     pub(crate) playground_state: Option<NodeState>,
-    /// `up`, `draining` or `dead`, as the map says.
-    pub(crate) state: String,
+    pub(crate) is_draining: bool,
+    /// As the map says, whether or not this node reaches it.
+    is_dead: bool,
 }
 
 /// A Raft group and its replicas.
@@ -96,7 +97,8 @@ impl ClusterView {
                 http: place.http.clone(),
                 report,
                 playground_state: played,
-                state: place.state.clone(),
+                is_draining: place.is_draining(),
+                is_dead: place.is_dead(),
             }
         });
         let nodes: Vec<NodeView> = nodes.collect();
@@ -145,7 +147,7 @@ impl NodeView {
             (Some(NodeState::Stopped), _) => Some("is stopped"),
             (Some(NodeState::Paused), _) => Some("is paused"),
             (Some(NodeState::CutOff), _) => Some("is cut off"),
-            (_, None) if self.state == "dead" => Some("is dead"),
+            (_, None) if self.is_dead => Some("is dead"),
             (_, None) => Some("does not answer"),
             _ => None,
         }

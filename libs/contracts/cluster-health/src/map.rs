@@ -167,8 +167,37 @@ impl ControllerMapJson {
     /// The nodes that are up and neither hold nor await a replica of a data group.
     pub fn idle_nodes(&self) -> Vec<u64> {
         let uses = |group: &GroupJson, node| group.replicas.contains(&node) || group.voters.contains(&node);
-        let up = self.nodes.iter().filter(|node| node.state == "up").map(|node| node.id);
+        let up = self.nodes.iter().filter(|node| node.is_up()).map(|node| node.id);
         up.filter(|node| !self.groups.iter().any(|group| uses(group, *node))).collect()
+    }
+}
+
+impl NodeJson {
+    /// Whether it is neither draining nor dead.
+    pub fn is_up(&self) -> bool {
+        self.state == "up"
+    }
+
+    /// Whether its replicas are being moved away on request.
+    pub fn is_draining(&self) -> bool {
+        self.state == "draining"
+    }
+
+    /// Whether it has been silent for too long.
+    pub fn is_dead(&self) -> bool {
+        self.state == "dead"
+    }
+}
+
+impl GroupJson {
+    /// Whether it may receive shards.
+    pub fn is_serving(&self) -> bool {
+        self.state == "serving"
+    }
+
+    /// Whether it is giving its shards away.
+    pub fn is_leaving(&self) -> bool {
+        self.state == "leaving"
     }
 }
 

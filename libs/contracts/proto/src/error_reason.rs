@@ -74,5 +74,7 @@ mod tests {
             assert_eq!(ErrorReason::decode(Internal, message), None);
             assert_eq!(ErrorReason::decode(class, "the disk is full"), None);
         }
+        let trailing = crate::DecodeError::Trailing(9).to_string();
+        assert_eq!(ErrorReason::decode(Invalid, &trailing), Some(ErrorReason::UnknownExtension));
     }
 }

@@ -21,7 +21,7 @@ pub async fn unready_nodes(
 ) -> Result<Vec<(String, String)>, Failure> {
     let http = &http_client()?;
     let reasons = nodes.into_iter().map(|node| async move {
-        let why = probe(http, &node).await.err()?.why.strip_prefix(NOT_READY)?.to_owned();
+        let why = fetch_unready_reason(http, &node).await.ok().flatten()?;
         Some((node, why))
     });
     Ok(join_all(reasons).await.into_iter().flatten().collect())
@@ -42,6 +42,17 @@ pub fn http_client() -> Result<reqwest::Client, Failure> {
 
 /// Requests a node's `/readyz` once.
 pub async fn probe(http: &reqwest::Client, node: &str) -> Result<(), RequestFailureCause> {
+    match fetch_unready_reason(http, node).await? {
+        Some(why) => Err(format!("{NOT_READY}{why}").into()),
+        None => Ok(()),
+    }
+}
+
+/// Why a node says that it is not ready; `None` if it is.
+async fn fetch_unready_reason(
+    http: &reqwest::Client,
+    node: &str,
+) -> Result<Option<String>, RequestFailureCause> {
     let unanswered =
         |error| RequestFailureCause::from(format!("did not answer: {}", cause::format_error_chain(error)));
     let response = match http.get(credentials::process_credentials().url(node, "/readyz")).send().await {
@@ -54,11 +65,11 @@ pub async fn probe(http: &reqwest::Client, node: &str) -> Result<(), RequestFail
         }
     };
     match response.status() {
-        StatusCode::OK => Ok(()),
+        StatusCode::OK => Ok(None),
         StatusCode::SERVICE_UNAVAILABLE => {
             let body = response.text().await.map_err(unanswered)?;
             let problem: Value = serde_json::from_str(&body).unwrap_or_default();
-            Err(format!("{NOT_READY}{}", problem["detail"].as_str().unwrap_or(body.trim())).into())
+            Ok(Some(problem["detail"].as_str().unwrap_or(body.trim()).to_owned()))
         }
         other => {
             match RequestFailureCause::https_required(other, &response.bytes().await.map_err(unanswered)?) {

@@ -127,8 +127,7 @@ fn check_peer_connectivity(
 ) -> DoctorFinding {
     let answers = |id| reports.iter().any(|report| report.id == Some(id));
     let cut_off = map.into_iter().flat_map(|map| &map.nodes);
-    let cut_off =
-        cut_off.filter(|node| node.state == "dead" && answers(node.id) && !excluded.contains(&node.id));
+    let cut_off = cut_off.filter(|node| node.is_dead() && answers(node.id) && !excluded.contains(&node.id));
     let cut_off: Vec<String> = cut_off.map(|node| format!("n{} at {}", node.id, node.peer)).collect();
     if !cut_off.is_empty() {
         let saw = format!("other nodes do not hear {}, which answers here", cut_off.join(", "));

@@ -1,8 +1,10 @@
 //! The WebSocket closing handshake (RFC 6455, section 7).
 
 use axum::extract::ws::{CloseFrame, Message, WebSocket, close_code};
+use common::error::find_cause;
 use std::time::Duration;
 use tokio::time::timeout;
+use tungstenite::error::{CapacityError, Error, ProtocolError};
 
 /// How long to wait for the peer's side of the handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -10,12 +12,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Replies to the peer's close frame, or sends a close code for the error in its last message.
 pub async fn close_websocket(mut socket: WebSocket, last_frame: Option<Result<Message, axum::Error>>) {
     if let Some(Err(error)) = &last_frame {
-        let text = error.to_string();
-        let code = match () {
-            () if text.contains("UTF-8") || text.contains("utf-8") => close_code::INVALID,
-            () if text.contains("too long") || text.contains("too big") => close_code::SIZE,
-            () => close_code::PROTOCOL,
-        };
+        let code = close_code_for(error);
         if socket.send(Message::Close(Some(CloseFrame { code, reason: "".into() }))).await.is_err() {
             tracing::debug!("a WebSocket client disconnected after sending an invalid message");
         }
@@ -36,6 +33,18 @@ pub async fn close_for_cut_off(socket: WebSocket) {
     close_with(socket, CloseFrame { code: close_code::AGAIN, reason }).await;
 }
 
+/// axum boxes the errors of tungstenite, so both must use the same version of it.
+fn close_code_for(error: &axum::Error) -> u16 {
+    match find_cause::<Error>(error) {
+        Some(Error::Utf8(_)) => close_code::INVALID,
+        Some(
+            Error::Capacity(CapacityError::MessageTooLong { .. })
+            | Error::Protocol(ProtocolError::ControlFrameTooBig),
+        ) => close_code::SIZE,
+        _ => close_code::PROTOCOL,
+    }
+}
+
 async fn close_with(mut socket: WebSocket, frame: CloseFrame) {
     let handshake = async {
         socket.send(Message::Close(Some(frame))).await?;
@@ -45,5 +54,19 @@ async fn close_with(mut socket: WebSocket, frame: CloseFrame) {
     };
     if !matches!(timeout(CLOSE_TIMEOUT, handshake).await, Ok(Ok(()))) {
         tracing::debug!("a WebSocket client did not complete the closing handshake");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The close code names what was wrong with the message.
+    #[test]
+    fn close_codes() {
+        assert_eq!(close_code_for(&axum::Error::new(Error::Utf8(String::new()))), close_code::INVALID);
+        let too_long = Error::Capacity(CapacityError::MessageTooLong { size: 2, max_size: 1 });
+        assert_eq!(close_code_for(&axum::Error::new(too_long)), close_code::SIZE);
+        assert_eq!(close_code_for(&axum::Error::new(Error::AlreadyClosed)), close_code::PROTOCOL);
     }
 }

@@ -70,7 +70,7 @@ fn render_node(cluster: &ClusterView, node: &NodeJson, view: &NodeView, caller: 
                     Some(reason) => (badge(Tone::Critical, reason.trim_start_matches("is "))),
                     None => (badge(Tone::Good, "up")),
                 }
-                @if node.state == "draining" { " " (badge(Tone::Warning, "draining")) }
+                @if node.is_draining() { " " (badge(Tone::Warning, "draining")) }
                 @if cluster.shortages.contains_key(&node.id) { " " (badge(Tone::Critical, "refuses new data")) }
             }
             td { (node.zone) }
@@ -94,11 +94,11 @@ fn drain_action(cluster: &ClusterView, node: &NodeJson) -> ActionForm {
             .title(format!("{label} {name}"))
             .command(["flotilla", "node", verb, &name])
     };
-    if node.state == "draining" {
+    if node.is_draining() {
         return action("Undrain", "undrain").description("The node takes replicas again.");
     }
     let mut consequence = "Its replicas and chunks move to the other nodes.".to_owned();
-    let mut others = cluster.map.nodes.iter().filter(|other| other.id != node.id && other.state == "up");
+    let mut others = cluster.map.nodes.iter().filter(|other| other.id != node.id && other.is_up());
     if !node.zone.is_empty() && others.all(|other| other.zone != node.zone) {
         consequence +=
             &format!(" It is the last node of zone {}: afterwards, one zone may hold a majority.", node.zone);

@@ -227,7 +227,7 @@ fn render_node_header(fleet: &ClusterView, node: &NodeView, own: NodeId) -> Mark
         @if node.id == own { span.at { (address) } } @else { a.at href=(format!("//{}/", node.http)) { (address) } }
         span.state {
             @if let Some(trouble) = node.unavailable_reason().or(shortage) { span.trouble { (trouble) } }
-            @else if node.state == "draining" { "draining" }
+            @else if node.is_draining { "draining" }
             @else if node.id == own { "shows this page" }
         }
     }

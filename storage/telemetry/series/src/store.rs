@@ -62,13 +62,39 @@ pub struct AppendReport {
 /// The refused samples of a batch.
 struct RefusedSamples<'a> {
     sender: &'a str,
-    /// The reason's name in the counters, the first such series, and the number of samples.
-    by_reason: Vec<(&'static str, &'a str, usize)>,
+    /// The reason, the first such series, and the number of samples.
+    by_reason: Vec<(RefusalReason, &'a str, usize)>,
     first: Option<String>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RefusalReason {
+    Malformed,
+    SeriesLimit,
+    TooOld,
+    InTheFuture,
+}
+
+impl RefusalReason {
+    /// Its name in the counters.
+    fn label(self) -> &'static str {
+        match self {
+            Self::Malformed => "malformed",
+            Self::SeriesLimit => "series_limit",
+            Self::TooOld => "too_old",
+            Self::InTheFuture => "in_the_future",
+        }
+    }
+}
+
 impl<'a> RefusedSamples<'a> {
-    fn add(&mut self, reason: &'static str, key: &'a str, samples: usize, describe: impl FnOnce() -> String) {
+    fn add(
+        &mut self,
+        reason: RefusalReason,
+        key: &'a str,
+        samples: usize,
+        describe: impl FnOnce() -> String,
+    ) {
         match self.by_reason.iter_mut().find(|(known, ..)| *known == reason) {
             Some((.., count)) => *count += samples,
             None => self.by_reason.push((reason, key, samples)),
@@ -141,12 +167,12 @@ impl SeriesStore {
         let appends = join_all(self.segments.append_all(payloads));
         let refused = refusals.by_reason.iter().map(|(.., samples)| samples).sum();
         for (reason, key, samples) in refusals.by_reason {
-            let name = if reason == "series_limit" {
+            let name = if reason == RefusalReason::SeriesLimit {
                 format!("{} ({sender})", program_of(key))
             } else {
                 sender.to_owned()
             };
-            self.senders.count_dropped(&name, reason, samples as u64);
+            self.senders.count_dropped(&name, reason.label(), samples as u64);
         }
         let report = AppendReport { accepted: batch.len() - refused, refused, refusal: refusals.first };
         let (senders, sender) = (self.senders.clone(), sender.to_owned());
@@ -170,15 +196,17 @@ impl SeriesStore {
         let mut refusals = RefusedSamples { sender, by_reason: Vec::new(), first: None };
         for (key, samples) in batch.runs() {
             if let Err(why) = check_key(key) {
-                refusals.add("malformed", key, samples.len(), || why);
+                refusals.add(RefusalReason::Malformed, key, samples.len(), || why);
             } else if let Err(limit) = limiter.admit(&config, sender, key, now_ms) {
-                refusals.add("series_limit", key, samples.len(), || limit.describe(&config));
+                refusals.add(RefusalReason::SeriesLimit, key, samples.len(), || limit.describe(&config));
             } else {
                 let is_in_time = |&Sample { time_ms, .. }: &Sample| {
                     let (reason, why) = match time_ms {
-                        _ if time_ms < oldest_ms => ("too_old", "is older than services.metrics.hour_days"),
+                        _ if time_ms < oldest_ms => {
+                            (RefusalReason::TooOld, "is older than services.metrics.hour_days")
+                        }
                         _ if time_ms > newest_ms => {
-                            ("in_the_future", "is more than an hour ahead of the cluster's")
+                            (RefusalReason::InTheFuture, "is more than an hour ahead of the cluster's")
                         }
                         _ => return true,
                     };

@@ -18,9 +18,6 @@ use service_host::{PermissionTarget, Problem, Right};
 /// Longer values are shown truncated and offered as a download: they are too large for a form.
 const EDITED_BYTES_MAX: usize = 64_000;
 
-/// The label for a successful save.
-const SAVED: &str = "Saved";
-
 /// How much of a long value is shown.
 const SHOWN_BYTES: usize = 2 << 10;
 
@@ -51,7 +48,7 @@ struct KeyEditorPage<'a> {
     /// The form's content.
     written: String,
     /// The success or error message at the top of the page.
-    notice: Option<(&'static str, String)>,
+    notice: Option<(Tone, &'static str, String)>,
     /// Set if the form shows the user's input after a conflict.
     has_conflict: bool,
 }
@@ -87,8 +84,9 @@ pub(super) async fn show_key(
     let value = client.get(&key).await?;
     let mut page =
         KeyEditorPage::new(context, &key, value.as_ref(), ByteNotation::from_name(fields.field_text("show")));
-    page.notice =
-        fields.field_number("saved").map(|version| (SAVED, format!("That made version {version}.")));
+    page.notice = fields
+        .field_number("saved")
+        .map(|version| (Tone::Good, "Saved", format!("That made version {version}.")));
     Ok(page.render())
 }
 
@@ -128,9 +126,9 @@ pub(super) async fn save_or_delete_key(
             Err(Error::VersionMismatch { .. }) => {
                 return conflict_page(client, context, key, Some((notation, written))).await;
             }
-            Err(error) => (failure_label("Not saved", &error), error.to_string()),
+            Err(error) => (Tone::Critical, failure_label("Not saved", &error), error.to_string()),
         },
-        Err(why) => ("Not saved", why),
+        Err(why) => (Tone::Critical, "Not saved", why),
     });
     // Keep the user's input, and keep the save conditional on the original version.
     let holds = CurrentKeyValue::Unknown;
@@ -168,7 +166,8 @@ async fn conflict_page(
         client.get(key).await.map_err(|error| labelled_problem("Another client wrote first", error))?;
     let what = if value.is_some() { "changed" } else { "deleted" };
     let mut page = KeyEditorPage::new(context, key, value.as_ref(), None);
-    page.notice = Some(("Not done", format!("The key was {what} by another client in the meantime.")));
+    page.notice =
+        Some((Tone::Critical, "Not done", format!("The key was {what} by another client in the meantime.")));
     if let Some(typed) = typed {
         ((page.notation, page.written), page.has_conflict) = (typed, true);
     }
@@ -198,8 +197,8 @@ impl<'a> KeyEditorPage<'a> {
         html! {
             (render_breadcrumbs(self.context.actions.space, self.key))
             (live_region("metadata", self.render_metadata(self.context.fleet)))
-            @if let Some((what, why)) = &self.notice {
-                p.below role="status" { (badge(if *what == SAVED { Tone::Good } else { Tone::Critical }, what)) " " (why) }
+            @if let Some((tone, what, why)) = &self.notice {
+                p.below role="status" { (badge(*tone, what)) " " (why) }
             }
             @if is_long && !self.has_conflict { (self.render_large_value()) } @else { (self.render_editor()) }
             @if let CurrentKeyValue::Value(value) = self.holds { (self.render_delete_action(value)) }
