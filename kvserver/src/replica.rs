@@ -44,7 +44,6 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use waiting_writers::{LockWaiterTracker, WriterId};
-pub(crate) use write_pause::PREPARES_PAUSED;
 use write_pause::WritePauseGate;
 
 /// The epoch of a cluster's first map.

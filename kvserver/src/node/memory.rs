@@ -16,7 +16,7 @@ use crate::replica::local::LocalReplicas;
 use access::RequestMemory;
 use cgroup::Cgroup;
 use kvserver_http::json_bytes_max;
-use pressure::{MemoryHeadroom, MemoryLimitUsage, MemoryPressureTracker};
+use pressure::{LimitSource, MemoryHeadroom, MemoryLimitUsage, MemoryPressureTracker};
 use raftstore::{Host, ScarceResourceKind, sleep_aligned};
 use requests::RequestUsageEstimator;
 use std::path::{Path, PathBuf};
@@ -80,7 +80,7 @@ impl MemoryMonitor {
     }
 
     fn smallest_limit(&self) -> Option<(u64, &'static str)> {
-        self.read_limits().map(|bound| (bound.limit, bound.what)).min()
+        self.read_limits().map(|bound| (bound.limit, bound.source.name())).min()
     }
 
     /// A new budget for requests that fits the limit.
@@ -187,7 +187,7 @@ impl MemoryMonitor {
     fn configured_limit_usage(&self) -> Option<MemoryLimitUsage> {
         let page = (self.configured_limit > 0).then(|| self.read_proc_file("proc/self/status"))??;
         let taken = parse_proc_bytes(&page, "RssAnon")?;
-        Some(MemoryLimitUsage { what: "memory_bytes_max", limit: self.configured_limit, taken })
+        Some(MemoryLimitUsage { source: LimitSource::Setting, limit: self.configured_limit, taken })
     }
 
     /// The machine's memory, including swap.
@@ -196,7 +196,7 @@ impl MemoryMonitor {
         let bytes = |name| parse_proc_bytes(&page, name);
         let limit = bytes("MemTotal")? + bytes("SwapTotal")?;
         let left = bytes("MemAvailable")? + bytes("SwapFree")?;
-        Some(MemoryLimitUsage { what: "machine", limit, taken: limit.saturating_sub(left) })
+        Some(MemoryLimitUsage { source: LimitSource::Machine, limit, taken: limit.saturating_sub(left) })
     }
 
     fn read_proc_file(&self, path: &str) -> Option<String> {
@@ -247,7 +247,11 @@ mod tests {
     #[test]
     fn memory_is_looked_at_in_time() {
         let at = |limit: u64, taken: u64| {
-            poll_interval(&MemoryLimitUsage { what: "test", limit: limit * MIB, taken: taken * MIB })
+            poll_interval(&MemoryLimitUsage {
+                source: LimitSource::Setting,
+                limit: limit * MIB,
+                taken: taken * MIB,
+            })
         };
         assert_eq!(
             [at(64 << 10, 0), at(256, 0), at(256, 250)],
@@ -264,10 +268,13 @@ mod tests {
         fs::write(root.path().join("proc/self/status"), "VmRSS:\t 9000 kB\nRssAnon:\t   2048 kB\n").unwrap();
         fs::write(root.path().join("proc/meminfo"), page).unwrap();
         let machine = MemoryMonitor::with_filesystem_root(root.path(), 0).least_headroom_limit().unwrap();
-        assert_eq!((machine.what, machine.limit, machine.taken), ("machine", 10 * MIB, 5 * MIB));
+        assert_eq!((machine.source.name(), machine.limit, machine.taken), ("machine", 10 * MIB, 5 * MIB));
         let configured =
             MemoryMonitor::with_filesystem_root(root.path(), MIB).least_headroom_limit().unwrap();
-        assert_eq!((configured.what, configured.limit, configured.taken), ("memory_bytes_max", MIB, 2 * MIB));
+        assert_eq!(
+            (configured.source.name(), configured.limit, configured.taken),
+            ("memory_bytes_max", MIB, 2 * MIB)
+        );
         let smallest =
             |configured| MemoryMonitor::with_filesystem_root(root.path(), configured).smallest_limit();
         assert_eq!(

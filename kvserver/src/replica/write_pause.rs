@@ -12,7 +12,7 @@
 
 use crate::service::HOLD_MS_MAX;
 use kvserver_machine::decode_step;
-use proto::{Code, Epoch, Error, Item, Operation, ShardId, TransactionStep};
+use proto::{Code, Epoch, Error, ErrorReason, Item, Operation, ShardId, TransactionStep};
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,9 +22,6 @@ use tokio::time::{Instant, timeout_at};
 
 /// The error for a pause that has ended.
 const ENDED: &str = "this hold has ended";
-
-/// The message of a rejected prepare. Its transaction must release its other locks, for which the backup waits.
-pub(crate) const PREPARES_PAUSED: &str = "a backup has paused writes briefly";
 
 /// How many pause ids are remembered: enough for all retries of two backups.
 const PAST_MAX: usize = 20;
@@ -164,7 +161,7 @@ impl WritePauseGate {
         let treatment = || items.clone().map(|item| classify_for_write_pause(&item.operation)).max();
         let is_draining = self.lock_state().drain_deadline().is_some();
         if is_draining && treatment() == Some(WritePauseTreatment::Never) {
-            return Err(Error::new(Code::Contended, PREPARES_PAUSED));
+            return Err(prepares_paused_error());
         }
         if let Ok(way) = self.write_lock.try_read() {
             return Ok(Some(way));
@@ -175,7 +172,7 @@ impl WritePauseGate {
         }
         match treatment() {
             None | Some(WritePauseTreatment::Always) => Ok(None),
-            Some(WritePauseTreatment::Never) => Err(Error::new(Code::Contended, PREPARES_PAUSED)),
+            Some(WritePauseTreatment::Never) => Err(prepares_paused_error()),
             Some(WritePauseTreatment::Waits) => self.wait_for_resume(deadline).await.map(Some),
         }
     }
@@ -278,6 +275,11 @@ impl WritePauseGate {
 /// How long a pause of `requested_ms` may last. It must outlast a commit and a read, each forwarded over the nodes' links.
 pub(super) fn pause_duration(requested_ms: u32, link_allowance: Duration) -> Duration {
     (Duration::from_millis(requested_ms.min(HOLD_MS_MAX).into()) + 2 * link_allowance).min(PAUSE_MAX)
+}
+
+/// Rejects a prepare. Its transaction must release its other locks, for which the backup waits.
+fn prepares_paused_error() -> Error {
+    Error::new(Code::Contended, ErrorReason::PreparesPaused.to_string())
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use common::task::join_all;
 use kvserver_http::WriterIdentity;
 use kvserver_machine::{KvMachine, SpaceUsage};
 use proto::{
-    Caller, ClusterMap, Code, Error, GroupId, GroupKnownSpaces, NodeId, NodeState, Operation, Right,
-    SpaceAccessMode, SpaceId, SpaceLimits, SpaceLookupStatus, Spaces, permit,
+    Caller, ClusterMap, Code, Error, ErrorReason, GroupId, GroupKnownSpaces, NodeId, NodeState, Operation,
+    Right, SpaceAccessMode, SpaceId, SpaceLimits, SpaceLookupStatus, Spaces, permit,
 };
 use raftstore::Host;
 use shardctrler::SPACE_USAGE_SERVICE;
@@ -126,7 +126,7 @@ impl SpaceAdmissionRules {
         let keys = ("keys", held.keys, adds.keys, keys_max);
         for (what, held, adds, most) in [keys, ("bytes", held.bytes, adds.bytes, bytes_max)] {
             if let Some(most) = most.filter(|most| adds > 0 && held + adds > *most) {
-                let why = format!("the space is full: it holds {held} {what}, limit is {most}");
+                let why = format!("{}: it holds {held} {what}, limit is {most}", ErrorReason::SpaceQuota);
                 return Err(Error::new(Code::InsufficientStorage, why));
             }
         }

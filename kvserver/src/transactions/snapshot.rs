@@ -8,9 +8,8 @@ use super::coordinator::{ReadSet, TransactionAttemptFailure, TransactionExecutio
 use super::plan::{ConditionalWritePlan, ShardTransactionPlan};
 use super::writes::SpaceKey;
 use super::{decode_transaction_status, random_transaction_id};
-use crate::replica::PREPARES_PAUSED;
 use crate::service::Operation;
-use proto::{Code, Error, FailureOutcome, ShardTransactionStatus, WritePrecondition};
+use proto::{Code, Error, ErrorReason, FailureOutcome, ShardTransactionStatus, WritePrecondition};
 use std::collections::BTreeSet;
 
 impl TransactionExecution {
@@ -57,7 +56,7 @@ impl TransactionExecution {
                 self.shards.execute_one(prepare.clone(), deadline, request_id).await,
             ) {
                 Ok(_) => return Ok(()),
-                Err(error) if error.message == PREPARES_PAUSED => {
+                Err(error) if error.reason() == Some(ErrorReason::PreparesPaused) => {
                     return Err(TransactionAttemptFailure::Retryable(error));
                 }
                 Err(error) if error.code == Code::Contended => {

@@ -3,7 +3,7 @@
 //!
 //! Cgroups count the page cache as used, but the kernel reclaims it before killing a process, so it is subtracted here.
 
-use super::pressure::MemoryLimitUsage;
+use super::pressure::{LimitSource, MemoryLimitUsage};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -69,7 +69,11 @@ impl Cgroup {
             let (name, bytes) = line.split_once(' ')?;
             self.version.reclaimable.contains(&name).then(|| bytes.trim().parse::<u64>().ok())?
         });
-        Some(MemoryLimitUsage { what: "container", limit, taken: taken.saturating_sub(given_back.sum()) })
+        Some(MemoryLimitUsage {
+            source: LimitSource::Container,
+            limit,
+            taken: taken.saturating_sub(given_back.sum()),
+        })
     }
 
     /// Version 2 says `max` where there is no limit.

@@ -9,11 +9,29 @@ use std::fmt;
 /// The largest reserve, in bytes: in-flight work and snapshot buffers do not grow with the data.
 const RESERVE_BYTES_MAX: u64 = 512 << 20;
 
+/// What imposes a memory limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LimitSource {
+    Container,
+    Machine,
+    Setting,
+}
+
+impl LimitSource {
+    /// Its name in messages.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Container => "container",
+            Self::Machine => "machine",
+            Self::Setting => "memory_bytes_max",
+        }
+    }
+}
+
 /// One memory limit on this process, with its usage, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MemoryLimitUsage {
-    /// The limit's source, for messages.
-    pub(super) what: &'static str,
+    pub(super) source: LimitSource,
     pub(super) limit: u64,
     /// The usage of everything under the limit, excluding reclaimable memory.
     pub(super) taken: u64,
@@ -25,7 +43,10 @@ impl MemoryLimitUsage {
     pub(super) fn headroom_bytes(&self) -> u64 {
         let reserve = (self.limit / 4).min(RESERVE_BYTES_MAX);
         // A machine's free memory depends on other processes, so only a small reserve applies there.
-        if self.what == "machine" { reserve / 4 } else { reserve }
+        match self.source {
+            LimitSource::Machine => reserve / 4,
+            LimitSource::Container | LimitSource::Setting => reserve,
+        }
     }
 
     pub(super) fn free_bytes(&self) -> u64 {
@@ -35,8 +56,8 @@ impl MemoryLimitUsage {
 
 impl fmt::Display for MemoryLimitUsage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { what, limit, taken } = self;
-        write!(f, "{} MiB of {} MiB of memory are taken ({what})", taken >> 20, limit >> 20)
+        let Self { source, limit, taken } = self;
+        write!(f, "{} MiB of {} MiB of memory are taken ({})", taken >> 20, limit >> 20, source.name())
     }
 }
 
@@ -137,7 +158,8 @@ mod tests {
     fn assert_headroom_steps(steps: &[(u64, u64, MemoryHeadroom)]) {
         let mut stand = MemoryPressureTracker::default();
         for &(taken, data, room) in steps {
-            let bound = MemoryLimitUsage { what: "test", limit: 256 << 20, taken: taken << 20 };
+            let bound =
+                MemoryLimitUsage { source: LimitSource::Setting, limit: 256 << 20, taken: taken << 20 };
             assert_eq!(
                 stand.update_headroom(&bound, data << 20, false),
                 room,
@@ -152,7 +174,8 @@ mod tests {
         for (taken, room) in [(235, MemoryHeadroom::Scarce), (245, MemoryHeadroom::None)] {
             let mut tracker =
                 MemoryPressureTracker { request_bytes: (taken - 180) << 20, ..Default::default() };
-            let bound = MemoryLimitUsage { what: "test", limit: 256 << 20, taken: taken << 20 };
+            let bound =
+                MemoryLimitUsage { source: LimitSource::Setting, limit: 256 << 20, taken: taken << 20 };
             assert_eq!(tracker.update_headroom(&bound, 130 << 20, false), room);
         }
     }
@@ -219,7 +242,7 @@ mod tests {
     }
 
     fn usage(taken: u64) -> MemoryLimitUsage {
-        MemoryLimitUsage { what: "test", limit: 256 << 20, taken: taken << 20 }
+        MemoryLimitUsage { source: LimitSource::Setting, limit: 256 << 20, taken: taken << 20 }
     }
 
     /// A node that took new data before a restart does so again once the memory that recovery needed is back.
@@ -247,7 +270,7 @@ mod tests {
     /// The reserve of a large node is capped.
     #[test]
     fn large_nodes_waste_none() {
-        let bound = MemoryLimitUsage { what: "test", limit: 64 << 30, taken: 63 << 30 };
+        let bound = MemoryLimitUsage { source: LimitSource::Setting, limit: 64 << 30, taken: 63 << 30 };
         assert_eq!(
             MemoryPressureTracker::default().update_headroom(&bound, 60 << 30, false),
             MemoryHeadroom::Plenty

@@ -85,12 +85,14 @@ pub(super) fn least_bytes(bound: &MemoryLimitUsage) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::memory::pressure::LimitSource;
 
     /// The budgets in MiB after samples, a quarter of a second apart, of what is taken in all, by keys and by values.
     fn budgets<const N: usize>(limit: u64, samples: [(u64, u64, u64); N]) -> [u64; N] {
         let mut budget = ValueMemoryBudget::default();
         samples.map(|(taken, keys, values)| {
-            let bound = MemoryLimitUsage { what: "test", limit: limit << 20, taken: taken << 20 };
+            let bound =
+                MemoryLimitUsage { source: LimitSource::Setting, limit: limit << 20, taken: taken << 20 };
             budget.update(&bound, keys << 20, values << 20, Duration::from_millis(250)) >> 20
         })
     }
