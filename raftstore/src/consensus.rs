@@ -16,7 +16,7 @@ pub(crate) mod step_down;
 pub(crate) mod ticker;
 
 use openraft::async_runtime::WatchReceiver;
-use state_machine::Raft;
+use state_machine::adapter::Raft;
 
 /// Resolves once a replica has stopped, with the reason if it stopped by itself.
 pub(crate) async fn wait_for_stop_reason(raft: &Raft) -> Option<String> {

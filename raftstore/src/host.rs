@@ -4,11 +4,13 @@
 //! failure in any of them fails the host for good: a node stops rather than guesses.
 
 mod cluster_id;
+pub(crate) mod config;
 mod damage;
 mod dispatcher;
 mod formation;
 mod links;
 mod node_heartbeats;
+mod recovery;
 mod replica_lifecycle;
 mod values;
 
@@ -19,7 +21,6 @@ use crate::amnesia::witness::PeerDiskWitness;
 use crate::capacity::admission::WriteAdmissionGate;
 use crate::capacity::peer_shortages;
 use crate::capacity::reserve::{DiskSpaceMeasurement, InodeMeasurement};
-use crate::config::{RaftConfig, StorageConfig};
 use crate::consensus::leadership_query::LeadershipQuerySender;
 use crate::disk::Disk;
 use crate::error::{FatalNodeError, StorageError};
@@ -30,38 +31,21 @@ use crate::runtime::WallClockSource;
 use crate::services::PeerRequestHandler;
 use crate::storage::{NodeStorage, StorageStats};
 use crate::transport::{
-    AdoptedCluster, CallError, HandshakeError, LaneStats, PeerTransport, TransportConfig, TransportServer,
-    TransportStats,
+    AdoptedCluster, CallError, HandshakeError, LaneStats, PeerTransport, TransportServer, TransportStats,
 };
 use crate::values::eviction::ValueEvictor;
 use bytes::Bytes;
 use common::task::join_all;
-use damage::ReplicaDamageState;
+use config::HostConfig;
 use dispatcher::InboundDispatcher;
 use futures_util::future::BoxFuture;
 use node_heartbeats::send_node_heartbeats;
 use proto::{GroupId, Incarnation, NodeId};
+use recovery::ReplicaDamageState;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::AbortHandle;
-
-/// A node's identity, listen address and component settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HostConfig {
-    /// The cluster's name; nodes and disks of other clusters are rejected.
-    pub cluster: String,
-    /// This node.
-    pub node: NodeId,
-    /// Where to listen for other nodes, `host:port`.
-    pub listen: String,
-    /// Raft settings for all groups.
-    pub raft: RaftConfig,
-    /// Log and snapshot settings.
-    pub storage: StorageConfig,
-    /// Settings for connections between nodes.
-    pub transport: TransportConfig,
-}
 
 /// A node's groups and what they share.
 pub struct Host {
@@ -124,7 +108,7 @@ impl Host {
     ) -> Result<Arc<Self>, FatalNodeError> {
         config.raft.validate()?;
         config.transport.validate().map_err(FatalNodeError::Config)?;
-        let (storage, damage) = damage::recover_storage(&disk, &config, tolerates_damage).await?;
+        let (storage, damage) = recovery::recover_storage(&disk, &config, tolerates_damage).await?;
         let transport =
             PeerTransport::new(config.node, config.cluster.clone(), network, config.transport.clone());
         let (formation, failure) =
@@ -143,7 +127,7 @@ impl Host {
         let dispatcher = InboundDispatcher::new(formation, witness, continuity.clone(), transport.clone());
         let replicas = dispatcher.replicas.clone();
         let generations = tokio::sync::Mutex::new(ReplicaGenerationTable::load(&disk).await?);
-        let saved_cluster = cluster_id::load_identity(&disk, transport.identity()).await?.into();
+        let saved_cluster = recovery::load_identity(&disk, transport.identity()).await?.into();
         let server = transport.start_server(&config.listen, dispatcher.clone()).await.map_err(|error| {
             FatalNodeError::Listen { address: config.listen.clone(), why: error.to_string() }
         })?;

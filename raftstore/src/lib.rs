@@ -151,9 +151,12 @@ pub use disk::{
     VALUE_BYTES_MAX, ValueFolder,
 };
 pub use error::{FatalNodeError, MemberError, ProposeError, ReadError, StorageError};
+pub use group::Group;
+pub use group::log_outline::{LogEntryOutline, LogOutline};
+pub use group::status::{GroupStatus, RaftRole};
 pub use group::verification::ReplicaVerifier;
-pub use group::{Group, GroupStatus, LogEntryOutline, LogOutline, RaftRole};
-pub use host::{Host, HostConfig};
+pub use host::Host;
+pub use host::config::HostConfig;
 pub use network::{
     LinkConfig, LinkCounters, Listener, Network, SimulatedNetwork, Stream, TcpNetwork, WriteObserver,
 };

@@ -1,7 +1,8 @@
 //! Requests between nodes, apart from Raft's messages: this crate's service numbers, and the trait through which the host's
 //! user adds more.
 
-use crate::transport::{CallRejection, ECHO_SERVICE, RELAY_SERVICE};
+use crate::transport::relay::RELAY_SERVICE;
+use crate::transport::{CallRejection, ECHO_SERVICE};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::NodeId;

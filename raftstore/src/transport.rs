@@ -49,12 +49,12 @@ mod outbox;
 mod peer;
 mod progress;
 mod queue;
-mod raft_client;
+pub(crate) mod raft_client;
 mod reachability;
 mod receive;
 mod receive_append;
 mod receive_snapshot;
-mod relay;
+pub(crate) mod relay;
 mod round_trips;
 mod rpc_error;
 mod server;
@@ -79,7 +79,6 @@ pub use inbound::CallRejection;
 pub(crate) use inbound::{InboundHandler, RaftMessageHandler, ReplicaStoppedError, SnapshotSink};
 pub(crate) use lane_kind::LaneKind;
 pub(crate) use progress::ECHO_SERVICE;
-pub(crate) use relay::RELAY_SERVICE;
 pub(crate) use round_trips::PeerRoundTrips;
 pub(crate) use server::TransportServer;
 pub(crate) use snapshot::{SnapshotChunkReader, SnapshotChunkSource, SnapshotUnavailable};
@@ -87,21 +86,16 @@ pub use stats::{LaneStats, RaftRpcCounts, TransportStats};
 
 use crate::locks::lock_mutex;
 use crate::network::Network;
-use crate::types::RaftMemberAddresses;
 use bytes::Bytes;
 use frame::FrameKind;
 use handshake::{ADDRESS_BYTES_MAX, ANY_NODE, CLUSTER_BYTES_MAX, HelloMessage};
 use local::LocalNodeContext;
-use log_search::{LogSearch, VoterLogs};
 use peer::PeerConnectionState;
 use proto::{GroupId, NodeId};
 use queue::{LaneCallQueue, UnaryCallHandle};
-pub(crate) use raft_client::LeaderLeaseExpiredFlag;
-use raft_client::{RaftClientFactory, RaftPeerClient};
 use reachability::ReachabilityTracker;
 use std::collections::BTreeMap;
 use std::io;
-use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -167,51 +161,6 @@ impl PeerTransport {
     ) -> io::Result<TransportServer> {
         let listener = self.local.network.listen(listen).await?;
         Ok(TransportServer::start_server(self.local.clone(), listener, inbound))
-    }
-
-    /// The factory for openraft's clients of `group`. `floor` closes the streams of followers that its log has left behind,
-    /// `lease` decides whether they are sent the commit index, and `D` is its snapshot data.
-    pub(crate) fn raft_client_factory<D: SnapshotChunkSource>(
-        self: &Arc<Self>,
-        group: GroupId,
-        floor: ReplicationLogFloor,
-        lease: LeaderLeaseExpiredFlag,
-        pre_votes: CrossedPreVotes,
-    ) -> RaftClientFactory<D> {
-        RaftClientFactory {
-            transport: self.clone(),
-            group,
-            floor,
-            lease,
-            pre_votes,
-            votes: VoterLogs::default(),
-            snapshots: PhantomData,
-        }
-    }
-
-    /// One group's client for one peer. Connects only when used.
-    pub(crate) fn raft_client<D: SnapshotChunkSource>(
-        &self,
-        group: GroupId,
-        target: NodeId,
-        address: &RaftMemberAddresses,
-    ) -> RaftPeerClient<D> {
-        let peer = self.get_or_create_peer(target, &address.peer);
-        let (local, floor, lease) =
-            (self.local.clone(), ReplicationLogFloor::default(), LeaderLeaseExpiredFlag::default());
-        let pre_votes = CrossedPreVotes::default();
-        RaftPeerClient {
-            local,
-            peer,
-            group,
-            heartbeats: false,
-            floor,
-            lease,
-            pre_votes,
-            votes: VoterLogs::default(),
-            search: LogSearch::default(),
-            snapshots: PhantomData,
-        }
     }
 
     /// Calls a service of `target` at `address`, waiting for `deadline` and for what a slow link adds to it.

@@ -16,14 +16,13 @@
 
 mod budget;
 mod inodes;
-mod loan;
+pub(crate) mod loan;
 mod plan;
 #[cfg(test)]
 mod tests;
 
 pub use budget::DiskWritePermit;
 pub use inodes::InodeMeasurement;
-pub(crate) use loan::SnapshotSpaceGuard;
 
 use crate::capacity::admission::{ScarceResourceKind, WriteAdmissionGate};
 use crate::config::StorageConfig;

@@ -19,9 +19,11 @@
 //! Replicas apply the same bytes, so they would all build snapshots at once, and a write would find no majority of idle
 //! disks. So their snapshots are staggered; see [`VoterSnapshotStaggerState`].
 
+use super::state_machine::adapter::Raft;
+use super::state_machine::builder::SnapshotBuilder;
 use crate::capacity::flow_control::{LogFlowControl, disk_bytes_max};
 use crate::config::RaftConfig;
-use crate::consensus::state_machine::{Raft, SharedStateMachine, SnapshotBuilder};
+use crate::consensus::state_machine::SharedStateMachine;
 use crate::consensus::wait_for_stop_reason;
 use crate::runtime::timer_grid::sleep_aligned;
 use crate::storage::log::GroupLog;

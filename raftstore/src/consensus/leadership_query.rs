@@ -11,10 +11,10 @@
 //! This is only a fast path. Whatever it cannot confirm quickly, [`read_index`](super::read_index) leaves to Raft heartbeats:
 //! a new leader, a joint membership, slow links or disks, and peers of an earlier release, which reject the query.
 
+use super::state_machine::adapter::Raft;
 use crate::codec::{DecodeResult, take_u64};
 use crate::config::RaftConfig;
 use crate::consensus::quiescence::message::{GROUPS_PER_MESSAGE_MAX, is_confirmed};
-use crate::consensus::state_machine::Raft;
 use crate::locks::lock_mutex;
 use crate::mutation::{Mutation, is_on};
 use crate::services;

@@ -4,11 +4,12 @@
 //! Owns the queue of a group's proposals. Relies on openraft calling back for every entry
 //! it took, or dropping the callback. Must never answer a proposal that may be in the log with "no effect".
 
+use super::state_machine::adapter::Raft;
 use crate::capacity::flow_control::LogFlowControl;
 use crate::config::RaftConfig;
 use crate::consensus::commands::{self, COMMAND_OVERHEAD};
 use crate::consensus::quiescence::ReplicaQuiescence;
-use crate::consensus::state_machine::{Raft, SharedStateMachine};
+use crate::consensus::state_machine::SharedStateMachine;
 use crate::error::ProposeError;
 use crate::types::{
     CommittedLeaderId, EntryReplies, LogEntryPayload, ProposalCallback, ServerMetricsReceiver, TypeConfig,

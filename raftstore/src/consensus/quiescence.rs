@@ -22,8 +22,8 @@ pub(crate) mod follower;
 pub(crate) mod leader;
 pub(crate) mod message;
 
+use super::state_machine::adapter::Raft;
 use crate::config::RaftConfig;
-use crate::consensus::state_machine::Raft;
 use crate::types::{VoteRequest, VoteResponse};
 use follower::FollowerQuiescence;
 use leader::LeaderQuiescence;

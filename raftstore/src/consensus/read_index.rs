@@ -4,11 +4,11 @@
 //!
 //! Owns the queue of waiting reads. Must never hand out an index for a read that came after the round began.
 
+use super::state_machine::adapter::Raft;
 use crate::config::RaftConfig;
 use crate::consensus::leadership_query::{LeadershipConfirmer, LeadershipQuerySender};
 use crate::consensus::proposer::leader_from_rejection;
 use crate::consensus::quiescence::ReplicaQuiescence;
-use crate::consensus::state_machine::Raft;
 use crate::error::ReadError;
 use crate::mutation::{self, Mutation};
 use common::batching::yield_while_queue_grows;

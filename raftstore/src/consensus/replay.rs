@@ -3,7 +3,7 @@
 //! openraft would do that too, but reads 64 entries at once whatever their size: up to 128 MiB beside the data. It finds
 //! nothing left to do afterwards, and still checks the log.
 
-use crate::consensus::state_machine::OpenraftStateMachine;
+use super::state_machine::adapter::OpenraftStateMachine;
 use crate::storage::log::GroupLog;
 use crate::storage::log::record::index_after;
 use crate::values::start_check::check_value_files;

@@ -1,7 +1,7 @@
 //! How far a replica's state machine lags behind its leader, in time, as reported by stale reads.
 //!
 //! A leader's messages carry its commit index for as long as no other leader can have been elected (see
-//! [`LeaderLeaseExpiredFlag`](crate::transport::LeaderLeaseExpiredFlag)). Once this replica has applied that index, it is as
+//! [`LeaderLeaseExpiredFlag`](crate::transport::raft_client::LeaderLeaseExpiredFlag)). Once this replica has applied that index, it is as
 //! fresh as the leader was when it sent the message. A [failover](crate::failover) elects a leader sooner, but only if no member
 //! hears from the old one.
 //!

@@ -5,27 +5,22 @@
 //! the machine's lock across an await: readers and the next entry wait for it. Must never hold two machines: a
 //! snapshot is loaded after the machine that it replaces is freed, and readers are told that there is none meanwhile.
 
-mod builder;
+pub(crate) mod adapter;
+pub(crate) mod builder;
 
-pub(crate) use builder::SnapshotBuilder;
-
-use crate::capacity::flow_control::LogFlowControl;
 use crate::codec::ENTRY_OVERHEAD;
 use crate::consensus::commands;
 use crate::consensus::replicated_time::ReplicatedClock;
 use crate::locks::{lock_mutex, read_lock, write_lock};
 use crate::storage::manifest::SnapshotManifest;
-use crate::storage::snapshot::{SnapshotHandle, SnapshotStore};
-use crate::types::{EntryReplies, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::storage::snapshot::SnapshotHandle;
+use crate::types::{EntryReplies, LogId, Payload, SnapshotMeta, StoredMembership};
 use crate::values::file::ValueFiles;
 use crate::values::file_set::ValueFileSet;
 use crate::values::replica::ReplicaValues;
 use crate::verification::state::VerificationState;
 use bytes::Bytes;
 use futures_util::future::join;
-use futures_util::{Stream, StreamExt};
-use openraft::OptionalSend;
-use openraft::storage::{EntryResponder, RaftStateMachine};
 use proto::GroupId;
 use raftstore_machine::{ApplyContext, ChunkSplitter, LoadError, Machine, TieredMachine, ValueUsage};
 use std::any::Any;
@@ -35,11 +30,6 @@ use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-type OpenraftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
-
-/// The openraft instance of every group. Not generic over the machine, so it is compiled once.
-pub(crate) type Raft = openraft::Raft<TypeConfig, OpenraftStateMachine>;
 
 /// Creates an empty machine; called at startup and for each installed snapshot.
 pub(crate) type MachineFactory = Box<dyn Fn() -> Box<dyn Machine> + Send + Sync>;
@@ -422,69 +412,4 @@ pub(crate) fn load_chunk(
         return machine.load(chunk);
     }
     machine.tiered_mut().ok_or_else(|| LoadError("it refers to value files".into()))?.load_with_files(chunk)
-}
-
-/// The state machine that openraft drives.
-pub(crate) struct OpenraftStateMachine {
-    pub(crate) shared: Arc<SharedStateMachine>,
-    pub(crate) snapshots: SnapshotStore,
-    pub(crate) flow: Arc<LogFlowControl>,
-    pub(crate) copy_bytes_per_second_max: u64,
-}
-
-impl OpenraftStateMachine {
-    pub(crate) fn snapshot_builder(&self) -> SnapshotBuilder {
-        SnapshotBuilder {
-            shared: self.shared.clone(),
-            snapshots: self.snapshots.clone(),
-            flow: self.flow.clone(),
-            bytes_per_second_max: self.copy_bytes_per_second_max,
-        }
-    }
-}
-
-impl RaftStateMachine<TypeConfig> for OpenraftStateMachine {
-    type SnapshotData = SnapshotHandle;
-    type SnapshotBuilder = SnapshotBuilder;
-
-    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let state = self.shared.lock_read();
-        Ok((state.applied, state.membership.clone()))
-    }
-
-    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
-    where
-        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
-    {
-        while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
-            let answers = self.shared.apply_entry(entry.log_id, entry.payload, responder.is_some())?;
-            if let Some(responder) = responder {
-                responder.send(answers);
-            }
-        }
-        Ok(())
-    }
-
-    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        self.snapshot_builder()
-    }
-
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotHandle) -> io::Result<()> {
-        let _slot = self.snapshots.writer_slot_lock().acquire_for_install().await;
-        // Make the snapshot durable and current before anything relies on it: after this the log below it may be purged.
-        self.snapshots.make_current(&snapshot).await?;
-        self.shared.install_snapshot(meta, &snapshot).await?;
-        let index = meta.last_log_id.map(|id| id.index());
-        tracing::info!(group = %self.shared.group, bytes = snapshot.bytes, index, "snapshot installed");
-        Ok(())
-    }
-
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<OpenraftSnapshot>> {
-        let current = self.snapshots.current_snapshot();
-        Ok(current.map(|mut snapshot| {
-            snapshot.splitter = self.shared.splitter.filter(|_| !snapshot.manifest().value_files.is_empty());
-            OpenraftSnapshot { meta: snapshot.meta.clone(), snapshot }
-        }))
-    }
 }

@@ -4,7 +4,7 @@
 //! follower in the next term, as it would on request. The vote counts only if the follower does ask, and its log is checked
 //! then. If the offer is lost, the followers elect after their timeouts.
 
-use crate::consensus::state_machine::Raft;
+use super::state_machine::adapter::Raft;
 use crate::types::{Vote, VoteRequest};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;

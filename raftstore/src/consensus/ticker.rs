@@ -9,14 +9,15 @@
 
 mod election_timer;
 
+use super::state_machine::adapter::Raft;
 use crate::config::RaftConfig;
 use crate::consensus::quiescence::ReplicaQuiescence;
 use crate::consensus::staleness::StalenessTracker;
-use crate::consensus::state_machine::Raft;
 use crate::consensus::step_down::step_down;
 use crate::mutation::{Mutation, is_on};
 use crate::runtime::timer_grid;
-use crate::transport::{LeaderLeaseExpiredFlag, PeerTransport};
+use crate::transport::PeerTransport;
+use crate::transport::raft_client::LeaderLeaseExpiredFlag;
 use election_timer::ElectionTimer;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;

@@ -35,6 +35,7 @@ mod ballast;
 pub(super) mod closable;
 mod data_dir;
 mod descriptor_cache;
+mod files;
 mod inode_ballast;
 mod journal;
 mod journal_pair;
@@ -56,28 +57,22 @@ use super::{
 use crate::locks::lock_mutex;
 use ballast::BallastFile;
 use bytes::Bytes;
+use files::{
+    CREATED_MARKER, LockedDataDir, REMOVED, io_error_for, open_file, owner_only_options, sync_folder,
+};
 use futures_util::future::BoxFuture;
 use inode_ballast::InodeBallast;
 use registry::TableRegistry;
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use syncer::{FileSyncer, SystemSyncer};
 use table::SledTable;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 use value_files::RealValueFolder;
-
-const REMOVED: &str = "removed.";
-
-/// The prefix of an open table's copy. It begins with [`REMOVED`], so that a start removes what a crash leaves.
-const COPY_PREFIX: &str = "removed.copy.";
-
-/// The file that marks a table's creation as complete.
-const CREATED_MARKER: &str = "made";
 
 /// The free space needed to open tables, each of which writes metadata: the ballast shrinks to provide it.
 const OPENING_BYTES: u64 = 16 << 20;
@@ -106,43 +101,6 @@ impl std::fmt::Debug for KnownCells {
     /// Leaves out the values, some of which are secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list().entries(self.0.keys()).finish()
-    }
-}
-
-/// The directory, locked. Open tables hold it too, so that the lock outlives them.
-#[derive(Debug)]
-struct LockedDataDir {
-    path: PathBuf,
-    syncer: Arc<dyn FileSyncer>,
-    lock: File,
-    /// Never sends: its receivers wait for it to be dropped.
-    unlocked: watch::Sender<()>,
-}
-
-impl Drop for LockedDataDir {
-    /// Closing the file is not enough: a forked child shares the lock until it executes its program.
-    fn drop(&mut self) {
-        if let Err(error) = self.lock.unlock() {
-            tracing::warn!(data = %self.path.display(), %error, "cannot unlock the data directory");
-        }
-    }
-}
-
-impl LockedDataDir {
-    fn new(path: &Path, syncer: Arc<dyn FileSyncer>, lock: File) -> Self {
-        Self { path: path.to_path_buf(), syncer, lock, unlocked: watch::Sender::new(()) }
-    }
-
-    fn sync_data(&self, file: &File, path: &Path) -> Result<(), DiskError> {
-        self.syncer.sync_data(file, path).map_err(io_error_for("sync", path))
-    }
-
-    fn sync_file(&self, file: &File, path: &Path) -> Result<(), DiskError> {
-        self.syncer.sync_all(file, path).map_err(io_error_for("sync", path))
-    }
-
-    fn sync_folder(&self, path: &Path) -> Result<(), DiskError> {
-        sync_folder(&*self.syncer, path)
     }
 }
 
@@ -225,6 +183,16 @@ impl SledDisk {
         })
     }
 
+    /// Opens a database, or durably creates a `new` one. An existing journalled table has all its values in sled afterwards,
+    /// and no journal of its own.
+    fn open_table(
+        &self,
+        name: &str,
+        new: Option<ExpectedSyncFrequency>,
+    ) -> Result<Arc<SledTable>, DiskError> {
+        SledTable::open_folder(&self.root, Some(Arc::clone(&self.registry)), name, self.table_dir(name), new)
+    }
+
     fn table_dir(&self, table: &str) -> PathBuf {
         self.root.path.join("tables").join(table)
     }
@@ -299,7 +267,7 @@ impl Disk for SledDisk {
             ErrorKind::AlreadyExists => exists(),
             _ => io_error_for("create", &folder)(error),
         })?;
-        let made = SledTable::open(self, table, Some(syncs))?;
+        let made = self.open_table(table, Some(syncs))?;
         claim.register_open(&made);
         Ok(made)
     }
@@ -313,7 +281,7 @@ impl Disk for SledDisk {
             return Err(DiskError::Missing(table.to_owned()));
         }
         self.inode_ballast.make_free(OPENING_INODES)?;
-        let opened = SledTable::open(self, table, None)?;
+        let opened = self.open_table(table, None)?;
         claim.register_open(&opened);
         Ok(opened)
     }
@@ -510,30 +478,11 @@ fn offload_to_pool(work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
     })
 }
 
-fn io_error_for(what: &str, path: &Path) -> impl FnOnce(std::io::Error) -> DiskError {
-    move |error| DiskError::io_error_mapper(format!("{what} {}", path.display()))(error)
-}
-
-/// Options that open a file, or create it with owner-only permissions.
-fn owner_only_options() -> OpenOptions {
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(false).mode(0o600);
-    options
-}
-
-fn open_file(path: &Path) -> Result<File, DiskError> {
-    owner_only_options().open(path).map_err(io_error_for("open", path))
-}
-
 /// The file system's figures for the device, ignoring the ballast.
 fn filesystem_space(path: &Path) -> Result<DiskSpace, DiskError> {
     let device = rustix::fs::statvfs(path).map_err(|error| io_error_for("measure", path)(error.into()))?;
     let bytes = |blocks: u64| blocks.saturating_mul(device.f_frsize);
     Ok(DiskSpace { free: bytes(device.f_bavail), total: bytes(device.f_blocks), ballast: 0 })
-}
-
-fn sync_folder(syncer: &dyn FileSyncer, path: &Path) -> Result<(), DiskError> {
-    File::open(path).and_then(|folder| syncer.sync_all(&folder, path)).map_err(io_error_for("sync", path))
 }
 
 /// The total size of a folder's files, except the files and folders in `without`.

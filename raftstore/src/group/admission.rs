@@ -9,14 +9,13 @@
 //! Owns these decisions; [`crate::capacity::reserve`] owns the space itself, and [`super::follower_admission`] what a follower
 //! takes.
 
-use super::{Group, RaftRole};
-use crate::capacity::peer_shortages::PeerShortages;
-use crate::capacity::reserve::{DiskReserve, DiskWritePermit};
+use super::Group;
+use super::status::RaftRole;
+use crate::capacity::reserve::DiskWritePermit;
 use crate::error::ProposeError;
 use crate::locks::lock_mutex;
 use proto::NodeId;
 use raftstore_machine::Machine;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,43 +24,6 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause before retrying a failed leadership transfer; new data is rejected meanwhile.
 const TRANSFER_BACKOFF: Duration = Duration::from_secs(10);
-
-/// One replica's view of the capacity for its group's data.
-#[derive(Debug)]
-pub(crate) struct GroupWriteAdmission {
-    node: NodeId,
-    pub(crate) reserve: Arc<DiskReserve>,
-    refusing: Arc<PeerShortages>,
-    /// When a leadership transfer last failed.
-    last_failed_transfer: Mutex<Option<Instant>>,
-}
-
-impl GroupWriteAdmission {
-    pub(crate) fn new(node: NodeId, reserve: Arc<DiskReserve>, refusing: Arc<PeerShortages>) -> Self {
-        Self { node, reserve, refusing, last_failed_transfer: Mutex::default() }
-    }
-
-    /// Why too few of `voters` have capacity to commit new data; `None` if enough have. A voter that is not `heard` from
-    /// counts as having none.
-    pub(super) fn quorum_shortage(
-        &self,
-        voters: &[NodeId],
-        is_responsive: impl Fn(NodeId) -> bool,
-    ) -> Option<String> {
-        let mut refusing = self.refusing.rejecting_peers();
-        if let Some(why) = self.reserve.write_admission().refusal() {
-            refusing.insert(self.node, why);
-        }
-        if refusing.is_empty() {
-            return None;
-        }
-        let able =
-            voters.iter().filter(|voter| !refusing.contains_key(voter) && is_responsive(**voter)).count();
-        let reasons = refusing.iter().filter(|(node, _)| voters.contains(node));
-        let reasons: Vec<String> = reasons.map(|(node, why)| format!("{node}: {why}")).collect();
-        (able <= voters.len() / 2 && !reasons.is_empty()).then(|| reasons.join("; "))
-    }
-}
 
 impl<M: Machine + ?Sized> Group<M> {
     /// Checks that the group has capacity for `bytes` of new data. The caller proposes them while holding the result. Every

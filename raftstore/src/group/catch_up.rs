@@ -7,7 +7,6 @@
 //!
 //! Both are hints: a leader of an earlier release refuses the question, and any leader may ignore a request for a snapshot.
 
-use super::SharedReplicaState;
 use crate::codec::{DecodeError, expect_end, take_u64};
 use crate::consensus::state_machine::StateSize;
 use crate::services;
@@ -79,7 +78,7 @@ impl CatchUpQuery {
 }
 
 impl LeaderSizes {
-    fn encode(self) -> Bytes {
+    pub(super) fn encode(self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(32);
         for size in [self.machine, self.snapshot] {
             bytes.put_u64_le(size.memory_bytes);
@@ -95,16 +94,6 @@ impl LeaderSizes {
         };
         let sizes = Self { machine: take_size()?, snapshot: take_size()? };
         expect_end(&answer, "sizes", sizes)
-    }
-}
-
-impl SharedReplicaState {
-    /// Answers a follower's query.
-    pub(super) fn serve_catch_up(&self, snapshot_after: Option<u64>) -> Bytes {
-        if let Some(index) = snapshot_after {
-            self.snapshot_requests.request_after(index);
-        }
-        LeaderSizes { machine: self.shared.size(), snapshot: self.shared.snapshot_size() }.encode()
     }
 }
 

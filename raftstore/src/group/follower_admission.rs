@@ -11,7 +11,7 @@
 //! A snapshot skips any number of puts on the way to the deletes behind them. A waiting follower acknowledges nothing, but
 //! still votes and receives its leader's heartbeats. Must never ask for a snapshot after which it would wait as before.
 
-use super::admission::GroupWriteAdmission;
+use super::capacity::GroupWriteAdmission;
 use super::catch_up::{CatchUpError, CatchUpQuery, LeaderSizes};
 use crate::capacity::admission::ScarceResourceKind;
 use crate::capacity::memory::{GrowthCeiling, MemoryBudget, MemoryReservation};

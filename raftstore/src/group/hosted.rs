@@ -1,6 +1,7 @@
 //! A group's replica as the host drives it, without knowing its machine.
 
 use super::AnyGroup;
+use super::catch_up::LeaderSizes;
 use crate::consensus::quiescence::ReplicaQuiescence;
 use crate::consensus::quiescence::message::QuiescentGroupHeartbeat;
 use crate::failover::candidacy::ReplicaElectionState;
@@ -41,7 +42,11 @@ impl HostedReplica for AnyGroup {
     }
 
     fn serve_catch_up(&self, snapshot_after: Option<u64>) -> Bytes {
-        self.inner.serve_catch_up(snapshot_after)
+        if let Some(index) = snapshot_after {
+            self.inner.snapshot_requests.request_after(index);
+        }
+        LeaderSizes { machine: self.inner.shared.size(), snapshot: self.inner.shared.snapshot_size() }
+            .encode()
     }
 
     fn serve_value(&self, question: Bytes) -> BoxFuture<'static, Result<Bytes, CallRejection>> {

@@ -5,7 +5,8 @@
 //! dies at that very moment, the others hold a normal election, and writes pause until then. The caller learns which node
 //! leads afterwards.
 
-use super::{Group, GroupStatus, RaftRole};
+use super::Group;
+use super::status::{GroupStatus, RaftRole};
 use crate::consensus::step_down::step_down;
 use crate::error::MemberError;
 use openraft::Instant as _;

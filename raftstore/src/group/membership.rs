@@ -17,7 +17,8 @@
 
 use super::leader_log::LeaderChangeLogger;
 use super::leadership::most_up_to_date;
-use super::{AnyGroup, Group, RaftRole};
+use super::status::RaftRole;
+use super::{AnyGroup, Group};
 use crate::codec::{DecodeError, decode_replica_id, encode_replica_id, expect_end, take_u64};
 use crate::error::{MemberError, ReadError};
 use crate::mutation::{Mutation, is_on};

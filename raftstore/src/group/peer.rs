@@ -5,10 +5,12 @@
 use super::SharedReplicaState;
 use super::follower_admission::{AdmittedSnapshot, FollowerAdmission, IncomingEntries};
 use crate::consensus::staleness::StalenessTracker;
-use crate::consensus::state_machine::{Raft, SharedStateMachine};
+use crate::consensus::state_machine::SharedStateMachine;
+use crate::consensus::state_machine::adapter::Raft;
 use crate::locks::lock_mutex;
 use crate::storage::log::record::entry_bytes;
-use crate::storage::snapshot::{ReceiveSlotGuard, SnapshotHandle, SnapshotReader, SnapshotWriter};
+use crate::storage::snapshot::writer::SnapshotWriter;
+use crate::storage::snapshot::{ReceiveSlotGuard, SnapshotHandle, SnapshotReader};
 use crate::transport::{
     RaftMessageHandler, ReplicaStoppedError, SnapshotChunkReader, SnapshotChunkSource, SnapshotSink,
 };

@@ -39,7 +39,7 @@ impl<M: Machine> Group<M> {
         self.read_once_loaded(read).await
     }
 
-    /// Reads the machine's current state, however stale; see [`GroupStatus::lag`](super::GroupStatus::lag). While a
+    /// Reads the machine's current state, however stale; see [`GroupStatus::lag`](crate::GroupStatus::lag). While a
     /// [snapshot is loaded](Self::is_loading_snapshot) that is the empty machine, the state before the first entry: whatever
     /// reports data uses [`try_read_stale`](Self::try_read_stale).
     pub fn read_stale<T>(&self, read: impl FnOnce(&M) -> T) -> T {

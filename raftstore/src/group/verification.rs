@@ -1,6 +1,7 @@
 //! Begins a group's [verifications](crate::verification), and reads this replica's reports.
 
-use super::{AnyGroup, Group, GroupStatus};
+use super::status::GroupStatus;
+use super::{AnyGroup, Group};
 use crate::consensus::commands::encode_verification;
 use crate::error::{ProposeError, ReadError, StorageError};
 use crate::types::{LogEntryPayload, ProposalCallback, TypeConfig};

@@ -1,13 +1,10 @@
 //! How a host learns and stores its cluster's id. The transport checks it.
 
 use super::Host;
-use crate::amnesia::cluster_id::{load_adopted_cluster, save_adopted_cluster};
-use crate::amnesia::formation::load_founded_cluster;
-use crate::disk::Disk;
+use crate::amnesia::cluster_id::save_adopted_cluster;
 use crate::error::FatalNodeError;
-use crate::transport::{AdoptedCluster, ClusterClaim, ClusterIdentity, PeerCaller};
+use crate::transport::{AdoptedCluster, ClusterClaim, PeerCaller};
 use proto::{ClusterId, ClusterMap, FormatLevel, NodeId};
-use std::sync::Arc;
 use tokio::sync::watch;
 
 impl Host {
@@ -58,18 +55,4 @@ impl Host {
     pub fn foreign_nodes(&self) -> Vec<(NodeId, String)> {
         self.transport.identity().foreign_nodes()
     }
-}
-
-/// Gives `identity` what the disk knows of its cluster, and returns the adopted one.
-pub(super) async fn load_identity(
-    disk: &Arc<dyn Disk>,
-    identity: &ClusterIdentity,
-) -> Result<Option<AdoptedCluster>, FatalNodeError> {
-    let saved = load_adopted_cluster(disk).await?;
-    if let Some(cluster) = saved {
-        identity.adopt(cluster, []);
-    } else if let Some(id) = load_founded_cluster(disk).await? {
-        identity.set_initial_claim(ClusterClaim::Id(id));
-    }
-    Ok(saved)
 }

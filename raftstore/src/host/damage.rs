@@ -8,37 +8,19 @@
 //! learner of the next [generation](crate::amnesia::replica_generation). Only a quorum without the damaged replica can commit a
 //! membership that names the successor, and that quorum then holds every earlier entry. Must never discard anything before.
 
-use super::{Host, HostConfig};
-use crate::amnesia::formation::IncarnationAndInitialMembers;
+use super::Host;
 use crate::disk::{Disk, ExpectedSyncFrequency, run_blocking_io};
 use crate::error::{FatalNodeError, StorageError};
 use crate::group::activation::fetch_committed_memberships;
 use crate::locks::{lock_mutex, write_lock};
+use crate::storage::NodeIdentity;
 use crate::storage::log::quarantine::LogQuarantine;
-use crate::storage::log::record::RecordOwner;
-use crate::storage::log::recovery::LogRecoveryOptions;
-use crate::storage::log::salvage::SalvagedLog;
 use crate::storage::log::segment::segment_name;
-use crate::storage::{NodeIdentity, NodeStorage};
 use crate::types::ReplicaIncarnationId;
 use common::btree::CollectBTree;
 use futures_util::FutureExt;
 use proto::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-
-/// What a host knows of damage, apart from that which each snapshot remembers.
-#[derive(Default)]
-pub(super) struct ReplicaDamageState {
-    /// Unless it is pending, as the disk has it.
-    quarantine: LogQuarantine,
-    /// The snapshot tables and value files that it keeps.
-    quarantined: Vec<String>,
-    discarded: BTreeMap<GroupId, String>,
-    open_errors: BTreeMap<GroupId, String>,
-    /// The replicas that were closed for damage that their own checksums do not show.
-    reported: BTreeMap<GroupId, String>,
-}
 
 impl Host {
     /// The damage for which this node's replica of `id` cannot be opened. That of a snapshot shows in the first attempt.
@@ -198,42 +180,6 @@ async fn write_quarantine(disk: &dyn Disk, quarantine: &LogQuarantine) -> Result
         disk.sync_mark()?;
     }
     NodeIdentity::save_quarantine(disk, quarantine)
-}
-
-/// Opens a host's storage. If it `tolerates_damage`, a damaged log leaves the storage empty, with a pending quarantine.
-pub(super) async fn recover_storage(
-    disk: &Arc<dyn Disk>,
-    config: &HostConfig,
-    tolerates_damage: bool,
-) -> Result<(NodeStorage, ReplicaDamageState), FatalNodeError> {
-    let stored = disk.clone();
-    let mut quarantine =
-        run_blocking_io(disk, async move { NodeIdentity::load_quarantine(&*stored) }).await??;
-    let owner = IncarnationAndInitialMembers::load(disk)
-        .await?
-        .map(|formation| RecordOwner::from(formation.incarnation));
-    let (storage, quarantined) = loop {
-        let identity = NodeIdentity { cluster: config.cluster.clone(), node: config.node };
-        let options = LogRecoveryOptions { owner, quarantine: quarantine.clone(), tolerates_damage };
-        let may_quarantine = tolerates_damage && owner.is_some() && !quarantine.is_pending;
-        let cause = match NodeStorage::recover(disk.clone(), identity, config.storage.clone(), options).await
-        {
-            Err(error) if may_quarantine && error.is_corruption() => error.to_string(),
-            recovered => break recovered?,
-        };
-        let damaged = disk.clone();
-        let survey = async move {
-            // If the damage is in the identity, the tables may be another node's.
-            NodeIdentity::load(&*damaged)?;
-            SalvagedLog::quarantine_all(&*damaged, owner, quarantine, cause).await
-        };
-        quarantine = run_blocking_io(disk, survey).await??;
-    };
-    if !quarantine.groups.is_empty() {
-        let (node, cause) = (config.node, &quarantine.cause);
-        tracing::error!(%node, "replicas stay closed until their groups have replaced them; check this disk: {cause}");
-    }
-    Ok((storage, ReplicaDamageState { quarantine, quarantined, ..ReplicaDamageState::default() }))
 }
 
 #[cfg(test)]

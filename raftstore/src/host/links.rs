@@ -1,8 +1,8 @@
 //! What a node knows of its links to other nodes, and calls that take slow and broken ones into account.
 
 use super::Host;
-use crate::group::decode_read_index;
 use crate::group::membership::encode_group_request;
+use crate::group::reads::decode_read_index;
 use crate::services;
 use crate::transport::{CallError, LaneKind};
 use bytes::Bytes;

@@ -8,7 +8,7 @@
 //! its [machine loses power](SimulatedNetwork::power_off), which is silent.
 
 use super::pipe::{ChunkDeliveryDecision, SimulatedPipe};
-use super::{Listener, Network, Stream};
+use super::stream::{Listener, Network, Stream};
 use crate::locks::lock_mutex;
 use futures_util::future::BoxFuture;
 use rand::RngExt;

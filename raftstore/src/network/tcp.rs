@@ -1,6 +1,6 @@
 //! TCP through tokio, with Nagle's algorithm disabled: the transport batches writes itself.
 
-use super::{Listener, Network, Stream};
+use super::stream::{Listener, Network, Stream};
 use common::resolver::DnsResolver;
 use futures_util::future::BoxFuture;
 use std::io;

@@ -14,15 +14,13 @@
 mod chunks;
 mod reader;
 mod slot;
-mod writer;
+pub(crate) mod writer;
 
 pub(crate) use super::snapshot_tables::SnapshotHandle;
 pub(crate) use reader::SnapshotReader;
 pub(crate) use slot::{ReceiveSlotGuard, SnapshotBuildGuard, SnapshotSlotLock};
-pub(crate) use writer::SnapshotWriter;
 
 use crate::capacity::reserve::DiskReserve;
-use crate::disk::run_blocking_io;
 use crate::error::StorageError;
 use crate::storage::log::queue::{QueuedWrite, WriteCompletionCallback};
 use crate::storage::log::record::LogWriteOperation;
@@ -74,22 +72,6 @@ impl SnapshotStore {
     /// The disk space reserve.
     pub(crate) fn disk_reserve(&self) -> &Arc<DiskReserve> {
         &self.handle.shared.reserve
-    }
-
-    /// Starts a new snapshot of about `data_bytes`. If dropped unfinished, it leaves nothing behind.
-    ///
-    /// # Errors
-    /// If the storage has stopped or the group was erased; [`StorageError::NoRoom`] if the disk lacks the space.
-    pub(crate) async fn create_writer(&self, data_bytes: u64) -> Result<SnapshotWriter, StorageError> {
-        self.check_writable()?;
-        let reserve = Arc::clone(self.disk_reserve());
-        let loan =
-            run_blocking_io(
-                &self.handle.shared.disk,
-                async move { reserve.reserve_for_snapshot(data_bytes) },
-            )
-            .await??;
-        Ok(SnapshotWriter::new(self.clone(), loan))
     }
 
     /// Waits until the disk may have space for a snapshot of the data's current size.

@@ -17,8 +17,9 @@ use super::rpc_error::{decode_failure_reason, malformed_reply_error, rpc_error, 
 use super::snapshot::{self, SnapshotChunkSource};
 use crate::codec::DecodeError;
 use crate::types::{
-    AppendEntriesRequest, MembershipNodeRecord, Node, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, TypeConfig, Vote, VoteRequest, VoteResponse,
+    AppendEntriesRequest, MembershipNodeRecord, Node, RaftMemberAddresses, SnapshotResponse,
+    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, TypeConfig, Vote, VoteRequest,
+    VoteResponse,
 };
 use bytes::Bytes;
 use common::backoff::{self, jitter};
@@ -59,6 +60,53 @@ impl LeaderLeaseExpiredFlag {
     fn hide_commit_if_expired(&self, request: AppendEntriesRequest) -> AppendEntriesRequest {
         let leader_commit = request.leader_commit.filter(|_| !self.expired.load(Ordering::Relaxed));
         AppendEntriesRequest { leader_commit, ..request }
+    }
+}
+
+impl PeerTransport {
+    /// The factory for openraft's clients of `group`. `floor` closes the streams of followers that its log has left behind,
+    /// `lease` decides whether they are sent the commit index, and `D` is its snapshot data.
+    pub(crate) fn raft_client_factory<D: SnapshotChunkSource>(
+        self: &Arc<Self>,
+        group: GroupId,
+        floor: ReplicationLogFloor,
+        lease: LeaderLeaseExpiredFlag,
+        pre_votes: CrossedPreVotes,
+    ) -> RaftClientFactory<D> {
+        RaftClientFactory {
+            transport: self.clone(),
+            group,
+            floor,
+            lease,
+            pre_votes,
+            votes: VoterLogs::default(),
+            snapshots: PhantomData,
+        }
+    }
+
+    /// One group's client for one peer. Connects only when used.
+    pub(crate) fn raft_client<D: SnapshotChunkSource>(
+        &self,
+        group: GroupId,
+        target: NodeId,
+        address: &RaftMemberAddresses,
+    ) -> RaftPeerClient<D> {
+        let peer = self.get_or_create_peer(target, &address.peer);
+        let (local, floor, lease) =
+            (self.local.clone(), ReplicationLogFloor::default(), LeaderLeaseExpiredFlag::default());
+        let pre_votes = CrossedPreVotes::default();
+        RaftPeerClient {
+            local,
+            peer,
+            group,
+            heartbeats: false,
+            floor,
+            lease,
+            pre_votes,
+            votes: VoterLogs::default(),
+            search: LogSearch::default(),
+            snapshots: PhantomData,
+        }
     }
 }
 

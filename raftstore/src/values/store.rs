@@ -3,7 +3,8 @@
 use super::file::{SharedValueFileState, SpaceCheck, ValueFile};
 use super::memory::ValueMemoryTracker;
 use super::stats::ValueCounters;
-use crate::capacity::reserve::{DiskReserve, SnapshotSpaceGuard};
+use crate::capacity::reserve::DiskReserve;
+use crate::capacity::reserve::loan::SnapshotSpaceGuard;
 use crate::disk::run_blocking_io;
 use crate::error::StorageError;
 use proto::FormatLevel;

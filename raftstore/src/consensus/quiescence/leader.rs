@@ -9,7 +9,7 @@
 
 use super::message::QuiescentGroupHeartbeat;
 use crate::config::RaftConfig;
-use crate::consensus::state_machine::Raft;
+use crate::consensus::state_machine::adapter::Raft;
 use crate::locks::lock_mutex;
 use crate::types::{LogId, MetricsReceiver, TypeConfig, Vote};
 use openraft::async_runtime::WatchReceiver;

@@ -1,10 +1,11 @@
 //! Copies a running machine into a snapshot. A tiered machine's values go to its files, unless they are there already.
 
-use super::{OpenraftSnapshot, SharedStateMachine};
+use super::SharedStateMachine;
 use crate::capacity::flow_control::LogFlowControl;
 use crate::consensus::snapshot_rate_limit::SnapshotRateLimiter;
 use crate::error::StorageError;
-use crate::storage::snapshot::{SnapshotBuildGuard, SnapshotHandle, SnapshotStore, SnapshotWriter};
+use crate::storage::snapshot::writer::SnapshotWriter;
+use crate::storage::snapshot::{SnapshotBuildGuard, SnapshotHandle, SnapshotStore};
 use crate::types::{LogId, SnapshotMeta, TypeConfig};
 use crate::values::file_set::{FLUSH_BYTES, ValueReferences};
 use bytes::Bytes;
@@ -14,6 +15,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::time::Instant;
+
+pub(super) type OpenraftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
 
 /// How much of the machine is copied under one hold of its lock: tens of microseconds of work.
 const COPY_BYTES: usize = 96 << 10;

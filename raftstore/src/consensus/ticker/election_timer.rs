@@ -17,7 +17,7 @@
 
 use crate::config::RaftConfig;
 use crate::consensus::quiescence::follower::FollowerQuiescence;
-use crate::consensus::state_machine::Raft;
+use crate::consensus::state_machine::adapter::Raft;
 use crate::runtime::{random, timer_grid};
 use crate::transport::{PeerTransport, PendingConnection};
 use openraft::async_runtime::WatchReceiver;

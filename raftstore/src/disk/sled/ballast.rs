@@ -1,6 +1,6 @@
 //! The ballast: a file that holds nothing, of which every block is allocated, so that no other program can have them.
 
-use super::{io_error_for, open_file};
+use super::files::{io_error_for, open_file};
 use crate::disk::DiskError;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;

@@ -1,6 +1,6 @@
 //! Creates the data directory durably and restricts it to its owner, because it holds keys and values unencrypted.
 
-use super::{io_error_for, sync_folder};
+use super::files::{io_error_for, sync_folder};
 use crate::disk::DiskError;
 use crate::disk::sled::syncer::FileSyncer;
 use std::fs::{self, DirBuilder, Permissions};

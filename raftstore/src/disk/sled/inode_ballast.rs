@@ -2,7 +2,7 @@
 //!
 //! They are released only at that moment, because a program that has used up all inodes would take these too.
 
-use super::{io_error_for, open_file};
+use super::files::{io_error_for, open_file};
 use crate::disk::{DiskError, DiskInodes};
 use crate::locks::lock_mutex;
 use std::fs::{self, DirBuilder};

@@ -19,7 +19,7 @@
 //! table. A process that opens the table after a kill leaves it in place: a sync of sled's file that failed for the previous
 //! process would succeed for this one, and prove nothing.
 
-use super::LockedDataDir;
+use super::files::{LockedDataDir, io_error_for, open_file};
 use crate::disk::{DiskError, VALUE_BYTES_MAX};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -57,10 +57,10 @@ pub(super) struct TableJournal {
 impl TableJournal {
     /// Makes the file, with all its blocks, durably but for its name.
     pub(super) fn create(path: PathBuf, root: &LockedDataDir) -> Result<Self, DiskError> {
-        let file = super::open_file(&path)?;
+        let file = open_file(&path)?;
         let mut blocks = vec![0; JOURNAL_BYTES];
         blocks[..FORMAT.len()].copy_from_slice(&FORMAT);
-        file.write_all_at(&blocks, 0).map_err(super::io_error_for("write", &path))?;
+        file.write_all_at(&blocks, 0).map_err(io_error_for("write", &path))?;
         root.sync_file(&file, &path)?;
         Ok(Self {
             file: Arc::new(file),
@@ -93,7 +93,7 @@ impl TableJournal {
     /// Writes all values of this lap. Returns the file, whose sync makes them durable.
     pub(super) fn write_to_file(&mut self) -> Result<(Arc<File>, PathBuf), DiskError> {
         let (fresh, at) = (&self.frames[self.written..], FORMAT.len() + self.written);
-        self.file.write_all_at(fresh, at as u64).map_err(super::io_error_for("write", &self.path))?;
+        self.file.write_all_at(fresh, at as u64).map_err(io_error_for("write", &self.path))?;
         self.written = self.frames.len();
         Ok((Arc::clone(&self.file), self.path.clone()))
     }
@@ -125,11 +125,11 @@ impl TableJournal {
         let file = match File::open(path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(super::io_error_for("read", path)(error)),
+            Err(error) => return Err(io_error_for("read", path)(error)),
         };
         let mut bytes = Vec::new();
         let most = JOURNAL_BYTES as u64 + 1;
-        file.take(most).read_to_end(&mut bytes).map_err(super::io_error_for("read", path))?;
+        file.take(most).read_to_end(&mut bytes).map_err(io_error_for("read", path))?;
         let frames = bytes.strip_prefix(&FORMAT).filter(|_| bytes.len() == JOURNAL_BYTES);
         let why = "its header or length does not match a journal format that this build reads";
         let frames = frames.ok_or_else(|| DiskError::damaged(path.display().to_string(), why))?;
@@ -176,7 +176,7 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
     fn root(folder: &Path) -> LockedDataDir {
-        let lock = super::super::open_file(&folder.join("lock")).unwrap();
+        let lock = open_file(&folder.join("lock")).unwrap();
         LockedDataDir::new(folder, Arc::new(SystemSyncer), lock)
     }
 

@@ -7,9 +7,10 @@
 //! Crash points. A journal is reused once all its values are durable in sled. Later puts are never written before earlier
 //! ones are durable, so a prefix of the unsynced values survives, as for every table.
 
-use super::LockedDataDir;
+use super::files::{LockedDataDir, io_error_for};
 use super::journal::TableJournal;
-use crate::disk::{DiskError, take_up_to_bytes};
+use crate::disk::DiskError;
+use crate::disk::table::take_up_to_bytes;
 use bytes::Bytes;
 use common::sort::SortIndirect;
 use std::collections::BTreeMap;
@@ -120,7 +121,7 @@ impl JournalPair {
                 Ok(()) => {}
                 // The table was removed while it was open.
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-                Err(error) => return Err(super::io_error_for("remove", &path)(error)),
+                Err(error) => return Err(io_error_for("remove", &path)(error)),
             }
         }
         root.sync_folder(folder)

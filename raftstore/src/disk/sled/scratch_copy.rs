@@ -2,7 +2,7 @@
 //!
 //! Must never open a file of the original for writing: it may be the last copy, on a read-only mount or a failing disk.
 
-use super::{COPY_PREFIX, io_error_for, open_file};
+use super::files::{COPY_PREFIX, io_error_for, open_file};
 use crate::disk::DiskError;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};

@@ -1,11 +1,12 @@
 //! One table: one sled database in its directory, and journals beside it where it is synced often.
 
-use super::super::{DiskError, ExpectedSyncFrequency, NumberKeyedTable, VALUE_BYTES_MAX, take_up_to_bytes};
+use super::super::{DiskError, ExpectedSyncFrequency, NumberKeyedTable, VALUE_BYTES_MAX};
 use super::data_dir::restrict_path;
+use super::files::{CREATED_MARKER, LockedDataDir, io_error_for, open_file};
 use super::journal_pair::{JOURNAL_FILE_NAMES, JournalPair};
 use super::registry::TableRegistry;
 use super::scratch_copy::{copy_file, create_folder, link_to_memory};
-use super::{CREATED_MARKER, LockedDataDir, SledDisk, io_error_for, open_file};
+use crate::disk::table::take_up_to_bytes;
 use crate::locks::lock_mutex;
 use bytes::Bytes;
 use common::btree::CollectBTree;
@@ -69,16 +70,6 @@ fn remove_unfinished_sled_snapshots(folder: &Path) -> Result<(), DiskError> {
 }
 
 impl SledTable {
-    /// Opens a database, or durably creates a `new` one. An existing journalled table has all its values in sled afterwards,
-    /// and no journal of its own.
-    pub(super) fn open(
-        disk: &SledDisk,
-        name: &str,
-        new: Option<ExpectedSyncFrequency>,
-    ) -> Result<Arc<Self>, DiskError> {
-        Self::open_folder(&disk.root, Some(Arc::clone(&disk.registry)), name, disk.table_dir(name), new)
-    }
-
     /// Fails if a file that this table writes is gone, or if a start would refuse a journal.
     pub(super) fn check_files(&self) -> Result<(), DiskError> {
         let journals = JOURNAL_FILE_NAMES.into_iter().filter(|_| self.journals.is_some());
@@ -118,7 +109,7 @@ impl SledTable {
         Self::open_folder(&self.root, None, &self.name, scratch.to_path_buf(), None)
     }
 
-    fn open_folder(
+    pub(super) fn open_folder(
         root: &Arc<LockedDataDir>,
         registry: Option<Arc<TableRegistry<Self>>>,
         name: &str,

@@ -1,8 +1,9 @@
 //! The folder `values` of a data directory. It is created with its first file.
 
+use super::data_dir;
 use super::descriptor_cache::DescriptorCache;
+use super::files::{LockedDataDir, io_error_for, open_file};
 use super::inode_ballast::InodeBallast;
-use super::{LockedDataDir, data_dir, io_error_for, open_file};
 use crate::disk::{DiskError, FileRange, ValueFolder};
 use crate::locks::lock_mutex;
 use futures_util::future::{BoxFuture, FutureExt, lazy};

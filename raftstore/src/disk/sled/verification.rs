@@ -3,11 +3,9 @@
 //! An open table answers from memory, and sled cannot open a folder twice, so such a table is copied. The cells and the mark are
 //! compared with what the disk remembers of them, and written again from that.
 
+use super::files::{COPY_PREFIX, io_error_for, open_file};
 use super::table::SledTable;
-use super::{
-    COPY_PREFIX, OPENING_BYTES, OPENING_INODES, SledDisk, decode_mark_slots, folder_bytes_excluding,
-    io_error_for, open_file,
-};
+use super::{OPENING_BYTES, OPENING_INODES, SledDisk, decode_mark_slots, folder_bytes_excluding};
 use crate::disk::durable_mark::{SLOT_OFFSETS, encode_slot};
 use crate::disk::{DiskError, DiskSpace};
 use crate::locks::lock_mutex;

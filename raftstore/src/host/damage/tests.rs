@@ -6,7 +6,9 @@ use crate::amnesia::replica_generation::ReplicaGenerationTable;
 use crate::consensus::commands::encode_commands;
 use crate::consensus::ticker::tests::StubMachine;
 use crate::disk::{ExpectedSyncFrequency, InterruptedOperationOutcome, SimulatedDisk, SledDisk};
+use crate::host::config::HostConfig;
 use crate::offline::OfflineDisk;
+use crate::storage::NodeStorage;
 use crate::types::{
     CommittedLeaderId, Entry, LogEntryPayload, LogId, Payload, SnapshotMeta, TypeConfig, Vote,
 };
@@ -14,6 +16,7 @@ use crate::{RaftConfig, SimulatedNetwork, StorageConfig, SystemClock, TransportC
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use proto::{FormatLevel, NodeId};
+use std::sync::Arc;
 use std::time::Duration;
 
 const G1: GroupId = GroupId(1);

@@ -2,7 +2,7 @@
 
 use super::chunks::SnapshotChunkPacker;
 use super::{SnapshotHandle, SnapshotStore};
-use crate::capacity::reserve::SnapshotSpaceGuard;
+use crate::capacity::reserve::loan::SnapshotSpaceGuard;
 use crate::disk::{OpenTableHandle, run_blocking_io};
 use crate::error::StorageError;
 use crate::mutation::{Mutation, is_on};
@@ -39,8 +39,26 @@ struct OpenSnapshotPart {
     bytes: usize,
 }
 
+impl SnapshotStore {
+    /// Starts a new snapshot of about `data_bytes`. If dropped unfinished, it leaves nothing behind.
+    ///
+    /// # Errors
+    /// If the storage has stopped or the group was erased; [`StorageError::NoRoom`] if the disk lacks the space.
+    pub(crate) async fn create_writer(&self, data_bytes: u64) -> Result<SnapshotWriter, StorageError> {
+        self.check_writable()?;
+        let reserve = Arc::clone(self.disk_reserve());
+        let loan =
+            run_blocking_io(
+                &self.handle.shared.disk,
+                async move { reserve.reserve_for_snapshot(data_bytes) },
+            )
+            .await??;
+        Ok(SnapshotWriter::new(self.clone(), loan))
+    }
+}
+
 impl SnapshotWriter {
-    pub(super) fn new(store: SnapshotStore, loan: SnapshotSpaceGuard) -> Self {
+    fn new(store: SnapshotStore, loan: SnapshotSpaceGuard) -> Self {
         let (shared, group) = (&store.handle.shared, store.group.id);
         let number = shared.allocate_snapshot_number();
         let tables = SnapshotTables::new(Arc::clone(&shared.disk), Arc::clone(&shared.bin), group, number, 0);
