@@ -91,6 +91,9 @@ const ONE_DOOR: [(&str, &str); 4] = [
     ("sled", "raftstore"),
 ];
 
+/// The third-party crates below the state machine. `common` uses `rand` only with a generator that its caller supplies.
+const PURE_LIBRARIES: [&str; 6] = ["bincode", "bytes", "crc32fast", "percent-encoding", "rand", "thiserror"];
+
 /// Each of our crates with everything that it depends on, for building and for its tests.
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     let name = |dependency: &Value| dependency["name"].as_str().expect("packages have names").to_owned();
@@ -233,6 +236,43 @@ fn only_raftstore_depends_on_openraft_and_sled() {
             dependencies.iter().filter(|(_, on)| on.contains(behind)).map(|(name, _)| name).collect();
         assert_eq!(users, [owner], "who depends on {behind}");
     }
+}
+
+/// Neither the key/value state machine nor any crate below it has a runtime or does I/O.
+#[test]
+fn the_state_machine_has_no_runtime_and_no_io() {
+    let packages = packages();
+    let (mut pending, mut visited) = (vec!["kvserver-machine"], BTreeSet::new());
+    while let Some(name) = pending.pop() {
+        let Some(package) = packages.iter().find(|package| package["name"] == name) else {
+            assert!(PURE_LIBRARIES.contains(&name), "the state machine depends on {name}");
+            continue;
+        };
+        if !visited.insert(name) {
+            continue;
+        }
+        // Our features stay off, and with them the optional dependencies and all I/O of `common`.
+        assert!(package["features"]["default"].is_null(), "{name} has default features");
+        let dependencies = package["dependencies"].as_array().unwrap();
+        for on in dependencies.iter().filter(|on| on["kind"] != "dev" && on["optional"] != true) {
+            assert!(
+                on["path"].is_null() || on["features"][0].is_null(),
+                "{name} asks {} for features",
+                on["name"]
+            );
+            pending.push(on["name"].as_str().unwrap());
+        }
+        if name != COMMON {
+            let manifest = Path::new(package["manifest_path"].as_str().unwrap());
+            for file in files(&manifest.with_file_name("src"), ".rs") {
+                let source = read(&file);
+                for module in ["std::env", "std::fs", "std::net", "std::os", "std::process", "std::thread"] {
+                    assert!(!source.contains(module), "{} uses {module}", file.display());
+                }
+            }
+        }
+    }
+    assert!(visited.contains("raftstore-machine") && visited.contains(COMMON), "only {visited:?} were found");
 }
 
 /// No default feature and no dependency turns a test hook on, so an optimised build has one only if its command names it. The
