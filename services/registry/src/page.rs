@@ -1,28 +1,23 @@
 //! The registry in the console: the list of services, search and problems. All three read the node's memory.
 
+mod actions;
+mod health;
 mod service;
 
 use crate::history::{HealthHistory, SharedHealthHistory};
 use crate::history_recorder::confirm_available;
-use crate::timeline::{HealthTimeline, MINUTE_MS, MINUTES, MinuteHealth};
+use crate::timeline::{HealthTimeline, MINUTE_MS, MinuteHealth};
+use actions::{PATH, register_action, service_url};
+use health::{STATUSES, appearance, present_counts, render_counts, render_timeline, timeline_legend};
 use maud::html;
-use serde_json::json;
-use service_host::html::{
-    ActionForm, FormField, HistoryBar, Listing, Tone, badge, copyable, empty_state, facts, history_bars,
-    live_region, render_table, url_encode,
-};
+use service_host::html::{Listing, copyable, empty_state, facts, live_region, render_table, url_encode};
 use service_host::{
-    Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, Markup, NavGroup,
-    PermissionTarget, Right, SearchHit, SearchRequest, SearchResults,
+    ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, Markup, NavGroup, SearchHit,
+    SearchRequest, SearchResults,
 };
-use service_registry_engine::HealthStatus::{self, Critical, Passing, Warning};
-use service_registry_engine::SPACE;
+use service_registry_engine::HealthStatus::Passing;
 use std::cmp::Reverse;
 use std::future::ready;
-
-const PATH: &str = "/registry";
-
-const STATUSES: [HealthStatus; 3] = [Critical, Warning, Passing];
 
 struct ServiceRow {
     name: String,
@@ -91,75 +86,6 @@ fn render_services(listing: &Listing<'_>, rows: Vec<ServiceRow>) -> Markup {
         (pager)
         (timeline_legend())
     }
-}
-
-fn present_counts(counts: [usize; 3]) -> impl Iterator<Item = (HealthStatus, usize)> {
-    STATUSES.into_iter().zip(counts).filter(|(_, count)| *count > 0)
-}
-
-fn render_counts(counts: [usize; 3]) -> Markup {
-    html! { span {
-        @if counts == [0; 3] { (badge(Tone::Neutral, "none registered")) }
-        @for (status, count) in present_counts(counts) {
-            @let (tone, word, _) = appearance(MinuteHealth::Registered(status));
-            (badge(tone, &format!("{count} {word}"))) " "
-        }
-    } }
-}
-
-/// The colour, the word and the height of a bar. Heights differ for readers who cannot tell the colours apart.
-fn appearance(health: MinuteHealth) -> (Tone, &'static str, f64) {
-    match health {
-        MinuteHealth::Unknown => (Tone::Neutral, "unknown", 0.0),
-        MinuteHealth::Unregistered => (Tone::Neutral, "not registered", 2.0),
-        MinuteHealth::Registered(Passing) => (Tone::Good, "passing", 3.0),
-        MinuteHealth::Registered(Warning) => (Tone::Warning, "warning", 4.0),
-        MinuteHealth::Registered(Critical) => (Tone::Critical, "critical", 5.0),
-    }
-}
-
-fn render_timeline(timeline: HealthTimeline) -> Markup {
-    let bars = timeline.0.iter().zip((0..MINUTES).rev()).map(|(health, age)| {
-        let (tone, word, height) = appearance(*health);
-        HistoryBar::new(tone, height, format!("{age} min ago: {word}"))
-    });
-    let periods = timeline
-        .0
-        .chunk_by(PartialEq::eq)
-        .map(|period| format!("{} min {}", period.len(), appearance(period[0]).1));
-    history_bars(&Vec::from_iter(periods).join(", then "), &Vec::from_iter(bars))
-}
-
-fn timeline_legend() -> Markup {
-    html! { p.small.soft.below { "Each bar is the worst health in one minute. Grey: not registered. Flat: unknown." } }
-}
-
-fn register_action(caller: &Caller, service: &str) -> ActionForm {
-    let ttl = FormField::text("ttl", "TTL")
-        .hint("Such as 30s: the instance must then send heartbeats. Without a TTL it stays until it is deregistered.");
-    ActionForm::new("Register", "PUT", "/v1/registry/{service}/{instance}")
-        .title("Register an instance")
-        .description("It replaces an instance of the same name.")
-        .primary()
-        .requires(caller, Right::Write, PermissionTarget::Service(SPACE))
-        .command(["flotilla", "registry", "create"])
-        .json(json!({"ttl_ms": 0}))
-        .field(FormField::text("service", "Service").value(service).required().argument())
-        .field(FormField::text("instance", "Instance").required().argument())
-        .field(FormField::text("address", "Address").required().in_json("/address").flag("--address"))
-        .field(FormField::text("port", "Port").required().number().in_json("/port").flag("--port"))
-        .field(
-            FormField::text("tags", "Tags")
-                .hint("Separated by commas.")
-                .list()
-                .in_json("/tags")
-                .flag("--tag"),
-        )
-        .field(ttl.duration_ms().in_json("/ttl_ms").flag("--ttl"))
-}
-
-fn service_url(name: &str) -> String {
-    format!("{PATH}?service={}", url_encode(name))
 }
 
 /// Services first, then instances.

@@ -1,6 +1,7 @@
 //! One service in the console: its instances with their checks, read from the cluster.
 
-use super::{PATH, STATUSES, appearance, register_action, render_counts, render_timeline, timeline_legend};
+use super::actions::{PATH, register_action};
+use super::health::{STATUSES, appearance, render_counts, render_timeline, timeline_legend};
 use crate::history::SharedHealthHistory;
 use crate::timeline::MINUTE_MS;
 use common::btree::CollectBTree;
