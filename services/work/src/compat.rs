@@ -33,8 +33,3 @@ pub type Sent = crate::UploadedFile;
 pub type Orders = crate::WorkClient;
 #[deprecated = "use `WorkService`"]
 pub type Work = crate::WorkService;
-
-/// The executors that a service from outside the catalog offers through the released, untyped extension.
-pub(crate) fn extension_factory(service: &dyn service_host::Service) -> Option<crate::ExecutorFactory> {
-    service.extension_for_dependency()?.downcast_ref().copied()
-}

@@ -24,6 +24,7 @@
 
 pub mod command;
 mod compat;
+mod extension;
 pub mod html;
 mod page;
 mod routes;

@@ -1,6 +1,6 @@
 //! The service on every node: routes, the console's page, a command, and in `flotilla dev` a worker.
 
-use crate::compat::extension_factory;
+use crate::extension::extension_factory;
 use crate::{command, page, routes};
 use service_cli::CliCommand;
 use service_host::{Automation, Command, Failure, Host, Parts, Service, Task};
