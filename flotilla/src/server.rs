@@ -24,6 +24,7 @@ use config::Config;
 use dev::is_dev_directory;
 use kvserver::{NodeConfig, NodeDependencies};
 use node_access::{build_access, read_first_token};
+use node_lifecycle::StartFailure;
 use peer_check::{PeerCheckContext, PeerCheckFindings, PeerProber};
 use proto::NodeId;
 use raftstore::TcpNetwork;
@@ -51,9 +52,6 @@ const JOIN_HINT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Advice for an address that is in use.
 const TAKEN_ADDRESS_ADVICE: &str = "stop what listens there, or choose another address with --peer-listen, --http-listen or --set services.….listen";
-
-/// Identifies the error for a data directory of another node or cluster; a failed start keeps only the error's text.
-const FOREIGN_DATA: &str = "data directory belongs to";
 
 /// Run one node of a cluster until SIGINT or SIGTERM.
 ///
@@ -208,16 +206,16 @@ async fn serve_until_stopped(
     let node = tokio::select! {
         node = node_lifecycle::start_node(node_config, parts, surroundings, TAKEN_ADDRESS_ADVICE) => match node {
             Ok(node) => node,
-            Err(Failure::Failed(why)) if !config.join.is_empty() => {
+            Err(StartFailure { failure: Failure::Failed(why), .. }) if !config.join.is_empty() => {
                 let situation = PeerCheckContext { is_running: false, uses_tls: config.tls.mode.connects_securely() };
                 let found = peer_check.diagnose_peers(&peer_check.probe_peers(None).await, situation);
                 let why = PeerCheckFindings { absent: Vec::new(), ..found }.describe_with_state(&why);
                 return Err(add_join_hint(Failure::Failed(why), &config.join).await);
             }
-            Err(Failure::Permanent(why)) if why.contains(FOREIGN_DATA) => {
-                return Err(Failure::Permanent(format!("{why}; {}", ownership::NEW_ID_ADVICE)));
+            Err(StartFailure { failure, is_foreign_directory: true }) => {
+                return Err(Failure::Permanent(format!("{failure}; {}", ownership::NEW_ID_ADVICE)));
             }
-            Err(error) => return Err(add_join_hint(error, &config.join).await),
+            Err(StartFailure { failure, .. }) => return Err(add_join_hint(failure, &config.join).await),
         },
         signal = signals.recv() => {
             tracing::info!(%signal, "stopping on a signal during startup");

@@ -3,6 +3,7 @@
 
 use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
 use cluster_doctor::critical_zones;
+use cluster_health::map::NodeJson;
 use kvserver::service::{ControllerMapJson, GroupJson, MapChangeResponseJson};
 use serde::Deserialize;
 use serde_json::json;
@@ -67,7 +68,7 @@ pub(crate) async fn run(
 
 /// What to do if the other nodes are too few to take the replicas of `node`.
 fn shrinking_advice(map: &ControllerMapJson, node: u64) -> Option<String> {
-    let others = map.nodes.iter().filter(|other| other.id != node && other.state == "up").count();
+    let others = map.nodes.iter().filter(|other| other.id != node && other.is_up()).count();
     let lacks_nodes =
         others > 0 && remaining_groups(map, node).iter().any(|group| group.replicas.len() > others);
     lacks_nodes
@@ -99,7 +100,7 @@ async fn wait_until_drained(
             return Some("the node that replied has not applied the drain yet".to_owned());
         }
         let left = remaining_groups(map, node).len();
-        if left == 0 || node_state(map, node) == Some("up") {
+        if left == 0 || find_node(map, node).is_some_and(NodeJson::is_up) {
             return None;
         }
         let progress = format_progress(map, node);
@@ -119,7 +120,7 @@ async fn wait_until_drained(
     let epoch = loop {
         let left = until.saturating_duration_since(Instant::now());
         let map = admin::wait_for_map_or(&reader, left, &pending, timed_out).await?;
-        if node_state(&map, node) == Some("up") {
+        if find_node(&map, node).is_some_and(NodeJson::is_up) {
             let why = format!("the drain of n{node} was cancelled by `flotilla node undrain`");
             return Err(Failure::Failed(why));
         }
@@ -147,8 +148,8 @@ async fn pending_chunks(admin: &AdminConnectionArgs, node: u64) -> Result<Option
     }
 }
 
-fn node_state(map: &ControllerMapJson, node: u64) -> Option<&str> {
-    map.nodes.iter().find(|view| view.id == node).map(|view| view.state.as_str())
+fn find_node(map: &ControllerMapJson, node: u64) -> Option<&NodeJson> {
+    map.nodes.iter().find(|view| view.id == node)
 }
 
 /// The groups that keep `flotilla node delete` from succeeding, the controller's among them.
@@ -172,7 +173,7 @@ fn format_progress(map: &ControllerMapJson, node: u64) -> String {
 /// Describes what blocks the removal of `node` from `group`.
 fn describe_next_step(map: &ControllerMapJson, group: &GroupJson, node: u64) -> String {
     let dead: Vec<&u64> =
-        group.voters.iter().filter(|voter| node_state(map, **voter) == Some("dead")).collect();
+        group.voters.iter().filter(|voter| find_node(map, **voter).is_some_and(NodeJson::is_dead)).collect();
     let newcomer = group.replicas.iter().find(|replica| !group.voters.contains(replica));
     if 2 * dead.len() >= group.voters.len() {
         let dead: Vec<String> = dead.iter().map(|voter| format!("n{voter}")).collect();

@@ -149,18 +149,18 @@ fn print_progress(
 
 /// The replicas for which the cluster has nodes. Dead ones count, so that a wait does not end with fewer copies than it seems.
 fn possible_replicas(map: &ControllerMapJson) -> usize {
-    map.nodes.iter().filter(|node| node.state != "draining").count().min(map.settings.replicas as usize)
+    map.nodes.iter().filter(|node| !node.is_draining()).count().min(map.settings.replicas as usize)
 }
 
 fn pending_groups(map: &ControllerMapJson) -> Option<String> {
     let wanted = possible_replicas(map);
-    let up = map.nodes.iter().filter(|node| node.state == "up").count();
+    let up = map.nodes.iter().filter(|node| node.is_up()).count();
     if up < wanted {
         return Some(format!("only {up} of {wanted} nodes are up: start the dead ones, or add others"));
     }
     let Some(controller) = &map.controller else { return Some("g0 has not reported its members".to_owned()) };
     let is_pending = |group: &&GroupJson| group.voters != group.replicas || !group.learners.is_empty();
-    let serving = map.groups.iter().filter(|group| group.state == "serving");
+    let serving = map.groups.iter().filter(|group| group.is_serving());
     let pending = Vec::from_iter(std::iter::once(controller).chain(serving).filter(is_pending));
     let names = |nodes: &[u64]| Vec::from_iter(nodes.iter().map(|node| format!("n{node}"))).join(" ");
     let GroupJson { id, voters, replicas, .. } = pending.first()?;
@@ -180,7 +180,7 @@ fn pending_chunks(
     let statuses = || storage.nodes.iter().filter_map(|node| node.status);
     // Without a placement, the cluster has never stored a chunk.
     let generation = statuses().map(|status| status.generation).max().filter(|newest| *newest > 0)?;
-    let is_dead = |id| map.nodes.iter().any(|node| node.id == id && node.state == "dead");
+    let is_dead = |id| map.nodes.iter().any(|node| node.id == id && node.is_dead());
     if let Some(silent) = storage.nodes.iter().find(|node| node.status.is_none() && !is_dead(node.id)) {
         return Some(format!("n{} does not report its chunks", silent.id));
     }

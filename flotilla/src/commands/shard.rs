@@ -188,7 +188,7 @@ async fn update_move_settings(admin: &AdminConnectionArgs, body: Value, done: &s
 fn describe_pending_moves(map: &ControllerMapJson) -> Option<String> {
     let due = map.shard_map.shard_runs.iter().filter(|(_, _, owner, target)| owner != target);
     let due: u32 = due.map(|(first, last, ..)| last - first + 1).sum();
-    let leaving = map.groups.iter().filter(|group| group.state == "leaving");
+    let leaving = map.groups.iter().filter(|group| group.is_leaving());
     let leaving: Vec<String> = leaving.map(|group| format!("g{} is leaving", group.id)).collect();
     if due == 0 && map.moves.is_empty() && leaving.is_empty() {
         return None;

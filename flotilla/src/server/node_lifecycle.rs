@@ -135,13 +135,26 @@ impl RunningNode {
     }
 }
 
+/// Why a node did not start.
+pub(crate) struct StartFailure {
+    pub(crate) failure: Failure,
+    /// Whether its data directory belongs to another node or cluster.
+    pub(crate) is_foreign_directory: bool,
+}
+
+impl From<Failure> for StartFailure {
+    fn from(failure: Failure) -> Self {
+        Self { failure, is_foreign_directory: false }
+    }
+}
+
 /// Starts a node from `parts` with its services. `advice` goes into the error if an address is in use.
 pub(crate) async fn start_node(
     config: NodeConfig,
     parts: NodeDependencies,
     surroundings: ServiceStartupContext,
     advice: &str,
-) -> Result<RunningNode, Failure> {
+) -> Result<RunningNode, StartFailure> {
     let node = config.node;
     raftstore::spawn_pause_detector()
         .map_err(|error| Failure::Failed(format!("{node} cannot start a thread: {error}")))?;
@@ -185,7 +198,10 @@ pub(crate) async fn start_node(
     let checked = readiness.clone();
     let hooks = hooks.with_readiness(Arc::new(move |replicas| checked.combine_readiness(replicas)));
     let started = Node::start_with_services(config, parts, hooks).await;
-    let node = started.map_err(|error| start_failure(node, error, &data, advice))?;
+    let node = started.map_err(|error| StartFailure {
+        is_foreign_directory: matches!(&error, StartError::Host(fatal) if fatal.is_foreign_directory()),
+        failure: start_failure(node, error, &data, advice),
+    })?;
     let services = services.await.expect("a node that has started has asked for its services");
     Ok(RunningNode {
         node,

@@ -37,7 +37,7 @@ pub(super) async fn check_not_served(
 
 /// The groups whose voters are mostly dead.
 pub(super) fn groups_without_quorum(map: &ControllerMapJson) -> Vec<GroupId> {
-    let is_dead = |id: &&u64| map.nodes.iter().any(|node| node.id == **id && node.state == "dead");
+    let is_dead = |id: &&u64| map.nodes.iter().any(|node| node.id == **id && node.is_dead());
     let groups =
         map.groups.iter().filter(|it| 2 * it.voters.iter().filter(is_dead).count() >= it.voters.len().max(1));
     groups.map(|group| GroupId(group.id)).collect()
@@ -87,9 +87,8 @@ pub(super) async fn describe(
         map.groups.iter().filter(|it| it.id == group.0).flat_map(|it| it.voters.iter().chain(&it.learners));
     let client = client.with_deadline(SURVIVOR_TIMEOUT)?;
     let backup_ms = source.backup().map_or(Some(0), |backup| backup.manifest.last_write_ms(shards));
-    let running = Vec::from_iter(
-        members.filter(|id| map.nodes.iter().any(|node| node.id == **id && node.state != "dead")),
-    );
+    let running =
+        Vec::from_iter(members.filter(|id| map.nodes.iter().any(|node| node.id == **id && !node.is_dead())));
     for node in running {
         let survivor_ms = fetch_last_write_ms(&client, (NodeId(*node), group)).await;
         let state = compare_survivor(survivor_ms, backup_ms);

@@ -182,10 +182,10 @@ async fn show_lease(
 }
 
 fn lease_failure(lease: u64, error: Error) -> Failure {
+    let is_missing = error.missing_resource().is_some();
     match error {
         Error::NotFound => Failure::Missing(format!("there is no lease {lease}: it has ended or never was")),
-        // The client has no code for a route's 404.
-        Error::Rejected { message, .. } if message.starts_with("status 404: ") => Failure::Missing(message),
+        Error::Rejected { message, .. } if is_missing => Failure::Missing(message),
         error => error.into(),
     }
 }

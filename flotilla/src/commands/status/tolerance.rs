@@ -58,10 +58,8 @@ impl FailureTolerance {
         census: &ChunkCensus,
     ) -> Option<Self> {
         let nodes_where = |is_down: bool| {
-            let nodes = map
-                .nodes
-                .iter()
-                .filter(|node| is_down == (node.state == "dead" || !running.contains(&node.id)));
+            let nodes =
+                map.nodes.iter().filter(|node| is_down == (node.is_dead() || !running.contains(&node.id)));
             nodes.map(|node| node.id).collect_set()
         };
         let (up, down) = (nodes_where(false), nodes_where(true));

@@ -79,6 +79,7 @@ impl DevNodeDriver {
         };
         node_lifecycle::start_node(self.config.clone(), parts, self.surroundings.clone(), TAKEN_PORT_ADVICE)
             .await
+            .map_err(|start| start.failure)
     }
 
     /// Waits until `node` serves, unless its data is outdated: then the others serve without it, and [`supervise_node`](Self::supervise_node)
