@@ -18,7 +18,7 @@ use super::value_id::ValueId;
 use bincode::config::{Configuration, standard};
 use bincode::{BorrowDecode, Encode};
 use proto::{ClientSessionId, GroupKnownSpaces, Revision, Sequence, ShardId, ShardState, SpaceId, Version};
-use raftstore_machine::{PartialChunk, ValueAppender, ValueLocation};
+use raftstore_machine::{LoadError, PartialChunk, ValueAppender, ValueLocation};
 use std::ops::Range;
 
 /// The version of a chunk with no space but `default`. Before version 2, shards had no states. A new kind of record needs a
@@ -433,8 +433,8 @@ pub(super) fn check_format_version(piece: &[u8]) -> Result<(), String> {
 ///
 /// # Errors
 /// The decoding error.
-pub fn check_chunk_decodes(piece: &[u8]) -> Result<(), String> {
-    decode_records(piece)?.try_for_each(|record| record.map(drop))
+pub fn check_chunk_decodes(piece: &[u8]) -> Result<(), LoadError> {
+    decode_records(piece).map_err(LoadError)?.try_for_each(|record| record.map(drop)).map_err(LoadError)
 }
 
 /// A chunk's records in order, each with its space; ends after the first malformed one.

@@ -57,7 +57,7 @@ fn classify_chunk_reply(holder: NodeId, answer: Result<Bytes, CallError>) -> Chu
     match word {
         Ok(MoveSourceReply::Piece { bytes, remaining, frozen }) => match check_piece(&bytes) {
             Ok(()) => ChunkFetchResult::Chunk(FetchedChunk { holder, bytes, remaining, frozen }),
-            Err(why) => ChunkFetchResult::Unreadable(why),
+            Err(raftstore::LoadError(why)) => ChunkFetchResult::Unreadable(why),
         },
         Ok(MoveSourceReply::Ended) => ChunkFetchResult::Ended,
         Ok(other) => ChunkFetchResult::Inconclusive(other.to_string()),
