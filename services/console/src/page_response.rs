@@ -119,9 +119,10 @@ fn lacks_a_leader(cluster: &ClusterView) -> bool {
 }
 
 /// The page keeps polling, and loads itself again once the error is gone.
+#[expect(clippy::disallowed_methods, reason = "the released signature of a page returns a boxed error")]
 fn render_error(error: &Failure, cluster: &ClusterView) -> (StatusCode, Markup) {
-    let refusal =
-        error.downcast_ref::<Problem>().map(|problem| problem.status).filter(StatusCode::is_client_error);
+    let problem = error.downcast_ref::<Problem>();
+    let refusal = problem.map(|problem| problem.status).filter(StatusCode::is_client_error);
     let (status, cause) = if error.is::<PageNotFound>() {
         (StatusCode::NOT_FOUND, None)
     } else if let Some(status) = refusal {
@@ -131,8 +132,7 @@ fn render_error(error: &Failure, cluster: &ClusterView) -> (StatusCode, Markup) 
     } else {
         (StatusCode::INTERNAL_SERVER_ERROR, None)
     };
-    let reason =
-        error.downcast_ref::<Problem>().map_or_else(|| error.to_string(), |problem| problem.detail.clone());
+    let reason = problem.map_or_else(|| error.to_string(), |problem| problem.detail.clone());
     let content = html! {
         p.error role="alert" { @if let Some(cause) = cause { (cause) " " } (reason) }
         p.next { a.button href="/" { "Overview" } }

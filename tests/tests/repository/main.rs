@@ -3,6 +3,7 @@
 mod architecture;
 mod bounds;
 mod build_cache;
+mod downcasts;
 mod one_build;
 mod probe;
 mod rows;

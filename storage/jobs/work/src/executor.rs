@@ -1,7 +1,7 @@
 //! The interface by which workers execute tasks.
 
 use crate::attempt_context::AttemptContext;
-use client::{Code, Error};
+use client::{Error, ErrorClass};
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::sync::Arc;
@@ -40,19 +40,10 @@ pub enum AttemptError {
 
 /// Whether the cluster will reject the same request again, until an operator changes a token or a limit.
 pub fn is_permanent(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::Config { .. }
-            | Error::Rejected {
-                code: Code::BadRequest
-                    | Code::KeyTooLarge
-                    | Code::ValueTooLarge
-                    | Code::BatchTooLarge
-                    | Code::Forbidden
-                    | Code::Unauthorized,
-                ..
-            }
-    )
+    let class = error.class();
+    matches!(error, Error::Config { .. })
+        || matches!(class, ErrorClass::Invalid | ErrorClass::TooLarge)
+        || class.is_access_denied()
 }
 
 impl From<Error> for AttemptError {
@@ -70,6 +61,7 @@ impl From<std::io::Error> for AttemptError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use client::Code;
 
     /// A permanent rejection fails the task at once; a transient one does not.
     #[test]

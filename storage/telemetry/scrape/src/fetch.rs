@@ -11,8 +11,7 @@ use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, L
 use reqwest::redirect::Policy;
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use service_host::{
-    BudgetHolder, Failure, MemoryAccount, MemoryClass, MemoryError, RequestMemory, external_http_client,
-    root_cause,
+    BudgetHolder, Failure, MemoryAccount, MemoryClass, RequestMemory, external_http_client, root_cause,
 };
 use service_series::MemoryCharge;
 use tokio::time::timeout;
@@ -91,9 +90,7 @@ impl PageFetcher {
             () = holder.evicted() => return Err(ScrapeError::NoMemory),
         };
         match downloaded {
-            Ok(Ok(page)) => Ok(page),
-            Ok(Err(error)) if error.is::<MemoryError>() => Err(ScrapeError::NoMemory),
-            Ok(Err(error)) => Err(ScrapeError::Endpoint(root_cause(&*error))),
+            Ok(result) => result,
             Err(_) if has_waited => Err(ScrapeError::NoMemory),
             Err(_) => Err(ScrapeError::Endpoint(format!(
                 "no complete response within {} ms",
@@ -108,8 +105,11 @@ impl PageFetcher {
         endpoint: &ScrapeEndpoint,
         holder: &BudgetHolder,
         has_waited: &mut bool,
-    ) -> Result<FetchedPage, Failure> {
-        let mut response = self.follow_redirects(endpoint).await?;
+    ) -> Result<FetchedPage, ScrapeError> {
+        let mut response = self
+            .follow_redirects(endpoint)
+            .await
+            .map_err(|error| ScrapeError::Endpoint(root_cause(&*error)))?;
         let header =
             |name| response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let format = ExpositionFormat::of_content_type(header(CONTENT_TYPE));
@@ -117,18 +117,18 @@ impl PageFetcher {
         let (mut body, mut reservation) = (Vec::new(), self.account.with_holder(holder).empty());
         loop {
             holder.upload().record_blocked();
-            let chunk = response.chunk().await?;
+            let chunk = response.chunk().await.map_err(|error| ScrapeError::Endpoint(root_cause(&error)))?;
             holder.upload().record_progress(chunk.as_ref().map_or(0, Bytes::len));
             let Some(chunk) = chunk else { break };
             let bytes = body.len() + chunk.len();
             if bytes > DECODED_BYTES_MAX {
-                return Err(DecodeError::TooLarge.to_string().into());
+                return Err(DecodeError::TooLarge.into());
             }
             if bytes > reservation.units() {
                 let more = bytes.next_power_of_two() - reservation.units();
                 if reservation.try_grow(more).is_err() {
                     *has_waited = true;
-                    reservation.grow(more).await?;
+                    reservation.grow(more).await.map_err(|_| ScrapeError::NoMemory)?;
                 }
                 body.reserve_exact(reservation.units() - body.len());
             }

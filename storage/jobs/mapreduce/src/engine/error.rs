@@ -21,8 +21,7 @@ impl Error {
     /// Wraps an I/O error with the file's path. An error of this type that a reader has passed on keeps its class.
     pub(crate) fn with_path(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| {
-            error
-                .downcast::<Self>()
+            common::error::take_wrapped::<Self>(error)
                 .unwrap_or_else(|error| Self::Retryable(format!("{}: {error}", path.display())))
         }
     }
