@@ -1,5 +1,6 @@
 //! Node startup: the facts stored on disk, how the initial nodes form a cluster, and how later ones join it.
 
+pub(crate) mod cluster_info;
 pub(crate) mod cluster_shape;
 pub(crate) mod disk_cell;
 pub(crate) mod formation;

@@ -114,3 +114,11 @@ pub(crate) mod placement_names {
         crate::placement::shard_quotas(held, weights)
     }
 }
+
+#[doc(hidden)]
+impl crate::ControllerHandle {
+    #[deprecated = "use `set_implied_level`"]
+    pub fn suppose(&self, level: proto::FormatLevel) {
+        self.set_implied_level(level);
+    }
+}

@@ -71,15 +71,15 @@ fn parse_shape_cell(cell: &[u8]) -> Result<BootstrapClusterShape, DiskError> {
 }
 
 fn check_shape_unchanged(
-    born: BootstrapClusterShape,
+    stored: BootstrapClusterShape,
     configured: BootstrapClusterShape,
 ) -> Result<(), StartError> {
-    for (field, born, configured) in
-        [("shards", born.shards, configured.shards), ("groups", born.groups, configured.groups)]
+    for (field, stored, configured) in
+        [("shards", stored.shards, configured.shards), ("groups", stored.groups, configured.groups)]
     {
-        if born != configured {
+        if stored != configured {
             let why = format!(
-                "{field} was fixed at {born} when the cluster was born and cannot become {configured}"
+                "{field} was fixed at {stored} when the cluster was born and cannot become {configured}"
             );
             return Err(StartError::Config(why));
         }
@@ -87,8 +87,8 @@ fn check_shape_unchanged(
     Ok(())
 }
 
-fn encode(born: BootstrapClusterShape) -> Vec<u8> {
-    let (shards, groups) = (born.shards.to_le_bytes(), born.groups.to_le_bytes());
+fn encode(shape: BootstrapClusterShape) -> Vec<u8> {
+    let (shards, groups) = (shape.shards.to_le_bytes(), shape.groups.to_le_bytes());
     [&[VERSION][..], &shards, &groups].concat()
 }
 
@@ -106,9 +106,9 @@ mod tests {
     /// The cell's layout is stable, and decoding rejects any other bytes.
     #[test]
     fn golden_cell() {
-        let born = BootstrapClusterShape { shards: 256, groups: 3 };
-        assert_eq!(encode(born), [1, 0, 1, 0, 0, 3, 0, 0, 0]);
-        assert_eq!(parse_shape_cell(&encode(born)).unwrap(), born);
+        let shape = BootstrapClusterShape { shards: 256, groups: 3 };
+        assert_eq!(encode(shape), [1, 0, 1, 0, 0, 3, 0, 0, 0]);
+        assert_eq!(parse_shape_cell(&encode(shape)).unwrap(), shape);
         for bad in [&[][..], &[1, 0, 1, 0, 0, 3, 0, 0], &[0, 0, 1, 0, 0, 3, 0, 0, 0]] {
             assert_eq!(decode(bad), None);
         }
@@ -125,12 +125,12 @@ mod tests {
     #[tokio::test]
     async fn a_disk_remembers() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        let born = BootstrapClusterShape { shards: 16, groups: 2 };
-        check_or_store_shape(&disk, born).await.unwrap();
-        check_or_store_shape(&disk, born).await.unwrap();
+        let shape = BootstrapClusterShape { shards: 16, groups: 2 };
+        check_or_store_shape(&disk, shape).await.unwrap();
+        check_or_store_shape(&disk, shape).await.unwrap();
         for (configured, field) in [
-            (BootstrapClusterShape { shards: 32, ..born }, "shards"),
-            (BootstrapClusterShape { groups: 3, ..born }, "groups"),
+            (BootstrapClusterShape { shards: 32, ..shape }, "shards"),
+            (BootstrapClusterShape { groups: 3, ..shape }, "groups"),
         ] {
             let error = check_or_store_shape(&disk, configured).await.unwrap_err().to_string();
             assert!(error.contains(field), "{error}");

@@ -83,9 +83,9 @@ pub(crate) async fn discover_cluster(
         }
     };
     // The groups were bootstrapped long ago, without this node.
-    let born = BootstrapClusterShape { shards: map.shard_map.shards, groups: 0 };
+    let shape = BootstrapClusterShape { shards: map.shard_map.shards, groups: 0 };
     Ok(PreJoinClusterInfo {
-        shape: born,
+        shape,
         peers: PersistedPeerList::default().updated_from(&map, config.node, Epoch(0)),
     })
 }

@@ -23,7 +23,7 @@ async fn a_birth_waits_for_all_first_nodes() {
         [(51, None, FormatLevel::LATEST), (52, Some(Says::FirstRelease), FormatLevel::FIRST)]
     {
         let cluster = Cluster::start_mixed(3, 1, two_say(Says::Nothing), seed).await;
-        cluster.handle(1).suppose(FormatLevel::SPACES);
+        cluster.handle(1).set_implied_level(FormatLevel::SPACES);
         sleep(LONG).await;
         assert_eq!(cluster.known(1), None);
         let reason = (1..=3).find_map(|node| cluster.handle(node).refused()).unwrap();
