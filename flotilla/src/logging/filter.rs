@@ -29,9 +29,10 @@ const LEVELS: [(&str, &[&str]); 6] = [
 ];
 
 /// Our own crates that log, then those below them. All services begin with `service`.
-const OWN_MODULES: [&str; 10] = [
+const OWN_MODULES: [&str; 11] = [
     "flotilla",
     "kvserver",
+    "kvserver_http",
     "raftstore",
     "shardctrler",
     "proto",
@@ -75,6 +76,14 @@ pub(super) fn with_quiet_libraries(filter: &str) -> String {
         defaults.filter(|(module, _)| !is_named(module)).map(|(module, level)| format!("{module}={level}"));
     let named = named.iter().map(|part| (*part).to_owned());
     [library_level.to_owned()].into_iter().chain(defaults).chain(named).collect::<Vec<_>>().join(",")
+}
+
+/// Makes a directive for a module of `kvserver` hold for the module of that name in `kvserver_http` too, as in `kvserver::http=debug`.
+pub(super) fn with_front_end_modules(filter: &str) -> String {
+    let modules = split_directives(filter).into_iter().filter_map(|part| part.strip_prefix("kvserver::"));
+    let mut parts = Vec::from_iter(modules.map(|module| format!("kvserver_http::{module}")));
+    parts.push(filter.to_owned());
+    parts.join(",")
 }
 
 /// Normalises `text`: a level, or comma-separated levels by module. Empty input stays empty.
@@ -179,6 +188,16 @@ mod tests {
         ] {
             assert_eq!(normalize_filter(text).as_deref(), Ok(filter), "{text}");
         }
+    }
+
+    /// The HTTP server's modules can be named by the path under which the node exports them.
+    #[test]
+    fn node_modules_cover_the_front_end() {
+        assert_eq!(with_front_end_modules("warn,kvserver=info"), "warn,kvserver=info");
+        assert_eq!(
+            with_front_end_modules("info,kvserver::http=debug"),
+            "kvserver_http::http=debug,info,kvserver::http=debug"
+        );
     }
 
     /// Any other word is rejected with a suggestion.
