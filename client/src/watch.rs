@@ -2,6 +2,7 @@
 //! without gaps or duplicates. It fails over when a node's keep-alives stop.
 
 use crate::failover::RetryAndTimeoutPolicy;
+use crate::fault::AttemptFailure;
 use crate::operation::copy_to_bytes;
 use crate::sync::lock_ignoring_poison;
 use crate::{Client, Error};
@@ -9,16 +10,20 @@ use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use futures_util::stream::try_unfold;
-use proto::request::{self, KeyChange, Operation, WatchRequest, WatchTarget as Keys};
+use proto::request::{self, KeyChange, Operation, WatchRequest, WatchStream, WatchTarget as Keys};
 use proto::{Code, Revision, ShardId, Version};
 use serde::Deserialize;
 use std::fmt;
 use std::future::poll_fn;
 use std::sync::Mutex;
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// How long one long poll waits for changes.
 const WAIT: Duration = Duration::from_secs(20);
+
+/// How long a client's own node may take to open a stream.
+const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The keys to watch, and whether to include values.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,6 +131,24 @@ impl Client {
         let mut watch = self.watch_from(watched, "");
         watch.long_poll(Duration::ZERO).await?;
         Ok(watch)
+    }
+
+    /// Internal: opens a stream of the later changes at the node that this client is a part of. It neither retries nor fails over.
+    #[doc(hidden)]
+    pub async fn watch_at_own_node(&self, watched: &WatchTarget) -> Result<Box<dyn WatchStream>, Error> {
+        let shared = &self.core.shared;
+        let local =
+            shared.local.as_ref().ok_or_else(|| Error::unavailable("this client is not part of a node"))?;
+        let watch =
+            WatchRequest { watched: watched.keys.clone(), values: watched.values, token: None, wait: None };
+        let space = self.options.space.checked_name()?;
+        let deadline = Instant::now() + STREAM_OPEN_TIMEOUT;
+        let request =
+            request::Request::new(space, deadline, shared.random.new_request_id(), Operation::Watch(watch));
+        let reply = timeout_at(deadline, local.send(request, &|| {})).await;
+        let reply = reply.map_err(|_| Error::unavailable("the node did not open the watch in time"))?;
+        let reply = reply.map_err(|error| AttemptFailure::from_local_rejection(error).into_error())?;
+        reply.try_into().map_err(Error::malformed_reply)
     }
 
     /// Resumes an earlier watch of the same keys from its [`Watch::token`].
