@@ -6,7 +6,6 @@ use crate::kv_ops::{KvOpError, KvOperation, KvVerb, execute_transaction};
 use crate::query::ConsulQueryParams;
 use crate::response::{ConsulApiError, index_headers};
 use crate::state::ConsulApiState;
-use crate::waiters::KeyMatchScope;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Path};
@@ -123,21 +122,23 @@ async fn get_key(
     if key.is_empty() && !below {
         return Err(missing_key_error());
     }
-    let scope = if below { KeyMatchScope::Prefix } else { KeyMatchScope::Key };
-    let subscribe = |waiting| (waiting, state.waiters.subscribe_to_keys(scope, &storage_key(&key)));
+    let subscribe = |waiting| match below {
+        true => (waiting, state.waiters.subscribe_to_prefix(storage_key(&key).as_bytes())),
+        false => (waiting, state.waiters.subscribe(storage_key(&key).as_bytes())),
+    };
     let mut blocking = params.blocking_query()?.map(subscribe);
     loop {
         let (found, memory) =
             count_scans(&state.reads, read_with_consistency(&state, &key, below, &params)).await;
         let KvReadResult { index, entries, has_leader } = found?;
-        let Some((waiting, subscription)) = blocking.as_mut().filter(|(waiting, _)| index <= waiting.index)
+        let Some((waiting, subscription)) = blocking.as_ref().filter(|(waiting, _)| index <= waiting.index)
         else {
             let response = (index_headers(index, has_leader), kv_response_body(entries, &key, &params));
             return Ok(ReservedBody::attach(response.into_response(), memory));
         };
         // Thousands may wait, so each reads again at its deadline instead of keeping the entries.
         drop((entries, memory));
-        if timeout_at(waiting.deadline, subscription.wait_for_change()).await.is_err() {
+        if timeout_at(waiting.deadline, subscription.changed()).await.is_err() {
             blocking = None;
         }
     }

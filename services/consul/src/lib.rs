@@ -40,7 +40,6 @@ mod state;
 mod status;
 mod sweeper;
 mod txn;
-mod waiters;
 
 use axum::http::Uri;
 use axum::middleware::from_fn_with_state;
@@ -94,8 +93,7 @@ impl Service for Consul {
         let sweep = with_state(&state, async |state, _| {
             Ok(sweeper::sweep_sessions(&state).await.map_err(|refusal| refusal.to_string())?)
         });
-        let watch =
-            with_state(&state, async |state, _| Ok(state.waiters.run_watch(&state.kv_client()).await?));
+        let watch = with_state(&state, async |state, _| Err(state.wake_blocking_queries().await.into()));
         Parts::new()
             .task(Task::on_every_node("follow", follow))
             // The watch resumes from its token and decides nothing; a restart would wake every blocking query.

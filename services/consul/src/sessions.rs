@@ -9,7 +9,6 @@ use crate::rows::{NODE, SERF_CHECK_ID, format_uuid};
 use crate::session_record::{SESSIONS, SessionRecord, get_session, list_session_records, session_key};
 use crate::session_request::CreateSessionRequest;
 use crate::state::ConsulApiState;
-use crate::waiters::KeyMatchScope;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::Path;
@@ -108,9 +107,9 @@ async fn query_sessions(
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     params.reject_unsupported(&["filter", "peer"])?;
     let (keys, waits) = (state.kv_client(), params.blocking_query()?);
-    let mut subscription = match id {
-        Some(id) => state.waiters.subscribe_to_keys(KeyMatchScope::Key, &session_key(id)),
-        None => state.waiters.subscribe_to_keys(KeyMatchScope::Prefix, SESSIONS),
+    let subscription = match id {
+        Some(id) => state.waiters.subscribe(session_key(id).as_bytes()),
+        None => state.waiters.subscribe_to_prefix(SESSIONS.as_bytes()),
     };
     let mut is_over = false;
     loop {
@@ -135,7 +134,7 @@ async fn query_sessions(
             return Ok(BlockingQueryResponse { index: waiting.index, value });
         }
         drop((found, value));
-        is_over = timeout_at(waiting.deadline, subscription.wait_for_change()).await.is_err();
+        is_over = timeout_at(waiting.deadline, subscription.changed()).await.is_err();
     }
 }
 

@@ -4,19 +4,22 @@ use crate::check_owner::CheckOwner;
 use crate::query::{ConsulQueryParams, compute_index, next_change_count};
 use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::retry_queues::ConflictRetryLocks;
-use crate::waiters::BlockingQueryWaiters;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use client::{Client, Error};
+use client::{Client, Error, WatchTarget};
 use serde_json::Value;
 use service_host::{BudgetHolder, Host, MemoryAccount, MemoryClass, count_scans};
 use service_registry_engine::{
     InstanceWithHealth, MirrorCursor, Registry, RegistryCache, RegistrySnapshot, SPACE,
 };
+use service_wakeups::{ChangeFeed, Waiters};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
+
+/// All keys of this service start with this.
+const ROOT: &str = "{consul}/";
 
 /// See the module. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
@@ -25,7 +28,8 @@ pub(crate) struct ConsulApiState {
     pub(crate) registry: Registry,
     /// This node's cache of the registry.
     pub(crate) catalogue: Arc<RegistryCache>,
-    pub(crate) waiters: Arc<BlockingQueryWaiters>,
+    /// The blocking queries on keys and sessions. The endpoint's `connections_max` bounds their number.
+    pub(crate) waiters: Waiters,
     pub(crate) retries: Arc<ConflictRetryLocks>,
     /// The memory of listings; a request's state ties it to the request's connection.
     pub(crate) reads: MemoryAccount,
@@ -57,7 +61,7 @@ impl ConsulApiState {
             host: host.clone(),
             registry,
             catalogue: Arc::default(),
-            waiters: Arc::default(),
+            waiters: Waiters::default(),
             retries: Arc::default(),
             reads: host.memory().account("consul reads", MemoryClass::Read),
         }
@@ -71,6 +75,11 @@ impl ConsulApiState {
     /// Consul's own keys, with sessions and locks: all in one shard.
     pub(crate) fn kv_client(&self) -> Client {
         self.host.space()
+    }
+
+    /// Runs the watch that the blocking queries share, until it fails.
+    pub(crate) async fn wake_blocking_queries(&self) -> Error {
+        ChangeFeed::new(self.kv_client(), WatchTarget::prefix(ROOT), &self.waiters).run_until_error().await
     }
 
     /// Reads the registry from the cluster.

@@ -1,11 +1,11 @@
 //! The log's topics as this node knows them, so that publishing on a live topic needs no read.
 
 use crate::current_mirror::PauseSafeMirror;
-use crate::signals::{TopicWakeup, TopicWakeups};
 use client::{Client, Error};
 use service_host::{Host, Problem};
 use service_partitions::{Log, SPACE, TOPIC_KEY_PREFIX, Topic};
 use service_recipes::MirrorCursor;
+use service_wakeups::{Subscription, Waiters};
 use std::sync::Arc;
 
 /// A mirror of the log's list of topics.
@@ -13,13 +13,13 @@ use std::sync::Arc;
 pub(crate) struct TopicCatalog {
     host: Host,
     mirror: PauseSafeMirror<Arc<Topic>>,
-    signals: TopicWakeups,
+    signals: Waiters,
 }
 
 impl TopicCatalog {
     pub(crate) fn new(host: &Host) -> Self {
         let mirror = PauseSafeMirror::new(host, Log::decode_topic);
-        Self { host: host.clone(), mirror, signals: TopicWakeups::default() }
+        Self { host: host.clone(), mirror, signals: Waiters::default() }
     }
 
     /// Keeps the catalog current. Once the log is `supported`, this creates its space: a mirror can only poll for a missing one, and
@@ -42,7 +42,7 @@ impl TopicCatalog {
                 let mut has_topics = true;
                 match mirror.changed_keys(&mut cursor) {
                     Some(keys) => keys.iter().for_each(|key| {
-                        self.signals.wake(&String::from_utf8_lossy(&key[TOPIC_KEY_PREFIX.len()..]));
+                        self.signals.wake(&key[TOPIC_KEY_PREFIX.len()..]);
                     }),
                     None => {
                         // Each poll for a missing space counts as a new listing.
@@ -74,8 +74,8 @@ impl TopicCatalog {
     }
 
     /// Signals when a topic of this name is created, changed or deleted.
-    pub(crate) fn subscribe(&self, name: &str) -> TopicWakeup<'_> {
-        self.signals.subscribe(name)
+    pub(crate) fn subscribe(&self, name: &str) -> Subscription {
+        self.signals.subscribe(name.as_bytes())
     }
 }
 

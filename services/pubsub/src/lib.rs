@@ -32,7 +32,6 @@ mod routes;
 mod session;
 mod setting;
 mod setting_cache;
-mod signals;
 mod socket;
 mod store;
 mod subscription;

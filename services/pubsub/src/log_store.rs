@@ -25,7 +25,6 @@ use crate::message::{
 use crate::overview::TopicSummary;
 use crate::setting::TopicRetentionSetting;
 use crate::setting_cache::TopicSettingCache;
-use crate::signals::TopicWakeups;
 use bytes::Bytes;
 use client::{Client, Value};
 use service_host::{Caller, Host, MemoryAccount, Problem, Right};
@@ -33,6 +32,7 @@ use service_partitions::{
     AppendWatch, Error, Log, Partition, PartitionBounds, Record, RecordBatch, Topic, TopicConfig,
 };
 use service_recipes::stable_hash;
+use service_wakeups::Waiters;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -68,7 +68,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct LogStore {
     pub(crate) log: Log,
     pub(crate) catalog: TopicCatalog,
-    pub(crate) group_signals: TopicWakeups,
+    pub(crate) group_signals: Waiters,
     host: Host,
     client: Client,
     settings: Arc<TopicSettingCache>,
@@ -132,7 +132,7 @@ impl LogStore {
         Self {
             log: Log::of(host),
             catalog: TopicCatalog::new(host),
-            group_signals: TopicWakeups::default(),
+            group_signals: Waiters::default(),
             host: host.clone(),
             client: host.space(),
             settings,
@@ -165,7 +165,7 @@ impl LogStore {
 
     /// Waits briefly until the catalog has a topic that has just been created.
     pub(crate) async fn catch_up(&self, name: &str) -> Result<(), Problem> {
-        let mut signal = self.catalog.subscribe(name);
+        let signal = self.catalog.subscribe(name);
         let is_missing = self.catalog.get(name).await?.is_none() && self.find_topic(name).await?.is_some();
         if is_missing && timeout(CATCH_UP_TIMEOUT, signal.changed()).await.is_err() {
             let last = format!("this node does not know the topic yet: {name}");

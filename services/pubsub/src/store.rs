@@ -10,12 +10,12 @@ use crate::message::{
 use crate::overview::TopicSummary;
 use crate::setting::{TopicRetentionSetting, is_pattern};
 use crate::setting_cache::TopicSettingCache;
-use crate::signals::TopicWakeup;
 use common::btree::CollectBTree;
 use futures_util::future::OptionFuture;
 use service_host::{Caller, Failure, Host, MemoryAccount, Problem, Right};
 use service_keyspace::{InProcessRedisClient, KeyWatcher};
 use service_partitions::AppendWatch;
+use service_wakeups::Subscription;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -52,15 +52,15 @@ pub(crate) struct LogIdentity {
 
 /// Tells a subscription when to look at its topic again.
 #[derive(Debug)]
-pub(crate) struct TopicWatch<'a> {
+pub(crate) struct TopicWatch {
     settings: watch::Receiver<u64>,
-    catalog: TopicWakeup<'a>,
+    catalog: Subscription,
     appends: Option<AppendWatch>,
-    groups: Option<TopicWakeup<'a>>,
+    groups: Option<Subscription>,
     stream: Option<KeyWatcher>,
 }
 
-impl TopicWatch<'_> {
+impl TopicWatch {
     /// Waits for a change since the last call, or since the watch was made.
     pub(crate) async fn changed(&mut self) {
         tokio::select! {
@@ -68,7 +68,7 @@ impl TopicWatch<'_> {
             Ok(()) = self.settings.changed() => {}
             () = self.catalog.changed() => {}
             Some(()) = OptionFuture::from(self.appends.as_ref().map(AppendWatch::changed)) => {}
-            Some(()) = OptionFuture::from(self.groups.as_mut().map(TopicWakeup::changed)) => {}
+            Some(()) = OptionFuture::from(self.groups.as_ref().map(Subscription::changed)) => {}
             Some(()) = OptionFuture::from(self.stream.as_mut().map(KeyWatcher::next)) => {}
         }
     }
@@ -201,21 +201,21 @@ impl TopicStore {
     }
 
     /// Watches what [`describe`](Self::describe) says about a topic.
-    pub(crate) fn watch_description(&self, topic: &str) -> TopicWatch<'_> {
+    pub(crate) fn watch_description(&self, topic: &str) -> TopicWatch {
         let (settings, catalog) = (self.settings.watch_changes(), self.logs.catalog.subscribe(topic));
         TopicWatch { settings, catalog, appends: None, groups: None, stream: None }
     }
 
     /// Also watches a partition's messages. Make a new watch before each read, because the topic may have moved.
-    pub(crate) fn watch_messages(&self, address: &TopicAddress) -> TopicWatch<'_> {
+    pub(crate) fn watch_messages(&self, address: &TopicAddress) -> TopicWatch {
         let description = self.watch_description(&address.topic);
         let (appends, stream) = (self.logs.watch_appends(address), self.streams.watch(&address.topic));
         TopicWatch { appends, stream, ..description }
     }
 
     /// Also watches the topic's consumer groups.
-    pub(crate) fn watch_groups(&self, address: &TopicAddress) -> TopicWatch<'_> {
-        let groups = Some(self.logs.group_signals.subscribe(&address.topic));
+    pub(crate) fn watch_groups(&self, address: &TopicAddress) -> TopicWatch {
+        let groups = Some(self.logs.group_signals.subscribe(address.topic.as_bytes()));
         TopicWatch { groups, ..self.watch_messages(address) }
     }
 

@@ -15,13 +15,10 @@ use futures_util::future::try_join_all;
 use service_host::{MemoryAccount, Problem};
 use service_partitions::Partition;
 use service_recipes::{scan_prefix, stable_hash};
+use service_wakeups::ChangeFeed;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::time::sleep;
-
-/// The delay after the watch on the groups has failed.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A group as one member has read it, with the conditions that its keys are unchanged.
 struct GroupSnapshot {
@@ -43,25 +40,8 @@ fn decode_pending(value: &[u8]) -> Option<(&str, u64)> {
 impl LogStore {
     /// Wakes this node's members when a group of their topic changes.
     pub(crate) async fn follow_groups(&self) -> Infallible {
-        loop {
-            let Err(error) = self.follow_groups_until_error().await;
-            tracing::debug!(%error, "the watch on consumer groups starts again");
-            sleep(RETRY_DELAY).await;
-        }
-    }
-
-    async fn follow_groups_until_error(&self) -> Result<Infallible, Error> {
-        let mut watch = self.client.watch(WatchTarget::prefix(GROUPS)).await?;
-        // The watch does not report what happened before it began.
-        self.group_signals.wake_all();
-        loop {
-            let batch = watch.next().await?;
-            if batch.compacted {
-                self.group_signals.wake_all();
-            }
-            let topics = batch.changes.iter().filter_map(|change| parse_topic(&change.key));
-            topics.for_each(|(topic, _)| self.group_signals.wake(topic));
-        }
+        let feed = ChangeFeed::new(self.client.clone(), WatchTarget::prefix(GROUPS), &self.group_signals);
+        feed.with_key_mapping(|key| Some(parse_topic(key)?.0.as_bytes())).run().await
     }
 
     pub(crate) async fn join_group(

@@ -25,7 +25,6 @@ use futures_util::future::select_all;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 /// Replies with the arguments of an `XREAD` in which `$` is replaced by the streams' last IDs.
@@ -104,10 +103,12 @@ pub async fn execute_blocking(
     };
     let takes_items = source_collection_type(command.spec) != CollectionType::Stream;
     let (mut is_new, mut has_expired) = (true, false);
-    let mut changes: Vec<_> = keys.iter().chain(&legacy_keys).map(|key| key.subscribe_changes()).collect();
+    let changes: Vec<_> = keys.iter().chain(&legacy_keys).map(|key| key.subscribe_changes()).collect();
     let mut keeps_receipt = redelivers && matches!(command.spec.name, "blpop" | "brpop" | "blmpop");
     let outcome = loop {
-        changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
+        for subscription in &changes {
+            subscription.take_wakeup();
+        }
         // A client must not time out while its keys have items.
         let reserved =
             if takes_items && !has_expired { ticket.reserved_items().collect() } else { Vec::new() };
@@ -145,7 +146,7 @@ pub async fn execute_blocking(
         }
         is_new = false;
         set_blocked(true);
-        let changed = changes.iter_mut().map(|changes| Box::pin(changes.changed()));
+        let changed = changes.iter().map(|changes| Box::pin(changes.changed()));
         tokio::select! {
             _ = select_all(changed), if !ticket.is_behind_others() => {}
             () = ticket.wait_for_promotion() => {}

@@ -11,8 +11,8 @@ use crate::watch_condition::{WatchCondition, WatchConditions};
 use bytes::Bytes;
 use client::{Code, WritePrecondition};
 use service_host::{Host, Problem, Task, with_state};
+use service_wakeups::Subscription;
 use std::sync::Arc;
-use tokio::sync::watch;
 
 const ABSENT: WatchCondition = WatchCondition::Stored(WritePrecondition::Absent);
 
@@ -26,7 +26,7 @@ pub struct InProcessRedisClient {
 #[derive(Debug)]
 pub struct KeyWatcher {
     _key: Arc<KeyWaitQueue>,
-    changes: watch::Receiver<()>,
+    changes: Subscription,
 }
 
 /// Builds a command from its words.
@@ -56,8 +56,7 @@ pub fn reply_to_problem(reply: &Reply) -> Problem {
 impl KeyWatcher {
     /// Waits for a change since the last call, or since creation.
     pub async fn next(&mut self) {
-        // Cannot fail: this holds the key, which owns the sender.
-        drop(self.changes.changed().await);
+        self.changes.changed().await;
     }
 }
 

@@ -18,7 +18,6 @@ mod bitfield;
 mod bitmaps;
 mod blocking;
 mod budget;
-mod change_feed;
 mod channels;
 mod collections;
 mod command_events;

@@ -75,7 +75,7 @@ impl Log {
 
     fn with_store(store: LogStore) -> Self {
         let (store, maintenance) = (Arc::new(store), Arc::new(MaintenanceQueue::default()));
-        let watchers = Arc::new(AppendWatchers::new(store.clone()));
+        let watchers = Arc::new(AppendWatchers::new(store.client.clone()));
         let appenders =
             Arc::new(PartitionAppenders::new(store.clone(), watchers.clone(), maintenance.clone()));
         Self {
