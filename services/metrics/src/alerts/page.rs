@@ -1,26 +1,27 @@
 //! The console's page `/alerts`: the rules, their state and the silences, and at `/alerts/ID` one rule with its alerts.
 
 mod actions;
+mod badges;
 mod details;
+mod links;
 mod preview;
 mod silences;
 
+use badges::{alert_tone, render_phase, render_state, rule_state};
 use common::sort::SortIndirect;
+use links::{PATH, rule_url};
 use maud::{Markup, html};
 use service_host::html::{
-    Listing, Tone, badge, breadcrumbs, empty_state, facts, format_time, live_region, render_table,
+    Listing, Tone, breadcrumbs, empty_state, facts, format_time, live_region, render_table,
 };
 use service_host::{
     ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, NavGroup, PageNotFound, SearchHit,
     SearchRequest, SearchResults,
 };
 use service_metrics_alerts::{
-    ActiveAlert, AlertPhase, NamedSilence, RuleDefinition, RuleStatus, read_alertmanager_problems,
-    read_silences, read_statuses,
+    NamedSilence, RuleDefinition, RuleStatus, read_alertmanager_problems, read_silences, read_statuses,
 };
 use service_metrics_definitions::RecordListing;
-
-const PATH: &str = "/alerts";
 
 const LISTED_QUERY_BYTES_MAX: usize = 200;
 
@@ -174,39 +175,4 @@ fn render_rule(status: &RuleStatus, request: &ConsolePageRequest) -> Markup {
 fn shorten(query: &str) -> String {
     let end = query.floor_char_boundary(LISTED_QUERY_BYTES_MAX);
     format!("{}{}", &query[..end], if end < query.len() { "…" } else { "" })
-}
-
-/// A rule that has alerts and an error shows both.
-fn render_state(status: &RuleStatus) -> Markup {
-    let (tone, word) = rule_state(status);
-    let hides_error = !status.alerts.is_empty() && !status.problems.is_empty();
-    html! { span { (badge(tone, word)) @if hides_error { " " (badge(Tone::Warning, "error")) } } }
-}
-
-fn rule_state(status: &RuleStatus) -> (Tone, &'static str) {
-    match status.alerts.iter().map(|alert| (alert_tone(alert), alert.describe_state())).min() {
-        Some(worst) => worst,
-        None if !status.problems.is_empty() => (Tone::Warning, "error"),
-        None if status.is_evaluated && status.is_recording() => (Tone::Good, "recording"),
-        None if status.is_evaluated => (Tone::Good, "inactive"),
-        None => (Tone::Neutral, "not evaluated"),
-    }
-}
-
-fn render_phase(alert: &ActiveAlert) -> Markup {
-    badge(alert_tone(alert), alert.describe_state())
-}
-
-/// The label `severity` is Prometheus' convention. Alerts that always fire, to test the receivers, have `none`.
-fn alert_tone(alert: &ActiveAlert) -> Tone {
-    match (alert.state, alert.labels.get("severity").map(String::as_str)) {
-        _ if !alert.silenced_by.is_empty() => Tone::Neutral,
-        (AlertPhase::Pending, _) | (AlertPhase::Firing, Some("none")) => Tone::Active,
-        (AlertPhase::Firing, Some("warning" | "info")) => Tone::Warning,
-        (AlertPhase::Firing, _) => Tone::Critical,
-    }
-}
-
-fn rule_url(status: &RuleStatus) -> String {
-    format!("{PATH}/{}", status.id)
 }

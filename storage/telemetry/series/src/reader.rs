@@ -6,9 +6,7 @@
 mod decoding;
 mod label_search;
 mod plan;
-mod scan;
-
-pub use scan::{ReducedSeries, SeriesScan};
+pub(crate) mod scan;
 
 use crate::block::{Block, GroupIndex, GroupLocation, decode_directory, groups_with_prefix};
 use crate::head::{UnsealedRow, UnsealedSeries, head_bytes_max};

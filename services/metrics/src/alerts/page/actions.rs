@@ -1,6 +1,6 @@
 //! The buttons of the Alerts page.
 
-use super::PATH;
+use super::links::PATH;
 use super::preview::PREVIEW_URL;
 use service_host::html::{ActionForm, FormField, url_encode};
 use service_host::{Caller, PermissionTarget, Right};

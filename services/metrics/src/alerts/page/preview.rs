@@ -1,6 +1,6 @@
 //! Tests the draft in a rule's dialog while the user types.
 
-use super::render_phase;
+use super::badges::render_phase;
 use maud::{Markup, html};
 use service_host::{ConsolePageRequest, Failure, Host, PermissionTarget, Right};
 use service_metrics_alerts::{QueryLanguage, Rule, RuleDryRunReport, evaluate_draft};
