@@ -4,9 +4,9 @@
 //! So the queues are only in memory. After a failover the next evaluation fills them, and a resolution that was lost with its node
 //! takes effect at `endsAt`. A queue keeps the newest state of each alert, and a slow Alertmanager delays no other.
 
+use crate::alert::{AlertEvent, to_labels};
 use crate::alerting::{AlertingConfig, Alertmanager, CompiledAlerting};
 use crate::delivery::post_json;
-use crate::machine::{AlertEvent, to_labels};
 use crate::message::{AlertText, format_rfc3339};
 use crate::records::{ALERTMANAGER_ERRORS, digest, existing_space};
 use crate::rule::Rule;
@@ -237,7 +237,7 @@ async fn record_error(host: &Host, alertmanager: &Alertmanager, error: Option<&s
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::Alert;
+    use crate::alert::Alert;
 
     fn alert(host: &str, json: &str) -> EncodedAlert {
         EncodedAlert {

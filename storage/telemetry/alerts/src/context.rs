@@ -1,9 +1,9 @@
 //! What the jobs of the evaluating node share: its copy of the definitions, and the queues of the Alertmanagers.
 
+use crate::alert::AlertEvent;
 use crate::alerting::CompiledAlerting;
 use crate::alertmanager::{AlertmanagerQueues, encode_alerts};
 use crate::availability::StoreAvailability;
-use crate::machine::AlertEvent;
 use crate::outbox::Outbox;
 use crate::records::{ALERTING, GROUPS, OUTBOXES, RULE_FILES, RULES, SILENCES, STATES, digest};
 use crate::rule::Rule;

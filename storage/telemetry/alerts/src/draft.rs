@@ -1,10 +1,10 @@
 //! Evaluates a rule that is not stored, once and as its first round would. It never writes and never notifies.
 
 use crate::evaluation::run_query;
-use crate::machine::{Observation, RuleState};
 use crate::query::RuleQueryResult;
 use crate::report::ActiveAlert;
 use crate::rule::Rule;
+use crate::rule_state::{Observation, RuleState};
 use crate::status::{active_alerts, describe_state};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

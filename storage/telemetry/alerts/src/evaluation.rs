@@ -1,14 +1,15 @@
 //! The evaluation of one standalone rule: it runs the query, steps the state machine, and commits the new state together with the
 //! notifications. Each round starts from the cluster's keys, so any node can run the next one.
 
+use crate::alert::{AlertEvent, AlertEventBatch, ResolveReason};
 use crate::alert_series::{AlertSeries, SENDER};
 use crate::context::AlertContext;
-use crate::machine::{AlertEvent, AlertEventBatch, Observation, ResolveReason, RuleState};
 use crate::message::alert_labels;
 use crate::outbox::{Notification, Outbox};
 use crate::query::{RuleQuery, RuleQueryResult};
 use crate::records::{RULES, STATES, StoredRecord, commit_with_outboxes, existing_space};
 use crate::rule::{Destination, Rule};
+use crate::rule_state::{Observation, RuleState};
 use client::{Client, ClusterTime};
 use service_host::{Failure, Host};
 use service_recipes::to_json;

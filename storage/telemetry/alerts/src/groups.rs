@@ -10,13 +10,13 @@
 
 mod alerting_rule;
 mod expansion;
-mod machine;
 mod recording;
 mod round;
+mod rule_alerts;
 mod sample_writer;
 mod schedule;
 mod state;
 
-pub(crate) use machine::{GroupAlert, RuleAlerts, STATE_BYTES_MAX};
 pub(crate) use round::evaluate_group;
+pub(crate) use rule_alerts::{GroupAlert, RuleAlerts, STATE_BYTES_MAX};
 pub(crate) use state::{GroupState, group_key, rule_alerts_key};

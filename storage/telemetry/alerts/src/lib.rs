@@ -15,6 +15,7 @@
 //! Inhibition, grouping and routing by label, which Alertmanager does; headers for webhooks; discovery of Alertmanagers, and TLS
 //! settings for them.
 
+mod alert;
 mod alert_series;
 mod alerting;
 mod alertmanager;
@@ -26,7 +27,6 @@ mod driver;
 mod evaluation;
 mod group_status;
 mod groups;
-mod machine;
 mod message;
 mod outbox;
 mod query;
@@ -34,6 +34,7 @@ mod records;
 mod report;
 mod rule;
 mod rule_file;
+mod rule_state;
 mod silence;
 mod silence_listing;
 mod status;

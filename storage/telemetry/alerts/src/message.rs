@@ -3,7 +3,7 @@
 //! Unlike Alertmanager's, a message lists only the alerts that changed. Its own `status` is that of the whole rule, so a receiver
 //! that keeps one incident per `groupKey` closes it with the last alert.
 
-use crate::machine::{AlertCause, AlertEvent, ResolveReason, to_labels};
+use crate::alert::{AlertCause, AlertEvent, ResolveReason, to_labels};
 use crate::outbox::Notification;
 use crate::rule::Rule;
 use crate::summary::expand_summary;
@@ -180,7 +180,8 @@ fn common_pairs<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::{Alert, RuleState};
+    use crate::alert::Alert;
+    use crate::rule_state::RuleState;
     use client::ClusterTime;
 
     /// A message has the fields of Alertmanager's `webhook.Message`, which were taken from its description and not recorded. A

@@ -3,8 +3,9 @@
 //! Only the first is ever sent, which keeps their order. A node claims it for longer than a request may take, so that a second
 //! node cannot overtake a request in flight.
 
-use crate::machine::{AlertEvent, AlertEventBatch, RuleState};
+use crate::alert::{AlertEvent, AlertEventBatch};
 use crate::rule::{Destination, Rule};
+use crate::rule_state::RuleState;
 use client::ClusterTime;
 use serde::{Deserialize, Serialize};
 use service_recipes::to_json;
@@ -224,7 +225,7 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::{Alert, AlertCause, ResolveReason};
+    use crate::alert::{Alert, AlertCause, ResolveReason};
 
     fn at(ms: u64) -> ClusterTime {
         ClusterTime::from_exact_ms(ms)

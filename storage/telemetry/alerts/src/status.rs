@@ -3,13 +3,13 @@
 
 use crate::alerting::AlertingConfig;
 use crate::group_status::{GroupStatus, read_group_rules};
-use crate::machine::{LABELS_BYTES_MAX, RuleState, SERIES_MAX};
 use crate::message::AlertText;
 use crate::outbox::Outbox;
 use crate::records::{ALERTING, ALERTMANAGER_ERRORS, OUTBOXES, RULES, STATES, digest};
 use crate::report::{ActiveAlert, AlertPhase};
 use crate::rule::Rule;
 use crate::rule_file::GroupRule;
+use crate::rule_state::{LABELS_BYTES_MAX, RuleState, SERIES_MAX};
 use crate::silence_listing::read_active_silences;
 use client::Record;
 use common::btree::CollectBTree;

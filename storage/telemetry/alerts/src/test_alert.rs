@@ -1,9 +1,10 @@
 //! Tests a rule's receivers with an alert that fires and resolves.
 
+use crate::alert::{Alert, AlertCause, AlertEvent, ResolveReason};
 use crate::delivery::{append_to_topic, post_to_webhook};
-use crate::machine::{Alert, AlertCause, AlertEvent, ResolveReason, RuleState};
 use crate::outbox::Notification;
 use crate::rule::{Destination, Rule};
+use crate::rule_state::RuleState;
 use client::ClusterTime;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

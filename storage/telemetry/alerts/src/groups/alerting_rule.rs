@@ -2,11 +2,11 @@
 //! Alertmanagers.
 
 use super::expansion::{PassOutcome, RuleExpansion};
-use super::machine::RuleAlerts;
+use super::rule_alerts::RuleAlerts;
 use super::schedule::RoundTime;
+use crate::alert::{AlertEvent, AlertEventBatch, ResolveReason, to_labels};
 use crate::alert_series::AlertSeries;
 use crate::context::AlertContext;
-use crate::machine::{AlertEvent, AlertEventBatch, ResolveReason, to_labels};
 use crate::outbox::{Notification, Outbox};
 use crate::query::{RULE_SLOTS, RuleQuery};
 use crate::records::{StoredRecord, commit_with_outboxes, existing_space};

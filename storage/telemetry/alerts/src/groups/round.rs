@@ -1,8 +1,8 @@
 //! The rounds of one group: it reads the group's keys, evaluates its rules in order, and stores what they give.
 
 use super::alerting_rule::{AlertingRule, RoundScope};
-use super::machine::RuleAlerts;
 use super::recording::MetricRecorder;
+use super::rule_alerts::RuleAlerts;
 use super::sample_writer::SampleWriter;
 use super::schedule::{EvaluationGrid, RoundTime};
 use super::state::{GroupState, RuleHealth, group_key, rule_alerts_key};

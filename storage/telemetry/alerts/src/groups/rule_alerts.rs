@@ -9,7 +9,7 @@
 mod tests;
 
 use super::schedule::RoundTime;
-use crate::machine::{Alert, AlertEvent, AlertEventBatch, ResolveReason, format_value};
+use crate::alert::{Alert, AlertEvent, AlertEventBatch, ResolveReason, format_value};
 use crate::rule::Destination;
 use crate::rule_file::GroupRule;
 use serde::{Deserialize, Serialize};

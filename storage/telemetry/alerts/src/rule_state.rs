@@ -9,6 +9,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::alert::{Alert, AlertCause, AlertEvent, AlertEventBatch, ResolveReason, to_labels};
 use crate::rule::Rule;
 use client::ClusterTime;
 use common::btree::CollectBTree;
@@ -69,63 +70,6 @@ pub(crate) struct TrackedSeries {
     pub(crate) alert: Option<Alert>,
     /// The cluster time since which the query has not returned the series.
     missing_since_ms: Option<u64>,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Alert {
-    pub(crate) is_firing: bool,
-    pub(crate) cause: AlertCause,
-    /// Text, because JSON has no NaN or infinity.
-    pub(crate) value: Option<String>,
-    /// When it became pending or began to fire, in cluster time and in Unix time.
-    since_ms: u64,
-    pub(crate) since_unix_ms: u64,
-    /// Whether it began to fire under a silence, and its receivers have not been told yet.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_withheld: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum AlertCause {
-    BelowMin,
-    AboveMax,
-    /// A rule that is a plain condition returned the series.
-    Matched,
-    Absent,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum ResolveReason {
-    Recovered,
-    /// The query no longer returns the series.
-    Vanished,
-    /// The series has been absent for [`ABSENCE_FIRING_MS`].
-    Forgotten,
-    RuleChanged,
-    RuleDeleted,
-    /// The rule has more alerts than its group allows.
-    LimitExceeded,
-}
-
-/// An alert that fires or has resolved.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct AlertEvent {
-    pub(crate) labels: BTreeMap<String, String>,
-    pub(crate) alert: Alert,
-    pub(crate) resolved: Option<ResolveReason>,
-    /// Only for a group's rule, whose `labels` are the alert's rather than the series'.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) annotations: Option<BTreeMap<String, String>>,
-}
-
-/// What a step asks to notify.
-#[derive(Debug, Default)]
-pub(crate) struct AlertEventBatch {
-    pub(crate) events: Vec<AlertEvent>,
-    /// Whether all of them were notified before.
-    pub(crate) is_repeat: bool,
 }
 
 /// The result of a rule's query.
@@ -354,41 +298,6 @@ impl TrackedSeries {
     }
 }
 
-impl Alert {
-    /// The alert of a series for which `cause` holds. One that fires goes on firing, also for another cause.
-    pub(crate) fn following(
-        before: Option<&Self>,
-        cause: AlertCause,
-        value: Option<f64>,
-        is_due: bool,
-        time: ClusterTime,
-    ) -> Self {
-        let value = value.map(format_value);
-        match before.filter(|before| before.is_firing || !is_due) {
-            Some(before) if before.cause == cause => before.clone(),
-            Some(before) => Self { cause, value, ..before.clone() },
-            None => Self {
-                is_firing: is_due,
-                cause,
-                value,
-                since_ms: time.earliest_ms(),
-                since_unix_ms: time.agreed_unix_ms(),
-                is_withheld: false,
-            },
-        }
-    }
-
-    /// The alert of a group's rule, for its notifications.
-    pub(crate) fn firing_since(since_unix_ms: u64, value: String) -> Self {
-        let (cause, value) = (AlertCause::Matched, Some(value));
-        Self { is_firing: true, cause, value, since_ms: 0, since_unix_ms, is_withheld: false }
-    }
-}
-
-pub(crate) fn to_labels(labels: &BTreeMap<String, String>) -> Labels {
-    Labels::from_pairs(labels.iter().map(|(name, value)| (name.as_str(), value.as_str())))
-}
-
 /// NaN is within any range, as it passes no comparison in PromQL.
 fn cause_of(rule: &Rule, value: f64) -> Option<AlertCause> {
     if rule.min.is_some_and(|min| value < min) {
@@ -397,13 +306,5 @@ fn cause_of(rule: &Rule, value: f64) -> Option<AlertCause> {
         Some(AlertCause::AboveMax)
     } else {
         (!rule.has_range() && rule.absent_for.is_none()).then_some(AlertCause::Matched)
-    }
-}
-
-/// Prometheus' form, but with an exponent where that would take hundreds of digits.
-pub(crate) fn format_value(value: f64) -> String {
-    match value.is_finite() && value != 0.0 && !(1e-6..1e21).contains(&value.abs()) {
-        true => format!("{value:e}"),
-        false => service_promql::format_value(value),
     }
 }
