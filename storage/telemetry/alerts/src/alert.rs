@@ -5,16 +5,18 @@ use serde::{Deserialize, Serialize};
 use service_series::Labels;
 use std::collections::BTreeMap;
 
+pub(crate) type LabelMap = BTreeMap<String, String>;
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Alert {
     pub(crate) is_firing: bool,
     pub(crate) cause: AlertCause,
     /// Text, because JSON has no NaN or infinity.
     pub(crate) value: Option<String>,
-    /// When it became pending or began to fire, in cluster time and in Unix time.
+    /// When it became pending or began to fire, on the clock of its rule's waits and in Unix time.
     pub(crate) since_ms: u64,
     pub(crate) since_unix_ms: u64,
-    /// Whether it began to fire under a silence, and its receivers have not been told yet.
+    /// Whether it fires and its receivers have not been told yet. Between evaluations, only a silence causes that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_withheld: bool,
 }
@@ -46,12 +48,12 @@ pub(crate) enum ResolveReason {
 /// An alert that fires or has resolved.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct AlertEvent {
-    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) labels: LabelMap,
     pub(crate) alert: Alert,
     pub(crate) resolved: Option<ResolveReason>,
     /// Only for a group's rule, whose `labels` are the alert's rather than the series'.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) annotations: Option<BTreeMap<String, String>>,
+    pub(crate) annotations: Option<LabelMap>,
 }
 
 /// What a step asks to notify.
@@ -63,37 +65,21 @@ pub(crate) struct AlertEventBatch {
 }
 
 impl Alert {
-    /// The alert of a series for which `cause` holds. One that fires goes on firing, also for another cause.
-    pub(crate) fn following(
-        before: Option<&Self>,
-        cause: AlertCause,
-        value: Option<f64>,
-        is_due: bool,
-        time: ClusterTime,
-    ) -> Self {
-        let value = value.map(format_value);
-        match before.filter(|before| before.is_firing || !is_due) {
-            Some(before) if before.cause == cause => before.clone(),
-            Some(before) => Self { cause, value, ..before.clone() },
-            None => Self {
-                is_firing: is_due,
-                cause,
-                value,
-                since_ms: time.earliest_ms(),
-                since_unix_ms: time.agreed_unix_ms(),
-                is_withheld: false,
-            },
+    /// One that no rule has raised, to test notifications with.
+    pub(crate) fn firing(cause: AlertCause, value: Option<f64>, time: ClusterTime) -> Self {
+        let (since_ms, since_unix_ms) = (time.earliest_ms(), time.agreed_unix_ms());
+        Self {
+            is_firing: true,
+            cause,
+            value: value.map(format_value),
+            since_ms,
+            since_unix_ms,
+            is_withheld: false,
         }
-    }
-
-    /// The alert of a group's rule, for its notifications.
-    pub(crate) fn firing_since(since_unix_ms: u64, value: String) -> Self {
-        let (cause, value) = (AlertCause::Matched, Some(value));
-        Self { is_firing: true, cause, value, since_ms: 0, since_unix_ms, is_withheld: false }
     }
 }
 
-pub(crate) fn to_labels(labels: &BTreeMap<String, String>) -> Labels {
+pub(crate) fn to_labels(labels: &LabelMap) -> Labels {
     Labels::from_pairs(labels.iter().map(|(name, value)| (name.as_str(), value.as_str())))
 }
 

@@ -237,7 +237,8 @@ async fn record_error(host: &Host, alertmanager: &Alertmanager, error: Option<&s
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::alert::Alert;
+    use crate::alert::{Alert, AlertCause};
+    use client::ClusterTime;
 
     fn alert(host: &str, json: &str) -> EncodedAlert {
         EncodedAlert {
@@ -252,7 +253,7 @@ mod tests {
     fn encode_many(link: &str, unix_ms: u64) -> Vec<EncodedAlert> {
         let events = Vec::from_iter((0..800).map(|host| AlertEvent {
             labels: [("host".to_owned(), host.to_string())].into(),
-            alert: Alert::firing_since(1_000_000, "1".to_owned()),
+            alert: Alert::firing(AlertCause::Matched, Some(1.0), ClusterTime::from_exact_ms(1_000_000)),
             resolved: None,
             annotations: Some(BTreeMap::new()),
         }));

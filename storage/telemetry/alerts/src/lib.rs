@@ -1,12 +1,12 @@
 //! Internal: alerting and recording rules: their evaluation, silences, and notifications by Alertmanager, webhook and topic.
 //!
 //! A *standalone* rule is a record of its own, and has ranges and absence. The rules of *rule files* have Prometheus' fields and
-//! semantics, and run in groups. Both kinds share everything after their state machines.
+//! semantics, and run in groups. Both kinds share one state machine, each with its policy, and everything after it.
 //!
 //! ```text
-//!   rules/NAME ──────▶ evaluation ─▶ machine ─┐              ┌─▶ the alerts' state            (one transaction)
-//!                                             ├─▶ silences ──┼─▶ alerts/outboxes/RULE/HASH ──▶ delivery ──▶ webhook or topic
-//!   rule-files/NAME ─▶ groups ────────────────┘              └─▶ queues in memory ──▶ alertmanager
+//!   rules/NAME ──────▶ evaluation ─┐                        ┌─▶ the alerts' state            (one transaction)
+//!                                  ├─▶ machine, silences ───┼─▶ alerts/outboxes/RULE/HASH ──▶ delivery ──▶ webhook or topic
+//!   rule-files/NAME ─▶ groups ─────┘                        └─▶ queues in memory ──▶ alertmanager
 //! ```
 //! The driver runs the evaluations and deliveries on the node that maintains the series store. Two nodes may both do so for some
 //! seconds. Every write is conditional on what its node read, so a change of state is queued once, and an outbox is emptied in order.
@@ -27,8 +27,10 @@ mod driver;
 mod evaluation;
 mod group_status;
 mod groups;
+mod machine;
 mod message;
 mod outbox;
+mod policy;
 mod query;
 mod records;
 mod report;

@@ -195,13 +195,7 @@ mod tests {
             labels: [("__name__", "load"), ("host", host)]
                 .map(|(name, value)| (name.into(), value.into()))
                 .into(),
-            alert: Alert::following(
-                None,
-                AlertCause::AboveMax,
-                Some(7.5),
-                true,
-                ClusterTime::from_exact_ms(1_000),
-            ),
+            alert: Alert::firing(AlertCause::AboveMax, Some(7.5), ClusterTime::from_exact_ms(1_000)),
             resolved,
             annotations: None,
         };

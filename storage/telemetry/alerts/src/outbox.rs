@@ -233,7 +233,7 @@ mod tests {
 
     /// The notifications of `count` resolved alerts whose label has `bytes`.
     fn notifications(count: usize, bytes: usize) -> Vec<Notification> {
-        let alert = Alert::following(None, AlertCause::Matched, Some(1.0), true, at(0));
+        let alert = Alert::firing(AlertCause::Matched, Some(1.0), at(0));
         let labels = [("host".to_owned(), "h".repeat(bytes))].into();
         let events =
             vec![

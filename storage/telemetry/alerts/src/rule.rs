@@ -124,10 +124,6 @@ impl Rule {
         self.pending_for.unwrap_or_default().ms
     }
 
-    pub(crate) fn has_range(&self) -> bool {
-        self.min.is_some() || self.max.is_some()
-    }
-
     /// Its webhook and its topic.
     pub fn destinations(&self) -> Vec<Destination> {
         Destination::list(self.webhook.as_ref(), self.topic.as_ref())

@@ -44,7 +44,7 @@ pub async fn send_test_alert(host: &Host, name: &str, rule: &Rule) -> Result<Tes
 fn test_notifications(name: &str, rule: &Rule, time: ClusterTime) -> Vec<Notification> {
     let (name, summary) = (format!("{name}:test"), "This is a test of the rule's notifications".to_owned());
     let mut state = RuleState::new(Rule { summary, ..rule.clone() }, 0, 0);
-    let alert = Alert::following(None, AlertCause::Matched, Some(1.0), true, time);
+    let alert = Alert::firing(AlertCause::Matched, Some(1.0), time);
     let to_notifications = |resolved: Option<ResolveReason>| {
         let event = AlertEvent {
             labels: [("__name__".to_owned(), "test".to_owned())].into(),

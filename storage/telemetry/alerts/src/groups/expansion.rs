@@ -3,9 +3,9 @@
 //! A template may call `query`, which cannot wait here. So a pass notes the queries that have no answer yet, and its caller runs them
 //! and repeats the pass.
 
-use super::rule_alerts::{FoundSeries, LabelMap, RuleAlerts};
+use super::rule_alerts::{FoundSeries, RuleAlerts};
 use super::schedule::RoundTime;
-use crate::alert::AlertEvent;
+use crate::alert::{AlertEvent, LabelMap};
 use crate::rule_file::GroupRule;
 use service_series::{Labels, NAME_LABEL};
 use service_templates::{Expander, Samples, Template};

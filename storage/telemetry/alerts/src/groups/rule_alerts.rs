@@ -1,19 +1,17 @@
-//! The state machine of the alerts of a group's rule. It takes the result of a query and the time, and returns what to notify.
+//! The stored alerts of a group's rule, and the policy by which the state machine steps them.
 //!
-//! ```text
-//!   returned ──▶ pending ──`for`──▶ firing ──not returned for `keep_firing_for`──▶ resolved
-//! ```
 //! An alert is identified by its final labels. It is *announced* once its receivers have been told that it fires.
 
 #[cfg(test)]
 mod tests;
 
 use super::schedule::RoundTime;
-use crate::alert::{Alert, AlertEvent, AlertEventBatch, ResolveReason, format_value};
+use crate::alert::{Alert, AlertCause, AlertEvent, AlertEventBatch, LabelMap, ResolveReason};
+use crate::machine::{AlertDetails, AlertStep, SeriesReading, TrackedSeries, announce, announced_events};
+use crate::policy::{AlertPolicy, OutagePolicy, ReminderPolicy, ReminderStart, StateLimits};
 use crate::rule::Destination;
 use crate::rule_file::GroupRule;
 use serde::{Deserialize, Serialize};
-use service_recipes::to_json;
 use std::collections::BTreeMap;
 
 /// The most bytes of a rule's alerts. They and two outboxes must fit in one transaction.
@@ -21,8 +19,6 @@ pub(crate) const STATE_BYTES_MAX: usize = 448 << 10;
 
 /// The most bytes of an alert's JSON besides its labels and annotations.
 const ALERT_OVERHEAD_BYTES: usize = 220;
-
-pub(super) type LabelMap = BTreeMap<String, String>;
 
 /// It is stored only while it has alerts, and outlives its rule, so that they can be resolved.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -43,7 +39,7 @@ pub(crate) struct RuleAlerts {
     skipped: Option<(u64, i64)>,
 }
 
-/// Its times are Unix times.
+/// The stored form of a [`TrackedSeries`]. Its times are Unix times.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct GroupAlert {
     pub(crate) labels: LabelMap,
@@ -69,7 +65,6 @@ pub(super) struct FoundSeries {
 
 impl RuleAlerts {
     /// Advances every alert, and returns the resolutions to notify. `found` is by the alerts' labels, and `annotate` takes an index.
-    /// Known alerts keep their places, so the limit on bytes never resolves one.
     pub(super) fn observe(
         &mut self,
         rule: &GroupRule,
@@ -77,39 +72,17 @@ impl RuleAlerts {
         time: RoundTime,
         mut annotate: impl FnMut(usize) -> LabelMap,
     ) -> Vec<AlertEvent> {
-        let mut free_bytes = STATE_BYTES_MAX.saturating_sub(self.alerts.iter().map(GroupAlert::bytes).sum());
-        let mut resolutions = Vec::new();
-        self.alerts.retain_mut(|alert| {
-            let Some(series) = found.remove(&alert.labels) else {
-                let stays = alert.miss(rule, time);
-                resolutions.extend((!stays).then(|| alert.event(Some(ResolveReason::Recovered))).flatten());
-                return stays;
-            };
-            (alert.value, alert.missing_since_ms) = (format_value(series.value), None);
-            let annotations = annotate(series.index);
-            if let Some(left) =
-                (free_bytes + to_json(&alert.annotations).len()).checked_sub(to_json(&annotations).len())
-            {
-                (alert.annotations, free_bytes) = (annotations, left);
-            }
-            true
-        });
-        self.is_truncated = false;
-        for (labels, series) in found {
-            let alert = GroupAlert::new(labels, annotate(series.index), series.value, time.unix_ms);
-            let Some(left) = free_bytes.checked_sub(alert.bytes()) else {
-                self.is_truncated = true;
-                break;
-            };
-            free_bytes = left;
-            self.alerts.push(alert);
-        }
-        let pending_ms = rule.pending_for.unwrap_or_default().ms;
-        for alert in self.alerts.iter_mut().filter(|alert| alert.fired_at_ms.is_none()) {
-            let is_due = time.unix_ms >= alert.held_from_ms + pending_ms && alert.missing_since_ms.is_none();
-            alert.fired_at_ms = is_due.then_some(time.unix_ms);
-        }
-        resolutions
+        let policy = group_policy(rule, time);
+        let mut read = |series: FoundSeries| SeriesReading {
+            value: series.value,
+            annotations: Some(annotate(series.index)),
+        };
+        let mut step = AlertStep::advance(&policy, self.load(), |labels| found.remove(labels).map(&mut read));
+        step.admit(found.into_iter().map(|(labels, series)| (labels, read(series))));
+        self.store(step.series);
+        self.is_truncated = step.is_truncated;
+        // These alerts have one cause, so an announced one changes only by resolving.
+        step.changes.into_iter().filter(|event| !event.alert.is_withheld).collect()
     }
 
     /// Takes the time of an outage, or of a clock's jump, out of all waits, except what an unfinished round has taken out already.
@@ -135,23 +108,12 @@ impl RuleAlerts {
         repeat_ms: Option<u64>,
         unix_ms: u64,
     ) -> AlertEventBatch {
-        let (mut events, was_announced) = (resolutions, self.is_announced());
-        for alert in self.alerts.iter_mut().filter(|alert| alert.fired_at_ms.is_some() && !alert.is_announced)
-        {
-            alert.is_announced = !is_silenced(&alert.labels);
-            events.extend(alert.event(None));
-        }
-        let is_repeat = was_announced
-            && events.is_empty()
-            && repeat_ms.is_some_and(|ms| unix_ms >= self.repeated_ms + ms);
-        if is_repeat {
-            events = self.events(None);
-            events.retain(|event| !is_silenced(&event.labels));
-        }
-        if !events.is_empty() && (is_repeat || !was_announced) {
-            self.repeated_ms = unix_ms;
-        }
-        AlertEventBatch { events, is_repeat }
+        let policy =
+            ReminderPolicy { now_ms: unix_ms, interval_ms: repeat_ms, start: ReminderStart::Notification };
+        let mut series = self.load();
+        let batch = announce(&mut series, resolutions, is_silenced, policy, &mut self.repeated_ms);
+        self.store(series);
+        batch
     }
 
     pub(super) fn resolve_all(&mut self, reason: ResolveReason) -> Vec<AlertEvent> {
@@ -162,7 +124,7 @@ impl RuleAlerts {
 
     /// An event for each announced alert.
     pub(super) fn events(&self, resolved: Option<ResolveReason>) -> Vec<AlertEvent> {
-        self.alerts.iter().filter_map(|alert| alert.event(resolved)).collect()
+        announced_events(&self.load(), resolved)
     }
 
     pub(super) fn is_announced(&self) -> bool {
@@ -180,43 +142,68 @@ impl RuleAlerts {
         };
         outline(self) != outline(other)
     }
+
+    fn load(&self) -> Vec<TrackedSeries> {
+        self.alerts.iter().cloned().map(GroupAlert::into_series).collect()
+    }
+
+    fn store(&mut self, series: Vec<TrackedSeries>) {
+        self.alerts = series.into_iter().map(GroupAlert::from_series).collect();
+    }
 }
 
 impl GroupAlert {
-    fn new(labels: LabelMap, annotations: LabelMap, value: f64, unix_ms: u64) -> Self {
-        Self {
-            labels,
-            annotations,
-            value: format_value(value),
-            active_at_ms: unix_ms,
-            held_from_ms: unix_ms,
-            fired_at_ms: None,
-            missing_since_ms: None,
-            is_announced: false,
+    fn into_series(self) -> TrackedSeries {
+        let alert = Alert {
+            is_firing: self.fired_at_ms.is_some(),
+            cause: AlertCause::Matched,
+            value: Some(self.value),
+            since_ms: self.held_from_ms,
+            since_unix_ms: self.fired_at_ms.unwrap_or(self.active_at_ms),
+            is_withheld: self.fired_at_ms.is_some() && !self.is_announced,
+        };
+        TrackedSeries {
+            labels: self.labels,
+            alert: Some(alert),
+            missing_since_ms: self.missing_since_ms,
+            details: Some(AlertDetails { annotations: self.annotations, active_at_ms: self.active_at_ms }),
         }
     }
 
-    fn bytes(&self) -> usize {
-        to_json(&(&self.labels, &self.annotations)).len() + ALERT_OVERHEAD_BYTES
+    fn from_series(series: TrackedSeries) -> Self {
+        let is_announced = series.is_announced();
+        let (alert, details) =
+            series.alert.zip(series.details).expect("a group tracks only alerts, and annotates each");
+        Self {
+            labels: series.labels,
+            annotations: details.annotations,
+            value: alert.value.unwrap_or_default(),
+            active_at_ms: details.active_at_ms,
+            held_from_ms: alert.since_ms,
+            fired_at_ms: alert.is_firing.then_some(alert.since_unix_ms),
+            missing_since_ms: series.missing_since_ms,
+            is_announced,
+        }
     }
+}
 
-    /// Notes that the query did not return it, and says whether it stays.
-    fn miss(&mut self, rule: &GroupRule, time: RoundTime) -> bool {
-        let since_ms = *self.missing_since_ms.get_or_insert(time.unix_ms);
-        let kept_ms = self.fired_at_ms.and(rule.keep_firing_for).unwrap_or_default().ms;
-        // Senders may not be back from an outage, which is no news about the alerts from before it.
-        let is_in_grace = time.unix_ms < time.grace_end_ms && self.held_from_ms > self.active_at_ms;
-        is_in_grace || time.unix_ms < since_ms + kept_ms
-    }
-
-    /// `None` unless it is announced.
-    fn event(&self, resolved: Option<ResolveReason>) -> Option<AlertEvent> {
-        let alert = Alert::firing_since(self.fired_at_ms.filter(|_| self.is_announced)?, self.value.clone());
-        Some(AlertEvent {
-            labels: self.labels.clone(),
-            alert,
-            resolved,
-            annotations: Some(self.annotations.clone()),
-        })
+/// Prometheus' semantics: every series of the result is an alert.
+fn group_policy(rule: &GroupRule, time: RoundTime) -> AlertPolicy {
+    AlertPolicy {
+        now_ms: time.unix_ms,
+        unix_ms: time.unix_ms,
+        min: None,
+        max: None,
+        absence: None,
+        pending_ms: rule.pending_for.unwrap_or_default().ms,
+        keep_firing_ms: Some(rule.keep_firing_for.unwrap_or_default().ms),
+        refreshes_values: true,
+        outage: OutagePolicy::Skipped { grace_end_ms: time.grace_end_ms },
+        limits: StateLimits {
+            series_max: usize::MAX,
+            bytes_max: STATE_BYTES_MAX,
+            overhead_bytes: ALERT_OVERHEAD_BYTES,
+            frees_at_once: false,
+        },
     }
 }

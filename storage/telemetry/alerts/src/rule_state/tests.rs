@@ -2,6 +2,7 @@
 
 use super::*;
 use serde_json::{Value, json};
+use service_recipes::to_json;
 
 const DAY: u64 = 86_400;
 
@@ -21,7 +22,7 @@ fn observation(second: u64, result: &str) -> Observation {
 
 /// Events as `+HOST:CAUSE` and `-HOST:REASON`, then pending alerts as `HOST?` and firing ones as `HOST!`.
 fn trace(state: &mut RuleState, seen: &Observation) -> String {
-    let host = |labels: &BTreeMap<String, String>| labels.get("host").cloned().unwrap_or("all".to_owned());
+    let host = |labels: &LabelMap| labels.get("host").cloned().unwrap_or("all".to_owned());
     let events = state.observe(seen).events.into_iter().map(|event| match event.resolved {
         None => format!("+{}:{:?}", host(&event.labels), event.alert.cause),
         Some(reason) => format!("-{}:{reason:?}", host(&event.labels)),
@@ -178,6 +179,18 @@ fn silences_withhold_only_news() {
             .iter()
             .map(|it| format!("{}{}", it.resolved.map_or('+', |_| '-'), it.labels["host"]));
         assert_eq!(String::from_iter(events), expected, "at second {second}");
+    }
+}
+
+/// Reminders count from when the rule began to fire, and one that falls into a silence is left out.
+#[test]
+fn silences_do_not_move_reminders() {
+    let mut state = state_of(json!({"query": "x", "repeat": "1m"}));
+    for (second, is_silenced, events) in
+        [(100, true, 0), (150, false, 1), (160, false, 1), (220, true, 0), (230, false, 0), (280, false, 1)]
+    {
+        let batch = state.observe_with_silences(&observation(second, "a=1"), |_| is_silenced);
+        assert_eq!(batch.events.len(), events, "at second {second}");
     }
 }
 

@@ -4,6 +4,7 @@
 use super::*;
 use common::btree::CollectBTree;
 use serde_json::{Value, json};
+use service_recipes::to_json;
 
 fn found(hosts: &str) -> BTreeMap<LabelMap, FoundSeries> {
     let series = |(index, host): (usize, &str)| {
@@ -76,6 +77,25 @@ fn silences_withhold_only_news() {
         (230, "b", "", "+b b!"),
     ];
     check(json!({}), &rows);
+}
+
+/// A reminder that falls into a silence follows when that ends.
+#[test]
+fn silences_delay_reminders() {
+    check(json!({}), &[(10, "a", "", "+a a!"), (110, "a", "a", "a!"), (120, "a", "", "+a a!")]);
+}
+
+/// An alert that fires keeps the start of its wait, and its event, which outboxes store, has the time of firing.
+#[test]
+fn firing_keeps_the_start_of_the_wait() {
+    let (mut state, rule) = (RuleAlerts::default(), rule(json!({"for": "10s"})));
+    step(&mut state, &rule, at(10), "a", "");
+    step(&mut state, &rule, at(20), "a", "");
+    assert_eq!((state.alerts[0].active_at_ms, state.alerts[0].held_from_ms), (10_000, 10_000));
+    let alert =
+        json!({"is_firing": true, "cause": "matched", "value": "1", "since_ms": 0, "since_unix_ms": 20_000});
+    let event = json!({"labels": {"host": "a"}, "alert": alert, "resolved": null, "annotations": {}});
+    assert_eq!(json!(state.events(None)), json!([event]));
 }
 
 /// An outage neither counts towards `for` nor resolves an alert before its sender can be back.
