@@ -1,9 +1,9 @@
 //! The status of the services' listeners and tasks, for operators, metrics and tests.
 
+use http_routes::{MetricKind, MetricsText};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Serialize;
-use std::fmt::Write;
 use std::net::SocketAddr;
 
 /// One listener or task of a service on this node.
@@ -99,28 +99,27 @@ impl Drop for ConnectionCountGuard<'_> {
 pub(crate) fn format_metrics(parts: &[PartStatus]) -> String {
     /// `None` where the part has no such figure.
     type Value = fn(&PartStatus) -> Option<u64>;
-    let families: [(&str, &str, &str, Value); 4] = [
-        ("running", "gauge", "Whether the part runs on this node.", |part| {
+    let families: [(&str, MetricKind, &str, Value); 4] = [
+        ("running", MetricKind::Gauge, "Whether the part runs on this node.", |part| {
             Some(u64::from(part.state == "running"))
         }),
-        ("failures_total", "counter", "How often the part failed and started again.", |part| {
+        ("failures_total", MetricKind::Counter, "How often the part failed and started again.", |part| {
             Some(part.failures)
         }),
-        ("connections", "gauge", "Open connections of the listener.", |part| {
+        ("connections", MetricKind::Gauge, "Open connections of the listener.", |part| {
             (part.kind == "door").then_some(part.connections)
         }),
-        ("refused_total", "counter", "Connections and datagrams rejected by a limit.", |part| {
+        ("refused_total", MetricKind::Counter, "Connections and datagrams rejected by a limit.", |part| {
             (part.kind == "door").then_some(part.refused)
         }),
     ];
-    let mut text = String::new();
+    let mut page = MetricsText::default();
     for (name, kind, help, value) in families {
-        let mut write = |line: std::fmt::Arguments<'_>| text.write_fmt(line).expect("a string takes all");
-        write(format_args!("# HELP flotilla_service_{name} {help}\n# TYPE flotilla_service_{name} {kind}\n"));
+        let name = format!("flotilla_service_{name}");
+        page.family(&name, kind, help);
         for (part, value) in parts.iter().filter_map(|part| Some((part, value(part)?))) {
-            let PartStatus { service, kind, name: of, .. } = part;
-            write(format_args!("flotilla_service_{name}{{service=\"{service}\",{kind}=\"{of}\"}} {value}\n"));
+            page.sample(&name, &[("service", part.service), (part.kind, part.name)], value);
         }
     }
-    text
+    page.into_string()
 }

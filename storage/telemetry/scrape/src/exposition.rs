@@ -1,4 +1,6 @@
 //! Parses Prometheus' text format and OpenMetrics, line by line, and writes the former. Of the comments, only types matter to a sample.
+//!
+//! The writer is for pushed groups, which may have summaries and quoted names. `prometheus-client` can write neither.
 
 use crate::bound::normalize_bound;
 use serde::{Deserialize, Serialize};

@@ -6,6 +6,7 @@ use crate::exposition::ExpositionFormat;
 use crate::fetch::FetchedPage;
 use crate::recorder::ScrapeRecorder;
 use crate::schedule::ScrapeSchedule;
+use http_routes::{MetricKind, MetricsText};
 use service_host::{Failure, Host};
 use service_lines::LineStore;
 use service_metrics_definitions::has_level_4;
@@ -56,15 +57,24 @@ async fn wait_until_recordable(host: &Host) -> String {
 
 async fn read_page(host: &Host, address: &str) -> Result<FetchedPage, String> {
     let mut body = Vec::from(host.look(address, "/metrics").await.map_err(|error| error.to_string())?);
-    body.extend(format_totals("logs", &LineStore::of(host).senders().totals()).bytes());
-    body.extend(format_totals("metrics", &SeriesStore::of(host).senders().totals()).bytes());
+    let (logs, metrics) = (LineStore::of(host).senders().totals(), SeriesStore::of(host).senders().totals());
+    body.extend(format_totals(&[("logs", logs), ("metrics", metrics)]).bytes());
     Ok(FetchedPage::plain(body, ExpositionFormat::Prometheus))
 }
 
-fn format_totals(store: &str, totals: &SenderReport) -> String {
-    let accepted = format!("flotilla_telemetry_accepted_total{{store=\"{store}\"}} {}\n", totals.accepted);
-    let dropped = totals.dropped.iter().map(|(reason, items)| {
-        format!("flotilla_telemetry_dropped_total{{store=\"{store}\",reason=\"{reason}\"}} {items}\n")
-    });
-    std::iter::once(accepted).chain(dropped).collect()
+fn format_totals(stores: &[(&str, SenderReport)]) -> String {
+    let mut page = MetricsText::default();
+    let name = "flotilla_telemetry_accepted_total";
+    page.family(name, MetricKind::Counter, "Lines or samples that were stored.");
+    for (store, totals) in stores {
+        page.sample(name, &[("store", store)], totals.accepted);
+    }
+    let name = "flotilla_telemetry_dropped_total";
+    page.family(name, MetricKind::Counter, "Lines or samples that were refused or dropped.");
+    for (store, totals) in stores {
+        for (reason, items) in &totals.dropped {
+            page.sample(name, &[("store", store), ("reason", reason)], items);
+        }
+    }
+    page.into_string()
 }
