@@ -29,26 +29,24 @@ pub fn send_from_service<'a>(
     mut request: Request<'a>,
     on_keep_alive: &'a (dyn Fn() + Sync),
 ) -> impl Future<Output = Result<Reply, Error>> + use<'a> {
-    let (name, long_poll) = match &mut request.operation {
+    let (name, watch) = match &mut request.operation {
         Operation::Batch { .. } => ("batch", None),
         Operation::Transaction(transaction) => {
             transaction.is_bulk = true;
             ("transaction", None)
         }
-        Operation::Watch(watch) => ("watch", watch.wait.take().map(|wait| (wait, watch.token.is_some()))),
+        Operation::Watch(watch) => ("watch", Some((watch.wait.take(), watch.token.is_some()))),
         _ => ("request", None),
     };
     let span = request.trace.take().and_then(|trace| tracer.go_on(trace, name, SpanKind::Internal));
     let checked =
         check_allowed_for_services(&request).and_then(|()| check_argument_ranges(&request.operation));
     let signal = CutOffSignal(node.cut_off_signal());
-    let sent = checked.and_then(|()| signal.admit(&request.operation)).map(|need| match long_poll {
+    let sent = checked.and_then(|()| signal.admit(&request.operation)).map(|need| match watch {
         None => (need, FailureOutcome::Unknown, node.execute_request(request)),
-        Some((wait, is_behind)) => (
-            need,
-            FailureOutcome::None,
-            long_poll_watch(node, request, wait, is_behind, on_keep_alive).boxed(),
-        ),
+        Some((wait, is_behind)) => {
+            (need, FailureOutcome::None, serve_watch(node, request, wait, is_behind, on_keep_alive).boxed())
+        }
     });
     let reply = async move {
         let (need, outcome, reply) = sent?;
@@ -57,10 +55,11 @@ pub fn send_from_service<'a>(
     WriterIdentity::run_as_writer(Some(WriterIdentity::Service(writer)), traced(span, reply))
 }
 
-async fn long_poll_watch(
+/// Answers a long poll. Without a `wait` it returns the stream, which ends once the node is cut off, as it does over HTTP.
+async fn serve_watch(
     node: &dyn NodeApi,
     request: Request<'_>,
-    wait: Duration,
+    wait: Option<Duration>,
     is_behind: bool,
     on_keep_alive: &(dyn Fn() + Sync),
 ) -> Result<Reply, Error> {
@@ -68,6 +67,9 @@ async fn long_poll_watch(
     let deadline = request.deadline.min((began + WATCH_BEGIN_TIME).into_std());
     let watch: Box<dyn WatchStream> =
         node.execute_request(Request { deadline, ..request }).await?.try_into()?;
+    let Some(wait) = wait else {
+        return Ok(Reply::Watch(CutOffSignal(node.cut_off_signal()).limit_watch(watch)));
+    };
     let mut timer = KeepAliveSendTimer::new(watch.freshness_check(), began);
     let mut changes = pin!(wait_for_changes(watch, began, wait, is_behind));
     loop {
