@@ -29,8 +29,8 @@ impl ScriptEndpoint for NodeScriptEndpoint {
             };
             let name = String::from_utf8_lossy(&command[0]).to_lowercase();
             match execute_node_command(&node, 0, &channels, &name, &command).await {
-                Some(result) => result.unwrap_or_else(CommandError::into_reply),
-                None => wrong_arity_error(&command[0]),
+                Some(result) => result.map_or_else(CommandError::into_reply, Reply::from),
+                None => wrong_arity_error(&command[0]).into(),
             }
         })
     }

@@ -17,13 +17,16 @@ use client::{AuditPrincipal, Error};
 use common::sort::SortIndirect;
 use service_bus_engine::BufferMemory;
 use service_host::{ConnectionAuth, OperationMetrics};
+use service_keyspace::resp::{
+    CommandResult, NOT_EXECUTED, Reply, channel_access_error, cluster_error_reply, execute_read_batch,
+    execute_write_batch, random_key, scan_page,
+};
 use service_keyspace::{
-    AtomicCommandBatch, CommandEffect, CommandEngine, CommandError, CommandResult, CommandSpec, NO_SCRIPT,
-    NOT_EXECUTED, PipelineBatchTally, REPLY_BYTES_MAX, Reply, ScanRequest, ValidatedCommand, WatchConditions,
-    WatchedKeys, blocking_timeout_ms, channel_access_error, check_keys, check_pattern, cluster_error_reply,
-    count_keys, execute_read_batch, execute_write_batch, find_command, find_matching_keys,
-    find_publish_command, is_evalsha, is_keyspace_command, is_keyword, matches_arity, parse_db_index,
-    random_key, reject_command, remove_all_keys, scan_page, syntax_error,
+    AtomicCommandBatch, CommandEffect, CommandEngine, CommandSpec, NO_SCRIPT, PipelineBatchTally,
+    REPLY_BYTES_MAX, ScanRequest, ValidatedCommand, WatchConditions, WatchedKeys, blocking_timeout_ms,
+    check_keys, check_pattern, count_keys, find_command, find_matching_keys, find_publish_command,
+    is_evalsha, is_keyspace_command, is_keyword, matches_arity, parse_db_index, reject_command,
+    remove_all_keys, syntax_error,
 };
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -276,7 +279,7 @@ impl RedisSession {
                     match blocking_timeout_ms(&validated) {
                         Ok(Some(ms)) => return Some(ConnectionNextStep::Block(validated, ms)),
                         Ok(None) => self.execute_writes(vec![validated]).await.remove(0),
-                        Err(error) => error.into_reply(),
+                        Err(error) => Reply::from(error),
                     }
                 }
                 Ok(validated) => {
@@ -512,7 +515,7 @@ impl RedisSession {
 
     async fn exec(&mut self) -> Reply {
         let queued = self.queued.take().and_then(MultiCommandQueue::into_commands);
-        let watched = std::mem::take(&mut self.watched).into_conditions();
+        let watched = std::mem::take(&mut self.watched).into_exec_conditions();
         self.discard_transaction();
         let Some((queued, (watched, refusal))) = queued.zip(watched) else {
             return Reply::Error("EXECABORT Transaction discarded because of previous errors.".into());
@@ -520,7 +523,7 @@ impl RedisSession {
         if let Some(refusal) = refusal {
             return self
                 .engine()
-                .execute_writes(Vec::new(), watched)
+                .execute_atomically(Vec::new(), watched)
                 .await
                 .map_or(Reply::NoArray, |_| refusal);
         }
@@ -580,10 +583,7 @@ impl RedisSession {
         }
         let Some(replies) = self
             .engine()
-            .execute_writes_unless_disconnected(
-                row.has_departed.clone(),
-                AtomicCommandBatch::new(requests, watched),
-            )
+            .execute_unless_disconnected(row.has_departed.clone(), AtomicCommandBatch::new(requests, watched))
             .await
         else {
             return false;
@@ -598,13 +598,13 @@ impl RedisSession {
     }
 
     async fn watch(&mut self, keys: &[Bytes]) -> CommandResult {
-        let watching = self.watched.watch(&self.caller.node.engine, self.caller.db, keys);
+        let watching = self.watched.add_keys(&self.caller.node.engine, self.caller.db, keys);
         Ok(AuditPrincipal::run_as_principal(self.caller.audit_principal(), watching).await)
     }
 
     /// Executes a command about the connection, the node, or all keys.
     async fn execute_session_command(&mut self, command: Vec<Bytes>) -> Reply {
-        self.try_execute_session_command(&command).await.unwrap_or_else(CommandError::into_reply)
+        self.try_execute_session_command(&command).await.unwrap_or_else(Reply::from)
     }
 
     async fn try_execute_session_command(&mut self, command: &[Bytes]) -> CommandResult {
@@ -650,7 +650,7 @@ impl RedisSession {
                 Ok(refusal.unwrap_or_else(|| publish(&self.caller, name == "spublish", channel, payload)))
             }
             ("script", [subcommand, rest @ ..]) => {
-                Ok(self.caller.node.scripts.execute_subcommand(self.engine(), subcommand, rest).await)
+                Ok(self.caller.node.scripts.run_subcommand(self.engine(), subcommand, rest).await)
             }
             ("keys", [pattern]) => {
                 check_pattern(pattern)?;
@@ -703,5 +703,5 @@ fn validation_error(entry: &CommandSpec, command: &[Bytes]) -> Option<Reply> {
     if !matches_arity(entry.arity, command.len()) {
         return Some(server_commands::wrong_arity_error(&command[0]));
     }
-    check_keys(entry, &command[1..]).err().map(CommandError::into_reply)
+    check_keys(entry, &command[1..]).err().map(Reply::from)
 }

@@ -11,10 +11,8 @@ use service_bus_engine::{
     SubscriptionPermit, TopicFilter, is_internal_topic,
 };
 use service_host::{Problem, Right, TopicScope};
-use service_keyspace::{
-    CommandResult, Reply, SHARDED, check_pattern, encode_pushes, help_reply, invalid_subcommand_error,
-    is_keyword, reject_command, sharded_topic,
-};
+use service_keyspace::resp::{CommandResult, Reply, help_reply, invalid_subcommand_error};
+use service_keyspace::{SHARDED, check_pattern, encode_pushes, is_keyword, reject_command, sharded_topic};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -299,7 +297,7 @@ pub(crate) fn pubsub_command(bus: &Bus, scope: &TopicScope, arguments: &[Bytes])
 mod tests {
     use super::*;
     use service_host::{MemoryClass, RequestMemory};
-    use service_keyspace::channel_access_error;
+    use service_keyspace::resp::channel_access_error;
 
     /// Queued messages of all three kinds leave in one write, in order, as arrays in RESP2 and as pushes in RESP3.
     #[tokio::test]

@@ -8,7 +8,8 @@ use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use service_host::Host;
-use service_keyspace::{CommandEngine, PipelineBatchTally, Reply, SharedBatchKey, ValidatedCommand};
+use service_keyspace::resp::Reply;
+use service_keyspace::{CommandEngine, PipelineBatchTally, SharedBatchKey, ValidatedCommand};
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -141,7 +142,7 @@ impl BatchScheduler {
             self.holds.insert(key, batch.began + HOLD_TIME_MAX);
         }
         self.running.push(Box::pin(async move {
-            let executed = pin!(engine.try_execute_shared(key, batch.commands.clone(), Some(has_departed)));
+            let executed = pin!(engine.execute_shared_batch(key, batch.commands.clone(), Some(has_departed)));
             batch.replies = host.traced(batch.commands[0].spec.name, executed).await;
             batch
         }));
@@ -157,7 +158,7 @@ impl BatchScheduler {
             (self.begin(key, set.clone(), vec![(slot, 1)]), self.host.clone(), self.engine.clone());
         let (put, handle) = abortable(async move {
             let name = set[0].spec.name;
-            host.traced(name, pin!(engine.try_execute_shared(key, set, None))).await
+            host.traced(name, pin!(engine.execute_shared_batch(key, set, None))).await
         });
         self.running.push(Box::pin(put.map(move |replies| {
             batch.replies = replies.unwrap_or_else(|_| vec![None]);

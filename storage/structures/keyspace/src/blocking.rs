@@ -97,7 +97,7 @@ pub async fn execute_blocking(
         "xread" => WaitTicket::join(Vec::new(), None),
         "xreadgroup" => match XReadRequest::parse_xread_arguments("xreadgroup", command.arguments()) {
             Ok(read) => WaitTicket::join(lines, read.group.map(|(group, _)| group)),
-            Err(error) => return (error.into_reply(), None),
+            Err(error) => return (Reply::from(error), None),
         },
         _ => WaitTicket::join(lines, None),
     };
@@ -119,8 +119,10 @@ pub async fn execute_blocking(
             false => wrap_command(&RESUME, &command, &reserved, receipt),
         };
         // The timeout does not interrupt this: the item that it pops would be lost.
-        let replies =
-            AuditPrincipal::run_as_principal(principal(), engine.execute_writes(vec![attempt], Vec::new()));
+        let replies = AuditPrincipal::run_as_principal(
+            principal(),
+            engine.execute_atomically(vec![attempt], Vec::new()),
+        );
         let result = replies.await.and_then(|mut replies| replies.pop()).unwrap_or(Reply::NoArray);
         let (reply, delivery) = match delivery {
             Some(delivery) => delivery.complete(command.db, result),

@@ -25,7 +25,7 @@ const REFUSED: &str = "NOPERM this user has no permissions to access one of the 
 /// The error reply if a client with this scope may not execute the command `name` because of its channels. Any pattern is within
 /// the scope, which filters its messages instead.
 pub fn channel_access_error(scope: &TopicScope, name: &[u8], arguments: &[Bytes]) -> Option<Reply> {
-    check_channel_access(scope, name, arguments).err().map(CommandError::into_reply)
+    check_channel_access(scope, name, arguments).err().map(Reply::from)
 }
 
 /// As [`channel_access_error`].

@@ -167,16 +167,16 @@ impl CommandEngine {
     }
 
     /// Executes commands atomically and returns their replies.
-    pub async fn execute_writes(
+    pub async fn execute_atomically(
         &self,
         requests: Vec<ValidatedCommand>,
         watched: WatchConditions,
     ) -> UnitReplies {
-        self.execute_writes_unless_disconnected(None, AtomicCommandBatch::new(requests, watched)).await
+        self.execute_unless_disconnected(None, AtomicCommandBatch::new(requests, watched)).await
     }
 
     /// Executes commands atomically, unless `has_departed` is set before the commit.
-    pub async fn execute_writes_unless_disconnected(
+    pub async fn execute_unless_disconnected(
         &self,
         has_departed: Option<Arc<AtomicBool>>,
         commands: AtomicCommandBatch,
@@ -186,7 +186,7 @@ impl CommandEngine {
         replies.unwrap_or_else(|error| Some(vec![cluster_error_reply(&error); count]))
     }
 
-    /// Like [`execute_writes_unless_disconnected`](Self::execute_writes_unless_disconnected).
+    /// Like [`execute_unless_disconnected`](Self::execute_unless_disconnected).
     ///
     /// # Errors
     /// If a part of the cluster that one of the commands needs is unavailable, or memory is short. None of them has taken effect.

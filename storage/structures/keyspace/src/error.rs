@@ -16,17 +16,18 @@ pub enum CommandError {
 }
 
 impl CommandError {
-    /// The client's reply.
-    pub fn into_reply(self) -> Reply {
-        match self {
-            Self::Rejected(why) | Self::LimitExceeded(why) => Reply::Error(why),
-            Self::MissingData => Reply::Nothing,
-        }
-    }
-
     /// Whether the key holds another type than the command needs.
     pub(crate) fn is_wrong_type(&self) -> bool {
         matches!(self, Self::Rejected(why) if why == WRONG_TYPE)
+    }
+}
+
+impl From<CommandError> for Reply {
+    fn from(error: CommandError) -> Self {
+        match error {
+            CommandError::Rejected(why) | CommandError::LimitExceeded(why) => Self::Error(why),
+            CommandError::MissingData => Self::Nothing,
+        }
     }
 }
 
@@ -35,9 +36,10 @@ pub type CommandResult = Result<Reply, CommandError>;
 
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
+pub(crate) const NOT_EXECUTED_TEXT: &str = "ERR not executed, because the connection's input has ended";
+
 /// The reply to a command that is dropped, and to all that follow it: none may take effect without those before it.
-pub const NOT_EXECUTED: Reply =
-    Reply::Error(Cow::Borrowed("ERR not executed, because the connection's input has ended"));
+pub const NOT_EXECUTED: Reply = Reply::Error(Cow::Borrowed(NOT_EXECUTED_TEXT));
 
 /// The error for invalid arguments.
 pub fn syntax_error<T>() -> Result<T, CommandError> {

@@ -7,7 +7,7 @@ mod shape;
 use crate::arguments::is_keyword;
 use crate::error::{CommandError, CommandResult, collect_all, reject_command, syntax_error};
 use crate::head::CollectionType;
-use crate::reply::{Reply, Resp3Scalar};
+use crate::reply::Reply;
 use crate::sorted_sets::zadd;
 use crate::view::{CollectionHandle, ScanDirection, TxnView};
 use crate::zset_layout::{
@@ -181,7 +181,7 @@ fn read_area(
 }
 
 fn position_reply(point: GeoPoint) -> Reply {
-    Reply::Array([point.longitude, point.latitude].map(Resp3Scalar::long_double).into())
+    Reply::Array([point.longitude, point.latitude].map(Reply::long_double).into())
 }
 
 fn distance_reply(distance: f64) -> Reply {

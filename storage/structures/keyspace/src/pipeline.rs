@@ -61,7 +61,7 @@ pub async fn execute_write_batch(
     has_departed: &Arc<AtomicBool>,
 ) -> Vec<Reply> {
     let write = |unit| async move {
-        engine.execute_writes_unless_disconnected(Some(has_departed.clone()), unit).await.unwrap_or_default()
+        engine.execute_unless_disconnected(Some(has_departed.clone()), unit).await.unwrap_or_default()
     };
     let write_one = |one| write(AtomicCommandBatch::new(vec![one], Vec::new()));
     match batch.as_slice() {

@@ -1,9 +1,5 @@
 //! Replies and their encoding in both versions of [RESP](https://redis.io/docs/latest/develop/reference/protocol-spec/).
 
-mod resp3_scalar;
-
-pub(crate) use resp3_scalar::Resp3Scalar;
-
 use bytes::Bytes;
 use std::borrow::Cow;
 
@@ -13,8 +9,17 @@ pub const REPLY_BYTES_MAX: usize = 256 << 20;
 /// The overhead counted for each value of a reply, in bytes.
 const VALUE_BYTES: usize = 32;
 
+/// The length of a verbatim string's format, which a colon follows.
+const FORMAT_BYTES: usize = 3;
+
+pub(crate) const TOO_LARGE_TEXT: &str =
+    "ERR the command was executed, but its reply exceeds the limit of 256 MiB";
+
 /// A RESP reply.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+// A tag of a whole word keeps every content aligned, so that a reply moves as whole words.
+#[repr(u64)]
 pub enum Reply {
     /// A simple string.
     Simple(Cow<'static, str>),
@@ -44,6 +49,14 @@ pub enum Reply {
     Text(String),
     /// An out-of-band push message.
     Push(Vec<Reply>),
+    /// A boolean; 0 or 1 in RESP2.
+    Boolean(bool),
+    /// The digits of an integer of any size; a bulk string in RESP2.
+    BigNumber(String),
+    /// A floating-point number that is already formatted; a bulk string in RESP2.
+    LongDouble(String),
+    /// A format of three bytes, a colon and a text; only the text in RESP2.
+    Verbatim(Bytes),
 }
 
 impl Reply {
@@ -51,9 +64,7 @@ impl Reply {
     pub const OK: Self = Self::Simple(Cow::Borrowed("OK"));
 
     /// The error that replaces a reply larger than [`REPLY_BYTES_MAX`].
-    pub const TOO_LARGE: Self = Self::Error(Cow::Borrowed(
-        "ERR the command was executed, but its reply exceeds the limit of 256 MiB",
-    ));
+    pub const TOO_LARGE: Self = Self::Error(Cow::Borrowed(TOO_LARGE_TEXT));
 
     /// A map with fixed names.
     pub(crate) fn from_fields(fields: impl IntoIterator<Item = (&'static str, Self)>) -> Self {
@@ -64,15 +75,15 @@ impl Reply {
     pub fn approximate_bytes(&self) -> usize {
         let content = match self {
             Self::Simple(text) | Self::Error(text) => text.len(),
-            Self::Text(text) => text.len(),
-            Self::Bulk(bytes) => bytes.len(),
+            Self::Text(text) | Self::BigNumber(text) | Self::LongDouble(text) => text.len(),
+            Self::Bulk(bytes) | Self::Verbatim(bytes) => bytes.len(),
             Self::Array(all) | Self::Set(all) | Self::Push(all) => {
                 all.iter().map(Self::approximate_bytes).sum()
             }
             Self::Map(pairs) | Self::Named(pairs) | Self::Pairs(pairs) => {
                 pairs.iter().map(|(one, other)| one.approximate_bytes() + other.approximate_bytes()).sum()
             }
-            Self::Integer(_) | Self::Double(_) | Self::Nothing | Self::NoArray => 0,
+            Self::Integer(_) | Self::Double(_) | Self::Boolean(_) | Self::Nothing | Self::NoArray => 0,
         };
         VALUE_BYTES + content
     }
@@ -96,6 +107,21 @@ impl Reply {
         Self::Array(all.into_iter().map(Self::Bulk).collect())
     }
 
+    pub(crate) fn big_number(digits: &str) -> Self {
+        Self::BigNumber(digits.replace(['\r', '\n'], " "))
+    }
+
+    /// A double with 17 decimal places, less trailing zeros.
+    pub(crate) fn long_double(number: f64) -> Self {
+        Self::LongDouble(format!("{number:.17}").trim_end_matches('0').trim_end_matches('.').to_owned())
+    }
+
+    /// The format is cut or padded to its fixed length.
+    pub(crate) fn verbatim(format: &[u8], text: &[u8]) -> Self {
+        let format = Vec::from_iter(format.iter().chain(&[b' '; FORMAT_BYTES]).take(FORMAT_BYTES).copied());
+        Self::Verbatim([&format[..], b":", text].concat().into())
+    }
+
     /// Appends the encoded reply to `out`, in RESP3 if `is_modern`.
     pub fn encode(&self, is_modern: bool, out: &mut Vec<u8>) {
         match self {
@@ -109,10 +135,7 @@ impl Reply {
             Self::NoArray => out.extend_from_slice(b"*-1\r\n"),
             Self::Array(all) => write_aggregate(out, b'*', all, is_modern),
             Self::Set(all) => write_aggregate(out, if is_modern { b'~' } else { b'*' }, all, is_modern),
-            Self::Push(all) => match Resp3Scalar::from_push(all) {
-                Some(scalar) => scalar.encode(is_modern, out),
-                None => write_aggregate(out, if is_modern { b'>' } else { b'*' }, all, is_modern),
-            },
+            Self::Push(all) => write_aggregate(out, if is_modern { b'>' } else { b'*' }, all, is_modern),
             Self::Map(pairs) | Self::Named(pairs) if is_modern => {
                 write_header(out, b'%', pairs.len());
                 write_flat_pairs(out, pairs, is_modern);
@@ -141,7 +164,21 @@ impl Reply {
                 out.extend_from_slice(text.as_bytes());
                 out.extend_from_slice(b"\r\n");
             }
-            Self::Text(text) => write_bulk_string(out, text.as_bytes()),
+            Self::BigNumber(digits) if is_modern => write_line(out, b'(', digits),
+            Self::LongDouble(digits) if is_modern => write_line(out, b',', digits),
+            Self::Text(text) | Self::BigNumber(text) | Self::LongDouble(text) => {
+                write_bulk_string(out, text.as_bytes())
+            }
+            Self::Boolean(value) if is_modern => {
+                out.extend_from_slice(if *value { b"#t\r\n" } else { b"#f\r\n" })
+            }
+            Self::Boolean(value) => write_header(out, b':', usize::from(*value)),
+            Self::Verbatim(content) if is_modern => {
+                write_header(out, b'=', content.len());
+                out.extend_from_slice(content);
+                out.extend_from_slice(b"\r\n");
+            }
+            Self::Verbatim(content) => write_bulk_string(out, verbatim_text(content)),
         }
     }
 }
@@ -164,6 +201,11 @@ pub fn encode_pushes<'a>(
         out.extend_from_within(encoded_prefix.clone());
         write_bulk_string(out, payload);
     }
+}
+
+/// The content of a [`Reply::Verbatim`] without its format.
+pub(crate) fn verbatim_text(content: &[u8]) -> &[u8] {
+    content.get(FORMAT_BYTES + 1..).unwrap_or_default()
 }
 
 /// Writes one line. Errors may quote a client's text, so line breaks are replaced.
@@ -251,24 +293,20 @@ mod tests {
             (Reply::Pairs(pair()), "*2 $1 a $3 1.5 ", "*1 *2 $1 a ,1.5 "),
             (Reply::Set(vec![Reply::Nothing]), "*1 $-1 ", "~1 _ "),
             (Reply::Push(vec![]), "*0 ", ">0 "),
+            (
+                Reply::Push(vec![Reply::Integer(35), Reply::bulk_from_text("t")]),
+                "*2 :35 $1 t ",
+                ">2 :35 $1 t ",
+            ),
             (Reply::Text("hi".into()), "$2 hi ", "=6 txt:hi "),
-            (Resp3Scalar::boolean(false), ":0 ", "#f "),
-            (Resp3Scalar::big_number("12"), "$2 12 ", "(12 "),
-            (Resp3Scalar::long_double(-0.1), "$20 -0.10000000000000001 ", ",-0.10000000000000001 "),
-            (Resp3Scalar::long_double(180.0), "$3 180 ", ",180 "),
-            (Resp3Scalar::verbatim(b"md", b"hi"), "$2 hi ", "=6 md :hi "),
+            (Reply::Boolean(false), ":0 ", "#f "),
+            (Reply::big_number("12"), "$2 12 ", "(12 "),
+            (Reply::long_double(-0.1), "$20 -0.10000000000000001 ", ",-0.10000000000000001 "),
+            (Reply::long_double(180.0), "$3 180 ", ",180 "),
+            (Reply::verbatim(b"md", b"hi"), "$2 hi ", "=6 md :hi "),
         ] {
             assert_eq!(written(&reply), (old.to_owned(), new.to_owned()));
         }
-    }
-
-    /// Callers in the process get only the released kinds of replies.
-    #[test]
-    fn resp3_scalars_can_be_replaced() {
-        let nest = |inner| Reply::Map(vec![(Reply::OK, Reply::Array(vec![inner]))]);
-        let mut reply = nest(Resp3Scalar::boolean(true));
-        Resp3Scalar::replace_all(&mut reply);
-        assert_eq!(reply, nest(Reply::Integer(1)));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use crate::budget::MemoryCharge;
 use crate::keyspace;
+use crate::reply::Reply;
 use crate::script_context::{FixedScriptInputs, MissingScriptInput, ScriptContext, ScriptEndpoint};
 use crate::store::RedisStore;
 use bytes::Bytes;
@@ -83,7 +84,8 @@ impl SharedScriptState {
                     let endpoint = self.endpoint.lock().clone();
                     let endpoint =
                         endpoint.ok_or_else(|| bad_request("the Redis service is not enabled".to_owned()))?;
-                    let reply = endpoint.execute_node_command(channels.clone(), command.clone()).await;
+                    let reply =
+                        Reply::from(endpoint.execute_node_command(channels.clone(), command.clone()).await);
                     memory.add(reply.approximate_bytes())?;
                     inputs.node_replies.insert((channels, command), Arc::new(reply));
                 }

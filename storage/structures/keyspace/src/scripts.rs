@@ -71,7 +71,7 @@ impl ScriptCache {
     }
 
     /// Executes a subcommand of `SCRIPT`.
-    pub async fn execute_subcommand(
+    pub async fn run_subcommand(
         &self,
         engine: &CommandEngine,
         subcommand: &[u8],
@@ -107,7 +107,8 @@ impl ScriptCache {
             layout: Default::default(),
             words: vec![Bytes::from_static(b"script"), script.clone()],
         };
-        match engine.execute_writes(vec![compile], Vec::new()).await.and_then(|mut replies| replies.pop()) {
+        match engine.execute_atomically(vec![compile], Vec::new()).await.and_then(|mut replies| replies.pop())
+        {
             Some(error @ Reply::Error(_)) => Ok(error),
             _ => self.store_script(engine, script).await.map(Reply::bulk_from_text),
         }

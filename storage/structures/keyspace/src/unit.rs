@@ -210,7 +210,7 @@ pub(crate) fn execute_unit(view: &mut TxnView<'_>, unit: &AtomicCommandBatch) ->
     Some(replies.unwrap_or_else(|error| {
         view.roll_back_to(changes);
         view.script.roll_back(output);
-        vec![error.into_reply(); unit.requests.len()]
+        vec![Reply::from(error); unit.requests.len()]
     }))
 }
 
@@ -222,7 +222,7 @@ fn execute_within_limits(
     for request in unit.requests.iter() {
         let reply = match try_execute_command(view, request) {
             Err(error @ CommandError::LimitExceeded(_)) if !unit.is_pipeline => return Err(error),
-            result => result.unwrap_or_else(CommandError::into_reply),
+            result => result.unwrap_or_else(Reply::from),
         };
         reply_bytes += reply.approximate_bytes();
         if reply_bytes > REPLY_BYTES_MAX {
@@ -239,7 +239,7 @@ fn execute_within_limits(
 pub(crate) fn execute_command(view: &mut TxnView<'_>, command: &ValidatedCommand) -> Option<Reply> {
     match try_execute_command(view, command) {
         Err(CommandError::MissingData) => None,
-        result => Some(result.unwrap_or_else(CommandError::into_reply)),
+        result => Some(result.unwrap_or_else(Reply::from)),
     }
 }
 

@@ -35,7 +35,7 @@ pub struct WatchedKeys {
 
 impl WatchedKeys {
     /// Executes `WATCH`.
-    pub async fn watch(&mut self, engine: &CommandEngine, db: u16, keys: &[Bytes]) -> Reply {
+    pub async fn add_keys(&mut self, engine: &CommandEngine, db: u16, keys: &[Bytes]) -> Reply {
         let added = self.add_keys(engine, db, keys).await;
         self.is_incomplete |= added.is_err();
         added.err().unwrap_or(Reply::OK)
@@ -80,7 +80,7 @@ impl WatchedKeys {
     }
 
     /// The conditions, and the error with which `EXEC` fails even if they hold. `None` where a `WATCH` has failed.
-    pub fn into_conditions(self) -> Option<(WatchConditions, Option<Reply>)> {
+    pub fn into_exec_conditions(self) -> Option<(WatchConditions, Option<Reply>)> {
         (!self.is_incomplete).then(|| (self.keys.into_iter().collect(), self.refusal))
     }
 }

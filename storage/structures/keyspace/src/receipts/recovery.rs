@@ -183,7 +183,7 @@ async fn return_items(engine: &CommandEngine, db: u16, receipts: Vec<&ListedRece
     for ListedReceipt { key, unchanged, .. } in receipts {
         let command = ValidatedCommand::internal(&RETURN_ITEMS, db, key.clone());
         let watched = vec![((db, key.to_vec()), WatchCondition::Stored(*unchanged))];
-        match engine.execute_writes(vec![command], watched).await.and_then(|mut replies| replies.pop()) {
+        match engine.execute_atomically(vec![command], watched).await.and_then(|mut replies| replies.pop()) {
             None => {}
             Some(Reply::Integer(count)) => returned += count,
             Some(Reply::Error(error)) => {

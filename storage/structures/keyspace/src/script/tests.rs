@@ -1,10 +1,10 @@
 //! Scripts against a database that has only the keys that a test lists.
 
 use super::*;
+use crate::basic_reply::BasicReply;
 use crate::command_table::find_command;
 use crate::key_layout::{decode_head_key, encode_head_key, parse_hash_prefix};
 use crate::read_cache::{ReadCache, ReadRequest};
-use crate::reply::Resp3Scalar;
 use crate::script_context::{FetchedKeyListing, MissingScriptInput, ScriptContext};
 use crate::unit::{ValidatedCommand, execute_command};
 use client::ClusterTime;
@@ -109,8 +109,9 @@ fn format_reply(reply: &Reply) -> String {
             format!("\"{text}\"")
         }
         Reply::Array(all) | Reply::Set(all) => list(all.iter().collect()),
-        Reply::Push(items) => {
-            format_reply(&Resp3Scalar::from_push(items).expect("no script pushes").into_resp2())
+        Reply::Push(_) => panic!("no script pushes"),
+        Reply::Boolean(_) | Reply::BigNumber(_) | Reply::LongDouble(_) | Reply::Verbatim(_) => {
+            format_reply(&BasicReply::from(reply.clone()).into())
         }
         Reply::Map(pairs) | Reply::Named(pairs) | Reply::Pairs(pairs) => {
             list(pairs.iter().flat_map(|(key, value)| [key, value]).collect())

@@ -3,7 +3,7 @@
 use super::meter::{AbortReason, ScriptMeter};
 use super::native::as_number;
 use super::number::{format_general, truncate_to_i64};
-use crate::reply::{Reply, Resp3Scalar, format_double};
+use crate::reply::{Reply, format_double, verbatim_text};
 use bytes::Bytes;
 use mlua::{IntoLua, Lua, LuaString, MultiValue, Table, Value};
 
@@ -71,7 +71,7 @@ impl<'a> BoundedLuaValueReader<'a> {
             Value::Integer(number) => Reply::Integer(number),
             Value::Number(number) => Reply::Integer(truncate_to_i64(number)),
             Value::String(text) => Reply::Bulk(self.read_string(&text)?),
-            Value::Boolean(value) if protocol == RespVersion::Resp3 => Resp3Scalar::boolean(value),
+            Value::Boolean(value) if protocol == RespVersion::Resp3 => Reply::Boolean(value),
             Value::Boolean(true) => Reply::Integer(1),
             Value::Table(_) if depth >= REPLY_DEPTH_MAX => {
                 return Err(self
@@ -98,7 +98,7 @@ impl<'a> BoundedLuaValueReader<'a> {
             return Ok(Some(Reply::Double(number)));
         }
         if let Some(digits) = self.read_text_field(table, "big_number")? {
-            return Ok(Some(Resp3Scalar::big_number(&digits)));
+            return Ok(Some(Reply::big_number(&digits)));
         }
         let Value::Table(verbatim) = table.raw_get("verbatim_string")? else { return Ok(None) };
         let (Some(format), Value::String(text)) =
@@ -109,7 +109,7 @@ impl<'a> BoundedLuaValueReader<'a> {
         let bytes = self.read_string(&text)?;
         Ok(Some(match std::str::from_utf8(&bytes) {
             Ok(text) if format == "txt" => Reply::Text(text.to_owned()),
-            _ => Resp3Scalar::verbatim(format.as_bytes(), &bytes),
+            _ => Reply::verbatim(format.as_bytes(), &bytes),
         }))
     }
 
@@ -188,16 +188,18 @@ pub(super) fn reply_to_lua(lua: &Lua, reply: Reply, protocol: RespVersion) -> ml
             pairs.into_iter().map(|(one, other)| Reply::Array(vec![one, other])),
             protocol,
         ),
-        Reply::Array(replies) | Reply::Set(replies) => replies_to_lua_array(lua, replies, protocol),
-        Reply::Push(items) => match Resp3Scalar::from_push(&items) {
-            Some(scalar) => convert(
-                scalar.to_double().filter(|_| is_resp3).map_or_else(|| scalar.into_resp2(), Reply::Double),
-            ),
-            None => replies_to_lua_array(lua, items, protocol),
+        Reply::Array(replies) | Reply::Set(replies) | Reply::Push(replies) => {
+            replies_to_lua_array(lua, replies, protocol)
+        }
+        Reply::LongDouble(digits) => match digits.parse() {
+            Ok(number) if is_resp3 => convert(Reply::Double(number)),
+            _ => lua.create_string(digits).map(Value::String),
         },
+        Reply::Verbatim(content) => lua.create_string(verbatim_text(&content)).map(Value::String),
+        Reply::Boolean(value) => convert(Reply::Integer(value.into())),
         Reply::Integer(number) => Ok(Value::Integer(number)),
         Reply::Bulk(bytes) => lua.create_string(&bytes).map(Value::String),
-        Reply::Text(text) => lua.create_string(text).map(Value::String),
+        Reply::Text(text) | Reply::BigNumber(text) => lua.create_string(text).map(Value::String),
         Reply::Double(number) => lua.create_string(format_double(number)).map(Value::String),
         Reply::Nothing | Reply::NoArray => Ok(Value::Boolean(false)),
         Reply::Simple(text) => single_field_table(lua, "ok", text.as_ref()),
