@@ -21,10 +21,7 @@ use crate::session::{OpenWriteGuard, ShardSessionTable};
 use crate::space::SelectedSpaceName;
 use crate::{ClusterTimeSource, Error};
 use bytes::Bytes;
-use proto::{
-    Code, Consistency, FailureOutcome, GroupId, ShardId, WriteToken, keys_of_shards, shard_of,
-    shard_of_prefix,
-};
+use proto::{Code, Consistency, FailureOutcome, GroupId, ShardId, WriteToken, keys_of_shards, shard_of};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU8;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -137,10 +134,7 @@ impl SharedCallState {
     /// The scope of an operation, and the number of groups; `None` if there is only one.
     fn scope_of(&self, operation: &Operation) -> Option<(OperationScope, usize)> {
         let cluster = Some(self.directory.cached_topology()).filter(|cluster| cluster.groups.len() > 1)?;
-        let shard = match operation.as_wire() {
-            proto::Operation::Scan { prefix, .. } => shard_of_prefix(prefix, cluster.shards),
-            other => other.key().map(|key| cluster.shard_of(key)),
-        };
+        let shard = operation.as_wire().shard(cluster.shards);
         let scope =
             shard.map_or(OperationScope::AllGroups, |shard| OperationScope::Group(cluster.group_of(shard)));
         Some((scope, cluster.groups.len()))
@@ -153,7 +147,7 @@ impl SharedCallState {
         options: &CallOptions,
     ) -> (Consistency, Option<WriteToken>) {
         let Some(following) = &options.following else { return (options.consistency, None) };
-        let proto::Operation::Get { key } = operation.as_wire() else {
+        let operations::Operation::ReadKey { key, .. } = operation.as_wire() else {
             return (Consistency::Linearizable, None);
         };
         let (shard, any) = (self.shard_of(key), Consistency::Stale { lag_ms_max: None });
@@ -237,8 +231,7 @@ impl<'c> RetryingCall<'c> {
     /// Opens the write in its session. `None` for reads, and for lease renewals: repeating one only makes its lease expire later.
     async fn open_session_write(&self) -> Option<OpenWriteGuard> {
         let wire = self.operation.as_wire();
-        let key =
-            wire.key().filter(|_| !wire.is_read() && !matches!(wire, proto::Operation::Lease { .. }))?;
+        let key = wire.key().filter(|_| wire.needs_stamp())?;
         let shard = self.core.shard_of(key);
         Some(self.core.sessions.open_write(shard, &self.core.shared.random).await)
     }

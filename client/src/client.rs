@@ -5,13 +5,15 @@ use crate::call::{CallOptions, SharedCallState};
 use crate::directory::NodeRouter;
 use crate::lane::SharedClientContext;
 use crate::operation::{
-    AnyOperationReply, Deleted, Operation, Reply, Value, Written, panic_on_unexpected_reply,
+    AnyBatchOperation, AnyOperationReply, Deleted, Operation, Reply, Value, Written,
+    panic_on_unexpected_reply,
 };
 use crate::read_your_writes::LatestWriteTracker;
 use crate::space::SelectedSpaceName;
 use crate::{ClusterTimeSource, ClusterTopology, Credentials, DEADLINE_MAX, Error};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use operations::KeyRead;
 use proto::{Consistency, Version, WritePrecondition};
 use std::sync::Arc;
 use std::time::Duration;
@@ -281,7 +283,7 @@ impl Client {
     }
 
     async fn execute_operation(&self, operation: Operation) -> Result<Reply, Error> {
-        let is_get = matches!(operation.as_wire(), proto::Operation::Get { .. });
+        let is_get = matches!(operation.0, AnyBatchOperation::ReadKey { read: KeyRead::Get, .. });
         match self.core.call_with_retries(operation, &self.options).await {
             Ok(AnyOperationReply::Item(reply)) => Ok(reply),
             Ok(other) => panic_on_unexpected_reply(&other),

@@ -30,11 +30,9 @@ use bytes::Bytes;
 use common::backoff::Backoff;
 use common::batching::yield_while_queue_grows;
 use common::btree::CollectBTree;
+use operations::{BatchReply, BatchRequest, Item, OperationResult};
 use proto::request::{self, EncodedBatchReply, Request};
-use proto::{
-    BatchReply, BatchRequest, Code, Consistency, FailureOutcome, Item, Limits, OperationResult, SessionStamp,
-    WriteToken,
-};
+use proto::{Code, Consistency, FailureOutcome, Limits, SessionStamp, WriteToken};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::pending;
 use std::num::NonZeroU128;
@@ -648,12 +646,8 @@ impl SharedClientContext {
     /// Rejects a write that exceeds the known limits. Limits apply only to new data: data written under higher limits can
     /// still be read, deleted and scanned.
     pub(crate) fn check_size_limits(&self, operation: &Operation) -> Result<(), Error> {
-        let (proto::Operation::Put { key, value, .. } | proto::Operation::Append { key, value, .. }) =
-            operation.as_wire()
-        else {
-            return Ok(());
-        };
-        let (limits, key, value) = (self.limits(), key.len(), value.len());
+        let Some((key, growth)) = operation.as_wire().key_growth() else { return Ok(()) };
+        let (limits, key, value) = (self.limits(), key.len(), growth.applied_to(0));
         for (what, length, most, code) in [
             ("key", key, limits.key_bytes_max, Code::KeyTooLarge),
             ("value", value, limits.value_bytes_max, Code::ValueTooLarge),

@@ -12,8 +12,8 @@ use crate::sync::lock_ignoring_poison;
 use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use proto::request::{LeaseRequest, LeaseTtlStatus, Operation, Reply, Request, item};
-use proto::{DEFAULT_SPACE, FailureOutcome, LeaseCommand, LeaseId, ShardId, shard_of};
+use proto::request::{LeaseRequest, LeaseTtlStatus, Operation, Reply, Request};
+use proto::{DEFAULT_SPACE, FailureOutcome, LeaseId, ShardId, shard_of};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -198,8 +198,8 @@ impl Lease {
         let Client { core, mut options } = self.client.clone();
         options.deadline = options.deadline.min(timeout);
         let key = core.key_in_shard(self.id.shard()).ok_or(Error::NotFound)?;
-        let renew = item::Operation::Lease { key, word: LeaseCommand::KeepAlive(self.id) };
-        match core.call_with_retries(operation::Operation(AnyBatchOperation::Item(renew)), &options).await? {
+        let renew = AnyBatchOperation::RenewLease { key, lease: self.id };
+        match core.call_with_retries(operation::Operation(renew), &options).await? {
             AnyOperationReply::LeaseRenewed(ttl) => Ok(ttl),
             other => panic_on_unexpected_reply(&other),
         }

@@ -1,8 +1,9 @@
 //! The operations of [`Client::batch`](crate::Client::batch) and the replies of all calls, as owned values.
 
 use bytes::Bytes;
-use proto::request::item::{Operation as Item, Record};
-use proto::{Code, OperationResult, Revision, Version, WritePrecondition};
+use operations::{EncodedTreeCommand, EncodedTreeQuery, KeyRead, KeyWrite, OperationResult};
+use proto::request::item::Record;
+use proto::{Code, LeaseCommand, LeaseId, Revision, Version, WritePrecondition};
 use std::sync::Arc;
 use std::time::Duration;
 use trees::layout::TreeRoot;
@@ -15,15 +16,53 @@ const OVERHEAD_BYTES: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation(pub(crate) AnyBatchOperation);
 
-/// The batch items that nodes also build, plus the reads that only clients send.
+/// An operation that owns its bytes, including those that public batches cannot hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AnyBatchOperation {
-    Item(Item),
+    ReadKey {
+        key: Bytes,
+        read: KeyRead,
+    },
+    Put {
+        key: Bytes,
+        value: Bytes,
+        expect: WritePrecondition,
+    },
+    Append {
+        key: Bytes,
+        value: Bytes,
+        expect: WritePrecondition,
+    },
+    Delete {
+        key: Bytes,
+        expect: WritePrecondition,
+    },
+    Scan {
+        prefix: Bytes,
+        after: Option<Bytes>,
+        start: Bytes,
+        limit: u32,
+        bytes_max: u32,
+    },
     Last {
         prefix: Bytes,
         before: Option<Bytes>,
         limit: u32,
         bytes_max: u32,
+    },
+    TreeQuery {
+        root: Bytes,
+        bytes: Bytes,
+        bytes_max: u32,
+    },
+    TreeCommand {
+        root: Bytes,
+        adds_data: bool,
+        bytes: Bytes,
+    },
+    RenewLease {
+        key: Bytes,
+        lease: LeaseId,
     },
     /// One item for each key, all in one call; never empty. The first key selects the node.
     Gets(Arc<[Bytes]>),
@@ -32,49 +71,61 @@ pub(crate) enum AnyBatchOperation {
 impl Operation {
     /// Reads a value.
     pub fn get(key: impl AsRef<[u8]>) -> Self {
-        Self(AnyBatchOperation::Item(Item::Get { key: copy_to_bytes(key) }))
+        Self(AnyBatchOperation::ReadKey { key: copy_to_bytes(key), read: KeyRead::Get })
     }
 
     /// Creates or replaces a value if `expect` holds.
     pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        Self(AnyBatchOperation::Item(Item::Put {
-            key: copy_to_bytes(key),
-            value: copy_to_bytes(value),
-            expect,
-        }))
+        Self(AnyBatchOperation::Put { key: copy_to_bytes(key), value: copy_to_bytes(value), expect })
     }
 
     /// Appends to a value if `expect` holds; an absent key counts as empty.
     pub fn append(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        Self(AnyBatchOperation::Item(Item::Append {
-            key: copy_to_bytes(key),
-            value: copy_to_bytes(value),
-            expect,
-        }))
+        Self(AnyBatchOperation::Append { key: copy_to_bytes(key), value: copy_to_bytes(value), expect })
     }
 
     /// Removes a key if `expect` holds.
     pub fn delete(key: impl AsRef<[u8]>, expect: WritePrecondition) -> Self {
-        Self(AnyBatchOperation::Item(Item::Delete { key: copy_to_bytes(key), expect }))
+        Self(AnyBatchOperation::Delete { key: copy_to_bytes(key), expect })
     }
 
     /// Its first item in a batch.
-    pub(crate) fn as_wire(&self) -> proto::Operation<'_> {
+    #[inline]
+    pub(crate) fn as_wire(&self) -> operations::Operation<'_> {
+        use operations::Operation as Wire;
         match &self.0 {
-            AnyBatchOperation::Item(item) => item.to_wire(),
-            AnyBatchOperation::Gets(keys) => proto::Operation::Get { key: &keys[0] },
-            AnyBatchOperation::Last { prefix, before, limit, bytes_max } => proto::Operation::Last {
-                prefix,
-                before: before.as_deref(),
-                limit: *limit,
-                bytes_max: *bytes_max,
-            },
+            AnyBatchOperation::ReadKey { key, read } => Wire::ReadKey { key, read: *read },
+            AnyBatchOperation::Put { key, value, expect } => {
+                Wire::WriteKey { key, write: KeyWrite::Put(value), expect: *expect }
+            }
+            AnyBatchOperation::Append { key, value, expect } => {
+                Wire::WriteKey { key, write: KeyWrite::Append(value), expect: *expect }
+            }
+            AnyBatchOperation::Delete { key, expect } => {
+                Wire::WriteKey { key, write: KeyWrite::Delete, expect: *expect }
+            }
+            AnyBatchOperation::Scan { prefix, after, start, limit, bytes_max } => {
+                Wire::Scan { prefix, after: after.as_deref(), start, limit: *limit, bytes_max: *bytes_max }
+            }
+            AnyBatchOperation::Last { prefix, before, limit, bytes_max } => {
+                Wire::Last { prefix, before: before.as_deref(), limit: *limit, bytes_max: *bytes_max }
+            }
+            AnyBatchOperation::TreeQuery { root, bytes, bytes_max } => {
+                Wire::TreeQuery(EncodedTreeQuery { root, bytes, bytes_max: *bytes_max })
+            }
+            AnyBatchOperation::TreeCommand { root, adds_data, bytes } => {
+                Wire::TreeCommand(EncodedTreeCommand { root, adds_data: *adds_data, bytes })
+            }
+            AnyBatchOperation::RenewLease { key, lease } => {
+                Wire::Lease { key, word: LeaseCommand::KeepAlive(*lease) }
+            }
+            AnyBatchOperation::Gets(keys) => Wire::get(&keys[0]),
         }
     }
 
     /// All its items in a batch.
-    pub(crate) fn wire_items(&self) -> impl Iterator<Item = proto::Operation<'_>> {
-        let further = self.further_keys().iter().map(|key| proto::Operation::Get { key });
+    pub(crate) fn wire_items(&self) -> impl Iterator<Item = operations::Operation<'_>> {
+        let further = self.further_keys().iter().map(|key| operations::Operation::get(key));
         std::iter::once(self.as_wire()).chain(further)
     }
 
@@ -90,9 +141,16 @@ impl Operation {
     /// batch.
     pub(crate) fn bytes_in_batch(&self) -> usize {
         let page = match self.0 {
-            AnyBatchOperation::Item(Item::Scan { bytes_max, .. })
-            | AnyBatchOperation::Last { bytes_max, .. } => bytes_max as usize,
-            _ => 0,
+            AnyBatchOperation::Scan { bytes_max, .. }
+            | AnyBatchOperation::Last { bytes_max, .. }
+            | AnyBatchOperation::TreeQuery { bytes_max, .. } => bytes_max as usize,
+            AnyBatchOperation::ReadKey { .. }
+            | AnyBatchOperation::Put { .. }
+            | AnyBatchOperation::Append { .. }
+            | AnyBatchOperation::Delete { .. }
+            | AnyBatchOperation::TreeCommand { .. }
+            | AnyBatchOperation::RenewLease { .. }
+            | AnyBatchOperation::Gets(_) => 0,
         };
         page + self.wire_items().map(|item| OVERHEAD_BYTES + item.payload_bytes()).sum::<usize>()
     }
@@ -185,7 +243,7 @@ impl AnyOperationReply {
     /// The replies to several gets, which share the memory of `message`; `None` if all of them failed.
     pub(crate) fn from_get_results(results: &[OperationResult<'_>], message: &Bytes) -> Option<Self> {
         let found = |result: &OperationResult<'_>| match *result {
-            Ok(proto::Reply::Value { value, version, revision }) => {
+            Ok(operations::Reply::Value { value, version, revision }) => {
                 Some(Some(Value { bytes: message.slice_ref(value), version, revision }))
             }
             Err(proto::Error { code: Code::NotFound, .. }) => Some(None),
@@ -196,29 +254,40 @@ impl AnyOperationReply {
     }
 
     /// The reply, copied out of its `message` unless it is a tree's page; `None` where it does not answer `operation`.
-    pub(crate) fn from_wire(operation: &Operation, reply: proto::Reply<'_>, message: &Bytes) -> Option<Self> {
-        use proto::Operation::{Append, Delete, Get, Last, Lease, Put, Scan, Transact};
-        Some(match (operation.as_wire(), reply) {
-            (Get { .. }, proto::Reply::Value { value, version, revision }) => {
+    pub(crate) fn from_wire(
+        operation: &Operation,
+        reply: operations::Reply<'_>,
+        message: &Bytes,
+    ) -> Option<Self> {
+        use operations::{Operation as Wire, Reply as WireReply};
+        Some(match operation.as_wire() {
+            Wire::ReadKey { read: KeyRead::Get, .. } => {
+                let WireReply::Value { value, version, revision } = reply else { return None };
                 Self::Item(Reply::Value(Some(Value { bytes: copy_to_bytes(value), version, revision })))
             }
-            (Put { .. } | Append { .. }, proto::Reply::Written { version, revision, length }) => {
+            Wire::WriteKey { write: KeyWrite::Put(_) | KeyWrite::Append(_), .. } => {
+                let WireReply::Written { version, revision, length } = reply else { return None };
                 Self::Item(Reply::Written(Written { version, revision, length }))
             }
-            (Delete { .. }, proto::Reply::Deleted { revision }) => {
+            Wire::WriteKey { write: KeyWrite::Delete, .. } => {
+                let WireReply::Deleted { revision } = reply else { return None };
                 Self::Item(Reply::Deleted(Deleted { revision }))
             }
-            (Transact { .. }, reply) => Self::TreeOutcome(TreeOutcome::from_reply(&reply)?),
-            (read @ Last { prefix, .. }, reply) if read.is_tree_query() => {
-                Self::TreePage(Box::new(TreePage::decode(TreeRoot::parse(prefix)?, &reply, message)?))
-            }
-            (Scan { .. } | Last { .. }, proto::Reply::Page { records, more }) => {
+            Wire::Scan { .. } | Wire::Last { .. } => {
+                let WireReply::Page { records, more } = reply else { return None };
                 Self::Page { records: records.into_iter().map(owned_record).collect(), more }
             }
-            (Lease { .. }, proto::Reply::Lease { ttl_ms, .. }) => {
+            Wire::TreeQuery(query) => {
+                let page = TreePage::decode(TreeRoot::parse(query.root)?, &reply.into_released()?, message)?;
+                Self::TreePage(Box::new(page))
+            }
+            Wire::TreeCommand(_) => Self::TreeOutcome(TreeOutcome::from_reply(&reply.into_released()?)?),
+            Wire::Lease { .. } => {
+                let WireReply::Lease { ttl_ms, .. } = reply else { return None };
                 Self::LeaseRenewed(Duration::from_millis(ttl_ms))
             }
-            _ => return None,
+            // Only nodes send these.
+            Wire::Transact { .. } | Wire::Conclude { .. } | Wire::Expire { .. } => return None,
         })
     }
 }

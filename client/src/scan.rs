@@ -9,7 +9,7 @@ use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::stream::try_unfold;
-use proto::request::item::{self, Record};
+use proto::request::item::Record;
 use proto::{Code, ShardSet};
 
 /// The default maximum number of records per page.
@@ -195,8 +195,8 @@ impl Scan {
             (Page { records, cursor }, node_cursor)
         } else {
             let bytes_max = self.client.clamp_page_bytes(page_bytes);
-            let scan = item::Operation::Scan { prefix, start, after, limit, bytes_max };
-            (self.client.read_page(bytes_max, is_kept, AnyBatchOperation::Item(scan)).await?, None)
+            let scan = AnyBatchOperation::Scan { prefix, start, after, limit, bytes_max };
+            (self.client.read_page(bytes_max, is_kept, scan).await?, None)
         };
         if !self.page_follows_cursor(&page.records) {
             return Err(Error::unavailable("page is out of order"));

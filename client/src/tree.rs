@@ -31,7 +31,6 @@ use crate::scan_meter::metered;
 use crate::{Client, Error, Range};
 use bytes::Bytes;
 use common::sort::SortIndirect;
-use proto::request::item;
 use proto::{Code, Consistency, IntoError};
 use trees::layout::TreeRoot;
 use trees::{QueryKind, TreePage, TreeQuery};
@@ -173,10 +172,10 @@ impl Tree {
 
     /// Runs any command. It takes effect once, however often the client has to send it.
     pub async fn execute(&self, command: &TreeCommand<'_>) -> Result<TreeOutcome, TreeError> {
-        let step = command.encode().map_err(|error| Error::rejected(error.code, error.message))?.into();
+        let bytes = command.encode().map_err(|error| Error::rejected(error.code, error.message))?.into();
         let write =
-            item::Operation::Transact { key: self.root.clone(), adds_data: command.adds_data(), step };
-        match self.call(AnyBatchOperation::Item(write)).await? {
+            AnyBatchOperation::TreeCommand { root: self.root.clone(), adds_data: command.adds_data(), bytes };
+        match self.call(write).await? {
             AnyOperationReply::TreeOutcome(outcome) => Ok(outcome?),
             other => panic_on_unexpected_reply(&other),
         }
@@ -228,10 +227,9 @@ impl Tree {
     }
 
     async fn query(&self, query: &TreeQuery<'_>, bytes_max: u32) -> Result<TreePage, TreeError> {
-        let read = AnyBatchOperation::Last {
-            prefix: self.root.clone(),
-            before: Some(proto::encode(query).into()),
-            limit: 0,
+        let read = AnyBatchOperation::TreeQuery {
+            root: self.root.clone(),
+            bytes: proto::encode(query).into(),
             bytes_max,
         };
         let page = match self.read_page(read.clone(), bytes_max).await {

@@ -81,7 +81,8 @@ impl<'a> RequiredPermission<'a> {
 }
 
 impl<'a> KeyAccessTarget<'a> {
-    pub(super) fn for_key(space: &'a str, key: &'a [u8]) -> Self {
+    /// A read of one key.
+    pub fn for_key(space: &'a str, key: &'a [u8]) -> Self {
         Self { right: Right::Read, space, key, is_prefix: false, verb: None, lease: None }
     }
 

@@ -1,0 +1,245 @@
+//! The bytes of an operation, which are a tag and its fields, and the conversions from and to the released enums.
+//!
+//! Trees have no tags of their own:
+//!
+//! | Operation | Encoded as |
+//! |---|---|
+//! | `TreeQuery` | `Last` with a `limit` of 0, and the query in `before` |
+//! | `TreeCommand` | `Transact` whose step begins with [`TREE_COMMAND_MARK`] |
+
+use crate::operation::{KeyRead, KeyWrite, Operation, Reply};
+use crate::step::EncodedStep;
+use crate::tree::{EncodedTreeCommand, EncodedTreeQuery};
+use bincode::de::BorrowDecoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::{BorrowDecode, Encode};
+use proto::TREE_COMMAND_MARK;
+use proto::request::item;
+
+mod tag {
+    /// A variant's position is its number in logs and messages, so variants are only added at the end.
+    #[derive(bincode::Encode, bincode::Decode)]
+    pub(super) enum Operation {
+        Get,
+        Put,
+        Append,
+        Delete,
+        Scan,
+        Transact,
+        Conclude,
+        Lease,
+        Expire,
+        Last,
+    }
+}
+
+impl Encode for Operation<'_> {
+    fn encode<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
+        use tag::Operation as Tag;
+        match self {
+            Self::ReadKey { key, read } => match read {
+                KeyRead::Get => (Tag::Get, key).encode(to),
+            },
+            Self::WriteKey { key, write, expect } => match write {
+                KeyWrite::Put(value) => (Tag::Put, key, value, expect).encode(to),
+                KeyWrite::Append(value) => (Tag::Append, key, value, expect).encode(to),
+                KeyWrite::Delete => (Tag::Delete, key, expect).encode(to),
+            },
+            Self::Scan { prefix, after, start, limit, bytes_max } => {
+                (Tag::Scan, prefix, after, start, limit, bytes_max).encode(to)
+            }
+            Self::Last { prefix, before, limit, bytes_max } => {
+                (Tag::Last, prefix, before, limit, bytes_max).encode(to)
+            }
+            Self::TreeQuery(EncodedTreeQuery { root, bytes, bytes_max }) => {
+                (Tag::Last, root, &Some(*bytes), &0_u32, bytes_max).encode(to)
+            }
+            Self::TreeCommand(EncodedTreeCommand { root: key, adds_data, bytes })
+            | Self::Transact { key, adds_data, step: EncodedStep(bytes) } => {
+                (Tag::Transact, key, adds_data, bytes).encode(to)
+            }
+            Self::Conclude { key, transaction, word } => (Tag::Conclude, key, transaction, word).encode(to),
+            Self::Lease { key, word } => (Tag::Lease, key, word).encode(to),
+            Self::Expire { key } => (Tag::Expire, key).encode(to),
+        }
+    }
+}
+
+impl<'de: 'a, 'a, Context> BorrowDecode<'de, Context> for Operation<'a> {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = Context>>(from: &mut D) -> Result<Self, DecodeError> {
+        use tag::Operation as Tag;
+        // Fields are read in the order in which they are written here.
+        Ok(match Tag::borrow_decode(from)? {
+            Tag::Get => Self::ReadKey { key: field(from)?, read: KeyRead::Get },
+            Tag::Put => {
+                Self::WriteKey { key: field(from)?, write: KeyWrite::Put(field(from)?), expect: field(from)? }
+            }
+            Tag::Append => Self::WriteKey {
+                key: field(from)?,
+                write: KeyWrite::Append(field(from)?),
+                expect: field(from)?,
+            },
+            Tag::Delete => {
+                Self::WriteKey { key: field(from)?, write: KeyWrite::Delete, expect: field(from)? }
+            }
+            Tag::Scan => Self::Scan {
+                prefix: field(from)?,
+                after: field(from)?,
+                start: field(from)?,
+                limit: field(from)?,
+                bytes_max: field(from)?,
+            },
+            Tag::Transact => step_or_tree_command(field(from)?, field(from)?, field(from)?),
+            Tag::Conclude => {
+                Self::Conclude { key: field(from)?, transaction: field(from)?, word: field(from)? }
+            }
+            Tag::Lease => Self::Lease { key: field(from)?, word: field(from)? },
+            Tag::Expire => Self::Expire { key: field(from)? },
+            Tag::Last => last_or_tree_query(field(from)?, field(from)?, field(from)?, field(from)?),
+        })
+    }
+}
+
+/// Decodes the next field.
+#[inline]
+pub(crate) fn field<'de, D: BorrowDecoder<'de>, T: BorrowDecode<'de, D::Context>>(
+    from: &mut D,
+) -> Result<T, DecodeError> {
+    T::borrow_decode(from)
+}
+
+#[inline]
+fn step_or_tree_command<'a>(key: &'a [u8], adds_data: bool, bytes: &'a [u8]) -> Operation<'a> {
+    match bytes {
+        [TREE_COMMAND_MARK, ..] => Operation::TreeCommand(EncodedTreeCommand { root: key, adds_data, bytes }),
+        _ => Operation::Transact { key, adds_data, step: EncodedStep(bytes) },
+    }
+}
+
+#[inline]
+fn last_or_tree_query<'a>(
+    prefix: &'a [u8],
+    before: Option<&'a [u8]>,
+    limit: u32,
+    bytes_max: u32,
+) -> Operation<'a> {
+    match (before, limit) {
+        (Some(bytes), 0) => Operation::TreeQuery(EncodedTreeQuery { root: prefix, bytes, bytes_max }),
+        _ => Operation::Last { prefix, before, limit, bytes_max },
+    }
+}
+
+impl<'a> From<&proto::Operation<'a>> for Operation<'a> {
+    fn from(released: &proto::Operation<'a>) -> Self {
+        use proto::Operation as Released;
+        match *released {
+            Released::Get { key } => Self::get(key),
+            Released::Put { key, value, expect } => Self::put(key, value, expect),
+            Released::Append { key, value, expect } => Self::append(key, value, expect),
+            Released::Delete { key, expect } => Self::delete(key, expect),
+            Released::Scan { prefix, after, start, limit, bytes_max } => {
+                Self::Scan { prefix, after, start, limit, bytes_max }
+            }
+            Released::Transact { key, adds_data, step } => step_or_tree_command(key, adds_data, step),
+            Released::Conclude { key, transaction, word } => Self::Conclude { key, transaction, word },
+            Released::Lease { key, word } => Self::Lease { key, word },
+            Released::Expire { key } => Self::Expire { key },
+            Released::Last { prefix, before, limit, bytes_max } => {
+                last_or_tree_query(prefix, before, limit, bytes_max)
+            }
+        }
+    }
+}
+
+impl<'a> From<&'a item::Operation> for Operation<'a> {
+    #[inline]
+    fn from(released: &'a item::Operation) -> Self {
+        use item::Operation as Released;
+        match released {
+            Released::Get { key } => Self::get(key),
+            Released::Put { key, value, expect } => Self::put(key, value, *expect),
+            Released::Append { key, value, expect } => Self::append(key, value, *expect),
+            Released::Delete { key, expect } => Self::delete(key, *expect),
+            Released::Scan { prefix, after, start, limit, bytes_max } => {
+                Self::Scan { prefix, after: after.as_deref(), start, limit: *limit, bytes_max: *bytes_max }
+            }
+            Released::Transact { key, adds_data, step } => step_or_tree_command(key, *adds_data, step),
+            Released::Conclude { key, transaction, word } => {
+                Self::Conclude { key, transaction: transaction.0.to_le_bytes(), word: *word }
+            }
+            Released::Lease { key, word } => Self::Lease { key, word: *word },
+            Released::Expire { key } => Self::Expire { key },
+        }
+    }
+}
+
+impl<'a> From<proto::Reply<'a>> for Reply<'a> {
+    fn from(released: proto::Reply<'a>) -> Self {
+        use proto::Reply as Released;
+        match released {
+            Released::Value { value, version, revision } => Self::Value { value, version, revision },
+            Released::Written { version, revision, length } => Self::Written { version, revision, length },
+            Released::Deleted { revision } => Self::Deleted { revision },
+            Released::Page { records, more } => Self::Page { records, more },
+            Released::Share { shards, records, more } => Self::Share { shards, records, more },
+            Released::Transaction { standing, revision } => Self::Transaction { standing, revision },
+            Released::Lease { lease, ttl_ms, left_ms } => Self::Lease { lease, ttl_ms, left_ms },
+            Released::Released { more } => Self::Released { more },
+        }
+    }
+}
+
+impl<'a> Reply<'a> {
+    /// The released form; `None` for a reply that no released operation gets.
+    #[inline]
+    pub fn into_released(self) -> Option<proto::Reply<'a>> {
+        use proto::Reply as Released;
+        match self {
+            Self::Value { value, version, revision } => Some(Released::Value { value, version, revision }),
+            Self::Written { version, revision, length } => {
+                Some(Released::Written { version, revision, length })
+            }
+            Self::Deleted { revision } => Some(Released::Deleted { revision }),
+            Self::Page { records, more } => Some(Released::Page { records, more }),
+            Self::Share { shards, records, more } => Some(Released::Share { shards, records, more }),
+            Self::Transaction { standing, revision } => Some(Released::Transaction { standing, revision }),
+            Self::Lease { lease, ttl_ms, left_ms } => Some(Released::Lease { lease, ttl_ms, left_ms }),
+            Self::Released { more } => Some(Released::Released { more }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::{LeaseCommand, TransactionResolutionMessage, WritePrecondition};
+
+    /// Each operation keeps its bytes.
+    #[test]
+    fn golden_operations() {
+        let (key, expect) = (&b"k"[..], WritePrecondition::Present);
+        let check = |operation: Operation<'_>, bytes: &[u8]| {
+            assert_eq!(proto::encode(&operation), bytes);
+            assert_eq!(proto::decode(bytes), Ok(operation));
+        };
+        check(Operation::get(key), &[1, 0, 1, b'k']);
+        check(Operation::put(key, b"v", expect), &[1, 1, 1, b'k', 1, b'v', 2]);
+        check(Operation::append(key, b"v", expect), &[1, 2, 1, b'k', 1, b'v', 2]);
+        check(Operation::delete(key, expect), &[1, 3, 1, b'k', 2]);
+        let scan = Operation::Scan { prefix: key, after: None, start: b"s", limit: 7, bytes_max: 8 };
+        check(scan, &[1, 4, 1, b'k', 0, 1, b's', 7, 8]);
+        let step = EncodedStep(&[1]);
+        check(Operation::Transact { key, adds_data: false, step }, &[1, 5, 1, b'k', 0, 1, 1]);
+        let command = EncodedTreeCommand { root: key, adds_data: false, bytes: &[0xA2] };
+        check(Operation::TreeCommand(command), &[1, 5, 1, b'k', 0, 1, 0xA2]);
+        let (transaction, word) = (*b"0123456789abcdef", TransactionResolutionMessage::Forget);
+        check(Operation::Conclude { key, transaction, word }, b"\x01\x06\x01k0123456789abcdef\x02");
+        check(Operation::Lease { key, word: LeaseCommand::Grant { ttl_ms: 9 } }, &[1, 7, 1, b'k', 0, 9]);
+        check(Operation::Expire { key }, &[1, 8, 1, b'k']);
+        let last = Operation::Last { prefix: key, before: Some(b"q"), limit: 7, bytes_max: 8 };
+        check(last, &[1, 9, 1, b'k', 1, 1, b'q', 7, 8]);
+        let query = EncodedTreeQuery { root: key, bytes: b"q", bytes_max: 8 };
+        check(Operation::TreeQuery(query), &[1, 9, 1, b'k', 1, 1, b'q', 0, 8]);
+    }
+}

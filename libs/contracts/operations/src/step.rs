@@ -1,0 +1,134 @@
+//! A transaction step with its options, and their bytes. The step's message is released, so the options precede it.
+//!
+//! ```text
+//!   step      receipt · mode · message of TransactionStep
+//!   receipt   nothing  |  0xA7 · 0, for the client's stamp  |  0xA7 · message of ReceiptChange
+//!   mode      nothing  |  0xAC, for an append
+//! ```
+//! No version of a message may ever equal one of these markers.
+
+use bincode::{BorrowDecode, Encode};
+use proto::{Code, Error, FormatLevel, SessionStamp, TransactionStep, VERSION};
+
+const RECEIPT_MARK: u8 = 0xA7;
+const APPEND_MARK: u8 = 0xAC;
+
+/// How a commit records that its request has taken effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepReceipt<'a> {
+    /// It does not.
+    None,
+    /// The step is all of its request. It goes under the client's stamp in place of the node's, so its cached outcome serves as
+    /// the receipt and costs nothing more.
+    ClientStamp,
+    /// The commit also changes a receipt.
+    Change(ReceiptChange<'a>),
+}
+
+/// A compare-and-swap of a receipt's body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct ReceiptChange<'a> {
+    /// The stamp of the request.
+    pub stamp: SessionStamp,
+    /// The body before; `None` for no receipt.
+    pub expected: Option<&'a [u8]>,
+    /// The body afterwards; `None` for no receipt.
+    pub next: Option<&'a [u8]>,
+}
+
+/// What the writes of a transaction's part do with their values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteMode {
+    /// They replace the stored ones.
+    Replace,
+    /// The part's only write adds to the stored one.
+    Append,
+}
+
+/// The result of [`encode_step`], which nodes route and forward without decoding it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EncodedStep<'a>(pub &'a [u8]);
+
+/// A step that this build can apply.
+#[derive(Debug, PartialEq, Eq)]
+pub struct DecodedStep<'a> {
+    /// The step.
+    pub step: TransactionStep<'a>,
+    /// Only a commit has one.
+    pub receipt: StepReceipt<'a>,
+    /// The mode of the shard's own part; only a commit appends.
+    pub mode: WriteMode,
+    /// The encoding of `step` alone, which a prepared shard stores.
+    pub message: &'a [u8],
+}
+
+/// Appends a step with its options to `bytes`.
+pub fn encode_step(
+    step: &TransactionStep<'_>,
+    receipt: &StepReceipt<'_>,
+    mode: WriteMode,
+    bytes: &mut Vec<u8>,
+) {
+    match receipt {
+        StepReceipt::None => {}
+        StepReceipt::ClientStamp => bytes.extend_from_slice(&[RECEIPT_MARK, 0]),
+        StepReceipt::Change(change) => {
+            bytes.push(RECEIPT_MARK);
+            proto::encode_into(change, bytes);
+        }
+    }
+    match mode {
+        WriteMode::Replace => {}
+        WriteMode::Append => bytes.push(APPEND_MARK),
+    }
+    proto::encode_into(step, bytes);
+}
+
+impl<'a> EncodedStep<'a> {
+    /// Decodes and checks the step.
+    ///
+    /// # Errors
+    /// [`Code::BadRequest`] if this build cannot apply it.
+    #[inline]
+    pub fn decode(self) -> Result<DecodedStep<'a>, Error> {
+        let (receipt, rest) = match self.0 {
+            [RECEIPT_MARK, 0, rest @ ..] => (StepReceipt::ClientStamp, rest),
+            // A malformed change stays in place, so the message fails to decode.
+            [RECEIPT_MARK, VERSION, rest @ ..] => split_change(rest).unwrap_or((StepReceipt::None, self.0)),
+            all => (StepReceipt::None, all),
+        };
+        let (mode, message) = match rest {
+            [APPEND_MARK, message @ ..] => (WriteMode::Append, message),
+            message => (WriteMode::Replace, message),
+        };
+        let step =
+            decode_message(message).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;
+        if matches!(step, TransactionStep::Prepare { .. }) && message.len() < self.0.len() {
+            return Err(Error::new(Code::BadRequest, "only a commit has a receipt or appends"));
+        }
+        if mode == WriteMode::Append && step.part().effects.len() != 1 {
+            return Err(Error::new(Code::BadRequest, "a commit that appends has one write"));
+        }
+        Ok(DecodedStep { step, receipt, mode, message })
+    }
+
+    #[inline]
+    pub(crate) fn level(self) -> FormatLevel {
+        match self.0 {
+            [RECEIPT_MARK, ..] => FormatLevel::RECEIPTS,
+            [APPEND_MARK, ..] => FormatLevel::APPEND_STEPS,
+            _ => FormatLevel::SPACES,
+        }
+    }
+}
+
+/// The change at the start of `bytes`, and what follows it.
+fn split_change(bytes: &[u8]) -> Option<(StepReceipt<'_>, &[u8])> {
+    let (change, used) = proto::decode_part(bytes).ok()?;
+    Some((StepReceipt::Change(change), &bytes[used..]))
+}
+
+/// Apart from its inlined caller, so that other crates do not compile the decoder again.
+fn decode_message(message: &[u8]) -> Result<TransactionStep<'_>, proto::DecodeError> {
+    proto::decode(message)
+}
