@@ -598,7 +598,7 @@ impl RedisSession {
     }
 
     async fn watch(&mut self, keys: &[Bytes]) -> CommandResult {
-        let watching = self.watched.add_keys(&self.caller.node.engine, self.caller.db, keys);
+        let watching = self.watched.execute_watch(&self.caller.node.engine, self.caller.db, keys);
         Ok(AuditPrincipal::run_as_principal(self.caller.audit_principal(), watching).await)
     }
 

@@ -139,9 +139,9 @@ impl ScriptCache {
 }
 
 impl WatchedKeys {
-    /// As [`Self::add_keys`].
+    /// As [`Self::execute_watch`].
     pub async fn watch(&mut self, engine: &CommandEngine, db: u16, keys: &[Bytes]) -> BasicReply {
-        self.add_keys(engine, db, keys).await.into()
+        self.execute_watch(engine, db, keys).await.into()
     }
 
     /// As [`Self::into_exec_conditions`].

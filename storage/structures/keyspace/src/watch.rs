@@ -35,7 +35,7 @@ pub struct WatchedKeys {
 
 impl WatchedKeys {
     /// Executes `WATCH`.
-    pub async fn add_keys(&mut self, engine: &CommandEngine, db: u16, keys: &[Bytes]) -> Reply {
+    pub async fn execute_watch(&mut self, engine: &CommandEngine, db: u16, keys: &[Bytes]) -> Reply {
         let added = self.add_keys(engine, db, keys).await;
         self.is_incomplete |= added.is_err();
         added.err().unwrap_or(Reply::OK)
