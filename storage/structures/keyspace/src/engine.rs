@@ -14,9 +14,7 @@
 mod count_cache;
 mod gets;
 mod obstacles;
-mod shared_batch;
-
-pub use shared_batch::SharedBatchKey;
+pub(crate) mod shared_batch;
 
 use crate::budget::{MemoryCharge, MemoryMeter, ReplyMemory};
 use crate::error::NOT_EXECUTED;
@@ -30,7 +28,7 @@ use crate::lane::LaneContext;
 use crate::lane_router::{LaneRouter, NewLane};
 use crate::lane_tasks::run_lanes;
 use crate::limits::UNAVAILABLE_TIMEOUT;
-use crate::outage::OutageDetector;
+use crate::outage::{OutageDetector, STALL_TIME};
 use crate::placeholder::Placeholder;
 use crate::quota::StoredSize;
 use crate::read_cache::{ReadCache, ReadRequest, StoreKey};
@@ -38,7 +36,7 @@ use crate::receipts::ReceiptLedger;
 use crate::reply::{REPLY_BYTES_MAX, Reply, total_reply_bytes};
 use crate::script_host::SharedScriptState;
 use crate::size::KEYS_MAX;
-use crate::store::{RedisStore, cluster_error_reply, unanswered_error};
+use crate::store::{RedisStore, cluster_error_reply, unanswered_error, within};
 use crate::sweep::run_sweep;
 use crate::unit::{
     AtomicCommandBatch, AtomicWriteRequest, BATCHED_SCRIPT_TIME_MAX, LaneOutcome, UnitReplies,
@@ -389,6 +387,14 @@ impl CommandEngine {
         };
         let replies = self.execute_in_lane(None, unit).await?;
         Ok(replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Nothing))
+    }
+
+    async fn store_count(&self, pfcount: &ValidatedCommand) {
+        let outcome =
+            within(STALL_TIME, self.execute_in_lane(None, count_cache::caching_unit(pfcount))).await;
+        if !matches!(&outcome, Ok(Some(replies)) if *replies == [Reply::OK]) {
+            tracing::debug!(?outcome, "cannot cache the count of a HyperLogLog");
+        }
     }
 
     /// Reads the heads of a command's keys: with their first items, or atomically if the command needs nothing else.

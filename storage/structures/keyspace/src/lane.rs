@@ -17,6 +17,7 @@ mod speculation;
 mod stamp;
 
 pub(crate) use context::LaneContext;
+pub(crate) use evaluation::LaneExecutionMode;
 
 use crate::outage::STALL_TIME;
 use crate::quota::is_quota_refusal;
@@ -60,15 +61,6 @@ const ISOLATED_CONFLICTS_MIN: u32 = 4;
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const CONTENDED: Reply = Reply::Error(Cow::Borrowed("TRYAGAIN other clients change these keys all the time"));
-
-/// How units are evaluated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LaneExecutionMode {
-    /// Together, on the runtime's thread. A unit that would hold up the others is handed back.
-    Batched,
-    /// One unit on a blocking thread, so that the node keeps running. Scripts that run out of time fail.
-    Isolated,
-}
 
 /// Why a lane returns a unit unexecuted. None of it has taken effect.
 #[derive(Debug)]

@@ -126,7 +126,8 @@ pub use collections::{InProcessRedisClient, KeyWatcher, build_command, reply_to_
 pub use command_table::{COMMANDS, CommandEffect, CommandSpec, find_command, matches_arity};
 pub use data_kind::RedisData;
 pub use dispatch::{check_keys, find_publish_command};
-pub use engine::{CommandEngine, SharedBatchKey};
+pub use engine::CommandEngine;
+pub use engine::shared_batch::SharedBatchKey;
 pub use error::{CommandError, reject_command, syntax_error};
 pub use events::EventFlags;
 pub use eviction_policy::EvictionPolicy;

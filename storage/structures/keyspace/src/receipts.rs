@@ -33,10 +33,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Recovery leaves a receipt alone for at least this long after its last write.
-const ORPHAN_AGE_MIN: Duration = Duration::from_secs(4);
-
-/// A node that has taken longer to pop an item claims it again before it replies.
+/// A node that has taken longer to pop an item claims it again before it replies. It must stay well below the age at which
+/// [recovery] takes a receipt for an orphan.
 const UNCLAIMED_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The bus topic of delivery notices. The endpoint passes its messages to [`CommandEngine::record_delivery_notice`].

@@ -1,7 +1,8 @@
 //! The released functions that return a reply. Each converts the result of its counterpart to a [`BasicReply`].
 
 use crate::basic_reply::{BasicReply, convert_all};
-use crate::engine::{CommandEngine, SharedBatchKey};
+use crate::engine::CommandEngine;
+use crate::engine::shared_batch::SharedBatchKey;
 use crate::error::{CommandError, NOT_EXECUTED_TEXT};
 use crate::receipts::PendingDelivery;
 use crate::resp;

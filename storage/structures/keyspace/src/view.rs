@@ -10,23 +10,29 @@
 //! read prevents that deletion, and a node whose clock lags cannot bring the key back. The exception is a space that refuses the
 //! deletion, and so any renewal too.
 
+mod collection;
+mod empty_ranges;
 mod event_log;
+mod expired_fields;
 mod field_expiry;
 mod item_ranges;
 mod lifecycle;
+mod notifications;
 mod overflow;
 mod staging;
 mod string_pages;
 
+pub(crate) use collection::{
+    CollectionHandle, ITEM_OVERHEAD_BYTES, NamedItems, SWEPT_ITEMS_MIN, item_key_prefix,
+};
+pub(crate) use empty_ranges::ScanDirection;
 pub(crate) use event_log::KeyChange;
-pub(crate) use item_ranges::{ITEM_OVERHEAD_BYTES, NamedItems, ScanDirection};
-pub(crate) use lifecycle::SWEPT_ITEMS_MIN;
 
 use crate::budget::MemoryCharge;
 use crate::error::{CommandError, CommandResult, reject_command};
 use crate::events::{EventClass, KeyEvent};
 use crate::footprint::Footprint;
-use crate::head::{CollectionMeta, KeyHeadRecord, decode_head_record};
+use crate::head::{KeyHeadRecord, decode_head_record};
 use crate::key_layout::{KeyLayout, key_in_head};
 use crate::limits::{KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX, check_length, needs_upgrade_error};
 use crate::placeholder::Placeholder;
@@ -37,9 +43,9 @@ use crate::watch_condition::WatchCondition;
 use bytes::Bytes;
 use client::{ClusterTime, Value};
 use common::btree::CollectBTree;
+use empty_ranges::KnownEmptyRanges;
 use event_log::EventLog;
-use field_expiry::FieldExpiryState;
-use item_ranges::KnownEmptyRanges;
+use expired_fields::FieldExpiryState;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -62,42 +68,6 @@ pub(crate) struct PendingWrite {
     pub(crate) value: Option<Bytes>,
     /// The expiry in ms of cluster time; 0 for never.
     pub(crate) expires_at_ms: u64,
-}
-
-/// A collection that a command has opened. Changes to its metadata take effect once it is [saved](TxnView::save_head).
-#[derive(Clone, Debug)]
-pub(crate) struct CollectionHandle {
-    head_key: StoreKey,
-    /// The key, if the head must hold it.
-    long_key: Option<Bytes>,
-    /// The key prefix of its items.
-    base: Vec<u8>,
-    pub(crate) expires_at_ms: u64,
-    pub(crate) meta: CollectionMeta,
-}
-
-impl CollectionHandle {
-    fn new(key: &[u8], at: StoreKey, until: u64, many: CollectionMeta) -> Self {
-        Self {
-            base: item_key_prefix(&at.1, many.id),
-            long_key: key_in_head(key, &at.1).map(Bytes::copy_from_slice),
-            head_key: at,
-            expires_at_ms: until,
-            meta: many,
-        }
-    }
-
-    pub(crate) fn item_count(&self) -> usize {
-        usize::try_from(self.meta.count).unwrap_or(usize::MAX)
-    }
-
-    fn item_key(&self, section: u8, name: &[u8]) -> StoreKey {
-        let mut key = Vec::with_capacity(self.base.len() + 1 + name.len());
-        key.extend_from_slice(&self.base);
-        key.push(section);
-        key.extend_from_slice(name);
-        (self.head_key.0, key)
-    }
 }
 
 /// A blocking read from the store; `None` if it failed.
@@ -627,8 +597,4 @@ impl<'a> TxnView<'a> {
             self.record_write(at, None, 0);
         }
     }
-}
-
-pub(crate) fn item_key_prefix(place: &[u8], id: u64) -> Vec<u8> {
-    [place, &[0], &id.to_be_bytes()].concat()
 }

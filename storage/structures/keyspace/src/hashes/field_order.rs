@@ -8,7 +8,7 @@
 //!
 //! Earlier builds keep these numbers but do not update them, so an order may lack fields or list absent ones.
 
-use crate::view::NamedItems;
+use bytes::Bytes;
 use common::btree::CollectBTree;
 use service_recipes::stable_hash;
 
@@ -50,7 +50,7 @@ impl FieldOrder {
     }
 
     /// Sorts a hash's items, and puts unlisted ones last.
-    pub(crate) fn sort(&self, fields: &mut NamedItems) {
+    pub(crate) fn sort(&self, fields: &mut [(Vec<u8>, Bytes)]) {
         let positions = self.fingerprints.iter().zip(0..).collect_map();
         fields.sort_by_cached_key(|(place, _)| {
             let [usual, spare] = fingerprints(place);

@@ -1,6 +1,5 @@
 //! Executes units in memory, repeating until all the data that they need has been read.
 
-use super::LaneExecutionMode;
 use super::clock::LaneTime;
 use super::context::LaneContext;
 use crate::deadline::commit_wait_duration;
@@ -28,6 +27,15 @@ const RECOMPUTES_MAX: u32 = 3;
 const BATCHED_READS_MAX: usize = 4_096;
 const BATCHED_CHANGES_MAX: usize = 2_048;
 const BATCHED_ROUNDS_MAX: usize = 64;
+
+/// How units are evaluated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LaneExecutionMode {
+    /// Together, on the runtime's thread. A unit that would hold up the others is handed back.
+    Batched,
+    /// One unit on a blocking thread, so that the node keeps running. Scripts that run out of time fail.
+    Isolated,
+}
 
 /// Evaluates one batch.
 pub(super) struct BatchEvaluator<'a> {

@@ -1,6 +1,5 @@
 //! Removes receipts: each node deletes those that it has delivered, and one node decides about those that stay.
 
-use super::ORPHAN_AGE_MIN;
 use super::ledger::{DeliveryState, ReceiptId};
 use super::record::{RECEIPT_PREFIX, RETURN_ITEMS, is_paged_receipt, split_key};
 use crate::available_scan::scan_available;
@@ -21,6 +20,9 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
+
+/// Recovery leaves a receipt alone for at least this long after its last write.
+const ORPHAN_AGE_MIN: Duration = Duration::from_secs(4);
 
 /// Deliveries within this time share a deletion. If all nodes crash together, they are repeated.
 const SETTLE_DELAY: Duration = Duration::from_millis(20);

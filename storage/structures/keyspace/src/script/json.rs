@@ -2,49 +2,16 @@
 
 mod decode;
 mod encode;
+mod settings;
 
 use super::meter::ScriptMeter;
-use super::native::{DEPTH_MAX, NativeCallContext, create_native_function};
+use super::native::{NativeCallContext, create_native_function};
 use mlua::{Lua, MultiValue, Table, Value};
+use settings::{CjsonSettings, DEFAULTS, OFF, ON, SWITCH_NAMES};
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// The values of a setting that is a switch. Only `encode_invalid_numbers` has the third.
-const SWITCH_NAMES: [&str; 3] = ["off", "on", "null"];
-const OFF: usize = 0;
-const ON: usize = 1;
-
 const INTEGER_MAX: usize = i32::MAX as usize;
-
-/// The settings of one `cjson` table. Switches are indexes into [`SWITCH_NAMES`].
-#[derive(Clone, Copy)]
-struct CjsonSettings {
-    /// An array is sparse if its highest index exceeds both `sparse_safe` and `sparse_ratio` times its number of values. The
-    /// switch makes it an object and not an error.
-    sparse_convert: usize,
-    sparse_ratio: usize,
-    sparse_safe: usize,
-    /// Neither takes effect beyond [`DEPTH_MAX`].
-    encode_max_depth: usize,
-    decode_max_depth: usize,
-    number_precision: usize,
-    /// Has no effect.
-    keep_buffer: usize,
-    encode_invalid_numbers: usize,
-    decode_invalid_numbers: usize,
-}
-
-const DEFAULTS: CjsonSettings = CjsonSettings {
-    sparse_convert: OFF,
-    sparse_ratio: 2,
-    sparse_safe: 10,
-    encode_max_depth: DEPTH_MAX,
-    decode_max_depth: DEPTH_MAX,
-    number_precision: 14,
-    keep_buffer: ON,
-    encode_invalid_numbers: OFF,
-    decode_invalid_numbers: ON,
-};
 
 #[derive(Clone, Copy)]
 enum SettingValueRange {

@@ -3,7 +3,8 @@
 //! If they are too many for one commit, the view reports a backlog instead. The engine then removes them in portions, and runs the
 //! unit again. If the store refuses the removal, a unit that only reads runs once more, in a view that hides the fields.
 
-use super::item_ranges::KnownEmptyRanges;
+use super::empty_ranges::KnownEmptyRanges;
+use super::expired_fields::HiddenFields;
 use super::{CollectionHandle, ITEM_OVERHEAD_BYTES, TxnView};
 use crate::error::CommandError;
 use crate::events::EventClass;
@@ -11,34 +12,7 @@ use crate::head::{KeyHeadRecord, StringOrCollection, decode_head_record};
 use crate::member_key::NAMES;
 use crate::read_cache::StoreKey;
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
-
-#[derive(Default)]
-pub(super) struct FieldExpiryState {
-    /// The heads of the hashes in which the current unit has met expired fields.
-    pub(super) purged: BTreeSet<StoreKey>,
-    /// The database and key of those that have too many.
-    backlog: BTreeSet<(u16, Bytes)>,
-    /// Whether expired fields may remain.
-    pub(super) is_partial: bool,
-    /// `Some` while the view hides expired keys and fields, and does not remove them.
-    pub(super) hidden: Option<HiddenFields>,
-}
-
-/// The expired fields that the current unit has met.
-#[derive(Default)]
-pub(super) struct HiddenFields {
-    /// By head.
-    counts: BTreeMap<StoreKey, u64>,
-    /// Their store keys, by database.
-    items: BTreeMap<u16, BTreeSet<Vec<u8>>>,
-}
-
-impl FieldExpiryState {
-    pub(super) fn is_hidden(&self, db: u16, key: &[u8]) -> bool {
-        self.hidden.as_ref().and_then(|hidden| hidden.items.get(&db)).is_some_and(|items| items.contains(key))
-    }
-}
+use std::collections::BTreeSet;
 
 impl TxnView<'_> {
     /// Runs `read` without removing what has expired. It must not write: it sees counts that are not the stored ones.

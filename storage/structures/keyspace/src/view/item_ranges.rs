@@ -4,12 +4,11 @@
 //! already cached, and a loop of single pops restarts a logarithmic number of times.
 
 use super::overflow::drop_unreferenced_parts;
-use super::{CollectionHandle, READ_MIN, TxnView};
+use super::{CollectionHandle, ITEM_OVERHEAD_BYTES, NamedItems, READ_MIN, ScanDirection, TxnView};
 use crate::error::CommandError;
-use crate::read_cache::{ReadRequest, StoreKey, prefix_end};
+use crate::read_cache::{ReadRequest, prefix_end};
 use bytes::Bytes;
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 
 /// The first read of a range of unknown length, in records, and the factor by which the cached part grows with each further
 /// read.
@@ -21,41 +20,6 @@ const READ_AHEAD_MAX: usize = 16_384;
 
 /// With fewer changes than this, skipping deleted items costs less than remembering them.
 const GAP_CHANGES_MIN: usize = 64;
-
-/// The memory that a command takes for each item that it handles, beside the name.
-pub(crate) const ITEM_OVERHEAD_BYTES: usize = 128;
-
-/// Items with their names.
-pub(crate) type NamedItems = Vec<(Vec<u8>, Bytes)>;
-
-/// The order in which a range is read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ScanDirection {
-    Ascending,
-    Descending,
-}
-
-/// For each section and direction, a half-open range of keys in which the view has no item. Without it, each of many pops
-/// would skip the deletions of all earlier pops.
-#[derive(Debug, Default)]
-pub(super) struct KnownEmptyRanges(BTreeMap<(StoreKey, ScanDirection), (Vec<u8>, Vec<u8>)>);
-
-impl KnownEmptyRanges {
-    /// Shrinks the empty ranges around a new item, whose section is the first `prefix_bytes` of its key.
-    pub(super) fn record_put(&mut self, (db, key): &StoreKey, prefix_bytes: usize) {
-        if self.0.is_empty() {
-            return;
-        }
-        for direction in [ScanDirection::Ascending, ScanDirection::Descending] {
-            let gap = self.0.get_mut(&((*db, key[..prefix_bytes].to_vec()), direction));
-            match (gap.filter(|(from, to)| from <= key && key < to), direction) {
-                (Some((_, to)), ScanDirection::Ascending) => to.clone_from(key),
-                (Some((from, _)), ScanDirection::Descending) => *from = [key, &[0][..]].concat(),
-                (None, _) => {}
-            }
-        }
-    }
-}
 
 /// A range query on a collection's items.
 struct ItemRangeQuery {

@@ -1,15 +1,12 @@
 //! Opens, creates, copies and removes collections, and writes the markers by which the sweep finds their leftover items.
 
-use super::{CollectionHandle, TxnView, item_key_prefix};
+use super::{CollectionHandle, SWEPT_ITEMS_MIN, TxnView, item_key_prefix};
 use crate::error::{CommandError, WRONG_TYPE, reject_command};
 use crate::gc_marker::{GRACE_MS, STANDING_DUE_MS, encode_marker, expiry_marker_key};
 use crate::hashes::field_order::FieldOrder;
 use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::key_layout::key_in_head;
 use crate::read_cache::StoreKey;
-
-/// From this many items on, a commit leaves their removal to the [sweep](crate::run_sweep) if it can.
-pub(crate) const SWEPT_ITEMS_MIN: usize = 512;
 
 /// The markers of a repeatedly popped list are due at multiples of this, in ms, so that they share one key.
 const POPPED_MARKER_STEP_MS: u64 = 1_000;

@@ -1,7 +1,7 @@
 //! `cjson.decode`. It accepts what Redis accepts, which is more than JSON: any bytes in strings, and any number that `strtod`
 //! reads. A zero byte ends the input.
 
-use super::{CjsonSettings, ON};
+use super::settings::{CjsonSettings, ON};
 use crate::script::native::{DEPTH_MAX, NativeCallContext};
 use crate::script::number::number_length;
 use mlua::{Table, Value};

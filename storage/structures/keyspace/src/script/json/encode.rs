@@ -1,6 +1,6 @@
 //! `cjson.encode`. It keeps open tables on an explicit stack, because a thousand levels might overflow the thread's.
 
-use super::{CjsonSettings, OFF, ON};
+use super::settings::{CjsonSettings, OFF, ON};
 use crate::script::native::{DEPTH_MAX, NativeCallContext, OutputBuffer, as_number, type_name};
 use crate::script::number::format_general;
 use mlua::{LuaString, Table, Value};
