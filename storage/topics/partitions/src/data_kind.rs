@@ -2,6 +2,7 @@
 
 use crate::automation::TOPIC_RETENTION;
 use crate::entry::Entry;
+use crate::kafka_keys::KAFKA_SPACE;
 use crate::keys::{self, SPACE};
 use crate::log::Log;
 use crate::lost_shards;
@@ -15,18 +16,6 @@ use service_host::{
     Automation, CentralKey, DamagedKey, DataKind, DataSpace, Host, LostShards, OffsetKeys, PartitionHeads,
     RequestMemory, RestorePlan,
 };
-
-/// The protected space of Kafka's consumer groups and transactions.
-pub const KAFKA_SPACE: &str = "flotilla-kafka";
-
-/// The prefix of the groups' records in [`KAFKA_SPACE`].
-pub const KAFKA_GROUPS: &str = "groups/";
-
-/// A group's key under `prefix` in [`KAFKA_SPACE`], in the shard of its offsets.
-pub fn kafka_group_key(prefix: &str, group: &str) -> String {
-    let offsets = client::log::group_offsets_prefix(group);
-    format!("{prefix}{{{}}}", String::from_utf8_lossy(proto::hashed_part(offsets.as_bytes())))
-}
 
 /// Without their records, nothing would end open transactions, and `read_committed` consumers would wait for ever.
 const KAFKA_REMOVAL_REFUSAL: &str = "it holds the outcome of open Kafka transactions; delete consumer groups with a Kafka \

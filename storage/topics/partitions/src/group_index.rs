@@ -4,10 +4,8 @@
 //! A commit by a reader is conditional on its charge, and a charge goes only together with its offsets. Rust programs and earlier
 //! releases write offsets without one; [`upkeep`] indexes those.
 
-mod ownership;
+pub(crate) mod ownership;
 mod upkeep;
-
-pub use ownership::ConsumerGroupCaller;
 
 use crate::catalog::fresh_topic;
 use crate::error::Error;

@@ -1,7 +1,7 @@
 //! Whether a consumer group has Kafka members. The Kafka service owns the group's record; this reads only its first fields.
 
-use crate::data_kind::{KAFKA_GROUPS, KAFKA_SPACE, kafka_group_key};
 use crate::error::Error;
+use crate::kafka_keys::{KAFKA_GROUPS, KAFKA_SPACE, kafka_group_key};
 use client::{Client, Consistency, Transaction, Value, WritePrecondition};
 use service_recipes::missing_space_as_empty;
 

@@ -1,10 +1,7 @@
-//! A record batch: how it is accepted from a producer, built, read and rewritten by compaction.
+//! A record batch: how it is accepted from a producer, and built. [`decoded`] reads and rewrites its records.
 
-mod decoded;
-mod expansion;
-
-pub use decoded::{DecodedBatch, RecordView};
-pub use expansion::ExpansionLimit;
+pub(crate) mod decoded;
+pub(crate) mod expansion;
 
 use crate::compression::Compression;
 use crate::error::BatchError;
@@ -12,7 +9,7 @@ use crate::header::{
     self, BatchHeader, CODEC, CONTROL, DELETE_HORIZON, HEADER_BYTES, LENGTH_AT, LOG_APPEND_TIME, MAGIC_AT,
     TRANSACTIONAL,
 };
-use crate::record::{self, Record, RecordSummary};
+use crate::record::{self, Record};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::ops::RangeInclusive;
 
@@ -222,37 +219,6 @@ impl RecordBatch {
         self.header.has(DELETE_HORIZON).then_some(self.header.base_timestamp_ms)
     }
 
-    /// Decompresses the records, in no more than [`ExpansionLimit::memory_bytes`].
-    ///
-    /// # Errors
-    /// [`BatchError::TooLarge`] if they exceed `limit`; see [`ExpansionLimit::raise_after`].
-    pub fn decode_within(&self, limit: ExpansionLimit) -> Result<DecodedBatch, BatchError> {
-        let body = self.compression()?.decompress(self.bytes.slice(HEADER_BYTES..), limit.bytes())?;
-        Ok(DecodedBatch::new(self.clone(), body))
-    }
-
-    /// The records with their offsets.
-    pub fn records(&self) -> Result<Vec<(u64, Record)>, BatchError> {
-        self.decode()?.records_from(0).map(|record| record?.to_record()).collect()
-    }
-
-    /// Visits the records in order, without allocating for each.
-    pub fn for_each_summary(&self, visit: impl FnMut(RecordSummary<'_>)) -> Result<(), BatchError> {
-        self.decode()?.for_each_summary(visit)
-    }
-
-    /// The batch with only the records that `keep` selects, or `None` if it selects none. Offsets,
-    /// timestamps, the producer and the codec stay as they are.
-    ///
-    /// If tombstones remain, the batch gets `delete_horizon_ms` unless it has a horizon.
-    pub fn retain(
-        &self,
-        delete_horizon_ms: Option<i64>,
-        keep: impl FnMut(RecordSummary<'_>) -> bool,
-    ) -> Result<Option<Self>, BatchError> {
-        self.decode()?.retain(delete_horizon_ms, keep)
-    }
-
     fn from_records(mut header: BatchHeader, records: Vec<u8>, compression: Compression) -> Self {
         header.attributes = (header.attributes & !CODEC) | compression as u16;
         Self { bytes: header.write(&compression.compress(records)), header }
@@ -260,15 +226,5 @@ impl RecordBatch {
 
     fn with_header(&self, header: BatchHeader) -> Self {
         Self { bytes: header.write(&self.bytes[HEADER_BYTES..]), header }
-    }
-
-    fn decode(&self) -> Result<DecodedBatch, BatchError> {
-        let mut limit = ExpansionLimit::for_batches([self]);
-        loop {
-            match self.decode_within(limit) {
-                Err(error) => limit = limit.raise_after(error)?,
-                decoded => return decoded,
-            }
-        }
     }
 }

@@ -37,7 +37,9 @@ mod record;
 #[cfg(test)]
 mod tests;
 
-pub use batch::{DecodedBatch, ExpansionLimit, Producer, RecordBatch, RecordView};
+pub use batch::decoded::{DecodedBatch, RecordView};
+pub use batch::expansion::ExpansionLimit;
+pub use batch::{Producer, RecordBatch};
 pub use compression::{Compression, DECOMPRESSED_BYTES_MAX};
 pub use error::BatchError;
 pub use record::{Record, RecordSummary};

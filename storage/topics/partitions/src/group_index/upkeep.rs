@@ -6,8 +6,8 @@
 
 use super::{GroupIndex, StoredGroup, TopicGroup};
 use crate::catalog::{change_topic, list_topics};
-use crate::data_kind::{KAFKA_GROUPS, KAFKA_SPACE, kafka_group_key};
 use crate::error::Error;
+use crate::kafka_keys::{KAFKA_GROUPS, KAFKA_SPACE, kafka_group_key};
 use crate::keys::{GROUP_CHARGES, TOPICS};
 use crate::maintenance::leads;
 use crate::topic::Topic;

@@ -1,6 +1,7 @@
 //! A batch whose records are decompressed, so that they can be checked, filtered and read from any offset.
 
 use super::RecordBatch;
+use super::expansion::ExpansionLimit;
 use crate::compression::{Compression, DECOMPRESSED_BYTES_MAX};
 use crate::error::BatchError;
 use crate::header::{BatchHeader, DELETE_HORIZON, HEADER_BYTES, LOG_APPEND_TIME};
@@ -40,6 +41,49 @@ struct BodyPosition {
     next_delta: u64,
 }
 
+impl RecordBatch {
+    /// Decompresses the records, in no more than [`ExpansionLimit::memory_bytes`].
+    ///
+    /// # Errors
+    /// [`BatchError::TooLarge`] if they exceed `limit`; see [`ExpansionLimit::raise_after`].
+    pub fn decode_within(&self, limit: ExpansionLimit) -> Result<DecodedBatch, BatchError> {
+        let body = self.compression()?.decompress(self.bytes.slice(HEADER_BYTES..), limit.bytes())?;
+        Ok(DecodedBatch::new(self.clone(), body))
+    }
+
+    /// The records with their offsets.
+    pub fn records(&self) -> Result<Vec<(u64, Record)>, BatchError> {
+        self.decode()?.records_from(0).map(|record| record?.to_record()).collect()
+    }
+
+    /// Visits the records in order, without allocating for each.
+    pub fn for_each_summary(&self, visit: impl FnMut(RecordSummary<'_>)) -> Result<(), BatchError> {
+        self.decode()?.for_each_summary(visit)
+    }
+
+    /// The batch with only the records that `keep` selects, or `None` if it selects none. Offsets,
+    /// timestamps, the producer and the codec stay as they are.
+    ///
+    /// If tombstones remain, the batch gets `delete_horizon_ms` unless it has a horizon.
+    pub fn retain(
+        &self,
+        delete_horizon_ms: Option<i64>,
+        keep: impl FnMut(RecordSummary<'_>) -> bool,
+    ) -> Result<Option<Self>, BatchError> {
+        self.decode()?.retain(delete_horizon_ms, keep)
+    }
+
+    pub(super) fn decode(&self) -> Result<DecodedBatch, BatchError> {
+        let mut limit = ExpansionLimit::for_batches([self]);
+        loop {
+            match self.decode_within(limit) {
+                Err(error) => limit = limit.raise_after(error)?,
+                decoded => return decoded,
+            }
+        }
+    }
+}
+
 impl RecordView<'_> {
     /// The record's offset in its partition.
     pub fn offset(&self) -> u64 {
@@ -64,7 +108,7 @@ impl RecordView<'_> {
 }
 
 impl DecodedBatch {
-    pub(super) fn new(batch: RecordBatch, body: Bytes) -> Self {
+    fn new(batch: RecordBatch, body: Bytes) -> Self {
         Self { batch, body, index: Vec::new() }
     }
 
