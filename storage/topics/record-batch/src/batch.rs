@@ -11,7 +11,6 @@ use crate::header::{
 };
 use crate::record::{self, Record};
 use bytes::{BufMut, Bytes, BytesMut};
-use std::ops::RangeInclusive;
 
 /// An idempotent or transactional producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -50,15 +49,6 @@ impl RecordBatch {
             return batch.compression().map(|_| batch);
         };
         Err(BatchError::invalid(fault))
-    }
-
-    /// Checks a producer's records: their structure, number and offsets, and that each has a key if
-    /// `requires_keys`. Decompresses them to do so. Returns the batch to store and the range of its timestamps.
-    ///
-    /// Some clients leave the header's maximum timestamp unset. Retention and the search by time rely on it,
-    /// so this corrects it, as Kafka does.
-    pub fn validated(&self, requires_keys: bool) -> Result<(Self, RangeInclusive<i64>), BatchError> {
-        self.decode()?.validated(requires_keys)
     }
 
     /// The batches that lie back to back in `stored`, without copying them or checking their CRCs. The
@@ -137,11 +127,6 @@ impl RecordBatch {
             base_sequence,
             ..self.header
         })
-    }
-
-    /// A copy whose records are compressed with `compression`.
-    pub fn with_compression(&self, compression: Compression) -> Result<Self, BatchError> {
-        Ok(Self::from_records(self.header, self.decode()?.body.into(), compression))
     }
 
     /// The whole batch.

@@ -20,7 +20,7 @@ const INDEX_INTERVAL_BYTES: usize = 16 << 10;
 #[derive(Debug)]
 pub struct DecodedBatch {
     batch: RecordBatch,
-    pub(super) body: Bytes,
+    body: Bytes,
     /// Sparse and ascending; empty unless the batch is [detached](Self::detach).
     index: Vec<BodyPosition>,
 }
@@ -73,7 +73,21 @@ impl RecordBatch {
         self.decode()?.retain(delete_horizon_ms, keep)
     }
 
-    pub(super) fn decode(&self) -> Result<DecodedBatch, BatchError> {
+    /// Checks a producer's records: their structure, number and offsets, and that each has a key if
+    /// `requires_keys`. Decompresses them to do so. Returns the batch to store and the range of its timestamps.
+    ///
+    /// Some clients leave the header's maximum timestamp unset. Retention and the search by time rely on it,
+    /// so this corrects it, as Kafka does.
+    pub fn validated(&self, requires_keys: bool) -> Result<(Self, RangeInclusive<i64>), BatchError> {
+        self.decode()?.validated(requires_keys)
+    }
+
+    /// A copy whose records are compressed with `compression`.
+    pub fn with_compression(&self, compression: Compression) -> Result<Self, BatchError> {
+        Ok(Self::from_records(self.header, self.decode()?.body.into(), compression))
+    }
+
+    fn decode(&self) -> Result<DecodedBatch, BatchError> {
         let mut limit = ExpansionLimit::for_batches([self]);
         loop {
             match self.decode_within(limit) {
