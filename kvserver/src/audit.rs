@@ -10,8 +10,9 @@
 use crate::request::space_name;
 use access::Authenticator;
 use kvserver_http::WriterIdentity;
-use kvserver_machine::{WriteAuthor, decode_transaction_step};
-use proto::{Item, Operation, SpaceId, Spaces, TransactionStep};
+use kvserver_machine::WriteAuthor;
+use operations::{Item, Operation};
+use proto::{SpaceId, Spaces, TransactionStep};
 use std::collections::BTreeSet;
 
 /// The author of `items` in `space`, if any of them changes a space listed in `audited`. `local_ms` reads this node's clock.
@@ -28,12 +29,20 @@ pub(crate) fn author_if_audited(
             spaces.insert(space);
         }
     };
-    for operation in items.iter().map(|item| &item.operation).filter(|operation| needs_author(operation)) {
-        match decode_transaction_step(operation) {
-            Ok(Some(step)) => changed_spaces(&step).for_each(&mut add),
-            Ok(None) => add(space),
-            // The replica refuses it.
-            Err(_) => {}
+    for operation in items.iter().map(|item| &item.operation) {
+        match operation {
+            // The replica refuses a malformed step.
+            Operation::Transact { step, .. } => {
+                step.decode().iter().flat_map(|it| changed_spaces(&it.step)).for_each(&mut add)
+            }
+            Operation::WriteKey { .. } | Operation::TreeCommand(_) => add(space),
+            Operation::ReadKey { .. }
+            | Operation::Scan { .. }
+            | Operation::Last { .. }
+            | Operation::TreeQuery(_)
+            | Operation::Conclude { .. }
+            | Operation::Lease { .. }
+            | Operation::Expire { .. } => {}
         }
     }
     if spaces.is_empty() {
@@ -49,13 +58,16 @@ pub(crate) fn author_if_audited(
 
 /// Whether an operation changes keys that its caller named. Deletions by lease or TTL expiry have no author.
 pub(crate) fn needs_author(operation: &Operation<'_>) -> bool {
-    matches!(
-        operation,
-        Operation::Put { .. }
-            | Operation::Append { .. }
-            | Operation::Delete { .. }
-            | Operation::Transact { .. }
-    )
+    match operation {
+        Operation::WriteKey { .. } | Operation::TreeCommand(_) | Operation::Transact { .. } => true,
+        Operation::ReadKey { .. }
+        | Operation::Scan { .. }
+        | Operation::Last { .. }
+        | Operation::TreeQuery(_)
+        | Operation::Conclude { .. }
+        | Operation::Lease { .. }
+        | Operation::Expire { .. } => false,
+    }
 }
 
 fn changed_spaces(step: &TransactionStep<'_>) -> impl Iterator<Item = SpaceId> {

@@ -36,7 +36,8 @@ pub(crate) fn report_stall_if(is_stalled: impl FnOnce() -> bool) {
 mod tests {
     use super::*;
     use kvserver_http::gathering::observe;
-    use proto::{Error, Reply, Revision, Version};
+    use operations::Reply;
+    use proto::{Error, Revision, Version};
 
     /// Values count until a merge drops them, and a group without a leader stalls the request.
     #[tokio::test]

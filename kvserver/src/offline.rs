@@ -30,9 +30,10 @@ use common::btree::CollectBTree;
 use histories::HistoryConflict;
 use kvserver_http::{RecoveryKey, SEALED_SIGNING_KEY};
 use kvserver_machine::{KvMachine, TransactionTrace};
+use operations::{KeyWrite, WriteAction};
 use proto::{
-    DEFAULT_SPACE, GroupId, GroupKnownSpaces, Operation, ShardId, ShardSet, Space, SpaceAccessMode, SpaceId,
-    Spaces, TransactionResolutionMessage, WritePrecondition, shard_of,
+    DEFAULT_SPACE, GroupId, GroupKnownSpaces, ShardId, ShardSet, Space, SpaceAccessMode, SpaceId, Spaces,
+    TransactionResolutionMessage, WritePrecondition, shard_of,
 };
 use raftstore::OfflineValues;
 use shardctrler::AttributedMap;
@@ -196,7 +197,7 @@ impl StoppedCluster {
         let shards = self.shards_where(|source| source.is_some_and(|source| source.group == group));
         for ResolvedTransaction { id, committed, prepared, .. } in &self.transactions {
             let word = TransactionResolutionMessage::Finish { committed: *committed };
-            let finish = Operation::Conclude { key: b"", transaction: id.0.to_le_bytes(), word };
+            let finish = WriteAction::Conclude(*id, word);
             for shard in prepared.iter().filter(|shard| shards.contains(*shard)) {
                 machine.write_offline(shard, SpaceId::DEFAULT, &finish);
             }
@@ -205,7 +206,7 @@ impl StoppedCluster {
         if let Some((space, sealed)) =
             self.sealed_signing_key.as_ref().filter(|_| shards.contains(self.shard_of(key)))
         {
-            let put = Operation::Put { key, value: sealed.as_bytes(), expect: WritePrecondition::Any };
+            let put = WriteAction::Key(key, KeyWrite::Put(sealed.as_bytes()), WritePrecondition::Any);
             machine.write_offline(self.shard_of(key), *space, &put);
         }
         Ok(RecoveredGroup { machine, shards, files: node.disk.values(group) })

@@ -3,52 +3,60 @@
 //! Must never say "no effect" of a write that may have reached a log.
 
 use kvserver_machine::bounds::KEY_BYTES_MAX;
-use proto::{Code, Error, GroupId, Item, Limits, NodeId, Operation};
+use operations::{Item, Operation};
+use proto::{Code, Error, GroupId, Limits, NodeId};
 use raftstore::{CallError, CallRejection, ProposeError, ReadError};
 use std::time::Duration;
 
 /// Rejects an operation that exceeds a size limit. Configured limits apply only to writes that add data, because keys
 /// written under a higher limit must stay readable and deletable. The state machine's format limits all operations.
 pub(crate) fn check_size_limits(limits: &Limits, operation: &Operation<'_>) -> Result<(), Error> {
-    let too_large = |code: Code, what: &str, length: usize, most: usize| {
-        Err(Error::new(code, format!("{what} is {length} bytes long, limit is {most}")))
-    };
-    let listed = match *operation {
-        Operation::Scan { prefix, after, start, limit, .. } => Some(([prefix, start], after, limit)),
-        Operation::Last { prefix, before, limit, .. } if !operation.is_tree_query() => {
-            Some(([prefix, b""], before, limit))
+    match *operation {
+        Operation::WriteKey { key, write, .. } => {
+            let Some(growth) = write.growth() else { return check_key(key, KEY_BYTES_MAX) };
+            check_key(key, limits.key_bytes_max)?;
+            check_length(Code::ValueTooLarge, "value", growth.applied_to(0), limits.value_bytes_max)
         }
-        _ => None,
-    };
-    if let Some((bounds, cursor, limit)) = listed {
-        if limit == 0 {
-            return Err(Error::new(Code::BadRequest, "limit of a scan must be at least 1, not 0"));
+        Operation::Scan { prefix, after, start, limit, .. } => {
+            check_listing(&[prefix, start, after.unwrap_or_default()], limit)
         }
-        let longest = bounds.into_iter().chain(cursor).map(<[u8]>::len).max();
-        return match longest {
-            Some(length) if length > KEY_BYTES_MAX => {
-                too_large(Code::KeyTooLarge, "bound of a scan", length, KEY_BYTES_MAX)
-            }
-            _ => Ok(()),
-        };
+        Operation::Last { prefix, before, limit, .. } => {
+            check_listing(&[prefix, before.unwrap_or_default()], limit)
+        }
+        Operation::ReadKey { .. }
+        | Operation::TreeQuery(_)
+        | Operation::TreeCommand(_)
+        | Operation::Transact { .. }
+        | Operation::Conclude { .. }
+        | Operation::Lease { .. }
+        | Operation::Expire { .. } => check_key(operation.key().unwrap_or_default(), KEY_BYTES_MAX),
     }
-    let key = operation.key().unwrap_or_default();
+}
+
+fn check_listing(bounds: &[&[u8]], limit: u32) -> Result<(), Error> {
+    if limit == 0 {
+        return Err(Error::new(Code::BadRequest, "limit of a scan must be at least 1, not 0"));
+    }
+    let longest = bounds.iter().map(|bound| bound.len()).max().unwrap_or(0);
+    check_length(Code::KeyTooLarge, "bound of a scan", longest, KEY_BYTES_MAX)
+}
+
+#[inline(always)]
+fn check_key(key: &[u8], bytes_max: usize) -> Result<(), Error> {
     if key.is_empty() {
         return Err(Error::new(Code::BadRequest, "key is empty"));
     }
-    let adds = matches!(operation, Operation::Put { .. } | Operation::Append { .. });
-    let longest = if adds { limits.key_bytes_max } else { KEY_BYTES_MAX };
-    if key.len() > longest {
-        return too_large(Code::KeyTooLarge, "key", key.len(), longest);
-    }
-    match operation {
-        Operation::Put { value, .. } | Operation::Append { value, .. }
-            if value.len() > limits.value_bytes_max =>
-        {
-            too_large(Code::ValueTooLarge, "value", value.len(), limits.value_bytes_max)
-        }
-        _ => Ok(()),
-    }
+    check_length(Code::KeyTooLarge, "key", key.len(), bytes_max)
+}
+
+#[inline]
+fn check_length(code: Code, what: &str, length: usize, most: usize) -> Result<(), Error> {
+    if length <= most { Ok(()) } else { Err(too_long_error(code, what, length, most)) }
+}
+
+#[cold]
+fn too_long_error(code: Code, what: &str, length: usize, most: usize) -> Error {
+    Error::new(code, format!("{what} is {length} bytes long, limit is {most}"))
 }
 
 /// This node does not lead the group.
@@ -117,23 +125,23 @@ mod tests {
     #[test]
     fn sizes_are_held_to_the_limits() {
         let limits = Limits { key_bytes_max: 3, value_bytes_max: 2, batch_bytes_max: 9 };
-        let put = |key, value| Operation::Put { key, value, expect: WritePrecondition::Any };
+        let put = |key, value| Operation::put(key, value, WritePrecondition::Any);
         let code =
             |operation: Operation<'_>| check_size_limits(&limits, &operation).map_err(|error| error.code);
         assert_eq!(code(put(b"abc", b"vv")), Ok(()));
         assert_eq!(code(put(b"abcd", b"")), Err(Code::KeyTooLarge));
         assert_eq!(code(put(b"abc", b"vvv")), Err(Code::ValueTooLarge));
         assert_eq!(code(put(b"", b"v")), Err(Code::BadRequest));
-        let append = |key| Operation::Append { key, value: b"v", expect: WritePrecondition::Any };
+        let append = |key| Operation::append(key, b"v", WritePrecondition::Any);
         assert_eq!(code(append(b"abcd")), Err(Code::KeyTooLarge));
         // Data that was written under a higher limit.
         let (most, more) = ([b'a'; KEY_BYTES_MAX], [b'a'; KEY_BYTES_MAX + 1]);
-        let delete = |key| Operation::Delete { key, expect: WritePrecondition::Any };
+        let delete = |key| Operation::delete(key, WritePrecondition::Any);
         for (key, expected) in [(&b"abcd"[..], Ok(())), (&most, Ok(())), (&more, Err(Code::KeyTooLarge))] {
-            assert_eq!(code(Operation::Get { key }), expected);
+            assert_eq!(code(Operation::get(key)), expected);
             assert_eq!(code(delete(key)), expected);
         }
-        assert_eq!(code(Operation::Get { key: b"" }), Err(Code::BadRequest));
+        assert_eq!(code(Operation::get(b"")), Err(Code::BadRequest));
         assert_eq!(code(scan(Some(&[b'a'; KEY_BYTES_MAX]), 1)), Ok(()));
         assert_eq!(code(scan(Some(&[b'a'; KEY_BYTES_MAX + 1]), 1)), Err(Code::KeyTooLarge));
         assert_eq!(code(scan(None, 0)), Err(Code::BadRequest));
@@ -142,9 +150,8 @@ mod tests {
     /// Only a write that may have reached a log is of unknown outcome, and every such write is.
     #[test]
     fn outcomes_are_the_truth() {
-        let write =
-            Item { stamp: None, operation: Operation::Delete { key: b"k", expect: WritePrecondition::Any } };
-        let read = Item { stamp: None, operation: Operation::Get { key: b"k" } };
+        let write = Item { stamp: None, operation: Operation::delete(b"k", WritePrecondition::Any) };
+        let read = Item { stamp: None, operation: Operation::get(b"k") };
         let maybe = CallError::MaybeDelivered("cut".into());
         let outcome = |item, error: &CallError| from_call_error(NodeId(2), item, error).outcome;
         assert_eq!(outcome(&write, &maybe), FailureOutcome::Unknown);

@@ -27,12 +27,11 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt};
 use kvserver_http::ReadAfterWriteBarrier;
 use kvserver_http::stages::{self, RequestStage};
-use kvserver_machine::{
-    KvMachine, PendingColdReads, StoreUsage, TransactionLockKey, decode_transaction_step, encode_authored,
-};
+use kvserver_machine::{KvMachine, PendingColdReads, StoreUsage, TransactionLockKey, encode_authored};
+use operations::{Command, DecodedWrite, Item, Operation, OperationResult, Write, WriteAction};
 use proto::{
-    Code, Command, Consistency, Epoch, Error, Item, LeaseCommand, Operation, OperationResult, Record, Reply,
-    ShardId, ShardSet, ShardState, SpaceId, TransactionId, TransactionStep, Write,
+    Code, Consistency, Epoch, Error, LeaseCommand, ShardId, ShardSet, ShardState, SpaceId, TransactionId,
+    TransactionStep,
 };
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{DiskWritePermit, Group, Machine, ProposalStageDurations, RaftRole, ReadError};
@@ -266,7 +265,7 @@ impl Replica {
         let stuck = awaited.iter().filter(|(shard, of)| machine.is_prepared(*shard, *of)).collect_set();
         let query = |(at, operation)| {
             if !stuck.is_empty()
-                && machine.holders(space, operation, shards).iter().any(|it| stuck.contains(it))
+                && machine.blocking_transactions(space, operation, shards).iter().any(|it| stuck.contains(it))
             {
                 return Err(locked_too_long_error());
             }
@@ -451,16 +450,16 @@ impl Replica {
                 answers[at] = Some(EncodedReply::from_error(error.clone()));
                 continue;
             }
-            let step = match decode_transaction_step(&item.operation) {
-                Ok(step) => step,
-                Err(why) => {
-                    answers[at] = Some(EncodedReply::from_error(Error::new(Code::BadRequest, why)));
+            let decoded = WriteAction::decode(&item.operation);
+            let action = match &decoded {
+                Ok(action) => action,
+                Err(error) => {
+                    answers[at] = Some(EncodedReply::from_error(error.clone()));
                     continue;
                 }
             };
-            let write = Write { shard, stamp: item.stamp, operation: item.operation.clone() };
-            if (holds_any || step.is_some())
-                && let Err(error) = self.check_lock_conflicts(&write, step.as_ref(), terms, is_batch)
+            if (holds_any || action.step().is_some())
+                && let Err(error) = self.check_lock_conflicts((shard, item), action, terms, is_batch)
             {
                 answers[at] = Some(EncodedReply::from_error(error));
                 continue;
@@ -477,10 +476,8 @@ impl Replica {
                     continue;
                 }
             };
-            let command = match terms.space {
-                SpaceId::DEFAULT => Command::Write(write),
-                space => Command::WriteIn { space, write },
-            };
+            let operation = item.operation.clone();
+            let command = Command::Write(Write { space: terms.space, shard, stamp: item.stamp, operation });
             match terms.author.filter(|_| needs_author(&item.operation)) {
                 Some(author) => encode_authored(author, &command, &mut commands),
                 None => proto::encode_into(&command, &mut commands),
@@ -533,22 +530,21 @@ impl Replica {
     /// waits.
     fn check_lock_conflicts(
         &self,
-        write: &Write<'_>,
-        step: Option<&TransactionStep<'_>>,
+        (shard, item): (ShardId, &Item<'_>),
+        action: &WriteAction<'_>,
         terms: BatchRoutingOptions<'_>,
         is_batch: bool,
     ) -> Result<(), Error> {
-        let releases = matches!(write.operation, Operation::Lease { word: LeaseCommand::Release(_), .. });
+        let write = &DecodedWrite { space: terms.space, shard, stamp: item.stamp.as_ref(), action };
+        let step = action.step().map(|decoded| &decoded.step);
+        let releases = matches!(action, WriteAction::Lease(LeaseCommand::Release(_)));
         let (admitted, locked) = self.group.read_stale(|machine| {
-            let admitted = machine.check_lock_conflicts(terms.space, write, step);
+            let admitted = machine.check_lock_conflicts(write);
             let waits =
                 releases || (admitted.as_ref().is_err_and(is_contended_error) && may_wait(step, is_batch));
-            (
-                admitted,
-                if waits { machine.keys_blocked_by_locks(terms.space, write, step) } else { Vec::new() },
-            )
+            (admitted, if waits { machine.keys_blocked_by_locks(write) } else { Vec::new() })
         });
-        let writer = WriterId::new(&write.operation, write.stamp.as_ref(), terms.request_id);
+        let writer = WriterId::new(&item.operation, write.stamp, terms.request_id);
         self.waiting.enqueue_writer(writer, locked);
         if let Err(error) = admitted {
             // Any other error is left to the state machine.
@@ -579,24 +575,20 @@ impl Replica {
         terms: BatchRoutingOptions<'_>,
         is_batch: bool,
     ) {
-        let (Some(key), Ok(step)) = (item.operation.key(), decode_transaction_step(&item.operation)) else {
+        let (Some(key), Ok(action)) = (item.operation.key(), WriteAction::decode(&item.operation)) else {
             return;
         };
-        if !may_wait(step.as_ref(), is_batch) {
+        if !may_wait(action.step().map(|decoded| &decoded.step), is_batch) {
             return;
         }
         let shard = proto::shard_of(key, self.bounds.shards);
-        let write = Write { shard, stamp: item.stamp, operation: item.operation.clone() };
-        let writer = WriterId::new(&write.operation, write.stamp.as_ref(), terms.request_id);
+        let write = DecodedWrite { space: terms.space, shard, stamp: item.stamp.as_ref(), action: &action };
+        let writer = WriterId::new(&item.operation, write.stamp, terms.request_id);
         if refusal.as_ref().is_some_and(is_contended_error) {
-            let contested =
-                |machine: &KvMachine| machine.keys_blocked_by_locks(terms.space, &write, step.as_ref());
+            let contested = |machine: &KvMachine| machine.keys_blocked_by_locks(&write);
             self.waiting.enqueue_writer(writer, self.group.read_stale(contested));
         } else if self.waiting.has_waiters() {
-            self.waiting.stop_waiting_for(
-                writer,
-                &TransactionLockKey::exclusive_keys(terms.space, &write, step.as_ref()),
-            );
+            self.waiting.stop_waiting_for(writer, &TransactionLockKey::exclusive_keys(&write));
         }
     }
 
@@ -670,7 +662,7 @@ fn blocking_transactions<'a>(
     operations: impl Iterator<Item = &'a Operation<'a>>,
     shards: u32,
 ) -> Vec<(ShardId, TransactionId)> {
-    operations.flat_map(|operation| machine.holders(space, operation, shards)).collect()
+    operations.flat_map(|operation| machine.blocking_transactions(space, operation, shards)).collect()
 }
 
 fn locked_too_long_error() -> Error {
@@ -695,28 +687,16 @@ fn charge_reply_budget(bytes: usize, left: usize, most: usize, travels: bool) ->
 fn encoded_bytes_max(answer: &OperationResult<'_>) -> usize {
     ANSWER_OVERHEAD
         + match answer {
-            Ok(Reply::Value { value, .. }) => value.len(),
-            Ok(Reply::Page { records, .. }) => page_bytes_max(records),
-            Ok(Reply::Share { shards, records, .. }) => page_bytes_max(records) + shards.encoded_bytes_max(),
-            Ok(
-                Reply::Written { .. }
-                | Reply::Deleted { .. }
-                | Reply::Transaction { .. }
-                | Reply::Lease { .. }
-                | Reply::Released { .. },
-            ) => 0,
+            Ok(reply) => reply.payload_bytes(ANSWER_OVERHEAD),
             Err(error) => error.message.len(),
         }
-}
-
-fn page_bytes_max(records: &[Record<'_>]) -> usize {
-    records.iter().map(|record| record.key.len() + record.value.len() + ANSWER_OVERHEAD).sum()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{GroupId, NodeId, Revision, ShardId, Version};
+    use operations::Reply;
+    use proto::{GroupId, NodeId, Record, Revision, ShardId, Version};
 
     /// No encoded reply exceeds its bound, whatever its counters.
     #[test]

@@ -3,7 +3,8 @@
 use crate::encoded::EncodedReply;
 use kvserver_http::ReadAfterWriteBarrier;
 use kvserver_machine::{ScanProjection, WriteAuthor};
-use proto::{Consistency, DEFAULT_SPACE, Error, Item, SpaceId, Spaces};
+use operations::Item;
+use proto::{Consistency, DEFAULT_SPACE, Error, SpaceId, Spaces};
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -42,9 +42,10 @@ use bytes::Bytes;
 use common::btree::CollectBTree;
 use kvserver_http::TIMEOUT_MAX;
 use kvserver_machine::bounds::SESSION_IDLE_MIN_MS;
+use operations::Item;
 use proto::{
-    Code, Error, FailureOutcome, GroupId, Item, Revision, SessionStamp, ShardId, ShardTransactionStatus,
-    SpaceId, TransactionId, TransactionResolutionMessage,
+    Code, Error, FailureOutcome, GroupId, Revision, SessionStamp, ShardId, ShardTransactionStatus, SpaceId,
+    TransactionId, TransactionResolutionMessage,
 };
 use raftstore::random;
 use rand::Rng;

@@ -1,8 +1,9 @@
 //! Ends the requests and watches of a node that is cut off, whether they come by HTTP or from its services.
 
 use futures_util::future::BoxFuture;
+use operations::BatchRequest;
 use proto::request::{FreshnessCheck, Operation, SessionlessBatch, WatchNotification, WatchStream, item};
-use proto::{BatchRequest, Code, Consistency, Error, FailureOutcome};
+use proto::{Code, Consistency, Error, FailureOutcome};
 use std::future::pending;
 use tokio::sync::watch;
 

@@ -11,14 +11,12 @@ use access::{
 };
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use operations::{BatchReply, BatchRequest, Item};
 use proto::request::{
     KeyAccessTarget, LeaseAccessKind, LeaseRequest, Operation, QualifiedKey, Reply, Request,
     RequiredPermission, WriteLeaseOptions, item,
 };
-use proto::{
-    BatchReply, BatchRequest, Code, Error, FailureOutcome, Item, KeyExpiry, LeaseId, RequestStamp, Right,
-    WritePrecondition,
-};
+use proto::{Code, Error, FailureOutcome, KeyExpiry, LeaseId, RequestStamp, Right, WritePrecondition};
 use std::future::ready;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -215,11 +213,7 @@ impl<'a> CallerScopedService<'a> {
                 if let Ok(batch) = proto::decode::<BatchRequest<'_>>(message) {
                     for item in &batch.items {
                         check_stamp_allowed(item)?;
-                        self.check_permission(
-                            space,
-                            RequiredPermission::for_operation(space, &item.operation, KeyExpiry::Forever),
-                            deferred,
-                        )?;
+                        self.check_permission(space, item.operation.required_permission(space), deferred)?;
                     }
                     let deadline = Instant::now() + Duration::from_millis(batch.deadline_ms.into());
                     deferred.lookup = Some((deadline, batch.request_id));

@@ -4,26 +4,18 @@ use super::author::{self, WriteAuthor};
 use super::bounds::{self, SHARDS_MAX};
 use super::chunk;
 use super::copy::MachineMetadata;
-use super::receipt_format::ReceiptChange;
 use super::state::KvMachine;
-use super::step_format::decode_step;
 use super::write::AdmittedWrite;
 use bytes::Bytes;
+use operations::{Command, DecodedWrite, OperationResult, Reply, StepReceipt, Write, WriteAction};
 use proto::{
-    Code, Command, Error, MoveCommand, MoveStep, Operation, OperationResult, Reply, ShardId,
-    ShardLifecycleResult, ShardSet, ShardTransactionStatus, SpaceId, TransactionStep, Write,
+    Code, Error, MoveStep, ShardId, ShardLifecycleResult, ShardTransactionStatus, SpaceId, TransactionStep,
 };
 use raftstore_machine::mutation::{Mutation, is_on};
 use raftstore_machine::{
     ApplyContext, HashStep, LoadError, Machine, MachineCopyId, SnapshotChunk, TieredMachine,
+    panic_unreadable_command,
 };
-
-/// A command of the log, with the transaction step in it, if any.
-struct DecodedCommand<'a> {
-    author: Option<WriteAuthor>,
-    command: Command<'a>,
-    step: Option<TransactionStep<'a>>,
-}
 
 /// The result of applying a command.
 enum CommandApplyResult {
@@ -56,10 +48,7 @@ impl Machine for KvMachine {
 
     fn advance_time_command(&self) -> Option<Bytes> {
         let is_timed = self.shards.values().any(|shard| shard.derived.has_timers());
-        is_timed.then(|| {
-            let nothing = Command::Own { shards: ShardSet::default(), epoch: proto::Epoch(0) };
-            Bytes::from(proto::encode(&nothing))
-        })
+        is_timed.then(|| Bytes::from(proto::encode(&Command::AdvanceTime)))
     }
 
     fn copy_bytes(&self) -> u64 {
@@ -117,45 +106,66 @@ impl Machine for KvMachine {
 }
 
 impl KvMachine {
-    fn apply_command(&mut self, at: ApplyContext, command: &[u8]) -> CommandApplyResult {
-        let DecodedCommand { author, command, step } = decode_command(command)
-            .unwrap_or_else(|why| raftstore_machine::panic_unreadable_command(at, &why));
-        if at.time_ms.saturating_sub(self.time_ms) >= bounds::OUTAGE_GAP_MS {
-            self.report_outage_to_trees();
-        }
-        self.time_ms = self.time_ms.max(at.time_ms);
-        self.expire_sessions();
+    /// Stops at a command that this build cannot read, because skipping it would diverge from the replicas that can. Each arm checks
+    /// its payload before the time advances, so such a command changes nothing.
+    fn apply_command(&mut self, at: ApplyContext, entry: &[u8]) -> CommandApplyResult {
+        // Borrowed from their results, because moving them out would copy them.
+        let decoded = author::decode_entry(entry);
+        let (author, command) = decoded.as_ref().unwrap_or_else(|why| panic_unreadable_command(at, why));
         match command {
-            Command::Write(write) => CommandApplyResult::Write(self.execute_with_author(
-                author,
-                SpaceId::DEFAULT,
-                &write,
-                step.as_ref(),
-            )),
-            Command::WriteIn { space, write } => {
-                CommandApplyResult::Write(self.execute_with_author(author, space, &write, step.as_ref()))
+            Command::Write(Write { space, shard, stamp, operation }) => {
+                let decoded = WriteAction::decode(operation);
+                let action =
+                    decoded.as_ref().unwrap_or_else(|why| panic_unreadable_command(at, &why.message));
+                self.advance_time_to(at.time_ms);
+                let write = DecodedWrite { space: *space, shard: *shard, stamp: stamp.as_ref(), action };
+                CommandApplyResult::Write(self.execute_with_author(author.as_ref(), &write))
             }
             Command::Own { shards, epoch } => {
-                CommandApplyResult::Lifecycle(self.bootstrap_shards(&shards, epoch))
+                self.advance_time_to(at.time_ms);
+                CommandApplyResult::Lifecycle(self.bootstrap_shards(shards, *epoch))
             }
-            Command::Move(command) => CommandApplyResult::Lifecycle(self.apply_move_step(at.index, &command)),
-            Command::Spaces(known) => CommandApplyResult::Lifecycle(self.apply_space_list(&known)),
+            Command::Move(command) => {
+                if let MoveStep::ImportPiece { bytes, .. } = command.step
+                    && let Err(why) = chunk::check_format_version(bytes)
+                {
+                    panic_unreadable_command(at, &why);
+                }
+                self.advance_time_to(at.time_ms);
+                CommandApplyResult::Lifecycle(self.apply_move_step(at.index, command))
+            }
+            Command::Spaces(known) => {
+                self.advance_time_to(at.time_ms);
+                CommandApplyResult::Lifecycle(self.apply_space_list(known))
+            }
+            Command::AdvanceTime | Command::Barrier => {
+                self.advance_time_to(at.time_ms);
+                CommandApplyResult::Lifecycle(Ok(()))
+            }
         }
+    }
+
+    #[inline]
+    fn advance_time_to(&mut self, time_ms: u64) {
+        if time_ms.saturating_sub(self.time_ms) >= bounds::OUTAGE_GAP_MS {
+            self.report_outage_to_trees();
+        }
+        self.time_ms = self.time_ms.max(time_ms);
+        self.expire_sessions();
     }
 
     /// Like [`execute_write_once`](Self::execute_write_once), and records `author`, if any, for each changed key.
     fn execute_with_author(
         &mut self,
-        author: Option<WriteAuthor>,
-        space: SpaceId,
-        write: &Write<'_>,
-        step: Option<&TransactionStep<'_>>,
+        author: Option<&WriteAuthor>,
+        write: &DecodedWrite<'_>,
     ) -> OperationResult<'static> {
-        let Some(author) = author else { return self.execute_write_once(space, write, step) };
+        let Some(author) = author else { return self.execute_write_once(write) };
+        let step = write.action.step().map(|decoded| &decoded.step);
         let elsewhere = step.into_iter().flat_map(TransactionStep::parts_elsewhere).map(|(id, _)| *id);
         let shards: Vec<ShardId> = elsewhere.chain([write.shard]).collect();
-        self.set_author(&shards, Some(&author));
-        let answer = self.execute_write_once(space, write, step);
+        self.set_author(&shards, Some(author));
+        let answer = self.execute_write_once(write);
         self.set_author(&shards, None);
         answer
     }
@@ -168,13 +178,9 @@ impl KvMachine {
         }
     }
 
-    /// Executes a write, or returns its cached reply. `step` is its decoded transaction step, if it has one.
-    pub(super) fn execute_write_once(
-        &mut self,
-        space: SpaceId,
-        write: &Write<'_>,
-        step: Option<&TransactionStep<'_>>,
-    ) -> OperationResult<'static> {
+    /// Executes a write, or returns its cached reply.
+    pub(super) fn execute_write_once(&mut self, write: &DecodedWrite<'_>) -> OperationResult<'static> {
+        let DecodedWrite { space, action, .. } = *write;
         if write.shard.0 >= SHARDS_MAX {
             return Err(Error::new(Code::BadRequest, format!("shard is out of range: {}", write.shard)));
         }
@@ -182,30 +188,35 @@ impl KvMachine {
         if space != SpaceId::DEFAULT {
             self.check_space_writable(space)?;
         }
-        if shard.derived.locks.locked_key_count() > 0 || write.operation.is_internal() {
-            self.check_lock_conflicts_in(shard, space, write, step)?;
+        if shard.derived.locks.locked_key_count() > 0 || !matches!(action, WriteAction::Key(..)) {
+            self.check_lock_conflicts_in(shard, write)?;
         }
-        let stamp = write.stamp.as_ref().filter(|_| !is_on(Mutation::SkipSessionTable));
+        let stamp = write.stamp.filter(|_| !is_on(Mutation::SkipSessionTable));
+        let step = action.step().map(|decoded| &decoded.step);
         let mut elsewhere = step.map_or(&[][..], TransactionStep::parts_elsewhere);
-        let mut receipt = ReceiptChange::from_operation(&write.operation);
+        let mut receipt = action.step().and_then(|decoded| match &decoded.receipt {
+            StepReceipt::Change(change) => Some(change),
+            StepReceipt::None | StepReceipt::ClientStamp => None,
+        });
+        // A retry gets its cached `Committed`, which must not apply the other parts or change the receipt again.
         if (!elsewhere.is_empty() || receipt.is_some())
             && stamp.is_some_and(|stamp| self.has_answered(write.shard, stamp))
         {
             elsewhere = &[];
             receipt = None;
         }
-        if let Some(change) = &receipt {
+        if let Some(change) = receipt {
             self.admit_receipt(write.shard, change)?;
         }
         let refused = self.check_other_parts(elsewhere);
-        let admitted = AdmittedWrite { space, operation: &write.operation, step, refused };
+        let admitted = AdmittedWrite { space, action, refused };
         let answer = match stamp {
             Some(stamp) => self.execute_deduplicated(write.shard, stamp, &admitted),
             None => self.execute_unstamped(write.shard, &admitted),
         };
         if matches!(answer, Ok(Reply::Transaction { standing: ShardTransactionStatus::Committed, .. })) {
             self.apply_other_parts(elsewhere);
-            if let (Some(step), Some(change)) = (step, &receipt) {
+            if let (Some(step), Some(change)) = (step, receipt) {
                 return self.commit_receipt(write.shard, (step, stamp), change);
             }
         }
@@ -216,34 +227,5 @@ impl KvMachine {
     fn execute_unstamped(&mut self, id: ShardId, write: &AdmittedWrite<'_>) -> OperationResult<'static> {
         let now_ms = self.time_ms;
         self.update_shard(id, |shard, copies| write.execute(id, shard, (now_ms, copies))).to_reply()
-    }
-}
-
-/// Decodes a command and checks that this build can read its payload: a copy chunk or a transaction step.
-fn decode_command(command: &[u8]) -> Result<DecodedCommand<'_>, String> {
-    let (author, command) = author::decode_entry(command).map_err(|error| error.to_string())?;
-    let step = match &command {
-        Command::Move(MoveCommand { step: MoveStep::ImportPiece { bytes, .. }, .. }) => {
-            chunk::check_format_version(bytes)?;
-            None
-        }
-        Command::Write(write) | Command::WriteIn { write, .. } => decode_transaction_step(&write.operation)?,
-        _ => None,
-    };
-    Ok(DecodedCommand { author, command, step })
-}
-
-/// Decodes the transaction step of an operation, if it has one. A node must do this before it proposes the operation,
-/// because the machine stops at an undecodable step or tree command.
-///
-/// # Errors
-/// The reason why this build cannot decode the step.
-pub fn decode_transaction_step<'a>(operation: &Operation<'a>) -> Result<Option<TransactionStep<'a>>, String> {
-    match operation {
-        Operation::Transact { .. } if operation.is_tree_command() => {
-            trees::TreeCommand::decode(operation).map(|_| None)
-        }
-        Operation::Transact { step, .. } => decode_step(step).map(Some),
-        _ => Ok(None),
     }
 }

@@ -6,7 +6,8 @@
 //! Both need [`Level::AUDIT`](proto::Level::AUDIT). An earlier build reads the first byte as an unknown format version.
 
 use bincode::{Decode, Encode};
-use proto::{Command, DecodeError, SpaceId};
+use operations::Command;
+use proto::{DecodeError, SpaceId};
 
 /// The first byte of a log entry with an author. No version of a plain command may ever be this.
 const MARK: u8 = 0xA1;
@@ -39,16 +40,19 @@ pub(super) fn decode_entry(entry: &[u8]) -> Result<(Option<WriteAuthor>, Command
 #[cfg(test)]
 mod tests {
     use super::*;
+    use operations::{Operation, Write};
     use proto::request::LastWriterRecord;
-    use proto::{Operation, Revision, ShardId, Version, Write, WritePrecondition};
+    use proto::{Revision, ShardId, Version, WritePrecondition};
 
     /// The encoding in logs and snapshots matches its golden bytes, and a truncated entry fails to decode.
     #[test]
     fn golden_formats() {
         let author = WriteAuthor { token: "t".into(), at_ms: 5, spaces: vec![SpaceId(2)] };
-        let operation = Operation::Delete { key: b"k", expect: WritePrecondition::Any };
-        let (command, mut entry) =
-            (Command::Write(Write { shard: ShardId(7), stamp: None, operation }), Vec::new());
+        let operation = Operation::delete(b"k", WritePrecondition::Any);
+        let (command, mut entry) = (
+            Command::Write(Write { space: SpaceId::DEFAULT, shard: ShardId(7), stamp: None, operation }),
+            Vec::new(),
+        );
         encode_authored(&author, &command, &mut entry);
         assert_eq!(entry, [0xA1, 1, 1, b't', 5, 1, 2, 0, 7, 0, 3, 1, b'k', 0]);
         assert_eq!(decode_entry(&entry), Ok((Some(author), command)));

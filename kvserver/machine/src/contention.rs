@@ -10,9 +10,8 @@ use super::records::{
     ATTACHED, DueExpiration, KeyExpiryRule, lease_lock_key, lease_record_key, parse_space_key,
 };
 use super::state::KvMachine;
-use proto::{
-    LeaseCommand, LeaseId, Operation, ShardId, ShardTransactionPart, SpaceId, TransactionStep, Write,
-};
+use operations::{DecodedWrite, WriteAction};
+use proto::{LeaseCommand, LeaseId, ShardId, ShardTransactionPart, SpaceId};
 
 /// The most keys of a lease that are checked; a lease may have any number.
 const LEASE_KEYS_MAX: usize = 64;
@@ -46,25 +45,25 @@ impl TransactionLockKey {
     }
 
     /// The keys that a write needs exclusively.
-    pub fn exclusive_keys(
-        space: SpaceId,
-        write: &Write<'_>,
-        step: Option<&TransactionStep<'_>>,
-    ) -> Vec<Self> {
-        if let Some(step) = step {
-            let parts = step.parts_elsewhere().iter().map(|(shard, part)| (*shard, part));
-            let locks = parts
-                .chain([(write.shard, step.part())])
-                .flat_map(|(at, part)| Self::locked_by_part(at, part));
-            return locks.filter(|(_, is_exclusive)| *is_exclusive).map(|(key, _)| key).collect();
-        }
-        match write.operation {
-            Operation::Lease { word: LeaseCommand::End(lease), .. } => {
+    pub fn exclusive_keys(write: &DecodedWrite<'_>) -> Vec<Self> {
+        match *write.action {
+            WriteAction::Key(key, ..) => vec![Self::new(write.shard, (write.space, key))],
+            WriteAction::Step(ref decoded) => {
+                let parts = decoded.step.parts_elsewhere().iter().map(|(shard, part)| (*shard, part));
+                let locks = parts
+                    .chain([(write.shard, decoded.step.part())])
+                    .flat_map(|(at, part)| Self::locked_by_part(at, part));
+                locks.filter(|(_, is_exclusive)| *is_exclusive).map(|(key, _)| key).collect()
+            }
+            WriteAction::Lease(LeaseCommand::End(lease)) => {
                 let (space, key) = lease_lock_key(lease);
                 vec![Self::new(write.shard, (space, &key))]
             }
-            _ if write.operation.is_internal() => Vec::new(),
-            _ => write.operation.key().map(|key| Self::new(write.shard, (space, key))).into_iter().collect(),
+            WriteAction::Tree(..)
+            | WriteAction::Conclude(..)
+            | WriteAction::Lease(_)
+            | WriteAction::Expire
+            | WriteAction::MisplacedRead(_) => Vec::new(),
         }
     }
 }
@@ -72,16 +71,11 @@ impl TransactionLockKey {
 impl KvMachine {
     /// The keys that a write needs exclusively and that transactions have locked.
     #[doc(hidden)]
-    pub fn keys_blocked_by_locks(
-        &self,
-        space: SpaceId,
-        write: &Write<'_>,
-        step: Option<&TransactionStep<'_>>,
-    ) -> Vec<TransactionLockKey> {
-        if let Operation::Lease { word: LeaseCommand::Release(lease), .. } = write.operation {
+    pub fn keys_blocked_by_locks(&self, write: &DecodedWrite<'_>) -> Vec<TransactionLockKey> {
+        if let WriteAction::Lease(LeaseCommand::Release(lease)) = *write.action {
             return self.locked_lease_keys(write.shard, lease);
         }
-        let mut keys = TransactionLockKey::exclusive_keys(space, write, step);
+        let mut keys = TransactionLockKey::exclusive_keys(write);
         keys.retain(|TransactionLockKey { shard, space, key }| {
             self.served_shard(*shard).is_ok_and(|shard| {
                 shard.derived.locks.key_lock_counts(*space, key) != KeyLockHolderCounts::default()

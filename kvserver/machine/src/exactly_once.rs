@@ -30,12 +30,12 @@ use super::bounds::{
 use super::copy::{CopyPositionInShard, CopyTracker};
 use super::idle_sessions::IdleOrder;
 use super::outcome::WriteOutcome;
-use super::receipt_format::has_client_stamp;
 use super::session::{ClientSession, is_expired, is_idle};
 use super::shard::Shard;
 use super::state::KvMachine;
 use super::write::AdmittedWrite;
-use proto::{ClientSessionId, Code, Error, OperationResult, Sequence, SessionStamp, ShardId};
+use operations::OperationResult;
+use proto::{ClientSessionId, Code, Error, Sequence, SessionStamp, ShardId};
 
 /// Which sessions may be evicted.
 #[derive(Clone, Copy)]
@@ -69,7 +69,7 @@ impl KvMachine {
             match self.try_execute_stamped(id, stamp, write)? {
                 StampedWriteAttemptResult::Done(outcome) => return outcome.to_reply(),
                 StampedWriteAttemptResult::NoSession => {
-                    if !has_client_stamp(write.operation) {
+                    if !write.has_client_stamp() {
                         check_session_is_new(stamp)?;
                     }
                     self.open_session(id, stamp)?;

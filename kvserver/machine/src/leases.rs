@@ -22,9 +22,8 @@ use super::shard::Shard;
 use super::state::KvMachine;
 use super::system_writes::set_system_record;
 use super::tree_store::ShardTreeStore;
-use proto::{
-    LEASE_TTL_MS_MAX, LeaseCommand, LeaseDependency, LeaseId, Operation, ShardId, SpaceId, WritePrecondition,
-};
+use operations::KeyWrite;
+use proto::{LEASE_TTL_MS_MAX, LeaseCommand, LeaseDependency, LeaseId, ShardId, SpaceId, WritePrecondition};
 
 /// Whether a lease of this shard is alive.
 pub(super) fn is_lease_alive(shard: &Shard, lease: LeaseId) -> bool {
@@ -235,8 +234,8 @@ fn remove_expired_key(
     if shard.derived.locks.key_lock_counts(space, key) != KeyLockHolderCounts::default() {
         return false;
     }
-    let operation = Operation::Delete { key, expect: WritePrecondition::Any };
-    if execute_key_write(id, shard, space, &operation, copies) == WriteOutcome::NotFound {
+    let deletion = (KeyWrite::Delete, WritePrecondition::Any);
+    if execute_key_write(id, shard, (space, key), deletion, copies) == WriteOutcome::NotFound {
         // The key was freed with its dropped space.
         clear_key_expiry(id, shard, (space, key), copies);
     }

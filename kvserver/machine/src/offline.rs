@@ -13,9 +13,10 @@ use super::state::KvMachine;
 use super::tree_store::ShardTreeStore;
 use super::value_id::ValueId;
 use super::write::execute_write;
+use operations::{Command, KeyWrite, Operation, WriteAction};
 use proto::{
-    Command, LeaseId, Operation, Record, ShardId, SpaceId, TransactionId, TransactionResolutionMessage,
-    TransactionStep, WritePrecondition,
+    LeaseId, Record, ShardId, SpaceId, TransactionId, TransactionResolutionMessage, TransactionStep,
+    WritePrecondition,
 };
 use raftstore_machine::ColdValue;
 use std::ops::Bound;
@@ -56,8 +57,7 @@ pub enum TransactionPhase {
 impl TransactionTrace {
     /// The trace of a log command that ends a transaction.
     pub fn from_command(command: &[u8]) -> Option<Self> {
-        let (Command::Write(write) | Command::WriteIn { write, .. }) = author::decode_entry(command).ok()?.1
-        else {
+        let Command::Write(write) = author::decode_entry(command).ok()?.1 else {
             return None;
         };
         let Operation::Conclude { transaction, word, .. } = write.operation else { return None };
@@ -96,9 +96,9 @@ impl KvMachine {
 
     /// Executes a write that cannot fail, in a shard that the machine knows.
     #[doc(hidden)]
-    pub fn write_offline(&mut self, id: ShardId, space: SpaceId, operation: &Operation<'_>) {
+    pub fn write_offline(&mut self, id: ShardId, space: SpaceId, action: &WriteAction<'_>) {
         let now_ms = self.time_ms;
-        self.update_shard(id, |shard, copies| execute_write(id, shard, space, operation, (now_ms, copies)));
+        self.update_shard(id, |shard, copies| execute_write(id, shard, space, action, (now_ms, copies)));
     }
 
     /// The spaces in which any shard has keys or sequences, with repetitions.
@@ -130,7 +130,8 @@ impl KvMachine {
     #[doc(hidden)]
     pub fn delete_unreadable(&mut self, value: &ColdValue) {
         let Some(ValueId { shard: id, space, key, .. }) = ValueId::decode(&value.id) else { return };
-        let (now_ms, deletion) = (self.time_ms, Operation::Delete { key, expect: WritePrecondition::Any });
+        let (now_ms, deletion) =
+            (self.time_ms, WriteAction::Key(key, KeyWrite::Delete, WritePrecondition::Any));
         self.update_shard(id, |shard, copies| {
             if !trees::discard_version(&mut ShardTreeStore { id, shard, space, now_ms, copies }, key) {
                 execute_write(id, shard, space, &deletion, (now_ms, copies));

@@ -5,7 +5,8 @@
 
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use bincode::{Decode, Encode};
-use proto::{Code, Error, LeaseId, OperationResult, Reply, Revision, ShardTransactionStatus, Version};
+use operations::{OperationResult, Reply};
+use proto::{Code, Error, LeaseId, Revision, ShardTransactionStatus, Version};
 
 /// The outcome of one write, including rejections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]

@@ -1,14 +1,15 @@
 //! Gets and scans. A reply has the bytes that are in memory; the rest is listed beside it, and read after the machine's lock is released.
 
-use super::absence::AbsenceQuery;
+use super::absence::answer_absence_query;
 use super::index::IndexEntry;
-use super::receipt_format::ReceiptQuery;
+use super::receipts::answer_receipt_query;
 use super::scan::ScanProjection;
 use super::scan::{self, ScanPage, ScanParams};
 use super::shard::Shard;
 use super::state::KvMachine;
 use super::value_id::ValueId;
-use proto::{Code, Error, Operation, OperationResult, Record, Reply, ShardId, ShardSet, ShardState, SpaceId};
+use operations::{EncodedTreeQuery, KeyRead, Operation, OperationResult, ReadTarget, Reply};
+use proto::{Code, Error, Record, ShardId, ShardSet, ShardState, SpaceId};
 use raftstore_machine::{ColdValue, ValueCaching};
 
 /// Only this much at the start of a listing counts as a use of its values. Small collections are read by scans, but a long scan must
@@ -86,30 +87,36 @@ impl KvMachine {
     }
 
     /// One page of the keys of `default` over all shards that are served here, in byte order, as a
-    /// [`Reply::Share`].
-    pub fn scan(&self, range: &ScanParams<'_>) -> Reply<'_> {
-        PendingColdReads::in_memory(|reads| {
+    /// [`proto::Reply::Share`].
+    pub fn scan(&self, range: &ScanParams<'_>) -> proto::Reply<'_> {
+        released_reply(PendingColdReads::in_memory(|reads| {
             self.scan_space(SpaceId::DEFAULT, range, ScanProjection::KeysAndValues, reads)
-        })
+        }))
     }
 
     /// Answers a read in `default`; see [`query_in`](Self::query_in).
     ///
     /// # Panics
     /// If `shards` is 0.
-    pub fn query(&self, operation: &Operation<'_>, shards: u32) -> OperationResult<'_> {
+    pub fn query(&self, operation: &proto::Operation<'_>, shards: u32) -> proto::OperationResult<'_> {
         self.query_in(SpaceId::DEFAULT, operation, shards)
     }
 
     /// Answers a read in a space; `shards` is the cluster's shard count. A scan whose prefix selects one shard returns a
-    /// [`Reply::Page`], any other scan this group's [`Reply::Share`]. Returns [`Code::WrongGroup`] for a shard that is not
+    /// [`proto::Reply::Page`], any other scan this group's [`proto::Reply::Share`]. Returns [`Code::WrongGroup`] for a shard that is not
     /// served here and [`Code::BadRequest`] for a write.
     ///
     /// # Panics
     /// If `shards` is 0.
-    pub fn query_in(&self, space: SpaceId, operation: &Operation<'_>, shards: u32) -> OperationResult<'_> {
+    pub fn query_in(
+        &self,
+        space: SpaceId,
+        operation: &proto::Operation<'_>,
+        shards: u32,
+    ) -> proto::OperationResult<'_> {
         PendingColdReads::in_memory(|reads| {
-            self.begin_read(space, operation, ScanProjection::KeysAndValues, shards, reads)
+            self.begin_read(space, &operation.into(), ScanProjection::KeysAndValues, shards, reads)
+                .map(released_reply)
         })
     }
 
@@ -127,19 +134,17 @@ impl KvMachine {
             self.check_space_readable(space)?;
         }
         match *operation {
-            Operation::Get { key } => {
+            Operation::ReadKey { key, read } => {
                 let id = proto::shard_of(key, shards);
                 let shard = self.readable_shard(id)?;
-                if let Some(query) = AbsenceQuery::from_read(space, key) {
-                    return Ok(query.answer(shard));
+                match ReadTarget::decode(space, key) {
+                    ReadTarget::StoredKey => match shard.find(space, key) {
+                        Some(found) => Ok(read_key(read, (id, space), found, reads)),
+                        None => Err(Error::new(Code::NotFound, "key does not exist")),
+                    },
+                    ReadTarget::Absence(query) => Ok(answer_absence_query(shard, query)),
+                    ReadTarget::Receipt(query) => answer_receipt_query(shard, query),
                 }
-                if let Some(query) = ReceiptQuery::from_read(space, key) {
-                    return query.answer(shard);
-                }
-                let found =
-                    shard.find(space, key).ok_or_else(|| Error::new(Code::NotFound, "key does not exist"))?;
-                let Record { value, version, revision, .. } = reads.take((id, space), found, 0, true);
-                Ok(Reply::Value { value, version, revision })
             }
             Operation::Scan { prefix, after, start, limit, bytes_max } => {
                 let (limit, bytes_max) = (limit as usize, bytes_max as usize);
@@ -155,8 +160,8 @@ impl KvMachine {
                 );
                 Ok(Reply::Page { records, more })
             }
-            Operation::Last { prefix: root, .. } if operation.is_tree_query() => {
-                self.read_tree((proto::shard_of(root, shards), space), root, operation, reads)
+            Operation::TreeQuery(query) => {
+                self.read_tree((proto::shard_of(query.root, shards), space), query, reads)
             }
             Operation::Last { prefix, before, limit, bytes_max } => {
                 let Some(id) = proto::shard_of_prefix(prefix, shards) else {
@@ -171,7 +176,12 @@ impl KvMachine {
                 let (records, more) = reads.take_page(space, page.unwrap_or_default(), before.is_none());
                 Ok(Reply::Page { records, more })
             }
-            _ => Err(Error::new(Code::BadRequest, "a write goes through the log")),
+            Operation::WriteKey { .. }
+            | Operation::TreeCommand(_)
+            | Operation::Transact { .. }
+            | Operation::Conclude { .. }
+            | Operation::Lease { .. }
+            | Operation::Expire { .. } => Err(Error::new(Code::BadRequest, "a write goes through the log")),
         }
     }
 
@@ -195,17 +205,17 @@ impl KvMachine {
     fn read_tree(
         &self,
         (id, space): (ShardId, SpaceId),
-        root: &[u8],
-        query: &Operation<'_>,
+        query: EncodedTreeQuery<'_>,
         reads: &mut PendingColdReads,
     ) -> OperationResult<'_> {
         let (shard, mut bytes) = (self.served_shard(id)?, 0);
-        let state = shard.tree_state(space, root);
-        trees::answer(query, (shard.keys_in_space(space), state), |found, position| {
+        let state = shard.tree_state(space, query.root);
+        let page = query.answer((shard.keys_in_space(space), state), |found, position| {
             let is_use = bytes <= SCAN_USE_BYTES_MAX;
             bytes += found.entry.value.len();
             reads.take((id, space), found, position, is_use).value
-        })
+        });
+        page.map(Reply::from)
     }
 
     fn scan_space(
@@ -225,6 +235,26 @@ impl KvMachine {
         let (records, more) = reads.take_page(space, page, range.after.is_none());
         Reply::Share { shards: served().map(|(id, _)| *id).collect::<ShardSet>(), records, more }
     }
+}
+
+/// Answers a read of a key that exists. Only the value's bytes may be on disk: its length and counters are in `found.entry`.
+#[inline]
+fn read_key<'a>(
+    read: KeyRead,
+    place: (ShardId, SpaceId),
+    found: IndexEntry<'a>,
+    reads: &mut PendingColdReads,
+) -> Reply<'a> {
+    match read {
+        KeyRead::Get => {
+            let Record { value, version, revision, .. } = reads.take(place, found, 0, true);
+            Reply::Value { value, version, revision }
+        }
+    }
+}
+
+fn released_reply(reply: Reply<'_>) -> proto::Reply<'_> {
+    reply.into_released().expect("a released operation gets a released reply")
 }
 
 pub(super) fn partial_record(

@@ -15,14 +15,11 @@ use super::exactly_once::{
     SessionEvictionScope, check_idempotency_key, touch_session, validate_session_stamp,
 };
 use super::outcome::WriteOutcome;
-use super::receipt_format::{ReceiptChange, ReceiptQuery};
 use super::session::ClientSession;
 use super::shard::Shard;
 use super::state::KvMachine;
-use proto::{
-    Code, Error, OperationResult, Reply, Revision, SessionStamp, ShardId, ShardTransactionStatus,
-    TransactionStep, Version,
-};
+use operations::{OperationResult, ReceiptChange, ReceiptQuery, Reply};
+use proto::{Code, Error, Revision, SessionStamp, ShardId, ShardTransactionStatus, TransactionStep, Version};
 
 impl KvMachine {
     /// The size of all receipts' bodies.
@@ -117,15 +114,13 @@ impl KvMachine {
     }
 }
 
-impl ReceiptQuery {
-    pub(super) fn answer(self, shard: &Shard) -> OperationResult<'_> {
-        match find_receipt(shard, &self.0)? {
-            Some((WriteOutcome::Receipt { revision }, value)) => {
-                Ok(Reply::Value { value, version: Version(1), revision })
-            }
-            Some((outcome, _)) => outcome.to_reply(),
-            None => Ok(Reply::Value { value: &[], version: Self::ABSENT, revision: Revision(0) }),
+pub(super) fn answer_receipt_query(shard: &Shard, query: ReceiptQuery) -> OperationResult<'_> {
+    match find_receipt(shard, &query.0)? {
+        Some((WriteOutcome::Receipt { revision }, value)) => {
+            Ok(Reply::Value { value, version: Version(1), revision })
         }
+        Some((outcome, _)) => outcome.to_reply(),
+        None => Ok(Reply::Value { value: &[], version: ReceiptQuery::ABSENT, revision: Revision(0) }),
     }
 }
 

@@ -68,6 +68,11 @@ pub fn floor_advance(floor: Revision) -> SequenceAdvance<'static> {
     SequenceAdvance { space: SpaceId::SYSTEM, prefix: b"", last: 0, next: floor.0 }
 }
 
+/// The floor to which `advance` raises its shard, unless it takes a number of a stored sequence.
+pub(super) fn floor_of_advance(advance: &SequenceAdvance<'_>) -> Option<Revision> {
+    (advance.space == SpaceId::SYSTEM).then_some(Revision(advance.next))
+}
+
 /// The number that a shard's next lease must exceed.
 pub(super) fn lease_number_floor(shard: &Shard) -> u64 {
     let Revision(revision) = shard.events.shard_revision();

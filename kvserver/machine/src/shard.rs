@@ -15,7 +15,8 @@ use super::session::ClientSession;
 use super::shard_hash::{ShardHash, TermSign};
 use super::usage::StoreUsage;
 use super::value::StoredValue;
-use proto::{ClientSessionId, Operation, Revision, ShardState, SpaceId, WritePrecondition};
+use operations::KeyWrite;
+use proto::{ClientSessionId, Revision, ShardState, SpaceId, WritePrecondition};
 use raftstore_machine::ValueUsage;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -217,33 +218,30 @@ impl Shard {
     }
 
     /// Executes one write in a space.
-    pub(super) fn execute_write(&mut self, space: SpaceId, operation: &Operation<'_>) -> WriteOutcome {
-        match *operation {
-            Operation::Put { key, value, expect } => {
+    pub(super) fn execute_write(
+        &mut self,
+        space: SpaceId,
+        key: &[u8],
+        write: KeyWrite<'_>,
+        expect: WritePrecondition,
+    ) -> WriteOutcome {
+        match write {
+            KeyWrite::Put(value) => {
                 self.update_value(space, key, expect, value.len(), |stored| stored.replace(value))
             }
-            Operation::Append { key, value, expect } => {
+            KeyWrite::Append(value) => {
                 let present = self.keys_in_space(space).and_then(|keys| keys.get(key));
                 let length = present.map_or(0, |entry| entry.value.len()) + value.len();
                 self.update_value(space, key, expect, length, |stored| stored.append(value))
             }
-            Operation::Delete { key, expect } => {
-                match self.change_key(space, key, |keys| keys.delete_if(key, expect)) {
-                    Ok(()) => {
-                        self.events.push_event(KeyEventKind::Deleted, space, key);
-                        WriteOutcome::Deleted { revision: self.events.shard_revision() }
-                    }
-                    Err(DeleteFailure::Mismatch(current)) => WriteOutcome::VersionMismatch { current },
-                    Err(DeleteFailure::Absent) => WriteOutcome::NotFound,
+            KeyWrite::Delete => match self.change_key(space, key, |keys| keys.delete_if(key, expect)) {
+                Ok(()) => {
+                    self.events.push_event(KeyEventKind::Deleted, space, key);
+                    WriteOutcome::Deleted { revision: self.events.shard_revision() }
                 }
-            }
-            Operation::Get { .. }
-            | Operation::Scan { .. }
-            | Operation::Transact { .. }
-            | Operation::Conclude { .. }
-            | Operation::Lease { .. }
-            | Operation::Expire { .. }
-            | Operation::Last { .. } => WriteOutcome::NotAWrite,
+                Err(DeleteFailure::Mismatch(current)) => WriteOutcome::VersionMismatch { current },
+                Err(DeleteFailure::Absent) => WriteOutcome::NotFound,
+            },
         }
     }
 

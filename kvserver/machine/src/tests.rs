@@ -23,6 +23,9 @@ use super::outcome::WriteOutcome;
 use super::record_index::SystemRecordIndex;
 use super::*;
 use bytes::Bytes;
+use operations::{
+    AbsenceQuery, DecodedWrite, ReceiptChange, ReceiptQuery, StepReceipt, WriteAction, WriteMode,
+};
 use proto::{
     ClientSessionId, Code, Command, Epoch, Error, GroupKnownSpaces, MoveCommand, MoveStep, Operation,
     OperationResult, Reply, Revision, Sequence, SessionStamp, ShardId, ShardLifecycleResult, ShardSet,
@@ -87,6 +90,13 @@ impl MachineHarness {
         self.apply_bytes(&proto::encode(&Command::WriteIn { space, write }))
     }
 
+    /// A write that takes effect; unlike the others, it does not check the whole machine.
+    pub(super) fn write_unchecked(&mut self, space: SpaceId, shard: ShardId, operation: &Operation<'_>) {
+        let action = &WriteAction::decode(&operation.into()).unwrap();
+        let answer = self.machine.execute_write_once(&DecodedWrite { space, shard, stamp: None, action });
+        assert!(answer.is_ok(), "{operation:?}");
+    }
+
     /// Announces spaces: the highest id ever assigned, and the live ones.
     pub(super) fn announce_spaces(&mut self, last: u32, live: &[u32]) {
         let live = live.iter().copied().map(SpaceId).collect();
@@ -143,6 +153,15 @@ pub(super) fn append<'a>(key: &'a [u8], value: &'a [u8]) -> Operation<'a> {
 
 pub(super) fn delete(key: &[u8]) -> Operation<'_> {
     Operation::Delete { key, expect: WritePrecondition::Any }
+}
+
+/// The bytes that precede the message of a step with this receipt.
+pub(super) fn step_prefix(receipt: StepReceipt<'_>) -> Vec<u8> {
+    let step = TransactionStep::CommitTogether { part: Default::default(), others: Vec::new() };
+    let mut bytes = Vec::new();
+    operations::encode_step(&step, &receipt, WriteMode::Replace, &mut bytes);
+    bytes.truncate(bytes.len() - proto::encode(&step).len());
+    bytes
 }
 
 /// Version, revision and length of a write that took effect.

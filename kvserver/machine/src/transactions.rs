@@ -6,7 +6,6 @@
 //! Relies on stamps to deduplicate steps: a part must never be prepared again after its transaction has ended. Must never
 //! let a key change that a prepared transaction relies on, nor drop such a transaction before it learns the decision.
 
-use super::absence::AbsenceQuery;
 use super::audit::{store_prepared_transaction_author, take_stored_author};
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::copy::CopyTracker;
@@ -21,16 +20,16 @@ use super::records::{
     decode_prepared_step, encode_prepared_record, parse_be_u64, scheduled_action, sequence_counter_key,
     transaction_record_key,
 };
-use super::revision_floor::raise_shard_revision;
+use super::revision_floor::{floor_of_advance, raise_shard_revision};
 use super::shard::Shard;
 use super::state::KvMachine;
-use super::step_format::{WriteMode, split_write_mode};
 use super::system_writes::set_system_record;
 use super::tree_store::raise_trees;
+use operations::{DecodedStep, DecodedWrite, KeyWrite, Operation, ReadTarget, WriteAction, WriteMode};
 use proto::{
-    Code, Error, KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, Operation, Revision,
-    ShardId, ShardTransactionPart, ShardTransactionStatus, SpaceId, TransactionId,
-    TransactionResolutionMessage, TransactionStep, Version, Write, WritePrecondition,
+    Code, Error, KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, Revision, ShardId,
+    ShardTransactionPart, ShardTransactionStatus, SpaceId, TransactionId, TransactionResolutionMessage,
+    TransactionStep, Version, WritePrecondition,
 };
 
 /// Cross-shard work that a shard's leader performs.
@@ -63,26 +62,22 @@ impl KvMachine {
     /// Rejects a write that conflicts with a prepared transaction. A write that was already executed passes and gets its
     /// cached reply.
     #[doc(hidden)]
-    pub fn check_lock_conflicts(
-        &self,
-        space: SpaceId,
-        write: &Write<'_>,
-        step: Option<&TransactionStep<'_>>,
-    ) -> Result<(), Error> {
-        self.check_lock_conflicts_in(self.served_shard(write.shard)?, space, write, step)
+    pub fn check_lock_conflicts(&self, write: &DecodedWrite<'_>) -> Result<(), Error> {
+        self.check_lock_conflicts_in(self.served_shard(write.shard)?, write)
     }
 
     /// The same for a caller that has looked up the write's `shard`.
     pub(super) fn check_lock_conflicts_in(
         &self,
         shard: &Shard,
-        space: SpaceId,
-        write: &Write<'_>,
-        step: Option<&TransactionStep<'_>>,
+        write: &DecodedWrite<'_>,
     ) -> Result<(), Error> {
         let locks = &shard.derived.locks;
-        let is_held = match (&write.operation, step) {
-            (_, Some(step)) => {
+        let is_locked = |key: &[u8]| locks.key_lock_counts(write.space, key) != Default::default();
+        let is_held = match *write.action {
+            WriteAction::Key(key, ..) => is_locked(key),
+            WriteAction::MisplacedRead(key) => key.is_some_and(is_locked),
+            WriteAction::Step(DecodedStep { ref step, .. }) => {
                 let elsewhere = step.parts_elsewhere();
                 let others = |space: &SpaceId| *space != SpaceId::DEFAULT;
                 let parts = elsewhere.iter().map(|(_, part)| part).chain([step.part()]);
@@ -94,17 +89,13 @@ impl KvMachine {
                         locks_of(id).is_some_and(|locks| locks.conflicts_with_prepared(part))
                     })
             }
-            (Operation::Lease { word: LeaseCommand::End(lease), .. }, _) => {
-                leases::is_lease_locked(locks, *lease)
-            }
-            (Operation::Conclude { .. } | Operation::Lease { .. } | Operation::Expire { .. }, _) => false,
-            _ if write.operation.is_tree_command() => false,
-            _ => write
-                .operation
-                .key()
-                .is_some_and(|key| locks.key_lock_counts(space, key) != Default::default()),
+            WriteAction::Lease(LeaseCommand::End(lease)) => leases::is_lease_locked(locks, lease),
+            WriteAction::Tree(..)
+            | WriteAction::Conclude(..)
+            | WriteAction::Lease(_)
+            | WriteAction::Expire => false,
         };
-        let is_answered = || write.stamp.is_some_and(|stamp| self.has_answered(write.shard, &stamp));
+        let is_answered = || write.stamp.is_some_and(|stamp| self.has_answered(write.shard, stamp));
         if is_held && !is_answered() {
             return Err(Error::new(Code::Contended, "a pending transaction holds the key"));
         }
@@ -116,36 +107,44 @@ impl KvMachine {
     pub fn holders(
         &self,
         space: SpaceId,
+        operation: &proto::Operation<'_>,
+        shards: u32,
+    ) -> Vec<(ShardId, TransactionId)> {
+        self.blocking_transactions(space, &operation.into(), shards)
+    }
+
+    /// As [`holders`](Self::holders), for any operation.
+    #[doc(hidden)]
+    pub fn blocking_transactions(
+        &self,
+        space: SpaceId,
         operation: &Operation<'_>,
         shards: u32,
     ) -> Vec<(ShardId, TransactionId)> {
         if self.total.held == 0 {
             return Vec::new();
         }
-        if let Operation::Get { key } = *operation
-            && let Some(query) = AbsenceQuery::from_read(space, key)
-        {
-            return self.holders(query.space, &Operation::Get { key: query.key }, shards);
-        }
-        let of = match *operation {
-            Operation::Get { key } => Some(proto::shard_of(key, shards)),
-            Operation::Scan { prefix, .. } | Operation::Last { prefix, .. } => {
-                proto::shard_of_prefix(prefix, shards)
-            }
-            _ => return Vec::new(),
+        let (space, key, is_prefix) = match *operation {
+            Operation::ReadKey { key, .. } => match ReadTarget::decode(space, key) {
+                ReadTarget::Absence(query) => (query.space, query.key, false),
+                ReadTarget::StoredKey | ReadTarget::Receipt(_) => (space, key, false),
+            },
+            Operation::Scan { prefix, .. } | Operation::Last { prefix, .. } => (space, prefix, true),
+            Operation::TreeQuery(query) => (space, query.root, true),
+            Operation::WriteKey { .. }
+            | Operation::TreeCommand(_)
+            | Operation::Transact { .. }
+            | Operation::Conclude { .. }
+            | Operation::Lease { .. }
+            | Operation::Expire { .. } => return Vec::new(),
         };
-        let is_requested = |other: &[u8]| match *operation {
-            Operation::Get { key } => other == key,
-            Operation::Scan { prefix, .. } | Operation::Last { prefix, .. } => other.starts_with(prefix),
-            _ => false,
-        };
+        let of =
+            if is_prefix { proto::shard_of_prefix(key, shards) } else { Some(proto::shard_of(key, shards)) };
+        let is_requested = |other: &[u8]| if is_prefix { other.starts_with(key) } else { other == key };
         // Transaction ids are looked up only if a requested key is write-locked.
-        let is_held = |shard: &Shard| match *operation {
-            Operation::Get { key } => shard.derived.locks.key_lock_counts(space, key).writers > 0,
-            Operation::Scan { prefix, .. } | Operation::Last { prefix, .. } => {
-                shard.derived.locks.is_prefix_write_locked(space, prefix)
-            }
-            _ => false,
+        let is_held = |shard: &Shard| match is_prefix {
+            true => shard.derived.locks.is_prefix_write_locked(space, key),
+            false => shard.derived.locks.key_lock_counts(space, key).writers > 0,
         };
         let concerned =
             self.serving_shards().filter(|(id, shard)| of.is_none_or(|of| of == *id) && is_held(shard));
@@ -240,17 +239,17 @@ fn to_recovery_task(shard: &Shard, open: CrossShardWork) -> Option<TransactionRe
     })
 }
 
-/// Applies a transaction step, which was decoded from `bytes`, in its shard.
+/// Applies a transaction step in its shard.
 pub(super) fn apply_transaction_step(
     id: ShardId,
     shard: &mut Shard,
-    (step, bytes): (&TransactionStep<'_>, &[u8]),
+    decoded: &DecodedStep<'_>,
     (now_ms, copies): (u64, &mut CopyTracker),
 ) -> WriteOutcome {
-    let (mode, _) = split_write_mode(bytes);
+    let DecodedStep { ref step, mode, message, .. } = *decoded;
     let standing = match *step {
         TransactionStep::Prepare { transaction, ref part, .. } => {
-            let record = encode_prepared_record(now_ms, bytes);
+            let record = encode_prepared_record(now_ms, message);
             if let Some(refused) = check_transaction_part(shard, part, mode, record.len()) {
                 return refused;
             }
@@ -403,8 +402,8 @@ fn apply_transaction_part(
     }
     part.ties.iter().for_each(|tie| leases::record_attached_shard(id, shard, tie, copies));
     for tally in &part.tallies {
-        if tally.space == SpaceId::SYSTEM {
-            if raise_shard_revision(id, shard, Revision(tally.next), copies) {
+        if let Some(floor) = floor_of_advance(tally) {
+            if raise_shard_revision(id, shard, floor, copies) {
                 raise_trees(id, shard, (now_ms, copies));
             }
             continue;
@@ -428,23 +427,23 @@ fn apply_effect(
     mode: WriteMode,
     (now_ms, copies): (u64, &mut CopyTracker),
 ) {
-    let (key, expect, place) = (effect.key, WritePrecondition::Any, (effect.space, effect.key));
+    let place = (effect.space, effect.key);
     let bond = match effect.stay {
         KeyExpiry::Forever => None,
         KeyExpiry::AsBefore => key_expiry(shard, place),
         KeyExpiry::WithLease(lease) => Some(KeyExpiryRule::Lease(lease)),
         KeyExpiry::For(ms) => Some(KeyExpiryRule::Until(now_ms.saturating_add(ms))),
     };
-    let operation = match effect.value {
-        Some(value) if mode == WriteMode::Append => {
+    let write = match (effect.value, mode) {
+        (Some(value), WriteMode::Append) => {
             // A put clears it by itself.
             clear_key_expiry(id, shard, place, copies);
-            Operation::Append { key, value, expect }
+            KeyWrite::Append(value)
         }
-        Some(value) => Operation::Put { key, value, expect },
-        None => Operation::Delete { key, expect },
+        (Some(value), WriteMode::Replace) => KeyWrite::Put(value),
+        (None, _) => KeyWrite::Delete,
     };
-    let outcome = execute_key_write(id, shard, effect.space, &operation, copies);
+    let outcome = execute_key_write(id, shard, place, (write, WritePrecondition::Any), copies);
     let is_done = matches!(
         outcome,
         WriteOutcome::Written { .. } | WriteOutcome::Deleted { .. } | WriteOutcome::NotFound

@@ -13,7 +13,7 @@ use super::shard::Shard;
 use super::state::KvMachine;
 use super::system_writes::set_system_record;
 use super::value::INLINE_BYTES_MAX;
-use proto::{Operation, Revision, ShardId, SpaceId, WritePrecondition};
+use proto::{Revision, ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
 use std::ops::Bound;
 use trees::layout::TreeRoot;
@@ -99,9 +99,8 @@ fn for_each_tree(
 }
 
 impl ShardTreeStore<'_> {
-    pub(super) fn execute(mut self, operation: &Operation<'_>) -> WriteOutcome {
-        let (root, command) = TreeCommand::decode(operation).expect("it was decoded with its log entry");
-        let (version, revision, length) = TreeOutcome::to_counters(trees::apply(&mut self, root, &command));
+    pub(super) fn execute(mut self, root: TreeRoot<'_>, command: &TreeCommand<'_>) -> WriteOutcome {
+        let (version, revision, length) = TreeOutcome::to_counters(trees::apply(&mut self, root, command));
         WriteOutcome::Written { version, revision, length }
     }
 

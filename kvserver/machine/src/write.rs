@@ -6,13 +6,13 @@ use super::outcome::WriteOutcome;
 use super::shard::Shard;
 use super::tree_store::ShardTreeStore;
 use super::{leases, transactions};
-use proto::{Operation, ShardId, SpaceId, TransactionId, TransactionStep};
+use operations::{StepReceipt, WriteAction};
+use proto::{ShardId, SpaceId};
 
 /// A write to a served shard that meets no lock.
 pub(super) struct AdmittedWrite<'a> {
     pub(super) space: SpaceId,
-    pub(super) operation: &'a Operation<'a>,
-    pub(super) step: Option<&'a TransactionStep<'a>>,
+    pub(super) action: &'a WriteAction<'a>,
     /// Its outcome, if one of its parts in other shards cannot be applied.
     pub(super) refused: Option<WriteOutcome>,
 }
@@ -24,35 +24,39 @@ impl AdmittedWrite<'_> {
         shard: &mut Shard,
         context: (u64, &mut CopyTracker),
     ) -> WriteOutcome {
-        match (self.refused, self.operation, self.step) {
-            (Some(refused), ..) => refused,
-            (None, Operation::Transact { step: bytes, .. }, Some(step)) => {
-                transactions::apply_transaction_step(id, shard, (step, bytes), context)
-            }
-            (None, operation, _) => execute_write(id, shard, self.space, operation, context),
-        }
+        self.refused.unwrap_or_else(|| execute_write(id, shard, self.space, self.action, context))
+    }
+
+    /// See [`StepReceipt::ClientStamp`].
+    pub(super) fn has_client_stamp(&self) -> bool {
+        self.action.step().is_some_and(|step| step.receipt == StepReceipt::ClientStamp)
     }
 }
 
-/// Executes a write other than a transaction step in its shard, and marks the changes in the running copies.
+/// Executes a write in its shard, and marks the changes in the running copies.
 #[inline]
 pub(super) fn execute_write(
     id: ShardId,
     shard: &mut Shard,
     space: SpaceId,
-    operation: &Operation<'_>,
+    action: &WriteAction<'_>,
     (now_ms, copies): (u64, &mut CopyTracker),
 ) -> WriteOutcome {
-    match *operation {
-        Operation::Conclude { transaction, word, .. } => {
-            let transaction = TransactionId(u128::from_le_bytes(transaction));
+    match *action {
+        WriteAction::Key(key, write, expect) => {
+            execute_key_write(id, shard, (space, key), (write, expect), copies)
+        }
+        WriteAction::Tree(root, ref command) => {
+            ShardTreeStore { id, shard, space, now_ms, copies }.execute(root, command)
+        }
+        WriteAction::Step(ref step) => {
+            transactions::apply_transaction_step(id, shard, step, (now_ms, copies))
+        }
+        WriteAction::Conclude(transaction, word) => {
             transactions::apply_resolution_message(id, shard, (transaction, word), (now_ms, copies))
         }
-        Operation::Lease { word, .. } => leases::execute_lease_operation(id, shard, word, (now_ms, copies)),
-        Operation::Transact { .. } if operation.is_tree_command() => {
-            ShardTreeStore { id, shard, space, now_ms, copies }.execute(operation)
-        }
-        Operation::Expire { .. } => leases::apply_due_expirations(id, shard, (now_ms, copies)),
-        _ => execute_key_write(id, shard, space, operation, copies),
+        WriteAction::Lease(word) => leases::execute_lease_operation(id, shard, word, (now_ms, copies)),
+        WriteAction::Expire => leases::apply_due_expirations(id, shard, (now_ms, copies)),
+        WriteAction::MisplacedRead(_) => WriteOutcome::NotAWrite,
     }
 }

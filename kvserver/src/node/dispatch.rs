@@ -11,10 +11,11 @@ use crate::watching::watcher::ActiveWatchStream;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use kvserver_http::{ReadAfterWriteBarrier, topology_for_clients, wait_for_changes};
+use operations::{BatchRequest, Item};
 use proto::request::{
     self, BatchResults, EncodedBatchReply, Operation, Reply, Request, SessionlessBatch, WatchRequest,
 };
-use proto::{BatchRequest, Code, Error, FormatLevel, RequestStamp, SpaceId, WriteToken};
+use proto::{Code, Error, FormatLevel, LeaseCommand, RequestStamp, SpaceId, WriteToken};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -121,19 +122,7 @@ impl NodeService {
             let why = format!("batch has {} operations, limit is {ITEMS_MAX}", batch.items.len());
             return Err(Error::new(Code::BatchTooLarge, why));
         }
-        if !batch.items.iter().all(|item| item.operation.is_for_callers()) {
-            return Err(Error::new(Code::BadRequest, "only nodes ask shards to take part in transactions"));
-        }
-        if batch.items.iter().any(|item| item.operation.is_tree_command() || item.operation.is_tree_query()) {
-            if name != trees::SPACE {
-                return Err(Error::new(Code::BadRequest, format!("trees are in the space {}", trees::SPACE)));
-            }
-            self.require_cluster_level(FormatLevel::TREES)?;
-            let level = self.router.cluster_format_level();
-            for item in &mut batch.items {
-                trees::TreeCommand::adapt_to_level(&mut item.operation, level);
-            }
-        }
+        self.admit_caller_items(name, &mut batch.items)?;
         let time = Duration::from_millis(u64::from(batch.deadline_ms)).min(self.batch_time_max);
         let (deadline, after) = (Instant::now() + time, ReadAfterWriteBarrier::from_tokens(&after));
         let options = BatchRoutingOptions::new(space, deadline, batch.request_id);
@@ -147,6 +136,43 @@ impl NodeService {
         }
         let reply = encoded::join_replies(&routed.answers, routed.lag);
         Ok(Reply::Batch(EncodedBatchReply { reply, epoch: self.router.routes.map_epoch(), forwarded }))
+    }
+
+    /// Refuses a caller's batch that has an operation which only nodes send, or one on a tree outside the trees' space.
+    fn admit_caller_items(&self, space: &str, items: &mut [Item<'_>]) -> Result<(), Error> {
+        use operations::Operation;
+        let mut has_trees = false;
+        for item in items {
+            match &mut item.operation {
+                Operation::ReadKey { .. }
+                | Operation::WriteKey { .. }
+                | Operation::Scan { .. }
+                | Operation::Last { .. }
+                | Operation::Lease { word: LeaseCommand::KeepAlive(_), .. } => {}
+                Operation::TreeQuery(_) => has_trees = true,
+                Operation::TreeCommand(command) => {
+                    // The level never falls, so every replica can read the form that this node's level allows.
+                    command.adapt_to_level(self.router.cluster_format_level());
+                    has_trees = true;
+                }
+                Operation::Transact { .. }
+                | Operation::Conclude { .. }
+                | Operation::Lease { .. }
+                | Operation::Expire { .. } => {
+                    return Err(Error::new(
+                        Code::BadRequest,
+                        "only nodes ask shards to take part in transactions",
+                    ));
+                }
+            }
+        }
+        if !has_trees {
+            return Ok(());
+        }
+        if space != trees::SPACE {
+            return Err(Error::new(Code::BadRequest, format!("trees are in the space {}", trees::SPACE)));
+        }
+        self.require_cluster_level(FormatLevel::TREES)
     }
 
     async fn execute_operation_batch(

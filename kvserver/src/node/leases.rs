@@ -6,7 +6,8 @@ use crate::routing::router::BatchRouter;
 use crate::service::QualifiedKey;
 use bytes::Bytes;
 use kvserver_machine::{attached_keys_prefix, parse_attached_key};
-use proto::{Error, Item, LeaseId, Operation, Reply, SpaceId, request};
+use operations::{Item, Operation, Reply};
+use proto::{Error, LeaseId, SpaceId, request};
 use tokio::time::Instant;
 
 /// How long the list may be, in bytes.

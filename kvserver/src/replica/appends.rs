@@ -6,7 +6,8 @@
 //! already in a log, but never the format's limit.
 
 use kvserver_machine::KvMachine;
-use proto::{Code, Error, Item, Operation, ShardId, SpaceId};
+use operations::{Item, ValueLengthChange};
+use proto::{Code, Error, ShardId, SpaceId};
 use raftstore::Group;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -46,15 +47,6 @@ struct InflightKeyWrites {
     append_bytes: usize,
     /// The lengths of the puts' values, ascending, and how many there are of each.
     puts: Vec<(usize, usize)>,
-}
-
-/// What one write does to a value's length.
-#[derive(Clone, Copy, Debug)]
-enum ValueLengthChange {
-    /// A put of this length.
-    To(usize),
-    /// An append of this length.
-    By(usize),
 }
 
 /// The writes that one replica has proposed and not yet seen answered.
@@ -138,11 +130,7 @@ impl InflightValueSizeLimiter {
         item: &Item<'_>,
         bytes_max: usize,
     ) -> Result<Option<InflightWriteGuard>, Error> {
-        let (key, change) = match item.operation {
-            Operation::Put { key, value, .. } => (key, ValueLengthChange::To(value.len())),
-            Operation::Append { key, value, .. } => (key, ValueLengthChange::By(value.len())),
-            _ => return Ok(None),
-        };
+        let Some((key, change)) = item.operation.key_growth() else { return Ok(None) };
         // The lock comes first: an append that is applied in between is counted twice rather than not at all.
         let mut in_flight_writes = lock_inflight_writes(&self.in_flight);
         let nothing = InflightKeyWrites::default();

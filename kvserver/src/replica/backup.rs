@@ -1,12 +1,13 @@
 //! A replica's side of a backup: it serves copies of its keys and, as leader, pauses its group's writes.
 
+use super::Replica;
 use super::local::LocalReplicas;
 use super::write_pause::pause_duration;
-use super::{INITIAL_EPOCH, Replica};
-use crate::service::{BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
+use crate::service::ReplicaBackupReply;
 use bytes::Bytes;
 use kvserver_machine::KvMachine;
-use proto::{Command, Epoch, ShardCopyId, ShardId, ShardSet};
+use operations::{BackupRequest, BackupStep, Command};
+use proto::{Epoch, ShardCopyId, ShardId, ShardSet};
 use raftstore::{CallRejection, PinnedChunk, RaftRole};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -24,18 +25,18 @@ fn encode_backup_reply(word: &ReplicaBackupReply) -> Bytes {
 impl Replica {
     async fn handle_backup_request(
         &self,
-        ask: BackupOperation,
+        step: BackupStep,
         lost: &ShardSet,
         link_allowance: Duration,
     ) -> Bytes {
         let confirm_timeout = CONFIRM_TIMEOUT + link_allowance;
-        match ask {
-            BackupOperation::Begin(copy) => {
+        match step {
+            BackupStep::Begin(copy) => {
                 let begun = self.group.try_read_stale(|machine| self.copies.begin_copy(machine, copy));
                 let loading = || format!("replica of {} is loading a snapshot", self.group.id());
                 encode_backup_reply(&begun.unwrap_or_else(|| ReplicaBackupReply::Refused(loading())))
             }
-            BackupOperation::Next { copy, number, bytes_max, is_exact } => {
+            BackupStep::Next { copy, number, bytes_max, is_exact } => {
                 let next = |machine: &KvMachine| {
                     self.copies.take_chunk((&self.group, machine), copy, number, bytes_max)
                 };
@@ -54,17 +55,17 @@ impl Replica {
                     Err(why) => ReplicaBackupReply::Refused(why),
                 })
             }
-            BackupOperation::End(copy) => {
+            BackupStep::End(copy) => {
                 self.end_backup(copy);
                 encode_backup_reply(&ReplicaBackupReply::Done)
             }
-            BackupOperation::Hold { time_ms: 0, .. } => {
+            BackupStep::Drain { .. } => {
                 let drained = self.drain_transactions(lost, link_allowance).await;
                 encode_backup_reply(
                     &drained.map_or_else(ReplicaBackupReply::Refused, |()| ReplicaBackupReply::Done),
                 )
             }
-            BackupOperation::Hold { hold, time_ms } => encode_backup_reply(&match self
+            BackupStep::Hold { hold, time_ms } => encode_backup_reply(&match self
                 .pause_writes(hold, lost, pause_duration(time_ms, link_allowance))
                 .await
             {
@@ -74,7 +75,7 @@ impl Replica {
                     ReplicaBackupReply::Refused(why)
                 }
             }),
-            BackupOperation::Release(hold) => {
+            BackupStep::Release(hold) => {
                 encode_backup_reply(&self.resume_writes(hold, lost, confirm_timeout).await)
             }
         }
@@ -123,8 +124,7 @@ impl Replica {
     /// Returns the served shards once all proposed writes are applied and no transaction locks a key.
     async fn wait_until_unlocked(&self, lost: &ShardSet) -> Result<Vec<(ShardId, Epoch)>, String> {
         // Writes whose callers have gone may still be in flight to the log. A later command is applied after them.
-        let nothing = Command::Own { shards: ShardSet::default(), epoch: INITIAL_EPOCH };
-        let proposed = self.group.propose(Bytes::from(proto::encode(&nothing))).await;
+        let proposed = self.group.propose(Bytes::from(proto::encode(&Command::Barrier))).await;
         proposed.map_err(|error| error.to_string())?;
         let mut applied = self.group.applied();
         loop {
@@ -176,10 +176,10 @@ impl LocalReplicas {
         question: &[u8],
         link_allowance: Duration,
     ) -> Result<Bytes, CallRejection> {
-        let (question, lost) = ReplicaBackupRequest::decode_with_shards(question)
+        let (question, lost) = BackupRequest::decode_with_shards(question)
             .map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         Ok(match self.get(question.group) {
-            Some(replica) => replica.handle_backup_request(question.ask, &lost, link_allowance).await,
+            Some(replica) => replica.handle_backup_request(question.step, &lost, link_allowance).await,
             None => encode_backup_reply(&ReplicaBackupReply::Refused(format!(
                 "{} has no replica here",
                 question.group

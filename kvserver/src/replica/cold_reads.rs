@@ -4,7 +4,8 @@
 use crate::encoded::EncodedReply;
 use bytes::Bytes;
 use kvserver_machine::KvMachine;
-use proto::{Code, Error, Reply};
+use operations::Reply;
+use proto::{Code, Error};
 use raftstore::{Group, PinnedValue, ValueReadError};
 use tokio::time::{Instant, timeout_at};
 

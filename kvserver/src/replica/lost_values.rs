@@ -7,7 +7,8 @@ use crate::rejection::{from_read_error, not_leader_error};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use kvserver_machine::{KvMachine, PendingColdReads, ScanProjection, ValueId};
-use proto::{Code, Error, GroupId, Operation, SpaceId};
+use operations::Operation;
+use proto::{Code, Error, GroupId, SpaceId};
 use raftstore::{CallRejection, ColdValue, TieredMachine};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -74,7 +75,7 @@ impl Replica {
 
     async fn confirm_lost_value(&self, space: SpaceId, key: &[u8]) -> Result<LostValueReply, Error> {
         let pin = |machine: &KvMachine| {
-            let (get, mut reads) = (Operation::Get { key }, PendingColdReads::default());
+            let (get, mut reads) = (Operation::get(key), PendingColdReads::default());
             match machine.begin_read(space, &get, ScanProjection::default(), self.bounds.shards, &mut reads) {
                 Err(error) if error.code != Code::NotFound => Err(error),
                 _ => Ok(reads.cold.pop().map(|(_, cold)| (cold.id.clone(), self.group.pin_value(cold)))),

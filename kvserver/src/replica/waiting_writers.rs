@@ -11,7 +11,8 @@
 //! - A plain write blocks all later ones, because it holds no locks itself.
 
 use kvserver_machine::{KeyRange, TransactionLockKey};
-use proto::{Operation, SessionStamp};
+use operations::Operation;
+use proto::SessionStamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -11,8 +11,8 @@
 //! On slow links prepared transactions take longer to finish than a pause may last. A *drain* before it rejects only prepares.
 
 use crate::service::HOLD_MS_MAX;
-use kvserver_machine::decode_step;
-use proto::{Code, Epoch, Error, ErrorReason, Item, Operation, ShardId, TransactionStep};
+use operations::{Item, Operation};
+use proto::{Code, Epoch, Error, ErrorReason, ShardId, TransactionStep};
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -139,12 +139,21 @@ enum WritePauseTreatment {
 fn classify_for_write_pause(operation: &Operation<'_>) -> WritePauseTreatment {
     match operation {
         Operation::Conclude { .. } => WritePauseTreatment::Always,
-        Operation::Transact { step, .. } => match decode_step(step) {
+        Operation::Transact { step, .. } => match step.decode().map(|decoded| decoded.step) {
             Ok(TransactionStep::Commit { others, .. }) if !others.is_empty() => WritePauseTreatment::Always,
             Ok(TransactionStep::Prepare { .. }) => WritePauseTreatment::Never,
-            _ => WritePauseTreatment::Waits,
+            Ok(TransactionStep::Commit { .. } | TransactionStep::CommitTogether { .. }) | Err(_) => {
+                WritePauseTreatment::Waits
+            }
         },
-        _ => WritePauseTreatment::Waits,
+        Operation::ReadKey { .. }
+        | Operation::WriteKey { .. }
+        | Operation::Scan { .. }
+        | Operation::Last { .. }
+        | Operation::TreeQuery(_)
+        | Operation::TreeCommand(_)
+        | Operation::Lease { .. }
+        | Operation::Expire { .. } => WritePauseTreatment::Waits,
     }
 }
 
@@ -286,6 +295,7 @@ fn prepares_paused_error() -> Error {
 mod tests {
     use super::*;
     use futures_util::FutureExt;
+    use operations::EncodedStep;
     use proto::{
         ShardId, ShardTransactionPart, TransactionId, TransactionResolutionMessage, WritePrecondition,
     };
@@ -295,7 +305,7 @@ mod tests {
     }
 
     fn put() -> Item<'static> {
-        item(Operation::Put { key: b"k", value: b"v", expect: WritePrecondition::Any })
+        item(Operation::put(b"k", b"v", WritePrecondition::Any))
     }
 
     async fn code(gate: &WritePauseGate, item: &Item<'_>) -> Result<(), Code> {
@@ -418,7 +428,7 @@ mod tests {
         let gate = WritePauseGate::default();
         let (transaction, part) = (TransactionId(1), ShardTransactionPart::default());
         let step = proto::encode(&TransactionStep::Prepare { transaction, part, decider: ShardId(1) });
-        let prepare = item(Operation::Transact { key: b"k", adds_data: false, step: &step });
+        let prepare = item(Operation::Transact { key: b"k", adds_data: false, step: EncodedStep(&step) });
         let until = gate.begin_drain(Duration::from_secs(9)).expect("the first drain");
         assert_eq!(until, Instant::now() + DRAIN_MAX);
         tokio::time::advance(DRAIN_MAX / 2).await;
@@ -467,7 +477,8 @@ mod tests {
             decider: ShardId(1),
         });
         let (of_many, alone) = (commit(vec![ShardId(2)]), commit(vec![]));
-        let transact = |step| item(Operation::Transact { key: b"k", adds_data: false, step });
+        let transact =
+            |step| item(Operation::Transact { key: b"k", adds_data: false, step: EncodedStep(step) });
         let forget = item(Operation::Conclude {
             key: b"k",
             transaction: [0; 16],

@@ -3,21 +3,20 @@
 use crate::replica::backup::BACKUP_SERVICE;
 use crate::routing::router::GroupRequestRouter;
 use crate::routing::routes::RoutingTable;
-use crate::service::ReplicaBackupRequest;
 use bytes::Bytes;
+use operations::BackupRequest;
 use proto::{Code, Error};
 use tokio::time::Instant;
 
 impl GroupRequestRouter {
-    /// Passes an encoded [`ReplicaBackupRequest`] to its node, and returns the encoded answer.
+    /// Passes an encoded [`BackupRequest`] to its node, and returns the encoded answer.
     pub(crate) async fn forward_backup_request(
         &self,
         question: Bytes,
         deadline: Instant,
     ) -> Result<Bytes, Error> {
-        let (ReplicaBackupRequest { node, group, .. }, _) =
-            ReplicaBackupRequest::decode_with_shards(&question)
-                .map_err(|why| Error::new(Code::BadRequest, why.to_string()))?;
+        let (BackupRequest { node, group, .. }, _) = BackupRequest::decode_with_shards(&question)
+            .map_err(|why| Error::new(Code::BadRequest, why.to_string()))?;
         let unavailable = |why: String| Error::new(Code::Unavailable, format!("{node}: {why}"));
         if node == self.host.node() {
             let answered =

@@ -7,8 +7,8 @@ use crate::request::space_name;
 use crate::service::{HotKey, HotKeyJson};
 use common::escape::escape_controls;
 use common::sort::SortIndirect;
-use kvserver_machine::decode_transaction_step;
-use proto::{Operation, ShardId, SpaceId, Spaces};
+use operations::{DecodedStep, Operation};
+use proto::{ShardId, SpaceId, Spaces};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -63,19 +63,26 @@ impl HotKeySketch {
     /// Adds a sample. A transaction's step counts for the keys that it writes.
     #[cold]
     pub(super) fn record_sample(&self, space: SpaceId, shard: ShardId, operation: &Operation<'_>) {
-        let step = decode_transaction_step(operation);
-        let mut summaries = self.lock_current();
-        if let Ok(Some(step)) = step {
-            let elsewhere = step.parts_elsewhere().iter().map(|(shard, part)| (*shard, part));
-            for (shard, part) in elsewhere.chain([(shard, step.part())]) {
-                part.effects.iter().for_each(|effect| summaries.add(effect.space, shard, effect.key, false));
+        match *operation {
+            Operation::ReadKey { key, .. } => self.lock_current().add(space, shard, key, true),
+            Operation::WriteKey { key, .. } => self.lock_current().add(space, shard, key, false),
+            Operation::Transact { step, .. } => {
+                let Ok(DecodedStep { step, .. }) = step.decode() else { return };
+                let mut summaries = self.lock_current();
+                let elsewhere = step.parts_elsewhere().iter().map(|(shard, part)| (*shard, part));
+                for (shard, part) in elsewhere.chain([(shard, step.part())]) {
+                    part.effects
+                        .iter()
+                        .for_each(|effect| summaries.add(effect.space, shard, effect.key, false));
+                }
             }
-        } else if let Operation::Get { key }
-        | Operation::Put { key, .. }
-        | Operation::Append { key, .. }
-        | Operation::Delete { key, .. } = operation
-        {
-            summaries.add(space, shard, key, operation.is_read());
+            Operation::Scan { .. }
+            | Operation::Last { .. }
+            | Operation::TreeQuery(_)
+            | Operation::TreeCommand(_)
+            | Operation::Conclude { .. }
+            | Operation::Lease { .. }
+            | Operation::Expire { .. } => {}
         }
     }
 

@@ -18,7 +18,8 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::FuturesUnordered;
 use kvserver_http::{ReadAfterWriteBarrier, named_stamp};
-use proto::{Code, Error, FailureOutcome, GroupId, Item, SessionStamp, ShardId, SpaceId};
+use operations::Item;
+use proto::{Code, Error, FailureOutcome, GroupId, SessionStamp, ShardId, SpaceId};
 use raftstore::random;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -127,7 +128,9 @@ pub(crate) async fn execute_with_retries(
     } else {
         let mut by_group: BTreeMap<Option<GroupId>, Vec<PendingOperation>> = BTreeMap::new();
         for open in pending {
-            let group = call.operations[open.at].to_wire().key().and_then(|key| route.group_of(key));
+            let group = operations::Operation::from(&call.operations[open.at])
+                .key()
+                .and_then(|key| route.group_of(key));
             by_group.entry(group).or_default().push(open);
         }
         join_all(by_group.into_values().map(settle)).await.into_iter().max().unwrap_or_default()
@@ -139,15 +142,13 @@ pub(crate) async fn execute_with_retries(
 
 /// The operations of `call`; writes under the front end's own sessions await their stamps.
 fn pending_operations(space: SpaceId, shards: u32, call: &BatchWithDeadline) -> Vec<PendingOperation> {
-    let stamped = |at: usize, operation: &Operation| match (operation.to_wire().key(), &call.idempotency_key)
-    {
-        (Some(_), Some(key)) if !operation.is_read() => {
-            SessionStampSource::Keyed(idempotency_stamp(key, space, at, operation))
+    let stamped = |at: usize, operation: &Operation| {
+        let borrowed = operations::Operation::from(operation);
+        match (borrowed.key().filter(|_| !borrowed.is_read()), &call.idempotency_key) {
+            (Some(_), Some(name)) => SessionStampSource::Keyed(idempotency_stamp(name, space, at, operation)),
+            (Some(key), None) => SessionStampSource::Waiting(proto::shard_of(key, shards)),
+            (None, _) => SessionStampSource::Unstamped,
         }
-        (Some(key), None) if !operation.is_read() => {
-            SessionStampSource::Waiting(proto::shard_of(key, shards))
-        }
-        _ => SessionStampSource::Unstamped,
     };
     let pending = |(at, operation)| PendingOperation {
         at,
@@ -265,7 +266,7 @@ impl<'a> StampedBatchRetryDriver<'a> {
         let operations = &self.call.operations;
         let items: Vec<Item<'_>> = ready
             .iter()
-            .map(|open| Item { stamp: open.stamped.stamp(), operation: operations[open.at].to_wire() })
+            .map(|open| Item { stamp: open.stamped.stamp(), operation: (&operations[open.at]).into() })
             .collect();
         let routed = route.execute_batch_once(&items, terms).await;
         assert_eq!(routed.answers.len(), ready.len(), "every item is answered");
@@ -303,7 +304,10 @@ impl<'a> StampedBatchRetryDriver<'a> {
         let answer = match encoded.decode() {
             Ok(reply) => {
                 open.stamped.mark_session_confirmed();
-                self.charge_reply_budget(Reply::from_borrowed(encoded.bytes(), &reply))
+                match reply.into_released() {
+                    Some(reply) => self.charge_reply_budget(Reply::from_borrowed(encoded.bytes(), &reply)),
+                    None => Err(Error::unknown(Code::Internal, "the reply does not match the request")),
+                }
             }
             Err(error) => match self.classify_error(&mut open, error) {
                 RetryDecision::Retry(_) if !last => return Some(open),
@@ -336,7 +340,9 @@ impl<'a> StampedBatchRetryDriver<'a> {
                     Code::TooStale => false,
                     // Retrying a write would add to the overload, and its caller can wait just as well.
                     Code::Overloaded => is_read,
-                    Code::Contended => !self.call.operations[open.at].to_wire().is_internal(),
+                    Code::Contended => {
+                        !operations::Operation::from(&self.call.operations[open.at]).is_internal()
+                    }
                     _ => error.retryable(),
                 };
                 let error = Error { outcome, ..error };
@@ -401,7 +407,7 @@ fn idempotency_stamp(
     at: usize,
     operation: &Operation,
 ) -> SessionStamp {
-    let operation = operation.to_wire();
+    let operation = operations::Operation::from(operation);
     named_stamp((name, at), (space, operation.key().unwrap_or_default()), &proto::encode(&operation))
 }
 

@@ -42,9 +42,10 @@ use futures_util::future::join_all;
 use kvserver_http::WriterIdentity;
 use kvserver_http::stages::{RequestStageTimings, SlowLogRateLimiter};
 use kvserver_machine::{KvMachine, WriteAuthor};
+use operations::{BatchRequest, Item};
 use proto::{
-    BatchRequest, ClusterMap, Code, Consistency, ControllerError, Error, FormatLevel, GroupId, Item, Limits,
-    NodeId, Operation, SessionStamp, ShardId, ShardState, SpaceId,
+    ClusterMap, Code, Consistency, ControllerError, Error, FormatLevel, GroupId, Limits, NodeId,
+    SessionStamp, ShardId, ShardState, SpaceId,
 };
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{CallError, CallRejection, Host, random};
@@ -465,7 +466,7 @@ impl GroupRequestRouter {
     ) -> RoutedReplies {
         let group = replica.group.id();
         let shards: Vec<Option<ShardId>> =
-            items.iter().map(|item| shard_of(&item.operation, self.shards)).collect();
+            items.iter().map(|item| item.operation.shard(self.shards)).collect();
         for (item, shard) in items.iter().zip(&shards) {
             shard
                 .iter()
@@ -584,14 +585,6 @@ fn is_blocked_by_lock(item: &Item<'_>, answer: &EncodedReply) -> bool {
         && answer.decode_failure().is_some_and(|error| error.code == Code::Contended)
 }
 
-/// The one shard that an operation concerns; none for a scan over several.
-fn shard_of(operation: &Operation<'_>, shards: u32) -> Option<ShardId> {
-    match *operation {
-        Operation::Scan { prefix, .. } => proto::shard_of_prefix(prefix, shards),
-        _ => operation.key().map(|key| proto::shard_of(key, shards)),
-    }
-}
-
 /// What a replica knows of each of `shards`: nothing while it loads a snapshot.
 fn shard_states(replica: &Replica, shards: &[Option<ShardId>]) -> Vec<Option<(ShardId, ShardState)>> {
     let states = replica.group.try_read_stale(|machine| {
@@ -607,7 +600,7 @@ async fn execute_on_served_shards(
     shards: u32,
     terms: BatchRoutingOptions<'_>,
 ) -> RoutedReplies {
-    let of_items: Vec<Option<ShardId>> = items.iter().map(|item| shard_of(&item.operation, shards)).collect();
+    let of_items: Vec<Option<ShardId>> = items.iter().map(|item| item.operation.shard(shards)).collect();
     let refusals: Vec<Option<Error>> =
         shard_states(replica, &of_items).into_iter().map(wrong_group_error).collect();
     if refusals.iter().all(Option::is_none) {

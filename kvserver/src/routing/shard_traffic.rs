@@ -1,7 +1,8 @@
 //! Counts the operations that this node has executed on each shard, to find hot shards, and samples them to find hot keys.
 
 use super::hot_keys::{HotKeySketch, SAMPLE_INTERVAL};
-use proto::{Operation, ShardId, SpaceId};
+use operations::Operation;
+use proto::{ShardId, SpaceId};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// 2^64 over the golden ratio. Its multiples spread evenly, so no cycle in a client's keys hides one from the sample.
@@ -70,7 +71,7 @@ mod tests {
                 9 => b"warm",
                 _ => &cold,
             };
-            traffic.record_operation(SpaceId::DEFAULT, ShardId(0), &Operation::Get { key });
+            traffic.record_operation(SpaceId::DEFAULT, ShardId(0), &Operation::get(key));
             if number % 8_000 == 7_999 {
                 advance(Duration::from_secs(1)).await;
             }

@@ -12,9 +12,10 @@ use common::btree::CollectBTree;
 use common::task::join_all;
 use kvserver_http::WriterIdentity;
 use kvserver_machine::{KvMachine, SpaceUsage};
+use operations::Operation;
 use proto::{
-    Caller, ClusterMap, Code, Error, ErrorReason, GroupId, GroupKnownSpaces, NodeId, NodeState, Operation,
-    Right, SpaceAccessMode, SpaceId, SpaceLimits, SpaceLookupStatus, Spaces, permit,
+    Caller, ClusterMap, Code, Error, ErrorReason, GroupId, GroupKnownSpaces, NodeId, NodeState, Right,
+    SpaceAccessMode, SpaceId, SpaceLimits, SpaceLookupStatus, Spaces, permit,
 };
 use raftstore::Host;
 use shardctrler::SPACE_USAGE_SERVICE;
@@ -91,21 +92,27 @@ impl SpaceAdmissionRules {
             }
         })?;
         match operation {
-            Operation::Put { .. } | Operation::Append { .. } | Operation::Delete { .. }
-                if self.holds_trees =>
-            {
-                Err(Error::new(
-                    Code::Forbidden,
-                    format!(
-                        "the keys of {} are the records of trees, and change only through those",
-                        trees::SPACE
-                    ),
-                ))
+            Operation::WriteKey { write, .. } => {
+                if self.holds_trees {
+                    return Err(Error::new(
+                        Code::Forbidden,
+                        format!(
+                            "the keys of {} are the records of trees, and change only through those",
+                            trees::SPACE
+                        ),
+                    ));
+                }
+                write.growth().map_or(Ok(()), |growth| self.check_value_size(growth.applied_to(0)))
             }
-            Operation::Put { value, .. } | Operation::Append { value, .. } => {
-                self.check_value_size(value.len())
-            }
-            _ => Ok(()),
+            Operation::ReadKey { .. }
+            | Operation::Scan { .. }
+            | Operation::Last { .. }
+            | Operation::TreeQuery(_)
+            | Operation::TreeCommand(_)
+            | Operation::Transact { .. }
+            | Operation::Conclude { .. }
+            | Operation::Lease { .. }
+            | Operation::Expire { .. } => Ok(()),
         }
     }
 
@@ -340,7 +347,7 @@ mod tests {
     #[test]
     fn operations_keep_to_the_rules() {
         let limits = SpaceLimits { value_bytes_max: Some(2), ..SpaceLimits::default() };
-        let put = |value| Operation::Put { key: b"k", value, expect: WritePrecondition::Any };
+        let put = |value| Operation::put(b"k", value, WritePrecondition::Any);
         let code = |access, space, operation: Operation<'_>| {
             let rules =
                 directory(access, limits).admission_rules(SpaceId(space)).map_err(|error| error.code)?;
@@ -350,12 +357,12 @@ mod tests {
         assert_eq!(code(SpaceAccessMode::Full, 2, put(b"vvv")), Err(Code::ValueTooLarge));
         assert_eq!(code(SpaceAccessMode::Full, 0, put(b"vvv")), Ok(()));
         assert_eq!(code(SpaceAccessMode::ReadOnly, 2, put(b"")), Err(Code::Forbidden));
-        assert_eq!(code(SpaceAccessMode::ReadOnly, 2, Operation::Get { key: b"k" }), Ok(()));
-        assert_eq!(code(SpaceAccessMode::Closed, 2, Operation::Get { key: b"k" }), Err(Code::Forbidden));
+        assert_eq!(code(SpaceAccessMode::ReadOnly, 2, Operation::get(b"k")), Ok(()));
+        assert_eq!(code(SpaceAccessMode::Closed, 2, Operation::get(b"k")), Err(Code::Forbidden));
         assert_eq!(code(SpaceAccessMode::Full, 1, put(b"")), Err(Code::UnknownSpace));
         assert_eq!(code(SpaceAccessMode::Full, 4, put(b"")), Err(Code::Unavailable));
         let own = SpaceId::SYSTEM.0;
-        assert_eq!(code(SpaceAccessMode::Full, own, Operation::Get { key: b"k" }), Ok(()));
+        assert_eq!(code(SpaceAccessMode::Full, own, Operation::get(b"k")), Ok(()));
         assert_eq!(code(SpaceAccessMode::Full, own, put(b"")), Err(Code::Forbidden));
     }
 

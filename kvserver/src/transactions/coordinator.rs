@@ -9,7 +9,7 @@ use super::backoff::Backoff;
 use super::plan::{ConditionalWritePlan, is_cleanup};
 use super::relief::{ReliefBudget, ReliefCost, ReliefRefusal};
 use super::sequence_cache::LastSequenceNumberCache;
-use super::stored_reply::{StoredReply, receipt_prefix};
+use super::stored_reply::{StoredReply, receipt_change};
 use super::writes::{PlannedWrite, SpaceKey, planned_writes};
 use super::{InternalShardClient, decode_transaction_status, random_transaction_id, would_delay_batch};
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
@@ -24,6 +24,7 @@ use common::task::SpawnBoxed;
 use futures_util::future::{TryFutureExt, join, join_all};
 use kvserver_http::{WriterIdentity, gathering};
 use kvserver_machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, meets_condition};
+use operations::StepReceipt;
 use proto::{
     Code, Error, FailureOutcome, GroupId, RequestStamp, Revision, ShardId, ShardTransactionStatus, SpaceId,
     SpaceLimits, TransactionId, WritePrecondition,
@@ -286,15 +287,15 @@ impl TransactionExecution {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
         let (router, expect) = (&self.shards.router, WritePrecondition::Any);
         for (place, _) in conditions {
-            self.check_operation_limits(place, &proto::Operation::Get { key: &place.key })?;
+            self.check_operation_limits(place, &operations::Operation::get(&place.key))?;
         }
         let mut total = 0;
         for action in then.iter().chain(otherwise) {
             let key = &action.qualified_key().key;
             let operation = match action {
-                KeyAction::Get(_) => proto::Operation::Get { key },
-                KeyAction::Put(_, value, _) => proto::Operation::Put { key, value, expect },
-                KeyAction::Delete(_) => proto::Operation::Delete { key, expect },
+                KeyAction::Get(_) => operations::Operation::get(key),
+                KeyAction::Put(_, value, _) => operations::Operation::put(key, value, expect),
+                KeyAction::Delete(_) => operations::Operation::delete(key, expect),
             };
             self.check_operation_limits(action.qualified_key(), &operation)?;
             total += operation.payload_bytes();
@@ -314,7 +315,7 @@ impl TransactionExecution {
     pub(super) fn check_operation_limits(
         &self,
         place: &SpaceKey,
-        operation: &proto::Operation<'_>,
+        operation: &operations::Operation<'_>,
     ) -> Result<(), Error> {
         let router = &self.shards.router;
         check_size_limits(&router.limits, operation)?;
@@ -367,10 +368,16 @@ impl TransactionExecution {
     }
 
     /// [`ConditionalWritePlan::receipt`] for a plan whose commit is answered with `reply`.
-    pub(super) fn plan_receipt<'r>(&self, reply: impl FnOnce() -> StoredReply<'r>) -> Vec<u8> {
-        let Some(stamp) = &self.stamp else { return Vec::new() };
-        let body = reply().to_body();
-        receipt_prefix(stamp.session, (None, Some(body.as_slice())), &self.shards.router.limits)
+    pub(super) fn plan_receipt<'r>(&self, reply: impl FnOnce() -> StoredReply<'r>) -> Option<Vec<u8>> {
+        self.stamp.is_some().then(|| reply().to_body())
+    }
+
+    /// Makes the commit of `plan` store its receipt, and fail if another attempt has stored one.
+    fn step_receipt<'p>(&self, plan: &'p ConditionalWritePlan) -> StepReceipt<'p> {
+        let (Some(stamp), Some(body)) = (&self.stamp, plan.receipt.as_deref()) else {
+            return StepReceipt::None;
+        };
+        receipt_change(stamp.session, (None, Some(body)), &self.shards.router.limits)
     }
 
     fn is_read_only(&self) -> bool {
@@ -638,7 +645,7 @@ impl TransactionExecution {
     ) -> Result<CommitOutcome, TransactionAttemptFailure> {
         let (shards, request_id) = (&self.shards, self.transaction.request_id);
         let began_ms = shards.router.host.clock_ms();
-        let decider = self.stamp.as_ref().filter(|_| !plan.receipt.is_empty()).map(|it| it.shard).or(decider);
+        let decider = self.stamp.as_ref().filter(|_| plan.receipt.is_some()).map(|it| it.shard).or(decider);
         let split = || {
             let mut parts = plan.split_by_shard(shards.router.shards);
             let decided = decider.map(|shard| (shard, parts.remove(&shard).unwrap_or_default()));
@@ -666,7 +673,7 @@ impl TransactionExecution {
             && fits_one_entry
             && shards.are_in_one_group(others.iter().copied().chain([decider]))
         {
-            let commit = last.commit_together_operation(shards, decider, parts, &plan.receipt);
+            let commit = last.commit_together_operation(shards, decider, parts, &self.step_receipt(plan));
             // An abort here means that one of the shards has moved.
             if let Some(committed) =
                 self.commit_at_decider(commit, began_ms, (transaction, &[], decider)).await?
@@ -723,7 +730,7 @@ impl TransactionExecution {
             }
             hit_failpoint(shards.router.host.node(), decider, Failpoint::TransactionPrepared).await;
         }
-        let commit = last.commit_operation(shards, decider, transaction, &others, &plan.receipt);
+        let commit = last.commit_operation(shards, decider, transaction, &others, &self.step_receipt(plan));
         let called_off = || Error::new(Code::Contended, "the transaction took too long and was called off");
         let decided = self.commit_at_decider(commit, began_ms, (transaction, &others, decider)).await?;
         self.has_timed_out.store(decided.is_none(), Ordering::Relaxed);

@@ -116,7 +116,7 @@ impl TransactionExecution {
         };
         let mut bytes = plan.encoded_bytes();
         for range in ranges {
-            let scan = proto::Operation::Scan {
+            let scan = operations::Operation::Scan {
                 prefix: &range.prefix.key,
                 after: None,
                 start: &[],

@@ -5,12 +5,11 @@ use super::{InternalShardClient, random_transaction_id};
 use crate::service::Operation;
 use bytes::Bytes;
 use common::btree::CollectBTree;
-use kvserver_machine::CLIENT_STAMP_PREFIX;
+use operations::{StepReceipt, WriteMode, encode_step};
 use proto::{
-    APPEND_STEP_MARK, KeyExpiry, KeyMutation, KeyPrecondition, LeaseDependency, LeaseId, SequenceAdvance,
-    ShardId, ShardTransactionPart, SpaceId, TransactionId, TransactionStep, WritePrecondition,
+    KeyExpiry, KeyMutation, KeyPrecondition, LeaseDependency, LeaseId, SequenceAdvance, ShardId,
+    ShardTransactionPart, SpaceId, TransactionId, TransactionStep, WritePrecondition,
 };
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// A transaction's changes and the conditions that they rely on.
@@ -32,8 +31,8 @@ pub(super) struct ConditionalWritePlan {
     pub(super) is_gated: bool,
     /// Whether it runs even on a node that refuses new data; see [`is_cleanup`] and [`relief`](super::relief).
     pub(super) is_cleanup: bool,
-    /// The prefix with which its commit stores the receipt of its request; empty for none.
-    pub(super) receipt: Vec<u8>,
+    /// The body of the receipt that its commit stores for its request.
+    pub(super) receipt: Option<Vec<u8>>,
 }
 
 /// A shard's part of a plan.
@@ -129,10 +128,10 @@ impl ConditionalWritePlan {
             return None;
         }
         let (at, last) = parts.pop_last().filter(|(at, _)| stamp_shard.is_none_or(|shard| shard == *at))?;
-        let prefix: &[u8] = if stamp_shard.is_some() { &CLIENT_STAMP_PREFIX } else { &[] };
+        let receipt = if stamp_shard.is_some() { &StepReceipt::ClientStamp } else { &StepReceipt::None };
         Some(match parts.is_empty() {
-            true => last.commit_operation(shards, at, random_transaction_id(), &[], prefix),
-            false => last.commit_together_operation(shards, at, parts, prefix),
+            true => last.commit_operation(shards, at, random_transaction_id(), &[], receipt),
+            false => last.commit_together_operation(shards, at, parts, receipt),
         })
     }
 }
@@ -147,7 +146,7 @@ impl ShardTransactionPlan<'_> {
     ) -> Operation {
         assert!(!self.appends, "only the deciding shard appends");
         let step = TransactionStep::Prepare { transaction, part: self.part, decider };
-        transact_operation(shards, at, self.adds_data, &[], &step)
+        transact_operation(shards, at, self.adds_data, (&StepReceipt::None, WriteMode::Replace), &step)
     }
 
     pub(super) fn commit_operation(
@@ -156,11 +155,11 @@ impl ShardTransactionPlan<'_> {
         at: ShardId,
         transaction: TransactionId,
         others: &[ShardId],
-        prefix: &[u8],
+        receipt: &StepReceipt<'_>,
     ) -> Operation {
-        let prefix = self.step_prefix(prefix);
+        let mode = self.write_mode();
         let step = TransactionStep::Commit { transaction, part: self.part, others: others.to_vec() };
-        transact_operation(shards, at, self.adds_data, &prefix, &step)
+        transact_operation(shards, at, self.adds_data, (receipt, mode), &step)
     }
 
     /// Commits in several shards of one group.
@@ -169,28 +168,23 @@ impl ShardTransactionPlan<'_> {
         shards: &InternalShardClient,
         at: ShardId,
         others: BTreeMap<ShardId, Self>,
-        prefix: &[u8],
+        receipt: &StepReceipt<'_>,
     ) -> Operation {
         assert!(others.values().all(|plan| !plan.appends), "only the deciding shard appends");
-        let prefix = self.step_prefix(prefix);
+        let mode = self.write_mode();
         let adds_data = self.adds_data || others.values().any(|plan| plan.adds_data);
         let others = others.into_iter().map(|(at, plan)| (at, plan.part)).collect();
         transact_operation(
             shards,
             at,
             adds_data,
-            &prefix,
+            (receipt, mode),
             &TransactionStep::CommitTogether { part: self.part, others },
         )
     }
 
-    /// All bytes before the message of its commit.
-    fn step_prefix<'p>(&self, receipt: &'p [u8]) -> Cow<'p, [u8]> {
-        let mut prefix = Cow::Borrowed(receipt);
-        if self.appends {
-            prefix.to_mut().push(APPEND_STEP_MARK);
-        }
-        prefix
+    fn write_mode(&self) -> WriteMode {
+        if self.appends { WriteMode::Append } else { WriteMode::Replace }
     }
 }
 
@@ -198,13 +192,12 @@ fn transact_operation(
     shards: &InternalShardClient,
     at: ShardId,
     adds_data: bool,
-    prefix: &[u8],
+    (receipt, mode): (&StepReceipt<'_>, WriteMode),
     step: &TransactionStep<'_>,
 ) -> Operation {
     let parts = step.parts_elsewhere().iter().map(|(_, part)| part).chain([step.part()]);
-    let mut bytes = Vec::with_capacity(prefix.len() + parts.map(part_bytes).sum::<usize>());
-    bytes.extend_from_slice(prefix);
-    proto::encode_into(step, &mut bytes);
+    let mut bytes = Vec::with_capacity(receipt.encoded_bytes_max() + parts.map(part_bytes).sum::<usize>());
+    encode_step(step, receipt, mode, &mut bytes);
     Operation::Transact { key: shards.sample_key_of_shard(at), adds_data, step: bytes.into() }
 }
 

@@ -2,11 +2,11 @@
 
 use super::coordinator::TransactionCoordinator;
 use super::plan::ShardTransactionPlan;
-use super::stored_reply::{Receipt, StoredReply, receipt_prefix};
+use super::stored_reply::{Receipt, StoredReply, receipt_change};
 use crate::service::{Answer, BatchWithDeadline, Operation, Reply};
 use bytes::Bytes;
 use kvserver_http::ReceiptCall;
-use kvserver_machine::{AbsenceQuery, ReceiptQuery};
+use operations::{AbsenceQuery, ReceiptQuery};
 use proto::{Code, Error, Revision, SpaceId, Version};
 use std::collections::BTreeMap;
 
@@ -33,12 +33,12 @@ impl TransactionCoordinator {
         next: Option<&[u8]>,
     ) -> Result<bool, Error> {
         let shards = self.shard_client();
-        let prefix = receipt_prefix(call.stamp.session, (expected, next), &shards.router.limits);
+        let receipt = receipt_change(call.stamp.session, (expected, next), &shards.router.limits);
         let commit = ShardTransactionPlan::default().commit_together_operation(
             shards,
             call.stamp.shard,
             BTreeMap::new(),
-            &prefix,
+            &receipt,
         );
         match shards.execute_one(commit, call.deadline, call.request_id).await {
             Err(error) if error.code == Code::IdempotencyKeyReused => Ok(false),

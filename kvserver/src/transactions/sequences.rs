@@ -51,7 +51,7 @@ impl TransactionCoordinator {
         let (run, sequence) =
             (self.new_execution(deadline, request_id, stamp), SpaceKey { space, key: prefix });
         let longest = SpaceKey { space, key: sequence_key_for(&sequence.key, 0) };
-        let put = proto::Operation::Put { key: &longest.key, value: &value, expect: WritePrecondition::Any };
+        let put = operations::Operation::put(&longest.key, &value, WritePrecondition::Any);
         run.check_operation_limits(&longest, &put)?;
         let last = self.numbers.get_or_insert_entry(&sequence);
         let work = async move {
@@ -75,7 +75,7 @@ impl TransactionCoordinator {
         );
         run.check_operation_limits(
             &sequence,
-            &proto::Operation::Delete { key: &sequence.key, expect: WritePrecondition::Any },
+            &operations::Operation::delete(&sequence.key, WritePrecondition::Any),
         )?;
         let mut last = run.last_allocated_number(&sequence).await?;
         while last > 0 {
@@ -136,10 +136,7 @@ impl TransactionExecution {
             return Err(Error::new(Code::BadRequest, "prefix is empty"));
         }
         let key = sequence_key_for(&sequence.key, 0);
-        self.check_operation_limits(
-            sequence,
-            &proto::Operation::Put { key: &key, value: &[], expect: WritePrecondition::Any },
-        )
+        self.check_operation_limits(sequence, &operations::Operation::put(&key, &[], WritePrecondition::Any))
     }
 
     /// The last number of a sequence, and the one that a write would take now.

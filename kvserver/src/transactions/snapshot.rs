@@ -9,6 +9,7 @@ use super::plan::{ConditionalWritePlan, ShardTransactionPlan};
 use super::writes::SpaceKey;
 use super::{decode_transaction_status, random_transaction_id};
 use crate::service::Operation;
+use operations::StepReceipt;
 use proto::{Code, Error, ErrorReason, FailureOutcome, ShardTransactionStatus, WritePrecondition};
 use std::collections::BTreeSet;
 
@@ -32,8 +33,13 @@ impl TransactionExecution {
             }
             let seen = self.read_keys(keys).await?;
             // A shard that released its locks meanwhile has asked the deciding shard first, which then rejects this commit.
-            let commit =
-                ShardTransactionPlan::default().commit_operation(shards, decider, transaction, &held, &[]);
+            let commit = ShardTransactionPlan::default().commit_operation(
+                shards,
+                decider,
+                transaction,
+                &held,
+                &StepReceipt::None,
+            );
             let (deadline, request_id) = (self.transaction.deadline, self.transaction.request_id);
             let answer = shards.send_commit(commit, began_ms, deadline, request_id, false).await;
             match decode_transaction_status(answer) {

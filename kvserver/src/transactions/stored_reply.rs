@@ -7,8 +7,8 @@ use super::stamp_reused_error;
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 use kvserver_http::{WriterIdentity, reply_not_kept_error};
-use kvserver_machine::ReceiptChange;
 use kvserver_machine::bounds::SESSION_RECEIPT_BYTES_MAX;
+use operations::{ReceiptChange, StepReceipt};
 use proto::request::{KeyReadResult, Operation, Reply, SequencedKey, TransactionResult, item};
 use proto::{
     Code, Error, FailureOutcome, Limits, OptimisticTransactionReply, Revision, SessionStamp,
@@ -100,15 +100,15 @@ impl Receipt {
     }
 }
 
-/// The bytes that make a step change a receipt. A body that could keep the step from fitting a log command is left out.
-pub(super) fn receipt_prefix(
+/// Makes a step change a receipt. A body that could keep the step from fitting a log command is left out.
+pub(super) fn receipt_change<'a>(
     stamp: SessionStamp,
-    (expected, next): (Option<&[u8]>, Option<&[u8]>),
+    (expected, next): (Option<&'a [u8]>, Option<&'a [u8]>),
     limits: &Limits,
-) -> Vec<u8> {
+) -> StepReceipt<'a> {
     let bytes_max = (limits.value_bytes_max / 4).clamp(BODY_BYTES_MIN, SESSION_RECEIPT_BYTES_MAX);
     let next = next.map(|body| if body.len() <= bytes_max { body } else { &body[..0] });
-    ReceiptChange { stamp, expected, next }.to_step_prefix()
+    StepReceipt::Change(ReceiptChange { stamp, expected, next })
 }
 
 fn restore_reply(stored: StoredReply<'_>, revision: Revision, operation: &Operation) -> Result<Reply, Error> {

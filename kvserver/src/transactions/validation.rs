@@ -11,7 +11,7 @@ use super::writes::SpaceKey;
 use crate::service::{Answer, Operation, Reply};
 use common::btree::CollectBTree;
 use futures_util::future::try_join;
-use kvserver_machine::AbsenceQuery;
+use operations::AbsenceQuery;
 use proto::{Code, Error, Revision, ShardId, SpaceId, Version};
 use std::collections::BTreeSet;
 

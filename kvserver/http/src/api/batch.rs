@@ -22,8 +22,9 @@ use http_routes::RoutePermission::Anything;
 use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use operations::BatchRequest;
 use proto::request::{self, SessionlessBatch};
-use proto::{BatchRequest, Code, Error, FailureOutcome, Right, Version, WritePrecondition};
+use proto::{Code, Error, FailureOutcome, Right, Version, WritePrecondition};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -105,21 +106,25 @@ async fn handle_binary_batch(context: RequestContext<'_>) -> Result<Response, Pr
     context.counted_response(|| bound_of_binary_batch(&message), execute).await
 }
 
-/// Renewals of leases need no stamp.
 fn has_unstamped_write(message: &[u8]) -> bool {
     let items = proto::decode::<BatchRequest<'_>>(message).map(|batch| batch.items).unwrap_or_default();
-    let mut unstamped = items.iter().filter(|item| item.stamp.is_none()).map(|item| &item.operation);
-    unstamped.any(|operation| !operation.is_read() && !matches!(operation, proto::Operation::Lease { .. }))
+    items.iter().any(|item| item.stamp.is_none() && item.operation.needs_stamp())
 }
 
 fn bound_of_binary_batch(message: &[u8]) -> ReplyBound {
+    use operations::Operation;
     let mut bound = ReplyBound::default();
     // The node refuses a malformed batch.
     for item in proto::decode::<BatchRequest<'_>>(message).iter().flat_map(|batch| &batch.items) {
         match item.operation {
-            proto::Operation::Scan { bytes_max, .. } => bound.page_bytes += bytes_max as usize,
-            _ if item.operation.is_read() => bound.values += 1,
-            _ => bound.has_writes = true,
+            Operation::Scan { bytes_max, .. } => bound.page_bytes += bytes_max as usize,
+            Operation::ReadKey { .. } | Operation::Last { .. } | Operation::TreeQuery(_) => bound.values += 1,
+            Operation::WriteKey { .. }
+            | Operation::TreeCommand(_)
+            | Operation::Transact { .. }
+            | Operation::Conclude { .. }
+            | Operation::Lease { .. }
+            | Operation::Expire { .. } => bound.has_writes = true,
         }
     }
     bound

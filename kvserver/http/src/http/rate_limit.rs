@@ -6,8 +6,9 @@
 use crate::http::context::RequestContext;
 use access::{Caller, ClusterRateLimiter};
 use http_routes::RoutePermission;
+use operations::BatchRequest;
 use proto::request::{LeaseAccessKind, Operation, Request, RequiredPermission};
-use proto::{BatchRequest, Error, Right};
+use proto::{Error, Right};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -87,5 +88,21 @@ impl RequestContext<'_> {
 /// The node refuses a malformed batch.
 fn count_batch_items(message: &[u8]) -> u32 {
     let items = proto::decode::<BatchRequest<'_>>(message).map(|batch| batch.items).unwrap_or_default();
-    items.iter().filter(|item| !matches!(item.operation, proto::Operation::Lease { .. })).count() as u32
+    items.iter().filter(|item| is_rate_limited(&item.operation)).count() as u32
+}
+
+fn is_rate_limited(operation: &operations::Operation<'_>) -> bool {
+    use operations::Operation;
+    match operation {
+        Operation::Lease { .. } => false,
+        Operation::ReadKey { .. }
+        | Operation::WriteKey { .. }
+        | Operation::Scan { .. }
+        | Operation::Last { .. }
+        | Operation::TreeQuery(_)
+        | Operation::TreeCommand(_)
+        | Operation::Transact { .. }
+        | Operation::Conclude { .. }
+        | Operation::Expire { .. } => true,
+    }
 }

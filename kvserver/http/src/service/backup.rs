@@ -2,11 +2,13 @@
 //!
 //! ```text
 //!   each group:   Begin ─▶ Next, Next, … while writes go on, until little remains
-//!   all groups:   Hold for 0 ms ─▶ Hold ─▶ Next, until nothing remains ─▶ Release: did writes stand still all the while?
+//!   all groups:   Drain ─▶ Hold ─▶ Next, until nothing remains ─▶ Release: did writes stand still all the while?
 //! ```
 //!
 //! While all groups pause their writes, their copies form one consistent state. Only the caller knows of more than one
 //! group; if it disappears, each hold and copy expires.
+//!
+//! The requests here are the released forms of [`operations::BackupRequest`], which nodes decode.
 
 use bincode::{Decode, Encode};
 use proto::{GroupId, NodeId, ShardCopyId, ShardSet};
@@ -33,13 +35,6 @@ impl ReplicaBackupRequest {
     /// level 4 reject a request that names any.
     pub fn encode_without_shards(self, lost: &ShardSet) -> Vec<u8> {
         if lost.is_empty() { proto::encode(&self) } else { proto::encode(&(self, lost)) }
-    }
-
-    /// Decodes a request with its lost shards.
-    #[doc(hidden)]
-    pub fn decode_with_shards(bytes: &[u8]) -> Result<(Self, ShardSet), proto::DecodeError> {
-        let plain = proto::decode(bytes).map(|request| (request, ShardSet::default()));
-        plain.or_else(|error| proto::decode(bytes).map_err(|_| error))
     }
 }
 
@@ -109,6 +104,7 @@ pub enum ReplicaBackupReply {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use operations::{BackupRequest, BackupStep};
 
     /// The wire format is stable.
     #[test]
@@ -116,20 +112,38 @@ mod tests {
         let copy = ShardCopyId(3);
         let question = |ask| ReplicaBackupRequest { node: NodeId(1), group: GroupId(2), ask };
         let next = BackupOperation::Next { copy, number: 4, bytes_max: 5, is_exact: true };
-        for (ask, bytes) in [
-            (BackupOperation::Begin(copy), vec![1, 1, 2, 0, 3]),
-            (next, vec![1, 1, 2, 1, 3, 4, 5, 1]),
-            (BackupOperation::End(copy), vec![1, 1, 2, 2, 3]),
-            (BackupOperation::Hold { hold: 6, time_ms: 7 }, vec![1, 1, 2, 3, 6, 7]),
-            (BackupOperation::Release(6), vec![1, 1, 2, 4, 6]),
+        let request = |step| BackupRequest { node: NodeId(1), group: GroupId(2), step };
+        for (ask, step, bytes) in [
+            (BackupOperation::Begin(copy), BackupStep::Begin(copy), vec![1, 1, 2, 0, 3]),
+            (
+                next,
+                BackupStep::Next { copy, number: 4, bytes_max: 5, is_exact: true },
+                vec![1, 1, 2, 1, 3, 4, 5, 1],
+            ),
+            (BackupOperation::End(copy), BackupStep::End(copy), vec![1, 1, 2, 2, 3]),
+            (
+                BackupOperation::Hold { hold: 6, time_ms: 0 },
+                BackupStep::Drain { id: 6 },
+                vec![1, 1, 2, 3, 6, 0],
+            ),
+            (
+                BackupOperation::Hold { hold: 6, time_ms: 7 },
+                BackupStep::Hold { hold: 6, time_ms: 7 },
+                vec![1, 1, 2, 3, 6, 7],
+            ),
+            (BackupOperation::Release(6), BackupStep::Release(6), vec![1, 1, 2, 4, 6]),
         ] {
+            assert_eq!(proto::encode(&request(step)), bytes, "{step:?}");
+            assert_eq!(proto::decode(&bytes), Ok(request(step)));
             assert_eq!(proto::encode(&question(ask)), bytes, "{ask:?}");
             assert_eq!(proto::decode(&bytes), Ok(question(ask)));
         }
         let (release, lost) =
             (question(BackupOperation::Release(6)), ShardSet::from_iter([proto::ShardId(2)]));
         assert_eq!(release.encode_without_shards(&lost), [1, 1, 2, 4, 6, 1, 4]);
-        assert_eq!(ReplicaBackupRequest::decode_with_shards(&[1, 1, 2, 4, 6, 1, 4]), Ok((release, lost)));
+        let release = request(BackupStep::Release(6));
+        assert_eq!(release.encode_without_shards(&lost), [1, 1, 2, 4, 6, 1, 4]);
+        assert_eq!(BackupRequest::decode_with_shards(&[1, 1, 2, 4, 6, 1, 4]), Ok((release, lost)));
         for (word, bytes) in [
             (ReplicaBackupReply::Begun { bytes: 9 }, vec![1, 0, 9]),
             (ReplicaBackupReply::Piece { bytes: vec![8, 9], remaining: 1 }, vec![1, 1, 2, 8, 9, 1]),

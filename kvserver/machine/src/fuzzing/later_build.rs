@@ -1,7 +1,7 @@
 //! Commands that this build can decode but not execute.
 
-use crate::decode_transaction_step;
-use proto::{Command, MoveCommand, MoveStep};
+use operations::{Command, WriteAction};
+use proto::{MoveCommand, MoveStep};
 
 /// The snapshot chunk formats that this build reads: with only the space `default`, with other spaces, with shards'
 /// internal records, and with the authors of changes.
@@ -14,9 +14,11 @@ pub fn is_of_a_later_build(command: &Command<'_>) -> bool {
         Command::Move(MoveCommand { step: MoveStep::ImportPiece { bytes, .. }, .. }) => {
             bytes.first().is_some_and(|version| !FORMATS.contains(version))
         }
-        Command::Write(write) | Command::WriteIn { write, .. } => {
-            decode_transaction_step(&write.operation).is_err()
-        }
-        _ => false,
+        Command::Write(write) => WriteAction::decode(&write.operation).is_err(),
+        Command::Own { .. }
+        | Command::Move(_)
+        | Command::Spaces(_)
+        | Command::AdvanceTime
+        | Command::Barrier => false,
     }
 }

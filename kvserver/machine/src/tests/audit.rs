@@ -17,11 +17,8 @@ fn entry(
 ) -> Vec<u8> {
     let (author, mut entry) =
         (WriteAuthor { token: token.into(), at_ms: 5, spaces: vec![audited] }, Vec::new());
-    encode_authored(
-        &author,
-        &Command::WriteIn { space, write: Write { shard: S0, stamp, operation } },
-        &mut entry,
-    );
+    let write = operations::Write { space, shard: S0, stamp, operation: (&operation).into() };
+    encode_authored(&author, &operations::Command::Write(write), &mut entry);
     entry
 }
 

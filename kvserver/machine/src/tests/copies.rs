@@ -195,11 +195,7 @@ fn a_copy_goes_on_as_the_original() {
 
 /// A write to shard 0 that takes effect; unlike the rig's, it does not check the whole machine.
 fn quick(rig: &mut MachineHarness, operation: &Operation<'_>) {
-    let (write, step) = (
-        Write { shard: S0, stamp: None, operation: operation.clone() },
-        decode_transaction_step(operation).unwrap(),
-    );
-    assert!(rig.machine.execute_write_once(SpaceId::DEFAULT, &write, step.as_ref()).is_ok(), "{operation:?}");
+    rig.write_unchecked(SpaceId::DEFAULT, S0, operation);
 }
 
 /// However skewed the sizes, a small remainder is never understated, so a caller that copies the rest under a lock knows its

@@ -15,7 +15,7 @@ fn named(name: u128, digest: u64) -> SessionStamp {
 }
 
 fn first_receipt(stamp: SessionStamp, body: &[u8]) -> Vec<u8> {
-    ReceiptChange { stamp, expected: None, next: Some(body) }.to_step_prefix()
+    step_prefix(StepReceipt::Change(ReceiptChange { stamp, expected: None, next: Some(body) }))
 }
 
 /// Commits a put of `k` in shard `home`, which shard 0 decides.
@@ -67,11 +67,11 @@ fn only_one_attempt_commits() {
 #[test]
 fn both_forms_share_one_receipt() {
     let (mut rig, [early, late, moved]) = (harness(), [5, 6, 7].map(|sequence| stamp(9, sequence, 5)));
-    commit_in(&mut rig, 1, Some(early), &CLIENT_STAMP_PREFIX);
+    commit_in(&mut rig, 1, Some(early), &step_prefix(StepReceipt::ClientStamp));
     assert_eq!(commit(&mut rig, &first_receipt(early, b"r")), TAKEN);
     assert_eq!(commit(&mut rig, &first_receipt(late, b"r")), Ok(()));
-    refused(&commit_in(&mut rig, 1, Some(late), &CLIENT_STAMP_PREFIX));
-    commit_in(&mut rig, 2, Some(moved), &CLIENT_STAMP_PREFIX);
+    refused(&commit_in(&mut rig, 1, Some(late), &step_prefix(StepReceipt::ClientStamp)));
+    commit_in(&mut rig, 2, Some(moved), &step_prefix(StepReceipt::ClientStamp));
     commit_in(&mut rig, 2, None, &first_receipt(moved, b"r"));
     assert_eq!(commit(&mut rig, &first_receipt(moved, b"r")), Ok(()));
     assert_eq!(commit_count(&rig), 3);
@@ -92,8 +92,13 @@ fn acknowledged_receipts_are_freed() {
 #[test]
 fn a_removed_receipt_frees_its_key() {
     let mut rig = harness();
-    let removal =
-        |body: &[u8]| ReceiptChange { stamp: named(1, 7), expected: Some(body), next: None }.to_step_prefix();
+    let removal = |body: &[u8]| {
+        step_prefix(StepReceipt::Change(ReceiptChange {
+            stamp: named(1, 7),
+            expected: Some(body),
+            next: None,
+        }))
+    };
     assert_eq!(commit(&mut rig, &first_receipt(named(1, 7), b"mine")), Ok(()));
     assert_eq!(commit(&mut rig, &removal(b"yours")), TAKEN);
     assert_eq!(commit(&mut rig, &removal(b"mine")), Ok(()));
@@ -128,9 +133,9 @@ fn bodies_stay_within_their_budget() {
 fn golden_receipts() {
     let (mut rig, prefix) = (harness(), first_receipt(stamp(9, 5, 4), b"r"));
     assert_eq!(prefix, [0xA7, 1, 9, 5, 4, 0, 1, 1, b'r']);
-    assert_eq!(CLIENT_STAMP_PREFIX, [0xA7, 0]);
+    assert_eq!(step_prefix(StepReceipt::ClientStamp), [0xA7, 0]);
     let operation = Operation::Transact { key: b"k", adds_data: false, step: &prefix };
-    assert_eq!(operation.level(), proto::FormatLevel::RECEIPTS);
+    assert_eq!(operations::Operation::from(&operation).level(), proto::FormatLevel::RECEIPTS);
     let query = ReceiptQuery(stamp(9, 5, 4)).to_system_key(b"17");
     assert_eq!(query, b"?{17}\x01\x09\x05\x04");
     assert_eq!(proto::shard_of(&query, 256), proto::shard_of(b"17", 256));
@@ -146,7 +151,7 @@ fn replicas_evict_the_same_receipts() {
     // A removed body leaves an empty entry in memory, and none in the snapshot.
     let removal = ReceiptChange { stamp: stamp(9, 1, 1), expected: Some(&b"r"[..]), next: None };
     assert_eq!(commit(&mut rig, &first_receipt(removal.stamp, b"r")), Ok(()));
-    assert_eq!(commit(&mut rig, &removal.to_step_prefix()), Ok(()));
+    assert_eq!(commit(&mut rig, &step_prefix(StepReceipt::Change(removal))), Ok(()));
     assert_eq!(commit(&mut rig, &first_receipt(named(2, 1), &large)), Ok(()));
     assert_eq!(commit(&mut rig, &first_receipt(named(1, 1), &large)), Ok(()));
     let restored = MachineHarness::over(loaded(&copy_chunks(&mut rig.machine, 1)));

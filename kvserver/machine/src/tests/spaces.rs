@@ -94,8 +94,7 @@ fn a_dropped_space_is_freed_in_steps() {
     let mut rig = told();
     for number in 0..KEYS {
         let (shard, key) = (ShardId(number % 3), number.to_be_bytes());
-        let write = Write { shard, stamp: None, operation: put(&key, b"v") };
-        assert!(rig.machine.execute_write_once(ONE, &write, None).is_ok());
+        rig.write_unchecked(ONE, shard, &put(&key, b"v"));
     }
     rig.apply_in(TWO, S0, None, put(b"k", b"two"));
     rig.write(put(b"k", b"default"));

@@ -73,7 +73,7 @@ fn first_value(machine: &KvMachine) -> ColdValue {
 /// What a read lacks.
 fn lacking(machine: &KvMachine, operation: &Operation<'_>) -> Vec<ColdValue> {
     let mut reads = PendingColdReads::default();
-    machine.begin_read(SpaceId::DEFAULT, operation, Default::default(), 1, &mut reads).unwrap();
+    machine.begin_read(SpaceId::DEFAULT, &operation.into(), Default::default(), 1, &mut reads).unwrap();
     reads.cold.into_iter().map(|(_, value)| value).collect()
 }
 
@@ -273,7 +273,11 @@ fn a_commit_appends_to_a_cold_value() {
     let (mut rig, mut files) = (MachineHarness::new(), FakeValueFiles::default());
     put(&mut rig, "k", &[1; 100]);
     files.evict_to(&mut rig.machine, 0);
-    let receipt = ReceiptChange { stamp: stamp(9, 1, 1), expected: None, next: Some(b"r") }.to_step_prefix();
+    let receipt = step_prefix(StepReceipt::Change(ReceiptChange {
+        stamp: stamp(9, 1, 1),
+        expected: None,
+        next: Some(b"r"),
+    }));
     for (step, expires) in [
         (step(b"", b"a", KeyExpiry::For(10), 1), true),
         (step(&receipt, b"b", KeyExpiry::AsBefore, 1), true),
@@ -281,13 +285,13 @@ fn a_commit_appends_to_a_cold_value() {
         (step(b"", b"c", KeyExpiry::Forever, 1), false),
     ] {
         let commit = Operation::Transact { key: b"k", adds_data: true, step: &step };
-        assert_eq!(commit.level(), FormatLevel::APPEND_STEPS);
+        assert_eq!(operations::Operation::from(&commit).level(), FormatLevel::APPEND_STEPS);
         rig.write(commit);
         assert_eq!(rig.machine.due_shards(rig.time_ms + 60_000).contains(&S0), expires);
     }
     let head = first_value(&rig.machine);
     assert_eq!(rig.machine.find_value(&head.id), Some((Some(head.location), &b"abc"[..])));
-    assert!(decode_step(&step(b"", b"d", KeyExpiry::Forever, 2)).is_err());
+    assert!(operations::EncodedStep(&step(b"", b"d", KeyExpiry::Forever, 2)).decode().is_err());
 }
 
 /// Of a tree, a snapshot leaves in memory only the current versions that were read. Other keys stay, whatever their names.

@@ -8,8 +8,8 @@ use kvserver_machine::fuzzing::agreements::agreements;
 use kvserver_machine::fuzzing::later_build::is_of_a_later_build;
 use proptest::prelude::*;
 use proto::{
-    AfterChunkAction, ClientSessionId, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation,
-    OperationResult, Sequence, SessionStamp, ShardCopyId, ShardId, ShardLifecycleResult, WritePrecondition,
+    AfterChunkAction, ClientSessionId, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation, Sequence,
+    SessionStamp, ShardCopyId, ShardId, ShardLifecycleResult, WritePrecondition,
 };
 use raftstore_machine::{ApplyContext, Machine};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -93,14 +93,21 @@ fn piece() -> Vec<u8> {
 }
 
 fn apply(machine: &mut KvMachine, bytes: &[u8]) {
+    use operations::{Command, OperationResult};
     let at = ApplyContext { index: 1, time_ms: 20_000_000 };
     let well_formed = "an answer is always well formed";
     let ours = |command: &Command<'_>| !is_of_a_later_build(command);
     match proto::decode::<Command<'_>>(bytes).ok().filter(ours) {
-        Some(Command::Write(_) | Command::WriteIn { .. }) => {
+        Some(Command::Write(_)) => {
             drop(proto::decode::<OperationResult<'_>>(&machine.apply(at, bytes)).expect(well_formed))
         }
-        Some(Command::Own { .. } | Command::Move(_) | Command::Spaces(_)) => {
+        Some(
+            Command::Own { .. }
+            | Command::Move(_)
+            | Command::Spaces(_)
+            | Command::AdvanceTime
+            | Command::Barrier,
+        ) => {
             drop(proto::decode::<ShardLifecycleResult>(&machine.apply(at, bytes)).expect(well_formed));
         }
         None => {

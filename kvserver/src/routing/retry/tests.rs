@@ -3,9 +3,8 @@
 use super::*;
 use crate::request::RoutedReplies;
 use bytes::Bytes;
-use proto::{
-    ClientSessionId, Epoch, GroupId, OperationResult as Wire, Revision, Sequence, Version, WritePrecondition,
-};
+use operations::OperationResult as Wire;
+use proto::{ClientSessionId, Epoch, GroupId, Revision, Sequence, Version, WritePrecondition};
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::task::Poll;
@@ -86,11 +85,11 @@ fn call(operations: Vec<Operation>) -> BatchWithDeadline {
 }
 
 fn written() -> Wire<'static> {
-    Ok(proto::Reply::Written { version: Version(1), revision: Revision(1), length: 1 })
+    Ok(operations::Reply::Written { version: Version(1), revision: Revision(1), length: 1 })
 }
 
 fn value(value: &'static [u8]) -> Wire<'static> {
-    Ok(proto::Reply::Value { value, version: Version(1), revision: Revision(1) })
+    Ok(operations::Reply::Value { value, version: Version(1), revision: Revision(1) })
 }
 
 fn none(code: Code) -> Wire<'static> {

@@ -10,9 +10,8 @@ use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use kvserver_http::WriterIdentity;
 use kvserver_http::stages::{self, RequestStage};
-use proto::{
-    BatchRequest, ClusterMap, Code, Consistency, FailureOutcome, FormatLevel, GroupId, Item, NodeId,
-};
+use operations::{BatchRequest, Item};
+use proto::{ClusterMap, Code, Consistency, FailureOutcome, FormatLevel, GroupId, NodeId};
 use raftstore::{CallError, CallRejection};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -269,9 +268,8 @@ fn split_into_messages<'i, 'a>(items: &'i [&'a Item<'a>], bytes_max: usize) -> V
 mod tests {
     use super::*;
     use crate::request::FRAME_RESERVED_BYTES;
-    use proto::{
-        ClientSessionId, Error, Operation, Reply, Sequence, SessionStamp, SpaceId, Version, WritePrecondition,
-    };
+    use operations::{Operation, Reply};
+    use proto::{ClientSessionId, Error, Sequence, SessionStamp, SpaceId, Version, WritePrecondition};
 
     fn put(value: &[u8]) -> Item<'_> {
         let most = u64::MAX;
@@ -280,10 +278,7 @@ mod tests {
             sequence: Sequence(most),
             lowest_open: Sequence(most),
         };
-        Item {
-            stamp: Some(stamp),
-            operation: Operation::Put { key: b"key", value, expect: WritePrecondition::Any },
-        }
+        Item { stamp: Some(stamp), operation: Operation::put(b"key", value, WritePrecondition::Any) }
     }
 
     /// Items keep their order across messages, none of which is empty or over its byte or item limit.
@@ -327,7 +322,7 @@ mod tests {
     /// Only a reply confirmed by a quorum proves leadership; the router does not cache an unresponsive node as leader.
     #[test]
     fn leaders_are_known_by_their_answers() {
-        let read = Item { stamp: None, operation: Operation::Get { key: b"key" } };
+        let read = Item { stamp: None, operation: Operation::get(b"key") };
         let of = |item: &Item<'_>, error: Error, consistency| {
             leadership_evidence(item, &EncodedReply::from_error(error), consistency)
         };

@@ -8,7 +8,8 @@ use crate::routing::merge;
 use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use kvserver_http::PartialScan;
-use proto::{ClusterMap, Code, Consistency, Error, GroupId, Item, Reply, ShardId, ShardSet};
+use operations::{Item, Reply};
+use proto::{ClusterMap, Code, Consistency, Error, GroupId, ShardId, ShardSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 

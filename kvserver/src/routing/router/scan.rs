@@ -7,7 +7,8 @@ use crate::request::{BatchRoutingOptions, RoutedReplies};
 use crate::routing::merge;
 use futures_util::future::join_all;
 use kvserver_http::{PartialScan, scan_projection};
-use proto::{ClusterMap, Code, Error, FormatLevel, Item, Operation};
+use operations::{Item, Operation};
+use proto::{ClusterMap, Code, Error, FormatLevel};
 use std::time::Duration;
 
 /// The most records in one page of a scan, regardless of the requested limit.

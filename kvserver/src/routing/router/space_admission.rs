@@ -8,7 +8,8 @@ use crate::replica::Replica;
 use crate::request::{BatchRoutingOptions, RoutedReplies};
 use crate::routing::spaces::{SpaceAdmissionRules, UsageRefreshAwaitedNodes};
 use kvserver_machine::{KvMachine, SpaceUsage};
-use proto::{ClusterMap, Code, Error, Item, Operation, ShardState, SpaceId, SpaceLimits, SpaceLookupStatus};
+use operations::{Item, Operation, ValueLengthChange};
+use proto::{ClusterMap, Code, Error, ShardState, SpaceId, SpaceLimits, SpaceLookupStatus};
 use raftstore::sleep_aligned;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +26,7 @@ impl GroupRequestRouter {
 
     /// Rejects reads of a space that does not allow them.
     pub(crate) fn check_read_allowed(&self, space: SpaceId) -> Result<(), Error> {
-        self.space_rules(space)?
-            .map_or(Ok(()), |rules| rules.check_operation_allowed(&Operation::Get { key: b"" }))
+        self.space_rules(space)?.map_or(Ok(()), |rules| rules.check_operation_allowed(&Operation::get(b"")))
     }
 
     /// Refreshes the usage while any space is limited; runs until it is dropped.
@@ -113,22 +113,29 @@ fn check_space_limits(
     held += elsewhere;
     let mut judge = |item: &Item<'_>| -> Result<(), Error> {
         rules.check_operation_allowed(&item.operation)?;
-        let (key, value, grows) = match item.operation {
-            Operation::Put { key, value, .. } => (key, value, false),
-            Operation::Append { key, value, .. } => (key, value, true),
+        let added = match item.operation {
+            Operation::WriteKey { key, write, .. } => write.growth().map(|growth| (key, growth)),
             // A tree's root exists, so this counts no key.
-            Operation::Transact { key, adds_data: true, step } if item.operation.is_tree_command() => {
-                (key, step, true)
+            Operation::TreeCommand(command) => {
+                command.adds_data.then_some((command.root, ValueLengthChange::By(command.bytes.len())))
             }
-            _ => return Ok(()),
+            Operation::ReadKey { .. }
+            | Operation::Scan { .. }
+            | Operation::Last { .. }
+            | Operation::TreeQuery(_)
+            | Operation::Transact { .. }
+            | Operation::Conclude { .. }
+            | Operation::Lease { .. }
+            | Operation::Expire { .. } => None,
         };
+        let Some((key, growth)) = added else { return Ok(()) };
         let shard = proto::shard_of(key, shards);
         let is_served = matches!(machine.lifecycle(shard), ShardState::Serving { .. });
         if !is_served || item.stamp.is_some_and(|stamp| machine.has_answered(shard, &stamp)) {
             return Ok(());
         }
         let present = machine.value_length(shard, space, key);
-        let length = value.len() + present.filter(|_| grows).unwrap_or_default();
+        let length = growth.applied_to(present.unwrap_or_default());
         rules.check_value_size(length)?;
         let (before, after) = (present.map_or(0, |length| key.len() + length), key.len() + length);
         let adds =

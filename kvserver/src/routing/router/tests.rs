@@ -11,11 +11,12 @@ use crate::watching::dispatcher::{FILTERED_WATCH_SERVICE, serve_filtered_watch_p
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use kvserver_machine::bounds::KEY_BYTES_MAX;
+use operations::{Command, Operation, OperationResult, Reply};
 use proto::{
-    AfterChunkAction, ClientSessionId, ClusterSettings, Command, Epoch, FailureOutcome, GroupState,
-    GroupView, MoveCancellationState, MoveCommand, MoveStep, MoveView, NodeId, NodeSpec, NodeState, NodeView,
-    OperationResult, Reply, Sequence, SessionStamp, ShardCopyId, ShardLifecycleResult, ShardMap,
-    ShardRangeAssignment, ShardSet, Spaces, Version, WritePrecondition,
+    AfterChunkAction, ClientSessionId, ClusterSettings, Epoch, FailureOutcome, GroupState, GroupView,
+    MoveCancellationState, MoveCommand, MoveStep, MoveView, NodeId, NodeSpec, NodeState, NodeView, Sequence,
+    SessionStamp, ShardCopyId, ShardLifecycleResult, ShardMap, ShardRangeAssignment, ShardSet, Spaces,
+    Version, WritePrecondition,
 };
 use raftstore::{
     HostConfig, PeerRequestHandler, RaftConfig, RaftMemberAddresses, SimulatedDisk, SimulatedNetwork,
@@ -283,12 +284,12 @@ fn key_of(shard: ShardId) -> &'static [u8] {
 fn append(shard: ShardId, sequence: u64) -> Item<'static> {
     let stamp =
         SessionStamp { client: ClientSessionId(1), sequence: Sequence(sequence), lowest_open: Sequence(1) };
-    let operation = Operation::Append { key: key_of(shard), value: b"x", expect: WritePrecondition::Any };
+    let operation = Operation::append(key_of(shard), b"x", WritePrecondition::Any);
     Item { stamp: Some(stamp), operation }
 }
 
 fn get(shard: ShardId) -> Item<'static> {
-    Item { stamp: None, operation: Operation::Get { key: key_of(shard) } }
+    Item { stamp: None, operation: Operation::get(key_of(shard)) }
 }
 
 fn scan() -> Item<'static> {

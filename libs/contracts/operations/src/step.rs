@@ -25,6 +25,20 @@ pub enum StepReceipt<'a> {
     Change(ReceiptChange<'a>),
 }
 
+impl StepReceipt<'_> {
+    /// The most bytes that it adds to a step.
+    #[inline]
+    pub fn encoded_bytes_max(&self) -> usize {
+        const CHANGE_OVERHEAD_BYTES: usize = 64;
+        let length = |body: Option<&[u8]>| body.map_or(0, <[u8]>::len);
+        match self {
+            Self::None => 0,
+            Self::ClientStamp => 2,
+            Self::Change(change) => CHANGE_OVERHEAD_BYTES + length(change.expected) + length(change.next),
+        }
+    }
+}
+
 /// A compare-and-swap of a receipt's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct ReceiptChange<'a> {

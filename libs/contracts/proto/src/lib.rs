@@ -76,8 +76,8 @@ pub use lifecycle::{
 pub use limits::Limits;
 pub use lost_value::{LostValue, LostValuePage, LostValueQuery};
 pub use operation::{
-    APPEND_STEP_MARK, Command, Operation, OperationResult, RECEIPT_STEP_MARK, Record, Reply, SessionStamp,
-    TREE_COMMAND_MARK, Write, WritePrecondition,
+    Command, Operation, OperationResult, Record, Reply, SessionStamp, TREE_COMMAND_MARK, Write,
+    WritePrecondition,
 };
 pub use optimistic::{
     ConditionalSequenceAdvance, OptimisticTransactionReply, RangeAndSequenceDependenciesRef, RangeCondition,

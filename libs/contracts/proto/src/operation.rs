@@ -1,4 +1,6 @@
-//! Operations on keys, and their replies.
+//! Operations on keys, and their replies, as they are released.
+//!
+//! These enums cannot grow. The node and the client use those of the crate `operations`, which have the same bytes.
 
 use crate::{
     ClientSessionId, Epoch, Error, FormatLevel, GroupKnownSpaces, LeaseCommand, LeaseId, MoveCommand,
@@ -9,12 +11,6 @@ use bincode::{BorrowDecode, Encode};
 
 /// The first byte of a step that is a [tree command](Operation::is_tree_command). No version of a message may ever be this.
 pub const TREE_COMMAND_MARK: u8 = 0xA2;
-
-/// The first byte of a transaction step that leaves a receipt for its request. No version of a message may ever be this.
-pub const RECEIPT_STEP_MARK: u8 = 0xA7;
-
-/// The byte before a transaction step whose write is an append. No version of a message may ever be this.
-pub const APPEND_STEP_MARK: u8 = 0xAC;
 
 /// The precondition of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, bincode::Decode)]
@@ -165,8 +161,6 @@ impl<'a> Operation<'a> {
     pub fn level(&self) -> FormatLevel {
         match self {
             Self::Transact { .. } if self.is_tree_command() => FormatLevel::TREES,
-            Self::Transact { step: [RECEIPT_STEP_MARK, ..], .. } => FormatLevel::RECEIPTS,
-            Self::Transact { step: [APPEND_STEP_MARK, ..], .. } => FormatLevel::APPEND_STEPS,
             Self::Last { .. } if self.is_tree_query() => FormatLevel::TREES,
             Self::Put { expect, .. } | Self::Append { expect, .. } | Self::Delete { expect, .. } => {
                 if matches!(expect, WritePrecondition::Exactly { .. }) {

@@ -5,9 +5,8 @@
 //!   service in a node ── Request ─────────────────────────────────────────────────▶ permissions ──▶ NodeApi::execute_request
 //! ```
 //!
-//! A new operation is a variant of [`Operation`] with an arm in [`Request::for_each_permission`]; the compiler then requires
-//! its handling in the node and its encoding in the client. These values are never sent over the wire directly, so they need
-//! no cluster level.
+//! [`Operation`] is released and cannot grow: a new operation of the store is an item of [`Operation::Batch`], and CONTRIBUTING.md has
+//! the steps. These values are never sent over the wire directly, so they need no cluster level.
 
 mod cluster;
 pub mod item;

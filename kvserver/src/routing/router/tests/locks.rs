@@ -1,6 +1,7 @@
 //! Keys that a transaction keeps locked, because its deciding shard does not answer.
 
 use super::*;
+use operations::EncodedStep;
 use proto::{KeyExpiry, KeyMutation, ShardTransactionPart, TransactionId, TransactionStep};
 
 /// Such a key fails only the reads that need it, not the others of their batch.
@@ -13,8 +14,10 @@ async fn a_stuck_lock_fails_only_its_own_reads() {
     let part = ShardTransactionPart { effects: vec![put], ..ShardTransactionPart::default() };
     let step =
         proto::encode(&TransactionStep::Prepare { transaction: TransactionId(1), part, decider: ShardId(3) });
-    let prepare =
-        Item { operation: Operation::Transact { key, adds_data: true, step: &step }, ..append(SHARD, 1) };
+    let prepare = Item {
+        operation: Operation::Transact { key, adds_data: true, step: EncodedStep(&step) },
+        ..append(SHARD, 1)
+    };
     bench.ask(&[prepare]).await[0].decode().unwrap();
     let answers = bench.ask(&[get(SHARD), get(free), scan()]).await;
     let locked = Err((Code::Contended, FailureOutcome::None));

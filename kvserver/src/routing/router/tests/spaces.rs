@@ -7,7 +7,7 @@ use std::pin::pin;
 use tokio::time::timeout;
 
 fn put(shard: ShardId) -> Operation<'static> {
-    Operation::Put { key: key_of(shard), value: b"x", expect: WritePrecondition::Any }
+    Operation::put(key_of(shard), b"x", WritePrecondition::Any)
 }
 
 /// A cluster with one live space.
@@ -99,18 +99,15 @@ async fn a_full_space_takes_no_more() {
     let [first, second, third] = [0, 2, 3].map(|shard| key_of(ShardId(shard)));
     let expect = WritePrecondition::Any;
     let too_long = Err((Code::ValueTooLarge, FailureOutcome::None));
-    assert_eq!(
-        ask(&[Operation::Put { key: first, value: b"123456", expect }]).await,
-        std::slice::from_ref(&too_long)
-    );
-    assert_eq!(ask(&[Operation::Append { key: first, value: b"123", expect }]).await, [Ok(1)]);
-    assert_eq!(ask(&[Operation::Append { key: first, value: b"456", expect }]).await, [too_long]);
+    assert_eq!(ask(&[Operation::put(first, b"123456", expect)]).await, std::slice::from_ref(&too_long));
+    assert_eq!(ask(&[Operation::append(first, b"123", expect)]).await, [Ok(1)]);
+    assert_eq!(ask(&[Operation::append(first, b"456", expect)]).await, [too_long]);
     let full = Err((Code::InsufficientStorage, FailureOutcome::None));
-    let put = |key| Operation::Put { key, value: b"v", expect };
+    let put = |key| Operation::put(key, b"v", expect);
     assert_eq!(ask(&[put(second), put(third), put(first)]).await, [Ok(1), full.clone(), Ok(2)]);
     assert_eq!(ask(&[put(third)]).await, [full]);
-    assert_eq!(ask(&[Operation::Get { key: first }]).await, [Ok(2)]);
-    let delete = Item { stamp: None, operation: Operation::Delete { key: first, expect } };
+    assert_eq!(ask(&[Operation::get(first)]).await, [Ok(2)]);
+    let delete = Item { stamp: None, operation: Operation::delete(first, expect) };
     let terms =
         BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
     assert!(bench.router.execute_batch_once(&[delete], terms).await.answers[0].decode().is_ok());
