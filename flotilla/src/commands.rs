@@ -17,6 +17,7 @@ pub(crate) mod group;
 pub(crate) mod help;
 pub(crate) mod inspect;
 pub(crate) mod kv;
+#[path = "../backup/src/lost_shards.rs"]
 mod lost_shards;
 pub(crate) mod manual;
 pub(crate) mod node_command;

@@ -1,7 +1,10 @@
 //! `flotilla automation …`: lists and resumes the [automations](service_host::Automation) that a restore or a give-up has paused.
 
+#[path = "../../backup/src/automation/pauses.rs"]
 mod pauses;
+#[path = "../../backup/src/automation/rules.rs"]
 mod rules;
+#[path = "../../backup/src/automation/tokens.rs"]
 mod tokens;
 
 pub(crate) use pauses::{BACKUP_PRUNING, PauseClient, may_prune_backups};

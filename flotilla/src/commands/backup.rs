@@ -1,46 +1,85 @@
 //! `flotilla backup`: a consistent point-in-time copy of a running cluster.
 
+#[path = "../../backup/src/backup/assembly.rs"]
 mod assembly;
+#[path = "../../backup/src/retention/base.rs"]
 mod base;
+#[path = "../../backup/src/backup/catch_up.rs"]
 mod catch_up;
+#[path = "../../backup/src/retention/chain_verifier.rs"]
 mod chain_verifier;
+#[path = "../../backup/src/check.rs"]
 mod check;
+#[path = "../../backup/src/cluster/chunk_client.rs"]
 mod chunk_client;
+#[path = "../../backup/src/backup/clock.rs"]
 mod clock;
+#[path = "../../backup/src/backup/cluster_copy.rs"]
 mod cluster_copy;
+#[path = "../../backup/src/backup/collection_hold.rs"]
 mod collection_hold;
+#[path = "../../backup/src/format/damage.rs"]
 mod damage;
+#[path = "../../backup/src/format/draft.rs"]
 mod draft;
+#[path = "../../backup/src/store/encryption.rs"]
 mod encryption;
+#[path = "../../backup/src/error.rs"]
 mod error;
+#[path = "../../backup/src/backup/files.rs"]
 mod files;
+#[path = "../../backup/src/backup/group.rs"]
 mod group;
+#[path = "../../backup/src/format/gzip.rs"]
 mod gzip;
+#[path = "../../backup/src/format/inventory.rs"]
 mod inventory;
+#[path = "../../backup/src/kinds.rs"]
 mod kinds;
+#[path = "../../backup/src/backup/last_write.rs"]
 mod last_write;
 mod listing;
+#[path = "../../backup/src/backup/lost_groups.rs"]
 mod lost_groups;
+#[path = "../../backup/src/format/manifest.rs"]
 mod manifest;
+#[path = "../../backup/src/format/merge.rs"]
 mod merge;
+#[path = "../../backup/src/backup/node_disk.rs"]
 mod node_disk;
+#[path = "../../backup/src/retention/order.rs"]
 mod order;
+#[path = "../../backup/src/backup/pacing.rs"]
 mod pacing;
+#[path = "../../backup/src/format/packs.rs"]
 mod packs;
+#[path = "../../backup/src/format/parts.rs"]
 mod parts;
+#[path = "../../backup/src/store/path.rs"]
 mod path;
+#[path = "../../backup/src/recovery.rs"]
 pub(crate) mod recovery;
+#[path = "../../backup/src/retention/removal.rs"]
 mod removal;
+#[path = "../../backup/src/retention.rs"]
 mod retention;
+#[path = "../../backup/src/retention/rollback.rs"]
 mod rollback;
+#[path = "../../backup/src/store/s3.rs"]
 mod s3;
 mod schedule;
+#[path = "../../backup/src/cluster/space_list.rs"]
 mod space_list;
+#[path = "../../backup/src/backup/spool.rs"]
 mod spool;
+#[path = "../../backup/src/store/address.rs"]
 mod storage;
+#[path = "../../backup/src/format/stored_files.rs"]
 mod stored_files;
+#[path = "../../backup/src/store/stream.rs"]
 mod stream;
 #[cfg(test)]
+#[path = "../../backup/src/backup/tests.rs"]
 mod tests;
 
 use crate::commands::automation::may_prune_backups;

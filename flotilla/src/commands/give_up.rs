@@ -7,10 +7,15 @@
 //! The command keeps no state. Each step can be repeated, and the controller records whether the last one was reached. The repair reads
 //! all shards, so of several lost groups, all must serve before any is finished.
 
+#[path = "../../backup/src/give_up/automations.rs"]
 mod automations;
+#[path = "../../backup/src/give_up/blobs.rs"]
 mod blobs;
+#[path = "../../backup/src/give_up/preview.rs"]
 mod preview;
+#[path = "../../backup/src/give_up/source.rs"]
 mod source;
+#[path = "../../backup/src/give_up/upload.rs"]
 mod upload;
 
 use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};

@@ -4,20 +4,35 @@
 //! continue. It must write nothing before all files are verified, and must not leave a restricted space unrestricted. The automations
 //! whose rules it brings are paused from before its first key until after its last.
 
+#[path = "../../backup/src/restore/automations.rs"]
 mod automations;
+#[path = "../../backup/src/restore/checkpoint.rs"]
 mod checkpoint;
+#[path = "../../backup/src/restore/clock.rs"]
 mod clock;
+#[path = "../../backup/src/restore/contents.rs"]
 mod contents;
+#[path = "../../backup/src/restore/files.rs"]
 mod files;
+#[path = "../../backup/src/restore/node_keys.rs"]
 mod node_keys;
+#[path = "../../backup/src/restore/puts.rs"]
 mod puts;
+#[path = "../../backup/src/restore/rate_limits.rs"]
 mod rate_limits;
+#[path = "../../backup/src/restore/revisions.rs"]
 mod revisions;
+#[path = "../../backup/src/restore/selection.rs"]
 mod selection;
+#[path = "../../backup/src/restore/sequences.rs"]
 mod sequences;
+#[path = "../../backup/src/restore/signing_key.rs"]
 mod signing_key;
+#[path = "../../backup/src/restore/spaces.rs"]
 mod spaces;
+#[path = "../../backup/src/restore/stages.rs"]
 mod stages;
+#[path = "../../backup/src/restore/tree_loads.rs"]
 mod tree_loads;
 
 use crate::commands::admin::AdminConnectionArgs;

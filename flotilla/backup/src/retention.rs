@@ -264,4 +264,5 @@ fn create_folders_durably(folder: &Path) -> io::Result<()> {
 }
 
 #[cfg(test)]
+#[path = "retention/tests.rs"]
 mod tests;
