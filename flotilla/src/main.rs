@@ -13,8 +13,8 @@ use clap::FromArgMatches;
 use commands::bench;
 use commands::{
     automation, backup, cert, controller, damage, doctor, group, help, inspect, kv, manual, node_command,
-    rate_limit, ready, replicas, restore, setting, shard, space, status, synonyms, token, top, upgrade,
-    verify,
+    rate_limit, ready, recover, replicas, restore, setting, shard, space, status, synonyms, token, top,
+    upgrade, verify,
 };
 use server::supervisor::SystemdNotifier;
 use server::{config, dev, node_lifecycle, reexec, reload};
@@ -78,7 +78,7 @@ fn all_commands() -> Vec<CliCommand> {
             |args, invocation| {
                 start_logging(&invocation, logging::COMMAND_FILTER)?;
                 descriptors::raise_open_file_limit();
-                block_on(1, backup::recovery::run(args))?
+                block_on(1, recover::run(args))?
             },
         ),
         CliCommand::new_standalone("inspect", Keys, "Show a stopped node's data", |args, invocation| {
@@ -135,7 +135,7 @@ fn parse_and_run_command() -> Result<ExitCode, Failure> {
     let mut matches = synonyms::parse_command_line(&commands, std::env::args_os().collect());
     let mut invocation = GlobalFlagsAndEnv::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     invocation.environment = collect_env_vars()?;
-    backup::StorageArgs::load_environment(|name| std::env::var(name).ok());
+    backup::storage::StorageArgs::load_environment(|name| std::env::var(name).ok());
     let (name, matches) = matches.remove_subcommand().expect("clap requires a command");
     let command = commands.into_iter().find(|command| command.definition.get_name() == name);
     let command = command.expect("clap knows no other command");

@@ -1,6 +1,6 @@
 //! `flotilla server`: runs one node in the foreground until a signal.
 
-mod backup_runner;
+pub(crate) mod backup_runner;
 pub(crate) mod config;
 pub(crate) mod dev;
 pub(crate) mod node_access;

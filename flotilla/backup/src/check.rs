@@ -1,54 +1,55 @@
-//! `flotilla backup check`, and the verification of files that other commands share with it.
+//! Verifies backups: the checksums of their files, and that their contents would restore.
 
-use super::inventory::BackupInventory;
-use super::manifest::{BackupManifest, StoredBackup};
-use super::path::BackupPath;
-use super::stored_files::StoredFiles;
-use super::{describe_files, describe_recovery_key, merge_chain, print_summary};
-use crate::commands::kv::progress::progress_bar;
-use serde_json::json;
-use service_cli::Failure;
-use service_cli::output::OutputFormat;
+use crate::error::Error;
+use crate::format::inventory::BackupInventory;
+use crate::format::manifest::{BackupManifest, StoredBackup, merge_chain};
+use crate::format::stored_files::StoredFiles;
+use crate::observer::{Observer, Stage};
+use crate::store::path::BackupPath;
+
+/// A backup that restores.
+#[derive(Debug)]
+pub struct CheckReport {
+    /// Its manifest, with the damage and the incomplete trees that the check has found.
+    pub manifest: BackupManifest,
+    /// How many backups were verified: it, and those that it builds on.
+    pub chain_length: usize,
+}
 
 /// Reads `backups` to their last byte, except their packs unless `with_packs`.
 ///
 /// # Errors
 /// Lists every damaged file.
-pub(crate) async fn verify_backups(backups: &[StoredBackup], with_packs: bool) -> Result<(), Failure> {
-    let progress = progress_bar(None, "files");
+pub(crate) async fn verify_backups(
+    backups: &[StoredBackup],
+    with_packs: bool,
+    observer: &dyn Observer,
+) -> Result<(), Error> {
+    let progress = observer.begin_stage(Stage::VerifyFiles);
     let mut damaged = Vec::new();
     for backup in backups {
         for damage in backup.verify_files(with_packs)? {
             damaged.extend(damage);
-            progress.inc(1);
+            progress.advance(1);
             tokio::task::yield_now().await;
         }
     }
-    progress.finish_and_clear();
-    if damaged.is_empty() { Ok(()) } else { Err(Failure::Failed(damaged.join("\n"))) }
+    if damaged.is_empty() { Ok(()) } else { Err(Error::Failed(damaged.join("\n"))) }
 }
 
-pub(super) async fn check_backup(folder: &BackupPath, output: OutputFormat) -> Result<(), Failure> {
+/// Verifies the backup in `folder`, and those that it builds on.
+pub async fn check_backup(folder: &BackupPath, observer: &dyn Observer) -> Result<CheckReport, Error> {
     let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
-    verify_backups(&chain, chain[0].manifest.needs_packs()).await?;
+    verify_backups(&chain, chain[0].manifest.needs_packs(), observer).await?;
     let (manifest, mut keys) = (&chain[0].manifest, 0_u64);
     let inventory =
-        BackupInventory::read(&manifest.spaces, merge_chain(&chain)?, |_, _, _| keys += 1).await?;
+        BackupInventory::read(&manifest.spaces, merge_chain(&chain)?, observer, |_, _, _| keys += 1).await?;
     // A manifest of level 4 does not name them.
-    let manifest = &BackupManifest { missing_trees: inventory.incomplete_trees.clone(), ..manifest.clone() };
-    let BackupManifest { keys: expected_keys, taken, .. } = manifest;
-    if keys != *expected_keys {
-        return Err(Failure::Failed(format!("{} holds {keys} keys, not {expected_keys}", folder.display())));
+    let manifest = BackupManifest { missing_trees: inventory.incomplete_trees.clone(), ..manifest.clone() };
+    let expected_keys = manifest.keys;
+    if keys != expected_keys {
+        return Err(Error::Failed(format!("{} holds {keys} keys, not {expected_keys}", folder.display())));
     }
     let (_, damage) = StoredFiles::from_chain(&chain, inventory).await?;
-    let key = describe_recovery_key(manifest);
-    let verdict =
-        if damage.is_some() || manifest.describe_missing_keys().is_some() { "readable" } else { "good" };
-    let text = format!(
-        "{keys} keys{} as of {taken}, in {} {verdict} backups{key}",
-        describe_files(manifest),
-        chain.len()
-    );
-    let checked = json!({"keys": keys, "taken": taken, "backups": chain.len()});
-    print_summary(output, text, checked, manifest, damage)
+    Ok(CheckReport { manifest: BackupManifest { damage, ..manifest }, chain_length: chain.len() })
 }

@@ -3,9 +3,9 @@
 //! *Bulk* spaces are those that name blobs, the space of the blobs' records, and those attached to either. They are useless
 //! without each other and without the chunks. The commands call all bulk data files.
 
+use crate::error::Error;
 use kvserver::service::SpaceJson;
 use service_catalog::{all_data_kinds, all_services};
-use service_cli::Failure;
 use service_host::{DataKind, RestorePlan, SettingsRestorePlan, chunks};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -34,9 +34,9 @@ static ATTACHED: LazyLock<BTreeMap<&str, &str>> = LazyLock::new(|| {
 });
 
 /// Refuses the spaces of services that are not built in: a restore would lack their plans.
-pub(crate) fn check_features(spaces: &[&SpaceJson]) -> Result<(), Failure> {
+pub(crate) fn check_features(spaces: &[&SpaceJson]) -> Result<(), Error> {
     spaces.iter().try_for_each(|SpaceJson { name, .. }| match service_catalog::missing_feature(name) {
-        Some(feature) => Err(Failure::Failed(format!(
+        Some(feature) => Err(Error::Failed(format!(
             "the space {name} needs a flotilla that is built with the feature {feature}"
         ))),
         None => Ok(()),
@@ -75,6 +75,6 @@ pub(crate) fn is_bulk_space(all: &[SpaceJson], name: &str) -> bool {
 }
 
 /// The id of the space called `name`.
-pub(crate) fn find_space_id(spaces: &[SpaceJson], name: &str) -> Option<u32> {
+pub fn find_space_id(spaces: &[SpaceJson], name: &str) -> Option<u32> {
     spaces.iter().find(|space| space.name == name).map(|space| space.id)
 }

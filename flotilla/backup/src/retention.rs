@@ -1,18 +1,24 @@
 //! A folder of dated backups: naming, choice of the next base, and retention.
 
-use super::base::{BaseBackup, warn_full_backup};
-use super::chain_verifier::{ChainVerifier, VerificationDepth};
-use super::error::PruneError;
-use super::manifest::{BackupManifest, CHAIN_MAX, StoredBackup};
-use super::order::{RankedBackup, SortedBackupList, is_dated_name};
-use super::path::{BackupPath, MANIFEST};
-use super::removal::{REMOVED, is_absent, remove_unless_in_use};
-use super::rollback::{pin_name, revision_ahead};
-use super::s3::S3Folder;
+pub(crate) mod base;
+mod chain_verifier;
+pub(crate) mod order;
+pub(crate) mod removal;
+pub(crate) mod rollback;
+
+use crate::error::Error;
+use crate::format::manifest::{BackupManifest, CHAIN_MAX, StoredBackup};
+use crate::observer::Observer;
+use crate::store::path::{BackupPath, MANIFEST};
+use crate::store::s3::S3Folder;
+use base::{BaseBackup, warn_full_backup};
+use chain_verifier::{ChainVerifier, VerificationDepth};
 use common::btree::CollectBTree;
+use common::path::parent_folder;
 use jiff::Timestamp;
-use service_cli::Failure;
-use service_cli::arguments::parent_folder;
+use order::{RankedBackup, SortedBackupList, is_dated_name};
+use removal::{REMOVED, is_absent, remove_unless_in_use};
+use rollback::{pin_name, revision_ahead};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
@@ -25,29 +31,30 @@ const NAME: &str = "%Y-%m-%dT%H-%M-%SZ";
 const CHAIN_DEFAULT: u32 = 30;
 
 /// Formats a time in UTC.
-pub(super) fn format_utc(ms: u64, format: &str) -> Result<String, Failure> {
+pub(crate) fn format_utc(ms: u64, format: &str) -> Result<String, Error> {
     let moment = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    let moment = moment.ok_or_else(|| Failure::Failed(format!("this machine's clock is wrong: {ms} ms")))?;
+    let moment = moment.ok_or_else(|| Error::Failed(format!("this machine's clock is wrong: {ms} ms")))?;
     Ok(moment.strftime(format).to_string())
 }
 
 /// A folder of dated backups.
-pub(super) struct DatedBackupsFolder {
+pub(crate) struct DatedBackupsFolder<'a> {
+    observer: &'a dyn Observer,
     folder: BackupPath,
     keep: Option<u32>,
 }
 
-impl DatedBackupsFolder {
-    pub(super) fn new(folder: impl Into<BackupPath>, keep: Option<u32>) -> Self {
-        Self { folder: folder.into(), keep }
+impl<'a> DatedBackupsFolder<'a> {
+    pub(crate) fn new(folder: impl Into<BackupPath>, keep: Option<u32>, observer: &'a dyn Observer) -> Self {
+        Self { observer, folder: folder.into(), keep }
     }
 
-    fn io_failure(&self, error: &io::Error) -> Failure {
-        Failure::Failed(format!("cannot use {}: {error}", self.folder.display()))
+    fn io_failure(&self, error: &io::Error) -> Error {
+        Error::Failed(format!("cannot use {}: {error}", self.folder.display()))
     }
 
     /// The path for a backup taken at `now_ms`, or at the next second whose name is free.
-    pub(super) fn new_backup_path(&self, mut now_ms: u64) -> Result<BackupPath, Failure> {
+    pub(crate) fn new_backup_path(&self, mut now_ms: u64) -> Result<BackupPath, Error> {
         if self.folder.bucket.is_none() {
             create_folders_durably(&self.folder.address).map_err(|error| self.io_failure(&error))?;
         }
@@ -59,12 +66,12 @@ impl DatedBackupsFolder {
     }
 
     /// Removes what killed commands have left in a bucket. A failure does not stop the next backup.
-    pub(super) fn remove_abandoned_uploads(&self) -> Result<(), Failure> {
+    pub(crate) fn remove_abandoned_uploads(&self) -> Result<(), Error> {
         for name in self.list_entry_names()?.iter().filter(|name| is_dated_name(name)) {
             if let Some(Err(error)) =
                 self.s3_folder_without_manifest(name).map(|folder| folder.remove_if_abandoned())
             {
-                tracing::warn!("cannot remove the unfinished backup {name}: {error}");
+                self.observer.warn(&format!("cannot remove the unfinished backup {name}: {error}"));
             }
         }
         Ok(())
@@ -77,7 +84,7 @@ impl DatedBackupsFolder {
     }
 
     /// The dated backups that can be read, in the order in which they were taken.
-    pub(super) fn list_in_order(&self, now_ms: u64) -> Result<SortedBackupList, Failure> {
+    pub(crate) fn list_in_order(&self, now_ms: u64) -> Result<SortedBackupList, Error> {
         let names = self.list_entry_names()?;
         let dated = names
             .iter()
@@ -93,14 +100,14 @@ impl DatedBackupsFolder {
     }
 
     /// The folder's entries, by name in descending order.
-    pub(super) fn list_entry_names(&self) -> Result<Vec<String>, Failure> {
+    pub(crate) fn list_entry_names(&self) -> Result<Vec<String>, Error> {
         let mut names = self.folder.entry_names().map_err(|error| self.io_failure(&error))?;
         names.sort_unstable_by(|one, other| other.cmp(one));
         Ok(names)
     }
 
     /// The base for the next backup of the cluster `cluster_id`; `None` for a full backup.
-    pub(super) fn choose_base(
+    pub(crate) fn choose_base(
         &self,
         timeline: &SortedBackupList,
         cluster_id: Option<&str>,
@@ -115,7 +122,7 @@ impl DatedBackupsFolder {
             Ok(chain) => (chain.len() < most).then(|| BaseBackup::from_latest_chain(chain)),
             // Later backups build on this full backup.
             Err(why) => {
-                warn_full_backup(&why);
+                warn_full_backup(&why, self.observer);
                 None
             }
         }
@@ -123,7 +130,7 @@ impl DatedBackupsFolder {
 
     /// Removes the dated backups that the one just `made` displaces, after it has verified those that stay in their place.
     /// Pinned backups and those of other clusters stay.
-    pub(super) async fn prune_old_backups(&self, made: &BackupPath) -> Result<(), PruneError> {
+    pub(crate) async fn prune_old_backups(&self, made: &BackupPath) -> Result<(), Error> {
         let Some(keep) = self.keep else { return Ok(()) };
         let names = self.list_entry_names()?;
         let is_removed = |name: &&String| {
@@ -134,7 +141,8 @@ impl DatedBackupsFolder {
             std::fs::remove_dir_all(self.folder.address.join(name))
                 .map_err(|error| self.io_failure(&error))?;
         }
-        let made = StoredBackup::open_backup(made).map_err(|_| PruneError::NewBackupDamaged)?;
+        let made =
+            StoredBackup::open_backup(made).map_err(|_| Error::NewBackupDamaged(made.address.clone()))?;
         // `timeline` has already warned of those that cannot be read.
         let (inaccessible, others): (Vec<&String>, Vec<_>) =
             names.iter().filter(|name| !name.starts_with('.')).partition(|name| self.is_inaccessible(name));
@@ -145,10 +153,10 @@ impl DatedBackupsFolder {
                 && !backup.manifest.is_of_other_cluster(made.manifest.cluster_id.as_deref())
         });
         for backup in dated.iter().filter(|backup| names.contains(&pin_name(backup))) {
-            tracing::warn!(
+            self.observer.warn(&format!(
                 "{} has writes that a rolled-back cluster lacked, and stays until `flotilla backup delete` removes it",
                 backup.folder.display()
-            );
+            ));
             staying.push(backup.clone());
         }
         // Each may be intact, and build on the one before it.
@@ -156,7 +164,7 @@ impl DatedBackupsFolder {
             staying.extend(dated.iter().find(|backup| backup.folder_name() < *name).cloned());
         }
         let timeline = SortedBackupList::new(&dated, &made.folder_name());
-        let select = |depth| select_displaced(&made, &timeline, &staying, keep, depth);
+        let select = |depth| select_displaced(&made, &timeline, &staying, keep, depth, self.observer);
         // Chains go whole, so most runs remove nothing and need not read anything.
         if select(VerificationDepth::FileNames).await?.is_empty() {
             return Ok(());
@@ -180,7 +188,9 @@ impl DatedBackupsFolder {
     fn open_backup(&self, name: &str) -> Option<StoredBackup> {
         let found = StoredBackup::open_backup(self.folder.join(name));
         found
-            .inspect_err(|why| tracing::warn!("{name} is skipped, and --keep does not remove it: {why}"))
+            .inspect_err(|why| {
+                self.observer.warn(&format!("{name} is skipped, and --keep does not remove it: {why}"))
+            })
             .ok()
     }
 }
@@ -193,10 +203,11 @@ async fn select_displaced<'a>(
     protected: &[StoredBackup],
     keep: u32,
     depth: VerificationDepth,
-) -> Result<Vec<&'a StoredBackup>, PruneError> {
-    let mut verifier = ChainVerifier::new(depth);
+    observer: &dyn Observer,
+) -> Result<Vec<&'a StoredBackup>, Error> {
+    let mut verifier = ChainVerifier::new(depth, observer);
     if !verifier.is_intact(made).await {
-        return Err(PruneError::NewBackupDamaged);
+        return Err(Error::NewBackupDamaged(made.folder.address.clone()));
     }
     let (mut staying, mut old, mut left) = (protected.to_vec(), Vec::new(), keep - 1);
     for RankedBackup { backup, is_order_unknown, .. } in timeline.newest_first() {
@@ -239,7 +250,7 @@ fn may_displace(made: &StoredBackup, backup: &StoredBackup) -> bool {
 
 /// Fails unless the passphrase is that of the latest encrypted backup. Otherwise one machine that lacks it would write plaintext,
 /// and one that has a mistyped one would replace all backups with some that nobody can read.
-pub(super) fn check_same_passphrase(timeline: &SortedBackupList) -> Result<(), Failure> {
+pub(crate) fn check_same_passphrase(timeline: &SortedBackupList) -> Result<(), Error> {
     let mut backups = timeline.newest_first().map(|ranked| &ranked.backup);
     let Some(latest) = backups.find(|it| it.manifest.encryption.is_some() && it.has_intact_manifest()) else {
         return Ok(());
@@ -247,7 +258,7 @@ pub(super) fn check_same_passphrase(timeline: &SortedBackupList) -> Result<(), F
     latest
         .folder_with_key()
         .map(drop)
-        .map_err(|why| Failure::Failed(format!("{why}; to change the passphrase, use another folder")))
+        .map_err(|why| Error::Failed(format!("{why}; to change the passphrase, use another folder")))
 }
 
 /// Durably creates a folder and its parents.
@@ -264,5 +275,4 @@ fn create_folders_durably(folder: &Path) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[path = "retention/tests.rs"]
 mod tests;

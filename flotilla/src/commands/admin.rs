@@ -3,6 +3,8 @@
 //! A change is sent to one node and never retried, so a ready one is chosen. The next node is tried only after a failed connect,
 //! when nothing can have been sent.
 
+pub(super) mod connector;
+
 use client::any_node::{AnyNode, FailureKind, RetryPolicy};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
@@ -193,20 +195,6 @@ async fn get_unless_rejected<T: DeserializeOwned>(
     }
 }
 
-/// Sends a request; `false` if the node's release or the cluster's level does not support it.
-pub(crate) async fn send_if_supported(
-    args: &AdminConnectionArgs,
-    asking: &AdminRequest,
-) -> Result<bool, Failure> {
-    match send_to_first_reachable(args, asking).await? {
-        AdminSuccessOrRejection::Success(_) => Ok(true),
-        AdminSuccessOrRejection::Rejection { code, .. } if code == UNKNOWN_PATH || code == LEVEL_TOO_LOW => {
-            Ok(false)
-        }
-        AdminSuccessOrRejection::Rejection { failure, .. } => Err(failure),
-    }
-}
-
 /// Sends a request whose response is empty, and prints `done`.
 pub(crate) async fn request_and_confirm(
     args: &AdminConnectionArgs,
@@ -361,11 +349,7 @@ async fn send_to_first_reachable(
 }
 
 /// `nodes` with the first ready one in front. A node that is cut off accepts requests, but lets them time out.
-pub(crate) async fn ready_node_first(
-    http: &reqwest::Client,
-    mut nodes: Vec<String>,
-    timeout: Duration,
-) -> Vec<String> {
+async fn ready_node_first(http: &reqwest::Client, mut nodes: Vec<String>, timeout: Duration) -> Vec<String> {
     if nodes.len() < 2 {
         return nodes;
     }

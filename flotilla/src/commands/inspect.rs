@@ -1,10 +1,10 @@
 //! `flotilla inspect`: shows a stopped node's replicas, shards and keys as `flotilla recover` would take them.
 
-use crate::commands::backup::find_space_id;
 use crate::commands::kv::single::{append_formatted_record, record_json};
 use crate::commands::offline::{OfflineArgs, OfflineReport, data_directory_parser, to_failure};
 use bytes::Bytes;
 use common::sort::SortIndirect;
+use flotilla_backup::find_space_id;
 use kvserver::offline::{StoppedCluster, ValueVerificationMode};
 use proto::{DEFAULT_SPACE, SpaceId};
 use serde_json::json;

@@ -4,7 +4,9 @@ mod report;
 
 pub(crate) use report::OfflineReport;
 
+use crate::commands::backup_error::into_failure;
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use flotilla_backup::{OfflineOptions, open_stopped_cluster};
 use kvserver::offline::{OfflineError, StoppedCluster, ValueVerificationMode};
 use proto::{GroupId, SpaceId, is_space_name};
 use raftstore::SledDisk;
@@ -41,20 +43,19 @@ impl OfflineArgs {
         work: impl AsyncFnOnce(StoppedCluster) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let mut signals = ShutdownSignalReceiver::install_handlers()?;
-        let parent = self.scratch.as_deref().unwrap_or(default_scratch);
-        check_outside(parent, directories)?;
-        let scratch =
-            tempfile::Builder::new().prefix(".flotilla-scratch.").suffix(".partial").tempdir_in(parent);
-        let scratch = scratch.map_err(|error| Failure::on_path("make a folder in", parent, error))?;
-        let opening = StoppedCluster::open(
+        let options = OfflineOptions {
             directories,
-            scratch.path(),
-            &self.space_name,
-            self.group.map(GroupId),
+            scratch: self.scratch.as_deref().unwrap_or(default_scratch),
+            space_names: &self.space_name,
+            group: self.group.map(GroupId),
             values,
-        );
+        };
+        let working = async {
+            let (_scratch, cluster) = open_stopped_cluster(options).await.map_err(into_failure)?;
+            work(cluster).await
+        };
         tokio::select! {
-            done = async { work(opening.await.map_err(to_failure)?).await } => done,
+            done = working => done,
             signal = signals.recv() => Err(Failure::Interrupted(signal, format!("ended by {signal}, nothing was written"))),
         }
     }
@@ -66,21 +67,6 @@ pub(crate) fn data_directory_parser() -> impl TypedValueParser<Value = PathBuf> 
         let inner = named.join("data");
         if !SledDisk::was_used(&named) && SledDisk::was_used(&inner) { inner } else { named }
     })
-}
-
-/// Refuses a `folder` for output that is within one of the data `directories`.
-pub(crate) fn check_outside(folder: &Path, directories: &[PathBuf]) -> Result<(), Failure> {
-    let resolved = folder.canonicalize().map_err(|error| Failure::on_path("write in", folder, error))?;
-    match directories
-        .iter()
-        .find(|directory| directory.canonicalize().is_ok_and(|it| resolved.starts_with(it)))
-    {
-        None => Ok(()),
-        Some(directory) => Err(Failure::Usage(format!(
-            "this command writes nothing into a data directory: choose a place outside {}",
-            directory.display()
-        ))),
-    }
 }
 
 pub(crate) fn to_failure(error: OfflineError) -> Failure {

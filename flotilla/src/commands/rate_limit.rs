@@ -5,9 +5,8 @@ use clap::Subcommand;
 use kvserver::service::{RateLimitsJson, SpacesJson, TokenListJson};
 use proto::RateLimitSubject;
 use serde_json::json;
-use service_cli::nodes::REQUEST_TIMEOUT;
+use service_cli::Failure;
 use service_cli::terminal::{format_table, print_note};
-use service_cli::{Failure, NodesFlag};
 
 /// The subcommand.
 #[derive(Debug, Subcommand)]
@@ -92,13 +91,7 @@ pub(crate) async fn run(
     }
 }
 
-/// The cluster's limits; none if it runs an earlier release.
-pub(crate) async fn fetch_limits(nodes: &NodesFlag) -> Result<RateLimitsJson, Failure> {
-    let admin = AdminConnectionArgs::for_nodes(nodes.clone(), REQUEST_TIMEOUT);
-    Ok(admin::get_if_served(&admin, AdminRequest::new_get(RateLimitsJson::PATH)).await?.unwrap_or_default())
-}
-
-pub(crate) fn change_request(subject: &RateLimitSubject, per_second: Option<u32>) -> AdminRequest {
+fn change_request(subject: &RateLimitSubject, per_second: Option<u32>) -> AdminRequest {
     AdminRequest::put(
         RateLimitsJson::PATH,
         json!({ (subject.kind()): subject.name, "per_second": per_second }),

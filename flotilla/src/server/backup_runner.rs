@@ -5,7 +5,7 @@
 
 mod process;
 
-pub(crate) use process::BackupLauncher;
+pub(crate) use process::{BackupLauncher, DAMAGED_EXIT_CODE};
 
 use common::backoff::Backoff;
 use kvserver::NodeApi;

@@ -1,10 +1,9 @@
 //! Pauses and resumes automations for a restore or a give-up.
 
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
+use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
+use crate::cluster::connector::{Context, RouteCall};
+use crate::error::Error;
 use serde_json::json;
-use service_cli::nodes::REQUEST_TIMEOUT;
-use service_cli::terminal::print_stderr;
-use service_cli::{Failure, NodesFlag};
 use service_host::{AutomationPause, AutomationPauseList, PauseReason};
 use std::collections::BTreeSet;
 
@@ -13,7 +12,7 @@ pub(crate) const BACKUP_PRUNING: &str = "backup-pruning";
 
 /// The pauses of one procedure. In a cluster whose level has none, it changes nothing.
 pub(crate) struct PauseClient {
-    admin: AdminConnectionArgs,
+    admin: AdminClient,
     reason: PauseReason,
     /// `--paused`.
     keeps_all_paused: bool,
@@ -24,14 +23,14 @@ impl PauseClient {
     /// # Errors
     /// Also if the cluster cannot keep anything paused, and is asked to.
     pub(crate) async fn connect(
-        nodes: &NodesFlag,
+        context: &Context,
         reason: PauseReason,
         keeps_all_paused: bool,
-    ) -> Result<Self, Failure> {
-        let admin = AdminConnectionArgs::for_nodes(nodes.clone(), REQUEST_TIMEOUT);
+    ) -> Result<Self, Error> {
+        let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
         let is_supported = fetch_pauses(&admin).await?.is_supported;
         if keeps_all_paused && !is_supported {
-            return Err(Failure::Failed(
+            return Err(Error::Failed(
                 "--paused needs nodes of this release, and `flotilla upgrade finish`".to_owned(),
             ));
         }
@@ -43,7 +42,7 @@ impl PauseClient {
         &self,
         names: &BTreeSet<String>,
         review: &BTreeSet<String>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         if !self.is_supported {
             return Ok(());
         }
@@ -54,7 +53,7 @@ impl PauseClient {
     }
 
     /// Ends the pauses that were only for the procedure.
-    pub(crate) async fn resume(&self, names: &BTreeSet<String>) -> Result<(), Failure> {
+    pub(crate) async fn resume(&self, names: &BTreeSet<String>) -> Result<(), Error> {
         if !self.is_supported {
             return Ok(());
         }
@@ -62,12 +61,12 @@ impl PauseClient {
     }
 
     /// Names what stays paused after the procedure, and returns it.
-    pub(crate) async fn report_held(&self) -> Result<AutomationPauseList, Failure> {
+    pub(crate) async fn report_held(&self) -> Result<AutomationPauseList, Error> {
         let mut held = fetch_pauses(&self.admin).await?;
         held.pauses.retain(|pause| pause.reason == PauseReason::Review);
         if !held.pauses.is_empty() {
             let names = Vec::from_iter(held.pauses.iter().map(|pause| pause.name.as_str())).join(" ");
-            print_stderr(&format!(
+            self.admin.context.observer.note(&format!(
                 "Automations stay paused. Check their rules, then run `flotilla automation resume {names}`.\n"
             ));
         }
@@ -80,26 +79,29 @@ impl PauseClient {
 }
 
 /// Whether old backups may be deleted; warns if not. Call it after the new one was taken.
-pub(crate) async fn may_prune_backups(nodes: &NodesFlag) -> Result<bool, Failure> {
-    let admin = AdminConnectionArgs::for_nodes(nodes.clone(), REQUEST_TIMEOUT);
+pub(crate) async fn may_prune_backups(context: &Context) -> Result<bool, Error> {
+    let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
     let is_paused = fetch_pauses(&admin).await?.contains(BACKUP_PRUNING);
     if is_paused {
-        tracing::warn!("old backups stay until `flotilla automation resume {BACKUP_PRUNING}`");
+        context
+            .observer
+            .warn(&format!("old backups stay until `flotilla automation resume {BACKUP_PRUNING}`"));
     }
     Ok(!is_paused)
 }
 
-pub(super) async fn fetch_pauses(admin: &AdminConnectionArgs) -> Result<AutomationPauseList, Failure> {
-    let request = AdminRequest::new_get(AutomationPauseList::PATH).with_param("refresh", true);
-    admin::get_if_served(admin, request).await.map(Option::unwrap_or_default)
+pub(super) async fn fetch_pauses(admin: &AdminClient) -> Result<AutomationPauseList, Error> {
+    let request =
+        RouteCall { parameter: Some(("refresh", "true")), ..RouteCall::get(AutomationPauseList::PATH) };
+    admin.fetch_if_served(request).await.map(Option::unwrap_or_default)
 }
 
 pub(super) async fn change_pauses(
-    admin: &AdminConnectionArgs,
+    admin: &AdminClient,
     add: &[AutomationPause],
     remove: &[AutomationPause],
-) -> Result<(), Failure> {
-    let request = AdminRequest::new_post(AutomationPauseList::PATH, json!({"add": add, "remove": remove}));
-    let changed = admin::send_admin_request(admin, &request).await;
-    changed.map(drop).map_err(|why| Failure::Failed(format!("cannot pause or resume automations: {why}")))
+) -> Result<(), Error> {
+    let request = RouteCall::post(AutomationPauseList::PATH, json!({"add": add, "remove": remove}));
+    let changed = admin.send(&request).await;
+    changed.map(drop).map_err(|why| Error::Failed(format!("cannot pause or resume automations: {why}")))
 }

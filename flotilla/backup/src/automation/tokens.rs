@@ -7,11 +7,12 @@
 //! A token is *retired* when new nodes have imported the old nodes' `access.first_token_file`. Otherwise the cluster's token of a
 //! name stays.
 
+use crate::error::Error;
+use crate::observer::Observer;
 use access::{Role, SPACE, StoredSecret, StoredToken};
 use client::{Client, Transaction, WritePrecondition};
 use common::btree::CollectBTree;
 use kvserver::{IMPORTED_SECRET_PREFIX, INACTIVE_TOKEN_PREFIX as INACTIVE, TOKEN_KEY_PREFIX};
-use service_cli::Failure;
 use service_host::{Automation, RestoreTarget};
 use service_recipes::{from_json, scan_prefix, to_json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,18 +52,23 @@ impl BackupTokens {
     }
 
     /// Stores the tokens for [`activate_tokens`], and names those that conflict with the cluster's.
-    pub(crate) async fn store_inactive(&self, target: &RestoreTarget, now_ms: u64) -> Result<(), Failure> {
+    pub(crate) async fn store_inactive(
+        &self,
+        target: &RestoreTarget,
+        now_ms: u64,
+        observer: &dyn Observer,
+    ) -> Result<(), Error> {
         let (client, mut inactive, mut puts) = (target.client.space(SPACE), self.records.clone(), Vec::new());
         for (name, own) in read_records(&client, TOKEN_KEY_PREFIX).await? {
             if self.has_retired(&name, &own, now_ms) {
-                tracing::warn!(
+                observer.warn(&format!(
                     "the backup's cluster had rotated or revoked this cluster's token {name}: once tokens are resumed, use an admin's token of the backup"
-                );
+                ));
                 puts.push((format!("{RETIRED}{name}"), own));
             } else if inactive.remove(&name).is_some_and(|old| secrets_of(&old) != secrets_of(&own)) {
-                tracing::warn!(
+                observer.warn(&format!(
                     "the backup's token {name} is not restored: the cluster keeps its own of that name"
-                );
+                ));
             }
         }
         puts.extend(inactive.into_iter().map(|(name, record)| (format!("{INACTIVE}{name}"), record)));
@@ -87,7 +93,7 @@ impl BackupTokens {
 }
 
 /// Makes the inactive tokens valid, except those that replace retired ones.
-pub(crate) async fn activate_tokens(client: &Client) -> Result<(), Failure> {
+pub(crate) async fn activate_tokens(client: &Client) -> Result<(), Error> {
     let client = client.space(SPACE);
     let mut inactive = Vec::from_iter(read_records(&client, INACTIVE).await?);
     let (valid, retired) =
@@ -113,7 +119,7 @@ pub(crate) async fn activate_tokens(client: &Client) -> Result<(), Failure> {
 
 /// Replaces or revokes the retired tokens, unless an operator has changed them since. It must be a command's last request, because the
 /// command probably uses one.
-pub(crate) async fn replace_retired_tokens(client: &Client) -> Result<(), Failure> {
+pub(crate) async fn replace_retired_tokens(client: &Client) -> Result<(), Error> {
     let client = client.space(SPACE);
     let retired = read_records(&client, RETIRED).await?;
     if retired.is_empty() {
@@ -136,23 +142,21 @@ pub(crate) async fn replace_retired_tokens(client: &Client) -> Result<(), Failur
 }
 
 /// The names of the valid tokens, without those of the nodes, and of the inactive ones.
-pub(crate) async fn list_token_names(client: &Client) -> Result<[Vec<String>; 2], Failure> {
+pub(crate) async fn list_token_names(client: &Client) -> Result<[Vec<String>; 2], Error> {
     let client = client.space(SPACE);
     let records = [read_records(&client, TOKEN_KEY_PREFIX).await?, read_records(&client, INACTIVE).await?];
     Ok(records.map(|it| it.into_keys().filter(|name| !name.starts_with(access::NODE_PREFIX)).collect()))
 }
 
-async fn read_records(client: &Client, prefix: &str) -> Result<TokenRecords, Failure> {
+async fn read_records(client: &Client, prefix: &str) -> Result<TokenRecords, Error> {
     let records = scan_prefix(client, prefix).await?.into_iter();
     Ok(records.filter_map(|it| Some((name_after(prefix, &it.key)?, it.value.to_vec()))).collect_map())
 }
 
-async fn commit(transaction: Transaction) -> Result<(), Failure> {
+async fn commit(transaction: Transaction) -> Result<(), Error> {
     match transaction.commit().await?.held {
         true => Ok(()),
-        false => {
-            Err(Failure::Failed("another command has changed the tokens meanwhile: try again".to_owned()))
-        }
+        false => Err(Error::Failed("another command has changed the tokens meanwhile: try again".to_owned())),
     }
 }
 

@@ -2,20 +2,20 @@
 
 use super::cluster_copy::{BackupClusterMetadata, ClusterSnapshot};
 use super::group::KeyExpiryCause;
-use super::inventory::BackupInventory;
-use super::kinds::{find_space_id, is_bulk_space};
-use super::manifest::StoredBackup;
-use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
-use super::merge_chain;
 use super::pacing::SMALL_STEP_BYTES;
-use super::parts::{BackupPartReader, BackupPartWriter, PartChecksum};
-use super::path::BackupPath;
 use super::spool::SpoolRunReader;
+use crate::error::Error;
+use crate::format::inventory::BackupInventory;
+use crate::format::manifest::{StoredBackup, merge_chain};
+use crate::format::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
+use crate::format::parts::{BackupPartReader, BackupPartWriter, PartChecksum};
+use crate::kinds::{find_space_id, is_bulk_space};
+use crate::observer::Observer;
+use crate::store::path::BackupPath;
 use key_files::backup_entry::{
     BackupEntryOrTombstone, BackupKeyExpiry, Encodable, EntrySortKey, KeyOrSequenceKind, KeyOrSequenceValue,
 };
 use proto::{GroupKnownSpaces, LeaseId, SpaceId, SpaceLookupStatus};
-use service_cli::Failure;
 use service_host::chunks;
 use std::collections::BTreeMap;
 use tokio::task::yield_now;
@@ -63,7 +63,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
     ///
     /// # Errors
     /// If the temporary files cannot be read.
-    fn new(copied: &'a mut ClusterSnapshot, inventory: Option<&'a BackupInventory>) -> Result<Self, Failure> {
+    fn new(copied: &'a mut ClusterSnapshot, inventory: Option<&'a BackupInventory>) -> Result<Self, Error> {
         let blob_records = find_space_id(&copied.moment.listed, chunks::SPACE).zip(inventory);
         let needed = copied.moment.listed.iter().filter(|space| BackupInventory::needs_space(&space.name));
         let needed = Vec::from_iter(needed.map(|space| space.id));
@@ -78,7 +78,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
                 leases: &snapshot.leases,
             })
         });
-        let groups = groups.collect::<Result<_, Failure>>()?;
+        let groups = groups.collect::<Result<_, Error>>()?;
         Ok(Self {
             groups,
             owners,
@@ -91,13 +91,13 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
     }
 
     /// Whether the space exists. A removed space may still have keys, since groups free them gradually.
-    fn is_space_live(&self, space: u32) -> Result<bool, Failure> {
+    fn is_space_live(&self, space: u32) -> Result<bool, Error> {
         match self.spaces.standing(SpaceId(space)) {
             SpaceLookupStatus::Live => Ok(true),
             SpaceLookupStatus::Dropped => Ok(false),
             SpaceLookupStatus::Unheard => {
                 let why = format!("there are keys in {}, which no group knows", SpaceId(space));
-                Err(Failure::Failed(why))
+                Err(Error::Failed(why))
             }
         }
     }
@@ -106,7 +106,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
     fn next_key_entry(
         &mut self,
         shard: u32,
-    ) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Failure> {
+    ) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Error> {
         let Some(owner) = self.owners[shard as usize] else { return Ok(None) };
         while let Some((place, (version, value))) = next_in_shard(&mut self.groups[owner].keys, shard)? {
             let group = &mut self.groups[owner];
@@ -142,7 +142,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
     fn next_sequence_entry(
         &mut self,
         shard: u32,
-    ) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Failure> {
+    ) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Error> {
         let Some(owner) = self.owners[shard as usize] else { return Ok(None) };
         while let Some((place, last)) = next_in_shard(&mut self.groups[owner].sequences, shard)? {
             if self.is_space_live(place.space)? {
@@ -165,7 +165,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
 fn next_in_shard<T: Encodable>(
     entries: &mut Sorted<T>,
     shard: u32,
-) -> Result<Option<(EntrySortKey, T)>, Failure> {
+) -> Result<Option<(EntrySortKey, T)>, Error> {
     while entries.next_if(|place| place.shard < shard)?.is_some() {}
     entries.next_if(|place| place.shard == shard)
 }
@@ -173,7 +173,7 @@ fn next_in_shard<T: Encodable>(
 impl SortedEntrySource for ClusterSnapshotEntryIter<'_> {
     type Held = KeyOrSequenceValue;
 
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Error> {
         loop {
             let (kind, at) = self.at;
             let Ok(shard) = u32::try_from(at) else { return Ok(None) };
@@ -197,14 +197,17 @@ impl SortedEntrySource for ClusterSnapshotEntryIter<'_> {
 }
 
 /// The snapshot's blobs, its incomplete trees and its sealed signing key.
-pub(super) async fn take_inventory(copied: &mut ClusterSnapshot) -> Result<BackupInventory, Failure> {
+pub(crate) async fn take_inventory(
+    copied: &mut ClusterSnapshot,
+    observer: &dyn Observer,
+) -> Result<BackupInventory, Error> {
     let spaces = copied.moment.listed.clone();
     if !spaces.iter().any(|it| {
         it.name == access::SIGNING_SPACE || it.name == trees::SPACE || is_bulk_space(&spaces, &it.name)
     }) {
         return Ok(BackupInventory::default());
     }
-    BackupInventory::read(&spaces, ClusterSnapshotEntryIter::new(copied, None)?, |_, _, _| ()).await
+    BackupInventory::read(&spaces, ClusterSnapshotEntryIter::new(copied, None)?, observer, |_, _, _| ()).await
 }
 
 /// Writes to `folder` the entries that the `earlier` backups (latest first) lack, and tombstones. `progress` periodically
@@ -217,7 +220,7 @@ pub(crate) async fn write_entries_and_tombstones(
     earlier: &[StoredBackup],
     folder: &BackupPath,
     mut progress: impl AsyncFnMut(u64),
-) -> Result<(ClusterDataTotals, Vec<PartChecksum>), Failure> {
+) -> Result<(ClusterDataTotals, Vec<PartChecksum>), Error> {
     let (mut now, mut parts) =
         (ClusterSnapshotEntryIter::new(copied, Some(inventory))?, BackupPartWriter::new(folder));
     let mut earlier = PeekableEntries::new(merge_chain(earlier)?)?;
@@ -250,7 +253,7 @@ async fn write_tombstones_before(
     earlier: &mut Earlier,
     place: Option<&EntrySortKey>,
     parts: &mut BackupPartWriter,
-) -> Result<Option<KeyOrSequenceValue>, Failure> {
+) -> Result<Option<KeyOrSequenceValue>, Error> {
     let mut count = 0_u64;
     while let Some((gone, _)) = earlier.next_if(|next| place.is_none_or(|place| next < place))? {
         parts.append_entry(&BackupEntryOrTombstone { place: gone, held: None })?;

@@ -2,12 +2,11 @@
 //!
 //! No copy may stay idle for long: its replica would drop it, and it would have to restart.
 
-use super::error::BackupCopyError;
 use super::pacing::{BackupPacer, SMALL_STEP_BYTES};
+use crate::error::{BackupCopyError, Error};
+use crate::observer::Progress;
 use futures_util::future::join_all;
-use indicatif::ProgressBar;
 use kvserver::service::BACKUP_PIECE_BYTES_MAX;
-use service_cli::Failure;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -26,7 +25,7 @@ const TIMES_MAX: u64 = 10;
 const MORE_BYTES: u64 = 1 << 30;
 
 /// A copy that is fetched in chunks.
-pub(super) trait ChunkedCopy {
+pub(crate) trait ChunkedCopy {
     /// Approximate bytes remaining.
     fn remaining_bytes(&self) -> u64;
 
@@ -45,13 +44,13 @@ fn needs_keepalive<C: ChunkedCopy>(copy: &C) -> bool {
     copy.last_request_at().elapsed() >= IDLE_MAX
 }
 
-pub(super) struct CatchUpChunkFetcher<'a> {
+pub(crate) struct CatchUpChunkFetcher<'a> {
     bytes: u64,
     /// Limit on the bytes copied.
     bytes_max: u64,
     pace: &'a mut BackupPacer,
     pass: CatchUpPass,
-    progress: ProgressBar,
+    progress: &'a dyn Progress,
 }
 
 /// One pass copies as many bytes as remained at its start.
@@ -63,7 +62,7 @@ struct CatchUpPass {
 }
 
 impl<'a> CatchUpChunkFetcher<'a> {
-    pub(super) fn new(pace: &'a mut BackupPacer, progress: ProgressBar) -> Self {
+    pub(crate) fn new(pace: &'a mut BackupPacer, progress: &'a dyn Progress) -> Self {
         Self { bytes: 0, bytes_max: MORE_BYTES, pace, pass: CatchUpPass::default(), progress }
     }
 
@@ -80,7 +79,7 @@ impl<'a> CatchUpChunkFetcher<'a> {
     fn start_with_total(&mut self, total: u64) {
         self.bytes_max = self.bytes_max.max(TIMES_MAX * total + MORE_BYTES);
         self.pass = CatchUpPass { initial_bytes: total, end: self.bytes + total };
-        self.progress.set_length(self.progress.position() + total);
+        self.progress.set_remaining(total);
     }
 
     /// Doubles the rate if a pass ends with over three quarters of its initial bytes `left`; otherwise the copy might hit
@@ -104,12 +103,12 @@ impl<'a> CatchUpChunkFetcher<'a> {
     ) -> Result<(), BackupCopyError> {
         let pieces = join_all(copies.map(|copy| copy.fetch_chunk(bytes_max))).await;
         let bytes = pieces.into_iter().sum::<Result<usize, BackupCopyError>>()? as u64;
-        self.progress.inc(bytes);
+        self.progress.advance(bytes);
         self.bytes += bytes;
         if self.bytes > self.bytes_max {
             let why =
                 "keys are written faster than they are copied: a higher --rate, or a quieter hour, may help";
-            return Err(Failure::Failed(why.to_owned()).into());
+            return Err(Error::Failed(why.to_owned()).into());
         }
         self.pace.charge(bytes);
         Ok(())
@@ -119,7 +118,7 @@ impl<'a> CatchUpChunkFetcher<'a> {
     ///
     /// # Errors
     /// If a replica does not respond.
-    pub(super) async fn keep_copies_alive<C: ChunkedCopy>(
+    pub(crate) async fn keep_copies_alive<C: ChunkedCopy>(
         &mut self,
         copies: &mut [C],
     ) -> Result<(), BackupCopyError> {
@@ -127,7 +126,7 @@ impl<'a> CatchUpChunkFetcher<'a> {
     }
 
     /// Copies what was written since the copies caught up. However often that is repeated, it does not use up the limit.
-    pub(super) async fn follow_writes<C: ChunkedCopy>(
+    pub(crate) async fn follow_writes<C: ChunkedCopy>(
         &mut self,
         copies: &mut [C],
     ) -> Result<(), BackupCopyError> {
@@ -141,7 +140,7 @@ impl<'a> CatchUpChunkFetcher<'a> {
     ///
     /// # Errors
     /// If a chunk is not received, or the copy exceeds its limit.
-    pub(super) async fn copy_until_nearly_done<C: ChunkedCopy>(
+    pub(crate) async fn copy_until_nearly_done<C: ChunkedCopy>(
         &mut self,
         copies: &mut [C],
     ) -> Result<(), BackupCopyError> {
@@ -169,6 +168,7 @@ impl<'a> CatchUpChunkFetcher<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::observer::Silent;
 
     const MIB: u64 = 1 << 20;
 
@@ -214,7 +214,7 @@ mod tests {
     async fn copy(rate: Option<u64>, mut replicas: Vec<Replica>) -> Result<(), BackupCopyError> {
         replicas.iter_mut().max_by_key(|replica| replica.remaining).unwrap().is_slow = true;
         let mut pace = rate.map_or_else(BackupPacer::for_busy_cluster, BackupPacer::at_rate);
-        CatchUpChunkFetcher::new(&mut pace, ProgressBar::hidden()).copy_until_nearly_done(&mut replicas).await
+        CatchUpChunkFetcher::new(&mut pace, &Silent).copy_until_nearly_done(&mut replicas).await
     }
 
     /// A copy speeds up to overtake writes, unless the user set a rate.

@@ -2,19 +2,24 @@
 //!
 //! It only reads the nodes' status, so it works with the role `backup` and on a cluster that takes no writes.
 
+use crate::error::Error;
+use crate::observer::Observer;
 use client::{Client, TopologyNode};
+use common::units::format_duration_ms;
 use futures_util::future::join_all;
 use kvserver::service::NodeStatus;
 use raftstore::{SystemClock, WallClockSource};
-use service_cli::Failure;
-use service_cli::terminal::format_duration_ms;
 use std::time::Duration;
 
 /// How long a node may take to report its clock. Smaller offsets than this may be the request's latency, and are ignored.
 const TIMEOUT_MS: u64 = 2_000;
 
 /// What to add to this machine's clock, in milliseconds.
-pub(super) async fn cluster_clock_offset_ms(client: &Client, nodes: &[TopologyNode]) -> Result<i64, Failure> {
+pub(crate) async fn cluster_clock_offset_ms(
+    client: &Client,
+    nodes: &[TopologyNode],
+    observer: &dyn Observer,
+) -> Result<i64, Error> {
     let client = client.with_deadline(Duration::from_millis(TIMEOUT_MS))?;
     let offsets = join_all(nodes.iter().map(|node| node_offset_ms(&client, node))).await;
     let offset_ms = median_offset(offsets.into_iter().flatten().collect());
@@ -23,9 +28,9 @@ pub(super) async fn cluster_clock_offset_ms(client: &Client, nodes: &[TopologyNo
     }
     let (amount, direction) =
         (format_duration_ms(offset_ms.unsigned_abs()), if offset_ms < 0 { "ahead of" } else { "behind" });
-    tracing::warn!(
+    observer.warn(&format!(
         "this machine's clock is {amount} {direction} the nodes' clocks; the backup is dated by theirs"
-    );
+    ));
     Ok(offset_ms)
 }
 

@@ -9,24 +9,22 @@
 //! writes until that has ended, and pause again.
 
 use super::catch_up::CatchUpChunkFetcher;
-use super::error::BackupCopyError;
-use super::group::{
-    GroupCopyDownload, PartialGroupSnapshot, random_u64, rejection_error, send_without_shards,
-};
-use super::kinds::find_space_id;
+use super::group::{GroupCopyDownload, PartialGroupSnapshot, rejection_error, send_without_shards};
 use super::lost_groups::LostGroups;
 use super::pacing::BackupPacer;
-use super::space_list::{self, SpaceListFetcher};
+use crate::cluster::space_list::{SpaceListFetcher, check_matches_known_spaces};
+use crate::error::{BackupCopyError, Error};
+use crate::kinds::find_space_id;
+use crate::observer::{Observer, Progress};
+use crate::random_id::random_u64;
 use client::Client;
 use common::sort::SortIndirect;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use indicatif::ProgressBar;
 use kvserver::service::{BackupOperation, ReplicaBackupReply, SpaceJson};
 use proto::{Epoch, GroupId, GroupKnownSpaces, NodeId, ShardId, ShardSet, ShardState};
 use raftstore::{SystemClock, WallClockSource};
-use service_cli::Failure;
 use service_host::RESTORE_SPACE;
 use std::path::Path;
 use std::time::Duration;
@@ -56,12 +54,12 @@ pub(crate) struct ClusterSnapshot {
 
 impl ClusterSnapshot {
     /// The highest revision or lease id in the data.
-    pub(super) fn highest_revision(&self) -> u64 {
+    pub(crate) fn highest_revision(&self) -> u64 {
         self.groups.iter().map(|group| group.highest_revision).max().unwrap_or(0)
     }
 
     /// The revision of each shard that is served. One that is frozen for a move may have counted on in a lost group.
-    pub(super) fn shard_revisions(&self) -> Vec<Option<u64>> {
+    pub(crate) fn shard_revisions(&self) -> Vec<Option<u64>> {
         let revision = |(shard, owner): (ShardId, &Option<usize>)| {
             let group = &self.groups[(*owner)?];
             let is_served = matches!(group.shards.get(&shard), Some(ShardState::Serving { .. }));
@@ -104,7 +102,8 @@ pub(crate) struct ClusterCopier<'a> {
     pub(crate) allows_partial: bool,
     /// How long to wait, in all, for trees that are being imported or deleted.
     pub(crate) tree_timeout: Duration,
-    pub(crate) progress: &'a ProgressBar,
+    pub(crate) progress: &'a dyn Progress,
+    pub(crate) observer: &'a dyn Observer,
 }
 
 impl ClusterCopier<'_> {
@@ -115,7 +114,7 @@ impl ClusterCopier<'_> {
     pub(crate) async fn take_cluster_snapshot(
         &self,
         pace: &mut BackupPacer,
-    ) -> Result<ClusterSnapshot, Failure> {
+    ) -> Result<ClusterSnapshot, Error> {
         let mut groups = Vec::new();
         let moment = self.copy_groups(&mut groups, pace).await;
         join_all(groups.iter().map(GroupCopyDownload::release_replica_copy)).await;
@@ -129,8 +128,8 @@ impl ClusterCopier<'_> {
         &self,
         groups: &mut Vec<GroupCopyDownload>,
         pace: &mut BackupPacer,
-    ) -> Result<BackupClusterMetadata, Failure> {
-        let mut way = CatchUpChunkFetcher::new(pace, self.progress.clone());
+    ) -> Result<BackupClusterMetadata, Error> {
+        let mut way = CatchUpChunkFetcher::new(pace, self.progress);
         let (mut tries, mut lost, mut tree_deadline) = (0, LostGroups::default(), None);
         loop {
             let began = Instant::now();
@@ -142,7 +141,7 @@ impl ClusterCopier<'_> {
             // A backup of many hours may meet more than a few stalls.
             tries = if began.elapsed() >= LONG_TRY { 1 } else { tries + 1 };
             if tries >= TRIES_MAX {
-                return Err(Failure::Failed(format!("the copy failed {tries} times: {why}")));
+                return Err(Error::Failed(format!("the copy failed {tries} times: {why}")));
             }
             tracing::debug!(%why, tries, "retrying the copy");
             sleep(PAUSE * tries).await;
@@ -157,7 +156,7 @@ impl ClusterCopier<'_> {
         tree_deadline: &mut Option<Instant>,
     ) -> Result<BackupClusterMetadata, BackupCopyError> {
         loop {
-            lost.probe(self.client, self.allows_partial).await?;
+            lost.probe(self.client, self.allows_partial, self.observer).await?;
             self.catch_up_groups(groups, way, lost).await?;
             let moment = self.pause_and_finish(groups, lost).await?;
             let Some(tree) = find_incomplete_tree(groups, &moment) else { return Ok(moment) };
@@ -165,9 +164,9 @@ impl ClusterCopier<'_> {
             if Instant::now() >= deadline {
                 return Ok(moment);
             }
-            tracing::warn!(
+            self.observer.warn(&format!(
                 "the backup waits for the tree {tree}, which is being imported or deleted; --tree-timeout limits that"
-            );
+            ));
             while Instant::now() < deadline && find_incomplete_tree(groups, &moment).is_some() {
                 sleep(TREE_POLL_INTERVAL).await;
                 way.follow_writes(groups).await?;
@@ -188,7 +187,7 @@ impl ClusterCopier<'_> {
         let leaders = self.possible_leaders(lost).await?;
         if leaders.is_empty() && !lost.groups.is_empty() {
             let why = "no group has a quorum; `flotilla recover` reads the disks of stopped nodes: see docs/disasters.md";
-            return Err(Failure::Failed(why.to_owned()).into());
+            return Err(Error::Failed(why.to_owned()).into());
         }
         groups.retain(|copy| leaders.iter().any(|(group, _)| *group == copy.group));
         for possible in &leaders {
@@ -278,7 +277,7 @@ impl ClusterCopier<'_> {
         let listed = self.spaces.fetch(self.client).await?;
         match listed.iter().any(|space| space.name == RESTORE_SPACE) {
             false => Ok(listed),
-            true => Err(Failure::Failed(format!(
+            true => Err(Error::Failed(format!(
                 "a restore is under way here, or was interrupted: let it finish, or remove the space \
                  {RESTORE_SPACE}"
             ))
@@ -296,8 +295,8 @@ impl ClusterCopier<'_> {
         // The lost shards are named only if a transaction waits for them, because earlier releases reject that.
         let mut deciders = &ShardSet::default();
         if !self.drain_transactions(&possible, deciders).await && !lost.shards.is_empty() {
-            tracing::warn!(
-                "the backup leaves out the parts of transactions that wait for a lost group's decision"
+            self.observer.warn(
+                "the backup leaves out the parts of transactions that wait for a lost group's decision",
             );
             deciders = &lost.shards;
             self.drain_transactions(&possible, deciders).await;
@@ -340,7 +339,7 @@ impl ClusterCopier<'_> {
         groups.iter().for_each(|copy| spaces.merge(&copy.snapshot.spaces));
         // Read after writes resume; comparing with the groups' view reveals later changes.
         let listed = self.fetch_spaces().await?;
-        space_list::check_matches_known_spaces(&listed, &spaces)?;
+        check_matches_known_spaces(&listed, &spaces)?;
         Ok(BackupClusterMetadata { owners, taken_ms, listed, spaces })
     }
 
@@ -354,9 +353,9 @@ impl ClusterCopier<'_> {
         for (shard, owner) in (0..).map(ShardId).zip(owners) {
             let destination = owner.and_then(|owner| groups[owner].shards.get(&shard)?.moved_to());
             match (destination.filter(|group| lost.groups.contains(group)), self.allows_partial) {
-                (Some(group), true) => tracing::warn!(
+                (Some(group), true) => self.observer.warn(&format!(
                     "{shard} was moving to {group}: the backup lacks what was written to it there"
-                ),
+                )),
                 (Some(_), false) => return Err(lost.refusal().into()),
                 (None, false) if owner.is_none() => {
                     return Err(BackupCopyError::Transient(format!(
@@ -389,7 +388,7 @@ fn no_leader_error(group: GroupId) -> BackupCopyError {
 
 /// The group that owns each shard. A moving shard is complete at its source until the target serves it. An earlier source
 /// may still hold data frozen for a previous move.
-pub(super) fn shard_owners(groups: &[&PartialGroupSnapshot], shards: u32) -> Vec<Option<usize>> {
+pub(crate) fn shard_owners(groups: &[&PartialGroupSnapshot], shards: u32) -> Vec<Option<usize>> {
     let rank = |snapshot: &PartialGroupSnapshot, shard| match snapshot.shards.get(&shard) {
         Some(ShardState::Serving { epoch, .. }) => (2, *epoch),
         Some(ShardState::Frozen { epoch, .. }) => (1, *epoch),

@@ -3,9 +3,10 @@
 //! A backup is complete because every chunk was read, not because the hold lasted. So a hold that cannot be written, as on a
 //! full disk, does not stop the backup; a chunk that is then gone counts as lost.
 
-use super::chunk_client::ChunkClient;
 use super::lost_groups::SKIP_AFTER;
-use super::random_u64;
+use crate::cluster::chunk_client::ChunkClient;
+use crate::observer::Observer;
+use crate::random_id::random_u64;
 use client::Client;
 use common::task::SpawnBoxed;
 use kvserver::service::SpacesJson;
@@ -25,25 +26,27 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One command's hold on collection.
-pub(super) struct CollectionHold {
+pub(crate) struct CollectionHold {
     client: Client,
     chunks: Arc<ChunkClient>,
     holder: String,
+    observer: Arc<dyn Observer>,
     /// Whether the cluster is known to store chunks. Until then nothing is written to it.
     is_needed: AtomicBool,
 }
 
 impl CollectionHold {
     /// Runs `work` while collection is held.
-    pub(super) async fn run_while_held<T>(
+    pub(crate) async fn run_while_held<T>(
         client: Client,
         chunks: Arc<ChunkClient>,
         allows_partial: bool,
+        observer: Arc<dyn Observer>,
         work: impl Future<Output = T>,
     ) -> T {
         let holder = format!("backup-{:016x}", random_u64());
-        let hold = Arc::new(Self { client, chunks, holder, is_needed: AtomicBool::new(false) });
-        await_first_hold(hold.renew(), allows_partial).await;
+        let hold = Arc::new(Self { client, chunks, holder, observer, is_needed: AtomicBool::new(false) });
+        await_first_hold(hold.renew(), allows_partial, &*hold.observer).await;
         let output = run_with_renewal(work, hold.clone().renew_forever()).await;
         hold.release().await;
         output
@@ -62,9 +65,9 @@ impl CollectionHold {
         }
         self.is_needed.store(true, Ordering::Relaxed);
         if let Err(why) = self.chunks.hold_collection(&self.holder, TTL).await {
-            tracing::warn!(
+            self.observer.warn(&format!(
                 "a file that is deleted while the backup runs may be damaged in it: cannot keep its chunks: {why}"
-            );
+            ));
         }
     }
 
@@ -88,17 +91,17 @@ impl CollectionHold {
 
 /// The hold's key may be in a lost group, for which every node would time out in turn. A partial backup waits no longer for it than
 /// for the group itself, and leaves further attempts to the renewals.
-async fn await_first_hold(hold: impl Future<Output = ()>, allows_partial: bool) {
+async fn await_first_hold(hold: impl Future<Output = ()>, allows_partial: bool, observer: &dyn Observer) {
     let mut hold = pin!(hold);
     if timeout(SKIP_AFTER, hold.as_mut()).await.is_ok() {
         return;
     }
     if allows_partial {
-        tracing::warn!(
+        observer.warn(
             "a file that is deleted while the backup runs may be damaged in it: cannot keep its chunks: no answer in time"
         );
     } else {
-        tracing::warn!(
+        observer.warn(
             "the backup waits for the cluster to keep the chunks of deleted files; a group may have no quorum"
         );
         hold.await;
@@ -120,6 +123,7 @@ async fn run_with_renewal<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::observer::Silent;
 
     /// The hold is renewed while the backup blocks its thread.
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -136,7 +140,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_lost_group_does_not_hold_up_a_partial_backup() {
         for allows_partial in [false, true] {
-            let waiting = await_first_hold(std::future::pending(), allows_partial);
+            let waiting = await_first_hold(std::future::pending(), allows_partial, &Silent);
             assert_eq!(timeout(SKIP_AFTER * 2, waiting).await.is_ok(), allows_partial);
         }
     }

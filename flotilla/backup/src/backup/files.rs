@@ -1,25 +1,25 @@
 //! Copies chunks into a backup. Blobs are immutable, so an incremental backup copies only the chunks that its base lacks.
 
-use super::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
 use super::cluster_copy::BackupClusterMetadata;
-use super::damage::ChunkSet;
-use super::kinds::is_bulk_space;
 use super::pacing::BackupPacer;
-use super::packs::PackWriter;
-use super::parts::PartChecksum;
-use super::path::BackupPath;
-use super::stored_files::StoredFiles;
-use crate::commands::kv::progress::progress_bar;
+use crate::cluster::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
+use crate::error::Error;
+use crate::format::damage::ChunkSet;
+use crate::format::packs::PackWriter;
+use crate::format::parts::PartChecksum;
+use crate::format::stored_files::StoredFiles;
+use crate::kinds::is_bulk_space;
+use crate::observer::{Observer, Stage};
+use crate::store::path::BackupPath;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use proto::SpaceId;
-use service_cli::Failure;
 use service_host::chunks::{Blob, read_chunk_offline};
 use std::path::PathBuf;
 
 /// Where a backup reads chunks.
 #[derive(Clone, Copy)]
-pub(super) enum ChunkSource<'a> {
+pub(crate) enum ChunkSource<'a> {
     Cluster(&'a ChunkClient),
     /// The chunk folders of stopped nodes.
     Folders(&'a [PathBuf]),
@@ -27,10 +27,10 @@ pub(super) enum ChunkSource<'a> {
 
 impl ChunkSource<'_> {
     /// `None` if the chunk is lost.
-    async fn read_chunk(self, blob: Blob, number: u32) -> Result<Option<Bytes>, Failure> {
+    async fn read_chunk(self, blob: Blob, number: u32) -> Result<Option<Bytes>, Error> {
         match self {
             Self::Cluster(client) => client.read_chunk(blob, number).await.map_err(|why| {
-                Failure::Failed(format!(
+                Error::Failed(format!(
                     "cannot read chunk {number} of blob {} ({} bytes), so no backup was made: {why}. Start the nodes that are \
                      down and try again; --without-files backs up everything but files and topics",
                     blob.id, blob.length
@@ -39,14 +39,14 @@ impl ChunkSource<'_> {
             Self::Folders(folders) => {
                 // Lets the command notice a signal.
                 tokio::task::yield_now().await;
-                read_chunk_offline(folders, blob, number).map_err(|error| Failure::Failed(format!("cannot read {error}")))
+                read_chunk_offline(folders, blob, number).map_err(|error| Error::Failed(format!("cannot read {error}")))
             }
         }
     }
 }
 
 /// Makes the snapshot treat the bulk spaces as removed.
-pub(super) fn omit_files(moment: &mut BackupClusterMetadata) {
+pub(crate) fn omit_files(moment: &mut BackupClusterMetadata) {
     let all = moment.listed.clone();
     for space in moment.listed.extract_if(.., |space| is_bulk_space(&all, &space.name)) {
         moment.spaces.live.remove(&SpaceId(space.id));
@@ -58,15 +58,16 @@ pub(super) fn omit_files(moment: &mut BackupClusterMetadata) {
 ///
 /// # Errors
 /// If a chunk that may still exist cannot be read, or a write fails.
-pub(super) async fn copy_chunks(
+pub(crate) async fn copy_chunks(
     source: ChunkSource<'_>,
     folder: &BackupPath,
     files: &StoredFiles,
     mut pace: BackupPacer,
-) -> Result<(Vec<PartChecksum>, ChunkSet), Failure> {
+    observer: &dyn Observer,
+) -> Result<(Vec<PartChecksum>, ChunkSet), Error> {
     let (mut packs, mut lost, mut batch, mut bytes) =
         (PackWriter::new(folder), ChunkSet::new(), Vec::new(), 0);
-    let progress = progress_bar(None, "bytes").with_message("of files");
+    let progress = observer.begin_stage(Stage::CopyChunks);
     for (id, number) in files.missing_chunks().await? {
         let blob = files.blob(id);
         let range = blob.chunk_range(number);
@@ -74,12 +75,12 @@ pub(super) async fn copy_chunks(
         bytes += range.end - range.start;
         if batch.len() >= BATCH_CHUNKS_MAX || bytes >= BATCH_BYTES_MAX as u64 {
             copy_batch(source, &std::mem::take(&mut batch), &mut packs, &mut lost).await?;
-            progress.inc(bytes);
+            progress.advance(bytes);
             pace.charge_and_wait(std::mem::take(&mut bytes)).await;
         }
     }
     copy_batch(source, &batch, &mut packs, &mut lost).await?;
-    progress.finish_and_clear();
+    drop(progress);
     Ok((packs.finish_packs()?, lost))
 }
 
@@ -88,7 +89,7 @@ async fn copy_batch(
     batch: &[(Blob, u32)],
     packs: &mut PackWriter,
     lost: &mut ChunkSet,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let reads = batch.iter().map(|&(blob, number)| source.read_chunk(blob, number));
     for (&(blob, number), data) in batch.iter().zip(try_join_all(reads).await?) {
         match data {

@@ -1,9 +1,10 @@
 //! Fetches a group's copy from one replica in chunks and spools the records to disk by type.
 
 use super::catch_up::ChunkedCopy;
-use super::error::BackupCopyError;
-use super::inventory::incomplete_tree_name;
 use super::spool::EntrySpool;
+use crate::error::{BackupCopyError, Error};
+use crate::format::inventory::incomplete_tree_name;
+use crate::random_id::random_u64;
 use bytes::Bytes;
 use client::Client;
 use key_files::backup_entry::{EntrySortKey, KeyOrSequenceKind};
@@ -12,7 +13,6 @@ use kvserver::service::{BACKUP_PIECE_BYTES_MAX, BackupOperation, ReplicaBackupRe
 use proto::{
     GroupId, GroupKnownSpaces, LeaseId, NodeId, Revision, ShardCopyId, ShardId, ShardSet, ShardState,
 };
-use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::path::Path;
 use tokio::time::Instant;
@@ -36,7 +36,7 @@ pub(crate) struct PartialGroupSnapshot {
     /// Empty if a node of level 4 sent the copy.
     pub(crate) revisions: BTreeMap<ShardId, Revision>,
     /// The names in the keys that look like the root of an incomplete tree. A copy does not say which space is that of the trees.
-    pub(super) incomplete_roots: BTreeMap<EntrySortKey, String>,
+    pub(crate) incomplete_roots: BTreeMap<EntrySortKey, String>,
     /// Versions and values.
     pub(crate) keys: EntrySpool<(u64, Vec<u8>)>,
     /// Expiries of the keys that have one.
@@ -59,7 +59,7 @@ impl PartialGroupSnapshot {
     ///
     /// # Errors
     /// If files cannot be created there.
-    pub(crate) fn new(folder: &Path) -> Result<Self, Failure> {
+    pub(crate) fn new(folder: &Path) -> Result<Self, Error> {
         Ok(Self {
             time_ms: 0,
             highest_revision: 0,
@@ -78,8 +78,8 @@ impl PartialGroupSnapshot {
     ///
     /// # Errors
     /// If this build cannot decode it, or the disk write fails.
-    pub(crate) fn apply_chunk(&mut self, piece: &[u8]) -> Result<(), Failure> {
-        let unread = |why| Failure::Failed(format!("the nodes run another build than this one: {why}"));
+    pub(crate) fn apply_chunk(&mut self, piece: &[u8]) -> Result<(), Error> {
+        let unread = |why| Error::Failed(format!("the nodes run another build than this one: {why}"));
         self.highest_revision = self.highest_revision.max(highest_revision(piece).map_err(unread)?.0);
         self.revisions.extend(shard_revisions(piece).map_err(unread)?);
         for record in backup_records(piece).map_err(unread)? {
@@ -180,7 +180,7 @@ pub(crate) struct GroupCopyDownload {
 ///
 /// # Errors
 /// If no node forwards the request, or the reply is from another build.
-pub(super) async fn send_backup_request(
+pub(crate) async fn send_backup_request(
     client: &Client,
     (node, group): (NodeId, GroupId),
     ask: BackupOperation,
@@ -189,7 +189,7 @@ pub(super) async fn send_backup_request(
 }
 
 /// As [`send_backup_request`]; see [`ReplicaBackupRequest::encode_without_shards`].
-pub(super) async fn send_without_shards(
+pub(crate) async fn send_without_shards(
     client: &Client,
     (node, group): (NodeId, GroupId),
     ask: BackupOperation,
@@ -200,12 +200,10 @@ pub(super) async fn send_without_shards(
     let answer = client.post(PATH, question).await;
     tracing::trace!(%node, %group, ?ask, took = ?sent.elapsed(), "a backup request has ended");
     let answer = answer.map_err(|error| match error {
-        client::Error::NotFound => {
-            Failure::Failed("the nodes run a build that makes no backups".into()).into()
-        }
+        client::Error::NotFound => Error::Failed("the nodes run a build that makes no backups".into()).into(),
         error => BackupCopyError::from(error),
     })?;
-    let unread = |why| Failure::Failed(format!("the nodes run another build than this one: {why}"));
+    let unread = |why| Error::Failed(format!("the nodes run another build than this one: {why}"));
     Ok(proto::decode(&answer).map_err(unread)?)
 }
 
@@ -214,7 +212,7 @@ impl GroupCopyDownload {
     ///
     /// # Errors
     /// If the copy does not start.
-    pub(super) async fn begin_copy(
+    pub(crate) async fn begin_copy(
         client: &Client,
         (node, group): (NodeId, GroupId),
         folder: &Path,
@@ -237,7 +235,7 @@ impl GroupCopyDownload {
     }
 
     /// Whether the replica dropped the copy or is unreachable, so that the copy must restart.
-    pub(super) fn must_restart_copy(&self) -> bool {
+    pub(crate) fn must_restart_copy(&self) -> bool {
         self.health.must_restart_copy()
     }
 
@@ -262,7 +260,7 @@ impl GroupCopyDownload {
     ///
     /// # Errors
     /// If a chunk is not received.
-    pub(super) async fn fetch_rest_while_paused(
+    pub(crate) async fn fetch_rest_while_paused(
         &mut self,
         leaders: &[(NodeId, GroupId)],
     ) -> Result<(), BackupCopyError> {
@@ -278,7 +276,7 @@ impl GroupCopyDownload {
     }
 
     /// Tells the replica to drop the copy. If the request is lost, the copy times out.
-    pub(super) async fn release_replica_copy(&self) {
+    pub(crate) async fn release_replica_copy(&self) {
         if let Err(error) =
             send_backup_request(&self.client, (self.node, self.group), BackupOperation::End(self.copy)).await
         {
@@ -301,7 +299,7 @@ impl ChunkedCopy for GroupCopyDownload {
     }
 }
 
-pub(super) fn rejection_error(group: GroupId, word: &ReplicaBackupReply) -> BackupCopyError {
+pub(crate) fn rejection_error(group: GroupId, word: &ReplicaBackupReply) -> BackupCopyError {
     BackupCopyError::Transient(match word {
         ReplicaBackupReply::Refused(why) => why.clone(),
         ReplicaBackupReply::Ended => {
@@ -309,11 +307,6 @@ pub(super) fn rejection_error(group: GroupId, word: &ReplicaBackupReply) -> Back
         }
         _ => format!("{group} sent an unexpected reply"),
     })
-}
-
-pub(crate) fn random_u64() -> u64 {
-    use rand::Rng;
-    raftstore::random().next_u64()
 }
 
 #[cfg(test)]

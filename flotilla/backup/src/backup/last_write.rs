@@ -3,9 +3,10 @@
 //! A backup's own date does not say how much it has of one group: a node runs on after its replica has fallen behind or lost its
 //! quorum. The group's replicated time does, and orders all copies of the group whatever the machines' clocks say.
 
-use super::group::{random_u64, send_backup_request};
-use super::manifest::BackupManifest;
-use super::retention::format_utc;
+use super::group::send_backup_request;
+use crate::format::manifest::BackupManifest;
+use crate::random_id::random_u64;
+use crate::retention::format_utc;
 use client::Client;
 use kvserver::machine::{BackupRecord, backup_records};
 use kvserver::service::{BackupOperation, ReplicaBackupReply};
@@ -13,7 +14,7 @@ use proto::{GroupId, NodeId, ShardCopyId, ShardSet};
 use std::collections::BTreeMap;
 
 /// [`BackupManifest::last_writes_ms`], from each shard's index into `group_times_ms`.
-pub(super) fn by_first_shard(owners: &[Option<usize>], group_times_ms: &[u64]) -> BTreeMap<u32, u64> {
+pub(crate) fn by_first_shard(owners: &[Option<usize>], group_times_ms: &[u64]) -> BTreeMap<u32, u64> {
     let (mut runs, mut previous) = (BTreeMap::new(), None);
     for (shard, owner) in (0..).zip(owners) {
         let time_ms = owner.map_or(0, |group| group_times_ms[group]);

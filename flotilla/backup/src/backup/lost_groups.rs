@@ -1,30 +1,31 @@
 //! Finds the groups that a backup cannot copy.
 
-use super::error::BackupCopyError;
-use super::group::{random_u64, send_backup_request};
+use super::group::send_backup_request;
+use crate::error::{BackupCopyError, Error};
+use crate::observer::Observer;
+use crate::random_id::random_u64;
 use client::{Client, ClusterTopology, TopologyGroup};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use kvserver::service::{BackupOperation, ReplicaBackupReply};
 use proto::{GroupId, ShardCopyId, ShardId, ShardSet};
-use service_cli::Failure;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long a group has to show a quorum before it is left out, and before the backup fails. Both cover several elections.
-pub(super) const SKIP_AFTER: Duration = Duration::from_secs(9);
+pub(crate) const SKIP_AFTER: Duration = Duration::from_secs(9);
 const FAIL_AFTER: Duration = Duration::from_secs(25);
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The groups without a quorum.
 #[derive(Debug, Default)]
-pub(super) struct LostGroups {
-    pub(super) groups: BTreeSet<GroupId>,
+pub(crate) struct LostGroups {
+    pub(crate) groups: BTreeSet<GroupId>,
     /// Their shards, by the map.
-    pub(super) shards: ShardSet,
+    pub(crate) shards: ShardSet,
 }
 
 impl LostGroups {
@@ -32,10 +33,11 @@ impl LostGroups {
     ///
     /// # Errors
     /// If one of them has shards, unless `allows_partial`.
-    pub(super) async fn probe(
+    pub(crate) async fn probe(
         &mut self,
         client: &Client,
         allows_partial: bool,
+        observer: &dyn Observer,
     ) -> Result<(), BackupCopyError> {
         let until = Instant::now() + if allows_partial { SKIP_AFTER } else { FAIL_AFTER };
         let mut decided = self.groups.clone();
@@ -52,7 +54,7 @@ impl LostGroups {
                 if has_quorum? { decided.extend([group]) } else { silent.push(group) }
             }
             if silent.is_empty() || Instant::now() >= until {
-                self.add_groups(&cluster, silent);
+                self.add_groups(&cluster, silent, observer);
                 return if allows_partial || self.shards.is_empty() {
                     Ok(())
                 } else {
@@ -63,8 +65,8 @@ impl LostGroups {
         }
     }
 
-    fn add_groups(&mut self, cluster: &ClusterTopology, groups: Vec<GroupId>) {
-        groups.iter().for_each(|group| tracing::warn!("{group} has no quorum"));
+    fn add_groups(&mut self, cluster: &ClusterTopology, groups: Vec<GroupId>, observer: &dyn Observer) {
+        groups.iter().for_each(|group| observer.warn(&format!("{group} has no quorum")));
         self.groups.extend(groups);
         let owned =
             (0..).map(ShardId).zip(&cluster.shard_groups).filter(|(_, group)| self.groups.contains(group));
@@ -72,9 +74,9 @@ impl LostGroups {
     }
 
     /// The failure of a backup that must be complete.
-    pub(super) fn refusal(&self) -> Failure {
+    pub(crate) fn refusal(&self) -> Error {
         let groups = Vec::from_iter(self.groups.iter().map(GroupId::to_string)).join(", ");
-        Failure::Failed(format!(
+        Error::Failed(format!(
             "no backup was made, because there is no quorum in {groups}: start the nodes that are down, or add --allow-partial to \
              back up the other groups; see docs/disasters.md"
         ))

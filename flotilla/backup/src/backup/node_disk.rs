@@ -2,11 +2,12 @@
 //!
 //! The node's child process makes the checks of the destination, since a dead network mount can block them.
 
-use super::draft::PartialBackupGuard;
-use super::path::BackupPath;
-use service_cli::Failure;
-use service_cli::arguments::parent_folder;
-use service_cli::terminal::format_bytes;
+use crate::error::Error;
+use crate::format::draft::PartialBackupGuard;
+use crate::observer::Observer;
+use crate::store::path::BackupPath;
+use common::path::parent_folder;
+use common::units::format_bytes;
 use std::future::poll_fn;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -22,28 +23,25 @@ const MARGIN_BYTES_MAX: u64 = 256 << 20;
 /// How often the free space is measured while the backup waits.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 
-// What a node tells the backup that it starts. A doc comment would replace the command's description.
-#[derive(Debug, clap::Args)]
-pub(super) struct NodeDiskArgs {
-    /// The node's data directory
-    #[arg(long, hide = true, value_name = "DIRECTORY")]
-    node_data: Option<PathBuf>,
-    /// The space to leave free on its disk
-    #[arg(long, hide = true, value_name = "BYTES", default_value_t = 0)]
-    node_free_bytes_min: u64,
-    /// The cluster has written to the folder before
-    #[arg(long, hide = true)]
-    expect_folder: bool,
+/// The disk of the node that takes a scheduled backup. The default is for any other backup.
+#[derive(Debug, Default)]
+pub struct NodeDisk {
+    /// The node's data directory.
+    pub node_data: Option<PathBuf>,
+    /// The space to leave free on its disk.
+    pub node_free_bytes_min: u64,
+    /// Whether the cluster has written to the backup's folder before.
+    pub expect_folder: bool,
 }
 
-impl NodeDiskArgs {
-    /// Checks the cluster's `folder` within the schedule's destination.
-    pub(super) fn check_destination(&self, folder: &BackupPath) -> Result<(), Failure> {
+impl NodeDisk {
+    /// Checks the cluster's `folder` within the schedule's destination. A dead network mount blocks this.
+    pub fn check_destination(&self, folder: &BackupPath, observer: &dyn Observer) -> Result<(), Error> {
         let (Some(data), None) = (&self.node_data, &folder.bucket) else { return Ok(()) };
         let folder = folder.address.as_path();
         let required = if self.expect_folder { folder } else { parent_folder(parent_folder(folder)) };
         required.metadata().map_err(|error| {
-            Failure::Failed(format!(
+            Error::Failed(format!(
                 "mount the disk for backups on this node, or create {}: {error}",
                 required.display()
             ))
@@ -51,17 +49,20 @@ impl NodeDiskArgs {
         let existing = folder.ancestors().find_map(|it| it.canonicalize().ok());
         let Some(existing) = existing.filter(|it| is_same_file_system(it, data)) else { return Ok(()) };
         if data.canonicalize().is_ok_and(|data| existing.starts_with(data)) {
-            return Err(Failure::Failed(format!(
+            return Err(Error::Failed(format!(
                 "backups would be lost with the data directory: schedule them to a place outside {}",
                 data.display()
             )));
         }
-        tracing::warn!("{} is on the disk of the node's data, and would be lost with it", folder.display());
+        observer.warn(&format!(
+            "{} is on the disk of the node's data, and would be lost with it",
+            folder.display()
+        ));
         Ok(())
     }
 
     /// The data directory, if `draft` or its temporary files are on the same disk.
-    pub(super) fn data_on_disk_of(&self, draft: &PartialBackupGuard) -> Option<&Path> {
+    pub(crate) fn data_on_disk_of(&self, draft: &PartialBackupGuard) -> Option<&Path> {
         let folders = [draft.temporary_folder(), draft.folder().address.as_path()];
         self.node_data
             .as_deref()
@@ -69,21 +70,20 @@ impl NodeDiskArgs {
     }
 
     /// Runs `work`, and drops it with its files when the disk of `data` runs short.
-    pub(super) async fn run_while_room<T>(
+    pub(crate) async fn run_while_room<T>(
         &self,
         data: Option<&Path>,
-        work: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         run_while_ok(|| data.map_or(Ok(()), |data| self.check_room(data)), work).await
     }
 
-    fn check_room(&self, data: &Path) -> Result<(), Failure> {
-        let (free, _) =
-            free_and_total_bytes(data).map_err(|error| Failure::on_path("measure", data, error))?;
+    fn check_room(&self, data: &Path) -> Result<(), Error> {
+        let (free, _) = free_and_total_bytes(data).map_err(|error| Error::on_path("measure", data, error))?;
         if free >= self.node_free_bytes_min {
             return Ok(());
         }
-        Err(Failure::Failed(format!(
+        Err(Error::Failed(format!(
             "the backup was cancelled to leave the node {} on its disk: free some space, or use another disk for the \
              destination and for TMPDIR in backup.environment_file",
             format_bytes(self.node_free_bytes_min)
@@ -93,11 +93,7 @@ impl NodeDiskArgs {
 
 /// The space that a backup must leave on the disk of `data`, where the node refuses keys below `key_reserve_bytes`, and chunks below
 /// `chunk_reserve_bytes`. The ballast does not count as free, because a snapshot may take it at any time.
-pub(crate) fn node_free_bytes_min(
-    data: &Path,
-    key_reserve_bytes: u64,
-    chunk_reserve_bytes: u64,
-) -> io::Result<u64> {
+pub fn node_free_bytes_min(data: &Path, key_reserve_bytes: u64, chunk_reserve_bytes: u64) -> io::Result<u64> {
     let (free, total) = free_and_total_bytes(data)?;
     // A disk that takes no chunks anyway still gets its backups.
     let reserve = key_reserve_bytes.max(if free > chunk_reserve_bytes { chunk_reserve_bytes } else { 0 });
@@ -106,9 +102,9 @@ pub(crate) fn node_free_bytes_min(
 
 /// Runs `check` before each step of `work`, so that no disk is fast enough to outrun it, and also while `work` waits.
 async fn run_while_ok<T>(
-    check: impl Fn() -> Result<(), Failure>,
-    work: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
+    check: impl Fn() -> Result<(), Error>,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
     let (mut work, mut ticks) = (pin!(work), tokio::time::interval(MEASURE_INTERVAL));
     poll_fn(|context| {
         while ticks.poll_tick(context).is_ready() {}
@@ -132,6 +128,7 @@ fn is_same_file_system(one: &Path, other: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::observer::Silent;
     use std::cell::Cell;
     use tokio::time::Instant;
 
@@ -151,12 +148,9 @@ mod tests {
             ("data/new/id", false, false),
             ("link/id", false, false),
         ] {
-            let node = NodeDiskArgs {
-                node_data: Some(root.path().join("data")),
-                node_free_bytes_min: 0,
-                expect_folder,
-            };
-            let checked = node.check_destination(&BackupPath::from(root.path()).join(folder));
+            let node =
+                NodeDisk { node_data: Some(root.path().join("data")), node_free_bytes_min: 0, expect_folder };
+            let checked = node.check_destination(&BackupPath::from(root.path()).join(folder), &Silent);
             assert_eq!(checked.is_ok(), is_accepted, "{folder}");
         }
     }
@@ -164,7 +158,7 @@ mod tests {
     /// A backup stops at the step that uses up its room, and also if others use it up while the backup waits.
     #[tokio::test(start_paused = true)]
     async fn a_backup_yields_its_room() {
-        let require = |has_room: bool| if has_room { Ok(()) } else { Err(Failure::Failed("full".into())) };
+        let require = |has_room: bool| if has_room { Ok(()) } else { Err(Error::Failed("full".into())) };
         let steps = Cell::new(0);
         let writing = async {
             for step in 1..9 {

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 /// The bytes between two rests. Copying them blocks a replica's state machine for under a millisecond.
-pub(super) const SMALL_STEP_BYTES: u32 = 128 << 10;
+pub(crate) const SMALL_STEP_BYTES: u32 = 128 << 10;
 
 /// How many times as long as its last step the command rests on a busy cluster.
 const REST_FACTOR: u32 = 15;
@@ -49,7 +49,7 @@ impl BackupPacer {
         Self::adaptive(ClientActivityMonitor::default())
     }
 
-    pub(super) fn at_rate(bytes_per_second: u64) -> Self {
+    pub(crate) fn at_rate(bytes_per_second: u64) -> Self {
         let now = Instant::now();
         Self { bytes_per_second, activity: None, step_began_at: now, rest_ends_at: now }
     }
@@ -59,16 +59,16 @@ impl BackupPacer {
     }
 
     #[cfg(test)]
-    pub(super) fn for_busy_cluster() -> Self {
+    pub(crate) fn for_busy_cluster() -> Self {
         Self::adaptive(ClientActivityMonitor { nodes: vec![Arc::default()], samplers: JoinSet::new() })
     }
 
-    pub(super) fn is_at_full_speed(&self) -> bool {
+    pub(crate) fn is_at_full_speed(&self) -> bool {
         self.activity.as_ref().is_some_and(ClientActivityMonitor::is_idle)
     }
 
     /// Doubles the lowest adaptive rate. The user's rate stays.
-    pub(super) fn speed_up(&mut self) {
+    pub(crate) fn speed_up(&mut self) {
         if self.activity.is_some() {
             self.bytes_per_second = self.bytes_per_second.saturating_mul(2);
             tracing::debug!(self.bytes_per_second, "doubling the lowest copy rate to keep up with writes");
@@ -76,7 +76,7 @@ impl BackupPacer {
     }
 
     /// Ends a step of `bytes`.
-    pub(super) fn charge(&mut self, bytes: u64) {
+    pub(crate) fn charge(&mut self, bytes: u64) {
         let now = Instant::now();
         let work = now - std::mem::replace(&mut self.step_began_at, now);
         let time_at_rate = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
@@ -88,7 +88,7 @@ impl BackupPacer {
     }
 
     /// Rests for at most `timeout`; returns whether the next step is due.
-    pub(super) async fn wait_until_due(&mut self, timeout: Duration) -> bool {
+    pub(crate) async fn wait_until_due(&mut self, timeout: Duration) -> bool {
         let rest = self.rest_ends_at.saturating_duration_since(Instant::now());
         // Even a timer that is due waits for the next millisecond.
         if !rest.is_zero() {

@@ -2,10 +2,10 @@
 //!
 //! The file is unlinked, so it disappears however the process exits.
 
-use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
+use crate::error::Error;
+use crate::format::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
 use common::btree::CollectBTree;
 use key_files::backup_entry::{BackupEntryOrTombstone, Encodable, EntrySortKey};
-use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -39,11 +39,8 @@ pub(crate) struct EntrySpool<T> {
     of: PhantomData<T>,
 }
 
-fn spool_failure(folder: &Path, error: &io::Error) -> Failure {
-    Failure::Failed(format!(
-        "cannot keep what was copied in a temporary file in {}: {error}",
-        folder.display()
-    ))
+fn spool_failure(folder: &Path, error: &io::Error) -> Error {
+    Error::Failed(format!("cannot keep what was copied in a temporary file in {}: {error}", folder.display()))
 }
 
 impl<T: Encodable> EntrySpool<T> {
@@ -51,7 +48,7 @@ impl<T: Encodable> EntrySpool<T> {
     ///
     /// # Errors
     /// If the file cannot be created.
-    pub(crate) fn new(folder: &Path) -> Result<Self, Failure> {
+    pub(crate) fn new(folder: &Path) -> Result<Self, Error> {
         let file = tempfile::tempfile_in(folder).map_err(|error| spool_failure(folder, &error))?;
         let file = BufWriter::with_capacity(WRITE_BYTES, file);
         Ok(Self {
@@ -70,7 +67,7 @@ impl<T: Encodable> EntrySpool<T> {
     ///
     /// # Errors
     /// If the write fails.
-    pub(crate) fn add_entry(&mut self, place: EntrySortKey, held: Option<T>) -> Result<(), Failure> {
+    pub(crate) fn add_entry(&mut self, place: EntrySortKey, held: Option<T>) -> Result<(), Error> {
         let (start, begins_run) = (self.bytes, self.last.as_ref().is_none_or(|last| *last >= place));
         if begins_run {
             self.runs.push(start);
@@ -99,7 +96,7 @@ impl<T: Encodable> EntrySpool<T> {
     ///
     /// # Errors
     /// If the disk fails.
-    pub(crate) fn read_sorted(&mut self) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>, Failure> {
+    pub(crate) fn read_sorted(&mut self) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>, Error> {
         self.read_spaces(|_| true)
     }
 
@@ -108,7 +105,7 @@ impl<T: Encodable> EntrySpool<T> {
     pub(crate) fn read_spaces(
         &mut self,
         is_wanted: impl Fn(u32) -> bool,
-    ) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>, Failure> {
+    ) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>, Error> {
         let skipped = self.extents.iter().filter(|(space, _)| !is_wanted(*space));
         let gaps = Arc::new(skipped.map(|(_, extent)| (extent.start, extent.end)).collect_map());
         let file = self.file.flush().and_then(|()| self.file.get_ref().try_clone());
@@ -168,7 +165,7 @@ pub(crate) struct SpoolRunReader<T> {
 impl<T: Encodable> SortedEntrySource for SpoolRunReader<T> {
     type Held = T;
 
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<T>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<T>>, Error> {
         loop {
             let entry: Option<BackupEntryOrTombstone<T>> =
                 BackupEntryOrTombstone::read_entry(&mut self.bytes)

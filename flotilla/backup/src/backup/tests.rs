@@ -1,13 +1,15 @@
 //! Seeded tests that a backup matches state machines that are written during the copy, and tests of damaged files.
 
 use super::assembly::write_entries_and_tombstones;
-use super::base::BaseBackup;
 use super::cluster_copy::{BackupClusterMetadata as Still, ClusterSnapshot, shard_owners};
-use super::draft::PartialBackupGuard;
 use super::group::PartialGroupSnapshot;
-use super::manifest::{BackupManifest, StoredBackup};
-use super::merge::SortedEntrySource;
-use super::{BackupInventory, merge_chain, verify_backups};
+use crate::check::verify_backups;
+use crate::format::draft::PartialBackupGuard;
+use crate::format::inventory::BackupInventory;
+use crate::format::manifest::{BackupManifest, StoredBackup, merge_chain};
+use crate::format::merge::SortedEntrySource;
+use crate::observer::Silent;
+use crate::retention::base::BaseBackup;
 use key_files::backup_entry::{BackupEntryOrTombstone, BackupKeyExpiry, KeyOrSequenceValue};
 use key_files::fuzzing::backup::{read_entries, sample_entries};
 use kvserver::machine::{BackupRecord, KeyExpiry, KvMachine, backup_records};
@@ -271,7 +273,7 @@ async fn save_backup(mut copied: ClusterSnapshot, place: &Path, base: Option<Bas
     let written = write_entries_and_tombstones(snapshot, chain, draft.folder(), async |_| ()).await;
     let (total, parts) = written.expect("written");
     let manifest = BackupManifest {
-        format: super::manifest::FORMAT,
+        format: crate::format::manifest::FORMAT,
         id: place.display().to_string(),
         shards: SHARDS,
         taken_ms: copied.moment.taken_ms,
@@ -433,9 +435,9 @@ async fn a_damaged_base_falls_back_to_a_full_backup() {
     let last = save_backup(copied, &folder.path().join("last"), None).await;
     std::fs::write(folder.path().join("last/part-00001.gz"), "damaged").expect("written");
     let copied = groups.copy(folder.path());
-    let failed = base_from(&last).expect("a base").into_usable_base(SHARDS, true).await;
+    let failed = base_from(&last).expect("a base").into_usable_base(SHARDS, true, &Silent).await;
     assert!(failed.is_err_and(|damage| damage.to_string().contains("part-00001.gz is damaged")));
-    let base = BaseBackup::from_latest_chain(vec![last]).into_usable_base(SHARDS, true).await;
+    let base = BaseBackup::from_latest_chain(vec![last]).into_usable_base(SHARDS, true, &Silent).await;
     let next = save_backup(copied, &folder.path().join("next"), base.expect("it falls back")).await;
     assert_eq!(next.manifest.since, None);
     assert!(content(&next).0.len() == groups.keys().len() && !groups.keys().is_empty());
@@ -453,14 +455,14 @@ async fn damage_is_named() {
     let copied = groups.copy(folder.path());
     let later = save_backup(copied, &folder.path().join("later"), base_from(&whole)).await;
     let chain = || later.clone().lock_with_ancestors().expect("both are there");
-    verify_backups(&chain(), true).await.expect("nothing is damaged");
+    verify_backups(&chain(), true, &Silent).await.expect("nothing is damaged");
     let part = folder.path().join("whole/part-00001.gz");
     let good = std::fs::read(&part).expect("readable");
     let mut flipped = good.clone();
     flipped[good.len() / 2] ^= 1;
     for bad in [flipped, good[..good.len() - 9].to_vec(), Vec::new()] {
         std::fs::write(&part, bad).expect("written");
-        let why = verify_backups(&chain(), true).await.expect_err("it is damaged").to_string();
+        let why = verify_backups(&chain(), true, &Silent).await.expect_err("it is damaged").to_string();
         assert!(why.contains("whole/part-00001.gz is damaged") && why.lines().count() == 1, "{why}");
         let mut entries = whole.read_entries();
         let read = std::iter::from_fn(|| entries.next().transpose()).find_map(Result::err);
@@ -468,7 +470,7 @@ async fn damage_is_named() {
     }
     std::fs::remove_file(&part).expect("it was there");
     assert!(
-        verify_backups(&chain(), true)
+        verify_backups(&chain(), true, &Silent)
             .await
             .expect_err("it is gone")
             .to_string()

@@ -1,14 +1,16 @@
 //! Requests to `/v1/services/chunks`. All are idempotent and any node serves them, so a failed one is repeated at the next node.
 
+use super::connector::Context;
+use crate::error::Error;
 use bytes::Bytes;
-use client::Client;
 use client::any_node::FailureKind::{Refused, Unavailable, Unreachable};
-use client::any_node::{AnyNode, FailedRound, NodeFailure, RetryPolicy, is_transient_status};
+use client::any_node::{
+    AnyNode, FailedRound, NodeFailure, RetryPolicy, format_error_chain, is_transient_status,
+};
+use client::{Client, Credentials};
+use common::terminal_escape::escape_line;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
-use service_cli::cause::format_error_chain;
-use service_cli::escape::escape_line;
-use service_cli::{Failure, NodesFlag, credentials};
 use service_host::chunks::{Blob, BlobId, CHUNK_BYTES};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -27,7 +29,8 @@ const RETRY_TIME: Duration = Duration::from_secs(15);
 /// A client for the chunks of one cluster.
 pub(crate) struct ChunkClient {
     http: reqwest::Client,
-    /// Those named on the command line first, since the others may be unreachable from here.
+    credentials: Credentials,
+    /// The seeds first, since the others may be unreachable from here.
     nodes: AnyNode,
     /// Whether a chunk whose nodes are down counts as lost.
     skips_unavailable: bool,
@@ -36,16 +39,17 @@ pub(crate) struct ChunkClient {
 }
 
 impl ChunkClient {
-    pub(crate) async fn new(client: &Client, named: &NodesFlag) -> Result<Self, Failure> {
-        let mut nodes = named.seed_addresses()?;
+    pub(crate) async fn new(client: &Client, context: &Context) -> Result<Self, Error> {
+        let client::Config { seeds: mut nodes, credentials, .. } =
+            context.connector.client_config(ATTEMPT_TIMEOUT)?;
         let others = client.cluster().await?.nodes.into_iter().map(|node| node.http);
         nodes.extend(others.filter(|node| !nodes.contains(node)).collect::<Vec<_>>());
-        let http = credentials::process_credentials().http();
-        let http = http.connect_timeout(CONNECT_TIMEOUT).timeout(ATTEMPT_TIMEOUT).build();
-        let http = http.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
-        let nodes = crate::commands::admin::ready_node_first(&http, nodes, CONNECT_TIMEOUT).await;
+        let http = credentials.http().connect_timeout(CONNECT_TIMEOUT).timeout(ATTEMPT_TIMEOUT).build();
+        let http = http.map_err(|error| Error::Failed(format!("cannot make HTTP requests: {error}")))?;
+        let nodes = context.connector.ready_node_first(&http, nodes, CONNECT_TIMEOUT).await;
         Ok(Self {
             http,
+            credentials,
             nodes: AnyNode::new(nodes),
             skips_unavailable: false,
             has_skipped: AtomicBool::new(false),
@@ -53,12 +57,12 @@ impl ChunkClient {
     }
 
     /// Sets whether a chunk whose nodes are down counts as lost.
-    pub(super) fn skipping_unavailable(self, skips_unavailable: bool) -> Self {
+    pub(crate) fn skipping_unavailable(self, skips_unavailable: bool) -> Self {
         Self { skips_unavailable, ..self }
     }
 
     /// One whole chunk of `blob`; `None` if the cluster has lost it.
-    pub(super) async fn read_chunk(&self, blob: Blob, number: u32) -> Result<Option<Bytes>, String> {
+    pub(crate) async fn read_chunk(&self, blob: Blob, number: u32) -> Result<Option<Bytes>, String> {
         let path = format!("blobs/{}/{number}?length={}", blob.id, blob.length);
         let Some(data) = self.send(Method::GET, &path, Bytes::new()).await? else { return Ok(None) };
         let range = blob.chunk_range(number);
@@ -74,7 +78,7 @@ impl ChunkClient {
     }
 
     /// Keeps the chunks of deleted files for `ttl`; zero ends the hold.
-    pub(super) async fn hold_collection(&self, holder: &str, ttl: Duration) -> Result<(), String> {
+    pub(crate) async fn hold_collection(&self, holder: &str, ttl: Duration) -> Result<(), String> {
         self.send(Method::PUT, &format!("holds/{holder}?ttl={}", ttl.as_millis()), Bytes::new())
             .await
             .map(drop)
@@ -108,7 +112,7 @@ impl ChunkClient {
         path: &str,
         body: Bytes,
     ) -> Result<Result<Bytes, String>, NodeFailure> {
-        let url = credentials::process_credentials().url(node, &format!("/v1/services/chunks/{path}"));
+        let url = self.credentials.url(node, &format!("/v1/services/chunks/{path}"));
         let lost = |error| Unreachable.because(format_error_chain(error));
         let response = self.http.request(method.clone(), url).body(body).send().await.map_err(lost)?;
         let status = response.status();

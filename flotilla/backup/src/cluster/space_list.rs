@@ -3,14 +3,14 @@
 //! The controller knows their names and limits, and the groups know which may hold keys. If the two differ, a change is in
 //! progress and neither is trusted.
 
-use super::error::BackupCopyError;
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
+use super::admin::AdminClient;
+use super::connector::{Context, RouteCall};
+use crate::error::{BackupCopyError, Error};
 use client::Client;
 use common::btree::CollectBTree;
 use futures_util::future::join_all;
-use kvserver::service::{ControllerMapJson, SpaceJson, SpacesJson};
+use kvserver::service::{SpaceJson, SpacesJson};
 use proto::{GroupKnownSpaces, SpaceId};
-use service_cli::{Failure, NodesFlag};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,55 +23,52 @@ const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Fetches the spaces for one backup, with or without the controller.
 pub(crate) struct SpaceListFetcher<'a> {
-    /// The nodes named on the command line.
-    named: &'a NodesFlag,
+    context: &'a Context,
     is_controller_silent: Cell<bool>,
 }
 
 impl<'a> SpaceListFetcher<'a> {
-    pub(super) fn new(named: &'a NodesFlag) -> Self {
-        Self { named, is_controller_silent: Cell::new(false) }
+    pub(crate) fn new(context: &'a Context) -> Self {
+        Self { context, is_controller_silent: Cell::new(false) }
     }
 
     /// The controller's list, or else the latest that a node knows. The caller compares it with the groups' own.
-    pub(super) async fn fetch(&self, client: &Client) -> Result<Vec<SpaceJson>, BackupCopyError> {
+    pub(crate) async fn fetch(&self, client: &Client) -> Result<Vec<SpaceJson>, BackupCopyError> {
         if !self.is_controller_silent.get() {
-            match tokio::time::timeout(CONTROLLER_TIMEOUT, fetch_latest_spaces(client, self.named)).await {
+            match tokio::time::timeout(CONTROLLER_TIMEOUT, fetch_latest_spaces(client, self.context)).await {
                 Ok(Err(BackupCopyError::Transient(_))) | Err(_) => self.is_controller_silent.set(true),
                 Ok(result) => return result,
             }
-            tracing::warn!(
-                "the controller does not answer: the backup has the spaces as the nodes last knew them"
+            self.context.observer.warn(
+                "the controller does not answer: the backup has the spaces as the nodes last knew them",
             );
         }
-        let epochs = node_addresses(client, self.named).await?.into_iter().map(|node| async {
-            let asking = AdminConnectionArgs::for_nodes(node.into(), NODE_TIMEOUT);
-            let map: ControllerMapJson =
-                admin::get_from_any_node(&asking, AdminRequest::new_get("/v1/cluster/map")).await.ok()?;
+        let epochs = node_addresses(client, self.context).await?.into_iter().map(|node| async {
+            let asking = AdminClient::for_nodes(self.context, vec![node], NODE_TIMEOUT);
+            let map = asking.fetch_map().await.ok()?;
             Some((map.shard_map.epoch, asking))
         });
         let latest = join_all(epochs).await.into_iter().flatten().max_by_key(|(epoch, _)| *epoch);
         let (_, asking) =
             latest.ok_or_else(|| BackupCopyError::Transient("no node lists the spaces".to_owned()))?;
-        let listed =
-            admin::get_from_any_node::<SpacesJson>(&asking, AdminRequest::new_get("/v1/spaces")).await;
+        let listed = asking.fetch::<SpacesJson>(RouteCall::get("/v1/spaces")).await;
         Ok(listed.map_err(|failure| BackupCopyError::Transient(failure.to_string()))?.spaces)
     }
 }
 
-/// The current spaces, from the first node that confirms it is up to date. The nodes `named` on the command line come first,
+/// The current spaces, from the first node that confirms it is up to date. The seeds come first,
 /// since the others may be unreachable from here.
 ///
 /// # Errors
 /// If no node is up to date.
-pub(super) async fn fetch_latest_spaces(
+pub(crate) async fn fetch_latest_spaces(
     client: &Client,
-    named: &NodesFlag,
+    context: &Context,
 ) -> Result<Vec<SpaceJson>, BackupCopyError> {
-    let mut nodes = node_addresses(client, named).await?;
+    let mut nodes = node_addresses(client, context).await?;
     let mut why = String::new();
     for _ in 0..nodes.len() {
-        match fetch_spaces_from(nodes.join(",")).await {
+        match fetch_spaces_from(context, nodes.clone()).await {
             Ok(spaces) => return Ok(spaces),
             Err(failure) => why = format!("cannot get an up-to-date list of spaces: {failure}"),
         }
@@ -80,22 +77,21 @@ pub(super) async fn fetch_latest_spaces(
     Err(BackupCopyError::Transient(why))
 }
 
-async fn node_addresses(client: &Client, named: &NodesFlag) -> Result<Vec<String>, BackupCopyError> {
-    let mut nodes = named.seed_addresses()?;
+async fn node_addresses(client: &Client, context: &Context) -> Result<Vec<String>, BackupCopyError> {
+    let mut nodes = context.connector.client_config(NODE_TIMEOUT)?.seeds;
     let others = client.cluster().await?.nodes.into_iter().map(|node| node.http);
     nodes.extend(others.filter(|node| !nodes.contains(node)).collect::<Vec<_>>());
     Ok(nodes)
 }
 
 /// The spaces according to the first reachable of `nodes`.
-async fn fetch_spaces_from(nodes: String) -> Result<Vec<SpaceJson>, Failure> {
-    let asking = AdminConnectionArgs::for_nodes(nodes.into(), NODE_TIMEOUT);
-    let latest = admin::wait_for_map(&asking, NODE_TIMEOUT, |_| None).await?.shard_map.epoch;
-    let SpacesJson { epoch, spaces } =
-        admin::get_from_any_node(&asking, AdminRequest::new_get("/v1/spaces")).await?;
+async fn fetch_spaces_from(context: &Context, nodes: Vec<String>) -> Result<Vec<SpaceJson>, Error> {
+    let asking = AdminClient::for_nodes(context, nodes, NODE_TIMEOUT);
+    let latest = asking.fetch_latest_epoch().await?;
+    let SpacesJson { epoch, spaces } = asking.fetch(RouteCall::get("/v1/spaces")).await?;
     match epoch >= latest {
         true => Ok(spaces),
-        false => Err(Failure::Failed(format!("a node reports epoch {epoch}, the controller is at {latest}"))),
+        false => Err(Error::Failed(format!("a node reports epoch {epoch}, the controller is at {latest}"))),
     }
 }
 
@@ -103,7 +99,7 @@ async fn fetch_spaces_from(nodes: String) -> Result<Vec<SpaceJson>, Failure> {
 ///
 /// # Errors
 /// If a space was just created or removed and a group has not learned of it.
-pub(super) fn check_matches_known_spaces(
+pub(crate) fn check_matches_known_spaces(
     listed: &[SpaceJson],
     known: &GroupKnownSpaces,
 ) -> Result<(), BackupCopyError> {

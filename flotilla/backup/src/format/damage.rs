@@ -1,19 +1,16 @@
 //! Names the files, records and time ranges that a backup holds without all of their chunks.
 
 use super::inventory::for_each_key;
-use super::kinds::blob_owners;
 use super::merge::SortedEntrySource;
+use crate::error::Error;
+use crate::kinds::blob_owners;
+use common::terminal_escape::escape_line;
 use key_files::backup_entry::KeyOrSequenceValue;
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
-use service_cli::Failure;
-use service_cli::escape::escape_line;
 use service_host::chunks::{Blob, BlobId};
 use std::collections::BTreeSet;
 use std::fmt;
-
-/// The exit code for a backup that restores, but with damaged items or missing shards.
-pub(crate) const EXIT_CODE: u8 = 3;
 
 /// The most items that are named, which bounds the manifest.
 const NAMES_MAX: usize = 1_000;
@@ -23,21 +20,21 @@ pub(crate) type ChunkSet = BTreeSet<(BlobId, u32)>;
 
 /// What a backup lacks because the cluster had lost it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BackupDamage {
+pub struct BackupDamage {
     pub(crate) chunks: u64,
-    /// The number of keys that own these.
-    pub(crate) items: u64,
+    /// The number of keys that own lost chunks.
+    pub items: u64,
     /// The first of these, each as `KIND: NAME`.
     pub(crate) names: Vec<String>,
 }
 
 impl BackupDamage {
     /// Finds the owners of the `missing` chunks among `entries`; `None` if no chunk is missing.
-    pub(super) async fn find(
+    pub(crate) async fn find(
         spaces: &[SpaceJson],
         entries: impl SortedEntrySource<Held = KeyOrSequenceValue>,
         missing: &ChunkSet,
-    ) -> Result<Option<Self>, Failure> {
+    ) -> Result<Option<Self>, Error> {
         if missing.is_empty() {
             return Ok(None);
         }
@@ -56,12 +53,6 @@ impl BackupDamage {
         .await?;
         damage.names.sort_unstable();
         Ok(Some(damage))
-    }
-
-    /// How a command ends after it has printed its summary.
-    pub(super) fn into_failure(self) -> Failure {
-        let advice = "everything else restores; `flotilla damage list` shows what the cluster has lost";
-        Failure::Exit(EXIT_CODE, format!("{self}\n{advice}"))
     }
 }
 

@@ -1,14 +1,14 @@
 //! A backup that is being written. It appears atomically: a local folder by a rename, one in a bucket by its manifest.
 
-use super::encryption::EncryptionHeader;
 use super::manifest::{BackupManifest, SEALED_MANIFEST, SUMS};
 use super::parts::PartChecksum;
-use super::path::{BackupPath, MANIFEST};
-use super::s3::{S3Folder, S3FolderLock};
-use super::stream::write_file;
+use crate::error::Error;
+use crate::store::encryption::EncryptionHeader;
+use crate::store::path::{BackupPath, MANIFEST};
+use crate::store::s3::{S3Folder, S3FolderLock};
+use crate::store::stream::write_file;
 use common::hex;
-use service_cli::Failure;
-use service_cli::arguments::parent_folder;
+use common::path::parent_folder;
 use sha2::{Digest, Sha256};
 use std::fs::{File, Permissions};
 use std::io;
@@ -41,7 +41,7 @@ impl PartialBackupGuard {
     ///
     /// # Errors
     /// If `place` exists or the folder cannot be created.
-    pub(crate) fn new(place: impl Into<BackupPath>) -> Result<Self, Failure> {
+    pub(crate) fn new(place: impl Into<BackupPath>) -> Result<Self, Error> {
         let final_path: BackupPath = place.into();
         let mut folder = final_path.clone();
         let staging = match final_path.s3_folder() {
@@ -61,7 +61,7 @@ impl PartialBackupGuard {
     }
 
     /// Where the backup's files go.
-    pub(super) fn folder(&self) -> &BackupPath {
+    pub(crate) fn folder(&self) -> &BackupPath {
         &self.folder
     }
 
@@ -71,7 +71,7 @@ impl PartialBackupGuard {
     }
 
     /// The backup's final path.
-    pub(super) fn final_path(&self) -> &BackupPath {
+    pub(crate) fn final_path(&self) -> &BackupPath {
         &self.final_path
     }
 
@@ -83,7 +83,7 @@ impl PartialBackupGuard {
         mut self,
         manifest: &BackupManifest,
         parts: Vec<PartChecksum>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         self.try_commit(manifest, parts).map_err(|error| self.final_path.io_failure("complete", error))
     }
 
@@ -112,30 +112,30 @@ impl PartialBackupGuard {
     }
 }
 
-fn claim_s3_folder(folder: &S3Folder, place: &BackupPath) -> Result<Arc<S3FolderLock>, Failure> {
+fn claim_s3_folder(folder: &S3Folder, place: &BackupPath) -> Result<Arc<S3FolderLock>, Error> {
     if folder.prefix.is_empty() {
-        return Err(Failure::Usage(format!(
+        return Err(Error::Invalid(format!(
             "name a new folder in the bucket, as in {}",
             place.join("monday").display()
         )));
     }
     folder.lock_to_write().map(Arc::new).map_err(|error| match error.kind() {
-        io::ErrorKind::AlreadyExists => Failure::Usage(format!("{error}: {}", place.display())),
+        io::ErrorKind::AlreadyExists => Error::Invalid(format!("{error}: {}", place.display())),
         _ => place.io_failure("write", error),
     })
 }
 
-fn create_partial_folder(place: &Path) -> Result<TempDir, Failure> {
+fn create_partial_folder(place: &Path) -> Result<TempDir, Error> {
     if place.symlink_metadata().is_ok() {
-        return Err(Failure::Usage(format!("the path already exists: {}", place.display())));
+        return Err(Error::Invalid(format!("the path already exists: {}", place.display())));
     }
     let Some(Component::Normal(name)) = place.components().next_back() else {
-        return Err(Failure::Usage(format!("not a valid name for a new folder: {}", place.display())));
+        return Err(Error::Invalid(format!("not a valid name for a new folder: {}", place.display())));
     };
     let prefix = format!(".{}.", name.to_string_lossy());
     let mut builder = tempfile::Builder::new();
     builder.prefix(&prefix).suffix(".partial").permissions(Permissions::from_mode(MODE));
     builder
         .tempdir_in(parent_folder(place))
-        .map_err(|error| Failure::on_path("make a folder beside", place, error))
+        .map_err(|error| Error::on_path("make a folder beside", place, error))
 }

@@ -21,7 +21,7 @@ const SAMPLE_BYTES: usize = 16 << 10;
 const THREADS_MAX: usize = 4;
 
 /// See the [module](self).
-pub(super) struct ParallelGzipWriter<W> {
+pub(crate) struct ParallelGzipWriter<W> {
     output: W,
     block: Vec<u8>,
     compressing: VecDeque<JoinHandle<io::Result<Vec<u8>>>>,
@@ -29,13 +29,13 @@ pub(super) struct ParallelGzipWriter<W> {
 }
 
 impl<W: Write> ParallelGzipWriter<W> {
-    pub(super) fn new(mut output: W) -> io::Result<Self> {
+    pub(crate) fn new(mut output: W) -> io::Result<Self> {
         output.write_all(&HEADER)?;
         Ok(Self { output, block: Vec::new(), compressing: VecDeque::new(), checksum: Crc::new() })
     }
 
     /// Ends the member, and returns the output.
-    pub(super) fn finish(mut self) -> io::Result<W> {
+    pub(crate) fn finish(mut self) -> io::Result<W> {
         self.end_block(0)?;
         let [sum, length] = [self.checksum.sum(), self.checksum.amount()].map(u32::to_le_bytes);
         self.output.write_all(&[&LAST_BLOCK[..], &sum, &length].concat())?;

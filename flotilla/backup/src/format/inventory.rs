@@ -3,13 +3,14 @@
 //! Owners decide which blobs a backup has, not the records in the chunk space: a record may have outlived its owner, and the other
 //! way round. Memory grows by some 100 bytes for each blob.
 
-use super::kinds::blob_owners;
 use super::merge::SortedEntrySource;
+use crate::error::Error;
+use crate::kinds::blob_owners;
+use crate::observer::Observer;
 use common::btree::CollectBTree;
 use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use kvserver::SEALED_SIGNING_KEY;
 use kvserver::service::SpaceJson;
-use service_cli::Failure;
 use service_host::chunks::{self, BlobId};
 use service_host::{CLOCK_KEY, CLOCK_SPACE};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,17 +23,17 @@ pub(crate) struct BackupInventory {
     /// The length of each blob that a key owns.
     pub(crate) blobs: BTreeMap<BlobId, u64>,
     /// The length of each blob that has a record and is not released.
-    pub(super) recorded: BTreeMap<BlobId, u64>,
+    pub(crate) recorded: BTreeMap<BlobId, u64>,
     pub(crate) sealed_signing_key: Option<String>,
     /// The value of the cluster clock's key.
     pub(crate) clock: Option<Vec<u8>>,
     /// The trees that were being imported or deleted.
-    pub(super) incomplete_trees: Vec<String>,
+    pub(crate) incomplete_trees: Vec<String>,
 }
 
 impl BackupInventory {
     /// Whether [`read`](Self::read) finds anything in the space `name`.
-    pub(super) fn needs_space(name: &str) -> bool {
+    pub(crate) fn needs_space(name: &str) -> bool {
         [chunks::SPACE, CLOCK_SPACE, access::SPACE, trees::SPACE].contains(&name)
             || !blob_owners(name).is_empty()
     }
@@ -41,8 +42,9 @@ impl BackupInventory {
     pub(crate) async fn read(
         spaces: &[SpaceJson],
         entries: impl SortedEntrySource<Held = KeyOrSequenceValue>,
+        observer: &dyn Observer,
         mut visit: impl FnMut(&SpaceJson, &[u8], &[u8]),
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         let (mut found, mut released, mut unreadable) = (Self::default(), BTreeSet::new(), None);
         let mut has_unknown_owners = false;
         for_each_key(spaces, entries, |space, key, value| {
@@ -74,7 +76,9 @@ impl BackupInventory {
         .await?;
         found.recorded.retain(|blob, _| !released.contains(blob));
         if let Some(error) = &unreadable {
-            tracing::warn!("all blobs are included, because a key that may own some is unreadable: {error}");
+            observer.warn(&format!(
+                "all blobs are included, because a key that may own some is unreadable: {error}"
+            ));
         }
         if has_unknown_owners || unreadable.is_some() {
             found.blobs.extend(&found.recorded);
@@ -83,28 +87,28 @@ impl BackupInventory {
     }
 
     /// The size of all blobs; `None` without any.
-    pub(super) fn file_bytes(&self) -> Option<u64> {
+    pub(crate) fn file_bytes(&self) -> Option<u64> {
         self.blobs.values().copied().reduce(u64::saturating_add)
     }
 
     /// Whether a backup keeps this key of the chunk space. Placement, holds and unfinished writes mean nothing in another cluster.
-    pub(super) fn keeps_record(&self, key: &[u8], value: &[u8]) -> bool {
+    pub(crate) fn keeps_record(&self, key: &[u8], value: &[u8]) -> bool {
         chunks::parse_blob_record(key, value).is_some_and(|blob| self.blobs.contains_key(&blob.id))
     }
 }
 
 /// The name of the tree whose root this record is, unless that tree is complete.
-pub(super) fn incomplete_tree_name(key: &[u8], value: &[u8]) -> Option<String> {
+pub(crate) fn incomplete_tree_name(key: &[u8], value: &[u8]) -> Option<String> {
     let root = TreeRoot::parse(key)?;
     (!RootRecord::decode(value)?.is_complete).then(|| root.name().to_owned())
 }
 
 /// Calls `visit` with the space, key and value of each of the `entries` in these `spaces`.
-pub(super) async fn for_each_key(
+pub(crate) async fn for_each_key(
     spaces: &[SpaceJson],
     mut entries: impl SortedEntrySource<Held = KeyOrSequenceValue>,
     mut visit: impl FnMut(&SpaceJson, &[u8], &[u8]),
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let spaces: BTreeMap<u32, &SpaceJson> = spaces.iter().map(|space| (space.id, space)).collect_map();
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;

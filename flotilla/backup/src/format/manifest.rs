@@ -10,15 +10,16 @@
 //! An encrypted backup has its whole manifest in `manifest.sealed`. Its `manifest.json` has what listing and retention need.
 
 use super::damage::BackupDamage;
-use super::encryption::EncryptionHeader;
-use super::kinds::names_blobs;
+use super::merge::EntryMerger;
 use super::parts::{BackupPartReader, corruption_error};
-use super::path::{BackupPath, MANIFEST};
-use super::stream::{BackupFileReader, is_file_intact};
+use crate::error::Error;
+use crate::kinds::names_blobs;
+use crate::store::encryption::EncryptionHeader;
+use crate::store::path::{BackupPath, MANIFEST};
+use crate::store::stream::{BackupFileReader, is_file_intact};
 use kvserver::service::{RateLimitsJson, SpaceJson};
 use proto::{SHARDS_MAX, ShardId, ShardSet};
 use serde::{Deserialize, Serialize};
-use service_cli::Failure;
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{File, TryLockError};
 use std::io;
@@ -26,27 +27,27 @@ use std::num::NonZeroU64;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-pub(super) const SEALED_MANIFEST: &str = "manifest.sealed";
-pub(super) const SUMS: &str = "SHA256SUMS";
+pub(crate) const SEALED_MANIFEST: &str = "manifest.sealed";
+pub(crate) const SUMS: &str = "SHA256SUMS";
 
 /// The version of a manifest without [`BackupManifest::files`].
-pub(super) const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 1;
 
 /// The version with them. Earlier releases refuse it, where they would restore files without their contents.
-pub(super) const FORMAT_WITH_FILES: u32 = 2;
+pub(crate) const FORMAT_WITH_FILES: u32 = 2;
 
 /// The version with [`BackupManifest::missing_shards`]. Earlier releases refuse it, where they would take it for complete.
-pub(super) const FORMAT_PARTIAL: u32 = 3;
+pub(crate) const FORMAT_PARTIAL: u32 = 3;
 
 /// The version of the public part of an encrypted backup's manifest.
 const FORMAT_ENCRYPTED: u32 = 4;
 
 /// Maximum length of a chain of incremental backups; all are open while they are read.
-pub(super) const CHAIN_MAX: usize = 100;
+pub(crate) const CHAIN_MAX: usize = 100;
 
 /// A backup's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BackupManifest {
+pub struct BackupManifest {
     pub(crate) format: u32,
     /// A random id, by which later backups refer to this one.
     pub(crate) id: String,
@@ -66,15 +67,16 @@ pub(crate) struct BackupManifest {
     /// The time of the snapshot, in milliseconds since 1970.
     pub(crate) taken_ms: u64,
     /// The same time in readable form.
-    pub(crate) taken: String,
+    pub taken: String,
     /// The replicated time of each shard's group, by the first shard of each run with the same time; 0 for missing shards.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) last_writes_ms: BTreeMap<u32, u64>,
     /// The base, if this backup is incremental.
-    pub(crate) since: Option<BaseBackupRef>,
-    /// The cluster's totals at that time.
-    pub(crate) keys: u64,
-    pub(crate) bytes: u64,
+    pub since: Option<BaseBackupRef>,
+    /// The cluster's key count at that time.
+    pub keys: u64,
+    /// The size of all keys and values.
+    pub bytes: u64,
     /// The spaces, with their limits and permissions.
     pub(crate) spaces: Vec<SpaceJson>,
     #[serde(default, skip_serializing_if = "RateLimitsJson::is_empty")]
@@ -88,19 +90,19 @@ pub(crate) struct BackupManifest {
     pub(crate) files: Option<BackupFileContents>,
     /// `None` if the backup is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) damage: Option<BackupDamage>,
+    pub damage: Option<BackupDamage>,
     /// The shards whose keys it lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) missing_shards: Vec<u32>,
+    pub missing_shards: Vec<u32>,
     /// How many keys it lacks because their values were lost, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) lost_values: Option<NonZeroU64>,
+    pub lost_values: Option<NonZeroU64>,
     /// The trees that a restore leaves out, because they were being imported or deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) missing_trees: Vec<String>,
+    pub missing_trees: Vec<String>,
     /// The id of the recovery key that opens its signing key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) recovery_key: Option<String>,
+    pub recovery_key: Option<String>,
     /// `None` unless the backup is encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) encryption: Option<EncryptionHeader>,
@@ -116,16 +118,28 @@ pub(crate) struct BackupFileContents {
 }
 
 impl BackupManifest {
-    pub(crate) fn is_partial(&self) -> bool {
+    /// Its number among the dated backups of its folder.
+    pub fn number(&self) -> Option<u64> {
+        self.position.as_ref().map(|position| position.number)
+    }
+
+    /// Whether the backup that it was read from needs a passphrase.
+    pub fn is_encrypted(&self) -> bool {
+        self.encryption.is_some()
+    }
+
+    /// Whether it lacks shards.
+    pub fn is_partial(&self) -> bool {
         !self.missing_shards.is_empty()
     }
 
-    pub(crate) fn missing_shard_set(&self) -> ShardSet {
+    /// The shards whose keys it lacks.
+    pub fn missing_shard_set(&self) -> ShardSet {
         self.missing_shards.iter().copied().filter(|shard| *shard < SHARDS_MAX).map(ShardId).collect()
     }
 
     /// Says which shards, which trees and how many other keys it lacks, if any.
-    pub(crate) fn describe_missing_keys(&self) -> Option<String> {
+    pub fn describe_missing_keys(&self) -> Option<String> {
         let (count, all, shards) = (self.missing_shards.len(), self.shards, self.missing_shard_set());
         let shards = self
             .is_partial()
@@ -141,12 +155,12 @@ impl BackupManifest {
         shards.into_iter().chain(values).chain(trees).reduce(|all, next| format!("{all}; {next}"))
     }
 
-    pub(super) fn pack_names(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn pack_names(&self) -> impl Iterator<Item = &String> {
         self.files.iter().flat_map(|files| &files.packs)
     }
 
     /// The size of all blobs; `None` without any.
-    pub(crate) fn file_bytes(&self) -> Option<u64> {
+    pub fn file_bytes(&self) -> Option<u64> {
         self.files.as_ref().map(|files| files.bytes)
     }
 
@@ -156,24 +170,24 @@ impl BackupManifest {
     }
 
     /// Whether it has spaces that name blobs, and the cluster had lost none of their chunks.
-    pub(super) fn has_whole_files(&self) -> bool {
+    pub(crate) fn has_whole_files(&self) -> bool {
         self.damage.is_none()
             && !self.is_partial()
             && self.spaces.iter().any(|space| names_blobs(&space.name))
     }
 
     /// Whether its cluster had a signing key that a restore cannot bring back.
-    pub(super) fn lacks_signing_key(&self) -> bool {
+    pub(crate) fn lacks_signing_key(&self) -> bool {
         self.recovery_key.is_none() && self.spaces.iter().any(|space| space.name == access::SIGNING_SPACE)
     }
 
     /// How many chunks the cluster had lost.
-    pub(super) fn lost_chunks(&self) -> u64 {
+    pub(crate) fn lost_chunks(&self) -> u64 {
         self.damage.as_ref().map_or(0, |damage| damage.chunks)
     }
 
     /// What an encrypted backup shows without its passphrase: no name of a user's space, token, tree or file.
-    pub(super) fn public_part(&self, header: EncryptionHeader) -> Self {
+    pub(crate) fn public_part(&self, header: EncryptionHeader) -> Self {
         let bulk = self.spaces.iter().filter(|space| names_blobs(&space.name));
         Self {
             format: FORMAT_ENCRYPTED,
@@ -189,12 +203,12 @@ impl BackupManifest {
     }
 
     /// Whether it names a cluster other than `cluster_id`.
-    pub(super) fn is_of_other_cluster(&self, cluster_id: Option<&str>) -> bool {
+    pub(crate) fn is_of_other_cluster(&self, cluster_id: Option<&str>) -> bool {
         self.cluster_id.is_some() && self.cluster_id.as_deref() != cluster_id
     }
 
     /// The names of its parts and packs.
-    pub(super) fn data_file_names(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn data_file_names(&self) -> impl Iterator<Item = &String> {
         self.parts.iter().chain(self.pack_names())
     }
 }
@@ -211,10 +225,10 @@ pub(crate) struct BackupOrderPosition {
 
 /// A reference to a base backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BaseBackupRef {
+pub struct BaseBackupRef {
     pub(crate) id: String,
     /// Its path, relative to this backup's parent folder.
-    pub(crate) folder: PathBuf,
+    pub folder: PathBuf,
 }
 
 /// An existing backup.
@@ -231,20 +245,20 @@ impl StoredBackup {
     ///
     /// # Errors
     /// If it is missing or damaged.
-    pub(crate) fn open_backup(folder: impl Into<BackupPath>) -> Result<Self, Failure> {
+    pub(crate) fn open_backup(folder: impl Into<BackupPath>) -> Result<Self, Error> {
         let folder: BackupPath = folder.into();
         let path = folder.join(MANIFEST);
         let text = path.read_plain_file().map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => Failure::Failed(format!("there is no backup in {}", folder.display())),
+            io::ErrorKind::NotFound => Error::Failed(format!("there is no backup in {}", folder.display())),
             _ => path.io_failure("read", error),
         })?;
-        let damaged = |why: String| Failure::Failed(format!("{} is damaged: {why}", path.display()));
+        let damaged = |why: String| Error::Failed(format!("{} is damaged: {why}", path.display()));
         let manifest: BackupManifest =
             serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
         if !(FORMAT..=FORMAT_ENCRYPTED).contains(&manifest.format) {
             let why =
                 format!("has format {}, this build reads {FORMAT} to {FORMAT_ENCRYPTED}", manifest.format);
-            return Err(Failure::Failed(format!("{} {why}", path.display())));
+            return Err(Error::Failed(format!("{} {why}", path.display())));
         }
         let is_name = |name: &String| {
             matches!(&Path::new(name).components().collect::<Vec<_>>()[..], [Component::Normal(_)])
@@ -256,20 +270,20 @@ impl StoredBackup {
     }
 
     /// The name of its folder.
-    pub(super) fn folder_name(&self) -> String {
+    pub(crate) fn folder_name(&self) -> String {
         self.folder.file_name()
     }
 
     /// See [`BackupOrderPosition::number`].
-    pub(super) fn number(&self) -> Option<u64> {
-        self.manifest.position.as_ref().map(|position| position.number)
+    pub(crate) fn number(&self) -> Option<u64> {
+        self.manifest.number()
     }
 
     /// The backup and its ancestors, latest first, ready to be read. `--keep` removes none of them while they are held.
     ///
     /// # Errors
     /// If an ancestor is missing, or the passphrase does not fit.
-    pub(crate) fn lock_with_ancestors(self) -> Result<Vec<Self>, Failure> {
+    pub(crate) fn lock_with_ancestors(self) -> Result<Vec<Self>, Error> {
         match self.available_chain() {
             (chain, None) => {
                 chain.into_iter().map(|backup| backup.apply_passphrase()?.lock_shared()).collect()
@@ -279,8 +293,8 @@ impl StoredBackup {
     }
 
     /// Its folder, with the key if it is encrypted.
-    pub(super) fn folder_with_key(&self) -> Result<BackupPath, Failure> {
-        let refuse = |why: &str| Failure::Failed(format!("{} {why}", self.folder.display()));
+    pub(crate) fn folder_with_key(&self) -> Result<BackupPath, Error> {
+        let refuse = |why: &str| Error::Failed(format!("{} {why}", self.folder.display()));
         let key = match (&self.manifest.encryption, &self.folder.passphrase) {
             (None, None) => None,
             (Some(header), Some(passphrase)) => {
@@ -296,7 +310,7 @@ impl StoredBackup {
     }
 
     /// Replaces the public part of an encrypted backup's manifest with the authenticated whole.
-    fn apply_passphrase(self) -> Result<Self, Failure> {
+    fn apply_passphrase(self) -> Result<Self, Error> {
         let folder = self.folder_with_key()?;
         if folder.key.is_none() {
             return Ok(self);
@@ -318,7 +332,7 @@ impl StoredBackup {
         })
     }
 
-    fn lock_shared(mut self) -> Result<Self, Failure> {
+    fn lock_shared(mut self) -> Result<Self, Error> {
         if let Some(remote) = self.folder.s3_folder() {
             // Credentials that may only read still restore.
             let lock =
@@ -331,7 +345,7 @@ impl StoredBackup {
         match file.try_lock_shared() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                return Err(Failure::Failed(format!("{} is being removed", self.folder.display())));
+                return Err(Error::Failed(format!("{} is being removed", self.folder.display())));
             }
             // Some file systems lack locks; the backup is still readable.
             Err(TryLockError::Error(error)) => {
@@ -345,7 +359,7 @@ impl StoredBackup {
     ///
     /// # Errors
     /// If the manifest cannot be read.
-    pub(super) fn lock_to_remove(&self) -> io::Result<Option<File>> {
+    pub(crate) fn lock_to_remove(&self) -> io::Result<Option<File>> {
         let file = File::open(self.folder.address.join(MANIFEST))?;
         match file.try_lock() {
             Err(TryLockError::WouldBlock) => Ok(None),
@@ -354,7 +368,7 @@ impl StoredBackup {
     }
 
     /// The backup and the ancestors that can be found, and the error that ended the chain.
-    pub(super) fn available_chain(self) -> (Vec<Self>, Option<Failure>) {
+    pub(crate) fn available_chain(self) -> (Vec<Self>, Option<Error>) {
         let mut chain = vec![self];
         loop {
             match chain[chain.len() - 1].open_base() {
@@ -362,7 +376,7 @@ impl StoredBackup {
                 Some(Ok(earlier)) if chain.len() < CHAIN_MAX => chain.push(earlier),
                 Some(Ok(earlier)) => {
                     let why = format!("more than {CHAIN_MAX} backups build on {}", earlier.folder.display());
-                    return (chain, Some(Failure::Failed(why)));
+                    return (chain, Some(Error::Failed(why)));
                 }
                 Some(Err(missing)) => return (chain, Some(missing)),
             }
@@ -370,11 +384,11 @@ impl StoredBackup {
     }
 
     /// The base backup, if any.
-    fn open_base(&self) -> Option<Result<Self, Failure>> {
+    fn open_base(&self) -> Option<Result<Self, Error>> {
         let since = self.manifest.since.as_ref()?;
         let folder = self.folder.parent().join(&since.folder);
         let missing = |why: &dyn std::fmt::Display| {
-            Failure::Failed(format!("{} builds on {}: {why}", self.folder.display(), folder.display()))
+            Error::Failed(format!("{} builds on {}: {why}", self.folder.display(), folder.display()))
         };
         Some(match Self::open_backup(&folder) {
             Ok(earlier) if earlier.manifest.id == since.id => Ok(earlier),
@@ -395,7 +409,7 @@ impl StoredBackup {
     pub(crate) fn verify_files(
         &self,
         with_packs: bool,
-    ) -> Result<impl Iterator<Item = Option<String>>, Failure> {
+    ) -> Result<impl Iterator<Item = Option<String>>, Error> {
         let path = self.folder.join(SUMS);
         let bytes = path.read_plain_file().map_err(|error| path.io_failure("read", error))?;
         let text = String::from_utf8_lossy(&bytes);
@@ -412,7 +426,7 @@ impl StoredBackup {
     }
 
     /// Whether `manifest.json` is what was written.
-    pub(super) fn has_intact_manifest(&self) -> bool {
+    pub(crate) fn has_intact_manifest(&self) -> bool {
         self.verify_files(false).is_ok_and(|mut problems| problems.next().flatten().is_none())
     }
 
@@ -427,4 +441,9 @@ impl StoredBackup {
             Err(error) => Some(format!("{} cannot be read: {error}", path.display())),
         }
     }
+}
+
+/// Merges a chain of backups, given latest first.
+pub(crate) fn merge_chain(chain: &[StoredBackup]) -> Result<EntryMerger<BackupPartReader>, Error> {
+    EntryMerger::new(chain.iter().map(StoredBackup::read_entries).collect())
 }

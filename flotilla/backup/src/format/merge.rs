@@ -1,7 +1,7 @@
 //! Merges sorted runs of entries; for a key in several runs, the latest run wins.
 
+use crate::error::Error;
 use key_files::backup_entry::{BackupEntryOrTombstone, EntrySortKey};
-use service_cli::Failure;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
@@ -15,7 +15,7 @@ pub(crate) trait SortedEntrySource {
     ///
     /// # Errors
     /// Names the file that cannot be read.
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<Self::Held>>, Failure>;
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<Self::Held>>, Error>;
 }
 
 /// A k-way merge of sorted runs.
@@ -60,7 +60,7 @@ impl<R: SortedEntrySource> EntryMerger<R> {
     ///
     /// # Errors
     /// If the entries cannot be read.
-    pub(crate) fn new(mut runs: Vec<R>) -> Result<Self, Failure> {
+    pub(crate) fn new(mut runs: Vec<R>) -> Result<Self, Error> {
         let mut heads = BinaryHeap::with_capacity(runs.len());
         for (run, entries) in runs.iter_mut().enumerate() {
             heads.extend(entries.next()?.map(|entry| MergeHeapItem { entry, run }));
@@ -69,7 +69,7 @@ impl<R: SortedEntrySource> EntryMerger<R> {
     }
 
     /// Pops the first head and replaces it with its run's next entry.
-    fn pop_smallest(&mut self) -> Result<Option<BackupEntryOrTombstone<R::Held>>, Failure> {
+    fn pop_smallest(&mut self) -> Result<Option<BackupEntryOrTombstone<R::Held>>, Error> {
         let Some(mut head) = self.heads.peek_mut() else { return Ok(None) };
         Ok(Some(match self.runs[head.run].next()? {
             Some(next) => std::mem::replace(&mut head.entry, next),
@@ -81,7 +81,7 @@ impl<R: SortedEntrySource> EntryMerger<R> {
 impl<R: SortedEntrySource> SortedEntrySource for EntryMerger<R> {
     type Held = R::Held;
 
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<R::Held>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<R::Held>>, Error> {
         let Some(entry) = self.pop_smallest()? else { return Ok(None) };
         while self.heads.peek().is_some_and(|head| head.entry.place == entry.place) {
             drop(self.pop_smallest()?);
@@ -99,13 +99,13 @@ pub(crate) struct PeekableEntries<E: SortedEntrySource> {
 impl<E: SortedEntrySource> PeekableEntries<E> {
     /// # Errors
     /// If the entries cannot be read.
-    pub(crate) fn new(entries: E) -> Result<Self, Failure> {
+    pub(crate) fn new(entries: E) -> Result<Self, Error> {
         let mut ahead = Self { entries, next: None };
         ahead.load_next_entry()?;
         Ok(ahead)
     }
 
-    fn load_next_entry(&mut self) -> Result<(), Failure> {
+    fn load_next_entry(&mut self) -> Result<(), Error> {
         self.next = None;
         while let Some(BackupEntryOrTombstone { place, held }) = self.entries.next()? {
             if let Some(held) = held {
@@ -128,7 +128,7 @@ impl<E: SortedEntrySource> PeekableEntries<E> {
     pub(crate) fn next_if(
         &mut self,
         wanted: impl FnOnce(&EntrySortKey) -> bool,
-    ) -> Result<Option<(EntrySortKey, E::Held)>, Failure> {
+    ) -> Result<Option<(EntrySortKey, E::Held)>, Error> {
         if !self.peek_sort_key().is_some_and(wanted) {
             return Ok(None);
         }
@@ -141,7 +141,7 @@ impl<E: SortedEntrySource> PeekableEntries<E> {
     ///
     /// # Errors
     /// If the entries cannot be read.
-    pub(crate) fn seek_and_take(&mut self, place: &EntrySortKey) -> Result<Option<E::Held>, Failure> {
+    pub(crate) fn seek_and_take(&mut self, place: &EntrySortKey) -> Result<Option<E::Held>, Error> {
         while self.next_if(|next| next < place)?.is_some() {}
         Ok(self.next_if(|next| next == place)?.map(|(_, held)| held))
     }

@@ -8,10 +8,10 @@
 //! A blob's chunks follow each other in order, and may continue in the next pack. A chunk that the cluster had lost is left out.
 
 use super::parts::{PartChecksum, corruption_error};
-use super::path::BackupPath;
-use super::stream::{BackupFileReader, ChecksumWriter};
+use crate::error::Error;
+use crate::store::path::BackupPath;
+use crate::store::stream::{BackupFileReader, ChecksumWriter};
 use bytes::Bytes;
-use service_cli::Failure;
 use service_host::chunks::{BlobId, CHUNK_BYTES};
 use sha2::{Digest, Sha256};
 use std::io::{self, BufRead, Read, Write};
@@ -23,7 +23,7 @@ const MAGIC: &[u8; 18] = b"flotilla chunks 1\n";
 const PACK_BYTES: usize = 64 << 20;
 
 /// Writes chunks to packs in a folder.
-pub(super) struct PackWriter {
+pub(crate) struct PackWriter {
     folder: BackupPath,
     written: Vec<PartChecksum>,
     /// The open pack, and the bytes of chunks in it.
@@ -31,17 +31,17 @@ pub(super) struct PackWriter {
 }
 
 impl PackWriter {
-    pub(super) fn new(folder: &BackupPath) -> Self {
+    pub(crate) fn new(folder: &BackupPath) -> Self {
         Self { folder: folder.clone(), written: Vec::new(), open: None }
     }
 
     /// Appends a chunk of at most [`CHUNK_BYTES`].
-    pub(super) fn append_chunk(&mut self, blob: BlobId, number: u32, data: &[u8]) -> Result<(), Failure> {
+    pub(crate) fn append_chunk(&mut self, blob: BlobId, number: u32, data: &[u8]) -> Result<(), Error> {
         self.try_append(blob, number, data).map_err(|error| self.write_failure(error))
     }
 
     /// Closes the last pack; all packs are then durable.
-    pub(super) fn finish_packs(mut self) -> Result<Vec<PartChecksum>, Failure> {
+    pub(crate) fn finish_packs(mut self) -> Result<Vec<PartChecksum>, Error> {
         self.close_pack().map_err(|error| self.write_failure(error))?;
         Ok(self.written)
     }
@@ -74,7 +74,7 @@ impl PackWriter {
         format!("chunks-{:05}", self.written.len() + 1)
     }
 
-    fn write_failure(&self, error: io::Error) -> Failure {
+    fn write_failure(&self, error: io::Error) -> Error {
         self.folder.join(self.open_name()).io_failure("write", error)
     }
 }
@@ -89,7 +89,7 @@ pub(crate) struct PackEntryHeader {
 }
 
 /// Reads one pack.
-pub(super) struct PackReader {
+pub(crate) struct PackReader {
     path: BackupPath,
     file: BackupFileReader,
     /// The length of the last header's data, unless it has been read.
@@ -97,7 +97,7 @@ pub(super) struct PackReader {
 }
 
 impl PackReader {
-    pub(super) fn open(path: BackupPath) -> Result<Self, Failure> {
+    pub(crate) fn open(path: BackupPath) -> Result<Self, Error> {
         let file = BackupFileReader::open(&path).map_err(|error| path.io_failure("read", error))?;
         let mut pack = Self { path, file, unread_bytes: 0 };
         match pack.read_array()? == *MAGIC {
@@ -107,7 +107,7 @@ impl PackReader {
     }
 
     /// Skips to the next chunk; `None` at the end.
-    pub(super) fn next_header(&mut self) -> Result<Option<PackEntryHeader>, Failure> {
+    pub(crate) fn next_header(&mut self) -> Result<Option<PackEntryHeader>, Error> {
         self.file.skip_bytes(std::mem::take(&mut self.unread_bytes) as usize);
         let is_at_end = self.file.fill_buf().map(<[u8]>::is_empty);
         if is_at_end.map_err(|error| self.path.io_failure("read", error))? {
@@ -125,7 +125,7 @@ impl PackReader {
     }
 
     /// The verified data of `header`, which [`next_header`](Self::next_header) has just returned.
-    pub(super) fn read_data(&mut self, header: &PackEntryHeader) -> Result<Bytes, Failure> {
+    pub(crate) fn read_data(&mut self, header: &PackEntryHeader) -> Result<Bytes, Error> {
         let mut data = vec![0; std::mem::take(&mut self.unread_bytes) as usize];
         self.file.read_exact(&mut data).map_err(|error| corruption_error(&self.path, error))?;
         if Sha256::digest(&data)[..] != header.sha256 {
@@ -135,7 +135,7 @@ impl PackReader {
         Ok(data.into())
     }
 
-    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], Failure> {
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
         let mut bytes = [0; N];
         self.file.read_exact(&mut bytes).map_err(|error| corruption_error(&self.path, error))?;
         Ok(bytes)
@@ -149,7 +149,7 @@ mod tests {
 
     const ID: &str = "000102030405060708090a0b0c0d0e0f";
 
-    fn read_all(path: &Path) -> Result<Vec<(u32, Bytes)>, Failure> {
+    fn read_all(path: &Path) -> Result<Vec<(u32, Bytes)>, Error> {
         let (mut pack, mut chunks) = (PackReader::open(path.into())?, Vec::new());
         while let Some(header) = pack.next_header()? {
             chunks.push((header.number, pack.read_data(&header)?));

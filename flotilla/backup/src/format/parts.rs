@@ -8,11 +8,11 @@
 
 use super::gzip::ParallelGzipWriter;
 use super::merge::SortedEntrySource;
-use super::path::BackupPath;
-use super::stream::{BackupFileReader, ChecksumWriter};
+use crate::error::Error;
+use crate::store::path::BackupPath;
+use crate::store::stream::{BackupFileReader, ChecksumWriter};
 use flate2::bufread::GzDecoder;
 use key_files::backup_entry::{BackupEntryOrTombstone, EntrySortKey, KeyOrSequenceValue};
-use service_cli::Failure;
 use std::io::{self, Read, Write};
 
 /// The header of each part; its last digit is the format version.
@@ -60,7 +60,7 @@ impl BackupPartWriter {
     pub(crate) fn append_entry(
         &mut self,
         entry: &BackupEntryOrTombstone<KeyOrSequenceValue>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         let mut open = match self.open.take() {
             Some(open) => open,
             None => self.start_part()?,
@@ -74,7 +74,7 @@ impl BackupPartWriter {
         if is_full { self.close_part() } else { Ok(()) }
     }
 
-    fn start_part(&self) -> Result<OpenPartFile, Failure> {
+    fn start_part(&self) -> Result<OpenPartFile, Error> {
         let name = format!("part-{:05}.gz", self.written.len() + 1);
         let path = self.folder.join(&name);
         let begun = || -> io::Result<_> {
@@ -86,7 +86,7 @@ impl BackupPartWriter {
         Ok(OpenPartFile { name, path, file, bytes: 0 })
     }
 
-    fn close_part(&mut self) -> Result<(), Failure> {
+    fn close_part(&mut self) -> Result<(), Error> {
         let Some(OpenPartFile { name, path, file, .. }) = self.open.take() else { return Ok(()) };
         let sha256 = file
             .finish()
@@ -100,7 +100,7 @@ impl BackupPartWriter {
     ///
     /// # Errors
     /// If the write fails.
-    pub(crate) fn finish_parts(mut self) -> Result<Vec<PartChecksum>, Failure> {
+    pub(crate) fn finish_parts(mut self) -> Result<Vec<PartChecksum>, Error> {
         self.close_part()?;
         Ok(self.written)
     }
@@ -122,11 +122,11 @@ impl BackupPartReader {
     }
 }
 
-pub(super) fn corruption_error(path: &BackupPath, why: impl std::fmt::Display) -> Failure {
-    Failure::Failed(format!("{} is damaged: {why}", path.display()))
+pub(crate) fn corruption_error(path: &BackupPath, why: impl std::fmt::Display) -> Error {
+    Error::Failed(format!("{} is damaged: {why}", path.display()))
 }
 
-fn open_part(path: &BackupPath) -> Result<GzDecoder<BackupFileReader>, Failure> {
+fn open_part(path: &BackupPath) -> Result<GzDecoder<BackupFileReader>, Error> {
     let file = BackupFileReader::open(path).map_err(|error| path.io_failure("read", error))?;
     let mut file = GzDecoder::new(file);
     let mut head = [0; MAGIC.len()];
@@ -134,7 +134,7 @@ fn open_part(path: &BackupPath) -> Result<GzDecoder<BackupFileReader>, Failure> 
     match head == *MAGIC {
         true => Ok(file),
         false if head.starts_with(b"flotilla backup ") => {
-            Err(Failure::Failed(format!("{} was written by a later build", path.display())))
+            Err(Error::Failed(format!("{} was written by a later build", path.display())))
         }
         false => Err(corruption_error(path, "it is not a backup file")),
     }
@@ -143,7 +143,7 @@ fn open_part(path: &BackupPath) -> Result<GzDecoder<BackupFileReader>, Failure> 
 impl SortedEntrySource for BackupPartReader {
     type Held = KeyOrSequenceValue;
 
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Error> {
         loop {
             let (path, file) = match &mut self.open {
                 Some(open) => open,

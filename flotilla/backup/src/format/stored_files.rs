@@ -5,12 +5,11 @@
 
 use super::damage::{BackupDamage, ChunkSet};
 use super::inventory::BackupInventory;
-use super::manifest::StoredBackup;
-use super::merge_chain;
+use super::manifest::{StoredBackup, merge_chain};
 use super::packs::{PackEntryHeader, PackReader};
-use super::path::BackupPath;
+use crate::error::Error;
+use crate::store::path::BackupPath;
 use bytes::Bytes;
-use service_cli::Failure;
 use service_host::chunks::{Blob, BlobId};
 use std::collections::BTreeMap;
 use tokio::task::coop::consume_budget;
@@ -35,7 +34,7 @@ impl StoredFiles {
     pub(crate) async fn from_chain(
         chain: &[StoredBackup],
         inventory: BackupInventory,
-    ) -> Result<(Self, Option<BackupDamage>), Failure> {
+    ) -> Result<(Self, Option<BackupDamage>), Error> {
         let (files, manifest) = (Self::new(inventory.blobs, chain), &chain[0].manifest);
         let missing = files.missing_chunks().await?;
         let damage = BackupDamage::find(&manifest.spaces, merge_chain(chain)?, &missing).await?;
@@ -49,7 +48,7 @@ impl StoredFiles {
             Some(_) => "is incomplete",
         };
         let folder = chain[0].folder.display();
-        Err(Failure::Failed(format!(
+        Err(Error::Failed(format!(
             "{folder} {why}; `flotilla restore --without-files` restores the rest\n{damage}"
         )))
     }
@@ -89,7 +88,7 @@ impl StoredFiles {
     }
 
     /// The chunks that no pack has.
-    pub(super) async fn missing_chunks(&self) -> Result<ChunkSet, Failure> {
+    pub(crate) async fn missing_chunks(&self) -> Result<ChunkSet, Error> {
         let mut chunks = self.chunks();
         while chunks.next_header()?.is_some() {
             consume_budget().await;
@@ -109,7 +108,7 @@ pub(crate) struct StoredChunks<'a> {
 
 impl StoredChunks<'_> {
     /// Advances to the next chunk; `None` at the end.
-    pub(crate) fn next_header(&mut self) -> Result<Option<PackEntryHeader>, Failure> {
+    pub(crate) fn next_header(&mut self) -> Result<Option<PackEntryHeader>, Error> {
         loop {
             if self.wanted.is_empty() {
                 return Ok(None);
@@ -130,7 +129,7 @@ impl StoredChunks<'_> {
     }
 
     /// The verified data of `header`, which [`next_header`](Self::next_header) has just returned.
-    pub(crate) fn read_data(&mut self, header: &PackEntryHeader) -> Result<Bytes, Failure> {
+    pub(crate) fn read_data(&mut self, header: &PackEntryHeader) -> Result<Bytes, Error> {
         self.open.as_mut().expect("the header's pack is still open").read_data(header)
     }
 

@@ -2,15 +2,19 @@
 //! consumers skip records. Both must be done before they serve.
 
 use super::source::ShardSource;
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
-use crate::commands::automation::{BACKUP_PRUNING, PauseClient, RestoredRules, TOKENS, list_token_names};
+use crate::automation::pauses::{BACKUP_PRUNING, PauseClient};
+use crate::automation::rules::RestoredRules;
+use crate::automation::tokens::{TOKENS, list_token_names};
+use crate::cluster::admin::AdminClient;
+use crate::cluster::connector::RouteCall;
+use crate::error::Error;
+use crate::observer::Observer;
 use client::Client;
 use common::btree::CollectBTree;
 use kvserver::service::BackupStatusJson;
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{SystemClock, WallClockSource};
 use service_catalog::{all_data_kinds, all_services};
-use service_cli::Failure;
 use service_host::{ConsumerOffsets, LostShards, PartitionEndSource};
 use std::time::Duration;
 
@@ -19,10 +23,10 @@ const OFFSET_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The controller ends the pauses with the give-up, except those of all that deletes.
 pub(super) async fn pause_automations(
-    (admin, pauses): (&AdminConnectionArgs, &PauseClient),
+    (admin, pauses): (&AdminClient, &PauseClient),
     rules: &RestoredRules,
     source: &ShardSource,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let mut review = rules.deleting().into_iter().map(|(name, _)| name.to_owned()).collect_set();
     if has_later_backup(admin, source).await? {
         review.insert(BACKUP_PRUNING.to_owned());
@@ -31,26 +35,29 @@ pub(super) async fn pause_automations(
 }
 
 /// Names the tokens of the recreated shard. Those that the nodes have stored as inactive get a pause, so that `doctor` recalls them.
-pub(super) async fn report_tokens(client: &Client, pauses: &PauseClient) -> Result<(), Failure> {
+pub(super) async fn report_tokens(
+    client: &Client,
+    pauses: &PauseClient,
+    observer: &dyn Observer,
+) -> Result<(), Error> {
     let [valid, inactive] = list_token_names(client).await?.map(|names| names.join(" "));
     if !valid.is_empty() {
-        tracing::warn!("these tokens stay valid: {valid}");
+        observer.warn(&format!("these tokens stay valid: {valid}"));
     }
     if inactive.is_empty() {
         return Ok(());
     }
-    tracing::warn!(
+    observer.warn(&format!(
         "these tokens may have been revoked, and wait for `flotilla automation resume tokens`; first revoke any that must not return: {inactive}"
-    );
+    ));
     let names = [TOKENS.name.to_owned()].collect_set();
     pauses.pause(&names, &names).await
 }
 
 /// Whether the last good backup may be the only copy of data that does not return.
-async fn has_later_backup(admin: &AdminConnectionArgs, source: &ShardSource) -> Result<bool, Failure> {
+async fn has_later_backup(admin: &AdminClient, source: &ShardSource) -> Result<bool, Error> {
     let now_ms = SystemClock.now_ms();
-    let status: BackupStatusJson =
-        admin::get_from_any_node(admin, AdminRequest::new_get(BackupStatusJson::PATH)).await?;
+    let status: BackupStatusJson = admin.fetch(RouteCall::get(BackupStatusJson::PATH)).await?;
     let last_ms = status.last_good.and(status.age_ms).map(|age_ms| now_ms.saturating_sub(age_ms));
     // A partial backup may come from a stale replica, whatever its date.
     let whole = source.backup().filter(|backup| !backup.manifest.is_partial());
@@ -62,7 +69,8 @@ pub(super) async fn lower_offsets(
     client: &Client,
     source: &ShardSource,
     waiting: &LostShards,
-) -> Result<(), Failure> {
+    observer: &dyn Observer,
+) -> Result<(), Error> {
     if is_on(Mutation::KeepOffsetsBeyondEnd) {
         return Ok(());
     }
@@ -70,9 +78,9 @@ pub(super) async fn lower_offsets(
     let (ends, client) = (source.find_ends(waiting, &offsets).await?, client.with_deadline(OFFSET_TIMEOUT)?);
     // A transaction with the lost group may lock an offset until the shards serve, so this must not keep them from it.
     if let Err(error) = offsets.lower(&client, PartitionEndSource::Backup(&waiting.shards, &ends)).await {
-        tracing::warn!(
+        observer.warn(&format!(
             "some offsets are lowered only when the shards serve, and their consumers skip what is produced until then: {error}"
-        );
+        ));
     }
     Ok(())
 }

@@ -3,14 +3,17 @@
 
 use super::source::{ShardSource, owned_blobs};
 use super::upload::ShardUploader;
-use crate::commands::backup::{self, BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient, StoredFiles};
+use crate::cluster::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
+use crate::cluster::connector::Context;
+use crate::error::Error;
+use crate::format::stored_files::StoredFiles;
+use crate::kinds::spaces_naming_blobs;
 use bytes::Bytes;
 use client::{Client, Range};
 use futures_util::future::try_join_all;
 use futures_util::{TryStreamExt, stream};
 use kvserver::machine::RecreatedEntry;
 use proto::Version;
-use service_cli::{Failure, NodesFlag};
 use service_host::LostShards;
 use service_host::chunks::{self, Blob};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,10 +31,10 @@ pub(super) async fn record_blobs(
     source: &ShardSource,
     mut owned: BTreeSet<Blob>,
     uploader: &mut ShardUploader,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let Some(space) = source.space_id(chunks::SPACE) else { return Ok(()) };
     let (lost, mut elsewhere) = (uploader.waiting().clone(), Vec::new());
-    let scans = backup::spaces_naming_blobs().filter(|name| source.space_id(name).is_some());
+    let scans = spaces_naming_blobs().filter(|name| source.space_id(name).is_some());
     owned.extend(try_join_all(scans.map(|name| blobs_without_records(client, name, &lost))).await?.concat());
     for (key, value) in owned.into_iter().map(chunks::encode_blob_record) {
         match lost.contain(&key) {
@@ -45,11 +48,7 @@ pub(super) async fn record_blobs(
 }
 
 /// The blobs that served keys of `space` own, and whose records were in the `lost` shards.
-async fn blobs_without_records(
-    client: &Client,
-    space: &str,
-    lost: &LostShards,
-) -> Result<Vec<Blob>, Failure> {
+async fn blobs_without_records(client: &Client, space: &str, lost: &LostShards) -> Result<Vec<Blob>, Error> {
     let mut scan = client.space(space).with_deadline(SCAN_TIMEOUT)?.scan(Range::default()).allow_partial();
     let mut blobs = Vec::new();
     while let Some(page) = scan.next_page().await? {
@@ -62,7 +61,7 @@ async fn blobs_without_records(
         scan.missing_shards().iter().filter(|shard| !lost.shards.contains(*shard)).collect();
     // Without such blobs, the cluster keeps records with their owners, and two lost groups need not wait for each other.
     if !unread.is_empty() && !blobs.is_empty() {
-        return Err(Failure::Failed(format!(
+        return Err(Error::Failed(format!(
             "keys of the shards {unread} may need chunks, and no group answers for them"
         )));
     }
@@ -73,9 +72,9 @@ async fn blobs_without_records(
 /// them, and a file that comes back may have been deleted.
 pub(super) async fn restore_chunks(
     client: &Client,
-    nodes: &NodesFlag,
+    context: &Context,
     source: &ShardSource,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     if source.backup().is_none_or(|backup| !backup.manifest.needs_packs()) {
         return Ok(());
     }
@@ -86,7 +85,8 @@ pub(super) async fn restore_chunks(
             page.records.iter().filter_map(|record| chunks::parse_blob_record(&record.key, &record.value));
         recorded.extend(blobs.map(|blob| (blob.id, blob.length)));
     }
-    let (files, target) = (StoredFiles::new(recorded, &source.chain), ChunkClient::new(client, nodes).await?);
+    let (files, target) =
+        (StoredFiles::new(recorded, &source.chain), ChunkClient::new(client, context).await?);
     let (mut stored, mut batch, mut bytes) = (files.chunks(), Vec::new(), 0);
     while let Some(header) = stored.next_header()? {
         let data = stored.read_data(&header)?;
@@ -100,7 +100,7 @@ pub(super) async fn restore_chunks(
     try_join_all(batch).await?;
     match scan.missing_shards() {
         unread if unread.is_empty() => Ok(()),
-        unread => Err(Failure::Failed(format!(
+        unread => Err(Error::Failed(format!(
             "the chunks of the shards {unread} are not restored, because no group answers for them"
         ))),
     }
@@ -112,10 +112,10 @@ async fn restore_chunk(
     blob: Blob,
     number: u32,
     data: Bytes,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     match target.restore_chunk(blob.id, number, data).await {
         Err(why) if records.get(chunks::encode_blob_record(blob).0).await?.is_some() => {
-            Err(Failure::Failed(format!("cannot restore chunk {number} of blob {}: {why}", blob.id)))
+            Err(Error::Failed(format!("cannot restore chunk {number} of blob {}: {why}", blob.id)))
         }
         _ => Ok(()),
     }

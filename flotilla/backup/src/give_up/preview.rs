@@ -1,11 +1,11 @@
 //! What the operator learns before a group is given up.
 
 use super::source::ShardSource;
-use crate::commands::backup::{fetch_last_write_ms, format_write_time};
+use crate::backup::last_write::{fetch_last_write_ms, format_write_time};
+use crate::error::Error;
 use client::Client;
 use kvserver::service::ControllerMapJson;
 use proto::{GroupId, NodeId};
-use service_cli::Failure;
 use service_host::LostShards;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub(super) async fn check_not_served(
     group: GroupId,
     lost: &LostShards,
     is_given_up: bool,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     if is_given_up || lost.shards.is_empty() {
         return Ok(());
     }
@@ -28,7 +28,7 @@ pub(super) async fn check_not_served(
     let replies =
         client.with_deadline(PROBE_TIMEOUT)?.batch(Vec::from_iter(keys.map(client::Operation::get))).await;
     match replies.iter().all(Result::is_ok) {
-        true => Err(Failure::Failed(format!(
+        true => Err(Error::Failed(format!(
             "{group} has a quorum, and is not given up: `flotilla group delete` keeps its data"
         ))),
         false => Ok(()),
@@ -50,7 +50,7 @@ pub(super) async fn describe(
     group: GroupId,
     lost: &LostShards,
     source: &ShardSource,
-) -> Result<String, Failure> {
+) -> Result<String, Error> {
     let (shards, count) = (&lost.shards, lost.shards.iter().count());
     let mut lines = vec![format!("{group} has {count} of {} shards: {shards}", lost.shard_count)];
     lines.push("They hold that share of the keys, files and partitions.".to_owned());

@@ -3,20 +3,25 @@
 //! Keys come back as they were, without the plans of a restore: the cluster and its clock are the same, and the shards appear whole.
 
 use super::upload::ShardUploader;
-use crate::commands::automation::{RestoredRules, TOKENS};
-use crate::commands::backup::{
-    self, BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue, SortedEntrySource,
-    StoredBackup,
-};
-use crate::commands::cluster_identity::fetch_cluster_id;
+use crate::automation::rules::RestoredRules;
+use crate::automation::tokens::TOKENS;
+use crate::check::verify_backups;
+use crate::cluster::admin::fetch_cluster_id;
+use crate::cluster::connector::Context;
+use crate::cluster::space_list::fetch_latest_spaces;
+use crate::error::Error;
+use crate::format::manifest::{StoredBackup, merge_chain};
+use crate::format::merge::SortedEntrySource;
+use crate::kinds::{blob_owners, check_features, find_space_id};
+use crate::store::path::BackupPath;
 use client::Client;
 use common::btree::CollectBTree;
+use key_files::backup_entry::{BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
 use kvserver::machine::RecreatedEntry;
 use kvserver::service::SpaceJson;
 use proto::{SpaceId, Version};
 use raftstore::{SystemClock, WallClockSource};
 use service_catalog::all_data_kinds;
-use service_cli::{Failure, NodesFlag};
 use service_host::chunks::{self, Blob};
 use service_host::{CentralKey, ConsumerOffsets, LostShards, PartitionEnds};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,39 +38,39 @@ pub(super) struct ShardSource {
 impl ShardSource {
     /// Verifies the backup in `folder`, and that it is this cluster's and has shards of each of the `groups`.
     pub(super) async fn open(
-        folder: Option<&backup::BackupPath>,
+        folder: Option<&BackupPath>,
         client: &Client,
-        nodes: &NodesFlag,
+        context: &Context,
         groups: &[&LostShards],
-    ) -> Result<Self, Failure> {
-        let spaces = backup::fetch_spaces(client, nodes).await?;
-        backup::check_features(&Vec::from_iter(&spaces))?;
+    ) -> Result<Self, Error> {
+        let spaces = fetch_latest_spaces(client, context).await?;
+        check_features(&Vec::from_iter(&spaces))?;
         let Some(folder) = folder else { return Ok(Self { chain: Vec::new(), spaces }) };
         let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
         let manifest = &chain[0].manifest;
         let is_renamed =
             |old: &SpaceJson| spaces.iter().any(|space| space.id == old.id && space.name != old.name);
-        let is_own = match manifest.cluster_id.as_ref().zip(fetch_cluster_id(nodes).await?) {
+        let is_own = match manifest.cluster_id.as_ref().zip(fetch_cluster_id(context).await?) {
             Some((of_backup, own)) => *of_backup == own,
             None => {
                 manifest.cluster == client.cluster().await?.name && !manifest.spaces.iter().any(is_renamed)
             }
         };
         if !is_own || groups.iter().any(|lost| manifest.shards != lost.shard_count) {
-            return Err(Failure::Failed(format!("{} is a backup of another cluster", folder.display())));
+            return Err(Error::Failed(format!("{} is a backup of another cluster", folder.display())));
         }
         let missing = manifest.missing_shard_set();
         let is_missing = |lost: &LostShards| {
             !lost.shards.is_empty() && lost.shards.iter().all(|shard| missing.contains(shard))
         };
         if let Some(lost) = groups.iter().find(|lost| is_missing(lost)) {
-            return Err(Failure::Failed(format!(
+            return Err(Error::Failed(format!(
                 "{} was taken without the shards {}: name an earlier backup",
                 folder.display(),
                 lost.shards
             )));
         }
-        backup::verify_backups(&chain, manifest.needs_packs()).await?;
+        verify_backups(&chain, manifest.needs_packs(), &*context.observer).await?;
         Ok(Self { chain, spaces })
     }
 
@@ -74,7 +79,7 @@ impl ShardSource {
     }
 
     pub(super) fn space_id(&self, name: &str) -> Option<SpaceId> {
-        backup::find_space_id(&self.spaces, name).map(SpaceId)
+        find_space_id(&self.spaces, name).map(SpaceId)
     }
 
     /// Those that are in the `lost` shards, in spaces that exist.
@@ -86,7 +91,7 @@ impl ShardSource {
     }
 
     /// The keys of the `lost` shards in each space of the cluster. A space that the backup lacks shows with none.
-    pub(super) async fn count_keys(&self, lost: &LostShards) -> Result<BTreeMap<&str, u64>, Failure> {
+    pub(super) async fn count_keys(&self, lost: &LostShards) -> Result<BTreeMap<&str, u64>, Error> {
         let mut counts = self.loaded_spaces().into_values().map(|name| (name, 0)).collect_map();
         let count = async |space, _, content| {
             *counts.entry(space).or_default() += u64::from(matches!(content, KeyOrSequenceValue::Key { .. }));
@@ -97,7 +102,7 @@ impl ShardSource {
     }
 
     /// The rules that return in the `lost` shards. Tokens are not among them: the nodes decide which return.
-    pub(super) async fn find_rules(&self, lost: &LostShards) -> Result<RestoredRules, Failure> {
+    pub(super) async fn find_rules(&self, lost: &LostShards) -> Result<RestoredRules, Error> {
         let mut rules = RestoredRules::new();
         rules.collect_fallbacks(lost, |space| self.space_id(space).is_some());
         self.for_each_key(lost, |space, key, value| rules.collect(space, key, value)).await?;
@@ -110,7 +115,7 @@ impl ShardSource {
         &self,
         lost: &LostShards,
         offsets: &ConsumerOffsets,
-    ) -> Result<PartitionEnds, Failure> {
+    ) -> Result<PartitionEnds, Error> {
         let mut ends = PartitionEnds::default();
         self.for_each_key(lost, |space, key, value| offsets.collect_end(&mut ends, space, key, value))
             .await?;
@@ -118,7 +123,7 @@ impl ShardSource {
     }
 
     /// Uploads all but the records of blobs, and returns the blobs that the keys own.
-    pub(super) async fn upload(&self, uploader: &mut ShardUploader) -> Result<BTreeSet<Blob>, Failure> {
+    pub(super) async fn upload(&self, uploader: &mut ShardUploader) -> Result<BTreeSet<Blob>, Error> {
         let (lost, mut owned) = (uploader.waiting().clone(), BTreeSet::new());
         let rewrites = self
             .central_keys(&lost)
@@ -169,7 +174,7 @@ impl ShardSource {
         &self,
         lost: &LostShards,
         mut visit: impl FnMut(&str, &[u8], &[u8]),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         let visit_entry = async |space, place: EntrySortKey, content| {
             if let KeyOrSequenceValue::Key { value, .. } = content {
                 visit(space, &place.key, &value);
@@ -183,9 +188,9 @@ impl ShardSource {
     async fn for_each_entry<'a>(
         &'a self,
         lost: &LostShards,
-        mut visit: impl AsyncFnMut(&'a str, EntrySortKey, KeyOrSequenceValue) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        let (spaces, mut entries) = (self.loaded_spaces(), backup::merge_chain(&self.chain)?);
+        mut visit: impl AsyncFnMut(&'a str, EntrySortKey, KeyOrSequenceValue) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let (spaces, mut entries) = (self.loaded_spaces(), merge_chain(&self.chain)?);
         while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
             consume_budget().await;
             if let (Some(space), Some(content), true) =
@@ -200,10 +205,10 @@ impl ShardSource {
 
 /// # Errors
 /// If the key is unreadable. To go on would let the nodes delete its chunks.
-pub(super) fn owned_blobs(space: &str, key: &[u8], value: &[u8]) -> Result<Vec<Blob>, Failure> {
-    let blobs = backup::blob_owners(space).iter().map(|kind| kind.blobs_of(key, value));
+pub(super) fn owned_blobs(space: &str, key: &[u8], value: &[u8]) -> Result<Vec<Blob>, Error> {
+    let blobs = blob_owners(space).iter().map(|kind| kind.blobs_of(key, value));
     let unreadable = |error| {
-        Failure::Failed(format!(
+        Error::Failed(format!(
             "cannot tell which chunks the key {} of {space} needs: {error}",
             key.escape_ascii()
         ))

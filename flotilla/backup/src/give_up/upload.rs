@@ -1,12 +1,12 @@
 //! Sends the entries of recreated shards to the cluster, in pieces of one shard each.
 
-use crate::commands::backup::random_u64;
+use crate::error::Error;
+use crate::random_id::random_u64;
 use client::Client;
 use futures_util::{TryStreamExt, stream};
 use kvserver::machine::RecreatedEntry;
 use kvserver::service::{RecreationRequest, RecreationStep};
 use proto::{GroupId, ShardCopyId, ShardId, ShardSet};
-use service_cli::Failure;
 use service_host::LostShards;
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ pub(super) struct ShardUploader {
 
 impl ShardUploader {
     /// Takes over from any other run.
-    pub(super) async fn begin(client: &Client, group: GroupId, shard_count: u32) -> Result<Self, Failure> {
+    pub(super) async fn begin(client: &Client, group: GroupId, shard_count: u32) -> Result<Self, Error> {
         let (copy, waiting) = (ShardCopyId(random_u64()), LostShards::new(ShardSet::default(), shard_count));
         let mut uploader =
             Self { client: client.clone(), group, copy, waiting, pieces: BTreeMap::new(), buffered_bytes: 0 };
@@ -45,7 +45,7 @@ impl ShardUploader {
     }
 
     /// Adds an entry of a waiting shard.
-    pub(super) async fn add(&mut self, entry: RecreatedEntry) -> Result<(), Failure> {
+    pub(super) async fn add(&mut self, entry: RecreatedEntry) -> Result<(), Error> {
         if self.buffered_bytes + entry.size_bytes() > BUFFER_BYTES_MAX {
             self.flush(false).await?;
         }
@@ -55,14 +55,14 @@ impl ShardUploader {
     }
 
     /// Completes the shards, and has them served.
-    pub(super) async fn activate(&mut self) -> Result<(), Failure> {
+    pub(super) async fn activate(&mut self) -> Result<(), Error> {
         // The last pieces are empty, which leaves the node room for its tokens.
         self.flush(false).await?;
         self.flush(true).await?;
         self.send(RecreationStep::Activate).await.map(drop)
     }
 
-    async fn flush(&mut self, is_last: bool) -> Result<(), Failure> {
+    async fn flush(&mut self, is_last: bool) -> Result<(), Error> {
         let mut steps = Vec::new();
         for (&shard, (number, entries)) in
             self.pieces.iter_mut().filter(|(_, (_, entries))| is_last || !entries.is_empty())
@@ -85,8 +85,8 @@ impl ShardUploader {
             .await
     }
 
-    pub(super) async fn send(&self, step: RecreationStep) -> Result<ShardSet, Failure> {
+    pub(super) async fn send(&self, step: RecreationStep) -> Result<ShardSet, Error> {
         let request = proto::encode(&RecreationRequest::new(self.group, self.copy, step));
-        proto::decode(&self.client.post(PATH, request.into()).await?).map_err(Failure::from_error)
+        proto::decode(&self.client.post(PATH, request.into()).await?).map_err(Error::from_error)
     }
 }

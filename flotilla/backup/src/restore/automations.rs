@@ -2,12 +2,13 @@
 
 use super::checkpoint::RestoreOwnershipClaim;
 use super::contents::RestoreContents;
-use crate::commands::automation::{PauseClient, TOKENS, activate_tokens};
+use crate::automation::pauses::PauseClient;
+use crate::automation::tokens::{TOKENS, activate_tokens};
+use crate::error::Error;
 use client::Client;
 use kvserver::service::SpaceJson;
 use raftstore::{SystemClock, WallClockSource};
 use service_catalog::{all_data_kinds, all_services};
-use service_cli::Failure;
 use service_host::{ConsumerOffsets, PartitionEndSource, RestoreGap};
 use std::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ pub(super) async fn find_automations_to_review(
     contents: &RestoreContents,
     client: &Client,
     spaces: &[SpaceJson],
-) -> Result<BTreeSet<String>, Failure> {
+) -> Result<BTreeSet<String>, Error> {
     let mut review = BTreeSet::new();
     for (name, space) in contents.rules.deleting() {
         if !contents.is_merged(space)
@@ -30,7 +31,7 @@ pub(super) async fn find_automations_to_review(
 }
 
 /// Offsets and their partitions may come from different backups, and those of `flotilla recover` from different moments.
-pub(super) async fn lower_offsets(contents: &RestoreContents, client: &Client) -> Result<(), Failure> {
+pub(super) async fn lower_offsets(contents: &RestoreContents, client: &Client) -> Result<(), Error> {
     let offsets = ConsumerOffsets::new(&all_services(), &all_data_kinds());
     if contents.spaces.values().any(|space| offsets.depend_on(&space.name)) {
         offsets.lower(client, PartitionEndSource::Cluster).await?;
@@ -43,13 +44,17 @@ pub(super) async fn resume_automations(
     contents: &RestoreContents,
     (client, pauses): (&Client, &PauseClient),
     run: &RestoreOwnershipClaim,
-) -> Result<bool, Failure> {
+) -> Result<bool, Error> {
     let names = contents.rules.names();
     let has_tokens = names.contains(TOKENS.name);
     if has_tokens {
         contents
             .tokens
-            .store_inactive(&run.target(client, RestoreGap::default()), SystemClock.now_ms())
+            .store_inactive(
+                &run.target(client, RestoreGap::default()),
+                SystemClock.now_ms(),
+                &*contents.observer,
+            )
             .await?;
     }
     let held = pauses.report_held().await?;

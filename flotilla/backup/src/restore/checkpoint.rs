@@ -3,14 +3,15 @@
 //!
 //! Fences concurrent commands, as after a machine slept mid-restore: only the latest to take over may change the checkpoint.
 
-use crate::commands::backup::{EntrySortKey, random_u64};
+use crate::error::Error;
+use crate::random_id::random_u64;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
-use client::{Client, Code, Error, Range, Transaction, TransactionCommitResult, Value, WritePrecondition};
+use client::{Client, Code, Range, Transaction, TransactionCommitResult, Value, WritePrecondition};
 use futures_util::future::try_join_all;
+use key_files::backup_entry::EntrySortKey;
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
-use service_cli::Failure;
 pub(super) use service_host::RESTORE_SPACE as SPACE;
 use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget};
 use std::collections::BTreeSet;
@@ -118,7 +119,7 @@ pub(super) struct PutGuard<'a> {
 pub(super) async fn read_checkpoint(
     client: &Client,
     spaces: &[SpaceJson],
-) -> Result<Option<(RestoreCheckpoint, PreRestoreState, RestoreOwnershipClaim)>, Failure> {
+) -> Result<Option<(RestoreCheckpoint, PreRestoreState, RestoreOwnershipClaim)>, Error> {
     if spaces.iter().all(|space| space.name != SPACE) {
         return Ok(None);
     }
@@ -128,7 +129,7 @@ pub(super) async fn read_checkpoint(
     let Some(note) = client.get(KEY).await? else { return Ok(None) };
     let note = proto::decode(&note.bytes).map_err(|error| unreadable_checkpoint_error(&error))?;
     if client.get(EARLIER_CHUNK_COUNT).await?.is_some() {
-        return Err(Failure::Failed(format!(
+        return Err(Error::Failed(format!(
             "an earlier release began to restore files here: resume with that release, or abandon the restore with `flotilla \
              space delete {SPACE}`"
         )));
@@ -148,7 +149,7 @@ pub(super) async fn try_create_checkpoint(
     client: &Client,
     backup: &str,
     before: &PreRestoreState,
-) -> Result<bool, Failure> {
+) -> Result<bool, Error> {
     let note = RestoreCheckpoint { backup: backup.to_owned(), place: None };
     let begun = client.space(SPACE).transaction().when(KEY, WritePrecondition::Absent);
     let begun = begun.put(BEFORE, before.to_json()).put(KEY, proto::encode(&note)).commit().await?;
@@ -178,7 +179,7 @@ impl RestoreOwnershipClaim {
     ///
     /// # Errors
     /// If the cluster fails, or another run has taken over.
-    pub(super) async fn delete_prefix(&self, keys: &Client, prefix: Vec<u8>) -> Result<(), Failure> {
+    pub(super) async fn delete_prefix(&self, keys: &Client, prefix: Vec<u8>) -> Result<(), Error> {
         let mut pages = keys.scan(Range { page_records: DELETED_KEYS_MAX, ..Range::prefix(prefix) });
         while let Some(page) = pages.next_page().await? {
             let removal =
@@ -192,36 +193,36 @@ impl RestoreOwnershipClaim {
     ///
     /// # Errors
     /// If another run took over first.
-    pub(super) async fn take_over_restore(&mut self) -> Result<(), Failure> {
+    pub(super) async fn take_over_restore(&mut self) -> Result<(), Error> {
         let number = Bytes::from(format!("{:016x}", random_u64()));
         check_not_superseded(self.fenced_transaction().put(RUN, &number).commit().await)?;
         self.number = Some(number);
         Ok(())
     }
 
-    async fn fenced_put(&self, key: &str, value: &[u8]) -> Result<(), Failure> {
+    async fn fenced_put(&self, key: &str, value: &[u8]) -> Result<(), Error> {
         let write = || self.fenced_transaction().put(key, value).commit();
         check_not_superseded(match write().await {
             // A node may have died. The write is idempotent.
-            Err(Error::Indeterminate { .. }) => write().await,
+            Err(client::Error::Indeterminate { .. }) => write().await,
             written => written,
         })
     }
 
     /// `None` if the count was never saved.
-    pub(super) async fn read_count(&self, counter: RestoreCounter) -> Result<Option<u64>, Failure> {
+    pub(super) async fn read_count(&self, counter: RestoreCounter) -> Result<Option<u64>, Error> {
         let count = self.client.get(counter.key()).await?.map(|count| proto::decode(&count.bytes));
         count.transpose().map_err(|error| unreadable_checkpoint_error(&error))
     }
 
     /// # Errors
     /// As [`RestoreCheckpoint::save_checkpoint`].
-    pub(super) async fn save_count(&self, counter: RestoreCounter, count: u64) -> Result<(), Failure> {
+    pub(super) async fn save_count(&self, counter: RestoreCounter, count: u64) -> Result<(), Error> {
         self.fenced_put(&counter.key(), &proto::encode(&count)).await
     }
 
     /// Fails if another run has taken over.
-    pub(super) async fn check_ownership(&self) -> Result<(), Failure> {
+    pub(super) async fn check_ownership(&self) -> Result<(), Error> {
         check_not_superseded(self.fenced_transaction().get(RUN).commit().await)
     }
 
@@ -229,7 +230,7 @@ impl RestoreOwnershipClaim {
     ///
     /// # Errors
     /// Also if the checkpoint's space is gone.
-    pub(super) async fn still_owns_restore(&self) -> Result<bool, Failure> {
+    pub(super) async fn still_owns_restore(&self) -> Result<bool, Error> {
         Ok(self.client.get(RUN).await?.map(|number| number.bytes) == self.number)
     }
 }
@@ -238,7 +239,7 @@ impl<'a> CountedWriter<'a> {
     pub(super) async fn resume(
         run: &'a RestoreOwnershipClaim,
         counter: RestoreCounter,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         let saved = run.read_count(counter).await?;
         Ok(Self { run, counter, saved, seen: 0, batch: Vec::new(), batch_bytes: 0 })
     }
@@ -247,7 +248,7 @@ impl<'a> CountedWriter<'a> {
     ///
     /// # Errors
     /// As [`RestoreCheckpoint::save_checkpoint`].
-    pub(super) async fn put(&mut self, put: FencedPut<'a>) -> Result<(), Failure> {
+    pub(super) async fn put(&mut self, put: FencedPut<'a>) -> Result<(), Error> {
         // A transaction names the key up to three times.
         let size =
             3 * put.key.len() + put.value.len() + put.guard.as_ref().map_or(0, |guard| guard.key.len());
@@ -266,7 +267,7 @@ impl<'a> CountedWriter<'a> {
     ///
     /// # Errors
     /// As [`RestoreCheckpoint::save_checkpoint`].
-    pub(super) async fn flush(&mut self) -> Result<(), Failure> {
+    pub(super) async fn flush(&mut self) -> Result<(), Error> {
         if self.batch.is_empty() {
             return Ok(());
         }
@@ -277,7 +278,7 @@ impl<'a> CountedWriter<'a> {
     }
 
     /// Drops the keys that their guards outdate, and returns the conditions that the other guards are unchanged, in order.
-    async fn check_guards(&mut self) -> Result<Vec<WritePrecondition>, Failure> {
+    async fn check_guards(&mut self) -> Result<Vec<WritePrecondition>, Error> {
         let reads = self.batch.iter().filter_map(|put| Some((put.space, put.guard.as_ref()?.key.clone())));
         let client = &self.run.client;
         let reads = reads.map(|(space, key)| async move { client.space(space).get(key).await });
@@ -294,11 +295,11 @@ impl<'a> CountedWriter<'a> {
     }
 
     /// Returns false after dropping keys that exist and must stay, or if a guard has changed.
-    async fn try_write(&mut self) -> Result<bool, Failure> {
+    async fn try_write(&mut self) -> Result<bool, Error> {
         let guards = self.check_guards().await?;
         let written = match self.transaction(&guards).commit().await {
             // A node may have died. The count keeps the write from happening twice.
-            Err(Error::Indeterminate { .. }) => self.transaction(&guards).commit().await,
+            Err(client::Error::Indeterminate { .. }) => self.transaction(&guards).commit().await,
             written => written,
         };
         if let Ok(TransactionCommitResult { held: false, results }) = &written
@@ -348,10 +349,10 @@ impl<'a> CountedWriter<'a> {
 }
 
 /// Converts the result of a fenced transaction.
-fn check_not_superseded(change: Result<TransactionCommitResult, Error>) -> Result<(), Failure> {
+fn check_not_superseded(change: Result<TransactionCommitResult, client::Error>) -> Result<(), Error> {
     match change {
         Ok(TransactionCommitResult { held: true, .. }) => Ok(()),
-        Ok(_) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Err(Failure::Failed(
+        Ok(_) | Err(client::Error::Rejected { code: Code::UnknownSpace, .. }) => Err(Error::Failed(
             "another `flotilla restore` has gone on with this restore, or brought it to its end".to_owned(),
         )),
         Err(error) => Err(error.into()),
@@ -360,7 +361,7 @@ fn check_not_superseded(change: Result<TransactionCommitResult, Error>) -> Resul
 
 impl RestoreCheckpoint {
     /// Rejects resuming with another backup or other spaces.
-    pub(super) fn check_same_backup(&self, backup: &str) -> Result<(), Failure> {
+    pub(super) fn check_same_backup(&self, backup: &str) -> Result<(), Error> {
         if self.backup == backup {
             return Ok(());
         }
@@ -368,7 +369,7 @@ impl RestoreCheckpoint {
         let which = if backup.split(' ').next() == Some(id) { "this backup" } else { "another backup" };
         let options =
             if options.is_empty() { "for all spaces".to_owned() } else { format!("with {options}") };
-        Err(Failure::Failed(format!(
+        Err(Error::Failed(format!(
             "the restore of {which} was begun here, {options}: resume that one, or abandon it half done with `flotilla space \
              delete {SPACE}`"
         )))
@@ -386,7 +387,7 @@ impl RestoreCheckpoint {
         &mut self,
         run: &RestoreOwnershipClaim,
         place: Option<EntrySortKey>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         self.place = place.or(self.place.take());
         run.fenced_put(KEY, &proto::encode(self)).await
     }
@@ -395,7 +396,7 @@ impl RestoreCheckpoint {
 impl PreRestoreState {
     /// # Errors
     /// As [`RestoreCheckpoint::save_checkpoint`].
-    pub(super) async fn save_prior_state(&self, run: &RestoreOwnershipClaim) -> Result<(), Failure> {
+    pub(super) async fn save_prior_state(&self, run: &RestoreOwnershipClaim) -> Result<(), Error> {
         run.fenced_put(BEFORE, self.to_json().as_bytes()).await
     }
 
@@ -404,8 +405,8 @@ impl PreRestoreState {
     }
 }
 
-fn unreadable_checkpoint_error(why: &dyn std::fmt::Display) -> Failure {
-    Failure::Failed(format!(
+fn unreadable_checkpoint_error(why: &dyn std::fmt::Display) -> Error {
+    Error::Failed(format!(
         "another build began a restore here, and its note in {SPACE} cannot be read: {why}"
     ))
 }

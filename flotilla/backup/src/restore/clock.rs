@@ -3,8 +3,8 @@
 //! A new cluster continues from the backup's cluster time, which is all that most services need. An existing cluster keeps its
 //! own, on which its keys depend. Either way, the [plans](service_host::RestorePlan) account for the gap that remains.
 
+use crate::error::Error;
 use client::Client;
-use service_cli::Failure;
 use service_host::{
     CLOCK_KEY, CLOCK_SPACE, RestoreGap, RestoreTarget, cluster_time_of_backup_ms, set_cluster_time,
 };
@@ -25,11 +25,7 @@ impl BackupMoment {
     }
 
     /// Sets the clock of a new cluster, or of one that has not used its own.
-    pub(super) async fn restore_cluster_time(
-        self,
-        target: RestoreTarget,
-        is_new: bool,
-    ) -> Result<(), Failure> {
+    pub(super) async fn restore_cluster_time(self, target: RestoreTarget, is_new: bool) -> Result<(), Error> {
         let clock = target.client.space(CLOCK_SPACE);
         if is_new || missing_space_as_empty(clock.get(CLOCK_KEY).await)?.is_none() {
             set_cluster_time(target, self.cluster_ms).await?;
@@ -37,7 +33,7 @@ impl BackupMoment {
         Ok(())
     }
 
-    pub(super) async fn gap_until_now(self, client: &Client) -> Result<RestoreGap, Failure> {
+    pub(super) async fn gap_until_now(self, client: &Client) -> Result<RestoreGap, Error> {
         let now = client.fetch_uncached_time().await?;
         Ok(RestoreGap::new(self.cluster_ms..now.latest_ms(), self.unix_ms..now.agreed_unix_ms()))
     }

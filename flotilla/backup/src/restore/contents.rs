@@ -3,15 +3,21 @@
 use super::checkpoint::PutGuard;
 use super::clock::BackupMoment;
 use super::node_keys::NodeKeyFilter;
-use crate::commands::automation::{BackupTokens, RestoredRules};
-use crate::commands::backup::{self, BackupInventory, StoredBackup, StoredFiles};
+use crate::automation::rules::RestoredRules;
+use crate::automation::tokens::BackupTokens;
+use crate::error::Error;
+use crate::format::inventory::BackupInventory;
+use crate::format::manifest::{StoredBackup, merge_chain};
+use crate::format::stored_files::StoredFiles;
+use crate::kinds::{blob_owners, find_space_id, is_bulk_space, names_blobs, new_restore_plans};
+use crate::observer::Observer;
 use client::Client;
 use common::btree::CollectBTree;
 use kvserver::service::SpaceJson;
 use proto::FormatLevel;
-use service_cli::Failure;
 use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget, SETTINGS_RETENTION, chunks};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// How the keys of a space are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +53,7 @@ pub(super) struct RestoreContents {
     pub(super) node_keys: NodeKeyFilter,
     pub(super) rules: RestoredRules,
     pub(super) tokens: BackupTokens,
+    pub(super) observer: Arc<dyn Observer>,
     plans: Vec<Box<dyn RestorePlan>>,
 }
 
@@ -57,13 +64,17 @@ impl RestoreContents {
     }
 
     /// Reads the keys of the `selected` spaces once, and warns of what the restore will lack.
-    pub(super) async fn read(chain: &[StoredBackup], selected: &[&SpaceJson]) -> Result<Self, Failure> {
+    pub(super) async fn read(
+        chain: &[StoredBackup],
+        selected: &[&SpaceJson],
+        observer: Arc<dyn Observer>,
+    ) -> Result<Self, Error> {
         let manifest = &chain[0].manifest;
-        let (mut plans, node_keys) = (backup::new_restore_plans(), NodeKeyFilter::new());
-        let has = |name: &str| backup::find_space_id(&manifest.spaces, name).is_some();
+        let (mut plans, node_keys) = (new_restore_plans(), NodeKeyFilter::new());
+        let has = |name: &str| find_space_id(&manifest.spaces, name).is_some();
         let writes = |name: &str| selected.iter().any(|space| space.name == name);
         for warning in plans.iter().filter_map(|plan| plan.partial_restore_warning(&has, &writes)) {
-            tracing::warn!("{warning}");
+            observer.warn(&warning);
         }
         let spaces = selected
             .iter()
@@ -77,27 +88,26 @@ impl RestoreContents {
             plans.iter_mut().for_each(|plan| plan.collect(name, restored.is_some(), key, value));
             let Some(space) = restored.filter(|it| !node_keys.is_node_key(&it.name, key)) else { return };
             let (is_staged, names_blobs) =
-                (space.handling == SpaceHandling::Staged, backup::names_blobs(&space.name));
+                (space.handling == SpaceHandling::Staged, names_blobs(&space.name));
             stages.extend(is_staged.then(|| space.stage(&plans, key)));
             has_files |= names_blobs;
             needs_empty_bulk_spaces |= names_blobs && is_staged;
             rules.collect(name, key, value);
             tokens.collect(name, key, value);
-            for kind in backup::blob_owners(name).iter().filter(|kind| kind.expires_by_settings(name, key)) {
+            for kind in blob_owners(name).iter().filter(|kind| kind.expires_by_settings(name, key)) {
                 rules.add(&SETTINGS_RETENTION, kind.name());
             }
         };
         let mut inventory =
-            BackupInventory::read(&manifest.spaces, backup::merge_chain(chain)?, visit).await?;
+            BackupInventory::read(&manifest.spaces, merge_chain(chain)?, &*observer, visit).await?;
         let moment = BackupMoment::new(manifest.taken_ms, inventory.clock.as_deref());
         let (sealed_signing_key, mut files) = (inventory.sealed_signing_key.take(), None);
         if has_files {
             let (stored, damage) = StoredFiles::from_chain(chain, inventory).await?;
             if let Some(damage) = damage {
-                damage.to_string().lines().for_each(|line| tracing::warn!("{line}"));
-                tracing::warn!(
-                    "`flotilla damage list` shows these items once the cluster has counted its chunks"
-                );
+                damage.to_string().lines().for_each(|line| observer.warn(line));
+                observer
+                    .warn("`flotilla damage list` shows these items once the cluster has counted its chunks");
             }
             files = Some(stored);
         }
@@ -111,15 +121,16 @@ impl RestoreContents {
             node_keys,
             rules,
             tokens,
+            observer,
             plans,
         })
     }
 
     /// Leaves out what would repeat data of the cluster. It writes nothing.
-    pub(super) async fn compare_with_cluster(&mut self, client: &Client) -> Result<(), Failure> {
+    pub(super) async fn compare_with_cluster(&mut self, client: &Client) -> Result<(), Error> {
         for plan in &mut self.plans {
-            let preview = plan.prepare(client).await.map_err(Failure::from_error)?;
-            preview.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            let preview = plan.prepare(client).await.map_err(Error::from_error)?;
+            preview.warnings.iter().for_each(|warning| self.observer.warn(warning));
             self.files.iter_mut().for_each(|files| files.omit_blobs(&preview.omitted_blobs));
         }
         Ok(())
@@ -141,7 +152,7 @@ impl RestoreContents {
         let mut spaces = self
             .spaces
             .values()
-            .filter(|space| !backup::names_blobs(&space.name) && space.handling != SpaceHandling::Staged);
+            .filter(|space| !names_blobs(&space.name) && space.handling != SpaceHandling::Staged);
         spaces
             .find(|space| space.plans.iter().any(|index| self.plans[*index].format_level() > level))
             .map(|space| &*space.name)
@@ -153,16 +164,16 @@ impl RestoreContents {
     }
 
     /// The time since the backup; none if no plan covers a restored space, since reading the cluster's clock starts it.
-    pub(super) async fn gap_until_now(&self, client: &Client) -> Result<RestoreGap, Failure> {
+    pub(super) async fn gap_until_now(&self, client: &Client) -> Result<RestoreGap, Error> {
         match self.moment.filter(|_| self.spaces.values().any(|space| !space.plans.is_empty())) {
             Some(moment) => moment.gap_until_now(client).await,
             None => Ok(RestoreGap::default()),
         }
     }
 
-    pub(super) async fn merge(&self, target: &RestoreTarget) -> Result<(), Failure> {
+    pub(super) async fn merge(&self, target: &RestoreTarget) -> Result<(), Error> {
         for plan in &self.plans {
-            plan.merge(target).await.map_err(Failure::from_error)?;
+            plan.merge(target).await.map_err(Error::from_error)?;
         }
         Ok(())
     }
@@ -190,7 +201,10 @@ impl RestoreContents {
     ) -> Vec<u8> {
         for plan in space.plans.iter().filter(|_| self.moment.is_some()) {
             if let Err(error) = self.plans[*plan].shift_times(&space.name, key, &mut value, gap) {
-                tracing::warn!(space = space.name, key = %key.escape_ascii(), %error, "an unreadable key is restored as it is");
+                let (space, key) = (&space.name, key.escape_ascii());
+                self.observer.warn(&format!(
+                    "an unreadable key is restored as it is space={space:?} key={key} error={error}"
+                ));
             }
         }
         value
@@ -199,7 +213,7 @@ impl RestoreContents {
 
 impl RestoredSpace {
     fn new(name: &str, all: &[SpaceJson], plans: &[Box<dyn RestorePlan>]) -> Self {
-        let handling = match backup::is_bulk_space(all, name) {
+        let handling = match is_bulk_space(all, name) {
             _ if is_written_separately(name, plans) => SpaceHandling::Separate,
             _ if name == trees::SPACE => SpaceHandling::Trees,
             true => SpaceHandling::Staged,

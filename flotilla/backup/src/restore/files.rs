@@ -7,15 +7,17 @@
 use super::checkpoint::{self, CountedWriter, FencedPut, RestoreCounter, RestoreOwnershipClaim};
 use super::contents::RestoreContents;
 use super::puts::CHECKPOINT_INTERVAL;
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
-use crate::commands::backup::{self, BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient, StoredFiles};
-use crate::commands::kv::progress::progress_bar;
+use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
+use crate::cluster::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
+use crate::cluster::connector::{Context, RouteCall};
+use crate::error::Error;
+use crate::format::stored_files::StoredFiles;
+use crate::kinds::names_blobs;
+use crate::observer::{Observer, Stage};
 use client::{Client, Consistency, Range, Record};
 use futures_util::future::try_join_all;
 use kvserver::service::{SpaceJson, UpgradeJson};
 use proto::FormatLevel;
-use service_cli::nodes::REQUEST_TIMEOUT;
-use service_cli::{Failure, NodesFlag};
 use service_host::chunks;
 use service_recipes::missing_space_as_empty;
 use std::time::Duration;
@@ -34,59 +36,61 @@ const ALL_CHUNKS: u64 = u64::MAX;
 /// Fails if some keys have a layout that a node of the cluster may not read.
 pub(super) async fn check_cluster_takes_layouts(
     contents: &RestoreContents,
-    nodes: &NodesFlag,
-) -> Result<(), Failure> {
+    context: &Context,
+) -> Result<(), Error> {
     if contents.space_above_level(FormatLevel::CHUNKS).is_some()
-        && let Some(space) = contents.space_above_level(fetch_level(nodes).await?)
+        && let Some(space) = contents.space_above_level(fetch_level(context).await?)
     {
-        return Err(Failure::Failed(format!(
+        return Err(Error::Failed(format!(
             "the backup's space {space} has data that this cluster cannot store before `flotilla upgrade finish`"
         )));
     }
     Ok(())
 }
 
-async fn fetch_level(nodes: &NodesFlag) -> Result<FormatLevel, Failure> {
-    let admin = AdminConnectionArgs::for_nodes(nodes.clone(), REQUEST_TIMEOUT);
-    let upgrade: UpgradeJson =
-        admin::get_from_any_node(&admin, AdminRequest::new_get("/v1/cluster/upgrade")).await?;
+async fn fetch_level(context: &Context) -> Result<FormatLevel, Error> {
+    let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
+    let upgrade: UpgradeJson = admin.fetch(RouteCall::get("/v1/cluster/upgrade")).await?;
     Ok(FormatLevel(upgrade.level))
 }
 
 /// Fails unless the cluster can store chunks, and has none of the backup's blobs or anything that they would have to be merged with.
 pub(super) async fn check_cluster_takes_files(
     contents: &RestoreContents,
-    (client, nodes): (&Client, &NodesFlag),
+    (client, context): (&Client, &Context),
     spaces: &[SpaceJson],
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let Some(files) = &contents.files else { return Ok(()) };
-    if fetch_level(nodes).await? < contents.format_level() {
-        return Err(Failure::Failed(format!(
+    if fetch_level(context).await? < contents.format_level() {
+        return Err(Error::Failed(format!(
             "the backup has files, topics, logs or metrics, which this cluster cannot store before `flotilla upgrade finish`; {ADVICE}"
         )));
     }
-    let must_be_empty = |name: &str| {
-        contents.needs_empty_bulk_spaces && backup::names_blobs(name) && !contents.is_merged(name)
-    };
+    let must_be_empty =
+        |name: &str| contents.needs_empty_bulk_spaces && names_blobs(name) && !contents.is_merged(name);
     for SpaceJson { name, .. } in spaces.iter().filter(|space| must_be_empty(&space.name)) {
         if !contents.node_keys.has_only_node_keys(client, name).await? {
-            return Err(Failure::Failed(format!(
+            return Err(Error::Failed(format!(
                 "the cluster has buckets, files or topics, or remains of deleted ones, in the space {name}, and those of the \
                  backup cannot be merged with them: restore into a new cluster and copy from there, or remove that space if it \
                  holds only an abandoned restore; {ADVICE}"
             )));
         }
     }
-    wait_for_remains(client, files).await
+    wait_for_remains(client, files, &*context.observer).await
 }
 
-async fn wait_for_remains(client: &Client, files: &StoredFiles) -> Result<(), Failure> {
+async fn wait_for_remains(
+    client: &Client,
+    files: &StoredFiles,
+    observer: &dyn Observer,
+) -> Result<(), Error> {
     const REMAINS: &str = "the cluster still has blobs of this backup: the remains of an abandoned restore go within seconds, \
                            and those of deleted data after chunks.grace_ms";
     if !has_record_of_any(client, files).await? {
         return Ok(());
     }
-    tracing::warn!("{REMAINS}; waiting");
+    observer.warn(&format!("{REMAINS}; waiting"));
     let until = Instant::now() + REMAINS_TIMEOUT;
     while Instant::now() < until {
         sleep(REMAINS_POLL_INTERVAL).await;
@@ -94,14 +98,14 @@ async fn wait_for_remains(client: &Client, files: &StoredFiles) -> Result<(), Fa
             return Ok(());
         }
     }
-    Err(Failure::Failed(format!("{REMAINS}: try again later; {ADVICE}")))
+    Err(Error::Failed(format!("{REMAINS}: try again later; {ADVICE}")))
 }
 
 /// Whether the cluster knows one of the blobs, as committed or as released.
-async fn has_record_of_any(client: &Client, files: &StoredFiles) -> Result<bool, Failure> {
+async fn has_record_of_any(client: &Client, files: &StoredFiles) -> Result<bool, Error> {
     let mut scan =
         client.space(chunks::SPACE).with_consistency(Consistency::Linearizable).scan(Range::default());
-    let unknown = |error| Failure::Failed(format!("it is not known which chunks the cluster has: {error}"));
+    let unknown = |error| Error::Failed(format!("it is not known which chunks the cluster has: {error}"));
     while let Some(page) = missing_space_as_empty(scan.next_page().await).map_err(unknown)? {
         let mut blobs = page.records.iter().flat_map(|Record { key, value, .. }| {
             let released = chunks::parse_garbage_record(key, value).into_iter().flatten();
@@ -117,9 +121,9 @@ async fn has_record_of_any(client: &Client, files: &StoredFiles) -> Result<bool,
 /// Restores the records and chunks of `files`, from the checkpoint on.
 pub(super) async fn restore_blobs(
     files: &StoredFiles,
-    (client, nodes): (&Client, &NodesFlag),
+    (client, context): (&Client, &Context),
     run: &RestoreOwnershipClaim,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let restored = run.read_count(RestoreCounter::Chunks).await?;
     if restored == Some(ALL_CHUNKS) {
         return Ok(());
@@ -128,7 +132,7 @@ pub(super) async fn restore_blobs(
     if run.read_count(RestoreCounter::BlobRecords).await?.is_none()
         && has_record_of_any(client, files).await?
     {
-        return Err(Failure::Failed(format!(
+        return Err(Error::Failed(format!(
             "the cluster has blobs of this backup that this restore has not written: abandon it with `flotilla space delete \
              {}`, and start it again",
             checkpoint::SPACE
@@ -149,7 +153,14 @@ pub(super) async fn restore_blobs(
             .await?;
     }
     writer.flush().await?;
-    put_chunks(files, &ChunkClient::new(client, nodes).await?, restored.unwrap_or(0), run).await
+    put_chunks(
+        files,
+        &ChunkClient::new(client, context).await?,
+        restored.unwrap_or(0),
+        run,
+        &*context.observer,
+    )
+    .await
 }
 
 /// Writes all chunks but the first `restored`, which an earlier run has written.
@@ -158,12 +169,13 @@ async fn put_chunks(
     client: &ChunkClient,
     restored: u64,
     run: &RestoreOwnershipClaim,
-) -> Result<(), Failure> {
-    let (progress, mut stored) = (progress_bar(Some(files.bytes()), "bytes"), files.chunks());
+    observer: &dyn Observer,
+) -> Result<(), Error> {
+    let (progress, mut stored) = (observer.begin_stage(Stage::RestoreChunks(files.bytes())), files.chunks());
     let (mut batch, mut bytes, mut count, mut saved) = (Vec::new(), 0, 0, Instant::now());
     while let Some(header) = stored.next_header()? {
         consume_budget().await;
-        progress.inc(header.length.into());
+        progress.advance(header.length.into());
         count += 1;
         if count <= restored {
             continue;
@@ -172,7 +184,7 @@ async fn put_chunks(
         bytes += data.len();
         batch.push(async move {
             client.restore_chunk(header.blob, header.number, data).await.map_err(|why| {
-                Failure::Failed(format!(
+                Error::Failed(format!(
                     "cannot restore chunk {} of blob {}: {why}",
                     header.number, header.blob
                 ))
@@ -189,6 +201,6 @@ async fn put_chunks(
         }
     }
     try_join_all(batch).await?;
-    progress.finish_and_clear();
+    drop(progress);
     run.save_count(RestoreCounter::Chunks, ALL_CHUNKS).await
 }

@@ -1,9 +1,9 @@
 //! Keys that nodes write about themselves: task ownership and gossip addresses in the services' spaces, node tokens, and
 //! the placement of chunks. Even a new cluster has them, and they are wrong in any other cluster.
 
+use crate::error::Error;
 use client::{Client, Range};
 use proto::Consistency;
-use service_cli::Failure;
 use service_host::{CLOCK_SPACE, chunks};
 use std::collections::BTreeSet;
 
@@ -44,12 +44,12 @@ impl NodeKeyFilter {
     ///
     /// # Errors
     /// If the scan fails.
-    pub(super) async fn has_only_node_keys(&self, client: &Client, space: &str) -> Result<bool, Failure> {
+    pub(super) async fn has_only_node_keys(&self, client: &Client, space: &str) -> Result<bool, Error> {
         let range = Range { page_records: NODE_KEYS_MAX, ..Range::default() };
         let client = client.space(space).with_consistency(Consistency::Linearizable);
         let page = client.scan(range).next_page().await;
         let page = page.map_err(|error| {
-            Failure::Failed(format!("it is not known whether the space {space} holds keys: {error}"))
+            Error::Failed(format!("it is not known whether the space {space} holds keys: {error}"))
         })?;
         Ok(page.is_none_or(|page| {
             page.cursor.is_none() && page.records.iter().all(|record| self.is_node_key(space, &record.key))

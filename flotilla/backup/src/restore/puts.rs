@@ -1,11 +1,11 @@
 //! Writes a backup's keys to a cluster concurrently.
 
-use crate::commands::backup::{BackupKeyExpiry, EntrySortKey};
-use client::{Client, Error, WritePrecondition};
+use crate::error::Error;
+use client::{Client, WritePrecondition};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use service_cli::Failure;
+use key_files::backup_entry::{BackupKeyExpiry, EntrySortKey};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ pub(super) struct RestoreWriter {
     /// The time of the backup.
     taken_ms: u64,
     /// Each yields its size in bytes.
-    in_flight: FuturesUnordered<BoxFuture<'static, Result<usize, Error>>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, Result<usize, client::Error>>>,
     bytes: usize,
     last: Option<EntrySortKey>,
     noted: Instant,
@@ -46,7 +46,7 @@ impl RestoreWriter {
         place: EntrySortKey,
         (held, version): (ValueWithExpiry, u64),
         expect: WritePrecondition,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         let bytes = place.key.len() + held.0.len();
         while self.in_flight.len() >= KEYS_MAX || (self.bytes > 0 && self.bytes + bytes > BYTES_MAX) {
             self.await_one_put().await?;
@@ -61,7 +61,7 @@ impl RestoreWriter {
         Ok(())
     }
 
-    async fn await_one_put(&mut self) -> Result<(), Failure> {
+    async fn await_one_put(&mut self) -> Result<(), Error> {
         if let Some(written) = self.in_flight.next().await {
             self.bytes -= written?;
         }
@@ -72,7 +72,7 @@ impl RestoreWriter {
     ///
     /// # Errors
     /// If a write failed.
-    pub(super) async fn flush(&mut self) -> Result<Option<EntrySortKey>, Failure> {
+    pub(super) async fn flush(&mut self) -> Result<Option<EntrySortKey>, Error> {
         while !self.in_flight.is_empty() {
             self.await_one_put().await?;
         }
@@ -83,7 +83,7 @@ impl RestoreWriter {
     ///
     /// # Errors
     /// As [`flush`](Self::flush).
-    pub(super) async fn flush_if_due(&mut self) -> Result<Option<EntrySortKey>, Failure> {
+    pub(super) async fn flush_if_due(&mut self) -> Result<Option<EntrySortKey>, Error> {
         if self.noted.elapsed() < CHECKPOINT_INTERVAL {
             return Ok(None);
         }
@@ -94,7 +94,7 @@ impl RestoreWriter {
 }
 
 /// Appends nothing to a key until it has `version`.
-async fn raise_version(client: &Client, key: &[u8], version: u64) -> Result<(), Error> {
+async fn raise_version(client: &Client, key: &[u8], version: u64) -> Result<(), client::Error> {
     if version > 1
         && let Some(found) = client.get(key).await?
     {
@@ -111,12 +111,12 @@ async fn restore_key(
     (value, stay): ValueWithExpiry,
     expect: WritePrecondition,
     taken_ms: u64,
-) -> Result<(), Error> {
+) -> Result<(), client::Error> {
     let for_ms = |ms| client.transaction().put_for(key, &value, Duration::from_millis(ms));
     match stay {
         BackupKeyExpiry::Forever => match client.put_if(key, &value, expect).await {
             // With `WritePrecondition::Absent`, an existing key stays.
-            Ok(_) | Err(Error::VersionMismatch { .. }) => Ok(()),
+            Ok(_) | Err(client::Error::VersionMismatch { .. }) => Ok(()),
             Err(error) => Err(error),
         },
         BackupKeyExpiry::Until(until_ms) => match until_ms.saturating_sub(taken_ms) {

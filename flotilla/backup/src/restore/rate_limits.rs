@@ -1,26 +1,27 @@
 //! Keeps rate limits from slowing a restore, and brings those of the backup into the cluster.
 
-use crate::commands::admin::{self, AdminConnectionArgs};
-use crate::commands::backup::StoredBackup;
-use crate::commands::rate_limit::{change_request, fetch_limits};
+use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_limits};
+use crate::cluster::connector::{Context, RouteCall};
+use crate::error::Error;
+use crate::format::manifest::StoredBackup;
 use client::Client;
-use kvserver::service::SpaceJson;
+use kvserver::service::{RateLimitsJson, SpaceJson};
 use proto::RateLimitSubject;
-use service_cli::nodes::REQUEST_TIMEOUT;
-use service_cli::{Failure, NodesFlag};
+use serde_json::json;
 use std::time::Duration;
 
 /// A client that no limit or access mode applies to: it has an admin's token, or else nodes believe its marks.
-pub(super) async fn connect_unlimited(nodes: &NodesFlag, timeout: Duration) -> Result<Client, Failure> {
-    let credentials = nodes
-        .connect_with_timeout(timeout)
+pub(super) async fn connect_unlimited(context: &Context, timeout: Duration) -> Result<Client, Error> {
+    let credentials = context
+        .connector
+        .connect(timeout)
         .await?
         .credentials()
         .clone()
         .mark_as_node_service()
         .mark_as_restore();
     Ok(Client::builder()
-        .config(client::Config { credentials, ..nodes.client_config(timeout)? })
+        .config(client::Config { credentials, ..context.connector.client_config(timeout)? })
         .connect()
         .await?)
 }
@@ -28,11 +29,11 @@ pub(super) async fn connect_unlimited(nodes: &NodesFlag, timeout: Duration) -> R
 /// Sets the limits of the `restored` spaces under their new names, and of the tokens if those are restored. A whole backup also
 /// brings the limits of spaces that did not exist yet. A limit that the cluster has already stays.
 pub(super) async fn restore_rate_limits(
-    nodes: &NodesFlag,
+    context: &Context,
     StoredBackup { manifest, .. }: &StoredBackup,
     restored: &[&SpaceJson],
     is_whole: bool,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     if manifest.rate_limits.is_empty() {
         return Ok(());
     }
@@ -48,19 +49,21 @@ pub(super) async fn restore_rate_limits(
             None => is_whole.then_some(subject),
         }
     };
-    let (admin, existing) = (
-        AdminConnectionArgs::for_nodes(nodes.clone(), REQUEST_TIMEOUT),
-        fetch_limits(nodes).await?.by_subject(),
-    );
+    let (admin, existing) =
+        (AdminClient::new(context, DEFAULT_TIMEOUT), fetch_limits(context).await?.by_subject());
     for (subject, rate) in manifest.rate_limits.by_subject() {
         if let Some(subject) = in_cluster(subject).filter(|subject| !existing.contains_key(subject))
-            && !admin::send_if_supported(&admin, &change_request(&subject, Some(rate))).await?
+            && !admin.send_if_supported(&limit_call(&subject, rate)).await?
         {
             let command = format!("flotilla rate-limit set --{} {} {rate}", subject.kind(), subject.name);
-            tracing::warn!(
+            context.observer.warn(&format!(
                 "this cluster has no rate limits until its upgrade is finished; then run `{command}`"
-            );
+            ));
         }
     }
     Ok(())
+}
+
+fn limit_call(subject: &RateLimitSubject, per_second: u32) -> RouteCall {
+    RouteCall::put(RateLimitsJson::PATH, json!({ (subject.kind()): subject.name, "per_second": per_second }))
 }

@@ -2,17 +2,16 @@
 //!
 //! This must precede restoring keys: otherwise a restored value could get the ETag that another one had.
 
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
-use crate::commands::backup::StoredBackup;
-use crate::commands::cluster_identity::fetch_cluster_id;
+use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id};
+use crate::cluster::connector::{Context, RouteCall};
+use crate::error::Error;
+use crate::format::manifest::StoredBackup;
 use proto::Revision;
 use raftstore::{SystemClock, WallClockSource};
 use serde_json::json;
-use service_cli::nodes::REQUEST_TIMEOUT;
-use service_cli::{Failure, NodesFlag};
 
-/// The highest value of `--revisions-above`.
-pub(super) const REVISIONS_ABOVE_MAX: u64 = 6 << 50;
+/// The highest revision that a restore can be asked to continue above.
+pub const REVISIONS_ABOVE_MAX: u64 = 6 << 50;
 
 /// Raises all shards above the backup's cluster and `above`. The backup's own cluster has never stopped counting, so it keeps its
 /// watches unless `above` is given. A repetition only raises the shards further.
@@ -21,32 +20,30 @@ pub(super) const REVISIONS_ABOVE_MAX: u64 = 6 << 50;
 /// If a shard cannot be raised.
 pub(super) async fn raise_revisions(
     backup: &StoredBackup,
-    nodes: &NodesFlag,
+    context: &Context,
     above: Option<u64>,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let manifest = &backup.manifest;
     if above.is_none()
         && manifest.cluster_id.is_some()
-        && manifest.cluster_id == fetch_cluster_id(nodes).await?
+        && manifest.cluster_id == fetch_cluster_id(context).await?
     {
         return Ok(());
     }
     let now_ms = SystemClock.now_ms();
     if now_ms < manifest.taken_ms && above.is_none() {
-        tracing::warn!(
+        context.observer.warn(&format!(
             "this machine's clock is before the backup's time, {}: if the backup was restored before, fencing tokens may be \
              lower than that cluster's; see --revisions-above",
             manifest.taken
-        );
+        ));
     }
     let highest = Revision(manifest.highest_revision.max(above.unwrap_or(0)));
     let floor = kvserver::revision_floor(highest, manifest.taken_ms, now_ms);
-    let request = AdminRequest::new_post("/v1/revisions", json!({"floor": floor.0}));
-    let raised =
-        admin::send_if_supported(&AdminConnectionArgs::for_nodes(nodes.clone(), REQUEST_TIMEOUT), &request)
-            .await;
-    if !raised.map_err(|why| Failure::Failed(format!("cannot raise the cluster's revisions: {why}")))? {
-        tracing::warn!(
+    let request = RouteCall::post("/v1/revisions", json!({"floor": floor.0}));
+    let raised = AdminClient::new(context, DEFAULT_TIMEOUT).send_if_supported(&request).await;
+    if !raised.map_err(|why| Error::Failed(format!("cannot raise the cluster's revisions: {why}")))? {
+        context.observer.warn(
             "the cluster cannot raise its revisions before `flotilla upgrade finish`: if it replaces the backup's cluster, it \
              may repeat that one's ETags, fencing tokens and lease ids"
         );

@@ -1,10 +1,11 @@
 //! Which spaces of a backup a restore writes, and under which names.
 
-use crate::commands::backup::{is_bulk_space, names_blobs, spaces_naming_blobs};
+use crate::error::Error;
+use crate::kinds::{is_bulk_space, names_blobs, spaces_naming_blobs};
+use crate::observer::Observer;
 use common::btree::CollectBTree;
 use kvserver::service::SpaceJson;
 use proto::{DEFAULT_SPACE, is_space_name};
-use service_cli::Failure;
 use service_host::{CLOCK_SPACE, RESTORE_SPACE};
 use std::collections::BTreeSet;
 
@@ -29,7 +30,8 @@ impl SpaceSelection {
         backup: &[SpaceJson],
         names: &[String],
         new_name: Option<&str>,
-    ) -> Result<Option<Self>, Failure> {
+        observer: &dyn Observer,
+    ) -> Result<Option<Self>, Error> {
         let names: BTreeSet<&str> = names.iter().map(String::as_str).collect_set();
         if names.is_empty() {
             return Ok(None);
@@ -37,18 +39,18 @@ impl SpaceSelection {
         if let Some(name) =
             names.iter().copied().chain(new_name).find(|name| WHOLE_CLUSTER_ONLY.contains(name))
         {
-            return Err(Failure::Usage(format!(
+            return Err(Error::Invalid(format!(
                 "the space {name} belongs to the cluster itself: --space and --as cannot name it"
             )));
         }
         let is_fixed = |name: &str| is_bulk_space(backup, name);
         if new_name.is_some_and(|new_name| names.iter().copied().chain([new_name]).any(is_fixed)) {
-            return Err(Failure::Usage(
+            return Err(Error::Invalid(
                 "files and topics have fixed spaces: --as cannot rename or replace them".to_owned(),
             ));
         }
         if new_name.is_some_and(|new_name| new_name == trees::SPACE || names.contains(trees::SPACE)) {
-            return Err(Failure::Usage(
+            return Err(Error::Invalid(
                 "trees have a fixed space: --as cannot rename or replace it".to_owned(),
             ));
         }
@@ -57,7 +59,7 @@ impl SpaceSelection {
         if !has_blobs && let Some(name) = names.iter().find(|name| is_fixed(name)) {
             let whole = Vec::from_iter(spaces_naming_blobs()).join(" or ");
             let why = format!("{name} cannot be restored alone: --space {whole} includes it");
-            return Err(Failure::Usage(why));
+            return Err(Error::Invalid(why));
         }
         let mut spaces = names.iter().map(|name| find_space(backup, name)).collect::<Result<Vec<_>, _>>()?;
         if has_blobs {
@@ -68,9 +70,9 @@ impl SpaceSelection {
         let mut options: Vec<String> = names.iter().map(|name| format!("--space {name}")).collect();
         if let Some(new_name) = new_name {
             let [space] = &mut spaces[..] else {
-                return Err(Failure::Usage("--as renames one space: give --space once".to_owned()));
+                return Err(Error::Invalid("--as renames one space: give --space once".to_owned()));
             };
-            *space = renamed_space(space, new_name)?;
+            *space = renamed_space(space, new_name, observer)?;
             options.push(format!("--as {new_name}"));
         }
         Ok(Some(Self { spaces, options: options.join(" ") }))
@@ -82,17 +84,17 @@ impl SpaceSelection {
     }
 }
 
-fn find_space(backup: &[SpaceJson], name: &str) -> Result<SpaceJson, Failure> {
+fn find_space(backup: &[SpaceJson], name: &str) -> Result<SpaceJson, Error> {
     backup.iter().find(|space| space.name == name).cloned().ok_or_else(|| {
         let names = backup.iter().map(|space| space.name.as_str());
         let names: Vec<&str> = names.filter(|name| !WHOLE_CLUSTER_ONLY.contains(name)).collect();
-        Failure::Failed(format!("the backup has no space {name}; it has: {}", names.join(", ")))
+        Error::Failed(format!("the backup has no space {name}; it has: {}", names.join(", ")))
     })
 }
 
-fn renamed_space(space: &SpaceJson, name: &str) -> Result<SpaceJson, Failure> {
+fn renamed_space(space: &SpaceJson, name: &str, observer: &dyn Observer) -> Result<SpaceJson, Error> {
     if !is_space_name(name) {
-        return Err(Failure::Usage(format!("no space can have this name: {name}")));
+        return Err(Error::Invalid(format!("no space can have this name: {name}")));
     }
     let renamed = SpaceJson { name: name.to_owned(), ..space.clone() };
     let without_rules = SpaceJson {
@@ -106,10 +108,10 @@ fn renamed_space(space: &SpaceJson, name: &str) -> Result<SpaceJson, Failure> {
         return Ok(renamed);
     }
     if renamed != without_rules {
-        tracing::warn!(
+        observer.warn(&format!(
             "the limits and access of {} are not restored: the space {name} cannot have any",
             space.name
-        );
+        ));
     }
     Ok(without_rules)
 }
@@ -117,6 +119,7 @@ fn renamed_space(space: &SpaceJson, name: &str) -> Result<SpaceJson, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::observer::Silent;
 
     fn select(names: &[&str], new_name: Option<&str>) -> Result<Option<SpaceSelection>, String> {
         let space = |(id, name): (u32, &str)| SpaceJson {
@@ -127,7 +130,7 @@ mod tests {
         };
         let backup: Vec<_> = (0..).zip(["default", "access", "billing"]).map(space).collect();
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        SpaceSelection::new(&backup, &names, new_name).map_err(|failure| failure.to_string())
+        SpaceSelection::new(&backup, &names, new_name, &Silent).map_err(|failure| failure.to_string())
     }
 
     /// A renamed space keeps the backup's id and rules, except in `default`; the order of the options does not matter.

@@ -2,15 +2,15 @@
 //!
 //! This must precede restoring keys: otherwise a client could take the number of a key that is yet to be restored.
 
-use crate::commands::backup::{
-    self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup,
-};
-use client::{Client, Code, Error};
+use crate::error::Error;
+use crate::format::manifest::{StoredBackup, merge_chain};
+use crate::format::merge::SortedEntrySource;
+use client::{Client, Code};
 use common::btree::CollectBTree;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use kvserver::service::SpaceJson;
-use service_cli::Failure;
 use std::collections::BTreeMap;
 use tokio::task::coop::consume_budget;
 
@@ -25,14 +25,14 @@ pub(super) async fn raise_sequences(
     chain: &[StoredBackup],
     client: &Client,
     spaces: &[&SpaceJson],
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     if spaces.is_empty() {
         return Ok(());
     }
     let homes: BTreeMap<u32, Client> =
         spaces.iter().map(|space| (space.id, client.space(&space.name))).collect_map();
     let ends = chain.iter().map(parts_with_sequences).collect::<Result<Vec<_>, _>>()?;
-    let (mut entries, mut raising) = (backup::merge_chain(&ends)?, FuturesUnordered::new());
+    let (mut entries, mut raising) = (merge_chain(&ends)?, FuturesUnordered::new());
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
         let (Some(KeyOrSequenceValue::Sequence(last)), Some(client)) = (held, homes.get(&place.space)) else {
@@ -48,9 +48,9 @@ pub(super) async fn raise_sequences(
     Ok(())
 }
 
-fn sequence_failure(error: Error) -> Failure {
+fn sequence_failure(error: client::Error) -> Error {
     match error {
-        Error::Rejected { code: Code::NotFound, .. } => Failure::Failed(
+        client::Error::Rejected { code: Code::NotFound, .. } => Error::Failed(
             "a node runs an earlier build, which cannot continue the backup's sequences: upgrade it first"
                 .to_owned(),
         ),
@@ -59,7 +59,7 @@ fn sequence_failure(error: Error) -> Failure {
 }
 
 /// The backup reduced to its last parts, since sequences sort after all keys.
-fn parts_with_sequences(backup: &StoredBackup) -> Result<StoredBackup, Failure> {
+fn parts_with_sequences(backup: &StoredBackup) -> Result<StoredBackup, Error> {
     let mut end = backup.clone();
     for name in std::mem::take(&mut end.manifest.parts).into_iter().rev() {
         end.manifest.parts.insert(0, name);
@@ -76,9 +76,9 @@ fn parts_with_sequences(backup: &StoredBackup) -> Result<StoredBackup, Failure> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::backup::{BackupKeyExpiry, EntrySortKey};
     use flate2::Compression;
     use flate2::write::GzEncoder;
+    use key_files::backup_entry::{BackupKeyExpiry, EntrySortKey};
     use std::io::Write;
 
     /// Only the parts that hold sequences are read.

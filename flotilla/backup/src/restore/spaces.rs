@@ -4,18 +4,17 @@
 //! ends; after a kill, the next restore does so. Changes that others made to a space meanwhile are left alone.
 
 use super::checkpoint::{self, PreRestoreState, RestoreOwnershipClaim};
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
-use crate::commands::backup;
-use crate::commands::space::set_rules_command;
+use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
+use crate::cluster::connector::{Context, RouteCall};
+use crate::cluster::space_list::fetch_latest_spaces;
+use crate::error::Error;
 use client::Client;
 use kvserver::service::{MapChangeResponseJson, NewSpaceJson, SpaceChangeJson, SpaceJson};
 use serde_json::json;
-use service_cli::nodes::REQUEST_TIMEOUT;
-use service_cli::{Failure, NodesFlag};
 
 /// Lifts and reinstates the rules of the spaces being restored.
 pub(super) struct SpaceRuleLifter {
-    admin: AdminConnectionArgs,
+    admin: AdminClient,
     client: Client,
     /// The spaces when the command began.
     existing: Vec<SpaceJson>,
@@ -28,7 +27,7 @@ pub(super) struct SpaceRuleLifter {
 impl SpaceRuleLifter {
     /// `there` lists the existing spaces; `before` has the rules that an earlier restore lifted.
     pub(super) fn new(
-        nodes: NodesFlag,
+        context: &Context,
         client: Client,
         there: Vec<SpaceJson>,
         mut before: PreRestoreState,
@@ -36,7 +35,7 @@ impl SpaceRuleLifter {
     ) -> Self {
         // If the space has rules, they were set after that restore.
         before.spaces.retain(|space| find_space(&there, &space.name).is_some_and(is_unrestricted));
-        let admin = AdminConnectionArgs::for_nodes(nodes, REQUEST_TIMEOUT);
+        let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
         Self { admin, client, existing: there, before, run, settled: Vec::new() }
     }
 
@@ -44,13 +43,13 @@ impl SpaceRuleLifter {
     ///
     /// # Errors
     /// As [`RestoreOwnershipClaim::take_over_restore`].
-    pub(super) async fn take_over_restore(&mut self) -> Result<RestoreOwnershipClaim, Failure> {
+    pub(super) async fn take_over_restore(&mut self) -> Result<RestoreOwnershipClaim, Error> {
         self.run.take_over_restore().await?;
         Ok(self.run.clone())
     }
 
     /// Creates the missing spaces with the backup's rules. The others keep theirs until the end.
-    pub(super) async fn create_spaces(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
+    pub(super) async fn create_spaces(&mut self, wanted: &[&SpaceJson]) -> Result<(), Error> {
         if self.has_pending_spaces() {
             self.reinstate_previous_rules().await;
             self.existing = self.list_spaces().await?;
@@ -62,14 +61,14 @@ impl SpaceRuleLifter {
     }
 
     /// Creates the backup's spaces and lifts their rules.
-    pub(super) async fn create_spaces_without_rules(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
+    pub(super) async fn create_spaces_without_rules(&mut self, wanted: &[&SpaceJson]) -> Result<(), Error> {
         self.before.spaces =
             rules_to_reinstate(&self.existing, wanted, std::mem::take(&mut self.before.spaces));
         self.before.save_prior_state(&self.run).await?;
         for SpaceJson { name, .. } in &self.before.spaces {
-            tracing::warn!(
+            self.admin.context.observer.warn(&format!(
                 "the rules of the space {name} are lifted for the restore, because the cluster's upgrade is not finished"
-            );
+            ));
         }
         for space in wanted {
             match find_space(&self.existing, &space.name) {
@@ -84,7 +83,7 @@ impl SpaceRuleLifter {
     }
 
     /// Applies the backup's rules permanently.
-    pub(super) async fn apply_backup_rules(&mut self, wanted: &[&SpaceJson]) -> Result<(), Failure> {
+    pub(super) async fn apply_backup_rules(&mut self, wanted: &[&SpaceJson]) -> Result<(), Error> {
         let existing = &self.existing;
         let had_rules = |name: &str| find_space(existing, name).is_some_and(|it| !is_unrestricted(it));
         for space in wanted.iter().filter(|space| !is_unrestricted(space) || had_rules(&space.name)) {
@@ -99,10 +98,9 @@ impl SpaceRuleLifter {
     ///
     /// # Errors
     /// If the removal is not confirmed.
-    pub(super) async fn remove_restore_space(&self) -> Result<(), Failure> {
-        let removal = AdminRequest::delete(format!("/v1/spaces/{}", checkpoint::SPACE));
-        let Err(failure) = admin::get_from_any_node::<MapChangeResponseJson>(&self.admin, removal).await
-        else {
+    pub(super) async fn remove_restore_space(&self) -> Result<(), Error> {
+        let removal = RouteCall::delete(format!("/v1/spaces/{}", checkpoint::SPACE));
+        let Err(failure) = self.admin.fetch::<MapChangeResponseJson>(removal).await else {
             return Ok(());
         };
         // The removal may have succeeded even if its reply was lost.
@@ -112,12 +110,12 @@ impl SpaceRuleLifter {
         }
     }
 
-    async fn list_spaces(&self) -> Result<Vec<SpaceJson>, Failure> {
-        backup::fetch_spaces(&self.client, &self.admin.nodes).await
+    async fn list_spaces(&self) -> Result<Vec<SpaceJson>, Error> {
+        Ok(fetch_latest_spaces(&self.client, &self.admin.context).await?)
     }
 
     /// Excludes spaces that others have changed from reinstatement, or all if another run has taken over.
-    async fn exclude_changed_spaces(&mut self) -> Result<(), Failure> {
+    async fn exclude_changed_spaces(&mut self) -> Result<(), Error> {
         let there = self.list_spaces().await?;
         let settled = &self.settled;
         let is_as_left = |space: &SpaceJson| {
@@ -153,9 +151,9 @@ impl SpaceRuleLifter {
         }
     }
 
-    /// The spaces still without their rules, each with the command that reinstates them.
-    pub(super) fn spaces_with_lifted_rules(&self) -> impl Iterator<Item = (&str, String)> {
-        self.before.spaces.iter().map(|space| (space.name.as_str(), set_rules_command(space)))
+    /// The spaces still without their rules.
+    pub(super) fn spaces_with_lifted_rules(&self) -> &[SpaceJson] {
+        &self.before.spaces
     }
 
     pub(super) fn has_pending_spaces(&self) -> bool {
@@ -164,22 +162,14 @@ impl SpaceRuleLifter {
 }
 
 /// Creates a space without rules.
-pub(super) async fn create_unrestricted_space(
-    admin: &AdminConnectionArgs,
-    name: &str,
-) -> Result<(), Failure> {
+pub(super) async fn create_unrestricted_space(admin: &AdminClient, name: &str) -> Result<(), Error> {
     create_space(admin, &unrestricted_space_json(name)).await
 }
 
-async fn create_space(admin: &AdminConnectionArgs, space: &SpaceJson) -> Result<(), Failure> {
+async fn create_space(admin: &AdminClient, space: &SpaceJson) -> Result<(), Error> {
     let SpaceJson { name, access, keys_max, bytes_max, value_bytes_max, .. } = space.clone();
     let new = NewSpaceJson { name, access, keys_max, bytes_max, value_bytes_max };
-    match admin::get_from_any_node::<MapChangeResponseJson>(
-        admin,
-        AdminRequest::new_post("/v1/spaces", json!(new)),
-    )
-    .await
-    {
+    match admin.fetch::<MapChangeResponseJson>(RouteCall::post("/v1/spaces", json!(new))).await {
         Ok(_) => Ok(()),
         // A service or another restore may have created it meanwhile.
         Err(_) => set_limits_and_access(admin, space).await,
@@ -187,9 +177,9 @@ async fn create_space(admin: &AdminConnectionArgs, space: &SpaceJson) -> Result<
 }
 
 /// Sets a space's limits and access.
-async fn set_limits_and_access(admin: &AdminConnectionArgs, space: &SpaceJson) -> Result<(), Failure> {
-    let asking = AdminRequest::put(format!("/v1/spaces/{}", space.name), json!(rules_of(space)));
-    admin::get_from_any_node::<MapChangeResponseJson>(admin, asking).await.map(drop)
+async fn set_limits_and_access(admin: &AdminClient, space: &SpaceJson) -> Result<(), Error> {
+    let asking = RouteCall::put(format!("/v1/spaces/{}", space.name), json!(rules_of(space)));
+    admin.fetch::<MapChangeResponseJson>(asking).await.map(drop)
 }
 
 fn rules_of(space: &SpaceJson) -> SpaceChangeJson {

@@ -5,11 +5,12 @@
 
 use super::checkpoint::{CountedWriter, FencedPut, RestoreCounter, RestoreOwnershipClaim};
 use super::contents::{RestoreContents, SpaceHandling};
-use crate::commands::backup::{
-    self, BackupEntryOrTombstone, BackupKeyExpiry, KeyOrSequenceValue, SortedEntrySource, StoredBackup,
-};
+use crate::error::Error;
+use crate::format::manifest::{StoredBackup, merge_chain};
+use crate::format::merge::SortedEntrySource;
+use crate::kinds::names_blobs;
 use client::WritePrecondition;
-use service_cli::Failure;
+use key_files::backup_entry::{BackupEntryOrTombstone, BackupKeyExpiry, KeyOrSequenceValue};
 use service_host::{RestoreGap, RestoreStage};
 use std::time::Duration;
 use tokio::task::coop::consume_budget;
@@ -19,7 +20,7 @@ pub(super) async fn restore_stages(
     (chain, contents): (&[StoredBackup], &RestoreContents),
     (expect, gap): (WritePrecondition, &RestoreGap),
     run: &RestoreOwnershipClaim,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     if contents.stages.contains(&RestoreStage::Dormant)
         && run.read_count(RestoreCounter::Stage(RestoreStage::Catalog)).await?.is_none()
     {
@@ -27,7 +28,7 @@ pub(super) async fn restore_stages(
     }
     for &stage in &contents.stages {
         let mut writer = CountedWriter::resume(run, RestoreCounter::Stage(stage)).await?;
-        let mut entries = backup::merge_chain(chain)?;
+        let mut entries = merge_chain(chain)?;
         while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
             consume_budget().await;
             let (Some(space), Some(KeyOrSequenceValue::Key { value, stay, .. })) =
@@ -47,7 +48,7 @@ pub(super) async fn restore_stages(
                 continue;
             }
             let keeps_existing = stage != RestoreStage::Dormant
-                && (backup::names_blobs(&space.name)
+                && (names_blobs(&space.name)
                     || expect == WritePrecondition::Absent
                     || matches!(stay, BackupKeyExpiry::Lease(_)));
             let guard = contents.guard(space, &place.key, &value);

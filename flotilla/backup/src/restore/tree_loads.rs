@@ -5,14 +5,15 @@
 
 use super::checkpoint::{RestoreCounter, RestoreOwnershipClaim};
 use super::contents::RestoreContents;
-use crate::commands::backup::{
-    self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup,
-};
+use crate::error::Error;
+use crate::format::manifest::{StoredBackup, merge_chain};
+use crate::format::merge::SortedEntrySource;
+use crate::observer::Observer;
 use bytes::Bytes;
 use client::Client;
 use client::tree::{Tree, TreeError, TreeLoader, TreeRefusal};
+use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use rand::RngExt;
-use service_cli::Failure;
 use tokio::task::coop::consume_budget;
 use trees::layout::{RootRecord, TreeRoot};
 
@@ -29,9 +30,9 @@ pub(super) async fn restore_trees(
     (chain, contents): (&[StoredBackup], &RestoreContents),
     client: &Client,
     run: &RestoreOwnershipClaim,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let Some(space) = contents.tree_space() else { return Ok(()) };
-    let (mut entries, mut current) = (backup::merge_chain(chain)?, None::<TreeRestore>);
+    let (mut entries, mut current) = (merge_chain(chain)?, None::<TreeRestore>);
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
         let Some(KeyOrSequenceValue::Key { value, .. }) = held.filter(|_| place.space == space) else {
@@ -43,7 +44,7 @@ pub(super) async fn restore_trees(
         if rest.is_empty() {
             finish(current.take()).await?;
             let record = RootRecord::decode(&value).ok_or_else(|| foreign_key_error(&place.key))?;
-            current = begin(client.tree(root.name())?, record, run).await?;
+            current = begin(client.tree(root.name())?, record, run, &*contents.observer).await?;
         } else if let Some(current) = current.as_mut().filter(|it| it.tree.routing_key() == root.key()) {
             current.add_record(root, &place.key, value).await?;
         }
@@ -56,12 +57,13 @@ async fn begin(
     tree: Tree,
     record: RootRecord,
     run: &RestoreOwnershipClaim,
-) -> Result<Option<TreeRestore>, Failure> {
+    observer: &dyn Observer,
+) -> Result<Option<TreeRestore>, Error> {
     if !record.is_complete {
-        tracing::warn!(
+        observer.warn(&format!(
             "the tree {} is left out: the backup was taken while it was imported or deleted",
             tree.name()
-        );
+        ));
         return Ok(None);
     }
     let load = run
@@ -82,7 +84,7 @@ async fn begin(
 }
 
 /// The load's incarnation exceeds its shard's revision. That is above the replaced tree's, and was raised above any other cluster's.
-async fn finish(restore: Option<TreeRestore>) -> Result<(), Failure> {
+async fn finish(restore: Option<TreeRestore>) -> Result<(), Error> {
     let Some(TreeRestore { tree, loader, retention_ms, .. }) = restore else { return Ok(()) };
     loader.finish(tree.state().await?.incarnation + 1, Some(retention_ms)).await?;
     Ok(())
@@ -111,10 +113,6 @@ impl TreeRestore {
     }
 }
 
-fn foreign_key_error(key: &[u8]) -> Failure {
-    Failure::Failed(format!(
-        "the backup's space {} has a key of no tree: {}",
-        trees::SPACE,
-        key.escape_ascii()
-    ))
+fn foreign_key_error(key: &[u8]) -> Error {
+    Error::Failed(format!("the backup's space {} has a key of no tree: {}", trees::SPACE, key.escape_ascii()))
 }

@@ -1,31 +1,33 @@
 //! Tells whether backups would restore, and reads a base that several of them share only once.
 
-use super::manifest::StoredBackup;
-use super::verify_backups;
+use crate::check::verify_backups;
+use crate::format::manifest::StoredBackup;
+use crate::observer::Observer;
 use std::collections::HashMap;
 use std::path::PathBuf;
 
 /// How much of a backup is read.
 #[derive(Clone, Copy)]
-pub(super) enum VerificationDepth {
+pub(crate) enum VerificationDepth {
     FileNames,
     Checksums,
 }
 
 /// See the module.
-pub(super) struct ChainVerifier {
+pub(crate) struct ChainVerifier<'a> {
+    observer: &'a dyn Observer,
     depth: VerificationDepth,
     /// By a backup's folder, and whether its packs were included.
     verdicts: HashMap<(PathBuf, bool), bool>,
 }
 
-impl ChainVerifier {
-    pub(super) fn new(depth: VerificationDepth) -> Self {
-        Self { depth, verdicts: HashMap::new() }
+impl<'a> ChainVerifier<'a> {
+    pub(crate) fn new(depth: VerificationDepth, observer: &'a dyn Observer) -> Self {
+        Self { observer, depth, verdicts: HashMap::new() }
     }
 
     /// Whether `backup` and all that it builds on are intact. One that cannot be read at present is not.
-    pub(super) async fn is_intact(&mut self, backup: &StoredBackup) -> bool {
+    pub(crate) async fn is_intact(&mut self, backup: &StoredBackup) -> bool {
         let (chain, None) = backup.clone().available_chain() else { return false };
         let with_packs = backup.manifest.needs_packs();
         for link in &chain {
@@ -48,10 +50,14 @@ impl ChainVerifier {
                 let packs = link.manifest.pack_names().filter(|_| with_packs);
                 link.folder.has_files(link.manifest.parts.iter().chain(packs))
             }
-            VerificationDepth::Checksums => verify_backups(std::slice::from_ref(link), with_packs)
-                .await
-                .inspect_err(|why| tracing::warn!("a backup does not count towards --keep: {why}"))
-                .is_ok(),
+            VerificationDepth::Checksums => {
+                verify_backups(std::slice::from_ref(link), with_packs, self.observer)
+                    .await
+                    .inspect_err(|why| {
+                        self.observer.warn(&format!("a backup does not count towards --keep: {why}"))
+                    })
+                    .is_ok()
+            }
         }
     }
 }

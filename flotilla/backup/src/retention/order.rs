@@ -3,18 +3,18 @@
 //! Each backup gets the number after the highest in its folder, so no clock decides the order. Backups of earlier builds have no
 //! number: each comes before the first numbered backup that found it in the folder, and among themselves they go by their names.
 
-use super::manifest::{BackupOrderPosition, StoredBackup};
+use crate::format::manifest::{BackupOrderPosition, StoredBackup};
 use common::sort::SortIndirect;
 
 /// The dated backups of a folder with their places, the newest first.
-pub(super) struct SortedBackupList(Vec<RankedBackup>);
+pub(crate) struct SortedBackupList(Vec<RankedBackup>);
 
 /// A backup in a [`SortedBackupList`].
-pub(super) struct RankedBackup {
-    pub(super) backup: StoredBackup,
+pub(crate) struct RankedBackup {
+    pub(crate) backup: StoredBackup,
     /// It has no number and is dated after a backup that followed it. One of the two clocks was wrong, so it may be the newest
     /// of the unnumbered backups or the oldest.
-    pub(super) is_order_unknown: bool,
+    pub(crate) is_order_unknown: bool,
     rank: BackupAgeSortKey,
 }
 
@@ -31,24 +31,24 @@ struct BackupAgeSortKey {
 
 impl SortedBackupList {
     /// Orders `backups`. `now` is the name that a backup taken now would have.
-    pub(super) fn new(backups: &[StoredBackup], now: &str) -> Self {
+    pub(crate) fn new(backups: &[StoredBackup], now: &str) -> Self {
         let mut ranked: Vec<_> = backups.iter().map(|backup| rank_backup(backup, backups, now)).collect();
         ranked.sort_indirect_by(|one, other| other.rank.cmp(&one.rank));
         Self(ranked)
     }
 
     /// The backups, the newest first.
-    pub(super) fn newest_first(&self) -> impl DoubleEndedIterator<Item = &RankedBackup> {
+    pub(crate) fn newest_first(&self) -> impl DoubleEndedIterator<Item = &RankedBackup> {
         self.0.iter()
     }
 
     /// The newest backup whose place is known.
-    pub(super) fn newest(&self) -> Option<&StoredBackup> {
+    pub(crate) fn newest(&self) -> Option<&StoredBackup> {
         self.newest_first().find(|ranked| !ranked.is_order_unknown).map(|ranked| &ranked.backup)
     }
 
     /// The position of the next backup.
-    pub(super) fn next_backup_position(&self) -> BackupOrderPosition {
+    pub(crate) fn next_backup_position(&self) -> BackupOrderPosition {
         let backups = || self.newest_first().map(|ranked| &ranked.backup);
         let unnumbered = backups().filter(|backup| backup.number().is_none());
         BackupOrderPosition {
@@ -83,7 +83,7 @@ fn rank_backup(backup: &StoredBackup, all: &[StoredBackup], now: &str) -> Ranked
 }
 
 /// Whether `name` is that of a dated backup.
-pub(super) fn is_dated_name(name: &str) -> bool {
+pub(crate) fn is_dated_name(name: &str) -> bool {
     name.len() == "2026-12-21T03-00-00Z".len()
         && name.ends_with('Z')
         && name.bytes().enumerate().all(|(at, byte)| match at {

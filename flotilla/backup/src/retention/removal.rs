@@ -1,23 +1,18 @@
 //! Removes one backup, for `flotilla backup delete` and for `--keep`. An interruption leaves nothing that passes for a backup.
 
-use super::manifest::{SEALED_MANIFEST, SUMS, StoredBackup};
-use super::path::{BackupPath, MANIFEST};
-use super::s3::S3Folder;
+use crate::error::Error;
+use crate::format::manifest::{SEALED_MANIFEST, SUMS, StoredBackup};
+use crate::store::path::{BackupPath, MANIFEST};
+use crate::store::s3::S3Folder;
 use common::btree::CollectBTree;
-use service_cli::Failure;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
-pub(super) const HELP: &str = "The command also refuses a backup that is being read, or whose folder holds other files. It cannot see an incremental
-backup that is stored in another folder. If it is interrupted, run it again.
-
-Exit codes: 0 done, 1 refused or failed, 2 wrong command line, 3 there is no backup.";
-
 /// Suffix of a backup that is being removed; its name also starts with a dot.
-pub(super) const REMOVED: &str = ".removed";
+pub(crate) const REMOVED: &str = ".removed";
 
 /// Deletes the backup in `folder`. An encrypted one needs no passphrase.
-pub(super) fn delete_backup(folder: &BackupPath) -> Result<(), Failure> {
+pub fn delete_backup(folder: &BackupPath) -> Result<(), Error> {
     // A trailing slash would hide a link.
     let plain_path = folder.address.components().as_path();
     if folder.bucket.is_none() && (plain_path.file_name().is_none() || plain_path.is_symlink()) {
@@ -25,7 +20,7 @@ pub(super) fn delete_backup(folder: &BackupPath) -> Result<(), Failure> {
     }
     finish_interrupted_removal(folder).map_err(|error| folder.io_failure("delete", error))?;
     if lacks_file(folder, MANIFEST) {
-        return Err(Failure::Missing(format!("there is no backup in {}", folder.display())));
+        return Err(Error::Missing(format!("there is no backup in {}", folder.display())));
     }
     let backup = StoredBackup::open_backup(folder)?;
     check_has_only_own_files(&backup)?;
@@ -37,10 +32,10 @@ pub(super) fn delete_backup(folder: &BackupPath) -> Result<(), Failure> {
 
 /// Removes a backup if `check` passes; `false` if another command is reading it. The lock is tested before `check`, because an
 /// incremental backup holds its base until it becomes visible itself.
-pub(super) fn remove_unless_in_use(
+pub(crate) fn remove_unless_in_use(
     backup: &StoredBackup,
-    check: impl FnOnce() -> Result<(), Failure>,
-) -> Result<bool, Failure> {
+    check: impl FnOnce() -> Result<(), Error>,
+) -> Result<bool, Error> {
     let failure = |error: io::Error| backup.folder.io_failure("delete", error);
     if let Some(remote) = backup.folder.s3_folder() {
         if remote.is_locked().map_err(failure)? {
@@ -58,7 +53,7 @@ pub(super) fn remove_unless_in_use(
 }
 
 /// Whether the error proves that a path does not exist.
-pub(super) fn is_absent(error: &io::Error) -> bool {
+pub(crate) fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
@@ -78,7 +73,7 @@ fn finish_interrupted_removal(folder: &BackupPath) -> io::Result<()> {
     }
 }
 
-fn check_has_only_own_files(StoredBackup { folder, manifest, .. }: &StoredBackup) -> Result<(), Failure> {
+fn check_has_only_own_files(StoredBackup { folder, manifest, .. }: &StoredBackup) -> Result<(), Error> {
     let data = manifest.data_file_names().map(String::as_str);
     let own = data.chain([MANIFEST, SEALED_MANIFEST, SUMS]).collect_set();
     let names = folder.entry_names().map_err(|error| folder.io_failure("list", error))?;
@@ -89,7 +84,7 @@ fn check_has_only_own_files(StoredBackup { folder, manifest, .. }: &StoredBackup
 }
 
 /// Fails if a backup beside `base` builds on it, or cannot be read.
-fn check_is_no_base(base: &StoredBackup) -> Result<(), Failure> {
+fn check_is_no_base(base: &StoredBackup) -> Result<(), Error> {
     let parent = base.folder.parent();
     let names = parent.entry_names().map_err(|error| parent.io_failure("list", error))?;
     // Only root may read the `lost+found` of a backup disk.
@@ -112,9 +107,9 @@ fn check_is_no_base(base: &StoredBackup) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::draft::PartialBackupGuard;
-    use super::super::manifest::{BackupManifest, BaseBackupRef, FORMAT};
     use super::*;
+    use crate::format::draft::PartialBackupGuard;
+    use crate::format::manifest::{BackupManifest, BaseBackupRef, FORMAT};
     use tempfile::TempDir;
 
     /// A folder with the backup `full`, and `next`, which builds on it.
@@ -170,7 +165,7 @@ mod tests {
         let (_folder, [full, next]) = chain_of_two();
         std::fs::rename(&next.address, path_during_removal(&next)).unwrap();
         delete_backup(&full).unwrap();
-        assert!(matches!(delete_backup(&next), Err(Failure::Missing(_))));
+        assert!(matches!(delete_backup(&next), Err(Error::Missing(_))));
         assert!(full.parent().entry_names().unwrap().is_empty());
     }
 }

@@ -3,24 +3,24 @@
 //! A shard's revision never falls, whether keys are deleted or the shard moves or is given up. No clock takes part. But new writes
 //! raise the revisions until the rollback no longer shows, so a backup that was found ahead is *pinned*: `--keep` never removes it.
 
-use super::manifest::{BackupManifest, StoredBackup};
-use service_cli::Failure;
+use crate::error::Error;
+use crate::format::manifest::{BackupManifest, StoredBackup};
 
 /// For people only: the name of a pin counts, whatever it holds.
 const PIN_TEXT: &str =
     "This backup has writes that a rolled-back cluster lacked. --keep leaves it while this file exists.\n";
 
 /// The name of the file beside `backup` that pins it.
-pub(super) fn pin_name(backup: &StoredBackup) -> String {
+pub(crate) fn pin_name(backup: &StoredBackup) -> String {
     format!(".{}.pinned", backup.folder_name())
 }
 
 /// Fails if some of the `earlier` backups have writes that the `snapshot` lacks, and pins those. They were complete before the
 /// snapshot began, and the newest comes first.
-pub(super) fn check_not_rolled_back<'a>(
+pub(crate) fn check_not_rolled_back<'a>(
     snapshot: &BackupManifest,
     earlier: impl Iterator<Item = &'a StoredBackup>,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let mut newest = None;
     for backup in earlier {
         if let Some(revisions) = revision_ahead(&backup.manifest, snapshot)
@@ -32,7 +32,7 @@ pub(super) fn check_not_rolled_back<'a>(
         }
     }
     let Some((backup, (saved, current))) = newest else { return Ok(()) };
-    Err(Failure::Failed(format!(
+    Err(Error::Failed(format!(
         "the cluster is older than its backup of {}: a shard is at revision {current}, but was at {saved}, so the volumes were \
          put back or copied. No backup was written or deleted. To go on with this data, back up to another folder; to get the \
          newer data, restore {}",
@@ -42,7 +42,7 @@ pub(super) fn check_not_rolled_back<'a>(
 }
 
 /// A revision of `backup` that a `snapshot` of the same cluster has not reached, and the snapshot's own.
-pub(super) fn revision_ahead(backup: &BackupManifest, snapshot: &BackupManifest) -> Option<(u64, u64)> {
+pub(crate) fn revision_ahead(backup: &BackupManifest, snapshot: &BackupManifest) -> Option<(u64, u64)> {
     if backup.cluster_id.is_none()
         || backup.cluster_id != snapshot.cluster_id
         || snapshot.shard_revisions.is_empty()

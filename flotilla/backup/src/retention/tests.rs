@@ -1,15 +1,16 @@
 //! Tests of which dated backups are built on, kept and removed.
 
-use super::super::draft::PartialBackupGuard;
-use super::super::manifest::{BackupOrderPosition, BaseBackupRef};
-use super::super::parts::PartChecksum;
-use super::super::rollback::check_not_rolled_back;
-use super::super::stream::write_file;
 use super::*;
+use crate::format::draft::PartialBackupGuard;
+use crate::format::manifest::{BackupOrderPosition, BaseBackupRef};
+use crate::format::parts::PartChecksum;
+use crate::observer::Silent;
+use crate::retention::rollback::check_not_rolled_back;
+use crate::store::stream::write_file;
 use std::path::PathBuf;
 
-impl DatedBackupsFolder {
-    fn prune(&self, made: &Path) -> Result<(), PruneError> {
+impl DatedBackupsFolder<'_> {
+    fn prune(&self, made: &Path) -> Result<(), Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(self.prune_old_backups(&made.into()))
     }
@@ -43,13 +44,13 @@ fn put(folder: &Path, name: &str, since: Option<&str>) -> PathBuf {
 
 /// Simulates `backup --dated --keep` at the time `name`.
 fn take(folder: &Path, name: &str, keep: u32) {
-    let shelf = DatedBackupsFolder::new(folder, Some(keep));
+    let shelf = DatedBackupsFolder::new(folder, Some(keep), &Silent);
     let position = shelf.list_in_order(NOW_MS).expect("a folder").next_backup_position();
     shelf.prune(&put_at(Some(position), folder, name, None)).expect("tidy");
 }
 
 fn newest(folder: &Path) -> String {
-    DatedBackupsFolder::new(folder, None)
+    DatedBackupsFolder::new(folder, None, &Silent)
         .list_in_order(NOW_MS)
         .expect("a folder")
         .newest()
@@ -60,7 +61,7 @@ fn newest(folder: &Path) -> String {
 fn put_at(position: Option<BackupOrderPosition>, folder: &Path, name: &str, since: Option<&str>) -> PathBuf {
     let since = since.map(|since| BaseBackupRef { id: since.to_owned(), folder: since.into() });
     let manifest = BackupManifest {
-        format: super::super::manifest::FORMAT,
+        format: crate::format::manifest::FORMAT,
         id: name.to_owned(),
         since,
         position,
@@ -74,7 +75,7 @@ fn put_at(position: Option<BackupOrderPosition>, folder: &Path, name: &str, sinc
 }
 
 fn names(folder: &Path) -> Vec<String> {
-    let mut names = DatedBackupsFolder::new(folder, None).list_entry_names().expect("a folder");
+    let mut names = DatedBackupsFolder::new(folder, None, &Silent).list_entry_names().expect("a folder");
     names.reverse();
     names
 }
@@ -84,7 +85,7 @@ fn names(folder: &Path) -> Vec<String> {
 #[test]
 fn damage_makes_a_whole_backup() {
     let folder = tempfile::tempdir().expect("a folder");
-    let shelf = DatedBackupsFolder::new(folder.path(), Some(3));
+    let shelf = DatedBackupsFolder::new(folder.path(), Some(3), &Silent);
     let length = || {
         shelf
             .choose_base(&shelf.list_in_order(NOW_MS).expect("no failure"), None)
@@ -116,7 +117,7 @@ fn what_is_built_on_stays() {
     put(path, &day(4), Some(&day(3)));
     std::fs::create_dir_all(path.join(format!(".{}.removed/x", day(0)))).expect("there is room");
     let made = put(path, &day(5), Some(&day(4)));
-    DatedBackupsFolder::new(path, Some(1)).prune(&made).expect("tidy");
+    DatedBackupsFolder::new(path, Some(1), &Silent).prune(&made).expect("tidy");
     assert_eq!(names(path), [&day(2), &day(3), &day(4), &day(5), "before-the-move"]);
 }
 
@@ -124,7 +125,7 @@ fn what_is_built_on_stays() {
 #[test]
 fn a_broken_chain_costs_no_other_backup() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1)));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1), &Silent));
     put(path, &day(1), None);
     put(path, &day(2), None);
     std::fs::create_dir_all(path.join(day(3)).join(MANIFEST)).unwrap();
@@ -144,7 +145,7 @@ fn what_is_read_stays() {
     let made = put(path, &day(3), None);
     let reading =
         StoredBackup::open_backup(&read).and_then(StoredBackup::lock_with_ancestors).expect("a good backup");
-    let shelf = DatedBackupsFolder::new(path, Some(1));
+    let shelf = DatedBackupsFolder::new(path, Some(1), &Silent);
     shelf.prune(&made).expect("tidy");
     assert_eq!(names(path), [day(1), day(2), day(3)]);
     drop(reading);
@@ -159,12 +160,12 @@ fn the_new_backup_stays() {
     let path = folder.path();
     put(path, "2036-01-01T03-00-00Z", None);
     let made = put(path, &day(4), None);
-    DatedBackupsFolder::new(path, Some(1)).prune(&made).expect("tidy");
+    DatedBackupsFolder::new(path, Some(1), &Silent).prune(&made).expect("tidy");
     assert_eq!(names(path), [day(4)]);
     put(path, &day(1), None);
     put(path, &day(2), Some("lost"));
     std::fs::create_dir(path.join(day(3))).expect("there is room");
-    DatedBackupsFolder::new(path, Some(2)).prune(&made).expect("damage is no failure");
+    DatedBackupsFolder::new(path, Some(2), &Silent).prune(&made).expect("damage is no failure");
     assert_eq!(names(path), [day(1), day(2), day(3), day(4)]);
 }
 
@@ -172,11 +173,11 @@ fn the_new_backup_stays() {
 #[test]
 fn the_last_complete_backup_stays() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1)));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1), &Silent));
     let put_with_files = |number: u32, is_damaged: bool| {
-        let name = super::super::spaces_naming_blobs().next().unwrap().to_owned();
+        let name = crate::kinds::spaces_naming_blobs().next().unwrap().to_owned();
         let manifest = BackupManifest {
-            format: super::super::manifest::FORMAT,
+            format: crate::format::manifest::FORMAT,
             id: day(number),
             spaces: vec![kvserver::service::SpaceJson { name, ..Default::default() }],
             damage: is_damaged.then(Default::default),
@@ -203,7 +204,7 @@ fn the_last_complete_backup_stays() {
 #[test]
 fn partial_backups_displace_no_complete_one() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(2)));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(2), &Silent));
     let steps: [(&[u32], &[u32]); 7] = [
         (&[], &[1]),
         (&[7], &[1, 2]),
@@ -214,7 +215,7 @@ fn partial_backups_displace_no_complete_one() {
         (&[], &[6, 7]),
     ];
     for (number, (missing, kept)) in (1..).zip(steps) {
-        let (format, place) = (super::super::manifest::FORMAT_PARTIAL, path.join(day(number)));
+        let (format, place) = (crate::format::manifest::FORMAT_PARTIAL, path.join(day(number)));
         let manifest = BackupManifest {
             format,
             id: day(number),
@@ -231,7 +232,7 @@ fn partial_backups_displace_no_complete_one() {
 #[test]
 fn backups_of_another_cluster_stay() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(2)));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(2), &Silent));
     for (number, cluster, has_base) in
         [(1, "old", false), (2, "new", false), (3, "new", true), (4, "new", true)]
     {
@@ -239,7 +240,7 @@ fn backups_of_another_cluster_stay() {
             shelf.choose_base(&shelf.list_in_order(NOW_MS).unwrap(), Some(cluster)).is_some(),
             has_base
         );
-        let (format, place) = (super::super::manifest::FORMAT, path.join(day(number)));
+        let (format, place) = (crate::format::manifest::FORMAT, path.join(day(number)));
         let manifest = BackupManifest {
             format,
             id: day(number),
@@ -313,7 +314,7 @@ fn builds_may_take_turns() {
 #[test]
 fn concurrent_backups_both_stay() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1)));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1), &Silent));
     let position = shelf.list_in_order(NOW_MS).unwrap().next_backup_position();
     let made = [(); 2].map(|()| {
         let place = shelf.new_backup_path(NOW_MS).unwrap();
@@ -325,7 +326,7 @@ fn concurrent_backups_both_stay() {
 
 /// Puts the backup of a day into `folder`, with the file `part`.
 fn put_with_part(folder: &Path, number: u32, manifest: BackupManifest) -> PathBuf {
-    let (place, format) = (folder.join(day(number)), super::super::manifest::FORMAT);
+    let (place, format) = (folder.join(day(number)), crate::format::manifest::FORMAT);
     let draft = PartialBackupGuard::new(&place).unwrap();
     let sha256 = write_file(&draft.folder().join("part"), b"keys").unwrap();
     let manifest = BackupManifest { format, id: day(number), parts: vec!["part".into()], ..manifest };
@@ -337,7 +338,7 @@ fn put_with_part(folder: &Path, number: u32, manifest: BackupManifest) -> PathBu
 #[test]
 fn only_verified_chains_displace_a_backup() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(2)));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(2), &Silent));
     let full = |number| put_with_part(path, number, BackupManifest::default());
     full(1);
     full(2);
@@ -347,7 +348,7 @@ fn only_verified_chains_displace_a_backup() {
     assert_eq!(names(path), [2, 3, 4, 5].map(day));
     let damaged = full(6);
     std::fs::write(damaged.join("part"), "rot!").unwrap();
-    assert!(matches!(shelf.prune(&damaged), Err(PruneError::NewBackupDamaged)));
+    assert!(matches!(shelf.prune(&damaged), Err(Error::NewBackupDamaged(_))));
     assert_eq!(names(path), [2, 3, 4, 5, 6].map(day));
     shelf.prune(&full(7)).unwrap();
     assert_eq!(names(path), [5, 6, 7].map(day));
@@ -357,7 +358,7 @@ fn only_verified_chains_displace_a_backup() {
 #[test]
 fn the_last_backup_with_all_trees_stays() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1)));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1), &Silent));
     put(path, &day(1), None);
     for number in 2..=3 {
         let manifest = BackupManifest { missing_trees: vec!["etcd".into()], ..BackupManifest::default() };
@@ -372,7 +373,7 @@ fn the_last_backup_with_all_trees_stays() {
 #[test]
 fn older_data_displaces_no_newer_data() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1)));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1), &Silent));
     for (number, revision) in [(1, 2), (2, 9), (3, 5), (4, 6)] {
         let (cluster_id, shard_revisions) = (Some("a".to_owned()), vec![Some(revision)]);
         let manifest = BackupManifest { cluster_id, shard_revisions, ..BackupManifest::default() };
@@ -385,7 +386,7 @@ fn older_data_displaces_no_newer_data() {
 #[test]
 fn a_rollback_pins_the_newer_backups() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1)));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1), &Silent));
     let at = |revision: u64| BackupManifest {
         cluster_id: Some("a".to_owned()),
         shard_revisions: vec![Some(revision)],

@@ -20,8 +20,8 @@ use std::num::NonZeroU32;
 use std::sync::OnceLock;
 
 /// The plaintext of a full segment, and its size in the file.
-pub(super) const SEGMENT_BYTES: usize = 64 << 10;
-pub(super) const SEALED_SEGMENT_BYTES: usize = SEGMENT_BYTES + 16;
+pub(crate) const SEGMENT_BYTES: usize = 64 << 10;
+pub(crate) const SEALED_SEGMENT_BYTES: usize = SEGMENT_BYTES + 16;
 
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(if cfg!(test) { 2 } else { 600_000 }).expect("not zero");
 
@@ -39,25 +39,25 @@ pub(crate) struct EncryptionHeader {
 }
 
 /// A passphrase. It has no `Debug`, so that no log shows it.
-pub(super) struct Passphrase {
+pub(crate) struct Passphrase {
     text: String,
     /// The first master key with its salt. New backups reuse it, so that a chain costs one derivation.
     master: OnceLock<(String, hmac::Key)>,
 }
 
 /// The key of one backup.
-pub(super) struct BackupKey(hmac::Key);
+pub(crate) struct BackupKey(hmac::Key);
 
 /// Encrypts and decrypts the segments of one file.
-pub(super) struct FileCipher(LessSafeKey);
+pub(crate) struct FileCipher(LessSafeKey);
 
 impl Passphrase {
-    pub(super) fn new(text: String) -> Self {
+    pub(crate) fn new(text: String) -> Self {
         Self { text, master: OnceLock::new() }
     }
 
     /// The key of a new backup.
-    pub(super) fn create_key(&self) -> (EncryptionHeader, BackupKey) {
+    pub(crate) fn create_key(&self) -> (EncryptionHeader, BackupKey) {
         let salt = self.master.get().map_or_else(random_hex, |(salt, _)| salt.clone());
         let header =
             EncryptionHeader { salt, iterations: ITERATIONS, nonce: random_hex(), check: String::new() };
@@ -66,7 +66,7 @@ impl Passphrase {
     }
 
     /// The key of the backup with this `header`; `None` if it has another passphrase.
-    pub(super) fn open_key(&self, header: &EncryptionHeader) -> Option<BackupKey> {
+    pub(crate) fn open_key(&self, header: &EncryptionHeader) -> Option<BackupKey> {
         let key = (header.iterations.get() <= ITERATIONS_MAX).then(|| self.derive_backup_key(header));
         key.filter(|key| key.check_value() == header.check)
     }
@@ -94,7 +94,7 @@ impl Passphrase {
 }
 
 impl BackupKey {
-    pub(super) fn file_cipher(&self, name: &str) -> FileCipher {
+    pub(crate) fn file_cipher(&self, name: &str) -> FileCipher {
         let key = hmac::sign(&self.0, format!("file {name}").as_bytes());
         FileCipher(LessSafeKey::new(
             UnboundKey::new(&AES_256_GCM, key.as_ref()).expect("SHA-256 yields 256 bits"),
@@ -107,12 +107,12 @@ impl BackupKey {
 }
 
 impl FileCipher {
-    pub(super) fn seal_segment(&self, index: u64, segment: &mut Vec<u8>) {
+    pub(crate) fn seal_segment(&self, index: u64, segment: &mut Vec<u8>) {
         let sealed = self.0.seal_in_place_append_tag(segment_nonce(index), Aad::empty(), segment);
         sealed.expect("a segment is far below GCM's limit");
     }
 
-    pub(super) fn open_segment(&self, index: u64, mut segment: Vec<u8>) -> io::Result<Vec<u8>> {
+    pub(crate) fn open_segment(&self, index: u64, mut segment: Vec<u8>) -> io::Result<Vec<u8>> {
         let opened = self.0.open_in_place(segment_nonce(index), Aad::empty(), &mut segment);
         let length =
             opened.map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it does not decrypt"))?.len();
@@ -128,7 +128,7 @@ fn segment_nonce(index: u64) -> Nonce {
 }
 
 /// 128 random bits.
-pub(super) fn random_hex() -> String {
+pub(crate) fn random_hex() -> String {
     let mut bytes = [0; 16];
     aws_lc_rs::rand::fill(&mut bytes).expect("the system has a random source");
     hex::encode(&bytes)

@@ -2,28 +2,27 @@
 
 use super::encryption::{BackupKey, FileCipher, Passphrase};
 use super::s3::{S3Bucket, S3Folder, S3FolderLock};
+use crate::error::Error;
 use bytes::Bytes;
-use service_cli::Failure;
-use service_cli::arguments::parent_folder;
-use service_cli::signals::ShutdownSignalReceiver;
+use common::path::parent_folder;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
 
-pub(super) const MANIFEST: &str = "manifest.json";
+pub(crate) const MANIFEST: &str = "manifest.json";
 
-/// See the module.
+/// A folder or file on this machine or in a bucket. It also holds the credentials and the passphrase.
 #[derive(Clone, Default)]
-pub(crate) struct BackupPath {
+pub struct BackupPath {
     /// A local path, or `s3://BUCKET/KEY` if there is a bucket.
-    pub(super) address: PathBuf,
-    pub(super) bucket: Option<Arc<S3Bucket>>,
-    pub(super) passphrase: Option<Arc<Passphrase>>,
+    pub(crate) address: PathBuf,
+    pub(crate) bucket: Option<Arc<S3Bucket>>,
+    pub(crate) passphrase: Option<Arc<Passphrase>>,
     /// Within an encrypted backup that is unlocked or being written.
-    pub(super) key: Option<Arc<BackupKey>>,
+    pub(crate) key: Option<Arc<BackupKey>>,
     /// Within a backup in a bucket that is locked or being written.
-    pub(super) lock: Option<Arc<S3FolderLock>>,
+    pub(crate) lock: Option<Arc<S3FolderLock>>,
 }
 
 impl BackupPath {
@@ -36,12 +35,12 @@ impl BackupPath {
     }
 
     /// A file in this folder that is never encrypted.
-    pub(super) fn join_plain(&self, name: &str) -> Self {
+    pub(crate) fn join_plain(&self, name: &str) -> Self {
         Self { key: None, ..self.join(name) }
     }
 
     /// Where temporary plaintext may go: this folder, unless it is remote or meant for ciphertext.
-    pub(super) fn scratch_folder(&self) -> PathBuf {
+    pub(crate) fn scratch_folder(&self) -> PathBuf {
         if self.bucket.is_some() || self.passphrase.is_some() {
             tempfile::env::temp_dir()
         } else {
@@ -50,57 +49,63 @@ impl BackupPath {
     }
 
     /// Another folder in the same store.
-    pub(super) fn with_address(&self, address: &Path) -> Self {
+    pub(crate) fn with_address(&self, address: &Path) -> Self {
         Self { address: address.to_owned(), key: None, lock: None, ..self.clone() }
     }
 
-    pub(super) fn parent(&self) -> Self {
+    pub(crate) fn parent(&self) -> Self {
         self.with_address(parent_folder(&self.address))
     }
 
-    pub(super) fn file_name(&self) -> String {
+    pub(crate) fn file_name(&self) -> String {
         self.address.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
     /// The address as it holds in any working directory.
-    pub(super) fn absolute_address(&self) -> String {
+    pub(crate) fn absolute_address(&self) -> String {
         let absolute = std::path::absolute(&self.address).ok().filter(|_| self.bucket.is_none());
         absolute.as_ref().unwrap_or(&self.address).display().to_string()
     }
 
-    pub(super) fn io_failure(&self, action: &str, error: impl fmt::Display) -> Failure {
-        Failure::on_path(action, &self.address, error)
+    pub(crate) fn io_failure(&self, action: &str, error: impl fmt::Display) -> Error {
+        Error::on_path(action, &self.address, error)
     }
 
-    /// Lets a shutdown signal end a request to the bucket, which blocks the command. Only for commands that catch signals.
-    pub(crate) fn interruptible(self) -> Result<Self, Failure> {
-        if let Some(bucket) = self.bucket.clone() {
-            let mut signals = ShutdownSignalReceiver::install_handlers()?;
-            common::task::spawn(async move {
-                let signal = signals.recv().await;
-                bucket.abort_operations(format!("ended by {signal}"));
-            });
+    /// Backups at this path are encrypted under `passphrase`, if there is one.
+    #[must_use]
+    pub fn with_passphrase(self, passphrase: Option<String>) -> Self {
+        Self { passphrase: passphrase.map(|text| Arc::new(Passphrase::new(text))), ..self }
+    }
+
+    /// Whether it is in a bucket.
+    pub fn is_remote(&self) -> bool {
+        self.bucket.is_some()
+    }
+
+    /// Fails the current and all later requests to its bucket. They block their thread, so no dropped future can end them.
+    pub fn abort_requests(&self, why: String) {
+        if let Some(bucket) = &self.bucket {
+            bucket.abort_operations(why);
         }
-        Ok(self)
     }
 
-    pub(super) fn file_cipher(&self) -> Option<FileCipher> {
+    pub(crate) fn file_cipher(&self) -> Option<FileCipher> {
         Some(self.key.as_ref()?.file_cipher(&self.file_name()))
     }
 
     /// The key in the bucket.
-    pub(super) fn object_key(&self) -> String {
+    pub(crate) fn object_key(&self) -> String {
         Vec::from_iter(self.address.iter().skip(2).map(|part| part.to_string_lossy())).join("/")
     }
 
     /// `None` for a local path.
-    pub(super) fn s3_folder(&self) -> Option<S3Folder> {
+    pub(crate) fn s3_folder(&self) -> Option<S3Folder> {
         let (bucket, key) = (self.bucket.clone()?, self.object_key());
         Some(S3Folder { bucket, prefix: if key.is_empty() { key } else { key + "/" }, manifest: MANIFEST })
     }
 
     /// Reads a small file that is never encrypted.
-    pub(super) fn read_plain_file(&self) -> io::Result<Bytes> {
+    pub(crate) fn read_plain_file(&self) -> io::Result<Bytes> {
         match &self.bucket {
             Some(bucket) => bucket.run_blocking(bucket.get_small_object(&self.object_key())),
             None => std::fs::read(&self.address).map(Bytes::from),
@@ -108,7 +113,7 @@ impl BackupPath {
     }
 
     /// Durably writes a small file that is never encrypted.
-    pub(super) fn write_plain_file(&self, text: &'static str) -> io::Result<()> {
+    pub(crate) fn write_plain_file(&self, text: &'static str) -> io::Result<()> {
         if let Some(bucket) = &self.bucket {
             return bucket.run_blocking(bucket.put_object(&self.object_key(), text.into()));
         }
@@ -118,7 +123,7 @@ impl BackupPath {
     }
 
     /// Whether this folder has all these files.
-    pub(super) fn has_files<'a>(&self, mut names: impl Iterator<Item = &'a String>) -> bool {
+    pub(crate) fn has_files<'a>(&self, mut names: impl Iterator<Item = &'a String>) -> bool {
         match self.s3_folder() {
             Some(folder) => {
                 folder.list_entries().is_ok_and(|listing| names.all(|name| listing.files.contains_key(name)))
@@ -128,7 +133,7 @@ impl BackupPath {
     }
 
     /// The names of a folder's files and subfolders.
-    pub(super) fn entry_names(&self) -> io::Result<Vec<String>> {
+    pub(crate) fn entry_names(&self) -> io::Result<Vec<String>> {
         if let Some(folder) = self.s3_folder() {
             let listing = folder.list_entries()?;
             return Ok(listing.files.into_keys().chain(listing.folders).collect());

@@ -17,7 +17,7 @@ const SYNC_BYTES: usize = 4 << 20;
 const READ_AHEAD_SEGMENTS_MAX: usize = 64;
 
 /// A file writer that hashes what it stores.
-pub(super) struct ChecksumWriter {
+pub(crate) struct ChecksumWriter {
     sink: FileSink,
     cipher: Option<FileCipher>,
     sum: Sha256,
@@ -33,7 +33,7 @@ enum FileSink {
 
 impl ChecksumWriter {
     /// Creates the file, which must not exist.
-    pub(super) fn create(path: &BackupPath) -> io::Result<Self> {
+    pub(crate) fn create(path: &BackupPath) -> io::Result<Self> {
         let sink = match path.lock.clone() {
             Some(lock) => FileSink::S3(S3Upload::new(lock, path.file_name())),
             None => FileSink::Local { file: File::create_new(&path.address)?, unsynced_bytes: 0 },
@@ -48,7 +48,7 @@ impl ChecksumWriter {
     }
 
     /// Makes the file durable and returns its SHA-256.
-    pub(super) fn finish(mut self) -> io::Result<String> {
+    pub(crate) fn finish(mut self) -> io::Result<String> {
         self.store_segment()?;
         match self.sink {
             FileSink::Local { file, .. } => file.sync_all()?,
@@ -96,7 +96,7 @@ impl Write for ChecksumWriter {
 }
 
 /// Reads a file's plaintext.
-pub(super) struct BackupFileReader {
+pub(crate) struct BackupFileReader {
     source: FileSource,
     cipher: Option<FileCipher>,
     /// The offset of `unread` in the plaintext.
@@ -112,7 +112,7 @@ enum FileSource {
 }
 
 impl BackupFileReader {
-    pub(super) fn open(path: &BackupPath) -> io::Result<Self> {
+    pub(crate) fn open(path: &BackupPath) -> io::Result<Self> {
         let source = match path.bucket.clone() {
             Some(bucket) => {
                 FileSource::S3 { bucket, key: path.object_key(), window_offset: 0, window: Bytes::new() }
@@ -129,7 +129,7 @@ impl BackupFileReader {
     }
 
     /// Moves ahead without reading.
-    pub(super) fn skip_bytes(&mut self, count: usize) {
+    pub(crate) fn skip_bytes(&mut self, count: usize) {
         self.position += count as u64;
         self.unread.advance(count.min(self.unread.len()));
     }
@@ -193,14 +193,14 @@ impl Read for BackupFileReader {
 }
 
 /// Durably writes a whole file, and returns its SHA-256.
-pub(super) fn write_file(path: &BackupPath, bytes: &[u8]) -> io::Result<String> {
+pub(crate) fn write_file(path: &BackupPath, bytes: &[u8]) -> io::Result<String> {
     let mut file = ChecksumWriter::create(path)?;
     file.write_all(bytes)?;
     file.finish()
 }
 
 /// Whether the file is what was written. With a key it must decrypt, since anybody can compute a new `sha256`.
-pub(super) fn is_file_intact(path: &BackupPath, sha256: &str) -> io::Result<bool> {
+pub(crate) fn is_file_intact(path: &BackupPath, sha256: &str) -> io::Result<bool> {
     let (mut file, mut sum) = (BackupFileReader::open(path)?, path.key.is_none().then(Sha256::new));
     loop {
         let bytes = match file.fill_buf() {
@@ -216,8 +216,8 @@ pub(super) fn is_file_intact(path: &BackupPath, sha256: &str) -> io::Result<bool
 
 #[cfg(test)]
 mod tests {
-    use super::super::encryption::Passphrase;
     use super::*;
+    use crate::store::encryption::Passphrase;
 
     fn encrypted(folder: &tempfile::TempDir) -> BackupPath {
         BackupPath { key: Some(Arc::new(Passphrase::new("p".into()).create_key().1)), ..folder.path().into() }

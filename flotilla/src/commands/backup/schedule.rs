@@ -1,21 +1,18 @@
-//! `flotilla backup schedule`, and what else a backup command tells the cluster or its parent node.
+//! `flotilla backup schedule`, and how a scheduled backup follows its parent node.
 
-use super::storage::bucket_name;
 use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest, EXIT_CODES};
+use crate::commands::backup_error::into_failure;
 use crate::commands::status::backups::describe_backups;
 use common::units::parse_duration;
+use flotilla_backup::bucket_name;
 use kvserver::service::{BackupScheduleJson, BackupStatusJson};
 use rustix::process::{Signal, getpid, kill_process};
 use serde_json::json;
+use service_cli::Failure;
 use service_cli::arguments::to_millis;
-use service_cli::{Failure, NodesFlag};
-use shardctrler::{BackupRecord, BackupSchedule};
+use shardctrler::BackupSchedule;
 use std::io;
 use std::path::Path;
-use std::time::Duration;
-
-/// How long a finished backup waits for the controller, which may have no quorum.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXIT_CODES)]
@@ -72,7 +69,9 @@ pub(super) async fn run_schedule_command(
             admin::request_and_print(admin, AdminRequest::new_get(BackupStatusJson::PATH), text).await
         }
         Some(BackupScheduleCommand::Create { destination, every, at, keep, without_files }) => {
-            if bucket_name(Path::new(destination))?.is_none() && !destination.starts_with('/') {
+            if bucket_name(Path::new(destination)).map_err(into_failure)?.is_none()
+                && !destination.starts_with('/')
+            {
                 return Err(Failure::Usage(format!(
                     "the nodes write the backups, so the path must be absolute: {destination}"
                 )));
@@ -91,28 +90,6 @@ pub(super) async fn run_schedule_command(
             )
             .await
         }
-    }
-}
-
-/// Reports a backup that was taken by hand. One `without_files` does not stand in for scheduled backups with files.
-pub(super) async fn record_good_backup(nodes: &NodesFlag, backup: BackupRecord, without_files: bool) {
-    let admin = AdminConnectionArgs::for_nodes(nodes.clone(), RECORD_TIMEOUT);
-    let record = async {
-        if without_files {
-            let status = admin::get_if_served::<BackupStatusJson>(
-                &admin,
-                AdminRequest::new_get(BackupStatusJson::PATH),
-            )
-            .await?;
-            if status.and_then(|status| status.schedule).is_some_and(|schedule| !schedule.without_files) {
-                return Ok(false);
-            }
-        }
-        let body = json!({"taken_ms": backup.taken_ms, "location": backup.location});
-        admin::send_if_supported(&admin, &AdminRequest::new_post(BackupStatusJson::PATH, body)).await
-    };
-    if let Err(why) = record.await {
-        tracing::warn!("the backup is complete, but `flotilla status` may not show it: {why}");
     }
 }
 

@@ -1,8 +1,8 @@
 //! Runs `flotilla backup` as a child of the node: at a lower priority, and with memory and failures of its own.
 
-use crate::commands::backup::{DAMAGED_EXIT_CODE, node_free_bytes_min};
 use crate::server::config::{BackupConfig, Config};
 use crate::server::reexec::own_program;
+use flotilla_backup::node_free_bytes_min;
 use proto::{ClusterMap, NodeId};
 use serde_json::Value;
 use shardctrler::BackupState;
@@ -11,6 +11,9 @@ use std::process::{Output, Stdio};
 use std::sync::Arc;
 use tls::Tls;
 use tokio::process::Command;
+
+/// The exit code for a backup that restores, but with damaged items or missing shards.
+pub(crate) const DAMAGED_EXIT_CODE: u8 = 3;
 
 /// What a node passes to its backups.
 #[derive(Clone)]

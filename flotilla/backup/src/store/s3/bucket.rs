@@ -2,12 +2,14 @@
 
 use super::endpoint::S3Endpoint;
 use super::transport::{S3Payload, S3Response, S3Transport};
+use crate::observer::Observer;
 use bytes::Bytes;
 use reqwest::StatusCode;
 use reqwest::header::ETAG;
 use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -41,14 +43,18 @@ pub(crate) struct S3Listing {
 
 impl S3Bucket {
     /// The current runtime must have a worker thread besides the caller's.
-    pub(crate) fn new(endpoint: S3Endpoint) -> Self {
+    pub(crate) fn new(endpoint: S3Endpoint, observer: Arc<dyn Observer>) -> Self {
         Self {
-            transport: S3Transport::new(endpoint),
+            transport: S3Transport::new(endpoint, observer),
             runtime: Handle::current(),
             abort_reason: watch::Sender::new(None),
             has_cleanup_failed: AtomicBool::new(false),
             small_objects: Mutex::default(),
         }
+    }
+
+    pub(super) fn warn(&self, message: &str) {
+        self.transport.observer.warn(message);
     }
 
     /// Fails the current and all later operations, except for cleaning up.
@@ -86,9 +92,9 @@ impl S3Bucket {
             && let Err(error) = self.run_on_own_thread(async { timeout(CLEANUP_TIMEOUT, cleanup).await? })
         {
             self.has_cleanup_failed.store(true, Ordering::Relaxed);
-            tracing::warn!(
+            self.warn(&format!(
                 "a lock or partial files stay in the bucket until a later backup removes them: {error}"
-            );
+            ));
         }
     }
 

@@ -1,8 +1,8 @@
 //! Where a bucket is and who asks, from AWS's standard variables. Nothing else is consulted, least of all a metadata service.
 
+use client::any_node::format_error_chain;
 use reqwest::{Certificate, Url, redirect};
 use rusty_s3::{Bucket, Credentials, UrlStyle};
-use service_cli::cause::format_error_chain;
 use std::time::Duration;
 
 const ACCESS_KEY: &str = "AWS_ACCESS_KEY_ID";
@@ -14,7 +14,8 @@ const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 const REGION: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
 const ENDPOINT: [&str; 2] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
 
-pub(crate) const VARIABLES: [&str; 8] =
+/// AWS's standard variables, which name a store and its keys.
+pub const S3_VARIABLES: [&str; 8] =
     [ACCESS_KEY, SECRET_KEY, SESSION_TOKEN, CA_BUNDLE, REGION[0], REGION[1], ENDPOINT[0], ENDPOINT[1]];
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,9 +3,9 @@
 //! A command holds a lock object, `lock-write-ID` or `lock-read-ID`, and renews it. It expires by the store's clock. A folder with an
 //! expired write lock and no manifest is abandoned; other objects that are no backup are never deleted.
 
-use super::super::encryption::random_hex;
 use super::bucket::{S3Bucket, S3Listing, none_if_missing};
 use super::transport::{S3Payload, header_time_ms};
+use crate::store::encryption::random_hex;
 use bytes::Bytes;
 use reqwest::header::{DATE, LAST_MODIFIED};
 use serde::{Deserialize, Serialize};
@@ -185,7 +185,7 @@ impl S3Folder {
         loop {
             sleep(RENEWAL_INTERVAL).await;
             if let Err(error) = self.renew_lock(&name, &*record.lock().await).await {
-                tracing::warn!("cannot renew the lock on {}: {error}", self.prefix);
+                self.bucket.warn(&format!("cannot renew the lock on {}: {error}", self.prefix));
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The client against a scripted store, for the failures that a real one does not produce on request.
 
 use super::{S3Bucket, S3Endpoint, S3Folder};
+use crate::observer::Silent;
 use std::io;
 use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -29,7 +30,10 @@ async fn scripted_bucket(responses: Vec<String>) -> (Arc<S3Bucket>, JoinHandle<V
     };
     let http = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
     (
-        Arc::new(S3Bucket::new(S3Endpoint { http, ..S3Endpoint::from_variables("b", variable).unwrap() })),
+        Arc::new(S3Bucket::new(
+            S3Endpoint { http, ..S3Endpoint::from_variables("b", variable).unwrap() },
+            Arc::new(Silent),
+        )),
         store,
     )
 }

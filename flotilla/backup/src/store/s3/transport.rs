@@ -1,19 +1,21 @@
 //! Signs, sends and retries S3 requests. A signed URL grants access, so no error or log may show one.
 
 use super::endpoint::S3Endpoint;
+use crate::observer::Observer;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use client::any_node::format_error_chain;
 use common::backoff::Backoff;
+use common::terminal_escape::escape_line;
+use common::units::to_millis;
 use jiff::Timestamp;
 use md5::{Digest, Md5};
 use raftstore::{SystemClock, WallClockSource};
 use reqwest::header::{DATE, HeaderMap, HeaderName};
 use reqwest::{Method, StatusCode, Url};
 use rusty_s3::S3Action;
-use service_cli::arguments::to_millis;
-use service_cli::cause::format_error_chain;
-use service_cli::escape::escape_line;
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, sleep};
@@ -35,6 +37,7 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Sends requests to one bucket.
 pub(super) struct S3Transport {
     pub(super) endpoint: S3Endpoint,
+    pub(super) observer: Arc<dyn Observer>,
     /// What to add to this machine's clock to get the store's.
     clock_offset_ms: AtomicI64,
 }
@@ -53,8 +56,8 @@ pub(super) struct S3Response {
 }
 
 impl S3Transport {
-    pub(super) fn new(endpoint: S3Endpoint) -> Self {
-        Self { endpoint, clock_offset_ms: AtomicI64::new(0) }
+    pub(super) fn new(endpoint: S3Endpoint, observer: Arc<dyn Observer>) -> Self {
+        Self { endpoint, observer, clock_offset_ms: AtomicI64::new(0) }
     }
 
     /// Sends a request that may be repeated. The error is `NotFound` for a missing object or upload, and `TimedOut` after all retries.
@@ -76,8 +79,9 @@ impl S3Transport {
             let time = Timestamp::from_millisecond(signed_ms.cast_signed()).map_err(io::Error::other)?;
             let url = action.sign_with_time(SIGNATURE_LIFETIME, &time);
             let why = match self.send_once(method.clone(), url, header.as_ref(), &payload).await {
-                Ok(response) if response.is_success(&method) => return Ok(response),
-                Ok(response) => {
+                Ok(Some(response)) if response.is_success(&method) => return Ok(response),
+                Ok(None) => "the response is too long".to_owned(),
+                Ok(Some(response)) => {
                     let was_misdated = self.clock_offset_ms.load(Ordering::Relaxed).abs_diff(offset_ms)
                         > CLOCK_TOLERANCE_MS / 2;
                     if !was_misdated && !response.is_transient() {
@@ -85,17 +89,18 @@ impl S3Transport {
                     }
                     response.to_error().to_string()
                 }
-                Err(why) if why.contains("invalid peer certificate") => {
+                Err(error) if is_untrusted_certificate(&error) => {
+                    let why = format_error_chain(error);
                     return Err(io::Error::other(format!(
                         "{why}; AWS_CA_BUNDLE names the authorities to trust"
                     )));
                 }
-                Err(why) => why,
+                Err(error) => format_error_chain(error),
             };
             let store = self.endpoint.bucket.base_url();
             match deadline {
                 None => {
-                    tracing::warn!("a request to {store} failed and is retried: {why}");
+                    self.observer.warn(&format!("a request to {store} failed and is retried: {why}"));
                     deadline = Some(Instant::now() + RETRY_TIME);
                 }
                 Some(deadline) if Instant::now() < deadline => {}
@@ -110,13 +115,14 @@ impl S3Transport {
         }
     }
 
+    /// `None` if the response is too long.
     async fn send_once(
         &self,
         method: Method,
         url: Url,
         header: Option<&(&'static str, String)>,
         payload: &S3Payload,
-    ) -> Result<S3Response, String> {
+    ) -> reqwest::Result<Option<S3Response>> {
         let mut request = self.endpoint.http.request(method, url);
         if let Some((name, value)) = header {
             request = request.header(*name, value);
@@ -129,20 +135,20 @@ impl S3Transport {
             S3Payload::Range { length, .. } => (request, *length),
         };
         let timeout = ATTEMPT_TIMEOUT + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
-        let mut response = request.timeout(timeout).send().await.map_err(format_error_chain)?;
+        let mut response = request.timeout(timeout).send().await?;
         let (headers, mut body) = (std::mem::take(response.headers_mut()), Vec::new());
         if let Some(offset_ms) =
             header_time_ms(&headers, DATE).and_then(|ms| ms.checked_signed_diff(SystemClock.now_ms()))
         {
             self.clock_offset_ms.store(offset_ms, Ordering::Relaxed);
         }
-        while let Some(chunk) = response.chunk().await.map_err(format_error_chain)? {
+        while let Some(chunk) = response.chunk().await? {
             body.extend_from_slice(&chunk);
             if body.len() > RESPONSE_BYTES_MAX {
-                return Err("the response is too long".to_owned());
+                return Ok(None);
             }
         }
-        Ok(S3Response { status: response.status(), headers, body: body.into() })
+        Ok(Some(S3Response { status: response.status(), headers, body: body.into() }))
     }
 }
 
@@ -207,4 +213,8 @@ impl S3Response {
 pub(super) fn header_time_ms(headers: &HeaderMap, name: HeaderName) -> Option<u64> {
     let time = httpdate::parse_http_date(headers.get(name)?.to_str().ok()?).ok()?;
     time.duration_since(UNIX_EPOCH).ok().map(to_millis)
+}
+
+fn is_untrusted_certificate(error: &reqwest::Error) -> bool {
+    matches!(common::error::find_cause::<rustls::Error>(error), Some(rustls::Error::InvalidCertificate(_)))
 }

@@ -1,0 +1,286 @@
+//! Takes a consistent point-in-time copy of a running cluster.
+
+mod assembly;
+mod catch_up;
+mod clock;
+pub(crate) mod cluster_copy;
+mod collection_hold;
+pub(crate) mod files;
+pub(crate) mod group;
+pub(crate) mod last_write;
+mod lost_groups;
+pub(crate) mod node_disk;
+pub(crate) mod pacing;
+pub(crate) mod snapshot;
+mod spool;
+#[cfg(test)]
+mod tests;
+
+use crate::automation::pauses::may_prune_backups;
+use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id, fetch_limits};
+use crate::cluster::chunk_client::ChunkClient;
+use crate::cluster::connector::{Context, RouteCall};
+use crate::cluster::space_list::SpaceListFetcher;
+use crate::error::Error;
+use crate::format::draft::PartialBackupGuard;
+use crate::format::manifest::BackupManifest;
+use crate::observer::Stage;
+use crate::report::BackupReport;
+use crate::retention::base::{BaseBackup, locate_base};
+use crate::retention::order::SortedBackupList;
+use crate::retention::rollback::check_not_rolled_back;
+use crate::retention::{DatedBackupsFolder, check_same_passphrase};
+use crate::store::path::BackupPath;
+use client::{Client, ClusterTopology};
+use clock::cluster_clock_offset_ms;
+use cluster_copy::ClusterCopier;
+use collection_hold::CollectionHold;
+use files::{ChunkSource, omit_files};
+use futures_util::future::LocalBoxFuture;
+use kvserver::service::BackupStatusJson;
+use node_disk::NodeDisk;
+use pacing::BackupPacer;
+use raftstore::{SystemClock, WallClockSource};
+use serde_json::json;
+use shardctrler::BackupRecord;
+use snapshot::write_snapshot;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Default timeout of one request to a replica. Other replicas drop their copies after a minute without requests.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a finished backup waits for the controller, which may have no quorum.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What to back up, and where.
+#[derive(Debug)]
+pub struct BackupOptions {
+    /// The folder to create, or that of the `dated` backups.
+    pub folder: BackupPath,
+    /// The base of an incremental backup.
+    pub since: Option<BaseChoice>,
+    /// Whether to create a subfolder that is named after the nodes' time.
+    pub dated: bool,
+    /// How many dated backups [`prune_backups`] keeps; at least 1. It also limits the length of a chain.
+    pub keep: Option<u32>,
+    /// Bytes per second, above 0; `None` gives way to clients.
+    pub rate: Option<u64>,
+    /// Whether to leave out buckets, files, topics, logs and metrics.
+    pub without_files: bool,
+    /// Whether to continue without the groups that have no quorum and the chunks whose nodes are down.
+    pub allow_partial: bool,
+    /// How long to wait for trees that are being imported or deleted.
+    pub tree_timeout: Duration,
+    /// The timeout for connecting and for one request for keys; by default 30 s and 10 s.
+    pub timeout: Option<Duration>,
+    /// The disk that the backup must not fill.
+    pub node_disk: NodeDisk,
+}
+
+/// The backup that an incremental one builds on.
+#[derive(Debug, PartialEq, Eq)]
+pub enum BaseChoice {
+    /// The latest dated one. If that is unusable, the backup is a full one.
+    Latest,
+    /// The one at this address. If that is unusable, the backup fails.
+    Folder(PathBuf),
+}
+
+/// Writes a backup. It appears only when it is complete: dropping the future removes what was written.
+pub fn take_backup<'a>(
+    context: &'a Context,
+    options: &'a BackupOptions,
+) -> LocalBoxFuture<'a, Result<BackupReport, Error>> {
+    Box::pin(write_backup(context, options))
+}
+
+/// Removes the dated backups that the `new` one displaces. Only [`Error::NewBackupDamaged`] concerns that one.
+pub async fn prune_backups(
+    context: &Context,
+    options: &BackupOptions,
+    new: &BackupReport,
+) -> Result<(), Error> {
+    if options.keep.is_none() || !may_prune_backups(context).await? {
+        return Ok(());
+    }
+    let shelf = DatedBackupsFolder::new(&options.folder, options.keep, &*context.observer);
+    shelf.prune_old_backups(&options.folder.with_address(&new.folder)).await
+}
+
+/// Records the `new` backup as the cluster's last good one, unless it lacks something. One without files does not stand in for
+/// scheduled backups with files.
+pub async fn record_good_backup(context: &Context, options: &BackupOptions, new: &BackupReport) {
+    if new.manifest.damage.is_some() || new.manifest.describe_missing_keys().is_some() {
+        return;
+    }
+    let backup = BackupRecord::new(
+        new.manifest.taken_ms,
+        &options.folder.with_address(&new.folder).absolute_address(),
+    );
+    let admin = AdminClient::new(context, RECORD_TIMEOUT);
+    let record = async {
+        if options.without_files {
+            let status =
+                admin.fetch_if_served::<BackupStatusJson>(RouteCall::get(BackupStatusJson::PATH)).await?;
+            if status.and_then(|status| status.schedule).is_some_and(|schedule| !schedule.without_files) {
+                return Ok(false);
+            }
+        }
+        let body = json!({"taken_ms": backup.taken_ms, "location": backup.location});
+        admin.send_if_supported(&RouteCall::post(BackupStatusJson::PATH, body)).await
+    };
+    if let Err(why) = record.await {
+        context
+            .observer
+            .warn(&format!("the backup is complete, but `flotilla status` may not show it: {why}"));
+    }
+}
+
+/// The cluster that a backup copies.
+struct SourceCluster {
+    client: Client,
+    cluster: ClusterTopology,
+    cluster_id: Option<String>,
+    rate_limits: kvserver::service::RateLimitsJson,
+    /// What to add to this machine's clock to get the nodes' time of day.
+    clock_offset_ms: i64,
+}
+
+impl SourceCluster {
+    async fn connect_to_source(context: &Context, timeout: Option<Duration>) -> Result<Self, Error> {
+        let client = context.connector.connect(timeout.unwrap_or(DEFAULT_TIMEOUT)).await?;
+        let cluster = client.cluster().await?;
+        let clock_offset_ms = cluster_clock_offset_ms(&client, &cluster.nodes, &*context.observer).await?;
+        let cluster_id = fetch_cluster_id(context).await?;
+        let rate_limits = fetch_limits(context).await?;
+        Ok(Self { client, cluster, cluster_id, rate_limits, clock_offset_ms })
+    }
+}
+
+async fn write_backup(context: &Context, options: &BackupOptions) -> Result<BackupReport, Error> {
+    let (folder, is_since_last) = (&options.folder, options.since == Some(BaseChoice::Latest));
+    if is_since_last && !options.dated {
+        return Err(Error::Invalid("--since last is for --dated; ./last is a folder of that name".into()));
+    }
+    let parent = if options.dated { folder.clone() } else { folder.parent() };
+    let named = match &options.since {
+        Some(BaseChoice::Folder(since)) => {
+            Some(BaseBackup::open_user_specified(&locate_base(since, &parent)?)?)
+        }
+        Some(BaseChoice::Latest) | None => None,
+    };
+    // Before contacting the cluster, so that an existing folder is reported at once.
+    let undated = (!options.dated).then(|| PartialBackupGuard::new(folder)).transpose()?;
+    let source = SourceCluster::connect_to_source(context, options.timeout).await?;
+    let (draft, timeline, base) = match undated {
+        Some(draft) => (draft, None, named),
+        None => {
+            let now_ms = SystemClock.now_ms().saturating_add_signed(source.clock_offset_ms);
+            let shelf = DatedBackupsFolder::new(folder, options.keep, &*context.observer);
+            let place = shelf.new_backup_path(now_ms)?;
+            shelf.remove_abandoned_uploads()?;
+            let timeline = shelf.list_in_order(now_ms)?;
+            check_same_passphrase(&timeline)?;
+            let base = if is_since_last {
+                shelf.choose_base(&timeline, source.cluster_id.as_deref())
+            } else {
+                named
+            };
+            (PartialBackupGuard::new(place)?, Some(timeline), base)
+        }
+    };
+    let place = draft.final_path().clone();
+    let (client, chunks) = (source.client.clone(), ChunkClient::new(&source.client, context).await?);
+    let chunks = Arc::new(chunks.skipping_unavailable(options.allow_partial));
+    let node_data = options.node_disk.data_on_disk_of(&draft);
+    let writing =
+        Box::pin(write_backup_contents(context, options, (source, chunks.as_ref()), draft, timeline, base));
+    let writing = options.node_disk.run_while_room(node_data, writing);
+    let manifest = match options.without_files {
+        true => writing.await?,
+        false => {
+            CollectionHold::run_while_held(
+                client,
+                chunks.clone(),
+                options.allow_partial,
+                context.observer.clone(),
+                writing,
+            )
+            .await?
+        }
+    };
+    Ok(BackupReport { folder: place.address, manifest })
+}
+
+/// Writes everything that `base` lacks to `draft`, and completes it. A dated backup continues a `timeline`.
+async fn write_backup_contents(
+    context: &Context,
+    options: &BackupOptions,
+    (source, chunk_client): (SourceCluster, &ChunkClient),
+    draft: PartialBackupGuard,
+    timeline: Option<SortedBackupList>,
+    base: Option<BaseBackup>,
+) -> Result<BackupManifest, Error> {
+    let SourceCluster { client, cluster, cluster_id, rate_limits, clock_offset_ms } = source;
+    let base = match base {
+        Some(base) => {
+            base.into_usable_base(cluster.shards, !options.without_files, &*context.observer).await?
+        }
+        None => None,
+    };
+    let folder = draft.temporary_folder();
+    let progress = context.observer.begin_stage(Stage::CopyGroups);
+    let copying = ClusterCopier {
+        client: &client.with_deadline(options.timeout.unwrap_or(REQUEST_TIMEOUT))?,
+        spaces: SpaceListFetcher::new(context),
+        shards: cluster.shards,
+        folder,
+        allows_partial: options.allow_partial,
+        tree_timeout: options.tree_timeout,
+        progress: &*progress,
+        observer: &*context.observer,
+    };
+    let mut pace = BackupPacer::new(&client, options.rate);
+    let mut copied = copying.take_cluster_snapshot(&mut pace).await?;
+    copied.moment.taken_ms = copied.moment.taken_ms.saturating_add_signed(clock_offset_ms);
+    if options.without_files {
+        omit_files(&mut copied.moment);
+    }
+    drop(progress);
+    let known = BackupManifest {
+        cluster: cluster.name,
+        rate_limits,
+        cluster_id,
+        shards: cluster.shards,
+        highest_revision: copied.highest_revision(),
+        shard_revisions: copied.shard_revisions(),
+        position: timeline.as_ref().map(SortedBackupList::next_backup_position),
+        ..BackupManifest::default()
+    };
+    if let Some(timeline) = &timeline {
+        check_not_rolled_back(&known, timeline.newest_first().map(|ranked| &ranked.backup))?;
+    }
+    let manifest = write_snapshot(
+        (copied, ChunkSource::Cluster(chunk_client)),
+        known,
+        draft,
+        base,
+        pace,
+        &*context.observer,
+    )
+    .await?;
+    let key_shard = proto::shard_of(kvserver::SEALED_SIGNING_KEY.as_bytes(), manifest.shards);
+    if manifest.lacks_signing_key() && manifest.missing_shards.contains(&key_shard.0) {
+        context.observer.warn(
+            "S3 keys will not work in a new cluster that is restored from this backup: the signing key is in a missing shard"
+        );
+    } else if manifest.lacks_signing_key() {
+        context.observer.warn(
+            "S3 keys will not work in a new cluster that is restored from this backup: run `flotilla token recovery-key --to \
+             FILE` once with an admin's token, and keep that file apart from the backups"
+        );
+    }
+    Ok(manifest)
+}

@@ -1,0 +1,6 @@
+//! Requests to a running cluster, other than those for keys.
+
+pub(crate) mod admin;
+pub(crate) mod chunk_client;
+pub(crate) mod connector;
+pub(crate) mod space_list;

@@ -1,0 +1,11 @@
+//! The files that make up a backup, and how they are written and read.
+
+pub(crate) mod damage;
+pub(crate) mod draft;
+mod gzip;
+pub(crate) mod inventory;
+pub(crate) mod manifest;
+pub(crate) mod merge;
+pub(crate) mod packs;
+pub(crate) mod parts;
+pub(crate) mod stored_files;

@@ -1,0 +1,57 @@
+//! Internal: takes, checks and restores backups, recovers stopped nodes, and gives up lost groups.
+//!
+//! ```text
+//!   running cluster ── take_backup ──▶ ┌────────┐ ── Restore ─────────▶ any cluster
+//!                                      │ backup │
+//!   stopped nodes ──── Recovery ─────▶ └────────┘ ── give_up_groups ──▶ lost shards of the same cluster
+//! ```
+//!
+//! A *backup* is a folder, on this machine or in a bucket. An incremental one builds on a *base*, and with its ancestors forms a
+//! *chain*. `store` holds the files, `format` defines them, and `retention` decides which dated backups stay.
+//!
+//! An operation takes options, reaches the cluster through a [`Connector`], sends its progress, warnings and questions to an
+//! [`Observer`], and returns a report or an [`Error`]. The crate parses no arguments, prints nothing and catches no signal. To cancel
+//! an operation, drop its future and call [`BackupPath::abort_requests`].
+//!
+//! Files are read and written on the caller's thread, so the runtime needs a worker thread besides that one. Messages are for
+//! operators, and name the commands and flags that help.
+
+mod automation;
+mod backup;
+mod check;
+mod cluster;
+mod error;
+mod format;
+mod give_up;
+mod kinds;
+mod listing;
+mod lost_shards;
+mod observer;
+mod offline;
+mod random_id;
+mod recovery;
+mod report;
+mod restore;
+mod retention;
+mod store;
+
+pub use automation::{AutomationReport, end_pauses, list_automations};
+pub use backup::node_disk::{NodeDisk, node_free_bytes_min};
+pub use backup::{BackupOptions, BaseChoice, prune_backups, record_good_backup, take_backup};
+pub use check::{CheckReport, check_backup};
+pub use cluster::connector::{AdminOptions, Connector, Context, RouteCall, RouteReply};
+pub use error::Error;
+pub use format::damage::BackupDamage;
+pub use format::manifest::{BackupManifest, BaseBackupRef};
+pub use give_up::{GIVEN_UP_PATH, GiveUpOptions, GiveUpReport, give_up_groups};
+pub use kinds::find_space_id;
+pub use listing::{ListedBackup, describe_backup, list_backups};
+pub use observer::{Observer, Progress, Question, Stage};
+pub use offline::{OfflineOptions, check_outside, open_stopped_cluster};
+pub use recovery::Recovery;
+pub use report::BackupReport;
+pub use restore::{REVISIONS_ABOVE_MAX, Restore, RestoreOptions, RestoreReport, restore_only_signing_key};
+pub use retention::removal::delete_backup;
+pub use store::address::{bucket_name, resolve_address};
+pub use store::path::BackupPath;
+pub use store::s3::S3_VARIABLES;

@@ -1,0 +1,87 @@
+//! What an operation reports while it runs, and what it asks before it gives up data.
+
+use crate::error::Error;
+use futures_util::future::LocalBoxFuture;
+use kvserver::offline::StoppedCluster;
+
+/// Receives an operation's progress, warnings and questions.
+pub trait Observer: Send + Sync {
+    /// A stage begins. It ends when the result is dropped.
+    fn begin_stage(&self, stage: Stage) -> Box<dyn Progress>;
+
+    /// The operation continues, but the operator should know this.
+    fn warn(&self, message: &str);
+
+    /// Zero or more whole lines on which automations are paused.
+    fn note(&self, lines: &str);
+
+    /// Decides whether the operation continues. An error ends it before it has changed anything.
+    fn confirm<'a>(&'a self, question: Question<'a>) -> LocalBoxFuture<'a, Result<(), Error>>;
+}
+
+/// The progress of one [`Stage`], in that stage's unit.
+pub trait Progress {
+    /// This much more is done.
+    fn advance(&self, amount: u64);
+
+    /// A new estimate of what is left.
+    fn set_remaining(&self, amount: u64);
+}
+
+/// A part of an operation that may take long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// Copies the groups from their replicas; counts bytes.
+    CopyGroups,
+    /// Writes keys to a backup; counts bytes.
+    WriteKeys,
+    /// Copies chunks to a backup; counts bytes.
+    CopyChunks,
+    /// Verifies checksums; counts files.
+    VerifyFiles,
+    /// Writes this many bytes of chunks to a cluster.
+    RestoreChunks(u64),
+    /// Writes this many keys to a cluster.
+    RestoreKeys(u64),
+}
+
+/// A step that loses data, and needs consent.
+pub enum Question<'a> {
+    /// The keys of another cluster's backup will replace this cluster's.
+    ReplaceKeys,
+    /// The directories hold two histories, and the backup will have only one.
+    DropHistory(&'a StoppedCluster),
+    /// Groups will be given up.
+    GiveUp {
+        /// Their names, as in `g2 g3`.
+        groups: &'a str,
+        /// What will be lost, in whole lines.
+        preview: &'a str,
+    },
+}
+
+/// Ignores all reports, and agrees to everything.
+#[cfg(test)]
+pub(crate) struct Silent;
+
+#[cfg(test)]
+impl Observer for Silent {
+    fn begin_stage(&self, _: Stage) -> Box<dyn Progress> {
+        Box::new(Self)
+    }
+
+    fn warn(&self, _: &str) {}
+
+    fn note(&self, _: &str) {}
+
+    fn confirm<'a>(&'a self, _: Question<'a>) -> LocalBoxFuture<'a, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+#[cfg(test)]
+impl Progress for Silent {
+    fn advance(&self, _: u64) {}
+
+    fn set_remaining(&self, _: u64) {}
+}

@@ -1,0 +1,86 @@
+//! Connects `flotilla-backup` to the cluster that `--nodes` names, in the same way as every other command.
+
+use super::{
+    AdminConnectionArgs, AdminRequest, AdminSuccessOrRejection, LEVEL_TOO_LOW, UNKNOWN_PATH,
+    ready_node_first, send_to_first_reachable, wait_for_map,
+};
+use crate::commands::backup_error::from_failure;
+use client::Client;
+use flotilla_backup::{AdminOptions, Connector, Context, Error, Observer, RouteCall, RouteReply};
+use futures_util::future::LocalBoxFuture;
+use service_cli::NodesFlag;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The context of an operation on the cluster at `nodes`, with this process's credentials.
+pub(crate) fn command_context(nodes: &NodesFlag, observer: impl Observer + 'static) -> Context {
+    Context { connector: Arc::new(CommandConnector(nodes.clone())), observer: Arc::new(observer) }
+}
+
+/// `--timeout` and `--expect`.
+pub(crate) fn admin_options(args: &AdminConnectionArgs) -> AdminOptions {
+    AdminOptions { nodes: None, timeout: args.timeout, expected_epoch: args.expect }
+}
+
+struct CommandConnector(NodesFlag);
+
+impl CommandConnector {
+    fn args(&self, options: &AdminOptions) -> AdminConnectionArgs {
+        let nodes = options.nodes.as_ref().map_or_else(|| self.0.clone(), |nodes| nodes.join(",").into());
+        AdminConnectionArgs {
+            expect: options.expected_epoch,
+            ..AdminConnectionArgs::for_nodes(nodes, options.timeout)
+        }
+    }
+}
+
+impl Connector for CommandConnector {
+    fn client_config(&self, timeout: Duration) -> Result<client::Config, Error> {
+        self.0.client_config(timeout).map_err(from_failure)
+    }
+
+    fn connect(&self, timeout: Duration) -> LocalBoxFuture<'_, Result<Client, Error>> {
+        Box::pin(async move { self.0.connect_with_timeout(timeout).await.map_err(from_failure) })
+    }
+
+    fn ready_node_first<'a>(
+        &self,
+        http: &'a reqwest::Client,
+        nodes: Vec<String>,
+        timeout: Duration,
+    ) -> LocalBoxFuture<'a, Vec<String>> {
+        Box::pin(ready_node_first(http, nodes, timeout))
+    }
+
+    fn send<'a>(
+        &'a self,
+        options: &'a AdminOptions,
+        call: &'a RouteCall,
+    ) -> LocalBoxFuture<'a, Result<RouteReply, Error>> {
+        let mut request = AdminRequest {
+            method: call.method.clone(),
+            body: call.body.clone(),
+            ..AdminRequest::new_get(&call.path)
+        };
+        if let Some((name, value)) = call.parameter {
+            request = request.with_param(name, value);
+        }
+        Box::pin(async move {
+            match send_to_first_reachable(&self.args(options), &request).await.map_err(from_failure)? {
+                AdminSuccessOrRejection::Success(body) => Ok(RouteReply::Success(body)),
+                AdminSuccessOrRejection::Rejection { code, failure } => match code.as_str() {
+                    UNKNOWN_PATH => Ok(RouteReply::UnknownRoute(from_failure(failure))),
+                    LEVEL_TOO_LOW => Ok(RouteReply::LevelTooLow(from_failure(failure))),
+                    _ => Err(from_failure(failure)),
+                },
+            }
+        })
+    }
+
+    fn fetch_latest_epoch<'a>(&'a self, options: &'a AdminOptions) -> LocalBoxFuture<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            let map = wait_for_map(&self.args(options), options.timeout, |_| None).await;
+            map.map(|map| map.shard_map.epoch).map_err(from_failure)
+        })
+    }
+}

@@ -1,0 +1,97 @@
+//! Shows the progress and the warnings of a backup, a restore, a recovery or a give-up, and asks their questions.
+
+use crate::commands::backup_error::from_failure;
+use crate::commands::kv::progress::progress_bar;
+use crate::commands::kv::{ask_confirmation, require_terminal};
+use crate::commands::offline::OfflineReport;
+use flotilla_backup::{Observer, Progress, Question, Stage};
+use futures_util::future::LocalBoxFuture;
+use indicatif::ProgressBar;
+use kvserver::offline::StoppedCluster;
+use service_cli::Failure;
+use service_cli::output::write_stderr;
+use service_cli::terminal::print_stderr;
+
+pub(crate) const OTHER_HISTORY_ADVICE: &str =
+    "to save the other history, run the command again with only its directories";
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct TerminalObserver {
+    /// `--yes`.
+    pub(crate) is_confirmed: bool,
+}
+
+impl Observer for TerminalObserver {
+    fn begin_stage(&self, stage: Stage) -> Box<dyn Progress> {
+        Box::new(StageBar(match stage {
+            Stage::CopyGroups => progress_bar(Some(0), "bytes"),
+            Stage::WriteKeys => progress_bar(None, "bytes").with_message("written"),
+            Stage::CopyChunks => progress_bar(None, "bytes").with_message("of files"),
+            Stage::VerifyFiles => progress_bar(None, "files"),
+            Stage::RestoreChunks(bytes) => progress_bar(Some(bytes), "bytes"),
+            Stage::RestoreKeys(keys) => progress_bar(Some(keys), "keys"),
+        }))
+    }
+
+    fn warn(&self, message: &str) {
+        tracing::warn!("{message}");
+    }
+
+    fn note(&self, lines: &str) {
+        print_stderr(lines);
+    }
+
+    fn confirm<'a>(
+        &'a self,
+        question: Question<'a>,
+    ) -> LocalBoxFuture<'a, Result<(), flotilla_backup::Error>> {
+        Box::pin(async move { self.ask(question).await.map_err(from_failure) })
+    }
+}
+
+impl TerminalObserver {
+    async fn ask(&self, question: Question<'_>) -> Result<(), Failure> {
+        if let Question::GiveUp { preview, .. } = question {
+            write_stderr(preview).map_err(Failure::from_error)?;
+        }
+        match question {
+            _ if self.is_confirmed => Ok(()),
+            // Scripts that copy data between clusters only get the warning, because they must keep working.
+            Question::ReplaceKeys if require_terminal("keys").is_err() => Ok(()),
+            Question::ReplaceKeys => ask_confirmation("Replace them? [y/N] ".to_owned()).await,
+            Question::DropHistory(cluster) => confirm_history(cluster).await,
+            Question::GiveUp { groups, .. } => {
+                require_terminal(format!("{groups} with its data"))?;
+                ask_confirmation(format!("Give up {groups}? [y/N] ")).await
+            }
+        }
+    }
+}
+
+/// Shows both histories, and asks whether to go on with the chosen one.
+async fn confirm_history(cluster: &StoppedCluster) -> Result<(), Failure> {
+    write_stderr(&format!("{}\n\n{OTHER_HISTORY_ADVICE}\n", OfflineReport::new(cluster)))
+        .map_err(Failure::from_error)?;
+    require_terminal("the writes of one history from the backup")?;
+    let answer = ask_confirmation("Write the backup without the other history? [y/N] ".to_owned()).await;
+    answer.map_err(|_| Failure::Failed("nothing was written".to_owned()))
+}
+
+struct StageBar(ProgressBar);
+
+impl Progress for StageBar {
+    fn advance(&self, amount: u64) {
+        self.0.inc(amount);
+    }
+
+    fn set_remaining(&self, amount: u64) {
+        self.0.set_length(self.0.position() + amount);
+    }
+}
+
+impl Drop for StageBar {
+    fn drop(&mut self) {
+        self.0.finish_and_clear();
+    }
+}
