@@ -22,7 +22,8 @@ use common::sort::SortIndirect;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use kvserver::service::{BackupOperation, ReplicaBackupReply, SpaceJson};
+use kvserver::service::{ReplicaBackupReply, SpaceJson};
+use operations::BackupStep;
 use proto::{Epoch, GroupId, GroupKnownSpaces, NodeId, ShardId, ShardSet, ShardState};
 use raftstore::{SystemClock, WallClockSource};
 use service_host::RESTORE_SPACE;
@@ -241,7 +242,7 @@ impl ClusterCopier<'_> {
     /// Lets prepared transactions finish while other writes go on, so that the pause need not wait for them.
     /// Returns whether all have.
     async fn drain_transactions(&self, possible: &[PossibleLeaders], lost: &ShardSet) -> bool {
-        let drain = BackupOperation::Hold { hold: random_u64(), time_ms: 0 };
+        let drain = BackupStep::Drain { id: random_u64() };
         let drained = join_all(possible.iter().map(|group| self.send_to_leader(group, drain, lost))).await;
         // Earlier releases cannot drain, and the pause may succeed without it.
         let error = drained.into_iter().find_map(Result::err);
@@ -252,7 +253,7 @@ impl ClusterCopier<'_> {
     async fn send_to_leader(
         &self,
         (group, nodes): &PossibleLeaders,
-        word: BackupOperation,
+        word: BackupStep,
         lost: &ShardSet,
     ) -> Result<NodeId, BackupCopyError> {
         let requests = nodes.iter().map(|&node| async move {
@@ -301,7 +302,7 @@ impl ClusterCopier<'_> {
             deciders = &lost.shards;
             self.drain_transactions(&possible, deciders).await;
         }
-        let pause = BackupOperation::Hold { hold, time_ms: HOLD_MS };
+        let pause = BackupStep::Hold { hold, time_ms: HOLD_MS };
         let held = join_all(possible.iter().map(|group| self.send_to_leader(group, pause, deciders))).await;
         let (mut leaders, mut refusal) = (Vec::new(), None);
         for ((group, nodes), held) in possible.iter().zip(held) {
@@ -323,7 +324,7 @@ impl ClusterCopier<'_> {
                 .collect(),
         };
         let release =
-            |leader: &_| send_without_shards(self.client, *leader, BackupOperation::Release(hold), deciders);
+            |leader: &_| send_without_shards(self.client, *leader, BackupStep::Release(hold), deciders);
         let released = join_all(leaders.iter().map(release)).await;
         finished?;
         let was_still = |word| matches!(word, Ok(ReplicaBackupReply::Released { was_still: true }));

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use client::Client;
 use key_files::backup_entry::{EntrySortKey, KeyOrSequenceKind};
 use kvserver::machine::{BackupRecord, KeyExpiry, backup_records, highest_revision, shard_revisions};
-use kvserver::service::{BACKUP_PIECE_BYTES_MAX, BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
+use kvserver::service::{BACKUP_PIECE_BYTES_MAX, ReplicaBackupReply};
+use operations::{BackupRequest, BackupStep};
 use proto::{
     GroupId, GroupKnownSpaces, LeaseId, NodeId, Revision, ShardCopyId, ShardId, ShardSet, ShardState,
 };
@@ -183,22 +184,22 @@ pub(crate) struct GroupCopyDownload {
 pub(crate) async fn send_backup_request(
     client: &Client,
     (node, group): (NodeId, GroupId),
-    ask: BackupOperation,
+    step: BackupStep,
 ) -> Result<ReplicaBackupReply, BackupCopyError> {
-    send_without_shards(client, (node, group), ask, &ShardSet::default()).await
+    send_without_shards(client, (node, group), step, &ShardSet::default()).await
 }
 
-/// As [`send_backup_request`]; see [`ReplicaBackupRequest::encode_without_shards`].
+/// As [`send_backup_request`]; see [`BackupRequest::encode_without_shards`].
 pub(crate) async fn send_without_shards(
     client: &Client,
     (node, group): (NodeId, GroupId),
-    ask: BackupOperation,
+    step: BackupStep,
     lost: &ShardSet,
 ) -> Result<ReplicaBackupReply, BackupCopyError> {
-    let question = Bytes::from(ReplicaBackupRequest { node, group, ask }.encode_without_shards(lost));
+    let question = Bytes::from(BackupRequest { node, group, step }.encode_without_shards(lost));
     let sent = Instant::now();
     let answer = client.post(PATH, question).await;
-    tracing::trace!(%node, %group, ?ask, took = ?sent.elapsed(), "a backup request has ended");
+    tracing::trace!(%node, %group, ask = ?step, took = ?sent.elapsed(), "a backup request has ended");
     let answer = answer.map_err(|error| match error {
         client::Error::NotFound => Error::Failed("the nodes run a build that makes no backups".into()).into(),
         error => BackupCopyError::from(error),
@@ -218,7 +219,7 @@ impl GroupCopyDownload {
         folder: &Path,
     ) -> Result<Self, BackupCopyError> {
         let copy = ShardCopyId(random_u64());
-        match send_backup_request(client, (node, group), BackupOperation::Begin(copy)).await? {
+        match send_backup_request(client, (node, group), BackupStep::Begin(copy)).await? {
             ReplicaBackupReply::Begun { bytes } => Ok(Self {
                 client: client.clone(),
                 group,
@@ -241,7 +242,7 @@ impl GroupCopyDownload {
 
     /// Fetches the next chunk and returns its size. An exact chunk reflects all previously acknowledged writes.
     async fn fetch_next_chunk(&mut self, bytes_max: u32, is_exact: bool) -> Result<usize, BackupCopyError> {
-        let next = BackupOperation::Next { copy: self.copy, number: self.number, bytes_max, is_exact };
+        let next = BackupStep::Next { copy: self.copy, number: self.number, bytes_max, is_exact };
         self.last_request_at = Instant::now();
         let answer = send_backup_request(&self.client, (self.node, self.group), next).await;
         self.health.update_from_reply(answer.as_ref().ok(), is_exact);
@@ -278,7 +279,7 @@ impl GroupCopyDownload {
     /// Tells the replica to drop the copy. If the request is lost, the copy times out.
     pub(crate) async fn release_replica_copy(&self) {
         if let Err(error) =
-            send_backup_request(&self.client, (self.node, self.group), BackupOperation::End(self.copy)).await
+            send_backup_request(&self.client, (self.node, self.group), BackupStep::End(self.copy)).await
         {
             tracing::debug!(group = %self.group, ?error, "cannot release the copy; it will time out");
         }

@@ -9,7 +9,8 @@ use crate::random_id::random_u64;
 use crate::retention::format_utc;
 use client::Client;
 use kvserver::machine::{BackupRecord, backup_records};
-use kvserver::service::{BackupOperation, ReplicaBackupReply};
+use kvserver::service::ReplicaBackupReply;
+use operations::BackupStep;
 use proto::{GroupId, NodeId, ShardCopyId, ShardSet};
 use std::collections::BTreeMap;
 
@@ -28,10 +29,10 @@ pub(crate) fn by_first_shard(owners: &[Option<usize>], group_times_ms: &[u64]) -
 /// The time of the last command that a running `replica` has applied, if it says so. A copy begins with that, and needs no quorum.
 pub(crate) async fn fetch_last_write_ms(client: &Client, replica: (NodeId, GroupId)) -> Option<u64> {
     let copy = ShardCopyId(random_u64());
-    send_backup_request(client, replica, BackupOperation::Begin(copy)).await.ok()?;
-    let first = BackupOperation::Next { copy, number: 0, bytes_max: 1, is_exact: false };
+    send_backup_request(client, replica, BackupStep::Begin(copy)).await.ok()?;
+    let first = BackupStep::Next { copy, number: 0, bytes_max: 1, is_exact: false };
     let reply = send_backup_request(client, replica, first).await;
-    if let Err(error) = send_backup_request(client, replica, BackupOperation::End(copy)).await {
+    if let Err(error) = send_backup_request(client, replica, BackupStep::End(copy)).await {
         tracing::debug!(?error, "cannot release the copy; it will time out");
     }
     let Ok(ReplicaBackupReply::Piece { bytes, .. }) = reply else { return None };

@@ -8,7 +8,8 @@ use client::{Client, ClusterTopology, TopologyGroup};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use kvserver::service::{BackupOperation, ReplicaBackupReply};
+use kvserver::service::ReplicaBackupReply;
+use operations::BackupStep;
 use proto::{GroupId, ShardCopyId, ShardId, ShardSet};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -85,8 +86,7 @@ impl LostGroups {
 
 /// Asks for an exact chunk of a copy that does not exist. A replica says so only after a quorum has confirmed the read.
 async fn has_quorum(client: &Client, group: &TopologyGroup) -> Result<bool, BackupCopyError> {
-    let probe =
-        BackupOperation::Next { copy: ShardCopyId(random_u64()), number: 0, bytes_max: 1, is_exact: true };
+    let probe = BackupStep::Next { copy: ShardCopyId(random_u64()), number: 0, bytes_max: 1, is_exact: true };
     let mut replies: FuturesUnordered<_> =
         group.replicas.iter().map(|node| send_backup_request(client, (*node, group.id), probe)).collect();
     while let Some(reply) = replies.next().await {
