@@ -3,12 +3,9 @@
 
 mod commit;
 mod log;
-mod scan;
-mod sequence;
+pub(crate) mod scan;
+pub(crate) mod sequence;
 mod state;
-
-pub use scan::{DraftScanBuilder, KeyValue};
-pub use sequence::TentativeSequenceKey;
 
 use crate::fence::Fence;
 use crate::operation::{Value, copy_to_bytes};

@@ -11,8 +11,9 @@
 //! withdrawn ones are swept out before the queue would grow beyond that.
 
 mod send;
+mod timeouts;
 
-pub(crate) use send::AttemptTimeouts;
+pub(crate) use timeouts::{AttemptTimeouts, TRANSFER_TIME_MAX};
 
 use crate::fault::{AttemptFailure, AttemptFailureCause};
 use crate::health::{FailureDetector, NodeHealth};
@@ -39,19 +40,13 @@ use std::num::NonZeroU128;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use timeouts::transfer_time;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 use traces::TraceContext;
 
 /// Extra wait beyond the deadline, so that the node can report the timeout itself; its reply says more than silence.
 pub(crate) const ANSWER_GRACE: Duration = Duration::from_millis(250);
-
-/// The slowest assumed link, in bytes per second. A batch's timeout grows by its transfer time; otherwise a large value
-/// would time out on every retry.
-const LINK_BYTES_PER_SECOND_MIN: u64 = 256 << 10;
-
-/// Upper bound on the transfer time, more than the largest batch needs.
-pub(crate) const TRANSFER_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The overhead of an operation in a batch, in addition to its key and value.
 const ITEM_OVERHEAD_BYTES: usize = 48;
@@ -595,11 +590,6 @@ fn take_reply(
         (None, Err(error)) => return Err(AttemptFailure::from_reply_error(error)),
     };
     reply.ok_or_else(|| AttemptFailure::no_answer("answer is of another kind than its operation"))
-}
-
-/// The time allowed for sending this many bytes to a node.
-fn transfer_time(bytes: usize) -> Duration {
-    Duration::from_millis(bytes as u64 * 1_000 / LINK_BYTES_PER_SECOND_MIN).min(TRANSFER_TIME_MAX)
 }
 
 /// A batch's trace: the first sampled one, or else the first.

@@ -152,7 +152,9 @@ pub use bytes::Bytes;
 pub use client::Client;
 pub use config::{ATTEMPT_TIMEOUT_MAX, Config, DEADLINE_MAX};
 pub use credentials::Credentials;
-pub use draft::{Draft, DraftScanBuilder, KeyValue, TentativeSequenceKey};
+pub use draft::Draft;
+pub use draft::scan::{DraftScanBuilder, KeyValue};
+pub use draft::sequence::TentativeSequenceKey;
 pub use error::Error;
 pub use fence::Fence;
 #[cfg(not(feature = "tls"))]

@@ -1,6 +1,7 @@
 //! Sends one request to one node: in this process or as HTTP, under a timeout and the failure detector.
 
-use super::{NodeSendQueue, SLOW_BATCH_THRESHOLD, transfer_time};
+use super::timeouts::AttemptTimeouts;
+use super::{NodeSendQueue, SLOW_BATCH_THRESHOLD};
 use crate::fault::AttemptFailure;
 use crate::health::ResponseWaitKind;
 use crate::transport::{self, Response, TransportError};
@@ -14,31 +15,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use traces::TraceContext;
-
-/// How long the client waits for one attempt.
-#[derive(Clone, Debug)]
-pub(crate) struct AttemptTimeouts {
-    /// The deadline that the node receives.
-    pub(crate) deadline: Instant,
-    /// When the client stops waiting, from the start of the attempt.
-    pub(crate) timeout: Duration,
-    /// What the failure detector waits for; with `None` the attempt is never abandoned early.
-    pub(crate) wait: Option<ResponseWaitKind>,
-}
-
-impl AttemptTimeouts {
-    /// Gives the node `time` from now, and waits `grace` longer for it to report the request's outcome.
-    pub(crate) fn new(time: Duration, grace: Duration, wait: Option<ResponseWaitKind>) -> Self {
-        Self { deadline: Instant::now() + time, timeout: time + grace, wait }
-    }
-
-    /// Extends the wait, so that a node does not count as silent while a body may still be in transit.
-    fn add_transfer_time(&mut self, body: &[u8]) {
-        if let Some(ResponseWaitKind::Reply { at_least }) = &mut self.wait {
-            *at_least += transfer_time(body.len());
-        }
-    }
-}
 
 impl NodeSendQueue {
     /// Sends a request. An embedded client hands its own node the requests for that node and all batches, which the node forwards

@@ -1,6 +1,8 @@
 //! Reads a tree's changes from its history. A watch only adds the waiting, so no failure can make it skip or repeat one.
 
-use super::{PAGE_BYTES, RangeOptions, Tree, TreeError};
+use super::error::TreeError;
+use super::handle::{PAGE_BYTES, Tree};
+use super::range::RangeOptions;
 use crate::{Watch, WatchTarget};
 use bytes::Bytes;
 use trees::{KeyRange, QueryKind, TreeChange, TreeQuery, TreeRefusal, TreeState};

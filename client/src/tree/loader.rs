@@ -1,6 +1,7 @@
 //! Replaces a tree's contents with keys that keep their revisions, for imports and restores.
 
-use super::{Tree, TreeError};
+use super::error::TreeError;
+use super::handle::Tree;
 use bytes::Bytes;
 use std::time::Duration;
 use trees::{KeyCounters, LoadedItem, TreeCommand, TreeRefusal};

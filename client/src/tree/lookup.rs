@@ -1,6 +1,8 @@
 //! Reads several keys in one call, each at the present or at a position of its own.
 
-use super::{PAGE_BYTES, RangeResult, Tree, TreeError};
+use super::error::TreeError;
+use super::handle::{PAGE_BYTES, Tree};
+use super::range::RangeResult;
 use trees::{HistoryPosition, KeyLookup, QueryKind, TreeQuery, TreeRefusal};
 
 /// What a first page allows for a key with its value, and for one without.

@@ -1,6 +1,7 @@
 //! Reads keys at one revision, over as many pages as that takes, and the versions of one key.
 
-use super::{PAGE_BYTES, Tree, TreeError};
+use super::error::TreeError;
+use super::handle::{PAGE_BYTES, Tree};
 use crate::scan_meter::resize_metered;
 use bytes::Bytes;
 use trees::{

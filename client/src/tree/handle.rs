@@ -1,0 +1,230 @@
+//! Finds trees, and sends a tree its commands and queries.
+
+use super::error::TreeError;
+use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation, panic_on_unexpected_reply};
+use crate::scan_meter::metered;
+use crate::{Client, Error, Range};
+use bytes::Bytes;
+use common::sort::SortIndirect;
+use proto::{Code, Consistency};
+use trees::layout::TreeRoot;
+use trees::{
+    Comparison, Instruction, KeyCounterField, KeyRange, QueryKind, SPACE, TreeChange, TreeCommand,
+    TreeOutcome, TreePage, TreeQuery, TreeRefusal, TreeState,
+};
+
+/// The size of a page that may have many versions.
+pub(super) const PAGE_BYTES: u32 = 512 << 10;
+
+/// A handle to one tree; cheap to clone. Its calls fail with a [`TreeError`], and reads have the client's consistency.
+#[derive(Clone, Debug)]
+pub struct Tree {
+    pub(super) client: Client,
+    pub(super) root: Bytes,
+    is_created_by_reads: bool,
+}
+
+impl Client {
+    /// The tree called `name`. Its first write creates it, once the space [`SPACE`] exists.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] unless a space could have that name.
+    pub fn tree(&self, name: &str) -> Result<Tree, Error> {
+        if !proto::is_space_name(name) {
+            return Err(Error::rejected(
+                Code::BadRequest,
+                format!(
+                    "a tree's name has up to 64 lowercase letters, digits and -_. and starts with a letter or digit: {name:?}"
+                ),
+            ));
+        }
+        let client = self.space(SPACE).with_consistency(self.options.consistency);
+        Ok(Tree { client, root: format!("{{{name}}}").into(), is_created_by_reads: false })
+    }
+
+    /// All trees, by name. It costs one scan for each.
+    ///
+    /// # Errors
+    /// As a scan.
+    pub async fn trees(&self) -> Result<Vec<Tree>, Error> {
+        let (mut trees, mut start) = (Vec::new(), Bytes::new());
+        loop {
+            let records = match self.space(SPACE).scan(Range { start, ..Range::default() }).collect(1).await {
+                Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Vec::new(),
+                records => records?,
+            };
+            let Some((root, _)) = records.first().and_then(|record| TreeRoot::split(&record.key)) else {
+                break;
+            };
+            trees.push(self.tree(root.name())?);
+            start = root.end().into();
+        }
+        trees.sort_indirect_by(|one, other| one.name().cmp(other.name()));
+        Ok(trees)
+    }
+
+    /// The [trees](Self::trees) with their states. One that no command has opened since its shard was given up is left out.
+    ///
+    /// # Errors
+    /// As a scan.
+    pub async fn tree_states(&self) -> Result<Vec<(Tree, TreeState)>, TreeError> {
+        let mut states = Vec::new();
+        for tree in self.trees().await? {
+            match tree.state().await {
+                Err(TreeError::Refused(TreeRefusal::NoTree)) => {}
+                state => states.push((tree, state?)),
+            }
+        }
+        Ok(states)
+    }
+}
+
+impl Tree {
+    /// Its name.
+    pub fn name(&self) -> &str {
+        self.root().name()
+    }
+
+    /// A key that has the tree's shard.
+    pub fn routing_key(&self) -> &[u8] {
+        &self.root
+    }
+
+    /// A handle whose reads create the tree, in place of [`TreeRefusal::NoTree`].
+    #[must_use]
+    pub fn create_if_missing(self) -> Self {
+        Self { is_created_by_reads: true, ..self }
+    }
+
+    /// A handle whose reads have this consistency.
+    #[must_use]
+    pub fn with_consistency(&self, consistency: Consistency) -> Self {
+        Self { client: self.client.with_consistency(consistency), ..self.clone() }
+    }
+
+    /// True also if its shard was given up and filled from a backup. It then has its retention, but no state until it is opened.
+    pub async fn exists(&self) -> Result<bool, TreeError> {
+        match self.client.get(&self.root).await {
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(false),
+            root => Ok(root?.is_some()),
+        }
+    }
+
+    /// Its revision, size and phase.
+    pub async fn state(&self) -> Result<TreeState, TreeError> {
+        Ok(self.query(&TreeQuery { kind: QueryKind::State, has_values: false, cursor: None }, 0).await?.state)
+    }
+
+    /// Writes a key without a lease, and returns the new revision.
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<u64, TreeError> {
+        let put = Instruction::Put { key: key.as_ref(), value: value.as_ref(), lease: Some(0) };
+        Ok(self.execute(&TreeCommand::Transaction(vec![put])).await?.revision)
+    }
+
+    /// Deletes keys in one revision; the outcome's `amount` counts them.
+    pub async fn delete(&self, range: KeyRange<&[u8]>) -> Result<TreeOutcome, TreeError> {
+        self.execute(&TreeCommand::Transaction(vec![Instruction::Delete(range)])).await
+    }
+
+    /// Runs `action` if a counter of `key` has the value `expected`.
+    pub async fn execute_if(
+        &self,
+        key: &[u8],
+        (counter, expected): (KeyCounterField, u64),
+        action: Instruction<'_>,
+    ) -> Result<TreeOutcome, TreeError> {
+        let all = vec![Comparison::equals(key, counter, expected)];
+        self.execute(&TreeCommand::Transaction(vec![Instruction::If { all, else_skip: 1 }, action])).await
+    }
+
+    /// Runs any command. It takes effect once, however often the client has to send it.
+    pub async fn execute(&self, command: &TreeCommand<'_>) -> Result<TreeOutcome, TreeError> {
+        let bytes = command.encode().map_err(|error| Error::rejected(error.code, error.message))?.into();
+        let write =
+            AnyBatchOperation::TreeCommand { root: self.root.clone(), adds_data: command.adds_data(), bytes };
+        match self.call(write).await? {
+            AnyOperationReply::TreeOutcome(outcome) => Ok(outcome?),
+            other => panic_on_unexpected_reply(&other),
+        }
+    }
+
+    /// The ids of its leases.
+    pub async fn leases(&self) -> Result<Vec<i64>, TreeError> {
+        let root = self.root();
+        let records = self.client.scan(Range::prefix(root.lease_prefix())).collect(usize::MAX).await?;
+        Ok(records
+            .iter()
+            .filter_map(|it| root.parse_lease(&it.key, &it.value))
+            .map(|(lease, _)| lease)
+            .collect())
+    }
+
+    /// The TTL that a lease was granted with.
+    pub async fn lease_ttl_ms(&self, lease: i64) -> Result<u64, TreeError> {
+        let key = self.root().lease_key(lease);
+        let found =
+            self.client.get(&key).await?.and_then(|value| self.root().parse_lease(&key, &value.bytes));
+        Ok(found.ok_or(TreeRefusal::LeaseNotFound)?.1)
+    }
+
+    /// The keys of a lease. A long list is not that of one moment.
+    pub async fn lease_keys(&self, lease: i64) -> Result<Vec<Bytes>, TreeError> {
+        let prefix = self.root().attachment_key(lease, &[]);
+        let records = self.client.scan(Range::prefix(&prefix)).collect(usize::MAX).await?;
+        Ok(records.iter().map(|record| record.key.slice(prefix.len()..)).collect())
+    }
+
+    /// The numbers of its [write blocks](TreeCommand::SetWriteBlock).
+    pub async fn write_blocks(&self) -> Result<Vec<u64>, TreeError> {
+        let prefix = self.root().write_block_prefix();
+        let records = self.client.scan(Range::prefix(&prefix)).collect(usize::MAX).await?;
+        Ok(records.iter().filter_map(|it| it.key.last_chunk().copied()).map(u64::from_be_bytes).collect())
+    }
+
+    fn root(&self) -> TreeRoot<'_> {
+        TreeRoot::parse(&self.root).expect("its name was checked")
+    }
+
+    /// A handle that reads nothing older than this one has: stale reads may go to different replicas.
+    pub(super) fn monotonic(&self) -> Self {
+        match self.client.options.consistency {
+            Consistency::Stale { .. } => self.with_consistency(Consistency::Follower),
+            Consistency::Linearizable | Consistency::Follower => self.clone(),
+        }
+    }
+
+    pub(super) async fn query(&self, query: &TreeQuery<'_>, bytes_max: u32) -> Result<TreePage, TreeError> {
+        let read = AnyBatchOperation::TreeQuery {
+            root: self.root.clone(),
+            bytes: proto::encode(query).into(),
+            bytes_max,
+        };
+        let page = match self.read_page(read.clone(), bytes_max).await {
+            Err(TreeError::Refused(TreeRefusal::NoTree)) if self.is_created_by_reads => {
+                self.execute(&TreeCommand::Open).await?;
+                self.monotonic().read_page(read, bytes_max).await?
+            }
+            page => page?,
+        };
+        query.kind.check(&page.state)?;
+        Ok(page)
+    }
+
+    async fn read_page(&self, read: AnyBatchOperation, bytes_max: u32) -> Result<TreePage, TreeError> {
+        let reading = async {
+            match self.call(read).await? {
+                AnyOperationReply::TreePage(page) => Ok(*page),
+                other => panic_on_unexpected_reply(&other),
+            }
+        };
+        let kept_bytes = |page: &TreePage| page.rows.iter().map(TreeChange::memory_bytes).sum();
+        metered(bytes_max, kept_bytes, reading).await.map_err(|error| match error {
+            Error::NotFound | Error::Rejected { code: Code::UnknownSpace, .. } => TreeRefusal::NoTree.into(),
+            error => error.into(),
+        })
+    }
+
+    async fn call(&self, operation: AnyBatchOperation) -> Result<AnyOperationReply, Error> {
+        Box::pin(self.client.core.call_with_retries(Operation(operation), &self.client.options)).await
+    }
+}
