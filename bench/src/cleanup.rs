@@ -3,6 +3,7 @@
 //! A write that arrives after its key was removed would stay forever. So every operation passes an [`OperationGate`], and cleanup
 //! first closes it, which waits for operations in flight.
 
+use crate::output::print_progress;
 use anyhow::{Context, Result, bail};
 use client::{Client, Error, Operation, Range, WritePrecondition};
 use std::pin::pin;
@@ -144,11 +145,11 @@ pub(crate) async fn run_with_cleanup<S>(
                     return Ok(BenchOutcome::Left(signal, cleanup_hint(own)));
                 }
                 signaled = true;
-                crate::print_progress("the keys of this run are removed first; again to leave them")?;
+                print_progress("the keys of this run are removed first; again to leave them")?;
             }
             () = sleep(NOTICE), if !signaled => {
                 signaled = true;
-                crate::print_progress("removes the keys of this run")?;
+                print_progress("removes the keys of this run")?;
             }
         }
     };

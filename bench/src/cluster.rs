@@ -1,6 +1,7 @@
 //! Three local flotilla processes with default settings, apart from overrides and their share of the CPUs. Their addresses
 //! and data directories persist across restarts.
 
+use crate::connection::{build_http_client, connect_with};
 use crate::ports;
 use crate::servers::{START_TIME, ServerCommand, ServerProcesses};
 use anyhow::{Context, Result};
@@ -161,7 +162,7 @@ impl LocalCluster {
 
     /// A client of the nodes, with its own connections.
     pub(crate) async fn connect(&self, config: Config) -> Result<Client> {
-        crate::connect_with(&self.http, self.credentials.clone(), config).await
+        connect_with(&self.http, self.credentials.clone(), config).await
     }
 
     /// An HTTP client for the nodes, with its own connections.
@@ -169,7 +170,7 @@ impl LocalCluster {
     /// # Errors
     /// The HTTP client cannot be built.
     pub(crate) fn http_client(&self) -> Result<reqwest::Client> {
-        crate::build_http_client(&self.credentials)
+        build_http_client(&self.credentials)
     }
 }
 

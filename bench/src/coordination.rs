@@ -1,6 +1,7 @@
 //! Benchmarks coordination: transactions compared with puts, lease renewals and sequences.
 
 use crate::cleanup::{BenchOutcome, GatedClient, RunKeys, run_with_cleanup};
+use crate::connection::connect;
 use crate::report::OutputFormat;
 use crate::tally::LatencyStats;
 use crate::tasks::join_tasks;
@@ -46,7 +47,7 @@ pub async fn run<S>(
     args: &CoordinationArgs,
     stop: impl AsyncFnMut() -> S,
 ) -> Result<BenchOutcome<S>> {
-    let client = GatedClient::new(crate::connect(nodes).await?);
+    let client = GatedClient::new(connect(nodes).await?);
     run_with_cleanup(&client, &[RunKeys::under(PREFIX)], measure(args, &client), stop).await
 }
 

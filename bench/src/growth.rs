@@ -14,6 +14,7 @@ use crate::harness::HarnessArgs;
 use crate::keys::{KeyDistribution, KeyGenerator, shared_key};
 use crate::load::{FILLERS, client_config, fill_cluster};
 use crate::measure::{MeasurementPlan, measure};
+use crate::output::print_progress;
 use crate::probe::HardwareBaseline;
 use crate::process::{ProcessUsage, memory_available_bytes};
 use crate::report::Report;
@@ -72,6 +73,22 @@ pub struct GrowthArgs {
     trial: HarnessArgs,
 }
 
+impl GrowthArgs {
+    /// The points of `series`, from the least to the greatest.
+    fn points(&self, series: ScalingSeries) -> Vec<ScalingPoint> {
+        let mut varied = match series {
+            ScalingSeries::ValueSize => self.value_bytes.clone(),
+            ScalingSeries::DataSet => self.keys.clone(),
+            ScalingSeries::Groups => self.groups.clone(),
+            ScalingSeries::Clients => self.clients.clone(),
+            ScalingSeries::Watchers => self.watchers.clone(),
+        };
+        varied.sort_unstable();
+        varied.dedup();
+        varied.into_iter().map(|at| ScalingPoint::new(series, at)).collect()
+    }
+}
+
 /// Benchmarks one cluster after another with the executable `flotilla`, until done or `stop` yields a signal. Always stops
 /// its servers.
 ///
@@ -107,14 +124,14 @@ async fn measure_series(
 ) -> Result<()> {
     let mut table = ScalingRow::table(series);
     report.print_text(&table.header())?;
-    for point in series.points(args) {
+    for point in args.points(series) {
         if let Some(why) = point.skip_reason(memory_available_bytes()?) {
             let object = json!({"kind": "left-out", "series": series, "at": point.at, "why": why});
             report.print(&format!("{}: {why}", point.name()), object)?;
             report.page.add_fact(&point.name(), why);
             continue;
         }
-        crate::print_progress(&format!("{}: a new cluster", point.name()))?;
+        print_progress(&format!("{}: a new cluster", point.name()))?;
         let data =
             servers.create_dir(&format!("{}-{}", series.name(), point.at)).with_context(|| point.name())?;
         let measured = measure_point(&point, args, flotilla, &data, servers).await;
@@ -158,12 +175,7 @@ async fn measure_point(
         WorkloadStats::from_measurement(&measured)
     };
     let (puts, gets) = (work(Workload::Put).await?, work(Workload::Get).await?);
-    crate::print_progress(&format!(
-        "{}: {:.0} puts/s, {:.0} gets/s",
-        point.name(),
-        puts.ops_per_s,
-        gets.ops_per_s
-    ))?;
+    print_progress(&format!("{}: {:.0} puts/s, {:.0} gets/s", point.name(), puts.ops_per_s, gets.ops_per_s))?;
     let ProcessUsage { memory_bytes, memory_peak_bytes, .. } = ProcessUsage::read(&cluster.pids)?;
     watchers.stop()?;
     let recovery = match point.series {

@@ -2,6 +2,7 @@
 //!
 //! A closed connection reconnects after a pause. The load benchmark measures the effect on other clients.
 
+use crate::output::print_progress;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use common::task::SpawnBoxed;
@@ -66,7 +67,7 @@ impl IdleConnections {
             standing.spawn_boxed(hold_connection(stream, address, words));
         }
         if idle + slow > 0 {
-            crate::print_progress(&format!("{idle} idle connections and {slow} slow ones are open"))?;
+            print_progress(&format!("{idle} idle connections and {slow} slow ones are open"))?;
         }
         Ok(Self { _standing: standing })
     }

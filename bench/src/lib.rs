@@ -17,6 +17,7 @@
 mod cleanup;
 mod cluster;
 mod compat;
+mod connection;
 mod coordination;
 mod disk;
 #[cfg(test)]
@@ -32,6 +33,7 @@ mod measure;
 mod metrics;
 mod moves;
 mod open_loop;
+mod output;
 mod peers;
 mod plot;
 mod ports;
@@ -50,72 +52,15 @@ mod watch_latency;
 mod workload;
 
 pub use cleanup::BenchOutcome;
+pub use connection::set_credentials;
 pub use coordination::{CoordinationArgs, run as agree};
 pub use growth::{GrowthArgs, run as growth};
 pub use load::{LoadArgs, run as load};
 pub use moves::{MoveArgs, run as moves};
+pub use output::ClosedOutput;
 pub use peers::{PeersArgs, run as peers};
 pub use rolling::{RollingArgs, run as rolling};
 pub use watch_latency::{WatchArgs, run as watch};
 
-use anyhow::{Context, Result};
-use client::{Client, Config, Credentials};
-use std::io::Write as _;
-use std::sync::OnceLock;
-use std::time::Duration;
-
 #[doc(hidden)]
 pub use compat::*;
-
-/// The timeout of HTTP requests to servers.
-const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Credentials for an existing cluster.
-static CREDENTIALS: OnceLock<Credentials> = OnceLock::new();
-
-/// Sets the credentials for the cluster under test. Only the first call has an effect.
-pub fn set_credentials(credentials: Credentials) {
-    CREDENTIALS.get_or_init(|| credentials);
-}
-
-fn credentials() -> Credentials {
-    CREDENTIALS.get().cloned().unwrap_or_default()
-}
-
-/// A client of the existing cluster of `nodes`.
-async fn connect(nodes: &[String]) -> Result<Client> {
-    connect_with(nodes, credentials(), Config::default()).await
-}
-
-async fn connect_with(nodes: &[String], credentials: Credentials, config: Config) -> Result<Client> {
-    let config = Config { credentials, ..config };
-    Ok(Client::builder().config(config).seeds(nodes.iter().map(String::as_str)).connect().await?)
-}
-
-/// An HTTP client for direct requests to the servers.
-fn build_http_client(credentials: &Credentials) -> Result<reqwest::Client> {
-    credentials.http().timeout(HTTP_TIMEOUT).build().context("cannot make HTTP requests")
-}
-
-/// A flag's value as it is written on the command line.
-fn value_name(value: impl clap::ValueEnum) -> String {
-    value.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
-}
-
-/// The reader of the results has closed the pipe.
-#[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("standard output was closed")]
-pub struct ClosedOutput;
-
-/// A result, on stdout.
-fn print_result(line: &str) -> Result<()> {
-    match writeln!(std::io::stdout().lock(), "{line}") {
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Err(ClosedOutput.into()),
-        result => result.context("standard output"),
-    }
-}
-
-/// Prints progress on stderr.
-fn print_progress(line: &str) -> Result<()> {
-    writeln!(std::io::stderr().lock(), "{line}").context("standard error")
-}

@@ -1,92 +1,38 @@
 //! Load on a running cluster, with fixed concurrency (closed loop) or at a fixed rate (open loop). Reports throughput,
 //! latency and server cost per workload and concurrency.
 
+mod args;
 mod row;
 
+pub use args::LoadArgs;
+
 use crate::cleanup::{BenchOutcome, GatedClient, RunKeys, run_with_cleanup};
+use crate::connection::{build_http_client, connect_with, credentials};
 use crate::html::HtmlReport;
-use crate::idle_connections::{IdleConnectionArgs, IdleConnections};
-use crate::keys::{self, KeyDistribution, KeyGenerator, RunId};
+use crate::idle_connections::IdleConnections;
+use crate::keys::{self, KeyGenerator, RunId};
 use crate::measure::{MeasurementPlan, measure};
 use crate::metrics::LogCounters;
 use crate::open_loop::WAITING_MAX;
-use crate::report::{OutputFormat, Report};
+use crate::output::{print_progress, print_result, value_name};
+use crate::report::Report;
 use crate::table::Table;
 use crate::tasks::join_tasks;
-use crate::workload::{LoadGenerator, OperationMix, Workload};
+use crate::workload::{LoadGenerator, OperationMix};
 use anyhow::Result;
-use clap::Args;
 use client::{Client, Config};
 use common::task::SpawnBoxed;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use row::LoadResultRow;
-use std::path::PathBuf;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-
-/// The default concurrencies for a closed loop and for a fixed rate.
-const IN_FLIGHT: [u32; 3] = [1, 64, 256];
-const IN_FLIGHT_AT_RATE: [u32; 1] = [256];
 
 /// The hint for removing the keys that `--fill` wrote.
 const REMOVAL: &str = "flotilla kv delete --prefix bench/ removes them";
 
 /// The number of concurrent writers during a fill.
 pub(crate) const FILLERS: u32 = 256;
-
-/// Options of the load benchmark.
-#[derive(Debug, Args)]
-pub struct LoadArgs {
-    /// The servers' processes, for their CPU time, disk writes and memory.
-    #[arg(long, value_delimiter = ',', value_name = "PID,PID")]
-    pids: Vec<u32>,
-    /// The workloads to run.
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "put,get")]
-    workloads: Vec<Workload>,
-    /// How many operations to keep in flight, or with --rate how many to have in flight at most [default: 1,64,256, or
-    /// 256 with --rate].
-    #[arg(long, value_delimiter = ',', value_name = "N,N", value_parser = clap::value_parser!(u32).range(1..=65_536))]
-    in_flight: Vec<u32>,
-    /// Starts this many operations per second regardless of latency, timing each from when it was due. Up to 10000 due
-    /// operations wait while all --in-flight slots are busy; the rest are counted as refused.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    rate: Option<u32>,
-    /// Seconds per measurement, after a warm-up of a fifth of that.
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
-    seconds: u64,
-    /// The values' size in bytes.
-    #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=1_048_576))]
-    value_bytes: u64,
-    /// Number of keys.
-    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
-    keys: u64,
-    /// Distribution of key accesses.
-    #[arg(long, value_enum, default_value = "uniform")]
-    distribution: KeyDistribution,
-    #[command(flatten)]
-    crowd: IdleConnectionArgs,
-    /// Writes every key once, for this and later runs, and measures nothing. Without it, a run writes keys of its own, which
-    /// are removed at the end.
-    #[arg(long)]
-    fill: bool,
-    /// Output format.
-    #[arg(long, value_enum, default_value_t)]
-    output: OutputFormat,
-    /// Also writes a self-contained HTML report with plots and the table.
-    #[arg(long, value_name = "FILE")]
-    html: Option<PathBuf>,
-}
-
-impl LoadArgs {
-    fn in_flight(&self) -> &[u32] {
-        match (self.in_flight.is_empty(), self.rate) {
-            (false, _) => &self.in_flight,
-            (true, None) => &IN_FLIGHT,
-            (true, Some(_)) => &IN_FLIGHT_AT_RATE,
-        }
-    }
-}
 
 /// Loads the cluster of `nodes` (each `http://host:port`) and prints a row per workload and concurrency, until done or
 /// `stop` yields a signal. Removes its keys afterwards, except those of `--fill`.
@@ -99,7 +45,7 @@ pub async fn run<S>(
     mut stop: impl AsyncFnMut() -> S,
 ) -> Result<BenchOutcome<S>> {
     let config = client_config(args.in_flight().iter().copied().max().unwrap_or(1));
-    let client = GatedClient::new(crate::connect_with(nodes, crate::credentials(), config).await?);
+    let client = GatedClient::new(connect_with(nodes, credentials(), config).await?);
     let keys = KeyGenerator::new(args.keys, args.distribution)?;
     if args.fill {
         return tokio::select! {
@@ -113,7 +59,7 @@ pub async fn run<S>(
     let keys = keys.for_run(run, is_filled);
     let work = async {
         if !is_filled && args.workloads.iter().any(|workload| workload.reads()) {
-            crate::print_progress(&format!("writes {} keys first, which are removed at the end", args.keys))?;
+            print_progress(&format!("writes {} keys first, which are removed at the end", args.keys))?;
             fill_cluster(&client, keys, usize::try_from(args.value_bytes)?, FILLERS).await?;
         }
         let _crowd = IdleConnections::open(args.crowd, nodes).await?;
@@ -150,7 +96,7 @@ async fn measure_all(
         for &in_flight in args.in_flight() {
             let mix = OperationMix { workload, keys, value_bytes: usize::try_from(args.value_bytes)? };
             let workers = LoadGenerator::new(client, mix).await?.workers(in_flight);
-            let http = crate::build_http_client(&crate::credentials())?;
+            let http = build_http_client(&credentials())?;
             let logs = async || LogCounters::scrape(&http, nodes).await;
             let measured = measure(workers, plan, &args.pids, logs).await?;
             let row = LoadResultRow::new(workload, in_flight, args, &measured)?;
@@ -167,7 +113,7 @@ fn fill_page(page: &mut HtmlReport, args: &LoadArgs, table: &Table<LoadResultRow
         None => "each operation is followed by the next".to_owned(),
         Some(rate) => format!("{rate} operations a second, of which {WAITING_MAX} may wait"),
     };
-    page.add_fact("keys", format!("{}, {}", args.keys, crate::value_name(args.distribution)));
+    page.add_fact("keys", format!("{}, {}", args.keys, value_name(args.distribution)));
     page.add_fact("values", format!("{} bytes", args.value_bytes));
     page.add_fact("measured", format!("{} s each, after a fifth of it", args.seconds));
     page.add_fact("pace", pace);
@@ -179,8 +125,8 @@ async fn prefill_keys(client: &GatedClient, keys: KeyGenerator, args: &LoadArgs)
     let began = Instant::now();
     fill_cluster(client, keys, usize::try_from(args.value_bytes)?, FILLERS).await?;
     let seconds = began.elapsed().as_secs_f64();
-    crate::print_result(&format!("{} keys of {} bytes in {seconds:.1} s", args.keys, args.value_bytes))?;
-    crate::print_progress(&format!("they stay for later runs: {REMOVAL}"))
+    print_result(&format!("{} keys of {} bytes in {seconds:.1} s", args.keys, args.value_bytes))?;
+    print_progress(&format!("they stay for later runs: {REMOVAL}"))
 }
 
 /// Writes every key to a cluster once, with `fillers` concurrent writers.
@@ -224,8 +170,10 @@ where
 
 #[cfg(test)]
 mod tests {
+    use super::args::{IN_FLIGHT, IN_FLIGHT_AT_RATE};
     use super::*;
     use crate::fixtures::{assert_refused, command, parse};
+    use crate::keys::KeyDistribution;
 
     /// Rejects arguments that would measure nothing.
     #[test]

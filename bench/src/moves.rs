@@ -6,6 +6,7 @@ mod shard;
 mod totals;
 
 use crate::cleanup::{BenchOutcome, GatedClient, OperationGate, RunKeys, run_with_cleanup};
+use crate::connection::connect;
 use crate::load::has_keys;
 use crate::report::OutputFormat;
 use crate::table::format_number;
@@ -111,7 +112,7 @@ pub async fn run<S>(
     args: &MoveArgs,
     stop: impl AsyncFnMut() -> S,
 ) -> Result<BenchOutcome<S>> {
-    let client = GatedClient::new(crate::connect(nodes).await?);
+    let client = GatedClient::new(connect(nodes).await?);
     let is_filled =
         args.filled && has_keys(&client.client, moving_key(0), moving_key(args.keys() - 1)).await?;
     let own = match args.keep || args.filled {
@@ -144,7 +145,7 @@ async fn measure_moves(
     let mut users = JoinSet::new();
     for user in 0..args.clients + args.others {
         let user = MoveLoadClient {
-            gated: GatedClient { client: crate::connect(nodes).await?, gate: gate.clone() },
+            gated: GatedClient { client: connect(nodes).await?, gate: gate.clone() },
             current: current.clone(),
             random: StdRng::seed_from_u64(user),
             keys: args.keys(),
@@ -309,12 +310,12 @@ async fn fill_shard(nodes: &[String], args: &MoveArgs, gate: &OperationGate, tag
     let mut tasks = JoinSet::new();
     let others = tags.iter().flat_map(|&tag| (0..OTHER_KEYS).map(move |number| other_key(tag, number)));
     let others: Vec<String> = others.collect();
-    let client = crate::connect(nodes).await?;
+    let client = connect(nodes).await?;
     for keys in others.chunks(FILL_BATCH) {
         put_batch(&client, keys.iter().map(|key| (key, [b'x'; 256]))).await?;
     }
     for filler in 0..FILLERS {
-        let client = crate::connect(nodes).await?;
+        let client = connect(nodes).await?;
         let (keys, mut value) = (args.keys(), vec![0; usize::try_from(args.value_bytes)?]);
         let gate = gate.clone();
         tasks.spawn_boxed(async move {

@@ -25,21 +25,18 @@ use crate::harness::HarnessArgs;
 use crate::keys::{KeyDistribution, KeyGenerator};
 use crate::load::{FILLERS, fill_keys};
 use crate::measure::{BenchWorker, MeasurementPlan, measure};
+use crate::output::{print_progress, value_name};
 use crate::probe::HardwareBaseline;
 use crate::process::ProcessUsage;
 use crate::report::Report;
 use crate::servers::ServerProcesses;
 use crate::table::Table;
-use crate::value_name;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use comparison::{RoundSample, SystemRow};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use store::{NativeClient, StoreWorker, SystemClients};
-
-/// How many connections a client of a single server spreads its operations over.
-const CONNECTIONS: usize = 16;
 
 /// The number of plain HTTP connections, each with one request in flight.
 const HTTP_CONNECTIONS: u32 = 64;
@@ -307,7 +304,7 @@ async fn measure_rounds(
             servers.check_running()?;
             if let Some(sample) = sample.with_context(|| format!("{what} at {}", peer.name()))? {
                 let result = format!("{} {:.0} ops/s", peer.name(), sample.ops_per_s);
-                crate::print_progress(&format!("{what}, round {round} of {}: {result}", args.rounds))?;
+                print_progress(&format!("{what}, round {round} of {}: {result}", args.rounds))?;
                 samples.push(sample);
             }
         }

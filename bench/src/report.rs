@@ -1,7 +1,7 @@
 //! Prints results as they are measured, as text or as one JSON object per line, and collects them for the HTML page.
 
 use crate::html::HtmlReport;
-use crate::print_result;
+use crate::output::print_result;
 use crate::probe::HardwareBaseline;
 use crate::table::Table;
 use anyhow::{Context, Result};

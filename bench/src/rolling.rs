@@ -16,6 +16,7 @@ mod user;
 use crate::cleanup::BenchOutcome;
 use crate::cluster::{LocalCluster, NODES, worker_threads};
 use crate::harness::HarnessArgs;
+use crate::output::print_progress;
 use crate::probe::HardwareBaseline;
 use crate::report::Report;
 use crate::servers::{START_TIME, ServerProcesses};
@@ -180,7 +181,7 @@ async fn run_scenario(
     report.print_text(&format!("{} cluster\n{}", course.name, table.header()))?;
     let mut stages = course.stages.iter();
     while let Some(stage) = stages.next() {
-        crate::print_progress(&format!("{} cluster: {stage}", course.name))?;
+        print_progress(&format!("{} cluster: {stage}", course.name))?;
         let until = Instant::now() + Duration::from_secs(args.seconds);
         stage.execute(&mut cluster, servers).await.with_context(|| stage.name())?;
         sleep_until(until).await;

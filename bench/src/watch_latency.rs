@@ -1,6 +1,7 @@
 //! Measures watch delivery latency and the memory cost of idle watchers.
 
 use crate::cleanup::{BenchOutcome, GatedClient, RunKeys, run_with_cleanup};
+use crate::connection::{connect, credentials};
 use crate::report::OutputFormat;
 use crate::tally::LatencyStats;
 use crate::tasks::{join_tasks, lock};
@@ -59,7 +60,7 @@ pub async fn run<S>(
     args: &WatchArgs,
     stop: impl AsyncFnMut() -> S,
 ) -> Result<BenchOutcome<S>> {
-    let client = GatedClient::new(crate::connect(nodes).await?);
+    let client = GatedClient::new(connect(nodes).await?);
     run_with_cleanup(&client, &[RunKeys::under(PREFIX)], measure(nodes, args, &client), stop).await
 }
 
@@ -114,7 +115,7 @@ fn prefix_watch_urls(nodes: &[String], count: u32, more: &str) -> Vec<String> {
 
 /// An HTTP client without a timeout, which keeps no idle connections.
 pub(crate) fn build_watch_client() -> Result<reqwest::Client> {
-    Ok(crate::credentials().http().pool_max_idle_per_host(0).build()?)
+    Ok(credentials().http().pool_max_idle_per_host(0).build()?)
 }
 
 /// Opens a stream of events for each URL.

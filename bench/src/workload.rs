@@ -296,7 +296,7 @@ mod tests {
     #[test]
     fn who_reads() {
         let reading = Workload::value_variants().iter().filter(|workload| workload.reads());
-        let names: Vec<String> = reading.copied().map(crate::value_name).collect();
+        let names: Vec<String> = reading.copied().map(crate::output::value_name).collect();
         assert_eq!(names, ["get", "mixed-50", "mixed-95", "compare-and-set", "scan"]);
     }
 }

@@ -1,6 +1,5 @@
 //! The points of each scaling series and their memory estimates.
 
-use super::GrowthArgs;
 use crate::cluster::NODES;
 use crate::keys::shared_key;
 use clap::ValueEnum;
@@ -83,20 +82,6 @@ impl ScalingSeries {
             Self::Watchers => format!("{keys}; {values}; {in_flight}; {groups}; one key for each watcher"),
         }
     }
-
-    /// Its points, from the least to the greatest.
-    pub(super) fn points(self, args: &GrowthArgs) -> Vec<ScalingPoint> {
-        let mut varied = match self {
-            Self::ValueSize => args.value_bytes.clone(),
-            Self::DataSet => args.keys.clone(),
-            Self::Groups => args.groups.clone(),
-            Self::Clients => args.clients.clone(),
-            Self::Watchers => args.watchers.clone(),
-        };
-        varied.sort_unstable();
-        varied.dedup();
-        varied.into_iter().map(|at| ScalingPoint::new(self, at)).collect()
-    }
 }
 
 /// A cluster, and how it is loaded.
@@ -114,7 +99,7 @@ pub(super) struct ScalingPoint {
 }
 
 impl ScalingPoint {
-    fn new(series: ScalingSeries, at: u64) -> Self {
+    pub(super) fn new(series: ScalingSeries, at: u64) -> Self {
         let usual = Self {
             series,
             at,
@@ -200,8 +185,9 @@ mod tests {
     /// Each series varies its own number, in order, and each number once.
     #[test]
     fn series_vary_one_number() {
-        let args = parse(&["--keys=50,7,50", "--groups=2", "--clients=3", "--value-bytes=5"]);
-        let of = |series: ScalingSeries| series.points(&args);
+        let args: crate::GrowthArgs =
+            parse(&["--keys=50,7,50", "--groups=2", "--clients=3", "--value-bytes=5"]);
+        let of = |series: ScalingSeries| args.points(series);
         assert_eq!(of(ScalingSeries::DataSet).iter().map(|point| point.keys).collect::<Vec<_>>(), [7, 50]);
         assert_eq!((of(ScalingSeries::Groups)[0].groups, of(ScalingSeries::Clients)[0].in_flight), (2, 3));
         assert_eq!(

@@ -202,14 +202,14 @@ mod tests {
             recovery: (series == ScalingSeries::DataSet)
                 .then_some(RecoveryTimes { answers_s: 1.5, ready_s: 2.0 }),
         };
-        let args = parse(&[
+        let args: crate::GrowthArgs = parse(&[
             "--keys=1,8,64",
             "--groups=1,8,64",
             "--clients=1,8,64",
             "--value-bytes=1,8,64",
             "--watchers=1,8,64",
         ]);
-        series.points(&args).into_iter().map(row).collect()
+        args.points(series).into_iter().map(row).collect()
     }
 
     /// What was spent is each operation's part.

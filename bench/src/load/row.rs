@@ -1,8 +1,9 @@
 //! The results of one workload at one concurrency, as a table row, a JSON object and plot points.
 
-use super::LoadArgs;
+use super::args::LoadArgs;
 use crate::measure::Measurement;
 use crate::metrics::LogCounters;
+use crate::output::value_name;
 use crate::plot::{Plot, PlotLine, PlotPoint};
 use crate::table::{Column, format_number};
 use crate::workload::Workload;
@@ -62,7 +63,7 @@ impl LoadResultRow {
         // Without process ids the usage is unknown, not zero.
         let known = !args.pids.is_empty();
         Ok(Self {
-            workload: crate::value_name(workload),
+            workload: value_name(workload),
             in_flight,
             rate: args.rate,
             ops_per_s: measured.throughput(),

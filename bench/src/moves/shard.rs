@@ -1,5 +1,6 @@
 //! Moves a shard, and reads its location and the result of its last move from the cluster.
 
+use crate::connection::{build_http_client, credentials};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -56,7 +57,7 @@ pub(super) struct MovingShard<'a> {
 impl<'a> MovingShard<'a> {
     pub(super) fn new(id: u32, nodes: &'a [String]) -> Result<Self> {
         ensure!(!nodes.is_empty(), "no node is given");
-        Ok(Self { id, http: crate::build_http_client(&crate::credentials())?, nodes })
+        Ok(Self { id, http: build_http_client(&credentials())?, nodes })
     }
 
     pub(super) async fn map_entry(&self) -> Result<ShardMapEntry> {

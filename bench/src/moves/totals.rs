@@ -1,7 +1,7 @@
 //! The summary that follows the table of moves.
 
 use super::interval::IntervalStats;
-use crate::print_result;
+use crate::output::print_result;
 use crate::report::OutputFormat;
 use crate::tally::LatencyStats;
 use anyhow::Result;

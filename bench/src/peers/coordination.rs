@@ -1,6 +1,6 @@
 //! Coordination workloads: transactions, lease renewals and watch fan-out.
 
-use super::etcd_client;
+use super::etcd_client::streams::{EtcdLease, EtcdWatch};
 use super::store::NativeClient;
 use crate::measure::BenchWorker;
 use anyhow::{Context, Result, bail};
@@ -62,7 +62,7 @@ pub(super) async fn watch_workers(
 /// A lease, and the way to keep it alive.
 pub(super) enum GrantedLease {
     Flotilla(Lease),
-    Etcd(etcd_client::EtcdLease),
+    Etcd(EtcdLease),
 }
 
 /// The watchers.
@@ -116,7 +116,7 @@ async fn consume_flotilla_watch(mut watch: client::Watch, received: &[Semaphore]
     received.iter().for_each(Semaphore::close);
 }
 
-async fn consume_etcd_watch(mut watch: etcd_client::EtcdWatch, received: &[Semaphore]) {
+async fn consume_etcd_watch(mut watch: EtcdWatch, received: &[Semaphore]) {
     while let Ok(keys) = watch.next().await {
         keys.iter().for_each(|key| record_delivery(key, received));
     }

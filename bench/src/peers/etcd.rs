@@ -1,9 +1,8 @@
 //! Three nodes of etcd, or of flotilla's etcd endpoint. Requests go to the leader directly, over several connections.
 
-use super::CONNECTIONS;
 use super::etcd_client::EtcdClient;
 use super::http::{HttpApiDialect, HttpEndpoint};
-use super::store::{NativeClient, SystemClients};
+use super::store::{CONNECTIONS, NativeClient, SystemClients};
 use crate::cluster::{LocalCluster, NODES, worker_threads};
 use crate::ports;
 use crate::servers::{START_TIME, ServerCommand, ServerProcesses};

@@ -1,10 +1,8 @@
 //! As much of etcd's gRPC interface as is needed: keys and values, transactions, leases, watches, and which node leads.
 
 mod grpc;
-mod streams;
+pub(super) mod streams;
 mod wire;
-
-pub(super) use streams::{EtcdLease, EtcdWatch};
 
 use anyhow::{Context, Result, bail, ensure};
 use grpc::GrpcChannel;

@@ -1,8 +1,7 @@
 //! One Redis that syncs each write to its log before replying. It has no replicas, so acknowledged data is on one disk.
 
-use super::CONNECTIONS;
 use super::redis_client::RedisClient;
-use super::store::{NativeClient, SystemClients};
+use super::store::{CONNECTIONS, NativeClient, SystemClients};
 use crate::ports;
 use crate::servers::{START_TIME, ServerCommand, ServerProcesses};
 use anyhow::{Context, Result};

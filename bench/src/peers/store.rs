@@ -12,6 +12,9 @@ use client::Client;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
+/// How many connections a client of a single server spreads its operations over.
+pub(super) const CONNECTIONS: usize = 16;
+
 /// The clients of one system.
 pub(super) struct SystemClients {
     /// Through its own client; workers are spread over these.

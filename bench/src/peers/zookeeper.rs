@@ -1,7 +1,6 @@
 //! Three servers of ZooKeeper, or of flotilla's ZooKeeper endpoint. Connections go to all three, as those of ZooKeeper's clients do.
 
-use super::CONNECTIONS;
-use super::store::{NativeClient, SystemClients};
+use super::store::{CONNECTIONS, NativeClient, SystemClients};
 use super::zookeeper_client::ZooKeeperSession;
 use crate::cluster::{LocalCluster, NODES, worker_threads};
 use crate::ports;
