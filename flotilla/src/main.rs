@@ -4,6 +4,7 @@
 mod commands;
 mod descriptors;
 mod logging;
+mod node_fetcher;
 mod ownership;
 mod server;
 mod suggestion;

@@ -15,8 +15,8 @@ pub(crate) mod tls_network;
 pub(crate) mod trace_export;
 mod unready_report;
 
-use crate::commands::status::survey::ReqwestNodeFetcher;
 use crate::descriptors;
+use crate::node_fetcher::ReqwestNodeFetcher;
 use crate::ownership;
 use backup_runner::BackupLauncher;
 use cluster_health::NodeHttpFetcher;

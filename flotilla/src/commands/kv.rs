@@ -2,6 +2,7 @@
 //!
 //! Defines the arguments and dispatches the commands. It prints no errors: `main` prints the returned [`Failure`].
 
+mod arguments;
 mod delete;
 mod export;
 mod import;
@@ -13,7 +14,7 @@ mod transaction;
 mod watch;
 mod who;
 
-use clap::builder::{OsStringValueParser, TypedValueParser};
+use arguments::{argument_bytes, key_parser};
 use clap::{Args, Subcommand};
 pub(crate) use delete::{ask_confirmation, require_terminal};
 use service_cli::arguments::parse_duration;
@@ -172,14 +173,6 @@ enum KvCommand {
     Export(export::ExportArgs),
 }
 
-/// Parses a non-empty key, keeping its bytes.
-fn key_parser() -> impl TypedValueParser<Value = OsString> {
-    OsStringValueParser::new().try_map(|key: OsString| match key.is_empty() {
-        true => Err("a key has at least one byte"),
-        false => Ok(key),
-    })
-}
-
 /// Runs the command.
 pub(crate) async fn run(args: KvArgs) -> Result<(), Failure> {
     let KvArgs { nodes, output, timeout, space, command } = args;
@@ -226,11 +219,6 @@ pub(crate) async fn run(args: KvArgs) -> Result<(), Failure> {
         KvCommand::Import(args) => import::run(&client, output, args).await,
         KvCommand::Export(args) => export::run(&client, output, args).await,
     }
-}
-
-/// An argument's raw bytes, UTF-8 or not.
-fn argument_bytes(argument: OsString) -> Vec<u8> {
-    argument.into_encoded_bytes()
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 mod chunks;
 mod groups;
+mod poller;
 
 use crate::commands::admin::{self, AdminConnectionArgs};
 use futures_util::{StreamExt, stream};
@@ -14,7 +15,6 @@ use service_cli::terminal::{format_table, print_note};
 use service_host::chunks::NodeChunkVerification;
 use std::process::ExitCode;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 const EXIT_CODES: &str = "Exit codes:
   0  everything is intact, or was repaired
@@ -23,14 +23,6 @@ const EXIT_CODES: &str = "Exit codes:
 
 /// How many groups are verified at once.
 const GROUPS_AT_ONCE: usize = 4;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How often in a row a node may fail to answer.
-const FAILURES_MAX: u32 = 5;
-
-/// The least time between two lines of progress about the same work.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Read every replica and chunk now, compare the replicas of each group, and repair what is damaged.
 ///
@@ -54,13 +46,6 @@ struct VerifyReport {
     chunks: Vec<NodeChunkVerification>,
     /// What is still damaged, or was not verified.
     problems: Vec<String>,
-}
-
-/// Paces the polls for one piece of work, and its lines of progress.
-struct ProgressPoller {
-    next_note: Instant,
-    /// In a row.
-    failures: u32,
 }
 
 /// Runs the command.
@@ -108,28 +93,5 @@ impl VerifyReport {
             (false, _) => self.problems.join("\n"),
         };
         format!("{table}\n{summary}\n")
-    }
-}
-
-impl ProgressPoller {
-    fn new() -> Self {
-        Self { next_note: Instant::now(), failures: 0 }
-    }
-
-    /// Waits for the next poll after one that showed `progress`.
-    async fn wait(&mut self, progress: &str) {
-        self.failures = 0;
-        if Instant::now() >= self.next_note {
-            print_note(progress);
-            self.next_note = Instant::now() + PROGRESS_INTERVAL;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-
-    /// The same after a failure; false if there were too many.
-    async fn may_retry(&mut self) -> bool {
-        self.failures += 1;
-        sleep(POLL_INTERVAL).await;
-        self.failures < FAILURES_MAX
     }
 }

@@ -6,6 +6,7 @@
 //!                                                   └──▶ switch ──▶ the node's networks
 //! ```
 
+mod arguments;
 mod control;
 mod directory;
 mod driver;
@@ -16,6 +17,7 @@ mod switch;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use arguments::DevArgs;
 pub(crate) use directory::{DevDirectory, is_dev_directory};
 
 use crate::descriptors;
@@ -35,67 +37,12 @@ use service_cli::Failure;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_text;
 use service_host::{LogTail, PartStatus, Playground};
-use services::PEER_PORTS_ABOVE;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-/// Run a whole cluster in this process, on loopback, to try things out.
-///
-/// Node 1 serves HTTP and the console on --port + 1, node 2 on --port + 2, and so on. Services listen from --port + 11, and
-/// peers from --port + 101. Without --data, the data is kept in a temporary directory that is removed on exit.
-#[derive(Debug, clap::Args)]
-#[cfg_attr(test, derive(Default))]
-#[command(after_help = "Examples:
-  flotilla dev                            three nodes on 127.0.0.1:7101 to 7103
-  curl -T README.md http://127.0.0.1:7101/v1/kv/readme
-  curl http://127.0.0.1:7102/v1/kv/readme
-  flotilla dev --only redis               Redis on 127.0.0.1:7171 to 7173, and no other port of a service
-  flotilla dev --nodes 5 --groups 4 --data ./dev-data
-  flotilla dev --set access.tokens=required --set access.first_token_file=first-token
-
-Ctrl-C stops all nodes and exits with 0; a second Ctrl-C exits at once. Closing the terminal counts as a first Ctrl-C, unless
-this was started with nohup. A directory given with --data is kept, and the cluster resumes from it on the next start.
-Exit codes: 0 stopped on request, 1 a node could not start or had to stop, 2 wrong command line.")]
-pub(crate) struct DevArgs {
-    /// Number of nodes.
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
-    nodes: u16,
-    /// Number of data groups.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
-    groups: u32,
-    /// Base port; node 1 uses the next one.
-    #[arg(long, value_name = "PORT", default_value_t = 7100, value_parser = clap::value_parser!(u16).range(1..=65400))]
-    port: u16,
-    /// Keep the data in this directory, which is created if missing.
-    #[arg(long, value_name = "DIR")]
-    data: Option<PathBuf>,
-    /// Send traces of all requests to this collector, such as http://127.0.0.1:4318.
-    #[arg(long, value_name = "URL")]
-    traces: Option<String>,
-    /// Run only these services and their dependencies, on their usual ports [default: all].
-    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = services::service_name_parser())]
-    only: Vec<String>,
-    /// Settings for all nodes, in the format of `flotilla server` (TOML); - for standard input.
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Override a setting of all nodes, by its path in the file; may be repeated.
-    #[arg(long, value_name = "FIELD=VALUE")]
-    set: Vec<String>,
-}
-
-impl DevArgs {
-    fn http_address(&self, node: u16) -> String {
-        format!("127.0.0.1:{}", self.port + node)
-    }
-
-    fn peer_address(&self, node: u16) -> String {
-        format!("127.0.0.1:{}", self.port + PEER_PORTS_ABOVE + node)
-    }
-}
 
 /// Runs the cluster until a signal or a node failure. `files` is the open-file limit, and `log` holds recent log lines. The
 /// caller drops `place` after the runtime.

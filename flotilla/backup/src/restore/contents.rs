@@ -74,7 +74,7 @@ impl RestoreContents {
         let has = |name: &str| find_space_id(&manifest.spaces, name).is_some();
         let writes = |name: &str| selected.iter().any(|space| space.name == name);
         for warning in plans.iter().filter_map(|plan| plan.partial_restore_warning(&has, &writes)) {
-            observer.warn(&warning);
+            observer.warn(warning);
         }
         let spaces = selected
             .iter()

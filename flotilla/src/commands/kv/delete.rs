@@ -3,8 +3,9 @@
 //! A bulk delete needs confirmation on the terminal or `--yes`. It proceeds in steps; after a signal the current step is
 //! finished, so that the count is accurate.
 
+use super::arguments::{argument_bytes, key_parser};
 use super::progress::progress_bar;
-use super::{argument_bytes, key_parser, single};
+use super::single;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::{Client, FailureOutcome, Page, PrefixDeletionError, Range};
 use serde_json::json;

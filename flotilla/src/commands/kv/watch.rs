@@ -1,6 +1,6 @@
 //! `flotilla kv watch`: prints a line per change until stopped.
 
-use super::argument_bytes;
+use super::arguments::argument_bytes;
 use client::{Change, ChangeKind, Client, WatchTarget};
 use key_files::KeyValueLineJson;
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! Has all nodes verify their chunks.
 
-use super::ProgressPoller;
+use super::poller::ProgressPoller;
 use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
 use rand::RngExt;
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! Verifies one group: begins a run, follows it, has diverged replicas rebuilt, and verifies again.
 
-use super::{PROGRESS_INTERVAL, ProgressPoller};
+use super::poller::{PROGRESS_INTERVAL, ProgressPoller};
 use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
 use kvserver::service::{GroupVerificationJson, ReplicaVerdict, ReplicaVerificationJson};
 use serde::Serialize;

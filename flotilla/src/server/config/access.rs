@@ -1,6 +1,6 @@
 //! `[access]`: authentication on this node.
 
-use super::List;
+use super::list::List;
 use access::TokenMode;
 use std::path::PathBuf;
 

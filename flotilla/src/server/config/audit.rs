@@ -1,6 +1,6 @@
 //! `[audit]`: which changes this node records with their author.
 
-use super::List;
+use super::list::List;
 
 proto::settings! {
     #[derive(Clone, Debug, PartialEq)]

@@ -1,7 +1,7 @@
 //! Settings that overlap: `join` and `members`, and the three ways to give this node's address (`*_listen`, `*_advertise`, its line
 //! in `members`). The later layer wins; where that may be wrong, a warning reports the conflict. Nothing is dropped silently.
 
-use super::{Config, is_loopback, is_unspecified};
+use super::node::{Config, is_loopback, is_unspecified};
 use crate::ownership::NEW_ID_ADVICE;
 use proto::{NodeId, split_address};
 use raftstore::RaftMemberAddresses;

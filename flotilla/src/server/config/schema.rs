@@ -1,7 +1,9 @@
 //! Reads and writes settings by path, as in `raft.heartbeat_interval_ms`. Walks the declarations of [`Config`], so that no
 //! second list of settings exists.
 
-use super::{Config, FoundingMembers, List, ServicesConfig, TracesConfig};
+use super::audit::AuditConfig;
+use super::list::List;
+use super::{Config, FoundingMembers, ServicesConfig, TracesConfig};
 use proto::{SettingDescriptor, SettingVisitor};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -192,7 +194,7 @@ macro_rules! sections {
 }
 
 sections!(proto::Limits, raftstore::RaftConfig, raftstore::StorageConfig, raftstore::TransportConfig);
-sections!(kvserver::http::Config, super::TlsConfig, TracesConfig, super::AccessConfig, super::AuditConfig);
+sections!(kvserver::http::Config, super::TlsConfig, TracesConfig, super::AccessConfig, AuditConfig);
 sections!(super::BackupConfig);
 sections!(service_host::chunks::Config);
 
@@ -208,6 +210,18 @@ impl SettingVisitor<ServicesConfig> for SettingsWalker<'_> {
                 (self.callback)(section, custom.setting, &mut ServiceSettingText(custom.value.to_mut()));
             }
         }
+    }
+}
+
+impl Config {
+    /// The paths of the settings that differ in `other` and that SIGHUP does not apply, sorted.
+    pub(crate) fn changes_needing_restart(&self, other: &Self) -> Vec<String> {
+        let pairs =
+            list_settings_with_values(self.clone()).into_iter().zip(list_settings_with_values(other.clone()));
+        let changed = pairs.filter(|(old, new)| old.value != new.value && !old.setting.is_reloadable);
+        let mut paths: Vec<String> = changed.map(|(old, _)| old.path).collect();
+        paths.sort();
+        paths
     }
 }
 

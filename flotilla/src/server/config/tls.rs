@@ -1,6 +1,6 @@
 //! `[tls]`: this node's encryption mode and certificate files.
 
-use super::List;
+use super::list::List;
 use std::path::PathBuf;
 use tls::{CertificateFiles, TlsMode, TlsSettings, is_peer_hostname};
 

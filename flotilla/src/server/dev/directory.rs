@@ -1,6 +1,6 @@
 //! A dev cluster's data directory: temporary, or the user's own, which records the cluster's layout.
 
-use super::DevArgs;
+use super::arguments::DevArgs;
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;
 use std::path::{Path, PathBuf};

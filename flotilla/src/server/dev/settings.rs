@@ -1,6 +1,6 @@
 //! The configuration of a dev cluster's nodes: the user's settings, which all share, and each node's own addresses.
 
-use super::DevArgs;
+use super::arguments::DevArgs;
 use super::driver::TAKEN_PORT_ADVICE;
 use super::services::dev_services_config;
 use crate::server::config::{Config, ConfigOverrides, FoundingMembers, TracesConfig, load_config_over};

@@ -1,7 +1,7 @@
 //! Tests that inject faults into the nodes of a `flotilla dev` cluster.
 
 use super::*;
-use crate::commands::status::survey::ReqwestNodeFetcher;
+use crate::node_fetcher::ReqwestNodeFetcher;
 use cluster_health::NodeHttpFetcher;
 use common::btree::CollectBTree;
 use kvserver::service::{GroupReplicaStatus, NodeStatus, Role};
