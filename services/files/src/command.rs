@@ -4,8 +4,10 @@
 //! their own: `put` resumes from the parts that the cluster lists, and `get` from the partial file beside its target.
 
 mod api;
+mod blocking;
 mod code;
 mod connection;
+mod context;
 mod create;
 mod digest;
 mod download;
@@ -27,13 +29,13 @@ mod versions;
 
 use api::FilesApi;
 use clap::{Args, Subcommand};
+use context::CommandContext;
 use report::Report;
 use service_cli::arguments::parse_wait;
 use service_cli::output::OutputFormat;
-use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 
 const EXIT_CODES: &str = "Exit codes:
   0  done
@@ -150,38 +152,6 @@ enum FileCommand {
     Receive(transfer::ReceiveArgs),
 }
 
-/// What the subcommands share.
-struct CommandContext {
-    api: FilesApi,
-    report: Report,
-    parallel: usize,
-    /// Bounds the requests that carry file data, across all files.
-    data_slots: Semaphore,
-}
-
-impl CommandContext {
-    async fn data_slot(&self) -> SemaphorePermit<'_> {
-        self.data_slots.acquire().await.expect("the semaphore is never closed")
-    }
-
-    /// Runs `work` and shows its progress. If a signal ends it, the message includes `how_to_resume`.
-    async fn run_resumable(
-        &self,
-        how_to_resume: &str,
-        work: impl Future<Output = Result<(), Failure>>,
-    ) -> Result<(), Failure> {
-        let mut signals = ShutdownSignalReceiver::install_handlers()?;
-        let result = tokio::select! {
-            result = self.report.show_progress_during(work) => result,
-            signal = signals.recv() => {
-                Err(Failure::Interrupted(signal, format!("interrupted by {signal}; {how_to_resume}")))
-            }
-        };
-        self.report.clear_progress();
-        result
-    }
-}
-
 async fn run(args: FileArgs) -> Result<(), Failure> {
     let report = Report::new(args.output);
     let connection =
@@ -207,16 +177,6 @@ async fn run(args: FileArgs) -> Result<(), Failure> {
         FileCommand::Restore(args) => versions::restore(context, args).await,
         FileCommand::Send(args) => transfer::send(context, args).await,
         FileCommand::Receive(args) => transfer::receive(context, args).await,
-    }
-}
-
-/// Runs disk work or hashing on a thread of its own, so that other requests continue.
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match common::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
-        Ok(value) => value,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime is shutting down and will drop this task.
-        Err(Err(_)) => std::future::pending().await,
     }
 }
 

@@ -5,13 +5,15 @@
 mod buckets;
 mod details;
 mod folder;
+mod navigation;
 mod search;
+mod uploader;
 
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, StatusCode};
 use maud::{Markup, html};
-use service_host::html::{breadcrumbs, url_encode};
-use service_host::{Caller, ConsolePage, ConsolePageRequest, Failure, Host, NavGroup, PageNotFound};
+use navigation::{parameter, render_breadcrumbs};
+use service_host::{ConsolePage, ConsolePageRequest, Failure, Host, NavGroup, PageNotFound};
 
 type Script = ([(HeaderName, &'static str); 1], String);
 
@@ -44,45 +46,6 @@ async fn render(host: Host, request: ConsolePageRequest) -> Result<Markup, Failu
     }
 }
 
-fn parameter<'a>(request: &'a ConsolePageRequest, name: &str) -> &'a str {
-    request.query.get(name).map_or("", String::as_str)
-}
-
-/// `path` names a file, or ends with a slash.
-fn render_breadcrumbs(path: &str) -> Markup {
-    let mut parents = vec![("All buckets", "/files".to_owned())];
-    let (path, mut start) = (path.strip_suffix('/').unwrap_or(path), 0);
-    for (slash, _) in path.match_indices('/') {
-        parents.push((&path[start..slash], folder_url(&path[..=slash])));
-        start = slash + 1;
-    }
-    breadcrumbs(&Vec::from_iter(parents.iter().map(|(name, url)| (*name, url.as_str()))), &path[start..])
-}
-
-/// A token's scope may lie deeper than `folder`, so only its role decides whether it gets the form.
-fn render_uploader(caller: &Caller, folder: &str) -> Markup {
-    html! {
-        @if caller.may_add_through("files").is_ok() {
-            div.drop.scripted #files-drop {
-                div.asks {
-                    div.grows {
-                        label for="files-folder" { "Upload to" }
-                        input #files-folder value=(folder) required spellcheck="false" autocomplete="off" placeholder="bucket/folder/";
-                    }
-                    div { label for="files-picker" { "Choose files" } input #files-picker type="file" multiple; }
-                }
-                p.below { "Or drop files and folders here. To resume an interrupted upload, choose the same file again." }
-            }
-            ul.uploads #files-uploads aria-label="Uploads" {}
-            template #files-upload {
-                li { span.bytes {} progress value="0" {} span.state {} button type="button" {} button type="button" { "Cancel" } }
-            }
-            script type="module" src="/v1/files/-/files.js" {}
-        }
-        p.below #files-status role="status" {}
-    }
-}
-
 /// Offers a way to the folder that a token with a narrow scope may read.
 fn render_refusal(path: &str, reason: &str) -> Markup {
     html! {
@@ -90,12 +53,4 @@ fn render_refusal(path: &str, reason: &str) -> Markup {
         p.error role="alert" { (reason) }
         form.filter action="/files" { input name="folder" value=(path) aria-label="Folder"; button { "Open" } }
     }
-}
-
-fn folder_url(folder: &str) -> String {
-    format!("/files?folder={}", url_encode(folder))
-}
-
-fn details_url(path: &str) -> String {
-    format!("/files?file={}", url_encode(path))
 }

@@ -3,6 +3,7 @@
 //! Responses have Loki's format, and a query's error is the field `message`, which Grafana shows. Unlike Loki, a route rejects
 //! a parameter that it does not know.
 
+mod admission;
 mod label_search;
 mod parameters;
 mod queries;
@@ -11,21 +12,13 @@ mod tail;
 
 use axum::Json;
 use axum::body::Bytes;
-use response::{ApiError, ErrorBody};
+use response::ErrorBody;
 use serde_json::{Value, json};
 use service_host::Right::Read;
-use service_host::{
-    BodyContentDoc, BodyFormats, BudgetHolder, Host, MemoryAccount, MemoryClass, RouteDoc, Routes,
-};
-use service_promql::{QUERY_TIMEOUT, QueryError};
-use service_series::MemoryMeter;
-use tokio::sync::Semaphore;
+use service_host::{BodyContentDoc, BodyFormats, RouteDoc, Routes};
 
 /// The version of Loki whose API and language this is.
 const COMPATIBLE_VERSION: &str = "3.5.0";
-
-/// One permit for each request that may hold a parsed query at once. The rest wait, without memory.
-static REQUEST_SLOTS: Semaphore = Semaphore::const_new(8);
 
 pub(crate) fn add_routes(routes: Routes) -> Routes {
     use label_search::{list_label_names, list_label_values, list_series, series_parameters, show_stats};
@@ -108,23 +101,6 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
 fn document_errors(doc: RouteDoc) -> RouteDoc {
     doc.with_json_response::<ErrorBody>(400, "The query is invalid, cannot be evaluated, or exceeds a limit.")
         .with_json_response::<ErrorBody>(504, "The query timed out.")
-}
-
-/// Runs `work` in a slot, with memory from the node's budget, and for a limited time.
-async fn run_request<T, F: Future<Output = Result<T, ApiError>>>(
-    host: &Host,
-    holder: &BudgetHolder,
-    work: impl Fn(MemoryMeter) -> F,
-) -> Result<T, ApiError> {
-    let in_slot = async {
-        let _slot = REQUEST_SLOTS.acquire().await.expect("the semaphore is never closed");
-        MemoryMeter::run(&query_memory(host, holder), work).await
-    };
-    tokio::time::timeout(QUERY_TIMEOUT, in_slot).await.map_err(|_| QueryError::Timeout)?
-}
-
-fn query_memory(host: &Host, holder: &BudgetHolder) -> MemoryAccount {
-    host.memory().account("logs queries", MemoryClass::Read).with_holder(holder)
 }
 
 async fn build_info() -> Json<Value> {

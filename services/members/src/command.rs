@@ -1,6 +1,6 @@
 //! `flotilla members`. It only reads: heartbeats add a member, and their absence removes it.
 
-use crate::HeartbeatMemberRecord;
+use crate::record::HeartbeatMemberRecord;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use service_cli::arguments::parse_timeout;

@@ -1,6 +1,6 @@
 //! Member up and down events, from one watch that all subscribers on a node share.
 
-use crate::MEMBERS_PREFIX;
+use crate::record::MEMBERS_PREFIX;
 use axum::response::sse::Event;
 use client::{Change, ChangeKind, Client, Error, Version, Watch, WatchTarget};
 use serde_json::json;

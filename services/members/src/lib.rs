@@ -13,13 +13,16 @@ mod compat;
 mod events;
 mod gossip;
 mod heartbeats;
+mod node;
 mod page;
+mod record;
 mod renewal;
 mod routes;
 mod swim;
 
 pub use gossip::{EVENT_BYTES_MAX, GossipHandle};
 pub use heartbeats::HeartbeatStats;
+pub use record::HeartbeatMemberRecord;
 pub use swim::{GossipEvent, GossipPeerState, Members};
 // For the lab, which runs the protocol on a simulated network. They may change in any release.
 #[doc(hidden)]
@@ -27,10 +30,9 @@ pub use swim::{GossipPeerIdentity, GossipTuning, SwimStateMachine};
 
 use arrival::DatagramTimestamper;
 use client::{Client, Error, Range};
-use heartbeats::{Heartbeat, HeartbeatTracker};
+use heartbeats::Heartbeat;
+use node::{MembershipServiceState, advertised_address};
 use parking_lot::Mutex;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{
     ConnectHint, ConsolePage, Datagram, Failure, Host, Listener, NavGroup, Parts, Right, Service, Settings,
@@ -39,7 +41,6 @@ use service_host::{
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::lookup_host;
 
 #[doc(hidden)]
 pub use compat::*;
@@ -56,9 +57,6 @@ pub struct Membership;
 /// The space that stores the members, which is also the service's name.
 pub const SPACE: &str = "members";
 
-/// The prefix of the heartbeat senders' keys.
-const MEMBERS_PREFIX: &str = "heard/";
-
 /// The prefix of the keys that hold the gossiping nodes' addresses.
 const NODES: &str = "gossip/";
 
@@ -66,26 +64,6 @@ const NODES: &str = "gossip/";
 /// does not wake a quiescent group by itself.
 const ADVERTISE_INTERVAL: Duration = Duration::from_secs(2);
 const ADVERTISE_TTL: Duration = Duration::from_secs(10);
-
-/// A member that sends heartbeats.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Member")]
-pub struct HeartbeatMemberRecord {
-    /// The node that last received its heartbeat.
-    pub node: u64,
-    /// That node's statistics.
-    #[serde(flatten)]
-    pub heard: HeartbeatStats,
-}
-
-/// State shared by the service's tasks and routes on one node.
-#[derive(Debug)]
-pub(crate) struct MembershipServiceState {
-    heartbeats: Mutex<HeartbeatTracker>,
-    arrivals: Mutex<DatagramTimestamper>,
-    /// Set once the node has joined the gossip, and replaced when its task restarts.
-    gossip: Mutex<Option<GossipHandle>>,
-}
 
 impl Service for Membership {
     fn name(&self) -> &'static str {
@@ -211,27 +189,4 @@ async fn advertise_and_join_peers(
         }
     }
     Ok(())
-}
-
-/// The address at which peers reach this node's listener.
-async fn advertised_address(host: &Host) -> Result<SocketAddr, Failure> {
-    let listen = host.door_address("udp").ok_or("the listener is closed")?;
-    let mut address =
-        lookup_host(listen).await?.next().ok_or("cannot resolve the members listener's address")?;
-    if address.ip().is_unspecified() {
-        let http = host.listed().await?.ok_or("the cluster does not list this node")?.http;
-        let known = lookup_host(http).await?.next().ok_or("cannot resolve this node's address")?;
-        address.set_ip(known.ip());
-    }
-    Ok(address)
-}
-
-/// Lists the members whose heartbeats arrive.
-pub(crate) async fn list_members(client: &Client) -> Result<Vec<(String, HeartbeatMemberRecord)>, Error> {
-    let records = client.scan(Range::prefix(MEMBERS_PREFIX)).collect(usize::MAX).await?;
-    let noted = records.iter().filter_map(|record| {
-        let id = String::from_utf8_lossy(&record.key[MEMBERS_PREFIX.len()..]).into_owned();
-        Some((id, serde_json::from_slice(&record.value).ok()?))
-    });
-    Ok(noted.collect())
 }

@@ -1,8 +1,9 @@
 //! The console's `/members` page: the senders of heartbeats, and this node's gossip peers.
 
+use crate::node::{MembershipServiceState, advertised_address};
+use crate::record::{HeartbeatMemberRecord, list_members};
 use crate::routes::gossip_members;
 use crate::swim::{GossipPeerState, Members};
-use crate::{HeartbeatMemberRecord, MembershipServiceState, advertised_address, list_members};
 use common::sort::SortIndirect;
 use maud::html;
 use service_cli::terminal::format_duration_ms;

@@ -5,7 +5,8 @@
 
 use crate::arrival::DatagramArrivalTime;
 use crate::heartbeats::DueKeyRenewal;
-use crate::{HeartbeatMemberRecord, MEMBERS_PREFIX, MembershipServiceState};
+use crate::node::MembershipServiceState;
+use crate::record::{HeartbeatMemberRecord, MEMBERS_PREFIX};
 use client::{Client, Error, Transaction, WritePrecondition};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, stream};

@@ -2,8 +2,9 @@
 
 use crate::events::MemberEventBroadcaster;
 use crate::gossip::GossipHandle;
+use crate::node::MembershipServiceState;
+use crate::record::{HeartbeatMemberRecord, list_members};
 use crate::swim::Members;
-use crate::{HeartbeatMemberRecord, MembershipServiceState, list_members};
 use axum::Json;
 use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;

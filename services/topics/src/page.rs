@@ -4,26 +4,25 @@ mod actions;
 mod detail;
 mod groups;
 mod list;
+mod navigation;
 mod newest;
 mod preview;
 mod records;
+mod scan;
 mod summary;
 
-use crate::lag::{SCANNED_OFFSETS_MAX, measure_lag, scan_positions};
-use crate::lookup::to_problem;
+use crate::lag::{measure_lag, scan_positions};
 use axum::http::StatusCode;
 use common::sort::SortIndirect;
+use navigation::{PATH, topic_url};
+use scan::{readable_topics, truncated_scan_notice, with_scan_memory};
 use service_cli::escape::escape_line;
 use service_cli::terminal::format_duration_ms;
 use service_host::html::{Tone, url_encode};
 use service_host::{
-    Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, Markup, MemoryClass, NavGroup,
-    PageNotFound, Problem, Reservation, Right, SearchHit, SearchRequest, SearchResults, count_scans,
+    Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, Markup, NavGroup, PageNotFound,
+    SearchHit, SearchRequest, SearchResults,
 };
-use service_partitions::{Log, Topic};
-use std::sync::Arc;
-
-const PATH: &str = "/topics";
 
 pub(crate) fn page() -> ConsolePage {
     ConsolePage::new("Topics", render)
@@ -72,35 +71,4 @@ async fn find_problems(host: Host, caller: Caller) -> Result<Vec<HealthProblem>,
     }
     problems.extend(is_truncated.then(|| HealthProblem::new(Tone::Warning, truncated_scan_notice(), PATH)));
     Ok(problems)
-}
-
-async fn readable_topics(host: &Host, caller: &Caller) -> Result<Vec<Arc<Topic>>, Problem> {
-    let mut topics = Log::of(host).list_topics().await.map_err(to_problem)?;
-    topics.retain(|topic| caller.may_access_topic(Right::Read, &topic.name).is_ok());
-    Ok(topics)
-}
-
-/// Counts what `scan` lists in the node's memory. Reads of records reserve their own, so this does not cover a whole page.
-async fn with_scan_memory<T>(
-    host: &Host,
-    scan: impl Future<Output = Result<T, Problem>>,
-) -> Result<(T, Reservation), Problem> {
-    let (result, memory) =
-        count_scans(&host.memory().account("topics descriptions", MemoryClass::Read), scan).await;
-    Ok((result?, memory))
-}
-
-fn truncated_scan_notice() -> String {
-    format!(
-        "Lag is checked for only the first {SCANNED_OFFSETS_MAX} committed offsets. A topic's consumer groups show the others."
-    )
-}
-
-fn topic_url(name: &str) -> String {
-    format!("{PATH}?topic={}", url_encode(name))
-}
-
-/// A query parameter, unless it is empty.
-fn parameter<'a>(request: &'a ConsolePageRequest, name: &str) -> Option<&'a str> {
-    request.query.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
 }

@@ -3,8 +3,8 @@
 //! A transfer may take any time, so an attempt has no deadline. It ends when no bytes move and the node fails a health check,
 //! or when no bytes move for the whole timeout.
 
+use super::blocking::run_blocking;
 use super::error::Error;
-use super::run_blocking;
 use bytes::Bytes;
 use client::Credentials;
 use client::any_node::FailureKind::{Refused, Unavailable, Unreachable};

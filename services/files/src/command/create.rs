@@ -1,6 +1,6 @@
 //! `flotilla file create`.
 
-use super::CommandContext;
+use super::context::CommandContext;
 use serde_json::json;
 use service_cli::Failure;
 use service_objects::check_bucket_name;

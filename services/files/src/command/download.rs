@@ -3,13 +3,14 @@
 //! Every range is requested with `If-Match`, so all of them belong to one version of the file. Ranges go to a partial file,
 //! which gets the final name only after its checksum is verified.
 
+use super::blocking::run_blocking;
+use super::context::CommandContext;
 use super::digest::{Verifier, multipart_etag, split_range};
 use super::error::{Error, not_found};
 use super::local_target::LocalTarget;
 use super::partial_file::{PartialFile, RANGE_BYTES};
 use super::remote_path::RemotePath;
 use super::report::CopiedFile;
-use super::{CommandContext, run_blocking};
 use crate::wire::FileInfo;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reqwest::StatusCode;

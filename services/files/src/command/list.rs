@@ -1,7 +1,7 @@
 //! `flotilla file list`. It prints page by page, so a listing of any length needs little memory.
 
-use super::CommandContext;
 use super::api::ListDepth;
+use super::context::CommandContext;
 use super::error::not_found;
 use super::remote_path::RemotePath;
 use super::versions;

@@ -1,6 +1,6 @@
 //! `flotilla file upload`: the unfinished uploads, whose parts take room until they expire.
 
-use super::CommandContext;
+use super::context::CommandContext;
 use super::error::{Error, not_found};
 use super::remote_path::RemotePath;
 use crate::parts::OpenUpload;

@@ -1,6 +1,6 @@
 //! `flotilla file quota`.
 
-use super::CommandContext;
+use super::context::CommandContext;
 use crate::usage::BucketQuota;
 use common::units::{format_bytes, parse_bytes};
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! `flotilla file share`.
 
-use super::CommandContext;
+use super::context::CommandContext;
 use super::remote_path::RemotePath;
 use crate::share::NewShareLink;
 use service_cli::Failure;

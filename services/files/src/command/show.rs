@@ -1,7 +1,7 @@
 //! `flotilla file show`.
 
-use super::CommandContext;
 use super::api::ListDepth;
+use super::context::CommandContext;
 use super::error::not_found;
 use super::remote_path::RemotePath;
 use crate::usage::BucketSize;

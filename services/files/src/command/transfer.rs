@@ -8,9 +8,9 @@
 //! The manifest lets a receiver tell a wrong code from a sender in progress, and a complete transfer from one that has begun
 //! to expire. It is deleted last, so that an interrupted `receive` can finish at any point.
 
-use super::CommandContext;
 use super::code::TransferCode;
 use super::connection::RequestBody;
+use super::context::CommandContext;
 use super::digest::{Verifier, split_range};
 use super::download::{Download, download_all};
 use super::error::{Error, not_found};

@@ -4,13 +4,14 @@
 //! first pass, so a file that changes in between is never stored as a mix. The digests also name the upload, which is how a
 //! second run finds the parts of the first.
 
+use super::blocking::run_blocking;
 use super::connection::RequestBody;
+use super::context::CommandContext;
 use super::digest::{read_in_pieces, split_range};
 use super::error::Error;
 use super::remote_path::RemotePath;
 use super::report::CopiedFile;
 use super::sources::{SourceFile, find_sources};
-use super::{CommandContext, run_blocking};
 use crate::wire::{self, NewUpload, Sha256Digest, UploadInfo};
 use common::hex;
 use futures_util::{StreamExt, TryStreamExt, stream};

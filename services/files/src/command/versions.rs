@@ -1,6 +1,6 @@
 //! `flotilla file versioning` and `restore`, and the options of `list` and `delete` that concern versions.
 
-use super::CommandContext;
+use super::context::CommandContext;
 use super::error::{Error, not_found};
 use super::remote_path::RemotePath;
 use crate::versions::{FileVersion, VersioningStatus};

@@ -1,6 +1,7 @@
 //! The list of buckets, with their sizes.
 
-use super::{folder_url, render_uploader};
+use super::navigation::folder_url;
+use super::uploader::render_uploader;
 use crate::usage::{BucketSummary, quota_url, summarize_buckets};
 use crate::wire::{ROOT_URL, bucket_url};
 use futures_util::{StreamExt, TryStreamExt, stream};

@@ -2,7 +2,7 @@
 //!
 //! A preview never makes the file a document of the console's origin: text is escaped, and an `img` runs no script.
 
-use super::{folder_url, render_breadcrumbs};
+use super::navigation::{folder_url, render_breadcrumbs};
 use crate::file::file_info;
 use crate::media_type;
 use crate::share::LINKS_URL;

@@ -1,8 +1,9 @@
 //! One page of a folder, or of the files below it that match a search. A folder may hold any number of files, so it is paged by key.
 
 use super::details::share_action;
+use super::navigation::{details_url, folder_url, parameter, render_breadcrumbs};
 use super::search::search_folder;
-use super::{details_url, folder_url, parameter, render_breadcrumbs, render_uploader};
+use super::uploader::render_uploader;
 use crate::bucket::visible_files;
 use crate::wire::{FileInfo, FileList, ListQuery};
 use maud::{Markup, html};

@@ -1,6 +1,6 @@
 //! Finds buckets and files by a part of their names. Names have no index, so each search is bounded and says where it stopped.
 
-use super::{details_url, folder_url};
+use super::navigation::{details_url, folder_url};
 use crate::bucket::{visible_buckets, visible_files};
 use crate::wire::{FileList, ListQuery};
 use proto::Code;

@@ -1,8 +1,8 @@
 //! The routes that describe streams: their labels, the values of one, the streams themselves, and their size.
 
+use super::admission::run_request;
 use super::parameters::{HOUR_MS, range_ns};
 use super::response::{ApiError, JsonWriter, LabelsJson, success};
-use super::run_request;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::Uri;

@@ -1,8 +1,8 @@
 //! `query` and `query_range`.
 
+use super::admission::run_request;
 use super::parameters::{self, HOUR_MS, MILLISECOND_NS, duration_ms, now_ns, parse_query, range_ns, time_ns};
 use super::response::{ApiError, JsonWriter, LabelsJson, success};
-use super::run_request;
 use axum::Extension;
 use axum::extract::{Query, State};
 use axum::response::Response;

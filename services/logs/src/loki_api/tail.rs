@@ -2,9 +2,9 @@
 //!
 //! The node reads from the log only as fast as the client takes messages, so it drops no entry.
 
+use super::admission::{query_memory, run_request};
 use super::parameters::{self, HOUR_MS, parse_query, range_ns};
 use super::response::{ApiError, JsonWriter};
-use super::{query_memory, run_request};
 use axum::Extension;
 use axum::body::Bytes;
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};

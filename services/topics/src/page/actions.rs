@@ -1,6 +1,6 @@
 //! The page's actions, each with its route and its equal command.
 
-use super::{PATH, topic_url};
+use super::navigation::{PATH, topic_url};
 use crate::routes::{group_path, topic_path};
 use serde_json::json;
 use service_cli::escape::escape_line;

@@ -1,7 +1,9 @@
 //! One topic's page: its figures, and a view of its records, consumer groups, partitions or settings.
 
+use super::navigation::{PATH, parameter, topic_url};
+use super::scan::truncated_scan_notice;
 use super::summary::{FIGURE_NAMES, TopicStatus, read_statuses};
-use super::{PATH, actions, groups, parameter, records, topic_url, truncated_scan_notice};
+use super::{actions, groups, records};
 use crate::admin::has_undelivered;
 use crate::lookup::open_topic;
 use common::sort::SortIndirect;

@@ -1,6 +1,8 @@
 //! A topic's consumer groups, and the preview of a reset.
 
-use super::{PATH, actions, parameter, with_scan_memory};
+use super::actions;
+use super::navigation::{PATH, parameter};
+use super::scan::with_scan_memory;
 use crate::lag::{GroupLag, GroupPosition, measure_lag, read_positions};
 use crate::lookup::to_problem;
 use crate::reset::plan_reset;

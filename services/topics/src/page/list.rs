@@ -1,7 +1,9 @@
 //! The list of topics.
 
+use super::actions;
+use super::navigation::{PATH, topic_url};
+use super::scan::{readable_topics, truncated_scan_notice, with_scan_memory};
 use super::summary::{FIGURE_NAMES, read_statuses};
-use super::{PATH, actions, readable_topics, topic_url, truncated_scan_notice, with_scan_memory};
 use maud::{Markup, html};
 use service_host::html::{Listing, copyable, empty_state, live_region, render_table};
 use service_host::{ConsolePageRequest, Host, Problem};

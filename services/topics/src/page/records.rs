@@ -1,9 +1,9 @@
 //! A topic's records: the newest, or those from a position on.
 
+use super::navigation::{PATH, parameter, topic_url};
 use super::newest::read_newest;
 use super::preview::{COLUMNS, RecordPreview};
 use super::summary::TopicStatus;
-use super::{PATH, parameter, topic_url};
 use crate::cursor::TopicCursor;
 use client::log::ReadStart;
 use maud::{Markup, html};

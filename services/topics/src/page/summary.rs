@@ -1,6 +1,6 @@
 //! A topic's state, size, rate and lag, for the list and for the head of its own page.
 
-use super::with_scan_memory;
+use super::scan::with_scan_memory;
 use crate::lag::{GroupLag, measure_lag, scan_positions};
 use crate::rate::AppendRates;
 use maud::{Markup, html};
