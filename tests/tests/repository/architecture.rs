@@ -278,6 +278,31 @@ fn the_state_machine_has_no_runtime_and_no_io() {
     assert!(visited.contains("raftstore-machine") && visited.contains(COMMON), "only {visited:?} were found");
 }
 
+/// The backup library leaves arguments, the terminal, signals and exit codes to its caller, and warns only through its observer.
+#[test]
+fn the_backup_library_knows_no_command_line() {
+    let on = &dependencies()["flotilla-backup"];
+    for name in ["clap", "console", "indicatif", "service-cli"] {
+        assert!(!on.contains(name), "flotilla-backup depends on {name}");
+    }
+    let words = ["stdin(", "stdout(", "stderr(", "std::env", "std::process", "tokio::signal", "warn!("];
+    assert_no_source_has("flotilla/backup/src", &words);
+}
+
+/// Commands may examine a node's settings, but a node uses no command.
+#[test]
+fn the_server_uses_no_command() {
+    assert!(!read("flotilla/src/server.rs").contains("crate::commands"));
+    assert_no_source_has("flotilla/src/server", &["crate::commands"]);
+}
+
+fn assert_no_source_has(folder: &str, words: &[&str]) {
+    for file in files(&root().join(folder), ".rs") {
+        let source = read(&file);
+        assert_eq!(words.iter().find(|word| source.contains(**word)), None, "in {}", file.display());
+    }
+}
+
 /// No default feature and no dependency turns a test hook on, so an optimised build has one only if its command names it. The
 /// binary also asserts at compile time that it has no mutations.
 #[test]
