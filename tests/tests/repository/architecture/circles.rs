@@ -1,6 +1,7 @@
 //! Dependency cycles among a crate's files: files that need each other cannot be read, tested or moved alone.
 //!
-//! A file and those in its own folder belong together, so their uses of each other form no cycle.
+//! A parent module and its children count like any other files. Only paths count: neither a `mod` declaration nor a call of a method
+//! that another file implements is a use.
 
 use super::modules::{Files, Modules, Path, Uses};
 use common::btree::CollectBTree;
@@ -13,10 +14,7 @@ pub(crate) struct Circle(Uses);
 impl Circle {
     /// All cycles of the crate whose root file is `root`.
     pub(crate) fn all(root: &str, files: Files<'_>) -> Vec<Self> {
-        let mut uses = Modules::read(root, files).uses();
-        for (from, used) in &mut uses {
-            used.retain(|to, _| !from.starts_with(to) && !to.starts_with(from));
-        }
+        let uses = Modules::read(root, files).uses();
         let ways: BTreeMap<&Path, BTreeSet<&Path>> =
             uses.keys().map(|from| (from, reached(from, &uses))).collect_map();
         let reaches = |from: &Path, to: &Path| ways.get(from).is_some_and(|reached| reached.contains(to));
@@ -48,10 +46,11 @@ fn reached<'u>(from: &Path, uses: &'u Uses) -> BTreeSet<&'u Path> {
 
 impl fmt::Display for Circle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let file = |path: &Path| if path.is_empty() { "crate".to_owned() } else { path.join("::") };
         for (from, used) in &self.0 {
             for (to, names) in used {
                 let names: Vec<&str> = names.iter().map(String::as_str).collect();
-                writeln!(f, "{} uses {} of {}", from.join("::"), names.join(", "), to.join("::"))?;
+                writeln!(f, "{} uses {} of {}", file(from), names.join(", "), file(to))?;
             }
         }
         Ok(())
@@ -77,16 +76,58 @@ fn circles_are_named() {
     assert_eq!(circles(&files), "a uses B of b\nb uses C, c, e of c\nc uses A of a\n");
 }
 
-/// A file and those in its own folder may use each other, wherever they are.
+/// A child may use its parent, or the parent the child, but not both. The root is a parent too.
 #[test]
-fn folders_belong_to_their_file() {
+fn parents_and_children_form_circles() {
     let files = [
         ("lib.rs", "mod a; pub struct L;"),
         ("a.rs", "mod b; use b::B; pub struct A;"),
         ("a/b/mod.rs", "mod c; use super::A; use crate::L; pub struct B;"),
         ("a/b/c.rs", "use crate::a::{A, b::B};"),
     ];
+    assert_eq!(circles(&files), "a uses B of a::b\na::b uses A of a\n");
+    let files = [("lib.rs", "mod a; pub use a::A; struct L;"), ("a.rs", "use crate::L; pub struct A;")];
+    assert_eq!(circles(&files), "crate uses A of a\na uses L of crate\n");
+}
+
+/// A parent's re-export ties a file outside its folder to the parent. It does not tie the parent's children.
+#[test]
+fn circles_through_a_parents_exports_are_found() {
+    let with = |c: &str| {
+        circles(&[
+            ("lib.rs", "mod a; mod c;"),
+            ("a.rs", "pub mod b; mod d; pub use b::B; use d::D; use crate::c::C;"),
+            ("a/b.rs", "pub struct B;"),
+            ("a/d.rs", "use super::B; pub struct D;"),
+            ("c.rs", c),
+        ])
+    };
+    for c in ["use crate::a::B; pub struct C;", "pub struct C; fn f() { crate::a::B::new() }"] {
+        assert_eq!(with(c), "a uses C of c\nc uses B of a\n", "{c}");
+    }
+    assert_eq!(with("use crate::a::b::B; pub struct C;"), "");
+}
+
+/// A visibility uses no module, and a file that names its own items is no cycle.
+#[test]
+fn visibilities_and_own_items_tie_nothing() {
+    let files = [
+        ("lib.rs", "mod a;"),
+        ("a.rs", "mod b; use b::B;"),
+        ("a/b.rs", "pub(in crate::a) struct B(pub(super) u8); mod inner { use super::B; }"),
+    ];
     assert_eq!(circles(&files), "");
+}
+
+/// A function does not hide the module of the same name.
+#[test]
+fn a_module_is_found_beside_a_function_of_its_name() {
+    let files = [
+        ("lib.rs", "mod a; mod b; fn b() {}"),
+        ("a.rs", "use crate::b; pub fn f() { b::g() }"),
+        ("b.rs", "pub fn g() { crate::a::f() }"),
+    ];
+    assert_eq!(circles(&files), "a uses g of b\nb uses f of a\n");
 }
 
 /// A re-exported name counts for the file that defines it, also through glob re-exports.

@@ -118,7 +118,8 @@ impl Modules {
         self.0.insert(path, module);
     }
 
-    /// Which file uses which.
+    /// Which file uses which other. A name counts for the file that defines it. If a file outside a folder takes the name from the
+    /// folder's parent module, it uses that module too.
     pub(crate) fn uses(&self) -> Uses {
         let mut uses = Uses::new();
         for (at, module) in &self.0 {
@@ -126,10 +127,24 @@ impl Modules {
                 let Some((there, item)) = self.find(at, path, STEPS_MAX) else { continue };
                 let Some(name) = item.as_ref().or(there.last()) else { continue };
                 let of_file = uses.entry(module.file.clone()).or_default();
-                of_file.entry(self.0[&there].file.clone()).or_default().insert(name.clone());
+                let parent =
+                    self.last_module(at, path).filter(|it| there.starts_with(it) && !at.starts_with(it));
+                for used in parent.iter().chain([&there]).map(|used| &self.0[used].file) {
+                    if *used != module.file {
+                        of_file.entry(used.clone()).or_default().insert(name.clone());
+                    }
+                }
             }
         }
         uses
+    }
+
+    /// The last module that `path` names, as written in the module `at`.
+    fn last_module(&self, at: &[String], path: &[String]) -> Option<Path> {
+        (1..=path.len()).rev().find_map(|length| {
+            let (there, item) = self.find(at, &path[..length], STEPS_MAX)?;
+            item.is_none().then_some(there)
+        })
     }
 
     /// Resolves `path` in the module `at` to the defining module, and to the item unless the path names the module itself.
@@ -162,10 +177,7 @@ impl Modules {
             if self.0.contains_key(&inner) && !(is_item && behind.is_empty()) {
                 at = inner;
             } else if let Some(import) = module.imports.get(name) {
-                match self.find(&at, import, steps.checked_sub(1)?)? {
-                    (there, None) => at = there,
-                    item => return Some(item),
-                }
+                return self.find(&at, &[import.as_slice(), behind].concat(), steps.checked_sub(1)?);
             } else {
                 let there = self.through_globs(&at, name, steps);
                 return Some((there.unwrap_or(at), Some(name.clone())));
