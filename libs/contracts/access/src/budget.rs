@@ -8,13 +8,13 @@
 //!
 //! It must never evict a holder that waits for the node rather than for its client.
 //!
-//! `ledger` decides, this file waits, and `memory` makes the node's [`RequestMemory`] of both.
+//! `ledger` decides, this file waits, and `memory` makes the node's [`RequestMemory`](memory::RequestMemory) of both.
 
 mod charge;
 mod error;
 mod holder;
 mod ledger;
-mod memory;
+pub(crate) mod memory;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +22,6 @@ pub use charge::{Meter, MeterCharge};
 pub use error::MemoryError;
 pub use holder::{BudgetHolder, TransferPace};
 pub use ledger::{AccountUsage, MemoryClass};
-pub use memory::{MemoryAccount, RequestMemory};
 
 use crate::exhaustion_log::ExhaustionLog;
 use ledger::{AccountId, Claim, Ledger, QueuePosition, Turn};
@@ -47,7 +46,7 @@ pub struct FairBudget {
     evictions: ExhaustionLog,
 }
 
-/// Units of a [`FairBudget`] or bytes of a [`MemoryAccount`], which return when it is dropped.
+/// Units of a [`FairBudget`] or bytes of a [`MemoryAccount`](memory::MemoryAccount), which return when it is dropped.
 #[derive(Debug)]
 #[must_use = "dropping it releases the units"]
 pub struct Reservation {

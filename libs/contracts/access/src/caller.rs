@@ -2,9 +2,10 @@
 
 use crate::forbidden_message::{describe_missing_role, describe_token_limits, display_key};
 use crate::grant::{CLUSTER, Grant};
+use crate::protected_spaces::METRICS_SPACE;
 use crate::token::Digest;
 use crate::token_role::{AssignableTokenRole, ResourceAction};
-use crate::{METRICS_SPACE, NODE_PREFIX, SPACE, is_protected_space};
+use crate::{NODE_PREFIX, SPACE, is_protected_space};
 use proto::{Code, Error, Right};
 use std::sync::Arc;
 

@@ -5,17 +5,9 @@
 
 use crate::caller::Caller;
 use crate::forbidden_message::display_key;
-use crate::resource_scope::ResourceScope;
+use crate::resource_scope::FILES;
 use crate::token_role::ResourceAction;
 use proto::{Error, Right};
-
-pub(crate) const FILES: ResourceScope = ResourceScope {
-    name: "files",
-    pattern: "BUCKET/PREFIX",
-    services: &["files", "s3", "tftp"],
-    live_services: &[],
-    space: "flotilla-files",
-};
 
 impl Caller {
     /// Checks that the caller has the right `needs` for a file, or for all files with a prefix. `path` is `bucket/key`;

@@ -1,12 +1,11 @@
 //! What a token reaches, for `token create` and `token list`. It is found by running the checks that requests pass.
 
 use crate::caller::{Caller, PermissionTarget};
-use crate::files::FILES;
 use crate::grant::{ALL, CLUSTER, Grant, KeyScope, TOPIC_KEYS_SPACE, TOPICS_SCOPE};
-use crate::resource_scope::ResourceScope;
+use crate::resource_scope::{FILES, ResourceScope, TOPICS};
 use crate::s3_key::SIGNING_SPACE;
 use crate::token_role::AssignableTokenRole;
-use crate::topics::{OFFSETS_SCOPE_PREFIX, TOPICS};
+use crate::topics::OFFSETS_SCOPE_PREFIX;
 use proto::Right;
 use std::fmt;
 

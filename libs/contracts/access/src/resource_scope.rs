@@ -1,11 +1,29 @@
 //! Key scopes that stand for resources other than keys, as `--keys files/photos` does for files.
 
-use crate::RESOURCE_SCOPES;
 use crate::caller::{Caller, PermissionTarget};
 use crate::forbidden_message::{describe_missing_role, describe_token_limits};
-use crate::grant::{Grant, KeyScope, Role};
+use crate::grant::{Grant, KeyScope, Role, TOPICS_SCOPE};
 use crate::token_role::ResourceAction;
 use proto::{Error, Right};
+
+pub(crate) const FILES: ResourceScope = ResourceScope {
+    name: "files",
+    pattern: "BUCKET/PREFIX",
+    services: &["files", "s3", "tftp"],
+    live_services: &[],
+    space: "flotilla-files",
+};
+
+pub(crate) const TOPICS: ResourceScope = ResourceScope {
+    name: TOPICS_SCOPE,
+    pattern: "PREFIX",
+    services: &["topics", "kafka", "pubsub"],
+    live_services: &["redis"],
+    space: "flotilla-log",
+};
+
+/// The resources other than keys that a key scope can limit.
+pub const RESOURCE_SCOPES: [ResourceScope; 2] = [FILES, TOPICS];
 
 /// A kind of resource that key scopes can limit.
 #[derive(Debug)]

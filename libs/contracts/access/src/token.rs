@@ -14,6 +14,9 @@ pub(crate) const NAME_BYTES_MAX: usize = 40;
 
 pub(crate) const PREFIX: &str = "fl_";
 
+/// The prefix of the nodes' own token names. No other token may use it.
+pub const NODE_PREFIX: &str = "node-";
+
 /// A token. Its `Debug` output omits the secret.
 #[derive(Clone)]
 pub struct Token {

@@ -8,18 +8,10 @@
 use crate::caller::Caller;
 use crate::forbidden_message::display_key;
 use crate::grant::TOPICS_SCOPE;
-use crate::resource_scope::ResourceScope;
+use crate::resource_scope::TOPICS;
 use crate::token_role::ResourceAction;
 use crate::topic_scope::prefix_reaches;
 use proto::{Error, Right};
-
-pub(crate) const TOPICS: ResourceScope = ResourceScope {
-    name: TOPICS_SCOPE,
-    pattern: "PREFIX",
-    services: &["topics", "kafka", "pubsub"],
-    live_services: &["redis"],
-    space: "flotilla-log",
-};
 
 /// How a topic scope begins that names consumer groups, as in `--keys 'topics/@offsets/{billing}/'`.
 pub(crate) const OFFSETS_SCOPE_PREFIX: &str = "@offsets/";

@@ -21,6 +21,7 @@ mod entry;
 pub mod fuzzing;
 mod key_range;
 pub mod layout;
+mod limits;
 mod outcome;
 mod page;
 mod query;
@@ -35,6 +36,7 @@ pub mod znodes;
 pub use command::{Comparison, Instruction, KeyCounterField, LoadedItem, Relation, TreeCommand};
 pub use entry::{HistoryPosition, KeyCounters, TreeChange, TreeEntry};
 pub use key_range::KeyRange;
+pub use limits::{INSTRUCTIONS_MAX, KEY_BYTES_MAX, PURGE_DELAY_MS, RETENTION_MS_DEFAULT, VALUE_BYTES_MAX};
 pub use outcome::{TreeOutcome, TreeRefusal};
 pub use page::TreePage;
 pub use query::{KeyLookup, QueryKind, TreeQuery, answer};
@@ -45,18 +47,3 @@ pub use writer::{apply, continue_above_shard, discard_version, fire_timer, repor
 
 /// The space of all trees. Only tree commands write there.
 pub const SPACE: &str = "flotilla-trees";
-
-/// The longest key. Twice this fits a record's key.
-pub const KEY_BYTES_MAX: usize = 8_000;
-
-/// The longest value.
-pub const VALUE_BYTES_MAX: usize = 3 << 19;
-
-/// The most instructions in a transaction, and items in a load.
-pub const INSTRUCTIONS_MAX: usize = 1 << 14;
-
-/// How long compacted history stays readable for requests that are under way.
-pub const PURGE_DELAY_MS: u64 = 30_000;
-
-/// How long a new tree keeps its history.
-pub const RETENTION_MS_DEFAULT: u64 = 3_600_000;

@@ -11,10 +11,12 @@
 
 mod acl;
 mod command;
+mod kind;
 mod outcome;
 
 pub use acl::{ACL_BYTES_MAX, AclEntry, Credentials, Permissions};
 pub use command::{SessionTicket, ZnodeCommand, ZnodeError, ZnodeOperation};
+pub use kind::ZnodeKind;
 pub use outcome::{BATCH_REQUESTS_MAX, ZnodeBatchOutcome};
 
 use crate::entry::KeyCounters;
@@ -45,21 +47,6 @@ pub struct Znode {
     pub attributes: ZnodeAttributes,
     /// Its children and its ACL.
     pub directory: ZnodeDirectory,
-}
-
-/// What ends a znode, beside its deletion.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
-pub enum ZnodeKind {
-    /// Nothing.
-    #[default]
-    Persistent,
-    /// The end of its session.
-    Ephemeral,
-    /// The deletion of its last child, after [`CONTAINER_GRACE_MS`].
-    Container,
-    /// So many milliseconds without a write, if it has no children.
-    Ttl(u64),
 }
 
 /// What changes with a znode's data.

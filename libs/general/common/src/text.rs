@@ -17,6 +17,7 @@ mod reader;
 mod signature;
 #[cfg(test)]
 mod tests;
+mod utf8;
 
 pub use encoding::{InvalidTextError, TextEncoding};
 pub use error::{TextError, TextErrorKind};
@@ -29,6 +30,7 @@ use std::borrow::Cow;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
+use utf8::validate;
 
 /// Whether `bytes` are their own decoded form, so that [`decode_text`] and [`decode_bytes`] allocate nothing.
 pub fn is_clean(bytes: &[u8]) -> bool {
@@ -83,18 +85,4 @@ pub fn read_bytes(source: impl Read, bytes_max: usize) -> Result<Vec<u8>, TextEr
 fn into_string(bytes: Vec<u8>) -> Result<String, TextError> {
     validate(&bytes, 1)?;
     Ok(String::from_utf8(bytes).expect("the bytes have been validated"))
-}
-
-/// `bytes`, which begin in `first_line`, as UTF-8 without zero bytes.
-fn validate(bytes: &[u8], first_line: u64) -> Result<&str, TextError> {
-    let (offset, kind) = match (memchr(0, bytes), str::from_utf8(bytes)) {
-        (None, Ok(text)) => return Ok(text),
-        (Some(offset), _) => (offset, TextErrorKind::ZeroByte),
-        (None, Err(error)) => (error.valid_up_to(), TextErrorKind::Invalid(TextEncoding::Bytes)),
-    };
-    Err(kind.at_line(first_line + count_line_feeds(&bytes[..offset])))
-}
-
-fn count_line_feeds(bytes: &[u8]) -> u64 {
-    memchr::memchr_iter(b'\n', bytes).count() as u64
 }

@@ -3,10 +3,10 @@
 use crate::files::{CertificateFiles, Error, load_certificates, load_private_key, load_root_store};
 use crate::mode::TlsMode;
 use crate::peers::{PeerVerifier, check_peer_hostname};
+use crate::provider::{client_config_builder, crypto_provider};
 use crate::self_check::{CertificateProblem, CertificateSelfChecker};
 use crate::validity::{ValidityPeriod, parse_validity};
 use crate::verifier::{self, ServerVerifier};
-use crate::{client_config_builder, crypto_provider};
 use rustls::client::WebPkiServerVerifier;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ServerConfig};

@@ -1,7 +1,7 @@
 //! TLS for gRPC, whose clients insist on HTTP/2 and often authenticate with certificates.
 
 use crate::files::{Error, load_certificates, load_private_key, load_root_store};
-use crate::{client_config_builder, crypto_provider};
+use crate::provider::{client_config_builder, crypto_provider};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, ServerConfig};

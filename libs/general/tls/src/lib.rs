@@ -18,6 +18,7 @@ mod grpc;
 mod mode;
 mod peers;
 mod plain_http;
+mod provider;
 mod self_check;
 mod server_stream;
 #[cfg(test)]
@@ -34,22 +35,5 @@ pub use peers::is_peer_hostname;
 pub use server_stream::MaybeTlsStream;
 pub use verifier::{plaintext_client_config, system_roots_client_config};
 
-use rustls::crypto::CryptoProvider;
-use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
-use std::sync::{Arc, OnceLock};
-
 #[doc(hidden)]
 pub use compat::*;
-
-/// The process-wide crypto provider.
-pub(crate) fn crypto_provider() -> Arc<CryptoProvider> {
-    static OWN: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    OWN.get_or_init(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider())).clone()
-}
-
-/// The base of every client configuration.
-pub(crate) fn client_config_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    let builder =
-        ClientConfig::builder_with_provider(crypto_provider()).with_safe_default_protocol_versions();
-    builder.expect("it has the ciphers of all versions")
-}

@@ -1,6 +1,6 @@
 //! Verifies a node's own certificate against its own CA, to find problems before peers do.
 
-use crate::crypto_provider;
+use crate::provider::crypto_provider;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;

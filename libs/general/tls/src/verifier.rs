@@ -1,7 +1,8 @@
 //! Verifies servers' certificates. The verifier looks up the trusted authorities at each handshake, because HTTP clients
 //! keep their settings for as long as they live.
 
-use crate::{client_config_builder, crypto_provider, peers};
+use crate::peers;
+use crate::provider::{client_config_builder, crypto_provider};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};

@@ -8,6 +8,7 @@ mod otlp;
 mod sender;
 
 pub use collector::{Collector, CollectorResponse, HttpCollector};
+pub use otlp::Resource;
 
 use crate::recorder::FinishedSpanReceiver;
 use sender::SpanBatchSender;
@@ -19,9 +20,6 @@ use tokio::time::timeout;
 
 #[doc(hidden)]
 pub use crate::compat::export_names::*;
-
-/// The OpenTelemetry resource attributes of the spans, chiefly `service.name`.
-pub type Resource = Vec<(&'static str, String)>;
 
 /// The export task. Dropping this aborts it; [`stop`](Self::stop) flushes first.
 pub struct Exporter {

@@ -1,8 +1,6 @@
 //! The file operations that chunk storage uses, so that a simulation can tear, lose and corrupt them.
 
-mod local;
-
-pub use local::LocalDisk;
+pub(crate) mod local;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

@@ -4,8 +4,10 @@
 //! loads the placement.
 
 mod incarnation;
+mod peer_calls;
 mod peers;
 mod server;
+mod verification_progress;
 mod verification_runs;
 
 use crate::blob::{ChunkId, Slot};

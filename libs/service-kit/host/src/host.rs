@@ -2,11 +2,9 @@
 
 mod page;
 mod page_reports;
-mod survey;
+pub(crate) mod survey;
 
-pub use page::{ConsolePage, ConsolePageRequest, ServiceConsolePage};
 pub use page_reports::{HealthProblem, NavGroup, SearchHit, SearchRequest, SearchResults};
-pub use survey::NodeSurvey;
 
 use crate::auth::{ListenerAccessPolicy, NodeAccessConfig, OWN_NAME};
 use crate::automation_pauses::AutomationPauses;
@@ -15,9 +13,11 @@ use crate::connect_hint::{ConnectHint, Endpoint};
 use crate::cut_off::CutOffSignal;
 use crate::descriptors::ConnectionKind;
 use crate::environment::{HostEnvironment, LostValueSource};
+use crate::error::Failure;
 use crate::guard::Guard;
 use crate::log_tail::LogTail;
 use crate::metrics::{NodeMetrics, OperationMetrics};
+use crate::page_request::ConsolePageRequest;
 use crate::pause::{PauseDetector, PausedError};
 use crate::playground::Playground;
 use crate::settings::{CustomSetting, ListenerSettings, Settings};
@@ -28,6 +28,7 @@ use chunks::Chunks;
 use client::{Client, ClusterTime, Transport};
 use futures_util::future::BoxFuture;
 use http_routes::RoutePermission;
+use maud::Markup;
 use parking_lot::Mutex;
 use prometheus_client::registry::Metric;
 use proto::{Code, NodeId, Right};
@@ -92,6 +93,27 @@ struct ServiceState {
     /// See [`Service::reaches_all_keys`](crate::Service::reaches_all_keys).
     reaches_all_keys: bool,
     is_stopping: watch::Sender<bool>,
+}
+
+type Callback<A, T> = Arc<dyn Fn(Host, A) -> BoxFuture<'static, Result<T, Failure>> + Send + Sync>;
+
+/// A service's page, at `/<name>` in the console.
+#[derive(Clone)]
+pub struct ConsolePage {
+    title: &'static str,
+    pub(crate) name: Option<&'static str>,
+    group: NavGroup,
+    parent: Option<&'static str>,
+    render: Callback<ConsolePageRequest, Markup>,
+    search: Option<Callback<SearchRequest, SearchResults>>,
+    problems: Option<Callback<Caller, Vec<HealthProblem>>>,
+}
+
+/// A page of a service that runs on this node, as the console finds it with [`Host::pages`].
+#[derive(Clone)]
+pub struct ServiceConsolePage {
+    service: Arc<ServiceState>,
+    page: ConsolePage,
 }
 
 impl Host {

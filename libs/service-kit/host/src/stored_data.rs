@@ -101,7 +101,7 @@ impl StoredData {
 
     /// The damaged data behind the cursor `after`. Lost values come first, because the search for lost chunks reads values.
     pub(crate) async fn list_damage(&self, own: &Host, after: Option<&str>) -> Result<DamagePage, Error> {
-        if after.is_some_and(|after| !lost_values::is_value_id(after)) {
+        if after.is_some_and(|after| !damage::is_value_id(after)) {
             return self.list_lost_chunks(own, after).await;
         }
         let page = self.list_lost_values(own, after).await?;
@@ -110,7 +110,7 @@ impl StoredData {
 
     /// Gives up those of the items `ids` that are still damaged, once every node has confirmed the loss. Returns their ids.
     pub(crate) async fn give_up(&self, own: &Host, ids: Vec<String>) -> Result<Vec<String>, Error> {
-        let (values, chunks): (Vec<_>, _) = ids.into_iter().partition(|id| lost_values::is_value_id(id));
+        let (values, chunks): (Vec<_>, _) = ids.into_iter().partition(|id| damage::is_value_id(id));
         let mut given_up = Vec::new();
         for id in values {
             if self.give_up_lost_value(own, &id).await? {

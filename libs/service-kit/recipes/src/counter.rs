@@ -1,7 +1,6 @@
 //! A distributed counter.
 
-use crate::linearizable_client;
-use crate::records::bad_request;
+use crate::records::{bad_request, linearizable_client};
 use client::{Client, Draft, Error};
 
 /// A counter, stored as decimal text under a key.

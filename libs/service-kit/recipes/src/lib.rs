@@ -34,12 +34,5 @@ pub use mirror::{Mirror, MirrorEntry};
 pub use records::{bad_request, from_json, missing_space_as_empty, scan_prefix, to_json};
 pub use singleton::{SingletonClaim, SingletonTask};
 
-use client::{Client, Consistency};
-
 #[doc(hidden)]
 pub use compat::*;
-
-/// The same client with linearizable reads.
-fn linearizable_client(client: &Client) -> Client {
-    client.with_consistency(Consistency::Linearizable)
-}

@@ -1,6 +1,6 @@
 //! Reading and writing the JSON records in which services keep their state.
 
-use client::{Client, Code, Error, Range, Record};
+use client::{Client, Code, Consistency, Error, Range, Record};
 use serde::{Deserialize, Serialize};
 
 /// All records whose keys start with `prefix`; none if the client's space does not exist yet.
@@ -38,4 +38,9 @@ pub fn from_json<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
 /// The error for invalid input: nothing was written, and a retry fails again.
 pub fn bad_request(message: String) -> Error {
     Error::Rejected { code: Code::BadRequest, message }
+}
+
+/// The same client with linearizable reads.
+pub(crate) fn linearizable_client(client: &Client) -> Client {
+    client.with_consistency(Consistency::Linearizable)
 }

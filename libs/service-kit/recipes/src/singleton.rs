@@ -10,7 +10,7 @@
 //!
 //! Renewals and polls follow the [timer grid](proto::timer_grid), so that those of a process's tasks share Raft rounds and log syncs.
 
-use crate::linearizable_client;
+use crate::records::linearizable_client;
 use client::{Client, Code, Error, Revision, Version, WritePrecondition};
 use proto::timer_grid::next_line;
 use std::future::poll_fn;

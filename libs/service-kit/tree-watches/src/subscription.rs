@@ -1,9 +1,10 @@
 //! The watchers of one stream. It works in *rounds*: each takes the head and the marks of one moment, and delivers nothing beyond
 //! that head. So after a round, a progress notification at its head neither overtakes an event nor falls behind one.
 
+use super::WatchHub;
 use super::recent::RecentChanges;
 use super::registry::FeedHead;
-use super::{SHORTAGES_MAX, WatchHub};
+use crate::hub::SHORTAGES_MAX;
 use access::Reservation;
 use bytes::Bytes;
 use client::tree::{ChangeDetail, KeyRange, TreeChange, TreeError, TreeRefusal, TreeState};

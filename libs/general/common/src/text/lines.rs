@@ -1,6 +1,7 @@
 //! Splits decoded text into numbered lines of bounded length.
 
-use super::{TextEncoding, TextError, TextErrorKind, TextReader, validate};
+use super::utf8::validate;
+use super::{TextEncoding, TextError, TextErrorKind, TextReader};
 use memchr::memchr2;
 use std::io::{BufRead, Read};
 

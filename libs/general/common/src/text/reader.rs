@@ -1,6 +1,7 @@
 //! Decompresses and transcodes a stream. It never waits for input while it holds a complete line, so it can follow a pipe.
 
-use super::{TextEncoding, TextError, TextErrorKind, count_line_feeds, describe_binary, is_gzip};
+use super::utf8::count_line_feeds;
+use super::{TextEncoding, TextError, TextErrorKind, describe_binary, is_gzip};
 use flate2::read::MultiGzDecoder;
 use std::io::{self, BufRead, Chain, Cursor, ErrorKind, Read};
 

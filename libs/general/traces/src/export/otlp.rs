@@ -13,6 +13,9 @@ const SAMPLED: u32 = 1;
 
 const STATUS_CODE_ERROR: u64 = 2;
 
+/// The OpenTelemetry resource attributes of the spans, chiefly `service.name`.
+pub type Resource = Vec<(&'static str, String)>;
+
 /// Encodes the request body for these spans.
 pub(super) fn encode_export_request(resource: &[(&'static str, String)], spans: Vec<SpanRecord>) -> Vec<u8> {
     let (mut attributes, mut resource_spans, mut request) = (Vec::new(), Vec::new(), Vec::new());

@@ -1,9 +1,6 @@
 //! The progress of this node's latest [verifications](crate::verification).
 
-use super::ChunkNode;
 use crate::blob::SLOTS;
-use crate::census::record::{CensusRecord, KEY};
-use crate::message::ChunkError;
 use crate::status::ChunkVerification;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,20 +13,17 @@ const RUNS_MAX: usize = 16;
 /// How long a request waits for the last slot of its run.
 const PROGRESS_WAIT: Duration = Duration::from_millis(500);
 
-/// A run reports that its census cannot end once so many requests in a row have found the records unavailable. An election is shorter.
-const FAILED_CHECKS_MAX: u32 = 4;
-
 /// The oldest first.
 #[derive(Default)]
 pub(crate) struct VerificationRuns(watch::Sender<VecDeque<VerificationRun>>);
 
-struct VerificationRun {
+pub(super) struct VerificationRun {
     id: u64,
     progress: ChunkVerification,
     /// The censuses that may have begun before its last slot was read.
-    earlier_censuses: Option<u64>,
+    pub(super) earlier_censuses: Option<u64>,
     /// In a row, while it waits for a census.
-    failed_checks: u32,
+    pub(super) failed_checks: u32,
 }
 
 impl VerificationRuns {
@@ -67,7 +61,7 @@ impl VerificationRuns {
     }
 
     /// Runs `change` on run `id`, which begins if it is unknown.
-    fn update(&self, id: u64, change: impl FnOnce(&mut VerificationRun)) {
+    pub(super) fn update(&self, id: u64, change: impl FnOnce(&mut VerificationRun)) {
         self.0.send_modify(|runs| {
             if runs.iter().all(|run| run.id != id) {
                 if runs.len() == RUNS_MAX {
@@ -81,7 +75,7 @@ impl VerificationRuns {
     }
 
     /// The progress of run `id`, after a short wait for its end. One that has ended with an error is reported once, and then forgotten.
-    async fn poll(&self, id: u64) -> ChunkVerification {
+    pub(super) async fn poll(&self, id: u64) -> ChunkVerification {
         self.update(id, |_| {});
         let has_ended = |runs: &VecDeque<VerificationRun>| {
             runs.iter().all(|run| run.id != id || run.progress.slots_left == 0)
@@ -93,39 +87,5 @@ impl VerificationRuns {
             self.0.send_modify(|runs| runs.retain(|run| run.id != id));
         }
         progress
-    }
-}
-
-impl ChunkNode {
-    /// The progress of run `id`. Only a census finds a chunk that is gone from every disk, so one follows the last slot.
-    pub(super) async fn serve_verification(&self, id: u64) -> Result<ChunkVerification, ChunkError> {
-        self.placement().await?;
-        let mut progress = self.verifications.poll(id).await;
-        if progress.slots_left > 0 || progress.error.is_some() {
-            return Ok(progress);
-        }
-        let census =
-            self.records.get::<CensusRecord>(KEY).await?.map(|(_, record)| record).unwrap_or_default();
-        let ended = census.begun.saturating_sub(census.running.is_some().into());
-        self.verifications.update(id, |run| match run.earlier_censuses {
-            None => {
-                run.earlier_censuses = Some(census.begun);
-                self.request_census();
-            }
-            Some(earlier) if ended > earlier => {
-                progress.chunks_without_copy = census.last.as_ref().map(|last| last.by_copies[0])
-            }
-            Some(_) => {}
-        });
-        if progress.chunks_without_copy.is_none() {
-            let failure = self.records.check_available().await.err();
-            self.verifications.update(id, |run| {
-                run.failed_checks = if failure.is_some() { run.failed_checks + 1 } else { 0 };
-                if run.failed_checks >= FAILED_CHECKS_MAX {
-                    progress.error = failure.map(|error| format!("the copies cannot be counted: {error}"));
-                }
-            });
-        }
-        Ok(progress)
     }
 }

@@ -1,9 +1,9 @@
 //! The cluster-wide settings in the lifecycle of stored data: their space stays, and `doctor` tells where they keep more than an
 //! operator may expect.
 
-use super::Survey;
 use super::records::{ROOT, SETTINGS_RETENTION, SETTINGS_SPACE};
 use super::state::{ClusterSettingState, format_nodes};
+use super::survey::Survey;
 use crate::automation::Automation;
 use crate::data_kind::{DataFinding, DataKind, DataSpace};
 use crate::host::Host;

@@ -1,9 +1,9 @@
 //! `/v1/services/settings`: shows, sets and unsets the cluster-wide settings. The right `Admin` puts a change into the audit log.
 
-use super::Survey;
 use super::declared::DeclaredSettings;
 use super::records::{NodeReport, SETTINGS_SPACE, UNSET, cluster_key, restored_key};
 use super::state::ClusterSettingList;
+use super::survey::Survey;
 use crate::adapter::JsonBody;
 use crate::host::Host;
 use crate::routes::Routes;
@@ -21,7 +21,6 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 pub(super) const LIST_PATH: &str = "/v1/services/settings";
-pub(super) const LOCAL_PATH: &str = "/v1/services/settings/local";
 
 const TIMEOUT_MS_DEFAULT: u32 = 10_000;
 

@@ -1,47 +1,14 @@
 //! A service's console page: the markup between the console's header and footer.
 
 use super::page_reports::{HealthProblem, NavGroup, SearchRequest, SearchResults};
-use super::{Host, ServiceState};
+use super::{Callback, ConsolePage, Host, ServiceConsolePage};
 use crate::error::Failure;
+use crate::page_request::ConsolePageRequest;
 use crate::scan_memory::count_scans;
 use access::{Caller, MemoryClass, PermissionTarget};
-use futures_util::future::BoxFuture;
 use maud::Markup;
 use proto::Right;
-use std::collections::BTreeMap;
 use std::sync::Arc;
-
-type Callback<A, T> = Arc<dyn Fn(Host, A) -> BoxFuture<'static, Result<T, Failure>> + Send + Sync>;
-
-/// A service's page, at `/<name>` in the console.
-#[derive(Clone)]
-pub struct ConsolePage {
-    title: &'static str,
-    pub(crate) name: Option<&'static str>,
-    group: NavGroup,
-    parent: Option<&'static str>,
-    render: Callback<ConsolePageRequest, Markup>,
-    search: Option<Callback<SearchRequest, SearchResults>>,
-    problems: Option<Callback<Caller, Vec<HealthProblem>>>,
-}
-
-/// A request for a console page.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ConsolePageRequest {
-    /// The caller.
-    pub caller: Caller,
-    /// What follows `/<name>/` in the address; empty for the page itself.
-    pub path: String,
-    /// The query's parameters, decoded.
-    pub query: BTreeMap<String, String>,
-}
-
-/// A page of a service that runs on this node, as the console finds it with [`Host::pages`].
-#[derive(Clone)]
-pub struct ServiceConsolePage {
-    service: Arc<ServiceState>,
-    page: ConsolePage,
-}
 
 impl ConsolePage {
     /// A page called `title`, which `render` builds for each request. [`maud::html!`] escapes text in `(…)`. `render`

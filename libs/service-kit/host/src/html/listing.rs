@@ -1,7 +1,7 @@
 //! Filtering and paging of a long list, by the query parameters `filter` and `page`.
 
 use super::url_encode;
-use crate::host::ConsolePageRequest;
+use crate::page_request::ConsolePageRequest;
 use maud::{Markup, html};
 
 /// How many rows a list shows at once.

@@ -6,6 +6,9 @@ use proto::{Code, Error};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// Begins their ids and cursors. No name of a space has a colon.
+pub(super) const VALUE_ID_PREFIX: &str = "value:";
+
 /// A part of the damaged data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
@@ -59,6 +62,11 @@ pub(super) fn parse_id(id: &str) -> Result<(&str, Bytes), Error> {
     let wrong = || Error::new(Code::BadRequest, format!("no damaged item can have this id: {id}"));
     let (space, key) = id.split_once('~').ok_or_else(wrong)?;
     Ok((space, percent_decode_str(&key.replace('_', "%")).collect()))
+}
+
+/// Whether an id or a cursor is one of this module's.
+pub(super) fn is_value_id(id: &str) -> bool {
+    id.starts_with(VALUE_ID_PREFIX)
 }
 
 #[cfg(test)]

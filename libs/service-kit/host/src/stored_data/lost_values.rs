@@ -1,7 +1,7 @@
 //! Names the keys whose values no replica can read, and deletes them.
 
 use super::StoredData;
-use super::damage::{DamagePage, DamagedItem, format_id, parse_id, unconfirmed_loss_error};
+use super::damage::{DamagePage, DamagedItem, VALUE_ID_PREFIX, format_id, parse_id, unconfirmed_loss_error};
 use crate::data_kind::DataKind;
 use crate::host::Host;
 use chunks::BlobOwners;
@@ -9,16 +9,8 @@ use client::{Client, Record};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use proto::{Error, IntoError, LostValue, LostValueQuery, WritePrecondition};
 
-/// Begins their ids and cursors. No name of a space has a colon.
-const ID_PREFIX: &str = "value:";
-
 /// A name spells its key as a URL does.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b':');
-
-/// Whether an id or a cursor is one of this module's.
-pub(super) fn is_value_id(id: &str) -> bool {
-    id.starts_with(ID_PREFIX)
-}
 
 impl StoredData {
     /// The last page is empty.
@@ -32,14 +24,14 @@ impl StoredData {
         Ok(DamagePage {
             items: page.values.iter().map(|value| self.describe(value)).collect(),
             skipped: page.skipped,
-            cursor: page.cursor.map(|cursor| format_id(ID_PREFIX, &cursor)),
+            cursor: page.cursor.map(|cursor| format_id(VALUE_ID_PREFIX, &cursor)),
             ..DamagePage::default()
         })
     }
 
     /// Returns whether it deleted the key. A write since the loss was confirmed keeps it.
     pub(super) async fn give_up_lost_value(&self, own: &Host, id: &str) -> Result<bool, Error> {
-        let (space, key) = parse_id(&id[ID_PREFIX.len()..])?;
+        let (space, key) = parse_id(&id[VALUE_ID_PREFIX.len()..])?;
         let query = LostValueQuery::Confirm { space: space.to_owned(), key: key.to_vec() };
         let confirmed = own.lost_value_source()(query).await.map_err(unconfirmed_loss_error)?;
         let Some(value) = confirmed.values.first() else { return Ok(false) };
@@ -78,7 +70,7 @@ impl StoredData {
                 (kind, format!("{space}/{}", percent_encode(key, ESCAPED)))
             });
         DamagedItem {
-            id: format!("{ID_PREFIX}{}", format_id(space, key)),
+            id: format!("{VALUE_ID_PREFIX}{}", format_id(space, key)),
             kind: kind.to_owned(),
             name,
             lost_bytes: *bytes,
