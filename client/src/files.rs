@@ -1,22 +1,23 @@
 //! Reads and writes the cluster's files through `/v1/files`. Every request is idempotent, and is repeated at other nodes.
 
+#[doc(hidden)]
+pub mod request;
 mod transport;
 mod url;
 
 pub use url::FileUrl;
 
 use crate::{Client, Error};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use request::{FileRequest, ROOT_URL, UPLOADS_URL};
 use reqwest::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use std::ops::Range;
 use std::sync::Arc;
-use transport::{FileRequest, FileTransport, ROOT, bad_request};
+use transport::{FileTransport, SLOW_REQUEST_TIMEOUT, bad_request};
 
 /// A client for the cluster's files. Clones are cheap and share their connections.
 #[derive(Clone, Debug)]
@@ -93,8 +94,11 @@ impl FileClient {
         let (mut files, mut after) = (Vec::new(), String::new());
         while files.len() < limit {
             let count = PAGE_FILES_MAX.min(limit - files.len());
-            let target =
-                format!("{ROOT}/{}?prefix={}&limit={count}{after}", prefix.bucket(), escape(prefix.key()));
+            let target = format!(
+                "{ROOT_URL}/{}?prefix={}&limit={count}{after}",
+                prefix.bucket(),
+                escape(prefix.key())
+            );
             let response = self.0.send(FileRequest::new(Method::GET, target)).await?;
             if response.status == StatusCode::NOT_FOUND {
                 break;
@@ -116,9 +120,7 @@ impl FileClient {
         if start >= end {
             return Ok(Some(Bytes::new()));
         }
-        let mut request = FileRequest::new(Method::GET, file_target(&file.path));
-        request.headers =
-            vec![("if-match", file.etag.clone()), ("range", format!("bytes={start}-{}", end - 1))];
+        let request = FileRequest::read(file_target(&file.path), &file.etag, start..end);
         let response = self.0.send(request).await?;
         if matches!(response.status, StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED) {
             return Ok(None);
@@ -136,7 +138,8 @@ impl FileClient {
     /// # Errors
     /// As any method.
     pub async fn put(&self, url: &FileUrl, content: Bytes) -> Result<(), Error> {
-        self.put_with_digest(file_target(&url.path()), "repr-digest", content).await
+        let request = FileRequest::put(file_target(&url.path()), &Sha256::digest(&content).into());
+        self.0.send(request.with_body(content)).await?.into_body().map(drop)
     }
 
     /// Deletes a file, if it exists.
@@ -153,7 +156,7 @@ impl FileClient {
     /// # Errors
     /// The node's refusal.
     pub async fn check_readable(&self, url: &FileUrl) -> Result<(), Error> {
-        let target = format!("{ROOT}/{}?prefix={}&limit=1", url.bucket(), escape(url.key()));
+        let target = format!("{ROOT_URL}/{}?prefix={}&limit=1", url.bucket(), escape(url.key()));
         let response = self.0.send(FileRequest::new(Method::GET, target)).await?;
         if response.status == StatusCode::NOT_FOUND {
             return Err(bad_request(format!(
@@ -179,9 +182,8 @@ impl FileClient {
     pub async fn begin_upload(&self, url: &FileUrl, size: u64) -> Result<String, Error> {
         // With a name, a repeated request finds the same upload.
         let name = format!("job-{:032x}", rand::random::<u128>());
-        let mut request = FileRequest::new(Method::POST, format!("{ROOT}/-/uploads"));
-        request.headers = vec![("content-type", "application/json".to_owned())];
-        request.body = json!({ "path": url.path(), "size": size, "name": name }).to_string().into();
+        let upload = json!({ "path": url.path(), "size": size, "name": name });
+        let request = FileRequest::json(Method::POST, UPLOADS_URL, &upload);
         Ok(self.0.send(request).await?.into_json::<StartedUpload>()?.id)
     }
 
@@ -190,8 +192,8 @@ impl FileClient {
     /// # Errors
     /// As any method.
     pub async fn put_part(&self, upload: &str, offset: u64, content: Bytes) -> Result<(), Error> {
-        self.put_with_digest(format!("{}?offset={offset}", upload_target(upload)), "content-digest", content)
-            .await
+        let request = FileRequest::put_part(upload, offset, &Sha256::digest(&content).into());
+        self.0.send(request.with_body(content)).await?.into_body().map(drop)
     }
 
     /// Gives the uploaded file its name. A repeated call writes nothing.
@@ -199,8 +201,8 @@ impl FileClient {
     /// # Errors
     /// Also if the upload was aborted or has expired.
     pub async fn complete_upload(&self, upload: &str) -> Result<(), Error> {
-        let request = FileRequest::new(Method::POST, format!("{}/complete", upload_target(upload)));
-        self.0.send(request.slow()).await?.into_body().map(drop)
+        let request = FileRequest::complete_upload(upload);
+        self.0.send_within(request, SLOW_REQUEST_TIMEOUT).await?.into_body().map(drop)
     }
 
     /// Discards an upload, so that it can never be completed. The file of a completed upload stays.
@@ -208,16 +210,9 @@ impl FileClient {
     /// # Errors
     /// As any method.
     pub async fn abort_upload(&self, upload: &str) -> Result<(), Error> {
-        let response = self.0.send(FileRequest::new(Method::DELETE, upload_target(upload))).await?;
+        let response = self.0.send(FileRequest::abort_upload(upload)).await?;
         let is_closed = matches!(response.status, StatusCode::NOT_FOUND | StatusCode::CONFLICT);
         if is_closed { Ok(()) } else { response.into_body().map(drop) }
-    }
-
-    async fn put_with_digest(&self, target: String, header: &'static str, body: Bytes) -> Result<(), Error> {
-        let mut request = FileRequest::new(Method::PUT, target);
-        request.headers = vec![(header, format!("sha-256=:{}:", STANDARD.encode(Sha256::digest(&body))))];
-        request.body = body;
-        self.0.send(request).await?.into_body().map(drop)
     }
 }
 
@@ -228,9 +223,5 @@ fn escape(text: &str) -> String {
 /// Slashes in the key are escaped too, or the HTTP client would resolve a segment `..`.
 fn file_target(path: &str) -> String {
     let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
-    format!("{ROOT}/{bucket}/{}", escape(key))
-}
-
-fn upload_target(id: &str) -> String {
-    format!("{ROOT}/-/uploads/{id}")
+    format!("{ROOT_URL}/{bucket}/{}", escape(key))
 }

@@ -1,5 +1,6 @@
 //! Sends an idempotent request to `/v1/files`: to the node that answered last, then to the others.
 
+use super::request::{FileRequest, ROOT_URL};
 use crate::any_node::FailureKind::{Refused, Unavailable};
 use crate::any_node::{AnyNode, NodeFailure, RetryPolicy, is_transient_status};
 use crate::sync::lock_ignoring_poison;
@@ -13,8 +14,6 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
-pub(super) const ROOT: &str = "/v1/files";
-
 const RETRY: RetryPolicy = RetryPolicy::lasting(Duration::from_millis(1_500)).with_rounds_min(3);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,16 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time limit of a request for which the node may read a whole file.
-const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
-
-pub(super) struct FileRequest {
-    method: Method,
-    /// The URL's path and query.
-    target: String,
-    pub(super) headers: Vec<(&'static str, String)>,
-    pub(super) body: Bytes,
-    timeout: Duration,
-}
+pub(super) const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A response that another node would give too.
 pub(super) struct FileResponse {
@@ -52,16 +42,6 @@ pub(super) fn bad_request(message: String) -> Error {
     Error::Rejected { code: Code::BadRequest, message }
 }
 
-impl FileRequest {
-    pub(super) fn new(method: Method, target: String) -> Self {
-        Self { method, target, headers: Vec::new(), body: Bytes::new(), timeout: REQUEST_TIMEOUT }
-    }
-
-    pub(super) fn slow(self) -> Self {
-        Self { timeout: SLOW_REQUEST_TIMEOUT, ..self }
-    }
-}
-
 impl FileResponse {
     /// The body of a success, or else the node's refusal.
     pub(super) fn into_body(self) -> Result<Bytes, Error> {
@@ -78,13 +58,15 @@ impl FileResponse {
     pub(super) fn into_json<T: DeserializeOwned>(self) -> Result<T, Error> {
         serde_json::from_slice(&self.into_body()?).map_err(|error| Error::Unavailable {
             attempts: 1,
-            last: format!("invalid response from {ROOT}: {error}"),
+            last: format!("invalid response from {ROOT_URL}: {error}"),
         })
     }
 
     fn detail(&self) -> String {
         let problem: Value = serde_json::from_slice(&self.body).unwrap_or_default();
-        problem["detail"].as_str().map_or_else(|| format!("{ROOT} answered {}", self.status), str::to_owned)
+        problem["detail"]
+            .as_str()
+            .map_or_else(|| format!("{ROOT_URL} answered {}", self.status), str::to_owned)
     }
 }
 
@@ -94,12 +76,21 @@ impl FileTransport {
     }
 
     pub(super) async fn send(&self, request: FileRequest) -> Result<FileResponse, Error> {
+        self.send_within(request, REQUEST_TIMEOUT).await
+    }
+
+    /// `timeout` limits each attempt.
+    pub(super) async fn send_within(
+        &self,
+        request: FileRequest,
+        timeout: Duration,
+    ) -> Result<FileResponse, Error> {
         let build = async || self.client.credentials().http().connect_timeout(CONNECT_TIMEOUT).build();
         let http = self.http.get_or_try_init(build).await;
         let http = http.map_err(|error| Error::Config { field: "credentials", reason: error.to_string() })?;
         let preferred = lock_ignoring_poison(&self.preferred).clone();
         if let Some(node) = &preferred
-            && let Ok(response) = self.send_to_node(http, node, &request).await
+            && let Ok(response) = self.send_to_node(http, node, &request, timeout).await
         {
             return Ok(response);
         }
@@ -109,7 +100,7 @@ impl FileTransport {
         let random = &self.client.core.shared.random;
         addresses.sort_by_cached_key(|node| (Some(node) == preferred.as_ref(), random.new_request_id()));
         let nodes = AnyNode::new(addresses);
-        let served = nodes.request(RETRY, |node| self.send_to_node(http, node, &request)).await;
+        let served = nodes.request(RETRY, |node| self.send_to_node(http, node, &request, timeout)).await;
         *lock_ignoring_poison(&self.preferred) =
             nodes.current().filter(|_| served.is_ok()).map(str::to_owned);
         served.map_err(|round| match round.all(Refused) {
@@ -125,11 +116,14 @@ impl FileTransport {
         http: &reqwest::Client,
         node: &str,
         request: &FileRequest,
+        timeout: Duration,
     ) -> Result<FileResponse, NodeFailure> {
-        let response = self.exchange(http, node, request).await?;
+        let response = self.exchange(http, node, request, timeout).await?;
         // Callers take 404 to mean that a file is gone, so it must not come from a node that lacks the route.
         if response.status == StatusCode::NOT_FOUND {
-            let buckets = self.exchange(http, node, &FileRequest::new(Method::GET, ROOT.to_owned())).await?;
+            let buckets = self
+                .exchange(http, node, &FileRequest::new(Method::GET, ROOT_URL.to_owned()), REQUEST_TIMEOUT)
+                .await?;
             if buckets.status == StatusCode::NOT_FOUND {
                 return Err(Refused.because("it does not serve files"));
             }
@@ -142,14 +136,11 @@ impl FileTransport {
         http: &reqwest::Client,
         node: &str,
         request: &FileRequest,
+        timeout: Duration,
     ) -> Result<FileResponse, NodeFailure> {
         let failed = |error: reqwest::Error| Unavailable.because(root_cause(&error));
-        let url = self.client.credentials().url(node, &request.target);
-        let mut builder = http.request(request.method.clone(), url).timeout(request.timeout);
-        for (name, value) in &request.headers {
-            builder = builder.header(*name, value);
-        }
-        let response = builder.body(request.body.clone()).send().await.map_err(failed)?;
+        let attempt = request.to_http(http, self.client.credentials(), node).timeout(timeout);
+        let response = attempt.send().await.map_err(failed)?;
         let response =
             FileResponse { status: response.status(), body: response.bytes().await.map_err(failed)? };
         if is_transient_status(response.status.as_u16()) {

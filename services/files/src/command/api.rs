@@ -12,9 +12,9 @@ use crate::versions::{
 };
 use crate::wire::{self, BucketInfo, BucketList, FileInfo, FileList, NewUpload, Sha256Digest, UploadInfo};
 use bytes::Bytes;
+use client::files::request::FileRequest;
 use futures_util::{Stream, TryStreamExt, stream};
 use reqwest::{Method, StatusCode};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use service_cli::Failure;
 use std::ops::Range;
@@ -97,14 +97,9 @@ impl FilesApi {
 
     /// Reads a range that is not empty. Fails with 412 if the file has been replaced.
     pub(super) async fn read(&self, file: &FileInfo, range: Range<u64>) -> Result<Bytes, Error> {
-        let headers = vec![
-            ("range", format!("bytes={}-{}", range.start, range.end - 1)),
-            ("if-match", file.etag.clone()),
-        ];
         let reply_bytes = Some(range.end - range.start);
-        self.connection
-            .send(&Request { headers, reply_bytes, ..file_request(Method::GET, &file.path)? })
-            .await
+        let route = FileRequest::read(file_target(&file.path)?, &file.etag, range);
+        self.connection.send(&Request { reply_bytes, ..Request::from(route) }).await
     }
 
     /// Stores a whole file in one request.
@@ -114,11 +109,11 @@ impl FilesApi {
         body: RequestBody,
         sha256: &Sha256Digest,
     ) -> Result<(), Error> {
-        self.send_data(file_request(Method::PUT, &path.to_string())?, body, (wire::REPR_DIGEST, sha256)).await
+        self.send_data(FileRequest::put(file_target(&path.to_string())?, sha256), body).await
     }
 
     pub(super) async fn delete(&self, path: &str) -> Result<(), Error> {
-        self.delete_if_present(file_request(Method::DELETE, path)?).await
+        self.delete_if_present(Request::new(Method::DELETE, file_target(path)?)).await
     }
 
     /// Returns `false` if the bucket existed. It looks first, because a retry after a lost reply conflicts with its own bucket.
@@ -127,7 +122,8 @@ impl FilesApi {
             Err(error) if error.has_status(StatusCode::NOT_FOUND) => {}
             listed => return listed.map(|_| false),
         }
-        match self.connection.send(&post_json(wire::ROOT_URL, &NewBucket { name: name.to_owned() })).await {
+        let create = FileRequest::json(Method::POST, wire::ROOT_URL, &NewBucket { name: name.to_owned() });
+        match self.connection.send(&create.into()).await {
             Err(error) if !error.has_status(StatusCode::CONFLICT) => Err(error),
             _ => Ok(true),
         }
@@ -148,7 +144,7 @@ impl FilesApi {
 
     pub(super) async fn set_quota(&self, bucket: &str, quota: &BucketQuota) -> Result<(), Error> {
         self.connection
-            .send(&Request { method: Method::PUT, ..post_json(&quota_url(bucket), quota) })
+            .send(&FileRequest::json(Method::PUT, &quota_url(bucket), quota).into())
             .await
             .map(drop)
     }
@@ -195,7 +191,7 @@ impl FilesApi {
     ) -> Result<VersioningStatus, Error> {
         let url = format!("{VERSIONING_URL}/{bucket}");
         let request = match status {
-            Some(status) => Request { method: Method::PUT, ..post_json(&url, &BucketVersioning { status }) },
+            Some(status) => FileRequest::json(Method::PUT, &url, &BucketVersioning { status }).into(),
             None => Request::new(Method::GET, url),
         };
         Ok(self.json::<BucketVersioning>(request).await?.status)
@@ -226,7 +222,7 @@ impl FilesApi {
 
     /// Returns a link whose URL is absolute.
     pub(super) async fn share(&self, file: &NewShareLink) -> Result<ShareLink, Error> {
-        let request = post_json(LINKS_URL, file);
+        let request = Request::from(FileRequest::json(Method::POST, LINKS_URL, file));
         let (reply, origin) = self.connection.send_with_origin(&request).await?;
         let link: ShareLink = parse_reply(&request, &reply)?;
         Ok(ShareLink { url: origin + &link.url, ..link })
@@ -238,7 +234,7 @@ impl FilesApi {
 
     /// Creates the upload, or returns the one that has its name.
     pub(super) async fn open_upload(&self, upload: &NewUpload) -> Result<UploadInfo, Error> {
-        self.json(post_json(wire::UPLOADS_URL, upload)).await
+        self.json(Request::from(FileRequest::json(Method::POST, wire::UPLOADS_URL, upload))).await
     }
 
     pub(super) async fn put_part(
@@ -248,34 +244,28 @@ impl FilesApi {
         body: RequestBody,
         sha256: &Sha256Digest,
     ) -> Result<(), Error> {
-        let request = Request::new(Method::PUT, format!("{}?offset={offset}", wire::upload_url(&upload.id)));
-        self.send_data(request, body, (wire::CONTENT_DIGEST, sha256)).await
+        self.send_data(FileRequest::put_part(&upload.id, offset, sha256), body).await
     }
 
     pub(super) async fn complete_upload(&self, upload: &UploadInfo) -> Result<(), Error> {
         let extra_wait = Duration::from_secs(upload.size / VERIFY_BYTES_PER_SECOND_MIN);
-        let request = Request { extra_wait, ..Request::new(Method::POST, wire::complete_url(&upload.id)) };
+        let request = Request { extra_wait, ..Request::from(FileRequest::complete_upload(&upload.id)) };
         self.connection.send(&request).await.map(drop)
     }
 
     pub(super) async fn abort_upload(&self, id: &str) -> Result<(), Error> {
-        self.delete_if_present(Request::new(Method::DELETE, wire::upload_url(id))).await
+        self.delete_if_present(FileRequest::abort_upload(id).into()).await
     }
 
-    async fn send_data(
-        &self,
-        request: Request,
-        body: RequestBody,
-        (header, sha256): (&'static str, &Sha256Digest),
-    ) -> Result<(), Error> {
-        let bytes = match &body {
-            RequestBody::Empty => 0,
-            RequestBody::Memory(bytes) => bytes.len() as u64,
-            RequestBody::File(_, range) => range.end - range.start,
+    async fn send_data(&self, route: FileRequest, body: RequestBody) -> Result<(), Error> {
+        let (bytes, request) = match body {
+            RequestBody::Memory(bytes) => (bytes.len() as u64, Request::from(route.with_body(bytes))),
+            RequestBody::File(file, range) => {
+                (range.end - range.start, Request { file: Some((file, range)), ..Request::from(route) })
+            }
         };
         let extra_wait = Duration::from_secs(bytes / SEND_BYTES_PER_SECOND_MIN);
-        let headers = vec![(header, wire::digest_header(sha256))];
-        self.connection.send(&Request { headers, body, extra_wait, ..request }).await.map(drop)
+        self.connection.send(&Request { extra_wait, ..request }).await.map(drop)
     }
 
     /// A retry after a lost reply finds nothing to delete, which is a success.
@@ -291,15 +281,12 @@ impl FilesApi {
     }
 }
 
-fn post_json(url: &str, body: &impl Serialize) -> Request {
-    let body = RequestBody::Memory(serde_json::to_vec(body).expect("strings and numbers serialize").into());
-    let headers = vec![("content-type", "application/json".to_owned())];
-    Request { headers, body, ..Request::new(Method::POST, url.to_owned()) }
-}
-
 fn parse_reply<T: DeserializeOwned>(request: &Request, reply: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(reply).map_err(|error| {
-        Error::Fatal(Failure::from_error(format!("the reply to {} is malformed: {error}", request.url)))
+        Error::Fatal(Failure::from_error(format!(
+            "the reply to {} is malformed: {error}",
+            request.route.target()
+        )))
     })
 }
 
@@ -313,16 +300,16 @@ fn versions_url(url: &str) -> String {
 }
 
 fn version_request(method: Method, path: &str, id: Option<&str>) -> Result<Request, Error> {
-    let (request, query) = (file_request(method, path)?, id.map(|id| format!("?version_id={id}")));
-    Ok(Request { url: versions_url(&request.url) + &query.unwrap_or_default(), ..request })
+    let query = id.map(|id| format!("?version_id={id}")).unwrap_or_default();
+    Ok(Request::new(method, versions_url(&file_target(path)?) + &query))
 }
 
 /// Refuses the keys whose URL would be normalized to that of their bucket or of the bucket list.
-fn file_request(method: Method, path: &str) -> Result<Request, Error> {
+fn file_target(path: &str) -> Result<String, Error> {
     match path.split_once('/') {
         None | Some((_, "" | "." | "..")) => {
             Err(Error::File("no URL can name this key; use an S3 client".to_owned()))
         }
-        Some(_) => Ok(Request::new(method, wire::file_url(path))),
+        Some(_) => Ok(wire::file_url(path)),
     }
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use client::Credentials;
 use client::any_node::FailureKind::{Refused, Unavailable, Unreachable};
 use client::any_node::{AnyNode, FailedRound, RetryPolicy, is_transient_status};
+use client::files::request::FileRequest;
 use futures_util::stream;
 use proto::{ErrorClass, ErrorReason};
 use reqwest::{Method, Response, StatusCode};
@@ -33,11 +34,9 @@ const BODY_PIECE_BYTES: u64 = 256 << 10;
 const CHECKS_PER_TIMEOUT: u32 = 6;
 
 pub(super) struct Request {
-    pub method: Method,
-    /// The path and query.
-    pub url: String,
-    pub headers: Vec<(&'static str, String)>,
-    pub body: RequestBody,
+    pub route: FileRequest,
+    /// The body, if it is read from a local file.
+    pub file: Option<(Arc<File>, Range<u64>)>,
     /// The exact length of a successful reply that carries file data.
     pub reply_bytes: Option<u64>,
     /// How much longer than the timeout a healthy node may stay silent.
@@ -46,13 +45,17 @@ pub(super) struct Request {
 
 impl Request {
     pub(super) fn new(method: Method, url: String) -> Self {
-        let body = RequestBody::Empty;
-        Self { method, url, headers: Vec::new(), body, reply_bytes: None, extra_wait: Duration::ZERO }
+        FileRequest::new(method, url).into()
+    }
+}
+
+impl From<FileRequest> for Request {
+    fn from(route: FileRequest) -> Self {
+        Self { route, file: None, reply_bytes: None, extra_wait: Duration::ZERO }
     }
 }
 
 pub(super) enum RequestBody {
-    Empty,
     Memory(Bytes),
     /// Read again for each attempt, so that a part of any size needs little memory.
     File(Arc<File>, Range<u64>),
@@ -163,17 +166,14 @@ impl FailoverClient {
         request: &Request,
         activity: &Arc<AttemptProgress>,
     ) -> Result<Bytes, AttemptError> {
-        let mut builder = self.http.request(request.method.clone(), self.credentials.url(node, &request.url));
-        for (name, value) in &request.headers {
-            builder = builder.header(*name, value);
+        let mut builder = request.route.to_http(&self.http, &self.credentials, node);
+        if let Some((file, range)) = &request.file {
+            builder = builder.header("content-length", range.end - range.start).body(file_body(
+                Arc::clone(file),
+                range.clone(),
+                Arc::clone(activity),
+            ));
         }
-        builder = match &request.body {
-            RequestBody::Empty => builder,
-            RequestBody::Memory(bytes) => builder.body(bytes.clone()),
-            RequestBody::File(file, range) => builder
-                .header("content-length", range.end - range.start)
-                .body(file_body(Arc::clone(file), range.clone(), Arc::clone(activity))),
-        };
         let response = match builder.send().await {
             Ok(response) => response,
             Err(error) => return Err(self.classify_transport_error(node, error).await),
