@@ -3,7 +3,6 @@
 
 mod reports;
 
-use crate::SPACE;
 use crate::document::ConfigDocument;
 use clap::{Args, Subcommand};
 use client::Client;
@@ -13,9 +12,8 @@ use serde_json::{Value, json};
 use service_cli::escape::escape_line;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::print_data;
-use service_cli::{Failure, ResourceFlags};
+use service_cli::{Failure, ResourceFlags, RouteCall};
 use service_host::html::url_encode;
-use service_host::request_change;
 
 /// Far above what a node accepts.
 const FILE_BYTES_MAX: usize = 16 << 20;
@@ -162,14 +160,14 @@ async fn set_config(
     };
     let json = json.map_err(|error| Failure::from_error(format!("cannot read {file}: {error}")))?;
     ConfigDocument::parse_and_validate(json.as_bytes()).map_err(Failure::from_error)?;
-    let answer =
-        request_change(client, (Method::PUT, SPACE, &condition.query()), json.into(), OUTCOME_UNKNOWN).await;
+    let call = RouteCall::put(format!("/v1/balancer{}", condition.query()), json);
+    let answer = call.if_unknown(OUTCOME_UNKNOWN).send(client).await;
     format_revision(&answer?, &escape_line(file), output)
 }
 
 async fn roll_back(client: &Client, args: RollbackArgs, output: OutputFormat) -> Result<String, Failure> {
-    let path = format!("/revisions/{}{}", args.revision, args.condition.query());
-    let answer = request_change(client, (Method::POST, SPACE, &path), Vec::new(), OUTCOME_UNKNOWN).await;
+    let path = format!("/v1/balancer/revisions/{}{}", args.revision, args.condition.query());
+    let answer = RouteCall::post(path, "").if_unknown(OUTCOME_UNKNOWN).send(client).await;
     format_revision(&answer?, &args.revision.to_string(), output)
 }
 
@@ -180,8 +178,8 @@ async fn set_drained(
     output: OutputFormat,
 ) -> Result<(), Failure> {
     let (method, done) = if is_drained { (Method::PUT, "drained") } else { (Method::DELETE, "undrained") };
-    let path = format!("/pools/{}/drained/{}", url_encode(&pool), url_encode(&address));
-    request_change(client, (method, SPACE, &path), Vec::new(), "it is safe to repeat the command").await?;
+    let path = format!("/v1/balancer/pools/{}/drained/{}", url_encode(&pool), url_encode(&address));
+    RouteCall::new(method, path).if_unknown("it is safe to repeat the command").send(client).await?;
     let json = json!({"pool": pool, "address": address, "drained": is_drained});
     Ok(output.write_text_or_json(format!("{done} {address} in pool {pool}"), json)?)
 }

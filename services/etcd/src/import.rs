@@ -7,14 +7,12 @@ use crate::messages::{
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use crate::settings::MAIN_PORT;
-use axum::http::Method;
 use bytes::Bytes;
 use client::tree::{Tree, TreeError, TreeLoader, TreeRefusal};
 use serde_json::json;
 use service_cli::arguments::parse_wait;
 use service_cli::terminal::print_note;
-use service_cli::{Failure, ResourceFlags};
-use service_host::request_change;
+use service_cli::{Failure, ResourceFlags, RouteCall};
 use source::{ImportSource, ResponseStream, SourceArgs};
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -87,14 +85,11 @@ pub(crate) async fn run(
     }
     let (mut source, client) = (ImportSource::new(&args.source)?, flags.connect().await?);
     let tree = client.tree(&args.tree)?;
-    request_change(
-        &client,
-        (Method::PUT, "trees", &format!("/{}", args.tree)),
-        "{}".into(),
-        "run the command again",
-    )
-    .await
-    .map_err(Failure::from_error)?;
+    RouteCall::put(format!("/v1/trees/{}", args.tree), "{}")
+        .if_unknown("run the command again")
+        .send(&client)
+        .await
+        .map_err(Failure::from_error)?;
     let header = count_keys(&mut source).await?.header.unwrap_or_default();
     if header.cluster_id == crate::endpoint::cluster_id(&client, &args.tree) {
         return Err(Failure::Failed(

@@ -6,14 +6,13 @@ mod reader;
 use crate::filter::{BY_ARRIVAL, LineFilter, parse_severity, parse_time};
 use clap::Args;
 use client::Client;
-use reader::{LogReader, get_json};
+use reader::LogReader;
 use service_cli::arguments::{parent_folder, parse_timeout};
-use service_cli::output::{OutputFormat, write_bytes, write_line};
+use service_cli::output::{OutputFormat, write_bytes};
 use service_cli::signals::ShutdownSignalReceiver;
-use service_cli::terminal::{format_table, print_note, print_text};
-use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
+use service_cli::terminal::print_note;
+use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag, RouteCall};
 use service_lines::{Severity, search_for_argument};
-use service_recipes::to_json;
 use service_segments::ClusterSenders;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -167,18 +166,15 @@ fn resolve_target(path: &Path) -> io::Result<PathBuf> {
 }
 
 async fn show_senders(client: &Client, is_json: bool) -> Result<(), Failure> {
-    let ClusterSenders { senders, silent_nodes } = get_json(client, "/senders").await?;
+    let ClusterSenders { senders, silent_nodes } = RouteCall::get("/v1/logs/senders").fetch(client).await?;
     for node in silent_nodes {
         print_note(&format!("warning: node {node} did not answer, so its counts are missing"));
     }
-    if is_json {
-        return Ok(senders.iter().try_for_each(|report| write_line(&to_json(report)))?);
-    }
-    let rows = senders.iter().map(|report| {
+    let output = if is_json { OutputFormat::Json } else { OutputFormat::Text };
+    output.print_table(&["SENDER", "ACCEPTED", "DROPPED", "REASONS"], &senders, |report| {
         let (dropped, reasons) = report.summarize_drops();
         vec![report.sender.clone(), report.accepted.to_string(), dropped.to_string(), reasons]
-    });
-    print_text(&format_table(&["SENDER", "ACCEPTED", "DROPPED", "REASONS"], rows))
+    })
 }
 
 #[cfg(test)]

@@ -4,9 +4,9 @@ use crate::record::HeartbeatMemberRecord;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use service_cli::arguments::parse_timeout;
-use service_cli::output::{OutputFormat, write_line};
-use service_cli::terminal::{format_duration_ms, format_table, print_text};
-use service_cli::{Failure, NodesFlag};
+use service_cli::output::OutputFormat;
+use service_cli::terminal::{format_duration_ms, format_table};
+use service_cli::{Failure, NodesFlag, RouteCall};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -39,30 +39,27 @@ enum MembersAction {
 }
 
 pub(crate) async fn run_members_command(args: MembersArgs) -> Result<(), Failure> {
-    let body = args.nodes.connect_with_timeout(args.timeout).await?.get_from_any_node("/v1/members").await?;
+    let client = args.nodes.connect_with_timeout(args.timeout).await?;
     let mut members: BTreeMap<String, HeartbeatMemberRecord> =
-        serde_json::from_slice(&body).map_err(Failure::from_error)?;
+        RouteCall::get("/v1/members").on_decode_error(Failure::from_error).fetch(&client).await?;
     if let MembersAction::Show { id } = args.action {
         let member = members
             .remove_entry(&id)
             .ok_or_else(|| Failure::Missing(format!("member {id} sends no heartbeats")))?;
         members = [member].into();
     }
-    if args.output == OutputFormat::Text {
-        let header = ["MEMBER", "UPTIME", "HEARTBEATS", "LOST", "JITTER", "TTL", "NODE"];
-        return print_text(&format_table(&header, members.into_iter().map(table_row)));
-    }
-    for (id, member) in members {
+    let lines = members.iter().map(|(id, member)| {
         let mut line = json!(member);
-        line["id"] = id.into();
-        write_line(&line.to_string())?;
-    }
-    Ok(())
+        line["id"] = json!(id);
+        line
+    });
+    let header = ["MEMBER", "UPTIME", "HEARTBEATS", "LOST", "JITTER", "TTL", "NODE"];
+    args.output.print_items(lines, || format_table(&header, members.iter().map(table_row)))
 }
 
-fn table_row((id, HeartbeatMemberRecord { node, heard }): (String, HeartbeatMemberRecord)) -> Vec<String> {
+fn table_row((id, HeartbeatMemberRecord { node, heard }): (&String, &HeartbeatMemberRecord)) -> Vec<String> {
     vec![
-        id,
+        id.clone(),
         format_duration_ms(heard.for_ms),
         heard.received.to_string(),
         heard.lost.to_string(),

@@ -2,24 +2,22 @@
 
 mod alert;
 mod alertmanager;
-mod api;
 mod import;
+mod label;
 mod query;
 mod rule_file;
 mod silence;
 mod target;
 
 use alertmanager::AlertmanagerCommand;
-use api::get_json;
 use clap::{Args, Subcommand};
 use client::Client;
 use rule_file::RuleFileCommand;
 use service_cli::arguments::parse_timeout;
 use service_cli::nodes::REQUEST_TIMEOUT;
-use service_cli::output::{OutputFormat, write_line};
-use service_cli::terminal::{format_table, print_note, print_text};
-use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
-use service_recipes::to_json;
+use service_cli::output::OutputFormat;
+use service_cli::terminal::print_note;
+use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag, RouteCall};
 use service_segments::ClusterSenders;
 use silence::SilenceCommand;
 use std::time::Duration;
@@ -125,18 +123,15 @@ async fn execute(
 }
 
 async fn list_senders(client: &Client, output: OutputFormat) -> Result<(), Failure> {
-    let ClusterSenders { senders, silent_nodes } = get_json(client, "/senders").await?;
+    let ClusterSenders { senders, silent_nodes } =
+        RouteCall::get("/v1/metrics/senders").fetch(client).await?;
     for node in silent_nodes {
         print_note(&format!("warning: n{node} did not answer, so its counts are missing"));
     }
-    if output == OutputFormat::Json {
-        return Ok(senders.iter().try_for_each(|sender| write_line(&to_json(sender)))?);
-    }
-    let rows = senders.into_iter().map(|report| {
+    output.print_table(&["SENDER", "ACCEPTED", "DROPPED", "REASONS"], &senders, |report| {
         let (dropped, reasons) = report.summarize_drops();
-        vec![report.sender, report.accepted.to_string(), dropped.to_string(), reasons]
-    });
-    print_text(&format_table(&["SENDER", "ACCEPTED", "DROPPED", "REASONS"], rows))
+        vec![report.sender.clone(), report.accepted.to_string(), dropped.to_string(), reasons]
+    })
 }
 
 #[cfg(test)]

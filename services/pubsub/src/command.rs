@@ -14,9 +14,9 @@ use service_cli::arguments::{parse_bytes, parse_duration, to_millis};
 use service_cli::escape::escape_line;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::print_text;
-use service_cli::{CliCommand, CommandHelpGroup, Failure, ResourceFlags};
+use service_cli::{CliCommand, CommandHelpGroup, Failure, ResourceFlags, RouteCall};
+use service_host::Command;
 use service_host::html::url_encode;
-use service_host::{Command, request_change};
 use service_recipes::to_json;
 use std::time::Duration;
 
@@ -152,7 +152,9 @@ fn resolve_command(
 
 /// Returns the text to print.
 async fn execute(client: &Client, command: PubSubCommand, output: OutputFormat) -> Result<String, Failure> {
-    let overview = &TopicsOverview::fetch(client).await.map_err(Failure::from_error)?;
+    let call =
+        RouteCall::get("/v1/pubsub").on_read_error(Failure::from_error).on_decode_error(Failure::from_error);
+    let overview = &call.fetch::<TopicsOverview>(client).await?;
     match command {
         PubSubCommand::List => Ok(list(overview, output)),
         PubSubCommand::Show { topic } => show(overview, &topic, output),
@@ -227,18 +229,8 @@ async fn create(
 }
 
 async fn change_setting(client: &Client, method: Method, topic: &str, body: String) -> Result<(), Failure> {
-    send(client, method, &format!("/settings/{}", url_encode(topic)), body, "run the command again").await
-}
-
-/// Sends a change once. `path` follows `/v1/pubsub`.
-async fn send(
-    client: &Client,
-    method: Method,
-    path: &str,
-    body: String,
-    if_unknown: &str,
-) -> Result<(), Failure> {
-    request_change(client, (method, "pubsub", path), body.into_bytes(), if_unknown).await.map(drop)
+    let call = RouteCall::new(method, format!("/v1/pubsub/settings/{}", url_encode(topic))).with_body(body);
+    call.if_unknown("run the command again").send(client).await.map(drop)
 }
 
 /// `setting_of` names the topic or pattern whose setting applies.

@@ -1,10 +1,9 @@
 //! The response to `GET /v1/pubsub`, which the command line also reads.
 
 use crate::setting::{TopicRetentionSetting, find_applicable_setting};
-use client::Client;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Caller, Failure, Right};
+use service_host::{Caller, Right};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -27,10 +26,6 @@ pub(crate) struct TopicSummary {
 }
 
 impl TopicsOverview {
-    pub(crate) async fn fetch(client: &Client) -> Result<Self, Failure> {
-        Ok(serde_json::from_slice(&client.get_from_any_node("/v1/pubsub").await?)?)
-    }
-
     /// Leaves out the topics that the caller may not read.
     pub(crate) fn visible_to(mut self, caller: &Caller) -> Self {
         self.kept.retain(|kept| caller.may_access_topic(Right::Read, &kept.topic).is_ok());

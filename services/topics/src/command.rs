@@ -1,15 +1,15 @@
 //! `flotilla topic`: its arguments, and the subcommands that manage topics. All use only the routes of `/v1/topics`, so they
 //! have exactly the permissions of their token.
 
-mod api;
+mod call;
 mod consume;
 mod group;
 mod produce;
 
 use crate::admin::{TopicChange, TopicDescription, TopicList};
 use crate::routes::topic_path;
-use api::{change, get_json, get_resource, send};
 use axum::http::Method;
+use call::topics_call;
 use clap::{Args, Subcommand};
 use client::Client;
 use common::btree::CollectBTree;
@@ -146,8 +146,9 @@ async fn run(TopicArgs { nodes, timeout, output, command }: TopicArgs) -> Result
             if config.is_empty() && partitions.is_none() {
                 return show_config(client, &topic, output).await;
             }
-            change(client, Method::PATCH, &topic_path(&topic), to_json(&TopicChange { partitions, config }))
-                .await
+            let change = to_json(&TopicChange { partitions, config });
+            let call = topics_call(Method::PATCH, &topic_path(&topic)).with_body(change);
+            call.send(client).await.map(drop).map_err(|failure| failure.or_exit_code(1))
         }
         TopicCommand::Delete(args) => delete(client, args).await,
         TopicCommand::Rm(args) => delete(client, args).await.map_err(|failure| failure.or_exit_code(1)),
@@ -163,22 +164,21 @@ async fn run(TopicArgs { nodes, timeout, output, command }: TopicArgs) -> Result
 async fn list(client: &Client, output: OutputFormat) -> Result<(), Failure> {
     let (mut topics, mut after) = (Vec::new(), Some(String::new()));
     while let Some(name) = after {
-        let page: TopicList = get_json(client, &format!("?after={}", url_encode(&name))).await?;
+        let page: TopicList = topics_call(Method::GET, &format!("?after={}", url_encode(&name)))
+            .fetch(client)
+            .await
+            .map_err(Failure::missing_as_failed)?;
         topics.extend(page.topics);
         after = page.next;
     }
-    if output == OutputFormat::Json {
-        return Ok(topics.iter().try_for_each(|topic| write_line(&to_json(topic)))?);
-    }
-    let rows = topics.into_iter().map(|topic| {
+    output.print_table(&["TOPIC", "PARTITIONS", "SETTINGS"], &topics, |topic| {
         let settings: Vec<_> = topic.config.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        vec![topic.name, topic.partition_count.to_string(), settings.join(" ")]
-    });
-    print_text(&format_table(&["TOPIC", "PARTITIONS", "SETTINGS"], rows))
+        vec![topic.name.clone(), topic.partition_count.to_string(), settings.join(" ")]
+    })
 }
 
 async fn show(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {
-    let topic: TopicDescription = get_resource(client, &topic_path(name)).await?;
+    let topic: TopicDescription = topics_call(Method::GET, &topic_path(name)).fetch(client).await?;
     if output == OutputFormat::Json {
         return Ok(write_line(&to_json(&topic))?);
     }
@@ -204,26 +204,27 @@ async fn show(client: &Client, name: &str, output: OutputFormat) -> Result<(), F
 }
 
 async fn show_config(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {
-    let topic: TopicDescription = get_json(client, &topic_path(name)).await?;
+    let topic: TopicDescription = topics_call(Method::GET, &topic_path(name))
+        .fetch(client)
+        .await
+        .map_err(Failure::missing_as_failed)?;
     let mut settings = topic.details.unwrap_or_default().defaults;
     settings.extend(topic.config.clone());
-    if output == OutputFormat::Json {
-        return Ok(write_line(&to_json(&settings))?);
-    }
-    let rows = settings.into_iter().map(|(name, value)| {
-        let source = if topic.config.contains_key(&name) { "topic" } else { "default" };
-        vec![name, value, source.to_owned()]
+    let rows = settings.iter().map(|(name, value)| {
+        let source = if topic.config.contains_key(name) { "topic" } else { "default" };
+        vec![name.clone(), value.clone(), source.to_owned()]
     });
-    print_text(&format_table(&["SETTING", "VALUE", "SOURCE"], rows))
+    output.print_items([&settings], || format_table(&["SETTING", "VALUE", "SOURCE"], rows))
 }
 
 async fn delete(client: &Client, DeleteArgs { topic, yes }: DeleteArgs) -> Result<(), Failure> {
     let path = topic_path(&topic);
-    let TopicDescription { partitions, .. } = get_resource(client, &format!("{path}?groups=false")).await?;
+    let TopicDescription { partitions, .. } =
+        topics_call(Method::GET, &format!("{path}?groups=false")).fetch(client).await?;
     if !yes && partitions.iter().any(|partition| partition.start_offset < partition.end_offset) {
         return Err(Failure::from_error(format!("the topic {topic} holds records; --yes deletes them")));
     }
-    send(client, Method::DELETE, &path, String::new()).await.map(drop)
+    topics_call(Method::DELETE, &path).send(client).await.map(drop)
 }
 
 fn parse_setting(text: &str) -> Result<(String, String), String> {

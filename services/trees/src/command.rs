@@ -5,10 +5,8 @@ use axum::http::Method;
 use client::Client;
 use serde_json::{Value, json};
 use service_cli::arguments::{parse_duration, to_millis};
-use service_cli::output::{OutputFormat, write_line};
-use service_cli::terminal::{format_table, print_text};
-use service_cli::{Failure, ResourceFlags};
-use service_host::request_change;
+use service_cli::terminal::format_table;
+use service_cli::{Failure, ResourceFlags, RouteCall};
 
 /// List, configure and delete trees, the versioned keyspaces of the etcd endpoint.
 #[derive(Debug, clap::Args)]
@@ -71,25 +69,19 @@ pub(crate) async fn run(TreeArgs { action, flags }: TreeArgs) -> Result<(), Fail
                 .write_text_or_json(format!("deleting the tree {name}"), json!({"name": name}))?);
         }
     };
-    match flags.output {
-        OutputFormat::Text => {
-            let header = TreeSummary::COLUMNS.map(str::to_uppercase);
-            print_text(&format_table(
-                &header.each_ref().map(String::as_str),
-                trees.iter().map(TreeSummary::to_row),
-            ))
-        }
-        OutputFormat::Json => Ok(trees.iter().try_for_each(|tree| write_line(&json!(tree).to_string()))?),
-    }
+    let header = TreeSummary::COLUMNS.map(str::to_uppercase);
+    flags.output.print_items(trees.iter().map(|tree| json!(tree)), || {
+        format_table(&header.each_ref().map(String::as_str), trees.iter().map(TreeSummary::to_row))
+    })
 }
 
 async fn fetch_trees(client: &Client) -> Result<Vec<TreeSummary>, Failure> {
-    serde_json::from_slice(&client.get_from_any_node("/v1/trees").await?).map_err(Failure::from_error)
+    RouteCall::get("/v1/trees").on_decode_error(Failure::from_error).fetch(client).await
 }
 
 async fn change_tree(client: &Client, method: Method, name: &str, body: String) -> Result<Value, Failure> {
-    let path = format!("/{}", client.tree(name)?.name());
-    request_change(client, (method, "trees", &path), body.into(), "see `flotilla tree list`").await
+    let path = format!("/v1/trees/{}", client.tree(name)?.name());
+    RouteCall::new(method, path).with_body(body).if_unknown("see `flotilla tree list`").send(client).await
 }
 
 fn parse_retention_ms(text: &str) -> Result<u64, String> {

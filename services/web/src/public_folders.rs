@@ -15,10 +15,10 @@ use axum::{Extension, Json};
 use client::files::FileUrl;
 use client::{Client, Error, LeaseId};
 use common::hex;
-use reqwest::Method;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Caller, Host, JsonBody, Problem, Right, request_change};
+use service_cli::RouteCall;
+use service_host::{Caller, Host, JsonBody, Problem, Right};
 use service_recipes::{missing_space_as_empty, scan_prefix};
 use sha2::{Digest, Sha256};
 use std::collections::HashSet;
@@ -94,10 +94,11 @@ async fn grant_permission(host: &Host, caller: &Caller, folder: &str) -> Result<
 /// Asks a node to allow `folder`, with the token of `client`. Returns the warnings about its rules.
 async fn request_permission(client: &Client, folder: &str) -> Result<String, SiteError> {
     let body = serde_json::to_vec(&PublicFolderRequest { folder: folder.to_owned() })?;
-    let response =
-        request_change(client, (Method::POST, crate::SPACE, "/folders"), body, "no site has changed")
-            .await
-            .map_err(SiteError::other)?;
+    let response = RouteCall::post(format!("/v1/{}/folders", crate::SPACE), body)
+        .if_unknown("no site has changed")
+        .send(client)
+        .await
+        .map_err(SiteError::other)?;
     Ok(serde_json::from_value::<PublicFolderResponse>(response)?.warnings)
 }
 

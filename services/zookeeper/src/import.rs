@@ -6,14 +6,12 @@ mod source;
 
 use crate::endpoint::{RETENTION_MS, TREE};
 use crate::znode_reader::{child_path, count_descendants};
-use axum::http::Method;
 use bytes::Bytes;
 use client::tree::{KeyCounters, Tree, TreeLoader, TreePhase};
 use serde_json::json;
 use service_cli::escape::escape_line;
 use service_cli::terminal::print_note;
-use service_cli::{Failure, ResourceFlags};
-use service_host::request_change;
+use service_cli::{Failure, ResourceFlags, RouteCall};
 use source::{ImportSource, SourceArgs, SourceZnode};
 use std::collections::BTreeMap;
 use trees::znodes::{
@@ -78,14 +76,11 @@ pub(crate) async fn run(
     let tree = client.tree(TREE)?;
     let settings = json!({"retention_ms": RETENTION_MS}).to_string();
     let is_new = !tree.exists().await?;
-    request_change(
-        &client,
-        (Method::PUT, "trees", &format!("/{TREE}")),
-        if is_new { settings } else { "{}".into() }.into(),
-        "run the command again",
-    )
-    .await
-    .map_err(Failure::from_error)?;
+    RouteCall::put(format!("/v1/trees/{TREE}"), if is_new { settings } else { "{}".to_owned() })
+        .if_unknown("run the command again")
+        .send(&client)
+        .await
+        .map_err(Failure::from_error)?;
     let mut source = ImportSource::new(args.source)?;
     let source_session = source.open().await?;
     check_target(&tree, source_session, args.replace).await?;

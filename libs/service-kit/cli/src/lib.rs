@@ -2,7 +2,8 @@
 //!
 //! A command is a clap struct and an async function, joined in a [`CliCommand`]. The binary parses the command line, loads the
 //! [`credentials`], runs the function, and turns its [`Failure`] into a message and an exit code. The function connects through
-//! [`NodesFlag`] and prints through [`terminal`] or [`output`], which escape other users' control characters.
+//! [`NodesFlag`], calls routes with [`RouteCall`], and prints through [`terminal`] or [`output`], which escape other users' control
+//! characters.
 //!
 //! ```
 //! use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag, terminal};
@@ -29,12 +30,14 @@ pub mod credentials;
 pub mod escape;
 mod failure;
 mod invocation;
+mod listing;
 pub mod nodes;
 pub mod output;
 pub mod program;
 pub mod readyz;
 mod remedy;
 mod resource_flags;
+mod route_call;
 pub mod signals;
 pub mod terminal;
 
@@ -44,3 +47,4 @@ pub use invocation::GlobalFlagsAndEnv;
 pub use nodes::NodesFlag;
 pub use remedy::ConnectionAdvice;
 pub use resource_flags::ResourceFlags;
+pub use route_call::{RouteCall, unreadable_answer};

@@ -1,22 +1,18 @@
 //! The simple form of a service's command: `flotilla <name> WORD…`, which takes words and returns text. It uses the cluster from
 //! outside, as any program does. A command with flags and subcommands of its own is a [`CliCommand`].
 
-use crate::error::{Failure, root_cause};
+use crate::error::Failure;
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
-use client::{Client, Error, ErrorClass};
+use client::{Client, Error};
 use futures_util::future::BoxFuture;
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 use serde_json::Value;
 use service_cli::arguments::parse_duration;
-use service_cli::escape::escape_line;
 use service_cli::terminal::{print_data, print_text};
-use service_cli::{CliCommand, CommandHelpGroup, NodesFlag, block_on};
+use service_cli::{CliCommand, CommandHelpGroup, NodesFlag, RouteCall, block_on};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The timeout of a change request. The node times out earlier and reports the reason.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Run = dyn Fn(Client, Vec<String>) -> BoxFuture<'static, Result<String, Failure>> + Send + Sync;
 
@@ -165,73 +161,19 @@ impl Command {
     }
 }
 
-/// Sends a change with a JSON `body` to a service's route, at the first node that runs the service, and returns the response's
-/// JSON. `path` follows `/v1/<service>`. The request is never repeated, since that could undo another admin's change.
-///
-/// # Errors
-/// The node's refusal; or a message that ends in `if_unknown`, if the change may have taken effect.
-pub async fn request_change(
-    client: &Client,
-    (method, service, path): (Method, &str, &str),
-    body: Vec<u8>,
-    if_unknown: &str,
-) -> Result<Value, service_cli::Failure> {
-    let node = serving_node(client, service).await.map_err(service_cli::Failure::from_error)?;
-    let credentials = client.credentials();
-    let url = credentials.url(&node, &format!("/v1/{service}{path}"));
-    let http =
-        credentials.http().timeout(CHANGE_TIMEOUT).build().map_err(service_cli::Failure::from_error)?;
-    let request = http.request(method, url);
-    let unknown = |why: String| service_cli::Failure::Unknown(escape_line(format!("{why}; {if_unknown}")));
-    let unanswered = |error: reqwest::Error| match error.is_connect() {
-        true => service_cli::Failure::from_error(format!("cannot connect to {node}: {}", root_cause(&error))),
-        false => unknown(format!("{node} did not answer: {}", root_cause(&error))),
-    };
-    let response =
-        request.header("content-type", "application/json").body(body).send().await.map_err(unanswered)?;
-    let status = response.status();
-    let answer: Value =
-        serde_json::from_slice(&response.bytes().await.map_err(unanswered)?).unwrap_or_default();
-    let text = |member: &str| answer[member].as_str().unwrap_or_default();
-    match text("outcome") {
-        _ if status.is_success() => Ok(answer),
-        "none" => Err(refusal_failure(status, text("code"), text("detail"))),
-        _ => Err(unknown(format!("{node} answered {status}: {}", text("detail")))),
-    }
-}
-
-/// As [`request_change`], for a [`Command`].
+/// Sends a change with a JSON `body` to a service's route, as [`RouteCall::send`] does, for a [`Command`]. `path` follows
+/// `/v1/<service>`.
 ///
 /// # Errors
 /// A boxed [`service_cli::Failure`].
 pub async fn send_change(
     client: &Client,
-    route: (Method, &str, &str),
+    (method, service, path): (Method, &str, &str),
     body: Vec<u8>,
     if_unknown: &str,
 ) -> Result<Value, Failure> {
-    Ok(request_change(client, route, body, if_unknown).await?)
-}
-
-fn refusal_failure(status: StatusCode, code: &str, detail: &str) -> service_cli::Failure {
-    let message = escape_line(format!("{code}: {detail}"));
-    match ErrorClass::from_http_status(status.as_u16()) {
-        // A node that lacks the route says nothing about the resource.
-        Some(class) if code != "unknown_path" => service_cli::Failure::from_class(class, message),
-        _ => service_cli::Failure::Failed(message),
-    }
-}
-
-/// The address of a node that runs the service and answers.
-async fn serving_node(client: &Client, service: &str) -> Result<String, Failure> {
-    let mut last = Failure::from("no node is known");
-    for node in client.cluster().await?.nodes {
-        match client.look(&node.http, &format!("/v1/{service}")).await {
-            Ok(_) => return Ok(node.http),
-            Err(error) => last = error.into(),
-        }
-    }
-    Err(last)
+    let call = RouteCall::new(method, format!("/v1/{service}{path}")).with_body(body);
+    Ok(call.if_unknown(if_unknown).send(client).await?)
 }
 
 /// Asks a node to create a service's space, which external clients may not do.

@@ -123,7 +123,7 @@ pub use cluster_settings::{
     ClusterSettingList, ClusterSettingState, ClusterSettings, NodeSettingValue, SETTINGS_RETENTION,
     SETTINGS_SPACE, SettingsRestorePlan,
 };
-pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, request_change, send_change};
+pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, send_change};
 pub use connect_hint::{ConnectHint, Endpoint};
 pub use connection::Connection;
 pub use consumer_offsets::{ConsumerOffsets, PartitionEndSource};

@@ -4,16 +4,15 @@ use crate::SPACE;
 use crate::store::ConfigRevisionStore;
 use crate::summary::BalancerSummary;
 use client::Client;
-use serde::Serialize;
 use serde_json::{Value, json};
-use service_cli::Failure;
 use service_cli::output::{OutputFormat, write_line};
-use service_cli::terminal::{format_table, print_data, print_note, print_text};
-use service_recipes::{missing_space_as_empty, to_json};
+use service_cli::terminal::{print_data, print_note};
+use service_cli::{Failure, RouteCall};
+use service_recipes::missing_space_as_empty;
 
 pub(super) async fn list_routes(client: &Client, output: OutputFormat) -> Result<(), Failure> {
     let header = ["ROUTE", "UPSTREAMS", "POOL", "REQUESTS", "RATE", "4XX", "ERRORS", "P50", "P99"];
-    print_rows(output, &header, &fetch_summary(client).await?.routes, |route| {
+    output.print_table(&header, &fetch_summary(client).await?.routes, |route| {
         [route.route.clone(), route.state_text(), route.pool.clone()]
             .into_iter()
             .chain(route.figures())
@@ -23,7 +22,7 @@ pub(super) async fn list_routes(client: &Client, output: OutputFormat) -> Result
 
 pub(super) async fn list_upstreams(client: &Client, output: OutputFormat) -> Result<(), Failure> {
     let header = ["POOL", "UPSTREAM", "STATE", "WEIGHT", "IN-FLIGHT", "REQUESTS", "FAILURES", "REASON"];
-    print_rows(output, &header, &fetch_summary(client).await?.upstreams, |upstream| {
+    output.print_table(&header, &fetch_summary(client).await?.upstreams, |upstream| {
         let state = Vec::from_iter(upstream.state_texts().map(|(_, text)| text)).join("; ");
         let cells = [upstream.pool.clone(), upstream.address.clone(), state].into_iter();
         cells.chain(upstream.figures()).chain(upstream.reason.clone()).collect()
@@ -33,8 +32,7 @@ pub(super) async fn list_upstreams(client: &Client, output: OutputFormat) -> Res
 pub(super) async fn list_revisions(client: &Client, output: OutputFormat) -> Result<(), Failure> {
     let store = ConfigRevisionStore::new(client.space(SPACE));
     let (current, _) = store.current().await?.unwrap_or_default();
-    print_rows(
-        output,
+    output.print_table(
         &["REVISION", "STORED (UTC)", "ROUTES", "POOLS"],
         &store.history(current).await?,
         |entry| [entry.revision.to_string()].into_iter().chain(entry.details()).collect(),
@@ -80,20 +78,8 @@ pub(super) async fn config_with_revision(client: &Client) -> Result<String, Fail
 }
 
 async fn fetch_summary(client: &Client) -> Result<BalancerSummary, Failure> {
-    let body = client.get_from_any_node("/v1/balancer/summary").await?;
-    let summary: BalancerSummary = serde_json::from_slice(&body).map_err(Failure::from_error)?;
+    let summary: BalancerSummary =
+        RouteCall::get("/v1/balancer/summary").on_decode_error(Failure::from_error).fetch(client).await?;
     summary.warnings.iter().for_each(|warning| print_note(warning));
     Ok(summary)
-}
-
-fn print_rows<T: Serialize>(
-    output: OutputFormat,
-    header: &[&str],
-    rows: &[T],
-    cells: impl Fn(&T) -> Vec<String>,
-) -> Result<(), Failure> {
-    match output {
-        OutputFormat::Text => print_text(&format_table(header, rows.iter().map(cells))),
-        OutputFormat::Json => Ok(rows.iter().try_for_each(|row| write_line(&to_json(row)))?),
-    }
 }

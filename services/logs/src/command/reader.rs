@@ -6,9 +6,9 @@ use crate::search::{PAGE_LINES_MAX, SearchPage};
 use client::Client;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::value::RawValue;
-use service_cli::Failure;
 use service_cli::escape::escape_line;
 use service_cli::terminal::print_note;
+use service_cli::{Failure, RouteCall, unreadable_answer};
 use service_lines::{LineCursor, search_advice};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -48,7 +48,7 @@ impl LogReader {
         follows: bool,
     ) -> Result<Self, Failure> {
         let start: SearchPage<IgnoredAny> =
-            get_json(&client, &format!("/tail?{}", filter.to_url_query(&[]))).await?;
+            RouteCall::get(format!("/v1/logs/tail?{}", filter.to_url_query(&[]))).fetch(&client).await?;
         let [since, until, end] = [start.since, start.until, start.cursor].map(Option::unwrap_or_default);
         let filter = LineFilter { since, until, ..filter };
         Ok(Self {
@@ -114,7 +114,9 @@ impl LogReader {
         let mut text = String::new();
         for line in &page.lines {
             match line.get().starts_with('"') {
-                true => text.push_str(&parse_reply::<String>(line.get().as_bytes())?),
+                true => text.push_str(
+                    &serde_json::from_slice::<String>(line.get().as_bytes()).map_err(unreadable_answer)?,
+                ),
                 false => text.push_str(&escape_line(line.get())),
             }
             text.push('\n');
@@ -131,7 +133,7 @@ impl LogReader {
         let mut failing_since = None;
         loop {
             let error = match self.client.get_from_any_node(&path).await {
-                Ok(reply) => return parse_reply(&reply),
+                Ok(reply) => return serde_json::from_slice(&reply).map_err(unreadable_answer),
                 Err(error) => error,
             };
 
@@ -149,14 +151,4 @@ impl LogReader {
             sleep(RETRY_DELAY).await;
         }
     }
-}
-
-/// `path` follows `/v1/logs`.
-pub(super) async fn get_json<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
-    parse_reply(&client.get_from_any_node(&format!("/v1/logs{path}")).await?)
-}
-
-fn parse_reply<T: DeserializeOwned>(reply: &[u8]) -> Result<T, Failure> {
-    serde_json::from_slice(reply)
-        .map_err(|error| Failure::from_error(format!("cannot read the node's answer: {error}")))
 }

@@ -1,15 +1,14 @@
 //! `flotilla metrics alert`.
 
-use super::api::{change, get_json, parse_label, unreadable_answer};
+use super::label::parse_label;
 use crate::alerts::{NamedRule, RuleList};
-use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
 use common::btree::CollectBTree;
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns, format_lines, format_table, print_note, print_text};
+use service_cli::{Failure, RouteCall, unreadable_answer};
 use service_host::html::{format_time, url_encode};
 use service_metrics_alerts::{
     ActiveAlert, AlertList, AlertPhase, QueryLanguage, Rule, RuleDryRunReport, RuleDuration, TestReport,
@@ -134,7 +133,7 @@ pub(super) async fn run(client: &Client, command: AlertCommand, output: OutputFo
 }
 
 async fn delete(client: &Client, name: &str) -> Result<(), Failure> {
-    change(client, (Method::DELETE, &rule_path(name)), String::new(), IF_UNKNOWN).await.map(drop)
+    RouteCall::delete(rule_path(name)).if_unknown(IF_UNKNOWN).send(client).await.map(drop)
 }
 
 async fn create(client: &Client, args: RuleArgs, output: OutputFormat) -> Result<(), Failure> {
@@ -174,7 +173,7 @@ async fn create(client: &Client, args: RuleArgs, output: OutputFormat) -> Result
     if dry_run {
         return evaluate(client, &format!("{}/evaluate{condition}", rule_path(&name)), &rule, output).await;
     }
-    change(client, (Method::PUT, &(rule_path(&name) + &condition)), to_json(&rule), IF_UNKNOWN).await?;
+    RouteCall::put(rule_path(&name) + &condition, to_json(&rule)).if_unknown(IF_UNKNOWN).send(client).await?;
     if rule.webhook.is_none() && rule.topic.is_none() {
         print_note(
             "the rule notifies nobody but Alertmanagers, if the cluster has any; --webhook and --topic name receivers",
@@ -184,8 +183,10 @@ async fn create(client: &Client, args: RuleArgs, output: OutputFormat) -> Result
 }
 
 async fn list(client: &Client, output: OutputFormat) -> Result<(), Failure> {
-    let (RuleList { rules }, AlertList { alerts, problems, alertmanager_problems }) =
-        tokio::try_join!(get_json(client, "/rules"), get_json(client, "/alerts"))?;
+    let (RuleList { rules }, AlertList { alerts, problems, alertmanager_problems }) = tokio::try_join!(
+        RouteCall::get("/v1/metrics/rules").fetch(client),
+        RouteCall::get("/v1/metrics/alerts").fetch(client)
+    )?;
     let alerts_of = |name: &str, group| {
         Vec::from_iter(alerts.iter().filter(|it| it.rule == name && it.group.as_ref() == group))
     };
@@ -231,8 +232,10 @@ async fn list(client: &Client, output: OutputFormat) -> Result<(), Failure> {
 }
 
 async fn show(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {
-    let (RuleList { rules }, AlertList { mut alerts, problems, .. }) =
-        tokio::try_join!(get_json(client, "/rules"), get_json(client, "/alerts"))?;
+    let (RuleList { rules }, AlertList { mut alerts, problems, .. }) = tokio::try_join!(
+        RouteCall::get("/v1/metrics/rules").fetch(client),
+        RouteCall::get("/v1/metrics/alerts").fetch(client)
+    )?;
     let missing = || Failure::Missing(format!("no such alert rule: {name}"));
     let named = rules.into_iter().find(|named| named.name == name).ok_or_else(missing)?;
     alerts.retain(|alert| alert.rule == name && alert.group.is_none());
@@ -253,7 +256,7 @@ async fn show(client: &Client, name: &str, output: OutputFormat) -> Result<(), F
 }
 
 async fn evaluate(client: &Client, path: &str, rule: &Rule, output: OutputFormat) -> Result<(), Failure> {
-    let answer = change(client, (Method::POST, path), to_json(rule), "nothing was saved").await;
+    let answer = RouteCall::post(path, to_json(rule)).if_unknown("nothing was saved").send(client).await;
     let report: RuleDryRunReport =
         serde_json::from_value(answer.map_err(|it| it.or_exit_code(1))?).map_err(unreadable_answer)?;
     if output == OutputFormat::Json {
@@ -282,17 +285,13 @@ fn print_alerts(alerts: &[ActiveAlert]) -> Result<(), Failure> {
 }
 
 async fn test(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {
-    let request = (Method::POST, &*format!("{}/test", rule_path(name)));
-    let answer = change(client, request, String::new(), "the notifications may have been sent").await?;
+    let call = RouteCall::post(format!("{}/test", rule_path(name)), "");
+    let answer = call.if_unknown("the notifications may have been sent").send(client).await?;
     let TestReport { destinations } = serde_json::from_value(answer).map_err(unreadable_answer)?;
-    if output == OutputFormat::Json {
-        destinations.iter().try_for_each(|result| write_line(&to_json(result)))?;
-    } else {
-        let lines = destinations
-            .iter()
-            .map(|it| format!("{}: {}", it.destination, it.error.as_deref().unwrap_or("delivered")));
-        print_text(&format_lines(lines))?;
-    }
+    let lines = destinations
+        .iter()
+        .map(|it| format!("{}: {}", it.destination, it.error.as_deref().unwrap_or("delivered")));
+    output.print_items(&destinations, || format_lines(lines))?;
     match destinations.iter().any(|result| result.error.is_some()) {
         true => Err(Failure::from_error("a test notification was not delivered")),
         false => Ok(()),
@@ -300,7 +299,7 @@ async fn test(client: &Client, name: &str, output: OutputFormat) -> Result<(), F
 }
 
 fn rule_path(name: &str) -> String {
-    format!("/rules/{}", url_encode(name))
+    format!("/v1/metrics/rules/{}", url_encode(name))
 }
 
 /// JSON would turn NaN and infinity into null, which means no bound.

@@ -1,12 +1,10 @@
 //! `flotilla metrics alertmanager`.
 
-use super::api::{change, get_json};
-use axum::http::Method;
 use clap::Subcommand;
 use client::Client;
-use service_cli::Failure;
-use service_cli::output::{OutputFormat, write_line};
-use service_cli::terminal::{format_lines, print_note, print_text};
+use service_cli::output::OutputFormat;
+use service_cli::terminal::{format_lines, print_note};
+use service_cli::{Failure, RouteCall};
 use service_metrics_alerts::{AlertList, AlertingConfig, Alertmanager};
 use service_recipes::to_json;
 
@@ -40,7 +38,7 @@ pub(super) async fn run(
     command: AlertmanagerCommand,
     output: OutputFormat,
 ) -> Result<(), Failure> {
-    let mut config: AlertingConfig = get_json(client, "/alerting").await?;
+    let mut config: AlertingConfig = RouteCall::get("/v1/metrics/alerting").fetch(client).await?;
     let (url, is_deletion) = match command {
         AlertmanagerCommand::List => return list(client, &config, output).await,
         AlertmanagerCommand::Create { url } => (url, false),
@@ -54,17 +52,16 @@ pub(super) async fn run(
         return Err(Failure::Missing(format!("no such Alertmanager: {}", given.public_url())));
     }
     let if_unknown = "`flotilla metrics alertmanager list` shows whether the change took effect";
-    change(client, (Method::PUT, "/alerting"), to_json(&config), if_unknown).await.map(drop)
+    RouteCall::put("/v1/metrics/alerting", to_json(&config))
+        .if_unknown(if_unknown)
+        .send(client)
+        .await
+        .map(drop)
 }
 
 async fn list(client: &Client, config: &AlertingConfig, output: OutputFormat) -> Result<(), Failure> {
-    let AlertList { alertmanager_problems, .. } = get_json(client, "/alerts").await?;
+    let AlertList { alertmanager_problems, .. } = RouteCall::get("/v1/metrics/alerts").fetch(client).await?;
     alertmanager_problems.iter().for_each(|problem| print_note(&format!("warning: {problem}")));
-    if output == OutputFormat::Json {
-        return Ok(config
-            .alertmanagers
-            .iter()
-            .try_for_each(|alertmanager| write_line(&to_json(alertmanager)))?);
-    }
-    print_text(&format_lines(config.alertmanagers.iter().map(|alertmanager| alertmanager.url.clone())))
+    let urls = config.alertmanagers.iter().map(|alertmanager| alertmanager.url.clone());
+    output.print_items(&config.alertmanagers, || format_lines(urls))
 }

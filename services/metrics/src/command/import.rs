@@ -1,6 +1,5 @@
 //! `flotilla metrics import`: reads the files, checks every change at the cluster, and then makes them one by one.
 
-use super::api::{change, get_json, unreadable_answer};
 use crate::alerts::{ConfigWriteEffect, ConfigWriteReport, RuleFileList};
 use crate::import::{
     ClusterContents, ImportChange, ImportContents, ImportPlan, ReadOptions, ReceiverOptions,
@@ -11,11 +10,11 @@ use clap::builder::NonEmptyStringValueParser;
 use client::Client;
 use common::btree::CollectBTree;
 use serde_json::{Value, json};
-use service_cli::Failure;
 use service_cli::escape::escape_line;
 use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
+use service_cli::{Failure, RouteCall, unreadable_answer};
 use service_metrics_alerts::{QueryLanguage, RuleDuration};
 use std::path::PathBuf;
 
@@ -123,10 +122,10 @@ async fn read_files(args: &ImportArgs) -> Result<ImportContents, Failure> {
 
 async fn read_cluster(client: &Client) -> Result<ClusterContents, Failure> {
     let (RuleFileList { files }, targets, alerting, manifests) = tokio::try_join!(
-        get_json(client, "/rule-files"),
-        get_json::<Value>(client, "/targets"),
-        get_json(client, "/alerting"),
-        get_json(client, "/imports"),
+        RouteCall::get("/v1/metrics/rule-files").fetch(client),
+        RouteCall::get("/v1/metrics/targets").fetch::<Value>(client),
+        RouteCall::get("/v1/metrics/alerting").fetch(client),
+        RouteCall::get("/v1/metrics/imports").fetch(client),
     )?;
     let targets =
         targets["targets"].as_array().into_iter().flatten().filter_map(|target| target["name"].as_str());
@@ -192,7 +191,8 @@ async fn send(client: &Client, planned: &ImportChange, query: &str) -> Result<Va
     let (method, body) =
         planned.body.as_ref().map_or((Method::DELETE, String::new()), |body| (Method::PUT, body.to_string()));
     let if_unknown = if query.is_empty() { "this change may have been made" } else { "it was only a check" };
-    change(client, (method, &format!("{}{query}", planned.path)), body, if_unknown).await
+    let call = RouteCall::new(method, format!("/v1/metrics{}{query}", planned.path)).with_body(body);
+    call.if_unknown(if_unknown).send(client).await
 }
 
 fn report(

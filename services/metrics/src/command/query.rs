@@ -1,6 +1,5 @@
 //! `flotilla metrics query`, a client of Prometheus' HTTP API.
 
-use super::api::unreadable_answer;
 use axum::http::StatusCode;
 use clap::Args;
 use client::Client;
@@ -10,7 +9,7 @@ use serde_json::Value;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns_within, print_note, print_text};
-use service_cli::{Failure, NodesFlag};
+use service_cli::{Failure, NodesFlag, unreadable_answer};
 use service_host::html::format_time;
 use service_host::root_cause;
 use service_series::Labels;

@@ -1,14 +1,12 @@
 //! `flotilla metrics silence`.
 
-use super::api::{change, get_json, unreadable_answer};
 use crate::alerts::SilenceList;
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
 use serde_json::json;
-use service_cli::Failure;
-use service_cli::output::{OutputFormat, write_line};
-use service_cli::terminal::{format_table, print_text};
+use service_cli::output::OutputFormat;
+use service_cli::{Failure, RouteCall, unreadable_answer};
 use service_host::html::{format_time, url_encode};
 use service_metrics_alerts::{NamedSilence, RuleDuration, SilencePhase, SilenceRequest, format_matcher};
 use service_recipes::to_json;
@@ -84,7 +82,7 @@ pub(super) async fn run(
         SilenceCommand::Show { id } => show(client, &id, output).await,
         SilenceCommand::Create(args) => create(client, args, output).await,
         SilenceCommand::Delete { id } => {
-            change(client, (Method::DELETE, &silence_path(&id)), String::new(), IF_UNKNOWN).await.map(drop)
+            RouteCall::delete(silence_path(&id)).if_unknown(IF_UNKNOWN).send(client).await.map(drop)
         }
     }
 }
@@ -94,37 +92,33 @@ async fn create(client: &Client, args: SilenceArgs, output: OutputFormat) -> Res
     let (matchers, comment) = (format!("{{{}}}", matchers.join(", ")), comment.unwrap_or_default());
     let request = to_json(&SilenceRequest { matchers, start, end, duration, author, comment });
     let (method, path) =
-        id.map_or((Method::POST, "/silences".to_owned()), |id| (Method::PUT, silence_path(&id)));
-    let answer = change(client, (method, &path), request, IF_UNKNOWN).await?;
+        id.map_or((Method::POST, "/v1/metrics/silences".to_owned()), |id| (Method::PUT, silence_path(&id)));
+    let answer = RouteCall::new(method, path).with_body(request).if_unknown(IF_UNKNOWN).send(client).await?;
     let created: NamedSilence = serde_json::from_value(answer).map_err(unreadable_answer)?;
     Ok(output.write_text_or_json(&created.id, to_json(&created))?)
 }
 
 async fn show(client: &Client, id: &str, output: OutputFormat) -> Result<(), Failure> {
-    let SilenceList { silences } = get_json(client, "/silences").await?;
+    let SilenceList { silences } = RouteCall::get("/v1/metrics/silences").fetch(client).await?;
     let found = silences.into_iter().find(|named| named.id == id);
     let silence = json!(found.ok_or_else(|| Failure::Missing(format!("no such silence: {id}")))?);
     Ok(output.write_text_or_json(format!("{silence:#}"), silence)?)
 }
 
 async fn list(client: &Client, all: bool, output: OutputFormat) -> Result<(), Failure> {
-    let SilenceList { mut silences } = get_json(client, "/silences").await?;
+    let SilenceList { mut silences } = RouteCall::get("/v1/metrics/silences").fetch(client).await?;
     silences.retain(|named| all || named.state != SilencePhase::Expired);
-    if output == OutputFormat::Json {
-        return Ok(silences.iter().try_for_each(|named| write_line(&to_json(named)))?);
-    }
-    let rows = silences.into_iter().map(|NamedSilence { id, state, silence }| {
+    let header = ["ID", "STATE", "START (UTC)", "END (UTC)", "AUTHOR", "MATCHERS", "COMMENT"];
+    output.print_table(&header, &silences, |NamedSilence { id, state, silence }| {
         let (start, end) = (format_time(silence.start_ms), format_time(silence.end_ms));
-        vec![id, state.name().to_owned(), start, end, silence.author, silence.matchers, silence.comment]
-    });
-    print_text(&format_table(
-        &["ID", "STATE", "START (UTC)", "END (UTC)", "AUTHOR", "MATCHERS", "COMMENT"],
-        rows,
-    ))
+        [id.as_str(), state.name(), &start, &end, &silence.author, &silence.matchers, &silence.comment]
+            .map(str::to_owned)
+            .to_vec()
+    })
 }
 
 fn silence_path(id: &str) -> String {
-    format!("/silences/{}", url_encode(id))
+    format!("/v1/metrics/silences/{}", url_encode(id))
 }
 
 /// Gives the inside of a selector. A value in double quotes is taken as PromQL's string, and any other as it is.

@@ -1,18 +1,17 @@
 //! `flotilla metrics target`.
 
-use super::api::{change, get_json, parse_label, unreadable_answer};
+use super::label::parse_label;
 use crate::import::parse_target;
-use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
 use common::btree::CollectBTree;
 use common::text::read_text_file;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use service_cli::Failure;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns, format_table, print_text};
+use service_cli::{Failure, RouteCall, unreadable_answer};
 use service_host::html::url_encode;
 use service_metrics_scrape::check_mistakes;
 use std::collections::BTreeMap;
@@ -162,15 +161,15 @@ pub(super) async fn run(
 
 async fn create(client: &Client, args: TargetArgs) -> Result<(), Failure> {
     let path = target_path(&args.name);
-    change(client, (Method::PUT, &path), to_definition(args)?.to_string(), IF_UNKNOWN).await.map(drop)
+    RouteCall::put(path, to_definition(args)?.to_string()).if_unknown(IF_UNKNOWN).send(client).await.map(drop)
 }
 
 async fn delete(client: &Client, name: &str) -> Result<(), Failure> {
-    change(client, (Method::DELETE, &target_path(name)), String::new(), IF_UNKNOWN).await.map(drop)
+    RouteCall::delete(target_path(name)).if_unknown(IF_UNKNOWN).send(client).await.map(drop)
 }
 
 fn target_path(name: &str) -> String {
-    format!("/targets/{}", url_encode(name))
+    format!("/v1/metrics/targets/{}", url_encode(name))
 }
 
 /// Has only the fields that were given, which a node of the previous release may be the one to read.
@@ -224,7 +223,7 @@ fn read_file(path: &Path) -> Result<String, Failure> {
 }
 
 async fn list(client: &Client, output: OutputFormat) -> Result<(), Failure> {
-    let TargetPage { targets } = get_json(client, "/targets").await?;
+    let TargetPage { targets } = RouteCall::get("/v1/metrics/targets").fetch(client).await?;
     if output == OutputFormat::Json {
         return Ok(targets.iter().try_for_each(|target| write_line(&target.to_string()))?);
     }
@@ -233,7 +232,7 @@ async fn list(client: &Client, output: OutputFormat) -> Result<(), Failure> {
 
 /// Reads the list, because a 404 for one target could also mean that the service does not run.
 async fn show(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {
-    let TargetPage { targets } = get_json(client, "/targets").await?;
+    let TargetPage { targets } = RouteCall::get("/v1/metrics/targets").fetch(client).await?;
     let missing = || Failure::Missing(format!("no target has this name: {name}"));
     let target = targets.into_iter().find(|target| target["name"] == name).ok_or_else(missing)?;
     if output == OutputFormat::Json {

@@ -1,6 +1,5 @@
 //! `flotilla pub` and `flotilla sub`: topics on the command line.
 
-use axum::http::Method;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use client::{Message, MessageOrLoss};
@@ -8,7 +7,7 @@ use common::text::TextLines;
 use serde_json::json;
 use service_cli::arguments::parse_timeout;
 use service_cli::output::{OutputFormat, escape_field, write_bytes, write_line, write_stderr};
-use service_cli::{Failure, NodesFlag};
+use service_cli::{Failure, NodesFlag, RouteCall};
 use service_host::html::url_encode;
 use std::io::stdin;
 use std::time::Duration;
@@ -71,8 +70,9 @@ pub(super) async fn publish(args: PubArgs) -> Result<(), Failure> {
     let client = args.nodes.connect_with_timeout(args.timeout).await?;
     if let Some(message) = args.message {
         if args.retain {
-            let path = format!("/topics/{}?keep", url_encode(&args.topic));
-            return super::send(&client, Method::POST, &path, message, "the message may be published").await;
+            let path = format!("/v1/pubsub/topics/{}?keep", url_encode(&args.topic));
+            let call = RouteCall::post(path, message).if_unknown("the message may be published");
+            return call.send(&client).await.map(drop);
         }
         return Ok(client.publish(&args.topic, message.as_bytes(), None).await.map(drop)?);
     }

@@ -3,8 +3,8 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 use service_cli::arguments::{parse_duration, to_millis};
-use service_cli::output::{OutputFormat, write_line};
-use service_cli::terminal::{format_columns, format_duration_ms, format_table, print_text};
+use service_cli::output::OutputFormat;
+use service_cli::terminal::{format_columns, format_duration_ms, format_table};
 use service_cli::{Failure, ResourceFlags};
 use service_registry_engine::{
     HealthStatus, Instance, InstanceWithHealth, Registration, Registry, SPACE, is_owner_conflict,
@@ -208,12 +208,7 @@ fn print_instances(
     output: OutputFormat,
     format: impl FnOnce(&[InstanceWithHealth]) -> String,
 ) -> Result<(), Failure> {
-    match output {
-        OutputFormat::Text => print_text(&format(instances)),
-        OutputFormat::Json => {
-            Ok(instances.iter().try_for_each(|instance| write_line(&json!(instance).to_string()))?)
-        }
-    }
+    output.print_items(instances.iter().map(|instance| json!(instance)), || format(instances))
 }
 
 fn format_instance_table(instances: &[InstanceWithHealth]) -> String {

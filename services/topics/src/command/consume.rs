@@ -1,6 +1,6 @@
 //! `flotilla topic consume`. With a group, it commits each page after printing it, so a record is printed at least once.
 
-use super::api::{change, get_json};
+use super::call::topics_call;
 use crate::groups::{GroupOffsets, OffsetCommit};
 use crate::record::{StoredRecord, to_log_record};
 use crate::routes::group_path;
@@ -59,7 +59,8 @@ pub(super) async fn consume(client: &Client, args: ConsumeArgs, output: OutputFo
     let group_path = args.group.map(|group| group_path(&topic.name, &group));
     let mut reader = client.read_topic(&topic).from(match &group_path {
         Some(path) => {
-            let GroupOffsets { offsets, .. } = get_json(client, path).await?;
+            let GroupOffsets { offsets, .. } =
+                topics_call(Method::GET, path).fetch(client).await.map_err(Failure::missing_as_failed)?;
             ReadStart::Offsets(
                 offsets.iter().map(|committed| (committed.partition, committed.offset)).collect_map(),
             )
@@ -105,9 +106,10 @@ pub(super) async fn consume(client: &Client, args: ConsumeArgs, output: OutputFo
                 next: ReadStart::Offsets(page.next_offsets).to_string(),
                 topic_id: Some(topic.id),
             };
-            match change(client, Method::PUT, path, to_json(&commit)).await {
+            match topics_call(Method::PUT, path).with_body(to_json(&commit)).send(client).await {
                 Err(error) if is_empty => print_note(&format!("warning: the group was not renewed: {error}")),
-                committed => committed?,
+                Err(failure) => return Err(failure.or_exit_code(1)),
+                Ok(_) => {}
             }
             renew_at = Instant::now() + RENEWAL_INTERVAL;
         }

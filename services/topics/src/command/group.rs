@@ -1,6 +1,6 @@
 //! `flotilla topic group`: the offsets of a topic's consumer groups.
 
-use super::api::{get_resource, send};
+use super::call::topics_call;
 use crate::admin::TopicDescription;
 use crate::groups::{GroupOffsets, unknown_group};
 use crate::reset::OffsetReset;
@@ -10,8 +10,8 @@ use clap::{Args, Subcommand};
 use client::Client;
 use client::log::ReadStart;
 use service_cli::Failure;
-use service_cli::output::{OutputFormat, write_line};
-use service_cli::terminal::{format_table, print_note, print_text};
+use service_cli::output::OutputFormat;
+use service_cli::terminal::{format_table, print_note};
 use service_recipes::to_json;
 
 #[derive(Debug, Subcommand)]
@@ -63,7 +63,8 @@ pub(super) async fn run(client: &Client, command: GroupCommand, output: OutputFo
     match command {
         GroupCommand::List { topic } => list(client, &topic, output).await,
         GroupCommand::Show { topic, group } => {
-            let offsets: GroupOffsets = get_resource(client, &group_path(&topic, &group)).await?;
+            let offsets: GroupOffsets =
+                topics_call(Method::GET, &group_path(&topic, &group)).fetch(client).await?;
             if offsets.offsets.is_empty() {
                 return Err(Failure::Missing(unknown_group(&group).detail));
             }
@@ -71,13 +72,13 @@ pub(super) async fn run(client: &Client, command: GroupCommand, output: OutputFo
         }
         GroupCommand::Reset { topic, group, to, dry_run } => {
             let reset = to_json(&OffsetReset { to: to.to_string(), dry_run, topic_id: None });
-            let answer =
-                send(client, Method::POST, &format!("{}/reset", group_path(&topic, &group)), reset).await?;
+            let path = format!("{}/reset", group_path(&topic, &group));
+            let answer = topics_call(Method::POST, &path).with_body(reset).send(client).await?;
             print_offsets(serde_json::from_value(answer).map_err(Failure::from_error)?, output)
         }
         GroupCommand::Delete(DeleteGroupsArgs { topic, groups }) => {
             for group in groups {
-                send(client, Method::DELETE, &group_path(&topic, &group), String::new()).await?;
+                topics_call(Method::DELETE, &group_path(&topic, &group)).send(client).await?;
             }
             Ok(())
         }
@@ -95,24 +96,17 @@ pub(super) fn format_offsets(groups: &[GroupOffsets]) -> String {
 }
 
 async fn list(client: &Client, topic: &str, output: OutputFormat) -> Result<(), Failure> {
-    let description: TopicDescription = get_resource(client, &topic_path(topic)).await?;
+    let description: TopicDescription = topics_call(Method::GET, &topic_path(topic)).fetch(client).await?;
     let details = description.details.unwrap_or_default();
     if details.has_more_groups {
         print_note("further groups are not shown");
     }
-    if output == OutputFormat::Json {
-        return Ok(details.groups.iter().try_for_each(|group| write_line(&to_json(group)))?);
-    }
-    let rows = details
-        .groups
-        .into_iter()
-        .map(|group| vec![group.group, group.offsets.len().to_string(), group.lag.to_string()]);
-    print_text(&format_table(&["GROUP", "PARTITIONS", "LAG"], rows))
+    output.print_table(&["GROUP", "PARTITIONS", "LAG"], &details.groups, |group| {
+        vec![group.group.clone(), group.offsets.len().to_string(), group.lag.to_string()]
+    })
 }
 
 fn print_offsets(group: GroupOffsets, output: OutputFormat) -> Result<(), Failure> {
-    match output {
-        OutputFormat::Text => print_text(&format_offsets(&[group])),
-        OutputFormat::Json => Ok(write_line(&to_json(&group))?),
-    }
+    let groups = [group];
+    output.print_items(&groups, || format_offsets(&groups))
 }
