@@ -3,7 +3,7 @@
 //!
 //! A message takes up to two milliseconds, a sync takes two, and computation takes no time. The result is thus the time that
 //! requests wait for each other, a heartbeat or a timer. To measure in real time, run this on an idle machine: `cargo test
-//! -p kvserver --test cluster speed -- --ignored`.
+//! -p simulated-cluster --test cluster speed -- --ignored`.
 
 use super::birth;
 use super::cluster::{examine, one_group};

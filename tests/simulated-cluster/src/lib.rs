@@ -1,0 +1,1 @@
+//! Internal: real nodes on simulated disks and a simulated network.
