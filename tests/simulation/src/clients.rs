@@ -3,7 +3,6 @@
 
 use crate::fleet::Fleet;
 use crate::http::Http;
-use crate::node::http_address;
 use crate::plan::{Stream, seed_of};
 use crate::report::Check;
 use checker::{Answer, Item, Operation, Recorder, Ticket};
@@ -11,6 +10,7 @@ use client::{Client, Config, Error, Range, Reply, Version, WritePrecondition};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
+use simulated_cluster::http_address;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

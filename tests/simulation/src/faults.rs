@@ -3,7 +3,6 @@
 use crate::fleet::Fleet;
 use crate::http::{Mishaps, SharedMishaps};
 use crate::lock;
-use crate::node::host;
 use crate::partial_faults::PartialFault;
 use crate::plan::Stream;
 use common::task::SpawnBoxed;
@@ -11,6 +10,7 @@ use raftstore::{DiskFault, InterruptedOperationOutcome, LinkConfig};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
+use simulated_cluster::host;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

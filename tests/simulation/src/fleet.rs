@@ -1,26 +1,22 @@
-//! The nodes: started, crashed and started again, on disks that keep what a crash leaves, let in and
-//! dismissed; and the cuts between hosts.
+//! The cluster of a seeded run. It traces the nodes' disks and connections, knows which faults excuse a node's failure, and
+//! reports every other failure as a violation.
 
 use crate::clock::SkewedClock;
 use crate::disk::{Refused, TracedDisk};
 use crate::lock;
-use crate::node::{self, empty_disk, host};
-use crate::plan::{Plan, Stream, seed_of};
+use crate::plan::{Plan, SHARDS, Stream, seed_of};
 use crate::report::{Check, Tally, Violations};
 use crate::trace::Trace;
 use crate::wire::{Detail, Plug, Wire};
-use common::btree::CollectBTree;
 use futures_util::FutureExt;
-use kvserver::moves::watch::TestReplicaInspector;
-use kvserver::{Node, NodeConfig, StartError};
-use raftstore::{Disk, GroupStatus, SimulatedDisk, SimulatedNetwork};
+use kvserver::StartError;
+use raftstore::{Disk, GroupStatus, SimulatedDisk};
+use simulated_cluster::{ClusterConfig, CrashKind, SimulatedCluster, empty_disk, host};
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-
-/// What a dead node's tasks are given to end, before its disk is closed.
-const BURIAL: Duration = Duration::from_millis(10);
 
 /// How long a node may go on after its disk has refused something.
 const REFUSED_TIME_MAX: Duration = Duration::from_secs(2);
@@ -37,7 +33,6 @@ const LETTING_IN_PACE: Duration = Duration::from_secs(1);
 
 /// A node that runs.
 struct Running {
-    node: Node,
     plug: Plug,
     refused: Refused,
     refused_since: Option<Instant>,
@@ -50,13 +45,12 @@ enum Presence {
     Down,
     /// Being started or buried.
     Busy,
-    Up(Box<Running>),
+    Up(Running),
     /// Its disk is damaged: it does not come back.
     Lost,
 }
 
 struct Slot {
-    disk: SimulatedDisk,
     clock: SkewedClock,
     presence: Presence,
     /// A fault was armed that may end the node on this disk.
@@ -71,16 +65,10 @@ struct Slot {
     leaving: bool,
 }
 
-/// Which hosts cannot reach which, and for how many reasons.
-#[derive(Default)]
-struct Cuts(BTreeMap<(String, String), u32>);
-
 /// See the module.
 pub struct Fleet {
     /// What the seed decided.
     pub plan: Plan,
-    /// The network between all hosts.
-    pub network: SimulatedNetwork,
     /// What happened.
     pub trace: Trace,
     /// What must not be.
@@ -88,35 +76,47 @@ pub struct Fleet {
     /// How often faults happened.
     pub tally: Tally,
     slots: Mutex<BTreeMap<u64, Slot>>,
-    cuts: Mutex<Cuts>,
+    cluster: SimulatedCluster,
     /// Sentences about faults that no timeline has taken yet. They are not part of the trace.
     narration: Mutex<Vec<String>>,
+}
+
+impl Deref for Fleet {
+    type Target = SimulatedCluster;
+
+    fn deref(&self) -> &SimulatedCluster {
+        &self.cluster
+    }
 }
 
 impl Fleet {
     /// Nodes that are not started.
     pub fn new(plan: Plan, trace: &Trace) -> Arc<Self> {
-        let network = SimulatedNetwork::new();
-        network.set_default_link(plan.link);
+        let cluster = SimulatedCluster::new(ClusterConfig {
+            founders: plan.nodes,
+            groups: plan.groups,
+            shards: SHARDS,
+            sync_delay: plan.sync_delay,
+            ..ClusterConfig::default()
+        });
+        cluster.network.set_default_link(plan.link);
         let slot = |node: u64| {
-            let disk = empty_disk(plan.sync_delay);
             let number = usize::try_from(node - 1).unwrap_or(usize::MAX);
             let (offset_ms, rate_ppm) = plan.clocks.get(number).copied().unwrap_or_default();
             let clock = SkewedClock::new(offset_ms, rate_ppm);
             let presence = if node > plan.nodes { Presence::Away } else { Presence::Down };
             let (doomed, flipped, wiped, put_back, leaving) = (false, false, false, false, false);
-            (node, Slot { disk, clock, presence, doomed, flipped, wiped, put_back, leaving })
+            (node, Slot { clock, presence, doomed, flipped, wiped, put_back, leaving })
         };
         let all = 1..=plan.nodes + u64::from(plan.newcomer);
         let slots = all.map(slot).collect();
         Arc::new(Self {
             plan,
-            network,
             trace: trace.clone(),
             violations: Violations::default(),
             tally: Tally::default(),
             slots: Mutex::new(slots),
-            cuts: Mutex::default(),
+            cluster,
             narration: Mutex::default(),
         })
     }
@@ -140,11 +140,6 @@ impl Fleet {
         self.plan.newcomer.then_some(self.plan.nodes + 1)
     }
 
-    /// Those that run.
-    pub fn up(&self) -> Vec<u64> {
-        self.that_are(|presence| matches!(presence, Presence::Up(_)))
-    }
-
     /// Those that are down and can be started.
     pub fn down(&self) -> Vec<u64> {
         self.that_are(|presence| matches!(presence, Presence::Down))
@@ -158,21 +153,6 @@ impl Fleet {
     /// Those that never come back.
     pub fn lost(&self) -> Vec<u64> {
         self.that_are(|presence| matches!(presence, Presence::Lost))
-    }
-
-    /// The running nodes' replicas.
-    pub fn watches(&self) -> BTreeMap<u64, TestReplicaInspector> {
-        let slots = lock(&self.slots);
-        let up = slots.iter().filter_map(|(node, slot)| match &slot.presence {
-            Presence::Up(running) => Some((*node, running.node.watch().clone())),
-            _ => None,
-        });
-        up.collect_map()
-    }
-
-    /// A node's disk, as it is now.
-    pub fn disk(&self, node: u64) -> SimulatedDisk {
-        lock(&self.slots)[&node].disk.clone()
     }
 
     /// A node's clock.
@@ -191,37 +171,38 @@ impl Fleet {
     /// # Errors
     /// The node's reason.
     pub async fn start(&self, node: u64) -> Result<(), StartError> {
-        let (disk, clock) = {
+        let clock = {
             let mut slots = lock(&self.slots);
             let slot = slots.get_mut(&node).expect("every node has a slot");
             if !matches!(slot.presence, Presence::Down) {
                 return Ok(());
             }
             slot.presence = Presence::Busy;
-            (slot.disk.clone(), slot.clock.clone())
+            slot.clock.clone()
         };
         let (plug, refused) = (Plug::default(), Refused::default());
-        self.network.power_on(&host(node));
         let network = self.network.host(&host(node));
         let peers = Wire::new(network.clone(), &format!("n{node}"), &plug, &self.trace, Detail::Bytes);
         let clients = Wire::new(network, &format!("n{node}/http"), &plug, &self.trace, Detail::Length);
         let lies = self.plan.lying_disks;
-        let traced = TracedDisk::new(disk, node, &self.trace, &refused, lies, &plug);
-        let parts = node::dependencies(traced, Arc::new(peers), Arc::new(clients), clock);
-        let config = NodeConfig {
-            raft: self.plan.raft.clone(),
-            storage: self.plan.storage.clone(),
-            ..node::config(node, self.plan.nodes, self.plan.groups)
-        };
-        let started = node::start_store(config, parts, self.plan.replicas).await;
-        let (presence, result) = match started {
-            Ok(node) => {
+        let traced = TracedDisk::new(self.disk(node), node, &self.trace, &refused, lies, &plug);
+        let mut setup = self.setup(node);
+        setup.config.raft = self.plan.raft.clone();
+        setup.config.storage = self.plan.storage.clone();
+        setup.dependencies.disk = Some(Arc::new(traced));
+        setup.dependencies.network = Arc::new(peers);
+        setup.dependencies.clients = Arc::new(clients);
+        setup.dependencies.clock = Arc::new(clock);
+        setup.hooks = setup.hooks.with_cut_off_detection().with_founding_replicas(self.plan.replicas);
+        let (presence, result) = match self.start_from(node, setup).await {
+            Ok(()) => {
+                let node = self.node(node);
                 if !self.plan.is_full() {
                     node.stop_latency_monitor();
                 }
                 node.limit_value_memory(self.plan.value_memory_bytes.unwrap_or(u64::MAX));
-                let running = Running { node, plug, refused, refused_since: None };
-                (Presence::Up(Box::new(running)), Ok(()))
+                let running = Running { plug, refused, refused_since: None };
+                (Presence::Up(running), Ok(()))
             }
             Err(error) => (Presence::Down, Err(error)),
         };
@@ -236,10 +217,12 @@ impl Fleet {
     pub async fn start_flipped(&self, node: u64, seed: u64) {
         let whole = self.disk(node);
         let Some(flipped) = self.flipped(node, &whole, seed) else { return self.start_or_lose(node).await };
-        self.update(node, |slot| (slot.disk, slot.flipped) = (flipped, true));
+        self.set_disk(node, flipped);
+        self.update(node, |slot| slot.flipped = true);
         if self.start(node).await.is_err() {
             self.tally.count("flip refused");
-            self.update(node, |slot| (slot.disk, slot.flipped) = (whole, false));
+            self.set_disk(node, whole);
+            self.update(node, |slot| slot.flipped = false);
             self.start_or_lose(node).await;
         }
     }
@@ -283,7 +266,8 @@ impl Fleet {
         if !matches!(slot.presence, Presence::Down) {
             return false;
         }
-        (slot.disk, slot.doomed, slot.wiped) = (disk, false, true);
+        self.set_disk(node, disk);
+        (slot.doomed, slot.wiped) = (false, true);
         slot.put_back |= is_older;
         let what = if is_older { "has an older copy of its disk" } else { "has lost its disk" };
         self.trace.note(format_args!("n{node} {what}"));
@@ -317,7 +301,8 @@ impl Fleet {
             let mut slots = lock(&self.slots);
             let slot = slots.get_mut(&node).expect("every node has a slot");
             if slot.doomed {
-                (slot.disk, slot.doomed) = (slot.disk.crash(self.plan.seed), false);
+                self.set_disk(node, self.disk(node).crash(self.plan.seed));
+                slot.doomed = false;
                 continue;
             }
             slot.presence = Presence::Lost;
@@ -374,7 +359,7 @@ impl Fleet {
             let slot = slots.get_mut(&node).expect("every node has a slot");
             match std::mem::replace(&mut slot.presence, Presence::Busy) {
                 Presence::Up(running) => {
-                    (slot.disk, slot.doomed) = (slot.disk.crash(seed), false);
+                    slot.doomed = false;
                     running
                 }
                 other => {
@@ -384,14 +369,9 @@ impl Fleet {
             }
         };
         self.trace.note(format_args!("n{node} crashes{}", if silent { ", silently" } else { "" }));
-        if silent {
-            self.network.power_off(&host(node));
-        } else {
-            self.network.crash_process(&host(node));
-        }
+        self.kill(node, seed, if silent { CrashKind::Silent } else { CrashKind::Reset });
         running.plug.pull();
-        // Its log cannot be closed any more.
-        drop(running.node.shutdown(BURIAL).await);
+        self.reap(node).await;
         self.trace.note(format_args!("n{node} is buried"));
         self.update(node, |slot| slot.presence = Presence::Down);
     }
@@ -422,13 +402,13 @@ impl Fleet {
         let slot = slots.get_mut(&node)?;
         let Presence::Up(running) = &mut slot.presence else { return None };
         let excused = slot.doomed || slot.flipped || slot.put_back || slot.leaving;
-        if let Some(reason) = running.node.failed().now_or_never() {
+        if let Some(reason) = self.node(node).failed().now_or_never() {
             if !excused {
                 self.violations.add(Check::Stop, format!("n{node} stops by itself: {reason}"));
             }
             return Some(reason);
         }
-        if slot.disk.is_dead() {
+        if self.disk(node).is_dead() {
             return Some("its power went".to_owned());
         }
         if running.refused.has() {
@@ -450,30 +430,9 @@ impl Fleet {
         }
     }
 
-    /// Makes what `from` sends to `to` vanish.
-    pub fn cut(&self, from: &str, to: &str) {
-        *lock(&self.cuts).0.entry((from.to_owned(), to.to_owned())).or_default() += 1;
-        self.network.cut(from, to);
-    }
-
-    /// Takes one [`cut`](Self::cut) back for each pair.
-    pub fn mend(&self, pairs: &[(String, String)]) {
-        let mut cuts = lock(&self.cuts);
-        for pair in pairs {
-            if let Some(count) = cuts.0.get_mut(pair) {
-                *count = count.saturating_sub(1);
-            }
-        }
-        cuts.0.retain(|_, count| *count > 0);
-        self.network.heal();
-        cuts.0.keys().for_each(|(from, to)| self.network.cut(from, to));
-    }
-
     /// Whether cuts keep a node from talking with a majority.
     pub fn is_in_minority(&self, node: u64) -> bool {
-        let (nodes, cuts) = (self.nodes(), lock(&self.cuts));
-        let is_cut = |from, to| cuts.0.contains_key(&(host(from), host(to)));
-        nodes.iter().filter(|&&other| !is_cut(node, other) && !is_cut(other, node)).count() <= nodes.len() / 2
+        !self.reaches_majority(node, &self.nodes())
     }
 
     /// Tells the reader of a timeline about a fault.

@@ -58,7 +58,6 @@ pub mod faults;
 pub mod fleet;
 pub mod http;
 pub mod mutants;
-pub mod node;
 pub mod node_returns;
 pub mod operator;
 pub mod partial_faults;

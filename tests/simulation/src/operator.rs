@@ -3,7 +3,6 @@
 use crate::clients::key;
 use crate::fleet::Fleet;
 use crate::http::Http;
-use crate::node::http_address;
 use crate::plan::{SHARDS, Stream};
 use bytes::Bytes;
 use hyper::Method;
@@ -11,6 +10,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use serde_json::Value;
+use simulated_cluster::http_address;
 use simulated_http::Message;
 use std::collections::BTreeSet;
 use std::sync::Arc;

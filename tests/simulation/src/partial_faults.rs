@@ -2,7 +2,6 @@
 //! through those nodes resume within five seconds.
 
 use crate::fleet::Fleet;
-use crate::node::{block_connections, host};
 use crate::operator::Operator;
 use crate::plan::{Plan, SHARDS, Stream};
 use crate::report::Check;
@@ -14,6 +13,7 @@ use raftstore::{LinkConfig, RaftConfig};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
+use simulated_cluster::{block_connections, host};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;

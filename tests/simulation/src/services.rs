@@ -29,7 +29,7 @@ use crate::plan::{Stream, seed_of};
 use crate::report::{Check, Report, Tally, Violations};
 use crate::run::on_own_thread;
 use crate::trace::Trace;
-use cluster::{Records, SimulatedCluster};
+use cluster::{Records, ServiceCluster};
 use machine::{Lockstep, Machine};
 use service_model::{Cluster, Plan};
 use std::collections::BTreeMap;
@@ -135,7 +135,7 @@ async fn exercise(
     for (machine, offset_ms) in machines.iter().zip(&plan.initial_offsets_ms) {
         machine.set_clock(*offset_ms);
     }
-    let cluster = Arc::new(SimulatedCluster::start(seed, machines, pause_kinds, records.clone()).await?);
+    let cluster = Arc::new(ServiceCluster::start(seed, machines, pause_kinds, records.clone()).await?);
     site::publish(cluster.client(0)).await?;
     records.trace.note(format_args!("the model starts"));
     let report = service_model::run(cluster.clone(), &plan).await?;
@@ -148,7 +148,7 @@ async fn exercise(
 }
 
 /// Every listener and task must run again once the faults are over, including those that no workload uses.
-async fn check_recovery(cluster: &SimulatedCluster, violations: &Violations) {
+async fn check_recovery(cluster: &ServiceCluster, violations: &Violations) {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     while !cluster.failed_parts().is_empty() && Instant::now() < deadline {
         sleep(RECOVERY_POLL_INTERVAL).await;

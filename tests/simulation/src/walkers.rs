@@ -4,7 +4,6 @@
 use crate::clients::{Told, Workload, key};
 use crate::fleet::Fleet;
 use crate::http::Http;
-use crate::node::http_address;
 use crate::plan::Stream;
 use bytes::Bytes;
 use checker::{Answer, Operation};
@@ -13,6 +12,7 @@ use hyper::Method;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
+use simulated_cluster::http_address;
 use simulated_http::{Message, Reply};
 use std::fmt::Write as _;
 use std::sync::Arc;

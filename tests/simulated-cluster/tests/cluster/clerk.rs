@@ -55,7 +55,7 @@ pub(crate) async fn read_all_and_check(fleet: &Arc<Fleet>, history: &Arc<History
 impl Clerk {
     /// One more clerk, with its own name and choices.
     pub(crate) fn new(fleet: &Arc<Fleet>, history: &Arc<History>) -> Self {
-        let (id, reached) = (history.next_clerk(), fleet.nodes().collect());
+        let (id, reached) = (history.next_clerk(), fleet.founders().collect());
         let dice = StdRng::seed_from_u64(fleet.settings.seed ^ (id << 32));
         Self {
             fleet: fleet.clone(),

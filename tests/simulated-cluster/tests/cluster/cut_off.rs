@@ -1,13 +1,13 @@
 //! When a node knows that it is cut off. These tests run on tokio's paused clock, with the default timeouts.
 
-use crate::settings::{address, host};
-use kvserver::{Node, NodeApi, NodeConfig, NodeDependencies, ServiceHttpHooks, send_from_service};
+use crate::settings::{cluster_config, host};
+use kvserver::{NodeApi, ServiceHttpHooks, send_from_service};
 use proto::request::{Operation, Reply, Request};
-use proto::{
-    BatchRequest, Code, Consistency, DEFAULT_SPACE, Error, FailureOutcome, Item, NodeId, WritePrecondition,
-};
-use raftstore::{LinkConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use proto::{BatchRequest, Code, Consistency, DEFAULT_SPACE, Error, FailureOutcome, Item, WritePrecondition};
+use raftstore::{LinkConfig, SimulatedClock, SimulatedNetwork};
+use simulated_cluster::{ClusterConfig, SimulatedCluster};
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
@@ -20,66 +20,52 @@ const SECOND: Duration = Duration::from_secs(1);
 const PHASES_MS: [u64; 5] = [10, 230, 450, 670, 890];
 
 struct Member {
-    node: Node,
     api: Arc<dyn NodeApi>,
-    disk: SimulatedDisk,
     signal: watch::Receiver<bool>,
 }
 
 struct Cluster {
-    network: SimulatedNetwork,
+    cluster: SimulatedCluster,
     members: BTreeMap<u64, Member>,
+}
+
+impl Deref for Cluster {
+    type Target = SimulatedCluster;
+
+    fn deref(&self) -> &SimulatedCluster {
+        &self.cluster
+    }
 }
 
 impl Cluster {
     /// Ready nodes whose groups have become quiescent.
     async fn start(nodes: u64, groups: u32) -> Self {
-        let mut cluster = Self { network: SimulatedNetwork::new(), members: BTreeMap::new() };
-        for id in 1..=nodes {
-            let members = (1..=nodes).map(|id| (NodeId(id), address(id))).collect();
-            let config = NodeConfig {
-                groups,
-                shards: 10,
-                http_listen: "127.0.0.1:2".into(),
-                ..NodeConfig::founder("test", NodeId(id), members)
-            };
-            let (disk, network) = (SimulatedDisk::new(), cluster.network.host(&host(id)));
-            let parts = NodeDependencies {
-                disk: Some(Arc::new(disk.clone())),
-                network,
-                clients: SimulatedNetwork::new().host("127.0.0.1"),
-                clock: Arc::new(SimulatedClock::starting_at(1_000_000_000_000)),
-                ..NodeDependencies::default()
-            };
+        let cluster = SimulatedCluster::new(ClusterConfig { groups, shards: 10, ..cluster_config(nodes) });
+        let mut members = BTreeMap::new();
+        for id in cluster.founders() {
+            let mut setup = cluster.setup(id);
+            setup.config.http_listen = "127.0.0.1:2".into();
+            setup.dependencies.clients = SimulatedNetwork::new().host("127.0.0.1");
+            setup.dependencies.clock = Arc::new(SimulatedClock::starting_at(1_000_000_000_000));
             let (sender, api) = oneshot::channel();
             let hooks = ServiceHttpHooks::new(move |api| {
                 assert!(sender.send(api).is_ok());
                 Vec::new()
             });
-            let node =
-                Node::start_with_services(config, parts, hooks.with_cut_off_detection()).await.unwrap();
+            setup.hooks = hooks.with_cut_off_detection();
+            cluster.start_from(id, setup).await.unwrap();
             let api = api.await.unwrap();
-            cluster.members.insert(id, Member { node, signal: api.cut_off_signal(), api, disk });
+            members.insert(id, Member { signal: api.cut_off_signal(), api });
         }
-        for member in cluster.members.values() {
-            member.node.ready(60 * SECOND).await.unwrap();
-        }
+        cluster.wait_until_all_ready().await;
         sleep(10 * SECOND).await;
-        cluster
+        Self { cluster, members }
     }
 
     /// The leader of the first group, and another node.
     fn leader_and_follower(&self) -> (u64, u64) {
         let leader = self.members.values().find_map(|member| member.api.cluster().groups[0].leader).unwrap();
-        (leader, self.others(leader)[0])
-    }
-
-    fn others(&self, node: u64) -> Vec<u64> {
-        self.members.keys().copied().filter(|other| *other != node).collect()
-    }
-
-    fn separate(&self, node: u64, others: &[u64]) {
-        others.iter().for_each(|other| self.network.partition(&[&host(node)], &[&host(*other)]));
+        (leader, self.founders_except(&[leader])[0])
     }
 
     fn set_round_trip(&self, round_trip: Duration) {
@@ -116,7 +102,7 @@ impl Cluster {
         self.expect_signal(node, true, 3 * SECOND).await;
         assert!(self.members[&node].api.readiness().is_err());
         self.expect_no_signal(&Vec::from_iter(self.members.keys().copied())).await;
-        self.network.heal();
+        self.heal();
         self.expect_signal(node, false, 2 * SECOND).await;
         self.expect_no_signal(&[node]).await;
     }
@@ -137,7 +123,7 @@ async fn a_partitioned_node_is_cut_off() {
             sleep(Duration::from_millis(phase_ms)).await;
             let (leader, follower) = cluster.leader_and_follower();
             let node = if is_leader { leader } else { follower };
-            cluster.separate(node, &cluster.others(node));
+            cluster.partition(&[node]);
             cluster.expect_cut_off(node).await;
         }
     }
@@ -160,7 +146,7 @@ async fn a_silent_link_to_the_leader_cuts_no_node_off() {
         let cluster = Cluster::start(3, 1).await;
         let (leader, follower) = cluster.leader_and_follower();
         sleep(Duration::from_millis(phase_ms)).await;
-        cluster.separate(follower, &[leader]);
+        cluster.separate(&[follower], &[leader]);
         cluster.expect_no_signal(&[1, 2, 3]).await;
     }
 }
@@ -170,8 +156,8 @@ async fn a_silent_link_to_the_leader_cuts_no_node_off() {
 async fn a_large_request_cuts_no_node_off() {
     let cluster = Cluster::start(3, 1).await;
     let (leader, follower) = cluster.leader_and_follower();
-    let third: Vec<u64> = cluster.others(follower).into_iter().filter(|node| *node != leader).collect();
-    cluster.separate(follower, &third);
+    let third = cluster.founders_except(&[leader, follower]);
+    cluster.separate(&[follower], &third);
     let narrow = LinkConfig { bytes_per_second: Some(100_000), ..LinkConfig::default() };
     cluster.network.set_link(&host(follower), &host(leader), narrow);
     let value = vec![0; 500_000];
@@ -200,7 +186,7 @@ async fn a_slow_follower_does_not_flap() {
 async fn a_node_that_cannot_forward_is_cut_off() {
     let mut cluster = Cluster::start(3, 1).await;
     let (_, follower) = cluster.leader_and_follower();
-    for other in cluster.others(follower) {
+    for other in cluster.founders_except(&[follower]) {
         cluster.network.reject(&host(follower), &host(other));
         cluster.network.reset(&host(follower), &host(other));
     }
@@ -214,7 +200,7 @@ async fn a_cut_off_node_fails_its_services_requests() {
     let (node, _) = cluster.leader_and_follower();
     let put = proto::Operation::Put { key: b"k", value: b"v", expect: WritePrecondition::Any };
     let failure = |reply: Result<Reply, Error>| reply.err().map(|error| (error.code, error.outcome));
-    cluster.separate(node, &cluster.others(node));
+    cluster.partition(&[node]);
     let in_progress = cluster.send(node, Operation::RaiseSequence { prefix: "jobs/".into(), last: 1 }).await;
     assert_eq!(failure(in_progress), Some((Code::Unavailable, FailureOutcome::Unknown)));
     let later = cluster.send(node, batch(put, Consistency::Linearizable)).await;
@@ -231,7 +217,7 @@ async fn a_node_without_replicas_is_cut_off() {
     let mut cluster = Cluster::start(4, 1).await;
     let replicas = cluster.members[&1].api.cluster().groups[0].replicas.clone();
     let idle = (1..=4).find(|node| !replicas.contains(node)).unwrap();
-    cluster.separate(idle, &replicas);
+    cluster.separate(&[idle], &replicas);
     cluster.expect_cut_off(idle).await;
 }
 
@@ -240,9 +226,8 @@ async fn a_node_without_replicas_is_cut_off() {
 async fn a_slow_election_cuts_no_node_off() {
     let cluster = Cluster::start(3, 1).await;
     let (leader, _) = cluster.leader_and_follower();
-    let others = cluster.others(leader);
-    let set_sync_delay =
-        |delay| others.iter().for_each(|node| cluster.members[node].disk.set_sync_delay(delay));
+    let others = cluster.founders_except(&[leader]);
+    let set_sync_delay = |delay| others.iter().for_each(|node| cluster.disk(*node).set_sync_delay(delay));
     set_sync_delay(4 * SECOND);
     cluster.network.power_off(&host(leader));
     sleep(4 * SECOND).await;
@@ -269,7 +254,7 @@ async fn slow_links_cut_no_node_off() {
         cluster.expect_no_signal(&[1, 2, 3]).await;
         let (leader, _) = cluster.leader_and_follower();
         cluster.network.power_off(&host(leader));
-        cluster.expect_no_signal(&cluster.others(leader)).await;
+        cluster.expect_no_signal(&cluster.founders_except(&[leader])).await;
     }
 }
 
@@ -281,7 +266,7 @@ async fn pauses_cut_no_node_off() {
         cluster.set_round_trip(SECOND / 20);
         tokio::time::advance(20 * SECOND).await;
         if nodes == 1 {
-            cluster.members[&1].disk.set_sync_delay(10 * SECOND);
+            cluster.disk(1).set_sync_delay(10 * SECOND);
         }
         cluster.expect_no_signal(&Vec::from_iter(1..=nodes)).await;
     }

@@ -17,7 +17,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 async fn a_wiped_node_stays_out() {
     let fleet = Fleet::start(Settings::default()).await;
     assert!(fleet.http_client(1).put("k", "v").await.is_done());
-    fleet.stop(2).await;
+    fleet.stop_node(2).await;
     fleet.set_disk(2, SimulatedDisk::new());
     fleet.start_node(2).await;
     eventually("n2 says what it waits for", async || {
@@ -29,7 +29,7 @@ async fn a_wiped_node_stays_out() {
         assert_eq!(fleet.http_client(node).value("k").await.unwrap(), "v");
         assert!(fleet.http_client(node).put("k", "v").await.is_done());
     }
-    fleet.stop(3).await;
+    fleet.stop_node(3).await;
     let alone = fleet.http_client(1).ask(Method::PUT, "/v1/kv/k?timeout=2000", &[], "w").await;
     assert!(!alone.is_done(), "n1 is one of three, with an old voter whose disk is lost: {alone:?}");
 }
@@ -43,11 +43,11 @@ async fn a_wiped_node_is_ready_with_its_votes() {
         fleet.http_client(1).ask(Method::PUT, "/v1/cluster/nodes", &[], r#"{"dead_after_ms":5000}"#).await;
     assert!(set.is_done(), "{set:?}");
     assert!(fleet.http_client(1).put("k", "v").await.is_done());
-    fleet.stop(2).await;
+    fleet.stop_node(2).await;
     fleet.set_disk(2, SimulatedDisk::new());
     fleet.start_node(2).await;
     fleet.ready(2).await;
-    fleet.stop(3).await;
+    fleet.stop_node(3).await;
     let keys = keys_of_groups("k", 2, 1);
     for key in keys.values().flatten() {
         assert!(fleet.http_client(1).put(key, "w").await.is_done(), "{key}");
@@ -63,11 +63,11 @@ async fn a_wiped_node_is_ready_with_its_votes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_copy_is_kept_as_long_as_it_may_be_the_last() {
     let fleet = Fleet::start(Settings::default()).await;
-    fleet.stop(3).await;
+    fleet.stop_node(3).await;
     let older = fleet.disk(3).duplicate();
     fleet.start_all().await;
     assert!(fleet.http_client(1).put("k", "v").await.is_done());
-    fleet.stop(3).await;
+    fleet.stop_node(3).await;
     fleet.set_disk(3, older);
     fleet.start_node(3).await;
     let found_out = async |fleet: &Fleet| {
@@ -82,7 +82,7 @@ async fn an_older_copy_is_kept_as_long_as_it_may_be_the_last() {
         fleet.start_node(node).await;
     }
     found_out(&fleet).await;
-    fleet.stop(3).await;
+    fleet.stop_node(3).await;
     fleet.start_node(3).await;
     eventually("the directory is emptied", async || {
         let answer = fleet.http_client(3).get("/readyz").await;
@@ -118,7 +118,7 @@ async fn a_failed_disk_stops_its_node() {
 async fn the_shape_of_a_cluster_is_fixed() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     assert!(fleet.http_client(1).put("k", "v").await.is_done());
-    fleet.stop(3).await;
+    fleet.stop_node(3).await;
     let config = fleet.config(3);
     for (changed, field) in [
         (NodeConfig { groups: 3, ..config.clone() }, "groups"),
@@ -167,7 +167,7 @@ async fn a_node_becomes_ready_under_load() {
     let fleet = Fleet::start(Settings::default()).await;
     let back = others(&[fleet.leader(1).await])[0];
     let client = fleet.http_client(others(&[back])[0]);
-    fleet.stop(back).await;
+    fleet.stop_node(back).await;
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let writers: Vec<_> = (0..4)
         .map(|writer| {

@@ -1,19 +1,19 @@
-//! The harness: it starts, partitions, crashes, stops and inspects nodes, also while other tasks use them.
+//! A simulated cluster with this suite's settings, whose clients use real HTTP on loopback.
 
 use crate::http_client::NodeHttpClient;
-use crate::settings::{Settings, host};
+use crate::settings::{Settings, cluster_config};
 use common::btree::CollectBTree;
-use futures_util::future::join_all;
-use kvserver::moves::watch::TestReplicaInspector;
-use kvserver::{Node, NodeConfig, StartError};
-use raftstore::{LinkConfig, SimulatedDisk, SimulatedNetwork, SystemClock, WallClockSource};
+use kvserver::{NodeConfig, StartError};
+use raftstore::{LinkConfig, SystemClock, TcpNetwork, WallClockSource};
 use serde_json::Value;
+use simulated_cluster::{ClusterConfig, SimulatedCluster};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::net::SocketAddr;
+use std::ops::Deref;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use test_support::TEST_TIMEOUT;
-use tokio::task::JoinHandle;
 
 /// Waits for a condition, long enough for a busy machine and a lossy network.
 pub(crate) async fn eventually<T, F>(what: &str, look: impl FnMut() -> F) -> T
@@ -23,23 +23,21 @@ where
     test_support::eventually_within(2 * TEST_TIMEOUT, what, look).await
 }
 
-#[derive(Default)]
-struct FleetState {
-    disks: BTreeMap<u64, SimulatedDisk>,
-    running: BTreeMap<u64, (Arc<Node>, NodeHttpClient)>,
-    /// The tasks that dispose of crashed nodes.
-    crashed: BTreeMap<u64, JoinHandle<()>>,
-    crashes: u64,
-    is_unreliable: bool,
-}
-
 /// See the module.
 pub(crate) struct Fleet {
     pub(crate) settings: Settings,
-    pub(crate) network: SimulatedNetwork,
-    /// The wall clock of all nodes.
-    pub(crate) clock: Arc<dyn WallClockSource>,
-    state: Mutex<FleetState>,
+    cluster: SimulatedCluster,
+    /// Kept for their connection pools. A node takes a new port at each start.
+    http_clients: Mutex<BTreeMap<SocketAddr, NodeHttpClient>>,
+    is_unreliable: AtomicBool,
+}
+
+impl Deref for Fleet {
+    type Target = SimulatedCluster;
+
+    fn deref(&self) -> &SimulatedCluster {
+        &self.cluster
+    }
 }
 
 impl Fleet {
@@ -52,74 +50,48 @@ impl Fleet {
 
     /// Nodes that are not started.
     pub(crate) fn prepare(settings: Settings) -> Self {
-        Self {
-            settings,
-            network: SimulatedNetwork::new(),
-            clock: Arc::new(SystemClock),
-            state: Mutex::default(),
-        }
+        let cluster = SimulatedCluster::new(ClusterConfig {
+            crash_seed: settings.seed,
+            start_timeout: Some(TEST_TIMEOUT),
+            ..cluster_config(settings.nodes)
+        });
+        let mut fleet = Self {
+            settings: settings.clone(),
+            cluster,
+            http_clients: Mutex::default(),
+            is_unreliable: AtomicBool::new(false),
+        };
+        fleet.reconfigure(settings, Arc::new(SystemClock));
+        fleet
     }
 
-    fn lock(&self) -> MutexGuard<'_, FleetState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The founders, running or not.
-    pub(crate) fn nodes(&self) -> RangeInclusive<u64> {
-        1..=self.settings.nodes
+    /// Sets the node settings and the wall clock of later starts.
+    pub(crate) fn reconfigure(&mut self, settings: Settings, clock: Arc<dyn WallClockSource>) {
+        self.settings = settings.clone();
+        self.cluster.customize(move |mut setup| {
+            setup.config = settings.node_config(setup.config.node.0, 1..=settings.nodes);
+            setup.dependencies.clients = Arc::new(TcpNetwork::default());
+            setup.dependencies.clock = clock.clone();
+            setup
+        });
     }
 
     pub(crate) fn config(&self, node: u64) -> NodeConfig {
-        self.settings.node_config(node, self.nodes())
+        self.settings.node_config(node, self.founders())
     }
-
-    /// A node's disk, which is empty at first.
-    pub(crate) fn disk(&self, node: u64) -> SimulatedDisk {
-        self.lock().disks.entry(node).or_default().clone()
-    }
-
-    pub(crate) fn set_disk(&self, node: u64, disk: SimulatedDisk) {
-        self.lock().disks.insert(node, disk);
-    }
-
-    // Starting and stopping.
 
     pub(crate) async fn try_start(&self, node: u64, config: NodeConfig) -> Result<(), StartError> {
-        let crashed = self.lock().crashed.remove(&node);
-        if let Some(crashed) = crashed {
-            crashed.await.unwrap();
-        }
-        // It is on the host on which it listens.
-        let network = self.network.host(config.peer_listen.split(':').next().unwrap());
-        let started = Node::start_on(config, Arc::new(self.disk(node)), network, self.clock.clone());
-        let started = tokio::time::timeout(TEST_TIMEOUT, started).await.expect("a start comes to an end")?;
-        let http_client = NodeHttpClient::new(started.http_address());
-        let before = self.lock().running.insert(node, (Arc::new(started), http_client));
-        assert!(before.is_none(), "n{node} runs already");
-        Ok(())
+        self.start_from(node, self.setup_with(node, config)).await
     }
 
-    pub(crate) async fn start_node(&self, node: u64) {
-        let started = self.try_start(node, self.config(node)).await;
-        started.unwrap_or_else(|error| panic!("n{node}: {error}"));
-    }
-
-    /// Starts the founders that do not run, all at once.
-    pub(crate) async fn boot_all(&self) {
-        let up = self.up();
-        join_all(self.nodes().filter(|node| !up.contains(node)).map(|node| self.start_node(node))).await;
-    }
-
-    /// The same, and waits until all nodes are ready.
+    /// Starts the founders that do not run, and waits until all nodes are ready.
     pub(crate) async fn start_all(&self) {
         self.boot_all().await;
         self.all_ready().await;
     }
 
     pub(crate) async fn all_ready(&self) {
-        for node in self.up() {
-            self.node(node).ready(TEST_TIMEOUT).await.unwrap();
-        }
+        self.wait_until_all_ready().await;
         for node in self.up() {
             self.ready(node).await;
         }
@@ -133,108 +105,43 @@ impl Fleet {
         .await;
     }
 
-    /// Removes a node from the fleet, so that it can be stopped while others serve requests.
-    pub(crate) fn take(&self, node: u64) -> Node {
-        let (running, _) = self.lock().running.remove(&node).unwrap_or_else(|| panic!("n{node} runs"));
-        Arc::into_inner(running).expect("the test no longer holds the node")
-    }
-
-    pub(crate) async fn stop(&self, node: u64) {
-        self.take(node).shutdown(Duration::from_secs(5)).await.unwrap();
-    }
-
-    /// Stops all at once.
-    pub(crate) async fn stop_all(&self) {
-        let stops = self.up().into_iter().map(|node| self.take(node).shutdown(Duration::from_millis(200)));
-        join_all(stops).await.into_iter().for_each(Result::unwrap);
-    }
-
-    /// Takes a node's power: what was not synced is lost or torn, and its peers see their connections break.
-    pub(crate) fn crash(&self, node: u64) {
-        let (dead, network) = (self.take(node), self.network.clone());
-        network.power_off(&host(node));
-        network.crash_process(&host(node));
-        let mut state = self.lock();
-        state.crashes += 1;
-        let survived =
-            state.disks[&node].crash((self.settings.seed ^ (state.crashes << 8)).wrapping_add(node));
-        state.disks.insert(node, survived);
-        let disposal = common::task::spawn(async move {
-            // Its log cannot be closed any more.
-            drop(dead.shutdown(Duration::ZERO).await);
-            network.power_on(&host(node));
-        });
-        state.crashed.insert(node, disposal);
-    }
-
-    pub(crate) fn crash_all(&self, nodes: &[u64]) {
-        nodes.iter().for_each(|node| self.crash(*node));
-    }
-
-    pub(crate) async fn restart(&self, node: u64) {
-        self.crash(node);
-        self.start_node(node).await;
-    }
-
-    // The peer network. Callers reach every node.
-
-    /// Cuts `side` off from the other founders.
-    pub(crate) fn partition(&self, side: &[u64]) {
-        for other in self.nodes().filter(|other| !side.contains(other)) {
-            side.iter().for_each(|node| self.network.partition(&[&host(*node)], &[&host(other)]));
-        }
-    }
-
-    /// Drops all messages from its peers to a node; its own messages still arrive.
-    pub(crate) fn deafen(&self, node: u64) {
-        self.nodes()
-            .filter(|other| *other != node)
-            .for_each(|other| self.network.cut(&host(other), &host(node)));
-    }
-
-    pub(crate) fn heal(&self) {
-        self.network.heal();
-    }
-
     /// Makes every message late, and loses some, between nodes and on the way from and to clerks.
     ///
     /// Each message takes up to 26 ms, and one write in fifty resets its connection and loses what is in flight: an exchange
     /// between nodes takes several writes, and a lost connection loses more than one message.
     pub(crate) fn make_unreliable(&self) {
-        self.lock().is_unreliable = true;
+        self.is_unreliable.store(true, Ordering::Relaxed);
         let (delay_max, reset_probability) = (Duration::from_millis(26), 0.02);
         self.network.set_default_link(LinkConfig { delay_max, reset_probability, ..LinkConfig::default() });
     }
 
     pub(crate) fn make_reliable(&self) {
-        self.lock().is_unreliable = false;
+        self.is_unreliable.store(false, Ordering::Relaxed);
         self.network.set_default_link(LinkConfig::default());
     }
 
     pub(crate) fn is_unreliable(&self) -> bool {
-        self.lock().is_unreliable
-    }
-
-    // The nodes that run.
-
-    pub(crate) fn up(&self) -> Vec<u64> {
-        self.lock().running.keys().copied().collect()
-    }
-
-    pub(crate) fn node(&self, node: u64) -> Arc<Node> {
-        self.lock().running[&node].0.clone()
+        self.is_unreliable.load(Ordering::Relaxed)
     }
 
     pub(crate) fn http_client(&self, node: u64) -> NodeHttpClient {
-        self.lock().running[&node].1.clone()
+        self.http_client_at(self.http_addresses()[&node])
     }
 
     pub(crate) fn http_clients(&self) -> BTreeMap<u64, NodeHttpClient> {
-        self.lock().running.iter().map(|(id, (_, http_client))| (*id, http_client.clone())).collect_map()
+        self.http_addresses()
+            .into_iter()
+            .map(|(node, address)| (node, self.http_client_at(address)))
+            .collect_map()
     }
 
-    pub(crate) fn watches(&self) -> BTreeMap<u64, TestReplicaInspector> {
-        self.lock().running.iter().map(|(id, (node, _))| (*id, node.watch().clone())).collect_map()
+    fn http_client_at(&self, address: SocketAddr) -> NodeHttpClient {
+        self.http_clients
+            .lock()
+            .unwrap()
+            .entry(address)
+            .or_insert_with(|| NodeHttpClient::new(address))
+            .clone()
     }
 
     /// One replica's status, as its node reports it.

@@ -1,16 +1,15 @@
 //! Requests that the services in a node's process send to it directly.
 
-use crate::fleet::eventually;
+use crate::fleet::{Fleet, eventually};
 use crate::settings::{SHARDS, Settings};
 use bytes::Bytes;
 use kvserver::service::{BatchWithDeadline, ClusterRoutingView, MetricsText, NodeStatus, WatchOptions};
-use kvserver::{Node, NodeApi, NodeDependencies, send_from_service};
+use kvserver::{Node, NodeApi, send_from_service};
 use proto::request::{
     BatchResults, LeaseRequest, Operation, Request, SequencedKey, SessionlessBatch, WatchLongPollResult,
     WatchRequest, WatchStream, WatchTarget, WriteLeaseOptions, item,
 };
 use proto::{Code, ControllerChange, DEFAULT_SPACE, Epoch, FormatLevel};
-use raftstore::{SimulatedDisk, SimulatedNetwork};
 use shardctrler::{ExecuteError, ShardMovePlan};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -24,17 +23,12 @@ const TIME: Duration = Duration::from_secs(60);
 /// A cluster of one node, and what its services get of it.
 async fn start() -> (Node, Arc<dyn NodeApi>) {
     let (sender, receiver) = mpsc::channel();
-    let config = Settings::default().node_config(1, [1]);
-    let parts = NodeDependencies {
-        disk: Some(Arc::new(SimulatedDisk::new())),
-        network: SimulatedNetwork::new().host(config.peer_listen.split(':').next().unwrap()),
-        mount: Some(Box::new(move |service| {
-            sender.send(service).unwrap();
-            axum::Router::new()
-        })),
-        ..NodeDependencies::default()
-    };
-    let node = Node::start_from(config, parts).await.unwrap();
+    let mut setup = Fleet::prepare(Settings { nodes: 1, ..Settings::default() }).setup(1);
+    setup.dependencies.mount = Some(Box::new(move |service| {
+        sender.send(service).unwrap();
+        axum::Router::new()
+    }));
+    let node = setup.start().await.unwrap();
     let service: Arc<dyn NodeApi> = receiver.recv().unwrap();
     node.ready(TIME).await.unwrap();
     eventually("the level is raised", async || (service.level() == FormatLevel::LATEST).then_some(())).await;

@@ -162,8 +162,8 @@ async fn a_node_joins_and_returns() {
     })
     .await;
     assert_eq!(map["shards"], u64::from(SHARDS), "the cluster's, not its own");
-    fleet.stop(4).await;
-    fleet.stop(3).await;
+    fleet.stop_node(4).await;
+    fleet.stop_node(3).await;
     let alone = joiner(&fleet, 4, &[9]);
     fleet.try_start(4, alone).await.unwrap();
     fleet.node(4).ready(Duration::from_secs(60)).await.unwrap();
@@ -197,16 +197,9 @@ async fn bad_joins_are_refused() {
         let mut taken_id = joiner(&fleet, taken, &[taken % 3 + 1]);
         taken_id.peer_listen = "n4:1".into();
         taken_id.join.as_mut().unwrap().address.peer = "n4:1".into();
-        let disk: Arc<dyn raftstore::Disk> = Arc::new(SimulatedDisk::new());
-        let clock = Arc::new(raftstore::SystemClock);
-        let second = kvserver::Node::start_on(taken_id, disk, fleet.network.host("n4"), clock);
-        match timeout(Duration::from_secs(60), second).await.unwrap() {
-            Err(StartError::Join(why)) => {
-                let reason = format!("n{taken} is in use: the cluster hears of it at n{taken}:1");
-                assert!(why.contains(&reason), "{why}")
-            }
-            other => panic!("n{taken} lives: {:?}", other.map(|node| node.node())),
-        }
+        let why = refused(&fleet, 9, taken_id).await;
+        let reason = format!("n{taken} is in use: the cluster hears of it at n{taken}:1");
+        assert!(why.contains(&reason), "{why}");
     }
     assert_eq!(fleet.http_client(1).map().await["nodes"], before);
     fleet.node(3).ready(Duration::from_secs(30)).await.unwrap();
@@ -253,7 +246,7 @@ async fn every_node_is_replaced() {
         remove(&http_client, node).await;
         let why = timeout(Duration::from_secs(30), fleet.node(node).failed()).await.unwrap();
         assert!(why.contains(&format!("n{node} was removed from the cluster")), "{why}");
-        fleet.stop(node).await;
+        fleet.stop_node(node).await;
         writer.goes_on(20).await;
     }
     let last = voters_are(&http_client, &[4, 5, 6]).await;
@@ -279,7 +272,7 @@ async fn a_wiped_node_comes_back() {
     dead_after(&fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
     let writer = Writer::start(&fleet.http_client(1), "log");
     writer.goes_on(20).await;
-    fleet.stop(3).await;
+    fleet.stop_node(3).await;
     fleet.set_disk(3, SimulatedDisk::new());
     fleet.start_node(3).await;
     fleet.node(3).ready(Duration::from_secs(60)).await.unwrap();
@@ -287,7 +280,7 @@ async fn a_wiped_node_comes_back() {
     writer.goes_on(20).await;
     let expected = writer.finish().await;
     // With the new disk a quorum by itself of either other: n3's voice counts again.
-    fleet.stop(2).await;
+    fleet.stop_node(2).await;
     eventually("n1 and n3 serve alone", async || {
         fleet.http_client(3).put("k", "v").await.is_done().then_some(())
     })
@@ -300,7 +293,7 @@ async fn a_wiped_node_comes_back() {
 
 /// Gives `node` a new disk and `members`, and waits until it is ready and votes in every group beside the other members.
 async fn replace_disk(fleet: &Fleet, node: u64, members: [u64; 3]) {
-    fleet.stop(node).await;
+    fleet.stop_node(node).await;
     fleet.set_disk(node, SimulatedDisk::new());
     fleet.try_start(node, fleet.settings.node_config(node, members)).await.unwrap();
     fleet.ready(node).await;
@@ -316,7 +309,7 @@ async fn every_first_disk_is_replaced() {
     for node in [1, 2, 3, 1] {
         replace_disk(&fleet, node, NODES).await;
     }
-    fleet.stop(2).await;
+    fleet.stop_node(2).await;
     assert_eq!(fleet.http_client(1).value("k").await.unwrap(), "v");
 }
 
@@ -332,7 +325,7 @@ async fn members_may_name_the_successors_of_the_founders() {
         let drain = format!("/v1/cluster/nodes/{node}/drain");
         assert_eq!(ask(&fleet.http_client(4), Method::POST, &drain, "").await.0, 200);
         remove(&fleet.http_client(4), node).await;
-        fleet.stop(node).await;
+        fleet.stop_node(node).await;
     }
     replace_disk(&fleet, 4, [4, 5, 6]).await;
     assert_eq!(fleet.http_client(4).value("k").await.unwrap(), "v");
@@ -354,7 +347,7 @@ async fn a_refused_founder_leaves_no_trace() {
         assert!(why.contains("formed the cluster without n4"), "{why}");
         // Longer than the pause between two attempts to join.
         tokio::time::sleep(Duration::from_millis(1_500)).await;
-        fleet.stop(4).await;
+        fleet.stop_node(4).await;
         assert_eq!(fleet.http_client(1).map().await["nodes"].as_array().unwrap().len(), 3, "{start}");
     }
     fleet.set_disk(4, SimulatedDisk::new());
@@ -392,7 +385,7 @@ async fn a_copy_from_when_a_node_was_alone_is_emptied() {
     fleet.try_start(1, config.clone()).await.unwrap();
     fleet.node(1).ready(Duration::from_secs(60)).await.unwrap();
     assert!(fleet.http_client(1).put("k", "old").await.is_done());
-    fleet.stop(1).await;
+    fleet.stop_node(1).await;
     let copy = fleet.disk(1).duplicate();
     fleet.try_start(1, config.clone()).await.unwrap();
     for node in [2, 3] {
@@ -401,14 +394,14 @@ async fn a_copy_from_when_a_node_was_alone_is_emptied() {
     voters_are(&fleet.http_client(2), &NODES).await;
     dead_after(&fleet.http_client(2), r#"{"dead_after_ms":5000}"#).await;
     assert!(fleet.http_client(2).put("k", "new").await.is_done());
-    fleet.stop(1).await;
+    fleet.stop_node(1).await;
 
     fleet.set_disk(1, copy);
     for what in ["it finds out", "the others go on without it"] {
         fleet.try_start(1, config.clone()).await.unwrap();
         let why = timeout(Duration::from_secs(60), fleet.node(1).failed()).await.expect(what);
         assert!(why.contains("put back from an older copy"), "{what}: {why}");
-        fleet.stop(1).await;
+        fleet.stop_node(1).await;
     }
     fleet.try_start(1, config).await.unwrap();
     fleet.node(1).ready(Duration::from_secs(60)).await.unwrap();
@@ -426,7 +419,7 @@ async fn a_wiped_node_that_is_started_again_waits() {
     dead_after(&fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
     // What n3 loses is rebuilt on n4, which comes to hold none of it.
     fleet.disk(4).set_sync_delay(Duration::from_secs(3_600));
-    fleet.stop(3).await;
+    fleet.stop_node(3).await;
     fleet.set_disk(3, SimulatedDisk::new());
     for start in ["first", "second"] {
         fleet.start_node(3).await;
@@ -436,7 +429,7 @@ async fn a_wiped_node_that_is_started_again_waits() {
         })
         .await;
         assert_eq!(ids(&fleet.http_client(3).map().await["groups"][0]["replicas"]), [1, 2, 4].into());
-        fleet.stop(3).await;
+        fleet.stop_node(3).await;
     }
 }
 
@@ -448,7 +441,7 @@ async fn a_wiped_newcomer_comes_back() {
     dead_after(&fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
     join(&fleet, 4, &[1]).await;
     assert!(fleet.http_client(4).put("k", "v").await.is_done());
-    fleet.stop(4).await;
+    fleet.stop_node(4).await;
     fleet.set_disk(4, SimulatedDisk::new());
     join(&fleet, 4, &[1]).await;
     eventually("it is a voter again", async || {
@@ -471,7 +464,7 @@ async fn a_dead_node_is_replaced() {
     assert_eq!(http_client.map().await["settings"]["dead_after_ms"], DEAD_AFTER_MS);
     let writer = Writer::start(&http_client, "log");
     writer.goes_on(20).await;
-    fleet.stop(2).await;
+    fleet.stop_node(2).await;
     voters_are(&http_client, &[1, 3, 4]).await;
     writer.goes_on(20).await;
     fleet.start_node(2).await;
@@ -495,7 +488,7 @@ async fn an_idle_cluster_writes_nothing() {
     // The node that led the most leads no more, for as long as it is away; then the preferred nodes lead
     // again.
     let leader = fleet.leader(1).await;
-    fleet.stop(leader).await;
+    fleet.stop_node(leader).await;
     fleet.start_node(leader).await;
     fleet.all_ready().await;
     let entries = async || {
@@ -551,7 +544,7 @@ async fn all_are_found(fleet: &Fleet, hosts: [&str; 3], configs: [NodeConfig; 3]
     fleet.all_ready().await;
     for config in configs {
         let node = config.node.0;
-        fleet.stop(node).await;
+        fleet.stop_node(node).await;
         let other = fleet.http_client(node % 3 + 1);
         eventually("two of three serve", async || other.put("k", "v").await.is_done().then_some(())).await;
         fleet.try_start(node, config).await.unwrap();
@@ -566,7 +559,7 @@ async fn a_node_comes_back_elsewhere() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     let writer = Writer::start(&fleet.http_client(1), "log");
     writer.goes_on(20).await;
-    fleet.stop(3).await;
+    fleet.stop_node(3).await;
     fleet.network.partition(&["n3"], &["n1", "n2", "m3"]);
     let config = moved(&fleet, 3, "m3");
     come_back(&fleet, vec![config.clone()]).await;
@@ -585,8 +578,8 @@ async fn a_node_comes_back_elsewhere() {
 async fn two_nodes_come_back_elsewhere_at_once() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     assert!(fleet.http_client(1).put("before", "v").await.is_done());
-    fleet.stop(2).await;
-    fleet.stop(3).await;
+    fleet.stop_node(2).await;
+    fleet.stop_node(3).await;
     let configs = vec![moved(&fleet, 2, "m2"), moved(&fleet, 3, "m3")];
     come_back(&fleet, configs.clone()).await;
     let configs = [fleet.config(1), configs[0].clone(), configs[1].clone()];

@@ -4,8 +4,10 @@ use crate::fleet::{Fleet, eventually};
 use crate::http_client::NodeHttpClient;
 use crate::settings::{NODES, Settings, others};
 use proto::{BatchReply, BatchRequest, Consistency, Item, Limits, Operation, Reply, WritePrecondition};
+use raftstore::SystemClock;
 use reqwest::Method;
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 /// Sends `operation` in a message, and says whether its answer is as it should be.
 async fn message(http_client: &NodeHttpClient, operation: Operation<'_>, right: impl Fn(&Reply<'_>) -> bool) {
@@ -106,7 +108,7 @@ async fn a_value_beyond_todays_messages_is_read() {
     fleet.stop_all().await;
     let settings = Settings::groups(2);
     assert!(settings.transport.request_frame_bytes_max - (1 << 20) < value.len(), "it fits no message");
-    fleet.settings = settings;
+    fleet.reconfigure(settings, Arc::new(SystemClock));
     fleet.start_all().await;
     read_in_every_way(&fleet, "large", &value).await;
     let reads =

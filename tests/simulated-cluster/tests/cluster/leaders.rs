@@ -28,7 +28,7 @@ async fn readiness_needs_a_quorum() {
     fleet.all_ready().await;
     let stays = others(&[leader])[0];
     for node in others(&[stays]) {
-        fleet.stop(node).await;
+        fleet.stop_node(node).await;
     }
     eventually("the last one is not ready", async || {
         (fleet.http_client(stays).get("/readyz").await.status == 503).then_some(())
@@ -48,7 +48,7 @@ async fn load_does_not_make_a_node_unready() {
     raftstore::seed(7);
     let raft = raftstore::RaftConfig::default();
     let fleet = Fleet::prepare(Settings { raft, ..Settings::default() });
-    let nodes = virtual_time::start(&fleet).await;
+    virtual_time::start(&fleet).await;
     // Once the preferred node leads, it keeps the group.
     let leader = eventually("the preferred node leads g1", async || {
         let map = Connection::open(&fleet, 1).await.get_json("/v1/cluster/map").await;
@@ -57,7 +57,7 @@ async fn load_does_not_make_a_node_unready() {
             .then_some(preferred)
     })
     .await;
-    fleet.nodes().for_each(|node| fleet.disk(node).set_sync_delay(Duration::from_millis(5)));
+    fleet.founders().for_each(|node| fleet.disk(node).set_sync_delay(Duration::from_millis(5)));
     let (stop, mut writers) = (Arc::new(AtomicBool::new(false)), Vec::new());
     for writer in 0..8 {
         let (stop, mut connection) = (stop.clone(), Connection::open(&fleet, leader).await);
@@ -82,5 +82,5 @@ async fn load_does_not_make_a_node_unready() {
     }
     assert!(ahead > 100, "the load was none: the log was ahead {ahead} times");
     drop(prober);
-    virtual_time::stop(nodes).await;
+    fleet.tear_down().await;
 }

@@ -46,7 +46,7 @@ async fn keys_go_with_their_lease() {
             // Another leader gives it no less time.
             let leader = fleet.leader(1).await;
             if leader != 1 {
-                fleet.stop(leader).await;
+                fleet.stop_node(leader).await;
                 fleet.start_node(leader).await;
             }
         } else {

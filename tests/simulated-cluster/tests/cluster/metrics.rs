@@ -1,25 +1,18 @@
 //! The metrics page of a complete node.
 
-use crate::http_client::NodeHttpClient;
-use kvserver::{Node, NodeConfig};
-use proto::NodeId;
-use raftstore::{RaftMemberAddresses, SimulatedDisk, SimulatedNetwork, SystemClock};
-use std::sync::Arc;
+use crate::fleet::Fleet;
+use crate::settings::{Settings, cluster_config};
+use kvserver::NodeConfig;
 use std::time::Duration;
 
 /// Every histogram of a complete node has a `+Inf` bucket, a sum and a count for each label set.
 #[tokio::test]
 async fn histograms() {
-    let address = RaftMemberAddresses { peer: "n1:1".into(), http: "n1:2".into() };
-    let config = NodeConfig {
-        http_listen: "127.0.0.1:0".into(),
-        shards: 16,
-        ..NodeConfig::founder("test", NodeId(1), [(NodeId(1), address)].into())
-    };
-    let (disk, network) = (Arc::new(SimulatedDisk::new()), SimulatedNetwork::new().host("n1"));
-    let node = Node::start_on(config, disk, network, Arc::new(SystemClock)).await.unwrap();
-    node.ready(Duration::from_secs(30)).await.unwrap();
-    let answer = NodeHttpClient::new(node.http_address()).get("/metrics").await;
+    let fleet = Fleet::prepare(Settings { nodes: 1, ..Settings::default() });
+    let config = NodeConfig { http_listen: "127.0.0.1:0".into(), ..cluster_config(1).node_config(1) };
+    fleet.try_start(1, config).await.unwrap();
+    fleet.node(1).ready(Duration::from_secs(30)).await.unwrap();
+    let answer = fleet.http_client(1).get("/metrics").await;
     let page = answer.text();
     let named = |line: &str| -> Option<String> {
         Some(line.strip_prefix("# TYPE ")?.strip_suffix(" histogram")?.to_owned())
@@ -40,5 +33,5 @@ async fn histograms() {
         assert_eq!(samples("_sum", "").len(), counts.len(), "{name}");
         assert!(samples("_sum", "").iter().all(|sum| sum.parse::<f64>().is_ok()), "{name}");
     }
-    node.shutdown(Duration::from_secs(5)).await.unwrap();
+    fleet.stop_node(1).await;
 }

@@ -346,7 +346,7 @@ async fn nodes_without_a_replica_answer_all_the_same() {
         group["leader"].as_u64()
     })
     .await;
-    fleet.stop(leader).await;
+    fleet.stop_node(leader).await;
     for node in (1..=5).filter(|node| *node != leader) {
         for key in &keys {
             let answer = fleet.http_client(node).append(key, "x").await;

@@ -4,6 +4,7 @@ use common::btree::CollectBTree;
 use kvserver::{HttpConfig, NodeConfig};
 use proto::{GroupId, Limits, NodeId};
 use raftstore::{HostConfig, RaftConfig, RaftMemberAddresses, StorageConfig, TransportConfig};
+use simulated_cluster::ClusterConfig;
 use std::collections::BTreeMap;
 
 /// After so many bytes of log a snapshot is made, in tests that have any: some ten small entries.
@@ -86,6 +87,11 @@ impl Settings {
             ..NodeConfig::founder("test", NodeId(node), members)
         }
     }
+}
+
+/// A cluster with this suite's name and addresses.
+pub(crate) fn cluster_config(founders: u64) -> ClusterConfig {
+    ClusterConfig { name: "test", founders, address, ..ClusterConfig::default() }
 }
 
 /// The configuration of a bare Raft host in the place of a node.

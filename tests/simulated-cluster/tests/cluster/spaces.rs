@@ -51,7 +51,7 @@ async fn a_space_is_removed_while_a_node_is_away() {
     assert_eq!(held["keys"], KEYS, "{held}");
     ask(&fleet.http_client(1), 200, Method::GET, "/v1/spaces/billing/kv/key7", "").await;
     ask(&fleet.http_client(1), 404, Method::GET, "/v1/kv/key7", "").await;
-    fleet.stop(3).await;
+    fleet.stop_node(3).await;
     let http_client = fleet.http_client(1);
     ask(&http_client, 200, Method::DELETE, "/v1/spaces/billing", "").await;
     for node in [1, 2] {

@@ -81,7 +81,7 @@ async fn a_leader_leaves_unnoticed() {
 async fn requests_under_way_are_answered() {
     let fleet = Fleet::start(slow_elections()).await;
     let leader = fleet.leader(1).await;
-    fleet.nodes().for_each(|node| fleet.disk(node).set_sync_delay(Duration::from_millis(300)));
+    fleet.founders().for_each(|node| fleet.disk(node).set_sync_delay(Duration::from_millis(300)));
     let requests: Vec<_> = (0..8)
         .map(|number| {
             let client = fleet.http_client(leader);

@@ -110,7 +110,7 @@ async fn a_dead_coordinator_leaves_nothing_held() {
     for writer in writers {
         writer.await.unwrap();
     }
-    fleet.stop(3).await;
+    fleet.stop_node(3).await;
     let both = json!({"then": [{"op": "get", "key": keys[0]}, {"op": "get", "key": keys[1]}]});
     let response =
         tokio::time::timeout(Duration::from_secs(20), transact(&fleet.http_client(1), &both)).await.unwrap();
@@ -139,7 +139,7 @@ impl WallClockSource for JumpingClock {
 async fn no_transaction_outlasts_a_sleep() {
     let clock = Arc::new(JumpingClock { prepared: AtomicU64::new(0), jumps: 1 });
     let mut fleet = Fleet::prepare(Settings::groups(2));
-    fleet.clock = clock.clone();
+    fleet.reconfigure(Settings::groups(2), clock.clone());
     fleet.start_all().await;
     let noting = clock.clone();
     set_own_hook(Arc::new(move |_, _, at| {

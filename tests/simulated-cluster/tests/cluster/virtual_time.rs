@@ -1,18 +1,15 @@
 //! Nodes in virtual time, whose clients are on the simulated network too: their timing does not depend on the machine's load.
 
 use crate::fleet::Fleet;
-use crate::settings::host;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::http::request::Builder;
 use hyper_util::rt::TokioIo;
-use kvserver::{Node, NodeConfig};
 use raftstore::{LinkConfig, SimulatedClock};
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use test_support::TEST_TIMEOUT;
 
 /// The host on which a node serves clients.
 fn front(node: u64) -> String {
@@ -23,28 +20,20 @@ fn front(node: u64) -> String {
 pub(crate) fn add_latency(fleet: &Fleet) {
     let latency = Duration::from_millis(2);
     fleet.network.set_default_link(LinkConfig { delay_max: latency, ..LinkConfig::default() });
-    fleet.nodes().for_each(|node| fleet.disk(node).set_sync_delay(latency));
+    fleet.founders().for_each(|node| fleet.disk(node).set_sync_delay(latency));
 }
 
 /// Starts the nodes of a prepared fleet, and waits until they are ready.
-pub(crate) async fn start(fleet: &Fleet) -> Vec<Node> {
-    let mut nodes = Vec::new();
-    for node in fleet.nodes() {
-        let config = NodeConfig { http_listen: format!("{}:80", front(node)), ..fleet.config(node) };
-        let (peers, clients) = (fleet.network.host(&host(node)), fleet.network.host(&front(node)));
-        let (disk, clock) = (Arc::new(fleet.disk(node)), Arc::new(SimulatedClock::starting_at(1_000_000)));
-        nodes.push(Node::start_within(config, disk, peers, clients, clock).await.unwrap());
+pub(crate) async fn start(fleet: &Fleet) {
+    for node in fleet.founders() {
+        let mut setup = fleet.setup(node);
+        setup.config.http_listen = format!("{}:80", front(node));
+        setup.dependencies.clients = fleet.network.host(&front(node));
+        setup.dependencies.clock = Arc::new(SimulatedClock::starting_at(1_000_000));
+        // Without the fleet's start timeout, whose timer would be part of the seeded run.
+        fleet.adopt(node, setup.start().await.unwrap());
     }
-    for node in &nodes {
-        node.ready(TEST_TIMEOUT).await.unwrap();
-    }
-    nodes
-}
-
-pub(crate) async fn stop(nodes: Vec<Node>) {
-    for node in nodes {
-        node.shutdown(Duration::ZERO).await.unwrap();
-    }
+    fleet.wait_until_all_ready().await;
 }
 
 /// A client's connection to a node.

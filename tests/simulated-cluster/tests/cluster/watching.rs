@@ -79,7 +79,7 @@ async fn every_change_is_delivered_once() {
             revisions
         })
     };
-    fleet.stop(3).await;
+    fleet.stop_node(3).await;
     let added = clients[0].ask(Method::POST, "/v1/cluster/groups", &[], r#"{"count":1}"#).await;
     assert_eq!(added.status, 200, "{added:?}");
     fleet.start_node(3).await;

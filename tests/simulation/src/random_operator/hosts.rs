@@ -1,15 +1,15 @@
 //! The operator's hosts. Each has a disk and settings that can be exchanged, and a supervisor that restarts a node that exits.
 
-use crate::node::{self, empty_disk, http_address, peer_address};
 use crate::trace::Trace;
 use crate::wire::{Detail, Plug, Wire};
 use common::btree::CollectBTree;
 use futures_util::FutureExt;
-use kvserver::{JoinConfig, Node, NodeConfig, ServiceHttpHooks, StartError};
+use kvserver::{JoinConfig, Node, NodeConfig, StartError};
 use proto::{ClusterMap, GroupState, NodeId, NodeState};
-use raftstore::{LinkConfig, RaftMemberAddresses, SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use raftstore::{LinkConfig, SimulatedDisk};
 use rand::RngExt;
 use rand::rngs::StdRng;
+use simulated_cluster::{ClusterConfig, CrashKind, SimulatedCluster, address, empty_disk};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
@@ -25,9 +25,7 @@ const FOUNDING_WAIT: Duration = Duration::from_millis(1_200);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// What the tasks of a killed node get to end.
-const KILL_TIMEOUT: Duration = Duration::from_millis(10);
+const SYNC_DELAY: Duration = Duration::from_millis(1);
 
 /// How a cluster came to be.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +69,6 @@ pub(super) struct SimulatedHost {
     /// The node's id. It differs from the host's only on a clone.
     pub(super) node: u64,
     pub(super) seeds: SeedSetting,
-    pub(super) disk: SimulatedDisk,
     process: Process,
     plug: Plug,
 }
@@ -80,7 +77,7 @@ enum Process {
     Stopped,
     /// A node that joins starts only once its previous disk counts as dead.
     Starting(JoinHandle<Result<Node, StartError>>),
-    Running(Box<Node>),
+    Running,
     Exited {
         restart_at: Instant,
         reason: String,
@@ -90,20 +87,33 @@ enum Process {
 /// See the module.
 pub(super) struct SimulatedHosts {
     pub(super) origin: ClusterOrigin,
-    pub(super) network: SimulatedNetwork,
+    pub(super) cluster: SimulatedCluster,
     hosts: BTreeMap<u64, SimulatedHost>,
     last_id: u64,
-    clock: SimulatedClock,
     trace: Trace,
     journal: Vec<String>,
 }
 
 impl SimulatedHosts {
     pub(super) fn new(origin: ClusterOrigin, trace: &Trace) -> Self {
-        let network = SimulatedNetwork::new();
-        network.set_default_link(LinkConfig { delay_max: Duration::from_millis(2), ..LinkConfig::default() });
-        let (clock, trace) = (SimulatedClock::starting_at(1_000_000), trace.clone());
-        Self { origin, network, hosts: BTreeMap::new(), last_id: 0, clock, trace, journal: Vec::new() }
+        let cluster = SimulatedCluster::new(ClusterConfig {
+            founders: origin.founders,
+            groups: origin.groups,
+            shards: SHARDS,
+            sync_delay: SYNC_DELAY,
+            ..ClusterConfig::default()
+        });
+        cluster
+            .network
+            .set_default_link(LinkConfig { delay_max: Duration::from_millis(2), ..LinkConfig::default() });
+        Self {
+            origin,
+            cluster,
+            hosts: BTreeMap::new(),
+            last_id: 0,
+            trace: trace.clone(),
+            journal: Vec::new(),
+        }
     }
 
     /// Adds a line to the journal, and prints it at once, in case the run hangs.
@@ -131,10 +141,8 @@ impl SimulatedHosts {
     pub(super) fn add(&mut self, seeds: SeedSetting) -> u64 {
         self.last_id += 1;
         let node = self.last_id;
-        self.hosts.insert(
-            node,
-            SimulatedHost { node, seeds, disk: new_disk(), process: Process::Stopped, plug: Plug::default() },
-        );
+        self.hosts
+            .insert(node, SimulatedHost { node, seeds, process: Process::Stopped, plug: Plug::default() });
         node
     }
 
@@ -146,23 +154,25 @@ impl SimulatedHosts {
     /// Starts a stopped node, and does not wait for it.
     pub(super) fn start(&mut self, id: u64) {
         let (plug, name) = (Plug::default(), format!("n{id}"));
-        let wire = |detail| {
-            Arc::new(Wire::new(self.network.host(&node::host(id)), &name, &plug, &self.trace, detail))
-        };
-        let disk = self.hosts[&id].disk.clone();
-        let dependencies = node::dependencies(disk, wire(Detail::Bytes), wire(Detail::Length), self.clock);
-        let hooks = ServiceHttpHooks::new(|_| Vec::new())
+        let mut setup = self.cluster.setup(id);
+        self.configure(id, &mut setup.config);
+        let wire = |network, detail| Arc::new(Wire::new(network, &name, &plug, &self.trace, detail));
+        setup.dependencies.network = wire(setup.dependencies.network, Detail::Bytes);
+        setup.dependencies.clients = wire(setup.dependencies.clients, Detail::Length);
+        setup.hooks = setup
+            .hooks
             .with_cut_off_detection()
             .with_founding_replicas(self.origin.replicas)
             .with_founding_wait(FOUNDING_WAIT);
-        let task = common::task::spawn(Node::start_with_services(self.config(id), dependencies, hooks));
+        let task = common::task::spawn(setup.start());
         let host = self.host(id);
         (host.process, host.plug) = (Process::Starting(task), plug);
     }
 
     /// Shuts a node down in order, and switches its host off.
     pub(super) async fn stop(&mut self, id: u64) {
-        if let Some(node) = self.take_node(id).await
+        self.end_supervision(id).await;
+        if let Some(node) = self.cluster.try_take(id)
             && let Err(error) = node.shutdown(SHUTDOWN_TIMEOUT).await
         {
             self.note(&format!("n{id} did not stop cleanly: {error}"));
@@ -172,15 +182,10 @@ impl SimulatedHosts {
 
     /// Cuts a host's power, so that its disk loses unsynced writes.
     pub(super) async fn kill(&mut self, id: u64) {
-        let node = self.take_node(id).await;
-        self.network.crash_process(&node::host(id));
-        let host = self.host(id);
-        host.disk = host.disk.crash(raftstore::random().random());
-        host.plug.pull();
-        if let Some(node) = node {
-            // Its log cannot be closed any more.
-            drop(node.shutdown(KILL_TIMEOUT).await);
-        }
+        self.end_supervision(id).await;
+        self.cluster.kill(id, raftstore::random().random(), CrashKind::Reset);
+        self.host(id).plug.pull();
+        self.cluster.reap(id).await;
     }
 
     /// Lets time pass. The supervisor works only meanwhile.
@@ -195,10 +200,11 @@ impl SimulatedHosts {
     }
 
     /// The node, if it is ready.
-    pub(super) fn ready_node(&self, id: u64) -> Result<&Node, String> {
+    pub(super) fn ready_node(&self, id: u64) -> Result<Arc<Node>, String> {
         match &self.hosts[&id].process {
-            Process::Running(node) => {
-                node.replica_readiness().map(|()| &**node).map_err(|why| format!("n{id} is not ready: {why}"))
+            Process::Running => {
+                let node = self.cluster.node(id);
+                node.replica_readiness().map(|()| node).map_err(|why| format!("n{id} is not ready: {why}"))
             }
             Process::Exited { reason, .. } => Err(format!("n{id} has exited: {reason}")),
             Process::Stopped | Process::Starting(_) => Err(format!("n{id} has not started")),
@@ -207,8 +213,7 @@ impl SimulatedHosts {
 
     /// The map of a running node.
     pub(super) fn map(&self, id: u64) -> Option<Arc<ClusterMap>> {
-        let Process::Running(node) = &self.hosts[&id].process else { return None };
-        node.watch().map()
+        self.cluster.watches().get(&id)?.map()
     }
 
     /// Checks that every node is ready, and that its map has all nodes and no change in progress.
@@ -232,17 +237,18 @@ impl SimulatedHosts {
 
     async fn supervise(&mut self, id: u64) {
         let value_memory_bytes = if self.origin.has_cold_values { 0 } else { u64::MAX };
-        let host = self.host(id);
+        let host = self.hosts.get_mut(&id).expect("the host was not removed");
         let reason = match &mut host.process {
             Process::Exited { restart_at, .. } if *restart_at <= Instant::now() => return self.start(id),
-            Process::Running(node) => node.failed().now_or_never(),
+            Process::Running => self.cluster.node(id).failed().now_or_never(),
             Process::Starting(task) if task.is_finished() => {
                 let started = task.await;
                 host.process = Process::Stopped;
                 match started {
                     Ok(Ok(node)) => {
                         node.limit_value_memory(value_memory_bytes);
-                        host.process = Process::Running(Box::new(node));
+                        self.cluster.adopt(id, node);
+                        host.process = Process::Running;
                         None
                     }
                     Ok(Err(error)) => Some(error.to_string()),
@@ -258,23 +264,22 @@ impl SimulatedHosts {
         }
     }
 
-    async fn take_node(&mut self, id: u64) -> Option<Node> {
-        match std::mem::replace(&mut self.host(id).process, Process::Stopped) {
-            Process::Running(node) => Some(*node),
-            Process::Starting(task) => {
-                task.abort();
-                task.await.ok()?.ok()
+    /// Marks a host as stopped and aborts its start. A node that has started is left running in the cluster.
+    async fn end_supervision(&mut self, id: u64) {
+        if let Process::Starting(task) = std::mem::replace(&mut self.host(id).process, Process::Stopped) {
+            task.abort();
+            if let Ok(Ok(node)) = task.await {
+                self.cluster.adopt(id, node);
             }
-            Process::Stopped | Process::Exited { .. } => None,
         }
     }
 
-    /// The settings that `flotilla server` would derive.
-    fn config(&self, id: u64) -> NodeConfig {
+    /// Applies the settings that `flotilla server` would derive.
+    fn configure(&self, id: u64, config: &mut NodeConfig) {
         let (host, origin) = (&self.hosts[&id], self.origin);
-        let address = |id| RaftMemberAddresses { peer: peer_address(id), http: http_address(id) };
-        let seeds = Vec::from_iter(self.ids().into_iter().filter(|other| *other != id).map(peer_address));
-        let mut config = node::config(id, origin.founders, origin.groups);
+        let seeds = Vec::from_iter(
+            self.ids().into_iter().filter(|other| *other != id).map(|other| address(other).peer),
+        );
         (config.members, config.join) = match host.seeds {
             SeedSetting::Members => {
                 ((1..=origin.founders).map(|id| (NodeId(id), address(id))).collect_map(), None)
@@ -286,16 +291,15 @@ impl SimulatedHosts {
                 (BTreeMap::from([(NodeId(host.node), address(id))]), None)
             }
         };
-        (config.node, config.shards) = (NodeId(host.node), SHARDS);
+        config.node = NodeId(host.node);
         config.raft.snapshot_log_bytes_min = origin.snapshot_log_bytes;
         config.raft.log_bytes_kept = origin.snapshot_log_bytes / 4;
         config.storage.segment_bytes = 16 << 10;
-        config
     }
 }
 
 pub(super) fn new_disk() -> SimulatedDisk {
-    empty_disk(Duration::from_millis(1))
+    empty_disk(SYNC_DELAY)
 }
 
 /// One of `choices`, which must not be empty. Repeating a choice makes it likelier.

@@ -2,7 +2,6 @@
 
 use super::hosts::{ClusterOrigin, POLL_INTERVAL, SeedSetting, SimulatedHosts, pick};
 use crate::fleet::{client_host, operator_host};
-use crate::node::http_address;
 use crate::plan::Stream;
 use crate::report::{Check, Tally, Violation};
 use crate::trace::Trace;
@@ -12,6 +11,7 @@ use proto::ClusterMap;
 use raftstore::SimulatedDisk;
 use rand::RngExt;
 use rand::rngs::StdRng;
+use simulated_cluster::http_address;
 use simulated_http::{Http, Message};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -49,7 +49,7 @@ impl OperatorSession {
         let mut hosts = SimulatedHosts::new(origin, trace);
         hosts.note(&format!("seed {seed}: {origin:?}"));
         Self {
-            http: Http::new(hosts.network.host(&operator_host())),
+            http: Http::new(hosts.cluster.network.host(&operator_host())),
             hosts,
             rng: Stream::Operator.rng(seed, 0),
             tally: Tally::default(),
@@ -77,7 +77,7 @@ impl OperatorSession {
     pub(super) async fn connect(&mut self) -> Result<Client, Violation> {
         let seeds = self.hosts.ids().into_iter().map(http_address).collect();
         let config = Config { seeds, seed: Some(self.rng.random()), ..Config::default() };
-        let transport = Arc::new(Http::new(self.hosts.network.host(&client_host(1))));
+        let transport = Arc::new(Http::new(self.hosts.cluster.network.host(&client_host(1))));
         let client = Client::builder().config(config).transport(transport).connect().await;
         client.map_err(|error| Violation::new(Check::Rest, format!("no client can connect: {error}")))
     }
@@ -117,7 +117,8 @@ impl OperatorSession {
     /// Restarts a node on `disk`, which is `described` for the journal, and returns the disk that it had.
     pub(super) async fn swap_disk(&mut self, id: u64, disk: SimulatedDisk, described: &str) -> SimulatedDisk {
         self.take_down(id).await;
-        let before = std::mem::replace(&mut self.hosts.host(id).disk, disk);
+        let before = self.hosts.cluster.disk(id);
+        self.hosts.cluster.set_disk(id, disk);
         self.start(id, described);
         before
     }

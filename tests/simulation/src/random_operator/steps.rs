@@ -143,7 +143,7 @@ async fn add_node(session: &mut OperatorSession) {
         }
         1 => {
             let image = copy_disk(session, template);
-            session.hosts.host(id).disk = image;
+            session.hosts.cluster.set_disk(id, image);
             session.start(id, &format!("a clone of the disk of n{template}"));
             session.pause(500..2_000).await;
             session.swap_disk(id, new_disk(), "an empty disk").await;
@@ -218,8 +218,8 @@ fn maybe_forget_join(session: &mut OperatorSession, id: u64) {
 async fn run_clone(session: &mut OperatorSession) {
     let (original, disk) = choose_older_copy(session).await;
     let id = session.hosts.add(SeedSetting::Join);
-    let clone = session.hosts.host(id);
-    (clone.node, clone.disk) = (original, disk);
+    session.hosts.host(id).node = original;
+    session.hosts.cluster.set_disk(id, disk);
     session.start(id, &format!("an older copy of the disk of n{original}, with that id"));
     session.pause(1_000..DEAD_AFTER_MS).await;
     session.take_down(id).await;
@@ -227,7 +227,7 @@ async fn run_clone(session: &mut OperatorSession) {
 }
 
 fn copy_disk(session: &mut OperatorSession, id: u64) -> SimulatedDisk {
-    session.hosts.host(id).disk.duplicate().crash(session.rng.random())
+    session.hosts.cluster.disk(id).duplicate().crash(session.rng.random())
 }
 
 fn snapshot_disks(session: &mut OperatorSession) {
@@ -255,7 +255,7 @@ fn failing_host(session: &mut OperatorSession) -> u64 {
 /// Damages a running node's value files, which it notices only when it reads them.
 fn damage_values(session: &mut OperatorSession) {
     let id = failing_host(session);
-    let disk = session.hosts.host(id).disk.clone();
+    let disk = session.hosts.cluster.disk(id);
     let files = disk.value_folder().and_then(|folder| folder.list().ok()).unwrap_or_default();
     for (file, bytes) in files.into_iter().filter(|(_, bytes)| *bytes > 0) {
         let offsets = (0..BAD_SECTORS_PER_FILE).map(|_| session.rng.random_range(0..bytes));
@@ -268,7 +268,7 @@ fn damage_values(session: &mut OperatorSession) {
 async fn damage_table(session: &mut OperatorSession) -> Result<(), DiskError> {
     let id = failing_host(session);
     session.take_down(id).await;
-    let (disk, mut candidates) = (session.hosts.host(id).disk.clone(), Vec::new());
+    let (disk, mut candidates) = (session.hosts.cluster.disk(id), Vec::new());
     for name in disk.tables()? {
         let mut records = disk.open(&name)?.scan(0, 1 << 20)?;
         // No reader can tell a damaged last record of the log from a torn write.

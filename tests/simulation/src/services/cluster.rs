@@ -8,8 +8,7 @@ use super::site;
 use super::worker::{self, Executions};
 use crate::fleet::client_host;
 use crate::lock;
-use crate::node::{config, empty_disk, host, http_address};
-use crate::plan::Stream;
+use crate::plan::{SHARDS, Stream};
 use crate::report::{Check, Tally, Violations};
 use crate::trace::Trace;
 use client::{Client, Config};
@@ -23,6 +22,7 @@ use rand::seq::IndexedRandom;
 use serde_json::Value;
 use service_host::{Failure, PartStatus, Services};
 use service_model::{Fault, Port, Workload};
+use simulated_cluster::{ClusterConfig, empty_disk, host, http_address};
 use simulated_http::Http;
 use simulated_services::{DatagramNetwork, socket_address};
 use std::io;
@@ -42,7 +42,7 @@ pub(super) struct Records {
 }
 
 /// See the module. The model numbers nodes from 0, the cluster from 1.
-pub(super) struct SimulatedCluster {
+pub(super) struct ServiceCluster {
     nodes: Vec<SimulatedNode>,
     /// The network as the model's clients have it.
     network: Arc<dyn Network>,
@@ -60,7 +60,7 @@ struct SimulatedNode {
     client: Client,
 }
 
-impl SimulatedCluster {
+impl ServiceCluster {
     /// Starts a node and a worker on each machine, and waits until all services run. Called in the world.
     pub(super) async fn start(
         seed: u64,
@@ -74,12 +74,14 @@ impl SimulatedCluster {
         links.set_default_link(LinkConfig { delay_min: delay_max / 4, delay_max, ..LinkConfig::default() });
         let (node_count, groups) = (machines.len() as u64, rng.random_range(1..=GROUPS_MAX));
         records.trace.note(format_args!("{groups} groups, links delay up to {delay_max:?}"));
+        let config =
+            ClusterConfig { founders: node_count, groups, shards: SHARDS, ..ClusterConfig::default() };
         let mut starting = Vec::new();
         for (id, machine) in (1..).zip(machines) {
             let disk = empty_disk(Duration::from_micros(rng.random_range(0..=3_000)));
             let network = HostNetwork::attach(&links, &host(id), &records.trace);
             let hardware = Hardware { machine, disk, network, datagrams: datagrams.clone() };
-            let services = spawn_node(config(id, node_count, groups), hardware.clone(), &records.violations);
+            let services = spawn_node(config.node_config(id), hardware.clone(), &records.violations);
             starting.push((id, hardware, services));
         }
         let network = HostNetwork::attach(&links, &client_host(1), &records.trace);
@@ -107,7 +109,7 @@ impl SimulatedCluster {
     }
 }
 
-impl service_model::Cluster for SimulatedCluster {
+impl service_model::Cluster for ServiceCluster {
     fn connect(&self, node: usize, port: Port) -> BoxFuture<'_, io::Result<Box<dyn service_model::Stream>>> {
         Box::pin(async move {
             let stream = self.network.connect(&address(node, port)?).await?;

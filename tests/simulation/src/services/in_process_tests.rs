@@ -1,12 +1,11 @@
 //! What the clients of a node's services send by HTTP, and what they do not.
 
-use crate::node::{self, host, http_address};
 use client::{Client, Code, Config, Error, Request, Response, Transport, TransportError, WatchTarget};
 use futures_util::future::BoxFuture;
 use in_process::InProcessTransport;
-use kvserver::{Node, NodeConfig, NodeDependencies};
 use proto::{FormatLevel, NodeId};
-use raftstore::{SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use raftstore::{SimulatedClock, SimulatedNetwork};
+use simulated_cluster::{ClusterConfig, SimulatedCluster, host, http_address};
 use simulated_http::Http;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -37,40 +36,38 @@ impl Transport for RecordedHttp {
     }
 }
 
-/// A node and the clients of its services.
+/// The clients of a node's services.
 struct ServiceNode {
-    node: Node,
     client: Client,
     founder: Client,
     http: Arc<RecordedHttp>,
 }
 
-/// Three ready nodes, and the network between them. HTTP has a network of its own.
-async fn start_cluster() -> (Vec<ServiceNode>, SimulatedNetwork) {
-    let (peers, clients) = (SimulatedNetwork::new(), SimulatedNetwork::new());
+/// Three ready nodes, and their cluster. HTTP has a network of its own.
+async fn start_cluster() -> (Vec<ServiceNode>, SimulatedCluster) {
+    let cluster = SimulatedCluster::new(ClusterConfig { shards: 4, ..ClusterConfig::default() });
+    let clients = SimulatedNetwork::new();
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        nodes.push(start_node(id, &peers, &clients).await);
+        nodes.push(start_node(id, &cluster, &clients).await);
     }
-    for ServiceNode { node, .. } in &nodes {
+    for node in cluster.founders().map(|id| cluster.node(id)) {
         node.ready(MINUTE).await.expect("the cluster forms");
         node.reaches(FormatLevel::LATEST).await;
     }
-    (nodes, peers)
+    (nodes, cluster)
 }
 
-async fn start_node(id: u64, peers: &SimulatedNetwork, clients: &SimulatedNetwork) -> ServiceNode {
-    let config = NodeConfig { shards: 4, ..node::config(id, 3, 1) };
+async fn start_node(id: u64, cluster: &SimulatedCluster, clients: &SimulatedNetwork) -> ServiceNode {
     let (sender, service) = oneshot::channel();
-    let clock = SimulatedClock::starting_at(1_000_000_000_000);
-    let parts = NodeDependencies {
-        mount: Some(Box::new(move |service| {
-            assert!(sender.send(service).is_ok(), "the test waits for the node");
-            Default::default()
-        })),
-        ..node::dependencies(SimulatedDisk::new(), peers.host(&host(id)), clients.host(&host(id)), clock)
-    };
-    let node = Node::start_from(config, parts).await.expect("the node starts");
+    let mut setup = cluster.setup(id);
+    setup.dependencies.clients = clients.host(&host(id));
+    setup.dependencies.clock = Arc::new(SimulatedClock::starting_at(1_000_000_000_000));
+    setup.dependencies.mount = Some(Box::new(move |service| {
+        assert!(sender.send(service).is_ok(), "the test waits for the node");
+        Default::default()
+    }));
+    cluster.start_from(id, setup).await.expect("the node starts");
     let service = service.await.expect("the node has mounted its services");
     let http = Arc::new(RecordedHttp { http: Http::new(clients.host(&host(id))), paths: Mutex::default() });
     let config = Config { seeds: vec![http_address(id)], ..Config::default() };
@@ -80,7 +77,7 @@ async fn start_node(id: u64, peers: &SimulatedNetwork, clients: &SimulatedNetwor
         (http.clone(), config),
         WATCHES_MAX,
     );
-    ServiceNode { node, client, founder, http }
+    ServiceNode { client, founder, http }
 }
 
 fn code_of<T: std::fmt::Debug>(result: Result<T, Error>) -> Code {
@@ -94,7 +91,7 @@ fn code_of<T: std::fmt::Debug>(result: Result<T, Error>) -> Code {
 /// creates the service's space on first use.
 #[tokio::test(start_paused = true)]
 async fn services_send_no_http() {
-    let (nodes, _) = start_cluster().await;
+    let (nodes, _cluster) = start_cluster().await;
     let ServiceNode { client, founder, http, .. } = &nodes[0];
     assert_eq!(founder.cluster().await.unwrap().nodes.len(), 3);
     assert_eq!(code_of(client.space("watched").put_next("jobs/", "a").await), Code::UnknownSpace);
@@ -125,7 +122,7 @@ async fn services_send_no_http() {
 /// The limits of the HTTP API bind services too, and no operation reaches the space of tokens.
 #[tokio::test(start_paused = true)]
 async fn services_keep_the_limits() {
-    let (nodes, _) = start_cluster().await;
+    let (nodes, _cluster) = start_cluster().await;
     let client = &nodes[0].client;
     let limits = client.cluster().await.unwrap().limits;
     let (long_key, long_value) = (vec![b'k'; limits.key_bytes_max + 1], vec![0; limits.value_bytes_max + 1]);
@@ -155,14 +152,14 @@ async fn services_keep_the_limits() {
 /// A service whose node is cut off from its peers still watches and renews its lease, by HTTP to another node.
 #[tokio::test(start_paused = true)]
 async fn a_cut_off_service_fails_over() {
-    let (nodes, peers) = start_cluster().await;
+    let (nodes, cluster) = start_cluster().await;
     let (service, other) = (&nodes[0].client, &nodes[1].client);
     service.cluster().await.unwrap();
     let mut lease = service.lease(10 * MINUTE).await.unwrap();
     let mut watch = service.watch(WatchTarget::key("k")).await.unwrap();
     let changes = common::task::spawn(async move { watch.next().await });
     sleep(Duration::from_secs(3)).await;
-    peers.partition(&[&host(1)], &[&host(2), &host(3)]);
+    cluster.partition(&[1]);
     sleep(Duration::from_secs(10)).await;
     other.put("k", "v").await.unwrap();
     let changes = timeout(MINUTE, changes).await.expect("the watch has left its node");

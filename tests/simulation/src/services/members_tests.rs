@@ -2,13 +2,13 @@
 
 use super::catalog;
 use crate::fleet::client_host;
-use crate::node::{self, host, http_address};
 use client::{Client, Config};
-use kvserver::{Node, NodeConfig};
+use kvserver::Node;
 use proto::FormatLevel;
 use raftstore::{SimulatedClock, SimulatedDisk, SimulatedNetwork};
 use serde_json::json;
 use service_host::{Services, Settings};
+use simulated_cluster::{ClusterConfig, NodeSetup, host, http_address};
 use simulated_http::Http;
 use simulated_services::{DatagramNetwork, mount_services, socket_address};
 use std::sync::Arc;
@@ -24,13 +24,13 @@ const TTL_MS: u64 = 6_000;
 
 /// Starts a cluster of one node, whose gossip has no peer to send real datagrams to.
 async fn start_node(network: &SimulatedNetwork, datagrams: DatagramNetwork) -> (Node, Services) {
-    let config = NodeConfig { shards: 4, ..node::config(1, 1, 1) };
+    let config = ClusterConfig { founders: 1, shards: 4, ..ClusterConfig::default() }.node_config(1);
     let service = catalog::all_services().into_iter().find(|service| service.name() == SERVICE).unwrap();
     let enabled = vec![(service, Settings { is_enabled: true, ..Settings::listening(ADDRESS) })];
     let (link, clock) = (network.host(&host(1)), SimulatedClock::starting_at(1_000_000_000_000));
-    let parts = node::dependencies(SimulatedDisk::new(), link.clone(), link.clone(), clock);
-    let (hooks, services) = mount_services(&config, enabled, link, datagrams, parts.clock.clone()).unwrap();
-    let node = Node::start_with_services(config, parts, hooks).await.expect("the node starts");
+    let setup = NodeSetup::new(config, SimulatedDisk::new(), link.clone(), Arc::new(clock));
+    let (hooks, services) = mount_services(&setup.config, enabled, link, datagrams, Arc::new(clock)).unwrap();
+    let node = NodeSetup { hooks, ..setup }.start().await.expect("the node starts");
     let services = services.await.expect("the node has mounted its services");
     node.ready(Duration::from_secs(60)).await.expect("the cluster forms");
     node.reaches(FormatLevel::LATEST).await;

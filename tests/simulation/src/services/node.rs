@@ -2,11 +2,11 @@
 
 use super::catalog;
 use super::machine::Machine;
-use crate::node::{dependencies, host};
 use kvserver::{Node, NodeConfig};
 use proto::FormatLevel;
 use raftstore::{Network, SimulatedDisk};
 use service_host::{Failure, Services};
+use simulated_cluster::{NodeSetup, host};
 use simulated_services::{DatagramNetwork, mount_services};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +32,8 @@ pub(super) async fn start(config: NodeConfig, hardware: Hardware) -> Result<(Nod
     }));
     let (hooks, services) =
         mount_services(&config, enabled, network.clone(), datagrams, Arc::new(machine.clone()))?;
-    let parts = dependencies(disk, network.clone(), network, machine);
-    let node = Node::start_with_services(config, parts, hooks).await?;
+    let setup = NodeSetup { hooks, ..NodeSetup::new(config, disk, network, Arc::new(machine)) };
+    let node = setup.start().await?;
     let services = services.await?;
     node.ready(READY_TIMEOUT).await?;
     node.reaches(FormatLevel::SPACES).await;

@@ -4,7 +4,7 @@ use super::world::{World, keys};
 use crate::fleet::eventually;
 use crate::settings::{SHARDS, host};
 use kvserver::moves::failpoint::Failpoint;
-use proto::ShardState;
+use proto::{GroupId, ShardState};
 use reqwest::Method;
 
 /// A read with a write's token sees that write, whichever replicas its node has, even while the shard moves back to a group
@@ -15,7 +15,9 @@ async fn a_read_that_follows_a_write_sees_it_while_the_shard_moves_back() {
     let route = world.route().await;
     // The shard goes from its home to the group that the controller's leader leads, and back.
     let (shard, home, reader) = (route.shard, route.from, route.destination_leader);
-    let away = (1..=3).find(|group| world.leader(*group) == Some(route.controller_leader)).unwrap();
+    let away = (1..=3)
+        .find(|group| world.fleet.claimed_leader(GroupId(*group)) == Some(route.controller_leader))
+        .unwrap();
     let key = keys(3).into_iter().rfind(|key| proto::shard_of(key.as_bytes(), SHARDS).0 == shard).unwrap();
     let path = format!("/v1/kv/{key}");
     let writer = world.fleet.http_client(route.controller_leader);

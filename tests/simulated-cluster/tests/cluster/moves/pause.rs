@@ -26,13 +26,13 @@ const VALUE_BYTES: usize = 4 << 10;
 const WRITERS: usize = 4;
 const SHARD: u32 = 7;
 
-/// A fleet of two groups, and its nodes.
-async fn start() -> (Fleet, Vec<kvserver::Node>) {
+/// A fleet of two groups.
+async fn start() -> Fleet {
     raftstore::seed(7);
     let fleet = Fleet::prepare(Settings::groups(2));
     virtual_time::add_latency(&fleet);
-    let nodes = virtual_time::start(&fleet).await;
-    (fleet, nodes)
+    virtual_time::start(&fleet).await;
+    fleet
 }
 
 async fn map(connection: &mut Connection) -> Value {
@@ -48,7 +48,7 @@ async fn arrival(connection: &mut Connection, to: u64) {
 /// While a shard moves back and forth under writes, acknowledged writes are never more than 50 ms apart.
 #[tokio::test(start_paused = true)]
 async fn moves_have_writers_wait_for_50_ms_at_most() {
-    let (fleet, nodes) = start().await;
+    let fleet = start().await;
     let keys: Arc<Vec<String>> = Arc::new(
         keys(KEYS).into_iter().filter(|key| proto::shard_of(key.as_bytes(), SHARDS).0 == SHARD).collect(),
     );
@@ -94,14 +94,14 @@ async fn moves_have_writers_wait_for_50_ms_at_most() {
     assert!(pauses.iter().max() <= Some(&PAUSE_MAX), "{pauses:?}");
     writers.shutdown().await;
     drop(operator);
-    virtual_time::stop(nodes).await;
+    fleet.tear_down().await;
 }
 
 /// However low the throttle, a shard arrives with one copy although its values are rewritten meanwhile; and a new throttle
 /// setting applies at once.
 #[tokio::test(start_paused = true)]
 async fn a_slow_copy_comes_to_its_end() {
-    let (fleet, _nodes) = start().await;
+    let fleet = start().await;
     let keys = keys(KEYS).into_iter().filter(|key| proto::shard_of(key.as_bytes(), SHARDS).0 == SHARD);
     let keys: Vec<String> = keys.collect();
     let mut operator = Connection::open(&fleet, 1).await;

@@ -260,15 +260,6 @@ impl World {
         moves.into_iter().find(|moving| moving.shard == ShardId(shard))
     }
 
-    /// The leader of a group, as it says itself.
-    pub(crate) fn leader(&self, group: u64) -> Option<u64> {
-        let watches = self.fleet.watches();
-        let leads = |watch: &TestReplicaInspector| {
-            watch.replicas().iter().any(|seen| seen.group == GroupId(group) && seen.leads)
-        };
-        watches.iter().find(|(_, watch)| leads(watch)).map(|(node, _)| *node)
-    }
-
     /// Makes the preferred nodes lead all groups, and finds a shard to move.
     pub(crate) async fn route(&self) -> Route {
         eventually("leaders that are spread", async || {
@@ -281,7 +272,7 @@ impl World {
             let mut leaders = BTreeMap::new();
             for group in map["groups"].as_array()?.iter().filter(|group| group["id"] != 0) {
                 let (id, preferred) = (group["id"].as_u64()?, group["preferred"].as_u64()?);
-                let leader = self.leader(id)?;
+                let leader = self.fleet.claimed_leader(GroupId(id))?;
                 if leader != preferred {
                     let watch = self.watch(leader)?;
                     drop(watch.hand_over(GroupId(id), NodeId(preferred), Duration::from_secs(2)).await);

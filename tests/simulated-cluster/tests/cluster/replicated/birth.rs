@@ -32,7 +32,7 @@ pub(crate) async fn fleet(settings: Settings) -> Fleet {
     let born = match born.entry(fleet.settings.nodes) {
         Entry::Occupied(born) => born.into_mut(),
         Entry::Vacant(place) => {
-            let disks = fleet.nodes().map(|node| (node, SimulatedDisk::new())).collect();
+            let disks = fleet.founders().map(|node| (node, SimulatedDisk::new())).collect();
             give_birth(&disks).await;
             place.insert(disks)
         }

@@ -68,15 +68,7 @@ impl Cluster {
 
     /// The leader, as a quorum has just confirmed.
     pub(crate) async fn leader(&self) -> u64 {
-        eventually("a node leads", async || {
-            for (node, watch) in self.watches() {
-                if watch.confirmed(GROUP).await.is_some() {
-                    return Some(node);
-                }
-            }
-            None
-        })
-        .await
+        self.wait_for_leader(GROUP).await
     }
 
     /// Waits until every node has a replica with a vote.

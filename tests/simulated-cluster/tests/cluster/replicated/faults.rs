@@ -59,11 +59,11 @@ async fn round(cluster: &Cluster, faults: Faults, dice: &mut StdRng) {
     let snapshot = cluster.replicas().iter().map(|status| status.snapshot_index).max().flatten();
     for _ in 0..rounds(5, 2) {
         if faults.partitions {
-            let side: Vec<u64> = cluster.nodes().filter(|_| dice.random_bool(0.5)).collect();
+            let side: Vec<u64> = cluster.founders().filter(|_| dice.random_bool(0.5)).collect();
             cluster.split(&side);
         }
         if faults.restarts {
-            cluster.restart(dice.random_range(cluster.nodes())).await;
+            cluster.crash_and_restart(dice.random_range(cluster.founders())).await;
         }
         let more = Duration::from_millis(dice.random_range(0..STEP_MS_MORE_MAX));
         sleep(milliseconds(1_000, 600) + more).await;

@@ -22,7 +22,7 @@ async fn one_partition() {
         cluster.clerk().put("1", "12").await;
         let leader = cluster.leader().await;
         let minority = [leader, leader % 5 + 1];
-        let majority: Vec<u64> = cluster.nodes().filter(|node| !minority.contains(node)).collect();
+        let majority: Vec<u64> = cluster.founders().filter(|node| !minority.contains(node)).collect();
         cluster.split(&minority);
         let mut outside = cluster.clerk().reaching_only(&majority);
         outside.put("1", "13").await;

@@ -3,7 +3,7 @@
 //! version, says at which place of the value that word must stand: an increment that knows whose it is.
 
 use crate::history::History;
-use crate::settings::{address, host, host_config};
+use crate::settings::{address, cluster_config, host, host_config};
 use checker::{Answer, Operation};
 use common::btree::CollectBTree;
 use kvserver::machine::KvMachine;
@@ -13,8 +13,8 @@ use proto::{
 };
 use raftstore::{
     Group, GroupStatus, Host, LinkConfig, ProposeError, RaftConfig, RaftMemberAddresses, SimulatedClock,
-    SimulatedDisk, SimulatedNetwork,
 };
+use simulated_cluster::{ClusterConfig, CrashKind, SimulatedCluster};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,11 +51,9 @@ struct Replica {
 pub(crate) struct Replicas {
     seed: u64,
     raft: RaftConfig,
-    network: SimulatedNetwork,
-    disks: BTreeMap<u64, SimulatedDisk>,
+    /// The disks and the network; it runs no node.
+    pub(crate) cluster: SimulatedCluster,
     running: BTreeMap<u64, Replica>,
-    /// Nodes on the smaller side of a cut.
-    minority: BTreeSet<u64>,
     crashes: u64,
     submissions: Cell<u64>,
     history: Arc<History>,
@@ -71,20 +69,17 @@ pub(crate) async fn examine(raft: RaftConfig, seed: u64, test: impl AsyncFnOnce(
     println!("seed {seed}");
     raftstore::seed(seed);
     let history = Arc::new(History::new());
-    let network = SimulatedNetwork::new();
-    network.set_default_link(LinkConfig { delay_max: DELAY_MAX, ..LinkConfig::default() });
+    let cluster = SimulatedCluster::new(ClusterConfig { sync_delay: SYNC_TIME, ..cluster_config(REPLICAS) });
+    cluster.network.set_default_link(LinkConfig { delay_max: DELAY_MAX, ..LinkConfig::default() });
     let mut replicas = Replicas {
         seed,
         raft,
-        network,
-        disks: (1..=REPLICAS).map(|node| (node, SimulatedDisk::new())).collect(),
+        cluster,
         running: BTreeMap::new(),
-        minority: BTreeSet::new(),
         crashes: 0,
         submissions: Cell::new(0),
         history: history.clone(),
     };
-    replicas.disks.values().for_each(|disk| disk.set_sync_delay(SYNC_TIME));
     let examined = async {
         replicas.boot_all().await;
         replicas.own_shard().await;
@@ -98,9 +93,10 @@ impl Replicas {
     // Crashes and partitions.
 
     async fn boot(&mut self, node: u64) {
-        self.network.power_on(&host(node));
-        let (config, network) = (host_config(node, self.raft.clone()), self.network.host(&host(node)));
-        let (disk, clock) = (self.disks[&node].clone(), SimulatedClock::starting_at(node * 1_000_000));
+        self.cluster.network.power_on(&host(node));
+        let (config, network) =
+            (host_config(node, self.raft.clone()), self.cluster.network.host(&host(node)));
+        let (disk, clock) = (self.cluster.disk(node), SimulatedClock::starting_at(node * 1_000_000));
         let host = Host::start(config, Arc::new(disk), network, Arc::new(clock)).await.unwrap();
         let group = host.open_group(GROUP, KvMachine::new).await.unwrap();
         let (forming, formed) = (host.clone(), group.clone());
@@ -131,9 +127,7 @@ impl Replicas {
         let crashed = std::mem::take(&mut self.running);
         for node in crashed.keys() {
             self.crashes += 1;
-            self.network.power_off(&host(*node));
-            let survived = self.disks[node].crash(self.seed ^ (self.crashes << 8));
-            self.disks.insert(*node, survived);
+            self.cluster.kill(*node, self.seed ^ (self.crashes << 8), CrashKind::Silent);
         }
         for replica in crashed.into_values() {
             replica.formation.abort();
@@ -148,27 +142,15 @@ impl Replicas {
         stopped.host.shutdown().await.unwrap();
     }
 
-    /// Cuts these off from the others.
-    pub(crate) fn cut_off(&mut self, minority: &[u64]) {
-        self.minority = minority.iter().copied().collect();
-        for &node in minority {
-            for other in (1..=REPLICAS).filter(|other| !minority.contains(other)) {
-                self.network.partition(&[&host(node)], &[&host(other)]);
-            }
-        }
-    }
-
-    pub(crate) fn heal(&mut self) {
-        self.minority.clear();
-        self.network.heal();
-    }
-
     // Leaders and logs.
 
     /// The leader among those that run and are not cut off, as a quorum has just confirmed.
     pub(crate) async fn leader(&self) -> u64 {
+        let all = Vec::from_iter(self.cluster.founders());
         eventually_within(ELECTION, "a node leads", async || {
-            for (node, replica) in self.running.iter().filter(|(node, _)| !self.minority.contains(node)) {
+            for (node, replica) in
+                self.running.iter().filter(|(node, _)| self.cluster.reaches_majority(**node, &all))
+            {
                 if replica.group.leads() && replica.group.read(|_| ()).await.is_ok() {
                     return Some(*node);
                 }
@@ -280,7 +262,7 @@ impl Replicas {
     // The end.
 
     async fn end(&mut self) {
-        self.heal();
+        self.cluster.heal();
         self.boot_all().await;
         let last = self.increment().await;
         assert_eq!(self.words().await.len() as u64, last);

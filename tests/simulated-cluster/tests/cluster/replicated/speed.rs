@@ -31,9 +31,9 @@ async fn time_puts(settings: Settings) {
     raftstore::seed(seed);
     let fleet = birth::fleet(settings).await;
     virtual_time::add_latency(&fleet);
-    let nodes = virtual_time::start(&fleet).await;
+    virtual_time::start(&fleet).await;
     let mut connections = Vec::new();
-    for node in fleet.nodes() {
+    for node in fleet.founders() {
         connections.push(Connection::open(&fleet, node).await);
     }
     let history = History::new();
@@ -52,7 +52,7 @@ async fn time_puts(settings: Settings) {
     };
     history.kept(seed, timed).await;
     drop(connections);
-    virtual_time::stop(nodes).await;
+    fleet.tear_down().await;
 }
 
 /// Speed: a thousand puts, one after the other, take at most 33.3 ms each.

@@ -45,10 +45,10 @@ async fn leader_partition() {
     examine(RaftConfig::default(), 2, async |replicas| {
         assert_eq!(replicas.increment().await, 1);
         let leader = replicas.leader().await;
-        replicas.cut_off(&[leader, leader % REPLICAS + 1]);
+        replicas.cluster.partition(&[leader, leader % REPLICAS + 1]);
         let submissions = replicas.submissions(leader, MANY);
         assert_eq!(replicas.increment().await, 2, "the majority goes on");
-        replicas.heal();
+        replicas.cluster.heal();
         let outcomes = all_told(submissions, HEALED).await;
         assert!(outcomes.iter().all(|(_, answer)| answer.is_err()), "{outcomes:?}");
         replicas.check(&outcomes).await;
@@ -78,12 +78,12 @@ async fn shutdown() {
     examine(RaftConfig::default(), 4, async |replicas| {
         replicas.increment().await;
         let leader = replicas.leader().await;
-        replicas.cut_off(&[leader]);
+        replicas.cluster.partition(&[leader]);
         let submissions = replicas.submissions(leader, MANY);
         sleep(Duration::from_millis(100)).await;
         assert!(submissions.iter().all(|submission| !submission.is_finished()), "no node can answer them");
         let (outcomes, ()) = tokio::join!(all_told(submissions, KILLED), replicas.stop(leader));
-        replicas.heal();
+        replicas.cluster.heal();
         replicas.boot_all().await;
         replicas.check(&outcomes).await;
 

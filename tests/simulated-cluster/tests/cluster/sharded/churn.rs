@@ -46,7 +46,7 @@ impl Churn {
 
     /// A random node.
     fn node(&mut self) -> u64 {
-        self.dice.random_range(self.operator.cluster.nodes())
+        self.dice.random_range(self.operator.cluster.founders())
     }
 }
 
@@ -60,7 +60,7 @@ async fn concurrent_1() {
     for _ in 0..rounds(100, 8) {
         churn.change().await;
         let node = churn.node();
-        cluster.restart(node).await;
+        cluster.crash_and_restart(node).await;
     }
     clerks.end().await;
     cluster.end().await;
@@ -77,7 +77,7 @@ async fn concurrent_2() {
         churn.change().await;
         churn.change().await;
         for node in cluster.up() {
-            cluster.restart(node).await;
+            cluster.crash_and_restart(node).await;
         }
     }
     clerks.end().await;

@@ -9,9 +9,8 @@ use crate::settings::{Settings, address, host, host_config};
 use bytes::Bytes;
 use proto::NodeId;
 use raftstore::{Host, RaftConfig, SimulatedDisk, SystemClock};
-use std::collections::BTreeSet;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The controller's peer service id, the encoded map request for its leader, and the reply's tag.
@@ -38,7 +37,6 @@ pub(crate) fn five_nodes(groups: u32, seed: u64) -> Settings {
 /// See the module.
 pub(crate) struct Cluster {
     fleet: Arc<Fleet>,
-    isolated: Mutex<BTreeSet<u64>>,
     stranger: Arc<Host>,
     pub(crate) history: Arc<History>,
 }
@@ -58,39 +56,20 @@ impl Cluster {
         let (disk, network) = (Arc::new(SimulatedDisk::new()), fleet.network.host(&host(STRANGER)));
         let config = host_config(STRANGER, RaftConfig::default());
         let stranger = Host::start(config, disk, network, Arc::new(SystemClock)).await.unwrap();
-        Arc::new(Self { fleet, isolated: Mutex::default(), stranger, history: Arc::new(History::new()) })
+        Arc::new(Self { fleet, stranger, history: Arc::new(History::new()) })
     }
 
-    fn isolated(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.isolated.lock().unwrap_or_else(PoisonError::into_inner)
+    fn is_connected(&self, node: u64) -> bool {
+        self.reaches_majority(node, &Vec::from_iter(self.founders()))
     }
 
     /// The front ends of all nodes that run and are not cut off.
     pub(crate) fn connected(&self) -> Vec<NodeHttpClient> {
-        let isolated = self.isolated();
         self.http_clients()
             .into_iter()
-            .filter(|(node, _)| !isolated.contains(node))
+            .filter(|(node, _)| self.is_connected(*node))
             .map(|(_, it)| it)
             .collect()
-    }
-
-    /// Cuts a node off from its peers; callers still reach it.
-    pub(crate) fn isolate(&self, node: u64) {
-        self.isolated().insert(node);
-        self.rewire();
-    }
-
-    /// Takes a node back.
-    pub(crate) fn connect(&self, node: u64) {
-        self.isolated().remove(&node);
-        self.rewire();
-    }
-
-    /// Heals the network and reapplies the remaining partitions: the simulator cannot heal one alone.
-    fn rewire(&self) {
-        self.heal();
-        self.isolated().iter().for_each(|node| self.partition(&[*node]));
     }
 
     /// Asks a node as another node would.
@@ -104,8 +83,7 @@ impl Cluster {
     }
 
     fn connected_nodes(&self) -> Vec<u64> {
-        let isolated = self.isolated().clone();
-        self.up().into_iter().filter(|node| !isolated.contains(node)).collect()
+        self.up().into_iter().filter(|node| self.is_connected(*node)).collect()
     }
 
     /// The leader of `group`, as a running and connected node that holds a replica says of itself.
@@ -149,8 +127,7 @@ impl Cluster {
     /// Ends the test: restarts and reconnects every node, waits until no shard moves, and checks the history.
     pub(crate) async fn end(&self) {
         self.make_reliable();
-        self.isolated().clear();
-        self.rewire();
+        self.heal();
         self.boot_all().await;
         Map::settled(self).await;
         read_all_and_check(&self.fleet, &self.history).await;

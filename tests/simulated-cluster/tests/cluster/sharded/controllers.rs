@@ -30,11 +30,11 @@ async fn recover_controller() {
     for round in 0..test_support::rounds(5, 2) {
         let leader = cluster.controller().await;
         let joined = operator.join(2).await;
-        cluster.isolate(leader);
+        cluster.partition(&[leader]);
         append_all(&mut clerk, &keys).await;
         Map::settled(&cluster).await.check_balance();
         assert_ne!(cluster.controller().await, leader, "round {round}");
-        cluster.connect(leader);
+        cluster.reconnect(&[leader]);
         for group in joined {
             operator.leave(group).await;
         }
@@ -58,7 +58,7 @@ async fn rival(cluster: Arc<Cluster>, number: u64) -> Vec<(u64, Outcome)> {
     let mut dice = StdRng::seed_from_u64(cluster.settings.seed ^ (number << 16));
     let mut outcomes = Vec::new();
     for _ in 0..test_support::rounds(30, 8) {
-        let node = dice.random_range(cluster.nodes());
+        let node = dice.random_range(cluster.founders());
         let client = cluster.http_client(node);
         let map = Map(client.map().await);
         let groups: Vec<u64> = map.groups("serving").into_iter().collect();
@@ -152,13 +152,13 @@ async fn partition_controller_join() {
     write_all(&mut clerk, &keys).await;
     let leader = cluster.controller().await;
     let epoch = Some(Map::settled(&cluster).await.epoch());
-    cluster.isolate(leader);
+    cluster.partition(&[leader]);
     let three = (Method::POST, "/v1/cluster/groups", r#"{"count":3}"#);
     let superseded = ask(&cluster, leader, epoch, three.clone()).await.unwrap();
     assert!([503, 504].contains(&superseded.status), "{superseded:?}");
     let joined = operator.join(1).await;
     append_all(&mut clerk, &keys).await;
-    cluster.connect(leader);
+    cluster.reconnect(&[leader]);
     let map = Map::settled(&cluster).await;
     assert_eq!(map.groups("serving"), [1, joined[0]].into());
     let again = ask(&cluster, leader, epoch, three).await.unwrap();

@@ -18,9 +18,9 @@ async fn partition_recovery(cluster: Arc<Cluster>, rounds: u64, clerks: u64) {
     for _ in 0..rounds {
         let leader = cluster.controller().await;
         churn.change().await;
-        cluster.isolate(leader);
+        cluster.partition(&[leader]);
         churn.change().await;
-        cluster.connect(leader);
+        cluster.reconnect(&[leader]);
         churn.change().await;
         let map = Map::settled(&cluster).await;
         assert_eq!(map.groups("serving"), churn.groups.iter().copied().collect());

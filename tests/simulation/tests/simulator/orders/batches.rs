@@ -165,7 +165,7 @@ async fn transactions_of_a_batch_are_independent() {
         {
             assert_eq!(client.get(key).await.unwrap().is_some(), exists, "{key}");
         }
-        cluster.stop().await;
+        cluster.tear_down().await;
     }
 }
 
@@ -266,7 +266,7 @@ async fn a_lost_reply_and_a_shard_move_repeat_no_transaction() {
         for key in pairs.iter().flat_map(|(one, other)| [one, other]) {
             assert_eq!(client.get(key).await.unwrap().unwrap().version, Version(2), "{key}, shard {moved}");
         }
-        cluster.stop().await;
+        cluster.tear_down().await;
     }
 }
 
@@ -291,7 +291,7 @@ impl Ground for PanicOnViolation {
 async fn batched_histories_are_serializable() {
     const PAUSE_MAX: Duration = Duration::from_millis(40);
     let shape = ClusterShape { groups: 2, sync_delay: Duration::from_millis(2), ..ClusterShape::default() };
-    let mut cluster = Cluster::start(shape).await;
+    let cluster = Cluster::start(shape).await;
     let (client, recorder) = connect(&cluster, BatchFault::None).await;
     let ground: Arc<dyn Ground> = Arc::new(PanicOnViolation(Instant::now() + Duration::from_secs(9)));
     let bank = Arc::new(Bank::open(ground.clone(), &client, 12).await.unwrap());

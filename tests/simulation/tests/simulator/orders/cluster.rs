@@ -3,24 +3,21 @@
 use bytes::Bytes;
 use client::{Client, Config, Transport};
 use hyper::Method;
-use kvserver::{Node, NodeConfig};
+use kvserver::NodeConfig;
 use proto::{ShardId, shard_of};
+use raftstore::LinkConfig;
 use raftstore::mutation::Mutation;
-use raftstore::{LinkConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork};
 use serde_json::Value;
+use simulated_cluster::{ClusterConfig, SimulatedCluster, block_connections, host, http_address};
 use simulated_http::{Http, Message, Reply};
-use simulation::node::{self, empty_disk, host, http_address};
 use simulation::operator::GroupMembers;
-use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
-use test_support::TEST_TIMEOUT;
 use tokio::time::{Instant, sleep};
 
 /// Names the guarantee that the cluster lacks, in the environment.
 pub const MUTATION: &str = "FLOTILLA_MUTATION";
-
-const FOUNDERS: [u64; 3] = [1, 2, 3];
 
 /// Leaves out the guarantee that [`MUTATION`] names, if any.
 pub fn turn_on_mutation() {
@@ -64,11 +61,16 @@ impl Default for ClusterShape {
 /// See the [module](self).
 pub struct Cluster {
     pub shape: ClusterShape,
-    network: SimulatedNetwork,
-    clock: SimulatedClock,
-    disks: BTreeMap<u64, SimulatedDisk>,
-    nodes: BTreeMap<u64, Node>,
+    cluster: SimulatedCluster,
     operator: Http,
+}
+
+impl Deref for Cluster {
+    type Target = SimulatedCluster;
+
+    fn deref(&self) -> &SimulatedCluster {
+        &self.cluster
+    }
 }
 
 impl Cluster {
@@ -76,7 +78,16 @@ impl Cluster {
     pub async fn start(shape: ClusterShape) -> Self {
         turn_on_mutation();
         raftstore::seed(7);
-        let network = SimulatedNetwork::new();
+        let ClusterShape { groups, shards, sync_delay, .. } = shape;
+        let mut cluster =
+            SimulatedCluster::new(ClusterConfig { groups, shards, sync_delay, ..ClusterConfig::default() });
+        cluster.customize(move |mut setup| {
+            (shape.configure)(&mut setup.config);
+            setup.hooks = setup.hooks.with_cut_off_detection();
+            setup.value_memory_bytes = Some(shape.value_memory_bytes.unwrap_or(u64::MAX));
+            setup
+        });
+        let network = &cluster.network;
         let (delay_min, delay_max) = shape.delays;
         network.set_default_link(LinkConfig { delay_min, delay_max, ..LinkConfig::default() });
         if !shape.peer_round_trip.is_zero() {
@@ -88,18 +99,13 @@ impl Cluster {
             }
         }
         let operator = Http::new(network.host("10.0.1.1"));
-        let clock = SimulatedClock::starting_at(1_000_000);
-        let disks = FOUNDERS.map(|node| (node, empty_disk(shape.sync_delay))).into();
-        let mut cluster = Self { shape, network, clock, disks, nodes: BTreeMap::new(), operator };
         // They wait for each other.
-        let starting = FOUNDERS.map(|node| (node, common::task::spawn(cluster.starting(node))));
-        for (node, started) in starting {
-            cluster.nodes.insert(node, started.await.unwrap());
+        let start = |node| (node, common::task::spawn(cluster.setup(node).start()));
+        for (node, started) in Vec::from_iter(cluster.founders().map(start)) {
+            cluster.adopt(node, started.await.unwrap().unwrap());
         }
-        for node in cluster.nodes.values() {
-            node.ready(TEST_TIMEOUT).await.unwrap();
-        }
-        cluster
+        cluster.wait_until_all_ready().await;
+        Self { shape, cluster, operator }
     }
 
     /// A cluster whose g1 is led by n1, which the map prefers, and sleeps.
@@ -110,70 +116,10 @@ impl Cluster {
         cluster
     }
 
-    fn starting(&self, node: u64) -> impl Future<Output = Node> + use<> {
-        let mut config = node::config(node, FOUNDERS.len() as u64, self.shape.groups);
-        config.shards = self.shape.shards;
-        (self.shape.configure)(&mut config);
-        let network = self.network.host(&host(node));
-        let parts = node::dependencies(self.disks[&node].clone(), network.clone(), network, self.clock);
-        let value_memory_bytes = self.shape.value_memory_bytes;
-        async move {
-            let node = node::start_store(config, parts, 3).await.unwrap();
-            node.limit_value_memory(value_memory_bytes.unwrap_or(u64::MAX));
-            node
-        }
-    }
-
-    /// Starts a node, on the disk that it had before.
-    pub async fn start_node(&mut self, node: u64) {
-        let sync_delay = self.shape.sync_delay;
-        self.disks.entry(node).or_insert_with(|| empty_disk(sync_delay));
-        let started = self.starting(node).await;
-        self.nodes.insert(node, started);
-    }
-
-    /// Starts a node, and waits until it is ready.
-    pub async fn start_ready(&mut self, node: u64) {
-        self.start_node(node).await;
-        self.nodes[&node].ready(TEST_TIMEOUT).await.unwrap();
-    }
-
-    /// Stops a node in an orderly way.
-    pub async fn stop_node(&mut self, node: u64) {
-        self.nodes.remove(&node).unwrap().shutdown(Duration::from_secs(5)).await.unwrap();
-    }
-
-    /// Stops all nodes, so that they do not run beside the next cluster.
-    pub async fn stop(self) {
-        for node in self.nodes.into_values() {
-            node.shutdown(Duration::ZERO).await.unwrap();
-        }
-    }
-
-    pub async fn restart_node(&mut self, node: u64) {
-        self.stop_node(node).await;
-        self.start_ready(node).await;
-    }
-
-    pub fn disk(&self, node: u64) -> &SimulatedDisk {
-        &self.disks[&node]
-    }
-
-    /// Restarts a node on an empty disk.
-    pub async fn replace_disk(&mut self, node: u64) {
-        self.stop_node(node).await;
-        self.disks.insert(node, empty_disk(self.shape.sync_delay));
-        self.start_node(node).await;
-    }
-
-    pub fn node(&self, node: u64) -> &Node {
-        &self.nodes[&node]
-    }
-
     /// Sets the links between a node and its peers, in both directions.
     pub fn set_links(&self, node: u64, link: LinkConfig) {
-        for peer in self.nodes.keys().filter(|peer| **peer != node) {
-            let (here, there) = (host(node), host(*peer));
+        for peer in self.up().into_iter().filter(|peer| *peer != node) {
+            let (here, there) = (host(node), host(peer));
             self.network.set_link(&here, &there, link);
             self.network.set_link(&there, &here, link);
         }
@@ -181,20 +127,15 @@ impl Cluster {
 
     /// Breaks the connections that one node makes to another; if `is_silent`, by dropping their packets.
     pub fn block_connections(&self, from: u64, to: u64, is_silent: bool) {
-        node::block_connections(&self.network, &host(from), &host(to), is_silent);
+        block_connections(&self.network, &host(from), &host(to), is_silent);
     }
 
     /// Cuts a node off from its peers and from all clients, to which it then looks frozen.
     pub fn freeze(&self, node: u64) {
-        let peers = self.nodes.keys().filter(|peer| **peer != node).map(|peer| host(*peer));
+        let peers = self.up().into_iter().filter(|peer| *peer != node).map(host);
         for other in peers.chain((0..=u8::MAX).map(|client| format!("10.0.2.{client}"))) {
             self.network.partition(&[&host(node)], &[&other]);
         }
-    }
-
-    /// Restores all cut and blocked connections.
-    pub fn heal(&self) {
-        self.network.heal();
     }
 
     /// The HTTP transport of a client's machine.
@@ -207,7 +148,7 @@ impl Cluster {
     }
 
     pub async fn connect_through(&self, number: u64, transport: Arc<dyn Transport>) -> Client {
-        let seeds = self.nodes.keys().map(|node| http_address(*node)).collect();
+        let seeds = self.up().into_iter().map(http_address).collect();
         let config = Config { seeds, seed: Some(number), ..Config::default() };
         Client::builder().config(config).transport(transport).connect().await.unwrap()
     }

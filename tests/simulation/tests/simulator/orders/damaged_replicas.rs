@@ -13,7 +13,7 @@ const REBUILD_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// An idle cluster in which g1 and the controller have snapshots, and n3 is stopped.
 async fn cluster_without_third_node() -> Cluster {
-    let mut cluster = Cluster::start(ClusterShape {
+    let cluster = Cluster::start(ClusterShape {
         shards: 4,
         configure: |config| (config.raft.snapshot_log_bytes_min, config.raft.log_bytes_kept) = (2_000, 0),
         ..ClusterShape::default()
@@ -85,7 +85,7 @@ async fn assert_rebuilt(cluster: &Cluster, damaged: &[String]) {
 #[tokio::test(start_paused = true)]
 async fn a_damaged_replica_is_kept_until_a_quorum_rebuilds_it() {
     for prefix in ["snap-g1", "snap-g0", "log-"] {
-        let mut cluster = cluster_without_third_node().await;
+        let cluster = cluster_without_third_node().await;
         cluster.stop_node(2).await;
         let damaged = damage(&cluster, 3, prefix).await;
         cluster.start_node(3).await;
@@ -99,14 +99,14 @@ async fn a_damaged_replica_is_kept_until_a_quorum_rebuilds_it() {
         cluster.restart_node(3).await;
         cluster.stop_node(2).await;
         cluster.connect(1).await.put("after", "v").await.unwrap();
-        cluster.stop().await;
+        cluster.tear_down().await;
     }
 }
 
 /// A leader that finds its own snapshot damaged keeps running, and sends a new one.
 #[tokio::test(start_paused = true)]
 async fn a_leader_writes_its_damaged_snapshot_again() {
-    let mut cluster = cluster_without_third_node().await;
+    let cluster = cluster_without_third_node().await;
     for node in [1, 2] {
         damage(&cluster, node, "snap-g1").await;
     }
@@ -124,7 +124,7 @@ async fn a_leader_writes_its_damaged_snapshot_again() {
 /// Before a damaged replica is dropped, the others read their snapshots, and replace a damaged one.
 #[tokio::test(start_paused = true)]
 async fn the_other_replicas_are_verified_first() {
-    let mut cluster = cluster_without_third_node().await;
+    let cluster = cluster_without_third_node().await;
     let unnoticed = damage(&cluster, 2, "snap-g1").await;
     let damaged = damage(&cluster, 3, "snap-g1").await;
     cluster.start_node(3).await;
@@ -138,7 +138,7 @@ async fn the_other_replicas_are_verified_first() {
 /// A node that the quorum needs replaces its damaged log while it runs. The rebuild goes on, and the node can restart afterwards.
 #[tokio::test(start_paused = true)]
 async fn a_running_node_replaces_its_damaged_log() {
-    let mut cluster = Cluster::start(ClusterShape::default()).await;
+    let cluster = Cluster::start(ClusterShape::default()).await;
     sleep(Duration::from_secs(8)).await;
     put(&cluster, "/v1/kv/before", "v").await;
     cluster.stop_node(3).await;

@@ -1,13 +1,14 @@
 //! An empty, older or silent disk never takes the place of one that knows more.
 
 use hyper::Method;
-use kvserver::{Node, NodeStopReason, ServiceHttpHooks};
+use kvserver::NodeStopReason;
 use proto::{GroupId, GroupView, NodeId, Revision};
-use raftstore::{SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use raftstore::SimulatedDisk;
 use shardctrler::ClusterChange;
+use simulated_cluster::{ClusterConfig, SimulatedCluster, http_address};
 use simulated_http::{Http, Message};
-use simulation::node::{self, host};
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::time::Duration;
 use test_support::eventually_within;
 use tokio::time::{Instant, sleep, timeout};
@@ -18,24 +19,30 @@ const SETTLING_TIME: Duration = Duration::from_secs(20);
 /// Long enough for both.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
+const FOUNDING_WAIT: Duration = Duration::from_millis(1_200);
+
 const CONTESTED: &str = "has called its founder as a member of another";
 
 /// A cluster with as many groups as founders, whose nodes keep their settings when they get other disks.
 struct SimulatedHosts {
-    founders: u64,
+    cluster: SimulatedCluster,
     replicas: u32,
-    founding_wait: Duration,
-    network: SimulatedNetwork,
-    clock: SimulatedClock,
-    running: BTreeMap<u64, (Node, SimulatedDisk)>,
+}
+
+impl Deref for SimulatedHosts {
+    type Target = SimulatedCluster;
+
+    fn deref(&self) -> &SimulatedCluster {
+        &self.cluster
+    }
 }
 
 impl SimulatedHosts {
     async fn settled(founders: u64, nodes: u64, replicas: u32) -> Self {
         raftstore::seed(7);
-        let (network, clock) = (SimulatedNetwork::new(), SimulatedClock::starting_at(1_000_000));
-        let founding_wait = Duration::from_millis(1_200);
-        let mut hosts = Self { founders, replicas, founding_wait, network, clock, running: BTreeMap::new() };
+        let config = ClusterConfig { founders, groups: founders as u32, ..ClusterConfig::default() };
+        let mut hosts = Self { cluster: SimulatedCluster::new(config), replicas };
+        hosts.set_founding_wait(FOUNDING_WAIT);
         for id in 1..=nodes {
             hosts.start(id, SimulatedDisk::new()).await;
         }
@@ -46,36 +53,31 @@ impl SimulatedHosts {
         hosts
     }
 
-    async fn start(&mut self, id: u64, disk: SimulatedDisk) {
-        let (config, network) =
-            (node::config(id, self.founders, self.founders as u32), self.network.host(&host(id)));
-        let parts = node::dependencies(disk.clone(), network.clone(), network, self.clock);
-        let hooks = ServiceHttpHooks::new(|_| Vec::new())
-            .with_founding_replicas(self.replicas)
-            .with_founding_wait(self.founding_wait);
-        self.running.insert(id, (Node::start_with_services(config, parts, hooks).await.unwrap(), disk));
+    fn set_founding_wait(&mut self, wait: Duration) {
+        let replicas = self.replicas;
+        self.cluster.customize(move |mut setup| {
+            setup.hooks = setup.hooks.with_founding_replicas(replicas).with_founding_wait(wait);
+            setup
+        });
     }
 
-    async fn stop(&mut self, id: u64) -> SimulatedDisk {
-        let (node, disk) = self.running.remove(&id).unwrap();
-        node.shutdown(Duration::from_secs(5)).await.unwrap();
-        disk
+    async fn start(&self, id: u64, disk: SimulatedDisk) {
+        self.set_disk(id, disk);
+        self.start_node(id).await;
     }
 
-    /// Restarts a node on `disk`, and returns the one that it had.
-    async fn swap_disk(&mut self, id: u64, disk: SimulatedDisk) -> SimulatedDisk {
-        let before = self.stop(id).await;
-        self.start(id, disk).await;
-        before
+    async fn stop(&self, id: u64) -> SimulatedDisk {
+        self.stop_node(id).await;
+        self.disk(id)
     }
 
     /// Stops all nodes, and lets the founders found another cluster on empty disks. Returns the disks of the first.
-    async fn found_again(&mut self) -> BTreeMap<u64, SimulatedDisk> {
+    async fn found_again(&self) -> BTreeMap<u64, SimulatedDisk> {
         let mut disks = BTreeMap::new();
-        for id in 1..=self.running.len() as u64 {
+        for id in self.up() {
             disks.insert(id, self.stop(id).await);
         }
-        for id in 1..=self.founders {
+        for id in self.founders() {
             self.start(id, SimulatedDisk::new()).await;
         }
         self.node(1).ready(TIMEOUT).await.unwrap();
@@ -84,17 +86,13 @@ impl SimulatedHosts {
 
     async fn takes_writes(&self, id: u64) -> bool {
         let put = Message {
-            address: node::http_address(id),
+            address: http_address(id),
             method: Method::PUT,
             path: "/v1/kv/key".to_owned(),
             headers: Vec::new(),
             body: "value".into(),
         };
         Http::new(self.network.host("10.0.1.1")).exchange(&put).await.unwrap().status.is_success()
-    }
-
-    fn node(&self, id: u64) -> &Node {
-        &self.running[&id].0
     }
 
     fn groups(&self, known_by: u64) -> Vec<GroupView> {
@@ -112,7 +110,7 @@ impl SimulatedHosts {
 /// A node that began alone, and gets a new disk, joins the cluster that has grown from it.
 #[tokio::test(start_paused = true)]
 async fn a_sole_founder_rejoins_on_a_new_disk() {
-    let mut hosts = SimulatedHosts::settled(1, 3, 3).await;
+    let hosts = SimulatedHosts::settled(1, 3, 3).await;
     let identity = hosts.node(1).api().cluster_identity();
     assert!(identity.lacks_seeds && !hosts.node(2).api().cluster_identity().lacks_seeds);
     hosts.swap_disk(1, SimulatedDisk::new()).await;
@@ -123,7 +121,7 @@ async fn a_sole_founder_rejoins_on_a_new_disk() {
 /// So does one that was down until the others had taken over all its replicas, although no group calls it.
 #[tokio::test(start_paused = true)]
 async fn a_founder_without_replicas_rejoins_on_a_new_disk() {
-    let mut hosts = SimulatedHosts::settled(1, 4, 3).await;
+    let hosts = SimulatedHosts::settled(1, 4, 3).await;
     let cluster_id = hosts.node(1).api().cluster_identity().cluster_id;
     hosts.stop(1).await;
     eventually_within(TIMEOUT, "n1 has no vote", async || {
@@ -139,7 +137,7 @@ async fn a_founder_without_replicas_rejoins_on_a_new_disk() {
 /// Founders that all lose their disks at once found no second cluster beside the nodes that joined them.
 #[tokio::test(start_paused = true)]
 async fn empty_founders_do_not_outvote_a_later_node() {
-    let mut hosts = SimulatedHosts::settled(2, 3, 3).await;
+    let hosts = SimulatedHosts::settled(2, 3, 3).await;
     for id in [1, 2] {
         hosts.swap_disk(id, SimulatedDisk::new()).await;
     }
@@ -166,8 +164,8 @@ async fn a_second_cluster_takes_no_writes() {
     for id in [2, 3] {
         hosts.stop(id).await;
     }
-    for founding_wait in [hosts.founding_wait, Duration::ZERO] {
-        hosts.founding_wait = founding_wait;
+    for founding_wait in [FOUNDING_WAIT, Duration::ZERO] {
+        hosts.set_founding_wait(founding_wait);
         let disk = hosts.stop(1).await;
         hosts.start(1, disk).await;
         sleep(SETTLING_TIME).await;
@@ -178,9 +176,9 @@ async fn a_second_cluster_takes_no_writes() {
 /// A call to one founder stops them all. The second cluster's calls do not stop the first, although that is new too.
 #[tokio::test(start_paused = true)]
 async fn only_the_second_cluster_is_contested() {
-    let mut hosts = SimulatedHosts::settled(2, 3, 3).await;
+    let hosts = SimulatedHosts::settled(2, 3, 3).await;
     let disks = hosts.found_again().await;
-    hosts.network.partition(&[&host(2)], &[&host(3)]);
+    hosts.separate(&[2], &[3]);
     hosts.start(3, disks[&3].clone()).await;
     hosts.wait_until_unready(2, CONTESTED).await;
     assert!(!hosts.takes_writes(2).await);
@@ -193,7 +191,7 @@ async fn only_the_second_cluster_is_contested() {
 #[tokio::test(start_paused = true)]
 async fn an_old_node_stops_no_successor() {
     for is_restored in [true, false] {
-        let mut hosts = SimulatedHosts::settled(1, 2, 3).await;
+        let hosts = SimulatedHosts::settled(1, 2, 3).await;
         let disks = hosts.found_again().await;
         if is_restored {
             let deadline = Instant::now() + SETTLING_TIME;
@@ -213,7 +211,7 @@ async fn an_old_node_stops_no_successor() {
 /// A start without the volume retires no disk that a group needs, so the node serves again once that is mounted.
 #[tokio::test(start_paused = true)]
 async fn a_needed_disk_is_not_retired() {
-    let mut hosts = SimulatedHosts::settled(3, 3, 1).await;
+    let hosts = SimulatedHosts::settled(3, 3, 1).await;
     let controller = hosts.groups(1).into_iter().find(|view| view.group == GroupId::CONTROLLER).unwrap();
     let id = (1..=3).find(|id| !controller.voters.contains_key(&NodeId(*id))).unwrap();
     let volume = hosts.swap_disk(id, SimulatedDisk::new()).await;
@@ -226,7 +224,7 @@ async fn a_needed_disk_is_not_retired() {
 /// A disk that no group needed, and that was retired, rejoins when it is mounted again.
 #[tokio::test(start_paused = true)]
 async fn a_retired_disk_rejoins() {
-    let mut hosts = SimulatedHosts::settled(3, 3, 3).await;
+    let hosts = SimulatedHosts::settled(3, 3, 3).await;
     let volume = hosts.swap_disk(3, SimulatedDisk::new()).await;
     hosts.node(3).ready(TIMEOUT).await.unwrap();
     hosts.swap_disk(3, volume.clone()).await;
@@ -239,7 +237,7 @@ async fn a_retired_disk_rejoins() {
 /// A rolled-back disk does not rebuild the controller.
 #[tokio::test(start_paused = true)]
 async fn an_older_copy_rebuilds_no_controller() {
-    let mut hosts = SimulatedHosts::settled(2, 2, 3).await;
+    let hosts = SimulatedHosts::settled(2, 2, 3).await;
     let disk = hosts.stop(1).await;
     let older = disk.duplicate();
     hosts.start(1, disk).await;
@@ -253,7 +251,7 @@ async fn an_older_copy_rebuilds_no_controller() {
 /// Groups that shrink from five voters to three while two nodes are stopped keep the three that run.
 #[tokio::test(start_paused = true)]
 async fn fewer_replicas_keep_the_live_voters() {
-    let mut hosts = SimulatedHosts::settled(5, 5, 5).await;
+    let hosts = SimulatedHosts::settled(5, 5, 5).await;
     for id in [1, 2] {
         hosts.stop(id).await;
     }

@@ -36,7 +36,7 @@ async fn stored_bytes(cluster: &Cluster, nodes: u64) -> Vec<u64> {
 /// request fails.
 #[tokio::test(start_paused = true)]
 async fn skewed_data_spreads_without_a_failed_request() {
-    let mut cluster = Cluster::start(ClusterShape { shards: 24, ..ClusterShape::default() }).await;
+    let cluster = Cluster::start(ClusterShape { shards: 24, ..ClusterShape::default() }).await;
     let (client, value) = (cluster.connect(1).await, vec![7; 64 << 10]);
     let keys: Vec<String> = (0..96).flat_map(|key| [format!("{{large}}{key}"), format!("k{key}")]).collect();
     for key in &keys {

@@ -51,7 +51,7 @@ async fn a_leader_behind_a_slow_link_steps_down() {
 /// A leader stays if all disks are equally slow, and if the only faster voter is down.
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_a_better_voter_stays() {
-    let mut cluster = Cluster::settled().await;
+    let cluster = Cluster::settled().await;
     (1..=3).for_each(|node| cluster.disk(node).set_sync_delay(SLOW));
     assert_eq!(write_for(&cluster, 25).await, (Some(1), 0));
     cluster.disk(3).set_sync_delay(Duration::ZERO);
@@ -63,7 +63,7 @@ async fn a_leader_without_a_better_voter_stays() {
 /// Balancing leaves an operator's leader in place, and a node that cannot lead is refused with the reason.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_lasts_or_is_refused() {
-    let mut cluster = Cluster::settled().await;
+    let cluster = Cluster::settled().await;
     for group in [0, 1, 1] {
         let (status, answer) = cluster.lead(group, 2).await;
         assert_eq!((status, answer["leader"].as_u64()), (200, Some(2)), "{answer}");
@@ -149,7 +149,7 @@ async fn data_groups_after(cluster: &Cluster, seconds: u64) -> Vec<GroupMembers>
 /// With two new nodes, each node holds three of five groups, but only once moves are no longer paused.
 #[tokio::test(start_paused = true)]
 async fn new_nodes_get_their_share() {
-    let mut cluster = Cluster::start(ClusterShape { shards: 5, ..ClusterShape::default() }).await;
+    let cluster = Cluster::start(ClusterShape { shards: 5, ..ClusterShape::default() }).await;
     cluster.ask(Method::PUT, "/v1/cluster/moves", r#"{"paused":true}"#).await;
     for node in [4, 5] {
         cluster.start_node(node).await;
@@ -165,7 +165,7 @@ async fn new_nodes_get_their_share() {
 /// A new node does not bring back a group that the operator removed.
 #[tokio::test(start_paused = true)]
 async fn a_removed_group_stays_removed() {
-    let mut cluster = Cluster::start(ClusterShape { groups: 2, shards: 4, ..ClusterShape::default() }).await;
+    let cluster = Cluster::start(ClusterShape { groups: 2, shards: 4, ..ClusterShape::default() }).await;
     cluster.ask(Method::DELETE, "/v1/cluster/groups/2", "").await;
     assert_eq!(cluster.lacking(TEST_TIMEOUT, |group| group.id != 2).await, []);
     cluster.start_node(4).await;
@@ -176,7 +176,7 @@ async fn a_removed_group_stays_removed() {
 /// A shard that the operator moved stays where it is while groups are added, until `shard rebalance` releases it.
 #[tokio::test(start_paused = true)]
 async fn a_shard_placed_by_hand_stays() {
-    let mut cluster = Cluster::start(ClusterShape { groups: 2, shards: 4, ..ClusterShape::default() }).await;
+    let cluster = Cluster::start(ClusterShape { groups: 2, shards: 4, ..ClusterShape::default() }).await;
     assert_eq!(cluster.ask(Method::POST, "/v1/cluster/shards/0/move", r#"{"to":2}"#).await.0, 200);
     cluster.start_node(4).await;
     cluster.node(4).enable_group_spreading();

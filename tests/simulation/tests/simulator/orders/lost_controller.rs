@@ -50,7 +50,7 @@ async fn rebuild(cluster: &Cluster, node: u64) -> (u16, Value) {
 
 /// The controller on n1 to n3, g2 on n4 to n6, and g3 on n7 to n9.
 async fn start() -> Cluster {
-    let mut cluster = Cluster::start(ClusterShape { shards: SHARDS, ..ClusterShape::default() }).await;
+    let cluster = Cluster::start(ClusterShape { shards: SHARDS, ..ClusterShape::default() }).await;
     for node in 4..=9 {
         cluster.start_ready(node).await;
     }
@@ -73,7 +73,7 @@ async fn start() -> Cluster {
     cluster
 }
 
-async fn lose_controller(cluster: &mut Cluster) {
+async fn lose_controller(cluster: &Cluster) {
     sleep(Duration::from_secs(6)).await;
     for node in 1..=3 {
         cluster.stop_node(node).await;
@@ -101,11 +101,11 @@ async fn check_data(cluster: &Cluster) {
 /// Nodes serve after a restart without any replica of the controller, and a rebuilt controller finishes the moves in flight.
 #[tokio::test(start_paused = true)]
 async fn moves_and_restarts_outlast_the_controller() {
-    let mut cluster = start().await;
+    let cluster = start().await;
     assert_eq!(rebuild(&cluster, 4).await.0, 400);
     change(&cluster, 1, Method::PUT, "cluster/moves", r#"{"copy_bytes_per_second":100,"moves_max":4}"#).await;
     change(&cluster, 1, Method::DELETE, "cluster/groups/2", "").await;
-    lose_controller(&mut cluster).await;
+    lose_controller(&cluster).await;
     for node in 4..=9 {
         cluster.stop_node(node).await;
     }
@@ -130,8 +130,8 @@ async fn moves_and_restarts_outlast_the_controller() {
 /// controller return with their quorums, and give way.
 #[tokio::test(start_paused = true)]
 async fn replaced_controllers_give_way() {
-    let mut cluster = start().await;
-    lose_controller(&mut cluster).await;
+    let cluster = start().await;
+    lose_controller(&cluster).await;
     cluster.disk(5).set_sync_delay(Duration::from_secs(15));
     let (_, interrupted) = rebuild(&cluster, 6).await;
     assert_eq!(interrupted["outcome"], "unknown", "{interrupted}");
@@ -181,8 +181,7 @@ async fn replaced_controllers_give_way() {
 /// An old controller that returns with a higher term does not pass its members off as those of the rebuilt one.
 #[tokio::test(start_paused = true)]
 async fn an_old_controller_does_not_report_to_the_new_one() {
-    let mut cluster =
-        Cluster::start(ClusterShape { groups: 3, shards: SHARDS, ..ClusterShape::default() }).await;
+    let cluster = Cluster::start(ClusterShape { groups: 3, shards: SHARDS, ..ClusterShape::default() }).await;
     change(&cluster, 1, Method::PUT, "cluster/replicas", r#"{"replicas":1}"#).await;
     await_map(&cluster, 1, |map| {
         let mut groups = map.groups.iter().chain(&map.controller);

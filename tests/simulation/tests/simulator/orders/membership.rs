@@ -15,7 +15,7 @@ const DROPS: &str = "lives";
 
 /// Three nodes and a spare one.
 async fn cluster(shape: ClusterShape) -> Cluster {
-    let mut cluster = Cluster::start(shape).await;
+    let cluster = Cluster::start(shape).await;
     cluster.start_ready(4).await;
     assert_eq!(cluster.lacking(TEST_TIMEOUT, GroupMembers::is_whole).await, []);
     cluster
@@ -51,7 +51,7 @@ async fn a_node_that_comes_back_at_once_votes_again() {
 /// on without one of the other two.
 #[tokio::test(start_paused = true)]
 async fn a_voter_is_there() {
-    let mut cluster = cluster(ClusterShape { shards: 4, ..ClusterShape::default() }).await;
+    let cluster = cluster(ClusterShape { shards: 4, ..ClusterShape::default() }).await;
     cluster.disk(3).delay_cell_writes(DROPS, Duration::from_secs(3));
     let votes = async |cluster: &Cluster, voters: [u64; 3]| {
         let voters = BTreeSet::from(voters);
@@ -77,7 +77,7 @@ async fn a_voter_is_there() {
 #[tokio::test(start_paused = true)]
 async fn all_groups_are_whole_again() {
     const SYNC_TIME: Duration = Duration::from_millis(50);
-    let mut cluster = cluster(ClusterShape { groups: 8, ..ClusterShape::default() }).await;
+    let cluster = cluster(ClusterShape { groups: 8, ..ClusterShape::default() }).await;
     cluster.ask(Method::PUT, "/v1/cluster/nodes", r#"{"dead_after_ms":5000}"#).await;
     cluster.disk(3).set_sync_delay(SYNC_TIME);
     cluster.disk(3).delay_cell_writes(DROPS, 2 * SYNC_TIME);
@@ -96,7 +96,7 @@ async fn all_groups_are_whole_again() {
 /// After a change to five replicas, the controller and the data group serve without any two nodes.
 #[tokio::test(start_paused = true)]
 async fn five_replicas_serve_without_any_two_nodes() {
-    let mut cluster = cluster(ClusterShape { shards: 4, ..ClusterShape::default() }).await;
+    let cluster = cluster(ClusterShape { shards: 4, ..ClusterShape::default() }).await;
     cluster.start_ready(5).await;
     let set_five = async |cluster: &Cluster, through| {
         cluster.ask_node(through, Method::PUT, "/v1/cluster/replicas", r#"{"replicas":5}"#).await

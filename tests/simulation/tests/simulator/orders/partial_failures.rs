@@ -40,7 +40,7 @@ async fn assert_serving(cluster: &Cluster, nodes: &[u64], seconds: u64, what: &s
 }
 
 /// Adds n4, which gets no replica of g1.
-async fn add_forwarding_node(cluster: &mut Cluster) {
+async fn add_forwarding_node(cluster: &Cluster) {
     cluster.start_ready(4).await;
     cluster.tell(4, "drain").await;
     sleep(Duration::from_secs(20)).await;
@@ -50,7 +50,7 @@ async fn add_forwarding_node(cluster: &mut Cluster) {
 }
 
 async fn five_nodes_with_two_groups() -> Cluster {
-    let mut cluster = Cluster::start(ClusterShape { groups: 2, ..ClusterShape::default() }).await;
+    let cluster = Cluster::start(ClusterShape { groups: 2, ..ClusterShape::default() }).await;
     for node in [4, 5] {
         cluster.start_ready(node).await;
     }
@@ -100,7 +100,7 @@ async fn a_slow_leader_stops_nobody() {
         cluster.set_links(1, round_trip(ms));
         assert_serving(&cluster, &[2, 3], 20, &format!("{ms} ms")).await;
         assert!(ms <= 700 || cluster.leader(1).await.0 != Some(1), "n1 leads at {ms} ms");
-        cluster.stop().await;
+        cluster.tear_down().await;
     }
 }
 
@@ -114,7 +114,7 @@ async fn a_group_is_taken_from_a_slow_leader() {
         let reply = cluster.exchange(3, Method::POST, "/v1/cluster/groups/1/lead", r#"{"node":3}"#).await;
         assert!(reply.status.is_success(), "{ms} ms, after {after_ms} ms: {:?}", reply.body);
         assert_eq!(cluster.leader(3).await.0, Some(3));
-        cluster.stop().await;
+        cluster.tear_down().await;
     }
 }
 
@@ -132,7 +132,7 @@ async fn a_leader_that_cannot_be_called_gives_way() {
         assert!(
             String::from_utf8_lossy(&metrics).contains("flotilla_peer_round_trip_seconds{peer=\"n1\"} +Inf")
         );
-        cluster.stop().await;
+        cluster.tear_down().await;
     }
 }
 
@@ -148,7 +148,7 @@ async fn a_third_node_relays() {
     cluster.block_connections(1, 2, true);
     assert_serving(&cluster, &[1, 2, 3], 20, "n1 and n2 are cut").await;
     assert_eq!(cluster.leader(1).await, before);
-    cluster.stop().await;
+    cluster.tear_down().await;
 
     let cluster = Cluster::settled().await;
     [1, 3].into_iter().for_each(|node| cluster.block_connections(2, node, false));
@@ -174,7 +174,7 @@ async fn a_congested_leader_gives_way() {
             assert_serving(&cluster, &[2, 3], 20, "n1 is narrow")
         );
         assert!(cluster.leader(2).await.1 <= term + TERMS_PER_CHANGE, "after {pause_ms} ms");
-        cluster.stop().await;
+        cluster.tear_down().await;
     }
 
     let cluster = Cluster::settled().await;
@@ -198,8 +198,8 @@ async fn a_leader_behind_congested_calls_gives_way() {
     let large = large_value();
     for node in [2, 4] {
         for (method, body) in [(Method::PUT, large), (Method::GET, "")] {
-            let mut cluster = Cluster::settled().await;
-            add_forwarding_node(&mut cluster).await;
+            let cluster = Cluster::settled().await;
+            add_forwarding_node(&cluster).await;
             cluster.exchange(1, Method::PUT, "/v1/kv/large", large).await;
             let (_, term) = cluster.leader(1).await;
             cluster.set_links(1, narrow_link());
@@ -210,7 +210,7 @@ async fn a_leader_behind_congested_calls_gives_way() {
             );
             assert!(reply.expect(&what).status.is_success(), "{what}");
             assert_eq!(cluster.leader(2).await.1, term + 1, "{what}");
-            cluster.stop().await;
+            cluster.tear_down().await;
         }
     }
 }
@@ -219,7 +219,7 @@ async fn a_leader_behind_congested_calls_gives_way() {
 /// none left.
 #[tokio::test(start_paused = true)]
 async fn a_congested_leader_gives_way_in_the_groups_that_can_move() {
-    let mut cluster = five_nodes_with_two_groups().await;
+    let cluster = five_nodes_with_two_groups().await;
     let groups = cluster.groups().await;
     let (stuck, movable) = (&groups[0].voters, &groups[1].voters);
     let narrow = *stuck.intersection(movable).next().unwrap();
@@ -274,8 +274,8 @@ async fn an_overloaded_link_moves_no_leader() {
 /// A leader whose disk stalls answers pings, and never learns of its successor. A node without a replica finds that one.
 #[tokio::test(start_paused = true)]
 async fn a_node_without_a_replica_leaves_a_replaced_leader() {
-    let mut cluster = Cluster::settled().await;
-    add_forwarding_node(&mut cluster).await;
+    let cluster = Cluster::settled().await;
+    add_forwarding_node(&cluster).await;
     cluster.disk(1).set_sync_delay(Duration::from_secs(30));
     for node in [2, 3] {
         cluster.block_connections(1, node, true);
@@ -312,7 +312,7 @@ async fn a_silent_decider_gets_no_commit() {
 /// its leader, and takes a new node.
 #[tokio::test(start_paused = true)]
 async fn a_cluster_of_slow_links_works() {
-    let mut cluster = Cluster::start(ClusterShape {
+    let cluster = Cluster::start(ClusterShape {
         groups: 2,
         peer_round_trip: Duration::from_millis(500),
         ..ClusterShape::default()
@@ -438,7 +438,7 @@ async fn slow_links_elect_in_time() {
         cluster.freeze(1);
         assert_serving(&cluster, &[2, 3], 5, "n1 is cut off").await;
         assert_eq!(cluster.leader(2).await.1, term + 1);
-        cluster.stop().await;
+        cluster.tear_down().await;
     }
 }
 

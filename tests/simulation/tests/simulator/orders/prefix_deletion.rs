@@ -120,7 +120,7 @@ async fn locked_keys_are_deleted() {
 /// Nodes whose disks are too full for new data still delete a prefix.
 #[tokio::test(start_paused = true)]
 async fn full_nodes_delete_a_prefix() {
-    let (mut cluster, client) = start_with_keys(600).await;
+    let (cluster, client) = start_with_keys(600).await;
     for node in 1..=3 {
         // A node watches only a disk that has a size when it starts.
         cluster.disk(node).set_capacity(64 << 20);
@@ -159,6 +159,6 @@ async fn each_step_continues_after_the_last() {
         assert_eq!(deletion.step().await, Ok(true));
         client.put("a/0", "again").await.unwrap();
         assert_eq!((deletion.finish().await, count_keys(&client).await), (Ok(1_500), 3));
-        cluster.stop().await;
+        cluster.tear_down().await;
     }
 }

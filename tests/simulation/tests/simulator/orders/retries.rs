@@ -9,8 +9,8 @@ use futures_util::future::{BoxFuture, join_all};
 use hyper::{HeaderMap, Method};
 use proto::RequestStamp;
 use serde_json::{Value, json};
+use simulated_cluster::http_address;
 use simulated_http::{Http, Message};
-use simulation::node::http_address;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use test_support::eventually;
@@ -85,7 +85,7 @@ async fn keyed_writes(cluster: &Cluster, client: &Client) -> Vec<(Message, u16)>
 /// leader has restarted.
 #[tokio::test(start_paused = true)]
 async fn keyed_writes_take_effect_once() {
-    let mut cluster = start(Duration::ZERO).await;
+    let cluster = start(Duration::ZERO).await;
     let (client, mut answered) = (cluster.connect(1).await, Vec::new());
     for (message, status) in keyed_writes(&cluster, &client).await {
         let mut replies = join_all((1..=3).map(|node| send(&cluster, node, &message))).await;
@@ -200,7 +200,7 @@ async fn the_client_retries_whole_requests() {
             breaker.http.exchange(attempt).await.unwrap();
         }
         assert_eq!(versions(&client, "").await, [Version(1); 4]);
-        cluster.stop().await;
+        cluster.tear_down().await;
     }
 }
 

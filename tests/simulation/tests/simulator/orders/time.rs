@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 #[tokio::test(start_paused = true)]
 async fn a_rolling_restart_lends_no_time() {
     const TTL: Duration = Duration::from_secs(120);
-    let mut cluster = Cluster::start(ClusterShape::default()).await;
+    let cluster = Cluster::start(ClusterShape::default()).await;
     let client = cluster.connect(1).await;
     client.transaction().put_for("reset-password/7", "secret", TTL).commit().await.unwrap();
     let written = Instant::now();

@@ -60,7 +60,7 @@ async fn assert_replicas_agree(cluster: &Cluster) {
 /// the value before it, and the replicas end equal.
 #[tokio::test(start_paused = true)]
 async fn writes_and_watches_survive_moves_and_failures() {
-    let (mut cluster, client, tree) = start().await;
+    let (cluster, client, tree) = start().await;
     tree.execute(&TreeCommand::SetRetention(2_000)).await.unwrap();
     let (mut watch, is_done) = (tree.watch(KeyRange::ALL, 2).await.unwrap(), Cell::new(false));
     let write = async |writer: usize| {
@@ -155,7 +155,7 @@ async fn a_lease_outlasts_a_loss_of_quorum() {
 /// The longest key and value fit, also as a previous version on disk. Nothing longer does, nor a write past the tree.
 #[tokio::test(start_paused = true)]
 async fn limits_hold() {
-    let (mut cluster, client, tree) = start().await;
+    let (cluster, client, tree) = start().await;
     let (key, values) = ([0; 8_000], [1, 2].map(|byte| vec![byte; 3 << 19]));
     for value in &values {
         tree.put(key, value).await.unwrap();

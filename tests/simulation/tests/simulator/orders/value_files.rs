@@ -275,7 +275,7 @@ async fn dead_values_give_their_space_back() {
 /// Clients never see damage while another replica has the value. Damaged and missing files are replaced.
 #[tokio::test(start_paused = true)]
 async fn damaged_values_are_fetched_from_other_replicas() {
-    let mut store = TieredCluster::start(1).await;
+    let store = TieredCluster::start(1).await;
     let (leader, follower) = (store.leader().await, store.leader().await % 3 + 1);
     store.damage_files(leader);
     store.verify().await;
@@ -390,7 +390,7 @@ async fn full_disks_get_their_space_back() {
         },
         ..ClusterShape::default()
     };
-    let mut cluster = Cluster::start(shape).await;
+    let cluster = Cluster::start(shape).await;
     for node in NODES {
         cluster.disk(node).set_capacity(64 << 20);
         cluster.restart_node(node).await;

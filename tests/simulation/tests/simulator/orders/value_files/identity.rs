@@ -33,15 +33,15 @@ async fn start_at_level_4(disk: &SimulatedDisk) -> SingleReplica {
 /// A follower that starts with its leader's files, or with half of each of its own, replaces them although nobody reads from it.
 #[tokio::test(start_paused = true)]
 async fn foreign_and_short_files_heal_after_a_start() {
-    let mut store = TieredCluster::start(1).await;
+    let store = TieredCluster::start(1).await;
     store.evict_all(&NODES).await;
     let (leader, follower) = (store.leader().await, store.leader().await % 3 + 1);
     for (source, kept_share) in [(leader, 1), (follower, 2)] {
         store.cluster.stop_node(follower).await;
         let own = store.files(follower);
-        for (name, content) in read_files(store.cluster.disk(source)) {
+        for (name, content) in read_files(&store.cluster.disk(source)) {
             if own.contains(&(name.clone(), content.len() as u64)) {
-                replace_file(store.cluster.disk(follower), &name, &content[..content.len() / kept_share])
+                replace_file(&store.cluster.disk(follower), &name, &content[..content.len() / kept_share])
                     .await;
             }
         }

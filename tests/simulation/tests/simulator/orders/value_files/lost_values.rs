@@ -60,7 +60,7 @@ async fn lost_values_are_listed_once() {
 /// A value is not lost while the replica with the last copy is frozen, down or starting.
 #[tokio::test(start_paused = true)]
 async fn a_loss_needs_every_member() {
-    let mut store = TieredCluster::start(1).await;
+    let store = TieredCluster::start(1).await;
     let leader = store.leader().await;
     let (holder, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     store.client.put("lost", DOOMED).await.unwrap();
@@ -117,7 +117,7 @@ async fn a_member_that_is_behind_confirms_no_loss() {
 /// A group without a leader is named, and the listing goes on to the next.
 #[tokio::test(start_paused = true)]
 async fn a_listing_skips_groups_without_a_leader() {
-    let mut store = TieredCluster::start(2).await;
+    let store = TieredCluster::start(2).await;
     for node in [2, 3] {
         store.cluster.stop_node(node).await;
     }

@@ -52,10 +52,10 @@ impl TieredCluster {
 
     /// Changes that value on one disk, in a way that no checksum shows.
     async fn forge_rare(&self, node: u64) {
-        for (name, mut content) in read_files(self.cluster.disk(node)) {
+        for (name, mut content) in read_files(&self.cluster.disk(node)) {
             if let Some(at) = content.windows(RARE.len()).position(|bytes| bytes == RARE) {
                 content[at + 8..].iter_mut().zip(POLYNOMIAL).for_each(|(byte, bits)| *byte ^= bits);
-                replace_file(self.cluster.disk(node), &name, &content).await;
+                replace_file(&self.cluster.disk(node), &name, &content).await;
             }
         }
     }
@@ -131,7 +131,7 @@ async fn a_diverged_leader_is_rebuilt() {
 /// A repair gives a diverged replica no second vote, whether or not the right one is running meanwhile.
 #[tokio::test(start_paused = true)]
 async fn a_repair_outvotes_no_replica() {
-    let mut store = TieredCluster::start(1).await;
+    let store = TieredCluster::start(1).await;
     store.put_rare().await;
     store.forge_rare(1).await;
     store.damage_values(2, RARE);
@@ -150,7 +150,7 @@ async fn a_repair_outvotes_no_replica() {
 /// A replica that has caught up by a snapshot outvotes no other, even after a restart, until its node has had it confirmed.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_votes_once_it_is_confirmed() {
-    let mut store = TieredCluster::start(1).await;
+    let store = TieredCluster::start(1).await;
     store.cluster.replace_disk(3).await;
     eventually_within(TIMEOUT, "n3 has a snapshot", async || {
         store.cluster.disk(3).read_cell("provenance-1").unwrap()
@@ -160,12 +160,12 @@ async fn a_snapshot_votes_once_it_is_confirmed() {
     assert_eq!(store.cluster.lacking(TIMEOUT, |group| group.voters.len() == 3).await, []);
     store.cluster.restart_node(3).await;
     store.put_rare().await;
-    let intact = read_files(store.cluster.disk(2));
+    let intact = read_files(&store.cluster.disk(2));
     store.forge_rare(2).await;
     assert_eq!(verdicts(&store.verify_group(1).await), [Disputed; 3]);
 
     for (name, content) in intact {
-        replace_file(store.cluster.disk(2), &name, &content).await;
+        replace_file(&store.cluster.disk(2), &name, &content).await;
     }
     sleep(Duration::from_secs(600)).await;
     store.forge_rare(2).await;
@@ -209,7 +209,7 @@ async fn a_move_verifies_its_source() {
 /// A source's new leader resumes no copy unless the others confirm its state.
 #[tokio::test(start_paused = true)]
 async fn a_move_verifies_a_new_source_leader() {
-    let mut store = TieredCluster::start(2).await;
+    let store = TieredCluster::start(2).await;
     let ((name, shard), leader) = (store.put_rare().await, store.leader().await);
     let follower = leader % 3 + 1;
     store.forge_rare(follower).await;
