@@ -228,6 +228,22 @@ fn every_crate_in_services_is_in_the_catalog() {
     }
 }
 
+/// Each crate under `tests/` is in a folder with its package's name, so a path tells what to pass to `cargo test -p`.
+#[test]
+fn test_folders_are_named_like_their_packages() {
+    let (packages, folders) = (packages(), folders());
+    let mut checked = 0;
+    for package in &packages {
+        let name = package["name"].as_str().unwrap();
+        if folders[name] == "tests" {
+            let folder = Path::new(package["manifest_path"].as_str().unwrap()).parent().unwrap();
+            assert!(folder.ends_with(name), "{} holds the package {name}", folder.display());
+            checked += 1;
+        }
+    }
+    assert!(checked > 10, "only {checked} crates were found");
+}
+
 /// Only `raftstore` depends on openraft and sled.
 #[test]
 fn only_raftstore_depends_on_openraft_and_sled() {
