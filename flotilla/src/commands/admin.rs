@@ -5,8 +5,10 @@
 
 pub(super) mod connector;
 
+use bytes::Bytes;
 use client::any_node::{AnyNode, FailureKind, RetryPolicy};
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
 use kvserver::service::{ControllerMapJson, MapChangeResponseJson};
 use reqwest::{Method, StatusCode};
@@ -17,8 +19,7 @@ use service_cli::cause::{self, RequestFailureCause};
 use service_cli::nodes::NO_ANSWER_ADVICE;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::{print_data, print_text};
-use service_cli::{ConnectionAdvice, Failure, NodesFlag, credentials, escape};
-use std::fmt::Display;
+use service_cli::{ConnectionAdvice, Failure, NodesFlag, RouteCall, RouteSender, credentials, escape};
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -69,17 +70,36 @@ pub(crate) struct AdminConnectionArgs {
     /// Reject the change unless the map is at this epoch, as shown by `shard map` and `shard plan`
     #[arg(long, global = true, value_name = "EPOCH")]
     expect: Option<u64>,
+    /// Whether the route lacks the parameter `timeout`.
+    #[arg(skip)]
+    omits_timeout: bool,
 }
 
 impl AdminConnectionArgs {
     /// Arguments for another command's requests to `nodes`.
     pub(crate) fn for_nodes(nodes: NodesFlag, timeout: Duration) -> Self {
-        Self { nodes, output: OutputFormat::Text, timeout, expect: None }
+        Self { nodes, output: OutputFormat::Text, timeout, expect: None, omits_timeout: false }
     }
 
     /// A copy without `--expect`, for the reads that follow a change.
     pub(crate) fn without_expect_flag(&self) -> Self {
         Self { nodes: self.nodes.clone(), expect: None, ..*self }
+    }
+
+    /// A copy for a route that takes no parameters.
+    pub(crate) fn without_timeout_param(&self) -> Self {
+        Self { nodes: self.nodes.clone(), omits_timeout: true, ..*self }
+    }
+}
+
+/// Needs only `--nodes`, so it also reaches a cluster that a client cannot connect to.
+impl RouteSender for AdminConnectionArgs {
+    fn exchange<'a>(&'a self, call: &'a RouteCall) -> BoxFuture<'a, Result<Bytes, Failure>> {
+        Box::pin(async move { send_admin_request(self, call).await.map(Bytes::from) })
+    }
+
+    fn decode_failure(&self, call: &RouteCall, error: serde_json::Error) -> Failure {
+        invalid_response(call, error)
     }
 }
 
@@ -93,99 +113,40 @@ pub(crate) struct AdminCommandArgs<C: clap::Subcommand> {
     pub(crate) command: C,
 }
 
-pub(crate) struct AdminRequest {
-    method: Method,
-    path: String,
-    query: String,
-    /// Whether the route takes the parameter `timeout`.
-    sends_timeout: bool,
-    /// Whether 404 becomes [`Failure::Missing`].
-    reports_missing: bool,
-    body: Option<Value>,
-}
-
-impl AdminRequest {
-    pub(crate) fn new_get(path: impl Into<String>) -> Self {
-        Self {
-            method: Method::GET,
-            path: path.into(),
-            query: String::new(),
-            sends_timeout: true,
-            reports_missing: false,
-            body: None,
-        }
-    }
-
-    pub(crate) fn new_post(path: impl Into<String>, body: impl Into<Option<Value>>) -> Self {
-        Self { method: Method::POST, body: body.into(), ..Self::new_get(path) }
-    }
-
-    pub(crate) fn put(path: impl Into<String>, body: Value) -> Self {
-        Self { method: Method::PUT, body: Some(body), ..Self::new_get(path) }
-    }
-
-    pub(crate) fn delete(path: impl Into<String>) -> Self {
-        Self { method: Method::DELETE, ..Self::new_get(path) }
-    }
-
-    /// Fails with [`Failure::Missing`] if the resource does not exist.
-    pub(crate) fn reporting_missing(self) -> Self {
-        Self { reports_missing: true, ..self }
-    }
-
-    /// For a route that takes no parameters.
-    pub(crate) fn without_timeout(self) -> Self {
-        Self { sends_timeout: false, ..self }
-    }
-
-    /// Adds a query parameter.
-    pub(crate) fn with_param(self, name: &str, value: impl Display) -> Self {
-        Self { query: format!("{}&{name}={value}", self.query), ..self }
-    }
-}
-
 /// Sends the request to the first reachable node and prints the response as `text` or JSON.
 pub(crate) async fn request_and_print<T: DeserializeOwned>(
     args: &AdminConnectionArgs,
-    asking: AdminRequest,
+    asking: RouteCall,
     text: impl FnOnce(&T) -> String,
 ) -> Result<(), Failure> {
     let answer = send_admin_request(args, &asking).await?;
     print_response(args, &answer, || Ok(text(&parse_json_response(&asking, &answer)?)))
 }
 
-/// Returns the response of the first reachable node.
-pub(crate) async fn get_from_any_node<T: DeserializeOwned>(
-    args: &AdminConnectionArgs,
-    asking: AdminRequest,
-) -> Result<T, Failure> {
-    parse_json_response(&asking, &send_admin_request(args, &asking).await?)
-}
-
 /// The controller's map, as the first reachable node knows it.
 pub(crate) async fn fetch_map(args: &AdminConnectionArgs) -> Result<ControllerMapJson, Failure> {
-    get_from_any_node(args, AdminRequest::new_get("/v1/cluster/map")).await
+    RouteCall::get("/v1/cluster/map").fetch(args).await
 }
 
-/// As [`get_from_any_node`]; `None` if the node runs an earlier release, which lacks the route.
+/// As [`RouteCall::fetch`]; `None` if the node runs an earlier release, which lacks the route.
 pub(crate) async fn get_if_served<T: DeserializeOwned>(
     args: &AdminConnectionArgs,
-    asking: AdminRequest,
+    asking: RouteCall,
 ) -> Result<Option<T>, Failure> {
     get_unless_rejected(args, asking, UNKNOWN_PATH).await
 }
 
-/// As [`get_from_any_node`]; `None` if the request should be repeated later.
+/// As [`RouteCall::fetch`]; `None` if the request should be repeated later.
 pub(crate) async fn get_unless_overloaded<T: DeserializeOwned>(
     args: &AdminConnectionArgs,
-    asking: AdminRequest,
+    asking: RouteCall,
 ) -> Result<Option<T>, Failure> {
     get_unless_rejected(args, asking, OVERLOADED).await
 }
 
 async fn get_unless_rejected<T: DeserializeOwned>(
     args: &AdminConnectionArgs,
-    asking: AdminRequest,
+    asking: RouteCall,
     expected_code: &str,
 ) -> Result<Option<T>, Failure> {
     match send_to_first_reachable(args, &asking).await? {
@@ -198,7 +159,7 @@ async fn get_unless_rejected<T: DeserializeOwned>(
 /// Sends a request whose response is empty, and prints `done`.
 pub(crate) async fn request_and_confirm(
     args: &AdminConnectionArgs,
-    asking: AdminRequest,
+    asking: RouteCall,
     done: &str,
 ) -> Result<(), Failure> {
     send_admin_request(args, &asking).await?;
@@ -208,7 +169,7 @@ pub(crate) async fn request_and_confirm(
 /// Requests a map change, and prints `done` with the new epoch.
 pub(crate) async fn request_map_change(
     args: &AdminConnectionArgs,
-    asking: AdminRequest,
+    asking: RouteCall,
     done: &str,
 ) -> Result<(), Failure> {
     request_and_print(args, asking, |changed: &MapChangeResponseJson| {
@@ -271,7 +232,7 @@ pub(crate) async fn wait_for_map_or(
 
 /// Whether the controller's map is past `epoch`. The controller rejects requests for future epochs.
 async fn has_later_map(args: &AdminConnectionArgs, epoch: u64) -> Result<bool, Failure> {
-    let asking = AdminRequest::new_get("/v1/cluster/map").with_param("epoch", epoch.saturating_add(1));
+    let asking = RouteCall::get("/v1/cluster/map").with_param("epoch", epoch.saturating_add(1));
     match send_to_first_reachable(args, &asking).await? {
         AdminSuccessOrRejection::Success(_) => Ok(true),
         AdminSuccessOrRejection::Rejection { code, .. } if code == EPOCH_AHEAD => Ok(false),
@@ -279,15 +240,18 @@ async fn has_later_map(args: &AdminConnectionArgs, epoch: u64) -> Result<bool, F
     }
 }
 
-fn parse_json_response<T: DeserializeOwned>(asking: &AdminRequest, answer: &str) -> Result<T, Failure> {
-    serde_json::from_str(answer)
-        .map_err(|error| unknown_outcome_failure(asking, format!("invalid response: {error}")))
+fn parse_json_response<T: DeserializeOwned>(asking: &RouteCall, answer: &str) -> Result<T, Failure> {
+    serde_json::from_str(answer).map_err(|error| invalid_response(asking, error))
+}
+
+fn invalid_response(call: &RouteCall, error: serde_json::Error) -> Failure {
+    unknown_outcome_failure(call, format!("invalid response: {error}"))
 }
 
 /// Sends a request, and returns the body of its response.
 pub(crate) async fn send_admin_request(
     args: &AdminConnectionArgs,
-    asking: &AdminRequest,
+    asking: &RouteCall,
 ) -> Result<String, Failure> {
     match send_to_first_reachable(args, asking).await? {
         AdminSuccessOrRejection::Success(body) => Ok(body),
@@ -302,9 +266,9 @@ enum AdminSuccessOrRejection {
 
 async fn send_to_first_reachable(
     args: &AdminConnectionArgs,
-    asking: &AdminRequest,
+    asking: &RouteCall,
 ) -> Result<AdminSuccessOrRejection, Failure> {
-    if args.expect.is_some() && asking.method == Method::GET {
+    if args.expect.is_some() && asking.method() == Method::GET {
         return Err(Failure::Usage("--expect applies only to commands that change the map".into()));
     }
     let credentials = credentials::process_credentials();
@@ -320,16 +284,14 @@ async fn send_to_first_reachable(
     let nodes = AnyNode::new(ready_node_first(&http, addresses, args.timeout).await);
     let (http, credentials) = (&http, &credentials);
     let attempt = |node| async move {
-        let target = match asking.sends_timeout {
-            true => format!("{}?timeout={}{}", asking.path, args.timeout.as_millis(), asking.query),
-            false => asking.path.clone(),
-        };
-        let mut request = http.request(asking.method.clone(), credentials.url(node, &target));
+        let timeout = (!args.omits_timeout).then(|| format!("timeout={}", args.timeout.as_millis()));
+        let target = asking.target(timeout.as_deref());
+        let mut request = http.request(asking.method().clone(), credentials.url(node, &target));
         if let Some(epoch) = args.expect {
             request = request.header("if-match", format!("\"{epoch}\""));
         }
-        if let Some(body) = &asking.body {
-            request = request.header("content-type", "application/json").body(body.to_string());
+        if !asking.body().is_empty() {
+            request = request.header("content-type", "application/json").body(asking.body().clone());
         }
         let error = match warn_if_slow(node, args.timeout, request.send()).await {
             Ok(response) => return Ok(read_response(asking, node, response).await),
@@ -383,7 +345,7 @@ async fn warn_if_slow<T>(node: &str, time_max: Duration, request: impl Future<Ou
 }
 
 async fn read_response(
-    asking: &AdminRequest,
+    asking: &RouteCall,
     node: &str,
     response: reqwest::Response,
 ) -> Result<AdminSuccessOrRejection, Failure> {
@@ -409,13 +371,13 @@ async fn read_response(
     let failure = match problem["outcome"].as_str() {
         Some("none") if status == StatusCode::BAD_REQUEST => Failure::Usage(detail),
         // A service that is off has the same code, and says so itself.
-        Some("none") if problem["code"] == UNKNOWN_PATH && asking.path.starts_with("/v1/cluster/") => {
+        Some("none") if problem["code"] == UNKNOWN_PATH && asking.path().starts_with("/v1/cluster/") => {
             Failure::Failed(format!(
                 "{node} runs an earlier build: upgrade it, or name an upgraded node in --nodes"
             ))
         }
         Some("none")
-            if asking.reports_missing
+            if asking.reports_missing()
                 && status == StatusCode::NOT_FOUND
                 && problem["code"] != UNKNOWN_PATH =>
         {
@@ -429,8 +391,8 @@ async fn read_response(
 }
 
 /// Only a change can have an unknown outcome; a read just fails.
-fn unknown_outcome_failure(asking: &AdminRequest, why: String) -> Failure {
-    let changes = asking.method != Method::GET && !asking.path.ends_with("/plan");
+fn unknown_outcome_failure(asking: &RouteCall, why: String) -> Failure {
+    let changes = asking.method() != Method::GET && !asking.path().ends_with("/plan");
     match changes {
         true => Failure::Unknown(format!("the change may or may not have happened: {why}")),
         false => Failure::Failed(why),
@@ -456,9 +418,14 @@ mod tests {
             read
         });
         let timeout = Duration::from_secs(60);
-        let args =
-            AdminConnectionArgs { nodes: node.into(), output: OutputFormat::Text, timeout, expect: None };
-        let failure = send_admin_request(&args, &AdminRequest::delete("/v1/cluster/groups/1"))
+        let args = AdminConnectionArgs {
+            nodes: node.into(),
+            output: OutputFormat::Text,
+            timeout,
+            expect: None,
+            omits_timeout: false,
+        };
+        let failure = send_admin_request(&args, &RouteCall::delete("/v1/cluster/groups/1"))
             .await
             .expect_err("it is refused");
         assert!(answering.await.expect("it answers") > 0);
@@ -476,11 +443,11 @@ mod tests {
     /// Only a change can be of unknown outcome.
     #[test]
     fn outcomes() {
-        let of = |asking: AdminRequest| {
+        let of = |asking: RouteCall| {
             matches!(unknown_outcome_failure(&asking, "lost".into()), Failure::Unknown(_))
         };
-        assert!(of(AdminRequest::delete("/v1/cluster/groups/1")));
-        assert!(!of(AdminRequest::new_get("/v1/cluster/map")));
-        assert!(!of(AdminRequest::new_post("/v1/cluster/plan", None)));
+        assert!(of(RouteCall::delete("/v1/cluster/groups/1")));
+        assert!(!of(RouteCall::get("/v1/cluster/map")));
+        assert!(!of(RouteCall::post("/v1/cluster/plan", "")));
     }
 }

@@ -1,12 +1,12 @@
 //! `flotilla controller rebuild`: shows a node's plan for a new controller, and has it executed.
 
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
+use crate::commands::admin::{self, AdminConnectionArgs};
 use crate::commands::kv::{ask_confirmation, require_terminal};
 use kvserver::service::{ControllerMapJson, ControllerRebuildJson};
 use service_cli::arguments::parse_timeout;
 use service_cli::output::{OutputFormat, write_stderr};
 use service_cli::terminal::format_table;
-use service_cli::{Failure, NodesFlag};
+use service_cli::{Failure, NodesFlag, RouteCall};
 use std::time::Duration;
 
 const EXIT_CODES: &str = "Exit codes:
@@ -74,9 +74,8 @@ async fn request_rebuild(
     admin: &AdminConnectionArgs,
     is_confirmed: bool,
 ) -> Result<ControllerRebuildJson, Failure> {
-    let request =
-        AdminRequest::new_post(ControllerRebuildJson::PATH, None).with_param("confirm", is_confirmed);
-    admin::get_from_any_node(admin, request).await.map_err(|failure| match failure {
+    let request = RouteCall::post(ControllerRebuildJson::PATH, "").with_param("confirm", is_confirmed);
+    request.fetch(admin).await.map_err(|failure| match failure {
         Failure::Unknown(why) if is_confirmed => Failure::Unknown(format!("{why}; run the command again")),
         Failure::Unknown(why) => {
             Failure::Failed(format!("the preview has failed, so nothing is changed ({why})"))

@@ -1,13 +1,13 @@
 //! `flotilla damage …`: lists the data that has lost chunks or values, and gives it up.
 
-use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
+use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs};
 use crate::commands::kv::{ask_confirmation, require_terminal};
 use clap::Subcommand;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::escape::escape_line;
 use service_cli::terminal::{format_bytes, format_table, print_note};
+use service_cli::{Failure, RouteCall};
 use service_host::{DamagePage, DamagedItem, DataReport};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -117,8 +117,8 @@ async fn give_up(admin: &AdminConnectionArgs, filter: &DamageFilter, yes: bool) 
     let mut given_up = Vec::new();
     for batch in items.chunks(GIVE_UP_BATCH) {
         let ids = Vec::from_iter(batch.iter().map(|item| &item.id));
-        let request = AdminRequest::new_post(format!("{DAMAGE_PATH}/give-up"), json!({ "ids": ids }));
-        let done: GivenUpItems = admin::get_from_any_node(admin, request).await.inspect_err(|_| {
+        let request = RouteCall::post(format!("{DAMAGE_PATH}/give-up"), json!({ "ids": ids }));
+        let done: GivenUpItems = request.fetch(admin).await.inspect_err(|_| {
             print_note(&format!(
                 "{} of {} items were given up before this failure",
                 given_up.len(),
@@ -148,8 +148,7 @@ async fn give_up(admin: &AdminConnectionArgs, filter: &DamageFilter, yes: bool) 
 async fn wait_until_nothing_is_lost(admin: &AdminConnectionArgs) -> Result<(), Failure> {
     let until = Instant::now() + REVIEW_WAIT_MAX;
     while Instant::now() < until {
-        let report: DataReport =
-            admin::get_from_any_node(admin, AdminRequest::new_get(DataReport::PATH)).await?;
+        let report: DataReport = RouteCall::get(DataReport::PATH).fetch(admin).await?;
         if report.findings.iter().all(|it| !it.finding.is_loss) {
             return Ok(());
         }
@@ -161,7 +160,7 @@ async fn wait_until_nothing_is_lost(admin: &AdminConnectionArgs) -> Result<(), F
 
 async fn fetch_listing(admin: &AdminConnectionArgs, filter: &DamageFilter) -> Result<DamageListing, Failure> {
     filter.check_kind()?;
-    let (mut request, mut listing) = (AdminRequest::new_get(DAMAGE_PATH), DamageListing::default());
+    let (mut request, mut listing) = (RouteCall::get(DAMAGE_PATH), DamageListing::default());
     loop {
         let page = match admin::get_if_served(admin, request).await {
             // Lost metadata fails the search for lost chunks, which must not hide what has to be given up first.
@@ -181,7 +180,7 @@ async fn fetch_listing(admin: &AdminConnectionArgs, filter: &DamageFilter) -> Re
         let Some(cursor) = page.cursor else {
             return Ok(DamageListing { lost_chunks: Some(page.lost_chunks), ..listing });
         };
-        request = AdminRequest::new_get(DAMAGE_PATH).with_param("after", cursor);
+        request = RouteCall::get(DAMAGE_PATH).with_param("after", cursor);
     }
 }
 

@@ -1,15 +1,15 @@
 //! `flotilla node drain`: says what the drain costs in failure tolerance. With `--wait`, it polls until the node holds no replica and
 //! no file depends on it, and reports what blocks the drain.
 
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
+use crate::commands::admin::{self, AdminConnectionArgs};
 use cluster_doctor::critical_zones;
 use cluster_health::map::NodeJson;
 use kvserver::service::{ControllerMapJson, GroupJson, MapChangeResponseJson};
 use serde::Deserialize;
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::arguments::to_millis;
 use service_cli::terminal::{format_duration_ms, print_note};
+use service_cli::{Failure, RouteCall};
 use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -39,9 +39,9 @@ pub(crate) async fn run(
     let reader = admin.without_expect_flag();
     // The maps only add advice, so the drain does not depend on them.
     let before: ControllerMapJson =
-        admin::get_from_any_node(&reader, AdminRequest::new_get("/v1/cluster/map")).await.unwrap_or_default();
-    let request = AdminRequest::new_post(format!("/v1/cluster/nodes/{node}/drain"), None);
-    let MapChangeResponseJson { epoch, .. } = match admin::get_from_any_node(admin, request).await {
+        RouteCall::get("/v1/cluster/map").fetch(&reader).await.unwrap_or_default();
+    let request = RouteCall::post(format!("/v1/cluster/nodes/{node}/drain"), "");
+    let MapChangeResponseJson { epoch, .. } = match request.fetch(admin).await {
         Err(Failure::Failed(why)) => {
             return Err(Failure::Failed(why + &shrinking_advice(&before, node).unwrap_or_default()));
         }
@@ -140,7 +140,7 @@ async fn wait_until_drained(
 
 /// Why files still depend on `node`, or why that is not known; `None` if they do not.
 async fn pending_chunks(admin: &AdminConnectionArgs, node: u64) -> Result<Option<String>, Failure> {
-    let asking = AdminRequest::new_get(format!("/v1/services/chunks/nodes/{node}"));
+    let asking = RouteCall::get(format!("/v1/services/chunks/nodes/{node}"));
     match admin::get_if_served::<NodeRemovability>(admin, asking).await {
         Ok(removal) => Ok(removal.and_then(|removal| removal.reason)),
         Err(Failure::Failed(why)) => Ok(Some(why)),

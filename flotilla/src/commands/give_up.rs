@@ -1,7 +1,7 @@
 //! `flotilla group give-up` and `forget`.
 
 use crate::commands::admin::connector::{admin_options, command_context};
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
+use crate::commands::admin::{self, AdminConnectionArgs};
 use crate::commands::backup::storage::StorageArgs;
 use crate::commands::backup_error::into_failure;
 use crate::commands::kv::{ask_confirmation, require_terminal};
@@ -9,8 +9,8 @@ use crate::commands::observer::TerminalObserver;
 use flotilla_backup::{GIVEN_UP_PATH, GiveUpOptions, GiveUpReport, give_up_groups};
 use kvserver::service::GivenUpGroupJson;
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::arguments::parse_group;
+use service_cli::{Failure, RouteCall};
 use std::path::PathBuf;
 
 #[derive(Debug, clap::Args)]
@@ -56,6 +56,6 @@ pub(crate) async fn forget(
         require_terminal(format!("what is left of g{group}"))?;
         ask_confirmation(format!("Delete the replicas of g{group} from all disks? [y/N] ")).await?;
     }
-    let request = AdminRequest::delete(format!("{GIVEN_UP_PATH}/{group}"));
+    let request = RouteCall::delete(format!("{GIVEN_UP_PATH}/{group}"));
     admin::request_map_change(admin, request, &format!("the nodes delete their replicas of g{group}")).await
 }

@@ -1,6 +1,6 @@
 //! `flotilla group …`: manages the groups that serve the shards.
 
-use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
+use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs};
 use crate::commands::give_up::{self, GiveUpArgs};
 use clap::Subcommand;
 use kvserver::service::{
@@ -8,9 +8,9 @@ use kvserver::service::{
 };
 use proto::{ShardId, ShardSet};
 use serde_json::{Value, json};
-use service_cli::Failure;
 use service_cli::arguments::{parse_group, parse_node};
 use service_cli::terminal::format_table;
+use service_cli::{Failure, RouteCall};
 
 const LEAD_EXIT_CODES: &str = "Exit codes:
   0  the node leads
@@ -123,33 +123,28 @@ pub(crate) async fn run(args: AdminCommandArgs<GroupCommand>) -> Result<(), Fail
                 Some(ids) => json!({ "ids": ids, "weight": weight }),
                 None => json!({ "count": count.unwrap_or(1), "weight": weight }),
             };
-            admin::request_and_print(
-                &admin,
-                AdminRequest::new_post("/v1/cluster/groups", body),
-                format_added_groups,
-            )
-            .await
+            admin::request_and_print(&admin, RouteCall::post("/v1/cluster/groups", body), format_added_groups)
+                .await
         }
         GroupCommand::Weight { group, weight } => {
-            let asking =
-                AdminRequest::put(format!("/v1/cluster/groups/{group}"), json!({ "weight": weight }));
+            let asking = RouteCall::put(format!("/v1/cluster/groups/{group}"), json!({ "weight": weight }));
             admin::request_map_change(&admin, asking, &format!("g{group} weighs {weight}")).await
         }
         GroupCommand::Lead { group, node } => {
             let request =
-                AdminRequest::new_post(format!("/v1/cluster/groups/{group}/lead"), json!({ "node": node }));
+                RouteCall::post(format!("/v1/cluster/groups/{group}/lead"), json!({ "node": node }));
             let text = |led: &LeaderTransferResultJson| {
                 format!("n{} leads g{} (term {})\n", led.leader, led.group, led.term)
             };
             admin::request_and_print(&admin, request, text).await
         }
         GroupCommand::PreferZone { zone: Some(zone), none: false } => {
-            let request = AdminRequest::put(LeaderZoneJson::PATH, json!({ "zone": zone }));
+            let request = RouteCall::put(LeaderZoneJson::PATH, json!({ "zone": zone }));
             let done = format!("leaders prefer the zone {zone}");
             admin::request_map_change(&admin, request, &done).await
         }
         GroupCommand::PreferZone { .. } => {
-            let request = AdminRequest::delete(LeaderZoneJson::PATH);
+            let request = RouteCall::delete(LeaderZoneJson::PATH);
             admin::request_map_change(&admin, request, "leaders prefer no zone").await
         }
         GroupCommand::GiveUp(args) => give_up::run(&admin, args).await,
@@ -212,7 +207,7 @@ async fn show_group(admin: &AdminConnectionArgs, id: u64) -> Result<(), Failure>
 }
 
 async fn delete_group(admin: &AdminConnectionArgs, group: u64) -> Result<(), Failure> {
-    let request = AdminRequest::delete(format!("/v1/cluster/groups/{group}")).reporting_missing();
+    let request = RouteCall::delete(format!("/v1/cluster/groups/{group}")).reporting_missing();
     let done = format!("g{group} is handing over its shards and will then be removed");
     admin::request_map_change(admin, request, &done).await
 }

@@ -1,14 +1,14 @@
 //! `flotilla node …`: lists, shows, drains and deletes nodes.
 
-use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
+use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs};
 use crate::commands::drain;
 use crate::commands::group::{all_groups, format_groups};
 use clap::Subcommand;
 use kvserver::service::{ControllerMapJson, GroupJson, NodeJson};
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::arguments::{parse_duration, parse_node, parse_wait, to_millis};
 use service_cli::terminal::{format_duration_ms, format_table};
+use service_cli::{Failure, RouteCall};
 use shardctrler::bounds::DEAD_AFTER_MIN_MS;
 use std::time::Duration;
 
@@ -84,19 +84,15 @@ pub(crate) async fn run(args: AdminCommandArgs<NodeCommand>) -> Result<(), Failu
     let AdminCommandArgs { admin, command } = args;
     let (asking, done) = match command {
         NodeCommand::List => {
-            return admin::request_and_print(
-                &admin,
-                AdminRequest::new_get("/v1/cluster/map"),
-                format_node_table,
-            )
-            .await;
+            return admin::request_and_print(&admin, RouteCall::get("/v1/cluster/map"), format_node_table)
+                .await;
         }
         NodeCommand::Show { node } => return show_node(&admin, node).await,
         NodeCommand::Drain { node, wait, time_max } => {
             return drain::run(&admin, node, wait.then_some(time_max)).await;
         }
         NodeCommand::Undrain { node } => {
-            let asking = AdminRequest::new_post(format!("/v1/cluster/nodes/{node}/undrain"), None);
+            let asking = RouteCall::post(format!("/v1/cluster/nodes/{node}/undrain"), "");
             (asking, format!("n{node} keeps its replicas"))
         }
         NodeCommand::Delete(args) => return delete_node(&admin, args).await,
@@ -105,7 +101,7 @@ pub(crate) async fn run(args: AdminCommandArgs<NodeCommand>) -> Result<(), Failu
         }
         NodeCommand::DeadAfter { time } => {
             let ms = to_millis(time);
-            let asking = AdminRequest::put("/v1/cluster/nodes", json!({ "dead_after_ms": ms }));
+            let asking = RouteCall::put("/v1/cluster/nodes", json!({ "dead_after_ms": ms }));
             (asking, format!("a node counts as dead after {} of silence", format_dead_after(ms)))
         }
     };
@@ -126,7 +122,7 @@ async fn show_node(admin: &AdminConnectionArgs, id: u64) -> Result<(), Failure> 
 
 async fn delete_node(admin: &AdminConnectionArgs, args: DeleteNodeArgs) -> Result<(), Failure> {
     let DeleteNodeArgs { node, discard_chunks } = args;
-    let request = AdminRequest::delete(format!("/v1/cluster/nodes/{node}")).reporting_missing();
+    let request = RouteCall::delete(format!("/v1/cluster/nodes/{node}")).reporting_missing();
     let request = if discard_chunks { request.with_param("discard-chunks", true) } else { request };
     admin::request_map_change(admin, request, &format!("n{node} is forgotten")).await
 }

@@ -1,12 +1,12 @@
 //! `flotilla rate-limit …`: lists, sets and removes the rate limits of spaces and tokens.
 
-use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
+use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs};
 use clap::Subcommand;
 use kvserver::service::{RateLimitsJson, SpacesJson, TokenListJson};
 use proto::RateLimitSubject;
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::terminal::{format_table, print_note};
+use service_cli::{Failure, RouteCall};
 
 /// The subcommand.
 #[derive(Debug, Subcommand)]
@@ -65,7 +65,7 @@ pub(crate) async fn run(
     match command {
         RateLimitCommand::List => {
             let text = |limits: &RateLimitsJson| format_limits(limits.by_subject());
-            admin::request_and_print(&admin, AdminRequest::new_get(RateLimitsJson::PATH), text).await
+            admin::request_and_print(&admin, RouteCall::get(RateLimitsJson::PATH), text).await
         }
         RateLimitCommand::Show(subject) => {
             let subject = subject.into_subject();
@@ -91,16 +91,12 @@ pub(crate) async fn run(
     }
 }
 
-fn change_request(subject: &RateLimitSubject, per_second: Option<u32>) -> AdminRequest {
-    AdminRequest::put(
-        RateLimitsJson::PATH,
-        json!({ (subject.kind()): subject.name, "per_second": per_second }),
-    )
+fn change_request(subject: &RateLimitSubject, per_second: Option<u32>) -> RouteCall {
+    RouteCall::put(RateLimitsJson::PATH, json!({ (subject.kind()): subject.name, "per_second": per_second }))
 }
 
 async fn fetch_limit(admin: &AdminConnectionArgs, subject: &RateLimitSubject) -> Result<u32, Failure> {
-    let limits: RateLimitsJson =
-        admin::get_from_any_node(admin, AdminRequest::new_get(RateLimitsJson::PATH)).await?;
+    let limits: RateLimitsJson = RouteCall::get(RateLimitsJson::PATH).fetch(admin).await?;
     limits
         .by_subject()
         .remove(subject)
@@ -123,12 +119,10 @@ fn format_limits(limits: impl IntoIterator<Item = (RateLimitSubject, u32)>) -> S
 async fn why_ineffective(admin: &AdminConnectionArgs, subject: &RateLimitSubject) -> Option<String> {
     let missing = "does not exist yet".to_owned();
     if !subject.is_token {
-        let listed: SpacesJson =
-            admin::get_from_any_node(admin, AdminRequest::new_get("/v1/spaces")).await.ok()?;
+        let listed: SpacesJson = RouteCall::get("/v1/spaces").fetch(admin).await.ok()?;
         return listed.spaces.iter().all(|space| space.name != subject.name).then_some(missing);
     }
-    let listed: TokenListJson =
-        admin::get_from_any_node(admin, AdminRequest::new_get("/v1/tokens")).await.ok()?;
+    let listed: TokenListJson = RouteCall::get("/v1/tokens").fetch(admin).await.ok()?;
     let Some(token) = listed.reach.get(&subject.name) else { return Some(missing) };
     matches!(&*token.role, "admin" | "backup")
         .then(|| format!("has the role {}, which no limit applies to", token.role))

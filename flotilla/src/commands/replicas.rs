@@ -1,14 +1,14 @@
 //! `flotilla replicas …`: shows and sets the replication factor, and waits until groups and chunks have reached it.
 
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest, EXIT_CODES};
+use crate::commands::admin::{self, AdminConnectionArgs, EXIT_CODES};
 use clap::Subcommand;
 use cluster_health::ChunkStorageStatus;
 use kvserver::service::{ControllerMapJson, GroupJson, MapChangeResponseJson};
 use serde::Deserialize;
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::arguments::{parse_wait, to_millis};
 use service_cli::terminal::{format_duration_ms, print_note};
+use service_cli::{Failure, RouteCall};
 use service_host::DataReport;
 use service_host::chunks::ChunkCensus;
 use shardctrler::bounds::REPLICATION_FACTOR_MAX;
@@ -70,12 +70,12 @@ pub(crate) async fn run(ReplicasArgs { admin, command }: ReplicasArgs) -> Result
         let (map, pending) = fetch_progress(&admin).await?;
         return print_progress(&admin, &map, pending.as_deref());
     };
-    let request = AdminRequest::put("/v1/cluster/replicas", json!({ "replicas": replicas }));
+    let request = RouteCall::put("/v1/cluster/replicas", json!({ "replicas": replicas }));
     if !wait {
         let done = format!("replicas: {replicas}; `flotilla replicas` shows when the copies have followed");
         return admin::request_map_change(&admin, request, &done).await;
     }
-    let changed: MapChangeResponseJson = admin::get_from_any_node(&admin, request).await?;
+    let changed: MapChangeResponseJson = request.fetch(&admin).await?;
     let map = wait_until_replicated(&admin.without_expect_flag(), replicas, changed.epoch, time_max).await?;
     print_progress(&admin, &map, None)
 }
@@ -124,8 +124,8 @@ async fn fetch_progress(admin: &AdminConnectionArgs) -> Result<(ControllerMapJso
         return Ok((map, Some(why)));
     }
     let storage =
-        admin::get_if_served(admin, AdminRequest::new_get("/v1/services/chunks").without_timeout()).await?;
-    let report = admin::get_if_served::<DataReport>(admin, AdminRequest::new_get(DataReport::PATH)).await?;
+        admin::get_if_served(&admin.without_timeout_param(), RouteCall::get("/v1/services/chunks")).await?;
+    let report = admin::get_if_served::<DataReport>(admin, RouteCall::get(DataReport::PATH)).await?;
     let pending =
         report.and_then(|report| pending_chunks(&map, &storage.unwrap_or_default(), &report.chunks));
     Ok((map, pending))

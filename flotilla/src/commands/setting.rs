@@ -1,10 +1,10 @@
 //! `flotilla setting …`: shows and changes the settings that belong to the whole cluster.
 
-use crate::commands::admin::{self, AdminCommandArgs, AdminRequest};
+use crate::commands::admin::{self, AdminCommandArgs};
 use clap::Subcommand;
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::terminal::format_table;
+use service_cli::{Failure, RouteCall};
 use service_host::{ClusterSettingList, ClusterSettingState};
 
 const PATH: &str = "/v1/services/settings";
@@ -43,24 +43,21 @@ pub(crate) enum SettingCommand {
 pub(crate) async fn run(args: AdminCommandArgs<SettingCommand>) -> Result<(), Failure> {
     let AdminCommandArgs { admin, command } = args;
     match command {
-        SettingCommand::List => {
-            admin::request_and_print(&admin, AdminRequest::new_get(PATH), format_list).await
-        }
+        SettingCommand::List => admin::request_and_print(&admin, RouteCall::get(PATH), format_list).await,
         SettingCommand::Show { name } => {
-            let mut list: ClusterSettingList =
-                admin::get_from_any_node(&admin, AdminRequest::new_get(PATH)).await?;
+            let mut list: ClusterSettingList = RouteCall::get(PATH).fetch(&admin).await?;
             list.settings.retain(|setting| setting.name == name);
             let missing = || Failure::Missing(format!("there is no cluster-wide setting {name}"));
             let setting = list.settings.first().ok_or_else(missing)?;
             admin::print_response(&admin, &json!(setting).to_string(), || Ok(format_list(&list)))
         }
         SettingCommand::Set { name, value } => {
-            let request = AdminRequest::put(format!("{PATH}/{name}"), json!({"value": value}));
+            let request = RouteCall::put(format!("{PATH}/{name}"), json!({"value": value}));
             admin::request_and_confirm(&admin, request, &format!("{name} is {value} on all nodes")).await
         }
         SettingCommand::Unset { names } => {
             for name in names {
-                let request = AdminRequest::delete(format!("{PATH}/{name}"));
+                let request = RouteCall::delete(format!("{PATH}/{name}"));
                 admin::request_and_confirm(&admin, request, &format!("{name} follows the nodes")).await?;
             }
             Ok(())

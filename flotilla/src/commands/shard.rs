@@ -2,14 +2,14 @@
 
 pub(crate) mod list;
 
-use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
+use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs};
 use clap::{Args, Subcommand};
 use kvserver::service::{ControllerMapJson, MoveFailureJson, MovePlanJson, ShardListJson, ShardMapJson};
 use list::{ShardOrder, format_shard_list, format_shard_loads};
 use serde_json::{Value, json};
-use service_cli::Failure;
 use service_cli::arguments::{parse_bytes, parse_group, parse_shard, parse_wait};
 use service_cli::terminal::format_table;
+use service_cli::{Failure, RouteCall};
 use shardctrler::bounds::MOVES_PER_SIDE_MAX;
 use std::time::Duration;
 
@@ -114,19 +114,19 @@ pub(crate) async fn run_shard_command(args: AdminCommandArgs<ShardCommand>) -> R
     let AdminCommandArgs { admin, command } = args;
     match command {
         ShardCommand::List { sort } => {
-            let asking = AdminRequest::new_get("/v1/cluster/shards");
+            let asking = RouteCall::get("/v1/cluster/shards");
             admin::request_and_print(&admin, asking, |list| format_shard_list(list, sort)).await
         }
         ShardCommand::Show { shard } => show_shard(&admin, shard).await,
         ShardCommand::Balancer { state } => {
-            let asking = AdminRequest::put("/v1/cluster/shards", json!({ "balancing": state == "on" }));
+            let asking = RouteCall::put("/v1/cluster/shards", json!({ "balancing": state == "on" }));
             admin::request_map_change(&admin, asking, &format!("the balancer is {state}")).await
         }
         ShardCommand::Map { epoch: None } => {
-            admin::request_and_print(&admin, AdminRequest::new_get("/v1/cluster/map"), format_shard_map).await
+            admin::request_and_print(&admin, RouteCall::get("/v1/cluster/map"), format_shard_map).await
         }
         ShardCommand::Map { epoch: Some(epoch) } => {
-            let asking = AdminRequest::new_get("/v1/cluster/map").with_param("epoch", epoch);
+            let asking = RouteCall::get("/v1/cluster/map").with_param("epoch", epoch);
             admin::request_and_print(&admin, asking, |map: &ShardMapJson| format_shard_table(map, "")).await
         }
         ShardCommand::Plan { of } => {
@@ -134,16 +134,14 @@ pub(crate) async fn run_shard_command(args: AdminCommandArgs<ShardCommand>) -> R
                 Some(group) => json!({ "remove_group": group }),
                 None => json!({ "add_groups": of.add_groups }),
             };
-            admin::request_and_print(&admin, AdminRequest::new_post("/v1/cluster/plan", body), format_plan)
-                .await
+            admin::request_and_print(&admin, RouteCall::post("/v1/cluster/plan", body), format_plan).await
         }
         ShardCommand::Move { shard, to } => {
-            let asking =
-                AdminRequest::new_post(format!("/v1/cluster/shards/{shard}/move"), json!({ "to": to }));
+            let asking = RouteCall::post(format!("/v1/cluster/shards/{shard}/move"), json!({ "to": to }));
             admin::request_map_change(&admin, asking, &format!("shard {shard} moves to g{to}")).await
         }
         ShardCommand::Cancel { shard } => {
-            let asking = AdminRequest::delete(format!("/v1/cluster/moves/{shard}"));
+            let asking = RouteCall::delete(format!("/v1/cluster/moves/{shard}"));
             admin::request_map_change(&admin, asking, &format!("shard {shard} stays where it is")).await
         }
         ShardCommand::Wait { time_max } => {
@@ -154,7 +152,7 @@ pub(crate) async fn run_shard_command(args: AdminCommandArgs<ShardCommand>) -> R
         ShardCommand::Rebalance => {
             admin::request_map_change(
                 &admin,
-                AdminRequest::new_post("/v1/cluster/rebalance", None),
+                RouteCall::post("/v1/cluster/rebalance", ""),
                 "shards are balanced",
             )
             .await
@@ -173,15 +171,14 @@ pub(crate) async fn run_shard_command(args: AdminCommandArgs<ShardCommand>) -> R
 }
 
 async fn show_shard(admin: &AdminConnectionArgs, id: u32) -> Result<(), Failure> {
-    let list: ShardListJson =
-        admin::get_from_any_node(admin, AdminRequest::new_get("/v1/cluster/shards")).await?;
+    let list: ShardListJson = RouteCall::get("/v1/cluster/shards").fetch(admin).await?;
     let shard = list.shards.iter().find(|shard| shard.id == id);
     let shard = shard.ok_or_else(|| Failure::Missing(format!("there is no shard {id}")))?;
     admin::print_response(admin, &json!(shard).to_string(), || Ok(format_shard_loads(&[shard])))
 }
 
 async fn update_move_settings(admin: &AdminConnectionArgs, body: Value, done: &str) -> Result<(), Failure> {
-    admin::request_map_change(admin, AdminRequest::put("/v1/cluster/moves", body), done).await
+    admin::request_map_change(admin, RouteCall::put("/v1/cluster/moves", body), done).await
 }
 
 /// Describes pending moves, leaving groups and failures; `None` if there are none.

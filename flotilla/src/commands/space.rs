@@ -1,13 +1,13 @@
 //! `flotilla space …`: manages named keyspaces with their own limits and permissions.
 
-use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
+use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs};
 use crate::commands::kv::{ask_confirmation, require_terminal};
 use clap::{Subcommand, ValueEnum};
 use kvserver::service::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::arguments::parse_bytes;
 use service_cli::terminal::{self, format_bytes};
+use service_cli::{Failure, RouteCall};
 
 /// The subcommand.
 #[derive(Debug, Subcommand)]
@@ -134,7 +134,7 @@ pub(crate) async fn run(args: AdminCommandArgs<SpaceCommand>) -> Result<(), Fail
     let AdminCommandArgs { admin, command } = args;
     match command {
         SpaceCommand::List => {
-            admin::request_and_print(&admin, AdminRequest::new_get("/v1/spaces"), |response: &SpacesJson| {
+            admin::request_and_print(&admin, RouteCall::get("/v1/spaces"), |response: &SpacesJson| {
                 format_spaces(&response.spaces)
             })
             .await
@@ -144,13 +144,13 @@ pub(crate) async fn run(args: AdminCommandArgs<SpaceCommand>) -> Result<(), Fail
             let done = format!("{name} is there");
             admin::request_map_change(
                 &admin,
-                AdminRequest::new_post("/v1/spaces", json!(rules.into_new_space(name))),
+                RouteCall::post("/v1/spaces", json!(rules.into_new_space(name))),
                 &done,
             )
             .await
         }
         SpaceCommand::Set { name, rules } => {
-            let asking = AdminRequest::put(space_path(&name)?, json!(rules.into_change()));
+            let asking = RouteCall::put(space_path(&name)?, json!(rules.into_change()));
             admin::request_map_change(&admin, asking, &format!("{name} keeps to its new rules")).await
         }
         SpaceCommand::Delete(args) => delete_space(&admin, args).await,
@@ -159,7 +159,7 @@ pub(crate) async fn run(args: AdminCommandArgs<SpaceCommand>) -> Result<(), Fail
 }
 
 async fn show_space(admin: &AdminConnectionArgs, name: &str) -> Result<(), Failure> {
-    let listed: SpacesJson = admin::get_from_any_node(admin, AdminRequest::new_get("/v1/spaces")).await?;
+    let listed: SpacesJson = RouteCall::get("/v1/spaces").fetch(admin).await?;
     let space = listed.spaces.into_iter().find(|space| space.name == name);
     let space = space.ok_or_else(|| Failure::Missing(format!("there is no space {name}")))?;
     admin::print_response(admin, &json!(space).to_string(), || Ok(format_spaces(&[space])))
@@ -167,7 +167,7 @@ async fn show_space(admin: &AdminConnectionArgs, name: &str) -> Result<(), Failu
 
 async fn delete_space(admin: &AdminConnectionArgs, args: DeleteSpaceArgs) -> Result<(), Failure> {
     let DeleteSpaceArgs { name, yes } = args;
-    let request = AdminRequest::delete(space_path(&name)?).reporting_missing();
+    let request = RouteCall::delete(space_path(&name)?).reporting_missing();
     if !yes {
         require_terminal(format!("every key in {name}"))?;
         ask_confirmation(format!("Remove the space {name} with all its keys? [y/N] ")).await?;

@@ -2,7 +2,7 @@
 
 mod logins;
 
-use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest, EXIT_CODES};
+use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs, EXIT_CODES};
 use crate::commands::atomic_file::{AtomicFile, SECRET};
 use crate::ownership::print_required_owner;
 use access::{AssignableTokenRole, Grant, KeyScope, NODE_PREFIX, RESOURCE_SCOPES, TokenReach, is_token_name};
@@ -14,9 +14,9 @@ use kvserver::service::{
 use kvserver::{RecoveryKey, fresh_token};
 use logins::ChosenLoginArgs;
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::terminal::{self, print_text};
+use service_cli::{Failure, RouteCall};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -175,17 +175,17 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
             if let Some(logins) = logins.read(&admin).await? {
                 new["logins"] = logins;
             }
-            issue_token(&admin, AdminRequest::new_post("/v1/tokens", new), s3, goal).await
+            issue_token(&admin, RouteCall::post("/v1/tokens", new), s3, goal).await
         }
         TokenCommand::List => {
-            admin::request_and_print(&admin, AdminRequest::new_get("/v1/tokens"), format_tokens).await
+            admin::request_and_print(&admin, RouteCall::get("/v1/tokens"), format_tokens).await
         }
         TokenCommand::Show { name } => show_token(&admin, &name).await,
         TokenCommand::Delete(args) => delete_token(&admin, args).await,
         TokenCommand::Revoke(args) => delete_token(&admin, args).await.map_err(Failure::missing_as_failed),
         TokenCommand::Rotate { name, keep, lasts, s3, logins, goal } => {
-            let logins = logins.read(&admin).await?;
-            let asking = AdminRequest::new_post(format!("/v1/tokens/{name}/rotate"), logins)
+            let logins = logins.read(&admin).await?.as_ref().map(ToString::to_string).unwrap_or_default();
+            let asking = RouteCall::post(format!("/v1/tokens/{name}/rotate"), logins)
                 .with_param("keep", to_millis(keep));
             let asking = match lasts {
                 Some(lasts) => asking.with_param("lasts", to_millis(lasts)),
@@ -211,8 +211,7 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
 }
 
 async fn show_token(admin: &AdminConnectionArgs, name: &str) -> Result<(), Failure> {
-    let mut list: TokenListJson =
-        admin::get_from_any_node(admin, AdminRequest::new_get("/v1/tokens")).await?;
+    let mut list: TokenListJson = RouteCall::get("/v1/tokens").fetch(admin).await?;
     list.listed.tokens.retain(|token| token.name == name);
     let token =
         list.listed.tokens.first().ok_or_else(|| Failure::Missing(format!("there is no token {name}")))?;
@@ -224,7 +223,7 @@ async fn show_token(admin: &AdminConnectionArgs, name: &str) -> Result<(), Failu
 
 async fn delete_token(admin: &AdminConnectionArgs, args: DeleteTokenArgs) -> Result<(), Failure> {
     let DeleteTokenArgs { name, yes } = args;
-    let request = AdminRequest::delete(format!("/v1/tokens/{name}")).reporting_missing();
+    let request = RouteCall::delete(format!("/v1/tokens/{name}")).reporting_missing();
     // Earlier builds do not know this parameter.
     let request = if yes { request.with_param("last-admin", true) } else { request };
     admin::request_and_confirm(admin, request, &format!("{name} is refused from now on")).await
@@ -233,7 +232,7 @@ async fn delete_token(admin: &AdminConnectionArgs, args: DeleteTokenArgs) -> Res
 /// The file comes first, so that no backup depends on a recovery key that was never stored.
 async fn seal_signing_key(admin: &AdminConnectionArgs, file: &Path) -> Result<(), Failure> {
     let key = read_or_create_recovery_key(file)?;
-    let asking = AdminRequest::put("/v1/signing-key", json!({"recovery_key": key.reveal()}));
+    let asking = RouteCall::put("/v1/signing-key", json!({"recovery_key": key.reveal()}));
     let done = format!("later backups need the recovery key {}, which is in {}", key.id(), file.display());
     admin::request_and_confirm(admin, asking, &done).await
 }
@@ -260,7 +259,7 @@ pub(crate) fn read_recovery_key(file: &Path) -> Result<RecoveryKey, Failure> {
 /// stored.
 async fn issue_token(
     admin: &AdminConnectionArgs,
-    asking: AdminRequest,
+    asking: RouteCall,
     wants_s3_key: bool,
     goal: TokenOutputArgs,
 ) -> Result<(), Failure> {
@@ -292,9 +291,9 @@ async fn issue_token(
 /// Sends the request for a secret, and prints the warnings about its token.
 async fn request_credentials(
     admin: &AdminConnectionArgs,
-    asking: AdminRequest,
+    asking: RouteCall,
 ) -> Result<IssuedCredentialsJson, Failure> {
-    let credentials: IssuedCredentialsJson = admin::get_from_any_node(admin, asking).await?;
+    let credentials: IssuedCredentialsJson = asking.fetch(admin).await?;
     for warning in reach_of(&credentials.issued.about, credentials.reach.as_ref()).warnings {
         terminal::print_note(&format!("warning: {warning}"));
     }
@@ -320,7 +319,7 @@ fn token_write_failure(file: &Path, error: &io::Error) -> Failure {
 /// Runs `flotilla audit`.
 pub(crate) async fn run_audit(args: AuditArgs) -> Result<(), Failure> {
     let (None | Some(AuditCommand::List)) = args.command;
-    let asking = AdminRequest::new_get("/v1/audit").with_param("limit", args.limit);
+    let asking = RouteCall::get("/v1/audit").with_param("limit", args.limit);
     admin::request_and_print(&args.admin, asking, |response: &AuditLogJson| format_audit_log(&response.deeds))
         .await
 }

@@ -1,10 +1,10 @@
 //! `flotilla upgrade`: shows the nodes' builds during a rolling upgrade, and finishes it.
 
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest, EXIT_CODES};
+use crate::commands::admin::{self, AdminConnectionArgs, EXIT_CODES};
 use clap::{Args, Subcommand};
 use kvserver::service::{NodeBuildJson, UpgradeJson};
-use service_cli::Failure;
 use service_cli::terminal::format_table;
+use service_cli::{Failure, RouteCall};
 
 const PATH: &str = "/v1/cluster/upgrade";
 
@@ -32,10 +32,10 @@ enum UpgradeCommand {
 pub(crate) async fn run_upgrade_command(args: UpgradeArgs) -> Result<(), Failure> {
     match args.command {
         None | Some(UpgradeCommand::Show) => {
-            admin::request_and_print(&args.admin, AdminRequest::new_get(PATH), format_upgrade_status).await
+            admin::request_and_print(&args.admin, RouteCall::get(PATH), format_upgrade_status).await
         }
         Some(UpgradeCommand::Finish) => {
-            let asking = AdminRequest::new_post(format!("{PATH}/finish"), None);
+            let asking = RouteCall::post(format!("{PATH}/finish"), "");
             admin::request_map_change(&args.admin, asking, "the upgrade is finished").await
         }
     }

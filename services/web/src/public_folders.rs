@@ -93,7 +93,7 @@ async fn grant_permission(host: &Host, caller: &Caller, folder: &str) -> Result<
 
 /// Asks a node to allow `folder`, with the token of `client`. Returns the warnings about its rules.
 async fn request_permission(client: &Client, folder: &str) -> Result<String, SiteError> {
-    let body = serde_json::to_vec(&PublicFolderRequest { folder: folder.to_owned() })?;
+    let body = serde_json::to_string(&PublicFolderRequest { folder: folder.to_owned() })?;
     let response = RouteCall::post(format!("/v1/{}/folders", crate::SPACE), body)
         .if_unknown("no site has changed")
         .send(client)

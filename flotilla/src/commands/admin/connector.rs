@@ -1,8 +1,8 @@
 //! Connects `flotilla-backup` to the cluster that `--nodes` names, in the same way as every other command.
 
 use super::{
-    AdminConnectionArgs, AdminRequest, AdminSuccessOrRejection, LEVEL_TOO_LOW, UNKNOWN_PATH,
-    ready_node_first, send_to_first_reachable, wait_for_map,
+    AdminConnectionArgs, AdminSuccessOrRejection, LEVEL_TOO_LOW, UNKNOWN_PATH, ready_node_first,
+    send_to_first_reachable, wait_for_map,
 };
 use crate::commands::backup_error::from_failure;
 use client::Client;
@@ -57,11 +57,8 @@ impl Connector for CommandConnector {
         options: &'a AdminOptions,
         call: &'a RouteCall,
     ) -> LocalBoxFuture<'a, Result<RouteReply, Error>> {
-        let mut request = AdminRequest {
-            method: call.method.clone(),
-            body: call.body.clone(),
-            ..AdminRequest::new_get(&call.path)
-        };
+        let body = call.body.as_ref().map(ToString::to_string).unwrap_or_default();
+        let mut request = service_cli::RouteCall::new(call.method.clone(), call.path.clone()).with_body(body);
         if let Some((name, value)) = call.parameter {
             request = request.with_param(name, value);
         }

@@ -1,6 +1,6 @@
 //! `flotilla backup schedule`, and how a scheduled backup follows its parent node.
 
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest, EXIT_CODES};
+use crate::commands::admin::{self, AdminConnectionArgs, EXIT_CODES};
 use crate::commands::backup_error::into_failure;
 use crate::commands::status::backups::describe_backups;
 use common::units::parse_duration;
@@ -8,8 +8,8 @@ use flotilla_backup::bucket_name;
 use kvserver::service::{BackupScheduleJson, BackupStatusJson};
 use rustix::process::{Signal, getpid, kill_process};
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::arguments::to_millis;
+use service_cli::{Failure, RouteCall};
 use shardctrler::BackupSchedule;
 use std::io;
 use std::path::Path;
@@ -66,7 +66,7 @@ pub(super) async fn run_schedule_command(
                 describe_backups(status)
                     + if status.schedule.is_none() { "backup schedule: none\n" } else { "" }
             };
-            admin::request_and_print(admin, AdminRequest::new_get(BackupStatusJson::PATH), text).await
+            admin::request_and_print(admin, RouteCall::get(BackupStatusJson::PATH), text).await
         }
         Some(BackupScheduleCommand::Create { destination, every, at, keep, without_files }) => {
             if bucket_name(Path::new(destination)).map_err(into_failure)?.is_none()
@@ -80,12 +80,12 @@ pub(super) async fn run_schedule_command(
                 "destination": destination, "interval_ms": every, "offset_ms": at, "keep": keep, "without_files": without_files,
             });
             let done = "backups are scheduled; `flotilla backup schedule` shows whether they succeed";
-            admin::request_map_change(admin, AdminRequest::put(BackupScheduleJson::PATH, body), done).await
+            admin::request_map_change(admin, RouteCall::put(BackupScheduleJson::PATH, body), done).await
         }
         Some(BackupScheduleCommand::Delete) => {
             admin::request_map_change(
                 admin,
-                AdminRequest::delete(BackupScheduleJson::PATH),
+                RouteCall::delete(BackupScheduleJson::PATH),
                 "no backups are scheduled",
             )
             .await

@@ -1,11 +1,11 @@
 //! Reads chosen logins from files. They never come from arguments, which every local user can read, and no error repeats them.
 
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
+use crate::commands::admin::AdminConnectionArgs;
 use common::text::read_text_file;
 use kvserver::service::UpgradeJson;
 use proto::FormatLevel;
 use serde_json::{Map, Value, json};
-use service_cli::Failure;
+use service_cli::{Failure, RouteCall};
 use std::collections::HashMap;
 use std::path::PathBuf;
 
@@ -50,8 +50,7 @@ impl ChosenLoginArgs {
             return Ok(None);
         }
         // A node of an earlier release may ignore the body of a rotation.
-        let upgrade: UpgradeJson =
-            admin::get_from_any_node(admin, AdminRequest::new_get("/v1/cluster/upgrade")).await?;
+        let upgrade: UpgradeJson = RouteCall::get("/v1/cluster/upgrade").fetch(admin).await?;
         if upgrade.level < FormatLevel::CLUSTER_SETTINGS.0 {
             return Err(Failure::Failed(
                 "chosen logins need a finished upgrade, see `flotilla upgrade`".to_owned(),

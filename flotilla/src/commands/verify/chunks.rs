@@ -1,11 +1,11 @@
 //! Has all nodes verify their chunks.
 
 use super::poller::ProgressPoller;
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
+use crate::commands::admin::AdminConnectionArgs;
 use rand::RngExt;
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::terminal::format_bytes;
+use service_cli::{Failure, RouteCall};
 use service_host::chunks::{ChunkVerificationList, NodeChunkVerification};
 use std::collections::BTreeMap;
 
@@ -17,8 +17,8 @@ pub(super) async fn verify_chunks(
     let path = format!("/v1/services/chunks/verifications/{}", raftstore::random().random::<u64>());
     let (mut poller, mut nodes) = (ProgressPoller::new(), BTreeMap::<u64, NodeChunkVerification>::new());
     loop {
-        let request = AdminRequest::put(path.as_str(), json!({})).without_timeout();
-        let list: ChunkVerificationList = match admin::get_from_any_node(admin, request).await {
+        let request = RouteCall::put(path.as_str(), json!({}));
+        let list: ChunkVerificationList = match request.fetch(&admin.without_timeout_param()).await {
             Err(failure) => {
                 if poller.may_retry().await {
                     continue;

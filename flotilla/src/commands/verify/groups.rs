@@ -1,12 +1,12 @@
 //! Verifies one group: begins a run, follows it, has diverged replicas rebuilt, and verifies again.
 
 use super::poller::{PROGRESS_INTERVAL, ProgressPoller};
-use crate::commands::admin::{self, AdminConnectionArgs, AdminRequest};
+use crate::commands::admin::{self, AdminConnectionArgs};
 use kvserver::service::{GroupVerificationJson, ReplicaVerdict, ReplicaVerificationJson};
 use serde::Serialize;
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::terminal::{format_bytes, print_note};
+use service_cli::{Failure, RouteCall};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -110,9 +110,8 @@ impl GroupRequests<'_> {
         outcome.add_run(report.replicas.clone());
         let mut rebuilding = Vec::new();
         if has_verdict(&report, ReplicaVerdict::Diverged) {
-            let request = AdminRequest::new_post(self.path("repair"), None).with_param("run", report.run);
-            rebuilding =
-                admin::get_from_any_node::<GroupVerificationJson>(self.admin, request).await?.rebuilding;
+            let request = RouteCall::post(self.path("repair"), "").with_param("run", report.run);
+            rebuilding = request.fetch::<GroupVerificationJson>(self.admin).await?.rebuilding;
         }
         let until = Instant::now() + rebuild_time_max;
         for &node in &rebuilding {
@@ -124,7 +123,7 @@ impl GroupRequests<'_> {
 
     async fn begin(&self) -> Result<GroupVerificationJson, Failure> {
         loop {
-            let request = AdminRequest::new_post(self.path("verification"), None);
+            let request = RouteCall::post(self.path("verification"), "");
             if let Some(report) = admin::get_unless_overloaded(self.admin, request).await? {
                 return Ok(report);
             }
@@ -176,11 +175,7 @@ impl GroupRequests<'_> {
     }
 
     async fn report(&self, run: u64) -> Result<GroupVerificationJson, Failure> {
-        admin::get_from_any_node(
-            self.admin,
-            AdminRequest::new_get(self.path("verification")).with_param("run", run),
-        )
-        .await
+        RouteCall::get(self.path("verification")).with_param("run", run).fetch(self.admin).await
     }
 
     fn path(&self, resource: &str) -> String {

@@ -47,4 +47,4 @@ pub use invocation::GlobalFlagsAndEnv;
 pub use nodes::NodesFlag;
 pub use remedy::ConnectionAdvice;
 pub use resource_flags::ResourceFlags;
-pub use route_call::{RouteCall, unreadable_answer};
+pub use route_call::{RouteCall, RouteSender, unreadable_answer};

@@ -1,7 +1,7 @@
 //! A command's call to an HTTP route, and the message and exit code of its failure.
 //!
-//! A read goes to one node after another. A change goes to the first node that runs its service, and is never repeated, since
-//! that could undo another admin's change. Only the decoding is generic, so each command compiles little of this.
+//! A [`RouteSender`] chooses the node. None repeats a change, since that could undo another admin's. Only the decoding is generic,
+//! so each command compiles little of this.
 
 use crate::escape::escape_line;
 use crate::failure::Failure;
@@ -12,21 +12,50 @@ use futures_util::future::BoxFuture;
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::fmt::Display;
 use std::time::Duration;
 
 /// The timeout of a change request. The node times out earlier and reports the reason.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One request to a route. Its path begins with `/v1/SERVICE`, includes the query, and is already escaped.
-#[derive(Debug)]
+/// One request to a route. Its path begins with `/v1/SERVICE`, and is already escaped. It has no `Debug`, because its body may
+/// hold a secret.
 #[must_use = "a call does nothing until it is sent"]
 pub struct RouteCall {
     method: Method,
     path: String,
+    params: Vec<String>,
     body: Bytes,
+    reports_missing: bool,
     if_unknown: String,
     read_failure: fn(client::Error) -> Failure,
     decode_failure: fn(serde_json::Error) -> Failure,
+}
+
+/// Takes a call to a node, and words its failures.
+pub trait RouteSender: Sync {
+    /// Returns the body of a successful response.
+    fn exchange<'a>(&'a self, call: &'a RouteCall) -> BoxFuture<'a, Result<Bytes, Failure>>;
+
+    /// The failure for a successful response of another type than the command expects.
+    fn decode_failure(&self, call: &RouteCall, error: serde_json::Error) -> Failure;
+}
+
+/// A read goes to one node after another, and a change to the first node that runs its service. Only this sender uses a call's
+/// own wording of failures.
+impl RouteSender for Client {
+    fn exchange<'a>(&'a self, call: &'a RouteCall) -> BoxFuture<'a, Result<Bytes, Failure>> {
+        Box::pin(async move {
+            if call.method == Method::GET {
+                return call.read(self).await;
+            }
+            call.send_once(self, &serving_node(self, service_root(&call.path)).await?).await
+        })
+    }
+
+    fn decode_failure(&self, call: &RouteCall, error: serde_json::Error) -> Failure {
+        (call.decode_failure)(error)
+    }
 }
 
 impl RouteCall {
@@ -35,7 +64,9 @@ impl RouteCall {
         Self {
             method,
             path,
+            params: Vec::new(),
             body: Bytes::new(),
+            reports_missing: false,
             if_unknown: "the change may have taken effect".to_owned(),
             read_failure: Failure::from,
             decode_failure: unreadable_answer,
@@ -48,13 +79,13 @@ impl RouteCall {
     }
 
     /// A `PUT` of JSON.
-    pub fn put(path: impl Into<String>, body: impl Into<Bytes>) -> Self {
-        Self::new(Method::PUT, path.into()).with_body(body)
+    pub fn put(path: impl Into<String>, body: impl Display) -> Self {
+        Self::new(Method::PUT, path.into()).with_body(body.to_string())
     }
 
     /// A `POST` of JSON, or with an empty body.
-    pub fn post(path: impl Into<String>, body: impl Into<Bytes>) -> Self {
-        Self::new(Method::POST, path.into()).with_body(body)
+    pub fn post(path: impl Into<String>, body: impl Display) -> Self {
+        Self::new(Method::POST, path.into()).with_body(body.to_string())
     }
 
     /// A `DELETE`.
@@ -67,17 +98,20 @@ impl RouteCall {
         Self { body: body.into(), ..self }
     }
 
+    /// Adds a query parameter, whose value is already escaped, to a path without a query.
+    pub fn with_param(mut self, name: &str, value: impl Display) -> Self {
+        self.params.push(format!("{name}={value}"));
+        self
+    }
+
     /// `advice` ends the message of a change that may have taken effect.
     pub fn if_unknown(self, advice: &str) -> Self {
         Self { if_unknown: advice.to_owned(), ..self }
     }
 
-    /// A read of a resource that does not exist fails with [`Failure::Missing`], as a change always does.
+    /// Fails with [`Failure::Missing`] if the resource does not exist. A change through a [`Client`] always does.
     pub fn reporting_missing(self) -> Self {
-        self.on_read_error(|error| match error.missing_resource() {
-            Some(reason) => Failure::Missing(escape_line(reason)),
-            None => Failure::from(error),
-        })
+        Self { reports_missing: true, ..self }
     }
 
     /// Replaces the failure of a read, which by default has advice on connecting.
@@ -94,32 +128,56 @@ impl RouteCall {
     ///
     /// # Errors
     /// As [`send`](Self::send), or the response is no `T`.
-    pub async fn fetch<T: DeserializeOwned>(self, client: &Client) -> Result<T, Failure> {
-        serde_json::from_slice(&self.exchange(client).await?).map_err(self.decode_failure)
+    pub async fn fetch<T: DeserializeOwned>(self, sender: &dyn RouteSender) -> Result<T, Failure> {
+        serde_json::from_slice(&sender.exchange(&self).await?)
+            .map_err(|error| sender.decode_failure(&self, error))
     }
 
     /// Sends the call and returns the response's JSON, or null if it has none.
     ///
     /// # Errors
     /// The node's refusal; [`Failure::Unknown`] if a change may have taken effect.
-    pub async fn send(self, client: &Client) -> Result<Value, Failure> {
-        Ok(json_or_null(&self.exchange(client).await?))
+    pub async fn send(self, sender: &dyn RouteSender) -> Result<Value, Failure> {
+        Ok(json_or_null(&sender.exchange(&self).await?))
     }
 
-    /// Boxed, so that the future is compiled in this crate alone.
-    fn exchange<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<Bytes, Failure>> {
-        Box::pin(async move {
-            if self.method == Method::GET {
-                return client.get_from_any_node(&self.path).await.map_err(self.read_failure);
-            }
-            self.send_once(client, &serving_node(client, service_root(&self.path)).await?).await
+    /// The HTTP method.
+    pub fn method(&self) -> &Method {
+        &self.method
+    }
+
+    /// The path, without the parameters of [`with_param`](Self::with_param).
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// The path and query. The sender's own `NAME=VALUE` comes first.
+    pub fn target(&self, sender_param: Option<&str>) -> String {
+        let params = Vec::from_iter(sender_param.into_iter().chain(self.params.iter().map(String::as_str)));
+        if params.is_empty() { self.path.clone() } else { format!("{}?{}", self.path, params.join("&")) }
+    }
+
+    /// The JSON; empty if there is none.
+    pub fn body(&self) -> &Bytes {
+        &self.body
+    }
+
+    /// Whether [`reporting_missing`](Self::reporting_missing) was called.
+    pub fn reports_missing(&self) -> bool {
+        self.reports_missing
+    }
+
+    async fn read(&self, client: &Client) -> Result<Bytes, Failure> {
+        client.get_from_any_node(&self.target(None)).await.map_err(|error| match error.missing_resource() {
+            Some(reason) if self.reports_missing => Failure::Missing(escape_line(reason)),
+            _ => (self.read_failure)(error),
         })
     }
 
     async fn send_once(&self, client: &Client, node: &str) -> Result<Bytes, Failure> {
         let credentials = client.credentials();
         let http = credentials.http().timeout(CHANGE_TIMEOUT).build().map_err(Failure::from_error)?;
-        let request = http.request(self.method.clone(), credentials.url(node, &self.path));
+        let request = http.request(self.method.clone(), credentials.url(node, &self.target(None)));
         let request = request.header("content-type", "application/json").body(self.body.clone());
         let unanswered = |error: reqwest::Error| match error.is_connect() {
             true => Failure::from_error(format!("cannot connect to {node}: {}", root_cause(&error))),
@@ -192,6 +250,14 @@ mod tests {
         for path in ["/v1/trees", "/v1/trees/a/b", "/v1/trees?after=a/b"] {
             assert_eq!(service_root(path), "/v1/trees");
         }
+    }
+
+    /// Parameters keep their order, after the sender's.
+    #[test]
+    fn parameters_form_the_query() {
+        let call = RouteCall::get("/v1/audit");
+        assert_eq!(call.target(None), "/v1/audit");
+        assert_eq!(call.with_param("a", 1).with_param("b", 2).target(Some("t=3")), "/v1/audit?t=3&a=1&b=2");
     }
 
     /// A failed change has an unknown outcome unless the node says otherwise, and a missing route is no missing resource.

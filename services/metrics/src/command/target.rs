@@ -161,7 +161,7 @@ pub(super) async fn run(
 
 async fn create(client: &Client, args: TargetArgs) -> Result<(), Failure> {
     let path = target_path(&args.name);
-    RouteCall::put(path, to_definition(args)?.to_string()).if_unknown(IF_UNKNOWN).send(client).await.map(drop)
+    RouteCall::put(path, to_definition(args)?).if_unknown(IF_UNKNOWN).send(client).await.map(drop)
 }
 
 async fn delete(client: &Client, name: &str) -> Result<(), Failure> {
