@@ -122,6 +122,8 @@ impl TreeStore for ShardTreeStore<'_> {
 
     /// All records of a revision get the shard's next revision, which [`publish`](Self::publish) then uses up.
     fn set_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<usize> {
+        // This bypasses the indexes over the system records.
+        debug_assert_ne!(self.space, SpaceId::SYSTEM, "no tree is in the system space");
         let revision = Revision(self.shard_revision() + 1);
         let old = self.shard.change_key(self.space, key, |keys| {
             let Some(value) = value else { return keys.take(key).map(|entry| entry.value.len()) };
@@ -184,6 +186,7 @@ impl TreeStore for ShardTreeStore<'_> {
         for _ in 0..tree_revision.saturating_sub(self.shard_revision()).max(1) {
             self.shard.events.push_event(KeyEventKind::Written, self.space, root);
         }
+        debug_assert!(tree_revision <= self.shard_revision(), "a shard catches up with a published revision");
         self.copies.record_change(self.id, &CopyPositionInShard::Tail, true, true);
     }
 }

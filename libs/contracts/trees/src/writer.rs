@@ -73,6 +73,8 @@ pub fn apply(
         _ => tree.open(),
     }
     let result = tree.execute(command);
+    // Nothing is rolled back, so every check must precede the first version.
+    debug_assert!(result.is_ok() || tree.changes == 0, "a refused command writes no version: {result:?}");
     let revision = tree.commit();
     result.map(|(has_succeeded, amount)| TreeOutcome { revision, has_succeeded, amount })
 }
@@ -86,6 +88,7 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
     let Some((root, timer)) = TreeRoot::split(key) else { return 0 };
     let mut tree = TreeWriter::new(store, root);
     let (Some(state), Ok(timer)) = (tree.stored, proto::decode(timer)) else { return 0 };
+    // Timers fire in the order of their times, so a lease that ran out during an outage comes before its extension.
     let timer = match timer {
         Timer::Lease(_) if tree.timer_left_ms(Timer::Outage).is_some() => Timer::Outage,
         timer => timer,
@@ -204,6 +207,9 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
 
     /// Returns the tree's revision.
     fn commit(mut self) -> u64 {
+        // A damaged copy can put a tree ahead of its shard, and its next incarnation then goes back. That is bad input, not a bug.
+        let checks_revisions = cfg!(debug_assertions)
+            && self.stored.is_none_or(|stored| stored.revision <= self.store.shard_revision());
         if self.changes > 0 {
             self.finish_revision();
         }
@@ -216,7 +222,39 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
         if self.has_written {
             self.publish();
         }
+        if checks_revisions {
+            self.debug_assert_revisions();
+        }
         self.state.revision
+    }
+
+    fn debug_assert_revisions(&self) {
+        let state = &self.state;
+        // Readers rely on this order, and no replica would load a copy of a state without it.
+        debug_assert!(
+            [state.purged, state.purge_target, state.compacted, state.revision].is_sorted(),
+            "only compacted history is purged, and only past history is compacted: {state:?}"
+        );
+        debug_assert!(
+            state.age_marks.into_iter().flatten().all(|mark| mark <= state.revision),
+            "the age timer marks only past revisions: {state:?}"
+        );
+        if state.phase != TreePhase::Serving {
+            return;
+        }
+        // So a successor that starts above the shard's revision repeats none of this tree's.
+        debug_assert!(
+            state.revision <= self.store.shard_revision(),
+            "a serving tree has published its revision to its shard: {state:?}"
+        );
+        if let Some(old) = self.stored.filter(|old| old.phase == TreePhase::Serving) {
+            debug_assert!(
+                old.revision <= state.revision
+                    && old.compacted <= state.compacted
+                    && old.purged <= state.purged,
+                "a serving tree's revisions never go back: {old:?} became {state:?}"
+            );
+        }
     }
 
     fn finish_revision(&mut self) {
@@ -244,6 +282,12 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
         new: Option<(KeyCounters, &[u8], &[u8])>,
     ) {
         let at = HistoryPosition { revision: self.state.revision + 1, step };
+        // No reader may ask for this revision yet, so it sees all of the revision's versions or none.
+        debug_assert_eq!(self.state.phase, TreePhase::Serving, "only a serving tree makes history");
+        debug_assert!(
+            new.is_none_or(|(counters, ..)| counters.modified == at.revision),
+            "a version is written in the revision that it was planned for"
+        );
         let (new, value) = new.map(|(counters, attributes, value)| ((counters, attributes), value)).unzip();
         self.update_key_indexes(key, old, new);
         self.set_record(&self.root.version_key(key, at, new), Some(value.unwrap_or_default()));
@@ -282,6 +326,7 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
 
     /// Returns whether the record existed.
     fn set_record(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
+        debug_assert!(key.starts_with(self.root.key()), "a tree changes only records under its own root");
         let old = self.store.set_record(key, value);
         let [removed, added] = [old, value.map(<[u8]>::len)]
             .map(|length| length.map_or(0, |length| (key.len() + length) as u64));

@@ -52,12 +52,14 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     /// Each change before the target takes the version that it replaced with it, and a deletion also itself. So the changes
     /// that can still be watched keep their previous values.
     pub(super) fn purge_step(&mut self) {
+        // Raised before the first record goes, so a read between two steps fails instead of seeing half a history.
         self.state.purged = self.state.purge_target;
         let (tree, mut doomed) = (self.reader(), Vec::new());
         let changes = tree.changes_from(&self.root.change_key(HistoryPosition::start_of(0), &[]));
         for ((at, key), change) in
             changes.take_while(|((at, _), _)| at.revision < self.state.purged).take(REMOVED_PER_STEP_MAX)
         {
+            debug_assert!(at.revision < self.state.compacted, "a change that can be watched is not purged");
             let versions = tree
                 .versions_of(key, at)
                 .take(2)

@@ -80,6 +80,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         self.check_loading(load)?;
         self.state.phase = TreePhase::Serving;
         self.state.retention_ms = retention_ms.unwrap_or(self.state.retention_ms);
+        // Above every loaded version, so the next write to a key becomes its newest.
         self.continue_at(revision.max(self.state.revision + 1));
         self.write_root_record();
         Ok(())
@@ -95,6 +96,11 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     }
 
     pub(super) fn clear_step(&mut self) {
+        debug_assert!(
+            matches!(self.state.phase, TreePhase::Clearing | TreePhase::Deleting),
+            "only a tree that takes neither writes nor loads is cleared"
+        );
+        // The root's record goes last: until then it tells a backup that the rest is incomplete.
         let records =
             self.reader().records_under(self.root.key().to_vec()).skip(1).take(REMOVED_PER_STEP_MAX);
         let doomed = Vec::from_iter(
@@ -106,6 +112,10 @@ impl<S: TreeStore> TreeWriter<'_, S> {
             lease.inspect(|(lease, _)| self.set_timer(Timer::Lease(*lease), None));
         }
         let has_more = doomed.len() == REMOVED_PER_STEP_MAX;
+        debug_assert!(
+            has_more || self.reader().records_under(self.root.key().to_vec()).nth(1).is_none(),
+            "a cleared tree has only its root's record, so a load mixes with nothing"
+        );
         self.set_timer(Timer::Purge, has_more.then_some(0));
         match self.state.phase {
             _ if has_more => {}
@@ -133,6 +143,8 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     }
 
     fn load_key(&mut self, key: &[u8], value: &[u8], counters: KeyCounters, attributes: &[u8]) {
+        // This replaces a version and leaves no history, which is safe only while nobody reads or watches.
+        debug_assert_eq!(self.state.phase, TreePhase::Loading, "keys are loaded only into a loading tree");
         let record = |counters: KeyCounters, attributes| {
             let at = HistoryPosition { revision: counters.modified, step: 1 };
             self.root.version_key(key, at, Some((counters, attributes)))

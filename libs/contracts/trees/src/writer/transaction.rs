@@ -86,6 +86,11 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         lease: Option<i64>,
         step: u16,
     ) {
+        // Nothing would ever delete a key whose lease has already ended.
+        debug_assert!(
+            lease.is_none_or(|lease| lease == 0 || self.reader().lease_ttl_ms(lease).is_some()),
+            "a put attaches its key only to a live lease: {lease:?}"
+        );
         let (current, modified) = (self.reader().current_version(key), self.state.revision + 1);
         let old = current.map(VersionKey::counters);
         let attributes = attributes.or(current.map(VersionKey::attributes)).unwrap_or_default().to_vec();
