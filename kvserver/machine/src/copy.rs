@@ -368,6 +368,8 @@ impl IncrementalCopyState {
             }
             Some(true) => (),
             Some(false) => {
+                // Otherwise a sweep could emit the removal of a record that the loader lacks, which it rejects.
+                debug_assert!(existed, "a copy has heard of every removal: {part:?} of {shard}");
                 if !exists {
                     self.mark_clean(shard, &part.clone().into_owned());
                 }
@@ -442,7 +444,20 @@ impl IncrementalCopyState {
         if self.emit_cleared_shards(piece) && self.continue_first_pass(shards, piece) {
             self.emit_dirty_records(shards, piece);
         }
-        self.remaining_bytes(shards)
+        let remaining = self.remaining_bytes(shards);
+        // A destination activates at 0, so a write that marked nothing dirty would be lost.
+        debug_assert!(
+            remaining > 0 || self.has_emitted_all_revisions(shards),
+            "a copy with nothing left has reached the revision of each of its shards"
+        );
+        remaining
+    }
+
+    fn has_emitted_all_revisions(&self, shards: &Shards) -> bool {
+        let (first, last) = self.copied_shard_bounds();
+        shards.range(first..=last).all(|(id, shard)| {
+            self.events.get(id).copied().unwrap_or_default() >= shard.events.shard_revision()
+        })
     }
 
     /// Emits the pending `Cleared` records; returns whether all fit.
@@ -531,6 +546,8 @@ impl IncrementalCopyState {
 
     fn advance_first_pass(&mut self, shard: ShardId, part: Option<CopyPositionInShard<'static>>) {
         if let Some(part) = part {
+            // Changes ahead of the pass are not tracked, so the loader must have nothing there.
+            debug_assert!(!self.first_pass_is_past(shard, &part), "the first pass only advances");
             self.reach = FirstPassProgress::UpTo(CopyPosition { shard, part });
         }
     }

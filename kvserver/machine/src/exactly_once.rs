@@ -35,7 +35,7 @@ use super::shard::Shard;
 use super::state::KvMachine;
 use super::write::AdmittedWrite;
 use operations::OperationResult;
-use proto::{ClientSessionId, Code, Error, Sequence, SessionStamp, ShardId};
+use proto::{ClientSessionId, Code, Error, Sequence, SessionStamp, ShardId, ShardState};
 
 /// Which sessions may be evicted.
 #[derive(Clone, Copy)]
@@ -190,6 +190,10 @@ impl KvMachine {
 
     pub(super) fn drop_session(&mut self, id: ShardId, client: ClientSessionId) {
         self.update_shard(id, |shard, copies| {
+            debug_assert!(
+                !matches!(shard.state, ShardState::Frozen { .. }),
+                "{id} keeps its sessions while it is frozen"
+            );
             assert!(shard.remove_session(client), "the order of idleness names present sessions");
             copies.record_change(id, &CopyPositionInShard::Session(client), true, false);
         });

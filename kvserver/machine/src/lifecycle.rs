@@ -15,8 +15,10 @@
 use super::bounds::SHARDS_MAX;
 use super::copy::{CopyPositionInShard, DirtyPositions};
 use super::deferred_free::DeferredFreeQueue;
+use super::records::PREPARED;
 use super::shard::Shard;
 use super::state::{KvMachine, ShardSummary};
+use super::usage::StoreUsage;
 use super::value::VersionedValue;
 use proto::{
     AfterChunkAction, Code, Epoch, Error, MoveCommand, MoveStep, MoveStepError, ShardCopyId, ShardId,
@@ -131,10 +133,42 @@ impl KvMachine {
                 self.set_shard_state(id, state);
             }
         }
+        if cfg!(debug_assertions) {
+            self.debug_assert_step(before, command);
+        }
         if !matches!(before, ShardState::Serving { .. }) {
             self.report_outage_in_shard(id);
         }
         Ok(())
+    }
+
+    /// Checks a step that was accepted in state `before`. Steps may come in any order, so this assumes nothing of the driver.
+    fn debug_assert_step(&self, before: ShardState, command: &MoveCommand<'_>) {
+        let (id, epoch, after) = (command.shard, command.epoch, self.lifecycle(command.shard));
+        // A late `Freeze` of an aborted move would stop a shard that no destination waits for.
+        debug_assert!(
+            command.step != MoveStep::Thaw || after.epoch() >= epoch,
+            "a thaw fences its move: {id} is {after:?} after {epoch}"
+        );
+        let Some(shard) = self.shards.get(&id).filter(|_| after != before) else { return };
+        debug_assert_eq!(after.epoch(), epoch, "{id} records the move that changed it");
+        debug_assert!(
+            is_safe_transition(before, &command.step, after),
+            "{id} must not go from {before:?} to {after:?}"
+        );
+        match (before, after) {
+            (_, ShardState::Importing { next: 0, .. } | ShardState::Dropped { .. })
+            | (ShardState::Importing { .. }, ShardState::Aborted { .. }) => {
+                // A copy does not name the keys that its source lacks, so a leftover would come back to life.
+                debug_assert_eq!(shard.usage, StoreUsage::default(), "{id} is empty once it is {after}");
+            }
+            // Locks are not copied. A transaction survives the move because both sides derive them from the same records.
+            (_, ShardState::Frozen { .. } | ShardState::Serving { .. }) => debug_assert!(
+                shard.derived.locks.matches_records(shard.system_records_under(&[PREPARED])),
+                "{id} has exactly the locks of its prepared transactions"
+            ),
+            _ => {}
+        }
     }
 
     /// Sets a shard's state, creating an empty shard if necessary.
@@ -163,6 +197,7 @@ impl KvMachine {
 
     /// Drops a shard's contents and queues them to be freed.
     fn clear_shard(&mut self, id: ShardId) {
+        debug_assert!(self.served_shard(id).is_err(), "{id} is not cleared while it is served");
         if !self.shards.contains_key(&id) {
             return;
         }
@@ -192,6 +227,40 @@ fn derive_copy_id(index: u64, command: &MoveCommand<'_>) -> ShardCopyId {
         mixed ^ (mixed >> 31)
     };
     ShardCopyId(mix(mix(mix(0, index), command.epoch.0), u64::from(command.shard.0)))
+}
+
+/// Whether a change of state leaves at most one group that serves the shard, with all of its data.
+fn is_safe_transition(before: ShardState, step: &MoveStep<'_>, after: ShardState) -> bool {
+    use ShardState::{Aborted, Absent, Dropped, Frozen, Importing, Serving};
+    let is_same_move = after.epoch() == before.epoch();
+    let is_later_move = after.epoch() > before.epoch();
+    match (before, after) {
+        // An abort is final, because the source thaws on the strength of it.
+        (Absent | Dropped { .. } | Aborted { .. }, Importing { next: 0, .. } | Aborted { .. }) => {
+            is_later_move
+        }
+        // Each chunk builds on the earlier ones of its copy.
+        (Importing { copy, next, complete, .. }, Importing { copy: new_copy, next: new_next, .. }) => {
+            is_same_move && if copy == new_copy { !complete && new_next == next + 1 } else { new_next == 0 }
+        }
+        // The last chunk comes from a frozen source, so no write is missing, and none follows there.
+        (Importing { copy, next, complete, .. }, Serving { .. }) => {
+            let is_last_chunk = matches!(*step, MoveStep::ImportPiece { copy: of, number, end: AfterChunkAction::Activate, .. } if (of, number) == (copy, next));
+            is_same_move && (complete || is_last_chunk)
+        }
+        // One log orders the abort and the activation, so only the first of them takes effect.
+        (Importing { .. }, Aborted { .. }) => is_same_move,
+        // The epoch of arrival is kept, so that a late abort of that move learns that the shard has arrived.
+        (Serving { epoch, .. }, Serving { epoch: since, .. } | Frozen { since, .. }) => {
+            is_later_move && since == epoch
+        }
+        // The end of another move says nothing about whether this one's destination serves.
+        (Frozen { since, .. }, Serving { epoch, .. }) => {
+            is_same_move && *step == MoveStep::Thaw && since == epoch
+        }
+        (Frozen { .. }, Dropped { .. }) => is_same_move && *step == MoveStep::Drop,
+        _ => false,
+    }
 }
 
 /// Decides the effect of a step on a shard in `state`.

@@ -110,6 +110,13 @@ impl TransactionLockTable {
                 || part.tallies.iter().any(|tally| of_sequence(tally) != KeyLockHolderCounts::default()))
     }
 
+    /// Whether these are exactly the locks of `records`.
+    pub(super) fn matches_records<'a>(&self, records: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> bool {
+        let mut expected = Self::default();
+        records.for_each(|(key, record)| expected.add_record_locks(key, record));
+        *self == expected
+    }
+
     /// Adds the locks of a new system record.
     pub(super) fn add_record_locks(&mut self, key: &[u8], record: &[u8]) {
         for (space, key, writes) in locks_of_record(key, record) {

@@ -7,7 +7,7 @@ use super::shard::Shard;
 use super::tree_store::ShardTreeStore;
 use super::{leases, transactions};
 use operations::{StepReceipt, WriteAction};
-use proto::{ShardId, SpaceId};
+use proto::{ShardId, ShardState, SpaceId};
 
 /// A write to a served shard that meets no lock.
 pub(super) struct AdmittedWrite<'a> {
@@ -24,6 +24,11 @@ impl AdmittedWrite<'_> {
         shard: &mut Shard,
         context: (u64, &mut CopyTracker),
     ) -> WriteOutcome {
+        // A write after the freeze could miss the last chunk, and be dropped with the shard.
+        debug_assert!(
+            matches!(shard.state, ShardState::Serving { .. }),
+            "{id} takes writes only while it is served"
+        );
         self.refused.unwrap_or_else(|| execute_write(id, shard, self.space, self.action, context))
     }
 

@@ -203,6 +203,12 @@ impl IncomingMoveDriver {
         let end = self.import_shard().await;
         let (change, aborted, failpoint) = match end {
             IncomingMoveOutcome::Active => {
+                // The source drops its copy after this report, and thaws after the other.
+                debug_assert_ne!(
+                    self.shard_state(),
+                    ShardState::Aborted { epoch: id },
+                    "an aborted move of {shard} is not reported as done"
+                );
                 tracing::info!(
                     step = "active", %shard, %from, %to, %id,
                     pause = self.freeze.map(|freeze| tracing::field::debug(freeze.pause())),
@@ -212,6 +218,10 @@ impl IncomingMoveDriver {
                 (ControllerChange::MoveDone { shard, from, to, id }, None, Failpoint::DoneTold)
             }
             IncomingMoveOutcome::Aborted(why) => {
+                debug_assert!(
+                    !self.shard_state().arrived_with(id),
+                    "a move that brought {shard} here is not reported as aborted"
+                );
                 tracing::info!(step = "aborted", %shard, %from, %to, %id, why, "move aborted");
                 self.hit_failpoint(Failpoint::Aborted).await;
                 let change = ControllerChange::MoveAborted { shard, id, why: why.clone() };

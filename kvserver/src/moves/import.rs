@@ -335,6 +335,8 @@ impl IncomingMoveDriver {
             copying.frozen = true;
             copying.frozen_at.get_or_insert_with(Instant::now);
         }
+        // The sender read both under one lock. The reply to the freeze is not enough: this chunk may have been cut before it,
+        // or by a replica that lags.
         let last = piece.remaining == 0 && is_frozen;
         let end = if last { AfterChunkAction::Activate } else { AfterChunkAction::More };
         if last {

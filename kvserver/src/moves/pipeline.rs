@@ -101,6 +101,10 @@ impl ChunkImportPipeline {
     pub(super) fn request_next_chunk(&mut self, asking: impl FnOnce(u64) -> ChunkFetch) {
         self.fetching.push_back(asking(self.next_event));
         self.next_event += 1;
+        debug_assert!(
+            (self.fetching.len() + self.proposed.len()) as u64 <= WINDOW_CHUNKS,
+            "no more chunks are in flight than the source caches"
+        );
     }
 
     /// Whether another chunk may be proposed.
@@ -111,6 +115,19 @@ impl ChunkImportPipeline {
     /// Proposes the latest received chunk, `number`, after all earlier ones.
     pub(super) fn propose_chunk(&mut self, number: u64, piece: FetchedChunk, end: AfterChunkAction) {
         let (replica, shard, epoch, copy) = (self.replica.clone(), self.shard, self.epoch, self.copy);
+        // The machine can check neither of these. A panic here stops only the driver, before anything is logged.
+        if end == AfterChunkAction::More {
+            assert_eq!(
+                number + 1 + self.fetching.len() as u64,
+                self.next_event,
+                "a chunk of {shard} is proposed under the number that it was fetched with"
+            );
+        } else {
+            assert!(
+                piece.remaining == 0 && piece.frozen == Some(epoch),
+                "the last chunk of {shard} leaves nothing at a source that is frozen for this move"
+            );
+        }
         let FetchedChunk { bytes, remaining, .. } = piece;
         let length = bytes.len() as u64;
         let mut taking = async move {

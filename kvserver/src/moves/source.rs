@@ -314,6 +314,8 @@ fn final_source_step(
     if (map.shard_map.epoch < epoch && !is_on(Mutation::IgnoreEpoch)) || in_progress {
         return None;
     }
+    // The move has ended, and the owner shows how: the shard cannot have left and come back, because a group imports no shard
+    // that it holds frozen. The step names the move, so it does no harm if it is applied late.
     let step = match map.shard_map.owner_of(shard)? == group {
         true => MoveStep::Thaw,
         // A group that is given up has handed nothing over, and may hold the last copy.
