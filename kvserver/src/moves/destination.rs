@@ -371,7 +371,12 @@ impl IncomingMoveDriver {
             let tried = match self.abort_reason() {
                 Some(why) => CopyAttemptError::Abort(why),
                 None => match self.copy_shard().await {
-                    Ok(()) => CopyAttemptError::End(IncomingMoveOutcome::Active),
+                    Ok(()) if self.shard_state().arrived_with(self.moving.id) => {
+                        CopyAttemptError::End(IncomingMoveOutcome::Active)
+                    }
+                    // The machine accepts and ignores a chunk whose number is used up. Another leader may have taken the copy over,
+                    // and lost the leadership again, while this driver held the last chunk.
+                    Ok(()) => CopyAttemptError::Retry("the last chunk did not activate the shard".to_owned()),
                     Err(tried) => tried,
                 },
             };
