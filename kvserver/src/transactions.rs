@@ -229,6 +229,7 @@ impl InternalShardClient {
                 others,
             )
             .await;
+        // The record must outlive every prepared part: a shard that asked after it was deleted would be told to abort.
         let forgotten = match decider {
             Some(decider) if finished.iter().all(Result::is_ok) => {
                 hit_failpoint(self.router.host.node(), decider, Failpoint::TransactionTold).await;

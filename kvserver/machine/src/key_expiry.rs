@@ -19,6 +19,12 @@ pub(super) fn set_key_expiry(
     bond: KeyExpiryRule,
     copies: &mut CopyTracker,
 ) {
+    // Otherwise the key would stay attached to its former lease, whose end would delete it.
+    debug_assert_eq!(
+        key_expiry(shard, place),
+        None,
+        "a key's old expiry is cleared before it gets a new one"
+    );
     if let KeyExpiryRule::Lease(lease) = bond {
         set_system_record(
             id,

@@ -9,13 +9,13 @@
 
 use super::bounds::FREED_PER_COMMAND_MAX;
 use super::copy::CopyTracker;
-use super::key_expiry::clear_key_expiry;
+use super::key_expiry::{clear_key_expiry, key_expiry};
 use super::key_write::execute_key_write;
 use super::locks::{KeyLockHolderCounts, TransactionLockTable};
 use super::outcome::WriteOutcome;
 use super::records::{
-    ALIVE, ATTACHED, ATTACHED_SHARD, COUNTER, DECIDED, DueExpiration, ENDED, LeaseTimer, lease_lock_key,
-    lease_record_key, parse_be_u64, parse_space_key, transaction_record_key,
+    ALIVE, ATTACHED, ATTACHED_SHARD, COUNTER, DECIDED, DueExpiration, ENDED, KeyExpiryRule, LeaseTimer,
+    lease_lock_key, lease_record_key, parse_be_u64, parse_space_key, transaction_record_key,
 };
 use super::revision_floor::lease_number_floor;
 use super::shard::Shard;
@@ -156,8 +156,21 @@ pub(super) fn apply_due_expirations(
         left -= 1;
         match due {
             DueExpiration::Lease(lease) if is_lease_locked(&shard.derived.locks, lease) => {}
-            DueExpiration::Lease(lease) => end_lease(id, shard, lease, &mut left, (now_ms, copies)),
+            DueExpiration::Lease(lease) => {
+                // The leader only asks for expiry. A renewal that the log has before this command has moved the timer.
+                debug_assert!(
+                    lease_expires_ms(shard, lease).is_some_and(|expires_ms| expires_ms <= now_ms),
+                    "a lease does not expire early: {lease}"
+                );
+                end_lease(id, shard, lease, &mut left, (now_ms, copies));
+            }
             DueExpiration::Key(space, key) => {
+                debug_assert!(
+                    key_expiry(shard, (space, &key)).is_none_or(
+                        |rule| matches!(rule, KeyExpiryRule::Until(until_ms) if until_ms <= now_ms)
+                    ),
+                    "a key does not expire by a deadline that was replaced"
+                );
                 remove_expired_key(id, shard, (space, &key), copies);
             }
             DueExpiration::TreeTimer(space, key) => {
@@ -182,6 +195,13 @@ fn end_lease(
     left: &mut usize,
     (now_ms, copies): (u64, &mut CopyTracker),
 ) {
+    debug_assert!(is_lease_alive(shard, lease), "a lease ends only once: {lease}");
+    // A transaction that attaches a key holds this lock until it has recorded the key's shard, and later ones find the lease ended.
+    // So the list of shards below is final.
+    debug_assert!(
+        !is_lease_locked(&shard.derived.locks, lease),
+        "a lease does not end while a prepared transaction relies on it: {lease}"
+    );
     set_system_record(id, shard, &lease_record_key(ALIVE, lease), None, copies);
     let more = remove_attached_keys(id, shard, lease, left, copies);
     if more || attached_shards(shard, lease).iter().any(|home| *home != id) {

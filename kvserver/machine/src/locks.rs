@@ -110,6 +110,21 @@ impl TransactionLockTable {
                 || part.tallies.iter().any(|tally| of_sequence(tally) != KeyLockHolderCounts::default()))
     }
 
+    /// Whether each lock of `part` is compatible with those that are held on its key.
+    pub(super) fn can_grant(&self, part: &ShardTransactionPart<'_>) -> bool {
+        self.count == 0
+            || locks_of_part(part).iter().all(|(space, key, is_exclusive)| {
+                let held = self.key_lock_counts(*space, key);
+                held.writers == 0 && (!is_exclusive || held.readers == 0)
+            })
+    }
+
+    /// Whether the keys that `part` relies on have a shared lock, and those that it changes an exclusive one.
+    pub(super) fn protects(&self, part: &ShardTransactionPart<'_>) -> bool {
+        part.guards.iter().all(|guard| self.key_lock_counts(guard.space, guard.key).readers > 0)
+            && part.effects.iter().all(|effect| self.key_lock_counts(effect.space, effect.key).writers > 0)
+    }
+
     /// Whether these are exactly the locks of `records`.
     pub(super) fn matches_records<'a>(&self, records: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> bool {
         let mut expected = Self::default();

@@ -181,6 +181,8 @@ impl KvMachine {
     pub(super) fn apply_other_parts(&mut self, parts: &[(ShardId, ShardTransactionPart<'_>)]) {
         let now_ms = self.time_ms;
         for (id, part) in parts {
+            // All parts are checked and applied within one command, so no freeze comes between them, and they need no locks.
+            debug_assert!(self.served_shard(*id).is_ok(), "{id} commits a part only while it is served");
             self.update_shard(*id, |shard, copies| {
                 apply_transaction_part(*id, shard, part, WriteMode::Replace, (now_ms, copies))
             });
@@ -261,10 +263,16 @@ pub(super) fn apply_transaction_step(
                 copies,
             );
             store_prepared_transaction_author(id, shard, transaction, copies);
+            // `Prepared` promises that the part can commit. Nothing is checked again, so the locks must keep its guards true.
+            debug_assert!(
+                shard.derived.locks.protects(part),
+                "{transaction} holds its locks once it is prepared"
+            );
             ShardTransactionStatus::Prepared
         }
         TransactionStep::Commit { transaction, ref part, ref others } => {
             let key = transaction_record_key(DECIDED, transaction);
+            // This log orders the commit and the `Ask` of any prepared shard; the first of them decides.
             if let Some(standing) = recorded_decision(shard, &key) {
                 return WriteOutcome::Transaction { standing, revision: shard.events.shard_revision() };
             }
@@ -275,8 +283,14 @@ pub(super) fn apply_transaction_step(
             if !others.is_empty() {
                 let decision =
                     TransactionDecisionRecord { since_ms: now_ms, committed: true, others: others.clone() };
-                set_system_record(id, shard, &key, Some(&proto::encode(&decision)), copies);
+                record_decision(id, shard, &key, &decision, copies);
             }
+            // Without the record, a prepared shard that asks would be told to abort.
+            debug_assert!(
+                others.is_empty()
+                    || recorded_decision(shard, &key) == Some(ShardTransactionStatus::Committed),
+                "the command that commits {transaction} records that for the other shards"
+            );
             ShardTransactionStatus::Committed
         }
         TransactionStep::CommitTogether { ref part, .. } => {
@@ -300,15 +314,23 @@ pub(super) fn apply_resolution_message(
     let standing = match word {
         TransactionResolutionMessage::Ask => {
             let key = transaction_record_key(DECIDED, transaction);
-            recorded_decision(shard, &key).unwrap_or_else(|| {
+            // No record means that it has not committed, or that every shard has finished and ignores the answer.
+            let standing = recorded_decision(shard, &key).unwrap_or_else(|| {
                 let decision =
                     TransactionDecisionRecord { since_ms: now_ms, committed: false, others: Vec::new() };
-                set_system_record(id, shard, &key, Some(&proto::encode(&decision)), copies);
+                record_decision(id, shard, &key, &decision, copies);
                 ShardTransactionStatus::CalledOff
-            })
+            });
+            debug_assert_eq!(
+                recorded_decision(shard, &key),
+                Some(standing),
+                "the answer about {transaction} is recorded, so that it binds a late commit"
+            );
+            standing
         }
         TransactionResolutionMessage::Finish { committed } => {
             let key = transaction_record_key(PREPARED, transaction);
+            // One command releases the locks and applies the part, so no write comes between, and a repeat finds no record.
             if let Some(record) = shard.system_record(&key).map(Box::<[u8]>::from) {
                 set_system_record(id, shard, &key, None, copies);
                 shard.author = take_stored_author(id, shard, transaction, copies);
@@ -317,6 +339,11 @@ pub(super) fn apply_resolution_message(
                 }
                 shard.author = None;
             }
+            debug_assert!(
+                shard.derived.locks.locked_key_count() == 0
+                    || shard.system_records_under(&[PREPARED]).any(|(other, _)| other != key.as_slice()),
+                "a lock that outlives {transaction} belongs to another prepared transaction"
+            );
             if committed { ShardTransactionStatus::Committed } else { ShardTransactionStatus::CalledOff }
         }
         TransactionResolutionMessage::Forget => {
@@ -325,6 +352,17 @@ pub(super) fn apply_resolution_message(
         }
     };
     WriteOutcome::Transaction { standing, revision: shard.events.shard_revision() }
+}
+
+fn record_decision(
+    id: ShardId,
+    shard: &mut Shard,
+    key: &[u8],
+    decision: &TransactionDecisionRecord,
+    copies: &mut CopyTracker,
+) {
+    debug_assert_eq!(recorded_decision(shard, key), None, "a decision is never replaced");
+    set_system_record(id, shard, key, Some(&proto::encode(decision)), copies);
 }
 
 /// The decision that the deciding shard has recorded.

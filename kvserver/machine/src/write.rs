@@ -2,12 +2,14 @@
 
 use super::copy::CopyTracker;
 use super::key_write::execute_key_write;
+use super::locks::KeyLockHolderCounts;
 use super::outcome::WriteOutcome;
 use super::shard::Shard;
 use super::tree_store::ShardTreeStore;
 use super::{leases, transactions};
 use operations::{StepReceipt, WriteAction};
 use proto::{ShardId, ShardState, SpaceId};
+use raftstore_machine::mutation::{Mutation, is_on};
 
 /// A write to a served shard that meets no lock.
 pub(super) struct AdmittedWrite<'a> {
@@ -29,7 +31,28 @@ impl AdmittedWrite<'_> {
             matches!(shard.state, ShardState::Serving { .. }),
             "{id} takes writes only while it is served"
         );
+        // A retry passes the locks, but its session answers it before it gets here.
+        debug_assert!(
+            self.respects_locks(shard) || is_on(Mutation::SkipSessionTable),
+            "no write in {id} conflicts with a prepared transaction"
+        );
         self.refused.unwrap_or_else(|| execute_write(id, shard, self.space, self.action, context))
+    }
+
+    fn respects_locks(&self, shard: &Shard) -> bool {
+        let locks = &shard.derived.locks;
+        match self.action {
+            WriteAction::Key(key, ..) => {
+                locks.key_lock_counts(self.space, key) == KeyLockHolderCounts::default()
+            }
+            WriteAction::Step(decoded) => locks.can_grant(decoded.step.part()),
+            // A conclusion holds its locks, leases and expiry skip locked keys, and no transaction writes to a tree.
+            WriteAction::Conclude(..)
+            | WriteAction::Lease(_)
+            | WriteAction::Expire
+            | WriteAction::Tree(..)
+            | WriteAction::MisplacedRead(_) => true,
+        }
     }
 
     /// See [`StepReceipt::ClientStamp`].

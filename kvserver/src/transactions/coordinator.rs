@@ -659,6 +659,8 @@ impl TransactionExecution {
             return Err(TransactionAttemptFailure::Final(Error::new(Code::LeaseEnded, why)));
         }
         let others: Vec<ShardId> = parts.keys().copied().collect();
+        // Its commit checks and applies its part at once, and would conflict with its own locks.
+        debug_assert!(!parts.contains_key(&decider), "the deciding shard does not prepare");
         // A bulk transaction that is too large for one log entry prepares each shard in an entry of its own.
         let fits_one_entry = self.class == TransactionSizeClass::Ordinary
             || plan.encoded_bytes() <= shards.router.limits.batch_bytes_max;
@@ -717,6 +719,8 @@ impl TransactionExecution {
                 _ => None,
             });
             let refused = answers.into_iter().find_map(Result::err).or(silent_decider);
+            // Only this attempt can commit this id, and it has not asked to. So it may abort even if a reply was lost: a shard that
+            // prepares late asks the deciding one, which answers with an abort.
             if overtaken.is_some() || refused.is_some() {
                 shards.broadcast_decision(transaction, contacted, None).await;
             }
@@ -728,6 +732,7 @@ impl TransactionExecution {
                 self.has_timed_out.store(!is_conflict, Ordering::Relaxed);
                 return classify_rejection(Error { outcome: FailureOutcome::None, ..refused });
             }
+            debug_assert_eq!(contacted.len(), others.len(), "every other shard prepares before the commit");
             hit_failpoint(shards.router.host.node(), decider, Failpoint::TransactionPrepared).await;
         }
         let commit = last.commit_operation(shards, decider, transaction, &others, &self.step_receipt(plan));
@@ -787,6 +792,7 @@ impl TransactionExecution {
             Ok(_) => Ok(None),
             Err(error) => classify_rejection(error).map(Some),
         };
+        // The deciding shard has not committed, and no copy of the request is in doubt, so the others may discard their parts.
         shards.broadcast_decision(transaction, others, None).await;
         decided
     }
@@ -820,6 +826,11 @@ impl TransactionAttemptFailure {
 
 /// Classifies a shard's rejection of a transaction that had no effect.
 fn classify_rejection(error: Error) -> Result<CommitOutcome, TransactionAttemptFailure> {
+    // A retry has a new id and a new stamp, so nothing would keep it from taking effect a second time.
+    debug_assert!(
+        error.outcome != FailureOutcome::Unknown,
+        "a transaction that may have committed is neither aborted nor retried: {error}"
+    );
     match error.code {
         Code::VersionMismatch { .. } => Ok(CommitOutcome::GuardFailed),
         Code::Contended
