@@ -3,6 +3,9 @@
 
 FOLDER holds rustdoc's JSON of the release; CONTRIBUTING.md has the command. Each line of a list is a program that
 uses one item as the release allowed, so the compiler decides whether today's code still does.
+
+Left out are the crates whose first line begins with `Internal: `, except for what others re-export, and the methods,
+constants, fields and variants that are `#[doc(hidden)]` and not deprecated. No line is ever removed for that.
 """
 
 import json
@@ -20,6 +23,11 @@ EXEMPT = re.compile(r"raftstore::mutation|GossipPeerIdentity|GossipTuning|SwimSt
 
 # Traits that programs cannot name, or that any private field changes.
 IGNORED_TRAITS = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "Drop", "UnwindSafe", "RefUnwindSafe"}
+
+
+def released_members(item: Item, ids: list[int | None]) -> list[Item]:
+    members = (item.child(member) for member in ids if member is not None)
+    return [member for member in members if not member.is_internal]
 
 
 def call(printer: Printer, path: str, function: Json, *outer: Json) -> str:
@@ -49,8 +57,8 @@ def match_arm(printer: Printer, path: str, item: Item) -> str:
     if content is None:
         return f"{path}{' { .. }' * item.is_non_exhaustive} => {{}}"
     ids = content if form == "tuple" else content["fields"]
-    is_open = item.is_non_exhaustive or (None in ids if form == "tuple" else content["has_stripped_fields"])
-    fields = [item.child(field) for field in ids if field is not None]
+    fields = released_members(item, ids)
+    is_open = item.is_non_exhaustive or len(fields) < len(ids) or (form != "tuple" and content["has_stripped_fields"])
     if form == "tuple" and not is_open:
         pattern = f"({', '.join(f'_{field.name}' for field in fields)})"
     else:
@@ -62,9 +70,9 @@ def match_arm(printer: Printer, path: str, item: Item) -> str:
 
 def shape(printer: Printer, path: str, item: Item) -> Iterator[str]:
     if item.kind == "enum":
-        variants = map(item.child, item.inner["variants"])
+        variants = released_members(item, item.inner["variants"])
         arms = [match_arm(printer, f"{path}::{variant.name}", variant) for variant in variants]
-        arms += ["_ => {}"] * item.is_non_exhaustive
+        arms += ["_ => {}"] * (item.is_non_exhaustive or len(variants) < len(item.inner["variants"]))
     else:
         arms = [match_arm(printer, path, item)]
     if arms != [f"{path} {{ .. }} => {{ }}"]:
@@ -89,7 +97,7 @@ def implementations(outer: Printer, item: Item) -> Iterator[str]:
                 continue
         except UnnameableError:
             continue
-        for member in map(item.child, block["items"]):
+        for member in released_members(item, block["items"]):
             path = f"<{printer.self_type}>::{member.name}"
             parameters, where = printer.generics(block["generics"])
             try:
@@ -111,6 +119,9 @@ def implementers(printer: Printer, path: str, item: Item) -> Iterator[str]:
     members: list[tuple[str, bool]] = []
     for member in map(item.child, item.inner["items"]):
         name, inner = member.name, member.inner
+        # An implementer needs every required member, hidden or not.
+        if member.is_internal and (inner.get("has_body") or inner.get("value")):
+            continue
         if member.kind == "function":
             parameters, where = printer.generics(inner["generics"])
             inputs = (f"{it if it == 'self' else '_'}: {printer.type(kind)}" for it, kind in inner["sig"]["inputs"])

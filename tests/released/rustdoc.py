@@ -44,12 +44,18 @@ def definition_of(crate: Json, item_id: int) -> tuple[str, str]:
     return "::".join(summary["path"]), summary["kind"]
 
 
+def is_internal(crate: Json) -> bool:
+    return (crate["index"][str(crate["root"])]["docs"] or "").startswith("Internal: ")
+
+
 class Item:
     def __init__(self, crate: Json, item_id: int) -> None:
         entry = crate["index"][str(item_id)]
         self.crate, self.name, self.definition = crate, entry["name"], definition_of(crate, item_id)
         self.kind, self.inner = tagged(entry["inner"])
         self.is_non_exhaustive = "non_exhaustive" in entry["attrs"]
+        # A hidden member is public only for a sibling crate, unless it is a released name that has been replaced.
+        self.is_internal = {"other": "#[doc(hidden)]"} in entry["attrs"] and not entry["deprecation"]
 
     def child(self, item_id: int) -> "Item":
         return Item(self.crate, item_id)
@@ -61,12 +67,17 @@ class Release:
             Item(crate, key) for crate in crates.values() for key, it in crate["index"].items() if not it["crate_id"]
         )
         self.items = {item.definition: item for item in items if item.definition[0]}
+        self.crate_names = set(crates)
+        # An internal crate's items have only the paths under which other crates re-export them.
+        roots = {name: Item(crate, crate["root"]) for name, crate in crates.items() if not is_internal(crate)}
         # Every public path; without an item if that is another project's.
-        self.exports = {name: list(self.walk(name, Item(crate, crate["root"]))) for name, crate in crates.items()}
+        self.exports = {name: list(self.walk(name, root)) for name, root in roots.items()}
         self.main_paths: dict[tuple[str, str], str] = {}
         ranked = [
             (
                 path.split("::")[0] != item.definition[0].split("::")[0],
+                # An internal crate is named after the one that it was split from.
+                not item.definition[0].startswith(path.split("::")[0] + "_"),
                 not path.endswith(f"::{item.name}"),
                 len(path),
                 path,
@@ -109,7 +120,7 @@ class Printer:
         name = self.release.main_paths.get(definition)
         if name is None:
             name = definition[0]
-            if not name or name.split("::")[0] in self.release.exports:
+            if not name or name.split("::")[0] in self.release.crate_names:
                 raise UnnameableError(path["path"])
             for pattern, public in PUBLIC_PATHS:
                 name = re.sub(pattern, public, name)

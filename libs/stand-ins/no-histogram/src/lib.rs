@@ -1,4 +1,4 @@
-//! Replaces the crate `base2histogram`, with histograms that discard their samples.
+//! Internal: replaces the crate `base2histogram`, with histograms that discard their samples.
 //!
 //! The pinned openraft fills histograms even without its feature `runtime-stats`, the only way to read them. The original
 //! builds tables for all sixteen bucket widths at first use, which take 25 MiB in every node. This has just what openraft
