@@ -144,7 +144,8 @@ impl KvMachine {
 
     /// Checks a step that was accepted in state `before`. Steps may come in any order, so this assumes nothing of the driver.
     fn debug_assert_step(&self, before: ShardState, command: &MoveCommand<'_>) {
-        let (id, epoch, after) = (command.shard, command.epoch, self.lifecycle(command.shard));
+        let MoveCommand { shard: id, epoch, .. } = *command;
+        let after = self.lifecycle(id);
         // A late `Freeze` of an aborted move would stop a shard that no destination waits for.
         debug_assert!(
             command.step != MoveStep::Thaw || after.epoch() >= epoch,
@@ -245,7 +246,12 @@ fn is_safe_transition(before: ShardState, step: &MoveStep<'_>, after: ShardState
         }
         // The last chunk comes from a frozen source, so no write is missing, and none follows there.
         (Importing { copy, next, complete, .. }, Serving { .. }) => {
-            let is_last_chunk = matches!(*step, MoveStep::ImportPiece { copy: of, number, end: AfterChunkAction::Activate, .. } if (of, number) == (copy, next));
+            let is_last_chunk = match *step {
+                MoveStep::ImportPiece { copy: of, number, end, .. } => {
+                    of == copy && number == next && end == AfterChunkAction::Activate
+                }
+                _ => false,
+            };
             is_same_move && (complete || is_last_chunk)
         }
         // One log orders the abort and the activation, so only the first of them takes effect.
