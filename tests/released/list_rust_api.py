@@ -4,8 +4,8 @@
 FOLDER holds rustdoc's JSON of the release; CONTRIBUTING.md has the command. Each line of a list is a program that
 uses one item as the release allowed, so the compiler decides whether today's code still does.
 
-Left out are the crates whose first line begins with `Internal: `, except for what others re-export, and the methods,
-constants, fields and variants that are `#[doc(hidden)]` and not deprecated. No line is ever removed for that.
+Left out are the crates whose first line begins with `Internal: `, except for what others re-export, and the items
+and members that are `#[doc(hidden)]` and not deprecated. No line is ever removed for that.
 """
 
 import json

@@ -95,6 +95,9 @@ class Release:
             is_use = member.kind == "use"
             item = self.items.get(definition_of(module.crate, member.inner["id"])) if is_use else member
             is_glob = is_use and member.inner["is_glob"]
+            # A hidden glob exports the replaced names of a `compat.rs`.
+            if member.is_internal and not is_glob:
+                continue
             if is_glob and not item:
                 item = module.child(member.inner["id"])
             inner = path if is_glob else f"{path}::{member.inner['name'] if is_use else member.name}"

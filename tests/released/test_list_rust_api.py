@@ -42,7 +42,7 @@ def engine() -> Json:
     block = {"trait": None, "blanket_impl": None, "is_negative": False, "for": named(2), "generics": GENERICS}
     index = {
         "0": entry("node_engine", "module", {"items": [1, 3]}, docs="Internal: an engine."),
-        "1": entry("api", "module", {"items": [2]}),
+        "1": entry("api", "module", {"items": [2, 11]}),
         "2": struct("Store", [4, 5], [6]),
         "3": struct("Index", [], []),
         "4": entry("size", "struct_field", BYTE),
@@ -52,6 +52,7 @@ def engine() -> Json:
         "8": method("method_for_sibling", BYTE, attrs=HIDDEN),
         "9": method("old_name", BYTE, attrs=HIDDEN, deprecation={"since": None, "note": "use `new`"}),
         "10": method("index", named(3)),
+        "11": entry("module_for_sibling", "module", {"items": []}, attrs=HIDDEN),
     }
     return {"root": 0, "paths": PATHS, "index": index}
 
