@@ -1,6 +1,7 @@
 //! This crate's errors, split by what the caller does next.
 
 use crate::disk::DiskError;
+use crate::permanent_fault::PermanentFault;
 use proto::{GroupId, NodeId};
 use std::io;
 
@@ -189,26 +190,17 @@ pub enum FatalNodeError {
     },
 }
 
-/// How [`StorageError::Foreign`] begins.
-const FOREIGN_DIRECTORY: &str = "data directory belongs to";
-
-/// Phrases of the storage errors that every start on the same directory meets again. [`FatalNodeError`] keeps only their text.
-const PERMANENT_STORAGE_ERRORS: [&str; 5] =
-    [FOREIGN_DIRECTORY, "has format version", " is damaged", "records are lost", "table is missing"];
-
 impl FatalNodeError {
     /// Whether the data directory belongs to another node or cluster.
     pub fn is_foreign_directory(&self) -> bool {
-        matches!(self, Self::Storage(why) if why.contains(FOREIGN_DIRECTORY))
+        matches!(self, Self::Storage(why) if PermanentFault::decode(why) == Some(PermanentFault::ForeignDirectory))
     }
 
     /// Whether a restart with the same configuration and data directory fails in the same way.
     pub fn recurs_after_restart(&self) -> bool {
         match self {
             Self::Config(_) | Self::Amnesia { .. } => true,
-            Self::Storage(why) | Self::Group { why, .. } => {
-                PERMANENT_STORAGE_ERRORS.iter().any(|phrase| why.contains(phrase))
-            }
+            Self::Storage(why) | Self::Group { why, .. } => PermanentFault::decode(why).is_some(),
             Self::Full(_) | Self::Outdated { .. } | Self::Listen { .. } => false,
         }
     }
@@ -234,7 +226,10 @@ pub enum StorageError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The data directory belongs to another node or cluster.
-    #[error("{FOREIGN_DIRECTORY} {found}, not to {wanted}; each node has one of its own (--data)")]
+    #[error(
+        "{fault} {found}, not to {wanted}; each node has one of its own (--data)",
+        fault = PermanentFault::ForeignDirectory
+    )]
     Foreign {
         /// The actual owner.
         found: String,
@@ -242,7 +237,10 @@ pub enum StorageError {
         wanted: String,
     },
     /// The data directory was written by a newer build.
-    #[error("data directory has format version {found}, this build reads up to {known}")]
+    #[error(
+        "data directory {fault} {found}, this build reads up to {known}",
+        fault = PermanentFault::NewerFormat
+    )]
     Version {
         /// The version found.
         found: u8,
@@ -250,7 +248,7 @@ pub enum StorageError {
         known: u8,
     },
     /// The log is not what was written, at a place that was durable.
-    #[error("log is damaged in {place}: {why}")]
+    #[error("log {fault} in {place}: {why}", fault = PermanentFault::Damaged)]
     Damaged {
         /// The segment and the record, or the group.
         place: String,
@@ -258,7 +256,10 @@ pub enum StorageError {
         why: String,
     },
     /// The log ends before its mark: records that were acknowledged are lost.
-    #[error("log ends at record {last}, but record {mark} was durable; acknowledged records are lost: {why}")]
+    #[error(
+        "log ends at record {last}, but record {mark} was durable; acknowledged {fault}: {why}",
+        fault = PermanentFault::LostRecords
+    )]
     Lost {
         /// The last record found.
         last: u64,
@@ -268,7 +269,7 @@ pub enum StorageError {
         why: String,
     },
     /// A snapshot is not what was written.
-    #[error("snapshot {snapshot} is damaged: {why}")]
+    #[error("snapshot {snapshot} {fault}: {why}", fault = PermanentFault::Damaged)]
     Snapshot {
         /// Its name.
         snapshot: String,

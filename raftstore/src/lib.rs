@@ -128,6 +128,7 @@ pub mod mutation;
 mod network;
 mod offline;
 mod pause;
+mod permanent_fault;
 mod probe;
 mod replicas;
 mod runtime;

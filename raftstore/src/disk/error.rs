@@ -1,5 +1,6 @@
 //! The errors of a disk.
 
+use crate::permanent_fault::PermanentFault;
 use std::io;
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ pub enum DiskError {
         error: Arc<io::Error>,
     },
     /// The data on disk differs from what was written.
-    #[error("{what} is damaged: {why}")]
+    #[error("{what} {fault}: {why}", fault = PermanentFault::Damaged)]
     Damaged {
         /// The table, cell or file.
         what: String,
@@ -29,7 +30,7 @@ pub enum DiskError {
         why: String,
     },
     /// There is no such table.
-    #[error("table is missing: {0}")]
+    #[error("{fault}: {0}", fault = PermanentFault::MissingTable)]
     Missing(String),
     /// There is such a table already.
     #[error("table exists already: {0}")]

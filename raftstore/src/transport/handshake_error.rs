@@ -2,8 +2,25 @@
 
 use crate::codec::DecodeError;
 
-/// How a rejection over the cluster's id begins. It shares its code with one over the name, which earlier releases can print.
-const OTHER_CLUSTER_ID: &str = "two clusters have the same name";
+/// How two nodes' clusters differ. Both share one code, which earlier releases can print, so the text tells them apart.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ClusterMismatch {
+    Name,
+    Id,
+}
+
+impl ClusterMismatch {
+    fn decode(why: &str) -> Self {
+        if why.starts_with(Self::Id.prefix()) { Self::Id } else { Self::Name }
+    }
+
+    fn prefix(self) -> &'static str {
+        match self {
+            Self::Name => "",
+            Self::Id => "two clusters have the same name",
+        }
+    }
+}
 
 /// Why a node rejects a connection, each with a readable reason.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -50,15 +67,16 @@ impl From<DecodeError> for HandshakeError {
 
 impl HandshakeRejection {
     pub(super) fn other_cluster_id(evidence: &str) -> Self {
+        let prefix = ClusterMismatch::Id.prefix();
         Self::Cluster(format!(
-            "{OTHER_CLUSTER_ID}: {evidence}; find out which one has your data, stop the nodes of the other, and keep all \
+            "{prefix}: {evidence}; find out which one has your data, stop the nodes of the other, and keep all \
              data directories, which may be the last copy"
         ))
     }
 
     /// Whether the two nodes belong to different clusters of the same name.
     pub fn is_other_cluster_id(&self) -> bool {
-        matches!(self, Self::Cluster(why) if why.starts_with(OTHER_CLUSTER_ID))
+        matches!(self, Self::Cluster(why) if ClusterMismatch::decode(why) == ClusterMismatch::Id)
     }
 
     /// The code and the text that cross the wire.
