@@ -10,7 +10,7 @@ use std::fmt::{self, Display};
 /// A metric's type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricKind {
-    /// Only grows while the process lives. Its name must end in `_total`, or it is exported without a type.
+    /// Only grows while the process lives.
     Counter,
     /// Goes up and down.
     Gauge,
@@ -79,11 +79,18 @@ impl MetricsText {
 
 impl SampleRun {
     fn into_text(self) -> String {
-        let (mut registry, mut text, is_family) = (Registry::default(), String::new(), self.family.is_some());
+        let (mut registry, mut text) = (Registry::default(), String::new());
+        let kind = self.family.as_ref().map(|(kind, _)| *kind);
+        let bare_counter = (kind == Some(MetricKind::Counter) && !self.name.ends_with("_total"))
+            .then(|| format!("\n# TYPE {}", self.name));
         registry.register_collector(Box::new(self));
         prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
+        // The library would rename a counter that lacks `_total`, so it has encoded that as a gauge.
+        if let Some(declaration) = bare_counter {
+            return text.replacen(&format!("{declaration} gauge"), &format!("{declaration} counter"), 1);
+        }
         // The library writes no sample without declaring its name, and a histogram must be declared only once.
-        if is_family {
+        if kind.is_some() {
             text
         } else {
             text.split_inclusive('\n').skip_while(|line| line.starts_with('#')).collect()
@@ -96,9 +103,11 @@ impl Collector for SampleRun {
         let (name, metric_type) = match (&self.family, self.name.strip_suffix("_total")) {
             // The library adds the suffix again.
             (Some((MetricKind::Counter, _)), Some(stem)) => (stem, MetricType::Counter),
-            (Some((MetricKind::Gauge, _)), _) => (self.name.as_str(), MetricType::Gauge),
+            (Some((MetricKind::Counter | MetricKind::Gauge, _)), _) => {
+                (self.name.as_str(), MetricType::Gauge)
+            }
             (Some((MetricKind::Histogram, _)), _) => (self.name.as_str(), MetricType::Histogram),
-            _ => (self.name.as_str(), MetricType::Unknown),
+            (None, _) => (self.name.as_str(), MetricType::Unknown),
         };
         let help = self.family.as_ref().map_or("", |(_, help)| help.as_str());
         let mut family = encoder.encode_descriptor(name, help, None, metric_type)?;
@@ -153,5 +162,13 @@ mod tests {
             page.sample("a", &[], value);
             assert_eq!(page.into_string(), format!("a {value}\n"));
         }
+    }
+
+    /// A counter without `_total` keeps its name and its type.
+    #[test]
+    fn counters_need_no_suffix() {
+        let mut page = MetricsText::default();
+        page.single("hits", MetricKind::Counter, "No gauge.", 3);
+        assert_eq!(page.into_string(), "# HELP hits No gauge.\n# TYPE hits counter\nhits 3\n");
     }
 }
