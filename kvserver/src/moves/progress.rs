@@ -11,43 +11,10 @@ use tokio::time::Instant;
 
 #[doc(hidden)]
 pub use crate::compat::progress_names::*;
+pub use cluster_health::MovePhase;
 
 /// How many finished moves are kept.
 pub const ENDED_MOVES_MAX: usize = 64;
-
-/// The phase of a move.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MovePhase {
-    /// The driver is backing off after failures, or waiting for an unresponsive source.
-    Waiting,
-    /// The shard is copied while its source serves it.
-    Copying,
-    /// An operator has paused moves; the source serves the shard.
-    Paused,
-    /// The driver has sent the freeze request to the source.
-    Freezing,
-    /// The shard is frozen; the rest of the copy is imported, and the last chunk activates the shard here.
-    Activating,
-    /// The move is being aborted.
-    GivingUp,
-    /// The move has ended here and is being reported to the controller.
-    Reporting,
-}
-
-impl MovePhase {
-    /// Its display name.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Waiting => "waiting",
-            Self::Copying => "copying",
-            Self::Paused => "paused",
-            Self::Freezing => "freezing",
-            Self::Activating => "activating",
-            Self::GivingUp => "giving up",
-            Self::Reporting => "reporting",
-        }
-    }
-}
 
 /// A move that this node drives.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -55,6 +55,7 @@ const CORE: &[(&str, &[&str])] = &[
         "kvserver",
         &[
             "access",
+            "cluster-health",
             "http-routes",
             "kvserver-http",
             "kvserver-machine",

@@ -175,29 +175,29 @@ impl ControllerMapJson {
 impl NodeJson {
     /// Whether it is neither draining nor dead.
     pub fn is_up(&self) -> bool {
-        self.state == "up"
+        self.state == node_state_name(NodeState::Up)
     }
 
     /// Whether its replicas are being moved away on request.
     pub fn is_draining(&self) -> bool {
-        self.state == "draining"
+        self.state == node_state_name(NodeState::Draining)
     }
 
     /// Whether it has been silent for too long.
     pub fn is_dead(&self) -> bool {
-        self.state == "dead"
+        self.state == node_state_name(NodeState::Dead)
     }
 }
 
 impl GroupJson {
     /// Whether it may receive shards.
     pub fn is_serving(&self) -> bool {
-        self.state == "serving"
+        self.state == group_state_name(GroupState::Serving)
     }
 
     /// Whether it is giving its shards away.
     pub fn is_leaving(&self) -> bool {
-        self.state == "leaving"
+        self.state == group_state_name(GroupState::Leaving)
     }
 }
 
@@ -247,13 +247,17 @@ impl From<&ShardMap> for ShardMapJson {
     }
 }
 
+fn node_state_name(state: NodeState) -> &'static str {
+    match state {
+        NodeState::Up => "up",
+        NodeState::Draining => "draining",
+        NodeState::Dead => "dead",
+    }
+}
+
 impl From<&NodeView> for NodeJson {
     fn from(view: &NodeView) -> Self {
-        let state = match view.state {
-            NodeState::Up => "up",
-            NodeState::Draining => "draining",
-            NodeState::Dead => "dead",
-        };
+        let state = node_state_name(view.state);
         let spec = view.spec.clone();
         Self {
             id: view.node.0,
@@ -266,12 +270,16 @@ impl From<&NodeView> for NodeJson {
     }
 }
 
+fn group_state_name(state: GroupState) -> &'static str {
+    match state {
+        GroupState::Serving => "serving",
+        GroupState::Leaving => "leaving",
+    }
+}
+
 impl From<&GroupView> for GroupJson {
     fn from(view: &GroupView) -> Self {
-        let state = match view.state {
-            GroupState::Serving => "serving",
-            GroupState::Leaving => "leaving",
-        };
+        let state = group_state_name(view.state);
         Self {
             id: view.group.0,
             state: state.into(),

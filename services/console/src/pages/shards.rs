@@ -3,6 +3,7 @@
 use crate::cluster_poller::ClusterViewSnapshot;
 use crate::cluster_view::{ClusterView, GroupView};
 use crate::format;
+use cluster_health::MovePhase;
 use cluster_health::map::MoveJson;
 use cluster_health::status::MoveStatus;
 use maud::{Markup, html};
@@ -113,7 +114,7 @@ pub(crate) fn render_moves(fleet: &ClusterView) -> Markup {
 }
 
 fn render_move_progress(report: Option<&MoveStatus>) -> Markup {
-    let waiting = MoveStatus { phase: "waiting".into(), ..MoveStatus::default() };
+    let waiting = MoveStatus { phase: MovePhase::Waiting.name().into(), ..MoveStatus::default() };
     let MoveStatus { phase, copied_bytes, remaining_bytes, .. } = report.unwrap_or(&waiting);
     let total_bytes = copied_bytes + remaining_bytes;
     let share = *copied_bytes as f64 * 100.0 / total_bytes.max(1) as f64;
@@ -121,9 +122,9 @@ fn render_move_progress(report: Option<&MoveStatus>) -> Markup {
         0 => "–".into(),
         _ => format!("{} of {}", format::format_bytes(*copied_bytes), format::format_bytes(total_bytes)),
     };
-    let tone = match phase.as_str() {
-        "waiting" | "paused" => Tone::Neutral,
-        "giving up" => Tone::Warning,
+    let tone = match MovePhase::from_name(phase) {
+        Some(MovePhase::Waiting | MovePhase::Paused) => Tone::Neutral,
+        Some(MovePhase::GivingUp) => Tone::Warning,
         _ => Tone::Active,
     };
     html! {
