@@ -36,7 +36,7 @@ use proto::NodeId;
 use service_cli::Failure;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_text;
-use service_host::{LogTail, PartStatus, Playground};
+use service_host::{LogTail, PartState, PartStatus, Playground};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -183,7 +183,7 @@ fn ready_message(args: &DevArgs, configs: &[Config], data: &Path, parts: &[PartS
         if parts
             .iter()
             .filter(|part| part.listen.as_deref() == Some(address))
-            .all(|part| part.state == "failed")
+            .all(|part| PartState::from_name(part.state) == Some(PartState::Failed))
         {
             closed.push(name);
             continue;

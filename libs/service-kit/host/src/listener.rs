@@ -6,7 +6,7 @@ use crate::error::{Failure, PanicError};
 use crate::host::Host;
 use crate::settings::ListenerSettings;
 use crate::sockets::{DatagramSocket, StreamListener, StreamSocket};
-use crate::status::PartStatusTracker;
+use crate::status::{PartState, PartStatusTracker};
 use crate::supervisor::catch_panic;
 use access::{BudgetHolder, Caller, ExhaustionLog, MemoryAccount, MemoryClass};
 use bytes::Bytes;
@@ -359,7 +359,7 @@ impl ListenerContext {
                 () = self.wait_for_cut_off() => {}
                 () = self.accept_loop(listener, serve, visitors) => {}
             }
-            self.part.set_state("waiting");
+            self.part.set_state(PartState::Waiting);
             self.host.cut_off_signal().wait_until(false).await;
             let reopened = self.host.sockets().listen_tcp(&address.to_string()).await;
             listener = reopened.map_err(|error| format!("cannot listen on {address} again: {error}"))?;

@@ -16,7 +16,7 @@ use crate::routes::{Routes, disabled_service_routes, rejecting_route};
 use crate::service::{LoadedCheck, Parts, Service};
 use crate::service_permissions::ServicePermissions;
 use crate::settings::{ListenerSettings, Settings};
-use crate::status::{PartStatus, PartStatusTracker, format_metrics};
+use crate::status::{PartKind, PartStatus, PartStatusTracker, format_metrics};
 use crate::stored_data::StoredData;
 use crate::supervisor::supervise;
 use crate::task::Task;
@@ -251,7 +251,7 @@ impl Services {
     /// The listeners that should be open and are not, except those that the access settings block.
     pub fn closed_listeners(&self) -> Vec<PartStatus> {
         let mut listeners = collect_statuses(&self.required_listeners);
-        listeners.retain(|listener| listener.state != "running");
+        listeners.retain(|listener| !listener.is_running());
         listeners
     }
 
@@ -294,9 +294,9 @@ impl MountedService {
             |listener: &Listener| host.listener_settings()?.address(listener.name).map(str::to_owned);
         let service_listeners = service_listeners
             .into_iter()
-            .map(|listener| (part("door", listener.name, address(&listener)), listener))
+            .map(|listener| (part(PartKind::Listener, listener.name, address(&listener)), listener))
             .collect();
-        let tasks = tasks.into_iter().map(|task| (part("task", task.name, None), task)).collect();
+        let tasks = tasks.into_iter().map(|task| (part(PartKind::Task, task.name, None), task)).collect();
         Self { host, listeners: service_listeners, tasks, running: JoinSet::new() }
     }
 
@@ -361,7 +361,7 @@ impl MountedService {
 /// Repairs, counts, collects and scrubs chunks. Unlike a service's task, it continues after a pause.
 async fn maintain_chunks(node: Arc<SharedNodeState>, chunks: Chunks, stored_data: Arc<StoredData>) {
     let host = Host::new(node, OWN_NAME, Settings::default(), false);
-    let part = PartStatusTracker::new(OWN_NAME, "task", "chunks", None);
+    let part = PartStatusTracker::new(OWN_NAME, PartKind::Task, "chunks", None);
     let maintain = async || {
         tokio::select! {
             biased;

@@ -29,6 +29,67 @@ pub struct PartStatus {
     pub refused: u64,
 }
 
+impl PartStatus {
+    pub(crate) fn is_running(&self) -> bool {
+        self.state == PartState::Running.name()
+    }
+
+    fn is_listener(&self) -> bool {
+        self.kind == PartKind::Listener.name()
+    }
+}
+
+/// The values of [`PartStatus::kind`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PartKind {
+    Listener,
+    Task,
+}
+
+impl PartKind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Listener => "door",
+            Self::Task => "task",
+        }
+    }
+}
+
+/// The values of [`PartStatus::state`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PartState {
+    /// It waits to start, to take over from another node or to reach the cluster.
+    Waiting,
+    /// It runs on this node.
+    Running,
+    /// Its automation is paused.
+    Paused,
+    /// It has failed and has not restarted yet.
+    Failed,
+    /// It has finished.
+    Done,
+}
+
+impl PartState {
+    /// The state of that name; `None` for one that this build does not know.
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Waiting, Self::Running, Self::Paused, Self::Failed, Self::Done]
+            .into_iter()
+            .find(|state| state.name() == name)
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting",
+            Self::Running => "running",
+            Self::Paused => "paused",
+            Self::Failed => "failed",
+            Self::Done => "done",
+        }
+    }
+}
+
 /// Tracks the status of one listener or task.
 #[derive(Debug)]
 pub(crate) struct PartStatusTracker(Mutex<PartStatus>);
@@ -36,15 +97,15 @@ pub(crate) struct PartStatusTracker(Mutex<PartStatus>);
 impl PartStatusTracker {
     pub(crate) fn new(
         service: &'static str,
-        kind: &'static str,
+        kind: PartKind,
         name: &'static str,
         listen: Option<String>,
     ) -> Self {
         Self(Mutex::new(PartStatus {
             service,
-            kind,
+            kind: kind.name(),
             name,
-            state: "waiting",
+            state: PartState::Waiting.name(),
             listen,
             failures: 0,
             last_failure: None,
@@ -57,20 +118,20 @@ impl PartStatusTracker {
         self.0.lock().clone()
     }
 
-    pub(crate) fn set_state(&self, state: &'static str) {
-        self.0.lock().state = state;
+    pub(crate) fn set_state(&self, state: PartState) {
+        self.0.lock().state = state.name();
     }
 
     /// Records that a listener is open at `address`.
     pub(crate) fn set_listening(&self, address: SocketAddr) {
         let mut status = self.0.lock();
-        status.state = "running";
+        status.state = PartState::Running.name();
         status.listen = Some(address.to_string());
     }
 
     pub(crate) fn record_failure(&self, why: String) {
         let mut status = self.0.lock();
-        status.state = "failed";
+        status.state = PartState::Failed.name();
         status.failures += 1;
         status.last_failure = Some(why);
     }
@@ -101,16 +162,16 @@ pub(crate) fn format_metrics(parts: &[PartStatus]) -> String {
     type Value = fn(&PartStatus) -> Option<u64>;
     let families: [(&str, MetricKind, &str, Value); 4] = [
         ("running", MetricKind::Gauge, "Whether the part runs on this node.", |part| {
-            Some(u64::from(part.state == "running"))
+            Some(u64::from(part.is_running()))
         }),
         ("failures_total", MetricKind::Counter, "How often the part failed and started again.", |part| {
             Some(part.failures)
         }),
         ("connections", MetricKind::Gauge, "Open connections of the listener.", |part| {
-            (part.kind == "door").then_some(part.connections)
+            part.is_listener().then_some(part.connections)
         }),
         ("refused_total", MetricKind::Counter, "Connections and datagrams rejected by a limit.", |part| {
-            (part.kind == "door").then_some(part.refused)
+            part.is_listener().then_some(part.refused)
         }),
     ];
     let mut page = MetricsText::default();

@@ -2,7 +2,7 @@
 
 use crate::error::{Failure, PanicError};
 use crate::host::Host;
-use crate::status::PartStatusTracker;
+use crate::status::{PartState, PartStatusTracker};
 use common::backoff::Backoff;
 use common::error::panic_message;
 use futures_util::FutureExt;
@@ -26,7 +26,7 @@ where
     loop {
         let began = Instant::now();
         let ended = catch_panic(async { work().await }).await.unwrap_or_else(|panic| Err(panic.into()));
-        let Err(failure) = ended else { return part.set_state("done") };
+        let Err(failure) = ended else { return part.set_state(PartState::Done) };
         if host.is_stopping() {
             return;
         }

@@ -3,7 +3,7 @@
 use crate::automation::Automation;
 use crate::error::Failure;
 use crate::host::Host;
-use crate::status::PartStatusTracker;
+use crate::status::{PartState, PartStatusTracker};
 use crate::supervisor::catch_panic;
 use futures_util::future::BoxFuture;
 use service_recipes::SingletonTask;
@@ -99,14 +99,14 @@ impl Task {
         is_done: &mut bool,
     ) -> Result<(), Failure> {
         if !self.is_singleton {
-            part.set_state("running");
+            part.set_state(PartState::Running);
             return self.run_locally(host, part).await;
         }
         let (node, service) = (host.node(), host.name());
         let (key, owner) = access::task_claim(self.name, node);
         let duty = SingletonTask::new(&host.space(), key, owner);
         loop {
-            part.set_state(if *is_done { "done" } else { "waiting" });
+            part.set_state(if *is_done { PartState::Done } else { PartState::Waiting });
             let mut turn = tokio::select! {
                 biased;
                 () = host.stopping() => return Ok(()),
@@ -114,13 +114,13 @@ impl Task {
             };
             let work = async {
                 if !*is_done {
-                    part.set_state("running");
+                    part.set_state(PartState::Running);
                     tracing::info!(%node, service, task = self.name, "task runs on this node");
                     self.run_locally(host, part).await?;
                     *is_done = true;
                 }
                 // Keep the claim, so that no other node starts the finished task.
-                part.set_state("done");
+                part.set_state(PartState::Done);
                 host.stopping().await;
                 Ok(())
             };
@@ -165,9 +165,9 @@ impl Task {
                     ended = (self.run)(host.clone()) => return ended,
                 }
             }
-            part.set_state("paused");
+            part.set_state(PartState::Paused);
             pauses.wait_until(automation, false).await;
-            part.set_state("running");
+            part.set_state(PartState::Running);
         }
     }
 }

@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use proto::NodeId;
 use serde::Deserialize;
 use service_host::html::{Tone, badge, copyable, live_region};
-use service_host::{ConnectHint, Endpoint, Failure, Host};
+use service_host::{ConnectHint, Endpoint, Failure, Host, PartState};
 
 /// The response to `GET /v1/services`.
 #[derive(Deserialize)]
@@ -39,7 +39,7 @@ struct NodePort<'a> {
 
 impl NodePort<'_> {
     fn is_open(&self) -> bool {
-        self.listener.is_none_or(|listener| listener.state == "running")
+        self.listener.is_none_or(|listener| PartState::from_name(&listener.state) == Some(PartState::Running))
     }
 }
 
