@@ -59,7 +59,7 @@ impl RestorePlan for PubSubRestorePlan {
 
     fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
         if is_restored && self.covers(space) {
-            self.has_keys |= !key.starts_with(b"tasks/");
+            self.has_keys |= !key.starts_with(access::TASK_CLAIM_PREFIX.as_bytes());
             self.pauses.extend(parse_pause(key, value));
             self.streams.add(key, value);
         }

@@ -8,7 +8,7 @@ use service_host::{CLOCK_SPACE, chunks};
 use std::collections::BTreeSet;
 
 /// The keys' prefixes.
-const NODE_KEY_PREFIXES: [&[u8]; 2] = [b"tasks/", b"gossip/"];
+const NODE_KEY_PREFIXES: [&[u8]; 2] = [access::TASK_CLAIM_PREFIX.as_bytes(), b"gossip/"];
 
 /// Upper bound on such keys per space.
 const NODE_KEYS_MAX: u32 = 1_000;

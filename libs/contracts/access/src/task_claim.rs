@@ -3,19 +3,21 @@
 
 use proto::NodeId;
 
-const KEY_PREFIX: &str = "tasks/";
+/// How the key of every claim begins.
+pub const TASK_CLAIM_PREFIX: &str = "tasks/";
+
 const NODE_ID_DIGITS_MAX: usize = 20;
 
 /// The key in a service's space, and its value, by which `node` claims `task`.
 pub fn task_claim(task: &str, node: NodeId) -> (String, String) {
-    (format!("{KEY_PREFIX}{task}"), node.to_string())
+    (format!("{TASK_CLAIM_PREFIX}{task}"), node.to_string())
 }
 
 /// Whether a write has the form of a [`task_claim()`]. Any writer can produce that form.
 pub fn is_task_claim(key: &[u8], value: &[u8]) -> bool {
     let is_node_id =
         |id: &[u8]| (1..=NODE_ID_DIGITS_MAX).contains(&id.len()) && id.iter().all(u8::is_ascii_digit);
-    key.starts_with(KEY_PREFIX.as_bytes()) && value.strip_prefix(b"n").is_some_and(is_node_id)
+    key.starts_with(TASK_CLAIM_PREFIX.as_bytes()) && value.strip_prefix(b"n").is_some_and(is_node_id)
 }
 
 #[cfg(test)]

@@ -22,8 +22,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// The key that elects the coordinator's node, and how often to check whether the jobs' space exists yet.
-const COORDINATOR_KEY: &str = "tasks/coordinator";
+/// The task whose claim elects the coordinator's node, and how often to check whether the jobs' space exists yet.
+const COORDINATOR_TASK: &str = "coordinator";
 const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often to list jobs if the watch reports nothing.
@@ -60,7 +60,8 @@ struct JobCoordinator {
 pub async fn run_coordinator(host: Host) -> Result<(), Failure> {
     // A cluster without jobs has no space for them, and is not written to.
     let jobs = host.client().space(SPACE);
-    while !matches!(jobs.get(COORDINATOR_KEY).await, Ok(_) | Err(Error::NotFound)) {
+    let (key, claimant) = access::task_claim(COORDINATOR_TASK, host.node());
+    while !matches!(jobs.get(key.clone()).await, Ok(_) | Err(Error::NotFound)) {
         jobs.pause_for_missing_space(SPACE_POLL_INTERVAL).await;
     }
     let coordinator = JobCoordinator {
@@ -68,7 +69,7 @@ pub async fn run_coordinator(host: Host) -> Result<(), Failure> {
         orders: WorkClient::new(host.client()),
         tasks: JobChangeNotifier::default(),
     };
-    let duty = SingletonTask::new(&jobs, COORDINATOR_KEY, host.node().to_string());
+    let duty = SingletonTask::new(&jobs, key, claimant);
     loop {
         let mut turn = duty.begin().await;
         let work = async {
