@@ -10,7 +10,8 @@ use service_host::{Failure, root_cause};
 use service_mapreduce_engine::{Job, JobStatus, MapReduceClient, PhaseProgress};
 use service_recipes::stable_hash;
 use service_work_engine::{
-    AttemptContext, AttemptError, OutputStream, StopCause, TaskExecutor, WorkClient, wait_for_time_limit,
+    AttemptContext, AttemptError, FailureCause, OutputStream, StopCause, TaskExecutor, WorkClient,
+    wait_for_time_limit,
 };
 use std::time::Duration;
 
@@ -63,7 +64,9 @@ impl TaskExecutor for HttpRequestExecutor {
             tokio::select! {
                 biased;
                 answered = send_request(&http, &request, &turn) => answered,
-                () = wait_for_time_limit(time_limit) => Err(AttemptError::Again(format!("timed out: no answer in {time_limit:?}"))),
+                () = wait_for_time_limit(time_limit) => {
+                    Err(AttemptError::Again(FailureCause::timeout_reason(&format!("no answer in {time_limit:?}"))))
+                }
                 () = turn.over() => Err(AttemptError::Again("the attempt was stopped".to_owned())),
             }
         })

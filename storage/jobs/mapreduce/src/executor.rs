@@ -15,7 +15,7 @@ use crate::engine::program::UserProgram;
 use crate::engine::report::TaskReporter;
 use crate::engine::source::InputOpener;
 use crate::record::{
-    Counters, JobPhase, JobRecord, MAP_FILES_KIND, PhaseTaskResult, REDUCE_FILES_KIND, TIMED_OUT, TaskParams,
+    Counters, JobPhase, JobRecord, MAP_FILES_KIND, PhaseTaskResult, REDUCE_FILES_KIND, TaskParams,
 };
 use crate::run_store::{self, MapOutputStore};
 use crate::store::{JobStore, parse_job_id};
@@ -23,7 +23,9 @@ use client::files::FileClient;
 use common::task::spawn_blocking;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
-use service_work_engine::{AttemptContext, AttemptError, OutputStream, StopCause, TaskExecutor};
+use service_work_engine::{
+    AttemptContext, AttemptError, FailureCause, OutputStream, StopCause, TaskExecutor,
+};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -148,7 +150,7 @@ impl MapReduceAttempt {
     async fn classify_error(&self, error: Error) -> AttemptError {
         let why = match (&error, self.context.cause(), self.record.job.attempt_ms_max) {
             (Error::Cancelled, Some(StopCause::Late), Some(limit_ms)) => {
-                format!("{TIMED_OUT}: took longer than {limit_ms} ms")
+                FailureCause::timeout_reason(&format!("took longer than {limit_ms} ms"))
             }
             _ => error.to_string(),
         };

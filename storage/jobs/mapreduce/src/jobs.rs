@@ -5,7 +5,7 @@ mod deletion;
 use crate::engine::keys::KeyFieldSettings;
 use crate::job::Job;
 use crate::pinned_input::JobFileResolver;
-use crate::record::{Counters, JobOutcome, JobPhase, JobRecord, JobState, TIMED_OUT};
+use crate::record::{Counters, JobOutcome, JobPhase, JobRecord, JobState};
 use crate::scheduling::{SchedulableTask, find_plan, parse_task_name, plan_result};
 use crate::skipped::{SKIPPED_FILES, SkippedFiles};
 use crate::store::{JobStore, work_job_name};
@@ -17,7 +17,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use service_host::Caller;
 use service_recipes::bad_request;
-use service_work_engine::{AttemptOutput, LogLine, TaskInfo, TaskState as Task, TopicUrl, WorkClient};
+use service_work_engine::{
+    AttemptOutput, FailureCause, LogLine, TaskInfo, TaskState as Task, TopicUrl, WorkClient,
+};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -315,7 +317,13 @@ impl JobStatus {
         match self.state {
             JobState::Running if self.why.is_some() => clauses.next().unwrap_or_default(),
             // The task's name may come first.
-            JobState::Failed if clauses.take(2).any(|clause| clause == TIMED_OUT) => "failed: timed out",
+            JobState::Failed
+                if clauses
+                    .take(2)
+                    .any(|clause| FailureCause::from_phrase(clause) == Some(FailureCause::TimedOut)) =>
+            {
+                "failed: timed out"
+            }
             state => state.word(),
         }
     }

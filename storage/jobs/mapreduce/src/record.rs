@@ -11,9 +11,6 @@ use service_work_engine::UndeliveredRevisions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-/// The prefix of the failure reason of a task that exceeded `attempt_ms_max`.
-pub(crate) const TIMED_OUT: &str = "timed out";
-
 /// Hadoop's marker file for complete output.
 pub(crate) const SUCCESS_MARKER: &str = "_SUCCESS";
 

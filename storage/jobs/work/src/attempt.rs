@@ -5,11 +5,12 @@ use crate::claim::{self, AttemptOutcome, TaskClaim};
 use crate::clock::ClusterTimeCache;
 use crate::environment::ProgramEnvironment;
 use crate::executor::{AttemptError, TaskExecutor};
+use crate::failure_cause::FailureCause;
 use crate::full_disk::add_full_disk_path;
 use crate::job_lease::{JobLeaseCache, WorkerJobLease};
 use crate::log_buffer::{AttemptLogBuffer, LogWriteBatch};
 use crate::queue::{ClaimCandidate, TaskQueueMirror};
-use crate::task::{TIMED_OUT, TaskState};
+use crate::task::TaskState;
 use crate::time_limit::wait_for_time_limit;
 use crate::work_dir::WorkerDir;
 use client::{Client, Error};
@@ -146,11 +147,14 @@ pub(crate) async fn run_attempt(bench: &WorkerContext, free: &ClaimCandidate) ->
                 StopCause::Lost => None,
                 StopCause::Late if let Ok(Ok(Err(AttemptError::Never(why)))) = ended => {
                     Some(AttemptOutcome::Finished(TaskState::Failed {
-                        why: format!("{TIMED_OUT}{}", why.replacen(TIMED_OUT, "", 1)),
+                        why: FailureCause::timeout_reason(&why),
                     }))
                 }
                 StopCause::Late => {
-                    let why = format!("{TIMED_OUT}took longer than {} ms", time_max.as_millis());
+                    let why = FailureCause::timeout_reason(&format!(
+                        "took longer than {} ms",
+                        time_max.as_millis()
+                    ));
                     Some(AttemptOutcome::Retry(why, retry_backoff(turn.attempt())))
                 }
                 StopCause::Stopped => {

@@ -2,11 +2,12 @@
 //! transaction, so it can be resent if no reply arrives.
 
 use crate::clock::ClusterTimeCache;
+use crate::failure_cause::FailureCause;
 use crate::key_layout::{TaskId, TaskKeyKind};
 use crate::log_buffer::LogWriteBatch;
 use crate::queue::ClaimCandidate;
 use crate::record::{AttemptStartRecord, ClaimRecord, TaskOutcome, TaskQueueEntry, TaskRecord};
-use crate::task::{TaskState, WORKER_LOST};
+use crate::task::TaskState;
 use client::{Client, Error, LeaseId, Operation, Reply, Transaction, Value, WritePrecondition};
 use serde_json::Value as Json;
 use service_recipes::{from_json, to_json};
@@ -122,7 +123,7 @@ pub(crate) async fn fail_lost_task(
     let Some(record) = found.as_ref().and_then(|found| from_json::<TaskRecord>(&found.bytes)) else {
         return Ok(());
     };
-    let why = WORKER_LOST.to_owned();
+    let why = FailureCause::WorkerLost.phrase().to_owned();
     let state = TaskState::Failed { why: why.clone() };
     let record = TaskRecord {
         end: Some(TaskOutcome { at_ms, state }),

@@ -1,5 +1,6 @@
 //! A task's specification and its status.
 
+use crate::failure_cause::FailureCause;
 use client::Error;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,12 +19,6 @@ const ATTEMPTS_MAX: u32 = 1_000;
 
 /// The default number of attempts.
 const ATTEMPTS_DEFAULT: u32 = 3;
-
-/// The failure reason of an attempt whose worker's lease expired.
-pub(crate) const WORKER_LOST: &str = "the worker was lost";
-
-/// The prefix of the failure reason of an attempt that exceeded its time limit.
-pub(crate) const TIMED_OUT: &str = "timed out: ";
 
 /// The specification of a task, identified by its job and its name. Submitting it twice creates one task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -116,7 +111,7 @@ impl TaskInfo {
     pub fn last_failure(&self) -> Option<&str> {
         match &self.state {
             TaskState::Failed { why } => Some(why),
-            TaskState::Waiting if self.is_abandoned => Some(WORKER_LOST),
+            TaskState::Waiting if self.is_abandoned => Some(FailureCause::WorkerLost.phrase()),
             TaskState::Waiting => self.why.as_deref(),
             TaskState::Running { .. } | TaskState::Done { .. } | TaskState::Cancelled => None,
         }
@@ -124,9 +119,11 @@ impl TaskInfo {
 
     /// Whether the latest attempt exceeded [`TaskSpec::time_max_ms`].
     pub fn is_timed_out(&self) -> bool {
-        // Workers of older releases write the second form.
-        self.last_failure()
-            .is_some_and(|why| why.starts_with(TIMED_OUT) || why.starts_with("took longer than "))
+        self.failure_cause() == Some(FailureCause::TimedOut)
+    }
+
+    pub(crate) fn failure_cause(&self) -> Option<FailureCause> {
+        self.last_failure().and_then(FailureCause::decode)
     }
 }
 

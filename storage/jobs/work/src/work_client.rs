@@ -3,6 +3,7 @@
 mod listing;
 
 use crate::claim::{fail_lost_task, write_cancellation};
+use crate::failure_cause::FailureCause;
 use crate::fence::WriteFence;
 use crate::files;
 use crate::key_layout::{self, SPACE, TaskId, TaskKeyKind, WORKERS};
@@ -10,7 +11,7 @@ use crate::output::{self, AttemptOutput, AttemptOutputState, LogLine, OutputPosi
 use crate::queue::ClaimCandidate;
 use crate::record::{AttemptStartRecord, TaskOutcome, TaskQueueEntry, TaskRecord};
 use crate::roster::{WorkerRoster, WorkerStatus};
-use crate::task::{TaskInfo, TaskSpec, TaskState, UploadedFile, WORKER_LOST, check_name};
+use crate::task::{TaskInfo, TaskSpec, TaskState, UploadedFile, check_name};
 use crate::task_cache::{CachedJobTasks, JobTaskCaches, scan_tasks};
 use bytes::Bytes;
 use client::{
@@ -583,7 +584,7 @@ fn attempt_state(task: &TaskInfo, attempt: u32) -> AttemptOutputState {
     let is_running = matches!(task.state, TaskState::Running { .. }) || task.is_ending;
     if attempt > task.attempt || (attempt == task.attempt && is_running) {
         AttemptOutputState::Active
-    } else if attempt == task.attempt && task.last_failure() == Some(WORKER_LOST) {
+    } else if attempt == task.attempt && task.failure_cause() == Some(FailureCause::WorkerLost) {
         AttemptOutputState::Lost
     } else {
         AttemptOutputState::Ended
