@@ -16,7 +16,7 @@ use proto::{
     Epoch, GroupKnownSpaces, LeaseId, Revision, ShardCopyId, ShardId, ShardSet, ShardState, SpaceId,
     TransactionStep, Version,
 };
-use raftstore_machine::SnapshotChunk;
+use raftstore_machine::{LoadError, SnapshotChunk};
 
 /// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,10 +142,10 @@ pub fn backup_records(
 ///
 /// # Errors
 /// The reason why this build cannot decode the chunk.
-pub fn shard_revisions(piece: &[u8]) -> Result<Vec<(ShardId, Revision)>, String> {
+pub fn shard_revisions(piece: &[u8]) -> Result<Vec<(ShardId, Revision)>, LoadError> {
     let mut revisions = Vec::new();
-    for record in chunk::decode_records(piece)? {
-        if let (_, MachineStateRecord::Tail { shard, revision, .. }) = record? {
+    for record in chunk::decode_records(piece).map_err(LoadError)? {
+        if let (_, MachineStateRecord::Tail { shard, revision, .. }) = record.map_err(LoadError)? {
             revisions.push((shard, revision));
         }
     }

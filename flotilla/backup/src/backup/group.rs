@@ -82,7 +82,7 @@ impl PartialGroupSnapshot {
     pub(crate) fn apply_chunk(&mut self, piece: &[u8]) -> Result<(), Error> {
         let unread = |why| Error::Failed(format!("the nodes run another build than this one: {why}"));
         self.highest_revision = self.highest_revision.max(highest_revision(piece).map_err(unread)?.0);
-        self.revisions.extend(shard_revisions(piece).map_err(unread)?);
+        self.revisions.extend(shard_revisions(piece).map_err(|error| unread(error.0))?);
         for record in backup_records(piece).map_err(unread)? {
             let place = |kind, shard: ShardId, space: proto::SpaceId, key: &[u8]| EntrySortKey {
                 kind,
