@@ -5,7 +5,7 @@ use crate::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateRespo
 use crate::status::Status;
 use access::{Caller, TokenMode};
 use axum::http::HeaderMap;
-use proto::Code;
+use proto::ErrorClass;
 
 /// What a client is known to have before its request is read.
 #[derive(Clone, Copy)]
@@ -45,7 +45,7 @@ pub(crate) async fn authenticate(
     match call.host.identify(&request.password) {
         _ if !checks_tokens(call) => Err(Status::AUTH_NOT_ENABLED),
         Ok(_) => Ok(AuthenticateResponse { header: call.header(0), token: request.password }),
-        Err(error) if error.code == Code::Unauthorized => Err(Status::AUTH_FAILED),
+        Err(error) if error.code.class() == ErrorClass::Unauthenticated => Err(Status::AUTH_FAILED),
         Err(error) => Err(error.into()),
     }
 }

@@ -10,7 +10,7 @@ use crate::codec::message;
 use crate::error_code::ErrorCode;
 use access::ScramHash;
 use bytes::Bytes;
-use proto::{Code, Error};
+use proto::{Code, Error, ErrorClass};
 use scram::ScramExchange;
 use service_host::ConnectionAuth;
 
@@ -101,7 +101,7 @@ impl SaslState {
                 auth_bytes: reply.into(),
                 ..Default::default()
             }),
-            Err(error) if error.code == Code::Unavailable => Err(error),
+            Err(error) if error.code.class() == ErrorClass::Unavailable => Err(error),
             Err(error) => Ok(SaslAuthenticateResponse {
                 error_code,
                 error_message: Some(error.message),

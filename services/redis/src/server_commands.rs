@@ -141,11 +141,11 @@ fn authenticate(caller: &mut ConnectionContext, user: &[u8], token: &[u8]) -> Re
     match shown {
         Some(Ok(())) => Ok(()),
         None if user == DEFAULT_USER => Ok(()),
-        Some(Err(error)) if error.code == client::Code::Forbidden => {
+        Some(Err(error)) if error.code.class() == client::ErrorClass::PermissionDenied => {
             reject_command(format!("WRONGPASS {}", error.message))
         }
         // The node has not read the tokens yet, and the client should try again.
-        Some(Err(error)) if error.code == client::Code::Unavailable => {
+        Some(Err(error)) if error.code.class() == client::ErrorClass::Unavailable => {
             reject_command(format!("LOADING {}", error.message))
         }
         _ => reject_command("WRONGPASS invalid username-password pair or user is disabled."),

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use proto::{Error, IntoError};
+use proto::{Error, ErrorClass, IntoError};
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_promql::QueryError;
@@ -48,8 +48,20 @@ impl From<QueryError> for ApiError {
         let kind = match &error {
             QueryError::Parse { .. } | QueryError::BadRequest(_) => ErrorType::BadData,
             QueryError::Timeout => ErrorType::Timeout,
-            QueryError::Store(error) if error.code == proto::Code::Internal => ErrorType::Internal,
-            QueryError::Store(error) if error.retryable() => ErrorType::Unavailable,
+            QueryError::Store(error) => match error.code.class() {
+                ErrorClass::Internal => ErrorType::Internal,
+                ErrorClass::Overloaded | ErrorClass::Unavailable | ErrorClass::Timeout => {
+                    ErrorType::Unavailable
+                }
+                ErrorClass::Invalid
+                | ErrorClass::TooLarge
+                | ErrorClass::Unauthenticated
+                | ErrorClass::PermissionDenied
+                | ErrorClass::NotFound
+                | ErrorClass::Conflict
+                | ErrorClass::PreconditionFailed
+                | ErrorClass::StorageFull => ErrorType::Execution,
+            },
             _ => ErrorType::Execution,
         };
         Self { kind, message: error.to_string() }
