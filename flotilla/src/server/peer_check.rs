@@ -7,16 +7,43 @@ use kvserver::{NodeConfig, fetch_configured_members};
 use proto::NodeId;
 use raftstore::{HandshakeError, Network, PeerAddressProbe};
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 /// The most addresses that one check probes beside the node's own.
 const PEERS_MAX: usize = 64;
 
-/// The prefix of the description of a node that has never known its cluster.
-pub(crate) const NOT_FORMED: &str = "the cluster has not formed";
+/// What a node reports in the text of `/readyz`. It displays as its phrase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UnreadyCause {
+    /// The phrase precedes each mistake.
+    LikelyMistake,
+    /// The node has never known its cluster. The phrase begins the description.
+    NotFormed,
+}
 
-/// The prefix of each mistake in a description.
-pub(crate) const LIKELY_MISTAKE: &str = "likely mistake";
+impl UnreadyCause {
+    /// A mistake comes first, because it explains why the cluster has not formed.
+    pub(crate) fn decode(description: &str) -> Option<Self> {
+        if description.contains(Self::LikelyMistake.phrase()) {
+            return Some(Self::LikelyMistake);
+        }
+        description.starts_with(Self::NotFormed.phrase()).then_some(Self::NotFormed)
+    }
+
+    pub(crate) fn phrase(self) -> &'static str {
+        match self {
+            Self::LikelyMistake => "likely mistake",
+            Self::NotFormed => "the cluster has not formed",
+        }
+    }
+}
+
+impl fmt::Display for UnreadyCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.phrase())
+    }
+}
 
 /// The node on whose behalf the peers are probed.
 pub(crate) struct PeerProber {
@@ -178,7 +205,9 @@ impl PeerCheckFindings {
         if !self.absent.is_empty() {
             text += &format!("; waiting for {}", self.absent.join(", "));
         }
-        self.mistakes.iter().fold(text, |text, mistake| format!("{text}; {LIKELY_MISTAKE}: {mistake}"))
+        self.mistakes
+            .iter()
+            .fold(text, |text, mistake| format!("{text}; {}: {mistake}", UnreadyCause::LikelyMistake))
     }
 }
 
@@ -209,29 +238,44 @@ fn describe_http_port_mistake(address: &str) -> String {
     format!("{address} is an HTTP port: nodes reach each other at peer_listen, which is port 7201 by default")
 }
 
-/// Derives a TLS mistake from a failed handshake. The transport keeps only the text of such errors.
+/// What a failed handshake shows about TLS.
+enum TlsMistake {
+    PeerRequiresTls,
+    PeerLacksTls,
+    CertificateRefused,
+}
+
+impl TlsMistake {
+    /// The transport keeps only the text of such errors, some of which come from rustls or the system.
+    fn decode(error: &HandshakeError, uses_tls: bool) -> Option<Self> {
+        let why = error.to_string();
+        let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| why.contains(phrase));
+        if !uses_tls {
+            mentions(&["ended before it was welcome", "reset by peer"]).then_some(Self::PeerRequiresTls)
+        } else if mentions(&["does not encrypt", "handshake eof"]) {
+            Some(Self::PeerLacksTls)
+        } else {
+            mentions(&["certificate"]).then_some(Self::CertificateRefused)
+        }
+    }
+}
+
 fn describe_tls_mistake(
     address: &str,
     error: &HandshakeError,
     situation: PeerCheckContext,
 ) -> Option<String> {
-    let why = error.to_string();
-    let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| why.contains(phrase));
-    if !situation.uses_tls {
-        return mentions(&["ended before it was welcome", "reset by peer"]).then(|| {
-            format!("TLS on one side only: {address} closes connections without TLS; set the same tls.mode on every node")
-        });
-    }
-    if mentions(&["does not encrypt", "handshake eof"]) {
-        return Some(format!(
+    Some(match TlsMistake::decode(error, situation.uses_tls)? {
+        TlsMistake::PeerRequiresTls => format!(
+            "TLS on one side only: {address} closes connections without TLS; set the same tls.mode on every node"
+        ),
+        TlsMistake::PeerLacksTls => format!(
             "TLS on one side only: {address} does not answer with TLS; set the same tls.mode on every node"
-        ));
-    }
-    mentions(&["certificate"]).then(|| {
-        format!(
+        ),
+        TlsMistake::CertificateRefused => format!(
             "a certificate is refused between this node and {address}: each must be valid, name its node's host, and be signed by \
              the CA in tls.authority, the same on every node"
-        )
+        ),
     })
 }
 
@@ -297,7 +341,7 @@ mod tests {
             (describe(2, Ok(2), &[1, 2], true), "members differ: n2 has n1, n2, and n1 has n1, n2, n3"),
             (describe(2, Err(HandshakeError::ForClients), &[], true), "h2:1 is an HTTP port"),
         ] {
-            assert!(text.contains(&format!("{LIKELY_MISTAKE}: {mistake}")), "{text}");
+            assert!(text.contains(&format!("{}: {mistake}", UnreadyCause::LikelyMistake)), "{text}");
             assert_eq!(text.contains(NEW_ID_ADVICE), mistake.contains("id twice"), "{text}");
         }
     }

@@ -1,6 +1,6 @@
 //! Reports why a node is not ready: continuously at `/readyz`, and in the log once a minute.
 
-use crate::server::peer_check::{NOT_FORMED, PeerCheckContext, PeerCheckFindings, PeerProber};
+use crate::server::peer_check::{PeerCheckContext, PeerCheckFindings, PeerProber, UnreadyCause};
 use crate::server::readiness::ReadinessProbeState;
 use kvserver::Node;
 use std::convert::Infallible;
@@ -28,7 +28,7 @@ pub(crate) async fn log_unreadiness_loop(
     tls: &Tls,
 ) -> Infallible {
     if node.peer_addresses().is_none() {
-        readiness.override_unready_reason(Some(format!("{NOT_FORMED} yet")));
+        readiness.override_unready_reason(Some(format!("{} yet", UnreadyCause::NotFormed)));
     }
     let mut schedule = UnreadyLogSchedule::default();
     loop {
@@ -43,9 +43,10 @@ pub(crate) async fn log_unreadiness_loop(
         let explanation = replicas.clone().err().map(|missing| match node.peer_addresses() {
             Some(_) => diagnosis.describe_with_state(&missing),
             None if diagnosis.absent.is_empty() => diagnosis.describe_with_state(&format!(
-                "{NOT_FORMED}: all members answer here, and the one with the lowest id must reach all of its own; see its log"
+                "{}: all members answer here, and the one with the lowest id must reach all of its own; see its log",
+                UnreadyCause::NotFormed
             )),
-            None => diagnosis.describe_with_state(NOT_FORMED),
+            None => diagnosis.describe_with_state(UnreadyCause::NotFormed.phrase()),
         });
         readiness.override_unready_reason(explanation);
         match readiness.combine_readiness(replicas) {

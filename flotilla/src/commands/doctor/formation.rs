@@ -3,7 +3,7 @@
 
 use crate::ownership::NEW_ID_ADVICE;
 use crate::server::config::Config;
-use crate::server::peer_check::{LIKELY_MISTAKE, NOT_FORMED, PeerCheckContext, PeerProber};
+use crate::server::peer_check::{PeerCheckContext, PeerProber, UnreadyCause};
 use crate::server::tls_network::TlsNetwork;
 use cluster_doctor::{DoctorFinding, FindingSeverity};
 use proto::{NodeId, split_address};
@@ -39,12 +39,11 @@ pub(super) enum OwnAddressValidity {
 /// Extracts findings from the nodes' reasons for not being ready, which are keyed by HTTP address.
 pub(super) fn unready_node_findings(unready: &[(String, String)]) -> Vec<DoctorFinding> {
     let finding = |(address, why): &(String, String)| {
-        let advice = match (why.contains(LIKELY_MISTAKE), why.starts_with(NOT_FORMED)) {
-            (true, _) => {
+        let advice = match UnreadyCause::decode(why)? {
+            UnreadyCause::LikelyMistake => {
                 "correct the configuration as described, and restart the node whose configuration changed"
             }
-            (false, true) => START_ALL,
-            (false, false) => return None,
+            UnreadyCause::NotFormed => START_ALL,
         };
         Some(DoctorFinding::bad(CHECK, format!("{address}: {why}"), advice))
     };
@@ -90,7 +89,7 @@ pub(super) async fn probe_peers(config: &Config) -> PeerProbeFindings {
     for mistake in &diagnosis.mistakes {
         findings.push(level(
             CHECK,
-            format!("{LIKELY_MISTAKE}: {mistake}"),
+            format!("{}: {mistake}", UnreadyCause::LikelyMistake),
             "correct the configuration as described",
         ));
     }
@@ -98,7 +97,11 @@ pub(super) async fn probe_peers(config: &Config) -> PeerProbeFindings {
     let own_address = if is_wrong { OwnAddressValidity::Wrong } else { OwnAddressValidity::Plausible };
     let absent = diagnosis.absent.join(", ");
     if is_listening && !may_have_formed && !absent.is_empty() {
-        findings.push(DoctorFinding::bad(CHECK, format!("{NOT_FORMED}; waiting for {absent}"), START_ALL));
+        findings.push(DoctorFinding::bad(
+            CHECK,
+            format!("{}; waiting for {absent}", UnreadyCause::NotFormed),
+            START_ALL,
+        ));
     } else if findings.is_empty() {
         let saw = if absent.is_empty() {
             "all other nodes answer".to_owned()
