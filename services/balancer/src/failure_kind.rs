@@ -4,7 +4,7 @@
 
 use common::sort::SortIndirect;
 use service_http1::reason_phrase;
-use service_registry_engine::{Check, CheckResult};
+use service_registry_engine::{Check, CheckResult, ProbeFailure};
 use std::collections::BTreeMap;
 use std::{fmt, io};
 
@@ -35,19 +35,14 @@ impl BackendFailureKind {
         }
     }
 
-    /// The symptom in the output of a failed probe, which has its result after the URL or address.
+    /// The symptom of a failed probe.
     pub(crate) fn from_check(check: &Check, finding: &CheckResult) -> Self {
-        let target = check.http.as_ref().or(check.tcp.as_ref());
-        let Some((_, result)) = target.and_then(|target| finding.output.split_once(&format!("{target}: ")))
-        else {
-            return Self::Other;
-        };
-        match result.get(..3).map(str::parse) {
-            Some(Ok(status)) => Self::Status(status),
-            _ if result.starts_with("no answer") => Self::TimedOut,
-            _ if result.contains("refused") => Self::Refused,
-            _ if result.contains("closed") || result.contains("reset") => Self::Closed,
-            _ => Self::Other,
+        match ProbeFailure::decode(check, finding) {
+            Some(ProbeFailure::Status(status)) => Self::Status(status),
+            Some(ProbeFailure::TimedOut) => Self::TimedOut,
+            Some(ProbeFailure::Refused) => Self::Refused,
+            Some(ProbeFailure::Closed) => Self::Closed,
+            None => Self::Other,
         }
     }
 }

@@ -6,6 +6,7 @@
 use crate::check::{Check, CheckResult, HealthStatus};
 use crate::check_options::CheckOptions;
 use crate::machine::without_brackets;
+use crate::probe_failure::ProbeFailure;
 use crate::probe_tls::client_config;
 use reqwest::header::{CONNECTION, HOST, HeaderMap, HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
@@ -75,7 +76,7 @@ impl HealthProber {
         let (status, detail) = match outcome {
             Some(Ok(result)) => result,
             Some(Err(error)) => (HealthStatus::Critical, root_cause(&*error)),
-            None => (HealthStatus::Critical, format!("no answer in {limit:?}")),
+            None => (HealthStatus::Critical, ProbeFailure::timeout_detail(limit)),
         };
         Some(CheckResult::new(status, format!("{what}: {detail}")))
     }
