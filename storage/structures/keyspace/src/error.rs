@@ -16,9 +16,31 @@ pub enum CommandError {
 }
 
 impl CommandError {
-    /// Whether the key holds another type than the command needs.
-    pub(crate) fn is_wrong_type(&self) -> bool {
-        matches!(self, Self::Rejected(why) if why == WRONG_TYPE)
+    pub(crate) fn cause(&self) -> Option<ErrorCause> {
+        let (why, cause) = match self {
+            Self::Rejected(why) => (why, ErrorCause::WrongType),
+            Self::LimitExceeded(why) => (why, ErrorCause::ScriptTooSlow),
+            Self::MissingData => return None,
+        };
+        (why == cause.text()).then_some(cause)
+    }
+}
+
+/// The errors that other commands handle. A [`CommandError`] holds only their text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ErrorCause {
+    /// The key holds another type than the command needs.
+    WrongType,
+    /// A script has used up its time or its steps.
+    ScriptTooSlow,
+}
+
+impl ErrorCause {
+    pub(crate) fn text(self) -> &'static str {
+        match self {
+            Self::WrongType => "WRONGTYPE Operation against a key holding the wrong kind of value",
+            Self::ScriptTooSlow => "ERR this script takes too long",
+        }
     }
 }
 
@@ -33,8 +55,6 @@ impl From<CommandError> for Reply {
 
 /// The result of a command.
 pub type CommandResult = Result<Reply, CommandError>;
-
-pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
 pub(crate) const NOT_EXECUTED_TEXT: &str = "ERR not executed, because the connection's input has ended";
 

@@ -29,9 +29,9 @@ pub(crate) use api::sha1_hex;
 pub(crate) use library::{FunctionMetadata, parse_library_identifier};
 
 use crate::arguments::parse_integer;
-use crate::error::{CommandError, CommandResult, reject_command};
+use crate::error::{CommandError, CommandResult, ErrorCause, reject_command};
 use crate::reply::Reply;
-use crate::script_context::{MESSAGE_BYTES_MAX, TOO_SLOW};
+use crate::script_context::MESSAGE_BYTES_MAX;
 use crate::view::TxnView;
 use api::RedisCallBridge;
 use bytes::Bytes;
@@ -88,7 +88,7 @@ pub(crate) fn list_library_functions(
         })
     });
     listed.map_err(|error| match error {
-        CommandError::LimitExceeded(why) if why == TOO_SLOW => CommandError::LimitExceeded(
+        error if error.cause() == Some(ErrorCause::ScriptTooSlow) => CommandError::LimitExceeded(
             "ERR FUNCTION LOAD timeout: the library's top level takes too long".into(),
         ),
         error => error,

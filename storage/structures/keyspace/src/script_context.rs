@@ -4,7 +4,7 @@
 //! wait here, and [`crate::script_host`] sends those of the run that has committed.
 
 use crate::basic_reply::BasicReply;
-use crate::error::CommandError;
+use crate::error::{CommandError, ErrorCause};
 use crate::reply::Reply;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -13,8 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::time::Instant;
 use tracing::Level;
-
-pub(crate) const TOO_SLOW: &str = "ERR this script takes too long";
 
 /// The most bytes that one transaction publishes. Each message counts [`MESSAGE_OVERHEAD_BYTES`] more.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -116,7 +114,7 @@ impl ScriptContext {
     /// Stops a long command, with an error that aborts the script.
     pub(crate) fn check_deadline(&self) -> Result<(), CommandError> {
         if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            Err(CommandError::LimitExceeded(TOO_SLOW.into()))
+            Err(CommandError::LimitExceeded(ErrorCause::ScriptTooSlow.text().into()))
         } else {
             Ok(())
         }

@@ -5,11 +5,10 @@
 //!   library/{functions}/NAME    the library's source
 //! ```
 
-use crate::error::{CommandError, reject_command};
+use crate::error::{CommandError, ErrorCause, reject_command};
 use crate::limits::check_length;
 use crate::read_cache::StoreKey;
 use crate::script::FunctionMetadata;
-use crate::script_context::TOO_SLOW;
 use crate::view::TxnView;
 use bytes::Bytes;
 use common::btree::CollectBTree;
@@ -33,7 +32,7 @@ impl FunctionCatalog {
     pub(super) fn read(view: &mut TxnView<'_>) -> Result<Self, CommandError> {
         let Some(record) = view.read_record(&(0, CATALOG_KEY.to_vec()))? else { return Ok(Self::default()) };
         if view.script_time_left.is_zero() {
-            return Err(CommandError::LimitExceeded(TOO_SLOW.into()));
+            return Err(CommandError::LimitExceeded(ErrorCause::ScriptTooSlow.text().into()));
         }
         let began = Instant::now();
         let catalog = serde_json::from_slice(&record);

@@ -10,7 +10,7 @@ use super::ledger::ReceiptId;
 use crate::arguments::is_keyword;
 use crate::command_events::run_with_events;
 use crate::command_table::{CommandEffect, CommandSpec, find_command};
-use crate::error::{CommandResult, reject_command};
+use crate::error::{CommandResult, ErrorCause, reject_command};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::reply::Reply;
 use crate::view::TxnView;
@@ -119,7 +119,7 @@ fn return_items(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
         {
             Ok(_) => count,
             // The list was overwritten, and its items with it.
-            Err(error) if error.is_wrong_type() => Reply::Nothing,
+            Err(error) if error.cause() == Some(ErrorCause::WrongType) => Reply::Nothing,
             Err(error) => return Err(error),
         };
     view.write_record(at, None);
