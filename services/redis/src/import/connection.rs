@@ -1,6 +1,6 @@
 //! Connects to one side of an import. No message repeats a URL, which may hold a password.
 
-use super::error::{RedisError, RedisResult};
+use super::error::{MissingFeature, RedisError, RedisResult, ReplyCode};
 use super::redis_url::{RedisUrl, ServerAddress};
 use super::resp::{check_reply, encode_command, read_reply};
 use rustls::pki_types::ServerName;
@@ -57,11 +57,9 @@ impl RedisServer {
             failure if is_plain && error.is_disconnect() => {
                 Failure::Failed(format!("{failure}; if it requires TLS, use rediss://"))
             }
-            failure if matches!(&error, RedisError::Server { code, .. } if code == "NOAUTH") => {
-                Failure::Failed(format!(
-                    "{failure} (the source's password is REDISCLI_AUTH, and the target's is the token)"
-                ))
-            }
+            failure if error.reply_code() == Some(ReplyCode::NoAuth) => Failure::Failed(format!(
+                "{failure} (the source's password is REDISCLI_AUTH, and the target's is the token)"
+            )),
             failure => failure,
         })
     }
@@ -135,23 +133,23 @@ impl RedisConnection {
             (false, None, Some(password)) => self.execute(&[b"AUTH", password]),
             (false, Some(user), Some(password)) => match self.execute(&[b"AUTH", user, password]) {
                 // Redis has users from 6.0.
-                Err(RedisError::Server { detail, .. }) if detail.contains("wrong number of arguments") => {
+                Err(error) if error.missing_feature() == Some(MissingFeature::Argument) => {
                     self.execute(&[b"AUTH", password])
                 }
                 result => result,
             },
         };
-        result.map_err(|error| match error {
-            RedisError::Server { code, .. } if url.uses_resp3 && (code == "ERR" || code == "NOPROTO") => {
+        result.map_err(|error| match (error.reply_code(), error) {
+            (Some(ReplyCode::Generic | ReplyCode::NoProtocol), _) if url.uses_resp3 => {
                 RedisError::Handshake("it refused HELLO 3; remove `protocol` from its URL")
             }
-            RedisError::Server { code, detail }
-                if code == "WRONGPASS" && !url.password.as_deref().is_some_and(|it| detail.contains(it)) =>
+            (Some(ReplyCode::WrongPassword), RedisError::Server { detail, .. })
+                if !url.password.as_deref().is_some_and(|it| detail.contains(it)) =>
             {
                 RedisError::PasswordRejected(detail)
             }
-            RedisError::Server { .. } => RedisError::Handshake("password authentication failed"),
-            error => error,
+            (_, RedisError::Server { .. }) => RedisError::Handshake("password authentication failed"),
+            (_, error) => error,
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Reads the Redis that is imported.
 
 use super::connection::{RedisConnection, RedisServer};
-use super::error::{RedisError, RedisResult};
+use super::error::{MissingFeature, RedisResult};
 use super::resp::{UNEXPECTED, as_array, check_reply, encode_command, map_field, to_bytes, to_text};
 use bytes::Bytes;
 use service_cli::Failure;
@@ -130,7 +130,7 @@ impl ImportSource {
     /// The name and code of each function library. Redis has them from 7.0.
     pub(super) fn libraries(&mut self) -> Result<Vec<(String, Bytes)>, Failure> {
         match list_libraries(&mut self.connection, "*") {
-            Err(RedisError::Server { detail, .. }) if detail.starts_with("unknown command") => Ok(Vec::new()),
+            Err(error) if error.missing_feature() == Some(MissingFeature::Command) => Ok(Vec::new()),
             result => result.map_err(|error| self.server.failure(&error)),
         }
     }

@@ -2,7 +2,7 @@
 //! keeps its old value until the cluster has accepted all of the new one.
 
 use super::connection::{RedisConnection, RedisServer};
-use super::error::{RedisError, RedisResult};
+use super::error::{RedisError, RedisResult, ReplyCode};
 use super::resp::{check_reply, encode_command, map_field, to_bytes, to_text};
 use super::source::{DumpedKey, list_libraries};
 use crate::request::MESSAGE_BYTES_DEFAULT;
@@ -212,9 +212,7 @@ impl StagedCollection<'_> {
 fn is_transient(error: &RedisError) -> bool {
     match error {
         RedisError::Io(_) => true,
-        RedisError::Server { code, .. } => {
-            matches!(code.as_str(), "TRYAGAIN" | "CLUSTERDOWN" | "UNCERTAIN" | "BUSY" | "LOADING")
-        }
+        RedisError::Server { .. } => error.reply_code() == Some(ReplyCode::Transient),
         RedisError::Timeout
         | RedisError::Handshake(_)
         | RedisError::PasswordRejected(_)
@@ -223,7 +221,7 @@ fn is_transient(error: &RedisError) -> bool {
 }
 
 fn is_full(error: &RedisError) -> bool {
-    matches!(error, RedisError::Server { code, .. } if code == "OOM")
+    error.reply_code() == Some(ReplyCode::OutOfMemory)
 }
 
 /// Why each command was refused, if it was. An error that is not the command's own fails the pipeline, once all have ended.
@@ -235,8 +233,9 @@ fn run_pipeline(connection: &mut RedisConnection, commands: &[Vec<u8>]) -> Redis
 
 /// Why a command was refused, if the error is its own.
 fn to_refusal(result: RedisResult<()>) -> RedisResult<Option<String>> {
-    match result {
-        Err(RedisError::Server { code, detail }) if code == "ERR" => Ok(Some(detail)),
-        result => result.map(|()| None),
+    let Err(error) = result else { return Ok(None) };
+    match (error.reply_code(), error) {
+        (Some(ReplyCode::Generic), RedisError::Server { detail, .. }) => Ok(Some(detail)),
+        (_, error) => Err(error),
     }
 }
