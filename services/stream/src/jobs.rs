@@ -5,6 +5,7 @@ mod listing;
 use crate::counts::RecordCounts;
 use crate::description::StreamJobDescription;
 use crate::executor::StreamTaskSpec;
+use crate::job_state::JobState;
 use crate::keys::{self, JOBS, LayerKeyBuilder, SPACE, SourcePassLayer};
 use crate::machine::{GroupWindowKey, WindowAggregateCell, WindowLifecycleStage};
 use crate::plan::{KIND, SinkPlan, SourcePlan, StreamJobPlan, validate_job_name};
@@ -702,15 +703,15 @@ fn combined_state(tasks: &[&TaskInfo]) -> (String, Option<String>) {
         TaskState::Failed { why } => Some(why.clone()),
         _ => None,
     });
-    let is = |word: &str| tasks.iter().any(|task| task.state.word() == word);
-    let word = match () {
-        () if why.is_some() => "failed",
-        () if is("waiting") => "waiting",
-        () if is("running") => "running",
-        () if is("cancelled") || tasks.is_empty() => "stopped",
-        () => "done",
+    let states = || tasks.iter().map(|task| &task.state);
+    let state = match () {
+        () if why.is_some() => JobState::Failed,
+        () if states().any(|state| *state == TaskState::Waiting) => JobState::Waiting,
+        () if states().any(|state| matches!(state, TaskState::Running { .. })) => JobState::Running,
+        () if states().any(|state| *state == TaskState::Cancelled) || tasks.is_empty() => JobState::Stopped,
+        () => JobState::Done,
     };
-    (word.to_owned(), why)
+    (state.name().to_owned(), why)
 }
 
 impl JobPartProgress {

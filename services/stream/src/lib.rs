@@ -51,6 +51,7 @@ mod event_time;
 mod executor;
 mod fields;
 mod idle;
+mod job_state;
 mod jobs;
 mod keys;
 mod machine;

@@ -3,6 +3,7 @@
 mod actions;
 
 use crate::fields::value_text;
+use crate::job_state::JobState;
 use crate::jobs::{JobPartProgress, StreamJobClient, StreamJobError, StreamJobResults, StreamJobSummary};
 use crate::keys::SPACE;
 use crate::skipped::format_count_with_noun;
@@ -76,13 +77,13 @@ fn task_problem(task: &TaskInfo) -> Option<(Tone, &'static str, &str)> {
 }
 
 fn state_badge(job: &StreamJobSummary) -> Markup {
-    match job.state.as_str() {
-        "running" if job.why.is_some() => badge(Tone::Warning, "retrying"),
-        "running" => badge(Tone::Active, "running"),
-        "waiting" => badge(Tone::Warning, "waiting"),
-        "failed" => badge(Tone::Critical, "failed"),
-        "done" => badge(Tone::Good, "succeeded"),
-        other => badge(Tone::Neutral, other),
+    match JobState::from_name(&job.state) {
+        Some(JobState::Running) if job.why.is_some() => badge(Tone::Warning, "retrying"),
+        Some(JobState::Running) => badge(Tone::Active, "running"),
+        Some(JobState::Waiting) => badge(Tone::Warning, "waiting"),
+        Some(JobState::Failed) => badge(Tone::Critical, "failed"),
+        Some(JobState::Done) => badge(Tone::Good, "succeeded"),
+        Some(JobState::Stopped) | None => badge(Tone::Neutral, &job.state),
     }
 }
 
@@ -167,7 +168,7 @@ fn render_summary(caller: &Caller, job: &StreamJobSummary, tasks: &[TaskInfo]) -
             ("unreadable", sum(|part| part.unread)),
         ]))
         (actions::render_job_actions(caller, job))
-        div { @if let Some(why) = &job.why { p.(if job.state == "failed" { "error" } else { "warning" }) { (why) } } }
+        div { @if let Some(why) = &job.why { p.(if job.state == JobState::Failed.name() { "error" } else { "warning" }) { (why) } } }
         h3 { "Parts" }
         (render_table("Parts", &["part", "state", "worker", "records", "lag", "watermark", "position"], html! {
             @for (number, part) in job.parts.iter().enumerate() { (render_part_row(&job.name, &number.to_string(), part, tasks)) }

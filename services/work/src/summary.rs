@@ -3,9 +3,6 @@
 use serde_json::Value;
 use service_work_engine::{TaskInfo, TaskState, WaitReason, WorkerRoster, WorkerStatus};
 
-/// The states of tasks, in the order in which a summary counts them.
-const STATES: [&str; 5] = ["running", "waiting", "done", "failed", "cancelled"];
-
 /// How many of a job's tasks are in each state, and what keeps waiting ones from starting.
 pub(crate) fn summarize_job(tasks: &[TaskInfo], roster: &WorkerRoster) -> String {
     let counts = count_states(tasks, "done");
@@ -20,18 +17,29 @@ pub(crate) fn count_states(tasks: &[TaskInfo], done: &str) -> String {
     if tasks.is_empty() {
         return "no tasks".to_owned();
     }
-    let count = |state: &&str| {
-        let of_state = || tasks.iter().filter(|task| task.state.word() == *state);
-        match (of_state().count(), of_state().filter(|task| task.is_timed_out()).count()) {
-            (0, _) => None,
-            (count, timed_out @ 1..) if *state == "failed" => {
-                Some(format!("{count} failed ({timed_out} timed out)"))
+    let [mut running, mut waiting, mut succeeded, mut failed, mut cancelled, mut timed_out] = [0_usize; 6];
+    for task in tasks {
+        match task.state {
+            TaskState::Running { .. } => running += 1,
+            TaskState::Waiting => waiting += 1,
+            TaskState::Done { .. } => succeeded += 1,
+            TaskState::Failed { .. } => {
+                failed += 1;
+                timed_out += usize::from(task.is_timed_out());
             }
-            (count, _) if *state == "done" => Some(format!("{count} {done}")),
-            (count, _) => Some(format!("{count} {state}")),
+            TaskState::Cancelled => cancelled += 1,
         }
-    };
-    STATES.iter().filter_map(count).collect::<Vec<_>>().join(", ")
+    }
+    let failure = if timed_out > 0 { &format!("failed ({timed_out} timed out)") } else { "failed" };
+    let counts = [
+        (running, "running"),
+        (waiting, "waiting"),
+        (succeeded, done),
+        (failed, failure),
+        (cancelled, "cancelled"),
+    ];
+    let present = counts.iter().filter(|(count, _)| *count > 0);
+    present.map(|(count, state)| format!("{count} {state}")).collect::<Vec<_>>().join(", ")
 }
 
 /// What keeps a job's waiting tasks from starting.
