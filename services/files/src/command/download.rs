@@ -10,7 +10,7 @@ use super::error::{Error, not_found};
 use super::local_target::LocalTarget;
 use super::partial_file::{PartialFile, RANGE_BYTES};
 use super::remote_path::RemotePath;
-use super::report::CopiedFile;
+use super::report::{CopiedFile, CopyStatus};
 use crate::wire::FileInfo;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reqwest::StatusCode;
@@ -144,10 +144,10 @@ async fn download_file(
         {
             None => {
                 context.report.skip_bytes(remote.size);
-                ("unchanged", 0)
+                (CopyStatus::Unchanged, 0)
             }
             Some((partial, replaced)) => {
-                ("fetched", complete(context, download, Arc::new(partial), replaced).await?)
+                (CopyStatus::Fetched, complete(context, download, Arc::new(partial), replaced).await?)
             }
         };
     Ok(CopiedFile {

@@ -15,11 +15,29 @@ use tokio::time::Instant;
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 
+/// What a copy did with a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum CopyStatus {
+    Stored,
+    Fetched,
+    Unchanged,
+}
+
+impl CopyStatus {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Stored => "stored",
+            Self::Fetched => "fetched",
+            Self::Unchanged => "unchanged",
+        }
+    }
+}
+
 /// The result for one file.
 #[derive(Serialize)]
 pub(super) struct CopiedFile {
-    /// `stored`, `fetched` or `unchanged`.
-    pub status: &'static str,
+    pub status: CopyStatus,
     /// `BUCKET/KEY`.
     pub path: String,
     pub local: String,
@@ -94,12 +112,12 @@ impl Report {
     /// Prints the result for `file`, which people know as `name`.
     pub(super) fn copied(&self, name: &str, file: &CopiedFile) -> Result<(), Failure> {
         let resumed = match file.size - file.transferred_bytes {
-            kept if kept > 0 && file.status != "unchanged" => {
+            kept if kept > 0 && file.status != CopyStatus::Unchanged => {
                 format!(", resumed after {}", format_bytes(kept))
             }
             _ => String::new(),
         };
-        self.result(&format!("{} {name} ({}{resumed})", file.status, format_bytes(file.size)), file)
+        self.result(&format!("{} {name} ({}{resumed})", file.status.name(), format_bytes(file.size)), file)
     }
 
     /// Reports the failure of the file `name`. Returns an error only if the command cannot continue.

@@ -10,7 +10,7 @@ use super::context::CommandContext;
 use super::digest::{read_in_pieces, split_range};
 use super::error::Error;
 use super::remote_path::RemotePath;
-use super::report::CopiedFile;
+use super::report::{CopiedFile, CopyStatus};
 use super::sources::{SourceFile, find_sources};
 use crate::wire::{self, NewUpload, Sha256Digest, UploadInfo};
 use common::hex;
@@ -110,15 +110,15 @@ async fn upload_file(
     let file = run_blocking(move || HashedFile::read(file)).await?;
     let (status, transferred_bytes) = if !force && is_stored(context, &file, remote).await? {
         context.report.skip_bytes(file.size());
-        ("unchanged", 0)
+        (CopyStatus::Unchanged, 0)
     } else if file.parts.len() > 1 {
-        ("stored", upload_in_parts(context, &file, remote, force).await?)
+        (CopyStatus::Stored, upload_in_parts(context, &file, remote, force).await?)
     } else {
         let _slot = context.data_slot().await;
         let sent = context.api.put(remote, file.body(0..file.size()), &file.sha256).await;
         sent.or_else(|error| file.check_unchanged().and(Err(error)))?;
         context.report.move_bytes(file.size());
-        ("stored", file.size())
+        (CopyStatus::Stored, file.size())
     };
     let (path, sha256) = (remote.to_string(), Some(hex::encode(&file.sha256)));
     Ok(CopiedFile {
