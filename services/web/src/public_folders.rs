@@ -96,8 +96,8 @@ async fn request_permission(client: &Client, folder: &str) -> Result<String, Sit
     let body = serde_json::to_string(&PublicFolderRequest { folder: folder.to_owned() })?;
     let response = RouteCall::post(format!("/v1/{}/folders", crate::SPACE), body)
         .if_unknown("no site has changed")
-        .send(client)
-        .await
+        .send_change(client)
+        .await?
         .map_err(SiteError::other)?;
     Ok(serde_json::from_value::<PublicFolderResponse>(response)?.warnings)
 }

@@ -49,7 +49,7 @@ impl RouteSender for Client {
             if call.method == Method::GET {
                 return call.read(self).await;
             }
-            call.send_once(self, &serving_node(self, service_root(&call.path)).await?).await
+            call.change(self).await.map_err(Failure::from_error)?
         })
     }
 
@@ -141,6 +141,14 @@ impl RouteCall {
         Ok(json_or_null(&sender.exchange(&self).await?))
     }
 
+    /// Like [`send`](Self::send) for a change, for a caller that has its own wording of the client's errors.
+    ///
+    /// # Errors
+    /// The outer error says why no node that runs the service was found; the change was not sent.
+    pub async fn send_change(self, client: &Client) -> Result<Result<Value, Failure>, client::Error> {
+        Ok(self.change(client).await?.map(|body| json_or_null(&body)))
+    }
+
     /// The HTTP method.
     pub fn method(&self) -> &Method {
         &self.method
@@ -172,6 +180,18 @@ impl RouteCall {
             Some(reason) if self.reports_missing => Failure::Missing(escape_line(reason)),
             _ => (self.read_failure)(error),
         })
+    }
+
+    /// Sends the call to the first node that answers at its service's root.
+    async fn change(&self, client: &Client) -> Result<Result<Bytes, Failure>, client::Error> {
+        let mut last = None;
+        for node in client.cluster().await?.nodes {
+            match client.look(&node.http, service_root(&self.path)).await {
+                Ok(_) => return Ok(self.send_once(client, &node.http).await),
+                Err(error) => last = Some(error),
+            }
+        }
+        last.map_or_else(|| Ok(Err(Failure::from_error("no node is known"))), Err)
     }
 
     async fn send_once(&self, client: &Client, node: &str) -> Result<Bytes, Failure> {
@@ -225,18 +245,6 @@ fn refusal_failure(status: StatusCode, code: &str, detail: &str) -> Failure {
 /// The `/v1/SERVICE` of a path.
 fn service_root(path: &str) -> &str {
     path.match_indices(['/', '?']).nth(2).map_or(path, |(end, _)| &path[..end])
-}
-
-/// The address of a node that answers at a service's `root`.
-async fn serving_node(client: &Client, root: &str) -> Result<String, Failure> {
-    let mut last = Failure::from_error("no node is known");
-    for node in client.cluster().await.map_err(Failure::from_error)?.nodes {
-        match client.look(&node.http, root).await {
-            Ok(_) => return Ok(node.http),
-            Err(error) => last = Failure::from_error(error),
-        }
-    }
-    Err(last)
 }
 
 #[cfg(test)]

@@ -165,7 +165,7 @@ impl Command {
 /// `/v1/<service>`.
 ///
 /// # Errors
-/// A boxed [`service_cli::Failure`].
+/// The client's error if no node serves; otherwise a boxed [`service_cli::Failure`].
 pub async fn send_change(
     client: &Client,
     (method, service, path): (Method, &str, &str),
@@ -173,7 +173,7 @@ pub async fn send_change(
     if_unknown: &str,
 ) -> Result<Value, Failure> {
     let call = RouteCall::new(method, format!("/v1/{service}{path}")).with_body(body);
-    Ok(call.if_unknown(if_unknown).send(client).await?)
+    Ok(call.if_unknown(if_unknown).send_change(client).await??)
 }
 
 /// Asks a node to create a service's space, which external clients may not do.
