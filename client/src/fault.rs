@@ -3,7 +3,7 @@
 
 use crate::transport::{Response, TransportError};
 use crate::{Error, TlsMismatch};
-use proto::{Code, FailureOutcome};
+use proto::{Code, FailureOutcome, ProblemCode};
 use serde::Deserialize;
 use std::num::NonZeroU128;
 use std::time::Duration;
@@ -13,9 +13,6 @@ pub const DAMAGED_RECORDS_CODE: &str = "damaged_records";
 
 /// Upper bound on a node's `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(5);
-
-/// The error code for a path that the node does not serve.
-const UNKNOWN_PATH: &str = "unknown_path";
 
 /// The failure of one attempt.
 #[derive(Clone, Debug)]
@@ -162,7 +159,11 @@ impl AttemptFailure {
         let fault = Self { code: parse_error_code(&code, retryable), retryable, ..fault }
             .with_cause_from_status(status);
         Self {
-            cause: if code == UNKNOWN_PATH { AttemptFailureCause::UnknownPath } else { fault.cause },
+            cause: if code == ProblemCode::UnknownPath.name() {
+                AttemptFailureCause::UnknownPath
+            } else {
+                fault.cause
+            },
             ..fault
         }
     }

@@ -1,5 +1,7 @@
 //! The ways in which a client and a node can disagree about TLS.
 
+use proto::ProblemCode;
+
 /// A TLS mismatch between client and node, which lasts until one of them is reconfigured.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsMismatch {
@@ -24,7 +26,8 @@ impl TlsMismatch {
             return None;
         }
         let problem: serde_json::Value = serde_json::from_slice(body).ok()?;
-        (problem["code"] == "https_required").then_some(Self::Encrypted)
+        (problem["code"].as_str().and_then(ProblemCode::from_name) == Some(ProblemCode::HttpsRequired))
+            .then_some(Self::Encrypted)
     }
 
     /// The setting to change: the client's `authority` or `encryption`, or the node's `certificate`.

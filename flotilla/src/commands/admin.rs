@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
 use kvserver::service::{ControllerMapJson, MapChangeResponseJson};
+use proto::ProblemCode;
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -40,18 +41,6 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Poll interval while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Error code for a request about a future epoch.
-const EPOCH_AHEAD: &str = "epoch_ahead";
-
-/// Error code for a route that the node does not serve.
-const UNKNOWN_PATH: &str = "unknown_path";
-
-/// Error code for a request that needs a finished upgrade.
-const LEVEL_TOO_LOW: &str = "level_too_low";
-
-/// Error code for a request that the node has no capacity for now.
-const OVERLOADED: &str = "overloaded";
 
 /// Maximum response size.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
@@ -133,7 +122,7 @@ pub(crate) async fn get_if_served<T: DeserializeOwned>(
     args: &AdminConnectionArgs,
     asking: RouteCall,
 ) -> Result<Option<T>, Failure> {
-    get_unless_rejected(args, asking, UNKNOWN_PATH).await
+    get_unless_rejected(args, asking, ProblemCode::UnknownPath).await
 }
 
 /// As [`RouteCall::fetch`]; `None` if the request should be repeated later.
@@ -141,17 +130,17 @@ pub(crate) async fn get_unless_overloaded<T: DeserializeOwned>(
     args: &AdminConnectionArgs,
     asking: RouteCall,
 ) -> Result<Option<T>, Failure> {
-    get_unless_rejected(args, asking, OVERLOADED).await
+    get_unless_rejected(args, asking, ProblemCode::Overloaded).await
 }
 
 async fn get_unless_rejected<T: DeserializeOwned>(
     args: &AdminConnectionArgs,
     asking: RouteCall,
-    expected_code: &str,
+    expected_code: ProblemCode,
 ) -> Result<Option<T>, Failure> {
     match send_to_first_reachable(args, &asking).await? {
         AdminSuccessOrRejection::Success(body) => parse_json_response(&asking, &body).map(Some),
-        AdminSuccessOrRejection::Rejection { code, .. } if code == expected_code => Ok(None),
+        AdminSuccessOrRejection::Rejection { code, .. } if code == Some(expected_code) => Ok(None),
         AdminSuccessOrRejection::Rejection { failure, .. } => Err(failure),
     }
 }
@@ -235,7 +224,7 @@ async fn has_later_map(args: &AdminConnectionArgs, epoch: u64) -> Result<bool, F
     let asking = RouteCall::get("/v1/cluster/map").with_param("epoch", epoch.saturating_add(1));
     match send_to_first_reachable(args, &asking).await? {
         AdminSuccessOrRejection::Success(_) => Ok(true),
-        AdminSuccessOrRejection::Rejection { code, .. } if code == EPOCH_AHEAD => Ok(false),
+        AdminSuccessOrRejection::Rejection { code, .. } if code == Some(ProblemCode::EpochAhead) => Ok(false),
         AdminSuccessOrRejection::Rejection { failure, .. } => Err(failure),
     }
 }
@@ -261,7 +250,7 @@ pub(crate) async fn send_admin_request(
 
 enum AdminSuccessOrRejection {
     Success(String),
-    Rejection { code: String, failure: Failure },
+    Rejection { code: Option<ProblemCode>, failure: Failure },
 }
 
 async fn send_to_first_reachable(
@@ -368,10 +357,13 @@ async fn read_response(
     let detail = escape::escape_line(problem["detail"].as_str().unwrap_or(body.trim_end()));
     let detail =
         RequestFailureCause { why: detail, remedy: ConnectionAdvice::for_status(status) }.with_advice();
+    let code = problem["code"].as_str().and_then(ProblemCode::from_name);
     let failure = match problem["outcome"].as_str() {
         Some("none") if status == StatusCode::BAD_REQUEST => Failure::Usage(detail),
         // A service that is off has the same code, and says so itself.
-        Some("none") if problem["code"] == UNKNOWN_PATH && asking.path().starts_with("/v1/cluster/") => {
+        Some("none")
+            if code == Some(ProblemCode::UnknownPath) && asking.path().starts_with("/v1/cluster/") =>
+        {
             Failure::Failed(format!(
                 "{node} runs an earlier build: upgrade it, or name an upgraded node in --nodes"
             ))
@@ -379,14 +371,13 @@ async fn read_response(
         Some("none")
             if asking.reports_missing()
                 && status == StatusCode::NOT_FOUND
-                && problem["code"] != UNKNOWN_PATH =>
+                && code != Some(ProblemCode::UnknownPath) =>
         {
             Failure::Missing(detail)
         }
         Some("none") => Failure::Failed(detail),
         _ => unknown_outcome_failure(asking, format!("answered {status}: {detail}")),
     };
-    let code = problem["code"].as_str().unwrap_or_default().to_owned();
     Ok(AdminSuccessOrRejection::Rejection { code, failure })
 }
 

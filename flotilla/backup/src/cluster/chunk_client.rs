@@ -9,6 +9,7 @@ use client::any_node::{
 };
 use client::{Client, Credentials};
 use common::terminal_escape::escape_line;
+use proto::ProblemCode;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use service_host::chunks::{Blob, BlobId, CHUNK_BYTES};
@@ -130,7 +131,12 @@ impl ChunkClient {
         let why = format!("answered {status}: {}", escape_line(problem["detail"].as_str().unwrap_or("")));
         match status.as_u16() {
             // Every node has denied having the chunk.
-            _ if method == Method::GET && problem["code"] == "internal" => Err(Refused.because(why)),
+            _ if method == Method::GET
+                && problem["code"].as_str().and_then(ProblemCode::from_name)
+                    == Some(ProblemCode::Internal) =>
+            {
+                Err(Refused.because(why))
+            }
             status if is_transient_status(status) => Err(Unavailable.because(why)),
             _ => Ok(Err(format!("{node} {why}"))),
         }

@@ -1,13 +1,13 @@
 //! Connects `flotilla-backup` to the cluster that `--nodes` names, in the same way as every other command.
 
 use super::{
-    AdminConnectionArgs, AdminSuccessOrRejection, LEVEL_TOO_LOW, UNKNOWN_PATH, ready_node_first,
-    send_to_first_reachable, wait_for_map,
+    AdminConnectionArgs, AdminSuccessOrRejection, ready_node_first, send_to_first_reachable, wait_for_map,
 };
 use crate::commands::backup_error::from_failure;
 use client::Client;
 use flotilla_backup::{AdminOptions, Connector, Context, Error, Observer, RouteCall, RouteReply};
 use futures_util::future::LocalBoxFuture;
+use proto::ProblemCode;
 use service_cli::NodesFlag;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,9 +65,9 @@ impl Connector for CommandConnector {
         Box::pin(async move {
             match send_to_first_reachable(&self.args(options), &request).await.map_err(from_failure)? {
                 AdminSuccessOrRejection::Success(body) => Ok(RouteReply::Success(body)),
-                AdminSuccessOrRejection::Rejection { code, failure } => match code.as_str() {
-                    UNKNOWN_PATH => Ok(RouteReply::UnknownRoute(from_failure(failure))),
-                    LEVEL_TOO_LOW => Ok(RouteReply::LevelTooLow(from_failure(failure))),
+                AdminSuccessOrRejection::Rejection { code, failure } => match code {
+                    Some(ProblemCode::UnknownPath) => Ok(RouteReply::UnknownRoute(from_failure(failure))),
+                    Some(ProblemCode::LevelTooLow) => Ok(RouteReply::LevelTooLow(from_failure(failure))),
                     _ => Err(from_failure(failure)),
                 },
             }

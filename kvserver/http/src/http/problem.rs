@@ -5,7 +5,7 @@ use bytes::Bytes;
 use http_routes::Problem;
 use hyper::StatusCode;
 use hyper::header::RETRY_AFTER;
-use proto::ControllerError;
+use proto::{ControllerError, ProblemCode};
 
 /// A change that the controller refused, and that therefore had no effect.
 pub(crate) fn from_controller_error(error: &ControllerError) -> Problem {
@@ -34,7 +34,7 @@ pub(crate) fn from_controller_error(error: &ControllerError) -> Problem {
         Of::EpochForgotten { .. } => (missing, "epoch_forgotten"),
         Of::UnknownSpace { .. } => (missing, "unknown_space"),
         Of::SpaceNameUsed { .. } => (conflict, "space_name_used"),
-        Of::LevelTooLow { .. } => (conflict, "level_too_low"),
+        Of::LevelTooLow { .. } => (conflict, ProblemCode::LevelTooLow.name()),
         Of::EarlierBuild { .. } => (conflict, "earlier_build"),
     };
     let mut problem = Problem::new_with_code(status, code, error.to_string());

@@ -8,7 +8,7 @@ use axum::body::{Body, Bytes};
 use axum::http::header::{ACCEPT_ENCODING, ALLOW, CONTENT_TYPE, ETAG, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode};
 use axum::response::IntoResponse;
-use proto::{Code, Error, FailureOutcome, IntoError, Version};
+use proto::{Code, Error, FailureOutcome, IntoError, ProblemCode, Version};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -172,7 +172,11 @@ impl Problem {
 
     /// No route has this path.
     pub fn unknown_path() -> Self {
-        Self::new_with_code(StatusCode::NOT_FOUND, "unknown_path", "nothing is served under this path")
+        Self::new_with_code(
+            StatusCode::NOT_FOUND,
+            ProblemCode::UnknownPath.name(),
+            "nothing is served under this path",
+        )
     }
 
     /// The path has only the methods `allow`.

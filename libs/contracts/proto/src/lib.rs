@@ -36,6 +36,7 @@ mod limits;
 mod lost_value;
 mod operation;
 mod optimistic;
+mod problem_code;
 mod rate_limit;
 pub mod request;
 mod request_stamp;
@@ -83,6 +84,7 @@ pub use optimistic::{
     ConditionalSequenceAdvance, OptimisticTransactionReply, RangeAndSequenceDependenciesRef, RangeCondition,
     RangeDigest, SCANNED_KEYS_MAX, SequenceCounterState, numbered_key,
 };
+pub use problem_code::ProblemCode;
 pub use rate_limit::{RateLimitSubject, rate_limit_delay};
 pub use request_stamp::RequestStamp;
 pub use settings::{SettingDescriptor, SettingOutOfRangeError, SettingRange, SettingVisitor};

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use client::{Client, ErrorClass};
 use common::error::root_cause;
 use futures_util::future::BoxFuture;
+use proto::ProblemCode;
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -237,7 +238,9 @@ fn refusal_failure(status: StatusCode, code: &str, detail: &str) -> Failure {
     let message = escape_line(format!("{code}: {detail}"));
     match ErrorClass::from_http_status(status.as_u16()) {
         // A node that lacks the route says nothing about the resource.
-        Some(class) if code != "unknown_path" => Failure::from_class(class, message),
+        Some(class) if ProblemCode::from_name(code) != Some(ProblemCode::UnknownPath) => {
+            Failure::from_class(class, message)
+        }
         _ => Failure::Failed(message),
     }
 }

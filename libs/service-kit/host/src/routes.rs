@@ -14,7 +14,7 @@ use http_routes::{
     BodyContentDoc, BodyFormats, DocumentedHandler, DocumentedOutput, Problem, RoutePermission,
 };
 use http_routes::{ResponseBodyDoc, ResponseDoc, RouteDoc, ServiceRoute};
-use proto::Right;
+use proto::{ProblemCode, Right};
 use schemars::JsonSchema;
 
 /// The default body limit of a route, in bytes.
@@ -345,7 +345,7 @@ fn parse_route_line(line: &str) -> (MethodFilter, &str) {
 pub(crate) fn disabled_service_routes(service: &str) -> [ServiceRoute; 2] {
     let detail =
         format!("the service {service} is off on this node: services.{service}.enabled = true turns it on");
-    let problem = Problem::new_with_code(StatusCode::NOT_FOUND, "unknown_path", detail);
+    let problem = Problem::new_with_code(StatusCode::NOT_FOUND, ProblemCode::UnknownPath.name(), detail);
     [format!("/v1/{service}"), format!("/v1/{service}/{{*path}}")]
         .map(|path| rejecting_route(path, problem.clone()))
 }

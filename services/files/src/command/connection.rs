@@ -11,7 +11,7 @@ use client::any_node::FailureKind::{Refused, Unavailable, Unreachable};
 use client::any_node::{AnyNode, FailedRound, RetryPolicy, is_transient_status};
 use client::files::request::FileRequest;
 use futures_util::stream;
-use proto::{ErrorClass, ErrorReason};
+use proto::{ErrorClass, ErrorReason, ProblemCode};
 use reqwest::{Method, Response, StatusCode};
 use serde_json::Value;
 use service_cli::cause::{RequestFailureCause, format_error_chain};
@@ -294,7 +294,7 @@ fn classify_refusal(node: &str, status: StatusCode, body: &[u8]) -> AttemptError
         return AttemptError::Final(Error::Denied(format!("{detail}; {}", remedy.advice())));
     }
     match status {
-        _ if problem["code"] == "unknown_path" => {
+        _ if problem["code"].as_str().and_then(ProblemCode::from_name) == Some(ProblemCode::UnknownPath) => {
             AttemptError::Unavailable("does not run the service `files` (services.files.enabled)".to_owned())
         }
         // That refusal has its own advice.
