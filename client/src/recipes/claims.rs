@@ -3,9 +3,11 @@
 use super::{HolderInfo, linearizable_client};
 use crate::{Client, Error, Range, Record};
 
+const ELECTION: &str = "election";
+
 /// Each kind's key prefix and name.
 const KINDS: [(&str, &str); 4] = [
-    ("elections/", "election"),
+    ("elections/", ELECTION),
     ("locks/", "lock"),
     ("rwlocks/", "read-write lock"),
     ("semaphores/", "semaphore"),
@@ -22,6 +24,13 @@ pub struct HeldClaimInfo {
     pub key: String,
     /// The current holder.
     pub holder: HolderInfo,
+}
+
+impl HeldClaimInfo {
+    /// Whether the holder leads an election.
+    pub fn is_election(&self) -> bool {
+        self.kind == ELECTION
+    }
 }
 
 /// Lists the claims in the client's space, at most `most` of each kind.

@@ -77,7 +77,12 @@ pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure>
         Ok((epoch, diagnosis)) => {
             // A cluster that has not formed has no groups that could be served.
             let has_groups = epoch > 0 || findings.is_empty();
-            findings.extend(diagnosis.findings.into_iter().filter(|it| has_groups || it.check != "groups"));
+            findings.extend(
+                diagnosis
+                    .findings
+                    .into_iter()
+                    .filter(|it| has_groups || it.check != cluster_doctor::GROUPS_CHECK),
+            );
         }
     }
     print_findings(&findings, args.output)

@@ -4,6 +4,9 @@ use crate::finding::DoctorFinding;
 use cluster_health::status::Role;
 use cluster_health::{ClusterHealth, GroupHealth, ReplicaHealth};
 
+/// The name of the check that every group serves.
+pub const GROUPS_CHECK: &str = "groups";
+
 /// Checks that every group serves reads and writes and has all its replicas. `remedy` is for a group that does not serve.
 pub(crate) fn check_groups(ClusterHealth { groups, .. }: &ClusterHealth, remedy: &str) -> DoctorFinding {
     let failing: Vec<String> =
@@ -11,7 +14,7 @@ pub(crate) fn check_groups(ClusterHealth { groups, .. }: &ClusterHealth, remedy:
     if !failing.is_empty() {
         let advice =
             format!("{remedy}: a group needs a majority of its replicas; wipe no directory meanwhile");
-        return DoctorFinding::bad("groups", format!("not served: {}", failing.join(", ")), advice);
+        return DoctorFinding::bad(GROUPS_CHECK, format!("not served: {}", failing.join(", ")), advice);
     }
     let behind: Vec<String> = groups
         .iter()
@@ -20,9 +23,9 @@ pub(crate) fn check_groups(ClusterHealth { groups, .. }: &ClusterHealth, remedy:
     if !behind.is_empty() {
         let advice =
             "a replica that catches up needs no help; one that is away leaves its group without a spare";
-        return DoctorFinding::warning("groups", format!("behind: {}", behind.join("; ")), advice);
+        return DoctorFinding::warning(GROUPS_CHECK, format!("behind: {}", behind.join("; ")), advice);
     }
-    DoctorFinding::ok("groups", "all are served, and no replica is behind")
+    DoctorFinding::ok(GROUPS_CHECK, "all are served, and no replica is behind")
 }
 
 /// The lagging, closed or unreachable replicas of `group`, as `n2 by 7, n3 (unreachable)`; `None` if all are healthy.

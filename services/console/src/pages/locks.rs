@@ -124,7 +124,7 @@ fn render_claim(space: &str, claim: &HeldClaimInfo, caller: &Caller) -> Markup {
     html! {
         tr data-name={ (space) "/" (claim.key) } {
             td { a href=(build_url_in_space(space, "/keys/key", &[("key", claim.key.as_bytes())])) { (claim.name) } " " span.soft { (claim.kind) } }
-            td { (badge(Tone::Active, if claim.kind == "election" { "elected" } else { "held" })) }
+            td { (badge(Tone::Active, if claim.is_election() { "elected" } else { "held" })) }
             td { (space) }
             td { (claim.holder.name) }
             td { (claim.holder.lease.0) }
