@@ -1,4 +1,4 @@
-//! The downcast that `clippy.toml` has no path for: that of a boxed error, by value.
+//! What clippy cannot check about downcasts: that of a boxed error by value, and the versions of the types.
 
 use crate::architecture::files;
 use crate::{read, root};
@@ -16,4 +16,12 @@ fn no_code_branches_on_a_downcast() {
             assert!(is_certain, "{} branches on a downcast; return an enum instead", path.display());
         }
     }
+}
+
+/// The host finds WebSocket close codes in the tungstenite errors that axum boxes. With two versions it would find none.
+#[test]
+fn axum_and_the_host_share_tungstenite() {
+    let versions =
+        read(&root().join("Cargo.lock")).lines().filter(|line| *line == r#"name = "tungstenite""#).count();
+    assert_eq!(versions, 1, "give tungstenite in Cargo.toml the version that axum uses");
 }
