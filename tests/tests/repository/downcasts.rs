@@ -22,6 +22,6 @@ fn no_code_branches_on_a_downcast() {
 #[test]
 fn axum_and_the_host_share_tungstenite() {
     let versions =
-        read(&root().join("Cargo.lock")).lines().filter(|line| *line == r#"name = "tungstenite""#).count();
+        read(root().join("Cargo.lock")).lines().filter(|line| *line == r#"name = "tungstenite""#).count();
     assert_eq!(versions, 1, "give tungstenite in Cargo.toml the version that axum uses");
 }

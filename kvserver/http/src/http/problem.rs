@@ -30,7 +30,7 @@ pub(crate) fn from_controller_error(error: &ControllerError) -> Problem {
         Of::ShardMoving { .. } => (conflict, "shard_moving"),
         Of::ShardThere { .. } => (conflict, "shard_there"),
         Of::ShardNotMoving { .. } => (conflict, "shard_not_moving"),
-        Of::EpochAhead { .. } => (missing, "epoch_ahead"),
+        Of::EpochAhead { .. } => (missing, ProblemCode::EpochAhead.name()),
         Of::EpochForgotten { .. } => (missing, "epoch_forgotten"),
         Of::UnknownSpace { .. } => (missing, "unknown_space"),
         Of::SpaceNameUsed { .. } => (conflict, "space_name_used"),

@@ -61,7 +61,7 @@ pub async fn run_coordinator(host: Host) -> Result<(), Failure> {
     // A cluster without jobs has no space for them, and is not written to.
     let jobs = host.client().space(SPACE);
     let (key, claimant) = access::task_claim(COORDINATOR_TASK, host.node());
-    while !matches!(jobs.get(key.clone()).await, Ok(_) | Err(Error::NotFound)) {
+    while !matches!(jobs.get(&key).await, Ok(_) | Err(Error::NotFound)) {
         jobs.pause_for_missing_space(SPACE_POLL_INTERVAL).await;
     }
     let coordinator = JobCoordinator {
