@@ -130,7 +130,8 @@ fn parse_and_run_command() -> Result<ExitCode, Failure> {
     if raftstore::mutation::COMPILED
         && let Ok(name) = std::env::var("TEST_MUTATION")
     {
-        raftstore::mutation::turn_on(name.parse::<raftstore::mutation::Mutation>().map_err(Failure::Usage)?);
+        let mutation = name.parse::<raftstore::mutation::Mutation>();
+        raftstore::mutation::turn_on(mutation.map_err(|error| Failure::Usage(error.to_string()))?);
     }
     let commands = all_commands();
     let mut matches = synonyms::parse_command_line(&commands, std::env::args_os().collect());

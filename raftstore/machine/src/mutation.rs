@@ -128,14 +128,19 @@ impl Mutation {
     }
 }
 
-impl FromStr for Mutation {
-    type Err = String;
+/// No mutation has the name. The message lists those that exist.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the mutations are {}", .0.join(", "))]
+pub struct UnknownMutation(Vec<&'static str>);
 
-    fn from_str(name: &str) -> Result<Self, String> {
+impl FromStr for Mutation {
+    type Err = UnknownMutation;
+
+    fn from_str(name: &str) -> Result<Self, UnknownMutation> {
         let known = || Self::ALL.into_iter().chain(Self::OF_PROCEDURES);
-        known().find(|mutation| mutation.name() == name).ok_or_else(|| {
-            format!("the mutations are {}", Vec::from_iter(known().map(Self::name)).join(", "))
-        })
+        known()
+            .find(|mutation| mutation.name() == name)
+            .ok_or_else(|| UnknownMutation(known().map(Self::name).collect()))
     }
 }
 

@@ -80,7 +80,11 @@ fn mutations(name: &str) -> Result<Mutations, String> {
     if !raftstore::mutation::COMPILED {
         return Err("an optimised build needs `--features mutations`".to_owned());
     }
-    Ok(Mutations(if name == "all" { Mutation::ALL.to_vec() } else { vec![name.parse::<Mutation>()?] }))
+    Ok(Mutations(if name == "all" {
+        Mutation::ALL.to_vec()
+    } else {
+        vec![name.parse::<Mutation>().map_err(|error| error.to_string())?]
+    }))
 }
 
 /// What tasks panicked with: their waiters may not care, the verdict does.
