@@ -36,7 +36,7 @@ pub(crate) use history::coalesce_ranges;
 use proto::{
     AddGroupsSpec, ControllerChange, ControllerCommand, ControllerError, ControllerLevelAndSpaces,
     ControllerReply, ControllerResult, Epoch, FormatLevel, GroupId, GroupState, MembersReport, NodeId,
-    NodeSpec, PlannedMove, ShardId,
+    NodeSpec, PlannedMove, ShardId, Spaces,
 };
 use state::{ClusterState, GroupLeaderHint};
 use std::collections::BTreeMap;
@@ -56,6 +56,11 @@ impl Controller {
     /// A controller whose cluster is not bootstrapped yet.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// All spaces but `default`.
+    pub fn spaces(&self) -> &Spaces {
+        &self.extension.spaces
     }
 
     /// The version of the map; 0 before bootstrap.

@@ -5,7 +5,7 @@
 //! the caller decides that.
 
 mod balancing;
-mod builds;
+pub(crate) mod builds;
 mod disk_conflict;
 mod heartbeat;
 mod leader_rpc;
@@ -15,18 +15,15 @@ mod rebuild;
 #[cfg(test)]
 mod tests;
 
-pub use builds::{NodeBuilds, check_all_support_level};
-pub use disk_conflict::DiskConflict;
-
 use crate::api::{ControllerRpcRequest, ControllerRpcResponse, ShardMovePlan};
 use crate::attributes::ClusterAttributes;
 use crate::cluster_change::{ClusterChange, ClusterCommand};
+use crate::disk_conflict::DiskConflict;
 use crate::liveness::NodeFailureDetector;
 use crate::load::NodeLoadReport;
 use crate::machine::ControllerMachine;
 use bytes::Bytes;
 use common::task::SpawnBoxed;
-use map_sync::FOLLOW_TIME;
 use proto::{
     ClusterMap, ControllerChange, ControllerCommand, ControllerError, ControllerReply, Epoch, FormatLevel,
     GroupId, Incarnation, NodeId, NodeSpec, NodeView, ShardMap, Spaces,
@@ -54,6 +51,9 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a replica may lack leader contact before the node fetches the map from other nodes.
 const LEADER_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The longest wait of a long poll for the map.
+const FOLLOW_TIME: Duration = Duration::from_secs(5);
 
 /// Why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -100,6 +100,7 @@ pub mod bounds;
 mod cluster_change;
 mod compat;
 mod controller;
+mod disk_conflict;
 pub mod failpoint;
 mod founding;
 mod given_up;
@@ -122,12 +123,11 @@ pub use balance_plan::{BalancePlan, BalancerState};
 pub use balancer::{BalanceSummary, NodeBalance, ShardBalancer, balancing_obstacle, growth_obstacle};
 pub use cluster_change::{ClusterChange, ClusterCommand};
 pub use controller::Controller;
+pub use disk_conflict::DiskConflict;
 pub use founding::FoundingVerdict;
 pub use given_up::GivenUpGroup;
-pub use handle::{
-    ControllerHandle, ControllerHandleConfig, DiskConflict, ExecuteError, InitialClusterLayout, NodeBuilds,
-    check_all_support_level,
-};
+pub use handle::builds::{NodeBuilds, check_all_support_level};
+pub use handle::{ControllerHandle, ControllerHandleConfig, ExecuteError, InitialClusterLayout};
 pub use leader_preferences::LeaderPreferences;
 pub use lineage::ControllerLineage;
 pub use liveness::drained_groups;

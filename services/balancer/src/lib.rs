@@ -47,7 +47,7 @@ mod tcp;
 mod trusts;
 
 pub use config::{AffinityKey, BalancingAlgorithm, Config, Pool, ProxyProtocol, Route};
-pub use store::ConfigRevisionStore;
+pub use store::{ConfigRevisionStore, SPACE};
 
 use balancer::BalancerState;
 use client_info::ClientInfo;
@@ -74,9 +74,6 @@ pub fn service() -> impl Service {
 /// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct BalancerService;
-
-/// The service's name, and the space that stores its configuration.
-pub const SPACE: &str = "balancer";
 
 /// The TCP listeners that the settings can enable.
 const PORTS: [&str; 8] = ["tcp1", "tcp2", "tcp3", "tcp4", "tcp5", "tcp6", "tcp7", "tcp8"];

@@ -10,6 +10,7 @@ use crate::summary::{BalancerSummary, RouteSummary, UpstreamSummary};
 use crate::table::RoutingTable;
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
+use configuration::{CONFIGURATION_PATH, INTRODUCTION};
 use maud::html;
 use service_host::html::{
     ActionForm, Listing, Tone, badge, breadcrumbs, empty_state, live_region, render_table, url_encode,
@@ -24,10 +25,6 @@ use std::sync::Arc;
 
 const ROUTES_PATH: &str = "/balancer";
 const UPSTREAMS_PATH: &str = "/balancer/upstreams";
-const CONFIGURATION_PATH: &str = "/balancer/configuration";
-
-const INTRODUCTION: &str = "The load balancer forwards HTTP requests and TCP connections to pools of upstreams, which are \
-                            services of the registry or lists of addresses.";
 
 pub(crate) fn console_page(balancer: &Arc<BalancerState>) -> ConsolePage {
     // The balancer holds the host, which owns this page.

@@ -30,6 +30,9 @@ const REVISIONS_KEPT: u64 = 100;
 /// How long a node may take to say which format its balancer reads.
 const FORMAT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The service's name, and the space that stores its configuration.
+pub const SPACE: &str = "balancer";
+
 /// The active configuration and its revision.
 #[derive(Clone, Debug)]
 pub(crate) struct ActiveConfig {

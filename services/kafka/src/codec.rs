@@ -96,24 +96,24 @@ impl WireField for bool {
 }
 
 macro_rules! length_prefixed {
-    ($([$($generics:tt)*] $type:ty: $take:ident, $put:ident;)+) => {$(
+    ($([$($generics:tt)*] $type:ty: $take:ident $(($decode:expr))?, $put:ident $(($encode:expr))?;)+) => {$(
         impl<$($generics)*> WireField for Option<$type> {
             fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
-                decoder.$take()
+                decoder.$take($($decode)?)
             }
 
             fn encode(&self, encoder: &mut Encoder) {
-                encoder.$put(self.as_ref().map(|value| value as _));
+                encoder.$put(self.as_ref().map(|value| value as _) $(, $encode)?);
             }
         }
 
         impl<$($generics)*> WireField for $type {
             fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
-                decoder.$take()?.ok_or(DecodeError::UnexpectedNull)
+                decoder.$take($($decode)?)?.ok_or(DecodeError::UnexpectedNull)
             }
 
             fn encode(&self, encoder: &mut Encoder) {
-                encoder.$put(Some(self));
+                encoder.$put(Some(self) $(, $encode)?);
             }
         }
     )+};
@@ -121,7 +121,7 @@ macro_rules! length_prefixed {
 length_prefixed! {
     [] String: take_string, put_string;
     [] Bytes: take_bytes, put_bytes;
-    [T: WireField] Vec<T>: take_array, put_array;
+    [T: WireField] Vec<T>: take_array(T::decode), put_array(T::encode);
 }
 
 #[cfg(test)]

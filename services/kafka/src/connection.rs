@@ -16,7 +16,7 @@ use crate::codec::{Encoder, WireField};
 use crate::context::RequestContext;
 use crate::dispatch::Request;
 use crate::error_code::ErrorCode;
-use crate::fetch::IdlePartitions;
+use crate::idle_partitions::IdlePartitions;
 use crate::produce::ProducePipeline;
 use crate::request::{FrameError, RequestHeader, decode_request, supported_versions};
 use crate::response_memory::ResponseMemory;

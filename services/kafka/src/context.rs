@@ -2,7 +2,7 @@
 
 use crate::broker::{Broker, BrokerInfo};
 use crate::error_code::ErrorCode;
-use crate::fetch::IdlePartitions;
+use crate::idle_partitions::IdlePartitions;
 use crate::response_memory::ResponseMemory;
 use service_host::{Caller, Right};
 use std::net::SocketAddr;

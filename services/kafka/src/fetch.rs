@@ -2,10 +2,8 @@
 //!
 //! There are no fetch sessions. The session id 0 in every response tells clients to name all their partitions each time.
 
-mod idle_partitions;
+mod idle_cursors;
 mod reading;
-
-pub(crate) use idle_partitions::IdlePartitions;
 
 use crate::codec::message;
 use crate::context::{RequestContext, TopicClientRole};

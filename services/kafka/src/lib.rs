@@ -29,6 +29,7 @@ mod find_coordinator;
 #[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod group;
+mod idle_partitions;
 mod list_offsets;
 mod liveness;
 mod metadata;

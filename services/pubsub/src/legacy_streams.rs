@@ -7,6 +7,7 @@
 mod fence;
 mod group;
 mod layout;
+mod location;
 mod migration;
 mod progress;
 mod restored;
@@ -21,11 +22,11 @@ use crate::setting::TopicRetentionSetting;
 use crate::setting_cache::TopicSettingCache;
 use bytes::Bytes;
 use client::Client;
-use fence::{TopicLocation, TopicLocationCache};
 use layout::{
     byte_count_key, execute_array, log_key, parse_count, parse_entries, parse_log_key, positions_key,
     read_extent, reject_errors, stamp_key, xrange_after_command,
 };
+use location::{TopicLocation, TopicLocationCache};
 pub(crate) use restored::RestoredStreams;
 use service_host::{Host, Problem};
 use service_keyspace::{InProcessRedisClient, KeyWatcher, Reply, build_command, reply_to_problem};

@@ -6,14 +6,12 @@
 mod backlog;
 mod group;
 mod keys;
-mod lag;
+pub(crate) mod lag;
 mod offsets;
 mod restore;
 mod retention;
 
-pub(crate) use group::encode_pending;
-pub(crate) use keys::{GroupKeys, position_key};
-pub(crate) use lag::ConsumerLag;
+pub(crate) use keys::{GroupKeys, encode_pending, position_key};
 pub(crate) use offsets::OFFSET_KEYS;
 
 use crate::address::TopicAddress;

@@ -3,8 +3,9 @@
 
 mod actions;
 mod live;
+mod topic_name;
 
-use crate::log_store::ConsumerLag;
+use crate::log_store::lag::ConsumerLag;
 use crate::setting::TopicRetentionSetting;
 use crate::topics::TopicBroker;
 use maud::html;
@@ -16,6 +17,7 @@ use service_host::{
     SearchHit, SearchRequest, SearchResults, count_scans,
 };
 use std::sync::{Arc, Weak};
+use topic_name::{is_in_log, render_name};
 
 const PATH: &str = "/topics/pubsub";
 
@@ -160,16 +162,4 @@ fn format_limits(setting: &TopicRetentionSetting) -> String {
         [] => "no limit".to_owned(),
         limits => format!("at most {}", limits.join(", ")),
     }
-}
-
-/// A topic's name, which links to its records if it has any.
-fn render_name(broker: &TopicBroker, name: &str) -> Markup {
-    match is_in_log(broker, name) {
-        true => html! { a.bytes href={ "/topics?topic=" (url_encode(name)) } { (name) } },
-        false => html! { span.bytes { (escape_line(name)) } },
-    }
-}
-
-fn is_in_log(broker: &TopicBroker, name: &str) -> bool {
-    broker.store.logs.catalog.get_possibly_stale(name).is_some()
 }

@@ -3,7 +3,8 @@
 use crate::buckets::get_attribute;
 use crate::error::{ErrorCode, S3Error};
 use crate::request::S3Request;
-use crate::xml::{Element, XmlWriter, malformed_xml};
+use crate::xml::XmlWriter;
+use crate::xml::reader::{Element, malformed_xml};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use service_host::Right;

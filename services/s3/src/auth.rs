@@ -4,13 +4,13 @@
 //! [`Caller`] as the token would. This module checks the request's head. The body is checked by `payload`, and the rights
 //! for a bucket or key by each operation.
 
-mod post_policy;
+pub(crate) mod post_policy;
+mod signature;
 #[cfg(test)]
 pub(crate) mod tests;
 mod v2;
 mod v4;
 
-pub(crate) use post_policy::authenticate_post_policy;
 pub(crate) use v4::{CONTENT_SHA256, ChunkSignatureVerifier, UNSIGNED_PAYLOAD};
 
 use crate::error::{ErrorCode, S3Error};
@@ -22,10 +22,7 @@ use axum::http::request::Parts;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, pending};
 use service_host::{Host, RequestAuthorizer};
-use std::ops::RangeInclusive;
-
-/// How far a client's clock may be from the cluster's, in seconds.
-const CLOCK_SKEW_S_MAX: i64 = 15 * 60;
+use signature::{ParsedSignature, access_denied};
 
 /// The sender of a request. If it has a token, that covers this service.
 pub(crate) struct AuthenticatedCaller {
@@ -36,12 +33,8 @@ pub(crate) struct AuthenticatedCaller {
     chunk_verifier: Option<ChunkSignatureVerifier>,
 }
 
-/// A signature that is parsed but not verified.
-struct UnverifiedSignature {
-    access_key_id: String,
-    validity: Validity,
-    proof: Proof,
-}
+/// A signature of either version.
+type UnverifiedSignature = ParsedSignature<Proof>;
 
 /// A signature that was made with the caller's key.
 struct VerifiedSignature {
@@ -52,14 +45,6 @@ struct VerifiedSignature {
 enum Proof {
     V2(v2::Proof),
     V4(v4::Proof),
-}
-
-/// When a signature is valid, in Unix seconds.
-enum Validity {
-    /// A signature in a header, made at this time.
-    Around(i64),
-    /// A presigned URL or a form.
-    During(RangeInclusive<i64>),
 }
 
 /// Authenticates a request as it arrived, before any header is added or changed. `host_bucket` is the bucket that its `Host`
@@ -150,11 +135,15 @@ impl UnverifiedSignature {
             has_any(["AWSAccessKeyId", "Signature"]),
         ) {
             (None, false, false) => return Ok(None),
-            (None, true, false) => v4::parse_url(head, query),
-            (None, false, true) => v2::parse_url(head, query, host_bucket),
+            (None, true, false) => Ok(v4::parse_url(head, query)?.map_proof(Proof::V4)),
+            (None, false, true) => Ok(v2::parse_url(head, query, host_bucket)?.map_proof(Proof::V2)),
             (Some(header), false, false) => match header.split_once(' ') {
-                Some((v4::ALGORITHM, fields)) => v4::parse_header(head, query, fields),
-                Some(("AWS", credentials)) => v2::parse_header(head, query, host_bucket, credentials),
+                Some((v4::ALGORITHM, fields)) => {
+                    Ok(v4::parse_header(head, query, fields)?.map_proof(Proof::V4))
+                }
+                Some(("AWS", credentials)) => {
+                    Ok(v2::parse_header(head, query, host_bucket, credentials)?.map_proof(Proof::V2))
+                }
                 Some(("Bearer", _)) => {
                     Err(access_denied("S3 takes no token; sign with a key from `flotilla token create --s3`"))
                 }
@@ -189,43 +178,4 @@ impl Proof {
             Self::V4(proof) => proof.add_details(error),
         }
     }
-}
-
-impl Validity {
-    fn check(&self, now_s: i64) -> Result<(), S3Error> {
-        match self {
-            Self::Around(signed_s) if (signed_s - now_s).abs() > CLOCK_SKEW_S_MAX => {
-                let why = format!(
-                    "the client's clock is {} s from the cluster's; at most {CLOCK_SKEW_S_MAX} s are allowed",
-                    signed_s - now_s
-                );
-                Err(S3Error::new(ErrorCode::RequestTimeTooSkewed, why))
-            }
-            Self::During(period) if now_s < *period.start() => {
-                Err(access_denied("the request is not valid yet"))
-            }
-            // Clients look for this sentence of S3's.
-            Self::During(period) if now_s > *period.end() => Err(access_denied("Request has expired")),
-            Self::Around(_) | Self::During(_) => Ok(()),
-        }
-    }
-}
-
-fn access_denied(why: impl Into<String>) -> S3Error {
-    S3Error::new(ErrorCode::AccessDenied, why.into())
-}
-
-/// The text of a header, unless it is missing or not ASCII.
-fn header_text<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
-    head.headers.get(name)?.to_str().ok()
-}
-
-/// Parses an HTTP date, or one with a numeric zone as s3cmd sends it, to Unix seconds.
-fn parse_http_date(text: &str) -> Option<i64> {
-    let parser = jiff::fmt::rfc2822::DateTimeParser::new().relaxed_weekday(true);
-    parser.parse_timestamp(text).ok().map(jiff::Timestamp::as_second)
-}
-
-fn missing_date_error() -> S3Error {
-    access_denied("a signed request needs a valid x-amz-date or Date header")
 }

@@ -6,7 +6,8 @@ use crate::buckets::get_attribute;
 use crate::error::{ErrorCode, S3Error};
 use crate::headers::{header, header_value, set_header};
 use crate::request::S3Request;
-use crate::xml::{Element, XmlWriter, malformed_xml};
+use crate::xml::XmlWriter;
+use crate::xml::reader::{Element, malformed_xml};
 use axum::body::Body;
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,

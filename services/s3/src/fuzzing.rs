@@ -3,7 +3,7 @@
 use crate::canned_acl::{ALL_USERS, Acl};
 use crate::lifecycle_xml::{parse_rules, write_rules};
 use crate::policy::{BucketPolicy, PolicyAction};
-use crate::xml::Element;
+use crate::xml::reader::Element;
 use crate::{access_block, acl};
 use serde_json::Value;
 

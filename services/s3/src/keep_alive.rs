@@ -42,7 +42,7 @@ pub(crate) async fn respond_when_done(
 mod tests {
     use super::*;
     use crate::error::ErrorCode;
-    use crate::xml::Element;
+    use crate::xml::reader::Element;
 
     async fn fail_after(delay: Duration) -> Result<Response, S3Error> {
         respond_when_done("id".to_owned(), async move {

@@ -1,7 +1,8 @@
 //! Reads and writes a `LifecycleConfiguration`. A rule deletes data, so anything unknown or ambiguous in it is refused.
 
 use crate::error::{ErrorCode, S3Error};
-use crate::xml::{Element, XmlWriter, iso_time, malformed_xml};
+use crate::xml::reader::{Element, malformed_xml};
+use crate::xml::{XmlWriter, iso_time};
 use service_objects::{Expiration, KEY_BYTES_MAX, Lifecycle, LifecycleFilter, LifecycleRule};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;

@@ -3,7 +3,8 @@
 
 use crate::acl::check_may_set;
 use crate::attributes::{STORED_HEADERS, encode_checksum, parse_attributes, quoted};
-use crate::auth::{AuthenticatedCaller, authenticate_post_policy};
+use crate::auth::AuthenticatedCaller;
+use crate::auth::post_policy::authenticate_post_policy;
 use crate::canned_acl::Acl;
 use crate::checksum::{Checksum, ChecksumAlgorithm, Hasher};
 use crate::error::{ErrorCode, S3Error};

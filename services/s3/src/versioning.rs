@@ -3,7 +3,8 @@
 use crate::error::{ErrorCode, S3Error, VERSION_ID};
 use crate::query::Query;
 use crate::request::S3Request;
-use crate::xml::{Element, XmlWriter, malformed_xml};
+use crate::xml::XmlWriter;
+use crate::xml::reader::{Element, malformed_xml};
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::{IntoResponse, Response};

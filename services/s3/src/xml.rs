@@ -1,9 +1,8 @@
 //! The XML documents of requests and responses.
 
-mod reader;
+pub(crate) mod reader;
 mod writer;
 
-pub(crate) use reader::{Element, malformed_xml};
 pub(crate) use writer::{DECLARATION, XmlWriter, xml_response};
 /// A time in an XML document. Like S3's it has whole seconds, so that it equals `Last-Modified`.
 pub(crate) fn iso_time(unix_ms: u64) -> String {

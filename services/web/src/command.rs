@@ -10,6 +10,7 @@ use crate::SPACE;
 use crate::error::{SiteError, into_command_failure};
 use crate::public_folders::FolderAuthorizer;
 use crate::publish::{SitePublisher, publish_as_client};
+use crate::reports::describe_deletion;
 use crate::sites::ANY;
 use clap::{Args, Subcommand};
 use client::Client;
@@ -181,10 +182,6 @@ async fn roll_back(
 async fn delete(options: &SharedOptions, host: &str, into_failure: FailureMapping) -> Result<(), Failure> {
     let host = SitePublisher::new(options.connect().await?).delete_site(host).await.map_err(into_failure)?;
     options.print(describe_deletion(&host), &json!({ "status": "deleted", "host": host }))
-}
-
-fn describe_deletion(host: &str) -> String {
-    format!("{host} has no site any more\n")
 }
 
 impl SharedOptions {

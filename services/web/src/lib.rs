@@ -46,6 +46,7 @@ mod serve;
 mod site;
 mod site_request;
 mod sites;
+mod space;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -54,6 +55,8 @@ mod upload;
 mod versions;
 mod walk;
 mod warnings;
+
+pub use space::SPACE;
 
 use body::ConnectionMemory;
 use egress::{EgressPolicy, PrivateOriginAllowlist};
@@ -83,9 +86,6 @@ pub fn service() -> impl Service {
 /// The service.
 #[derive(Clone, Copy, Debug)]
 pub struct WebService;
-
-/// The service's name, and the space that stores sites.
-pub const SPACE: &str = "web";
 
 const PROXY_ALLOW: CustomSetting = CustomSetting::new::<PrivateOriginAllowlist>(
     "proxy_allow",

@@ -1,20 +1,19 @@
 //! The console's Web page: `/web` lists the sites, and `/web?site=HOST` shows one. `assets/publish.js` uploads a folder.
 
+mod components;
 mod details;
 
-use crate::blob_uploader::IN_MEMORY_BYTES_MAX;
 use crate::reports::SiteVersion;
-use crate::sites::{ANY, SITE_KEYS, SiteCache, SiteStatus};
+use crate::sites::{ANY, SiteCache};
 use crate::traffic::ClusterSiteTraffic;
 use axum::http::HeaderName;
 use axum::http::header::CONTENT_TYPE;
+use components::{render_publisher, render_status, render_traffic_scope, site_title};
 use maud::{Markup, html};
-use service_host::html::{
-    Listing, Tone, badge, copyable, empty_state, live_region, render_table, url_encode,
-};
+use service_host::html::{Listing, Tone, copyable, empty_state, live_region, render_table, url_encode};
 use service_host::{
-    Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, NavGroup, Right, SearchHit,
-    SearchRequest, SearchResults,
+    ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, NavGroup, SearchHit, SearchRequest,
+    SearchResults,
 };
 use std::future::ready;
 use std::sync::Arc;
@@ -84,45 +83,6 @@ async fn render_sites(sites: &SiteCache, host: &Host, listing: Listing<'_>) -> R
     };
     let table = render_table("Sites", &["host", "state", "version", "content", "requests", "404s"], rows);
     Ok(html! { (table) (pager) (render_traffic_scope(&traffic)) })
-}
-
-fn render_status(status: &SiteStatus) -> Markup {
-    match status {
-        SiteStatus::Serving => badge(Tone::Good, "serving"),
-        SiteStatus::Loading => badge(Tone::Active, "loading"),
-        SiteStatus::Failed(_) => badge(Tone::Critical, "failed"),
-    }
-}
-
-fn render_traffic_scope(traffic: &ClusterSiteTraffic) -> Markup {
-    html! {
-        p.below { "Requests are those of all nodes, since each node started." }
-        @for node in &traffic.omitted_nodes { p.below { (badge(Tone::Warning, "not counted")) " " (node) } }
-    }
-}
-
-fn render_publisher(caller: &Caller, host: &str) -> Markup {
-    html! {
-        @if caller.may(Right::Write, SITE_KEYS).is_ok() {
-            div.drop.scripted #web-drop data-file-bytes-max=(IN_MEMORY_BYTES_MAX) {
-                div.asks {
-                    div.grows {
-                        label for="web-host" { "Publish for host" }
-                        input #web-host value=(host) required spellcheck="false" autocomplete="off" autocapitalize="off";
-                    }
-                    div { label for="web-picker" { "Choose a folder" } input #web-picker type="file" webkitdirectory; }
-                }
-                p.below { "Or drop the site's folder here. The host " code { (ANY) } " stands for all hosts without a site." }
-            }
-            p.below #web-status role="status" {}
-            pre.output #web-warnings tabindex="0" role="region" aria-label="Warnings" hidden {}
-            script type="module" src="/v1/web/publish.js" {}
-        }
-    }
-}
-
-fn site_title(host: &str) -> &str {
-    if host == ANY { "* (any host)" } else { host }
 }
 
 fn site_url(host: &str) -> String {

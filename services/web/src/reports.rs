@@ -122,3 +122,7 @@ impl fmt::Display for RollbackReport {
         writeln!(f, "{} shows version {}, which is {} again", self.host, self.version, self.restored_version)
     }
 }
+
+pub(crate) fn describe_deletion(host: &str) -> String {
+    format!("{host} has no site any more\n")
+}

@@ -3,6 +3,7 @@
 //! Any failure of the cluster closes it. That is ZooKeeper's one way to say that a write may or may not have taken effect, and makes
 //! the client try another node. There it resumes its session, which fences whatever is still under way here.
 
+mod read_kinds;
 mod reads;
 mod writes;
 
@@ -15,7 +16,7 @@ use crate::socket::FramedSocket;
 use crate::watches::{EventRecipient, WatchSet};
 use access::MemoryAccount;
 use futures_util::FutureExt;
-use reads::is_read;
+use read_kinds::is_read;
 use service_host::{Connection, ConnectionAuth, Failure};
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -1,17 +1,9 @@
 //! Adds, updates and drops spaces. The controller only keeps the list: nodes enforce it, and group leaders pass it to their
 //! state machines, which free dropped spaces.
 
-use super::Controller;
 use super::bootstrap::invalid_error;
 use crate::bounds::{SPACE_NAME_BYTES_MAX, SPACES_MAX};
 use proto::{ControllerError, DEFAULT_SPACE, Space, SpaceChange, SpaceId, Spaces, is_space_name};
-
-impl Controller {
-    /// All spaces but `default`.
-    pub fn spaces(&self) -> &Spaces {
-        &self.extension.spaces
-    }
-}
 
 pub(super) fn add_space(spaces: &mut Spaces, space: &Space) -> Result<(), ControllerError> {
     validate_space_name(&space.name).map_err(invalid_error)?;

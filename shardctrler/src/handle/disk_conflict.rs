@@ -4,65 +4,11 @@
 //! joins, the exchange of maps, the controller's rebuild and `flotilla doctor` all ask here.
 
 use super::ControllerHandle;
-use crate::attributes::ClusterAttributes;
-use crate::founding::FoundingVerdict;
+use crate::disk_conflict::DiskConflict;
 use crate::liveness::drained_groups;
 use crate::seed::groups_without_other_leader;
-use proto::{Epoch, GroupId, NodeId, NodeState};
+use proto::{Epoch, GroupId, NodeState};
 use raftstore::FatalNodeError;
-
-/// Why another disk may know more than this node's.
-#[derive(Clone, Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum DiskConflict {
-    /// A peer knew this disk at a later position; the text says which.
-    #[error("{0}")]
-    RolledBack(String),
-    /// This disk is new, and the map still has its predecessor.
-    #[error("the data directory is new, and the cluster knows this node by another one")]
-    Unadmitted,
-    /// The map has this disk's successor.
-    #[error("the data directory was retired when this node ran with another one")]
-    Retired,
-    /// This node at this address has [contested](FoundingVerdict::Contested) the cluster's founding.
-    #[error(
-        "this new cluster serves no keys, because {0} at {1} has called its founder as a member of another"
-    )]
-    Contested(NodeId, String),
-}
-
-impl DiskConflict {
-    /// The conflict that all disks of a cluster with these `attributes` have, if any.
-    pub fn of_cluster(attributes: &ClusterAttributes) -> Option<Self> {
-        match attributes.founding.as_ref()? {
-            FoundingVerdict::Contested { by, address } => Some(Self::Contested(*by, address.clone())),
-            FoundingVerdict::Confirmed => None,
-        }
-    }
-
-    /// What the operator should do.
-    pub fn advice(&self) -> &'static str {
-        match self {
-            Self::RolledBack(_) => {
-                "it rejoins by itself once its groups have leaders without it. If they cannot, start it with its newer \
-                 directory, or stop all nodes and give every directory to `flotilla recover`"
-            }
-            Self::Unadmitted => {
-                "if its volume is not mounted, stop it, mount that and start it again. Otherwise it rejoins once the old \
-                 disk counts as dead, and each of its groups has a quorum without it or is given up"
-            }
-            Self::Retired => {
-                "it rejoins by itself once no group needs either directory. Keep both: if a group has no quorum, start it \
-                 with the other one, which may lie hidden under the mount point"
-            }
-            Self::Contested(..) => {
-                "if a disk was replaced or is not mounted, the other cluster has the data: stop this node, keep this directory for \
-                 `flotilla recover`, and start it with its old one, or with --join and a new one. If this cluster is to replace \
-                 the other, stop that one's nodes, and restart the founders once with --set founding_wait_ms=0"
-            }
-        }
-    }
-}
 
 impl ControllerHandle {
     /// Why another disk may know more than this node's, if one may.

@@ -4,12 +4,12 @@
 //! requests fail over to the next node.
 
 use super::{
-    ADMISSIONS_MAX, ATTEMPT_TIME_MAX, ControllerHandle, DiskConflict, ExecuteError, RETRY_DELAY,
-    has_leader_contact,
+    ADMISSIONS_MAX, ATTEMPT_TIME_MAX, ControllerHandle, ExecuteError, RETRY_DELAY, has_leader_contact,
 };
 use crate::Controller;
 use crate::api::{CONTROLLER_SERVICE, ControllerRpcRequest, ControllerRpcResponse, ShardMovePlan};
 use crate::cluster_change::ClusterCommand;
+use crate::disk_conflict::DiskConflict;
 use crate::failpoint::{Failpoint, hit_failpoint};
 use crate::lineage::ControllerLineage;
 use crate::liveness::NodeFailureDetector;

@@ -2,7 +2,7 @@
 //!
 //! Owns the latest map that the node knows, which never goes back.
 
-use super::{ATTEMPT_TIME_MAX, ControllerHandle, HEARTBEAT_INTERVAL, has_leader_contact};
+use super::{ATTEMPT_TIME_MAX, ControllerHandle, FOLLOW_TIME, HEARTBEAT_INTERVAL, has_leader_contact};
 use crate::api::{ControllerRpcRequest, ControllerRpcResponse};
 use crate::attributes::{AttributedMap, ClusterAttributes};
 use crate::machine::ControllerMachine;
@@ -13,9 +13,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-
-/// The longest wait of a long poll for the map.
-pub(super) const FOLLOW_TIME: Duration = Duration::from_secs(5);
 
 impl ControllerHandle {
     /// Installs a map without an extension, unless a later one is known.

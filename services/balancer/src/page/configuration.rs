@@ -1,7 +1,6 @@
 //! The configuration and its revisions in the console. Each change is conditional on the revision that the page shows.
 
 use super::diff::render_diff;
-use super::{CONFIGURATION_PATH, INTRODUCTION};
 use crate::SPACE;
 use crate::store::ConfigRevisionStore;
 use maud::html;
@@ -19,6 +18,11 @@ const EXAMPLE: &str = r#"{
 
 /// A longer line is shown as it is: indented, it might exceed the size limit of a configuration.
 const INDENTED_BYTES_MAX: usize = 200 << 10;
+
+pub(super) const CONFIGURATION_PATH: &str = "/balancer/configuration";
+
+pub(super) const INTRODUCTION: &str = "The load balancer forwards HTTP requests and TCP connections to pools of upstreams, which are \
+                            services of the registry or lists of addresses.";
 
 pub(super) async fn render_configuration(
     host: &Host,

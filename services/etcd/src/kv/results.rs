@@ -1,7 +1,7 @@
 //! Builds a transaction's response from the tree's history: each operation reads at its own position in the revision. A plain put or
 //! deletion needs no read, and the other operations read concurrently.
 
-use super::range::{self, read_all};
+use super::range::read_all;
 use super::transaction::{Condition, Operation, Step, Transaction};
 use crate::messages::{
     DeleteRangeResponse, KeyValue, PutResponse, ResponseHeader, ResponseOp, TxnResponse, if_positive,
@@ -105,7 +105,9 @@ impl<'a> ResultReader<'a> {
                     .zip(request.required_revision())
                     .map_or(Ok(()), |(state, revision)| state.check_revision(revision))?;
                 response.response_range = Some(
-                    range::read(self.tree, request, Some(named.map_or(at, HistoryPosition::end_of))).await?.0,
+                    super::range::read(self.tree, request, Some(named.map_or(at, HistoryPosition::end_of)))
+                        .await?
+                        .0,
                 );
             }
             Operation::Put(put) if put.prev_kv => {

@@ -1,6 +1,5 @@
 //! A transaction that has passed etcd's checks.
 
-use super::range;
 use crate::messages::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, key_range,
 };
@@ -134,7 +133,7 @@ impl<'a> Operation<'a> {
 
     fn parse(op: &'a RequestOp, ops_max: usize) -> Result<Self, Status> {
         match (&op.request_range, &op.request_put, &op.request_delete_range, &op.request_txn) {
-            (Some(request), None, None, None) => range::check(request).map(|()| Self::Range(request)),
+            (Some(request), None, None, None) => super::range::check(request).map(|()| Self::Range(request)),
             (None, Some(request), None, None) => Self::put(request),
             (None, None, Some(request), None) => Self::delete(request),
             (None, None, None, Some(request)) => {

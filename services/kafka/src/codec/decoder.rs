@@ -1,6 +1,5 @@
 //! Reads a request. No length that a client claims is allocated before its bytes have been seen.
 
-use super::WireField;
 use bytes::{Buf, Bytes};
 use common::varint;
 
@@ -67,7 +66,7 @@ impl Decoder {
     }
 
     pub(super) fn take_string(&mut self) -> Result<Option<String>, DecodeError> {
-        let Some(length) = self.take_length::<i16>()? else { return Ok(None) };
+        let Some(length) = self.take_length(i16::from_be_bytes)? else { return Ok(None) };
         if length > i16::MAX as usize {
             return Err(DecodeError::InvalidLength);
         }
@@ -77,18 +76,21 @@ impl Decoder {
 
     /// The result shares the request's buffer, and keeps all of it alive.
     pub(super) fn take_bytes(&mut self) -> Result<Option<Bytes>, DecodeError> {
-        self.take_length::<i32>()?.map(|length| self.take(length)).transpose()
+        self.take_length(i32::from_be_bytes)?.map(|length| self.take(length)).transpose()
     }
 
-    pub(super) fn take_array<T: WireField>(&mut self) -> Result<Option<Vec<T>>, DecodeError> {
-        let Some(count) = self.take_length::<i32>()? else { return Ok(None) };
+    pub(super) fn take_array<T>(
+        &mut self,
+        decode: impl Fn(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Option<Vec<T>>, DecodeError> {
+        let Some(count) = self.take_length(i32::from_be_bytes)? else { return Ok(None) };
         if count > self.input.len() {
             return Err(DecodeError::Truncated);
         }
         let charge = |left: usize, cost: usize| left.checked_sub(cost).ok_or(DecodeError::TooManyElements);
         self.elements_left = charge(self.elements_left, count)?;
         self.decoded_bytes_left = charge(self.decoded_bytes_left, count * size_of::<T>())?;
-        (0..count).map(|_| T::decode(self)).collect::<Result<_, _>>().map(Some)
+        (0..count).map(|_| decode(self)).collect::<Result<_, _>>().map(Some)
     }
 
     fn take(&mut self, length: usize) -> Result<Bytes, DecodeError> {
@@ -99,11 +101,14 @@ impl Decoder {
     }
 
     /// A length prefix, which is a `Classic` in classic versions; `None` for null.
-    fn take_length<Classic: WireField + Into<i32>>(&mut self) -> Result<Option<usize>, DecodeError> {
+    fn take_length<const N: usize, Classic: Into<i32>>(
+        &mut self,
+        from_bytes: impl Fn([u8; N]) -> Classic,
+    ) -> Result<Option<usize>, DecodeError> {
         if self.is_flexible {
             return Ok(self.take_varint()?.checked_sub(1));
         }
-        match Classic::decode(self)?.into() {
+        match from_bytes(self.take_fixed()?).into() {
             -1 => Ok(None),
             length => usize::try_from(length).map(Some).map_err(|_| DecodeError::InvalidLength),
         }

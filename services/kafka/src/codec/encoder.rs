@@ -1,6 +1,5 @@
 //! Writes a response as a list of segments, so that record batches reach the socket without a copy.
 
-use super::WireField;
 use bytes::{BufMut, Bytes, BytesMut};
 use common::varint;
 use service_host::Reservation;
@@ -77,10 +76,10 @@ impl Encoder {
         }
     }
 
-    pub(super) fn put_array<T: WireField>(&mut self, elements: Option<&Vec<T>>) {
+    pub(super) fn put_array<T>(&mut self, elements: Option<&Vec<T>>, encode: impl Fn(&T, &mut Self)) {
         self.put_length(elements.map(Vec::len), size_of::<i32>());
         for element in elements.into_iter().flatten() {
-            element.encode(self);
+            encode(element, self);
         }
     }
 

@@ -7,6 +7,7 @@
 
 mod classic_members;
 mod heartbeat;
+mod messages;
 #[cfg(test)]
 mod properties;
 mod reconciliation;
@@ -14,7 +15,7 @@ mod target;
 #[cfg(test)]
 mod tests;
 
-pub(super) use heartbeat::{ConsumerHeartbeat, HeartbeatReply, JOIN_EPOCH, STATIC_LEAVE_EPOCH};
+pub(super) use messages::{ConsumerHeartbeat, HeartbeatReply, JOIN_EPOCH, STATIC_LEAVE_EPOCH};
 
 use super::machine::{ClaimedMemberIdentity, GroupEffects, ReplyTicket};
 use super::record::{

@@ -11,12 +11,13 @@
 //! deadlines are never stored, so a restored group gives each member a full session timeout.
 
 mod join;
+mod join_request;
 #[cfg(test)]
 mod properties;
 #[cfg(test)]
 pub(super) mod tests;
 
-pub(super) use join::{JoinRequest, JoinedGeneration, are_protocols_bounded};
+pub(super) use join_request::{JoinRequest, JoinedGeneration, are_protocols_bounded};
 
 use super::record::{GROUP_BYTES_MAX, GroupState, GroupSummary, MemberRecord};
 use super::settings::GroupSettings;

@@ -2,11 +2,13 @@
 //! encoding of [`proto::encode`], so the order of fields and variants is a format.
 
 mod consumer;
+mod member;
 
 pub(super) use consumer::{
     AssignmentState, Assignor, ConsumerGroupRecord, ConsumerProfile, MemberStatus, PartitionId, PartitionSet,
     Subscription, TopicMetadata, TopicSnapshot, indexes_by_topic,
 };
+pub(super) use member::{MemberProtocol, MemberRecord};
 
 use bincode::{Decode, Encode};
 use proto::{DecodeError, FormatLevel};
@@ -20,9 +22,6 @@ pub(super) const GROUP_BYTES_MAX: usize = 960 << 10;
 
 /// The part of [`GROUP_BYTES_MAX`] that members may fill by joining; the rest is left for their assignments.
 pub(super) const MEMBERS_BYTES_MAX: usize = 704 << 10;
-
-/// An upper bound for the encoding of a length or a timeout.
-const NUMBER_BYTES_MAX: usize = 5;
 
 /// The states of a group, as Kafka names them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -64,45 +63,6 @@ pub(super) struct GroupSummary {
     pub leader: Option<String>,
     /// The topics that a token must be able to read to use the group.
     pub topics: BTreeSet<String>,
-}
-
-/// A protocol that a member supports, with what the leader needs to know about the member to run it.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct MemberProtocol {
-    pub name: String,
-    pub metadata: Vec<u8>,
-}
-
-/// A member as it described itself in its last `JoinGroup`, and its assignment.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(super) struct MemberRecord {
-    pub id: String,
-    /// Set for a static member, which keeps its assignment when it restarts.
-    pub instance_id: Option<String>,
-    pub client_id: String,
-    pub client_host: String,
-    pub session_timeout_ms: u32,
-    pub rebalance_timeout_ms: u32,
-    /// In the member's order of preference.
-    pub protocols: Vec<MemberProtocol>,
-    /// Empty unless the group is stable.
-    pub assignment: Vec<u8>,
-}
-
-impl MemberRecord {
-    pub(super) fn metadata(&self, protocol: &str) -> Option<&[u8]> {
-        self.protocols.iter().find(|each| each.name == protocol).map(|each| each.metadata.as_slice())
-    }
-
-    /// An upper bound for the encoded size without the assignment's bytes.
-    pub(super) fn joined_bytes(&self) -> usize {
-        let names = [&self.id, &self.client_id, &self.client_host].into_iter().chain(&self.instance_id);
-        let protocol_bytes =
-            |protocol: &MemberProtocol| protocol.name.len() + protocol.metadata.len() + 2 * NUMBER_BYTES_MAX;
-        names.map(String::len).sum::<usize>()
-            + self.protocols.iter().map(protocol_bytes).sum::<usize>()
-            + 9 * NUMBER_BYTES_MAX
-    }
 }
 
 /// The value of a group's key.

@@ -5,57 +5,19 @@
 //! - After a topic's [`frozen_key`] is written, its stream takes no write but retention's, and no read of it counts.
 
 use super::layout::{reject_errors, stream_exists};
+use super::location::TopicLocation;
 use super::{LegacyStreamResult, LegacyStreams};
 use bytes::Bytes;
 use client::WritePrecondition;
-use parking_lot::Mutex;
 use service_host::Problem;
 use service_keyspace::Reply;
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 const CLOSED_KEY: &str = "streams/closed";
-
-/// The most topics whose location a node remembers.
-const LOCATIONS_MAX: usize = 65_536;
-
-/// Where a topic's messages are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TopicLocation {
-    /// Nowhere yet, and its first write creates a stream.
-    Undecided,
-    Stream,
-    /// In the log. Until this cluster time, stamps from its stream may be left.
-    Log {
-        stamps_until_ms: u64,
-    },
-}
-
-/// What a node has learned. The fence corrects a [`TopicLocation::Stream`] that has become wrong.
-#[derive(Debug, Default)]
-pub(super) struct TopicLocationCache {
-    is_closed: AtomicBool,
-    topics: Mutex<BTreeMap<String, TopicLocation>>,
-}
 
 /// It shares the stream's shard, so a write that is conditional on it needs no second one.
 pub(super) fn frozen_key(topic: &str) -> String {
     format!("streams/{{{topic}}}/frozen")
-}
-
-impl TopicLocationCache {
-    fn get(&self, topic: &str) -> Option<TopicLocation> {
-        self.topics.lock().get(topic).copied()
-    }
-
-    fn remember(&self, topic: &str, location: TopicLocation) -> TopicLocation {
-        let mut topics = self.topics.lock();
-        if topics.len() >= LOCATIONS_MAX {
-            topics.clear();
-        }
-        topics.insert(topic.to_owned(), location);
-        location
-    }
 }
 
 impl LegacyStreams {

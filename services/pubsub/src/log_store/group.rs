@@ -5,7 +5,7 @@
 //! message's key and conflicts with nothing.
 
 use super::LogStore;
-use super::keys::{GROUPS, GroupKeys, parse_topic};
+use super::keys::{GROUPS, GroupKeys, decode_pending, encode_pending, parse_topic};
 use crate::address::TopicAddress;
 use crate::consumer::{GroupConsumer, GroupFetch};
 use crate::message::{MessagePage, TopicLogEntry, parse_integer};
@@ -26,15 +26,6 @@ struct GroupSnapshot {
     cursor_unchanged: WritePrecondition,
     pending: Vec<PendingMessage>,
     pending_unchanged: BTreeMap<u64, WritePrecondition>,
-}
-
-pub(crate) fn encode_pending(member: &str, delivered_ms: u64) -> String {
-    format!("{delivered_ms} {member}")
-}
-
-fn decode_pending(value: &[u8]) -> Option<(&str, u64)> {
-    let (delivered_ms, member) = std::str::from_utf8(value).ok()?.split_once(' ')?;
-    Some((member, delivered_ms.parse().ok()?))
 }
 
 impl LogStore {

@@ -62,6 +62,15 @@ pub(super) fn parse_topic(key: &[u8]) -> Option<(&str, u64)> {
     Some((name, rest.split_once('/')?.0.parse().ok()?))
 }
 
+pub(crate) fn encode_pending(member: &str, delivered_ms: u64) -> String {
+    format!("{delivered_ms} {member}")
+}
+
+pub(super) fn decode_pending(value: &[u8]) -> Option<(&str, u64)> {
+    let (delivered_ms, member) = std::str::from_utf8(value).ok()?.split_once(' ')?;
+    Some((member, delivered_ms.parse().ok()?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

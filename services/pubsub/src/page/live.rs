@@ -1,6 +1,6 @@
 //! Live topics. One exists while it has a subscriber or a retained message.
 
-use super::render_name;
+use super::topic_name::render_name;
 use crate::topics::{TopicBroker, parse_retained_message_key, retained_message_key};
 use bytes::Bytes;
 use futures_util::future::try_join_all;

@@ -2,7 +2,8 @@
 //!
 //! The signature covers only the policy, so the policy must have a condition for every field.
 
-use super::{AuthenticatedCaller, Proof, UnverifiedSignature, Validity, access_denied, admit, now_s, v2, v4};
+use super::signature::{Validity, access_denied};
+use super::{AuthenticatedCaller, Proof, UnverifiedSignature, admit, now_s, v2, v4};
 use crate::error::{ErrorCode, S3Error};
 use access::TokenMode;
 use axum::http::request::Parts;

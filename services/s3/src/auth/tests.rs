@@ -1,6 +1,7 @@
 //! Signatures, checked against the examples in Amazon's S3 documentation.
 
 use super::post_policy::{Policy, parse_signature};
+use super::signature::Validity;
 use super::*;
 use crate::testing::header_map;
 use axum::http::Request;

@@ -4,7 +4,7 @@
 use super::aws_chunked::AwsChunkedDecoder;
 use crate::checksum::{Checksum, ChecksumAlgorithm};
 use crate::error::S3Error;
-use crate::xml::Element;
+use crate::xml::reader::Element;
 use bytes::Bytes;
 
 fn decode_chunks(body: &[u8], piece_bytes: usize) -> Result<(Vec<u8>, Option<Checksum>), S3Error> {

@@ -4,6 +4,7 @@ use super::preview;
 use crate::SPACE;
 use crate::public_folders::FolderAuthorizer;
 use crate::publish::{SitePublisher, publish_as_client};
+use crate::reports::describe_deletion;
 use crate::sites::ANY;
 use client::Client;
 use futures_util::future::BoxFuture;
@@ -37,7 +38,7 @@ async fn run(client: Client, words: Vec<String>) -> Result<String, Failure> {
             let version = version.parse().map_err(|_| format!("a version is a number, not {version}"))?;
             roll_back(&client, host, Some(version)).await
         }
-        ["remove", host] => Ok(super::describe_deletion(&publisher.delete_site(host).await?)),
+        ["remove", host] => Ok(describe_deletion(&publisher.delete_site(host).await?)),
         _ => Err(USAGE.into()),
     }
 }

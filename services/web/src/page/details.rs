@@ -1,6 +1,6 @@
 //! One site: its versions, its requests and the paths that visitors miss.
 
-use super::{render_publisher, render_status, render_traffic_scope, site_title};
+use super::components::{render_publisher, render_status, render_traffic_scope, site_title};
 use crate::error::SiteError;
 use crate::reports::SiteVersion;
 use crate::sites::{SITE_KEYS, SiteCache, SiteStatus};

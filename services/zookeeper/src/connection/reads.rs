@@ -1,5 +1,6 @@
 //! Answers a run of reads at one revision, from this node's replica, and sets their watches there.
 
+use super::read_kinds::{is_linearizable, is_read, read_path};
 use super::{ClientConnection, QueuedRequest};
 use crate::credentials::display_acl;
 use crate::endpoint::ZooKeeperEndpoint;
@@ -20,20 +21,6 @@ const BATCH_NAMES_MAX: usize = 1_024;
 const RESPONSE_COPIES: usize = 2;
 
 type ReadResult = Result<Response, ErrorCode>;
-
-pub(super) fn is_read(request: &Request) -> bool {
-    match request {
-        Request::MultiRead { operations } => {
-            operations.0.iter().all(|it| matches!(it, Request::GetData { .. } | Request::GetChildren { .. }))
-        }
-        Request::SetWatches { .. }
-        | Request::SetWatches2 { .. }
-        | Request::AddWatch { .. }
-        | Request::CheckWatches { .. }
-        | Request::RemoveWatches { .. } => true,
-        _ => is_linearizable(request) || read_path(request).is_some(),
-    }
-}
 
 /// What a connection's reads depend on.
 struct SessionReader<'a> {
@@ -284,23 +271,6 @@ fn count_names(response: &Response) -> usize {
         Response::Names(names) | Response::Children(names, _) => names.len(),
         Response::Multi(results) => results.iter().flatten().map(|(_, response)| count_names(response)).sum(),
         _ => 0,
-    }
-}
-
-fn is_linearizable(request: &Request) -> bool {
-    matches!(request, Request::Sync { .. } | Request::GetEphemerals { .. })
-}
-
-/// The znode that a request reads. ZooKeeper takes the empty path for the root.
-fn read_path(request: &Request) -> Option<&str> {
-    match request {
-        Request::Exists { path, .. }
-        | Request::GetData { path, .. }
-        | Request::GetAcl { path }
-        | Request::GetChildren { path, .. }
-        | Request::GetChildren2 { path, .. }
-        | Request::GetAllChildrenNumber { path } => Some(if path.is_empty() { "/" } else { path }),
-        _ => None,
     }
 }
 

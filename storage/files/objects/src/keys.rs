@@ -31,6 +31,9 @@ const UPLOAD_DATA: &str = "d/";
 /// The polynomial of CRC-32, with its bits reversed.
 const POLYNOMIAL: u32 = 0xEDB8_8320;
 
+/// The protected space that holds buckets, objects and uploads.
+pub const SPACE: &str = "flotilla-files";
+
 pub(crate) fn bucket(name: &str) -> Vec<u8> {
     [BUCKETS.as_bytes(), clip(name)].concat()
 }

@@ -5,7 +5,7 @@
 //! same time can therefore overshoot together; in return, writes share no key.
 
 use crate::bucket::QUOTA;
-use crate::usage::UsageMeter;
+use crate::usage_meter::UsageMeter;
 use crate::{Bucket, CountUrgency, Error, ObjectInfo, ObjectPath, Objects, Versioning, record};
 use common::units::format_bytes;
 use proto::{Code, ErrorReason};

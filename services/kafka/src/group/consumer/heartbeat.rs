@@ -1,45 +1,16 @@
 //! The one request with which a member joins, stays, changes its subscription, confirms an assignment and leaves.
 
+use super::messages::{ConsumerHeartbeat, HeartbeatReply, JOIN_EPOCH, STATIC_LEAVE_EPOCH};
 use super::{ConsumerGroup, OwnershipReport, PendingRequest, member_bytes};
 use crate::error_code::ErrorCode;
 use crate::group::machine::ReplyTicket;
-use crate::group::record::{Assignor, ConsumerProfile, MemberRecord, MemberStatus, PartitionSet};
+use crate::group::record::{ConsumerProfile, MemberRecord, MemberStatus, PartitionSet};
 use crate::group::subscription::names_bytes;
 use std::collections::BTreeSet;
-
-pub(in crate::group) const JOIN_EPOCH: i32 = 0;
-
-/// A static member leaves with this epoch if it will be back. Any member leaves for good with -1.
-pub(in crate::group) const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// The heartbeat interval of a member that waits for its first partitions, which nobody consumes between their release and its
 /// heartbeat. Others keep the long one: librdkafka closes the connection after one interval without a reply, which fails commits.
 const WAITING_INTERVAL_MS: u32 = 1000;
-
-/// A `ConsumerGroupHeartbeat`. What is `None` has not changed.
-#[derive(Clone, Debug, Default)]
-pub(in crate::group) struct ConsumerHeartbeat {
-    pub member_id: String,
-    pub epoch: i32,
-    pub instance_id: Option<String>,
-    pub client_id: String,
-    pub client_host: String,
-    pub rack_id: Option<String>,
-    pub rebalance_timeout_ms: Option<u32>,
-    pub names: Option<BTreeSet<String>>,
-    /// An empty one ends the subscription by pattern.
-    pub pattern: Option<String>,
-    pub assignor: Option<Assignor>,
-    pub owned: Option<PartitionSet>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::group) struct HeartbeatReply {
-    pub epoch: i32,
-    pub interval_ms: u32,
-    /// `None` if the member knows it.
-    pub assignment: Option<PartitionSet>,
-}
 
 impl ConsumerHeartbeat {
     /// Clients describe themselves when they join, after a change, and after any error.

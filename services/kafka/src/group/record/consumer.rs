@@ -1,6 +1,7 @@
 //! What a group of the consumer protocol stores behind the fields of a classic group. It belongs to format level 4.
 
-use super::{MemberRecord, NUMBER_BYTES_MAX};
+use super::MemberRecord;
+use super::member::NUMBER_BYTES_MAX;
 use bincode::{Decode, Encode};
 use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,8 +5,6 @@
 //! consumer is willing to wait. Only bounds that this consumer has been told at the same offset are repeated, so it never takes a
 //! partition to have ended too early.
 
-mod cursors;
-
 use parking_lot::Mutex;
 use service_host::Host;
 use service_partitions::{AppendWatch, PartitionBounds};
@@ -19,25 +17,25 @@ use tokio::time::Instant;
 const CACHE_BYTES_MAX: usize = 64 << 20;
 
 /// A topic's id, a partition's index, the offset, and whether the consumer reads only committed records.
-type FetchPosition = (u64, u32, u64, bool);
+pub(crate) type FetchPosition = (u64, u32, u64, bool);
 
 /// What a connection's last Fetch has left. Clones share it.
 #[derive(Clone)]
 pub(crate) struct IdlePartitions {
-    last: Arc<Mutex<Option<LastFetch>>>,
-    room: Arc<Semaphore>,
+    pub(crate) last: Arc<Mutex<Option<LastFetch>>>,
+    pub(crate) room: Arc<Semaphore>,
 }
 
 /// The bytes that a node's connections may still take.
 struct IdlePartitionBudget(Arc<Semaphore>);
 
-struct LastFetch {
+pub(crate) struct LastFetch {
     /// It has run since before the bounds were read.
-    watch: AppendWatch,
+    pub(crate) watch: AppendWatch,
     /// In the watch's order; `None` for a partition that was not idle.
-    partitions: Vec<Option<(FetchPosition, PartitionBounds, Instant)>>,
-    expiry: AbortHandle,
-    _memory: OwnedSemaphorePermit,
+    pub(crate) partitions: Vec<Option<(FetchPosition, PartitionBounds, Instant)>>,
+    pub(crate) expiry: AbortHandle,
+    pub(crate) _memory: OwnedSemaphorePermit,
 }
 
 impl Drop for LastFetch {

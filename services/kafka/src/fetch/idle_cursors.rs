@@ -1,7 +1,7 @@
 //! Takes the idle partitions from one Fetch's cursors, and gives their bounds to those of the next.
 
-use super::{FetchPosition, IdlePartitions, LastFetch};
-use crate::fetch::reading::FetchCursor;
+use super::reading::FetchCursor;
+use crate::idle_partitions::{FetchPosition, IdlePartitions, LastFetch};
 use service_partitions::{AppendWatch, Isolation};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ const PARTITION_BYTES: usize = 512;
 
 impl IdlePartitions {
     /// Keeps the bounds of the `cursors` that have nothing to read, if there is memory. `watch` is over the same partitions.
-    pub(in crate::fetch) fn keep(&self, watch: AppendWatch, cursors: &[FetchCursor]) {
+    pub(super) fn keep(&self, watch: AppendWatch, cursors: &[FetchCursor]) {
         let partitions = Vec::from_iter(cursors.iter().map(|cursor| {
             let bounds = cursor.bounds.ok().filter(|_| cursor.fetched.is_none() && !cursor.has_more())?;
             Some((position(cursor), bounds, cursor.bounds_read_at))
@@ -42,7 +42,7 @@ impl IdlePartitions {
 
     /// Gives `cursors` the bounds that are unchanged and younger than `age_max`. Returns which cursors still need theirs. The caller
     /// already watches their partitions.
-    pub(in crate::fetch) fn reuse(&self, cursors: &mut [FetchCursor], age_max: Duration) -> Vec<bool> {
+    pub(super) fn reuse(&self, cursors: &mut [FetchCursor], age_max: Duration) -> Vec<bool> {
         let Some(last) = self.last.lock().take() else { return vec![true; cursors.len()] };
         let (changes, now) = (last.watch.take_changes(), Instant::now());
         let unchanged = last.partitions.iter().zip(changes).filter_map(|(idle, has_changed)| {

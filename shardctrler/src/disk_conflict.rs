@@ -1,0 +1,58 @@
+//! The ways in which a node's disk can conflict with what the cluster knows, and the advice for each.
+
+use crate::attributes::ClusterAttributes;
+use crate::founding::FoundingVerdict;
+use proto::NodeId;
+
+/// Why another disk may know more than this node's.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DiskConflict {
+    /// A peer knew this disk at a later position; the text says which.
+    #[error("{0}")]
+    RolledBack(String),
+    /// This disk is new, and the map still has its predecessor.
+    #[error("the data directory is new, and the cluster knows this node by another one")]
+    Unadmitted,
+    /// The map has this disk's successor.
+    #[error("the data directory was retired when this node ran with another one")]
+    Retired,
+    /// This node at this address has [contested](FoundingVerdict::Contested) the cluster's founding.
+    #[error(
+        "this new cluster serves no keys, because {0} at {1} has called its founder as a member of another"
+    )]
+    Contested(NodeId, String),
+}
+
+impl DiskConflict {
+    /// The conflict that all disks of a cluster with these `attributes` have, if any.
+    pub fn of_cluster(attributes: &ClusterAttributes) -> Option<Self> {
+        match attributes.founding.as_ref()? {
+            FoundingVerdict::Contested { by, address } => Some(Self::Contested(*by, address.clone())),
+            FoundingVerdict::Confirmed => None,
+        }
+    }
+
+    /// What the operator should do.
+    pub fn advice(&self) -> &'static str {
+        match self {
+            Self::RolledBack(_) => {
+                "it rejoins by itself once its groups have leaders without it. If they cannot, start it with its newer \
+                 directory, or stop all nodes and give every directory to `flotilla recover`"
+            }
+            Self::Unadmitted => {
+                "if its volume is not mounted, stop it, mount that and start it again. Otherwise it rejoins once the old \
+                 disk counts as dead, and each of its groups has a quorum without it or is given up"
+            }
+            Self::Retired => {
+                "it rejoins by itself once no group needs either directory. Keep both: if a group has no quorum, start it \
+                 with the other one, which may lie hidden under the mount point"
+            }
+            Self::Contested(..) => {
+                "if a disk was replaced or is not mounted, the other cluster has the data: stop this node, keep this directory for \
+                 `flotilla recover`, and start it with its old one, or with --join and a new one. If this cluster is to replace \
+                 the other, stop that one's nodes, and restart the founders once with --set founding_wait_ms=0"
+            }
+        }
+    }
+}
