@@ -117,6 +117,9 @@ impl Controller {
         next.epoch.0 += 1;
         change(&mut next, &mut hints, &mut extension)?;
         next.reconcile_moves_and_leaders();
+        if cfg!(debug_assertions) {
+            next.debug_assert_moves_follow(&self.state);
+        }
         let added = self.state.groups_added_in(&next);
         self.hints = hints;
         self.replace_state_if_changed(next, extension);

@@ -58,6 +58,7 @@ impl ClusterState {
         if !moved.as_ref().is_some_and(is_it) {
             return stale_error(format!("{id} is not moving from {from} to {to} since {number}"));
         }
+        // Even if the move is being cancelled: the destination serves already, and may have taken writes.
         shard.owner = to;
         shard.arrived = Some(arrival);
         self.moves.remove(&id);
@@ -75,6 +76,7 @@ impl ClusterState {
         let Some(moved) = self.moves.get(&id).filter(|moved| moved.id == number).copied() else {
             return stale_error(format!("{id} is not moving since {number}"));
         };
+        // The destination has logged the abort and can never activate this move, so the source may thaw once the map lacks it.
         self.moves.remove(&id);
         if moved.state == MoveCancellationState::Running {
             let setback =
@@ -95,7 +97,9 @@ impl ClusterState {
         }
         self.setbacks.retain(|id, _| shards.get(id.0 as usize).is_some_and(|shard| shard.needs_move()));
         for (id, moved) in self.startable_moves() {
-            self.moves.insert(id, moved);
+            let replaced = self.moves.insert(id, moved);
+            // The source would take the replaced move for aborted, and thaw while its destination may serve.
+            debug_assert_eq!(replaced, None, "a move of {id} ends before its next one starts");
         }
         self.choose_preferred_leaders();
     }
@@ -129,6 +133,43 @@ impl ClusterState {
             }
         }
         start
+    }
+
+    /// Checks what the groups conclude from a map, for the command that led here from `before`.
+    pub(super) fn debug_assert_moves_follow(&self, before: &Self) {
+        for ((old, new), number) in before.shards.iter().zip(&self.shards).zip(0..) {
+            let id = ShardId(number);
+            // A source drops its frozen shard once the map names another owner.
+            let has_arrived = |moved: &ActiveShardMove| {
+                new.arrived == Some(CompletedMove { from: old.owner, to: new.owner, id: moved.id })
+            };
+            debug_assert!(
+                old.owner == new.owner
+                    || before.moves.get(&id).is_some_and(has_arrived)
+                    || self.attributes.given_up.contains_key(&old.owner),
+                "{id} changes its owner only if its move completes or its group is given up"
+            );
+        }
+        for (id, moved) in &self.moves {
+            let owner = self.shards.get(id.0 as usize).map(|shard| shard.owner);
+            debug_assert!(
+                owner == Some(moved.from) && moved.from != moved.to,
+                "{id} moves from its owner to another group: {moved:?}"
+            );
+            match before.moves.get(id).filter(|old| old.id == moved.id) {
+                Some(old) => {
+                    let cancelled = ActiveShardMove { state: MoveCancellationState::Cancelling, ..*old };
+                    debug_assert!(
+                        moved == old || *moved == cancelled,
+                        "a move of {id} can only be cancelled: {old:?} became {moved:?}"
+                    );
+                }
+                // So its id exceeds every fence, and a map of this epoch or later that lacks it shows that it has ended.
+                None => {
+                    debug_assert_eq!(moved.id, self.epoch, "a move of {id} has the epoch of its first map")
+                }
+            }
+        }
     }
 
     /// Whether each side has at most as many moves as allowed.
