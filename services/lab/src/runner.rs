@@ -5,9 +5,7 @@ use crate::validation::{TIMELINE_BYTES_MAX, parse_timeline, run_validated};
 use axum::http::StatusCode;
 use lab_library::DemonstrationRequest;
 use lab_timeline::Timeline;
-use parking_lot::Mutex;
-use service_host::{MemoryAccount, MemoryClass, Problem, RequestMemory, Reservation};
-use std::collections::VecDeque;
+use service_host::{BoundedCache, MemoryAccount, MemoryClass, Problem, RequestMemory, Reservation};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -35,24 +33,25 @@ const USAGE_EXIT_CODE: i32 = 2;
 
 pub(crate) struct DemonstrationRunner {
     turns: Arc<Semaphore>,
-    /// By [`DemonstrationRequest::path`], with their sizes, the most recently used last.
-    cache: Mutex<VecDeque<(String, Arc<Timeline>, usize)>>,
+    /// By [`DemonstrationRequest::path`].
+    cache: BoundedCache<String, Timeline>,
     cache_bytes_max: usize,
     runs: MemoryAccount,
 }
 
 impl DemonstrationRunner {
     pub(crate) fn new(memory: &RequestMemory) -> Self {
+        let cache_bytes_max = memory.cache_bytes(CACHE_BYTES_MAX);
         Self {
             turns: Arc::new(Semaphore::new(CONCURRENT_RUNS_MAX)),
-            cache: Mutex::default(),
-            cache_bytes_max: memory.cache_bytes(CACHE_BYTES_MAX),
+            cache: BoundedCache::with_limits(CACHED_RUNS_MAX, cache_bytes_max),
+            cache_bytes_max,
             runs: memory.account("lab runs", MemoryClass::Read),
         }
     }
 
     pub(crate) async fn run(&self, experiment: &DemonstrationRequest) -> Result<Arc<Timeline>, Problem> {
-        if let Some(timeline) = self.cached(&experiment.path()) {
+        if let Some(timeline) = self.cache.get(&experiment.path()) {
             return Ok(timeline);
         }
         tokio::time::timeout(RUN_TIMEOUT, self.run_in_turn(experiment)).await.unwrap_or_else(|_| {
@@ -66,7 +65,7 @@ impl DemonstrationRunner {
         let turn = self.turns.clone().acquire_owned().await.map_err(failed)?;
         let path = experiment.path();
         // A whole class may have waited for the same run.
-        if let Some(timeline) = self.cached(&path) {
+        if let Some(timeline) = self.cache.get(&path) {
             return Ok(timeline);
         }
         let memory = self.runs.reserve_without_deadline(RUN_BYTES..=RUN_BYTES).await;
@@ -81,20 +80,7 @@ impl DemonstrationRunner {
 
     /// The latest run stays however large it is: its page is about to ask for it again.
     fn add_to_cache(&self, path: String, timeline: Arc<Timeline>, bytes: usize) {
-        let (mut cache, room) = (self.cache.lock(), self.cache_bytes_max.saturating_sub(bytes));
-        cache.retain(|(known, ..)| *known != path);
-        while cache.len() == CACHED_RUNS_MAX || cache.iter().map(|(.., bytes)| bytes).sum::<usize>() > room {
-            cache.pop_front();
-        }
-        cache.push_back((path, timeline, bytes));
-    }
-
-    fn cached(&self, path: &str) -> Option<Arc<Timeline>> {
-        let mut cache = self.cache.lock();
-        let place = cache.iter().position(|(known, ..)| known == path)?;
-        let (path, timeline, bytes) = cache.remove(place)?;
-        cache.push_back((path, timeline.clone(), bytes));
-        Some(timeline)
+        self.cache.insert(path, timeline, bytes.min(self.cache_bytes_max));
     }
 }
 
@@ -164,6 +150,6 @@ mod tests {
         for path in paths {
             runner.add_to_cache(path.to_owned(), Arc::default(), runner.cache_bytes_max / 2);
         }
-        assert_eq!(paths.map(|path| runner.cached(path).is_some()), [false, true, true]);
+        assert_eq!(paths.map(|path| runner.cache.get(&path.to_owned()).is_some()), [false, true, true]);
     }
 }

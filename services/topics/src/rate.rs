@@ -1,8 +1,8 @@
 //! The rate of appends to a topic, from the end offsets that this node's pages have read. It covers the producers of all nodes, and
 //! costs nothing while no page is open.
 
-use parking_lot::Mutex;
-use std::collections::{HashMap, VecDeque};
+use service_host::BoundedCache;
+use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -12,26 +12,32 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// A shorter time gives no rate.
 const SPAN_MIN: Duration = Duration::from_millis(500);
 
-/// All samples are dropped when this many topics have some.
+/// The most topics that have samples.
 const TOPICS_MAX: usize = 2_000;
 
 /// Samples of the sum of a topic's end offsets, by the topic's id.
-#[derive(Default)]
-pub(crate) struct AppendRates(Mutex<HashMap<u64, VecDeque<(Instant, u64)>>>);
+pub(crate) struct AppendRates(BoundedCache<u64, VecDeque<(Instant, u64)>>);
+
+impl Default for AppendRates {
+    fn default() -> Self {
+        Self(BoundedCache::with_limits(TOPICS_MAX, usize::MAX))
+    }
+}
 
 impl AppendRates {
     /// Adds a sample, and returns the offsets per second since the oldest of the last minute.
     pub(crate) fn observe(&self, topic_id: u64, end_offsets: u64, now: Instant) -> Option<f64> {
-        let mut topics = self.0.lock();
-        if topics.len() >= TOPICS_MAX {
-            topics.clear();
-        }
-        let samples = topics.entry(topic_id).or_default();
-        samples.retain(|(time, _)| now - *time <= WINDOW);
-        if samples.back().is_none_or(|(time, _)| now - *time >= SAMPLE_INTERVAL) {
-            samples.push_back((now, end_offsets));
-        }
-        let (time, earlier) = *samples.front()?;
+        let mut oldest = None;
+        self.0.update(topic_id, |samples| {
+            let mut samples = samples.cloned().unwrap_or_default();
+            samples.retain(|(time, _)| now - *time <= WINDOW);
+            if samples.back().is_none_or(|(time, _)| now - *time >= SAMPLE_INTERVAL) {
+                samples.push_back((now, end_offsets));
+            }
+            oldest = samples.front().copied();
+            Some((samples, 0))
+        });
+        let (time, earlier) = oldest?;
         (now - time >= SPAN_MIN)
             .then(|| end_offsets.saturating_sub(earlier) as f64 / (now - time).as_secs_f64())
     }

@@ -6,10 +6,10 @@ use client::{Client, Consistency, Error};
 use common::hex;
 use futures_util::future::Either;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use parking_lot::Mutex;
-use service_host::{MemoryAccount, MemoryClass, RequestMemory};
+use service_host::{BoundedCache, MemoryAccount, MemoryClass, RequestMemory};
 use sha2::{Digest, Sha256};
-use std::collections::{BTreeMap, HashMap};
+use std::borrow::Cow;
+use std::sync::Arc;
 
 /// The chunk size, in bytes.
 pub(crate) const CHUNK_BYTES: usize = 512 << 10;
@@ -44,59 +44,11 @@ pub(crate) async fn store_blob(client: &Client, hash: &str, bytes: &[u8]) -> Res
     stream::iter(putting).buffer_unordered(CHUNKS_IN_FLIGHT_MAX).try_collect::<Vec<_>>().await.map(drop)
 }
 
-/// An LRU cache of chunks.
-#[derive(Debug, Default)]
-struct ChunkCache {
-    /// By hash and chunk number, each with its last recorded use.
-    pieces: HashMap<String, BTreeMap<u64, (Bytes, u64)>>,
-    order: BTreeMap<u64, (String, u64)>,
-    bytes: usize,
-    turn: u64,
-}
-
-/// A chunk's recency is updated only after this many accesses to the cache; updating on every hit would cost more than the
-/// hit.
-const NOTED_TURNS: u64 = 1_000;
-
-impl ChunkCache {
-    fn get_chunk(&mut self, hash: &str, piece: u64) -> Option<Bytes> {
-        self.turn += 1;
-        let (bytes, noted) = self.pieces.get_mut(hash)?.get_mut(&piece)?;
-        if self.turn - *noted > NOTED_TURNS {
-            self.order.remove(noted);
-            *noted = self.turn;
-            self.order.insert(self.turn, (hash.to_owned(), piece));
-        }
-        Some(bytes.clone())
-    }
-
-    fn insert_chunk(&mut self, hash: &str, piece: u64, bytes: Bytes, bytes_max: usize) {
-        let pieces = self.pieces.entry(hash.to_owned()).or_default();
-        if pieces.contains_key(&piece) {
-            return;
-        }
-        self.turn += 1;
-        self.bytes += bytes.len();
-        pieces.insert(piece, (bytes, self.turn));
-        self.order.insert(self.turn, (hash.to_owned(), piece));
-        while self.bytes > bytes_max
-            && let Some((_, (hash, piece))) = self.order.pop_first()
-            && let Some(pieces) = self.pieces.get_mut(&hash)
-        {
-            self.bytes -= pieces.remove(&piece).map_or(0, |(bytes, _)| bytes.len());
-            if pieces.is_empty() {
-                self.pieces.remove(&hash);
-            }
-        }
-    }
-}
-
 /// Reads chunks through the cache.
 #[derive(Debug)]
 pub(crate) struct CachedBlobReader {
     client: Client,
-    cache: Mutex<ChunkCache>,
-    cache_bytes_max: usize,
+    cache: BoundedCache<String, Bytes>,
     loads: MemoryAccount,
     /// Lets one load run while the budget is exhausted, because responses that have begun hold memory until they end.
     fallback_load: tokio::sync::Mutex<()>,
@@ -105,15 +57,14 @@ pub(crate) struct CachedBlobReader {
 impl CachedBlobReader {
     /// A reader for manifests that are read once. It caches nothing.
     pub(crate) fn new(client: Client) -> Self {
-        Self { cache_bytes_max: 0, ..Self::with_memory(client, &RequestMemory::default()) }
+        Self { cache: BoundedCache::new(0), ..Self::with_memory(client, &RequestMemory::default()) }
     }
 
     pub(crate) fn with_memory(client: Client, memory: &RequestMemory) -> Self {
         let loads = memory.account("web loads", MemoryClass::Read);
         Self {
             client,
-            cache: Mutex::default(),
-            cache_bytes_max: memory.cache_bytes(CACHE_BYTES_MAX),
+            cache: BoundedCache::new(memory.cache_bytes(CACHE_BYTES_MAX)),
             loads,
             fallback_load: tokio::sync::Mutex::default(),
         }
@@ -121,7 +72,8 @@ impl CachedBlobReader {
 
     /// Reads a chunk; `None` if it does not exist.
     pub(crate) async fn read_chunk(&self, hash: &str, piece: u64) -> Result<Option<Bytes>, Error> {
-        if let Some(bytes) = self.cached_chunk(hash, piece) {
+        let name = cache_name(hash, piece);
+        if let Some(bytes) = self.cached_chunk(&name) {
             return Ok(Some(bytes));
         }
         let key = chunk_key(hash, piece);
@@ -133,7 +85,7 @@ impl CachedBlobReader {
             None => self.client.get(&key).await?,
         };
         let Some(found) = found else { return Ok(None) };
-        self.cache_chunk(hash, piece, found.bytes.clone());
+        self.cache_chunk(name.into_owned(), found.bytes.clone());
         Ok(Some(found.bytes))
     }
 
@@ -145,13 +97,14 @@ impl CachedBlobReader {
         }
     }
 
-    pub(crate) fn cached_chunk(&self, hash: &str, piece: u64) -> Option<Bytes> {
-        self.cache.lock().get_chunk(hash, piece)
+    pub(crate) fn cached_chunk(&self, name: &str) -> Option<Bytes> {
+        self.cache.get_cloned(name)
     }
 
-    /// Caches a chunk. `hash` may be any name whose content never changes.
-    pub(crate) fn cache_chunk(&self, hash: &str, piece: u64, bytes: Bytes) {
-        self.cache.lock().insert_chunk(hash, piece, bytes, self.cache_bytes_max);
+    /// Caches a chunk under a name whose content never changes.
+    pub(crate) fn cache_chunk(&self, name: String, chunk: Bytes) {
+        let bytes = name.len() + chunk.len();
+        self.cache.insert(name, Arc::new(chunk), bytes);
     }
 
     /// Reads a whole blob.
@@ -168,6 +121,11 @@ impl CachedBlobReader {
     }
 }
 
+/// A chunk's name in the cache. Most files have one chunk, and a hit on it allocates nothing.
+fn cache_name(hash: &str, piece: u64) -> Cow<'_, str> {
+    if piece == 0 { hash.into() } else { chunk_key(hash, piece).into() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -175,15 +133,15 @@ mod tests {
     /// The cache evicts the least recently used chunk at its limit.
     #[test]
     fn the_oldest_goes() {
-        let mut kept = ChunkCache::default();
+        let kept = BoundedCache::<String, u64>::new(35_000);
+        let get = |piece| kept.get_cloned(&*cache_name("h", piece));
         for piece in 0..4 {
-            kept.insert_chunk("h", piece, Bytes::from(vec![0; 10]), 30);
-            (0..=NOTED_TURNS).for_each(|_| drop(kept.get_chunk("h", 0)));
+            kept.insert(cache_name("h", piece).into_owned(), Arc::new(piece), 10_000);
+            assert_eq!(get(0), Some(0));
         }
-        let there: Vec<u64> = (0..4).filter(|piece| kept.get_chunk("h", *piece).is_some()).collect();
-        assert_eq!((there, kept.bytes, kept.order.len()), (vec![0, 2, 3], 30, 3));
-        kept.insert_chunk("i", 0, Bytes::from(vec![0; 40]), 30);
-        assert_eq!((kept.bytes, kept.pieces.len()), (0, 0));
+        kept.insert("i".to_owned(), Arc::new(0), 40_000);
+        assert_eq!(Vec::from_iter((0..4).filter_map(get)), [0, 2, 3]);
+        assert_eq!(kept.entry_count(), 3);
     }
 
     #[test]

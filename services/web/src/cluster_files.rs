@@ -7,11 +7,9 @@ use crate::site::{ClusterFile, ContentLocation, SiteFile, UNSENT_BYTES_MAX};
 use bytes::Bytes;
 use client::files::FileUrl;
 use common::task::spawn_blocking;
-use parking_lot::Mutex;
 use service_host::chunks::Chunks;
-use service_host::{Failure, Host, MemoryClass};
+use service_host::{BoundedCache, Failure, Host, MemoryClass};
 use service_objects::{Error, INLINE_BYTES_MAX, Object, ObjectPath, Objects};
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -26,9 +24,6 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size of a large node's cached lookups. Visitors choose the paths, and a lookup holds the content of a very small file.
 const LOOKUPS_BYTES_MAX: usize = 16 << 20;
 
-/// The memory of a lookup without its name and its file.
-const LOOKUP_COST_BYTES: usize = 128;
-
 /// Larger files are streamed from the disks.
 const CACHED_BYTES_MAX: u64 = 1 << 20;
 
@@ -38,9 +33,9 @@ const COMPRESSED_BYTES_MAX: u64 = 4 << 20;
 /// The most files that are read into memory at a time.
 const LOADS_MAX: usize = 8;
 
-/// The chunk numbers under which the cache keeps a file's two representations.
-const PLAIN: u64 = 0;
-const GZIP: u64 = 1;
+/// How the names of a file's two representations end in the cache.
+const PLAIN: &str = "";
+const GZIP: &str = ".gz";
 
 /// A file, or the fact that it does not exist.
 pub(crate) type Lookup = Option<Arc<Object>>;
@@ -52,37 +47,12 @@ pub(crate) struct ClusterFileReader {
     objects: Result<Objects, Error>,
     cache: Arc<CachedBlobReader>,
     chunks: Option<Chunks>,
-    lookups: Mutex<LookupCache>,
+    lookups: LookupCache,
     loads: Semaphore,
 }
 
-/// It is emptied when it is full.
-#[derive(Debug, Default)]
-struct LookupCache {
-    /// By `BUCKET/KEY`, each with the time at which it was requested.
-    entries: HashMap<String, (Instant, Lookup)>,
-    bytes: usize,
-    bytes_max: usize,
-}
-
-impl LookupCache {
-    fn insert(&mut self, name: String, asked: Instant, found: Lookup) {
-        let cost = |lookup: &Lookup| {
-            LOOKUP_COST_BYTES + name.len() + lookup.as_deref().map_or(0, Object::memory_bytes)
-        };
-        match self.entries.get(&name) {
-            // A slow lookup must not bring back a version that a later one has replaced.
-            Some((at, _)) if *at > asked => return,
-            Some((_, replaced)) => self.bytes -= cost(replaced),
-            None => {}
-        }
-        if self.bytes + cost(&found) > self.bytes_max {
-            (self.entries, self.bytes) = (HashMap::new(), 0);
-        }
-        self.bytes += cost(&found);
-        self.entries.insert(name, (asked, found));
-    }
-}
+/// By `BUCKET/KEY`, each with the time at which it was requested and its size.
+type LookupCache<T = Lookup> = BoundedCache<String, (Instant, T, usize)>;
 
 impl ClusterFileReader {
     pub(crate) fn new(host: &Host, cache: Arc<CachedBlobReader>) -> Self {
@@ -90,10 +60,7 @@ impl ClusterFileReader {
             objects: Objects::of(host),
             cache,
             chunks: host.chunks().ok().cloned(),
-            lookups: Mutex::new(LookupCache {
-                bytes_max: host.memory().cache_bytes(LOOKUPS_BYTES_MAX),
-                ..LookupCache::default()
-            }),
+            lookups: BoundedCache::new(host.memory().cache_bytes(LOOKUPS_BYTES_MAX)),
             loads: Semaphore::new(LOADS_MAX),
         }
     }
@@ -106,18 +73,18 @@ impl ClusterFileReader {
     pub(crate) async fn lookup(&self, url: &FileUrl) -> Result<Lookup, Error> {
         let Ok(path) = ObjectPath::new(url.bucket(), url.key()) else { return Ok(None) };
         let (name, asked) = (url.path(), Instant::now());
-        let cached = self.lookups.lock().entries.get(&name).cloned();
+        let cached = self.lookups.get_cloned(&name);
         let found = match cached {
-            Some((at, found)) if at.elapsed() < LOOKUP_TTL => return Ok(found),
-            Some((_, stale)) => match timeout(REFRESH_TIMEOUT, self.fetch(&path)).await {
+            Some((at, found, _)) if at.elapsed() < LOOKUP_TTL => return Ok(found),
+            Some((_, stale, _)) => match timeout(REFRESH_TIMEOUT, self.fetch(&path)).await {
                 Ok(Ok(found)) => found,
                 Ok(Err(_)) | Err(_) => {
-                    return Ok(renew(&mut self.lookups.lock().entries, &name).unwrap_or(stale));
+                    return Ok(renew(&self.lookups, name).unwrap_or(stale));
                 }
             },
             None => self.fetch(&path).await?,
         };
-        self.lookups.lock().insert(name, asked, found.clone());
+        remember(&self.lookups, name, asked, found.clone());
         Ok(found)
     }
 
@@ -163,18 +130,23 @@ impl ClusterFileReader {
     async fn load_cached(
         &self,
         file: &ClusterFile,
-        representation: u64,
+        representation: &str,
         plain: Option<Bytes>,
     ) -> Result<Bytes, Failure> {
         let ClusterFile { objects, object } = file;
         // Not by ETag: a writer can choose content with another file's MD5.
-        let name = format!("{}/{}#{:x}", object.path.bucket(), object.path.key(), object.info.version);
-        if let Some(bytes) = self.cache.cached_chunk(&name, representation) {
+        let name = format!(
+            "{}/{}#{:x}{representation}",
+            object.path.bucket(),
+            object.path.key(),
+            object.info.version
+        );
+        if let Some(bytes) = self.cache.cached_chunk(&name) {
             return Ok(bytes);
         }
         let _permit = self.loads.acquire().await?;
         // Another request may have loaded it meanwhile.
-        if let Some(bytes) = self.cache.cached_chunk(&name, representation) {
+        if let Some(bytes) = self.cache.cached_chunk(&name) {
             return Ok(bytes);
         }
         let mut bytes = match plain {
@@ -188,16 +160,29 @@ impl ClusterFileReader {
             // The cache counts the length, so no spare capacity may stay.
             bytes = gzip?.into_boxed_slice().into();
         }
-        self.cache.cache_chunk(&name, representation, bytes.clone());
+        self.cache.cache_chunk(name, bytes.clone());
         Ok(bytes)
     }
 }
 
+fn remember(lookups: &LookupCache, name: String, asked: Instant, found: Lookup) {
+    // The cache holds the name twice.
+    let bytes = 2 * name.len() + found.as_deref().map_or(0, Object::memory_bytes);
+    // A slow lookup must not bring back a version that a later one has replaced.
+    lookups.update(name, |cached| {
+        cached.is_none_or(|(at, ..)| *at <= asked).then_some(((asked, found, bytes), bytes))
+    });
+}
+
 /// Renews and returns the entry that is cached now, which may be newer than the one that a failed lookup began with.
-fn renew<T: Clone>(lookups: &mut HashMap<String, (Instant, T)>, name: &str) -> Option<T> {
-    let (at, found) = lookups.get_mut(name)?;
-    *at = Instant::now();
-    Some(found.clone())
+fn renew<T: Clone>(lookups: &LookupCache<T>, name: String) -> Option<T> {
+    let mut renewed = None;
+    lookups.update(name, |cached| {
+        let (_, found, bytes) = cached?;
+        renewed = Some(found.clone());
+        Some(((Instant::now(), found.clone(), *bytes), *bytes))
+    });
+    renewed
 }
 
 #[cfg(test)]
@@ -207,20 +192,21 @@ mod tests {
     /// Visitors cannot grow the cache beyond its size, and renewing a lookup takes no room.
     #[test]
     fn lookups_are_bounded_in_bytes() {
-        let mut cache = LookupCache { bytes_max: 4_000, ..LookupCache::default() };
+        let cache = BoundedCache::new(4_000);
         let sizes = [0, 1, 1, 1, 2, 3].map(|name| {
-            cache.insert(format!("{name:1000}"), Instant::now(), None);
-            cache.entries.len()
+            remember(&cache, format!("{name:500}"), Instant::now(), None);
+            cache.entry_count()
         });
-        assert_eq!(sizes, [1, 2, 2, 2, 3, 1]);
+        assert_eq!(sizes, [1, 2, 2, 2, 3, 3]);
     }
 
     #[test]
     fn a_failed_lookup_keeps_the_cached_version() {
-        let mut lookups = HashMap::from([("b/a".to_owned(), (Instant::now(), "newer"))]);
+        let lookups = BoundedCache::new(4_000);
+        lookups.insert("b/a".to_owned(), Arc::new((Instant::now(), "newer", 0)), 0);
         let before = Instant::now();
-        assert_eq!(renew(&mut lookups, "b/a"), Some("newer"));
-        assert!(lookups["b/a"].0 >= before);
-        assert_eq!(renew(&mut lookups, "b/evicted"), None);
+        assert_eq!(renew(&lookups, "b/a".to_owned()), Some("newer"));
+        assert!(lookups.get_cloned("b/a").unwrap().0 >= before);
+        assert_eq!(renew(&lookups, "b/evicted".to_owned()), None);
     }
 }

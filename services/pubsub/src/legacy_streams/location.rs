@@ -1,7 +1,7 @@
 //! Where each topic's messages are, as far as this node knows.
 
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use service_host::BoundedCache;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 /// The most topics whose location a node remembers.
@@ -20,23 +20,28 @@ pub(super) enum TopicLocation {
 }
 
 /// What a node has learned. The fence corrects a [`TopicLocation::Stream`] that has become wrong.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct TopicLocationCache {
     pub(super) is_closed: AtomicBool,
-    topics: Mutex<BTreeMap<String, TopicLocation>>,
+    topics: BoundedCache<String, TopicLocation>,
+}
+
+impl Default for TopicLocationCache {
+    fn default() -> Self {
+        Self {
+            is_closed: AtomicBool::new(false),
+            topics: BoundedCache::with_limits(LOCATIONS_MAX, usize::MAX),
+        }
+    }
 }
 
 impl TopicLocationCache {
     pub(super) fn get(&self, topic: &str) -> Option<TopicLocation> {
-        self.topics.lock().get(topic).copied()
+        self.topics.get_cloned(topic)
     }
 
     pub(super) fn remember(&self, topic: &str, location: TopicLocation) -> TopicLocation {
-        let mut topics = self.topics.lock();
-        if topics.len() >= LOCATIONS_MAX {
-            topics.clear();
-        }
-        topics.insert(topic.to_owned(), location);
+        self.topics.insert(topic.to_owned(), Arc::new(location), 0);
         location
     }
 }

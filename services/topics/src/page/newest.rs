@@ -5,9 +5,8 @@
 
 use super::preview::RecordPreview;
 use futures_util::{StreamExt, stream};
-use parking_lot::Mutex;
-use service_host::Host;
 use service_host::html::ROWS_PER_PAGE;
+use service_host::{BoundedCache, Host};
 use service_partitions::{Error, Log, Partition, PartitionBounds};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -35,8 +34,13 @@ pub(super) struct NewestRecords {
 type CacheKey = Vec<(u64, u32, PartitionBounds)>;
 
 /// Spares an open page from reading a quiet topic every second.
-#[derive(Default)]
-struct NewestCache(Mutex<VecDeque<(CacheKey, Arc<NewestRecords>)>>);
+struct NewestCache(BoundedCache<CacheKey, NewestRecords>);
+
+impl Default for NewestCache {
+    fn default() -> Self {
+        Self(BoundedCache::with_limits(CACHED_PAGES_MAX, usize::MAX))
+    }
+}
 
 /// The part of a partition that has not been read.
 struct BackwardCursor {
@@ -57,8 +61,8 @@ pub(super) async fn read_newest(
         partitions.iter().map(|(partition, bounds)| (partition.topic.id, partition.index, *bounds)),
     );
     let cache = host.shared::<NewestCache>();
-    if let Some((_, cached)) = cache.0.lock().iter().find(|(cached, _)| *cached == key) {
-        return cached.clone();
+    if let Some(cached) = cache.0.get(&key) {
+        return cached;
     }
     let window = ROWS_PER_PAGE.div_ceil(partitions.len().max(1)) as u64;
     let cursors = Vec::from_iter(partitions.into_iter().map(|(partition, bounds)| BackwardCursor {
@@ -75,9 +79,7 @@ pub(super) async fn read_newest(
     }
     let newest = Arc::new(newest);
     if newest.failure.is_none() {
-        let mut pages = cache.0.lock();
-        pages.push_front((key, newest.clone()));
-        pages.truncate(CACHED_PAGES_MAX);
+        cache.0.insert(key, newest.clone(), 0);
     }
     newest
 }

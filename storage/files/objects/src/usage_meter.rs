@@ -47,7 +47,7 @@ pub enum CountUrgency {
 
 /// A node's meters, by each bucket's name and creation time.
 #[derive(Default)]
-pub(crate) struct UsageMeters(Mutex<HashMap<(String, u64), Arc<UsageMeter>>>);
+pub(crate) struct UsageMeters(pub(crate) Mutex<HashMap<(String, u64), Arc<UsageMeter>>>);
 
 /// What a node knows of one bucket's size.
 #[derive(Default)]

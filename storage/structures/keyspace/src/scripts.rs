@@ -14,8 +14,8 @@ use crate::store::{cluster_error_reply, within};
 use crate::unit::ValidatedCommand;
 use bytes::Bytes;
 use client::{Error, Range};
-use parking_lot::Mutex;
-use std::collections::HashMap;
+use service_host::BoundedCache;
+use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -30,7 +30,7 @@ const LEASE: Duration = Duration::from_millis(200);
 /// How long a node uses its copy without asking again after the key did not answer.
 const OUTAGE_LEASE: Duration = Duration::from_secs(5);
 
-/// A node clears its cached scripts when they exceed either limit, or the size of a cache on a small node.
+/// A node evicts cached scripts when they exceed either limit, or the size of a cache on a small node.
 const COPIES_MAX: usize = 1_000;
 const COPIED_BYTES_MAX: usize = 64 << 20;
 
@@ -44,14 +44,10 @@ const HELP: [&str; 5] = [
 
 /// A node's cache of the cluster's scripts.
 #[derive(Debug, Default)]
-pub struct ScriptCache(Mutex<ScriptCacheEntries>);
+pub struct ScriptCache(OnceLock<ScriptCopies>);
 
-#[derive(Debug, Default)]
-struct ScriptCacheEntries {
-    /// The cached scripts, each with its lease's expiry.
-    by_sha: HashMap<String, (Bytes, Instant)>,
-    bytes: usize,
-}
+/// By SHA-1, each with its lease's expiry.
+type ScriptCopies = BoundedCache<String, (Bytes, Instant)>;
 
 impl ScriptCache {
     /// Turns `EVALSHA` into `EVAL`, and stores the script of an `EVAL`. False where no script has the SHA-1.
@@ -132,12 +128,7 @@ impl ScriptCache {
                 .write_evicting(0, StoredSize::of_record(key.as_bytes(), script), || keys.put(&key, script))
                 .await?;
         }
-        self.0.lock().cache_script_copy(
-            engine.memory.cache_bytes(COPIED_BYTES_MAX),
-            sha.clone(),
-            script,
-            lease_end,
-        );
+        self.cache_script_copy(engine, sha.clone(), script, lease_end);
         Ok(sha)
     }
 
@@ -155,7 +146,7 @@ impl ScriptCache {
         sha: &str,
         supplied: Option<&Bytes>,
     ) -> Result<Option<Bytes>, Error> {
-        let (now, copy) = (Instant::now(), self.0.lock().by_sha.get(sha).cloned());
+        let (now, copy) = (Instant::now(), self.copies(engine).get_cloned(sha));
         let copy = match copy {
             Some((script, lease_end)) if now < lease_end => return Ok(Some(script)),
             copy => copy.map(|(script, _)| script).or_else(|| supplied.cloned()),
@@ -165,45 +156,38 @@ impl ScriptCache {
         let (script, lease_end) = match (found, copy) {
             (Ok(Some(found)), _) => (found.bytes, now + LEASE),
             (Ok(None), _) => {
-                self.0.lock().forget_script_copy(sha);
+                self.copies(engine).remove(&sha.to_owned());
                 return Ok(None);
             }
             (Err(Error::Unavailable { .. }), Some(copy)) => (copy, Instant::now() + OUTAGE_LEASE),
             (Err(error), _) => return Err(error),
         };
-        Ok(Some(self.0.lock().cache_script_copy(
-            engine.memory.cache_bytes(COPIED_BYTES_MAX),
-            sha.to_owned(),
-            &script,
-            lease_end,
-        )))
+        Ok(Some(self.cache_script_copy(engine, sha.to_owned(), &script, lease_end)))
     }
-}
 
-impl ScriptCacheEntries {
-    fn forget_script_copy(&mut self, sha: &str) {
-        self.bytes -= self.by_sha.remove(sha).map_or(0, |(copy, _)| copy.len());
+    fn copies(&self, engine: &CommandEngine) -> &ScriptCopies {
+        self.0.get_or_init(|| {
+            BoundedCache::with_limits(COPIES_MAX, engine.memory.cache_bytes(COPIED_BYTES_MAX))
+        })
     }
 
     /// Returns the copy. The original may be a slice that would keep a larger buffer alive.
     fn cache_script_copy(
-        &mut self,
-        bytes_max: usize,
+        &self,
+        engine: &CommandEngine,
         sha: String,
         script: &[u8],
         lease_end: Instant,
     ) -> Bytes {
-        if let Some((copy, end)) = self.by_sha.get_mut(&sha) {
-            *end = lease_end.max(*end);
-            return copy.clone();
-        }
-        if self.by_sha.len() >= COPIES_MAX || self.bytes + script.len() > bytes_max {
-            *self = Self::default();
-        }
-        let copy = Bytes::copy_from_slice(script);
-        self.bytes += copy.len();
-        self.by_sha.insert(sha, (copy.clone(), lease_end));
-        copy
+        // The latest script stays however large it is.
+        let bytes = script.len().min(engine.memory.cache_bytes(COPIED_BYTES_MAX));
+        let mut stored = Bytes::new();
+        self.copies(engine).update(sha, |cached| {
+            let (copy, end) = cached.cloned().unwrap_or_else(|| (Bytes::copy_from_slice(script), lease_end));
+            stored.clone_from(&copy);
+            Some(((copy, lease_end.max(end)), bytes))
+        });
+        stored
     }
 }
 

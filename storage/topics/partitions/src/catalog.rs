@@ -75,7 +75,7 @@ async fn read_topic(store: &LogStore, name: &str) -> Result<(Arc<Topic>, WritePr
     };
     let topic = value.as_ref().map(|value| decode_topic(name, &value.bytes)).transpose()?;
     let Some(topic) = topic.filter(|topic| !topic.is_reserved) else {
-        store.topic_cache.lock().remove(name);
+        store.topic_cache.remove(&name.to_owned());
         return Err(Error::UnknownTopic(name.to_owned()));
     };
     Ok((topic, Value::unchanged(value.as_ref())))
@@ -85,16 +85,12 @@ pub(crate) async fn fresh_topic(store: &LogStore, name: &str) -> Result<Arc<Topi
     let began = Instant::now();
     let (topic, _) = read_topic(store, name).await?;
     store.remember_name(&topic);
-    let mut cache = store.topic_cache.lock();
-    if cache.len() >= store.cache_entries_max() {
-        cache.clear();
-    }
-    cache.insert(name.to_owned(), (began, topic.clone()));
+    store.topic_cache.insert(name.to_owned(), Arc::new((began, topic.clone())), 0);
     Ok(topic)
 }
 
 pub(crate) async fn cached_topic(store: &LogStore, name: &str) -> Result<Arc<Topic>, Error> {
-    let cached = store.topic_cache.lock().get(name).cloned();
+    let cached = store.topic_cache.get_cloned(name);
     match cached {
         Some((read, topic)) if read.elapsed() < CACHE_TTL => Ok(topic),
         // No topic changes while that group has no quorum, and each head names its topic's id.
@@ -155,7 +151,7 @@ pub(crate) async fn create_topic(store: &LogStore, wanted: Topic) -> Result<Arc<
         .when(&key, WritePrecondition::Absent);
     let transaction = record_creation(store, transaction, id)?;
     let held = transaction.put(&key, encode_topic(&topic)).commit().await?.held;
-    store.topic_cache.lock().remove(name);
+    store.topic_cache.remove(&name.to_owned());
     if held { Ok(topic) } else { Err(Error::TopicExists(name.to_owned())) }
 }
 
@@ -173,7 +169,7 @@ pub(crate) async fn change_topic(
         let added = new.all_partitions().skip(old.partitions as usize).collect();
         let transaction = create_partitions(store, &new, added).await?.when(&key, unchanged);
         if transaction.put(&key, encode_topic(&new)).commit().await?.held {
-            store.topic_cache.lock().remove(name);
+            store.topic_cache.remove(&name.to_owned());
             return Ok(new);
         }
     }
@@ -196,7 +192,7 @@ pub(crate) async fn delete_topic(store: &LogStore, name: &str, id: Option<u64>) 
         let transaction = transaction.put(keys::purge(topic.id), proto::encode(&topic.id));
         if transaction.put_for(keys::deleted(name), proto::encode(&now_ms), PRODUCER_TTL).commit().await?.held
         {
-            store.topic_cache.lock().remove(name);
+            store.topic_cache.remove(&name.to_owned());
             return Ok(());
         }
     }

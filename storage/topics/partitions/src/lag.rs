@@ -10,17 +10,17 @@ use crate::record_reader::RecordPage;
 use crate::state::PartitionBounds;
 use crate::topic::Partition;
 use futures_util::{StreamExt, stream};
-use parking_lot::Mutex;
-use service_host::Host;
+use service_host::{BoundedCache, Host};
 use service_recipes::stable_hash;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// A consumer lags when its next record is this old. It is Kafka's default `max.poll.interval.ms`.
 pub const LAGGING_MS: u64 = 300_000;
 
-/// All probes are forgotten when there are this many.
+/// The most probes that a node remembers.
 const PROBES_MAX: usize = 60_000;
 
 /// A measurement starts probes for this long, and leaves the rest to the next one.
@@ -53,8 +53,13 @@ pub struct PartitionLag {
 /// The topic's id, the partition, and a hash of the consumer's name.
 type ProbeKey = (u64, u32, u64);
 
-#[derive(Default)]
-struct ProbeCache(Mutex<HashMap<ProbeKey, Probe>>);
+struct ProbeCache(BoundedCache<ProbeKey, Probe>);
+
+impl Default for ProbeCache {
+    fn default() -> Self {
+        Self(BoundedCache::with_limits(PROBES_MAX, usize::MAX))
+    }
+}
 
 /// What a read from `offset` has found. Times are Unix times.
 #[derive(Clone, Copy, Debug)]
@@ -120,10 +125,9 @@ pub async fn measure_partition_lags(
     }
     let now_ms = host.cluster_time().await?.agreed_unix_ms();
     cache.refresh(&log, behind, now_ms).await;
-    let probes = cache.0.lock();
     let lags = positions.iter().zip(bounds).map(|(position, bounds)| {
         let bounds = bounds?;
-        let probe = probes.get(&position.probe_key()).filter(|_| position.offset < bounds.stable_offset);
+        let probe = cache.get(position).filter(|_| position.offset < bounds.stable_offset);
         Some(PartitionLag { bounds, age_ms: probe.map_or(0, |probe| probe.age_ms(position.offset, now_ms)) })
     });
     Ok(lags.collect())
@@ -143,18 +147,14 @@ async fn read_position_bounds(log: &Log, positions: &[ConsumerPosition]) -> Vec<
 }
 
 impl ProbeCache {
+    fn get(&self, position: &ConsumerPosition) -> Option<Probe> {
+        self.0.get_cloned(&position.probe_key())
+    }
+
     /// Repeats inconclusive probes, the oldest first, so that none starves.
     async fn refresh(&self, log: &Log, mut behind: Vec<&ConsumerPosition>, now_ms: u64) {
-        {
-            let mut probes = self.0.lock();
-            if probes.len() >= PROBES_MAX {
-                probes.clear();
-            }
-            behind.retain(|at| {
-                !probes.get(&at.probe_key()).is_some_and(|probe| probe.is_conclusive(at.offset, now_ms))
-            });
-            behind.sort_by_cached_key(|at| probes.get(&at.probe_key()).map(|probe| probe.probed_ms));
-        }
+        behind.retain(|at| !self.get(at).is_some_and(|probe| probe.is_conclusive(at.offset, now_ms)));
+        behind.sort_by_cached_key(|at| self.get(at).map(|probe| probe.probed_ms));
         let due = stream::iter(0..behind.len()).take_until(sleep(PROBING_TIME));
         due.for_each_concurrent(CONCURRENT_PROBES_MAX, |index| self.probe(log, behind[index], now_ms)).await;
     }
@@ -165,9 +165,8 @@ impl ProbeCache {
             timeout(PROBE_TIMEOUT, read_next_timestamp(position.offset, read)).await.ok().flatten();
         // A record without a plausible timestamp has waited since it was first seen.
         let record_ms = record_ms.map(|ms| u64::try_from(ms).map_or(now_ms, |ms| ms.min(now_ms)));
-        self.0
-            .lock()
-            .insert(position.probe_key(), Probe { offset: position.offset, probed_ms: now_ms, record_ms });
+        let probe = Probe { offset: position.offset, probed_ms: now_ms, record_ms };
+        self.0.insert(position.probe_key(), Arc::new(probe), 0);
     }
 }
 

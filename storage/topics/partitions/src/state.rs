@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 const RECENT_COMMITS: usize = 8;
 
 /// The offsets that a partition holds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct PartitionBounds {
     /// The first offset that is retained.
@@ -114,7 +114,7 @@ pub(crate) struct PartitionTail {
 }
 
 /// What [`abort_removal`](crate::abort_removal) has done. It is encoded only once that has run, which takes format level 4.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct AbortRemovals {
     pub(crate) count: u64,
     /// The records of all removed transactions were below this offset.

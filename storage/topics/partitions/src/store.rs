@@ -20,8 +20,8 @@ use proto::{Code, FormatLevel};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use record_batch::RecordBatch;
-use service_host::{AutomationPauses, MemoryAccount, MemoryClass, RequestMemory};
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use service_host::{AutomationPauses, BoundedCache, MemoryAccount, MemoryClass, RequestMemory};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -38,7 +38,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a node uses a partition's start without reading it again. Maintenance reads it sooner while the node appends.
 const START_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// The size of the cache of topics, and of the hints, on a large node. Each is emptied when it is full.
+/// The size of the cache of topics, and of the hints, on a large node.
 const CACHE_BYTES_MAX: usize = 50 << 20;
 const CACHE_ENTRY_BYTES: usize = 512;
 
@@ -86,15 +86,17 @@ pub(crate) struct LogStore {
     pub(crate) pauses: AutomationPauses,
     pub(crate) read_account: MemoryAccount,
     pub(crate) batch_cache: Arc<BatchCache>,
+    /// The limit of `topic_cache`, of `topic_names` and of `hints`.
+    pub(crate) cache_entries_max: usize,
     /// By name, with the time at which the read began.
-    pub(crate) topic_cache: Mutex<HashMap<String, (Instant, Arc<Topic>)>>,
+    pub(crate) topic_cache: BoundedCache<String, (Instant, Arc<Topic>)>,
     /// By topic id. An id never gets another name, so no entry is ever wrong.
-    pub(crate) topic_names: Mutex<HashMap<u64, String>>,
+    pub(crate) topic_names: BoundedCache<u64, String>,
     /// The scans for ids that `topic_names` lacks.
     pub(crate) name_scans: NameScans,
     /// What the last of those scans has found.
     pub(crate) id_listing: Mutex<Option<TopicIdListing>>,
-    hints: Mutex<HashMap<PartitionId, PartitionHints>>,
+    hints: BoundedCache<PartitionId, PartitionHints>,
     random: Mutex<StdRng>,
 }
 
@@ -116,6 +118,7 @@ impl LogStore {
         let in_space = |client: &Client| client.space(SPACE).with_consistency(Consistency::Linearizable);
         let (client, reader, random) = (in_space(client), in_space(reader), Mutex::new(random));
         let read_account = memory.account("topics reads", MemoryClass::Read);
+        let cache_entries_max = memory.cache_bytes(CACHE_BYTES_MAX) / CACHE_ENTRY_BYTES;
         let batch_cache = BatchCache::new(memory.account("topics decoded batches", MemoryClass::Read));
         Self {
             client,
@@ -124,38 +127,31 @@ impl LogStore {
             memory,
             read_account,
             batch_cache,
+            cache_entries_max,
             pauses: AutomationPauses::default(),
-            topic_cache: Mutex::default(),
-            topic_names: Mutex::default(),
+            topic_cache: BoundedCache::with_limits(cache_entries_max, usize::MAX),
+            topic_names: BoundedCache::with_limits(cache_entries_max, usize::MAX),
             name_scans: NameScans::default(),
             id_listing: Mutex::default(),
-            hints: Mutex::default(),
+            hints: BoundedCache::with_limits(cache_entries_max, usize::MAX),
             random,
         }
     }
 
-    pub(crate) fn cache_entries_max(&self) -> usize {
-        self.memory.cache_bytes(CACHE_BYTES_MAX) / CACHE_ENTRY_BYTES
-    }
-
     pub(crate) fn remember_name(&self, topic: &Topic) {
-        let mut names = self.topic_names.lock();
-        if names.len() >= self.cache_entries_max() {
-            names.clear();
-        }
-        names.entry(topic.id).or_insert_with(|| topic.name.clone());
+        self.topic_names.update(topic.id, |known| known.is_none().then(|| (topic.name.clone(), 0)));
     }
 
     pub(crate) fn hints(&self, partition: &Partition) -> PartitionHints {
-        self.hints.lock().get(&partition.id()).copied().unwrap_or_default()
+        self.hints.get_cloned(&partition.id()).unwrap_or_default()
     }
 
     pub(crate) fn update_hints(&self, partition: &Partition, update: impl FnOnce(&mut PartitionHints)) {
-        let mut hints = self.hints.lock();
-        if hints.len() >= self.cache_entries_max() {
-            hints.clear();
-        }
-        update(hints.entry(partition.id()).or_default());
+        self.hints.update(partition.id(), |hints| {
+            let mut hints = hints.copied().unwrap_or_default();
+            update(&mut hints);
+            Some((hints, 0))
+        });
     }
 
     /// A log without chunks is in one process.
@@ -211,7 +207,7 @@ impl LogStore {
 
     /// The error for a partition whose topic turns out to be deleted.
     pub(crate) fn topic_is_gone(&self, partition: &Partition) -> Error {
-        self.topic_cache.lock().remove(&partition.topic.name);
+        self.topic_cache.remove(&partition.topic.name);
         Error::UnknownTopic(partition.topic.name.clone())
     }
 

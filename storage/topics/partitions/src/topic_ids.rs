@@ -33,9 +33,8 @@ pub(crate) async fn find_topics(store: &LogStore, ids: &[u64]) -> Result<Vec<Opt
 
 /// Returns whether all ids have names then.
 fn fill_from_cache(store: &LogStore, names: &mut NamesById) -> bool {
-    let cache = store.topic_names.lock();
     for (id, name) in names.iter_mut().filter(|(_, name)| name.is_none()) {
-        *name = cache.get(id).cloned();
+        *name = store.topic_names.get_cloned(id);
     }
     names.values().all(Option::is_some)
 }
@@ -60,7 +59,7 @@ async fn scan_names(store: &LogStore, mut names: NamesById) -> Result<NamesById,
     while let Some(page) = missing_space_as_empty(scan.next_page().await)? {
         // One unreadable record must not stop the consumers of all other topics.
         for topic in page.records.iter().flat_map(decode_listed_topic) {
-            if store.topic_names.lock().len() < store.cache_entries_max() / 2 {
+            if store.topic_names.entry_count() < store.cache_entries_max / 2 {
                 store.remember_name(&topic);
             }
             names.entry(topic.id).and_modify(|name| *name = Some(topic.name.clone()));
