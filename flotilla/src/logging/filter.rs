@@ -59,6 +59,20 @@ const OWN_PREFIXES: [&str; 10] = [
     "bench",
 ];
 
+/// The beginnings of module paths as releases log them, each with a place that has some of those modules.
+const MOVED_MODULES: [(&str, &str); 10] = [
+    ("flotilla::", "flotilla::commands::"),
+    ("flotilla::", "flotilla::server::"),
+    ("flotilla::", "flotilla_backup::"),
+    ("kvserver::", "kvserver_http::"),
+    ("service_bus::", "service_bus_engine::"),
+    ("service_mapreduce::", "service_mapreduce_engine::"),
+    ("service_metrics::", "service_metrics_"),
+    ("service_metrics::", "service_metrics_scrape::"),
+    ("service_registry::", "service_registry_engine::"),
+    ("service_work::", "service_work_engine::"),
+];
+
 /// A [`normalize_filter`] filter whose bare level holds for our crates alone. Libraries log at most warnings, and openraft nothing, unless
 /// the filter names them.
 pub(super) fn with_quiet_libraries(filter: &str) -> String {
@@ -78,10 +92,15 @@ pub(super) fn with_quiet_libraries(filter: &str) -> String {
     [library_level.to_owned()].into_iter().chain(defaults).chain(named).collect::<Vec<_>>().join(",")
 }
 
-/// Makes a directive for a module of `kvserver` hold for the module of that name in `kvserver_http` too, as in `kvserver::http=debug`.
-pub(super) fn with_front_end_modules(filter: &str) -> String {
-    let modules = split_directives(filter).into_iter().filter_map(|part| part.strip_prefix("kvserver::"));
-    let mut parts = Vec::from_iter(modules.map(|module| format!("kvserver_http::{module}")));
+/// Repeats each directive for the [`MOVED_MODULES`] that it names, so that a filter written for a release keeps matching.
+pub(super) fn with_moved_modules(filter: &str) -> String {
+    let mut parts = Vec::new();
+    for directive in split_directives(filter) {
+        for (released, moved) in MOVED_MODULES {
+            parts.extend(directive.strip_prefix(released).map(|rest| format!("{moved}{rest}")));
+        }
+    }
+    // Of two directives for one module the last wins, which must be the user's.
     parts.push(filter.to_owned());
     parts.join(",")
 }
@@ -190,12 +209,13 @@ mod tests {
         }
     }
 
-    /// The HTTP server's modules can be named by the path under which the node exports them.
+    /// A module can be named by its path in a release.
     #[test]
-    fn node_modules_cover_the_front_end() {
-        assert_eq!(with_front_end_modules("warn,kvserver=info"), "warn,kvserver=info");
+    fn released_paths_match_moved_modules() {
+        assert!(with_moved_modules("service_metrics::alerts=off").starts_with("service_metrics_alerts=off,"));
+        assert_eq!(with_moved_modules("warn,kvserver=info"), "warn,kvserver=info");
         assert_eq!(
-            with_front_end_modules("info,kvserver::http=debug"),
+            with_moved_modules("info,kvserver::http=debug"),
             "kvserver_http::http=debug,info,kvserver::http=debug"
         );
     }
