@@ -32,7 +32,7 @@ use crate::outage::{OutageDetector, STALL_TIME};
 use crate::placeholder::Placeholder;
 use crate::quota::StoredSize;
 use crate::read_cache::{ReadCache, ReadRequest, StoreKey};
-use crate::receipts::ReceiptLedger;
+use crate::receipts::ledger::ReceiptLedger;
 use crate::reply::{REPLY_BYTES_MAX, Reply, total_reply_bytes};
 use crate::script_host::SharedScriptState;
 use crate::size::KEYS_MAX;

@@ -7,7 +7,7 @@ use crate::key_layout::{ORDER_BITS, format_hash_prefix, is_redis_head, parse_has
 use crate::keys::type_name;
 use crate::placeholder::Placeholder;
 use crate::read_cache::{cached_bytes, prefix_end};
-use crate::receipts::RECEIPT_PREFIX;
+use crate::receipts::record::RECEIPT_PREFIX;
 use crate::reply::Reply;
 use crate::scan::ScanRequest;
 use crate::script_context::FetchedKeyListing;

@@ -12,15 +12,14 @@
 //! nodes' [memory](ledger); [recovery] returns an item unless a node that answers has one. So no item is lost in the node, and one
 //! can be delivered twice.
 
-mod ledger;
-mod record;
+pub(crate) mod ledger;
+pub(crate) mod record;
 mod recovery;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use ledger::ReceiptLedger;
 pub use ledger::{DeliveryState, ReceiptId};
-pub(crate) use record::{RECEIPT_PREFIX, is_paged_receipt, pop_with_receipt};
+pub(crate) use record::{is_paged_receipt, pop_with_receipt};
 pub(crate) use recovery::{run_recovery, settle_delivered};
 
 use crate::engine::CommandEngine;

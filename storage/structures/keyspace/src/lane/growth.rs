@@ -6,7 +6,7 @@ use crate::gc_marker::decode_marker_entry;
 use crate::key_monitor::KeyMonitor;
 use crate::quota::StoredSize;
 use crate::read_cache::StoreKey;
-use crate::receipts::RECEIPT_PREFIX;
+use crate::receipts::record::RECEIPT_PREFIX;
 use crate::settings::KeyspaceSettings;
 use crate::unit::{AtomicWriteRequest, ValidatedCommand};
 use common::btree::CollectBTree;
