@@ -1,5 +1,5 @@
-//! The reply that callers in the process match on. It is released as `Reply` with all its variants, so it cannot grow; any other type
-//! of RESP3 becomes its form in RESP2.
+//! The reply that callers in the process match on. It is released as `Reply` with all its variants, so it cannot grow. Any other type
+//! of RESP3 is a [`BasicReply::Push`] of its type's byte and its text, whereas a real push begins with a string.
 
 use crate::reply::{Reply, TOO_LARGE_TEXT, verbatim_text};
 use bytes::Bytes;
@@ -47,7 +47,16 @@ impl BasicReply {
 
     /// The reply's approximate size in bytes, in memory or encoded.
     pub fn approximate_bytes(&self) -> usize {
-        Reply::from(self.clone()).approximate_bytes()
+        let items: usize = match self {
+            Self::Array(all) | Self::Set(all) | Self::Push(all) => {
+                all.iter().map(Self::approximate_bytes).sum()
+            }
+            Self::Map(pairs) | Self::Named(pairs) | Self::Pairs(pairs) => {
+                pairs.iter().map(|(one, other)| one.approximate_bytes() + other.approximate_bytes()).sum()
+            }
+            _ => return Reply::from(self.clone()).approximate_bytes(),
+        };
+        Reply::NoArray.approximate_bytes() + items
     }
 
     /// A bulk string with a copy of `text`.
@@ -69,6 +78,27 @@ impl BasicReply {
     pub fn encode(&self, is_modern: bool, out: &mut Vec<u8>) {
         Reply::from(self.clone()).encode(is_modern, out);
     }
+
+    /// Replaces the pushes that stand for scalars with those scalars' forms in RESP2, at any depth.
+    pub(crate) fn downgrade_scalars(&mut self) {
+        match self {
+            Self::Push(items) => match decode_scalar(items) {
+                Some(Reply::Boolean(value)) => *self = Self::Integer(value.into()),
+                Some(Reply::BigNumber(digits) | Reply::LongDouble(digits)) => {
+                    *self = Self::Bulk(digits.into())
+                }
+                Some(Reply::Verbatim(content)) => {
+                    *self = Self::Bulk(content.slice_ref(verbatim_text(&content)))
+                }
+                _ => {}
+            },
+            Self::Array(all) | Self::Set(all) => all.iter_mut().for_each(Self::downgrade_scalars),
+            Self::Map(pairs) | Self::Named(pairs) | Self::Pairs(pairs) => {
+                pairs.iter_mut().flat_map(|(one, other)| [one, other]).for_each(Self::downgrade_scalars);
+            }
+            _ => {}
+        }
+    }
 }
 
 impl From<Reply> for BasicReply {
@@ -88,9 +118,10 @@ impl From<Reply> for BasicReply {
             Reply::Double(number) => Self::Double(number),
             Reply::Text(text) => Self::Text(text),
             Reply::Push(all) => Self::Push(convert_all(all)),
-            Reply::Boolean(value) => Self::Integer(value.into()),
-            Reply::BigNumber(digits) | Reply::LongDouble(digits) => Self::Bulk(digits.into()),
-            Reply::Verbatim(content) => Self::Bulk(content.slice_ref(verbatim_text(&content))),
+            Reply::Boolean(value) => encode_scalar(b'#', Bytes::from(if value { "t" } else { "f" })),
+            Reply::BigNumber(digits) => encode_scalar(b'(', digits.into()),
+            Reply::LongDouble(digits) => encode_scalar(b',', digits.into()),
+            Reply::Verbatim(content) => encode_scalar(b'=', content),
         }
     }
 }
@@ -111,7 +142,7 @@ impl From<BasicReply> for Reply {
             BasicReply::Set(all) => Self::Set(convert_all(all)),
             BasicReply::Double(number) => Self::Double(number),
             BasicReply::Text(text) => Self::Text(text),
-            BasicReply::Push(all) => Self::Push(convert_all(all)),
+            BasicReply::Push(all) => decode_scalar(&all).unwrap_or_else(|| Self::Push(convert_all(all))),
         }
     }
 }
@@ -122,6 +153,23 @@ pub(crate) fn convert_all<A, B: From<A>>(all: Vec<A>) -> Vec<B> {
 
 fn convert_pairs<A, B: From<A>>(pairs: Vec<(A, A)>) -> Vec<(B, B)> {
     pairs.into_iter().map(|(one, other)| (one.into(), other.into())).collect()
+}
+
+fn encode_scalar(type_byte: u8, text: Bytes) -> BasicReply {
+    BasicReply::Push(vec![BasicReply::Integer(type_byte.into()), BasicReply::Bulk(text)])
+}
+
+/// The scalar that the items of a push stand for, unless it is a real one.
+fn decode_scalar(items: &[BasicReply]) -> Option<Reply> {
+    let [BasicReply::Integer(type_byte), BasicReply::Bulk(text)] = items else { return None };
+    let digits = || String::from_utf8_lossy(text).into_owned();
+    match u8::try_from(*type_byte).ok()? {
+        b'#' => Some(Reply::Boolean(*text == "t")),
+        b'(' => Some(Reply::BigNumber(digits())),
+        b',' => Some(Reply::LongDouble(digits())),
+        b'=' => Some(Reply::Verbatim(text.clone())),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -138,7 +186,30 @@ mod tests {
             (Reply::long_double(1.5), Reply::bulk_from_text("1.5")),
             (Reply::verbatim(b"md", b"hi"), Reply::bulk_from_text("hi")),
         ] {
-            assert_eq!(Reply::from(BasicReply::from(nest(scalar))), nest(basic));
+            let mut reply = BasicReply::from(nest(scalar));
+            reply.downgrade_scalars();
+            assert_eq!(Reply::from(reply), nest(basic));
+        }
+    }
+
+    /// The engine's callers get each scalar with its released shape, size and encoding.
+    #[test]
+    fn resp3_scalars_keep_their_released_form() {
+        for (scalar, type_byte, text, encodings) in [
+            (Reply::Boolean(false), 35, "f", ":0 #f "),
+            (Reply::big_number("12"), 40, "12", "$2 12 (12 "),
+            (Reply::long_double(180.0), 44, "180", "$3 180 ,180 "),
+            (Reply::verbatim(b"md", b"hi"), 61, "md :hi", "$2 hi =6 md :hi "),
+        ] {
+            let (reply, mut out) = (BasicReply::from(scalar), Vec::new());
+            assert_eq!(
+                reply,
+                BasicReply::Push(vec![BasicReply::Integer(type_byte), BasicReply::bulk_from_text(text)])
+            );
+            assert_eq!(reply.approximate_bytes(), 96 + text.len());
+            reply.encode(false, &mut out);
+            reply.encode(true, &mut out);
+            assert_eq!(String::from_utf8(out).unwrap().replace("\r\n", " "), encodings);
         }
     }
 

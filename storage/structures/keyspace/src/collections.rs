@@ -101,7 +101,10 @@ impl InProcessRedisClient {
     pub async fn ask(&self, words: Vec<Bytes>) -> BasicReply {
         let command = Self::parse_command(words);
         if command.is_read_only() {
-            return self.engine.call_memory().scope(self.engine.execute_read(&command)).await.into();
+            let mut reply =
+                BasicReply::from(self.engine.call_memory().scope(self.engine.execute_read(&command)).await);
+            reply.downgrade_scalars();
+            return reply;
         }
         let replies = self.execute_writes(vec![command], Vec::new()).await;
         replies.and_then(|mut replies| replies.pop()).unwrap_or(BasicReply::Nothing)
@@ -112,7 +115,10 @@ impl InProcessRedisClient {
         commands: Vec<ValidatedCommand>,
         watched: WatchConditions,
     ) -> Option<Vec<BasicReply>> {
-        self.engine.call_memory().scope(self.engine.execute_writes(commands, watched)).await
+        let mut replies =
+            self.engine.call_memory().scope(self.engine.execute_writes(commands, watched)).await?;
+        replies.iter_mut().for_each(BasicReply::downgrade_scalars);
+        Some(replies)
     }
 
     /// Executes commands atomically; does nothing and returns `None` if the key `unless` exists.

@@ -111,7 +111,9 @@ fn format_reply(reply: &Reply) -> String {
         Reply::Array(all) | Reply::Set(all) => list(all.iter().collect()),
         Reply::Push(_) => panic!("no script pushes"),
         Reply::Boolean(_) | Reply::BigNumber(_) | Reply::LongDouble(_) | Reply::Verbatim(_) => {
-            format_reply(&BasicReply::from(reply.clone()).into())
+            let mut basic = BasicReply::from(reply.clone());
+            basic.downgrade_scalars();
+            format_reply(&basic.into())
         }
         Reply::Map(pairs) | Reply::Named(pairs) | Reply::Pairs(pairs) => {
             list(pairs.iter().flat_map(|(key, value)| [key, value]).collect())
