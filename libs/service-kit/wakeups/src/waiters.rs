@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -33,7 +33,7 @@ struct WaiterTable {
 /// By key, and then by a registration's id and the key's index in it. No entry is empty.
 type SignalsByKey = BTreeMap<Bytes, BTreeMap<(u64, usize), Arc<Signal>>>;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum KeyMatch {
     Exact,
     Prefix,
@@ -71,7 +71,7 @@ impl Waiters {
 
     /// Wakes the subscribers of `key` and of its prefixes.
     pub fn wake(&self, key: &[u8]) {
-        self.0.lock().wake(key);
+        self.0.lock().wake(key, &mut |_, _| true);
     }
 
     /// Wakes every subscriber, because changes may have been missed.
@@ -85,10 +85,14 @@ impl Waiters {
         self.register(KeyMatch::Exact, keys)
     }
 
+    /// Wakes the subscribers of each key or prefix once: all the changes precede that wake-up.
     pub(crate) fn wake_batch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         let mut table = self.0.lock();
-        let woken: usize = keys.map(|key| table.wake(key)).sum();
-        table.unwanted_batches = table.unwanted_batches.saturating_add(usize::from(woken == 0));
+        let mut woken = BTreeSet::new();
+        for key in keys {
+            table.wake(key, &mut |matching, length| woken.insert((matching, &key[..length])));
+        }
+        table.unwanted_batches = table.unwanted_batches.saturating_add(usize::from(woken.is_empty()));
     }
 
     /// How many batches have woken no waiter since the last call.
@@ -157,16 +161,17 @@ impl WaiterTable {
         }
     }
 
-    /// Returns how many signals it has raised.
-    fn wake(&self, key: &[u8]) -> usize {
-        let by_prefix =
-            self.prefixes.range(..=key.len()).filter_map(|(length, section)| section.get(&key[..*length]));
-        let mut raised = 0;
-        for signals in by_prefix.chain(self.keys.get(key)) {
-            signals.iter().for_each(|((_, index), signal)| signal.raise(*index));
-            raised += signals.len();
+    /// Asks `is_due` about `key` and each of its prefixes, by their length, if they have subscribers.
+    fn wake(&self, key: &[u8], is_due: &mut dyn FnMut(KeyMatch, usize) -> bool) {
+        let prefixes =
+            self.prefixes.range(..=key.len()).map(|(length, section)| (KeyMatch::Prefix, *length, section));
+        for (matching, length, section) in prefixes.chain([(KeyMatch::Exact, key.len(), &self.keys)]) {
+            if let Some(signals) = section.get(&key[..length])
+                && is_due(matching, length)
+            {
+                signals.iter().for_each(|((_, index), signal)| signal.raise(*index));
+            }
         }
-        raised
     }
 }
 
@@ -230,6 +235,18 @@ mod tests {
         assert!(all.iter().all(Subscription::take_wakeup));
         drop(all);
         assert!(is_empty(&waiters));
+    }
+
+    /// A batch costs one signal for a waiter, however many of its changes concern that waiter.
+    #[test]
+    fn a_batch_signals_each_waiter_once() {
+        let waiters = Waiters::default();
+        let all = [waiters.subscribe_to_prefix(b"a"), waiters.subscribe(b"a"), waiters.subscribe(b"ab")];
+        for batches in 1..=2 {
+            waiters.wake_batch(["ab", "a", "ac", "ab", "a"].into_iter().map(str::as_bytes));
+            assert!(all.iter().all(|one| one.registration.signal.generation.load(SeqCst) == batches));
+        }
+        assert_eq!(waiters.take_unwanted_batches(), 0);
     }
 
     /// Changes before the wait make one wake-up, and a cancelled wait does not consume it.
