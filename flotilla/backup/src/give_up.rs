@@ -47,46 +47,55 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of the repair while another group has no quorum. It succeeds only if no kind needs that group.
 const BLOCKED_REPAIR_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Which groups to give up, and what replaces their data.
+/// Which groups to give up, and how.
 #[derive(Debug)]
 pub struct GiveUpOptions {
     /// The ids of all lost groups.
     pub groups: Vec<u64>,
-    /// A backup of the same cluster that fills their shards; without one they will be empty.
-    pub from: Option<BackupPath>,
     /// Whether all automations whose rules return stay paused afterwards, not only those that delete.
     pub paused: bool,
     /// Its expected epoch applies to the first change.
     pub admin: AdminOptions,
 }
 
-/// How far a give-up got. Groups are finished one by one, so it may have both results and an error.
-#[derive(Debug)]
+/// Groups whose successors serve repaired shards. Each is finished in a step of its own, so that the caller can report it at once.
 #[must_use]
-pub struct GiveUpReport {
-    /// The groups whose successors serve repaired shards.
-    pub finished: Vec<GivenUpGroupJson>,
-    /// Whether that is all of them.
-    pub result: Result<(), Error>,
+pub struct RepairedGroups {
+    /// All of them, as in `g2 g3`.
+    names: String,
+    pending: VecDeque<(GivenUpGroupJson, ShardUploader)>,
+    /// The ids of other groups, which earlier runs have left unfinished.
+    pub unfinished_others: Vec<u64>,
+    /// Keeps the backup locked: a run that fails to finish a group is repeated with it.
+    _source: ShardSource,
+}
+
+impl RepairedGroups {
+    /// Has the controller record that the next group is finished, and returns it; `None` after the last.
+    pub async fn finish_next(&mut self) -> Result<Option<GivenUpGroupJson>, Error> {
+        let Some((_, uploader)) = self.pending.front() else { return Ok(None) };
+        uploader.send(RecreationStep::Finish).await.map_err(|why| with_resume_advice(why, &self.names))?;
+        Ok(self.pending.pop_front().map(|(group, _)| group))
+    }
 }
 
 /// Gives up groups, or resumes an earlier run with the same options.
+///
+/// `locate_backup` yields the backup of the same cluster that fills their shards; without one they will be empty. It may read a
+/// passphrase, so it runs only once the groups are known to be lost.
 pub fn give_up_groups<'a>(
     context: &'a Context,
     options: &'a GiveUpOptions,
-) -> LocalBoxFuture<'a, GiveUpReport> {
-    Box::pin(async move {
-        let mut finished = Vec::new();
-        let result = replace_groups(context, options, &mut finished).await;
-        GiveUpReport { finished, result }
-    })
+    locate_backup: &'a dyn Fn() -> Result<Option<BackupPath>, Error>,
+) -> LocalBoxFuture<'a, Result<RepairedGroups, Error>> {
+    Box::pin(replace_groups(context, options, locate_backup))
 }
 
 async fn replace_groups(
     context: &Context,
     options: &GiveUpOptions,
-    finished: &mut Vec<GivenUpGroupJson>,
-) -> Result<(), Error> {
+    locate_backup: &dyn Fn() -> Result<Option<BackupPath>, Error>,
+) -> Result<RepairedGroups, Error> {
     let admin = &AdminClient::with_options(context, options.admin.clone());
     let reader = &admin.without_expected_epoch();
     let (earlier, map) = (list_given_up(reader).await?, reader.fetch_map().await?);
@@ -94,8 +103,8 @@ async fn replace_groups(
     let groups = find_lost_shards(&client, &options.groups, &earlier, &map).await?;
     let (names, shard_count) = (join_groups(groups.keys().copied()), map.shard_map.shards);
     let pauses = PauseClient::connect(context, PauseReason::GiveUp, options.paused).await?;
-    let source =
-        ShardSource::open(options.from.as_ref(), &client, context, &Vec::from_iter(groups.values())).await?;
+    let from = locate_backup()?;
+    let source = ShardSource::open(from.as_ref(), &client, context, &Vec::from_iter(groups.values())).await?;
     let previewed =
         LostShards::new(groups.values().flat_map(|lost| lost.shards.iter()).collect(), shard_count);
     let (mut rules, mut text) = (source.find_rules(&previewed).await?, String::new());
@@ -113,9 +122,7 @@ async fn replace_groups(
         given_up.iter().flat_map(|it| &it.shards).copied().map(ShardId).collect(),
         shard_count,
     );
-    let resumable = |why: Error| {
-        why.into_unfinished("", &format!("; {names} is given up: run the same command to resume"))
-    };
+    let resumable = |why| with_resume_advice(why, &names);
     if lost.shards != previewed.shards {
         rules = source.find_rules(&lost).await.map_err(resumable)?;
     }
@@ -136,19 +143,16 @@ async fn replace_groups(
         None => resumable(why),
     })?;
     pauses.report_held().await.map_err(resumable)?;
-    for (group, uploader) in given_up.into_iter().zip(uploaders) {
-        uploader.send(RecreationStep::Finish).await.map_err(resumable)?;
-        finished.push(group);
-    }
     let is_left = |it: &&GivenUpGroupJson| {
         !it.finished && !options.groups.contains(&it.id) && !options.groups.contains(&it.successor)
     };
-    for GivenUpGroupJson { id, .. } in earlier.iter().filter(is_left) {
-        context
-            .observer
-            .warn(&format!("`flotilla group give-up g{id}` is unfinished: run it again, with its --from"));
-    }
-    Ok(())
+    let unfinished_others = earlier.iter().filter(is_left).map(|group| group.id).collect();
+    let pending = given_up.into_iter().zip(uploaders).collect();
+    Ok(RepairedGroups { names, pending, unfinished_others, _source: source })
+}
+
+fn with_resume_advice(why: Error, names: &str) -> Error {
+    why.into_unfinished("", &format!("; {names} is given up: run the same command to resume"))
 }
 
 async fn list_given_up(admin: &AdminClient) -> Result<Vec<GivenUpGroupJson>, Error> {

@@ -43,7 +43,7 @@ pub use cluster::connector::{AdminOptions, Connector, Context, RouteCall, RouteR
 pub use error::Error;
 pub use format::damage::BackupDamage;
 pub use format::manifest::{BackupManifest, BaseBackupRef};
-pub use give_up::{GIVEN_UP_PATH, GiveUpOptions, GiveUpReport, give_up_groups};
+pub use give_up::{GIVEN_UP_PATH, GiveUpOptions, RepairedGroups, give_up_groups};
 pub use kinds::find_space_id;
 pub use listing::{ListedBackup, describe_backup, list_backups};
 pub use observer::{Observer, Progress, Question, Stage};

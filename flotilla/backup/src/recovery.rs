@@ -36,9 +36,17 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Claims `folder`, so that a wrong one is refused before the `directories` are read.
-    pub fn begin(folder: &BackupPath, directories: &[PathBuf]) -> Result<Self, Error> {
+    /// Claims `folder`, so that a wrong one is refused before the `directories` are read. A missing `key_file` will be created,
+    /// so it must be outside them too.
+    pub fn begin(
+        folder: &BackupPath,
+        key_file: Option<&Path>,
+        directories: &[PathBuf],
+    ) -> Result<Self, Error> {
         check_outside(&folder.parent().scratch_folder(), directories)?;
+        if let Some(file) = key_file.filter(|file| !file.exists()) {
+            check_outside(parent_folder(file), directories)?;
+        }
         if !folder.is_remote() {
             check_outside(parent_folder(&folder.address), directories)?;
         }

@@ -54,7 +54,8 @@ use tokio::task::coop::consume_budget;
 /// How many spaces are checked for keys at once.
 const SCANS_IN_FLIGHT_MAX: usize = 16;
 
-/// What to restore, and how. It has no `Debug`, because it holds a secret.
+/// What to restore, and how.
+#[derive(Debug)]
 pub struct RestoreOptions {
     /// The backup.
     pub folder: BackupPath,
@@ -68,8 +69,6 @@ pub struct RestoreOptions {
     pub paused: bool,
     /// Whether to leave out buckets, files, topics, logs and metrics.
     pub without_files: bool,
-    /// Opens the backup's signing key.
-    pub recovery_key: Option<RecoveryKey>,
     /// Revisions continue above this one too; at most [`REVISIONS_ABOVE_MAX`].
     pub revisions_above: Option<u64>,
     /// The timeout for connecting and for one read or write of keys, including retries.
@@ -103,12 +102,15 @@ pub struct Restore {
 
 impl Restore {
     /// Verifies the backup and writes it. The future may be dropped at any time: the next run resumes from the checkpoint.
+    ///
+    /// `load_key` yields the key that opens the backup's signing key, if any. It runs once the backup and the spaces are found.
     pub fn write_data<'a>(
         &'a mut self,
         context: &'a Context,
         options: &'a RestoreOptions,
+        load_key: &'a dyn Fn() -> Result<Option<RecoveryKey>, Error>,
     ) -> LocalBoxFuture<'a, Result<RestoreReport, Error>> {
-        Box::pin(restore_until_last_step(context, options, self))
+        Box::pin(restore_until_last_step(context, options, load_key, self))
     }
 
     /// Removes the checkpoint, after `write_data` has succeeded. From then on another run is refused, because the cluster holds keys.
@@ -153,6 +155,7 @@ pub async fn restore_only_signing_key(
 async fn restore_until_last_step(
     context: &Context,
     options: &RestoreOptions,
+    load_key: &dyn Fn() -> Result<Option<RecoveryKey>, Error>,
     restore: &mut Restore,
 ) -> Result<RestoreReport, Error> {
     let chain = StoredBackup::open_backup(&options.folder)?.lock_with_ancestors()?;
@@ -172,7 +175,7 @@ async fn restore_until_last_step(
         None if options.without_files => format!("{} --without-files", manifest.id),
         None => manifest.id.clone(),
     };
-    let recovery = options.recovery_key.as_ref();
+    let recovery = load_key()?;
     let wants_files = selection.map_or(!options.without_files, |selection| {
         spaces_naming_blobs().any(|name| selection.writes_to(name))
     });
@@ -190,7 +193,7 @@ async fn restore_until_last_step(
     let pauses = PauseClient::connect(context, PauseReason::Restore, options.paused).await?;
     contents.compare_with_cluster(&client).await?;
     let sealed = contents.sealed_signing_key.take();
-    let restore_signing_key = async || match recovery {
+    let restore_signing_key = async || match &recovery {
         Some(recovery) => signing_key::restore_signing_key(context, sealed.as_deref(), recovery).await,
         None => Ok(()),
     };

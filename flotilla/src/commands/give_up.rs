@@ -3,10 +3,10 @@
 use crate::commands::admin::connector::{admin_options, command_context};
 use crate::commands::admin::{self, AdminConnectionArgs};
 use crate::commands::backup::storage::StorageArgs;
-use crate::commands::backup_error::into_failure;
+use crate::commands::backup_error::{from_failure, into_failure};
 use crate::commands::kv::{ask_confirmation, require_terminal};
 use crate::commands::observer::TerminalObserver;
-use flotilla_backup::{GIVEN_UP_PATH, GiveUpOptions, GiveUpReport, give_up_groups};
+use flotilla_backup::{GIVEN_UP_PATH, GiveUpOptions, give_up_groups};
 use kvserver::service::GivenUpGroupJson;
 use serde_json::json;
 use service_cli::arguments::parse_group;
@@ -34,16 +34,21 @@ pub(crate) struct GiveUpArgs {
 /// Runs the command.
 pub(crate) async fn run(admin: &AdminConnectionArgs, args: GiveUpArgs) -> Result<(), Failure> {
     let context = command_context(&admin.nodes, TerminalObserver { is_confirmed: args.yes });
-    let from = args.from.as_deref().map(|from| args.storage.resolve(from)).transpose()?;
-    let options =
-        GiveUpOptions { groups: args.groups, from, paused: args.paused, admin: admin_options(admin) };
-    let GiveUpReport { finished, result } = give_up_groups(&context, &options).await;
-    for GivenUpGroupJson { id, successor, shards, .. } in finished {
+    let locate_backup =
+        || args.from.as_deref().map(|from| args.storage.resolve(from)).transpose().map_err(from_failure);
+    let options = GiveUpOptions { groups: args.groups, paused: args.paused, admin: admin_options(admin) };
+    let mut repaired = give_up_groups(&context, &options, &locate_backup).await.map_err(into_failure)?;
+    while let Some(GivenUpGroupJson { id, successor, shards, .. }) =
+        repaired.finish_next().await.map_err(into_failure)?
+    {
         let summary = json!({"group": id, "successor": successor, "shards": shards});
         let text = format!("g{id} is given up, and g{successor} serves its shards\n");
         admin::print_response(admin, &summary.to_string(), || Ok(text))?;
     }
-    result.map_err(into_failure)
+    for id in &repaired.unfinished_others {
+        tracing::warn!("`flotilla group give-up g{id}` is unfinished: run it again, with its --from");
+    }
+    Ok(())
 }
 
 /// `flotilla group forget`.

@@ -8,11 +8,10 @@ use crate::commands::observer::{OTHER_HISTORY_ADVICE, TerminalObserver};
 use crate::commands::offline::{OfflineArgs, OfflineReport, data_directory_parser};
 use crate::commands::token::read_or_create_recovery_key;
 use crate::server::backup_runner::DAMAGED_EXIT_CODE;
-use flotilla_backup::{BackupManifest, Recovery, check_outside};
+use flotilla_backup::{BackupManifest, Recovery};
 use kvserver::offline::{StaleReason, StoppedCluster, ValueVerificationMode};
 use serde_json::json;
 use service_cli::Failure;
-use service_cli::arguments::parent_folder;
 use std::path::PathBuf;
 
 const HELP: &str = "Name every directory that is left, also damaged ones; the command changes none. Each shard comes from its most advanced
@@ -52,10 +51,8 @@ pub(crate) struct RecoverArgs {
 /// Runs the command.
 pub(crate) async fn run(args: RecoverArgs) -> Result<(), Failure> {
     let folder = interruptible(args.storage.resolve(&args.to)?)?;
-    if let Some(file) = args.recovery_key.as_ref().filter(|file| !file.exists()) {
-        check_outside(parent_folder(file), &args.directories).map_err(into_failure)?;
-    }
-    let recovery = Recovery::begin(&folder, &args.directories).map_err(into_failure)?;
+    let recovery =
+        Recovery::begin(&folder, args.recovery_key.as_deref(), &args.directories).map_err(into_failure)?;
     let scratch = recovery.scratch_folder();
     let work = async |cluster| write_backup(&args, cluster, recovery).await;
     args.offline.with_cluster(&args.directories, &scratch, ValueVerificationMode::All, work).await

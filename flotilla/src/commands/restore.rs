@@ -3,7 +3,7 @@
 use crate::commands::admin::connector::command_context;
 use crate::commands::backup::storage::StorageArgs;
 use crate::commands::backup::summary::{describe_files, with_file_bytes, with_missing_keys};
-use crate::commands::backup_error::into_failure;
+use crate::commands::backup_error::{from_failure, into_failure};
 use crate::commands::interruption::{interruptible, run_until_signal};
 use crate::commands::observer::TerminalObserver;
 use crate::commands::space::set_rules_command;
@@ -108,25 +108,26 @@ pub(crate) struct RestoreArgs {
 /// Runs the command.
 pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     let context = command_context(&args.nodes, TerminalObserver { is_confirmed: args.yes });
-    let folder = args.storage.resolve(&args.folder)?;
-    let recovery_key = args.recovery_key.as_deref().map(read_recovery_key).transpose()?;
-    if let (Some(key), true) = (&recovery_key, args.space == [access::SIGNING_SPACE]) {
-        restore_only_signing_key(&context, &folder, key).await.map_err(into_failure)?;
+    if let (Some(file), true) = (&args.recovery_key, args.space == [access::SIGNING_SPACE]) {
+        let (key, folder) = (read_recovery_key(file)?, args.storage.resolve(&args.folder)?);
+        restore_only_signing_key(&context, &folder, &key).await.map_err(into_failure)?;
         return Ok(args.output.write_text_or_json("the signing key is restored", json!({}))?);
     }
     let (mut signals, mut restore) = (ShutdownSignalReceiver::install_handlers()?, Restore::default());
-    let options = RestoreOptions {
-        folder: interruptible(folder)?,
-        spaces: args.space,
-        new_name: args.new_name,
-        into_existing: args.into_existing,
-        paused: args.paused,
-        without_files: args.without_files,
-        recovery_key,
-        revisions_above: args.revisions_above,
-        timeout: args.timeout,
+    let load_key = || args.recovery_key.as_deref().map(read_recovery_key).transpose().map_err(from_failure);
+    let writing = async {
+        let options = RestoreOptions {
+            folder: args.storage.resolve(&args.folder).and_then(interruptible).map_err(from_failure)?,
+            spaces: args.space,
+            new_name: args.new_name,
+            into_existing: args.into_existing,
+            paused: args.paused,
+            without_files: args.without_files,
+            revisions_above: args.revisions_above,
+            timeout: args.timeout,
+        };
+        restore.write_data(&context, &options, &load_key).await
     };
-    let writing = restore.write_data(&context, &options);
     let written = run_until_signal(&mut signals, writing, ": run the same command to resume").await;
     if written.is_err() {
         reinstate_space_rules(&mut restore, &mut signals).await;
