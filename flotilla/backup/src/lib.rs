@@ -47,7 +47,7 @@ pub use give_up::{GIVEN_UP_PATH, GiveUpOptions, RepairedGroups, give_up_groups};
 pub use kinds::find_space_id;
 pub use listing::{ListedBackup, describe_backup, list_backups};
 pub use observer::{Observer, Progress, Question, Stage};
-pub use offline::{OfflineOptions, check_outside, open_stopped_cluster};
+pub use offline::{OfflineOptions, open_stopped_cluster};
 pub use recovery::Recovery;
 pub use report::BackupReport;
 pub use restore::{REVISIONS_ABOVE_MAX, Restore, RestoreOptions, RestoreReport, restore_only_signing_key};

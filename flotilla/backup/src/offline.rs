@@ -31,7 +31,7 @@ pub async fn open_stopped_cluster(options: OfflineOptions<'_>) -> Result<(TempDi
 }
 
 /// Refuses a `folder` for output that is within one of the data `directories`.
-pub fn check_outside(folder: &Path, directories: &[PathBuf]) -> Result<(), Error> {
+pub(crate) fn check_outside(folder: &Path, directories: &[PathBuf]) -> Result<(), Error> {
     let resolved = folder.canonicalize().map_err(|error| Error::on_path("write in", folder, error))?;
     match directories
         .iter()
