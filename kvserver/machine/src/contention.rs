@@ -5,7 +5,7 @@
 use super::key_expiry::key_expiry;
 use super::leases;
 use super::locks::{KeyLockHolderCounts, locks_of_part};
-use super::ranges::KeyRange;
+use super::ranges::{GuardTarget, KeyRange};
 use super::records::{
     ATTACHED, DueExpiration, KeyExpiryRule, lease_lock_key, lease_record_key, parse_space_key,
 };
@@ -109,9 +109,11 @@ impl KvMachine {
             let mut due = shard.derived.due_expirations(now_ms).take(DUE_KEYS_MAX);
             due.any(|due| matches!(due, DueExpiration::Key(space, key) if range.contains(*space, key)))
         };
+        let has_expiring_keys = shard.derived.has_expiring_keys();
         part.ties.iter().any(|tie| has_ended(tie.lease))
-            || part.guards.iter().filter_map(KeyRange::from_precondition).any(has_gone_in)
-            || (shard.derived.has_expiring_keys()
-                && part.guards.iter().any(|guard| has_gone((guard.space, guard.key))))
+            || part.guards.iter().any(|guard| match GuardTarget::decode(guard.space, guard.key) {
+                GuardTarget::Key => has_expiring_keys && has_gone((guard.space, guard.key)),
+                GuardTarget::Range(range) => has_gone_in(range),
+            })
     }
 }

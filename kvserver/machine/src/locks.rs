@@ -4,7 +4,7 @@
 //! has a shared lock; a key that it changes has an exclusive lock until it ends. A [range](super::ranges) that it relies on
 //! is a shared lock on all its keys, including absent ones.
 
-use super::ranges::{KeyRange, RANGE};
+use super::ranges::{GuardTarget, RANGE};
 use super::records::{
     ATTACHED, decode_prepared_part, lease_lock_key, lease_record_key, sequence_counter_key,
 };
@@ -65,9 +65,10 @@ impl TransactionLockTable {
     pub(super) fn key_lock_counts(&self, space: SpaceId, key: &[u8]) -> KeyLockHolderCounts {
         let mut hold = self.keys.get(&space).and_then(|keys| keys.get(key)).copied().unwrap_or_default();
         for (guard_key, of_range) in self.locked_keys_from(SpaceId::SYSTEM, &[RANGE]) {
-            let Some(range) = KeyRange::from_guard_key(SpaceId::SYSTEM, guard_key) else { break };
-            if range.contains(space, key) {
-                hold.readers += of_range.readers;
+            match GuardTarget::decode(SpaceId::SYSTEM, guard_key) {
+                GuardTarget::Range(range) if range.contains(space, key) => hold.readers += of_range.readers,
+                GuardTarget::Range(_) => {}
+                GuardTarget::Key => break,
             }
         }
         hold
@@ -86,11 +87,13 @@ impl TransactionLockTable {
 
     /// Whether a key that a guard relies on is locked exclusively.
     fn is_guard_write_locked(&self, guard: &KeyPrecondition<'_>) -> bool {
-        let Some(range) = KeyRange::from_precondition(guard) else {
-            return self.key_lock_counts(guard.space, guard.key).writers > 0;
-        };
-        let keys = self.locked_keys_from(range.space, range.lower_bound());
-        keys.take_while(|(key, _)| range.contains(range.space, key)).any(|(_, hold)| hold.writers > 0)
+        match GuardTarget::decode(guard.space, guard.key) {
+            GuardTarget::Key => self.key_lock_counts(guard.space, guard.key).writers > 0,
+            GuardTarget::Range(range) => {
+                let keys = self.locked_keys_from(range.space, range.lower_bound());
+                keys.take_while(|(key, _)| range.contains(range.space, key)).any(|(_, hold)| hold.writers > 0)
+            }
+        }
     }
 
     /// Whether a key under `prefix` is locked exclusively.

@@ -1,17 +1,38 @@
 //! Range guards: a transaction's condition that the keys of a range in one shard are as a scan found them.
 //!
-//! A range guard is a [`KeyPrecondition`] on a key of [`SpaceId::SYSTEM`] that no shard stores. The key encodes the range; its
+//! A range guard is a [`proto::KeyPrecondition`] on a key of [`SpaceId::SYSTEM`] that no shard stores. The key encodes the range; its
 //! expected version and revision are the two numbers of a [`RangeDigest`]. A prepared transaction locks that key like any
 //! guard's, which [`locks`](super::locks) treats as a shared lock on the whole range. Only clusters at
 //! [`Level::RANGES`](proto::Level::RANGES) log one: an earlier build would look the key up.
 
 use super::index::IndexEntry;
 use super::keys::SpaceShardKeyMap;
-use proto::{KeyPrecondition, RangeDigest, Revision, SpaceId, Version, WritePrecondition};
+use proto::{RangeDigest, Revision, SpaceId, Version, WritePrecondition};
 use std::ops::Bound;
 
 /// The first byte of a range guard's key; no kind of [record](super::records) has it.
 pub(super) const RANGE: u8 = b'r';
+
+/// What a guard relies on, and so what its lock covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GuardTarget<'a> {
+    /// The key itself.
+    Key,
+    /// All keys of a range, including absent ones.
+    Range(KeyRange<'a>),
+}
+
+impl<'a> GuardTarget<'a> {
+    /// The target of a guard or a lock on `key` in `space`. A caller's key costs one comparison.
+    #[inline]
+    pub fn decode(space: SpaceId, key: &'a [u8]) -> Self {
+        if space == SpaceId::SYSTEM {
+            KeyRange::from_guard_key(key).map_or(Self::Key, Self::Range)
+        } else {
+            Self::Key
+        }
+    }
+}
 
 /// The keys of a space that start with `prefix`, from `start` to `last`, both inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,15 +60,9 @@ impl<'a> KeyRange<'a> {
         WritePrecondition::Exactly { version: Version(digest.keys), revision: Revision(digest.sum) }
     }
 
-    /// The range that a guarded or locked key stands for, if any.
-    pub fn from_guard_key(space: SpaceId, key: &'a [u8]) -> Option<Self> {
-        let encoded = key.strip_prefix(&[RANGE]).filter(|_| space == SpaceId::SYSTEM)?;
-        let (space, prefix, start, last) = proto::decode(encoded).ok()?;
+    fn from_guard_key(key: &'a [u8]) -> Option<Self> {
+        let (space, prefix, start, last) = proto::decode(key.strip_prefix(&[RANGE])?).ok()?;
         Some(Self { space, prefix, start, last })
-    }
-
-    pub(super) fn from_precondition(guard: &KeyPrecondition<'a>) -> Option<Self> {
-        Self::from_guard_key(guard.space, guard.key)
     }
 
     /// No key of the range is below this one, and the range is contiguous from it on.
@@ -92,7 +107,8 @@ mod tests {
         let range = KeyRange { space: SpaceId(2), prefix: b"p", start: b"pa", last: Some(b"pz") };
         let key = range.guard_key();
         assert_eq!(key, b"r\x01\x02\x01p\x02pa\x01\x02pz");
-        assert_eq!(KeyRange::from_guard_key(SpaceId::SYSTEM, &key), Some(range));
-        assert_eq!(KeyRange::from_guard_key(SpaceId::DEFAULT, &key), None);
+        assert_eq!(GuardTarget::decode(SpaceId::SYSTEM, &key), GuardTarget::Range(range));
+        assert_eq!(GuardTarget::decode(SpaceId::DEFAULT, &key), GuardTarget::Key);
+        assert_eq!(GuardTarget::decode(SpaceId::SYSTEM, &key[..4]), GuardTarget::Key);
     }
 }

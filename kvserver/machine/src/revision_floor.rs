@@ -4,14 +4,14 @@
 //! time of day, faster than any shard counts. Lease ids follow the revision, and all stay below 2^53, which JSON clients read
 //! exactly.
 //!
-//! The command is a transaction that advances the sequence of [`SpaceId::SYSTEM`], which no shard stores, so it is routed and
+//! The command is a transaction that has a [`floor_advance`](crate::sequence_advance::floor_advance), so it is routed and
 //! retried like any write. Only clusters at [`proto::FormatLevel::REVISION_FLOOR`] log one.
 
 use super::chunk::{self, MachineStateRecord};
 use super::copy::{CopyPositionInShard, CopyTracker};
 use super::records::{COUNTER, parse_be_u64};
 use super::shard::Shard;
-use proto::{Revision, SHARDS_MAX, SequenceAdvance, ShardId, SpaceId};
+use proto::{Revision, SHARDS_MAX, ShardId, SpaceId};
 
 /// The lowest floor. No shard counts this far by itself, so a revision above it shows that the shard was raised.
 pub const REVISION_FLOOR_MIN: u64 = 1 << 46;
@@ -61,16 +61,6 @@ pub fn highest_revision(piece: &[u8]) -> Result<Revision, String> {
             _ => Revision(0),
         }))
     })
-}
-
-/// The part of a transaction that raises its shard to `floor`.
-pub fn floor_advance(floor: Revision) -> SequenceAdvance<'static> {
-    SequenceAdvance { space: SpaceId::SYSTEM, prefix: b"", last: 0, next: floor.0 }
-}
-
-/// The floor to which `advance` raises its shard, unless it takes a number of a stored sequence.
-pub(super) fn floor_of_advance(advance: &SequenceAdvance<'_>) -> Option<Revision> {
-    (advance.space == SpaceId::SYSTEM).then_some(Revision(advance.next))
 }
 
 /// The number that a shard's next lease must exceed.

@@ -14,13 +14,14 @@ use super::key_write::execute_key_write;
 use super::keys::meets_condition;
 use super::leases;
 use super::outcome::WriteOutcome;
-use super::ranges::KeyRange;
+use super::ranges::GuardTarget;
 use super::records::{
     CrossShardWork, DECIDED, KeyExpiryRule, PREPARED, TransactionDecisionRecord, decode_prepared_part,
     decode_prepared_step, encode_prepared_record, parse_be_u64, scheduled_action, sequence_counter_key,
     transaction_record_key,
 };
-use super::revision_floor::{floor_of_advance, raise_shard_revision};
+use super::revision_floor::raise_shard_revision;
+use super::sequence_advance::AdvanceTarget;
 use super::shard::Shard;
 use super::state::KvMachine;
 use super::system_writes::set_system_record;
@@ -391,17 +392,20 @@ fn check_transaction_part(
         }
     }
     for guard in &part.guards {
-        if let Some(range) = KeyRange::from_precondition(guard) {
-            if !range.matches_precondition(shard.keys_in_space(range.space), guard.expect) {
-                return Some(WriteOutcome::VersionMismatch { current: Version(0) });
+        match GuardTarget::decode(guard.space, guard.key) {
+            GuardTarget::Key => {
+                let entry = shard.keys_in_space(guard.space).and_then(|keys| keys.get(guard.key));
+                let (current, modified) =
+                    entry.map_or((Version(0), Revision(0)), |entry| (entry.version, entry.modified));
+                if !meets_condition(guard.expect, current, modified) {
+                    return Some(WriteOutcome::VersionMismatch { current });
+                }
             }
-            continue;
-        }
-        let entry = shard.keys_in_space(guard.space).and_then(|keys| keys.get(guard.key));
-        let (current, modified) =
-            entry.map_or((Version(0), Revision(0)), |entry| (entry.version, entry.modified));
-        if !meets_condition(guard.expect, current, modified) {
-            return Some(WriteOutcome::VersionMismatch { current });
+            GuardTarget::Range(range) => {
+                if !range.matches_precondition(shard.keys_in_space(range.space), guard.expect) {
+                    return Some(WriteOutcome::VersionMismatch { current: Version(0) });
+                }
+            }
         }
     }
     if let Some(LeaseDependency { lease, .. }) =
@@ -440,20 +444,19 @@ fn apply_transaction_part(
     }
     part.ties.iter().for_each(|tie| leases::record_attached_shard(id, shard, tie, copies));
     for tally in &part.tallies {
-        if let Some(floor) = floor_of_advance(tally) {
-            if raise_shard_revision(id, shard, floor, copies) {
-                raise_trees(id, shard, (now_ms, copies));
+        match AdvanceTarget::decode(tally) {
+            AdvanceTarget::Sequence => {
+                let number = tally.next.to_be_bytes();
+                let record = (tally.next != 0).then_some(&number[..]);
+                set_system_record(id, shard, &sequence_counter_key(tally), record, copies);
             }
-            continue;
+            AdvanceTarget::RevisionFloor(floor) => {
+                if raise_shard_revision(id, shard, floor, copies) {
+                    raise_trees(id, shard, (now_ms, copies));
+                }
+            }
+            AdvanceTarget::Gate => {}
         }
-        let number = tally.next.to_be_bytes();
-        set_system_record(
-            id,
-            shard,
-            &sequence_counter_key(tally),
-            (tally.next != 0).then_some(&number[..]),
-            copies,
-        );
     }
 }
 

@@ -10,7 +10,7 @@
 //!   orders would block both forever.
 //! - A plain write blocks all later ones, because it holds no locks itself.
 
-use kvserver_machine::{KeyRange, TransactionLockKey};
+use kvserver_machine::{GuardTarget, TransactionLockKey};
 use operations::Operation;
 use proto::SessionStamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,8 +124,8 @@ impl LockWaiterTracker {
             *other != writer && since.is_none_or(|since| (others, *other) < (since, writer))
         };
         let mut locks = locks;
-        locks.any(|(key, is_exclusive)| {
-            if let Some(range) = KeyRange::from_guard_key(key.space, &key.key) {
+        locks.any(|(key, is_exclusive)| match GuardTarget::decode(key.space, &key.key) {
+            GuardTarget::Range(range) => {
                 let first = TransactionLockKey {
                     shard: key.shard,
                     space: range.space,
@@ -135,11 +135,14 @@ impl LockWaiterTracker {
                     other.shard == key.shard && range.contains(other.space, &other.key)
                 };
                 let inside = queue.keys.range(first..).take_while(|(other, _)| is_inside(other));
-                return inside.flat_map(|(_, writers)| writers).any(is_earlier);
+                inside.flat_map(|(_, writers)| writers).any(is_earlier)
             }
-            let mut waiting = queue.keys.get(&key).into_iter().flatten();
-            waiting
-                .any(|other| is_earlier(other) && (!is_exclusive || matches!(other, WriterId::Plain { .. })))
+            GuardTarget::Key => {
+                let mut waiting = queue.keys.get(&key).into_iter().flatten();
+                waiting.any(|other| {
+                    is_earlier(other) && (!is_exclusive || matches!(other, WriterId::Plain { .. }))
+                })
+            }
         })
     }
 

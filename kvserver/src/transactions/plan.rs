@@ -5,6 +5,7 @@ use super::{InternalShardClient, random_transaction_id};
 use crate::service::Operation;
 use bytes::Bytes;
 use common::btree::CollectBTree;
+use kvserver_machine::GATE_ADVANCE;
 use operations::{StepReceipt, WriteMode, encode_step};
 use proto::{
     KeyExpiry, KeyMutation, KeyPrecondition, LeaseDependency, LeaseId, SequenceAdvance, ShardId,
@@ -106,9 +107,7 @@ impl ConditionalWritePlan {
             parts.entry(shard(sequence)).or_default().part.tallies.push(tally);
         }
         if self.is_gated {
-            // A tally from 0 to 0 locks its sequence and changes nothing. No caller has a sequence in this space.
-            let gate = SequenceAdvance { space: SpaceId::SYSTEM, prefix: b"", last: 0, next: 0 };
-            parts.entry(ShardId(0)).or_default().part.tallies.push(gate);
+            parts.entry(ShardId(0)).or_default().part.tallies.push(GATE_ADVANCE);
         }
         for tie in ties {
             parts.entry(tie.lease.shard()).or_default().part.ties.push(tie);

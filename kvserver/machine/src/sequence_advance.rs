@@ -1,0 +1,54 @@
+//! What a transaction's [`SequenceAdvance`] stands for.
+//!
+//! The parts of a transaction are released and cannot grow, so the gate and a revision floor are encoded as advances from 0 of the
+//! sequence of [`SpaceId::SYSTEM`]. No caller can name that sequence and no shard stores it, so both are locked like any advance, and
+//! always pass its check.
+
+use proto::{Revision, SequenceAdvance, SpaceId};
+
+/// Takes the gate: an exclusive lock that changes nothing.
+pub const GATE_ADVANCE: SequenceAdvance<'static> =
+    SequenceAdvance { space: SpaceId::SYSTEM, prefix: b"", last: 0, next: 0 };
+
+/// The part of a transaction that raises its shard to `floor`.
+pub fn floor_advance(floor: Revision) -> SequenceAdvance<'static> {
+    SequenceAdvance { next: floor.0, ..GATE_ADVANCE }
+}
+
+/// What an advance changes when it commits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AdvanceTarget {
+    /// The last number of a caller's sequence.
+    Sequence,
+    /// The shard's revision, which rises to at least this one.
+    RevisionFloor(Revision),
+    /// Nothing; see [`GATE_ADVANCE`].
+    Gate,
+}
+
+impl AdvanceTarget {
+    pub(super) fn decode(advance: &SequenceAdvance<'_>) -> Self {
+        match (advance.space, advance.next) {
+            (SpaceId::SYSTEM, 0) => Self::Gate,
+            (SpaceId::SYSTEM, floor) => Self::RevisionFloor(Revision(floor)),
+            _ => Self::Sequence,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The gate keeps its bytes, and only the system space has a gate or a floor.
+    #[test]
+    fn advances_decode_to_their_targets() {
+        assert_eq!(proto::encode(&GATE_ADVANCE), [1, 252, 255, 255, 255, 255, 0, 0, 0]);
+        let floor = (floor_advance(Revision(9)), AdvanceTarget::RevisionFloor(Revision(9)));
+        for (advance, target) in [(GATE_ADVANCE, AdvanceTarget::Gate), floor] {
+            assert_eq!(AdvanceTarget::decode(&advance), target);
+            let of_caller = SequenceAdvance { space: SpaceId::DEFAULT, ..advance };
+            assert_eq!(AdvanceTarget::decode(&of_caller), AdvanceTarget::Sequence);
+        }
+    }
+}
