@@ -27,7 +27,18 @@ pub(crate) fn check_argument_ranges(operation: &request::Operation) -> Result<()
             watched: WatchTarget::Key(key) | WatchTarget::Prefix(key),
             ..
         }) => check_key_length(key, KEY_BYTES_MAX),
-        _ => Ok(()),
+        request::Operation::Batch { .. }
+        | request::Operation::Items(_)
+        | request::Operation::Transaction(_)
+        | request::Operation::Lease(_)
+        | request::Operation::LeaseKeys { .. }
+        | request::Operation::LeasedWrite { .. }
+        | request::Operation::PutNext { .. }
+        | request::Operation::ForgetSequence { .. }
+        | request::Operation::LastChange { .. }
+        | request::Operation::Cluster
+        | request::Operation::ResolveSpace
+        | request::Operation::Backup(_) => Ok(()),
     }
 }
 

@@ -68,7 +68,16 @@ impl QuorumNeed {
                 consistency: Consistency::Stale { .. }, operations, ..
             }) if operations.iter().any(item::Operation::is_read) => Self::No,
             Operation::Cluster | Operation::ResolveSpace | Operation::Backup(_) => Self::No,
-            _ => Self::Yes,
+            Operation::Items(_)
+            | Operation::Transaction(_)
+            | Operation::Lease(_)
+            | Operation::LeaseKeys { .. }
+            | Operation::LeasedWrite { .. }
+            | Operation::PutNext { .. }
+            | Operation::ForgetSequence { .. }
+            | Operation::RaiseSequence { .. }
+            | Operation::Watch(_)
+            | Operation::LastChange { .. } => Self::Yes,
         }
     }
 
