@@ -130,8 +130,7 @@ impl VerificationState {
             && !lock_mutex(&self.terms).try_admit(bytes)
         {
             if waiting_since.get_or_insert_with(Instant::now).elapsed() >= BACKPRESSURE_TIMEOUT {
-                lock_mutex(&self.terms).interruption = Some("its disk reads too slowly beside the writes");
-                return;
+                return lock_mutex(&self.terms).admit_or_interrupt(bytes);
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -162,6 +161,13 @@ impl VerificationState {
         *lock_mutex(&self.terms) = PendingTerms::default();
     }
 
+    /// Acts as a hash whose reads hang behind a full queue.
+    #[cfg(test)]
+    pub(crate) fn simulate_hung_reads(&self) {
+        self.is_hashing.store(true, Ordering::Relaxed);
+        lock_mutex(&self.terms).queue_bytes = BACKPRESSURE_BYTES;
+    }
+
     fn stop_gathering(&self, machine: &mut dyn Machine) {
         self.is_hashing.store(false, Ordering::Relaxed);
         machine.hash_end();
@@ -189,6 +195,13 @@ impl PendingTerms {
             self.admitted_bytes += bytes;
         }
         has_room || self.interruption.is_some()
+    }
+
+    /// Looks again, because the hash may just have ended, and the next one must not inherit the interruption.
+    fn admit_or_interrupt(&mut self, bytes: usize) {
+        if !self.try_admit(bytes) {
+            self.interruption = Some("its disk reads too slowly beside the writes");
+        }
     }
 
     fn take_batch(&mut self) -> TermBatch {
