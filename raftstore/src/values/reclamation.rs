@@ -311,7 +311,8 @@ impl ValueReclaimer {
             }
         }
         let (mut results, counters) = (read_pinned(&cold).await, &self.reader.shared.values.store.counters);
-        increment_by(&counters.repaired, self.reader.replace_failures(&cold, &mut results, silent).await);
+        let fetched = self.reader.replace_failures(&cold, &mut results, silent).await;
+        increment_by(&counters.repaired, fetched.replaced);
         for (pinned, result) in cold.into_iter().zip(results) {
             match result {
                 Ok(bytes) => copies.push((pinned, bytes)),

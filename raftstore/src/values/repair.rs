@@ -38,8 +38,17 @@ enum FetchError {
     Missing(Option<NodeId>),
     /// These have sent different bytes, and no majority agrees.
     Disputed(NodeId, NodeId),
-    /// The disk has failed to record that this replica takes a copy.
-    Unrecorded(DiskError),
+    /// The disk has failed to record that this replica takes this copy.
+    Unrecorded(DiskError, Bytes),
+}
+
+/// What the other members have supplied for a batch of values.
+#[derive(Default)]
+pub(super) struct FetchedCopies {
+    /// How many results were replaced.
+    pub(super) replaced: u64,
+    /// The copies that this replica must not keep, by position. Their results are errors.
+    unrecorded: Vec<(usize, Bytes)>,
 }
 
 /// See the [module](self).
@@ -63,7 +72,7 @@ impl ValueReader {
 
     async fn read(&self, values: &[PinnedValue]) -> Vec<Result<Bytes, ValueReadError>> {
         let mut results = read_pinned(values).await;
-        self.replace_failures(values, &mut results, &SilentMembers::default()).await;
+        let copies = self.replace_failures(values, &mut results, &SilentMembers::default()).await;
         let memory = &self.shared.values.store.memory;
         let returns = |(pinned, _): &(&PinnedValue, _)| match pinned.value.caching {
             ValueCaching::IfRoom => memory.has_spare_room(),
@@ -75,20 +84,25 @@ impl ValueReader {
                 self.shared.update_values(|machine, _| machine.cache_value(&pinned.value, bytes));
             }
         }
+        // A full disk fails no read. These come after the caching, because a repair would store a cached value without asking.
+        for (at, bytes) in copies.unrecorded {
+            results[at] = Ok(bytes);
+        }
         results
     }
 
-    /// Replaces the errors among `results` by intact copies, where there are any; returns how many. A damaged file without an id may be
+    /// Replaces the errors among `results` by intact copies, where there are any. A damaged file without an id may be
     /// another replica's, so even its values whose checksums match are only the last resort.
     pub(super) async fn replace_failures(
         &self,
         values: &[PinnedValue],
         results: &mut [Result<Bytes, ValueReadError>],
         silent: &SilentMembers,
-    ) -> u64 {
+    ) -> FetchedCopies {
         let failed = (0..values.len()).filter(|at| results[*at].is_err() || values[*at].may_be_foreign());
         let fetches = failed.map(|at| async move { (at, self.fetch(&values[at].value, silent).await) });
-        let (mut fetched, mut replaced) = (stream::iter(Vec::from_iter(fetches)).buffered(FETCHES_MAX), 0);
+        let mut fetched = stream::iter(Vec::from_iter(fetches)).buffered(FETCHES_MAX);
+        let mut copies = FetchedCopies::default();
         while let Some((at, copy)) = fetched.next().await {
             let key = || {
                 self.shared
@@ -96,13 +110,14 @@ impl ValueReader {
                     .unwrap_or_default()
             };
             match (copy, &mut results[at]) {
-                (Ok(bytes), result) => (*result, replaced) = (Ok(bytes), replaced + 1),
+                (Ok(bytes), result) => (*result, copies.replaced) = (Ok(bytes), copies.replaced + 1),
                 (Err(FetchError::Disputed(one, other)), result) => {
                     let why =
                         format!("{one} and {other} have different copies of key {}; write it again", key());
                     *result = Err(ValueReadError { why, is_lost: false });
                 }
-                (Err(FetchError::Unrecorded(error)), result) => {
+                (Err(FetchError::Unrecorded(error, bytes)), result) => {
+                    copies.unrecorded.push((at, bytes));
                     *result = Err(ValueReadError { why: error.to_string(), is_lost: false });
                 }
                 (Err(FetchError::Missing(undecided)), Err(ValueReadError { why, is_lost })) => {
@@ -114,7 +129,7 @@ impl ValueReader {
                 (Err(FetchError::Missing(_)), Ok(_)) => {}
             }
         }
-        replaced
+        copies
     }
 
     /// The bytes at the value's location, if the machine has them in memory.
@@ -173,7 +188,9 @@ impl ValueReader {
     async fn accept_copy(&self, bytes: Bytes, is_unanimous: bool) -> Result<Bytes, FetchError> {
         if !is_unanimous {
             let next_index = self.shared.applied_index() + 1;
-            self.shared.values.provenance.record_copy(next_index).await.map_err(FetchError::Unrecorded)?;
+            if let Err(error) = self.shared.values.provenance.record_copy(next_index).await {
+                return Err(FetchError::Unrecorded(error, bytes));
+            }
         }
         Ok(bytes)
     }

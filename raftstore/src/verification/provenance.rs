@@ -22,9 +22,17 @@ const UNCONFIRMED: &[u8] = &[1, 255];
 pub(crate) struct ReplicaProvenance {
     disk: Arc<dyn Disk>,
     group: GroupId,
-    /// The first index whose hash covers all copies since the replica opened; `Some` only while the cell is durably unconfirmed.
     /// The disk's thread holds the lock while it uses the cell, so a cancelled caller leaves the two consistent.
-    covered_from: Arc<Mutex<Option<u64>>>,
+    copies: Arc<Mutex<UnconfirmedCopies>>,
+}
+
+/// The copies since the replica opened or was confirmed.
+#[derive(Debug, Default)]
+struct UnconfirmedCopies {
+    /// The first index whose hash covers them all; `None` if there are none.
+    covered_from: Option<u64>,
+    /// Whether the cell was written for them.
+    is_durable: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -36,7 +44,7 @@ enum ProvenanceOperation {
 
 impl ReplicaProvenance {
     pub(crate) fn new(disk: Arc<dyn Disk>, group: GroupId) -> Self {
-        Self { disk, group, covered_from: Arc::default() }
+        Self { disk, group, copies: Arc::default() }
     }
 
     /// Also true if the cell cannot be read.
@@ -44,7 +52,8 @@ impl ReplicaProvenance {
         self.execute(ProvenanceOperation::Read).await.unwrap_or(true)
     }
 
-    /// Must succeed before a copy takes effect. Only hashes from `index` on are sure to cover that copy.
+    /// Must succeed before a copy is stored or cached. Only hashes from `index` on are sure to cover that copy. If the write fails,
+    /// the replica is unconfirmed in memory, which suffices for a hash: reports do not survive a restart either.
     pub(crate) async fn record_copy(&self, index: u64) -> Result<(), DiskError> {
         self.execute(ProvenanceOperation::RecordCopy(index)).await.map(drop)
     }
@@ -64,24 +73,25 @@ impl ReplicaProvenance {
 
     fn execute_blocking(&self, operation: ProvenanceOperation) -> Result<bool, DiskError> {
         let name = format!("provenance-{}", self.group.0);
-        let mut covered_from = lock_mutex(&self.covered_from);
+        let mut copies = lock_mutex(&self.copies);
         match operation {
-            ProvenanceOperation::Read if covered_from.is_none() => {
+            ProvenanceOperation::Read if copies.covered_from.is_none() => {
                 return Ok(self.disk.read_cell(&name)?.is_some_and(|cell| cell != CONFIRMED));
             }
             ProvenanceOperation::RecordCopy(index) => {
-                if covered_from.is_none() {
+                copies.covered_from = Some(index).max(copies.covered_from);
+                if !copies.is_durable {
                     self.disk.write_cell(&name, UNCONFIRMED)?;
+                    copies.is_durable = true;
                 }
-                *covered_from = Some(index).max(*covered_from);
             }
-            ProvenanceOperation::Confirm(index) if *covered_from <= Some(index) => {
-                *covered_from = None;
+            ProvenanceOperation::Confirm(index) if copies.covered_from <= Some(index) => {
+                *copies = UnconfirmedCopies::default();
                 self.disk.write_cell(&name, CONFIRMED)?;
             }
             ProvenanceOperation::Read | ProvenanceOperation::Confirm(_) => {}
         }
-        Ok(covered_from.is_some())
+        Ok(copies.covered_from.is_some())
     }
 }
 
@@ -100,6 +110,7 @@ mod tests {
         assert!(!provenance.is_unconfirmed_copy().await);
         disk.fail_next_cell_write(name, DiskFault::Full);
         assert!(provenance.record_copy(7).await.is_err());
+        assert!(provenance.is_unconfirmed_copy().await, "a hash may have used the copy");
         provenance.record_copy(7).await.unwrap();
         for (index, golden, expected) in [(6, [1_u8, 255], true), (7, [1, 0], false)] {
             provenance.confirm(index).await.unwrap();

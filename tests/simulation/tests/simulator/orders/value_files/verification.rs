@@ -7,7 +7,7 @@ use hyper::Method;
 use kvserver::service::ReplicaVerdict::{Damaged, Disputed, Diverged, Intact, Running};
 use kvserver::service::{GroupVerificationJson, ReplicaVerdict};
 use proto::{GroupId, ShardId, ShardState, shard_of};
-use raftstore::Disk;
+use raftstore::{Disk, DiskFault};
 use serde_json::Value;
 use std::time::Duration;
 use test_support::eventually_within;
@@ -145,6 +145,19 @@ async fn a_repair_outvotes_no_replica() {
     assert_eq!(verdicts(&store.verify_group(1).await), [Disputed; 3]);
     store.cluster.restart_node(2).await;
     assert_eq!(verdicts(&store.verify_group(1).await), [Disputed; 3]);
+}
+
+/// A replica reads a peer's value although its disk cannot record that.
+#[tokio::test(start_paused = true)]
+async fn a_full_disk_fails_no_read_from_a_peer() {
+    let store = TieredCluster::start(1).await;
+    store.put_rare().await;
+    store.cluster.stop_node(3).await;
+    sleep(Duration::from_secs(10)).await;
+    store.damage_values(2, RARE);
+    store.cluster.disk(2).fail_next_cell_write("provenance-1", DiskFault::Full);
+    let report = store.verify_group(1).await;
+    assert_eq!(verdicts(&report)[0], Intact, "only the hash of n2 gives n1 a majority: {report:?}");
 }
 
 /// A replica that has caught up by a snapshot outvotes no other, even after a restart, until its node has had it confirmed.
