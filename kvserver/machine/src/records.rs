@@ -41,6 +41,10 @@ pub(super) const TREE_TIMER: u8 = b't';
 /// Followed by the space and root of a tree that was deleted. The value is empty.
 pub(super) const TREE_TOMBSTONE: u8 = b'g';
 
+/// The kinds of records that are freed together with their space, in the order of freeing, which all replicas must share.
+pub(super) const FREED_WITH_SPACE: [u8; 6] =
+    [EXPIRY, SEQUENCE, LAST_CHANGE, TREE_STATE, TREE_TIMER, TREE_TOMBSTONE];
+
 /// How long a coordinator has to finish a transaction before its shards' leaders do. Not part of the format.
 const COORDINATOR_GRACE_MS: u64 = 1_000;
 
@@ -179,9 +183,7 @@ pub(super) fn parse_space_key(bytes: &[u8]) -> Option<(SpaceId, &[u8])> {
 /// The space that a record refers to, if the record must be freed together with that space.
 pub(super) fn space_freeing_record(key: &[u8]) -> Option<SpaceId> {
     match key.split_first()? {
-        (&(EXPIRY | SEQUENCE | LAST_CHANGE | TREE_STATE | TREE_TIMER | TREE_TOMBSTONE), place) => {
-            parse_space_key(place).map(|(space, _)| space)
-        }
+        (kind, place) if FREED_WITH_SPACE.contains(kind) => parse_space_key(place).map(|(space, _)| space),
         _ => None,
     }
 }

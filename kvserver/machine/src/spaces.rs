@@ -8,7 +8,7 @@
 use super::bounds::FREED_PER_COMMAND_MAX;
 use super::copy::{CopyPositionInShard, CopyTracker};
 use super::key_expiry::clear_key_expiry;
-use super::records::{EXPIRY, LAST_CHANGE, SEQUENCE, TREE_STATE, TREE_TIMER, space_record_prefix};
+use super::records::{EXPIRY, FREED_WITH_SPACE, space_record_prefix};
 use super::shard::Shard;
 use super::state::KvMachine;
 use super::system_writes::set_system_record;
@@ -128,7 +128,7 @@ fn free_space_records(
     left: &mut usize,
     copies: &mut CopyTracker,
 ) {
-    for kind in [EXPIRY, SEQUENCE, LAST_CHANGE, TREE_STATE, TREE_TIMER] {
+    for kind in FREED_WITH_SPACE {
         let prefix = space_record_prefix(kind, space);
         let records: Vec<Vec<u8>> =
             shard.system_records_under(&prefix).take(*left).map(|(key, _)| key.to_vec()).collect();

@@ -95,3 +95,21 @@ fn a_deleted_tree_leaves_a_tombstone() {
         assert!(if has_tombstone { first > last } else { first == 2 }, "{first} after {last}");
     }
 }
+
+/// A tombstone is freed with its space. The leader repeats the list of spaces for as long as anything is left.
+#[test]
+fn a_dropped_space_leaves_no_tombstone() {
+    let mut harness = MachineHarness::new();
+    harness.announce_spaces(1, &[1]);
+    let put = Instruction::Put { key: b"k", value: b"v", lease: Some(0) };
+    for command in [TreeCommand::Transaction(vec![put]), TreeCommand::DeleteWithTombstone] {
+        let step = &command.encode().unwrap();
+        let write = Operation::Transact { key: b"{t}", adds_data: command.adds_data(), step };
+        harness.apply_in(SpaceId(1), S0, None, write);
+    }
+    let tombstone = b"g\0\0\0\x01{t}";
+    assert!(harness.machine.shards[&S0].system_record(tombstone).is_some());
+    harness.announce_spaces(1, &[]);
+    assert!(harness.machine.shards[&S0].system_record(tombstone).is_none());
+    assert!(!harness.machine.holds_dropped());
+}
