@@ -339,7 +339,7 @@ impl IncomingMoveDriver {
         self.replica.group.leads()
     }
 
-    fn shard_state(&self) -> ShardState {
+    pub(super) fn shard_state(&self) -> ShardState {
         self.replica.group.read_stale(|machine| machine.lifecycle(self.moving.shard))
     }
 

@@ -366,6 +366,12 @@ impl IncomingMoveDriver {
             self.freeze = self.freezing_since.map(|asked| FreezeInterval { asked, served: Instant::now() });
             return Ok(true);
         }
+        // The machine accepts and ignores a chunk whose number another leader's takeover has used up. If that advanced the
+        // window, the old copy would reach an unused number and continue there, without the ignored chunks. A takeover uses
+        // up more than a window, so it always leaves the machine ahead of what this driver has proposed.
+        if matches!(self.shard_state(), ShardState::Importing { next, .. } if next > copying.number) {
+            return Err(CopyAttemptError::Retry("another leader has continued the copy".to_owned()));
+        }
         self.hit_failpoint(Failpoint::PieceTaken).await;
         Ok(false)
     }

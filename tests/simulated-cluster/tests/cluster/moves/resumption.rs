@@ -1,9 +1,9 @@
 //! A copy is resumed as long as the node that sends it is alive.
 
-use super::world::World;
+use super::world::{Gate, Route, World, filler_keys};
 use crate::fleet::eventually;
 use kvserver::moves::failpoint::Failpoint;
-use proto::{GroupId, NodeId};
+use proto::{GroupId, NodeId, ShardState};
 use std::time::Duration;
 
 /// Pieces hold at most 128 KiB: one of these values each. A driver is at most four pieces ahead of what it
@@ -85,4 +85,88 @@ async fn a_copy_outlives_its_nodes_lead() {
     let ended = world.end(route).await;
     assert_eq!((ended.copies, &ended.aborted), (1, &None));
     world.finish().await;
+}
+
+/// A leader that returns after a takeover does not take its ignored last chunk for the activation.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn an_ignored_last_chunk_does_not_end_the_move() {
+    let world = World::start(710).await;
+    let (route, first_driver) = hold_move_at(&world, Failpoint::BeforeActivate).await;
+    world.fleet.crash(route.source_leader);
+    let second_driver = hold_takeover_at(&world, route, Failpoint::BeforeActivate).await;
+    transfer_destination(&world, route, route.destination_leader).await;
+    first_driver.open();
+    assert_arrives_whole(&world, route).await;
+    second_driver.open();
+    world.fleet.start_all().await;
+    world.finish().await;
+}
+
+/// A leader that returns after a takeover leaves no gap in the shard, although the node of the old copy still sends chunks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn ignored_middle_chunks_leave_no_gap() {
+    let world = World::start(720).await;
+    let (route, first_driver) = hold_move_at(&world, Failpoint::PieceTaken).await;
+    world.fleet.partition(&[route.source_leader]);
+    let second_driver = hold_takeover_at(&world, route, Failpoint::PieceTaken).await;
+    transfer_destination(&world, route, route.destination_leader).await;
+    world.fleet.heal();
+    // The takeover has used up eight numbers.
+    world
+        .all_hold(
+            route.to,
+            route.shard,
+            "the old copy's node is back",
+            |view| matches!(view.state, ShardState::Importing { next, .. } if next > 8),
+        )
+        .await;
+    first_driver.open();
+    assert_arrives_whole(&world, route).await;
+    second_driver.open();
+    world.finish().await;
+}
+
+/// Fills a shard, starts its move, and holds the driver at `point`.
+async fn hold_move_at(world: &World, point: Failpoint) -> (Route, Gate) {
+    let route = world.route().await;
+    world.fill(route.shard, VALUES, VALUE_BYTES).await;
+    let mut gate = world.gate(point, route.shard);
+    world.move_shard(route.shard, route.to).await;
+    assert_eq!(gate.reached().await, route.destination_leader);
+    (route, gate)
+}
+
+/// Lets the third node take over a copy whose source node is unreachable, and holds its driver at `point`.
+async fn hold_takeover_at(world: &World, route: Route, point: Failpoint) -> Gate {
+    let mut gate = world.gate(point, route.shard);
+    transfer_destination(world, route, route.controller_leader).await;
+    assert_eq!(gate.reached().await, route.controller_leader);
+    gate
+}
+
+/// Makes `node` the destination's leader.
+async fn transfer_destination(world: &World, route: Route, node: u64) {
+    let group = GroupId(route.to);
+    eventually("the destination's leadership is transferred", async || {
+        let leader = world.fleet.wait_for_leader(group).await;
+        if leader != node {
+            let watch = world.watch(leader)?;
+            watch.hand_over(group, NodeId(node), Duration::from_secs(5)).await.ok()?;
+        }
+        (leader == node).then_some(())
+    })
+    .await;
+}
+
+async fn assert_arrives_whole(world: &World, route: Route) {
+    world.arrived(route.shard, route.to).await;
+    world
+        .all_hold(route.to, route.shard, "the destination serves the shard", |view| {
+            matches!(view.state, ShardState::Serving { .. })
+        })
+        .await;
+    let client = world.fleet.http_client(route.destination_leader);
+    for key in filler_keys(route.shard).take(VALUES) {
+        assert_eq!(client.value(&key).await.map(|value| value.len()), Some(VALUE_BYTES), "{key}");
+    }
 }

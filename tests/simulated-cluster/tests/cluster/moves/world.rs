@@ -101,6 +101,12 @@ pub(crate) fn keys(count: usize) -> Vec<String> {
     keys.into_values().flatten().collect()
 }
 
+/// The keys that [`World::fill`] writes, in order.
+pub(crate) fn filler_keys(shard: u32) -> impl Iterator<Item = String> {
+    let keys = (0..).map(|number| format!("big{number:05}"));
+    keys.filter(move |key| proto::shard_of(key.as_bytes(), SHARDS) == ShardId(shard))
+}
+
 /// The owner and the target of a shard, by a map that lists no move of it.
 pub(crate) fn at_rest(map: &Value, shard: u32) -> Option<(u64, u64)> {
     let moves = map["moves"].as_array()?;
@@ -228,9 +234,7 @@ impl World {
 
     /// Puts `count` values of `bytes` each into a shard.
     pub(crate) async fn fill(&self, shard: u32, count: usize, bytes: usize) {
-        let keys = (0..).map(|number| format!("big{number:05}"));
-        let there = keys.filter(|key| proto::shard_of(key.as_bytes(), SHARDS) == ShardId(shard));
-        for key in there.take(count) {
+        for key in filler_keys(shard).take(count) {
             assert!(self.fleet.http_client(self.fleet.up()[0]).put(&key, vec![b'v'; bytes]).await.is_done());
         }
     }
