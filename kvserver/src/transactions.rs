@@ -15,6 +15,7 @@
 mod abandoned;
 mod backoff;
 mod batch;
+mod commit;
 pub(crate) mod coordinator;
 pub(crate) mod driver;
 mod leases;

@@ -1,18 +1,15 @@
 //! Coordinates one transaction, from its reads to its reply.
 //!
 //! Owns only what no shard has yet. If a coordinator dies, its keys stay locked until the [driver](super::driver) resolves
-//! them, a second or two later if the deciding shard has a leader. Must never report "no effect" after a commit request to
-//! that shard went unanswered.
+//! them, a second or two later if the deciding shard has a leader.
 
 use super::abandoned::AbandonedReadLimit;
 use super::backoff::Backoff;
 use super::plan::{ConditionalWritePlan, is_cleanup};
-use super::relief::{ReliefBudget, ReliefCost, ReliefRefusal};
 use super::sequence_cache::LastSequenceNumberCache;
 use super::stored_reply::{StoredReply, receipt_change};
 use super::writes::{PlannedWrite, SpaceKey, planned_writes};
-use super::{InternalShardClient, decode_transaction_status, random_transaction_id, would_delay_batch};
-use crate::moves::failpoint::{Failpoint, hit_failpoint};
+use super::{InternalShardClient, would_delay_batch};
 use crate::rejection::check_size_limits;
 use crate::routing::spaces::UsageRefreshAwaitedNodes;
 use crate::service::{
@@ -21,31 +18,21 @@ use crate::service::{
 };
 use common::btree::CollectBTree;
 use common::task::SpawnBoxed;
-use futures_util::future::{TryFutureExt, join, join_all};
+use futures_util::future::{TryFutureExt, join_all};
 use kvserver_http::{WriterIdentity, gathering};
-use kvserver_machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, meets_condition};
+use kvserver_machine::{SpaceUsage, meets_condition};
 use operations::StepReceipt;
 use proto::{
-    Code, Error, FailureOutcome, GroupId, RequestStamp, Revision, ShardId, ShardTransactionStatus, SpaceId,
-    SpaceLimits, TransactionId, WritePrecondition,
+    Code, Error, RequestStamp, Revision, ShardId, SpaceId, SpaceLimits, TransactionId, WritePrecondition,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
-
-/// How long a shard may take to prepare, while the others hold their locks.
-const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The prepare timeout if the parts together exceed one log entry, or every shard has a part.
-const BULK_PREPARE_TIMEOUT: Duration = Duration::from_millis(BULK_PREPARE_MS);
-
-/// Groups that take longer than this for a read get the bulk timeout to prepare.
-const SLOW_READ_TIME: Duration = Duration::from_millis(250);
 
 /// After this many failed attempts, a read-only transaction locks its keys while it reads.
 const LOCK_FREE_ATTEMPTS: u32 = 3;
@@ -88,11 +75,11 @@ pub(crate) struct TransactionCoordinator {
 pub(super) struct TransactionExecution {
     pub(super) shards: InternalShardClient,
     pub(super) transaction: Transaction<SpaceId>,
-    class: TransactionSizeClass,
+    pub(super) class: TransactionSizeClass,
     /// Whether it shares its reply with others. It then fails as `contended` instead of waiting or retrying.
-    is_batched: bool,
+    pub(super) is_batched: bool,
     /// Whether an attempt has failed because a group did not answer in time.
-    has_timed_out: AtomicBool,
+    pub(super) has_timed_out: AtomicBool,
     /// The receipt that its write leaves. Boxed, because the transactions of services have none.
     pub(super) stamp: Option<Box<RequestStamp>>,
 }
@@ -373,7 +360,7 @@ impl TransactionExecution {
     }
 
     /// Makes the commit of `plan` store its receipt, and fail if another attempt has stored one.
-    fn step_receipt<'p>(&self, plan: &'p ConditionalWritePlan) -> StepReceipt<'p> {
+    pub(super) fn step_receipt<'p>(&self, plan: &'p ConditionalWritePlan) -> StepReceipt<'p> {
         let (Some(stamp), Some(body)) = (&self.stamp, plan.receipt.as_deref()) else {
             return StepReceipt::None;
         };
@@ -546,256 +533,6 @@ impl TransactionExecution {
         }
         Ok(())
     }
-
-    /// Commits a plan if all its guards hold; `decider` selects the deciding shard if that matters. The shard of a receipt always
-    /// decides, and reports revision 0 unless its group writes a key in the same step.
-    pub(super) async fn commit_if_guards_hold(
-        &self,
-        plan: &ConditionalWritePlan,
-        decider: Option<ShardId>,
-    ) -> Result<CommitOutcome, TransactionAttemptFailure> {
-        match self.commit_plan(plan, decider).await {
-            Err(TransactionAttemptFailure::Final(refusal))
-                if refusal.code == Code::InsufficientStorage
-                    && refusal.outcome == FailureOutcome::None
-                    && plan.adds_data() =>
-            {
-                Box::pin(self.commit_as_relief(plan, decider, refusal)).await
-            }
-            Ok(committed @ CommitOutcome::Committed(..)) if plan.adds_data() => {
-                if !self.shards.lock_relief_budgets().iter().all(ReliefBudget::is_unused) {
-                    let groups = self.groups_with_puts(plan);
-                    self.shards.lock_relief_budgets().iter_mut().for_each(|it| it.end_shortage(&groups));
-                }
-                Ok(committed)
-            }
-            outcome => outcome,
-        }
-    }
-
-    /// Reads what `changes` replace, but only as many deleted values as one answer holds. The others earn no credit.
-    async fn read_replaced_values(
-        &self,
-        changes: &[PlannedWrite],
-    ) -> Result<ReadSet, TransactionAttemptFailure> {
-        let (puts, mut deletes): (Vec<_>, Vec<_>) = changes.iter().partition(|(_, value, _)| value.is_some());
-        loop {
-            let keys = puts.iter().chain(&deletes).map(|(place, ..)| place.clone()).collect();
-            match self.read_keys(&keys).await {
-                Err(TransactionAttemptFailure::Final(error))
-                    if error.code == Code::BatchTooLarge && deletes.len() > 1 =>
-                {
-                    deletes.truncate(deletes.len() / 2)
-                }
-                read => return read,
-            }
-        }
-    }
-
-    /// Commits a plan that was refused as new data, if [`relief`](super::relief) lets it pass.
-    async fn commit_as_relief(
-        &self,
-        plan: &ConditionalWritePlan,
-        decider: Option<ShardId>,
-        refusal: Error,
-    ) -> Result<CommitOutcome, TransactionAttemptFailure> {
-        let seen = self.read_replaced_values(&plan.changes).await?;
-        let keys = seen.keys().cloned().collect();
-        let stored = |place: &SpaceKey| seen.get(place)?.as_ref().map(|found| &found.value[..]);
-        let rules = |space| self.shards.router.space_rules(space).ok().flatten().unwrap_or_default();
-        let Some(cost) = ReliefCost::of(&plan.changes, stored, rules) else { return Err(refusal.into()) };
-        let (groups, budget) = (self.groups_with_puts(plan), usize::from(cost.is_internal));
-        let charged = self.shards.lock_relief_budgets()[budget].charge(&groups, cost, Instant::now());
-        match charged {
-            Ok(()) => {}
-            Err(ReliefRefusal::TooFast) if self.is_batched => return Err(would_delay_batch().into()),
-            Err(ReliefRefusal::TooFast) => return Err(TransactionAttemptFailure::Retryable(refusal)),
-            Err(ReliefRefusal::Exhausted) => return Err(refusal.into()),
-        }
-        // Otherwise many transactions could each count the same old value as freed.
-        let mut relief = ConditionalWritePlan { is_cleanup: true, ..plan.clone() };
-        let replaced = seen.iter().filter(|(_, found)| found.is_some());
-        relief
-            .guards
-            .extend(replaced.map(|(place, found)| (place.clone(), unchanged_precondition(found.as_ref()))));
-        let outcome = self.commit_plan(&relief, decider).await;
-        let refund = match &outcome {
-            Ok(CommitOutcome::Committed(..)) => -cost.growth_bytes,
-            Err(TransactionAttemptFailure::Final(error)) if error.outcome != FailureOutcome::None => 0,
-            _ => cost.growth_bytes,
-        };
-        self.shards.lock_relief_budgets()[budget].refund(&groups, refund.max(0));
-        // A guard that was added here says nothing about the caller's conditions.
-        if matches!(outcome, Ok(CommitOutcome::GuardFailed)) && self.read_keys(&keys).await? != seen {
-            return Err(TransactionAttemptFailure::read_conflict());
-        }
-        outcome
-    }
-
-    fn groups_with_puts(&self, plan: &ConditionalWritePlan) -> BTreeSet<GroupId> {
-        let puts = plan.changes.iter().filter(|(_, value, _)| value.is_some());
-        let shards = puts.map(|(place, ..)| proto::shard_of(&place.key, self.shards.router.shards));
-        shards.filter_map(|shard| self.shards.group_of(shard)).collect_set()
-    }
-
-    async fn commit_plan(
-        &self,
-        plan: &ConditionalWritePlan,
-        decider: Option<ShardId>,
-    ) -> Result<CommitOutcome, TransactionAttemptFailure> {
-        let (shards, request_id) = (&self.shards, self.transaction.request_id);
-        let began_ms = shards.router.host.clock_ms();
-        let decider = self.stamp.as_ref().filter(|_| plan.receipt.is_some()).map(|it| it.shard).or(decider);
-        let split = || {
-            let mut parts = plan.split_by_shard(shards.router.shards);
-            let decided = decider.map(|shard| (shard, parts.remove(&shard).unwrap_or_default()));
-            let decided = decided.or_else(|| parts.pop_last());
-            (decided.expect("a plan changes something"), parts)
-        };
-        let ((decider, mut last), mut parts) = split();
-        let highest = parts.keys().next_back().map_or(decider, |other| decider.max(*other));
-        if highest.0 >= shards.router.shards {
-            let why = format!("there is no such lease: it would be in {highest}");
-            return Err(TransactionAttemptFailure::Final(Error::new(Code::LeaseEnded, why)));
-        }
-        let others: Vec<ShardId> = parts.keys().copied().collect();
-        // Its commit checks and applies its part at once, and would conflict with its own locks.
-        debug_assert!(!parts.contains_key(&decider), "the deciding shard does not prepare");
-        // A bulk transaction that is too large for one log entry prepares each shard in an entry of its own.
-        let fits_one_entry = self.class == TransactionSizeClass::Ordinary
-            || plan.encoded_bytes() <= shards.router.limits.batch_bytes_max;
-        let is_slow = self.wait_for_groups_after_timeout(&others, decider).await?;
-        let is_quick = fits_one_entry && !plan.is_gated && !is_slow;
-        let transaction = if is_quick {
-            random_transaction_id()
-        } else {
-            TransactionId(random_transaction_id().0 | BULK_ID_BITS)
-        };
-        if !others.is_empty()
-            && fits_one_entry
-            && shards.are_in_one_group(others.iter().copied().chain([decider]))
-        {
-            let commit = last.commit_together_operation(shards, decider, parts, &self.step_receipt(plan));
-            // An abort here means that one of the shards has moved.
-            if let Some(committed) =
-                self.commit_at_decider(commit, began_ms, (transaction, &[], decider)).await?
-            {
-                return Ok(committed);
-            }
-            ((_, last), parts) = split();
-        }
-        if !others.is_empty() {
-            if self.is_batched {
-                return Err(would_delay_batch().into());
-            }
-            let time = if is_quick { PREPARE_TIMEOUT } else { BULK_PREPARE_TIMEOUT };
-            let time = time + self.shards.router.host.link_allowance(None);
-            let until = self.transaction.deadline.min(Instant::now() + time);
-            let mut prepares = parts
-                .into_iter()
-                .map(|(at, part)| part.build_prepare_operation(shards, at, transaction, decider));
-            let mut answers = Vec::new();
-            if plan.is_gated {
-                answers = shards
-                    .execute_operations_with_retries(prepares.by_ref().take(1).collect(), until, request_id)
-                    .await;
-            }
-            let mut silent_decider = None;
-            if answers.iter().all(Result::is_ok) {
-                // A commit that goes unanswered leaves the other shards locked until the deciding one has a quorum again.
-                let (prepared, probed) = join(
-                    shards.execute_operations_with_retries(prepares.collect(), until, request_id),
-                    shards.probe_groups(&[decider], until, request_id),
-                )
-                .await;
-                answers.extend(prepared);
-                silent_decider = probed.err();
-            }
-            let contacted = &others[..answers.len()];
-            let answers: Vec<Result<ShardTransactionStatus, Error>> =
-                answers.into_iter().map(|answer| Ok(decode_transaction_status(answer)?.0)).collect();
-            let overtaken = answers.iter().find_map(|answer| match answer {
-                Ok(ShardTransactionStatus::Overtaken { last }) => Some(*last),
-                _ => None,
-            });
-            let refused = answers.into_iter().find_map(Result::err).or(silent_decider);
-            // Only this attempt can commit this id, and it has not asked to. So it may abort even if a reply was lost: a shard that
-            // prepares late asks the deciding one, which answers with an abort.
-            if overtaken.is_some() || refused.is_some() {
-                shards.broadcast_decision(transaction, contacted, None).await;
-            }
-            if let Some(last) = overtaken {
-                return Ok(CommitOutcome::SequenceMismatch(last));
-            }
-            if let Some(refused) = refused {
-                let is_conflict = matches!(refused.code, Code::Contended | Code::VersionMismatch { .. });
-                self.has_timed_out.store(!is_conflict, Ordering::Relaxed);
-                return classify_rejection(Error { outcome: FailureOutcome::None, ..refused });
-            }
-            debug_assert_eq!(contacted.len(), others.len(), "every other shard prepares before the commit");
-            hit_failpoint(shards.router.host.node(), decider, Failpoint::TransactionPrepared).await;
-        }
-        let commit = last.commit_operation(shards, decider, transaction, &others, &self.step_receipt(plan));
-        let called_off = || Error::new(Code::Contended, "the transaction took too long and was called off");
-        let decided = self.commit_at_decider(commit, began_ms, (transaction, &others, decider)).await?;
-        self.has_timed_out.store(decided.is_none(), Ordering::Relaxed);
-        decided.ok_or_else(|| TransactionAttemptFailure::Retryable(called_off()))
-    }
-
-    /// After a timeout, waits until all groups answer, so that one without a quorum does not keep the others' keys locked
-    /// by one attempt after another. Returns whether they answer slowly.
-    async fn wait_for_groups_after_timeout(
-        &self,
-        others: &[ShardId],
-        decider: ShardId,
-    ) -> Result<bool, Error> {
-        if others.is_empty() || !self.has_timed_out.load(Ordering::Relaxed) {
-            return Ok(false);
-        }
-        let all = [others, &[decider]].concat();
-        // The first reads may have waited for an election.
-        for _ in 0..2 {
-            let began = Instant::now();
-            self.shards.probe_groups(&all, self.transaction.deadline, self.transaction.request_id).await?;
-            if began.elapsed() < SLOW_READ_TIME {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    /// Asks the last shard to decide; the others have prepared since `began_ms`. `None` if it has aborted the transaction.
-    async fn commit_at_decider(
-        &self,
-        commit: Operation,
-        began_ms: u64,
-        (transaction, others, decider): (TransactionId, &[ShardId], ShardId),
-    ) -> Result<Option<CommitOutcome>, TransactionAttemptFailure> {
-        let (shards, Transaction { deadline, request_id, .. }) = (&self.shards, &self.transaction);
-        let decided = match decode_transaction_status(
-            shards.send_commit(commit, began_ms, *deadline, *request_id, self.is_batched).await,
-        ) {
-            Ok((ShardTransactionStatus::Committed, revision)) => {
-                let rest = (!others.is_empty()).then(|| (transaction, others.to_vec(), decider));
-                if rest.is_some() {
-                    hit_failpoint(shards.router.host.node(), decider, Failpoint::TransactionCommitted).await;
-                }
-                return Ok(Some(CommitOutcome::Committed(revision, rest)));
-            }
-            // It may have committed; the other shards will ask the deciding one.
-            Err(error) if error.outcome == FailureOutcome::Unknown => {
-                return Err(TransactionAttemptFailure::Final(error));
-            }
-            Ok((ShardTransactionStatus::Overtaken { last }, _)) => {
-                Ok(Some(CommitOutcome::SequenceMismatch(last)))
-            }
-            Ok(_) => Ok(None),
-            Err(error) => classify_rejection(error).map(Some),
-        };
-        // The deciding shard has not committed, and no copy of the request is in doubt, so the others may discard their parts.
-        shards.broadcast_decision(transaction, others, None).await;
-        decided
-    }
 }
 
 impl From<Error> for TransactionAttemptFailure {
@@ -821,25 +558,6 @@ impl TransactionAttemptFailure {
             Code::Contended,
             "other writers kept changing the keys that the transaction read",
         ))
-    }
-}
-
-/// Classifies a shard's rejection of a transaction that had no effect.
-fn classify_rejection(error: Error) -> Result<CommitOutcome, TransactionAttemptFailure> {
-    // A retry has a new id and a new stamp, so nothing would keep it from taking effect a second time.
-    debug_assert!(
-        error.outcome != FailureOutcome::Unknown,
-        "a transaction that may have committed is neither aborted nor retried: {error}"
-    );
-    match error.code {
-        Code::VersionMismatch { .. } => Ok(CommitOutcome::GuardFailed),
-        Code::Contended
-        | Code::Unavailable
-        | Code::Timeout
-        | Code::NoLeader
-        | Code::NotLeader { .. }
-        | Code::WrongGroup { .. } => Err(TransactionAttemptFailure::Retryable(error)),
-        _ => Err(TransactionAttemptFailure::Final(error)),
     }
 }
 
