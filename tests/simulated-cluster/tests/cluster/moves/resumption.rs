@@ -4,6 +4,7 @@ use super::world::{Gate, Route, World, filler_keys};
 use crate::fleet::eventually;
 use kvserver::moves::failpoint::Failpoint;
 use proto::{GroupId, NodeId, ShardState};
+use reqwest::Method;
 use std::time::Duration;
 
 /// Pieces hold at most 128 KiB: one of these values each. A driver is at most four pieces ahead of what it
@@ -144,16 +145,12 @@ async fn hold_takeover_at(world: &World, route: Route, point: Failpoint) -> Gate
     gate
 }
 
-/// Makes `node` the destination's leader.
+/// Makes `node` the destination's leader as an operator would, so that balancing leaves the group there.
 async fn transfer_destination(world: &World, route: Route, node: u64) {
-    let group = GroupId(route.to);
+    let (client, path) = (world.fleet.http_client(node), format!("/v1/cluster/groups/{}/lead", route.to));
     eventually("the destination's leadership is transferred", async || {
-        let leader = world.fleet.wait_for_leader(group).await;
-        if leader != node {
-            let watch = world.watch(leader)?;
-            watch.hand_over(group, NodeId(node), Duration::from_secs(5)).await.ok()?;
-        }
-        (leader == node).then_some(())
+        let answer = client.ask(Method::POST, &path, &[], format!(r#"{{"node":{node}}}"#)).await;
+        answer.is_done().then_some(())
     })
     .await;
 }
