@@ -6,7 +6,6 @@
 mod api;
 mod blocking;
 mod code;
-mod connection;
 mod context;
 mod create;
 mod digest;
@@ -29,6 +28,7 @@ mod versions;
 
 use api::FilesApi;
 use clap::{Args, Subcommand};
+use client::files::TransferOptions;
 use context::CommandContext;
 use report::Report;
 use service_cli::arguments::parse_wait;
@@ -154,11 +154,12 @@ enum FileCommand {
 
 async fn run(args: FileArgs) -> Result<(), Failure> {
     let report = Report::new(args.output);
-    let connection =
-        connection::FailoverClient::open(&args.nodes, args.timeout, report.in_flight_bytes()).await?;
     let parallel = usize::from(args.parallel);
+    let mut options = TransferOptions::new(args.timeout);
+    options.parallel = parallel;
+    options.progress = report.progress();
     let context = &CommandContext {
-        api: FilesApi::new(connection),
+        api: FilesApi::connect(&args.nodes, options).await?,
         report,
         parallel,
         data_slots: Semaphore::new(parallel),

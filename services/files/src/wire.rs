@@ -15,23 +15,30 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use common::hex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
 pub use crate::compat::*;
-#[doc(inline)]
-pub use client::files::request::{
-    CONTENT_DIGEST, REPR_DIGEST, ROOT_URL, Sha256Digest, UPLOADS_URL, complete_url, digest_header,
-    percent_encode, upload_url,
-};
 
+/// The path of the bucket list, and the prefix of all other paths.
+pub const ROOT_URL: &str = "/v1/files";
+/// The path that creates uploads for parallel writers.
+pub const UPLOADS_URL: &str = "/v1/files/-/uploads";
+/// The header with the digest of a whole file.
+pub const REPR_DIGEST: &str = "repr-digest";
+/// The header with the digest of one request's body.
+pub const CONTENT_DIGEST: &str = "content-digest";
 /// The bucket of `flotilla file send`. Its files expire after 24 hours.
 pub const TRANSFERS_BUCKET: &str = "transfers";
 /// The most entries in one page of a listing.
 pub const LIST_LIMIT_MAX: usize = 1000;
 /// The most parts of one upload.
 pub const PARTS_MAX: u64 = 10_000;
+
+/// A SHA-256 digest.
+pub type Sha256Digest = [u8; 32];
 
 /// The buckets that the caller may see.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -166,9 +173,30 @@ pub fn file_url(path: &str) -> String {
     format!("{}/{}", bucket_url(bucket), segments.join(separator))
 }
 
+/// Returns the URL path of the upload `id`.
+pub fn upload_url(id: &str) -> String {
+    format!("{UPLOADS_URL}/{}", percent_encode(id))
+}
+
+/// Returns the URL path that completes the upload `id`.
+pub fn complete_url(id: &str) -> String {
+    format!("{}/complete", upload_url(id))
+}
+
+/// Escapes every byte but the unreserved characters of RFC 3986.
+pub fn percent_encode(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
 /// Parses 64 hex digits.
 pub fn sha256_from_hex(text: &str) -> Option<Sha256Digest> {
     hex::decode(text)?.try_into().ok()
+}
+
+/// Returns the value of a [`REPR_DIGEST`] or [`CONTENT_DIGEST`] header.
+pub fn digest_header(digest: &Sha256Digest) -> String {
+    format!("sha-256=:{}:", STANDARD.encode(digest))
 }
 
 /// Returns the SHA-256 in the value of a [`REPR_DIGEST`] or [`CONTENT_DIGEST`] header.

@@ -11,7 +11,7 @@ pub(super) struct CommandContext {
     pub(super) api: FilesApi,
     pub(super) report: Report,
     pub(super) parallel: usize,
-    /// Bounds the requests that carry file data, across all files.
+    /// Bounds the ranges that downloads hold in memory, across all files.
     pub(super) data_slots: Semaphore,
 }
 

@@ -3,6 +3,7 @@
 //! Every range is requested with `If-Match`, so all of them belong to one version of the file. Ranges go to a partial file,
 //! which gets the final name only after its checksum is verified.
 
+use super::api::file_url;
 use super::blocking::run_blocking;
 use super::context::CommandContext;
 use super::digest::{Verifier, multipart_etag, split_range};
@@ -21,6 +22,7 @@ use std::io::{self, IsTerminal, Write};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 
 const REPLACED: &str = "the file was replaced or deleted in the cluster before it was fetched completely";
@@ -252,8 +254,9 @@ async fn write_to_stdout(context: &CommandContext, file: &FileInfo) -> Result<()
         context.report.expect_bytes(file.size);
     }
     let work = async {
-        let reads = split_range(0..file.size, RANGE_BYTES).map(|range| context.api.read(file, range));
-        let mut ranges = stream::iter(reads).buffered(context.parallel);
+        let url = file_url(&file.path)?;
+        let mut ranges =
+            pin!(context.api.files.download(&url, &file.etag, 0..file.size).map_err(Error::from));
         let (mut verifier, mut stdout) = (Verifier::for_file(file), EscapingStdoutWriter::default());
         while let Some(bytes) = ranges.next().await {
             let bytes =

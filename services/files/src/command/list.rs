@@ -1,11 +1,11 @@
 //! `flotilla file list`. It prints page by page, so a listing of any length needs little memory.
 
-use super::api::ListDepth;
 use super::context::CommandContext;
 use super::error::not_found;
 use super::remote_path::RemotePath;
 use super::versions;
 use crate::wire::FileInfo;
+use client::files::ListDepth;
 use common::sort::SortIndirect;
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};

@@ -1,11 +1,11 @@
 //! `flotilla file delete`.
 
-use super::api::ListDepth;
 use super::blocking::run_blocking;
 use super::context::CommandContext;
 use super::error::{Error, not_found};
 use super::remote_path::RemotePath;
 use super::versions;
+use client::files::ListDepth;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reqwest::StatusCode;
 use serde_json::json;

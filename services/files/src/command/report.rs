@@ -1,6 +1,7 @@
 //! What a command tells its user: a line on stdout for each file, notes and failures on stderr, and progress on a terminal.
 
 use super::error::Error;
+use client::files::TransferProgress;
 use serde::Serialize;
 use service_cli::Failure;
 use service_cli::escape::escape_line;
@@ -8,8 +9,6 @@ use service_cli::output::{self, OutputFormat};
 use service_cli::terminal::{self, format_bytes};
 use std::cell::Cell;
 use std::io::IsTerminal;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -56,7 +55,7 @@ pub(super) struct Report {
     done_bytes: Cell<u64>,
     /// The share of `done_bytes` that this run moved.
     moved_bytes: Cell<u64>,
-    in_flight_bytes: Arc<AtomicU64>,
+    progress: TransferProgress,
     failed_files: Cell<u64>,
     is_progress_shown: Cell<bool>,
 }
@@ -68,15 +67,15 @@ impl Report {
             total_bytes: Cell::default(),
             done_bytes: Cell::default(),
             moved_bytes: Cell::default(),
-            in_flight_bytes: Arc::default(),
+            progress: TransferProgress::default(),
             failed_files: Cell::default(),
             is_progress_shown: Cell::default(),
         }
     }
 
     /// The counter for the bytes of unfinished requests.
-    pub(super) fn in_flight_bytes(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.in_flight_bytes)
+    pub(super) fn progress(&self) -> TransferProgress {
+        self.progress.clone()
     }
 
     pub(super) fn expect_bytes(&self, bytes: u64) {
@@ -152,7 +151,7 @@ impl Report {
                 self.clear_progress();
                 return result;
             }
-            let in_flight = self.in_flight_bytes.load(Relaxed);
+            let in_flight = self.progress.in_flight_bytes();
             let (done, moved) =
                 (self.done_bytes.get().saturating_add(in_flight), self.moved_bytes.get() + in_flight);
             if moved == 0 {

@@ -1,10 +1,10 @@
 //! `flotilla file show`.
 
-use super::api::ListDepth;
 use super::context::CommandContext;
 use super::error::not_found;
 use super::remote_path::RemotePath;
 use crate::usage::BucketSize;
+use client::files::ListDepth;
 use futures_util::TryStreamExt;
 use serde_json::{Value, json};
 use service_cli::Failure;

@@ -9,7 +9,6 @@
 //! to expire. It is deleted last, so that an interrupted `receive` can finish at any point.
 
 use super::code::TransferCode;
-use super::connection::RequestBody;
 use super::context::CommandContext;
 use super::digest::{Verifier, split_range};
 use super::download::{Download, download_all};
@@ -20,6 +19,7 @@ use super::remote_path::RemotePath;
 use super::sources::{SourceFile, find_sources};
 use super::upload::upload_all;
 use crate::wire::{FileInfo, TRANSFERS_BUCKET};
+use client::files::FileContent;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -232,7 +232,7 @@ async fn write_manifest(
 ) -> Result<(), Error> {
     let json = serde_json::to_vec(manifest).expect("strings and numbers serialize");
     let sha256 = Sha256::digest(&json).into();
-    context.api.put(&folder.join(MANIFEST_NAME), RequestBody::Memory(json.into()), &sha256).await
+    context.api.put(&folder.join(MANIFEST_NAME), FileContent::Memory(json.into()), &sha256).await
 }
 
 async fn read_manifest(context: &CommandContext, file: &FileInfo) -> Result<Manifest, Error> {

@@ -4,26 +4,26 @@
 //! first pass, so a file that changes in between is never stored as a mix. The digests also name the upload, which is how a
 //! second run finds the parts of the first.
 
+use super::api::parse_url;
 use super::blocking::run_blocking;
-use super::connection::RequestBody;
 use super::context::CommandContext;
 use super::digest::{read_in_pieces, split_range};
 use super::error::Error;
 use super::remote_path::RemotePath;
 use super::report::{CopiedFile, CopyStatus};
 use super::sources::{SourceFile, find_sources};
-use crate::wire::{self, NewUpload, Sha256Digest, UploadInfo};
+use crate::wire::{self, Sha256Digest};
+use client::files::{FileContent, Upload, UploadPart};
 use common::hex;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reqwest::StatusCode;
 use service_cli::Failure;
 use sha2::{Digest, Sha256};
-use std::collections::HashSet;
 use std::fs::{File, Metadata};
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 
 /// Parts are a multiple of this, which is two chunks. A file that fits in one part goes in one request.
@@ -114,8 +114,8 @@ async fn upload_file(
     } else if file.parts.len() > 1 {
         (CopyStatus::Stored, upload_in_parts(context, &file, remote, force).await?)
     } else {
-        let _slot = context.data_slot().await;
-        let sent = context.api.put(remote, file.body(0..file.size()), &file.sha256).await;
+        let content = FileContent::File(Arc::clone(&file.file), 0..file.size());
+        let sent = context.api.put(remote, content, &file.sha256).await;
         sent.or_else(|error| file.check_unchanged().and(Err(error)))?;
         context.report.move_bytes(file.size());
         (CopyStatus::Stored, file.size())
@@ -149,14 +149,10 @@ async fn upload_in_parts(
         context.report.skip_bytes(file.size());
         return Ok(0);
     }
-    let stored: HashSet<_> =
-        upload.parts.iter().map(|part| (part.offset, part.length, part.sha256.clone())).collect();
-    let is_missing =
-        |part: &&HashedPart| !stored.contains(&(part.range.start, part.length(), hex::encode(&part.sha256)));
-    let missing: Vec<&HashedPart> = file.parts.iter().filter(is_missing).collect();
-    let missing_bytes = missing.iter().map(|part| part.length()).sum();
+    let missing = Vec::from_iter(file.parts.iter().filter(|part| !upload.has_part(part)).cloned());
+    let missing_bytes: u64 = missing.iter().map(|part| part.content.size()).sum();
     context.report.skip_bytes(file.size() - missing_bytes);
-    let Err(error) = send_and_complete(context, file, &upload, &missing).await else {
+    let Err(error) = send_and_complete(context, file, &upload, missing).await else {
         return Ok(missing_bytes);
     };
     if let Err(changed) = file.check_unchanged() {
@@ -181,30 +177,27 @@ async fn open_upload(
     file: &HashedFile,
     remote: &RemotePath,
     force: bool,
-) -> Result<UploadInfo, Error> {
+) -> Result<Upload, Error> {
     let sha256 = hex::encode(&file.sha256);
     // The node scopes the name to the path. By that name, a forced upload would find the one that stored the damaged file.
     let name = (!force).then(|| format!("put-{}-{sha256}", file.size()));
-    let request = NewUpload { path: remote.to_string(), size: file.size(), sha256: Some(sha256), name };
-    context.api.open_upload(&request).await
+    let url = parse_url(&remote.to_string())?;
+    Ok(context.api.files.open_upload(&url, file.size(), &file.sha256, name.as_deref()).await?)
 }
 
 async fn send_and_complete(
     context: &CommandContext,
     file: &HashedFile,
-    upload: &UploadInfo,
-    parts: &[&HashedPart],
+    upload: &Upload,
+    parts: Vec<UploadPart>,
 ) -> Result<(), Error> {
-    let sends = parts.iter().map(|part| async move {
-        let _slot = context.data_slot().await;
-        file.check_unchanged()?;
-        context.api.put_part(upload, part.range.start, file.body(part.range.clone()), &part.sha256).await?;
-        context.report.move_bytes(part.length());
-        Ok::<_, Error>(())
-    });
-    stream::iter(sends).buffer_unordered(context.parallel).try_collect::<()>().await?;
     file.check_unchanged()?;
-    context.api.complete_upload(upload).await
+    let mut stored = pin!(context.api.files.put_parts(upload, parts));
+    while let Some(length) = stored.try_next().await? {
+        context.report.move_bytes(length);
+        file.check_unchanged()?;
+    }
+    Ok(context.api.files.finish_upload(upload).await?)
 }
 
 /// An open file with its digests.
@@ -213,22 +206,12 @@ struct HashedFile {
     /// From before the digests were computed.
     metadata: Metadata,
     sha256: Sha256Digest,
-    parts: Vec<HashedPart>,
-}
-
-struct HashedPart {
-    range: Range<u64>,
-    sha256: Sha256Digest,
-}
-
-impl HashedPart {
-    fn length(&self) -> u64 {
-        self.range.end - self.range.start
-    }
+    parts: Vec<UploadPart>,
 }
 
 impl HashedFile {
     fn read(file: File) -> Result<Self, Error> {
+        let file = Arc::new(file);
         let metadata = file.metadata().map_err(unreadable)?;
         let (mut whole, mut parts) = (Sha256::new(), Vec::new());
         for range in split_range(0..metadata.len(), part_bytes(metadata.len())) {
@@ -237,9 +220,14 @@ impl HashedFile {
             let update =
                 |piece: &[u8]| part.iter_mut().chain([&mut whole]).for_each(|hasher| hasher.update(piece));
             read_in_pieces(&file, range.clone(), update).map_err(unreadable)?;
-            parts.push(HashedPart { range, sha256: part.unwrap_or_else(|| whole.clone()).finalize().into() });
+            let sha256 = part.unwrap_or_else(|| whole.clone()).finalize().into();
+            parts.push(UploadPart {
+                offset: range.start,
+                content: FileContent::File(Arc::clone(&file), range),
+                sha256,
+            });
         }
-        let hashed = Self { file: Arc::new(file), metadata, sha256: whole.finalize().into(), parts };
+        let hashed = Self { file, metadata, sha256: whole.finalize().into(), parts };
         hashed.check_unchanged()?;
         // Files in /proc claim to be empty.
         if hashed.file.read_at(&mut [0], hashed.size()).map_err(unreadable)? > 0 {
@@ -252,10 +240,6 @@ impl HashedFile {
 
     fn size(&self) -> u64 {
         self.metadata.len()
-    }
-
-    fn body(&self, range: Range<u64>) -> RequestBody {
-        RequestBody::File(Arc::clone(&self.file), range)
     }
 
     fn check_unchanged(&self) -> Result<(), Error> {
