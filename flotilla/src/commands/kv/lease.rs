@@ -9,7 +9,7 @@ use serde_json::json;
 use service_cli::arguments::parse_duration;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::{format_duration_ms, format_table, print_note};
-use service_cli::{Failure, NodesFlag};
+use service_cli::{Failure, NodesFlag, RouteCall, RouteSender};
 use std::ffi::OsString;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -170,8 +170,10 @@ async fn show_lease(
     with_keys: bool,
 ) -> Result<(), Failure> {
     let query = if with_keys { "?keys=1000" } else { "" };
-    let seen = client.get_from_any_node(&format!("/v1/leases/{lease}{query}")).await;
-    let seen = seen.map_err(|error| lease_failure(lease, error))?;
+    let call = RouteCall::get(format!("/v1/leases/{lease}{query}")).on_read_error(request_failure);
+    // `--output json` prints the body as the node sent it.
+    let seen =
+        RouteSender::exchange(client, &call).await.map_err(|failure| name_missing_lease(lease, failure))?;
     let text = String::from_utf8_lossy(&seen).into_owned();
     let LeaseTtlResponse { ttl_ms, left_ms, keys } = serde_json::from_str(&text)
         .map_err(|error| Failure::Failed(format!("answer is none: {error}: {text}")))?;
@@ -182,9 +184,21 @@ async fn show_lease(
 }
 
 fn lease_failure(lease: u64, error: Error) -> Failure {
+    name_missing_lease(lease, request_failure(error))
+}
+
+fn name_missing_lease(lease: u64, failure: Failure) -> Failure {
+    match failure {
+        Failure::NotFound => {
+            Failure::Missing(format!("there is no lease {lease}: it has ended or never was"))
+        }
+        failure => failure,
+    }
+}
+
+fn request_failure(error: Error) -> Failure {
     let is_missing = error.missing_resource().is_some();
     match error {
-        Error::NotFound => Failure::Missing(format!("there is no lease {lease}: it has ended or never was")),
         Error::Rejected { message, .. } if is_missing => Failure::Missing(message),
         error => error.into(),
     }

@@ -3,12 +3,14 @@
 
 use crate::filter::{BY_ARRIVAL, LineFilter};
 use crate::search::{PAGE_LINES_MAX, SearchPage};
+use axum::body::Bytes;
 use client::Client;
+use futures_util::future::BoxFuture;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::value::RawValue;
 use service_cli::escape::escape_line;
 use service_cli::terminal::print_note;
-use service_cli::{Failure, RouteCall, unreadable_answer};
+use service_cli::{Failure, RouteCall, RouteSender, unreadable_answer};
 use service_lines::{LineCursor, search_advice};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -129,11 +131,14 @@ impl LogReader {
         route: &str,
         more: &[(&str, &str)],
     ) -> Result<SearchPage<L>, Failure> {
-        let path = format!("/v1/logs{route}?{}", self.filter.to_url_query(more));
+        RouteCall::get(format!("/v1/logs{route}?{}", self.filter.to_url_query(more))).fetch(self).await
+    }
+
+    async fn read_with_retries(&self, path: String) -> Result<Bytes, Failure> {
         let mut failing_since = None;
         loop {
             let error = match self.client.get_from_any_node(&path).await {
-                Ok(reply) => return serde_json::from_slice(&reply).map_err(unreadable_answer),
+                Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
 
@@ -150,5 +155,16 @@ impl LogReader {
             }
             sleep(RETRY_DELAY).await;
         }
+    }
+}
+
+/// Only for reads, which it repeats while the cluster is unavailable.
+impl RouteSender for LogReader {
+    fn exchange<'a>(&'a self, call: &'a RouteCall) -> BoxFuture<'a, Result<Bytes, Failure>> {
+        Box::pin(self.read_with_retries(call.target(None)))
+    }
+
+    fn decode_failure(&self, _call: &RouteCall, error: serde_json::Error) -> Failure {
+        unreadable_answer(error)
     }
 }

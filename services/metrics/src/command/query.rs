@@ -1,15 +1,17 @@
 //! `flotilla metrics query`, a client of Prometheus' HTTP API.
 
 use axum::http::StatusCode;
+use bytes::Bytes;
 use clap::Args;
 use client::Client;
 use client::any_node::{AnyNode, FailureKind, RetryPolicy};
+use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde_json::Value;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns_within, print_note, print_text};
-use service_cli::{Failure, NodesFlag, unreadable_answer};
+use service_cli::{Failure, NodesFlag, RouteCall, RouteSender, unreadable_answer};
 use service_host::html::format_time;
 use service_host::root_cause;
 use service_series::Labels;
@@ -73,7 +75,7 @@ pub(super) async fn run(
     let path =
         if args.since.is_some() { "/v1/metrics/api/v1/query_range" } else { "/v1/metrics/api/v1/query" };
     let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
-    let mut answer = post_form(client, nodes, path, form).await?;
+    let mut answer: Value = RouteCall::post(path, form).fetch(&QuerySender { client, nodes }).await?;
     for warning in answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         print_note(&format!("warning: {warning}"));
     }
@@ -95,8 +97,24 @@ fn range_fields(end_ms: u64, since_ms: u64, step_ms: Option<u64>) -> [(&'static 
     fields.map(|(name, ms)| (name, format!("{}.{:03}", ms / 1_000, ms % 1_000)))
 }
 
+/// Posts a call's body as a form. A query changes nothing, so it may be repeated at another node.
+struct QuerySender<'a> {
+    client: &'a Client,
+    nodes: &'a NodesFlag,
+}
+
+impl RouteSender for QuerySender<'_> {
+    fn exchange<'a>(&'a self, call: &'a RouteCall) -> BoxFuture<'a, Result<Bytes, Failure>> {
+        Box::pin(post_form(self.client, self.nodes, call))
+    }
+
+    fn decode_failure(&self, _call: &RouteCall, error: serde_json::Error) -> Failure {
+        unreadable_answer(error)
+    }
+}
+
 /// Asks the first node that runs the service and answers. The client's own requests would lose the text of Prometheus' errors.
-async fn post_form(client: &Client, nodes: &NodesFlag, path: &str, form: String) -> Result<Value, Failure> {
+async fn post_form(client: &Client, nodes: &NodesFlag, call: &RouteCall) -> Result<Bytes, Failure> {
     let credentials = client.credentials();
     let http = credentials.http().connect_timeout(CONNECT_TIMEOUT).timeout(QUERY_TIMEOUT).build();
     let http = http.map_err(Failure::from_error)?;
@@ -104,14 +122,14 @@ async fn post_form(client: &Client, nodes: &NodesFlag, path: &str, form: String)
     let others = client.cluster().await?.nodes.into_iter().map(|node| node.http);
     let nodes = AnyNode::new(seeds.into_iter().chain(others));
     let served = nodes.request(RetryPolicy::ONE_ROUND, |address| {
-        let request = http.post(credentials.url(address, path)).body(form.clone());
+        let request = http.post(credentials.url(address, &call.target(None))).body(call.body().clone());
         let request = request.header("content-type", "application/x-www-form-urlencoded");
         async move {
             let unanswered = |error: reqwest::Error| FailureKind::Unavailable.because(root_cause(&error));
             let response = request.send().await.map_err(unanswered)?;
             let (status, body) = (response.status(), response.bytes().await.map_err(unanswered)?);
             if status.is_success() {
-                return Ok(serde_json::from_slice(&body).map_err(unreadable_answer));
+                return Ok(Ok(body));
             }
             let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
             let why = answer["error"].as_str().or(answer["detail"].as_str());
