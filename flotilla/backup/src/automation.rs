@@ -5,7 +5,7 @@ pub(crate) mod rules;
 pub(crate) mod tokens;
 
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
-use crate::cluster::connector::{AdminOptions, Context, RouteCall};
+use crate::cluster::connector::{AdminCall, AdminOptions, Context};
 use crate::error::Error;
 use kvserver::service::SpacesJson;
 use service_host::{AutomationPauseList, PauseReason, RESTORE_SPACE};
@@ -38,7 +38,7 @@ pub async fn end_pauses(
 ) -> Result<Vec<String>, Error> {
     let admin = &AdminClient::with_options(context, options);
     let ending = Vec::from_iter(list.pauses.into_iter().filter(|pause| names.contains(&pause.name)));
-    let spaces: SpacesJson = admin.fetch(RouteCall::get("/v1/spaces")).await?;
+    let spaces: SpacesJson = admin.fetch(AdminCall::get("/v1/spaces")).await?;
     let is_restoring = spaces.spaces.iter().any(|space| space.name == RESTORE_SPACE);
     let is_unfinished =
         |reason| reason == PauseReason::GiveUp || (reason == PauseReason::Restore && is_restoring);

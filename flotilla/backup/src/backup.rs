@@ -19,7 +19,7 @@ mod tests;
 use crate::automation::pauses::may_prune_backups;
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id, fetch_limits};
 use crate::cluster::chunk_client::ChunkClient;
-use crate::cluster::connector::{Context, RouteCall};
+use crate::cluster::connector::{AdminCall, Context};
 use crate::cluster::space_list::SpaceListFetcher;
 use crate::error::Error;
 use crate::format::draft::PartialBackupGuard;
@@ -123,13 +123,13 @@ pub async fn record_good_backup(context: &Context, options: &BackupOptions, new:
     let record = async {
         if options.without_files {
             let status =
-                admin.fetch_if_served::<BackupStatusJson>(RouteCall::get(BackupStatusJson::PATH)).await?;
+                admin.fetch_if_served::<BackupStatusJson>(AdminCall::get(BackupStatusJson::PATH)).await?;
             if status.and_then(|status| status.schedule).is_some_and(|schedule| !schedule.without_files) {
                 return Ok(false);
             }
         }
         let body = json!({"taken_ms": backup.taken_ms, "location": backup.location});
-        admin.send_if_supported(&RouteCall::post(BackupStatusJson::PATH, body)).await
+        admin.send_if_supported(&AdminCall::post(BackupStatusJson::PATH, body)).await
     };
     if let Err(why) = record.await {
         context

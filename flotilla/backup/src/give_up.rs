@@ -16,7 +16,7 @@ mod upload;
 use crate::automation::pauses::PauseClient;
 use crate::automation::tokens::TOKENS;
 use crate::cluster::admin::AdminClient;
-use crate::cluster::connector::{AdminOptions, Context, RouteCall};
+use crate::cluster::connector::{AdminCall, AdminOptions, Context};
 use crate::error::Error;
 use crate::lost_shards::repair_lost_shards;
 use crate::observer::{Observer, Question};
@@ -156,7 +156,7 @@ fn with_resume_advice(why: Error, names: &str) -> Error {
 }
 
 async fn list_given_up(admin: &AdminClient) -> Result<Vec<GivenUpGroupJson>, Error> {
-    let all: GivenUpGroupsJson = admin.fetch(RouteCall::get(GIVEN_UP_PATH)).await?;
+    let all: GivenUpGroupsJson = admin.fetch(AdminCall::get(GIVEN_UP_PATH)).await?;
     Ok(all.groups)
 }
 
@@ -239,7 +239,7 @@ async fn take_all_off_the_map(
 /// Repeats the request while it only cancels moves. The expected epoch applies to the first.
 async fn take_off_the_map(admin: &AdminClient, group: GroupId) -> Result<GivenUpGroupJson, Error> {
     let (request, until) =
-        (RouteCall::put(format!("{GIVEN_UP_PATH}/{}", group.0), json!({})), Instant::now() + MOVES_TIMEOUT);
+        (AdminCall::put(format!("{GIVEN_UP_PATH}/{}", group.0), json!({})), Instant::now() + MOVES_TIMEOUT);
     let (unconditional, mut sender) = (&admin.without_expected_epoch(), admin);
     while Instant::now() < until {
         sender.send(&request).await?;

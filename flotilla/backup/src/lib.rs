@@ -39,7 +39,7 @@ pub use automation::{AutomationReport, end_pauses, list_automations};
 pub use backup::node_disk::{NodeDisk, node_free_bytes_min};
 pub use backup::{BackupOptions, BaseChoice, prune_backups, record_good_backup, take_backup};
 pub use check::{CheckReport, check_backup};
-pub use cluster::connector::{AdminOptions, Connector, Context, RouteCall, RouteReply};
+pub use cluster::connector::{AdminCall, AdminOptions, AdminReply, Connector, Context};
 pub use error::Error;
 pub use format::damage::BackupDamage;
 pub use format::manifest::{BackupManifest, BaseBackupRef};

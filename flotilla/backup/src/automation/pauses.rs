@@ -1,7 +1,7 @@
 //! Pauses and resumes automations for a restore or a give-up.
 
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
-use crate::cluster::connector::{Context, RouteCall};
+use crate::cluster::connector::{AdminCall, Context};
 use crate::error::Error;
 use serde_json::json;
 use service_host::{AutomationPause, AutomationPauseList, PauseReason};
@@ -92,7 +92,7 @@ pub(crate) async fn may_prune_backups(context: &Context) -> Result<bool, Error> 
 
 pub(super) async fn fetch_pauses(admin: &AdminClient) -> Result<AutomationPauseList, Error> {
     let request =
-        RouteCall { parameter: Some(("refresh", "true")), ..RouteCall::get(AutomationPauseList::PATH) };
+        AdminCall { parameter: Some(("refresh", "true")), ..AdminCall::get(AutomationPauseList::PATH) };
     admin.fetch_if_served(request).await.map(Option::unwrap_or_default)
 }
 
@@ -101,7 +101,7 @@ pub(super) async fn change_pauses(
     add: &[AutomationPause],
     remove: &[AutomationPause],
 ) -> Result<(), Error> {
-    let request = RouteCall::post(AutomationPauseList::PATH, json!({"add": add, "remove": remove}));
+    let request = AdminCall::post(AutomationPauseList::PATH, json!({"add": add, "remove": remove}));
     let changed = admin.send(&request).await;
     changed.map(drop).map_err(|why| Error::Failed(format!("cannot pause or resume automations: {why}")))
 }

@@ -1,6 +1,6 @@
 //! Calls admin routes through the caller's connector, and decodes the replies.
 
-use super::connector::{AdminOptions, Context, RouteCall, RouteReply};
+use super::connector::{AdminCall, AdminOptions, AdminReply, Context};
 use crate::error::Error;
 use kvserver::service::{ClusterIdentityJson, ControllerMapJson, RateLimitsJson};
 use reqwest::Method;
@@ -37,37 +37,37 @@ impl AdminClient {
     }
 
     /// Returns the body of the response.
-    pub(crate) async fn send(&self, call: &RouteCall) -> Result<String, Error> {
+    pub(crate) async fn send(&self, call: &AdminCall) -> Result<String, Error> {
         match self.context.connector.send(&self.options, call).await? {
-            RouteReply::Success(body) => Ok(body),
-            RouteReply::UnknownRoute(error) | RouteReply::LevelTooLow(error) => Err(error),
+            AdminReply::Success(body) => Ok(body),
+            AdminReply::UnknownRoute(error) | AdminReply::LevelTooLow(error) => Err(error),
         }
     }
 
     /// Returns `false` if the node's release or the cluster's level does not support the call.
-    pub(crate) async fn send_if_supported(&self, call: &RouteCall) -> Result<bool, Error> {
-        Ok(matches!(self.context.connector.send(&self.options, call).await?, RouteReply::Success(_)))
+    pub(crate) async fn send_if_supported(&self, call: &AdminCall) -> Result<bool, Error> {
+        Ok(matches!(self.context.connector.send(&self.options, call).await?, AdminReply::Success(_)))
     }
 
-    pub(crate) async fn fetch<T: DeserializeOwned>(&self, call: RouteCall) -> Result<T, Error> {
+    pub(crate) async fn fetch<T: DeserializeOwned>(&self, call: AdminCall) -> Result<T, Error> {
         decode_reply(&call, &self.send(&call).await?)
     }
 
     /// Returns `None` if the node runs an earlier release, which lacks the route.
     pub(crate) async fn fetch_if_served<T: DeserializeOwned>(
         &self,
-        call: RouteCall,
+        call: AdminCall,
     ) -> Result<Option<T>, Error> {
         match self.context.connector.send(&self.options, &call).await? {
-            RouteReply::Success(body) => decode_reply(&call, &body).map(Some),
-            RouteReply::UnknownRoute(_) => Ok(None),
-            RouteReply::LevelTooLow(error) => Err(error),
+            AdminReply::Success(body) => decode_reply(&call, &body).map(Some),
+            AdminReply::UnknownRoute(_) => Ok(None),
+            AdminReply::LevelTooLow(error) => Err(error),
         }
     }
 
     /// The controller's map, as the first reachable node knows it.
     pub(crate) async fn fetch_map(&self) -> Result<ControllerMapJson, Error> {
-        self.fetch(RouteCall::get("/v1/cluster/map")).await
+        self.fetch(AdminCall::get("/v1/cluster/map")).await
     }
 
     pub(crate) async fn fetch_latest_epoch(&self) -> Result<u64, Error> {
@@ -78,18 +78,18 @@ impl AdminClient {
 /// The cluster's id according to the first reachable node. Earlier releases do not say.
 pub(crate) async fn fetch_cluster_id(context: &Context) -> Result<Option<String>, Error> {
     let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
-    let identity = admin.fetch_if_served(RouteCall::get(ClusterIdentityJson::PATH)).await?;
+    let identity = admin.fetch_if_served(AdminCall::get(ClusterIdentityJson::PATH)).await?;
     Ok(identity.and_then(|identity: ClusterIdentityJson| identity.cluster_id))
 }
 
 /// The cluster's rate limits; none if it runs an earlier release.
 pub(crate) async fn fetch_limits(context: &Context) -> Result<RateLimitsJson, Error> {
     let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
-    Ok(admin.fetch_if_served(RouteCall::get(RateLimitsJson::PATH)).await?.unwrap_or_default())
+    Ok(admin.fetch_if_served(AdminCall::get(RateLimitsJson::PATH)).await?.unwrap_or_default())
 }
 
 /// Only a change can have an unknown outcome; a read just fails.
-fn decode_reply<T: DeserializeOwned>(call: &RouteCall, body: &str) -> Result<T, Error> {
+fn decode_reply<T: DeserializeOwned>(call: &AdminCall, body: &str) -> Result<T, Error> {
     serde_json::from_str(body).map_err(|error| match call.method == Method::GET {
         true => Error::Failed(format!("invalid response: {error}")),
         false => Error::Indeterminate(format!(
@@ -105,7 +105,7 @@ mod tests {
     /// An unreadable reply to a change does not pass for a refusal.
     #[test]
     fn only_a_change_is_indeterminate() {
-        assert!(matches!(decode_reply::<u8>(&RouteCall::get("/"), "{"), Err(Error::Failed(_))));
-        assert!(matches!(decode_reply::<u8>(&RouteCall::delete("/"), "{"), Err(Error::Indeterminate(_))));
+        assert!(matches!(decode_reply::<u8>(&AdminCall::get("/"), "{"), Err(Error::Failed(_))));
+        assert!(matches!(decode_reply::<u8>(&AdminCall::delete("/"), "{"), Err(Error::Indeterminate(_))));
     }
 }

@@ -38,8 +38,8 @@ pub trait Connector: Send + Sync {
     fn send<'a>(
         &'a self,
         options: &'a AdminOptions,
-        call: &'a RouteCall,
-    ) -> LocalBoxFuture<'a, Result<RouteReply, Error>>;
+        call: &'a AdminCall,
+    ) -> LocalBoxFuture<'a, Result<AdminReply, Error>>;
 
     /// Waits until the first reachable node has the controller's latest map, and returns its epoch.
     fn fetch_latest_epoch<'a>(&'a self, options: &'a AdminOptions) -> LocalBoxFuture<'a, Result<u64, Error>>;
@@ -57,7 +57,7 @@ pub struct AdminOptions {
 }
 
 /// A call of an admin route. It has no `Debug`, because its body may hold a secret.
-pub struct RouteCall {
+pub struct AdminCall {
     /// The HTTP method.
     pub method: Method,
     /// The path, without a query.
@@ -68,8 +68,8 @@ pub struct RouteCall {
     pub body: Option<Value>,
 }
 
-/// The answers to a [`RouteCall`] with which an operation may continue. One that needs the route fails with the error.
-pub enum RouteReply {
+/// The answers to a [`AdminCall`] with which an operation may continue. One that needs the route fails with the error.
+pub enum AdminReply {
     /// The body of a successful response.
     Success(String),
     /// The node's release lacks the route.
@@ -78,7 +78,7 @@ pub enum RouteReply {
     LevelTooLow(Error),
 }
 
-impl RouteCall {
+impl AdminCall {
     pub(crate) fn get(path: impl Into<String>) -> Self {
         Self { method: Method::GET, path: path.into(), parameter: None, body: None }
     }

@@ -4,7 +4,7 @@
 //! progress and neither is trusted.
 
 use super::admin::AdminClient;
-use super::connector::{Context, RouteCall};
+use super::connector::{AdminCall, Context};
 use crate::error::{BackupCopyError, Error};
 use client::Client;
 use common::btree::CollectBTree;
@@ -51,7 +51,7 @@ impl<'a> SpaceListFetcher<'a> {
         let latest = join_all(epochs).await.into_iter().flatten().max_by_key(|(epoch, _)| *epoch);
         let (_, asking) =
             latest.ok_or_else(|| BackupCopyError::Transient("no node lists the spaces".to_owned()))?;
-        let listed = asking.fetch::<SpacesJson>(RouteCall::get("/v1/spaces")).await;
+        let listed = asking.fetch::<SpacesJson>(AdminCall::get("/v1/spaces")).await;
         Ok(listed.map_err(|failure| BackupCopyError::Transient(failure.to_string()))?.spaces)
     }
 }
@@ -88,7 +88,7 @@ async fn node_addresses(client: &Client, context: &Context) -> Result<Vec<String
 async fn fetch_spaces_from(context: &Context, nodes: Vec<String>) -> Result<Vec<SpaceJson>, Error> {
     let asking = AdminClient::for_nodes(context, nodes, NODE_TIMEOUT);
     let latest = asking.fetch_latest_epoch().await?;
-    let SpacesJson { epoch, spaces } = asking.fetch(RouteCall::get("/v1/spaces")).await?;
+    let SpacesJson { epoch, spaces } = asking.fetch(AdminCall::get("/v1/spaces")).await?;
     match epoch >= latest {
         true => Ok(spaces),
         false => Err(Error::Failed(format!("a node reports epoch {epoch}, the controller is at {latest}"))),

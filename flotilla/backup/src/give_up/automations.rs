@@ -6,7 +6,7 @@ use crate::automation::pauses::{BACKUP_PRUNING, PauseClient};
 use crate::automation::rules::RestoredRules;
 use crate::automation::tokens::{TOKENS, list_token_names};
 use crate::cluster::admin::AdminClient;
-use crate::cluster::connector::RouteCall;
+use crate::cluster::connector::AdminCall;
 use crate::error::Error;
 use crate::observer::Observer;
 use client::Client;
@@ -57,7 +57,7 @@ pub(super) async fn report_tokens(
 /// Whether the last good backup may be the only copy of data that does not return.
 async fn has_later_backup(admin: &AdminClient, source: &ShardSource) -> Result<bool, Error> {
     let now_ms = SystemClock.now_ms();
-    let status: BackupStatusJson = admin.fetch(RouteCall::get(BackupStatusJson::PATH)).await?;
+    let status: BackupStatusJson = admin.fetch(AdminCall::get(BackupStatusJson::PATH)).await?;
     let last_ms = status.last_good.and(status.age_ms).map(|age_ms| now_ms.saturating_sub(age_ms));
     // A partial backup may come from a stale replica, whatever its date.
     let whole = source.backup().filter(|backup| !backup.manifest.is_partial());

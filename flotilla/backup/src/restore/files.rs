@@ -9,7 +9,7 @@ use super::contents::RestoreContents;
 use super::puts::CHECKPOINT_INTERVAL;
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
 use crate::cluster::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
-use crate::cluster::connector::{Context, RouteCall};
+use crate::cluster::connector::{AdminCall, Context};
 use crate::error::Error;
 use crate::format::stored_files::StoredFiles;
 use crate::kinds::names_blobs;
@@ -50,7 +50,7 @@ pub(super) async fn check_cluster_takes_layouts(
 
 async fn fetch_level(context: &Context) -> Result<FormatLevel, Error> {
     let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
-    let upgrade: UpgradeJson = admin.fetch(RouteCall::get("/v1/cluster/upgrade")).await?;
+    let upgrade: UpgradeJson = admin.fetch(AdminCall::get("/v1/cluster/upgrade")).await?;
     Ok(FormatLevel(upgrade.level))
 }
 

@@ -1,7 +1,7 @@
 //! Keeps rate limits from slowing a restore, and brings those of the backup into the cluster.
 
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_limits};
-use crate::cluster::connector::{Context, RouteCall};
+use crate::cluster::connector::{AdminCall, Context};
 use crate::error::Error;
 use crate::format::manifest::StoredBackup;
 use client::Client;
@@ -64,6 +64,6 @@ pub(super) async fn restore_rate_limits(
     Ok(())
 }
 
-fn limit_call(subject: &RateLimitSubject, per_second: u32) -> RouteCall {
-    RouteCall::put(RateLimitsJson::PATH, json!({ (subject.kind()): subject.name, "per_second": per_second }))
+fn limit_call(subject: &RateLimitSubject, per_second: u32) -> AdminCall {
+    AdminCall::put(RateLimitsJson::PATH, json!({ (subject.kind()): subject.name, "per_second": per_second }))
 }

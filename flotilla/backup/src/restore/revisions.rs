@@ -3,7 +3,7 @@
 //! This must precede restoring keys: otherwise a restored value could get the ETag that another one had.
 
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id};
-use crate::cluster::connector::{Context, RouteCall};
+use crate::cluster::connector::{AdminCall, Context};
 use crate::error::Error;
 use crate::format::manifest::StoredBackup;
 use proto::Revision;
@@ -40,7 +40,7 @@ pub(super) async fn raise_revisions(
     }
     let highest = Revision(manifest.highest_revision.max(above.unwrap_or(0)));
     let floor = kvserver::revision_floor(highest, manifest.taken_ms, now_ms);
-    let request = RouteCall::post("/v1/revisions", json!({"floor": floor.0}));
+    let request = AdminCall::post("/v1/revisions", json!({"floor": floor.0}));
     let raised = AdminClient::new(context, DEFAULT_TIMEOUT).send_if_supported(&request).await;
     if !raised.map_err(|why| Error::Failed(format!("cannot raise the cluster's revisions: {why}")))? {
         context.observer.warn(

@@ -1,7 +1,7 @@
 //! Restores the key that S3 keys derive from. A backup has it only sealed, and a node opens it with the operator's recovery key.
 
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
-use crate::cluster::connector::{Context, RouteCall};
+use crate::cluster::connector::{AdminCall, Context};
 use crate::error::Error;
 use crate::observer::Observer;
 use kvserver::RecoveryKey;
@@ -25,7 +25,7 @@ pub(super) async fn restore_signing_key(
     };
     let body = json!({"recovery_key": recovery.reveal(), "sealed": sealed});
     let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
-    let restored = admin.send(&RouteCall::put("/v1/signing-key", body)).await;
+    let restored = admin.send(&AdminCall::put("/v1/signing-key", body)).await;
     restored.map(drop).map_err(|why| Error::Failed(format!("cannot restore the signing key: {why}")))
 }
 

@@ -5,7 +5,7 @@
 
 use super::checkpoint::{self, PreRestoreState, RestoreOwnershipClaim};
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
-use crate::cluster::connector::{Context, RouteCall};
+use crate::cluster::connector::{AdminCall, Context};
 use crate::cluster::space_list::fetch_latest_spaces;
 use crate::error::Error;
 use client::Client;
@@ -99,7 +99,7 @@ impl SpaceRuleLifter {
     /// # Errors
     /// If the removal is not confirmed.
     pub(super) async fn remove_restore_space(&self) -> Result<(), Error> {
-        let removal = RouteCall::delete(format!("/v1/spaces/{}", checkpoint::SPACE));
+        let removal = AdminCall::delete(format!("/v1/spaces/{}", checkpoint::SPACE));
         let Err(failure) = self.admin.fetch::<MapChangeResponseJson>(removal).await else {
             return Ok(());
         };
@@ -169,7 +169,7 @@ pub(super) async fn create_unrestricted_space(admin: &AdminClient, name: &str) -
 async fn create_space(admin: &AdminClient, space: &SpaceJson) -> Result<(), Error> {
     let SpaceJson { name, access, keys_max, bytes_max, value_bytes_max, .. } = space.clone();
     let new = NewSpaceJson { name, access, keys_max, bytes_max, value_bytes_max };
-    match admin.fetch::<MapChangeResponseJson>(RouteCall::post("/v1/spaces", json!(new))).await {
+    match admin.fetch::<MapChangeResponseJson>(AdminCall::post("/v1/spaces", json!(new))).await {
         Ok(_) => Ok(()),
         // A service or another restore may have created it meanwhile.
         Err(_) => set_limits_and_access(admin, space).await,
@@ -178,7 +178,7 @@ async fn create_space(admin: &AdminClient, space: &SpaceJson) -> Result<(), Erro
 
 /// Sets a space's limits and access.
 async fn set_limits_and_access(admin: &AdminClient, space: &SpaceJson) -> Result<(), Error> {
-    let asking = RouteCall::put(format!("/v1/spaces/{}", space.name), json!(rules_of(space)));
+    let asking = AdminCall::put(format!("/v1/spaces/{}", space.name), json!(rules_of(space)));
     admin.fetch::<MapChangeResponseJson>(asking).await.map(drop)
 }
 

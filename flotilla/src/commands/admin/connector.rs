@@ -5,7 +5,7 @@ use super::{
 };
 use crate::commands::backup_error::from_failure;
 use client::Client;
-use flotilla_backup::{AdminOptions, Connector, Context, Error, Observer, RouteCall, RouteReply};
+use flotilla_backup::{AdminCall, AdminOptions, AdminReply, Connector, Context, Error, Observer};
 use futures_util::future::LocalBoxFuture;
 use proto::ProblemCode;
 use service_cli::NodesFlag;
@@ -55,8 +55,8 @@ impl Connector for CommandConnector {
     fn send<'a>(
         &'a self,
         options: &'a AdminOptions,
-        call: &'a RouteCall,
-    ) -> LocalBoxFuture<'a, Result<RouteReply, Error>> {
+        call: &'a AdminCall,
+    ) -> LocalBoxFuture<'a, Result<AdminReply, Error>> {
         let body = call.body.as_ref().map(ToString::to_string).unwrap_or_default();
         let mut request = service_cli::RouteCall::new(call.method.clone(), call.path.clone()).with_body(body);
         if let Some((name, value)) = call.parameter {
@@ -64,10 +64,10 @@ impl Connector for CommandConnector {
         }
         Box::pin(async move {
             match send_to_first_reachable(&self.args(options), &request).await.map_err(from_failure)? {
-                AdminSuccessOrRejection::Success(body) => Ok(RouteReply::Success(body)),
+                AdminSuccessOrRejection::Success(body) => Ok(AdminReply::Success(body)),
                 AdminSuccessOrRejection::Rejection { code, failure } => match code {
-                    Some(ProblemCode::UnknownPath) => Ok(RouteReply::UnknownRoute(from_failure(failure))),
-                    Some(ProblemCode::LevelTooLow) => Ok(RouteReply::LevelTooLow(from_failure(failure))),
+                    Some(ProblemCode::UnknownPath) => Ok(AdminReply::UnknownRoute(from_failure(failure))),
+                    Some(ProblemCode::LevelTooLow) => Ok(AdminReply::LevelTooLow(from_failure(failure))),
                     _ => Err(from_failure(failure)),
                 },
             }
