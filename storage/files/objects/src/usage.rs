@@ -26,21 +26,6 @@ const COUNTING_TIME: Duration = Duration::from_millis(120);
 const COUNTING_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl RunningCount {
-    fn new(covered_bytes: u64) -> Self {
-        let (began, usage) = (Instant::now(), BucketUsage::default());
-        Self {
-            began,
-            worked: Duration::ZERO,
-            covered_bytes,
-            table: 0,
-            after: None,
-            uploads: Vec::new(),
-            records: 0,
-            usage,
-            repeated_bytes: 0,
-        }
-    }
-
     fn add_part(&mut self, entry: &Record) -> Result<(), Error> {
         self.records = self.records.saturating_add(1);
         self.usage.upload_bytes += record::decode::<PartRecord>(&entry.value)?.part.size;
@@ -134,36 +119,5 @@ impl Objects {
         }
         count.worked += began.elapsed();
         Ok(count)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::usage_meter::{BUCKETS_MAX, MeterReading, UsageMeters};
-
-    /// A total appears with the last page, and stays until the next count ends. Writes during a count stay on top of it.
-    #[test]
-    fn only_a_finished_count_is_a_total() {
-        let mut reading = MeterReading { written_bytes: 9, ..MeterReading::default() };
-        for (files, table, expected) in
-            [(1, 1, (1, false, 9)), (3, 3, (3, true, 5)), (4, 1, (3, true, 5)), (8, 3, (8, true, 1))]
-        {
-            let usage = BucketUsage { files, ..BucketUsage::default() };
-            reading.update(RunningCount { table, usage, ..RunningCount::new(4) });
-            assert_eq!(
-                (reading.usage.files, reading.usage.counted_at.is_some(), reading.written_bytes),
-                expected
-            );
-        }
-    }
-
-    #[test]
-    fn large_buckets_outlast_any_number_of_small_ones() {
-        let meters = UsageMeters::default();
-        meters.of("large", 0).reading.lock().usage.files = 7;
-        (0..50_000).for_each(|created_ms| drop(meters.of("small", created_ms)));
-        assert!(meters.0.lock().len() <= BUCKETS_MAX);
-        assert_eq!(meters.of("large", 0).reading.lock().usage.files, 7);
     }
 }

@@ -15,7 +15,7 @@ pub(crate) const TABLES: [(&str, u32); 3] =
 /// One call counts a bucket of fewer records to its end.
 pub(crate) const SMALL_BUCKET_RECORDS: u32 = 1_000;
 
-pub(crate) const BUCKETS_MAX: usize = 4_096;
+const BUCKETS_MAX: usize = 4_096;
 
 /// The size of a bucket, without the copies that replication makes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub enum CountUrgency {
 
 /// A node's meters, by each bucket's name and creation time.
 #[derive(Default)]
-pub(crate) struct UsageMeters(pub(crate) Mutex<HashMap<(String, u64), Arc<UsageMeter>>>);
+pub(crate) struct UsageMeters(Mutex<HashMap<(String, u64), Arc<UsageMeter>>>);
 
 /// What a node knows of one bucket's size.
 #[derive(Default)]
@@ -136,5 +136,52 @@ impl MeterReading {
         self.ended = Some((count.began + count.worked, count.records));
         self.written_bytes -= count.covered_bytes;
         None
+    }
+}
+
+impl RunningCount {
+    pub(crate) fn new(covered_bytes: u64) -> Self {
+        let (began, usage) = (Instant::now(), BucketUsage::default());
+        Self {
+            began,
+            worked: Duration::ZERO,
+            covered_bytes,
+            table: 0,
+            after: None,
+            uploads: Vec::new(),
+            records: 0,
+            usage,
+            repeated_bytes: 0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A total appears with the last page, and stays until the next count ends. Writes during a count stay on top of it.
+    #[test]
+    fn only_a_finished_count_is_a_total() {
+        let mut reading = MeterReading { written_bytes: 9, ..MeterReading::default() };
+        for (files, table, expected) in
+            [(1, 1, (1, false, 9)), (3, 3, (3, true, 5)), (4, 1, (3, true, 5)), (8, 3, (8, true, 1))]
+        {
+            let usage = BucketUsage { files, ..BucketUsage::default() };
+            reading.update(RunningCount { table, usage, ..RunningCount::new(4) });
+            assert_eq!(
+                (reading.usage.files, reading.usage.counted_at.is_some(), reading.written_bytes),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn large_buckets_outlast_any_number_of_small_ones() {
+        let meters = UsageMeters::default();
+        meters.of("large", 0).reading.lock().usage.files = 7;
+        (0..50_000).for_each(|created_ms| drop(meters.of("small", created_ms)));
+        assert!(meters.0.lock().len() <= BUCKETS_MAX);
+        assert_eq!(meters.of("large", 0).reading.lock().usage.files, 7);
     }
 }
