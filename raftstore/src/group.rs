@@ -246,6 +246,17 @@ impl<M: Machine + ?Sized> Group<M> {
         self.inner.proposer.propose_all(commands, noted)
     }
 
+    /// Proposes `commands` in one entry, which enters the log only in `term`, and returns their replies in order. If the caller
+    /// takes the [term](Self::term_and_leader) before a [`read`](Self::read), no other leader's entry comes between that
+    /// read and the commands.
+    ///
+    /// # Errors
+    /// [`ProposeError::NotLeader`], without effect, if this replica does not lead `term`, even if it leads a later one.
+    /// Otherwise as [`propose`](Self::propose); the size limit of a command applies to all of them together.
+    pub async fn propose_in_term(&self, term: u64, commands: Vec<Bytes>) -> Result<Vec<Bytes>, ProposeError> {
+        self.inner.proposer.propose_in_term(term, commands).await
+    }
+
     /// Watches the index of the last applied entry.
     pub fn applied(&self) -> tokio::sync::watch::Receiver<u64> {
         self.inner.shared.watch_applied_index()

@@ -6,7 +6,7 @@
 use super::failpoint::{Failpoint, forward_controller_failpoints, hit_failpoint};
 use super::message::{MoveSourceReply, MoveSourceRequest};
 use super::progress::{FreezeInterval, MovePhase, MoveProgressGuard, MoveProgressTracker};
-use super::proposal::{propose_step, propose_steps};
+use super::proposal::{propose_step, propose_steps_in_term};
 use super::source::{MoveSourceServer, end_stale_exports, resolve_frozen_shards};
 use super::source_client::{MoveSourceClient, REQUEST_TIMEOUT};
 use crate::replica::Replica;
@@ -339,7 +339,7 @@ impl IncomingMoveDriver {
         self.replica.group.leads()
     }
 
-    pub(super) fn shard_state(&self) -> ShardState {
+    fn shard_state(&self) -> ShardState {
         self.replica.group.read_stale(|machine| machine.lifecycle(self.moving.shard))
     }
 
@@ -374,8 +374,7 @@ impl IncomingMoveDriver {
                     Ok(()) if self.shard_state().arrived_with(self.moving.id) => {
                         CopyAttemptError::End(IncomingMoveOutcome::Active)
                     }
-                    // The machine accepts and ignores a chunk whose number is used up. Another leader may have taken the copy over,
-                    // and lost the leadership again, while this driver held the last chunk.
+                    // The source drops the shard after the report, so only the machine's state counts as an arrival.
                     Ok(()) => CopyAttemptError::Retry("the last chunk did not activate the shard".to_owned()),
                     Err(tried) => tried,
                 },
@@ -402,26 +401,22 @@ impl IncomingMoveDriver {
         }
     }
 
-    pub(super) async fn commit_move_step(&self, step: MoveStep<'_>) -> Result<(), CopyAttemptError> {
-        let command = MoveCommand { shard: self.moving.shard, epoch: self.moving.id, step };
-        check_step_reply(propose_step(&self.replica, command).await)
-    }
-
-    /// Proposes several steps in one log entry.
-    pub(super) async fn propose_step_batch(
+    /// Commits a copy attempt's steps in one log entry of its `term`.
+    pub(super) async fn commit_steps(
         &self,
-        steps: impl Iterator<Item = MoveStep<'_>>,
+        term: u64,
+        steps: Vec<MoveStep<'_>>,
     ) -> Result<(), CopyAttemptError> {
         let (shard, epoch) = (self.moving.shard, self.moving.id);
-        propose_steps(&self.replica, steps.map(|step| MoveCommand { shard, epoch, step }))
-            .await
-            .into_iter()
-            .try_for_each(check_step_reply)
+        let commands = steps.into_iter().map(|step| MoveCommand { shard, epoch, step }).collect();
+        check_step_reply(propose_steps_in_term(&self.replica, term, commands).await)
     }
 
     /// Aborts the move; `None` if that has not succeeded yet.
     async fn abort_move(&self, why: String) -> Option<IncomingMoveOutcome> {
-        match self.commit_move_step(MoveStep::Abort).await {
+        // Safe in any term: the machine refuses to abort a move whose shard has arrived.
+        let abort = MoveCommand { shard: self.moving.shard, epoch: self.moving.id, step: MoveStep::Abort };
+        match check_step_reply(propose_step(&self.replica, abort).await) {
             Ok(()) => Some(IncomingMoveOutcome::Aborted(why)),
             Err(CopyAttemptError::End(end)) => Some(end),
             Err(CopyAttemptError::Retry(_) | CopyAttemptError::Abort(_)) => None,

@@ -117,38 +117,43 @@ impl ShardImportProgress {
 
 impl IncomingMoveDriver {
     /// Imports a copy until the shard is active: the copy that the machine knows, or a new one if the source has lost it.
+    ///
+    /// An attempt's proposals enter the log only in the term in which it read the shard's state. In a later term, another
+    /// leader may have used up its chunk numbers, and the machine would accept and ignore those chunks as repeated ones.
     pub(super) async fn copy_shard(&mut self) -> Result<(), CopyAttemptError> {
         let MoveView { shard, id, .. } = self.moving;
+        // Taken before the read: if the term changes in between, the proposals are rejected.
+        let (term, _) = self.replica.group.term_and_leader();
         // A new leader may not have applied its predecessor's chunks yet, and would request chunks that the source has
         // dropped.
         let state = self.replica.group.read(|machine| machine.lifecycle(shard)).await;
         let state = state.map_err(|error| CopyAttemptError::Retry(error.to_string()))?;
         let mut copying = match state {
             ShardState::Importing { epoch, copy, complete: true, .. } if epoch == id => {
-                return self.commit_move_step(MoveStep::Activate { copy }).await;
+                return self.commit_steps(term, vec![MoveStep::Activate { copy }]).await;
             }
             ShardState::Importing { epoch, copy, next, .. } if epoch == id && self.lost != Some(copy) => {
                 tracing::info!(step = "resume", %shard, %id, %copy, next, "shard copy is in progress");
                 ShardImportProgress::new(copy, next, false, None)
             }
             ShardState::Importing { epoch, copy, next, .. } if epoch == id => {
-                match self.take_over_copy(copy, next).await? {
+                match self.take_over_copy(term, copy, next).await? {
                     Some(copying) => copying,
-                    None => self.begin_copy().await?,
+                    None => self.begin_copy(term).await?,
                 }
             }
-            _ => self.begin_copy().await?,
+            _ => self.begin_copy(term).await?,
         };
         self.token = Some(copying.copy);
         self.tracked.update_progress(|moving| {
             moving.phase = MovePhase::Copying;
             (moving.copied_bytes, moving.pieces) = (0, copying.number);
         });
-        self.import_chunks(&mut copying).await
+        self.import_chunks(term, &mut copying).await
     }
 
     /// Begins another copy.
-    async fn begin_copy(&mut self) -> Result<ShardImportProgress, CopyAttemptError> {
+    async fn begin_copy(&mut self, term: u64) -> Result<ShardImportProgress, CopyAttemptError> {
         let MoveView { shard, from, id, .. } = self.moving;
         if self.copies >= COPIES_MAX {
             return Err(CopyAttemptError::Abort("every copy was interrupted".to_owned()));
@@ -172,7 +177,7 @@ impl IncomingMoveDriver {
         if frozen && began_with > FROZEN_COPY_BYTES_MAX {
             return Err(CopyAttemptError::Abort(FROZEN_COPY_LOST.to_owned()));
         }
-        self.commit_move_step(MoveStep::ImportBegin { from, copy }).await?;
+        self.commit_steps(term, vec![MoveStep::ImportBegin { from, copy }]).await?;
         tracing::info!(
             step = "import_begin", %shard, %from, %id, %copy, bytes = began_with,
             "shard is copied"
@@ -188,19 +193,20 @@ impl IncomingMoveDriver {
     /// read after them.
     async fn take_over_copy(
         &mut self,
+        term: u64,
         copy: ShardCopyId,
         next: u64,
     ) -> Result<Option<ShardImportProgress>, CopyAttemptError> {
         let MoveView { shard, from, id, .. } = self.moving;
         let end = AfterChunkAction::More;
-        let void = (next..next + 2 * WINDOW_CHUNKS).map(|number| MoveStep::ImportPiece {
+        let void = Vec::from_iter((next..next + 2 * WINDOW_CHUNKS).map(|number| MoveStep::ImportPiece {
             copy,
             number,
             end,
             bytes: &[],
-        });
+        }));
         // All or none: a successor that found only some would mistake the original node for one that resumes after them.
-        self.propose_step_batch(void).await?;
+        self.commit_steps(term, void).await?;
         let held = self.replica.group.read(|machine| (machine.lifecycle(shard), machine.held(shard))).await;
         let (state, held) = held.map_err(|error| CopyAttemptError::Retry(error.to_string()))?;
         let number = match state {
@@ -228,10 +234,14 @@ impl IncomingMoveDriver {
     }
 
     /// Imports the rest of a copy until the shard is active.
-    async fn import_chunks(&mut self, copying: &mut ShardImportProgress) -> Result<(), CopyAttemptError> {
+    async fn import_chunks(
+        &mut self,
+        term: u64,
+        copying: &mut ShardImportProgress,
+    ) -> Result<(), CopyAttemptError> {
         let MoveView { shard, id, .. } = self.moving;
         let mut pipeline =
-            ChunkImportPipeline::new(self.replica.clone(), (shard, id), copying.copy, copying.number);
+            ChunkImportPipeline::new(self.replica.clone(), term, (shard, id), copying.copy, copying.number);
         let mut whole = false;
         loop {
             // Even for a frozen shard: aborting is no slower than activating, and avoids a move back.
@@ -365,12 +375,6 @@ impl IncomingMoveDriver {
         if taken.end == AfterChunkAction::Activate {
             self.freeze = self.freezing_since.map(|asked| FreezeInterval { asked, served: Instant::now() });
             return Ok(true);
-        }
-        // The machine accepts and ignores a chunk whose number another leader's takeover has used up. If that advanced the
-        // window, the old copy would reach an unused number and continue there, without the ignored chunks. A takeover uses
-        // up more than a window, so it always leaves the machine ahead of what this driver has proposed.
-        if matches!(self.shard_state(), ShardState::Importing { next, .. } if next > copying.number) {
-            return Err(CopyAttemptError::Retry("another leader has continued the copy".to_owned()));
         }
         self.hit_failpoint(Failpoint::PieceTaken).await;
         Ok(false)

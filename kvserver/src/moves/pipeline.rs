@@ -10,7 +10,7 @@
 //! request a chunk [`WINDOW_CHUNKS`] or more beyond the last known imported one: the source caches no more for retries.
 
 use super::message::{CHUNK_BYTES, WINDOW_CHUNKS};
-use super::proposal::propose_step;
+use super::proposal::propose_steps_in_term;
 use super::source_client::FetchedChunk;
 use crate::replica::Replica;
 use futures_util::FutureExt;
@@ -52,6 +52,8 @@ pub(super) enum PipelineEvent {
 /// See the [module](self).
 pub(super) struct ChunkImportPipeline {
     replica: Arc<Replica>,
+    /// The only term in which the chunks may enter the log.
+    term: u64,
     shard: ShardId,
     epoch: Epoch,
     copy: ShardCopyId,
@@ -66,6 +68,7 @@ impl ChunkImportPipeline {
     /// Creates a pipeline that starts at chunk `next`.
     pub(super) fn new(
         replica: Arc<Replica>,
+        term: u64,
         (shard, epoch): (ShardId, Epoch),
         copy: ShardCopyId,
         next: u64,
@@ -73,6 +76,7 @@ impl ChunkImportPipeline {
         let (in_flight, proposed) = (FuturesOrdered::new(), FuturesOrdered::new());
         Self {
             replica,
+            term,
             shard,
             epoch,
             copy,
@@ -129,10 +133,11 @@ impl ChunkImportPipeline {
             );
         }
         let FetchedChunk { bytes, remaining, .. } = piece;
-        let length = bytes.len() as u64;
+        let (term, length) = (self.term, bytes.len() as u64);
         let mut taking = async move {
             let step = MoveStep::ImportPiece { copy, number, end, bytes: &bytes };
-            let answer = propose_step(&replica, MoveCommand { shard, epoch, step }).await;
+            let answer =
+                propose_steps_in_term(&replica, term, vec![MoveCommand { shard, epoch, step }]).await;
             ChunkProposalResult { number, end, remaining, answer, bytes: length }
         }
         .boxed();

@@ -15,7 +15,7 @@ pub(super) async fn propose_step(
     replica: &Replica,
     step: MoveCommand<'_>,
 ) -> Result<ShardLifecycleResult, ProposeError> {
-    let answer = replica.group.propose(Bytes::from(proto::encode(&Command::Move(step)))).await?;
+    let answer = replica.group.propose(encode_step(step)).await?;
     decode_step_reply(replica.group.id(), &answer)
 }
 
@@ -24,9 +24,24 @@ pub(super) async fn propose_steps(
     replica: &Replica,
     steps: impl Iterator<Item = MoveCommand<'_>>,
 ) -> Vec<Result<ShardLifecycleResult, ProposeError>> {
-    let commands = steps.map(|step| Bytes::from(proto::encode(&Command::Move(step))));
+    let commands = Vec::from_iter(steps.map(encode_step));
     let answers = replica.group.propose_all(commands, |_| {});
     answers.map(|(_, answer)| decode_step_reply(replica.group.id(), &answer?)).collect().await
+}
+
+/// Proposes steps in one log entry of `term`, or not at all; returns the first refusal, if any.
+pub(super) async fn propose_steps_in_term(
+    replica: &Replica,
+    term: u64,
+    steps: Vec<MoveCommand<'_>>,
+) -> Result<ShardLifecycleResult, ProposeError> {
+    let commands = steps.into_iter().map(encode_step).collect();
+    let answers = replica.group.propose_in_term(term, commands).await?;
+    answers.iter().map(|answer| decode_step_reply(replica.group.id(), answer)).collect()
+}
+
+fn encode_step(step: MoveCommand<'_>) -> Bytes {
+    Bytes::from(proto::encode(&Command::Move(step)))
 }
 
 fn decode_step_reply(group: GroupId, answer: &[u8]) -> Result<ShardLifecycleResult, ProposeError> {

@@ -64,6 +64,8 @@ struct CommandBatch {
     commands: Vec<Bytes>,
     /// Their size in an entry.
     bytes: usize,
+    /// The only term in which they may enter the log; `None` for any.
+    term: Option<u64>,
 }
 
 /// How much one entry may carry.
@@ -83,6 +85,10 @@ impl BatchLimits {
 impl CommandBatch {
     fn count_and_bytes(&self) -> (usize, usize) {
         (self.commands.len(), self.bytes)
+    }
+
+    fn is_fenced_out(&self, term: u64) -> bool {
+        self.term.is_some_and(|required| required != term)
     }
 
     fn push_command(&mut self, command: Bytes) {
@@ -139,11 +145,27 @@ impl ProposerHandle {
 
     /// Proposes `command` and waits for its answer.
     pub(crate) async fn propose(&self, command: Bytes) -> Result<Bytes, ProposeError> {
-        self.check_command_size(&command)?;
+        self.check_command_size(command.len())?;
         let mut commands = CommandBatch::default();
         commands.push_command(command);
         let (mut answers, _) = self.propose_command_batch(commands).await?;
         Ok(answers.pop().expect("a machine answers every command"))
+    }
+
+    /// Proposes `commands` in one entry of `term`, and waits for their answers.
+    pub(crate) async fn propose_in_term(
+        &self,
+        term: u64,
+        commands: Vec<Bytes>,
+    ) -> Result<Vec<Bytes>, ProposeError> {
+        if commands.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut batch = CommandBatch { term: Some(term), ..CommandBatch::default() };
+        commands.into_iter().for_each(|command| batch.push_command(command));
+        // The batch is never split, so its entry must be no larger than that of the largest command.
+        self.check_command_size(batch.bytes - COMMAND_OVERHEAD)?;
+        Ok(self.propose_command_batch(batch).await?.0)
     }
 
     /// Proposes `commands`, batching as many as fit in one entry, and yields each reply with its command's index as it
@@ -159,7 +181,7 @@ impl ProposerHandle {
         let (mut refused, in_flight) = (Vec::new(), FuturesUnordered::new());
         let (mut together, mut places) = (CommandBatch::default(), Vec::new());
         for (place, command) in commands.into_iter().enumerate() {
-            if let Err(error) = self.check_command_size(&command) {
+            if let Err(error) = self.check_command_size(command.len()) {
                 refused.push((place, Err(error)));
                 continue;
             }
@@ -181,8 +203,8 @@ impl ProposerHandle {
         stream::iter(refused).chain(in_flight.flat_map(stream::iter))
     }
 
-    fn check_command_size(&self, command: &Bytes) -> Result<(), ProposeError> {
-        let (bytes, bytes_max) = (command.len(), self.command_bytes_max);
+    fn check_command_size(&self, bytes: usize) -> Result<(), ProposeError> {
+        let bytes_max = self.command_bytes_max;
         if bytes > bytes_max { Err(ProposeError::TooLarge { bytes, bytes_max }) } else { Ok(()) }
     }
 
@@ -232,7 +254,7 @@ struct ProposalBatcher {
     /// One permit per entry in flight.
     in_flight: Arc<Semaphore>,
     room: BatchLimits,
-    /// A proposal that did not fit the entry before; goes first into the next.
+    /// A proposal that did not fit the entry before, by size or by term; goes first into the next.
     carried: Option<QueuedProposal>,
     proposals: mpsc::UnboundedReceiver<QueuedProposal>,
 }
@@ -258,12 +280,20 @@ impl ProposalBatcher {
                     continue;
                 }
             };
+            // The term may still change after this check: `with_leader` below then makes openraft reject the entry.
+            if first.commands.is_fenced_out(term) {
+                send_proposal_result(
+                    first.reply,
+                    Err(ProposeError::NotLeader { group: self.group, leader: None }),
+                );
+                continue;
+            }
             // Under overload most queued proposals may have been cancelled: they must not displace live ones.
             if first.reply.is_closed() {
                 continue;
             }
             yield_while_queue_grows(|| self.proposals.len()).await;
-            let proposals = self.collect_batch(first);
+            let proposals = self.collect_batch(first, term);
             let commands =
                 proposals.iter().flat_map(|proposal| &proposal.commands.commands).map(|command| &command[..]);
             let data =
@@ -323,7 +353,7 @@ impl ProposalBatcher {
         }
     }
 
-    fn collect_batch(&mut self, first: QueuedProposal) -> Vec<QueuedProposal> {
+    fn collect_batch(&mut self, first: QueuedProposal, term: u64) -> Vec<QueuedProposal> {
         let (mut count, mut bytes) = first.commands.count_and_bytes();
         let mut gathered = vec![first];
         while let Ok(next) = self.proposals.try_recv() {
@@ -331,7 +361,7 @@ impl ProposalBatcher {
                 continue;
             }
             let more = next.commands.count_and_bytes();
-            if !self.room.fits_in_batch((count, bytes), more) {
+            if !self.room.fits_in_batch((count, bytes), more) || next.commands.is_fenced_out(term) {
                 self.carried = Some(next);
                 break;
             }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use common::sort::SortIndirect;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
+use proto::NodeId;
 use raftstore::{ProposalStageDurations, ProposeError};
 use std::cell::Cell;
 use tokio::time::{Instant, sleep, timeout};
@@ -18,6 +19,26 @@ async fn basic_agree() {
         assert_eq!(cluster.write_all().await, ordinal);
     }
     cluster.settle().await;
+}
+
+/// A leader that returns rejects proposals for its earlier term, wherever they are in the queue, and commits the others.
+#[tokio::test(start_paused = true)]
+async fn a_proposal_for_an_earlier_term_has_no_effect() {
+    let (cluster, leader) = Cluster::with_leader(Settings::new(3, 10)).await;
+    let (group, other) = (cluster.group(leader), leader % 3 + 1);
+    let (earlier, _) = group.term_and_leader();
+    for (from, to) in [(leader, other), (other, leader)] {
+        cluster.group(from).hand_over(Some(NodeId(to)), SECOND).await.unwrap();
+        cluster.write_all().await;
+    }
+    let (current, _) = group.term_and_leader();
+    let before = cluster.len(leader);
+    let propose = |term| group.propose_in_term(term, vec![cluster.fresh("fenced"), cluster.fresh("fenced")]);
+    let results = join_all([earlier, current, earlier, current].map(propose)).await;
+    let replies = Vec::from_iter(results.into_iter().map(|result| result.map(|replies| replies.len())));
+    let rejected = Err(ProposeError::NotLeader { group: group.id(), leader: None });
+    assert_eq!(replies, [rejected.clone(), Ok(2), rejected, Ok(2)]);
+    assert_eq!(cluster.write_all().await, before + 4);
 }
 
 /// Ten commands of 5 kB go over the wire once for each follower, and little else does.
