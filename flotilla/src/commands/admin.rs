@@ -224,7 +224,7 @@ async fn has_later_map(args: &AdminConnectionArgs, epoch: u64) -> Result<bool, F
     let asking = RouteCall::get("/v1/cluster/map").with_param("epoch", epoch.saturating_add(1));
     match send_to_first_reachable(args, &asking).await? {
         AdminSuccessOrRejection::Success(_) => Ok(true),
-        AdminSuccessOrRejection::Rejection { code, .. } if code == Some(ProblemCode::EpochAhead) => Ok(false),
+        AdminSuccessOrRejection::Rejection { code: Some(ProblemCode::EpochAhead), .. } => Ok(false),
         AdminSuccessOrRejection::Rejection { failure, .. } => Err(failure),
     }
 }
