@@ -12,6 +12,7 @@ use crate::topic::Topic;
 use crate::topic_creations::records_creations;
 use client::Range;
 use common::btree::CollectBTree;
+use service_host::BoundedCache;
 use service_recipes::missing_space_as_empty;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -56,12 +57,11 @@ async fn scan_names(store: &LogStore, mut names: NamesById) -> Result<NamesById,
         return Ok(names);
     }
     let (mut scan, mut ids) = (store.reader.scan(Range::prefix(keys::TOPICS)), BTreeSet::new());
+    let mut prefill = NamePrefill::new(&store.topic_names, store.cache_entries_max);
     while let Some(page) = missing_space_as_empty(scan.next_page().await)? {
         // One unreadable record must not stop the consumers of all other topics.
         for topic in page.records.iter().flat_map(decode_listed_topic) {
-            if store.topic_names.entry_count() < store.cache_entries_max / 2 {
-                store.remember_name(&topic);
-            }
+            prefill.offer(topic.id, &topic.name);
             names.entry(topic.id).and_modify(|name| *name = Some(topic.name.clone()));
             ids.insert(topic.id);
         }
@@ -79,5 +79,44 @@ async fn find_named(store: &LogStore, id: u64, name: &str) -> Result<Option<Arc<
     match found {
         Err(Error::UnknownTopic(_)) => Ok(None),
         found => Ok(Some(found?).filter(|topic| topic.id == id)),
+    }
+}
+
+/// Caches the names that one scan passes, so that their ids need no scan of their own. It takes at most half of the cache, however
+/// full that is: the names of deleted topics leave only by eviction.
+struct NamePrefill<'a> {
+    cache: &'a BoundedCache<u64, String>,
+    entries_left: usize,
+}
+
+impl<'a> NamePrefill<'a> {
+    fn new(cache: &'a BoundedCache<u64, String>, entries_max: usize) -> Self {
+        Self { cache, entries_left: entries_max / 2 }
+    }
+
+    fn offer(&mut self, id: u64, name: &str) {
+        if self.entries_left > 0 {
+            self.entries_left -= 1;
+            self.cache.update(id, |known| known.is_none().then(|| (name.to_owned(), 0)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A scan adds names even to a full cache, and spares the half that was used last.
+    #[test]
+    fn a_scan_fills_half_of_a_full_cache() {
+        let cache = BoundedCache::<u64, String>::with_limits(4, usize::MAX);
+        for id in 0..4 {
+            cache.insert(id, Arc::new("old".to_owned()), 0);
+        }
+        let mut prefill = NamePrefill::new(&cache, 4);
+        for id in 4..9 {
+            prefill.offer(id, "new");
+        }
+        assert_eq!(Vec::from_iter((0..9_u64).filter(|id| cache.get(id).is_some())), [2, 3, 4, 5]);
     }
 }
