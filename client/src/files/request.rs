@@ -140,6 +140,12 @@ pub(super) fn file_target(path: &str) -> String {
     format!("{ROOT_URL}/{bucket}/{}", segments.join(if has_dot_segment { "%2F" } else { "/" }))
 }
 
+/// As [`file_target`], with the whole key escaped as one segment.
+pub(super) fn single_segment_target(path: &str) -> String {
+    let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
+    format!("{ROOT_URL}/{bucket}/{}", utf8_percent_encode(key, NON_ALPHANUMERIC))
+}
+
 /// Escapes every byte but the unreserved characters of RFC 3986.
 pub(super) fn percent_encode(text: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -149,4 +155,17 @@ pub(super) fn percent_encode(text: &str) -> String {
 /// Returns the value of a [`REPR_DIGEST`] or [`CONTENT_DIGEST`] header.
 fn digest_header(digest: &Sha256Digest) -> String {
     format!("sha-256=:{}:", STANDARD.encode(digest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Both forms of a file's URL keep their released bytes.
+    #[test]
+    fn golden_targets() {
+        assert_eq!(single_segment_target("docs/a//b c.txt"), "/v1/files/docs/a%2F%2Fb%20c%2Etxt");
+        assert_eq!(file_target("docs/a//b c.txt"), "/v1/files/docs/a//b%20c.txt");
+        assert_eq!(file_target("docs/a/../b"), "/v1/files/docs/a%2F..%2Fb");
+    }
 }
