@@ -177,6 +177,7 @@ pub fn is_transient_status(status: u16) -> bool {
 
 /// The causes from the outermost in, without the URL, which the caller names anyway.
 #[cfg(feature = "tls")]
+#[doc(hidden)]
 pub fn format_error_chain(error: reqwest::Error) -> String {
     let connects = error.is_connect();
     let timed_out = error.is_timeout();

@@ -10,7 +10,9 @@ mod transport;
 mod upload;
 mod url;
 
-pub use attempt::{FileResponse, TransferProgress};
+#[doc(hidden)]
+pub use attempt::FileResponse;
+pub use attempt::TransferProgress;
 pub use error::FileError;
 pub use listing::{FileMetadata, FilePage, ListDepth};
 pub use request::FileContent;
@@ -389,6 +391,7 @@ impl FileClient {
     ///
     /// # Errors
     /// Also if `target` does not start with `/v1/files`.
+    #[doc(hidden)]
     pub async fn call_route(
         &self,
         method: Method,

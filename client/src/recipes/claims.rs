@@ -28,6 +28,7 @@ pub struct HeldClaimInfo {
 
 impl HeldClaimInfo {
     /// Whether the holder leads an election.
+    #[doc(hidden)]
     pub fn is_election(&self) -> bool {
         self.kind == ELECTION
     }

@@ -32,6 +32,7 @@ pub struct VerificationReport {
     pub hash: Option<u128>,
     /// Whether the hash may only repeat another replica's: this one has copied state since it was last
     /// [confirmed](crate::ReplicaVerifier::confirm).
+    #[doc(hidden)]
     pub is_unconfirmed_copy: bool,
     /// The damaged value files, snapshots, logs, cells and marks that were replaced.
     pub repaired_files: u64,

@@ -99,6 +99,7 @@ pub fn service() -> impl Service {
 }
 
 /// Creates one worker's executors of stream tasks. They serve nothing to other workers.
+#[doc(hidden)]
 pub fn executors(_listen: &str) -> Vec<Arc<dyn TaskExecutor>> {
     vec![Arc::new(StreamExecutor), Arc::new(executor::FileStreamExecutor)]
 }

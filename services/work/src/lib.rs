@@ -33,7 +33,9 @@ mod summary;
 
 pub use client::files::{FileClient, FileVersion};
 pub use common::text::{InvalidTextError, TextEncoding};
-pub use service::{WorkService, service, service_with_executors};
+#[doc(hidden)]
+pub use service::service_with_executors;
+pub use service::{WorkService, service};
 pub use service_work_engine::{
     AttemptContext, AttemptError, AttemptOutput, ExecutorFactory, JOB_AUTOMATION, JobChangeNotifier,
     JobSubscription, JobSummary, LOOPBACK, LogLine, MissingOutputPart, OutputPosition, OutputStream,

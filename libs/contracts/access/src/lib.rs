@@ -75,6 +75,7 @@ pub use resource_scope::{RESOURCE_SCOPES, ResourceScope};
 pub use s3_key::{S3Key, SIGNING_SPACE, SigningKey};
 pub use scram::{SCRAM_ITERATIONS, ScramHash, scram_salt};
 pub use stored_token::StoredToken;
+#[doc(hidden)]
 pub use task_claim::{TASK_CLAIM_PREFIX, is_task_claim, task_claim};
 pub use token::{Digest, NODE_PREFIX, SECRET_BYTES, Token, is_token_name};
 pub use token_role::AssignableTokenRole;

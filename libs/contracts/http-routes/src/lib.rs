@@ -38,6 +38,7 @@ pub use body_formats::{BodyFormats, decode_text_body, decoded_bytes_max};
 pub use client_body::{BodyProgress, ClientBody, broken_body_problem, poll_client_frame};
 pub use doc::{BodyContentDoc, ParameterDoc, ResponseDoc, ResponseHeaderDoc, RouteDoc};
 pub use interrupted_body::interrupt_body;
+#[doc(hidden)]
 pub use metrics::{MetricKind, MetricsText};
 pub use openapi::generate_openapi;
 pub use permission::{RoutePermission, SIGN_IN, sign_in_redirect};

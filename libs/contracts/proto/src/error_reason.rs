@@ -24,6 +24,7 @@ pub enum ErrorReason {
 
 impl ErrorReason {
     /// The reason in the message of an error of `class`, if it has one.
+    #[doc(hidden)]
     pub fn decode(class: ErrorClass, message: &str) -> Option<Self> {
         let candidates: &[Self] = match class {
             ErrorClass::StorageFull => &[Self::SpaceQuota, Self::BucketQuota],

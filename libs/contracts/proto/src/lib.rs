@@ -50,7 +50,9 @@ mod transaction;
 mod transaction_batch;
 mod transaction_status;
 
-pub use access::{Caller, Right, SIGNING_KEY_NAME, SpaceAccessMode, permit};
+#[doc(hidden)]
+pub use access::SIGNING_KEY_NAME;
+pub use access::{Caller, Right, SpaceAccessMode, permit};
 pub use address::{split_address, strip_url_scheme};
 pub use batch::{BatchReply, BatchRequest, Consistency, Item};
 pub use cluster_id::ClusterId;
@@ -84,6 +86,7 @@ pub use optimistic::{
     ConditionalSequenceAdvance, OptimisticTransactionReply, RangeAndSequenceDependenciesRef, RangeCondition,
     RangeDigest, SCANNED_KEYS_MAX, SequenceCounterState, numbered_key,
 };
+#[doc(hidden)]
 pub use problem_code::ProblemCode;
 pub use rate_limit::{RateLimitSubject, rate_limit_delay};
 pub use request_stamp::RequestStamp;

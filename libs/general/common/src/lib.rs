@@ -14,6 +14,7 @@ pub mod escape;
 #[cfg(feature = "glob")]
 pub mod glob;
 pub mod hex;
+#[doc(hidden)]
 pub mod path;
 pub mod pattern;
 #[cfg(feature = "runtime")]
@@ -21,6 +22,7 @@ pub mod resolver;
 pub mod sort;
 #[cfg(feature = "runtime")]
 pub mod task;
+#[doc(hidden)]
 pub mod terminal_escape;
 #[cfg(feature = "text")]
 pub mod text;

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+#[doc(inline)]
 pub use common::path::parent_folder;
-pub use common::units::{parse_bytes, parse_duration, to_millis};
+#[doc(inline)]
+pub use common::units::to_millis;
+pub use common::units::{parse_bytes, parse_duration};
 
 /// The maximum request timeout.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);

@@ -7,6 +7,7 @@ use reqwest::StatusCode;
 use serde::Serialize;
 use std::fmt;
 
+#[doc(inline)]
 pub use client::any_node::format_error_chain;
 
 /// Why a request to a node failed.

@@ -1,5 +1,6 @@
 //! Escapes text for [a terminal](common::terminal_escape) or a shell.
 
+#[doc(inline)]
 pub use common::terminal_escape::{escape_line, escape_multiline, is_control};
 
 /// `text` as one word of a shell's command line.

@@ -39,7 +39,9 @@ pub use chunk_storage::{
 pub use examination::{ClusterDiagnosis, examine_cluster};
 pub use fetcher::TimedFetcher;
 pub use finding::{DoctorFinding, FindingSeverity};
-pub use groups::{GROUPS_CHECK, describe_lagging_replicas};
+#[doc(hidden)]
+pub use groups::GROUPS_CHECK;
+pub use groups::describe_lagging_replicas;
 pub use lost_majority::check_without_status;
 pub use quorum_reader::QuorumReader;
 pub use shards::describe_unplaceable_shard;

@@ -166,7 +166,9 @@ pub use service::{Parts, Service};
 pub use services::Services;
 pub use settings::{CustomSetting, ListenerSettings, Settings};
 pub use sockets::{DatagramSocket, Sockets, StreamListener, StreamSocket};
-pub use status::{PartState, PartStatus};
+#[doc(hidden)]
+pub use status::PartState;
+pub use status::PartStatus;
 pub use stored_data::damage::{DamagePage, DamagedItem};
 pub use stored_data::{DataReport, KindFinding, StoredData};
 pub use task::{Task, with_state};

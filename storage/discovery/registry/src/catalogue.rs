@@ -101,6 +101,7 @@ impl RegistryCache {
     }
 
     /// A snapshot of only `targets`: each is a service and an instance, or `None` and a machine.
+    #[doc(hidden)]
     pub fn snapshot_of(&self, targets: impl IntoIterator<Item = InstanceOrMachineName>) -> RegistrySnapshot {
         let mut gathering = RegistrySnapshotBuilder::default();
         for (service, of) in targets {
@@ -156,6 +157,7 @@ impl RegistryCache {
 
     /// The services and names of the instances whose health may have changed after `cursor`, which moves past the changes. `None`
     /// means any instance, as after a change of a machine's check.
+    #[doc(hidden)]
     pub fn changed_instances(&self, cursor: &mut MirrorCursor) -> Option<Vec<(String, String)>> {
         let mut changed = BTreeSet::new();
         for key in self.mirror.changed_keys(cursor)? {

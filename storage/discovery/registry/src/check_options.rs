@@ -60,6 +60,7 @@ pub(crate) struct ProbeStreak {
 
 impl CheckOptions {
     /// The JSON names of the options.
+    #[doc(hidden)]
     pub const NAMES: [&str; 9] = [
         "body",
         "disable_redirects",

@@ -142,6 +142,7 @@ impl Job {
     }
 
     /// The output folder's absolute path, or the output's URL.
+    #[doc(hidden)]
     pub fn output_folder(&self) -> PathBuf {
         if self.has_local_output() { self.folder.join(&self.output) } else { self.output.clone() }
     }

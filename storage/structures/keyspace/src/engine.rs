@@ -165,6 +165,7 @@ impl CommandEngine {
     }
 
     /// Executes commands atomically and returns their replies.
+    #[doc(hidden)]
     pub async fn execute_atomically(
         &self,
         requests: Vec<ValidatedCommand>,
@@ -174,6 +175,7 @@ impl CommandEngine {
     }
 
     /// Executes commands atomically, unless `has_departed` is set before the commit.
+    #[doc(hidden)]
     pub async fn execute_unless_disconnected(
         &self,
         has_departed: Option<Arc<AtomicBool>>,

@@ -11,7 +11,7 @@
 //! A service that keeps its data in these types uses [`InProcessRedisClient`]. The Redis endpoint drives a [`CommandEngine`]
 //! itself. Connections and subscriptions are the endpoint's, and scripts reach them through [`ScriptEndpoint`].
 //!
-//! Commands and the endpoint use [`resp::Reply`], which has all of RESP3 and can grow. Other callers get it converted to
+//! Commands and the endpoint use `resp::Reply`, which has all of RESP3 and can grow. Other callers get it converted to
 //! [`Reply`], whose variants are fixed.
 
 mod active_expiry;
@@ -88,6 +88,7 @@ mod receipts;
 mod reply;
 mod reply_adapters;
 mod reservation;
+#[doc(hidden)]
 pub mod resp;
 mod restore;
 mod sample;

@@ -21,50 +21,52 @@ use std::sync::atomic::AtomicBool;
 /// The result of a command.
 pub type CommandResult = Result<BasicReply, CommandError>;
 
-/// As [`resp::NOT_EXECUTED`].
+/// The reply to a command that is dropped, and to all that follow it: none may take effect without those before it.
 pub const NOT_EXECUTED: BasicReply = BasicReply::Error(Cow::Borrowed(NOT_EXECUTED_TEXT));
 
-/// As [`resp::channel_access_error`].
+/// The error reply if a client with this scope may not execute the command `name` because of its channels. Any pattern is within
+/// the scope, which filters its messages instead.
 pub fn channel_access_error(scope: &TopicScope, name: &[u8], arguments: &[Bytes]) -> Option<BasicReply> {
     resp::channel_access_error(scope, name, arguments).map(BasicReply::from)
 }
 
-/// As [`resp::cluster_error_reply`].
+/// The error reply for a failed request to the cluster.
 pub fn cluster_error_reply(error: &Error) -> BasicReply {
     resp::cluster_error_reply(error).into()
 }
 
-/// As [`resp::invalid_subcommand_error`].
+/// Redis' error for a subcommand that does not exist or has the wrong number of arguments.
 pub fn invalid_subcommand_error(command: &str, subcommand: &[u8]) -> CommandResult {
     resp::invalid_subcommand_error(command, subcommand).map(BasicReply::from)
 }
 
-/// As [`resp::unknown_subcommand_error`].
+/// Redis' error for a subcommand that does not exist.
 pub fn unknown_subcommand_error(command: &str, subcommand: &[u8]) -> CommandResult {
     resp::unknown_subcommand_error(command, subcommand).map(BasicReply::from)
 }
 
-/// As [`resp::help_reply`].
+/// Lists the syntax and the purpose of each subcommand, in Redis' layout.
 pub fn help_reply(command: &str, subcommands: &[(&str, &str)]) -> BasicReply {
     resp::help_reply(command, subcommands).into()
 }
 
-/// As [`resp::random_key`].
+/// A random key: the first one after a random hash.
 pub async fn random_key(client: &Client) -> Result<BasicReply, Error> {
     resp::random_key(client).await.map(BasicReply::from)
 }
 
-/// As [`resp::scan_page`].
+/// One page of `SCAN`. It never ends between keys with the same hash.
 pub async fn scan_page(client: &Client, scan: &ScanRequest) -> Result<BasicReply, Error> {
     resp::scan_page(client, scan).await.map(BasicReply::from)
 }
 
-/// As [`resp::execute_read_batch`].
+/// Executes read-only commands of one database concurrently. If memory is short it answers only the first, and the caller must
+/// submit the others again.
 pub async fn execute_read_batch(engine: &CommandEngine, batch: &[ValidatedCommand]) -> Vec<BasicReply> {
     convert_all(resp::execute_read_batch(engine, batch).await)
 }
 
-/// As [`resp::execute_write_batch`].
+/// Executes a batch of writes in their order, unless `has_departed` is set first.
 pub async fn execute_write_batch(
     engine: &CommandEngine,
     batch: Vec<ValidatedCommand>,
@@ -73,7 +75,10 @@ pub async fn execute_write_batch(
     convert_all(resp::execute_write_batch(engine, batch, has_departed).await)
 }
 
-/// As [`resp::execute_blocking`].
+/// Executes a command once it has data, or times out after `timeout_ms` or at `unblocked`; 0 waits forever. Each attempt
+/// writes as the current `principal`, and `set_blocked` reports whether the command is waiting.
+///
+/// If it `redelivers`, a pop from a list may come with a delivery, which the caller confirms once it has sent the reply.
 pub async fn execute_blocking(
     engine: &Arc<CommandEngine>,
     command: ValidatedCommand,
@@ -97,7 +102,7 @@ impl CommandError {
 }
 
 impl CommandEngine {
-    /// As [`Self::execute_atomically`].
+    /// Executes commands atomically and returns their replies.
     pub async fn execute_writes(
         &self,
         requests: Vec<ValidatedCommand>,
@@ -106,7 +111,7 @@ impl CommandEngine {
         self.execute_atomically(requests, watched).await.map(convert_all)
     }
 
-    /// As [`Self::execute_unless_disconnected`].
+    /// Executes commands atomically, unless `has_departed` is set before the commit.
     pub async fn execute_writes_unless_disconnected(
         &self,
         has_departed: Option<Arc<AtomicBool>>,
@@ -115,7 +120,8 @@ impl CommandEngine {
         self.execute_unless_disconnected(has_departed, commands).await.map(convert_all)
     }
 
-    /// As [`Self::execute_shared_batch`].
+    /// Executes commands that have this [key](Self::shared_batch_key), writes in their order. `None` in place of a reply means that
+    /// the command has had no effect; writes are all answered, or none. They are not, if `has_departed` is set before their commit.
     pub async fn try_execute_shared(
         &self,
         key: SharedBatchKey,
@@ -128,7 +134,7 @@ impl CommandEngine {
 }
 
 impl ScriptCache {
-    /// As [`Self::run_subcommand`].
+    /// Executes a subcommand of `SCRIPT`.
     pub async fn execute_subcommand(
         &self,
         engine: &CommandEngine,
@@ -140,12 +146,12 @@ impl ScriptCache {
 }
 
 impl WatchedKeys {
-    /// As [`Self::execute_watch`].
+    /// Executes `WATCH`.
     pub async fn watch(&mut self, engine: &CommandEngine, db: u16, keys: &[Bytes]) -> BasicReply {
         self.execute_watch(engine, db, keys).await.into()
     }
 
-    /// As [`Self::into_exec_conditions`].
+    /// The conditions, and the error with which `EXEC` fails even if they hold. `None` where a `WATCH` has failed.
     pub fn into_conditions(self) -> Option<(WatchConditions, Option<BasicReply>)> {
         self.into_exec_conditions().map(|(conditions, error)| (conditions, error.map(BasicReply::from)))
     }

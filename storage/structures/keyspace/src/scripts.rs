@@ -67,6 +67,7 @@ impl ScriptCache {
     }
 
     /// Executes a subcommand of `SCRIPT`.
+    #[doc(hidden)]
     pub async fn run_subcommand(
         &self,
         engine: &CommandEngine,

@@ -35,6 +35,7 @@ pub struct WatchedKeys {
 
 impl WatchedKeys {
     /// Executes `WATCH`.
+    #[doc(hidden)]
     pub async fn execute_watch(&mut self, engine: &CommandEngine, db: u16, keys: &[Bytes]) -> Reply {
         let added = self.add_keys(engine, db, keys).await;
         self.is_incomplete |= added.is_err();
@@ -80,6 +81,7 @@ impl WatchedKeys {
     }
 
     /// The conditions, and the error with which `EXEC` fails even if they hold. `None` where a `WATCH` has failed.
+    #[doc(hidden)]
     pub fn into_exec_conditions(self) -> Option<(WatchConditions, Option<Reply>)> {
         (!self.is_incomplete).then(|| (self.keys.into_iter().collect(), self.refusal))
     }

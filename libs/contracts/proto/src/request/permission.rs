@@ -82,6 +82,7 @@ impl<'a> RequiredPermission<'a> {
 
 impl<'a> KeyAccessTarget<'a> {
     /// A read of one key.
+    #[doc(hidden)]
     pub fn for_key(space: &'a str, key: &'a [u8]) -> Self {
         Self { right: Right::Read, space, key, is_prefix: false, verb: None, lease: None }
     }

@@ -75,6 +75,7 @@ impl CommandEngine {
 
     /// Executes commands that have this [key](Self::shared_batch_key), writes in their order. `None` in place of a reply means that
     /// the command has had no effect; writes are all answered, or none. They are not, if `has_departed` is set before their commit.
+    #[doc(hidden)]
     pub async fn execute_shared_batch(
         &self,
         key: SharedBatchKey,
