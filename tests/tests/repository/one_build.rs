@@ -82,7 +82,11 @@ fn every_package_tests_with_the_unified_features() {
         let dependencies = package["dependencies"].as_array().unwrap();
         let unified = dependencies.iter().filter(|it| it["name"] == "unified-features");
         let kinds = Vec::from_iter(unified.map(|it| &it["kind"]));
-        assert!(dependencies.is_empty() || kinds == ["dev"], "{}: see tests/unified-features", package["name"]);
+        assert!(
+            dependencies.is_empty() || kinds == ["dev"],
+            "{}: see tests/unified-features",
+            package["name"]
+        );
     }
 }
 

@@ -14,7 +14,8 @@ fn no_failure_is_retried_into_green() {
         return println!("skipped: nextest is not installed");
     }
     for status in [100, 0] {
-        let run = package.try_run(&test_support::in_package("test-support/runner/run_nextest.py"), &["target"]);
+        let run =
+            package.try_run(&test_support::in_package("test-support/runner/run_nextest.py"), &["target"]);
         assert_eq!(run.code(), Some(status), "{}", run.stderr);
         assert!(read(package.path("target/test-cpu.tsv")).ends_with("\tprobe\tfails_once\n"));
     }
