@@ -22,6 +22,7 @@ use record::{CensusRecord, CensusTally, CensusTrigger, KEY};
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -37,8 +38,12 @@ const BATCH_CHUNKS_MAX: usize = 1 << 20;
 /// A census works a quarter of the time.
 const PAUSE_FACTOR: u32 = 3;
 
-/// Watching the losses takes at most a twentieth of the time.
+/// Watching a long list of losses takes at most a twentieth of the time.
 const LOSSES_PAUSE_FACTOR: u32 = 20;
+
+/// The longest pause for each listed chunk, and for all of them.
+const LOSS_PAUSE_MAX: Duration = Duration::from_millis(500);
+const LOSSES_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The last census, and the losses as they are listed now.
 pub(crate) async fn read(node: &ChunkNode) -> Result<ChunkCensus, client::Error> {
@@ -75,46 +80,58 @@ fn summarise(last: Option<&CensusTally>, lost_chunks: usize) -> ChunkCensus {
 }
 
 pub(crate) async fn run(node: &Arc<ChunkNode>) -> Infallible {
+    // Set from when this node empties the list of losses until it begins a census.
+    let losses_ended = AtomicBool::new(false);
     tokio::select! {
         biased;
-        never = count_when_due(node) => never,
-        never = watch_losses(node) => never,
+        never = count_when_due(node, &losses_ended) => never,
+        never = watch_losses(node, &losses_ended) => never,
     }
 }
 
 /// Keeps the figures of this node's metrics current. The first member also takes mended chunks off the list.
-async fn watch_losses(node: &Arc<ChunkNode>) -> Infallible {
+async fn watch_losses(node: &Arc<ChunkNode>, losses_ended: &AtomicBool) -> Infallible {
     loop {
         let began = Instant::now();
         let watching = async {
             let census = read(node).await?;
-            let has_losses = census.lost_chunks > 0;
+            let listed = census.lost_chunks;
             *node.last_census.lock() = census;
-            if has_losses && node.is_first_responsive_member() {
-                losses::review(node).await?;
+            if listed > 0 && node.is_first_responsive_member() && losses::review(node).await? == 0 {
+                losses_ended.store(true, Ordering::Relaxed);
             }
-            Ok::<_, ChunkError>(())
+            Ok::<_, ChunkError>(listed)
         };
         match watching.await {
-            Ok(()) => sleep((began.elapsed() * LOSSES_PAUSE_FACTOR).min(30 * POLL_INTERVAL)).await,
+            Ok(listed) => sleep(losses_pause(began.elapsed(), listed)).await,
             Err(error) => tracing::debug!(node = %node.id, %error, "the lost chunks were not read"),
         }
         sleep_aligned(POLL_INTERVAL).await;
     }
 }
 
-async fn count_when_due(node: &Arc<ChunkNode>) -> Infallible {
+/// A slow round over a short list has waited for a shard or a node. The list is most likely to change right after such an outage.
+fn losses_pause(took: Duration, listed_chunks: u64) -> Duration {
+    let pause_max = LOSS_PAUSE_MAX * u32::try_from(listed_chunks).unwrap_or(u32::MAX);
+    (took * LOSSES_PAUSE_FACTOR).min(pause_max).min(LOSSES_PAUSE_MAX)
+}
+
+async fn count_when_due(node: &Arc<ChunkNode>, losses_ended: &AtomicBool) -> Infallible {
     // Set while a request waits: the requests so far, and the censuses that began too early to answer them.
     let mut awaited = None;
     loop {
         sleep_aligned(POLL_INTERVAL).await;
-        if let Err(error) = poll(node, &mut awaited).await {
+        if let Err(error) = poll(node, &mut awaited, losses_ended).await {
             tracing::debug!(node = %node.id, %error, "the census of chunks is continued later");
         }
     }
 }
 
-async fn poll(node: &Arc<ChunkNode>, awaited: &mut Option<(u64, u64)>) -> Result<(), ChunkError> {
+async fn poll(
+    node: &Arc<ChunkNode>,
+    awaited: &mut Option<(u64, u64)>,
+    losses_ended: &AtomicBool,
+) -> Result<(), ChunkError> {
     let (requests, placement) = (node.open_census_requests(), node.placement().await?);
     let (stored, record) = node.records.get::<CensusRecord>(KEY).await?.unzip();
     let mut record = record.unwrap_or_default();
@@ -132,7 +149,10 @@ async fn poll(node: &Arc<ChunkNode>, awaited: &mut Option<(u64, u64)>) -> Result
         is_requested: awaited.is_some(),
     };
     // A verification has read every chunk, which costs more than a census, so it does not wait for the rest between two.
-    let is_urgent = record.running.is_none() && node.verifications.awaits_next_census(record.begun);
+    // Nor does the end of all losses: their stale count would keep a dead node from being removed.
+    let is_urgent = record.running.is_none()
+        && (losses_ended.swap(false, Ordering::Relaxed)
+            || node.verifications.awaits_next_census(record.begun));
     if !is_urgent && !record.is_due(&trigger) {
         return Ok(());
     }
@@ -287,6 +307,14 @@ impl SlotBatch {
 mod tests {
     use super::*;
     use crate::blob::BlobId;
+
+    /// A round that has waited out an outage does not keep a mended chunk listed, and a long list is still paced.
+    #[test]
+    fn an_outage_does_not_delay_the_review_of_losses() {
+        let pauses = [0, 1, 50_000].map(|listed| losses_pause(Duration::from_secs(8), listed));
+        assert_eq!(pauses, [Duration::ZERO, LOSS_PAUSE_MAX, LOSSES_PAUSE_MAX]);
+        assert_eq!(losses_pause(Duration::from_secs(1), 50_000), Duration::from_secs(20));
+    }
 
     /// Batches stay within their budget, and together hold every chunk once.
     #[test]

@@ -70,8 +70,8 @@ pub(crate) async fn needed(records: &Records, chunks: &[ChunkId]) -> Result<Vec<
     Ok(chunks.iter().copied().filter(|chunk| live.contains(&chunk.blob)).collect())
 }
 
-/// Takes the chunks off the list that are no longer needed or have a copy again.
-pub(crate) async fn review(node: &Arc<ChunkNode>) -> Result<(), ChunkError> {
+/// Takes the chunks off the list that are no longer needed or have a copy again. Returns how many are left.
+pub(crate) async fn review(node: &Arc<ChunkNode>) -> Result<usize, ChunkError> {
     let (listed, placement) = (read(&node.records).await?, node.placement().await?);
     let mut lost = needed(&node.records, &listed).await?.collect_set();
     for chunks in listed.chunk_by(|one, next| one.slot() == next.slot()) {
@@ -88,7 +88,7 @@ pub(crate) async fn review(node: &Arc<ChunkNode>) -> Result<(), ChunkError> {
             node.request_census();
         }
     }
-    Ok(())
+    Ok(lost.len())
 }
 
 /// Reads a chunk from all nodes, dead ones too. Fails unless one has a copy, or all say that they have none.
