@@ -147,9 +147,9 @@ proto::settings! {
         pub slack_bytes: u64 = 128 << 20,
         /// Size of one part of a snapshot, in bytes. One open table takes this much memory.
         pub snapshot_part_bytes: usize = 32 << 20; range = 1..,
-        /// Disk space reserved for the log beside the next snapshot, in bytes; capped at a sixteenth of the disk, but not
-        /// below 8 MiB. Writes that would need it are refused with 507; reads and deletes continue. With 0, a full disk
-        /// stops the node.
+        /// Disk space reserved for the log beside the next snapshot, in bytes; capped at a sixteenth of the disk or 8 MiB,
+        /// whichever is more. Writes that would need it are refused with 507; reads and deletes continue. With less than
+        /// 8 MiB, a full disk may stop the node; with 0, it does.
         pub reserve_bytes: u64 = 64 << 20,
         /// Spare disk space below which the log, status and metrics warn and snapshots come sooner, in bytes; capped at a
         /// tenth of the disk. With 0, that begins just before writes are refused.

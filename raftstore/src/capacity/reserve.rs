@@ -34,7 +34,7 @@ use budget::DiskWriteBudget;
 use common::units::format_bytes;
 use plan::{
     DiskSpacePlan, SnapshotSpaceNeeds, free_bytes_min, low_watermark_bytes, reserve_bytes,
-    snapshot_disk_bytes,
+    snapshot_disk_bytes, spare_bytes_min,
 };
 use std::collections::BTreeMap;
 use std::fmt;
@@ -391,10 +391,12 @@ impl DiskReserve {
 
     fn describe_shortage(&self, room: &DiskSpaceMeasurement) -> String {
         if let Some(short) = self.inodes().filter(|it| it.is_short(true)) {
-            let (at, left, needed) = (self.directory_suffix(), short.describe(), short.needed);
+            let (at, left, needed) = (self.directory_suffix(), short.describe(), short.needed_to_resume());
             return format!("disk is full{at}: {left}, and {needed} are needed to go on");
         }
-        let (left, needed) = (format_space_left(room.space), format_bytes(room.needed));
+        let margin = spare_bytes_min(reserve_bytes(&self.config, room.space), true);
+        let (left, needed) =
+            (format_space_left(room.space), format_bytes(room.needed.saturating_add(margin)));
         format!("disk is full{}: {left}, and {needed} are needed to go on", self.directory_suffix())
     }
 

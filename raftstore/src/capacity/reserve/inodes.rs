@@ -52,6 +52,11 @@ impl InodeMeasurement {
         self.spare() < SPARE_INODES_MIN * if refuses { 2 } else { 1 }
     }
 
+    /// How many must be left for a refusal to end.
+    pub(super) fn needed_to_resume(&self) -> u64 {
+        self.needed.saturating_add(2 * SPARE_INODES_MIN)
+    }
+
     /// What the ballast should hold. It never takes the last free inodes, and never gives up needed ones.
     pub(super) fn ballast_target(&self) -> u64 {
         self.inodes.room().saturating_sub(SPARE_INODES_MIN).max(self.inodes.ballast).min(self.needed)

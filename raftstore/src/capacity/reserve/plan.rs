@@ -83,7 +83,7 @@ impl DiskSpacePlan {
     /// Whether there is too little space for new data. Resuming needs more space than rejecting, so that a nearly full disk
     /// does not flap with every write.
     pub(super) fn is_short_of_space(&self, refuses: bool) -> bool {
-        self.spare_bytes < self.reserve_bytes / if refuses { 2 } else { 8 }
+        self.spare_bytes < spare_bytes_min(self.reserve_bytes, refuses)
     }
 
     /// How much of the reserve a follower may use for its leader's entries until the next measurement: down to half of the
@@ -104,6 +104,11 @@ impl DiskSpacePlan {
 /// The space reserved on the device in addition to the next snapshot.
 pub(super) fn reserve_bytes(config: &StorageConfig, space: DiskSpace) -> u64 {
     config.reserve_bytes.min((space.total / RESERVE_SHARE).max(RESERVE_BYTES_MIN))
+}
+
+/// The spare space that new data needs, on a node that `refuses` it already or not.
+pub(super) fn spare_bytes_min(reserve_bytes: u64, refuses: bool) -> u64 {
+    reserve_bytes / if refuses { 2 } else { 8 }
 }
 
 /// The space kept free for the log, which may need it before the next measurement.

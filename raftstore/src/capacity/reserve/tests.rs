@@ -26,6 +26,15 @@ fn leave_free(disk: &SimulatedDisk, bytes: u64) {
     disk.fill(space(disk).free - left);
 }
 
+/// A refusal names the room at which it ends, which is more than that at which it began.
+#[tokio::test]
+async fn a_refusal_names_the_room_that_ends_it() {
+    let (_disk, reserve) = start();
+    let space = DiskSpace { free: 21 * MIB, total: 256 * MIB, ballast: 0 };
+    let why = reserve.describe_shortage(&DiskSpaceMeasurement { space, needed: 20 * MIB, is_low: true });
+    assert!(why.ends_with("and 24.0 MiB are needed to go on"), "{why}");
+}
+
 /// A ballast that is only a little above its target still makes way for a copy that the reserve has room for.
 #[tokio::test]
 async fn the_ballast_makes_way_for_reclamation() {
