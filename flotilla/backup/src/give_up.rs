@@ -81,8 +81,8 @@ impl RepairedGroups {
 
 /// Gives up groups, or resumes an earlier run with the same options.
 ///
-/// `locate_backup` yields the backup of the same cluster that fills their shards; without one they will be empty. It may read a
-/// passphrase, so it runs only once the groups are known to be lost.
+/// `locate_backup` yields the backup of the same cluster that fills their shards; without one they will be empty. It runs
+/// once, when the groups are known to be lost.
 pub fn give_up_groups<'a>(
     context: &'a Context,
     options: &'a GiveUpOptions,

@@ -3,15 +3,20 @@
 use crate::commands::admin::connector::{admin_options, command_context};
 use crate::commands::admin::{self, AdminConnectionArgs};
 use crate::commands::backup::storage::StorageArgs;
-use crate::commands::backup_error::{from_failure, into_failure};
+use crate::commands::backup_error::from_failure;
+use crate::commands::interruption::{interruptible, run_until_signal};
 use crate::commands::kv::{ask_confirmation, require_terminal};
 use crate::commands::observer::TerminalObserver;
 use flotilla_backup::{GIVEN_UP_PATH, GiveUpOptions, give_up_groups};
 use kvserver::service::GivenUpGroupJson;
 use serde_json::json;
 use service_cli::arguments::parse_group;
+use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, RouteCall};
+use std::cell::Cell;
 use std::path::PathBuf;
+
+const RESUME_ADVICE: &str = ": run the same command to resume";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct GiveUpArgs {
@@ -34,12 +39,17 @@ pub(crate) struct GiveUpArgs {
 /// Runs the command.
 pub(crate) async fn run(admin: &AdminConnectionArgs, args: GiveUpArgs) -> Result<(), Failure> {
     let context = command_context(&admin.nodes, TerminalObserver { is_confirmed: args.yes });
+    // The passphrase is read before signals are caught, which could not end a read that blocks on a pipe.
+    let backup = Cell::new(args.from.as_deref().map(|from| args.storage.resolve(from)));
+    let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let locate_backup =
-        || args.from.as_deref().map(|from| args.storage.resolve(from)).transpose().map_err(from_failure);
+        || backup.take().map(|path| path.and_then(interruptible)).transpose().map_err(from_failure);
     let options = GiveUpOptions { groups: args.groups, paused: args.paused, admin: admin_options(admin) };
-    let mut repaired = give_up_groups(&context, &options, &locate_backup).await.map_err(into_failure)?;
+    let mut repaired =
+        run_until_signal(&mut signals, give_up_groups(&context, &options, &locate_backup), RESUME_ADVICE)
+            .await?;
     while let Some(GivenUpGroupJson { id, successor, shards, .. }) =
-        repaired.finish_next().await.map_err(into_failure)?
+        run_until_signal(&mut signals, repaired.finish_next(), RESUME_ADVICE).await?
     {
         let summary = json!({"group": id, "successor": successor, "shards": shards});
         let text = format!("g{id} is given up, and g{successor} serves its shards\n");

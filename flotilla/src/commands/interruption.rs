@@ -1,4 +1,4 @@
-//! Ends a backup, a restore or a recovery on a shutdown signal.
+//! Ends a backup, a restore, a recovery or a give-up on a shutdown signal.
 
 use crate::commands::backup_error::into_failure;
 use flotilla_backup::BackupPath;

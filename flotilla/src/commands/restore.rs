@@ -18,6 +18,7 @@ use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, NodesFlag};
 use service_host::RESTORE_SPACE;
+use std::cell::Cell;
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -113,11 +114,14 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
         restore_only_signing_key(&context, &folder, &key).await.map_err(into_failure)?;
         return Ok(args.output.write_text_or_json("the signing key is restored", json!({}))?);
     }
+    // Before signals are caught, which could not end a read that blocks on a pipe.
+    let folder = args.storage.resolve(&args.folder)?;
+    let key = Cell::new(args.recovery_key.as_deref().map(read_recovery_key));
     let (mut signals, mut restore) = (ShutdownSignalReceiver::install_handlers()?, Restore::default());
-    let load_key = || args.recovery_key.as_deref().map(read_recovery_key).transpose().map_err(from_failure);
+    let load_key = || key.take().transpose().map_err(from_failure);
     let writing = async {
         let options = RestoreOptions {
-            folder: args.storage.resolve(&args.folder).and_then(interruptible).map_err(from_failure)?,
+            folder: interruptible(folder).map_err(from_failure)?,
             spaces: args.space,
             new_name: args.new_name,
             into_existing: args.into_existing,

@@ -79,11 +79,13 @@ pub(crate) async fn run(
 
 impl VerifyReport {
     fn format(&self) -> String {
-        let rows = self
+        let mut rows = self
             .groups
             .iter()
             .flat_map(GroupVerificationOutcome::rows)
-            .chain(self.chunks.iter().map(chunks::row));
+            .chain(self.chunks.iter().map(chunks::row))
+            .peekable();
+        let has_rows = rows.peek().is_some();
         let table = format_table(&["DATA", "NODE", "READ", "INDEX", "HASH", "REPAIRED", "RESULT"], rows);
         let has_repairs = self.groups.iter().any(GroupVerificationOutcome::has_repairs)
             || self.chunks.iter().any(chunks::has_repairs);
@@ -92,6 +94,18 @@ impl VerifyReport {
             (true, true) => "all damaged or missing copies were repaired".to_owned(),
             (false, _) => self.problems.join("\n"),
         };
-        format!("{table}\n{summary}\n")
+        if has_rows { format!("{table}\n{summary}\n") } else { format!("{summary}\n") }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// If nothing was read, the report is only the reason.
+    #[test]
+    fn a_report_without_rows_has_no_table() {
+        let report = VerifyReport { groups: Vec::new(), chunks: Vec::new(), problems: vec!["no g9".into()] };
+        assert_eq!(report.format(), "no g9\n");
     }
 }

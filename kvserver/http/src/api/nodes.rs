@@ -89,7 +89,7 @@ async fn check_chunks_are_safe(context: &RequestContext<'_>, node: NodeId) -> Re
     };
     let detail = format!(
         "files may still depend on {node}: {why}. `flotilla node drain {node} --wait` waits until they do not; \
-         `flotilla node remove {node} --discard-chunks` removes it now, and loses any chunk that only {node} has"
+         `flotilla node delete {node} --discard-chunks` removes it now, and loses any chunk that only {node} has"
     );
     Err(Problem::new_with_code(StatusCode::CONFLICT, "node_in_use", detail))
 }

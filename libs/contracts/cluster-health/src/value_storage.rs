@@ -79,7 +79,7 @@ impl ValueStorageStatus {
             ),
             Self { damaged_files: count @ 1.., .. } => (
                 format!("damaged value files that it is replacing ({count})"),
-                "take no other node down until it is done, and check its disk",
+                "take no other node down until it is done, and check its disk: the repair needs free space",
             ),
             Self { repaired: count @ 1.., .. } => {
                 (format!("repaired damaged values since it started ({count})"), "check its disk")
