@@ -18,6 +18,7 @@ mod batch;
 mod commit;
 pub(crate) mod coordinator;
 pub(crate) mod driver;
+pub(crate) mod execution;
 mod leases;
 pub(crate) mod lost_leases;
 mod optimistic;

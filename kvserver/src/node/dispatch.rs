@@ -5,7 +5,7 @@ use crate::encoded;
 use crate::request::{BatchRoutingOptions, RequestMetadata};
 use crate::routing::retry::execute_with_retries;
 use crate::service::{BatchWithDeadline, NodeApi, Transaction, TransactionBatchResults};
-use crate::transactions::coordinator::TransactionSizeClass;
+use crate::transactions::execution::TransactionSizeClass;
 use crate::watching::selection::WatchSelection;
 use crate::watching::watcher::ActiveWatchStream;
 use bytes::Bytes;

@@ -3,7 +3,8 @@
 //! A transaction that reads nothing and stays within one group is one step, like a put. All such steps of a batch are routed,
 //! proposed and retried as one call, and need no task: nothing follows a step that a dropped request could leave undone.
 
-use super::coordinator::{TransactionCoordinator, TransactionExecution, TransactionSizeClass};
+use super::coordinator::TransactionCoordinator;
+use super::execution::{TransactionExecution, TransactionSizeClass};
 use super::relief::ReliefBudget;
 use super::{decode_transaction_status, would_delay_batch};
 use crate::service::{Answer, BatchWithDeadline, Operation, Transaction, TransactionResult};

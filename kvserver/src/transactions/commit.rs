@@ -2,7 +2,7 @@
 //!
 //! Must never report "no effect" after a commit request to the deciding shard went unanswered.
 
-use super::coordinator::{
+use super::execution::{
     CommitOutcome, ReadSet, TransactionAttemptFailure, TransactionExecution, TransactionSizeClass,
     unchanged_precondition,
 };

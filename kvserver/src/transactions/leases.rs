@@ -1,9 +1,10 @@
 //! Lease operations, and writes that attach to or depend on a lease.
 
 use super::backoff::Backoff;
-use super::coordinator::{
-    CommitOutcome, PendingNotification, TransactionAttemptFailure, TransactionCoordinator,
-    TransactionExecution, meets_precondition, unchanged_precondition,
+use super::coordinator::TransactionCoordinator;
+use super::execution::{
+    CommitOutcome, PendingNotification, TransactionAttemptFailure, TransactionExecution, meets_precondition,
+    unchanged_precondition,
 };
 use super::plan::ConditionalWritePlan;
 use super::stored_reply::StoredReply;

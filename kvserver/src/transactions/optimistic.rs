@@ -1,9 +1,9 @@
 //! Commits a transaction that relies on scans and sequences. The client has done the reading, so the shards judge every condition: a
 //! range becomes a guard in each shard that may hold its keys, and a claim a tally in the shard of its prefix.
 
-use super::coordinator::{
-    CommitOutcome, PendingNotification, TransactionAttemptFailure, TransactionCoordinator,
-    TransactionExecution, TransactionSizeClass, validate_transaction,
+use super::coordinator::{TransactionCoordinator, validate_transaction};
+use super::execution::{
+    CommitOutcome, PendingNotification, TransactionAttemptFailure, TransactionExecution, TransactionSizeClass,
 };
 use super::plan::ConditionalWritePlan;
 use super::stored_reply::StoredReply;

@@ -5,7 +5,8 @@
 //! the current number. An unknown sequence continues after the existing keys.
 
 use super::backoff::Backoff;
-use super::coordinator::{CommitOutcome, PendingNotification, TransactionCoordinator, TransactionExecution};
+use super::coordinator::TransactionCoordinator;
+use super::execution::{CommitOutcome, PendingNotification, TransactionExecution};
 use super::plan::ConditionalWritePlan;
 use super::stored_reply::StoredReply;
 use super::writes::SpaceKey;

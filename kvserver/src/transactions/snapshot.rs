@@ -4,7 +4,7 @@
 //! that concurrent readers queue and cannot deadlock.
 
 use super::backoff::Backoff;
-use super::coordinator::{ReadSet, TransactionAttemptFailure, TransactionExecution};
+use super::execution::{ReadSet, TransactionAttemptFailure, TransactionExecution};
 use super::plan::{ConditionalWritePlan, ShardTransactionPlan};
 use super::writes::SpaceKey;
 use super::{decode_transaction_status, random_transaction_id};

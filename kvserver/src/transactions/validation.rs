@@ -4,7 +4,7 @@
 //! A key that exists has a revision to compare. For an absent key, the first pass notes the revision of its shard, and the
 //! second asks the shard whether the key has changed since.
 
-use super::coordinator::{
+use super::execution::{
     ReadSet, ReadValidationOutcome, ShardRevisions, TransactionAttemptFailure, TransactionExecution,
 };
 use super::writes::SpaceKey;
