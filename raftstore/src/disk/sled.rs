@@ -287,10 +287,12 @@ impl Disk for SledDisk {
     }
 
     fn open_uncached(&self, table: &str) -> Result<Arc<dyn NumberKeyedTable>, DiskError> {
-        // Ends the claim of a closed table, which opening takes again.
-        let open = self.registry.find_or_claim(table).ok();
-        let Some(open) = open else { return Disk::open(self, table) };
-        let copy = self.copy_open_table(table, &open, self.space()?)?;
+        let space = self.space()?;
+        let copy = match self.registry.find_or_claim(table) {
+            Ok(open) => Some(self.copy_open_table(table, &open, space)?),
+            Err(_claim) => self.copy_closed_table(table, space)?,
+        };
+        let Some(copy) = copy else { return Disk::open(self, table) };
         Ok(copy)
     }
 

@@ -85,11 +85,30 @@ impl SledTable {
     /// Copies the files to the new folder `scratch`, and opens them there. Puts go on meanwhile, until both journals are full.
     /// For a copy `in_memory`, the folder holds only links and the metadata that sled writes at every opening.
     pub(super) fn open_copy(&self, scratch: &Path, in_memory: bool) -> Result<Arc<Self>, DiskError> {
+        Self::open_folder_copy(
+            &self.root,
+            &self.name,
+            &self.folder,
+            Some(&self.sled_write_lock),
+            scratch,
+            in_memory,
+        )
+    }
+
+    /// As [`open_copy`](Self::open_copy). A closed table has no `write_lock`; the caller claims its name instead.
+    pub(super) fn open_folder_copy(
+        root: &Arc<LockedDataDir>,
+        table: &str,
+        folder: &Path,
+        write_lock: Option<&Mutex<()>>,
+        scratch: &Path,
+        in_memory: bool,
+    ) -> Result<Arc<Self>, DiskError> {
         create_folder(scratch)?;
         let mut names = Vec::new();
-        for entry in fs::read_dir(&self.folder).map_err(io_error_for("list", &self.folder))? {
-            let entry = entry.map_err(io_error_for("list", &self.folder))?;
-            if entry.path().is_file() && entry.path() != self.path {
+        for entry in fs::read_dir(folder).map_err(io_error_for("list", folder))? {
+            let entry = entry.map_err(io_error_for("list", folder))?;
+            if entry.path().is_file() && entry.file_name() != "db" {
                 names.push(entry.file_name());
             }
         }
@@ -97,16 +116,16 @@ impl SledTable {
         names.push("db".into());
         // Open until sled has its own descriptor.
         let mut memory_files = Vec::new();
-        let alone = lock_mutex(&self.sled_write_lock);
+        let alone = write_lock.map(lock_mutex);
         for name in &names {
-            let (from, to) = (self.folder.join(name), scratch.join(name));
+            let (from, to) = (folder.join(name), scratch.join(name));
             if in_memory {
                 memory_files.push(link_to_memory(&to).map_err(io_error_for("create", &to))?);
             }
             copy_file(&from, &to)?.map_err(io_error_for("read", &from))?;
         }
         drop(alone);
-        Self::open_folder(&self.root, None, &self.name, scratch.to_path_buf(), None)
+        Self::open_folder(root, None, table, scratch.to_path_buf(), None)
     }
 
     pub(super) fn open_folder(

@@ -15,6 +15,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
+/// Below this much free space, closed tables are copied too. sled pads a table that it opens to a whole segment, which takes up to
+/// 2 MiB until the table is removed. With more space, that costs less than copying.
+const IN_PLACE_FREE_BYTES_MIN: u64 = 1 << 30;
+
 impl SledDisk {
     /// A copy whose files are unlinked already. Without the `space` for them they are in memory: a cluster whose disks are all full
     /// must verify them before it may discard a replica.
@@ -25,13 +29,37 @@ impl SledDisk {
         space: Option<DiskSpace>,
     ) -> Result<Arc<SledTable>, DiskError> {
         table.check_files()?;
+        self.copy_table(name, space, |scratch, in_memory| table.open_copy(scratch, in_memory))
+    }
+
+    /// A copy of a table whose name the caller has claimed. `None` if it is to be opened in place, which also diagnoses damage.
+    pub(super) fn copy_closed_table(
+        &self,
+        name: &str,
+        space: Option<DiskSpace>,
+    ) -> Result<Option<Arc<SledTable>>, DiskError> {
+        if space.is_none_or(|space| space.free >= IN_PLACE_FREE_BYTES_MIN) || !self.is_fully_created(name)? {
+            return Ok(None);
+        }
+        let copy = self.copy_table(name, space, |scratch, in_memory| {
+            SledTable::open_folder_copy(&self.root, name, &self.table_dir(name), None, scratch, in_memory)
+        });
+        Ok(copy.inspect_err(|error| tracing::debug!(table = name, %error, "the table is read in place")).ok())
+    }
+
+    fn copy_table(
+        &self,
+        name: &str,
+        space: Option<DiskSpace>,
+        open_copy: impl FnOnce(&Path, bool) -> Result<Arc<SledTable>, DiskError>,
+    ) -> Result<Arc<SledTable>, DiskError> {
         let needed_bytes = 2 * folder_bytes_excluding(&self.table_dir(name), &[])? + OPENING_BYTES;
         let in_memory = space.is_some_and(|space| space.free < needed_bytes);
         let scratch_name = format!("{COPY_PREFIX}{name}");
         let _claim = self.registry.claim_table_name(&scratch_name);
         let scratch = self.table_dir(&scratch_name);
         self.inode_ballast.make_free(OPENING_INODES)?;
-        let copy = table.open_copy(&scratch, in_memory);
+        let copy = open_copy(&scratch, in_memory);
         let removed = fs::remove_dir_all(&scratch).map_err(io_error_for("remove", &scratch));
         let copy = copy
             .map_err(|error| if in_memory { explain_shortage(error, name, needed_bytes) } else { error })?;
@@ -144,6 +172,21 @@ mod tests {
             }
             assert_eq!(fs::read_dir(folder.path().join("tables")).unwrap().count(), 1);
         }
+    }
+
+    /// Reading a closed table takes no room from a full disk.
+    #[test]
+    fn a_closed_table_does_not_grow_on_a_full_disk() {
+        let (_folder, disk, table) = open_table();
+        drop(table);
+        let _claim = disk.registry.find_or_claim("t").unwrap_err();
+        let file = disk.table_dir("t").join("db");
+        // sled's threads may outlive the table.
+        open_file(&file).unwrap().lock().unwrap();
+        let before = fs::metadata(&file).unwrap().len();
+        assert_eq!(count_values(&disk.copy_closed_table("t", FULL).unwrap().unwrap()).unwrap(), 21);
+        assert_eq!(fs::metadata(&file).unwrap().len(), before);
+        assert!(disk.copy_closed_table("absent", FULL).unwrap().is_none());
     }
 
     /// A copy in memory takes almost no disk space. After a crash, an inspection skips its links, and a start removes them.
