@@ -3,8 +3,9 @@
 //! - they **cannot call** it, although it calls them, so they forward nothing;
 //! - its link is **congested**: heartbeats pass, and entries take seconds.
 //!
-//! Both need evidence that the other voters can serve without this node. Either starts the [policy](super::policy)'s cooldown,
-//! so the group is not handed back at once, and a fault that all nodes share moves leadership once per cooldown.
+//! Both need evidence that the other voters can serve without this node. Congestion starts the [policy](super::policy)'s
+//! cooldown, so the group is not handed back at once, and a fault that all nodes share moves leadership once per cooldown. A node
+//! that cannot be called needs none, because a leader must call it to hand a group back.
 
 use super::message::Request;
 use super::transfer::LeaderTransferHandler;
@@ -98,7 +99,11 @@ async fn watch_replication(leadership: &LeaderTransferHandler) {
                 .iter()
                 .filter(|status| is_stalled(status) && is_majority(status, |voter| can_serve(status, voter)));
             let why = "its entries take seconds to reach its followers; check its link's bandwidth";
-            join_all(stuck.map(|status| step_down(leadership, status, None, why))).await;
+            let step_downs = stuck.map(|status| {
+                leadership.lock_policy().record_step_down(Instant::now());
+                step_down(leadership, status, None, why)
+            });
+            join_all(step_downs).await;
         }
         appended = groups.iter().map(|status| (status.group, (status.term, status.last_index))).collect();
     }
@@ -124,7 +129,6 @@ fn is_majority(status: &GroupStatus, includes: impl Fn(NodeId) -> bool) -> bool 
 async fn step_down(leadership: &LeaderTransferHandler, status: &GroupStatus, to: Option<NodeId>, why: &str) {
     let GroupStatus { group, term, .. } = *status;
     tracing::warn!(%group, term, "this leader steps down: {why}");
-    leadership.lock_policy().record_step_down(Instant::now());
     if group != GroupId::CONTROLLER {
         if let Some(replica) = leadership.replicas.get(group) {
             replica.group.step_down(term, to).await;

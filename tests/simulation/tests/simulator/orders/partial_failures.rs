@@ -191,6 +191,23 @@ async fn a_congested_leader_gives_way() {
     assert!(cluster.leader(1).await.1 <= term + TERMS_PER_CHANGE);
 }
 
+/// A congested leader gives way also just after another has, which could not be called.
+#[tokio::test(start_paused = true)]
+async fn a_congested_leader_gives_way_after_a_one_way_link() {
+    let cluster = Cluster::settled().await;
+    [2, 3].into_iter().for_each(|node| cluster.block_connections(node, 1, false));
+    assert_serving(&cluster, &[2, 3], 7, "n1 accepts no connection").await;
+    cluster.network.heal();
+    assert_serving(&cluster, &[1, 2, 3], 5, "n1 is back").await;
+    assert_eq!(cluster.lead(1, 2).await.0, 200);
+    cluster.set_links(2, narrow_link());
+    tokio::join!(
+        cluster.exchange(2, Method::PUT, "/v1/kv/large", large_value()),
+        assert_serving(&cluster, &[1, 3], 20, "n2 is narrow")
+    );
+    cluster.tear_down().await;
+}
+
 /// A large request or reply on the leader's narrow link holds up neither itself nor those behind it, although the leader's entries
 /// flow. That holds at a follower, and at a node that has no replica to tell it of the next leader.
 #[tokio::test(start_paused = true)]
