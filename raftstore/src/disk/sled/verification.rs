@@ -42,6 +42,10 @@ impl SledDisk {
             return Ok(None);
         }
         let copy = self.copy_table(name, space, |scratch, in_memory| {
+            // sled's threads may outlive the table, and hold this lock until they have ended.
+            let path = self.table_dir(name).join("db");
+            let file = fs::File::open(&path).map_err(io_error_for("open", &path))?;
+            file.lock().and_then(|()| file.unlock()).map_err(io_error_for("lock", &path))?;
             SledTable::open_folder_copy(&self.root, name, &self.table_dir(name), None, scratch, in_memory)
         });
         Ok(copy.inspect_err(|error| tracing::debug!(table = name, %error, "the table is read in place")).ok())
