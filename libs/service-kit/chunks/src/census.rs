@@ -150,9 +150,9 @@ async fn poll(
     };
     // A verification has read every chunk, which costs more than a census, so it does not wait for the rest between two.
     // Nor does the end of all losses: their stale count would keep a dead node from being removed.
-    let is_urgent = record.running.is_none()
-        && (losses_ended.swap(false, Ordering::Relaxed)
-            || node.verifications.awaits_next_census(record.begun));
+    let follows_losses = record.running.is_none() && losses_ended.swap(false, Ordering::Relaxed);
+    let is_urgent =
+        follows_losses || (record.running.is_none() && node.verifications.awaits_next_census(record.begun));
     if !is_urgent && !record.is_due(&trigger) {
         return Ok(());
     }
@@ -172,7 +172,10 @@ async fn poll(
         |running| CensusTally { node: node.id, ..running },
     );
     let (unchanged, pace) = (Value::unchanged(stored.as_ref()), DutyCycle::new(PAUSE_FACTOR));
-    CensusRun { node, record, tally, unchanged, saved: Instant::now(), pace }.count().await
+    let counted = CensusRun { node, record, tally, unchanged, saved: Instant::now(), pace }.count().await;
+    // It may have failed before it was recorded as running.
+    losses_ended.fetch_or(follows_losses && counted.is_err(), Ordering::Relaxed);
+    counted
 }
 
 /// This node's part of a census.
