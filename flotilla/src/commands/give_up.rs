@@ -16,7 +16,7 @@ use service_cli::{Failure, RouteCall};
 use std::cell::Cell;
 use std::path::PathBuf;
 
-const RESUME_ADVICE: &str = ": run the same command to resume";
+const RESUME_ADVICE: &str = ": if you had confirmed, run the same command to resume";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct GiveUpArgs {
