@@ -60,7 +60,7 @@ pub use kvserver_http::{http, service};
 pub use machine::revision_floor;
 pub use node::{
     ChunkLane, Node, NodeDependencies, NodeRemovalHook, ReadinessHook, RouterFactory, ServiceHttpHooks,
-    memory_bound,
+    has_own_memory_limit, memory_bound,
 };
 pub use service::{BatchWithDeadline, NodeApi};
 pub use startup::member_list::fetch_configured_members;

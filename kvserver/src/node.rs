@@ -27,7 +27,7 @@ pub use chunk_lane::ChunkLane;
 pub use dependencies::{NodeDependencies, RouterFactory};
 pub use frontend::{NodeRemovalHook, ReadinessHook};
 pub use hooks::ServiceHttpHooks;
-pub use memory::memory_bound;
+pub use memory::{has_own_memory_limit, memory_bound};
 
 use crate::error::NodeStopReason;
 use crate::http;

@@ -23,8 +23,7 @@ pub(crate) fn restart(why: &str) -> Failure {
 /// # Errors
 /// If the program cannot be executed. The process must then end: the attempt has reset its handling of `SIGPIPE`.
 pub(crate) fn shorten_purge_delay(memory_bytes_max: u64) -> Result<(), Failure> {
-    let has_limit = kvserver::memory_bound(memory_bytes_max).is_some_and(|(_, source)| source != "machine");
-    if !has_limit || env::var_os(PURGE_DELAY_VARIABLE).is_some() {
+    if !kvserver::has_own_memory_limit(memory_bytes_max) || env::var_os(PURGE_DELAY_VARIABLE).is_some() {
         return Ok(());
     }
     let error = own_command().env(PURGE_DELAY_VARIABLE, PURGE_DELAY_MS_WITHIN_LIMIT).exec();

@@ -44,7 +44,16 @@ const POLL_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(50), Du
 /// The memory limit in bytes of a node started like this process, and its source: `container`, `machine` or
 /// `memory_bytes_max`. `told` is the configured limit, 0 for none. `None` if the system reports no limit.
 pub fn memory_bound(configured_limit: u64) -> Option<(u64, &'static str)> {
-    MemoryMonitor::for_process(configured_limit).smallest_limit()
+    MemoryMonitor::for_process(configured_limit)
+        .smallest_limit()
+        .map(|(limit, source)| (limit, source.name()))
+}
+
+/// Whether a container or the setting imposes the [`memory_bound`], rather than the machine.
+#[doc(hidden)]
+pub fn has_own_memory_limit(configured_limit: u64) -> bool {
+    let smallest = MemoryMonitor::for_process(configured_limit).smallest_limit();
+    smallest.is_some_and(|(_, source)| source != LimitSource::Machine)
 }
 
 /// Reads a process's memory limits and usage.
@@ -79,8 +88,8 @@ impl MemoryMonitor {
             .chain(self.configured_limit_usage())
     }
 
-    fn smallest_limit(&self) -> Option<(u64, &'static str)> {
-        self.read_limits().map(|bound| (bound.limit, bound.source.name())).min()
+    fn smallest_limit(&self) -> Option<(u64, LimitSource)> {
+        self.read_limits().map(|bound| (bound.limit, bound.source)).min()
     }
 
     /// A new budget for requests that fits the limit.
@@ -279,7 +288,7 @@ mod tests {
             |configured| MemoryMonitor::with_filesystem_root(root.path(), configured).smallest_limit();
         assert_eq!(
             (smallest(0), smallest(MIB)),
-            (Some((10 * MIB, "machine")), Some((MIB, "memory_bytes_max")))
+            (Some((10 * MIB, LimitSource::Machine)), Some((MIB, LimitSource::Setting)))
         );
     }
 

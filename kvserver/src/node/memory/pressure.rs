@@ -10,7 +10,7 @@ use std::fmt;
 const RESERVE_BYTES_MAX: u64 = 512 << 20;
 
 /// What imposes a memory limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LimitSource {
     Container,
     Machine,
