@@ -28,9 +28,9 @@ pub(super) enum Request {
 pub(super) struct LeaderFitnessReport {
     /// `None` in the first seconds after a start.
     pub(super) latency: Option<NodeWriteLatency>,
-    /// False while the node is short of disk or memory, and during the cooldown after it stepped down.
+    /// False while the node is short of disk or memory, and during the cooldown after it stepped down as too slow.
     pub(super) accepts_leadership: bool,
-    /// Whether the node stepped down in the last few seconds.
+    /// Whether it did so in the last few seconds.
     pub(super) just_stepped_down: bool,
 }
 
