@@ -15,6 +15,13 @@ impl JobCluster {
         Self { cluster: Cluster::start(shape.with_few_shards()).await, folder: ScratchDir::new() }
     }
 
+    pub async fn start_with_pubsub(shape: Shape) -> Self {
+        let mut cluster = Cluster::prepare(&shape.with_few_shards());
+        cluster.enable("pubsub");
+        cluster.start_all().await;
+        Self { cluster, folder: ScratchDir::new() }
+    }
+
     /// Commands that begin with `subcommand` and run in the folder.
     pub fn cli(&self, subcommand: &str) -> Cli {
         self.cluster.cli().subcommand(subcommand).in_folder(self.folder.root())

@@ -1,7 +1,7 @@
 //! Stream jobs on real nodes and workers: their results equal a batch's, across crashes.
 
 use crate::jobs::job_cluster::JobCluster;
-use crate::support::{ChildExt, Cli, ClusterExt, ScratchDir, ShapeExt, in_time, one_node, until, until_some};
+use crate::support::{ChildExt, Cli, ClusterExt, ScratchDir, in_time, one_node, until, until_some};
 use client::Client;
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
@@ -26,9 +26,6 @@ const DISORDER: u64 = 30;
 /// A job's allowed lateness, in seconds. Orders arrive about twenty times faster than their event time, which scales every
 /// pause by that factor: until a worker takes over, or until a watch has reported all shards.
 const DISORDER_MAX: u64 = 240;
-
-/// Pub/sub without its port.
-const PUBSUB: [&str; 2] = ["services.pubsub.enabled=true", "services.pubsub.listen=none=127.0.0.1:1"];
 
 /// What the three jobs have in common.
 const JOB: &str = r#"
@@ -102,7 +99,7 @@ fn lines(folder: &ScratchDir) -> BTreeMap<String, Value> {
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_equal_batches_whoever_dies() {
     let dice = &mut Dice::roll("streams_equal_batches_whoever_dies");
-    let site = JobCluster::start(Shape::default().with_fast_elections().with(&PUBSUB)).await;
+    let site = JobCluster::start_with_pubsub(Shape::default().with_fast_elections()).await;
     let (stream, client, folder) = (&site.cli("stream"), site.cluster.client().await, &site.folder);
 
     for topic in ["orders", "sales"] {
@@ -281,7 +278,7 @@ async fn a_file_has_one_writer() {
 /// completes their window.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paused_worker_makes_no_record_late() {
-    let site = JobCluster::start(one_node().with(&PUBSUB)).await;
+    let site = JobCluster::start_with_pubsub(one_node()).await;
     let (stream, client, api) = (&site.cli("stream"), site.cluster.client().await, site.cluster.api(1));
     api.send("PUT /v1/pubsub/settings/orders", json!({})).await.expect(204);
     let job = r#"
