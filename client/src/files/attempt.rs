@@ -52,7 +52,7 @@ impl FileResponse {
 }
 
 /// What one attempt has moved, in either direction.
-pub(super) struct Attempt {
+pub(super) struct TransferAttempt {
     bytes: AtomicU64,
     /// The sum of `bytes` over all live attempts.
     progress: TransferProgress,
@@ -60,7 +60,7 @@ pub(super) struct Attempt {
     read_error: OnceLock<String>,
 }
 
-impl Attempt {
+impl TransferAttempt {
     pub(super) fn new(progress: TransferProgress) -> Arc<Self> {
         Arc::new(Self { bytes: AtomicU64::new(0), progress, read_error: OnceLock::new() })
     }
@@ -116,13 +116,13 @@ impl Attempt {
     }
 }
 
-impl Drop for Attempt {
+impl Drop for TransferAttempt {
     fn drop(&mut self) {
         self.progress.0.fetch_sub(*self.bytes.get_mut(), Relaxed);
     }
 }
 
-fn file_body(file: Arc<File>, range: Range<u64>, attempt: Arc<Attempt>) -> reqwest::Body {
+fn file_body(file: Arc<File>, range: Range<u64>, attempt: Arc<TransferAttempt>) -> reqwest::Body {
     reqwest::Body::wrap_stream(stream::try_unfold(range, move |rest| {
         let (file, attempt) = (Arc::clone(&file), Arc::clone(&attempt));
         let read = common::task::spawn_blocking(move || -> io::Result<_> {

@@ -1,6 +1,6 @@
 //! Failover with a deadline for each attempt: to the node that answered last, then to the others that a [`Client`] knows.
 
-use super::attempt::{Attempt, FileResponse, TransferProgress};
+use super::attempt::{FileResponse, TransferAttempt, TransferProgress};
 use super::error::{FileError, bad_request};
 use super::request::{FileRequest, ROOT_URL};
 use crate::any_node::FailureKind::{Refused, Unavailable};
@@ -67,7 +67,7 @@ impl DeadlineFailover {
         node: &str,
         request: &FileRequest,
     ) -> Result<Result<FileResponse, FileError>, NodeFailure> {
-        let attempt = Attempt::new(TransferProgress::default());
+        let attempt = TransferAttempt::new(TransferProgress::default());
         let response = self.exchange(http, node, request, &attempt).await;
         if let Some(error) = attempt.local_error() {
             return Ok(Err(error));
@@ -88,7 +88,7 @@ impl DeadlineFailover {
         http: &reqwest::Client,
         node: &str,
         request: &FileRequest,
-        attempt: &Arc<Attempt>,
+        attempt: &Arc<TransferAttempt>,
     ) -> Result<FileResponse, NodeFailure> {
         let failed = |error: reqwest::Error| Unavailable.because(root_cause(&error));
         let credentials = self.client.credentials();

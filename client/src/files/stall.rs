@@ -1,7 +1,7 @@
 //! Failover for transfers, which may take any time, so that an attempt has no deadline. It ends when no bytes move and the node
 //! fails a health check, or when no bytes move for the whole timeout.
 
-use super::attempt::{Attempt, FileResponse, TransferProgress};
+use super::attempt::{FileResponse, TransferAttempt, TransferProgress};
 use super::error::FileError;
 use super::request::FileRequest;
 use crate::any_node::FailureKind::{Refused, Unavailable, Unreachable};
@@ -35,7 +35,7 @@ pub(super) struct StallFailover {
 }
 
 /// Why an attempt failed.
-enum AttemptError {
+enum TransferAttemptError {
     /// No connection could be made.
     Unreachable(String),
     /// The node hangs, is busy or has lost its quorum.
@@ -87,14 +87,14 @@ impl StallFailover {
         request: &FileRequest,
         is_unreadable: &AtomicBool,
     ) -> Result<Result<FileResponse, FileError>, NodeFailure> {
-        let attempt = Attempt::new(self.progress.clone());
+        let attempt = TransferAttempt::new(self.progress.clone());
         let send_time = Duration::from_secs(request.body.size() / SEND_BYTES_PER_SECOND_MIN);
         let silence_max = self.timeout.saturating_add(send_time + request.processing_time);
         let result = tokio::select! {
             biased;
             result = self.exchange(node, request, &attempt) => result,
             () = self.wait_for_stall(node, &attempt, silence_max) => {
-                Err(AttemptError::Unavailable("no answer in time".to_owned()))
+                Err(TransferAttemptError::Unavailable("no answer in time".to_owned()))
             }
         };
         if let Some(error) = attempt.local_error() {
@@ -102,10 +102,10 @@ impl StallFailover {
         }
         match result {
             Ok(response) => Ok(Ok(response)),
-            Err(AttemptError::Final(error)) => Ok(Err(error)),
-            Err(AttemptError::Unreachable(cause)) => Err(Unreachable.because(cause)),
-            Err(AttemptError::Unavailable(cause)) => Err(Unavailable.because(cause)),
-            Err(AttemptError::Unreadable(cause)) => {
+            Err(TransferAttemptError::Final(error)) => Ok(Err(error)),
+            Err(TransferAttemptError::Unreachable(cause)) => Err(Unreachable.because(cause)),
+            Err(TransferAttemptError::Unavailable(cause)) => Err(Unavailable.because(cause)),
+            Err(TransferAttemptError::Unreadable(cause)) => {
                 is_unreadable.store(true, Relaxed);
                 Err(Refused.because(cause))
             }
@@ -116,8 +116,8 @@ impl StallFailover {
         &self,
         node: &str,
         request: &FileRequest,
-        attempt: &Arc<Attempt>,
-    ) -> Result<FileResponse, AttemptError> {
+        attempt: &Arc<TransferAttempt>,
+    ) -> Result<FileResponse, TransferAttemptError> {
         let response = match attempt.build_request(&self.http, &self.credentials, node, request).send().await
         {
             Ok(response) => response,
@@ -141,24 +141,28 @@ impl StallFailover {
             Ok(None) => format!("sent more than the expected {bytes_max} bytes"),
             Err(error) => format_error_chain(error),
         };
-        Err(if is_file_data { AttemptError::Unreadable(cause) } else { AttemptError::Unavailable(cause) })
+        Err(if is_file_data {
+            TransferAttemptError::Unreadable(cause)
+        } else {
+            TransferAttemptError::Unavailable(cause)
+        })
     }
 
-    async fn classify_transport_error(&self, node: &str, error: reqwest::Error) -> AttemptError {
+    async fn classify_transport_error(&self, node: &str, error: reqwest::Error) -> TransferAttemptError {
         // The diagnosis opens another connection, so it is not worth repeating once TLS is known to fit.
         if !self.has_connected
             && let Some(mismatch) = self.credentials.misfit(&self.http, node, &error).await
         {
-            return AttemptError::Final(FileError::Tls { node: node.to_owned(), mismatch });
+            return TransferAttemptError::Final(FileError::Tls { node: node.to_owned(), mismatch });
         }
         match error.is_connect() {
-            true => AttemptError::Unreachable(format_error_chain(error)),
-            false => AttemptError::Unavailable(format_error_chain(error)),
+            true => TransferAttemptError::Unreachable(format_error_chain(error)),
+            false => TransferAttemptError::Unavailable(format_error_chain(error)),
         }
     }
 
     /// Returns when the attempt should be abandoned. It counts checks, not time, so that a suspended process blames no node.
-    async fn wait_for_stall(&self, node: &str, attempt: &Attempt, silence_max: Duration) {
+    async fn wait_for_stall(&self, node: &str, attempt: &TransferAttempt, silence_max: Duration) {
         let interval = self.timeout / CHECKS_PER_TIMEOUT;
         let mut silence = Duration::ZERO;
         while silence < silence_max {
@@ -178,22 +182,24 @@ impl StallFailover {
     }
 }
 
-fn classify_refusal(node: &str, status: StatusCode, body: &[u8]) -> AttemptError {
+fn classify_refusal(node: &str, status: StatusCode, body: &[u8]) -> TransferAttemptError {
     if let Some(mismatch) = TlsMismatch::of_response(status.as_u16(), body) {
-        return AttemptError::Final(FileError::Tls { node: node.to_owned(), mismatch });
+        return TransferAttemptError::Final(FileError::Tls { node: node.to_owned(), mismatch });
     }
     let problem: Value = serde_json::from_slice(body).unwrap_or_default();
     let detail = problem["detail"].as_str().map(str::to_owned);
     let cause = detail.clone().unwrap_or_else(|| format!("answered {status}"));
-    let refused = AttemptError::Final(FileError::Refused { status, detail });
+    let refused = TransferAttemptError::Final(FileError::Refused { status, detail });
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::INSUFFICIENT_STORAGE => refused,
         _ if problem["code"].as_str().and_then(ProblemCode::from_name) == Some(ProblemCode::UnknownPath) => {
-            AttemptError::Unavailable("does not run the service `files` (services.files.enabled)".to_owned())
+            TransferAttemptError::Unavailable(
+                "does not run the service `files` (services.files.enabled)".to_owned(),
+            )
         }
-        StatusCode::INTERNAL_SERVER_ERROR => AttemptError::Unreadable(cause),
+        StatusCode::INTERNAL_SERVER_ERROR => TransferAttemptError::Unreadable(cause),
         _ if is_transient_status(status.as_u16()) || problem["retryable"] == true => {
-            AttemptError::Unavailable(cause)
+            TransferAttemptError::Unavailable(cause)
         }
         _ => refused,
     }
@@ -243,11 +249,11 @@ mod tests {
             classify_refusal("n:1", StatusCode::from_u16(status).unwrap(), body.as_bytes())
         };
         for (status, body) in [(503, ""), (429, ""), (408, ""), (404, r#"{"code":"unknown_path"}"#)] {
-            assert!(matches!(classify(status, body), AttemptError::Unavailable(_)), "{status}");
+            assert!(matches!(classify(status, body), TransferAttemptError::Unavailable(_)), "{status}");
         }
         for status in [400, 401, 403, 404, 409, 412, 507] {
             assert!(
-                matches!(classify(status, "{}"), AttemptError::Final(FileError::Refused { .. })),
+                matches!(classify(status, "{}"), TransferAttemptError::Final(FileError::Refused { .. })),
                 "{status}"
             );
         }

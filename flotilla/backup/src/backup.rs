@@ -60,7 +60,7 @@ pub struct BackupOptions {
     /// The folder to create, or that of the `dated` backups.
     pub folder: BackupPath,
     /// The base of an incremental backup.
-    pub since: Option<BaseChoice>,
+    pub since: Option<BaseBackupChoice>,
     /// Whether to create a subfolder that is named after the nodes' time.
     pub dated: bool,
     /// How many dated backups [`prune_backups`] keeps; at least 1. It also limits the length of a chain.
@@ -81,7 +81,7 @@ pub struct BackupOptions {
 
 /// The backup that an incremental one builds on.
 #[derive(Debug, PartialEq, Eq)]
-pub enum BaseChoice {
+pub enum BaseBackupChoice {
     /// The latest dated one. If that is unusable, the backup is a full one.
     Latest,
     /// The one at this address. If that is unusable, the backup fails.
@@ -160,16 +160,16 @@ impl SourceCluster {
 }
 
 async fn write_backup(context: &Context, options: &BackupOptions) -> Result<BackupReport, Error> {
-    let (folder, is_since_last) = (&options.folder, options.since == Some(BaseChoice::Latest));
+    let (folder, is_since_last) = (&options.folder, options.since == Some(BaseBackupChoice::Latest));
     if is_since_last && !options.dated {
         return Err(Error::Invalid("--since last is for --dated; ./last is a folder of that name".into()));
     }
     let parent = if options.dated { folder.clone() } else { folder.parent() };
     let named = match &options.since {
-        Some(BaseChoice::Folder(since)) => {
+        Some(BaseBackupChoice::Folder(since)) => {
             Some(BaseBackup::open_user_specified(&locate_base(since, &parent)?)?)
         }
-        Some(BaseChoice::Latest) | None => None,
+        Some(BaseBackupChoice::Latest) | None => None,
     };
     // Before contacting the cluster, so that an existing folder is reported at once.
     let undated = (!options.dated).then(|| PartialBackupGuard::new(folder)).transpose()?;

@@ -9,7 +9,7 @@ use crate::store::path::BackupPath;
 
 /// A backup that restores.
 #[derive(Debug)]
-pub struct CheckReport {
+pub struct BackupCheckReport {
     /// Its manifest, with the damage and the incomplete trees that the check has found.
     pub manifest: BackupManifest,
     /// How many backups were verified: it, and those that it builds on.
@@ -38,7 +38,7 @@ pub(crate) async fn verify_backups(
 }
 
 /// Verifies the backup in `folder`, and those that it builds on.
-pub async fn check_backup(folder: &BackupPath, observer: &dyn Observer) -> Result<CheckReport, Error> {
+pub async fn check_backup(folder: &BackupPath, observer: &dyn Observer) -> Result<BackupCheckReport, Error> {
     let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
     verify_backups(&chain, chain[0].manifest.needs_packs(), observer).await?;
     let (manifest, mut keys) = (&chain[0].manifest, 0_u64);
@@ -51,5 +51,5 @@ pub async fn check_backup(folder: &BackupPath, observer: &dyn Observer) -> Resul
         return Err(Error::Failed(format!("{} holds {keys} keys, not {expected_keys}", folder.display())));
     }
     let (_, damage) = StoredFiles::from_chain(&chain, inventory).await?;
-    Ok(CheckReport { manifest: BackupManifest { damage, ..manifest }, chain_length: chain.len() })
+    Ok(BackupCheckReport { manifest: BackupManifest { damage, ..manifest }, chain_length: chain.len() })
 }

@@ -37,8 +37,8 @@ mod store;
 
 pub use automation::{AutomationReport, end_pauses, list_automations};
 pub use backup::node_disk::{NodeDisk, node_free_bytes_min};
-pub use backup::{BackupOptions, BaseChoice, prune_backups, record_good_backup, take_backup};
-pub use check::{CheckReport, check_backup};
+pub use backup::{BackupOptions, BaseBackupChoice, prune_backups, record_good_backup, take_backup};
+pub use check::{BackupCheckReport, check_backup};
 pub use cluster::connector::{AdminCall, AdminOptions, AdminReply, Connector, Context};
 pub use error::Error;
 pub use format::damage::BackupDamage;

@@ -11,7 +11,7 @@ use crate::commands::interruption::{interruptible, run_until_signal};
 use crate::commands::observer::TerminalObserver;
 use clap::{Args, Subcommand};
 use flotilla_backup::{
-    BackupOptions, BackupPath, BaseChoice, NodeDisk, check_backup, delete_backup, prune_backups,
+    BackupOptions, BackupPath, BaseBackupChoice, NodeDisk, check_backup, delete_backup, prune_backups,
     record_good_backup, take_backup,
 };
 use rustix::process::{getpriority_process, setpriority_process};
@@ -176,7 +176,11 @@ impl BackupArgs {
     fn to_options(&self, folder: BackupPath) -> BackupOptions {
         let Self { dated, keep, rate, without_files, allow_partial, tree_timeout, timeout, .. } = *self;
         let since = self.since.clone().map(|since| {
-            if since.as_os_str() == "last" { BaseChoice::Latest } else { BaseChoice::Folder(since) }
+            if since.as_os_str() == "last" {
+                BaseBackupChoice::Latest
+            } else {
+                BaseBackupChoice::Folder(since)
+            }
         });
         let NodeDiskArgs { node_free_bytes_min, expect_folder, .. } = self.node_disk;
         let node_disk =

@@ -17,7 +17,7 @@ pub fn floor_advance(floor: Revision) -> SequenceAdvance<'static> {
 
 /// What an advance changes when it commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AdvanceTarget {
+pub(super) enum SequenceAdvanceTarget {
     /// The last number of a caller's sequence.
     Sequence,
     /// The shard's revision, which rises to at least this one.
@@ -26,7 +26,7 @@ pub(super) enum AdvanceTarget {
     Gate,
 }
 
-impl AdvanceTarget {
+impl SequenceAdvanceTarget {
     pub(super) fn decode(advance: &SequenceAdvance<'_>) -> Self {
         match (advance.space, advance.next) {
             (SpaceId::SYSTEM, 0) => Self::Gate,
@@ -44,11 +44,11 @@ mod tests {
     #[test]
     fn advances_decode_to_their_targets() {
         assert_eq!(proto::encode(&GATE_ADVANCE), [1, 252, 255, 255, 255, 255, 0, 0, 0]);
-        let floor = (floor_advance(Revision(9)), AdvanceTarget::RevisionFloor(Revision(9)));
-        for (advance, target) in [(GATE_ADVANCE, AdvanceTarget::Gate), floor] {
-            assert_eq!(AdvanceTarget::decode(&advance), target);
+        let floor = (floor_advance(Revision(9)), SequenceAdvanceTarget::RevisionFloor(Revision(9)));
+        for (advance, target) in [(GATE_ADVANCE, SequenceAdvanceTarget::Gate), floor] {
+            assert_eq!(SequenceAdvanceTarget::decode(&advance), target);
             let of_caller = SequenceAdvance { space: SpaceId::DEFAULT, ..advance };
-            assert_eq!(AdvanceTarget::decode(&of_caller), AdvanceTarget::Sequence);
+            assert_eq!(SequenceAdvanceTarget::decode(&of_caller), SequenceAdvanceTarget::Sequence);
         }
     }
 }

@@ -21,7 +21,7 @@ use super::records::{
     transaction_record_key,
 };
 use super::revision_floor::raise_shard_revision;
-use super::sequence_advance::AdvanceTarget;
+use super::sequence_advance::SequenceAdvanceTarget;
 use super::shard::Shard;
 use super::state::KvMachine;
 use super::system_writes::set_system_record;
@@ -444,18 +444,18 @@ fn apply_transaction_part(
     }
     part.ties.iter().for_each(|tie| leases::record_attached_shard(id, shard, tie, copies));
     for tally in &part.tallies {
-        match AdvanceTarget::decode(tally) {
-            AdvanceTarget::Sequence => {
+        match SequenceAdvanceTarget::decode(tally) {
+            SequenceAdvanceTarget::Sequence => {
                 let number = tally.next.to_be_bytes();
                 let record = (tally.next != 0).then_some(&number[..]);
                 set_system_record(id, shard, &sequence_counter_key(tally), record, copies);
             }
-            AdvanceTarget::RevisionFloor(floor) => {
+            SequenceAdvanceTarget::RevisionFloor(floor) => {
                 if raise_shard_revision(id, shard, floor, copies) {
                     raise_trees(id, shard, (now_ms, copies));
                 }
             }
-            AdvanceTarget::Gate => {}
+            SequenceAdvanceTarget::Gate => {}
         }
     }
 }

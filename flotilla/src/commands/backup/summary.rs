@@ -1,7 +1,7 @@
 //! The result of a command that writes or reads a backup: its text, its JSON and its exit code.
 
 use crate::server::backup_runner::DAMAGED_EXIT_CODE;
-use flotilla_backup::{BackupDamage, BackupManifest, CheckReport};
+use flotilla_backup::{BackupCheckReport, BackupDamage, BackupManifest};
 use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
@@ -75,7 +75,7 @@ pub(crate) fn with_file_bytes(mut summary: Value, manifest: &BackupManifest) -> 
 }
 
 pub(crate) fn print_check(
-    CheckReport { manifest, chain_length }: &CheckReport,
+    BackupCheckReport { manifest, chain_length }: &BackupCheckReport,
     output: OutputFormat,
 ) -> Result<(), Failure> {
     let BackupManifest { keys, taken, damage, .. } = manifest;

@@ -36,12 +36,12 @@ pub(crate) struct TrackedSeries {
     /// Since when the query has not returned the series, on the clock of the waits.
     pub(crate) missing_since_ms: Option<u64>,
     #[serde(skip)]
-    pub(crate) details: Option<AlertDetails>,
+    pub(crate) details: Option<GroupAlertDetails>,
 }
 
 /// What only the alerts of groups have.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct AlertDetails {
+pub(crate) struct GroupAlertDetails {
     pub(crate) annotations: LabelMap,
     /// When the alert became pending. No outage moves it.
     pub(crate) active_at_ms: u64,
@@ -54,7 +54,7 @@ pub(crate) struct SeriesReading {
 }
 
 /// One evaluation's step of all series of a rule.
-pub(crate) struct AlertStep<'a> {
+pub(crate) struct AlertEvaluationStep<'a> {
     policy: &'a AlertPolicy,
     /// What counts towards the limit.
     bytes: usize,
@@ -66,7 +66,7 @@ pub(crate) struct AlertStep<'a> {
     pub(crate) is_truncated: bool,
 }
 
-impl<'a> AlertStep<'a> {
+impl<'a> AlertEvaluationStep<'a> {
     /// Advances each of `tracked` by what `find` has for its labels. They keep their places, so the limits never resolve an alert.
     pub(crate) fn advance(
         policy: &'a AlertPolicy,
@@ -99,7 +99,7 @@ impl<'a> AlertStep<'a> {
         for (labels, SeriesReading { value, annotations }) in untracked {
             debug_assert!(policy.tracks(value), "a series without an alert would take a place");
             let details =
-                annotations.map(|annotations| AlertDetails { annotations, active_at_ms: policy.now_ms });
+                annotations.map(|annotations| GroupAlertDetails { annotations, active_at_ms: policy.now_ms });
             let series = TrackedSeries { labels, details, ..TrackedSeries::default() };
             self.bytes += series.bytes(policy);
             if self.series.len() >= policy.limits.series_max || self.bytes > policy.limits.bytes_max {

@@ -7,7 +7,7 @@
 mod tests;
 
 use crate::alert::{AlertEvent, AlertEventBatch, LabelMap, ResolveReason, to_labels};
-use crate::machine::{AlertStep, SeriesReading, TrackedSeries, announce, announced_events};
+use crate::machine::{AlertEvaluationStep, SeriesReading, TrackedSeries, announce, announced_events};
 use crate::policy::{AbsencePolicy, AlertPolicy, OutagePolicy, ReminderPolicy, ReminderStart, StateLimits};
 use crate::rule::Rule;
 use client::ClusterTime;
@@ -100,8 +100,9 @@ impl RuleState {
             seen.series.iter().map(|(labels, value)| (labels, *value)).collect();
         let reading = |value| SeriesReading { value, annotations: None };
         let tracked = std::mem::take(&mut self.series);
-        let mut step =
-            AlertStep::advance(&policy, tracked, |labels| values.remove(&to_labels(labels)).map(reading));
+        let mut step = AlertEvaluationStep::advance(&policy, tracked, |labels| {
+            values.remove(&to_labels(labels)).map(reading)
+        });
         let untracked =
             seen.series.iter().filter(|(labels, value)| policy.tracks(*value) && values.contains_key(labels));
         step.admit(untracked.map(|(labels, value)| {

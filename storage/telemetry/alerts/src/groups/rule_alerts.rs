@@ -7,7 +7,9 @@ mod tests;
 
 use super::schedule::RoundTime;
 use crate::alert::{Alert, AlertCause, AlertEvent, AlertEventBatch, LabelMap, ResolveReason};
-use crate::machine::{AlertDetails, AlertStep, SeriesReading, TrackedSeries, announce, announced_events};
+use crate::machine::{
+    AlertEvaluationStep, GroupAlertDetails, SeriesReading, TrackedSeries, announce, announced_events,
+};
 use crate::policy::{AlertPolicy, OutagePolicy, ReminderPolicy, ReminderStart, StateLimits};
 use crate::rule::Destination;
 use crate::rule_file::GroupRule;
@@ -77,7 +79,8 @@ impl RuleAlerts {
             value: series.value,
             annotations: Some(annotate(series.index)),
         };
-        let mut step = AlertStep::advance(&policy, self.load(), |labels| found.remove(labels).map(&mut read));
+        let mut step =
+            AlertEvaluationStep::advance(&policy, self.load(), |labels| found.remove(labels).map(&mut read));
         step.admit(found.into_iter().map(|(labels, series)| (labels, read(series))));
         self.store(step.series);
         self.is_truncated = step.is_truncated;
@@ -166,7 +169,10 @@ impl GroupAlert {
             labels: self.labels,
             alert: Some(alert),
             missing_since_ms: self.missing_since_ms,
-            details: Some(AlertDetails { annotations: self.annotations, active_at_ms: self.active_at_ms }),
+            details: Some(GroupAlertDetails {
+                annotations: self.annotations,
+                active_at_ms: self.active_at_ms,
+            }),
         }
     }
 
