@@ -3,9 +3,12 @@
 
 mod fields;
 mod filter;
+mod queue;
+mod stderr;
 mod tail;
 
 pub(crate) use filter::normalize_filter;
+pub(crate) use stderr::{flush_stderr, print_failure, queue_stderr};
 
 use fields::EscapingFieldFormatter;
 use service_cli::Failure;
@@ -46,7 +49,7 @@ pub(crate) fn init_logging(filter: &str, default: &str, in_colours: bool) -> Res
     let builder = tracing_subscriber::fmt()
         .fmt_fields(EscapingFieldFormatter)
         .with_env_filter(parse_filter(filter, default)?)
-        .with_writer(std::io::stderr)
+        .with_writer(|| stderr::LogWriter)
         // Internal errors use `eprintln!`, which panics if stderr is closed.
         .log_internal_errors(false)
         .with_ansi(in_colours)

@@ -19,9 +19,7 @@ use commands::{
 };
 use server::supervisor::SystemdNotifier;
 use server::{config, dev, node_lifecycle, reexec, reload};
-use service_cli::{
-    CliCommand, CommandHelpGroup, Failure, GlobalFlagsAndEnv, block_on, credentials, terminal,
-};
+use service_cli::{CliCommand, CommandHelpGroup, Failure, GlobalFlagsAndEnv, block_on, credentials};
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
@@ -115,14 +113,16 @@ fn collect_env_vars() -> Result<Vec<(String, String)>, Failure> {
 
 fn main() -> ExitCode {
     shardctrler::NodeBuildInfo::set_commit(env!("BUILD_COMMIT"));
-    match parse_and_run_command() {
+    let code = match parse_and_run_command() {
         Ok(code) => code,
         Err(Failure::ClosedPipe) => ExitCode::SUCCESS,
         Err(failure) => {
-            terminal::print_stderr(&format!("flotilla: {failure}\n"));
+            logging::print_failure(&failure);
             failure.exit_code()
         }
-    }
+    };
+    logging::flush_stderr();
+    code
 }
 
 /// Parses the command line and runs its command.
@@ -172,6 +172,7 @@ fn should_use_colours() -> bool {
 }
 
 fn run_dev(args: dev::DevArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
+    logging::queue_stderr()?;
     let log = start_logging(&invocation, logging::DEV_FILTER)?;
     node_lifecycle::restrict_umask();
     // Dropped after the runtime, when nothing writes there any more.
@@ -199,6 +200,7 @@ fn run_doctor(args: doctor::DoctorArgs, invocation: GlobalFlagsAndEnv) -> Result
 
 /// Runs a node. Its log filter is a reloadable setting.
 fn run_server(args: server::ServerArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
+    logging::queue_stderr()?;
     let GlobalFlagsAndEnv { log, token_file, ca_file, environment, .. } = invocation;
     let Some(origin) = server::config_sources(&args, log, environment)? else { return Ok(ExitCode::SUCCESS) };
     let can_begin_anew = !origin.is_read_once();

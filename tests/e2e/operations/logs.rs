@@ -1,10 +1,12 @@
 //! The nodes' logs after failures.
 
-use crate::support::{ClusterExt, until};
+use crate::support::{ClusterExt, ShapeExt, one_node, until};
 use reqwest::Method;
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::path::Path;
 use tests::{Cluster, Shape, run};
+use tokio::net::unix::pipe;
 
 /// What only `Debug` output and openraft's types contain.
 const DUMP_MARKS: [&str; 8] = ["Some(", "=None", "Ok(", "Err(", "Id(", " { ", "openraft", "log_id"];
@@ -142,4 +144,25 @@ fn has_debug_value(statement: &str) -> bool {
                 && !READABLE_DEBUG_VALUES.iter().any(|value| before.ends_with(&format!("{value}:")))
         }
     })
+}
+
+/// A node with one worker thread starts, serves and stops while its stderr is a full pipe.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blocked_log_stops_nothing() {
+    let mut cluster = Cluster::prepare(&one_node().with(&["worker_threads=1", "log=debug"]));
+    let log = cluster.directory().join("n1.log");
+    assert!(std::process::Command::new("mkfifo").arg(&log).status().unwrap().success());
+    let _stalled_reader = pipe::OpenOptions::new().open_receiver(&log).unwrap();
+    let filler = pipe::OpenOptions::new().open_sender(&log).unwrap();
+    filler.writable().await.unwrap();
+    let full = std::iter::repeat_with(|| filler.try_write(&[b'.'; 1024])).find_map(Result::err);
+    assert_eq!(full.unwrap().kind(), ErrorKind::WouldBlock);
+
+    cluster.node(1).start();
+    // A failure prints the log, and reading the pipe would never end.
+    std::fs::remove_file(&log).unwrap();
+    cluster.node(1).ready().await;
+    cluster.api(1).retry("PUT /v1/kv/k", "v").await;
+    assert_eq!(cluster.api(1).retry("GET /v1/kv/k", "").await.text(), "v");
+    assert!(cluster.node(1).stop().await.success());
 }

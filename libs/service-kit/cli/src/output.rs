@@ -156,10 +156,12 @@ mod tests {
         let crates = parents.flat_map(children).filter(|path| !path.ends_with("checker"));
         let crates = crates.chain(["flotilla", "flotilla/catalog"].map(|folder| root.join(folder)));
         let mut paths: Vec<_> = crates.map(|folder| folder.join("src")).collect();
+        let writers = ["cli/src/output.rs", "src/logging/stderr.rs"];
         while let Some(path) = paths.pop() {
             if path.is_dir() {
                 paths.extend(std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
-            } else if path.extension() == Some("rs".as_ref()) && !path.ends_with("cli/src/output.rs") {
+            } else if path.extension() == Some("rs".as_ref()) && !writers.iter().any(|it| path.ends_with(it))
+            {
                 let harmless = [
                     "().is_terminal()",
                     "ExportSink::stdout()",
