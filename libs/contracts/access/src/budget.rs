@@ -23,7 +23,7 @@ pub use error::MemoryError;
 pub use holder::{BudgetHolder, TransferPace};
 pub use ledger::{AccountUsage, MemoryClass};
 
-use crate::exhaustion_log::ExhaustionLog;
+use common::refusals::{Refusal, RefusalKind, RefusalLog};
 use ledger::{AccountId, Claim, Ledger, QueuePosition, Turn};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,8 +42,9 @@ pub struct FairBudget {
     /// The most that one reservation can ever hold.
     units_max: usize,
     ledger: Mutex<Ledger>,
-    shortages: ExhaustionLog,
-    evictions: ExhaustionLog,
+    name: &'static str,
+    refusals: RefusalLog,
+    remedy: &'static str,
 }
 
 /// Units of a [`FairBudget`] or bytes of a [`MemoryAccount`](memory::MemoryAccount), which return when it is dropped.
@@ -68,7 +69,18 @@ struct GuardedData<T, G> {
 impl FairBudget {
     /// `name` appears in the log when the budget is exhausted.
     pub fn new(name: &'static str, capacity: usize) -> Arc<Self> {
-        Self::with_ledger(name, Ledger::with_one_account(name, capacity))
+        Self::with_refusals(name, capacity, &RefusalLog::default(), "spread the load over more nodes")
+    }
+
+    /// As [`new`](Self::new), and records refusals and evictions in a node's log. `remedy` names the setting to change.
+    #[doc(hidden)]
+    pub fn with_refusals(
+        name: &'static str,
+        capacity: usize,
+        refusals: &RefusalLog,
+        remedy: &'static str,
+    ) -> Arc<Self> {
+        Self::with_ledger(name, Ledger::with_one_account(name, capacity), refusals.clone(), remedy)
     }
 
     /// How many units are reserved.
@@ -96,9 +108,19 @@ impl FairBudget {
         reservation
     }
 
-    fn with_ledger(name: &'static str, ledger: Ledger) -> Arc<Self> {
-        let [shortages, evictions] = [(); 2].map(|()| ExhaustionLog::new(name, ledger.capacity()));
-        Arc::new(Self { units_max: ledger.class_max(), ledger: Mutex::new(ledger), shortages, evictions })
+    fn with_ledger(
+        name: &'static str,
+        ledger: Ledger,
+        refusals: RefusalLog,
+        remedy: &'static str,
+    ) -> Arc<Self> {
+        Arc::new(Self { units_max: ledger.class_max(), ledger: Mutex::new(ledger), name, refusals, remedy })
+    }
+
+    fn record_refusal(&self, kind: RefusalKind, source: &'static str, reason: &'static str, units: usize) {
+        let refusal = Refusal { kind, source, reason, remedy: self.remedy };
+        self.refusals
+            .record(refusal, &format_args!("{}: {units} needed, at most {}", self.name, self.units_max));
     }
 
     fn empty(self: &Arc<Self>, account: AccountId, holder: &BudgetHolder) -> Reservation {
@@ -108,8 +130,9 @@ impl FairBudget {
     /// Whether `claim` fits once the evicted holders have closed. It evicts more only if that achieves it.
     fn make_room(&self, ledger: &mut Ledger, claim: Claim) -> bool {
         let evicted = ledger.evict_for(claim);
-        if evicted.is_some_and(|count| count > 0) {
-            self.evictions.warn("closing the connections of clients that read or send slowly");
+        for _ in 0..evicted.unwrap_or(0) {
+            let reason = "a budget is exhausted, so slow clients are disconnected";
+            self.record_refusal(RefusalKind::Eviction, self.name, reason, claim.units);
         }
         evicted.is_some()
     }
@@ -250,7 +273,6 @@ impl Reservation {
             match turn {
                 Turn::Served => break,
                 Turn::Evict => {
-                    budget.shortages.warn("requests wait");
                     // A release and the time both lead to another look.
                     drop(timeout_at(next_eviction, wake.notified()).await);
                 }
@@ -266,9 +288,10 @@ impl Reservation {
     }
 
     fn refuse(&self, more: usize) -> MemoryError {
-        self.budget.shortages.warn("requests are refused");
         let (bytes, mut ledger) = (self.units.saturating_add(more), self.budget.lock_ledger());
         let (account, is_node_full) = (ledger.count_refusal(self.account), bytes > ledger.request_max());
+        drop(ledger);
+        self.budget.record_refusal(RefusalKind::Request, account, "a budget is exhausted", bytes);
         MemoryError { account, bytes, bytes_max: self.budget.units_max, is_node_full }
     }
 }

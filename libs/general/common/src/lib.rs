@@ -18,6 +18,9 @@ pub mod hex;
 pub mod path;
 pub mod pattern;
 #[cfg(feature = "runtime")]
+#[doc(hidden)]
+pub mod refusals;
+#[cfg(feature = "runtime")]
 pub mod resolver;
 pub mod sort;
 #[cfg(feature = "runtime")]

@@ -26,6 +26,7 @@ use access::Caller;
 use bytes::Bytes;
 use chunks::Chunks;
 use client::{Client, ClusterTime, Transport};
+use common::refusals::RefusalLog;
 use futures_util::future::BoxFuture;
 use http_routes::RoutePermission;
 use maud::Markup;
@@ -131,6 +132,12 @@ impl Host {
     /// The node's memory for requests in progress. Reserve from it before you allocate for a client.
     pub fn memory(&self) -> &access::RequestMemory {
         &self.node.environment.memory
+    }
+
+    /// Counts and logs the clients that this node turns away, and shows them in `flotilla doctor`.
+    #[doc(hidden)]
+    pub fn refusals(&self) -> &RefusalLog {
+        self.memory().refusals()
     }
 
     /// Bulk storage on the nodes' disks.

@@ -124,6 +124,8 @@ pub use cluster_settings::{
     SETTINGS_SPACE, SettingsRestorePlan,
 };
 pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, send_change};
+#[doc(hidden)]
+pub use common::refusals::{Refusal, RefusalKind, RefusalLog};
 pub use connect_hint::{ConnectHint, Endpoint};
 pub use connection::Connection;
 pub use consumer_offsets::{ConsumerOffsets, PartitionEndSource};

@@ -2,6 +2,7 @@
 
 use super::ledger::{AccountId, Ledger};
 use super::{AccountUsage, BudgetHolder, FairBudget, MemoryClass, MemoryError, Reservation, WAIT_MAX};
+use common::refusals::RefusalLog;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -56,7 +57,12 @@ impl RequestMemory {
     /// A budget of exactly `bytes`, of which one class may take three quarters.
     pub fn with_capacity(bytes: usize) -> Self {
         Self {
-            budget: FairBudget::with_ledger("request memory", Ledger::with_classes(bytes)),
+            budget: FairBudget::with_ledger(
+                "request memory",
+                Ledger::with_classes(bytes),
+                RefusalLog::default(),
+                "raise the node's memory limit (memory_bytes_max)",
+            ),
             capacity_max: bytes,
             cache_bytes_max: bytes / CACHE_DIVISOR * LIMIT_DIVISOR,
         }
@@ -66,6 +72,12 @@ impl RequestMemory {
     pub fn account(&self, name: &'static str, class: MemoryClass) -> MemoryAccount {
         let id = self.budget.lock_ledger().open_account(name, class);
         MemoryAccount { budget: self.budget.clone(), id, holder: None }
+    }
+
+    /// The node's log of refusals, in which the budget records its own.
+    #[doc(hidden)]
+    pub fn refusals(&self) -> &RefusalLog {
+        &self.budget.refusals
     }
 
     /// The size of a cache or a background buffer that would take `bytes_max` on a large node. It is not part of the budget.
