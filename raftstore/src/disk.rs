@@ -13,6 +13,7 @@
 mod device;
 mod durable_mark;
 mod error;
+mod read_pool;
 mod simulated;
 mod sled;
 mod table;
@@ -21,6 +22,7 @@ mod value_folder;
 pub use self::device::{CHUNKS_FOLDER, Disk, DiskInodes, DiskSpace};
 pub(crate) use self::device::{OpenTableHandle, run_blocking_io};
 pub use self::error::{DiskError, VALUE_BYTES_MAX};
+pub(crate) use self::read_pool::{DiskReadKind, DiskReadPool};
 pub use self::simulated::{DiskCounters, DiskFault, InterruptedOperationOutcome, SimulatedDisk};
 pub use self::sled::SledDisk;
 pub use self::sled::closable::ClosableDisk;

@@ -12,7 +12,7 @@ use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::consensus::commands::{decode_commands, decode_verification};
 use crate::consensus::state_machine::load_chunk;
 use crate::disk::{
-    Disk, DiskError, RealValueFolder, SledDisk, ValueFolder, copy_to_scratch, lock_for_reading,
+    Disk, DiskError, DiskReadPool, RealValueFolder, SledDisk, ValueFolder, copy_to_scratch, lock_for_reading,
 };
 use crate::error::StorageError;
 use crate::storage::NodeIdentity;
@@ -252,6 +252,7 @@ impl OfflineDisk {
         let removals = Arc::new(TableRemovalQueue::new(|| ()));
         let tables = Arc::new(SnapshotTables::new(
             self.copy.clone(),
+            DiskReadPool::new(self.copy.clone()),
             removals,
             group,
             manifest.number,

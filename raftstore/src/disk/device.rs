@@ -209,6 +209,11 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// Runs work in which calls to this disk may block, and waits for it. On a real disk the work continues if the caller is
     /// cancelled.
     fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()>;
+
+    /// [`offload`](Self::offload) for work that reads, which a simulated disk can delay.
+    fn offload_read(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        self.offload(work)
+    }
 }
 
 /// [`Disk::offload`] for work that returns something.

@@ -19,6 +19,9 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+/// How often a delayed operation checks whether the disk has recovered.
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// A fault of the device, as programs see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
@@ -82,6 +85,8 @@ struct SimulatedDiskState {
     mark: Option<u64>,
     durable_mark: Option<u64>,
     sync_delay: Duration,
+    are_syncs_stalled: bool,
+    read_delay: Duration,
     counters: DiskCounters,
     fail_write: Option<(u64, DiskFault)>,
     fail_sync: Option<(u64, DiskFault)>,
@@ -123,6 +128,19 @@ impl SimulatedDisk {
     /// Lets each sync take this long, by tokio's clock.
     pub fn set_sync_delay(&self, delay: Duration) {
         lock_mutex(&self.state).sync_delay = delay;
+    }
+
+    /// Lets all syncs hang, or releases them.
+    #[doc(hidden)]
+    pub fn set_syncs_stalled(&self, are_stalled: bool) {
+        lock_mutex(&self.state).are_syncs_stalled = are_stalled;
+    }
+
+    /// Delays reads of values, the log and snapshots, in steps of 50 ms; with `Duration::MAX` they hang. A change also applies to
+    /// the reads that wait.
+    #[doc(hidden)]
+    pub fn set_read_delay(&self, delay: Duration) {
+        lock_mutex(&self.state).read_delay = delay;
     }
 
     /// Fails the write after `successes` more.
@@ -215,6 +233,13 @@ impl SimulatedDisk {
     /// This disk's operation counters.
     pub fn counters(&self) -> DiskCounters {
         lock_mutex(&self.state).counters
+    }
+
+    /// Also returns once the power is cut.
+    async fn wait_while(&self, is_delayed: impl Fn(&SimulatedDiskState) -> bool) {
+        while !self.is_dead() && is_delayed(&lock_mutex(&self.state)) {
+            tokio::time::sleep(RECOVERY_POLL_INTERVAL).await;
+        }
     }
 
     fn open_handle(&self, id: u64, name: &str) -> Arc<dyn NumberKeyedTable> {
@@ -417,6 +442,7 @@ impl NumberKeyedTable for SimulatedTable {
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
+            self.disk.wait_while(|state| state.are_syncs_stalled).await;
             tracing::trace!(table = self.name, "sync");
             lock_mutex(&self.disk.state).run_unless_power_lost(|state| state.sync_table(self.id))
         })

@@ -30,6 +30,13 @@ impl Host {
         self.storage.value_store().memory.set_configured_limit(bytes);
     }
 
+    /// How long this node's reads of values, the log and snapshots take: the age of the oldest pending one, or the duration of the
+    /// last if that is longer and ended within a second. Zero if it reads nothing. Never waits for the disk.
+    #[doc(hidden)]
+    pub fn disk_read_latency(&self) -> std::time::Duration {
+        self.storage.value_store().disk_reads().latency()
+    }
+
     /// Where this node's values are. Blocks while a machine is busy.
     pub fn value_stats(&self) -> ValueStats {
         self.evictor.stats()

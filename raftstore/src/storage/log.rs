@@ -18,7 +18,7 @@ mod tail;
 mod verification;
 pub(crate) mod writer;
 
-use crate::disk::run_blocking_io;
+use crate::disk::DiskReadKind;
 use crate::error::StorageError;
 use crate::storage::increment_by;
 use crate::storage::shared::{SharedStorage, StorageCloseGuard};
@@ -184,8 +184,9 @@ impl GroupLog {
 
     async fn read_runs(&self, runs: Vec<LogEntryRun>) -> Result<Vec<Entry>, StorageError> {
         let (shared, group) = (Arc::clone(self.shared_storage()), self.group.id);
+        let thread = shared.values.disk_reads().reserve(DiskReadKind::Log, 1).await;
         let work = async move { shared.open_segments.read_runs(group, &runs) };
-        run_blocking_io(&self.shared_storage().disk, work).await.map_err(StorageError::from).flatten()
+        thread.read(work).await.map_err(StorageError::from).flatten()
     }
 
     /// Reads about `bytes_max` of the entries that exist in a range, from the first on.

@@ -1,7 +1,7 @@
 //! A finished snapshot and its tables, which are removed once no handle to them is left and a newer one is current.
 
 use super::manifest::{SnapshotManifest, snapshot_part_table_name};
-use crate::disk::{Disk, ExpectedSyncFrequency, OpenTableHandle};
+use crate::disk::{Disk, DiskReadPool, ExpectedSyncFrequency, OpenTableHandle};
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::types::SnapshotMeta;
@@ -146,6 +146,7 @@ impl fmt::Debug for SnapshotHandle {
 /// The tables of one snapshot. They are removed on drop if the snapshot is unfinished or superseded.
 pub(crate) struct SnapshotTables {
     pub(crate) disk: Arc<dyn Disk>,
+    pub(super) reads: Arc<DiskReadPool>,
     pub(crate) group: GroupId,
     pub(crate) number: u64,
     part_count: Mutex<u32>,
@@ -156,6 +157,7 @@ pub(crate) struct SnapshotTables {
 impl SnapshotTables {
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
+        reads: Arc<DiskReadPool>,
         bin: Arc<TableRemovalQueue>,
         group: GroupId,
         number: u64,
@@ -163,6 +165,7 @@ impl SnapshotTables {
     ) -> Self {
         Self {
             disk,
+            reads,
             group,
             number,
             part_count: Mutex::new(made),

@@ -1,7 +1,7 @@
 //! One value file with its write buffer, and the directory of all a node's value files.
 
 use super::location::{ValueFileId, parse_value_file_name, value_file_name};
-use crate::disk::{Disk, DiskError, ValueFolder, run_blocking_io};
+use crate::disk::{Disk, DiskError, DiskReadPool, ValueFolder, run_blocking_io};
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::runtime::random;
@@ -14,10 +14,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use tokio::sync::{Semaphore, watch};
-
-/// The most threads of a node that read values at once.
-const READ_JOBS_MAX: usize = 64;
+use tokio::sync::watch;
 
 /// Level 4 has no place for a file's id, but its checksums cover the file's number. So a node's numbers start at a random one of these.
 const RANDOM_FIRST_NUMBERS: Range<u32> = (1 << 28)..(1 << 29);
@@ -39,7 +36,8 @@ pub(crate) struct SharedValueFileState {
     next_number: AtomicU32,
     /// The size of all files that have an owner.
     pub(super) bytes: AtomicU64,
-    pub(super) read_jobs: Arc<Semaphore>,
+    /// Shared with the log and the snapshots.
+    pub(crate) reads: Arc<DiskReadPool>,
     /// How many files were found damaged since the start.
     pub(super) damage: watch::Sender<u64>,
     /// The cluster's level is at least this.
@@ -72,11 +70,11 @@ impl SharedValueFileState {
     pub(crate) fn new(disk: Arc<dyn Disk>, remove: impl Fn(String) + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Self {
             folder: disk.value_folder(),
+            reads: DiskReadPool::new(disk.clone()),
             disk,
             remove: Box::new(remove),
             next_number: AtomicU32::new(1),
             bytes: AtomicU64::new(0),
-            read_jobs: Arc::new(Semaphore::new(READ_JOBS_MAX)),
             damage: watch::Sender::new(0),
             level: watch::Sender::new(FormatLevel::FIRST),
         })

@@ -2,7 +2,7 @@
 
 use super::file::{ValueFile, ValueFiles};
 use super::location::ValueFileId;
-use crate::disk::{DiskError, FileRange, ValueFolder, run_blocking_io};
+use crate::disk::{DiskError, DiskReadKind, FileRange, ValueFolder};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use raftstore_machine::{ColdValue, VALUE_HEADER_BYTES, ValueLocation};
@@ -118,17 +118,12 @@ pub(super) async fn read_records(records: &[FileRecord<'_>]) -> Vec<ReadResult> 
     if let Some(directory) = jobs.first().map(|runs| runs[0].file.directory.clone()) {
         let bytes: usize = jobs.iter().flatten().map(|run| run.length).sum();
         let threads = jobs.len().max(bytes / JOB_BYTES).min(PERMITS_PER_CALLER_MAX);
-        let permit = directory.read_jobs.clone().acquire_many_owned(threads as u32).await;
-        // The jobs hold it: a caller that gives up must not let a hanging disk collect threads.
-        let permit = Arc::new(permit.expect("the semaphore is never closed"));
+        let reserved = directory.reads.reserve(DiskReadKind::Values, threads as u32).await;
         let mut started = Vec::new();
         for runs in jobs {
             // Allocated here, so that the disk's threads keep no memory.
-            let (buffer, permit) = (vec![0; runs.iter().map(|run| run.length).sum()], permit.clone());
-            started.push(run_blocking_io(&directory.disk, async move {
-                let _permit = permit;
-                read_runs(&runs, buffer).await
-            }));
+            let buffer = vec![0; runs.iter().map(|run| run.length).sum()];
+            started.push(reserved.clone().read(async move { read_runs(&runs, buffer).await }));
         }
         let mut done = stream::iter(started).buffered(threads);
         while let Some(job) = done.next().await {

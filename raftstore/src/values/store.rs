@@ -5,7 +5,7 @@ use super::memory::ValueMemoryTracker;
 use super::stats::ValueCounters;
 use crate::capacity::reserve::DiskReserve;
 use crate::capacity::reserve::loan::SnapshotSpaceGuard;
-use crate::disk::run_blocking_io;
+use crate::disk::{DiskReadPool, run_blocking_io};
 use crate::error::StorageError;
 use proto::FormatLevel;
 use std::fmt;
@@ -54,6 +54,10 @@ impl NodeValueState {
             verifying_tables: Default::default(),
             stop: Box::new(stop),
         })
+    }
+
+    pub(crate) fn disk_reads(&self) -> &Arc<DiskReadPool> {
+        &self.directory.reads
     }
 
     /// See [`Host::raise_format_level`](crate::Host::raise_format_level).

@@ -144,6 +144,10 @@ impl Disk for TracedDisk {
         self.disk.drive(name, task)
     }
 
+    fn offload_read(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        self.disk.offload_read(work)
+    }
+
     fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         self.disk.offload(work)
     }

@@ -122,6 +122,19 @@ impl Disk for SimulatedDisk {
         Ok(())
     }
 
+    fn offload_read(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        if lock_mutex(&self.state).read_delay.is_zero() {
+            return work;
+        }
+        let (disk, began) = (self.clone(), tokio::time::Instant::now());
+        // As on a real disk, the read outlives a caller that gives up.
+        let read = common::task::spawn(async move {
+            disk.wait_while(|state| began.elapsed() < state.read_delay).await;
+            work.await;
+        });
+        Box::pin(async move { drop(read.await) })
+    }
+
     fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         let Some((_, time)) = lock_mutex(&self.state).stall_cell.clone() else { return work };
         let disk = self.clone();

@@ -169,6 +169,10 @@ impl Disk for ClosableDisk {
         drive_on_thread(name, task)
     }
 
+    fn offload_read(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        offload_to_pool(work)
+    }
+
     fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         offload_to_pool(work)
     }

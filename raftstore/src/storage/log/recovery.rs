@@ -300,6 +300,7 @@ impl LogReplayState {
             if let Some(manifest) = &durable.checkpoint.snapshot {
                 let owned = SnapshotTables::new(
                     Arc::clone(disk),
+                    Arc::clone(&values.reads),
                     Arc::clone(bin),
                     group.id,
                     manifest.number,

@@ -4,7 +4,7 @@
 use super::GroupLog;
 use super::recovery::SegmentInfo;
 use super::segment::{RecordReadError, RecordReader, segment_name};
-use crate::disk::{DiskError, run_blocking_io};
+use crate::disk::{DiskError, DiskReadKind};
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::storage::shared::SharedStorage;
@@ -21,14 +21,16 @@ impl GroupLog {
     /// Reads a segment from its files. Corruption is no error, but recorded as [`damage`](Self::damage).
     pub(crate) async fn verify_segment(&self, segment: SegmentInfo) -> Result<(), StorageError> {
         let shared = Arc::clone(self.shared_storage());
-        run_blocking_io(&self.shared_storage().disk, async move { check_segment(&shared, segment) }).await?
+        let thread = shared.values.disk_reads().reserve(DiskReadKind::Verification, 1).await;
+        thread.read(async move { check_segment(&shared, segment) }).await?
     }
 
     /// See [`Disk::repair_cells_and_mark`](crate::Disk::repair_cells_and_mark).
     pub(crate) async fn repair_cells_and_mark(&self) -> Result<u64, StorageError> {
         let shared = self.shared_storage();
         let disk = Arc::clone(&shared.disk);
-        let repaired = run_blocking_io(&shared.disk, async move { disk.repair_cells_and_mark() }).await?;
+        let thread = shared.values.disk_reads().reserve(DiskReadKind::Verification, 1).await;
+        let repaired = thread.read(async move { disk.repair_cells_and_mark() }).await?;
         let repaired = repaired.map_err(StorageError::from);
         let error = repaired.as_ref().err();
         if error.is_none_or(StorageError::is_corruption) {

@@ -2,7 +2,7 @@
 
 use super::SnapshotHandle;
 use super::chunks::SnapshotChunkUnpacker;
-use crate::disk::{OpenTableHandle, run_blocking_io};
+use crate::disk::{DiskReadKind, OpenTableHandle};
 use crate::error::StorageError;
 use bytes::Bytes;
 
@@ -67,6 +67,8 @@ impl SnapshotReader {
                 self.check_all_chunks_read(&progress)?;
                 break None;
             }
+            let kind = if progress.is_uncached { DiskReadKind::Verification } else { DiskReadKind::Snapshot };
+            let thread = self.snapshot.tables().reads.reserve(kind, 1).await;
             let snapshot = self.snapshot.clone();
             let work = async move {
                 progress.read_next_values(&snapshot).map_err(|error| match error {
@@ -77,10 +79,7 @@ impl SnapshotReader {
                 })?;
                 Ok::<_, StorageError>(progress)
             };
-            progress = run_blocking_io(&self.snapshot.tables().disk, work)
-                .await
-                .map_err(StorageError::from)
-                .flatten()?;
+            progress = thread.read(work).await.map_err(StorageError::from).flatten()?;
         };
         self.progress = Some(progress);
         Ok(piece)

@@ -61,7 +61,14 @@ impl SnapshotWriter {
     fn new(store: SnapshotStore, loan: SnapshotSpaceGuard) -> Self {
         let (shared, group) = (&store.handle.shared, store.group.id);
         let number = shared.allocate_snapshot_number();
-        let tables = SnapshotTables::new(Arc::clone(&shared.disk), Arc::clone(&shared.bin), group, number, 0);
+        let tables = SnapshotTables::new(
+            Arc::clone(&shared.disk),
+            Arc::clone(shared.values.disk_reads()),
+            Arc::clone(&shared.bin),
+            group,
+            number,
+            0,
+        );
         tables.set_remove_on_drop(true);
         let has_id = shared.values.format_level() >= FormatLevel::FILE_IDS;
         let packer =
