@@ -231,6 +231,9 @@ fn decode_membership(from: &mut Bytes) -> DecodeResult<Membership> {
     if configs.is_empty() {
         return Ok(Membership::default());
     }
+    if configs.iter().any(BTreeSet::is_empty) {
+        return decode_error(what, "a configuration has no voter");
+    }
     Membership::new(configs, nodes).or_else(|_| decode_error(what, "a voter has no address"))
 }
 

@@ -107,6 +107,7 @@ impl RaftConfig {
         let config = openraft::Config {
             cluster_name: "flotilla".into(),
             enable_tick: false,
+            enable_elect: false,
             heartbeat_interval: self.leader_lease_ms().saturating_sub(2),
             election_timeout_min: self.leader_lease_ms().saturating_sub(1),
             election_timeout_max: self.leader_lease_ms(),
@@ -118,7 +119,7 @@ impl RaftConfig {
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(false),
             allow_log_reversion: Some(mutation::is_on(Mutation::CommitOneVoteTooFew)),
-            backoff: "50ms 100ms ..500ms".into(),
+            backoff: Some("50ms 100ms ..500ms".into()),
             ..openraft::Config::default()
         };
         let config = config.validate().map_err(|error| FatalNodeError::Config(error.to_string()))?;

@@ -9,6 +9,7 @@ pub(crate) mod quiescence;
 pub(crate) mod read_index;
 pub(crate) mod replay;
 pub(crate) mod replicated_time;
+pub(crate) mod role;
 mod snapshot_rate_limit;
 pub(crate) mod staleness;
 pub(crate) mod state_machine;
@@ -20,9 +21,8 @@ use state_machine::adapter::Raft;
 
 /// Resolves once a replica has stopped, with the reason if it stopped by itself.
 pub(crate) async fn wait_for_stop_reason(raft: &Raft) -> Option<String> {
-    // Waiting on `metrics` wakes at every tick. The server metrics change only with the role, and close with the core, after
-    // the reason is recorded.
-    let mut role = raft.server_metrics();
+    // The channel closes with the core, after the reason is recorded.
+    let mut role = role::watch_role(raft);
     while role.changed().await.is_ok() {}
     match &raft.metrics().borrow_watched().running_state {
         Err(openraft::errors::Fatal::Stopped) => None,

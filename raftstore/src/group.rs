@@ -284,11 +284,7 @@ impl<M: Machine + ?Sized> Group<M> {
 
     /// Stops the replica, even if the caller is cancelled meanwhile. Proposals in flight end with an unknown outcome.
     pub(crate) async fn shutdown(&self) {
-        let raft = self.inner.raft.clone();
-        // Use a separate task: if the first caller waiting for openraft's core is cancelled, openraft panics in the next
-        // one.
-        let stopped = common::task::spawn(async move { raft.shutdown().await });
-        if let Err(error) = stopped.await.flatten() {
+        if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(group = %self.inner.id, %error, "group did not stop cleanly");
         }
     }

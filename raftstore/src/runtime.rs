@@ -1,22 +1,19 @@
 //! openraft's async runtime: tokio's, with the parts that a simulation replaces (randomness, the wall clock, and the one
-//! channel that uses randomness; see `watch`) and two additions: notification of task panics (see `supervisor`), and a clock
-//! that can be frozen (see `frozen_clock`).
+//! channel that uses randomness; see `watch`) and one addition: notification of task panics (see `supervisor`).
 //!
 //! Timers are tokio's alone, so a paused or simulated tokio clock moves every timeout here with it. Random
 //! numbers (election timeouts, jitter) come from [`random`], which [`seed`] makes repeatable for a thread.
 
-mod frozen_clock;
 mod supervisor;
 pub(crate) mod timer_grid;
 mod watch;
 
-pub(crate) use self::frozen_clock::{RaftInstant, with_frozen_clock};
 pub(crate) use self::supervisor::PanicSupervisor;
 
 use self::watch::OrderedWatch;
 use openraft::OptionalSend;
 use openraft::async_runtime::{AsyncRuntime, Instant};
-use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime};
+use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng, TryRng};
 use std::cell::RefCell;
@@ -133,7 +130,7 @@ impl AsyncRuntime for RaftRuntime {
     type JoinError = tokio::task::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
     type Sleep = tokio::time::Sleep;
-    type Instant = RaftInstant;
+    type Instant = TokioInstant;
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = SeedableRandom;
@@ -155,7 +152,7 @@ impl AsyncRuntime for RaftRuntime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        tokio::time::sleep_until(deadline.0 + timer_grid::alignment_delay(deadline - Self::Instant::now()))
+        TokioRuntime::sleep_until(deadline + timer_grid::alignment_delay(deadline - Self::Instant::now()))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
@@ -169,7 +166,7 @@ impl AsyncRuntime for RaftRuntime {
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        tokio::time::timeout_at(deadline.0, future)
+        TokioRuntime::timeout_at(deadline, future)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {

@@ -106,16 +106,14 @@ impl LeadershipConfirmer {
             let role = self.role.borrow_watched();
             (role.state == ServerState::Leader).then_some(role.id)?
         };
-        // That mutation is in the heartbeats, which queries would hide.
-        let is_enabled = is_enabled.load(Ordering::Relaxed) && !is_on(Mutation::BelieveOldAnswers);
-        if !is_enabled || Instant::now() < *lock_mutex(&self.paused_until) {
+        if !is_enabled.load(Ordering::Relaxed) || Instant::now() < *lock_mutex(&self.paused_until) {
             return None;
         }
         // Not from the metrics: followers may learn a commit index, and show its writes, before those are updated.
         let view = raft.with_raft_state(move |state| view_as_leader(group, node, state)).await.ok()?;
         let LeaderView { commit_index, mut followers } = view?;
         let needed = followers.len().div_ceil(2);
-        if needed == 0 {
+        if needed == 0 || is_on(Mutation::BelieveOldAnswers) {
             return Some(commit_index);
         }
         followers.retain(|(peer, _)| round_trips.to_peer(*peer) < self.sender.timeout / 2);

@@ -44,10 +44,8 @@ impl ReplicaQuiescence {
 
     /// Rejects a vote or pre-vote during a lease that node heartbeats have renewed, as openraft does during its own.
     pub(crate) fn reject_during_lease(&self, request: &VoteRequest) -> Option<VoteResponse> {
-        if request.leadership_transfer {
-            return None;
-        }
         let (vote, last_log_id) = self.follower.leased_vote().or_else(|| self.leader.leased_vote())?;
-        Some(VoteResponse::new(vote, Some(last_log_id), false))
+        let is_transfer = request.leadership_transfer_from == Some(vote);
+        (!is_transfer).then(|| VoteResponse::new(vote, Some(last_log_id), false))
     }
 }

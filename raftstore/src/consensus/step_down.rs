@@ -19,7 +19,8 @@ pub(crate) async fn step_down(raft: &Raft, term: u64, successor: Option<NodeId>)
         // The log no longer grows.
         let last_log_id = raft.with_raft_state(|state| state.log_ids.last().copied()).await.ok()?;
         let request = VoteRequest::new(Vote::new(term + 1, successor), last_log_id);
-        raft.vote(VoteRequest { leadership_transfer: true, ..request }).await.ok()
+        let leadership_transfer_from = Some(Vote::new_committed(term, *raft.node_id()));
+        raft.vote(VoteRequest { leadership_transfer_from, ..request }).await.ok()
     };
     if stepped_down.await.is_none() {
         tracing::debug!(term, "the replica stopped while it stepped down");

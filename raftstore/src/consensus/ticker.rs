@@ -12,6 +12,7 @@ mod election_timer;
 use super::state_machine::adapter::Raft;
 use crate::config::RaftConfig;
 use crate::consensus::quiescence::ReplicaQuiescence;
+use crate::consensus::role::watch_role;
 use crate::consensus::staleness::StalenessTracker;
 use crate::consensus::step_down::step_down;
 use crate::mutation::{Mutation, is_on};
@@ -48,7 +49,7 @@ impl Drop for ReplicaTickerTask {
 
 impl ReplicaTickerTask {
     pub(crate) async fn run(self) {
-        let mut server = self.raft.server_metrics();
+        let mut server = watch_role(&self.raft);
         let (mut has_led, mut led_until) = (false, None);
         let mut last_won_term = server.borrow_watched().vote.leader_id().term;
         loop {

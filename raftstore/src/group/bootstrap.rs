@@ -74,7 +74,7 @@ impl<M: Machine + ?Sized> Group<M> {
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
                 Err(self.new_fatal_error("this node is not among the members"))
             }
-            Err(RaftError::Fatal(fatal)) => Err(self.new_fatal_error(&fatal.to_string())),
+            Err(error) => Err(self.new_fatal_error(&error.to_string())),
         }
     }
 

@@ -20,6 +20,7 @@ use super::leadership::most_up_to_date;
 use super::status::RaftRole;
 use super::{AnyGroup, Group};
 use crate::codec::{DecodeError, decode_replica_id, encode_replica_id, expect_end, take_u64};
+use crate::consensus::role::watch_role;
 use crate::error::{MemberError, ReadError};
 use crate::mutation::{Mutation, is_on};
 use crate::services;
@@ -416,9 +417,9 @@ impl<M: Machine + ?Sized> Group<M> {
                 MemberError::Unknown { group, why: "leadership was lost".to_owned() }
             }
             ClientWriteError::PreconditionFailed(_)
-            | ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
-                MemberError::UnderWay(group)
-            }
+            | ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
+            ) => MemberError::UnderWay(group),
             ClientWriteError::ChangeMembershipError(error) => self.change_rejected_error(&error.to_string()),
         }
     }
@@ -454,7 +455,7 @@ struct MembershipChangeGuard {
 ///
 /// `stored_vote` is the vote on disk at the start. The metrics lack it until openraft's task has first run.
 pub(crate) async fn supervise_replica(group: AnyGroup, stored_vote: Option<Vote>) {
-    let mut metrics = group.inner.raft.server_metrics();
+    let mut metrics = watch_role(&group.inner.raft);
     let mut leader_log = LeaderChangeLogger::new(group.inner.node, group.id(), stored_vote);
     tokio::select! {
         () = group.establish_once_confirmed() => {}

@@ -26,12 +26,10 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
 use proto::NodeId;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// A replica whose entries have waited this long for a sync confirms its leader only in reply to heartbeats.
@@ -100,16 +98,14 @@ impl RaftMessageHandler for SharedReplicaState {
         request: AppendEntriesRequest,
     ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStoppedError>> {
         record_leader_commit(&self.staleness, &self.follower_admission, &self.shared, &request);
-        let (prev, raft, shared) = (request.prev_log_id, self.raft.clone(), self.shared.clone());
-        let last = request.entries.last().map(|entry| entry.log_id).or(prev);
+        let (raft, shared) = (self.raft.clone(), self.shared.clone());
         let (quiescence, vote, heard_at) = (self.quiescence.clone(), request.vote, Instant::now());
         async move {
             // Check inside the future: this waits for the machine, and the caller must move on to other groups' messages.
             if conflicts_with_applied(&shared, &request) {
                 return Err(stopped_error(CONTRADICTS));
             }
-            let response = raft.append_entries(request).await.map_err(stopped_error)?;
-            let result = response.into_stream_result(prev, last);
+            let result = raft.append_entries(request).await.map_err(stopped_error)?;
             if result.is_ok() {
                 quiescence.follower.record_raft_heartbeat(vote, heard_at);
             }
@@ -160,13 +156,9 @@ impl RaftMessageHandler for SharedReplicaState {
                 request
             }
         });
-        // A stream that its leader has abandoned could otherwise wait here for space, holding what it received.
-        let (is_open, left) = oneshot::channel::<Infallible>();
         self.raft
-            .stream_append(admitted.take_until(left).boxed())
+            .stream_append(admitted.boxed())
             .map(move |result| {
-                // Dropped with the reply stream.
-                let _ = &is_open;
                 drop(lock_mutex(&answered).pop_front());
                 result.map_err(stopped_error::<Fatal<TypeConfig>>)
             })
@@ -180,13 +172,22 @@ impl RaftMessageHandler for SharedReplicaState {
 
     fn handle_vote(
         &self,
-        request: VoteRequest,
+        mut request: VoteRequest,
     ) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>> {
-        if let Some(rejection) = self.quiescence.reject_during_lease(&request) {
-            return ready(Ok(rejection)).boxed();
+        let (raft, quiescence) = (self.raft.clone(), self.quiescence.clone());
+        async move {
+            if let Some(from) = request.leadership_transfer_from {
+                // The wire gives only the term of the leader that transfers. The metrics lack a vote until it is durable.
+                let own = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(stopped_error)?;
+                request.leadership_transfer_from =
+                    (own.leader_id().term == from.leader_id().term).then_some(own);
+            }
+            match quiescence.reject_during_lease(&request) {
+                Some(rejection) => Ok(rejection),
+                None => raft.vote(request).await.map_err(stopped_error::<RaftError<TypeConfig>>),
+            }
         }
-        let raft = self.raft.clone();
-        async move { raft.vote(request).await.map_err(stopped_error::<RaftError<TypeConfig>>) }.boxed()
+        .boxed()
     }
 
     fn pre_vote(

@@ -114,7 +114,7 @@ impl<M: Machine + ?Sized> Group<M> {
             term: metrics.current_term,
             leader: metrics.current_leader.map(NodeId),
             voters: membership.voter_ids().map(NodeId).collect(),
-            learners: membership.learner_ids().map(NodeId).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect(),
             joint: membership.get_joint_config().len() > 1,
             settled: metrics.membership_config == metrics.committed_membership_config,
             membership_index: metrics.membership_config.log_id().as_ref().map(|id| id.index()),

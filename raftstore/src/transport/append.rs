@@ -13,11 +13,6 @@
 //!
 //! A request without entries, a **notice**, carries only the leader's commit index. It waits briefly for the next request,
 //! which carries that too; see [`CommitNoticePacer`].
-//!
-//! openraft treats a reply that names an index as a reply to every request up to that index, including a notice created
-//! after the entries were sent. It then takes the notice's creation time as a time at which the follower accepted this
-//! leader, and confirms reads by it. So every request created while replies are outstanding is backdated to the oldest
-//! unanswered request.
 
 use super::batch::CapacityPermit;
 use super::commit_notice::{CommitNoticePacer, PeerAppendCounter};
@@ -30,8 +25,6 @@ use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejected_error};
 use super::snapshot_holds::SnapshotHolds;
 use super::window::PeerAppendWindow;
 use crate::codec::ENTRY_OVERHEAD;
-use crate::mutation::{Mutation, is_on};
-use crate::runtime::with_frozen_clock;
 use crate::types::{AppendEntriesRequest, Entry, Payload, StreamAppendResult, TypeConfig};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -39,7 +32,6 @@ use futures_util::{Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError};
 use proto::GroupId;
 use std::collections::VecDeque;
-use std::future::poll_fn;
 use std::iter::Peekable;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -218,8 +210,6 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> OutboundAppendStream
             }
             let reads = self.input.is_some() && self.ready.is_none() && self.may_send();
             let due = !self.in_flight.is_empty();
-            let oldest = self.in_flight.front().map(|oldest| oldest.made);
-            let oldest = oldest.filter(|_| !is_on(Mutation::BelieveOldAnswers));
             if self.input.is_none() && self.ready.is_none() && !due {
                 return None;
             }
@@ -231,7 +221,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> OutboundAppendStream
                         return Some(Err(error));
                     }
                 }
-                request = next_request(&mut self.input, oldest), if reads => {
+                request = next_request(&mut self.input), if reads => {
                     request.into_iter().for_each(|request| self.stage_outgoing_request(request));
                 }
                 () = &mut self.waited, if self.waiting.is_some() => self.flush_commit_notice(),
@@ -372,22 +362,13 @@ async fn wait_for_window(ready: &mut Option<PendingAppendFrame>) -> CapacityPerm
     }
 }
 
-/// The next request, which openraft timestamps with `date` if given; closes the input at its end.
-pub(super) async fn next_request<S>(
-    input: &mut Option<S>,
-    date: Option<Instant>,
-) -> Option<AppendEntriesRequest>
+/// The next request; closes the input at its end.
+async fn next_request<S>(input: &mut Option<S>) -> Option<AppendEntriesRequest>
 where
     S: Stream<Item = AppendEntriesRequest> + Unpin,
 {
     let request = match input {
-        Some(stream) => {
-            poll_fn(|cx| match date {
-                Some(date) => with_frozen_clock(date, || stream.poll_next_unpin(cx)),
-                None => stream.poll_next_unpin(cx),
-            })
-            .await
-        }
+        Some(stream) => stream.next().await,
         None => std::future::pending().await,
     };
     if request.is_none() {

@@ -8,7 +8,7 @@ use super::message::{
 use crate::storage::log::record::index_after;
 use crate::types::{AppendEntriesRequest, StreamAppendResult};
 use bytes::Bytes;
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 use std::collections::BTreeMap;
 
 /// The most calls whose replies a dissector waits for; it forgets the oldest.
@@ -121,7 +121,7 @@ fn append_message(request: &AppendEntriesRequest) -> RaftMessage {
 fn append_reply(outcome: StreamAppendResult) -> RaftMessage {
     match outcome {
         Ok(matching) => RaftMessage::AppendAccepted(matching.map(|id| id.index())),
-        Err(StreamAppendError::Conflict(id)) => RaftMessage::AppendConflict(id.index()),
-        Err(StreamAppendError::HigherVote(vote)) => RaftMessage::AppendStale(vote.leader_id.term),
+        Err(AppendError::Conflict { log_id: id, .. }) => RaftMessage::AppendConflict(id.index()),
+        Err(AppendError::HigherVote(vote)) => RaftMessage::AppendStale(vote.leader_id.term),
     }
 }

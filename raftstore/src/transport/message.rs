@@ -25,7 +25,7 @@ use crate::types::{
     TransferLeaderRequest, TransferLeaderResponse, Vote, VoteRequest, VoteResponse,
 };
 use bytes::{BufMut, Bytes};
-use openraft::raft::{StreamAppendError, TransferLeaderError};
+use openraft::raft::{AppendError, TransferLeaderError};
 
 /// The bytes of an append beyond its entries, at most.
 pub(crate) const APPEND_OVERHEAD: usize = 8 + 17 + 17 + 17 + 4;
@@ -152,11 +152,11 @@ pub(crate) fn encode_append_result(into: &mut Vec<u8>, outcome: &StreamAppendRes
             into.put_u8(0);
             encode_optional_log_id(into, matching.as_ref());
         }
-        Err(StreamAppendError::Conflict(id)) => {
+        Err(AppendError::Conflict { log_id: id, .. }) => {
             into.put_u8(1);
             encode_log_id(into, id);
         }
-        Err(StreamAppendError::HigherVote(vote)) => {
+        Err(AppendError::HigherVote(vote)) => {
             into.put_u8(2);
             encode_vote(into, vote);
         }
@@ -166,8 +166,8 @@ pub(crate) fn encode_append_result(into: &mut Vec<u8>, outcome: &StreamAppendRes
 pub(crate) fn decode_append_result(mut from: Bytes) -> DecodeResult<StreamAppendResult> {
     let outcome = match take_u8(&mut from, "outcome")? {
         0 => Ok(decode_optional_log_id(&mut from)?),
-        1 => Err(StreamAppendError::Conflict(decode_log_id(&mut from)?)),
-        2 => Err(StreamAppendError::HigherVote(decode_vote(&mut from)?)),
+        1 => Err(AppendError::Conflict { log_id: decode_log_id(&mut from)?, hint: None }),
+        2 => Err(AppendError::HigherVote(decode_vote(&mut from)?)),
         _ => return Err(DecodeError { what: "outcome", why: "unknown kind" }),
     };
     expect_end(&from, "outcome", outcome)
@@ -186,12 +186,14 @@ pub(crate) fn decode_append_reply(mut from: Bytes) -> DecodeResult<(u64, StreamA
 pub(crate) fn encode_vote_request(into: &mut Vec<u8>, request: &VoteRequest) {
     encode_vote(into, &request.vote);
     encode_optional_log_id(into, request.last_log_id.as_ref());
-    into.put_u8(u8::from(request.leadership_transfer));
+    into.put_u8(u8::from(request.leadership_transfer_from.is_some()));
 }
 
+/// A transfer comes from the one leader of the term before. The wire does not name its node, so the replica fills that in.
 pub(crate) fn decode_vote_request(mut from: Bytes) -> DecodeResult<VoteRequest> {
     let mut request = VoteRequest::new(decode_vote(&mut from)?, decode_optional_log_id(&mut from)?);
-    request.leadership_transfer = decode_flag(&mut from, "vote request")?;
+    let predecessor = Vote::new_committed(request.vote.leader_id().term.saturating_sub(1), 0);
+    request.leadership_transfer_from = decode_flag(&mut from, "vote request")?.then_some(predecessor);
     expect_end(&from, "vote request", request)
 }
 

@@ -2,12 +2,12 @@
 //! retries; see [`super::rpc_error`].
 
 use super::PeerTransport;
-use super::append::{AppendItem, AppendStreamContext, ReplicationLogFloor};
+use super::append::{AppendItem, AppendStreamContext, ReplicationLogFloor, start_append_stream};
+use super::conflict_hints::VoterLogs;
 use super::crossed_pre_votes::CrossedPreVotes;
 use super::frame::{FrameKind, ReceivedFrame};
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
-use super::log_search::{LogSearch, VoterLogs};
 use super::message::{
     self, AppendHeader, decode_append_result, decode_transfer_response, decode_vote_response,
 };
@@ -104,7 +104,6 @@ impl PeerTransport {
             lease,
             pre_votes,
             votes: VoterLogs::default(),
-            search: LogSearch::default(),
             snapshots: PhantomData,
         }
     }
@@ -156,7 +155,6 @@ pub(crate) struct RaftPeerClient<D> {
     pub(crate) group: GroupId,
     /// Whether appends are heartbeats and travel on their lane.
     pub(crate) heartbeats: bool,
-    pub(crate) search: LogSearch,
     pub(crate) floor: ReplicationLogFloor,
     pub(crate) lease: LeaderLeaseExpiredFlag,
     pub(crate) pre_votes: CrossedPreVotes,
@@ -220,7 +218,7 @@ impl<D: SnapshotChunkSource> NetStreamAppend<TypeConfig> for RaftPeerClient<D> {
     {
         let lease = self.lease.clone();
         let input = input.map(move |request| lease.hide_commit_if_expired(request));
-        // openraft drops a heartbeat at the hard limit itself and has nothing to do meanwhile.
+        // openraft waits for a reply without limit, and sends no other heartbeat meanwhile.
         let timeout = option.hard_ttl();
         if self.heartbeats {
             let client = &*self;
@@ -242,9 +240,11 @@ impl<D: SnapshotChunkSource> NetStreamAppend<TypeConfig> for RaftPeerClient<D> {
                 super::forged_acks::start_stream_with_forged_acks(appender, input, timeout)
             });
         }
-        Box::pin(
-            async move { self.search.start_stream((&self.votes, self.peer.id), appender, input, timeout) },
-        )
+        let (votes, voter) = (&self.votes, (self.peer.id, self.group));
+        Box::pin(async move {
+            let replies = start_append_stream(appender, input, timeout)?;
+            Ok(Box::pin(replies.map(move |reply| votes.add_hint(voter, reply))) as BoxStream<'s, AppendItem>)
+        })
     }
 }
 
@@ -258,7 +258,7 @@ impl<D: SnapshotChunkSource> NetVote<TypeConfig> for RaftPeerClient<D> {
         let response = self
             .send_rpc(FrameKind::Vote, RPCTypes::Vote, option.hard_ttl(), put, decode_vote_response)
             .await?;
-        self.votes.record_vote((self.peer.id, self.group), &request, &response);
+        self.votes.record_vote((self.peer.id, self.group), &response);
         Ok(response)
     }
 
@@ -269,7 +269,8 @@ impl<D: SnapshotChunkSource> NetVote<TypeConfig> for RaftPeerClient<D> {
     ) -> Result<VoteResponse, RPCError<TypeConfig>> {
         let put = |into: &mut Vec<u8>| message::encode_vote_request(into, &request);
         let _in_flight = self.pre_votes.begin_request(self.peer.id, &request);
-        self.send_rpc(FrameKind::PreVote, RPCTypes::Vote, option.hard_ttl(), put, decode_vote_response).await
+        self.send_rpc(FrameKind::PreVote, RPCTypes::PreVote, option.hard_ttl(), put, decode_vote_response)
+            .await
     }
 }
 

@@ -46,11 +46,13 @@ fn golden_bytes() {
     ];
     assert_eq!(&append_bytes(&one)[..], want);
 
-    let appended = bytes(|into| encode_append_reply(into, 2, &Err(StreamAppendError::Conflict(id(1, 4)))));
+    let appended = bytes(|into| {
+        encode_append_reply(into, 2, &Err(AppendError::Conflict { log_id: id(1, 4), hint: None }))
+    });
     assert_eq!(&appended[..], [2, 0, 0, 0, 0, 0, 0, 0, 1, 1, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0]);
 
     let mut vote = VoteRequest::new(Vote::new(2, 3), None);
-    vote.leadership_transfer = true;
+    vote.leadership_transfer_from = Some(Vote::new_committed(1, 2));
     let vote = bytes(|into| encode_vote_request(into, &vote));
     assert_eq!(&vote[..], [2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
 
@@ -77,8 +79,8 @@ fn everything_comes_back() {
     let outcomes: [StreamAppendResult; 4] = [
         Ok(None),
         Ok(Some(id(1, 2))),
-        Err(StreamAppendError::Conflict(id(3, 4))),
-        Err(StreamAppendError::HigherVote(Vote::new(5, 6))),
+        Err(AppendError::Conflict { log_id: id(3, 4), hint: None }),
+        Err(AppendError::HigherVote(Vote::new(5, 6))),
     ];
     for outcome in outcomes {
         assert_eq!(

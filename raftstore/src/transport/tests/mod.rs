@@ -28,7 +28,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{BoxStream, StreamExt};
 use openraft::errors::RPCError;
 use openraft::network::{NetStreamAppend, RPCOption};
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 use proto::{GroupId, NodeId};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -165,7 +165,7 @@ impl RaftMessageHandler for FakeReplicaHandle {
             }
             let conflict = *replica.conflict_at.lock().unwrap();
             match last.filter(|last| conflict == Some(last.index())) {
-                Some(last) => Some((Ok(Err(StreamAppendError::Conflict(last))), None)),
+                Some(last) => Some((Ok(Err(AppendError::Conflict { log_id: last, hint: None })), None)),
                 None => Some((Ok(Ok(last)), Some(answers))),
             }
         });

@@ -241,7 +241,7 @@ async fn a_conflict_ends_the_stream() {
     let input = futures_util::stream::iter((1..=3).map(|index| append(index, 10)));
     let answers = client.stream_append(input, RPCOption::new(OPTION_TTL)).await.unwrap();
     let answers: Vec<_> = answers.map(Result::unwrap).collect().await;
-    assert_eq!(answers, [Ok(Some(id(1))), Err(StreamAppendError::Conflict(id(2)))]);
+    assert_eq!(answers, [Ok(Some(id(1))), Err(AppendError::Conflict { log_id: id(2), hint: None })]);
 
     *replica.conflict_at.lock().unwrap() = None;
     let input = futures_util::stream::iter((2..=4).map(|index| append(index, 10)));
