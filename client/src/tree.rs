@@ -18,12 +18,15 @@ mod error;
 mod handle;
 mod loader;
 mod lookup;
+mod pages;
 mod range;
 
 pub use changes::{ChangeBatch, ChangeDetail, TreeWatch};
 pub use error::TreeError;
 pub use handle::Tree;
 pub use loader::TreeLoader;
+#[doc(hidden)]
+pub use pages::{ChangeCursor, ChangePage};
 pub use range::{RangeOptions, RangeResult};
 pub use trees::{
     Comparison, HistoryPosition, Instruction, KeyCounterField, KeyCounters, KeyLookup, KeyRange, Relation,

@@ -90,7 +90,7 @@ impl Tree {
         Ok(self.client.watch(WatchTarget::key(&self.root)).await?)
     }
 
-    async fn read_omitted_values(&self, changes: &mut [TreeChange]) -> Result<(), TreeError> {
+    pub(super) async fn read_omitted_values(&self, changes: &mut [TreeChange]) -> Result<(), TreeError> {
         for TreeChange { entry, previous, .. } in changes {
             if previous.as_ref().is_some_and(|previous| previous.value.len() < previous.value_bytes) {
                 let before = RangeOptions::default().at_position(entry.position().previous());

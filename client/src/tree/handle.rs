@@ -181,7 +181,7 @@ impl Tree {
         Ok(records.iter().filter_map(|it| it.key.last_chunk().copied()).map(u64::from_be_bytes).collect())
     }
 
-    fn root(&self) -> TreeRoot<'_> {
+    pub(super) fn root(&self) -> TreeRoot<'_> {
         TreeRoot::parse(&self.root).expect("its name was checked")
     }
 

@@ -114,11 +114,13 @@ impl<'a> TreeRoot<'a> {
         Some(VersionKey { escaped_key: rest.strip_suffix(&KEY_END)?, inverted_position, counters })
     }
 
-    pub(crate) fn change_key(self, at: HistoryPosition, key: &[u8]) -> Vec<u8> {
+    #[doc(hidden)]
+    pub fn change_key(self, at: HistoryPosition, key: &[u8]) -> Vec<u8> {
         [self.0, &[CHANGE], &encode_position(at), key].concat()
     }
 
-    pub(crate) fn parse_change(self, record: &[u8]) -> Option<(HistoryPosition, &[u8])> {
+    #[doc(hidden)]
+    pub fn parse_change(self, record: &[u8]) -> Option<(HistoryPosition, &[u8])> {
         let (position, key) = self.strip(CHANGE, record)?.split_first_chunk()?;
         Some((decode_position(*position), key))
     }

@@ -2,7 +2,7 @@
 
 use crate::jute::{Jute, MalformedMessage, take_frame};
 use crate::request::Request;
-use crate::response::{EVENT_XID, ErrorCode, Response, WatchEvent};
+use crate::response::{EVENT_XID, ErrorCode, HEARTBEAT_ZXID, PING_XID, Response, WatchEvent};
 use crate::session::{ConnectRequest, ConnectResponse};
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
@@ -13,8 +13,6 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 const REPLY_BYTES_MAX: usize = 256 << 20;
 
 const READ_BYTES: usize = 16 << 10;
-
-const PING_XID: i32 = -2;
 
 /// A connection with its session.
 #[derive(Debug)]
@@ -82,8 +80,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ZooKeeperClient<S> {
     /// # Errors
     /// As [`receive`](Self::receive).
     pub async fn receive_any(&mut self) -> io::Result<Option<Reply>> {
-        let frame = &mut self.frames.next().await?;
-        let (xid, (zxid, code)) = <(i32, (i64, i32))>::read(frame)?;
+        let (xid, zxid, code, mut body) = loop {
+            let mut frame = self.frames.next().await?;
+            let (xid, (zxid, code)) = <(i32, (i64, i32))>::read(&mut frame)?;
+            if (xid, zxid) != (PING_XID, HEARTBEAT_ZXID) {
+                break (xid, zxid, code, frame);
+            }
+        };
+        let frame = &mut body;
         if xid == EVENT_XID {
             self.events.push(WatchEvent::read_body(frame)?);
             return Ok(None);

@@ -5,6 +5,8 @@ use bytes::{Bytes, BytesMut};
 use trees::znodes::{AclEntry, ZnodeError};
 
 pub(crate) const EVENT_XID: i32 = -1;
+pub(crate) const PING_XID: i32 = -2;
+pub(crate) const HEARTBEAT_ZXID: i64 = -1;
 const FAILED_OPCODE: i32 = -1;
 const CONNECTED_STATE: i32 = 3;
 
@@ -127,10 +129,28 @@ impl ErrorCode {
 impl Response {
     /// Appends the frame of a reply.
     pub fn encode(xid: i32, zxid: i64, result: &Result<Self, ErrorCode>, output: &mut BytesMut) {
+        Self::encode_marking_names(xid, zxid, result, output, &mut |_| {});
+    }
+
+    /// Appends a reply to a ping that the client need not have sent. It has no zxid for the client to remember.
+    #[doc(hidden)]
+    pub fn encode_heartbeat(output: &mut BytesMut) {
+        Self::encode(PING_XID, HEARTBEAT_ZXID, &Ok(Self::Empty), output);
+    }
+
+    /// As [`encode`](Self::encode), and passes to `mark` the offset in `output` of each list of names.
+    #[doc(hidden)]
+    pub fn encode_marking_names(
+        xid: i32,
+        zxid: i64,
+        result: &Result<Self, ErrorCode>,
+        output: &mut BytesMut,
+        mark: &mut dyn FnMut(usize),
+    ) {
         write_frame(output, |output| {
             (xid, (zxid, result.as_ref().err().map_or(0, |code| code.0))).write(output);
             if let Ok(response) = result {
-                response.write_body(output);
+                response.write_body(output, mark);
             }
         });
     }
@@ -163,16 +183,19 @@ impl Response {
         }
     }
 
-    fn write_body(&self, output: &mut BytesMut) {
+    fn write_body(&self, output: &mut BytesMut, mark: &mut dyn FnMut(usize)) {
         match self {
             Self::Empty | Self::Stat(_) => {}
             Self::Path(path) | Self::Created(path, _) => path.write(output),
             Self::Data(data, _) => data.write(output),
             Self::Acl(acl, _) => acl.write(output),
-            Self::Names(names) | Self::Children(names, _) => names.write(output),
+            Self::Names(names) | Self::Children(names, _) => {
+                mark(output.len());
+                names.write(output);
+            }
             Self::Number(number) => number.write(output),
             Self::Identities(identities) => identities.write(output),
-            Self::Multi(results) => write_results(results, output),
+            Self::Multi(results) => write_results(results, output, mark),
         }
         self.stat().inspect(|stat| stat.write(output));
     }
@@ -223,12 +246,12 @@ impl Jute for Stat {
     }
 }
 
-fn write_results(results: &[MultiResult], output: &mut BytesMut) {
+fn write_results(results: &[MultiResult], output: &mut BytesMut, mark: &mut dyn FnMut(usize)) {
     for result in results {
         match result {
             Ok((opcode, response)) => {
                 write_multi_header(output, Some((*opcode, 0)));
-                response.write_body(output);
+                response.write_body(output, mark);
             }
             Err(ErrorCode(code)) => {
                 write_multi_header(output, Some((FAILED_OPCODE, *code)));

@@ -1,37 +1,38 @@
 //! A node's one feed of a tree's changes, which all its watchers share.
 
-use crate::registry::{FeedHead, WatchRegistry};
+use crate::feed::{PAGE_BYTES, run_feed};
+use crate::registry::WatchRegistry;
+use crate::shared_reads::SharedReads;
 use crate::watcher_memory::{WatcherBudget, WatcherMemory};
 use access::{MemoryAccount, MemoryClass, RequestMemory};
-use client::tree::{ChangeDetail, KeyRange, Tree, TreeError};
-use client::{Code, Error};
+use client::tree::{ChangeCursor, ChangeDetail, KeyRange, Tree, TreeChange, TreeError, TreeRefusal};
 use parking_lot::Mutex;
+use service_host::Host;
 use service_host::prometheus_client::metrics::counter::Counter;
 use service_host::prometheus_client::metrics::gauge::Gauge;
-use service_host::{Host, count_scans_times};
-use std::time::Duration;
+use std::sync::Arc;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
 
-const RECENT_BYTES_MAX: usize = 8 << 20;
-
-/// How often the feed of a quiet tree checks that it still reaches the leader.
-const IDLE_READ_INTERVAL: Duration = Duration::from_secs(2);
-
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-
-/// How often a read that finds no memory is repeated. Each attempt waits for some seconds, unless it can never fit.
-pub(crate) const SHORTAGES_MAX: u32 = 5;
+/// The size of the recent changes, and that of the shared pages of the history.
+const CACHE_BYTES_MAX: usize = 8 << 20;
 
 /// A node's feed of one tree, and its watchers.
 pub struct WatchHub {
     pub(crate) tree: Tree,
-    pub(crate) detail: ChangeDetail,
+    detail: ChangeDetail,
     pub(crate) registry: Mutex<WatchRegistry>,
     pub(crate) activated: Notify,
-    pub(crate) feed_memory: MemoryAccount,
+    pub(crate) history_memory: MemoryAccount,
+    history: SharedReads<HistoryPage>,
     watcher_budget: WatcherBudget,
     pub(crate) metrics: WatchMetrics,
+}
+
+/// The changes of a range from one cursor to the next.
+#[doc(hidden)]
+pub struct HistoryPage {
+    pub changes: Vec<Arc<TreeChange>>,
+    pub next: ChangeCursor,
 }
 
 /// What the hubs of one service count.
@@ -43,8 +44,10 @@ pub struct WatchMetrics {
     pub watchers: Gauge,
     /// The changes passed to those.
     pub events: Counter,
-    pub(crate) history_reads: Counter,
-    watcher_bytes: Gauge,
+    #[doc(hidden)]
+    pub history_reads: Counter,
+    #[doc(hidden)]
+    pub watcher_bytes: Gauge,
 }
 
 impl WatchMetrics {
@@ -65,23 +68,34 @@ impl WatchMetrics {
 }
 
 impl WatchHub {
-    /// The feed reads as much `detail` as any watcher may need, and counts that in the memory account `account`.
+    /// The feed reads as much `detail` as any watcher may need. Reads of the history wait for the memory account `account`.
     pub fn new(
         tree: Tree,
         detail: ChangeDetail,
         (memory, account): (&RequestMemory, &'static str),
         metrics: WatchMetrics,
     ) -> Self {
-        let registry = Mutex::new(WatchRegistry::new(memory.cache_bytes(RECENT_BYTES_MAX)));
+        let registry = Mutex::new(WatchRegistry::new(memory.cache_bytes(CACHE_BYTES_MAX)));
         Self {
             tree,
             detail,
             registry,
             activated: Notify::new(),
-            feed_memory: memory.account(account, MemoryClass::Read),
+            history: SharedReads::new(memory.cache_bytes(CACHE_BYTES_MAX), 2 * PAGE_BYTES as usize),
+            history_memory: memory.account(account, MemoryClass::Read),
             watcher_budget: WatcherBudget::new(memory, metrics.watcher_bytes.clone()),
             metrics,
         }
+    }
+
+    /// Sets the memory of all watchers; 0 leaves it at its share of the node's.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_watcher_bytes_max(mut self, bytes_max: usize) -> Self {
+        if bytes_max > 0 {
+            self.watcher_budget = WatcherBudget::with_capacity(bytes_max, self.metrics.watcher_bytes.clone());
+        }
+        self
     }
 
     /// An empty reservation, which a connection grows by what each of its watchers takes.
@@ -91,51 +105,40 @@ impl WatchHub {
 
     /// Runs for ever, and reads only while there are subscriptions.
     pub async fn run_feed(&self) {
-        loop {
-            if self.head().is_none() {
-                self.activated.notified().await;
-            } else if let Err(error) = self.follow().await {
-                tracing::debug!(tree = self.tree.name(), %error, "the feed of watchers is interrupted");
-                self.skip_to_present().await;
-                sleep(RETRY_INTERVAL).await;
-            }
-        }
+        Box::pin(run_feed(&self.tree, self.detail, &self.registry, &self.activated)).await;
     }
 
-    pub(crate) fn head(&self) -> Option<FeedHead> {
-        self.registry.lock().head()
+    /// The feed must have passed `from`, or a shared page could end there.
+    pub(crate) async fn read_history(
+        &self,
+        incarnation: u64,
+        range: KeyRange<&[u8]>,
+        from: &ChangeCursor,
+        detail: ChangeDetail,
+    ) -> Result<Arc<HistoryPage>, TreeError> {
+        let level = (detail == ChangeDetail::Key, detail == ChangeDetail::Value);
+        let key = proto::encode(&(incarnation, range, from.position, &from.key[..], level));
+        self.history
+            .get(&key, &|_| true, &|| Box::pin(self.read_page(incarnation, range, from, detail)))
+            .await
     }
 
-    async fn follow(&self) -> Result<(), TreeError> {
-        let (mut wakeups, mut shortages) = (self.tree.wakeups().await?, 0);
-        while let Some(head) = self.head() {
-            let (batch, memory) = count_scans_times(
-                1,
-                &self.feed_memory,
-                self.tree.changes(KeyRange::ALL, head.revision + 1, self.detail),
-            )
-            .await;
-            // Giving up would make every watcher read for itself.
-            let is_short =
-                matches!(batch, Err(TreeError::Call(Error::Rejected { code: Code::Overloaded, .. })));
-            shortages = if is_short { shortages + 1 } else { 0 };
-            if (1..=SHORTAGES_MAX).contains(&shortages) {
-                continue;
-            }
-            let is_current = self.registry.lock().publish(head, batch?);
-            drop(memory);
-            if is_current && let Ok(woken) = timeout(IDLE_READ_INTERVAL, wakeups.next()).await {
-                woken?;
-            }
+    async fn read_page(
+        &self,
+        incarnation: u64,
+        range: KeyRange<&[u8]>,
+        from: &ChangeCursor,
+        detail: ChangeDetail,
+    ) -> Result<(HistoryPage, usize), TreeError> {
+        self.metrics.history_reads.inc();
+        let page = self.tree.changes_page(range, from, detail, PAGE_BYTES).await?;
+        if page.state.incarnation != incarnation {
+            return Err(TreeRefusal::Compacted.into());
         }
-        Ok(())
-    }
-
-    /// Leaves what the feed cannot read to the watchers that need it. It may be purged, too large, or have a lost value.
-    async fn skip_to_present(&self) {
-        match self.tree.state().await {
-            Ok(state) => self.registry.lock().skip_to(FeedHead::of(&state)),
-            Err(_) => self.registry.lock().report_outage(),
-        }
+        let bytes = page.changes.iter().map(TreeChange::memory_bytes).sum();
+        Ok((
+            HistoryPage { changes: page.changes.into_iter().map(Arc::new).collect(), next: page.next },
+            bytes,
+        ))
     }
 }

@@ -1,8 +1,10 @@
 //! The feed's head, the recent changes and the watchers' marks. They change together, under one lock.
 
+use super::feed::{FeedPosition, FeedSink};
 use super::recent::RecentChanges;
 use bytes::Bytes;
-use client::tree::{ChangeBatch, KeyRange, TreeChange, TreeState};
+use client::tree::{ChangeCursor, ChangePage, KeyRange, TreeChange, TreeState};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -10,7 +12,7 @@ use tokio::sync::Notify;
 /// A stream's number, and the watcher's id on it.
 pub(super) type WatcherId = (u64, i64);
 
-/// How far the feed has read. A later incarnation is ahead, whatever its revision.
+/// The last revision that the feed has read whole. A later incarnation is ahead, whatever its revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FeedHead {
     pub(super) incarnation: u64,
@@ -20,8 +22,10 @@ pub(super) struct FeedHead {
 #[derive(Default)]
 pub(super) struct WatchRegistry {
     /// `None` while no stream needs the feed.
-    head: Option<FeedHead>,
-    /// They reach up to the head.
+    position: Option<FeedPosition>,
+    /// The watchers to mark once the revision after the head is complete. A round before that would use their marks up.
+    deferred: BTreeSet<WatcherId>,
+    /// They reach up to the position.
     recent: RecentChanges,
     recent_bytes_max: usize,
     by_key: BTreeSet<(Bytes, WatcherId)>,
@@ -59,7 +63,8 @@ impl WatchRegistry {
     }
 
     pub(super) fn head(&self) -> Option<FeedHead> {
-        self.head
+        let FeedPosition { incarnation, next } = self.position.as_ref()?;
+        Some(FeedHead { incarnation: *incarnation, revision: next.revision() - 1 })
     }
 
     pub(super) fn inbox(&mut self, stream: u64) -> &mut StreamMarks {
@@ -87,6 +92,9 @@ impl WatchRegistry {
             range => self.by_range.insert((range, id)),
         };
         self.inbox(id.0).mark(id.1, from);
+        if self.position.as_ref().is_some_and(|it| it.next > ChangeCursor::start_of(it.next.revision())) {
+            self.deferred.insert(id);
+        }
     }
 
     pub(super) fn remove_watcher(&mut self, id: WatcherId, range: KeyRange<Bytes>) {
@@ -95,11 +103,12 @@ impl WatchRegistry {
             range => self.by_range.remove(&(range, id)),
         };
         self.inbox(id.0).marks.remove(&id.1);
+        self.deferred.remove(&id);
     }
 
     /// Starts an idle feed at a head that was just read, or moves it to a later incarnation.
     pub(super) fn activate(&mut self, current: FeedHead) {
-        if self.head.is_none_or(|head| head.incarnation < current.incarnation) {
+        if self.head().is_none_or(|head| head.incarnation < current.incarnation) {
             self.skip_to(current);
         }
     }
@@ -107,73 +116,101 @@ impl WatchRegistry {
     /// Wakes `stream` once the head is not `seen`.
     pub(super) fn wake_after(&mut self, stream: u64, seen: Option<FeedHead>) {
         self.awaiting_head.insert(stream);
-        if self.head != seen {
+        if self.head() != seen {
             self.inbox(stream).wakeup.notify_one();
         }
     }
 
-    /// Adds the changes that follow `base`; returns whether they reach the tree's present.
-    pub(super) fn publish(&mut self, base: FeedHead, batch: ChangeBatch) -> bool {
-        self.activate(FeedHead::of(&batch.state));
-        if self.head != Some(base) {
-            return false;
+    /// Adds the changes that follow `base`.
+    fn publish(&mut self, base: &FeedPosition, page: ChangePage) {
+        if self.position.as_ref() != Some(base) {
+            return;
         }
-        self.mark_concerned(&batch.changes, base.revision + 1);
-        batch.changes.into_iter().for_each(|change| self.recent.push(change, self.recent_bytes_max));
-        self.move_head(FeedHead { revision: batch.next_revision - 1, ..base });
-        batch.next_revision > batch.state.revision
+        let (from, incomplete) = (base.next.revision(), page.next.revision());
+        let (whole, partial) =
+            page.changes.split_at(page.changes.partition_point(|it| it.revision() < incomplete));
+        while incomplete > from
+            && let Some((stream, watcher)) = self.deferred.pop_first()
+        {
+            self.inbox(stream).mark(watcher, from);
+        }
+        for ((stream, watcher), revision) in self.find_concerned(whole) {
+            self.inbox(stream).mark(watcher, revision);
+        }
+        let concerned = self.find_concerned(partial);
+        self.deferred.extend(concerned.into_iter().map(|(id, _)| id));
+        page.changes.into_iter().for_each(|change| self.recent.push(change, self.recent_bytes_max));
+        self.move_to(FeedPosition { incarnation: base.incarnation, next: page.next });
     }
 
     /// Moves the head forward without the changes in between, so every watcher is marked.
-    pub(super) fn skip_to(&mut self, head: FeedHead) {
-        if self.streams.is_empty() || self.head >= Some(head) {
+    fn skip_to(&mut self, head: FeedHead) {
+        if self.streams.is_empty() || self.head() >= Some(head) {
             return;
         }
-        let from = self.head.map_or(0, |old| old.revision + 1);
+        let from = self.head().map_or(0, |old| old.revision + 1);
         for (stream, watcher) in self.by_key.iter().map(|it| it.1).chain(self.by_range.iter().map(|it| it.1))
         {
             inbox(&mut self.streams, stream).mark(watcher, from);
         }
         self.recent = RecentChanges::starting_at(head.revision + 1);
-        self.move_head(head);
-    }
-
-    pub(super) fn report_outage(&mut self) {
-        for inbox in self.streams.values_mut() {
-            inbox.has_outage = true;
-            inbox.wakeup.notify_one();
-        }
+        self.move_to(FeedPosition {
+            incarnation: head.incarnation,
+            next: ChangeCursor::start_of(head.revision + 1),
+        });
     }
 
     /// `None` unless they are of this incarnation.
     pub(super) fn recent(&self, incarnation: u64) -> Option<&RecentChanges> {
-        (self.head?.incarnation == incarnation).then_some(&self.recent)
+        (self.head()?.incarnation == incarnation).then_some(&self.recent)
     }
 
-    fn move_head(&mut self, head: FeedHead) {
-        self.head = Some(head);
+    fn move_to(&mut self, position: FeedPosition) {
+        self.position = Some(position);
         while let Some(stream) = self.awaiting_head.pop_first() {
             self.inbox(stream).wakeup.notify_one();
         }
     }
 
-    /// A range costs one search for each batch, and batches grow with the load.
-    fn mark_concerned(&mut self, changes: &[TreeChange], from: u64) {
+    /// Each with the first revision that it may lack. A range costs one search for each batch, and batches grow with the load.
+    fn find_concerned(&self, changes: &[TreeChange]) -> Vec<(WatcherId, u64)> {
+        let mut concerned = Vec::new();
+        let Some(from) = changes.first().map(TreeChange::revision) else { return concerned };
         let mut keys = Vec::from_iter(changes.iter().map(|change| (&change.entry.key, change.revision())));
         keys.sort_unstable();
         keys.dedup_by_key(|(key, _)| *key);
         for &(key, revision) in &keys {
-            for (_, (stream, watcher)) in
-                self.by_key.range((key.clone(), (0, i64::MIN))..).take_while(|it| it.0 == key)
-            {
-                inbox(&mut self.streams, *stream).mark(*watcher, revision);
+            for (_, id) in self.by_key.range((key.clone(), (0, i64::MIN))..).take_while(|it| it.0 == key) {
+                concerned.push((*id, revision));
             }
         }
-        for (range, (stream, watcher)) in &self.by_range {
+        for (range, id) in &self.by_range {
             let first = keys.get(keys.partition_point(|(key, _)| &key[..] < range.start()));
             if first.is_some_and(|(key, _)| range.contains(key)) {
-                inbox(&mut self.streams, *stream).mark(*watcher, from);
+                concerned.push((*id, from));
             }
+        }
+        concerned
+    }
+}
+
+impl FeedSink for Mutex<WatchRegistry> {
+    fn position(&self) -> Option<FeedPosition> {
+        self.lock().position.clone()
+    }
+
+    fn publish(&self, base: &FeedPosition, page: ChangePage) {
+        self.lock().publish(base, page);
+    }
+
+    fn skip_to(&self, state: &TreeState) {
+        self.lock().skip_to(FeedHead::of(state));
+    }
+
+    fn report_outage(&self) {
+        for inbox in self.lock().streams.values_mut() {
+            inbox.has_outage = true;
+            inbox.wakeup.notify_one();
         }
     }
 }

@@ -4,21 +4,20 @@
 use super::WatchHub;
 use super::recent::RecentChanges;
 use super::registry::FeedHead;
-use crate::hub::SHORTAGES_MAX;
-use access::Reservation;
+use crate::feed::PAGE_BYTES;
+use crate::hub::HistoryPage;
+use access::{MemoryAccount, Reservation};
 use bytes::Bytes;
-use client::tree::{ChangeDetail, KeyRange, TreeChange, TreeError, TreeRefusal, TreeState};
-use client::{Code, Error};
-use service_host::count_scans_times;
+use client::tree::{ChangeCursor, ChangeDetail, KeyRange, TreeChange, TreeError, TreeRefusal, TreeState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The size of a delivery, unless it has only one revision.
+/// The size of a delivery from the recent changes, unless it has only one.
 const DELIVERY_BYTES_MAX: usize = 256 << 10;
 
-/// With more marks than this in a round, one read of all keys is cheaper than a read for each watcher.
-const OWN_READS_MAX: usize = 64;
+/// A change exists in its page, and in a response.
+const COPIES: usize = 2;
 
 /// The watchers of one client's stream or connection.
 pub struct Subscription<'a> {
@@ -32,15 +31,6 @@ pub struct Subscription<'a> {
     marks: BTreeMap<i64, u64>,
     /// The watchers that the round has left short of its head.
     behind: BTreeSet<i64>,
-    /// `None` until the round has tried to read one.
-    catch_up_page: Option<Option<CatchUpPage>>,
-}
-
-/// Changes of all keys, for the many watchers of a round that the recent changes cannot serve.
-struct CatchUpPage {
-    changes: RecentChanges,
-    head: FeedHead,
-    _memory: Reservation,
 }
 
 struct Watcher {
@@ -49,8 +39,6 @@ struct Watcher {
     incarnation: u64,
     /// It gets nothing before this.
     next_revision: u64,
-    /// How many reads of the history in a row have found no memory.
-    shortages: u32,
 }
 
 /// The feed has failed to reach the tree's leader.
@@ -70,6 +58,15 @@ pub enum Delivery {
     Compacted(u64),
 }
 
+/// A [`Delivery`] of at most a page.
+#[doc(hidden)]
+pub enum BoundedDelivery {
+    /// With the memory for it, if it comes from the history.
+    Whole(Delivery, Reservation),
+    /// The watcher's next revision takes several [pages](Subscription::read_page), which the caller reads. They may all be empty.
+    LargeRevision(u64),
+}
+
 impl<'a> Subscription<'a> {
     /// One without watchers.
     pub fn new(hub: &'a WatchHub) -> Self {
@@ -84,7 +81,6 @@ impl<'a> Subscription<'a> {
             head: None,
             marks: BTreeMap::new(),
             behind: BTreeSet::new(),
-            catch_up_page: None,
         }
     }
 
@@ -106,10 +102,8 @@ impl<'a> Subscription<'a> {
         self.follow(state);
         let range = range.map(Bytes::copy_from_slice);
         self.hub.registry.lock().add_watcher((self.stream, id), range.clone(), from);
-        self.watchers.insert(
-            id,
-            Watcher { range, detail, incarnation: state.incarnation, next_revision: from, shortages: 0 },
-        );
+        self.watchers
+            .insert(id, Watcher { range, detail, incarnation: state.incarnation, next_revision: from });
         self.hub.metrics.watchers.inc();
     }
 
@@ -139,7 +133,6 @@ impl<'a> Subscription<'a> {
         let mut registry = self.hub.registry.lock();
         self.head = registry.head();
         self.behind.clear();
-        self.catch_up_page = None;
         let inbox = registry.inbox(self.stream);
         self.marks = std::mem::take(&mut inbox.marks);
         if requires_leader && inbox.has_outage { Err(FeedOutage) } else { Ok(()) }
@@ -150,39 +143,72 @@ impl<'a> Subscription<'a> {
     /// # Errors
     /// If the history cannot be read. The subscription is useless then.
     pub async fn next_delivery(&mut self) -> Result<Option<(i64, Delivery)>, TreeError> {
-        let Some((head, (id, marked))) = self.head.zip(self.marks.pop_first()) else {
-            self.catch_up_page = None;
-            return Ok(None);
+        let hub = self.hub;
+        let (id, revision) = match self.next_bounded_delivery(&hub.history_memory).await? {
+            None => return Ok(None),
+            Some((id, BoundedDelivery::Whole(delivery, _))) => return Ok(Some((id, delivery))),
+            Some((id, BoundedDelivery::LargeRevision(revision))) => (id, revision),
         };
+        let (mut changes, mut next) = (Vec::new(), ChangeCursor::start_of(revision));
+        while next.revision() == revision {
+            let page = match self.read_page(id, &next, self.watchers[&id].detail).await {
+                Ok(page) => page,
+                Err(error) => return Ok(Some((id, Box::pin(as_compacted(hub, error)).await?))),
+            };
+            changes.extend(page.changes.iter().take_while(|it| it.revision() == revision).cloned());
+            next = page.next.clone();
+        }
+        hub.metrics.events.inc_by(changes.len() as u64);
+        Ok(Some((id, Delivery::Changes { changes, through: revision })))
+    }
+
+    /// As [`next_delivery`](Self::next_delivery). A read of the history waits for `memory`, of which the caller must hold none.
+    #[doc(hidden)]
+    pub async fn next_bounded_delivery(
+        &mut self,
+        memory: &MemoryAccount,
+    ) -> Result<Option<(i64, BoundedDelivery)>, TreeError> {
+        let Some((head, (id, marked))) = self.head.zip(self.marks.pop_first()) else { return Ok(None) };
         let watcher = self.watchers.get_mut(&id).expect("a watcher is removed with its mark");
         let from = marked.max(watcher.next_revision);
-        let mut found =
+        let found =
             watcher.read_recent(self.hub.registry.lock().recent(watcher.incarnation), from, head.revision);
-        // A page with values could take much memory for as long as a slow client takes for the round.
-        if found.is_none() && self.hub.detail == ChangeDetail::Key {
-            if self.catch_up_page.is_none() && self.marks.len() > OWN_READS_MAX {
-                self.catch_up_page = Some(Box::pin(CatchUpPage::read(self.hub, from)).await);
-            }
-            let page = self.catch_up_page.as_ref().and_then(Option::as_ref);
-            let page =
-                page.filter(|it| it.head.incarnation == watcher.incarnation && it.head.revision >= from);
-            found = page.and_then(|it| {
-                watcher.read_recent(Some(&it.changes), from, head.revision.min(it.head.revision))
-            });
-        }
         let delivery = match found {
-            Some(delivery) => delivery,
-            None => Box::pin(watcher.read_history(self.hub, from, head.revision)).await?,
-        };
-        if let Delivery::Changes { changes, through } = &delivery {
-            watcher.next_revision = from.max(through + 1);
-            self.hub.metrics.events.inc_by(changes.len() as u64);
-            if *through < head.revision {
-                self.behind.insert(id);
-                self.hub.registry.lock().inbox(self.stream).mark(id, through + 1);
+            Some(Delivery::Changes { changes, through }) if changes.is_empty() && through < head.revision => {
+                BoundedDelivery::LargeRevision(through + 1)
             }
+            Some(delivery) => BoundedDelivery::Whole(delivery, memory.empty()),
+            None => Box::pin(watcher.read_history(self.hub, from, head, memory)).await?,
+        };
+        let through = match &delivery {
+            BoundedDelivery::Whole(Delivery::Compacted(_), _) => return Ok(Some((id, delivery))),
+            BoundedDelivery::Whole(Delivery::Changes { changes, through }, _) => {
+                self.hub.metrics.events.inc_by(changes.len() as u64);
+                *through
+            }
+            BoundedDelivery::LargeRevision(revision) => *revision,
+        };
+        watcher.next_revision = from.max(through + 1);
+        if through < head.revision {
+            self.behind.insert(id);
+            self.hub.registry.lock().inbox(self.stream).mark(id, through + 1);
         }
         Ok(Some((id, delivery)))
+    }
+
+    /// A page of the changes for watcher `id`, from a cursor within its [large revision](BoundedDelivery::LargeRevision).
+    ///
+    /// # Errors
+    /// [`TreeRefusal::Compacted`] if that is purged, or the tree was replaced.
+    #[doc(hidden)]
+    pub async fn read_page(
+        &self,
+        id: i64,
+        from: &ChangeCursor,
+        detail: ChangeDetail,
+    ) -> Result<Arc<HistoryPage>, TreeError> {
+        let watcher = &self.watchers[&id];
+        Box::pin(self.hub.read_history(watcher.incarnation, watcher.range.borrowed(), from, detail)).await
     }
 
     /// After a round: its revision, if watcher `id` has everything up to it and started no later. A client resumes from there.
@@ -217,20 +243,8 @@ impl Drop for Subscription<'_> {
     }
 }
 
-impl CatchUpPage {
-    /// After a failure each watcher reads for itself, and meets the error there.
-    async fn read(hub: &WatchHub, from: u64) -> Option<Self> {
-        hub.metrics.history_reads.inc();
-        let (batch, memory) =
-            count_scans_times(2, &hub.feed_memory, hub.tree.changes(KeyRange::ALL, from, hub.detail)).await;
-        let (batch, mut changes) = (batch.ok()?, RecentChanges::starting_at(from));
-        batch.changes.into_iter().for_each(|change| changes.push(change, usize::MAX));
-        let head = FeedHead { incarnation: batch.state.incarnation, revision: batch.next_revision - 1 };
-        Some(Self { changes, head, _memory: memory })
-    }
-}
-
 impl Watcher {
+    /// Stops before the first revision that does not fit.
     fn read_recent(&self, recent: Option<&RecentChanges>, from: u64, mut through: u64) -> Option<Delivery> {
         let (mut changes, mut bytes) = (Vec::<Arc<TreeChange>>::new(), 0);
         let recent = recent?;
@@ -241,10 +255,9 @@ impl Watcher {
         let recent = recent.changes(self.range.borrowed(), from)?;
         for change in recent.take_while(move |change| change.revision() <= through) {
             bytes += change.memory_bytes();
-            if bytes > DELIVERY_BYTES_MAX
-                && changes.last().is_some_and(|last| last.revision() < change.revision())
-            {
+            if bytes > DELIVERY_BYTES_MAX && !changes.is_empty() {
                 through = change.revision() - 1;
+                changes.retain(|change| change.revision() <= through);
                 break;
             }
             changes.push(change.clone());
@@ -252,49 +265,104 @@ impl Watcher {
         Some(Delivery::Changes { changes, through })
     }
 
-    /// A shortage of memory must not fail the stream: clients take that error as final for all its watchers.
-    async fn read_history(&mut self, hub: &WatchHub, from: u64, through: u64) -> Result<Delivery, TreeError> {
-        hub.metrics.history_reads.inc();
-        let shortages = std::mem::take(&mut self.shortages);
-        match hub.tree.changes(self.range.borrowed(), from, self.detail).await {
-            Ok(batch) if batch.state.incarnation == self.incarnation => {
-                let changes = batch
-                    .changes
-                    .into_iter()
-                    .take_while(|change| change.revision() <= through)
-                    .map(Arc::new)
-                    .collect();
-                Ok(Delivery::Changes { changes, through: through.min(batch.next_revision - 1) })
+    async fn read_history(
+        &self,
+        hub: &WatchHub,
+        from: u64,
+        head: FeedHead,
+        account: &MemoryAccount,
+    ) -> Result<BoundedDelivery, TreeError> {
+        let (bytes, start) = (COPIES * PAGE_BYTES as usize, ChangeCursor::start_of(from));
+        let mut memory = account.reserve_without_deadline(bytes..=bytes).await;
+        // The shared pages may still have a tree that was replaced.
+        let page = if head.incarnation == self.incarnation {
+            hub.read_history(self.incarnation, self.range.borrowed(), &start, self.detail).await
+        } else {
+            Err(TreeRefusal::Compacted.into())
+        };
+        let page = match page {
+            Ok(page) if page.next.revision() == from => return Ok(BoundedDelivery::LargeRevision(from)),
+            Ok(page) => page,
+            Err(error) => {
+                return Ok(BoundedDelivery::Whole(as_compacted(hub, error).await?, account.empty()));
             }
-            Ok(_) | Err(TreeError::Refused(TreeRefusal::Compacted)) => {
-                Ok(Delivery::Compacted(hub.tree.state().await?.compacted.max(1)))
-            }
-            Err(TreeError::Call(Error::Rejected { code: Code::Overloaded, .. }))
-                if shortages < SHORTAGES_MAX =>
-            {
-                self.shortages = shortages + 1;
-                Ok(Delivery::Changes { changes: Vec::new(), through: through.min(from.saturating_sub(1)) })
-            }
-            Err(TreeError::Call(
-                error @ Error::Rejected { code: Code::Overloaded | Code::BatchTooLarge, .. },
-            )) => {
-                tracing::warn!(tree = hub.tree.name(), from, %error, "cancelling a watcher as compacted: its next events find no memory");
-                Ok(Delivery::Compacted(from + 1))
-            }
-            Err(error) => Err(error),
+        };
+        let through = head.revision.min(page.next.revision() - 1);
+        let changes = page.changes[..page.changes.partition_point(|it| it.revision() <= through)].to_vec();
+        memory.shrink_to(COPIES * changes.iter().map(|it| it.memory_bytes()).sum::<usize>());
+        Ok(BoundedDelivery::Whole(Delivery::Changes { changes, through }, memory))
+    }
+}
+
+/// A compaction ends one watcher, and any other error its subscription.
+async fn as_compacted(hub: &WatchHub, error: TreeError) -> Result<Delivery, TreeError> {
+    match error {
+        TreeError::Refused(TreeRefusal::Compacted) => {
+            Ok(Delivery::Compacted(hub.tree.state().await?.compacted.max(1)))
         }
+        error => Err(error),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::feed::FeedSink;
+    use crate::registry::WatchRegistry;
+    use client::tree::ChangePage;
+    use parking_lot::Mutex;
+    use proto::{Record, Reply, Revision, Version};
+    use trees::TreePage;
+    use trees::layout::TreeRoot;
+
+    /// A write of 100 kB to the key `a`.
+    fn change(revision: u64) -> TreeChange {
+        let state = proto::encode(&TreeState::default());
+        let record = || Record { key: &[], value: &state, version: Version(0), revision: Revision(0) };
+        let reply = Reply::Page { records: vec![record(), record()], more: false };
+        let mut page = TreePage::decode(TreeRoot::parse(b"{t}").unwrap(), &reply, &Bytes::new()).unwrap();
+        let entry = &mut page.rows[0].entry;
+        (entry.key, entry.value, entry.counters.modified) = ("a".into(), vec![0; 100_000].into(), revision);
+        page.rows.remove(0)
+    }
+
+    /// A delivery ends before a revision that is too large for it, even if it is empty then.
+    #[test]
+    fn a_delivery_is_bounded() {
+        let (range, detail) = (KeyRange::Key("a".into()), ChangeDetail::Value);
+        let watcher = Watcher { range, detail, incarnation: 0, next_revision: 1 };
+        let mut recent = RecentChanges::starting_at(1);
+        [1, 2, 2, 2].into_iter().for_each(|revision| recent.push(change(revision), usize::MAX));
+        for (from, count) in [(1, 1), (2, 0)] {
+            let delivery = watcher.read_recent(Some(&recent), from, 2);
+            assert!(
+                matches!(delivery, Some(Delivery::Changes { changes, through: 1 }) if changes.len() == count)
+            );
+        }
+    }
+
+    /// The first page of a revision marks its watchers when the last has come, and also those that were added in between.
+    #[test]
+    fn a_revision_of_several_pages_marks_at_its_end() {
+        let registry = Mutex::new(WatchRegistry::new(0));
+        let (stream, state) = (registry.lock().add_stream(Arc::default()), TreeState::default());
+        registry.skip_to(&state);
+        let within = ChangeCursor { key: "b".into(), ..ChangeCursor::start_of(1) };
+        let pages =
+            [(vec![change(1)], within, vec![]), (vec![], ChangeCursor::start_of(2), vec![(0, 1), (1, 1)])];
+        for (id, (changes, next, marks)) in (0..).zip(pages) {
+            registry.lock().add_watcher((stream, id), KeyRange::Key("a".into()), 1);
+            registry.lock().inbox(stream).marks.clear();
+            registry.publish(&registry.position().unwrap(), ChangePage { state, changes, next });
+            assert_eq!(Vec::from_iter(registry.lock().inbox(stream).marks.clone()), marks);
+        }
+    }
 
     /// A watcher that lacks nothing up to the round's head reads no history, although the feed has dropped later revisions.
     #[test]
     fn a_current_watcher_reads_no_history() {
         let (range, detail) = (KeyRange::Key(Bytes::from_static(b"a")), ChangeDetail::Key);
-        let watcher = Watcher { range, detail, incarnation: 1, next_revision: 8, shortages: 0 };
+        let watcher = Watcher { range, detail, incarnation: 1, next_revision: 8 };
         let recent = RecentChanges::starting_at(9);
         let delivery = watcher.read_recent(Some(&recent), 8, 7);
         assert!(matches!(delivery, Some(Delivery::Changes { changes, through: 7 }) if changes.is_empty()));

@@ -24,7 +24,10 @@ pub struct WatcherMemory {
 
 impl WatcherBudget {
     pub(crate) fn new(memory: &RequestMemory, gauge: Gauge) -> Self {
-        let bytes_max = CACHE_SHARES * memory.cache_bytes(BYTES_MAX / CACHE_SHARES);
+        Self::with_capacity(CACHE_SHARES * memory.cache_bytes(BYTES_MAX / CACHE_SHARES), gauge)
+    }
+
+    pub(crate) fn with_capacity(bytes_max: usize, gauge: Gauge) -> Self {
         Self { budget: FairBudget::new("watchers of a tree", bytes_max), bytes_max, gauge }
     }
 
