@@ -44,7 +44,7 @@ pub(crate) const BANDWIDTH_PROBE: u8 = 10;
 /// A node asks whether it still leads the groups whose reads wait.
 pub(crate) const LEADERSHIP_QUERY: u8 = 11;
 
-/// A replica asks another for a value that its own disk has lost.
+/// A replica asks another for a value that its own disk has lost, or is slow to deliver.
 pub(crate) const VALUE: u8 = 12;
 
 /// Handles other nodes' requests on the request lane, apart from Raft's messages.

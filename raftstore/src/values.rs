@@ -18,6 +18,7 @@ pub(crate) mod chunk;
 pub(crate) mod eviction;
 pub(crate) mod file;
 pub(crate) mod file_set;
+pub(crate) mod hedge;
 pub(crate) mod location;
 pub(crate) mod memory;
 pub(crate) mod read;

@@ -7,10 +7,14 @@ use kvserver_machine::KvMachine;
 use operations::Reply;
 use proto::{Code, Error};
 use raftstore::{Group, PinnedValue, ValueReadError};
+use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// About what a pinned value takes.
 const PINNED_VALUE_BYTES: usize = 128;
+
+/// How often a read that waits for the disk checks whether its node still leads.
+const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The replies to a batch of reads, as they leave the machine.
 #[derive(Default)]
@@ -34,9 +38,7 @@ impl PartialReplies {
             answers.iter().map(EncodedReply::encoded_len).sum::<usize>() + cold.len() * PINNED_VALUE_BYTES;
         let values = match group.reserve_waiting_replies(bytes) {
             None => Err(Error::new(Code::Overloaded, "too many reads wait for the disk")),
-            Some(_reserved) => timeout_at(deadline, group.read_values(&cold))
-                .await
-                .map_err(|_| Error::new(Code::Timeout, "value was not read from disk in time")),
+            Some(_reserved) => read_values(group, &cold, deadline).await,
         };
         let values = match values.map_err(EncodedReply::from_error) {
             Ok(values) => values,
@@ -60,6 +62,31 @@ impl PartialReplies {
             };
         }
         answers
+    }
+}
+
+/// Gives up once this node has handed its leadership over, so that the router repeats the read at the successor. Other replicas
+/// cannot stand in for a hanging disk if the key was overwritten meanwhile.
+async fn read_values(
+    group: &Group<KvMachine>,
+    cold: &[PinnedValue],
+    deadline: Instant,
+) -> Result<Vec<Result<Bytes, ValueReadError>>, Error> {
+    let (was_leader, mut read) = (group.leads(), group.read_values(cold));
+    loop {
+        let until = deadline.min(Instant::now() + LEADERSHIP_CHECK_INTERVAL);
+        if let Ok(values) = timeout_at(until, &mut read).await {
+            return Ok(values);
+        }
+        if until == deadline {
+            return Err(Error::new(Code::Timeout, "value was not read from disk in time"));
+        }
+        if was_leader && !group.leads() {
+            return Err(Error::new(
+                Code::Unavailable,
+                "the leader changed while the value was read from disk",
+            ));
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 use super::Group;
 use crate::storage::increment_by;
 use crate::values::chunk::PinnedChunk;
+use crate::values::hedge::read_hedged;
 use crate::values::read::{PinnedValue, ValueReadError};
 use crate::values::scrub::find_unreadable;
 use crate::values::store::WAITING_REPLY_BYTES_MAX;
@@ -28,12 +29,12 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// Reads values from this node's disk, and those that it has lost from other replicas. Has no timeout.
+    /// Reads values from this node's disk, and from other replicas those that it has lost or is slow to deliver. Has no timeout.
     pub fn read_values<'a>(
         &'a self,
         values: &'a [PinnedValue],
     ) -> BoxFuture<'a, Vec<Result<Bytes, ValueReadError>>> {
-        self.inner.value_reader.read_boxed(values)
+        read_hedged(&self.inner.value_reader, values)
     }
 
     /// One step of a pass through the values in files that are known to be damaged; `cursor` is empty at first. Returns those that

@@ -22,6 +22,9 @@ const FUTILE_ROUNDS_MAX: usize = 3;
 /// The pause after eviction could free nothing.
 const STALL_PAUSE: Duration = Duration::from_secs(1);
 
+/// The longest wait for the extents that a tail is merged with. New data waits for eviction, and must not wait for a read that hangs.
+const MERGE_READ_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// See the [module](self).
 pub(crate) struct ValueEvictor {
     store: Arc<NodeValueState>,
@@ -138,8 +141,12 @@ async fn evict_step(shared: &SharedStateMachine, bytes_max: u64, can_write: bool
         (before - machine.value_usage().memory_bytes, step.is_round_complete, appended)
     });
     let Some((mut freed_bytes, is_round_complete, appended)) = step else { return (0, true) };
-    // One that cannot be read stays until it is repaired.
-    for (pinned, bytes) in appended.iter().zip(read_pinned(&appended).await) {
+    if appended.is_empty() || shared.values.store.disk_reads().latency() >= MERGE_READ_TIMEOUT {
+        return (freed_bytes, is_round_complete);
+    }
+    let extents = tokio::time::timeout(MERGE_READ_TIMEOUT, read_pinned(&appended)).await.unwrap_or_default();
+    // A tail whose extents cannot be read stays in memory until a later round.
+    for (pinned, bytes) in appended.iter().zip(extents) {
         let Ok(bytes) = bytes else { continue };
         let rewritten = shared.update_values(|machine, files| {
             let before = machine.value_usage().memory_bytes;

@@ -24,10 +24,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The timeout for a member's answer.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many values one caller fetches at once.
-const FETCHES_MAX: usize = 8;
+/// How many values one caller fetches at once, and how many hedged reads a node has in flight to one peer.
+pub(super) const FETCHES_MAX: usize = 8;
 
 /// The members that did not answer, and that a caller does not ask again.
 pub(super) type SilentMembers = Mutex<BTreeSet<NodeId>>;
@@ -67,11 +67,15 @@ impl ValueReader {
         &'a self,
         values: &'a [PinnedValue],
     ) -> BoxFuture<'a, Vec<Result<Bytes, ValueReadError>>> {
-        Box::pin(self.read(values))
+        Box::pin(async move { self.complete_read(values, read_pinned(values).await).await })
     }
 
-    async fn read(&self, values: &[PinnedValue]) -> Vec<Result<Bytes, ValueReadError>> {
-        let mut results = read_pinned(values).await;
+    /// Replaces the failures among the `results` of this node's disk, and caches the values.
+    pub(super) async fn complete_read(
+        &self,
+        values: &[PinnedValue],
+        mut results: Vec<Result<Bytes, ValueReadError>>,
+    ) -> Vec<Result<Bytes, ValueReadError>> {
         let copies = self.replace_failures(values, &mut results, &SilentMembers::default()).await;
         let memory = &self.shared.values.store.memory;
         let returns = |(pinned, _): &(&PinnedValue, _)| match pinned.value.caching {
@@ -147,17 +151,15 @@ impl ValueReader {
         if let Some(bytes) = self.copy_from_memory(value) {
             return Ok(bytes);
         }
-        let (members, voters, purged) = {
+        let (members, voters) = {
             let metrics = self.metrics.borrow_watched();
             let members = metrics.membership_config.membership().nodes().map(|(node, _)| NodeId(*node));
             (
                 Vec::from_iter(members.filter(|node| *node != self.node)),
                 Vec::from_iter(metrics.membership_config.membership().voter_ids().map(NodeId)),
-                metrics.purged.map_or(0, |id| id.index()),
             )
         };
-        let question =
-            Bytes::from([&self.group.0.to_le_bytes(), &purged.to_le_bytes(), &value.id[..]].concat());
+        let question = self.encode_question(value);
         let (range, mut copies, mut undecided) = (value.range(), Vec::<(NodeId, Bytes)>::new(), None);
         for node in members {
             match self.call_member(node, question.clone(), silent).await {
@@ -182,6 +184,11 @@ impl ValueReader {
             return Err(FetchError::Disputed(*other, last));
         }
         self.accept_copy(bytes, undecided.is_none()).await
+    }
+
+    pub(super) fn encode_question(&self, value: &ColdValue) -> Bytes {
+        let purged: u64 = self.metrics.borrow_watched().purged.map_or(0, |id| id.index());
+        Bytes::from([&self.group.0.to_le_bytes(), &purged.to_le_bytes(), &value.id[..]].concat())
     }
 
     /// A copy `is_unanimous` if no other voter can have different bytes, so that there is nobody to outvote.

@@ -7,9 +7,10 @@ use crate::capacity::reserve::DiskReserve;
 use crate::capacity::reserve::loan::SnapshotSpaceGuard;
 use crate::disk::{DiskReadPool, run_blocking_io};
 use crate::error::StorageError;
-use proto::FormatLevel;
+use proto::{FormatLevel, NodeId};
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use tokio::sync::Semaphore;
 
 /// The most memory of replies that wait for values.
@@ -26,6 +27,8 @@ pub(crate) struct NodeValueState {
     pub(crate) counters: ValueCounters,
     /// The memory of replies that wait for values, in bytes.
     pub(crate) waiting_replies: Arc<Semaphore>,
+    /// Bounds the hedged reads that are in flight to each peer.
+    pub(super) hedged_reads: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
     /// Held while a replica copies values to reclaim space, so that the room which it has measured stays its own.
     pub(super) reclaiming: tokio::sync::Mutex<()>,
     /// These bound the memory of all replicas' verifications: a permit for a batch of values, and the lock for a snapshot and a log.
@@ -49,6 +52,7 @@ impl NodeValueState {
             memory,
             counters,
             waiting_replies: Arc::new(Semaphore::new(WAITING_REPLY_BYTES_MAX)),
+            hedged_reads: Mutex::default(),
             reclaiming: Default::default(),
             verifying_values: Semaphore::new(VERIFYING_REPLICAS_MAX),
             verifying_tables: Default::default(),

@@ -3,6 +3,7 @@
 mod identity;
 mod lost_values;
 mod power_loss;
+mod slow_reads;
 mod space;
 mod verification;
 
