@@ -16,13 +16,16 @@ use bytes::Bytes;
 use proto::Operation;
 use std::collections::BTreeMap;
 
-pub(crate) const ROOT: &[u8] = b"{t}";
+/// The root of the tree in memory.
+#[doc(hidden)]
+pub const ROOT: &[u8] = b"{t}";
 
 type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// A shard with one tree.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct MemoryShard {
+#[doc(hidden)]
+pub struct MemoryShard {
     pub(crate) records: Records,
     pub(crate) state: Option<Vec<u8>>,
     pub(crate) timers: BTreeMap<Vec<u8>, u64>,
@@ -110,7 +113,7 @@ pub fn samples() -> Vec<Vec<u8>> {
 
 impl MemoryShard {
     /// Passes the result through its encoding.
-    pub(crate) fn apply(
+    pub fn apply(
         &mut self,
         root: TreeRoot<'_>,
         command: &TreeCommand<'_>,
@@ -120,7 +123,8 @@ impl MemoryShard {
             .expect("an outcome decodes")
     }
 
-    pub(crate) fn answer(&self, query: &[u8], bytes_max: u32) -> Option<TreePage> {
+    /// `None` if the query is refused.
+    pub fn answer(&self, query: &[u8], bytes_max: u32) -> Option<TreePage> {
         let operation = Operation::Last { prefix: ROOT, before: Some(query), limit: 0, bytes_max };
         let reply =
             answer(&operation, (Some(&self.records), self.state.as_deref()), |value, _| value).ok()?;
@@ -132,7 +136,7 @@ impl MemoryShard {
     }
 
     /// Returns how many timers fired.
-    pub(crate) fn advance(&mut self, ms: u64) -> usize {
+    pub fn advance(&mut self, ms: u64) -> usize {
         self.now_ms += ms;
         let mut fired = 0;
         while let Some((timer, _)) = self.timers.iter().find(|(_, due_ms)| **due_ms <= self.now_ms) {
