@@ -43,6 +43,10 @@
 //!
 //! [`random_operator`] is a third mode, with an operator's procedures and mistakes in place of the faults.
 //!
+//! # Liveness
+//!
+//! [`liveness`] is a fourth mode, which times requests during a sequence of faults.
+//!
 //! # Whether it would notice
 //!
 //! [`mutants`] leaves out one guarantee of the product after the other, and a run must fail: see
@@ -57,6 +61,7 @@ pub mod disk;
 pub mod faults;
 pub mod fleet;
 pub mod http;
+pub mod liveness;
 pub mod mutants;
 pub mod node_returns;
 pub mod operator;

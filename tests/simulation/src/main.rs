@@ -64,6 +64,9 @@ struct Cli {
     /// Runs a random operator's procedures and mistakes, in place of the faults. It ignores --seconds
     #[arg(long, conflicts_with_all = ["services", "lying_disks", "timeline", "page"])]
     operator: bool,
+    /// Checks that a healthy majority serves within 5 s during a sequence of faults. It ignores --seconds
+    #[arg(long, conflicts_with_all = ["services", "operator", "mutation", "lying_disks", "timeline"])]
+    liveness: bool,
     /// The kinds of pauses to choose from [default: freeze for every third seed, else stop,suspend]
     #[arg(long, requires = "services", value_name = "KINDS", value_delimiter = ',')]
     pauses: Vec<PauseKind>,
@@ -107,6 +110,8 @@ fn run(cli: &Cli, seed: u64) -> anyhow::Result<bool> {
     let recorder = cli.timeline.as_ref().map(|_| TimelineRecorder::new(GroupId(cli.group)));
     let mut report = if cli.services {
         services::run(Scenario { seed, duration, pause_kinds: cli.pauses.clone() }, cli.trace)?
+    } else if cli.liveness {
+        simulation::liveness::run(seed, cli.trace)?
     } else if cli.operator {
         simulation::random_operator::run(seed, mutation, cli.trace)?
     } else {
@@ -148,7 +153,13 @@ fn main() -> anyhow::Result<ExitCode> {
             return Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         None => {
-            let mode: &[&str] = if cli.operator { &["--operator"] } else { &[] };
+            let mode: &[&str] = if cli.operator {
+                &["--operator"]
+            } else if cli.liveness {
+                &["--liveness"]
+            } else {
+                &[]
+            };
             let Cli { first, seeds, seconds, processes, mutation, page, services, pauses, .. } = cli;
             if let Some(Mutations(named)) = mutation {
                 let found =

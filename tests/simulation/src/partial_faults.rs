@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The longest time without a write, with the default timeouts.
-const OUTAGE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(5);
 
 /// How long a fault lasts while writes are timed: long enough for a slow leader to step down in its own time, too.
 const TIMED: Duration = Duration::from_secs(18);

@@ -5,6 +5,7 @@
 mod balancing;
 mod child;
 mod determinism;
+mod liveness;
 mod mutations;
 mod orders;
 mod random_operator;
