@@ -24,11 +24,8 @@ use tokio::time::Instant;
 /// How long a shard may take to prepare, while the others hold their locks.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The prepare timeout if the parts together exceed one log entry, or every shard has a part.
+/// The prepare timeout if the parts together exceed one log entry, every shard has a part, or an attempt has timed out.
 const BULK_PREPARE_TIMEOUT: Duration = Duration::from_millis(BULK_PREPARE_MS);
-
-/// Groups that take longer than this for a read get the bulk timeout to prepare.
-const SLOW_READ_TIME: Duration = Duration::from_millis(250);
 
 impl TransactionExecution {
     /// Commits a plan if all its guards hold; `decider` selects the deciding shard if that matters. The shard of a receipt always
@@ -227,7 +224,7 @@ impl TransactionExecution {
     }
 
     /// After a timeout, waits until all groups answer, so that one without a quorum does not keep the others' keys locked
-    /// by one attempt after another. Returns whether they answer slowly.
+    /// by one attempt after another. Returns whether there was a timeout: their disks may be slow, which no read shows.
     async fn wait_for_groups_after_timeout(
         &self,
         others: &[ShardId],
@@ -237,14 +234,7 @@ impl TransactionExecution {
             return Ok(false);
         }
         let all = [others, &[decider]].concat();
-        // The first reads may have waited for an election.
-        for _ in 0..2 {
-            let began = Instant::now();
-            self.shards.probe_groups(&all, self.transaction.deadline, self.transaction.request_id).await?;
-            if began.elapsed() < SLOW_READ_TIME {
-                return Ok(false);
-            }
-        }
+        self.shards.probe_groups(&all, self.transaction.deadline, self.transaction.request_id).await?;
         Ok(true)
     }
 

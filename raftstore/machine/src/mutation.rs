@@ -34,7 +34,7 @@ pub enum Mutation {
     RestoreSnapshotWithoutTail,
     /// A frozen shard's source decides the move's outcome from a map that is older than the move.
     IgnoreEpoch,
-    /// A leader treats a reply to entries as a reply to the empty requests that it sent later.
+    /// A leader confirms reads by the replies that have committed its earlier entries.
     BelieveOldAnswers,
     /// Transactions lock keys for which writers wait, and rely on what should have expired.
     StarveWriters,

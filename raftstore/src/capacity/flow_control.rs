@@ -99,16 +99,32 @@ pub(crate) struct LogFlowControl {
     log_bytes_max: watch::Sender<u64>,
     /// Total time that writers have waited since this replica started.
     waited_micros: AtomicU64,
+    /// Has a receiver for each write that overdraws the queue of the node's log writer.
+    queue_overdrafts: watch::Sender<()>,
 }
 
 impl LogFlowControl {
     pub(crate) fn new(config: &RaftConfig, log_bytes: Box<dyn Fn() -> u64 + Send + Sync>) -> Self {
         let log_bytes_max = watch::Sender::new(u64::MAX);
-        Self { config: config.clone(), log_bytes, log_bytes_max, waited_micros: AtomicU64::new(0) }
+        Self {
+            config: config.clone(),
+            log_bytes,
+            log_bytes_max,
+            waited_micros: AtomicU64::new(0),
+            queue_overdrafts: watch::Sender::new(()),
+        }
+    }
+
+    /// Makes writers wait for an overdrawn queue, too.
+    pub(crate) fn with_queue_overdrafts(self, queue_overdrafts: watch::Sender<()>) -> Self {
+        Self { queue_overdrafts, ..self }
     }
 
     /// Waits until the log may grow. What is let in at once may exceed the bound, so let it be an entry or two.
     pub(crate) async fn wait_for_log_capacity(&self) {
+        if !self.queue_overdrafts.is_closed() {
+            self.queue_overdrafts.closed().await;
+        }
         if !self.should_block_writers() {
             return;
         }

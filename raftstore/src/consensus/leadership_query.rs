@@ -9,7 +9,7 @@
 //! and the follower's openraft does not wake.
 //!
 //! This is only a fast path. Whatever it cannot confirm quickly, [`read_index`](super::read_index) leaves to Raft heartbeats:
-//! a new leader, a joint membership, slow links or disks, and peers of an earlier release, which reject the query.
+//! a new leader, a joint membership, slow links, and peers of an earlier release, which reject the query.
 
 use super::state_machine::adapter::Raft;
 use crate::codec::{DecodeResult, take_u64};

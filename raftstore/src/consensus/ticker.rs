@@ -1,6 +1,6 @@
 //! A replica's timers: a leader's heartbeats and quorum check, and a follower's [election timer](election_timer).
 //!
-//! openraft's own ticks are off. They would wake an idle replica five times per heartbeat, and they tie the timeouts of
+//! openraft's own timers are off. They know nothing of sleeping groups or slow disks, and they tie the timeouts of
 //! requests to those of elections; see [`RaftConfig::to_openraft`]. In a [quiescent](crate::consensus::quiescence) group
 //! nothing is triggered.
 //!
@@ -17,6 +17,7 @@ use crate::consensus::staleness::StalenessTracker;
 use crate::consensus::step_down::step_down;
 use crate::mutation::{Mutation, is_on};
 use crate::runtime::timer_grid;
+use crate::storage::log::state::GroupStorage;
 use crate::transport::PeerTransport;
 use crate::transport::raft_client::LeaderLeaseExpiredFlag;
 use election_timer::ElectionTimer;
@@ -37,6 +38,7 @@ pub(crate) struct ReplicaTickerTask {
     pub(crate) quiescence: Arc<ReplicaQuiescence>,
     pub(crate) staleness: Arc<StalenessTracker>,
     pub(crate) transport: Arc<PeerTransport>,
+    pub(crate) log: Arc<GroupStorage>,
     /// Turns true once a membership names this very replica.
     pub(crate) may_campaign: watch::Receiver<bool>,
 }
@@ -128,6 +130,7 @@ impl ReplicaTickerTask {
             config,
             quiescence: &quiescence.follower,
             transport,
+            log: &self.log,
             led_until,
             leaderless_terms,
         };

@@ -1,6 +1,6 @@
 //! Leadership transfer.
 //!
-//! openraft never aborts a transfer: the leader accepts no more commands and sends no more heartbeats until another is
+//! Nothing aborts a transfer: the leader accepts no more commands and sends no more heartbeats until another is
 //! elected, whether or not the target got the request. So leadership is offered only to a responsive voter. If that voter
 //! dies at that very moment, the others hold a normal election, and writes pause until then. The caller learns which node
 //! leads afterwards.

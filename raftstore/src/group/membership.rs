@@ -12,8 +12,8 @@
 //! - **A node is added only if none of its replicas is a member.** Between a lost voter and its successor on the same node
 //!   there is a committed membership without either, so no quorum ever counts one for the other.
 //!
-//! The leader makes changes one at a time: a learner is added, catches up, and is promoted through a joint configuration. If
-//! a leader leaves a joint configuration behind, this module makes the next leader complete it.
+//! The leader makes changes one at a time: a learner is added, catches up, and is promoted. A change takes one entry if all old
+//! and new majorities overlap, and else a joint configuration. If a leader leaves one behind, this module makes the next leader complete it.
 
 use super::leader_log::LeaderChangeLogger;
 use super::leadership::most_up_to_date;
@@ -133,7 +133,7 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// Makes exactly `voters` the group's voters, through one joint configuration; former voters not among them are removed.
+    /// Makes exactly `voters` the group's voters, in one change; former voters not among them are removed.
     /// All of `voters` must be members that have caught up.
     ///
     /// # Errors

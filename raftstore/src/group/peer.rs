@@ -29,11 +29,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// A replica whose entries have waited this long for a sync confirms its leader only in reply to heartbeats.
-const SLOW_SYNC_WAIT: Duration = Duration::from_millis(50);
 
 /// Why receiving a snapshot was aborted.
 const OUTVOTED: &str = "its sender is no longer the leader, or the replica has stopped";
@@ -75,14 +71,12 @@ impl SharedReplicaState {
     }
 
     /// Answers its part of a [leadership query](crate::consensus::leadership_query). A sole voter refuses, because its disk is
-    /// unconfirmed. So does a replica whose disk is slow: a heartbeat waits for its sync, and a read's duration is how
-    /// transactions learn that a group cannot commit.
+    /// unconfirmed.
     pub(super) fn confirms_leader(&self, leader: NodeId, term: u64) -> bool {
         if !self.established.load(Ordering::Acquire) || self.is_sole_voter() {
             return false;
         }
-        let view = &self.log.lock_state().view;
-        view.vote == Some(Vote::new_committed(term, leader.0)) && view.tail.sync_wait() < SLOW_SYNC_WAIT
+        self.log.lock_state().view.vote == Some(Vote::new_committed(term, leader.0))
     }
 }
 
@@ -197,7 +191,9 @@ impl RaftMessageHandler for SharedReplicaState {
         if let Some(rejection) = self.quiescence.reject_during_lease(&request) {
             return ready(Ok(rejection)).boxed();
         }
-        if self.pre_votes.refuses(self.id, self.node, &request) {
+        // openraft would grant it after the sync, and so void the election in which it has just voted.
+        let is_voting = self.log.lock_state().view.is_syncing_vote;
+        if is_voting || self.pre_votes.refuses(self.id, self.node, &request) {
             let vote = self.server_metrics.borrow_watched().vote;
             return ready(Ok(VoteResponse::new(vote, request.last_log_id, false))).boxed();
         }

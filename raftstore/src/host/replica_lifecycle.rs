@@ -118,9 +118,13 @@ impl Host {
             let log = log.clone();
             move || log.unpurged_bytes()
         };
-        let flow = Arc::new(LogFlowControl::new(raft_config, Box::new(log_bytes)));
+        let flow = Arc::new(
+            LogFlowControl::new(raft_config, Box::new(log_bytes))
+                .with_queue_overdrafts(log.queue_overdrafts()),
+        );
         let (compacted, log_state) = (log.clone(), log.group.clone());
         let mut machine = OpenraftStateMachine {
+            log: log.clone(),
             shared: shared.clone(),
             snapshots: snapshots.clone(),
             flow: flow.clone(),
@@ -133,7 +137,7 @@ impl Host {
         restore_machine(&mut machine, &mut log).await.map_err(|error| failed(error.to_string()))?;
         let builder = machine.snapshot_builder();
         let stored_vote = log_state.lock_state().view.vote;
-        let raft = openraft::Raft::new(self.config.node.0, openraft, network, log, machine);
+        let raft = openraft::Raft::new(self.config.node.0, openraft, network, log.for_openraft(), machine);
         let supervisor = PanicSupervisor::default();
         let raft =
             supervisor.supervise_spawned_tasks(raft).await.map_err(|error| failed(error.to_string()))?;
@@ -162,6 +166,7 @@ impl Host {
             quiescence: quiescence.clone(),
             staleness: staleness.clone(),
             transport: self.transport.clone(),
+            log: log_state.clone(),
             may_campaign: may_campaign.subscribe(),
         };
         supervisor.supervise_spawned_tasks(async { drop(RaftRuntime::spawn(ticker.run())) }).await;

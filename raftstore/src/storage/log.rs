@@ -6,6 +6,7 @@
 
 pub(crate) mod damage;
 pub(crate) mod index;
+pub(crate) mod prefetch;
 pub(crate) mod quarantine;
 pub(crate) mod queue;
 pub(crate) mod record;
@@ -33,7 +34,8 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 
 /// How often a disk read is attempted if its entries are moved or purged meanwhile.
 const READ_ATTEMPTS: usize = 8;
@@ -47,6 +49,8 @@ const KEPT_TAIL_SHARE: usize = 32;
 pub(crate) struct GroupLog {
     handle: Arc<StorageCloseGuard>,
     pub(crate) group: Arc<GroupStorage>,
+    /// See [`Self::for_openraft`].
+    serves_openraft: bool,
 }
 
 /// The entries that a read must fetch.
@@ -59,7 +63,17 @@ struct LogReadPlan {
 
 impl GroupLog {
     pub(crate) fn new(handle: Arc<StorageCloseGuard>, group: Arc<GroupStorage>) -> Self {
-        Self { handle, group }
+        Self { handle, group, serves_openraft: false }
+    }
+
+    /// The handle that openraft gets. Its writes overdraw a full [`queue`], and its streams defer payloads; see [`prefetch`].
+    pub(crate) fn for_openraft(self) -> Self {
+        Self { serves_openraft: true, ..self }
+    }
+
+    /// Has a receiver for each write of this node that overdraws the [`queue`].
+    pub(crate) fn queue_overdrafts(&self) -> watch::Sender<()> {
+        self.shared_storage().queue.overdrafts.clone()
     }
 
     fn shared_storage(&self) -> &Arc<SharedStorage> {
@@ -83,7 +97,7 @@ impl GroupLog {
         self.group.lock_state().view.tail.release_before(index.saturating_add(1), kept_bytes);
     }
 
-    /// Waits for queue capacity, then updates the view and queues the operation in one step.
+    /// Takes queue capacity, then updates the view and queues the operation in one step.
     async fn enqueue_log_operation(
         &self,
         operation: LogWriteOperation,
@@ -92,13 +106,14 @@ impl GroupLog {
     ) -> Result<(), StorageError> {
         let shared = self.shared_storage();
         let mut item = QueuedWrite::new(&self.group, operation, done);
-        item.permit = match shared.queue.acquire_capacity(item.bytes).await {
-            None => {
-                item.done.complete(Err(shared.stop_error()));
-                return Err(shared.stop_error());
-            }
-            room => room,
-        };
+        match self.serves_openraft {
+            true => shared.queue.take_capacity_or_overdraw(&mut item),
+            false => item.permit = shared.queue.acquire_capacity(item.bytes).await,
+        }
+        if item.permit.is_none() && shared.queue.is_closed() {
+            item.done.complete(Err(shared.stop_error()));
+            return Err(shared.stop_error());
+        }
         let refused = {
             let mut state = self.group.lock_state();
             match change(&mut state) {
@@ -308,9 +323,10 @@ impl RaftLogReader<TypeConfig> for GroupLog {
                 }
             }
         });
-        Box::pin(pieces.flat_map(|piece| {
+        let mut budget = prefetch::PayloadBudget::new(self.serves_openraft);
+        Box::pin(pieces.flat_map(move |piece| {
             let items: Vec<io::Result<Entry>> = match piece {
-                Ok(entries) => entries.into_iter().map(Ok).collect(),
+                Ok(entries) => entries.into_iter().map(|entry| Ok(budget.keep_or_defer(entry))).collect(),
                 Err(error) => vec![Err(error.into())],
             };
             stream::iter(items)
@@ -356,16 +372,29 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         self.clone()
     }
 
-    /// Returns once the vote is durable.
+    /// Returns once the vote's term and candidate are durable, which is all that Raft needs (Figure 2). openraft saves the vote
+    /// again when its candidate has won, and would neither send nor answer heartbeats during that sync.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let (tx, rx) = oneshot::channel();
-        self.enqueue_log_operation(
-            LogWriteOperation::Vote(*vote),
-            WriteCompletionCallback::Waiter(tx),
-            |_| Ok(()),
-        )
-        .await?;
-        Ok(rx.await.unwrap_or(Err(StorageError::Closed))?)
+        let (operation, saved) = (LogWriteOperation::Vote(*vote), self.group.lock_state().view.vote);
+        if vote.is_committed() && saved == Some(Vote::new(vote.leader_id.term, vote.leader_id.voted_for)) {
+            let show = |state: &mut GroupLogState| {
+                state.view.vote = Some(*vote);
+                Ok(())
+            };
+            return Ok(self
+                .enqueue_log_operation(operation, WriteCompletionCallback::Unawaited, show)
+                .await?);
+        }
+        let (began, (tx, rx)) = (Instant::now(), oneshot::channel());
+        let begin = |state: &mut GroupLogState| {
+            state.view.is_syncing_vote = true;
+            Ok(())
+        };
+        self.enqueue_log_operation(operation, WriteCompletionCallback::Waiter(tx), begin).await?;
+        rx.await.unwrap_or(Err(StorageError::Closed))?;
+        let view = &mut self.group.lock_state().view;
+        (view.is_syncing_vote, view.last_vote_sync) = (false, Some(began..Instant::now()));
+        Ok(())
     }
 
     /// Queues the commit index; it reaches the disk with the next write, or when the storage closes.

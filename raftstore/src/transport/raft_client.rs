@@ -44,6 +44,9 @@ type OpenraftSnapshot<D> = openraft::type_config::alias::SnapshotOf<TypeConfig, 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
+/// How much longer than other replies a vote may take: it waits for the voter's sync in progress, and for its own.
+const VOTE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Whether this node's lease as the leader of one group has expired. Another leader may have been elected by then, and have
 /// committed more. So followers are not sent the commit index: they would take it for the latest one.
 #[derive(Clone, Debug, Default)]
@@ -256,7 +259,13 @@ impl<D: SnapshotChunkSource> NetVote<TypeConfig> for RaftPeerClient<D> {
     ) -> Result<VoteResponse, RPCError<TypeConfig>> {
         let put = |into: &mut Vec<u8>| message::encode_vote_request(into, &request);
         let response = self
-            .send_rpc(FrameKind::Vote, RPCTypes::Vote, option.hard_ttl(), put, decode_vote_response)
+            .send_rpc(
+                FrameKind::Vote,
+                RPCTypes::Vote,
+                option.hard_ttl() + VOTE_SYNC_TIMEOUT,
+                put,
+                decode_vote_response,
+            )
             .await?;
         self.votes.record_vote((self.peer.id, self.group), &response);
         Ok(response)

@@ -96,15 +96,15 @@ async fn slow_links_fall_back_on_heartbeats() {
     assert!(began.elapsed() <= 20 * 152 * MS + 4 * 101 * MS, "{:?}", began.elapsed());
 }
 
-/// A read takes as long as its followers' slow disks, so that it shows whether the group can commit in time.
+/// A read takes one round trip while its followers sync.
 #[tokio::test(start_paused = true)]
-async fn slow_disks_delay_a_read() {
+async fn slow_disks_delay_no_read() {
     let (cluster, leader) = start(Settings::new(3, 940), MS).await;
     cluster.others(leader).iter().for_each(|other| cluster.rack.disk(*other).set_sync_delay(600 * MS));
     let write = common::task::spawn(cluster.propose(leader, cluster.fresh("w")));
     sleep(100 * MS).await;
     let began = Instant::now();
     cluster.group(leader).read(Journal::len).await.unwrap();
-    assert!(began.elapsed() >= 400 * MS, "{:?}", began.elapsed());
+    assert!(began.elapsed() <= 3 * MS, "{:?}", began.elapsed());
     write.await.unwrap().unwrap();
 }

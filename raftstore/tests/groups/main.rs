@@ -38,6 +38,7 @@ mod persistence;
 mod power;
 mod quiescence;
 mod shrinking;
+mod slow_syncs;
 mod snapshots;
 mod stopping;
 mod tail_cache;

@@ -82,14 +82,19 @@ async fn slow_disks_elect_a_leader() {
     }
 }
 
-/// A cluster on links of 500 ms with a log that takes four probes to bisect, and a leader that has just been elected.
-async fn new_leader_of_long_log() -> (Cluster, u64) {
+/// A cluster on links of 500 ms with a log that takes four probes to bisect, and a leader that has just been elected. Its
+/// follower lacks the last `missing` entries.
+async fn new_leader_of_long_log(missing: u64) -> (Cluster, u64) {
     let mut cluster = Cluster::start(Settings::new(3, 1)).await;
     let former = cluster.leader().await;
     for _ in 0..5_000 {
         cluster.propose(former, cluster.fresh("long")).await.unwrap();
     }
     cluster.write_all().await;
+    cluster.rack.cut_one_way(former, former % 3 + 1);
+    for _ in 0..missing {
+        cluster.propose(former, cluster.fresh("last")).await.unwrap();
+    }
     cluster.rack.network.set_default_link(delay(250 * MS));
     cluster.kill_by(former, Death::Silent);
     let leader = eventually("a leader", ELECTION, || {
@@ -102,15 +107,18 @@ async fn new_leader_of_long_log() -> (Cluster, u64) {
 /// However long the log is, a new leader commits within three round trips: two probes, and the entry.
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_does_not_bisect_its_voters_logs() {
-    let (cluster, leader) = new_leader_of_long_log().await;
-    timeout(1_750 * MS, cluster.propose(leader, cluster.fresh("first"))).await.unwrap().unwrap();
-    cluster.settle().await;
+    for missing in [0, 2] {
+        let (cluster, leader) = new_leader_of_long_log(missing).await;
+        timeout(1_750 * MS, cluster.propose(leader, cluster.fresh("first"))).await.unwrap().unwrap();
+        cluster.settle().await;
+        cluster.end().await;
+    }
 }
 
-/// The probes that a leader answers itself are no sign of life of its follower.
+/// A leader that needs no search of its follower's log dates that follower's last sign of life to the first probe.
 #[tokio::test(start_paused = true)]
 async fn skipped_probes_confirm_no_leader() {
-    let (cluster, leader) = new_leader_of_long_log().await;
+    let (cluster, leader) = new_leader_of_long_log(0).await;
     let (elected_at, follower) =
         (Instant::now(), cluster.up().into_iter().find(|node| *node != leader).unwrap());
     // The first probe is under way, and its reply will come.

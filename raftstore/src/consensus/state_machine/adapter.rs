@@ -3,11 +3,13 @@
 use super::SharedStateMachine;
 use super::builder::{OpenraftSnapshot, SnapshotBuilder};
 use crate::capacity::flow_control::LogFlowControl;
+use crate::storage::log::GroupLog;
+use crate::storage::log::prefetch::is_deferred;
 use crate::storage::snapshot::{SnapshotHandle, SnapshotStore};
-use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
-use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::storage::{EntryResponder, RaftLogReader, RaftStateMachine};
 use std::io;
 use std::sync::Arc;
 
@@ -18,6 +20,8 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, OpenraftStateMachine>;
 pub(crate) struct OpenraftStateMachine {
     pub(crate) shared: Arc<SharedStateMachine>,
     pub(crate) snapshots: SnapshotStore,
+    /// Where deferred payloads are read.
+    pub(crate) log: GroupLog,
     pub(crate) flow: Arc<LogFlowControl>,
     pub(crate) copy_bytes_per_second_max: u64,
 }
@@ -46,8 +50,18 @@ impl RaftStateMachine<TypeConfig> for OpenraftStateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
+        let mut loaded = Vec::<Entry>::new().into_iter();
         while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
+            let (mut entry, responder) = next?;
+            if is_deferred(&entry) {
+                let (id, index) = (entry.log_id, entry.log_id.index());
+                if loaded.as_slice().last().is_none_or(|last| last.log_id < id) {
+                    let end = index + 1 + entries.size_hint().0 as u64;
+                    loaded = self.log.limited_get_log_entries(index, end).await?.into_iter();
+                }
+                let missing = || io::Error::other(format!("the log lacks committed entry {index}"));
+                entry = loaded.find(|it| it.log_id == id).ok_or_else(missing)?;
+            }
             let answers = self.shared.apply_entry(entry.log_id, entry.payload, responder.is_some())?;
             if let Some(responder) = responder {
                 responder.send(answers);

@@ -6,11 +6,12 @@
 //! ```
 //!
 //! Each timeout is drawn anew between the shortest and the longest election timeout. openraft ignores the first attempt while
-//! it follows a leader, so it counts only after a restart, a transfer or a failed election.
+//! it follows a leader, so it counts only after a transfer or a failed election.
 //!
 //! A pre-vote changes no term, and replies count for whichever round is open when they arrive. So attempts may follow each
 //! other faster than a round trip, and slow links need no longer timeouts. A vote waits for two disks, however, and the next
-//! election voids it. So the timeouts grow from the third term without a leader on.
+//! election voids it. So a timeout begins once this replica's vote is durable and the other disk has had as long, and the
+//! timeouts grow from the third term without a leader on.
 //!
 //! A former leader abstains until the others have had time to elect one of themselves. Its log is usually the longest, so it
 //! would win back what it could not serve.
@@ -19,6 +20,7 @@ use crate::config::RaftConfig;
 use crate::consensus::quiescence::follower::FollowerQuiescence;
 use crate::consensus::state_machine::adapter::Raft;
 use crate::runtime::{random, timer_grid};
+use crate::storage::log::state::GroupStorage;
 use crate::transport::{PeerTransport, PendingConnection};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, ServerState};
@@ -42,6 +44,7 @@ pub(super) struct ElectionTimer<'a> {
     pub(super) config: &'a RaftConfig,
     pub(super) quiescence: &'a FollowerQuiescence,
     pub(super) transport: &'a PeerTransport,
+    pub(super) log: &'a GroupStorage,
     /// When this replica last ceased to lead.
     pub(super) led_until: Option<Instant>,
     /// How many terms have begun since the last one whose leader it knew.
@@ -67,6 +70,11 @@ impl ElectionTimer<'_> {
             }
             if let Some(led_until) = self.led_until.filter(|_| !vote.is_committed()) {
                 due = due.max(led_until + self.config.election_timeout_max() * ABSTENTION_TIMEOUTS);
+            }
+            if !vote.is_committed()
+                && let Some(synced) = self.votes_synced_at()
+            {
+                due = due.max(synced + timeout);
             }
             if now < due {
                 self.sleep_towards(due).await;
@@ -95,6 +103,12 @@ impl ElectionTimer<'_> {
         while self.raft.trigger().elect(false).await.is_ok() {
             sleep(SOLE_VOTER_TIMEOUT).await;
         }
+    }
+
+    /// When voters with disks like this one have synced their votes. Bounded, because this disk may have hung alone.
+    fn votes_synced_at(&self) -> Option<Instant> {
+        let own = self.log.lock_state().view.last_vote_sync.clone()?;
+        Some(own.end + (own.end - own.start).min(self.config.election_timeout_max() * BACKOFF_MAX as u32))
     }
 
     fn draw_timeout(&self) -> Duration {

@@ -196,3 +196,14 @@ async fn a_silent_leader_is_replaced() {
         sleep(5 * SECOND).await;
     }
 }
+
+/// Its leader's messages wake no task that waits for a change of a replica's role.
+#[tokio::test(start_paused = true)]
+async fn heartbeats_change_no_role() {
+    let nodes = TestCluster::start().await;
+    for replica in &nodes.groups[0] {
+        let mut role = crate::consensus::role::watch_role(&replica.inner.raft);
+        assert!(role.borrow_and_update().current_leader.is_some());
+        assert!(timeout(SECOND, role.changed()).await.is_err());
+    }
+}

@@ -4,6 +4,9 @@
 //! the write is done, so the bound covers writes in flight too. Commit marks take no capacity and do not wake the writer;
 //! they go out with the next write.
 //!
+//! openraft must not wait here, because it handles no heartbeat meanwhile. Its writes **overdraw** a full queue, and until they
+//! are done, proposals and followers' appends wait before they reach openraft. So the excess is what was admitted already.
+//!
 //! A client's batch reaches many groups at once. If the first group's append woke the writer, it would get a sync of its own. So
 //! while records hold entries of several groups, the wake-up waits for the tasks that are ready to run. There is no timer.
 
@@ -18,7 +21,7 @@ use common::batching::yield_while_queue_grows;
 use openraft::storage::IOFlushed;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
 /// The most queued or in-flight operations of all groups; each takes at least this share of the bytes.
 const OPERATIONS_MAX: usize = 65_536;
@@ -72,6 +75,8 @@ pub(crate) struct QueuedWrite {
     pub(crate) origin: Option<Box<LogEntryRun>>,
     /// Queue capacity, released when the item is dropped.
     pub(crate) permit: Option<OwnedSemaphorePermit>,
+    /// Held in its place if the queue was full.
+    pub(crate) _overdraft: Option<watch::Receiver<()>>,
 }
 
 impl QueuedWrite {
@@ -100,6 +105,7 @@ impl QueuedWrite {
             snapshot: None,
             origin: None,
             permit: None,
+            _overdraft: None,
         }
     }
 }
@@ -111,6 +117,7 @@ pub(crate) struct LogWriteQueue {
     arrived: Notify,
     acquire_capacity: Arc<Semaphore>,
     bytes_max: u32,
+    pub(super) overdrafts: watch::Sender<()>,
 }
 
 #[derive(Default)]
@@ -144,6 +151,7 @@ impl LogWriteQueue {
         Self {
             waiting: Mutex::default(),
             arrived: Notify::new(),
+            overdrafts: watch::Sender::new(()),
             acquire_capacity: Arc::new(Semaphore::new(bytes_max as usize)),
             bytes_max,
         }
@@ -151,9 +159,23 @@ impl LogWriteQueue {
 
     /// Waits for capacity for `bytes`; `None` once the queue is closed. An operation larger than the queue takes all of it.
     pub(crate) async fn acquire_capacity(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.acquire_capacity).acquire_many_owned(self.permits_for(bytes)).await.ok()
+    }
+
+    pub(super) fn take_capacity_or_overdraw(&self, item: &mut QueuedWrite) {
+        match Arc::clone(&self.acquire_capacity).try_acquire_many_owned(self.permits_for(item.bytes)) {
+            Ok(permit) => item.permit = Some(permit),
+            Err(_) => item._overdraft = Some(self.overdrafts.subscribe()),
+        }
+    }
+
+    fn permits_for(&self, bytes: usize) -> u32 {
         let share = self.bytes_max / u32::try_from(OPERATIONS_MAX).unwrap_or(u32::MAX);
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).max(share).clamp(1, self.bytes_max);
-        Arc::clone(&self.acquire_capacity).acquire_many_owned(bytes).await.ok()
+        u32::try_from(bytes).unwrap_or(u32::MAX).max(share).clamp(1, self.bytes_max)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.acquire_capacity.is_closed()
     }
 
     /// Adds an item.

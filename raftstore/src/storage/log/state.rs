@@ -12,7 +12,9 @@ use crate::storage::snapshot_tables::{SnapshotHandle, StoredSnapshot};
 use crate::types::{Entry, LogId, Vote};
 use common::sort::SortIndirect;
 use proto::GroupId;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use tokio::time::Instant;
 
 /// One group's storage on this node.
 #[derive(Debug)]
@@ -34,8 +36,12 @@ pub(crate) struct GroupLogState {
 /// The log as the replica sees it.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaLogView {
-    /// The last vote that was saved; durable before it shows here.
+    /// The last vote that was saved. Its term and candidate are durable before it shows here.
     pub(crate) vote: Option<Vote>,
+    /// Whether a later vote waits for the disk.
+    pub(crate) is_syncing_vote: bool,
+    /// From when until when the last vote did.
+    pub(crate) last_vote_sync: Option<Range<Instant>>,
     pub(crate) committed: Option<LogId>,
     pub(crate) purged: Option<LogId>,
     /// The last entry, or `purged` where there is none.

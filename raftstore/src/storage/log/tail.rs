@@ -4,8 +4,6 @@
 use super::record::entry_bytes;
 use crate::types::Entry;
 use std::collections::VecDeque;
-use std::time::Duration;
-use tokio::time::Instant;
 
 /// Consecutive entries, up to the last of the log.
 ///
@@ -16,8 +14,6 @@ pub(crate) struct LogTailCache {
     bytes: usize,
     /// Entries below this index are durable; may exceed the last one's.
     durable: u64,
-    /// When the wait for the next sync began; meaningless if all entries are durable.
-    unsynced_since: Option<Instant>,
 }
 
 impl LogTailCache {
@@ -42,9 +38,6 @@ impl LogTailCache {
             self.last().is_none_or(|last| last.log_id.index() + 1 == index),
             "entries of the tail follow one another"
         );
-        if !self.has_unsynced_entries() {
-            self.unsynced_since = Some(Instant::now());
-        }
         self.bytes += entry_bytes(&entry);
         self.entries.push_back(entry);
     }
@@ -75,18 +68,6 @@ impl LogTailCache {
     /// Records that the entries before `end` are durable.
     pub(crate) fn set_durable_end(&mut self, end: u64) {
         self.durable = self.durable.max(end);
-        self.unsynced_since = self.has_unsynced_entries().then(Instant::now);
-    }
-
-    fn has_unsynced_entries(&self) -> bool {
-        self.last().is_some_and(|last| last.log_id.index() >= self.durable)
-    }
-
-    /// For how long entries have waited without any of them becoming durable.
-    pub(crate) fn sync_wait(&self) -> Duration {
-        self.unsynced_since
-            .filter(|_| self.has_unsynced_entries())
-            .map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Evicts the oldest durable entries before `end` while more than `kept_bytes` remain.

@@ -1,12 +1,10 @@
 //! Append streams: order, windows, ends.
 
 use super::*;
-use crate::runtime::RaftInstant;
 use crate::transport::batch::FrameBatch;
 use crate::transport::frame::{FrameKind, ReceivedFrame};
 use crate::transport::lane_kind::LaneKind;
 use crate::transport::queue::LaneCallQueue;
-use openraft::async_runtime::Instant as _;
 
 const OPTION_TTL: Duration = Duration::from_millis(100);
 
@@ -196,38 +194,6 @@ async fn notices_of_busy_groups_wait_for_their_turn() {
     );
     let appended = replica.appended.borrow();
     assert_eq!(appended.iter().filter(|index| **index < 100).collect::<Vec<_>>(), [&1, &1, &2, &3, &3]);
-}
-
-/// Requests created while replies are outstanding are backdated to the oldest unanswered one: openraft would take that reply
-/// for a reply to a notice, too.
-#[tokio::test(start_paused = true)]
-async fn requests_are_dated_back_to_the_oldest_unanswered() {
-    let pair = TestNodePair::simulated().await;
-    let replica = pair.node.replica.clone();
-    close_gate(&replica.gate);
-    let mut client = pair.client(GROUP);
-    let (feed, input) = feed();
-    let made = Arc::new(Mutex::new(Vec::new()));
-    let dates = made.clone();
-    let input = input.map(move |request| {
-        dates.lock().unwrap().push(RaftInstant::now());
-        request
-    });
-    let mut answers = client.stream_append(input.boxed(), RPCOption::new(OPTION_TTL)).await.unwrap();
-    let began = RaftInstant::now();
-    for request in [append(1, 10), append(2, 10), notice(2, 1)] {
-        feed.send(request);
-        assert!(tokio::time::timeout(10 * MS, answers.next()).await.is_err(), "nothing is answered");
-    }
-    assert_eq!(*made.lock().unwrap(), [began; 3]);
-    open_gate(&replica.gate);
-    for index in [1, 2, 2] {
-        assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(id(index))));
-    }
-    feed.send(append(3, 10));
-    let now = RaftInstant::now();
-    assert_eq!(answers.next().await.unwrap().unwrap(), Ok(Some(id(3))));
-    assert_eq!(made.lock().unwrap().last(), Some(&now));
 }
 
 /// After a conflict the stream is over on both sides: what was sent behind it is dropped, and a new stream on the
