@@ -73,7 +73,7 @@ impl Listener for FdLimitedListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, String)>> {
         Box::pin(async move {
             let accepted = self.0.accept().await?;
-            ConnectionKind::ApiClient.admit().map(|()| accepted)
+            ConnectionKind::ApiClient.admit_peer(&accepted.1).map(|()| accepted)
         })
     }
 

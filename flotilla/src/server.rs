@@ -20,6 +20,7 @@ use crate::node_fetcher::ReqwestNodeFetcher;
 use crate::ownership;
 use backup_runner::BackupLauncher;
 use cluster_health::NodeHttpFetcher;
+use common::refusals::RefusalLog;
 use config::Config;
 use dev::is_dev_directory;
 use kvserver::{NodeConfig, NodeDependencies};
@@ -184,8 +185,15 @@ async fn serve_until_stopped(
     let config::ServicesConfig(settings, custom_settings) = config.services.clone();
     let access = build_access(&config, audited_spaces);
     let first_token = read_first_token(&config)?;
-    let secured =
-        |audience| Arc::new(TlsNetwork { tcp: Arc::new(TcpNetwork::default()), tls: tls.clone(), audience });
+    let refusals = Some(RefusalLog::default());
+    let secured = |audience| {
+        Arc::new(TlsNetwork {
+            tcp: Arc::new(TcpNetwork::default()),
+            tls: tls.clone(),
+            audience,
+            refusals: refusals.clone(),
+        })
+    };
     let (network, clients) = (secured(TlsListenerAudience::Nodes), secured(TlsListenerAudience::Clients));
     let peer_check = PeerProber { config: node_config.clone(), network: network.clone() };
     let parts = NodeDependencies { first_token, network, clients, ..NodeDependencies::default() };

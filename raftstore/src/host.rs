@@ -202,6 +202,12 @@ impl Host {
         });
     }
 
+    /// The node's log of the peers and clients that it turns away.
+    #[doc(hidden)]
+    pub fn refusals(&self) -> &common::refusals::RefusalLog {
+        &self.server.refusals
+    }
+
     /// This node.
     pub fn node(&self) -> NodeId {
         self.config.node

@@ -6,6 +6,7 @@
 use client::{
     AuditPrincipal, Client, ClusterTopology, Config, LocalTransport, TopologyGroup, TopologyNode, Transport,
 };
+use common::refusals::{Refusal, RefusalKind};
 use futures_util::future::BoxFuture;
 use kvserver::{NodeApi, send_from_service};
 use proto::request::{Operation, Reply, Request};
@@ -19,6 +20,13 @@ use traces::Tracer;
 
 /// Timeout for creating a space.
 const CREATE_SPACE_TIMEOUT: Duration = Duration::from_secs(5);
+
+const TOO_MANY_WATCHES: Refusal = Refusal {
+    kind: RefusalKind::Watch,
+    source: "watches",
+    reason: "the services of this node hold too many watches",
+    remedy: "raise http.connections_max",
+};
 
 /// Passes services' requests directly to their node.
 #[derive(Clone)]
@@ -73,7 +81,10 @@ impl InProcessTransport {
         request: Request<'_>,
         on_keep_alive: &(dyn Fn() + Sync),
     ) -> Result<Reply, Error> {
-        let full = |_| Error::new(Code::Overloaded, "the services of this node hold too many watches");
+        let full = |_| {
+            self.node.request_memory().refusals().record(TOO_MANY_WATCHES, &self.own_name);
+            Error::new(Code::Overloaded, TOO_MANY_WATCHES.reason)
+        };
         let is_watch = matches!(request.operation, Operation::Watch(_));
         let _permit = is_watch.then(|| self.watches.try_acquire()).transpose().map_err(full)?;
         let send = |request| {

@@ -5,6 +5,7 @@
 mod access;
 mod audit;
 mod backup;
+mod connection_limits;
 #[cfg(test)]
 mod deployed;
 mod environment_file;
@@ -25,7 +26,9 @@ pub(crate) use self::access::AccessConfig;
 pub(crate) use self::backup::BackupConfig;
 pub(crate) use self::tls::TlsConfig;
 pub(crate) use self::traces::TracesConfig;
-pub(crate) use layers::{ConfigOverrides, load_config, load_config_over};
+#[cfg(test)]
+use layers::load_config;
+pub(crate) use layers::{ConfigOverrides, load_config_over};
 pub(crate) use members::FoundingMembers;
 pub(crate) use node::Config;
 pub(crate) use otel_variables::VARIABLES as STANDARD_VARIABLES;

@@ -2,6 +2,7 @@
 //! if it is invalid. The log filter, audited spaces and TLS settings take effect; other changes are logged as needing a
 //! restart.
 
+use crate::descriptors::raise_open_file_limit;
 use crate::logging::{LoggerHandle, NODE_FILTER};
 use crate::server::config::{self, Config, ConfigOverrides};
 use access::AuditedSpaces;
@@ -37,7 +38,8 @@ impl ConfigSources {
     /// Loads the current configuration, with warnings.
     pub(crate) fn load_config(&self) -> Result<(Config, Vec<String>), Failure> {
         let layers = ConfigOverrides { environment: self.environment.clone(), flags: &self.flags };
-        config::load_config(self.file.as_deref(), &layers)
+        let files = Some(raise_open_file_limit());
+        config::load_config_over(Config::default(), |_| None, self.file.as_deref(), &layers, files)
     }
 
     /// Whether the file is a pipe. A second read would find it empty, and so turn every setting to its default.

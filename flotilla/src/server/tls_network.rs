@@ -2,6 +2,7 @@
 //!
 //! Certificates are verified against a node's name rather than its resolved address, so resolution keeps the name.
 
+use common::refusals::RefusalLog;
 use futures_util::future::BoxFuture;
 use kvserver::service::{MetricKind, MetricsText};
 use raftstore::{Listener, Network, Stream};
@@ -9,7 +10,10 @@ use rustls::pki_types::ServerName;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::{ErrorExplainingStream, MaybeTlsStream, Tls, TlsListenerAudience, explain_tls_error};
+use tls::{
+    ErrorExplainingStream, MaybeTlsStream, Tls, TlsListenerAudience, explain_tls_error,
+    record_handshake_error,
+};
 
 /// Separates a resolved address from its host name.
 const HOST_SEPARATOR: char = '@';
@@ -20,6 +24,8 @@ pub(crate) struct TlsNetwork {
     pub(crate) tcp: Arc<dyn Network>,
     pub(crate) tls: Arc<Tls>,
     pub(crate) audience: TlsListenerAudience,
+    /// Records failed handshakes; `None` in a command, which reports them itself.
+    pub(crate) refusals: Option<RefusalLog>,
 }
 
 /// Writes the metrics for the validity period of the node's certificates.
@@ -38,6 +44,15 @@ struct TlsListener {
     inner: Box<dyn Listener>,
     tls: Arc<Tls>,
     audience: TlsListenerAudience,
+    refusals: RefusalLog,
+}
+
+/// The name of a port as a source of refusals.
+fn port_name(audience: TlsListenerAudience) -> &'static str {
+    match audience {
+        TlsListenerAudience::Clients => "http",
+        TlsListenerAudience::Nodes => "peers",
+    }
 }
 
 impl Network for TlsNetwork {
@@ -72,15 +87,25 @@ impl Network for TlsNetwork {
                 io::Error::new(io::ErrorKind::TimedOut, why)
             };
             let handshake = tokio::time::timeout(step_timeout, connector.connect(named, stream));
-            let stream = handshake.await.map_err(late)?.map_err(explain_tls_error)?;
+            let stream = handshake.await.map_err(late)?.map_err(|error| {
+                if let Some(refusals) = &self.refusals {
+                    record_handshake_error(refusals, port_name(self.audience), address, &error);
+                }
+                explain_tls_error(error)
+            })?;
             Ok(Box::new(ErrorExplainingStream(stream)) as Box<dyn Stream>)
         })
+    }
+
+    fn refusals(&self) -> Option<RefusalLog> {
+        self.refusals.clone()
     }
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let inner = self.tcp.listen(address).await?;
-            Ok(Box::new(TlsListener { inner, tls: self.tls.clone(), audience: self.audience })
+            let refusals = self.refusals().unwrap_or_default();
+            Ok(Box::new(TlsListener { inner, refusals, tls: self.tls.clone(), audience: self.audience })
                 as Box<dyn Listener>)
         })
     }
@@ -90,7 +115,9 @@ impl Listener for TlsListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, String)>> {
         Box::pin(async move {
             let (stream, peer) = self.inner.accept().await?;
-            let stream = ErrorExplainingStream(MaybeTlsStream::new(stream, &self.tls, self.audience));
+            let stream = MaybeTlsStream::new(stream, &self.tls, self.audience);
+            let stream =
+                ErrorExplainingStream(stream.with_refusals(&self.refusals, port_name(self.audience), &peer));
             Ok((Box::new(stream) as Box<dyn Stream>, peer))
         })
     }
@@ -127,6 +154,7 @@ mod tests {
             tcp: network.host(host),
             tls: tls.clone(),
             audience: TlsListenerAudience::Nodes,
+            refusals: None,
         });
         let (mut listener, _silent) =
             (server.listen("server:1").await.unwrap(), server.listen("server:2").await.unwrap());

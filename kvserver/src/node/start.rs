@@ -172,6 +172,7 @@ impl Node {
         mut parts: NodeDependencies,
         hooks: ServiceHttpHooks,
     ) -> Result<Self, StartError> {
+        request_memory.refusals().forward_to(startup.host.refusals());
         let is_on_probation = startup.record_membership(hooks.founding_wait).await?;
         let controller_replica = startup.open_controller_replica().await?;
         let (controller, mut tasks) =

@@ -18,6 +18,7 @@ use crate::watching::registry::{WatchQueries, WatcherId, WatcherMessage, Watcher
 use crate::watching::selection::WatchSelection;
 use bytes::Bytes;
 use common::btree::CollectBTree;
+use common::refusals::{Refusal, RefusalKind};
 use common::task::SpawnBoxed;
 use kvserver_machine::KvMachine;
 use proto::{Code, Error, GroupId, NodeId, Revision, ShardId, SpaceId};
@@ -72,6 +73,13 @@ const LISTED_SHARDS_PER_QUERY: usize = 8;
 
 /// The most watchers per node.
 const WATCHERS_MAX: usize = 100_000;
+
+const TOO_MANY_WATCHERS: Refusal = Refusal {
+    kind: RefusalKind::Watch,
+    source: "watches",
+    reason: "the node's limit of watchers is reached",
+    remedy: "watch prefixes instead of keys, or spread the clients over more nodes",
+};
 
 /// See the [module](self).
 pub(crate) struct WatchDispatcher {
@@ -148,6 +156,7 @@ impl WatchDispatcher {
             return Err(Error::new(Code::Unavailable, "the node is stopping"));
         }
         if audience.len() >= WATCHERS_MAX {
+            self.router.host.refusals().record(TOO_MANY_WATCHERS, &format_args!("{WATCHERS_MAX} are open"));
             return Err(Error::new(
                 Code::Overloaded,
                 format!("this node already has {WATCHERS_MAX} watchers"),

@@ -1,5 +1,6 @@
 //! What every network offers: streams, and the means to open and accept them.
 
+use common::refusals::RefusalLog;
 use futures_util::future::BoxFuture;
 use std::fmt;
 use std::io;
@@ -50,6 +51,12 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// Among others if the address is in use, with the address in the message.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
+
+    /// The log in which this network records the peers that it refuses, if it refuses any. A node on it continues that log.
+    #[doc(hidden)]
+    fn refusals(&self) -> Option<RefusalLog> {
+        None
+    }
 }
 
 /// A listening socket, closed when dropped.

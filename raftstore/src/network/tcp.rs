@@ -39,6 +39,8 @@ impl Network for TcpNetwork {
                 io::Error::new(error.kind(), format!("cannot listen on {address}: {error}"))
             };
             let listener = TcpListener::bind(address).await.map_err(named)?;
+            // The default backlog of 128 drops clients that reconnect together. The system caps this at net.core.somaxconn.
+            socket2::SockRef::from(&listener).listen(i32::MAX).map_err(named)?;
             let address = listener.local_addr()?.to_string();
             Ok(Box::new(TcpAcceptor { listener, address }) as Box<dyn Listener>)
         })

@@ -231,6 +231,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(!self.buffer.is_empty() || self.fill_buffer(RESERVE_BYTES).await?)
     }
 
+    /// Whether any byte has arrived.
+    pub(crate) fn has_received(&self) -> bool {
+        self.received_counter.load(Ordering::Relaxed) > 0
+    }
+
     /// Reads what has arrived; `false` at the end of the stream.
     async fn fill_buffer(&mut self, reserve: usize) -> io::Result<bool> {
         self.buffer.reserve(reserve);

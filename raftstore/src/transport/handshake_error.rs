@@ -1,6 +1,7 @@
 //! Why a handshake fails.
 
 use crate::codec::DecodeError;
+use common::refusals::{Refusal, RefusalKind};
 
 /// How two nodes' clusters differ. Both share one code, which earlier releases can print, so the text tells them apart.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,6 +78,30 @@ impl HandshakeRejection {
     /// Whether the two nodes belong to different clusters of the same name.
     pub fn is_other_cluster_id(&self) -> bool {
         matches!(self, Self::Cluster(why) if ClusterMismatch::decode(why) == ClusterMismatch::Id)
+    }
+
+    pub(super) fn to_refusal(&self) -> Refusal<'static> {
+        let (reason, remedy) = match self {
+            Self::Protocol(_) => ("a node speaks another version of the protocol", "upgrade the older node"),
+            Self::Cluster(_) if self.is_other_cluster_id() => (
+                "a node belongs to another cluster of this name",
+                "stop the wrong nodes, and keep their data directories",
+            ),
+            Self::Cluster(_) => ("a node belongs to another cluster", "correct its cluster, members or join"),
+            Self::Node(_) => {
+                ("a node expects another node at this address", "correct members or peer_advertise")
+            }
+            Self::Busy(_) => (
+                "the limit of connections is reached",
+                "raise transport.connections_max, and if needed the hard limit of open files",
+            ),
+            Self::Malformed(_) => (
+                "a peer does not speak the nodes' protocol",
+                "send clients to http_listen, and compare the nodes' tls.mode",
+            ),
+            Self::NumberInUse(_) => ("another node has this node's id", "give each its own setting node"),
+        };
+        Refusal { kind: RefusalKind::Connection, source: "peers", reason, remedy }
     }
 
     /// The code and the text that cross the wire.

@@ -18,9 +18,10 @@ use crate::locks::lock_mutex;
 use crate::mutation::{Mutation, is_on};
 use crate::network::{Listener, Stream};
 use bytes::Bytes;
+use common::refusals::RefusalLog;
 use common::task::SpawnBoxed;
 use proto::NodeId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
@@ -30,12 +31,10 @@ use tokio::task::{JoinHandle, JoinSet};
 /// The pause after a failed accept, which is mostly caused by running out of descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Refusals that are remembered in order to log each once.
-const LOGGED_REJECTIONS_MAX: usize = 64;
-
 /// A listening transport. Dropping it ends all it accepted.
 pub(crate) struct TransportServer {
     address: String,
+    pub(crate) refusals: RefusalLog,
     stop: Mutex<Option<oneshot::Sender<()>>>,
     task: tokio::sync::Mutex<JoinHandle<()>>,
 }
@@ -48,9 +47,16 @@ impl TransportServer {
     ) -> Self {
         let (stop, stopped) = oneshot::channel();
         let address = listener.local_address().to_owned();
-        let shared = Arc::new(TransportServerState { local, inbound, registry: Mutex::default() });
+        let refusals = local.network.refusals().unwrap_or_default();
+        refusals.set_node(&local.node);
+        let shared = Arc::new(TransportServerState {
+            local,
+            inbound,
+            refusals: refusals.clone(),
+            registry: Mutex::default(),
+        });
         let task = common::task::spawn(accept_connections(shared, listener, stopped));
-        Self { address, stop: Mutex::new(Some(stop)), task: tokio::sync::Mutex::new(task) }
+        Self { address, refusals, stop: Mutex::new(Some(stop)), task: tokio::sync::Mutex::new(task) }
     }
 
     /// The listen address, with the assigned port if port 0 was requested.
@@ -83,13 +89,12 @@ struct InboundConnectionRegistry {
     /// Dropping an entry closes the connection; the serial distinguishes a connection from its successor.
     connections: BTreeMap<(NodeId, LaneKind), (u64, oneshot::Sender<()>)>,
     serial: u64,
-    /// Refusals that were logged.
-    logged_rejections: BTreeSet<HandshakeRejection>,
 }
 
 struct TransportServerState {
     local: Arc<LocalNodeContext>,
     inbound: Arc<dyn InboundHandler>,
+    refusals: RefusalLog,
     registry: Mutex<InboundConnectionRegistry>,
 }
 
@@ -99,7 +104,6 @@ async fn accept_connections(
     mut stopped: oneshot::Receiver<()>,
 ) {
     let mut connections = JoinSet::new();
-    let mut refused = false;
     loop {
         tokio::select! {
             biased;
@@ -108,13 +112,10 @@ async fn accept_connections(
             accepted = listener.accept() => match accepted {
                 Ok((stream, name)) if connections.len() < shared.local.config.connections_max => {
                     connections.spawn_boxed(shared.clone().handle_connection(stream, name));
-                    refused = false;
                 }
-                Ok((_, name)) => shared.log_rejection(&name, HandshakeRejection::Busy("too many connections".into())),
+                Ok((_, name)) => shared.record_rejection(&name, &HandshakeRejection::Busy("too many connections".into())),
                 Err(error) => {
-                    if !std::mem::replace(&mut refused, true) {
-                        tracing::warn!(node = %shared.local.node, "cannot accept connections, retrying: {error}");
-                    }
+                    shared.refusals.record_socket_error("peers", &error);
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
@@ -131,17 +132,8 @@ fn log_task_panic(done: Result<(), tokio::task::JoinError>) {
 }
 
 impl TransportServerState {
-    /// Logs a rejection, unless the same one was logged before.
-    fn log_rejection(&self, name: &str, why: HandshakeRejection) {
-        let mut registry = lock_mutex(&self.registry);
-        if registry.logged_rejections.contains(&why) {
-            return;
-        }
-        if registry.logged_rejections.len() >= LOGGED_REJECTIONS_MAX {
-            registry.logged_rejections.clear();
-        }
-        tracing::warn!(node = %self.local.node, peer = name, "connection refused: {why}");
-        registry.logged_rejections.insert(why);
+    fn record_rejection(&self, name: &str, why: &HandshakeRejection) {
+        self.refusals.record(why.to_refusal(), &format_args!("{name}: {why}"));
     }
 
     async fn handle_connection(self: Arc<Self>, stream: Box<dyn Stream>, name: String) {
@@ -169,7 +161,10 @@ impl TransportServerState {
                 if !write_frame(&mut into, handshake::encode_handshake_rejection(&why), timeout).await {
                     tracing::debug!(node = %local.node, peer = %name, "could not send the rejection");
                 }
-                self.log_rejection(&name, why);
+                // Without a byte it was a port probe, or a failure of TLS, which the network records.
+                if reader.has_received() {
+                    self.record_rejection(&name, &why);
+                }
             }
         }
     }

@@ -64,7 +64,7 @@ async fn a_service_takes_descriptors_by_demand() {
     assert!((LIMIT / 3..LIMIT / 2).contains(&clients.len()), "{}", clients.len());
     let node = cluster.node(1);
     node.api().send("PUT /v1/kv/key", "value").await.expect(201);
-    until("the log has the cause", async || node.log().contains("refusing connections")).await;
+    until("the log has the cause", async || node.log().contains("no file descriptor is left")).await;
     clients.clear();
     eventually("the Redis port accepts clients again", || ping(&address)).await;
 }

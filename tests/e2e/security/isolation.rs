@@ -4,7 +4,7 @@
 //! group is never prompt.
 
 use crate::support::kafka::{EncodedFields, RawClient, batch, fetch_request, fetch_result};
-use crate::support::{ClusterExt, RedisConnection, ShapeExt, one_node, start_redis, until};
+use crate::support::{ClusterExt, NodeExt, RedisConnection, ShapeExt, one_node, start_redis, until};
 use bytes::{Buf, Bytes};
 use client::{Client, ClusterTopology, GroupId};
 use futures_util::future::{BoxFuture, join_all, pending};
@@ -14,6 +14,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 use tests::{Cluster, Ports, Shape, eventually};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -108,7 +109,13 @@ async fn busy_consumers_give_way() {
     let names_budget =
         |log: String, line| log.lines().any(|it| it.contains(line) && it.contains("request memory"));
     let node = &*brokers.cluster.node(1);
-    until("the node names the budget", async || names_budget(node.log(), "requests wait")).await;
+    until("the budget is exhausted", async || {
+        let is_waiting =
+            |line: &str| line.starts_with("flotilla_request_memory_waiting") && !line.ends_with(" 0");
+        let metrics = node.api().page("/metrics").await;
+        metrics.lines().any(is_waiting) || names_budget(node.log(), "refused")
+    })
+    .await;
     for topic in ["live", "backlog"] {
         promptly("a consumer that reads is served", async || {
             let request = fetch_request(topic, [500, 1, 50 << 20], &[(0, 1 << 20)]);
@@ -120,7 +127,7 @@ async fn busy_consumers_give_way() {
     // A slow node refuses some of the first consumers before their turn, and evicts nobody while that leaves room.
     until("the node names the evictions", async || {
         add_busy_consumer().await;
-        names_budget(node.log(), "closing the connections")
+        names_budget(node.log(), "slow clients are disconnected")
     })
     .await;
     // The timeout for writes would free the memory too, but only after a minute.
@@ -130,7 +137,8 @@ async fn busy_consumers_give_way() {
     until("a busy consumer loses its connection", is_evicted).await;
 }
 
-/// A service that refuses connections at its limit says so.
+/// A service that refuses connections at its limit says so, in the log and through `doctor`. So do the port for peers and
+/// the check of host names.
 #[tokio::test]
 async fn a_full_listener_is_logged() {
     let (mut cluster, ports) = start_redis(one_node().with(&["services.redis.connections_max=1"])).await;
@@ -140,8 +148,26 @@ async fn a_full_listener_is_logged() {
         TcpStream::connect(ports.address(0)).await.ok()?;
         node.log()
             .lines()
-            .any(|it| it.contains("a budget is exhausted") && it.contains("redis"))
+            .any(|it| it.contains("raise services.redis.connections_max") && it.contains("refused"))
             .then_some(())
+    })
+    .await;
+    for address in [node.http(), node.peer()] {
+        let mut stream = TcpStream::connect(address).await.expect("the node listens");
+        stream
+            .write_all(b"GET /v1/status HTTP/1.1\r\nHost: rebound.example\r\n\r\n")
+            .await
+            .expect("it reads");
+        // A reply or a reset.
+        drop(stream.read_u8().await);
+    }
+    until("the log has the name", async || node.log().contains("rebound.example")).await;
+    until("doctor names the settings", async || {
+        let text = cluster.cli().run("doctor").await.text();
+        assert!(!text.contains("rebound.example"), "{text}");
+        ["services.redis.connections_max", "http.allowed_hosts", "http_listen"]
+            .iter()
+            .all(|it| text.contains(it))
     })
     .await;
 }

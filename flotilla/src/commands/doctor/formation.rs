@@ -64,6 +64,7 @@ pub(super) async fn probe_peers(config: &Config) -> PeerProbeFindings {
         tcp: Arc::new(TcpNetwork::default()),
         tls: Arc::new(tls),
         audience: TlsListenerAudience::Nodes,
+        refusals: None,
     };
     let check = PeerProber { config: config.into(), network: Arc::new(network) };
     let is_listening =

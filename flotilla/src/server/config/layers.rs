@@ -1,6 +1,7 @@
 //! Builds a configuration from three layers in rising precedence: file, environment, flags. Errors say where the bad setting
 //! was given. Reads only the file.
 
+use super::connection_limits::NodeResources;
 use super::precedence::{self, SettingLayer};
 use super::schema::{ConfigField, list_settings_with_values, section_of};
 use super::{Config, FoundingMembers, otel_variables};
@@ -41,20 +42,23 @@ pub(crate) fn load_config(
     file: Option<&Path>,
     layers: &ConfigOverrides<'_>,
 ) -> Result<(Config, Vec<String>), Failure> {
-    load_config_over(Config::default(), |_| None, file, layers)
+    load_config_over(Config::default(), |_| None, file, layers, None)
 }
 
-/// The same on top of `defaults`. No layer may give a path for which `refusal` has a reason.
+/// The same on top of `defaults`. No layer may give a path for which `refusal` has a reason. For a node that runs in this process,
+/// `files` is the limit of open files, and the default limits of connections follow the machine.
 pub(crate) fn load_config_over(
     defaults: Config,
     refusal: fn(&str) -> Option<&'static str>,
     file: Option<&Path>,
     layers: &ConfigOverrides<'_>,
+    files: Option<usize>,
 ) -> Result<(Config, Vec<String>), Failure> {
     let text = file.map(read_config_file).transpose()?.unwrap_or_default();
     let mut fields = list_settings_with_values(Config::default());
     fields.sort_indirect_by(|one, other| one.path.cmp(&other.path));
-    let mut loader = ConfigLoader { fields: &fields, config: defaults, refusal, origins: BTreeMap::new() };
+    let mut loader =
+        ConfigLoader { fields: &fields, config: defaults, refusal, files, origins: BTreeMap::new() };
     let loaded = loader.apply_layers(&text, layers).map(|warnings| (loader.config, warnings));
     loaded.map_err(|(origin, message)| {
         let place = match (origin, file) {
@@ -99,6 +103,7 @@ struct ConfigLoader<'a> {
     fields: &'a [ConfigField],
     config: Config,
     refusal: fn(&str) -> Option<&'static str>,
+    files: Option<usize>,
     /// The last origin of each path that was given: settings, sections, and the entries of `members`.
     origins: BTreeMap<String, SettingOrigin<'a>>,
 }
@@ -126,6 +131,11 @@ impl<'a> ConfigLoader<'a> {
         }
         let layer_of = |path: &str| self.origins.get(path).map_or(SettingLayer::Default, |it| it.layer());
         warnings.extend(precedence::resolve_overlaps(&mut self.config, &layer_of));
+        if let Some(files) = self.files
+            && let Some((memory_bytes, _)) = kvserver::memory_bound(self.config.memory_bytes_max)
+        {
+            NodeResources { memory_bytes, files }.fit_defaults(&mut self.config, &layer_of);
+        }
         self.config.check_values().map_err(|message| (self.origin_of_error(&message), message))?;
         Ok(warnings)
     }

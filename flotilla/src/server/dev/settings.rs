@@ -3,6 +3,7 @@
 use super::arguments::DevArgs;
 use super::driver::TAKEN_PORT_ADVICE;
 use super::services::dev_services_config;
+use crate::descriptors::raise_open_file_limit;
 use crate::server::config::{Config, ConfigOverrides, FoundingMembers, TracesConfig, load_config_over};
 use crate::server::node_lifecycle;
 use proto::NodeId;
@@ -27,8 +28,9 @@ pub(super) fn load_node_configs(args: &DevArgs) -> Result<Vec<Config>, Failure> 
         ..Config::default()
     };
     let flags = ConfigOverrides { flags: &args.set, ..ConfigOverrides::default() };
+    let files = Some(raise_open_file_limit());
     let (shared, warnings) =
-        load_config_over(for_node(args, 1, defaults), refusal, args.config.as_deref(), &flags)?;
+        load_config_over(for_node(args, 1, defaults), refusal, args.config.as_deref(), &flags, files)?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let configs = Vec::from_iter((1..=args.nodes).map(|node| for_node(args, node, shared.clone())));
     configs.iter().try_for_each(Config::validate)?;

@@ -32,6 +32,7 @@ async fn get_metrics(context: RequestContext<'_>) -> Result<Response, Problem> {
     server.traffic.write_metrics(&mut page, held);
     let (name, help) = ("flotilla_http_connections_max", "Connections that are served at once.");
     page.single(name, MetricKind::Gauge, help, server.config.connections_max);
+    http_routes::write_refusal_metrics(&server.refusals, &mut page);
     let page = server
         .reader
         .read_on_blocking_thread(|node| {

@@ -28,6 +28,7 @@ proto::settings! {
         pub allowed_hosts: Vec<String> = Vec::new(),
         /// Maximum client connections. At the limit the node closes an idle connection for a new one, or answers 503 if none
         /// is idle. Each takes about 10 kB while idle and a file descriptor; the log says if `ulimit -Hn` allows fewer.
+        /// Unless it is set, it follows the node's memory limit and open files.
         pub connections_max: usize = 4_096; range = 1..=1 << 20,
         /// Maximum requests in progress; the node answers 429 beyond it. Health checks and metrics are exempt.
         pub requests_in_flight_max: usize = 2_048; range = 1..=1 << 20,

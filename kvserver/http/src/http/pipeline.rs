@@ -124,7 +124,9 @@ async fn admit_and_handle<T: HandlerOutput>(
     handler: &DynHandler<T>,
 ) -> Result<hyper::Response<ResponseBody>, Problem> {
     let (server, head, connection) = (context.server, context.head, context.connection);
-    server.guard.check_host_and_origin(head).await?;
+    server.guard.check_host_and_origin(head).await.inspect_err(|problem| {
+        server.record_refusal(http_routes::host_refusal("http"), connection.peer, &problem.detail);
+    })?;
     let permission = connection.routes.required_permission(context.lookup);
     if permission != RoutePermission::Public {
         context.caller = server.identify_caller(head)?;

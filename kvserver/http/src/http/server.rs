@@ -15,6 +15,7 @@ use crate::http::traffic::{HttpCounterKind, HttpMetrics};
 use crate::service::NodeApi;
 use access::Authenticator;
 use axum::Router;
+use common::refusals::{Refusal, RefusalKind};
 use common::task::SpawnBoxed;
 use futures_util::future::BoxFuture;
 use http_routes::{Problem, RouteTable, ServiceRoute};
@@ -36,6 +37,18 @@ pub const WAITING_MAX: usize = 64;
 
 /// How long to wait after the system has refused to accept, for example because file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+const NO_SLOT: Refusal = Refusal {
+    kind: RefusalKind::Connection,
+    source: "http",
+    reason: "the limit of connections is reached",
+    remedy: "raise http.connections_max, and if needed the hard limit of open files",
+};
+const IDLE_EVICTED: Refusal = Refusal {
+    kind: RefusalKind::Eviction,
+    reason: "the limit of connections is reached, so idle ones are closed",
+    ..NO_SLOT
+};
 
 /// Why a front end cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -254,7 +267,7 @@ async fn accept_loop(
     let rooms = Arc::new(Semaphore::new(WAITING_MAX.min(visit.server.config.connections_max)));
     let mut connections = JoinSet::new();
     let first_tick = sleep_aligned(suspension::TICK_INTERVAL).deadline();
-    let (mut refused, mut pace) = (false, interval_at(first_tick, suspension::TICK_INTERVAL));
+    let mut pace = interval_at(first_tick, suspension::TICK_INTERVAL);
     loop {
         let arrival = async {
             let room = Arc::clone(&rooms).acquire_owned().await.expect("the semaphore is never closed");
@@ -284,14 +297,11 @@ async fn accept_loop(
                 tracing::trace!("accepted {peer}");
                 let peer = peer.parse().ok().map(|peer: SocketAddr| peer.ip());
                 connections.spawn_boxed(visit.clone().serve_or_reject(stream, peer, room));
-                refused = false;
             }
             // The client disconnected before the accept.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
-                if !std::mem::replace(&mut refused, true) {
-                    tracing::warn!("cannot accept connections, retrying: {error}");
-                }
+                visit.server.refusals.record_socket_error("http", &error);
                 visit.slots.evict_idlest();
                 sleep(ACCEPT_PAUSE).await;
             }
@@ -317,7 +327,12 @@ impl AcceptedConnectionContext {
         room: OwnedSemaphorePermit,
     ) {
         let Self { slots: places, server, routes, stop } = self;
-        let Some(place) = places.acquire().await else {
+        let (was_full, place) = (places.is_full(), places.acquire().await);
+        if was_full || place.is_none() {
+            let refusal = if place.is_some() { IDLE_EVICTED } else { NO_SLOT };
+            server.record_refusal(refusal, peer, &format_args!("{} are open", server.config.connections_max));
+        }
+        let Some(place) = place else {
             server.traffic.increment_counter(HttpCounterKind::ConnectionRefused, 1);
             return reject_connection(stream, server.config.connections_max).await;
         };

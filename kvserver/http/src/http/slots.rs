@@ -5,7 +5,6 @@
 //! timeout.
 
 use crate::http::activity::ConnectionActivity;
-use access::ExhaustionLog;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -23,7 +22,6 @@ const WAIT_MAX: Duration = Duration::from_millis(400);
 pub(crate) struct ConnectionLimiter {
     free: Arc<Semaphore>,
     taken: Mutex<ConnectionSlotTable>,
-    log: ExhaustionLog,
 }
 
 #[derive(Debug, Default)]
@@ -46,18 +44,19 @@ pub(crate) struct ConnectionSlot {
 
 impl ConnectionLimiter {
     pub(crate) fn new(connections_max: usize) -> Arc<Self> {
-        let log = ExhaustionLog::new("http connections", connections_max);
-        Arc::new(Self { free: Arc::new(Semaphore::new(connections_max)), taken: Mutex::default(), log })
+        Arc::new(Self { free: Arc::new(Semaphore::new(connections_max)), taken: Mutex::default() })
+    }
+
+    /// Whether a new connection must displace another.
+    pub(crate) fn is_full(&self) -> bool {
+        self.free.available_permits() == 0
     }
 
     /// Acquires a slot; `None` if none became free in time.
     pub(crate) async fn acquire(self: &Arc<Self>) -> Option<ConnectionSlot> {
         let permit = match Arc::clone(&self.free).try_acquire_owned() {
             Ok(permit) => permit,
-            Err(_) => {
-                self.log.warn("idle connections are closed, or new ones refused");
-                timeout(WAIT_MAX, self.wait_for_slot()).await.ok()?
-            }
+            Err(_) => timeout(WAIT_MAX, self.wait_for_slot()).await.ok()?,
         };
         let activity = Arc::new(ConnectionActivity::new());
         let mut taken = self.lock_slot_table();

@@ -18,11 +18,14 @@ use access::{Authenticator, Caller, FairBudget, StreamQuota};
 use axum::body::Body;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use common::refusals::{Refusal, RefusalLog};
 use http_routes::{Problem, ReadBufferPool, ResponseMemory, interrupt_body};
 use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
 use proto::{Code, Error, FailureOutcome, Limits};
 use raftstore::WallClockSource;
+use std::fmt::Display;
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -66,6 +69,7 @@ pub(crate) struct HttpServerState {
     pub(crate) read_buffers: ReadBufferPool,
     /// Streams hold their connections indefinitely, so they may use only some of them.
     pub(crate) streams: Arc<StreamQuota>,
+    pub(crate) refusals: RefusalLog,
 }
 
 impl HttpServerState {
@@ -78,6 +82,15 @@ impl HttpServerState {
         let guard = OriginChecker::new(&config, Arc::clone(&service));
         let streams_max = (config.connections_max * 3 / 4).max(1);
         let memory = service.request_memory();
+        let refusals = memory.refusals().clone();
+        let [requests, service_requests] = ["http requests", "http service requests"].map(|name| {
+            FairBudget::with_refusals(
+                name,
+                config.requests_in_flight_max,
+                &refusals,
+                "raise http.requests_in_flight_max",
+            )
+        });
         Self {
             limits: service.limits(),
             leases: LeaseOwnerKeyBuilder::new(service.shards()),
@@ -91,18 +104,33 @@ impl HttpServerState {
             cut_off: CutOffSignal(service.cut_off_signal()),
             slow_log: SlowLogRateLimiter::new(Duration::from_millis(config.slow_ms)),
             tracer,
-            requests: FairBudget::new("http requests", config.requests_in_flight_max),
-            service_requests: FairBudget::new("http service requests", config.requests_in_flight_max),
+            requests,
+            service_requests,
             bodies: BodyMemory::new(&memory, config.body_bytes_in_flight_max),
             answers: ResponseMemory::new(&memory, "http responses"),
             gathered_answers: ResponseMemory::new(&memory, "http batches and listings"),
             stalled_answers: StalledReplyMemory::new(&memory),
             read_buffers: ReadBufferPool::new(&memory),
-            streams: StreamQuota::named("http streams", streams_max, STREAMS_PER_FREE_STREAM),
+            streams: StreamQuota::with_refusals(
+                "http streams",
+                streams_max,
+                STREAMS_PER_FREE_STREAM,
+                &refusals,
+                "raise http.connections_max",
+            ),
+            refusals,
             config,
             service,
             authenticator,
             clock,
+        }
+    }
+
+    /// Records that the client at `peer` was turned away.
+    pub(crate) fn record_refusal(&self, refusal: Refusal<'_>, peer: Option<IpAddr>, detail: &dyn Display) {
+        match peer {
+            Some(peer) => self.refusals.record(refusal, &format_args!("{peer}: {detail}")),
+            None => self.refusals.record(refusal, detail),
         }
     }
 

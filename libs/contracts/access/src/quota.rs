@@ -4,7 +4,7 @@
 //! idle node, each further one gets the same fraction of the rest, and a caller without streams gets one while any is free.
 
 use crate::caller::Caller;
-use crate::exhaustion_log::ExhaustionLog;
+use common::refusals::{Refusal, RefusalKind, RefusalLog};
 use proto::{Code, Error};
 use std::collections::HashMap;
 use std::fmt;
@@ -35,7 +35,9 @@ pub struct StreamQuota {
     streams_max: usize,
     ratio: usize,
     lock_usage: Mutex<OpenStreamCounts>,
-    log: ExhaustionLog,
+    name: &'static str,
+    refusals: RefusalLog,
+    remedy: String,
 }
 
 #[derive(Debug, Default)]
@@ -88,8 +90,26 @@ impl StreamQuota {
 
     /// As [`new`](Self::new), with the name under which refusals are logged.
     pub fn named(name: &'static str, streams_max: usize, ratio: usize) -> Arc<Self> {
-        let log = ExhaustionLog::new(name, streams_max);
-        Arc::new(Self { streams_max, ratio, lock_usage: Mutex::default(), log })
+        Self::with_refusals(
+            name,
+            streams_max,
+            ratio,
+            &RefusalLog::default(),
+            "spread the clients over more nodes",
+        )
+    }
+
+    /// As [`named`](Self::named), and records refusals in a node's log. `remedy` names the setting to change.
+    #[doc(hidden)]
+    pub fn with_refusals(
+        name: &'static str,
+        streams_max: usize,
+        ratio: usize,
+        refusals: &RefusalLog,
+        remedy: &str,
+    ) -> Arc<Self> {
+        let (refusals, remedy) = (refusals.clone(), remedy.to_owned());
+        Arc::new(Self { streams_max, ratio, lock_usage: Mutex::default(), name, refusals, remedy })
     }
 
     /// Takes one stream for `owner`.
@@ -100,14 +120,14 @@ impl StreamQuota {
         let mut usage = self.lock_open_counts();
         let free = self.streams_max - usage.total;
         if free == 0 {
-            self.log.warn("requests are refused");
+            self.record_refusal("the limit of open streams is reached", &owner);
             let message = format!("streams have reached their limit of {}", self.streams_max);
             return Err(Error::new(Code::Overloaded, message));
         }
         let held = usage.by_owner.get(&owner).copied().unwrap_or(0);
         let weight = if owner.is_node { NODE_WEIGHT } else { 1 };
         if held >= free.saturating_mul(self.ratio * weight) {
-            self.log.warn("the callers that hold most of it are refused");
+            self.record_refusal("one caller holds its whole share of the streams", &owner);
             let message = format!(
                 "{owner} has reached its limit of watches and other streams on this node; close some, or watch a prefix \
                  instead of many keys: {held} are open"
@@ -122,6 +142,11 @@ impl StreamQuota {
     /// How many streams all callers hold.
     pub fn total_open_streams(&self) -> usize {
         self.lock_open_counts().total
+    }
+
+    fn record_refusal(&self, reason: &'static str, owner: &StreamQuotaKey) {
+        let refusal = Refusal { kind: RefusalKind::Watch, source: self.name, reason, remedy: &self.remedy };
+        self.refusals.record(refusal, &format_args!("{owner}; the limit for all is {}", self.streams_max));
     }
 
     fn lock_open_counts(&self) -> MutexGuard<'_, OpenStreamCounts> {
@@ -183,5 +208,6 @@ mod tests {
         let permits: Vec<_> =
             (1..=9).filter_map(|host| quota.acquire_stream(owner(host, false)).ok()).collect();
         assert_eq!((permits.len(), quota.total_open_streams()), (3, 3));
+        assert_eq!(quota.refusals.summaries()[0].count, 6);
     }
 }

@@ -27,6 +27,7 @@ mod pattern;
 mod permission;
 mod problem;
 mod read_buffers;
+mod refusals;
 mod relative_url;
 mod response_memory;
 mod schemas;
@@ -44,6 +45,8 @@ pub use openapi::generate_openapi;
 pub use permission::{RoutePermission, SIGN_IN, sign_in_redirect};
 pub use problem::{Problem, VERSION, format_etag};
 pub use read_buffers::{ReadBufferPool, ReadBufferShare};
+#[doc(hidden)]
+pub use refusals::{host_refusal, write_refusal_metrics};
 pub use relative_url::{relative_url, with_relative_urls};
 pub use response_memory::{ReservedBody, ResponseMemory, UNCOUNTED_BYTES_MAX, fit_reservation};
 pub use signature::{DocumentedHandler, DocumentedInput, DocumentedOutput, ResponseBodyDoc};

@@ -6,6 +6,7 @@
 use crate::terminal_escape::escape_line;
 use parking_lot::Mutex;
 use std::fmt::Display;
+use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -14,6 +15,9 @@ use tokio::time::Instant;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 const DETAIL_CHARS_MAX: usize = 512;
+
+/// `ENFILE` and `EMFILE`, for which the standard library has no kind.
+const NO_DESCRIPTOR_ERRORS: [Option<i32>; 2] = [Some(23), Some(24)];
 
 /// What was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +87,10 @@ struct CauseState {
 }
 
 impl RefusalKind {
+    /// Every kind.
+    pub const ALL: &[Self] =
+        &[Self::Connection, Self::Watch, Self::Certificate, Self::HostName, Self::Request, Self::Eviction];
+
     /// Its name in logs and metrics.
     pub fn name(self) -> &'static str {
         match self {
@@ -104,6 +112,24 @@ impl RefusalLog {
         let node = self.state().node.get().map(tracing::field::display);
         let (kind, detail) = (kind.name(), printable(detail));
         tracing::warn!(node, source, kind, total, "refused: {reason} ({detail}); {remedy}");
+    }
+
+    /// Records that `source` could not accept or open a socket for a client. [`io::ErrorKind::QuotaExceeded`] means that the
+    /// remaining descriptors are reserved. A peer that has left, as a port probe does, is no refusal.
+    pub fn record_socket_error(&self, source: &'static str, error: &io::Error) {
+        let (reason, remedy) = match error.kind() {
+            io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset => return,
+            kind if kind == io::ErrorKind::QuotaExceeded
+                || NO_DESCRIPTOR_ERRORS.contains(&error.raw_os_error()) =>
+            {
+                (
+                    "no file descriptor is left for connections",
+                    "raise the hard limit of open files (LimitNOFILE=, ulimit -Hn)",
+                )
+            }
+            _ => ("the system provides no socket", "check the machine's memory and network"),
+        };
+        self.record(Refusal { kind: RefusalKind::Connection, source, reason, remedy }, error);
     }
 
     /// Every cause that has occurred, the oldest first.
@@ -190,5 +216,15 @@ mod tests {
     fn details_stay_text() {
         assert_eq!(printable(&"a\nb\x1b"), r"a\nb\u001b");
         assert_eq!(printable(&"é".repeat(9_000)).chars().count(), DETAIL_CHARS_MAX);
+    }
+
+    /// A lack of descriptors names their limit, and a peer that has left is not counted.
+    #[test]
+    fn socket_errors_are_classified() {
+        let log = RefusalLog::default();
+        log.record_socket_error("a", &io::ErrorKind::ConnectionAborted.into());
+        log.record_socket_error("a", &io::ErrorKind::QuotaExceeded.into());
+        log.record_socket_error("a", &io::Error::from_raw_os_error(24));
+        assert!(matches!(&log.summaries()[..], [one] if one.count == 2 && one.remedy.contains("ulimit")));
     }
 }

@@ -19,6 +19,7 @@ mod mode;
 mod peers;
 mod plain_http;
 mod provider;
+mod refusals;
 mod self_check;
 mod server_stream;
 #[cfg(test)]
@@ -32,6 +33,8 @@ pub use files::{CertificateFiles, Error};
 pub use grpc::{ClientAuthority, client_config_with_certificate};
 pub use mode::TlsMode;
 pub use peers::is_peer_hostname;
+#[doc(hidden)]
+pub use refusals::record_handshake_error;
 pub use server_stream::MaybeTlsStream;
 pub use verifier::{plaintext_client_config, system_roots_client_config};
 

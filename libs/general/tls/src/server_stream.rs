@@ -10,7 +10,10 @@
 use crate::config::{Tls, TlsListenerAudience};
 use crate::grpc::{self, ClientAuthority};
 use crate::plain_http::PlaintextRejectionState;
+use crate::refusals::HandshakeRecorder;
+use common::refusals::RefusalLog;
 use rustls::ServerConfig;
+use std::fmt::Display;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -31,6 +34,7 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_millis(300);
 /// An accepted connection that detects whether its client uses TLS.
 pub struct MaybeTlsStream<S> {
     phase: TlsDetectionState<S>,
+    recorder: Option<Box<HandshakeRecorder>>,
 }
 
 enum TlsDetectionState<S> {
@@ -68,7 +72,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
                 TlsDetectionState::New { stream, config, silence, audience }
             }
         };
-        Self { phase: way }
+        Self { phase: way, recorder: None }
+    }
+
+    /// Records in `refusals` why the handshake between the port `source` and `peer` fails, if it does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_refusals(mut self, refusals: &RefusalLog, source: &'static str, peer: &dyn Display) -> Self {
+        if matches!(self.phase, TlsDetectionState::New { .. }) {
+            let (refusals, peer) = (refusals.clone(), peer.to_string());
+            self.recorder = Some(Box::new(HandshakeRecorder { refusals, source, peer }));
+        }
+        self
     }
 
     /// The underlying stream; `None` if the handshake failed.
@@ -113,6 +128,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
                     stream.first = first;
                     let is_plain = first != Some(HANDSHAKE);
                     let is_refused = is_plain && first.is_some() && silence.is_none();
+                    if is_refused && let Some(recorder) = &self.recorder {
+                        recorder.record_plaintext();
+                    }
                     // The port for nodes serves no HTTPS either.
                     if is_refused && *audience == TlsListenerAudience::Nodes {
                         self.phase = TlsDetectionState::Broken;
@@ -140,6 +158,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
                 }
                 TlsDetectionState::Handshaking(shaking) => {
                     let shaken = ready!(Pin::new(shaking).poll(cx));
+                    if let (Some(recorder), Err(error)) = (self.recorder.take(), &shaken) {
+                        recorder.record_error(error);
+                    }
                     self.phase = TlsDetectionState::Broken;
                     self.phase = TlsDetectionState::Secure(Box::new(shaken?));
                 }

@@ -4,6 +4,7 @@ use crate::{
     CertificateFiles, Error, MaybeTlsStream, Tls, TlsListenerAudience, TlsMode, TlsSettings,
     client_config_with_ca, explain_tls_error,
 };
+use common::refusals::RefusalLog;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use rustls::pki_types::ServerName;
 use std::fs;
@@ -346,6 +347,39 @@ async fn errors_say_what_they_mean() {
     let name = ServerName::try_from("node").unwrap();
     let refused = tls.connector().unwrap().connect(name, near).await.map_err(explain_tls_error).unwrap_err();
     assert!(refused.to_string().starts_with("the other side does not encrypt"), "{refused}");
+}
+
+/// The reasons that a port for nodes records for a peer with `connector`, or for one that leaves without a byte.
+async fn recorded_reasons(tls: &Tls, connector: Option<TlsConnector>) -> Vec<&'static str> {
+    let ((near, far), refusals) = (duplex(1 << 16), RefusalLog::default());
+    let mut accepted =
+        MaybeTlsStream::new(far, tls, TlsListenerAudience::Nodes).with_refusals(&refusals, "peers", &"n2");
+    let connecting =
+        async move { connector?.connect(ServerName::try_from("node").unwrap(), near).await.ok() };
+    let (read, _stream) = tokio::join!(accepted.read_u8(), connecting);
+    read.unwrap_err();
+    refusals.summaries().iter().map(|it| it.reason).collect()
+}
+
+/// A certificate that either side refuses is recorded with its reason, and a port probe is not.
+#[tokio::test]
+async fn refused_certificates_are_recorded() {
+    let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let authority = create_authority(folder.path(), "ours");
+    let ours = issue_certificate(folder.path(), &authority, &["node"], GOOD);
+    let expired = issue_certificate(folder.path(), &authority, &["old"], (2000, 2001));
+    let theirs = create_identity(other.path(), "theirs");
+    let foreign = CertificateFiles { authority: ours.authority.clone(), ..theirs.clone() };
+    let node = |files: &CertificateFiles| Tls::new(TlsMode::Required, files.clone()).unwrap();
+    for (connector, reason) in [
+        (node(&expired).connector(), "a peer's certificate has expired"),
+        (node(&foreign).connector(), "a peer's certificate is not signed by a trusted CA"),
+        (client(&ours), "a peer presents no certificate"),
+        (client(&theirs), "a peer does not trust the issuer of this node's certificate"),
+    ] {
+        assert_eq!(recorded_reasons(&node(&ours), connector).await, [reason]);
+    }
+    assert!(recorded_reasons(&node(&ours), None).await.is_empty());
 }
 
 /// A connection of which nothing has come yet waits by itself, and one that breaks off in its handshake fails.

@@ -3,6 +3,7 @@
 use crate::finding::DoctorFinding;
 use crate::groups::check_groups;
 use crate::node_probe::{MeasuredClockOffset, NodeDiagnosticData};
+use crate::refusals::check_refusals;
 use crate::survey::{ClusterStatusReports, NodeStatusReport};
 use crate::{balance, certificates, links};
 use client::{ErrorClass, ErrorReason};
@@ -69,6 +70,7 @@ pub(crate) fn evaluate_cluster(
     findings.extend(
         answers.iter().filter_map(|(node, answers)| check_certificate_expiry(*node, &answers.metrics)),
     );
+    findings.extend(answers.iter().flat_map(|(node, answers)| check_refusals(*node, &answers.metrics)));
     findings.extend(check_settings_match(&statuses, answers));
     findings
 }

@@ -27,6 +27,7 @@ mod lost_group;
 mod lost_majority;
 mod node_probe;
 mod quorum_reader;
+mod refusals;
 mod shards;
 mod survey;
 mod zones;

@@ -7,6 +7,7 @@
 
 use crate::auth::ConnectionAuth;
 use crate::buffered_body::grow_to;
+use crate::port_refusals::{PortLimit, PortRefusals};
 use crate::settings::ListenerSettings;
 use crate::sockets::StreamSocket;
 use access::{BudgetHolder, Caller, MemoryAccount, Reservation};
@@ -51,6 +52,8 @@ pub struct Connection {
     line_timeout: Duration,
     /// Whether the next line is the first.
     is_new: bool,
+    /// `None` during the line with the token, whose limit is no setting.
+    pub(crate) refusals: Option<PortRefusals>,
 }
 
 impl Connection {
@@ -77,6 +80,7 @@ impl Connection {
             line_bytes_max,
             line_timeout,
             is_new: true,
+            refusals: None,
         }
     }
 
@@ -130,6 +134,14 @@ impl Connection {
         self.line_bytes_max
     }
 
+    /// Records that the service refuses a message above [`message_bytes_max`](Self::message_bytes_max).
+    #[doc(hidden)]
+    pub fn record_oversized_message(&self) {
+        if let Some(refusals) = &self.refusals {
+            refusals.record(PortLimit::MessageBytes(self.line_bytes_max), self.peer);
+        }
+    }
+
     /// Pushes `bytes` back to the front of the input.
     pub fn put_back(&mut self, bytes: &[u8]) {
         let arrived = std::mem::replace(&mut self.arrived, BytesMut::from(bytes));
@@ -164,6 +176,7 @@ impl Connection {
         loop {
             let end = self.arrived[seen..].iter().position(|byte| *byte == b'\n').map(|at| seen + at);
             if end.unwrap_or(self.arrived.len()) > self.line_bytes_max {
+                self.record_oversized_message();
                 return Err(invalid_data(format!("line is longer than {} bytes", self.line_bytes_max)));
             }
             if let Some(end) = end {

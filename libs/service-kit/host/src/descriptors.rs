@@ -5,6 +5,7 @@
 //! so the number of a new one shows that all lower ones are open, whichever node, service or library opened them.
 
 use rustix::process::{Resource, getrlimit};
+use std::fmt::Display;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 
@@ -40,10 +41,18 @@ impl ConnectionKind {
             return Ok(());
         }
         let why = format!(
-            "the rest of the process's {limit} file descriptors is reserved for its disk and its peers; \
-             raise the hard limit (ulimit -Hn, LimitNOFILE=)"
+            "the rest of the process's {limit} file descriptors is reserved for its disk and its peers"
         );
         Err(io::Error::new(io::ErrorKind::QuotaExceeded, why))
+    }
+
+    /// As [`admit`](Self::admit), for an accepted connection.
+    ///
+    /// # Errors
+    /// The same, with `peer` in the message.
+    #[doc(hidden)]
+    pub fn admit_peer(self, peer: &dyn Display) -> io::Result<()> {
+        self.admit().map_err(|error| io::Error::new(error.kind(), format!("{peer}: {error}")))
     }
 
     /// The most open descriptors at which a connection of this kind is admitted.

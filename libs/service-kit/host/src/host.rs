@@ -308,7 +308,9 @@ impl Host {
     /// # Errors
     /// The operating system's I/O error, or as [`ConnectionKind::admit`].
     pub async fn bind_udp(&self, address: SocketAddr) -> io::Result<Box<dyn DatagramSocket>> {
-        ConnectionKind::ServiceClient.admit()?;
+        ConnectionKind::ServiceClient
+            .admit()
+            .inspect_err(|error| self.refusals().record_socket_error(self.name(), error))?;
         self.sockets().bind_udp(&address.to_string()).await
     }
 

@@ -336,6 +336,8 @@ async fn handle_request(
         && let Some(guard) = host.request_guard()
         && let Err(why) = guard(&head).await
     {
+        host.refusals()
+            .record(http_routes::host_refusal(host.name()), &format_args!("{}: {why}", visitor.peer));
         return reject_and_close((StatusCode::FORBIDDEN, why));
     }
     if state.is_self_authenticating() {

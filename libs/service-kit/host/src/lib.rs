@@ -80,6 +80,7 @@ mod offset_keys;
 mod page_request;
 mod pause;
 mod playground;
+mod port_refusals;
 mod private_topics;
 mod rejection;
 mod request_authorizer;

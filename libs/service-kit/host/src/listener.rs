@@ -4,11 +4,12 @@ use crate::auth::{ConnectionAuth, ListenerAccessPolicy};
 use crate::connection::{self, Connection};
 use crate::error::{Failure, PanicError};
 use crate::host::Host;
+use crate::port_refusals::{PortLimit, PortRefusals};
 use crate::settings::ListenerSettings;
 use crate::sockets::{DatagramSocket, StreamListener, StreamSocket};
 use crate::status::{PartState, PartStatusTracker};
 use crate::supervisor::catch_panic;
-use access::{BudgetHolder, Caller, ExhaustionLog, MemoryAccount, MemoryClass};
+use access::{BudgetHolder, Caller, MemoryAccount, MemoryClass};
 use bytes::Bytes;
 use common::task::SpawnBoxed;
 use futures_util::future::BoxFuture;
@@ -27,9 +28,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How long to wait after the system has refused a connection, for example because file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// How often a listener logs that it refuses connections for lack of file descriptors.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The grace period for connections at shutdown.
 const STOP_TIME: Duration = Duration::from_millis(500);
@@ -299,11 +297,12 @@ impl Listener {
             closes_when_cut_off: self.closes_when_cut_off,
             lines: host.memory().account("listener lines", MemoryClass::Write),
             slots: places,
-            slots_log: Arc::new(ExhaustionLog::new(host.name(), settings.connections_max)),
+            refusals: PortRefusals { log: host.refusals().clone(), service: host.name() },
         };
         let address = socket.address()?;
         part.set_listening(address);
-        tracing::info!(node = %host.node(), service = host.name(), door = self.name, %address, "listener started");
+        let connections_max = settings.connections_max;
+        tracing::info!(node = %host.node(), service = host.name(), door = self.name, %address, connections_max, "listener started");
         let mut visitors = JoinSet::new();
         let stopping = host.stopping();
         match (&self.protocol, socket) {
@@ -340,7 +339,7 @@ struct ListenerContext {
     /// Long lines that have not ended.
     lines: MemoryAccount,
     slots: Arc<Semaphore>,
-    slots_log: Arc<ExhaustionLog>,
+    refusals: PortRefusals,
 }
 
 impl ListenerContext {
@@ -379,11 +378,10 @@ impl ListenerContext {
         serve: &Arc<Serve<Connection>>,
         visitors: &mut JoinSet<()>,
     ) {
-        let mut warned_at = None::<Instant>;
         loop {
             match listener.accept().await {
                 Ok((stream, peer)) => {
-                    if let Some(place) = self.try_acquire_slot() {
+                    if let Some(place) = self.try_acquire_slot(peer) {
                         visitors.spawn_boxed(self.clone().serve_connection(
                             serve.clone(),
                             stream,
@@ -392,17 +390,12 @@ impl ListenerContext {
                         ));
                     }
                 }
-                Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => {
-                    self.part.count_rejection();
-                    if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-                        warned_at = Some(Instant::now());
-                        let (node, service) = (self.host.node(), self.host.name());
-                        tracing::warn!(%node, service, "refusing connections: {error}");
-                    }
-                }
                 Err(error) => {
-                    tracing::debug!(node = %self.host.node(), %error, "cannot accept a connection");
-                    sleep(ACCEPT_PAUSE).await;
+                    self.host.refusals().record_socket_error(self.host.name(), &error);
+                    match error.kind() {
+                        io::ErrorKind::QuotaExceeded => self.part.count_rejection(),
+                        _ => sleep(ACCEPT_PAUSE).await,
+                    }
                 }
             }
             while visitors.try_join_next().is_some() {}
@@ -420,9 +413,11 @@ impl ListenerContext {
         let mut buffer = vec![0; self.settings.message_bytes_max.min(DATAGRAM_BYTES_MAX) + 1];
         loop {
             match socket.receive(&mut buffer).await {
-                Ok((bytes, _)) if bytes == buffer.len() => self.part.count_rejection(),
+                Ok((bytes, peer)) if bytes == buffer.len() => {
+                    self.refuse(PortLimit::MessageBytes(self.settings.message_bytes_max), peer);
+                }
                 Ok((bytes, peer)) => {
-                    if let Some(place) = self.try_acquire_slot() {
+                    if let Some(place) = self.try_acquire_slot(peer) {
                         let (caller, socket) = (Caller::Anybody, socket.clone());
                         let bytes = Bytes::copy_from_slice(&buffer[..bytes]);
                         let datagram = Datagram { bytes, peer, caller, socket };
@@ -443,13 +438,17 @@ impl ListenerContext {
     }
 
     /// Acquires a connection slot, or counts a rejection.
-    fn try_acquire_slot(&self) -> Option<OwnedSemaphorePermit> {
+    fn try_acquire_slot(&self, peer: SocketAddr) -> Option<OwnedSemaphorePermit> {
         let place = self.slots.clone().try_acquire_owned().ok();
         if place.is_none() {
-            self.part.count_rejection();
-            self.slots_log.warn("clients beyond the service's connections_max are refused");
+            self.refuse(PortLimit::Connections(self.settings.connections_max), peer);
         }
         place
+    }
+
+    fn refuse(&self, limit: PortLimit, peer: SocketAddr) {
+        self.refusals.record(limit, peer);
+        self.part.count_rejection();
     }
 
     async fn serve_connection(
@@ -467,7 +466,8 @@ impl ListenerContext {
         if matches!(self.auth_method, AuthMethod::EachRequest | AuthMethod::Never) {
             stream.limit_unsent_bytes();
         }
-        let stream = MaybeTlsStream::new(stream, self.host.tls(), TlsListenerAudience::Clients);
+        let stream = MaybeTlsStream::new(stream, self.host.tls(), TlsListenerAudience::Clients)
+            .with_refusals(self.host.refusals(), self.host.name(), &peer);
         let holder = BudgetHolder::default();
         let connection = Connection::new(
             stream,
@@ -478,7 +478,8 @@ impl ListenerContext {
             back,
         );
         let serving = catch_panic(async {
-            let connection = self.authenticate_connection(connection, &pass).await?;
+            let mut connection = self.authenticate_connection(connection, &pass).await?;
+            connection.refusals = Some(self.refusals.clone());
             serve(self.host.clone(), connection).await
         });
         tokio::select! {
@@ -489,8 +490,7 @@ impl ListenerContext {
             () = holder.evicted() => tracing::debug!(%peer, "closing a slow client's connection for others"),
             () = self.wait_for_cut_off() => tracing::debug!(%peer, "closing a connection: the node is cut off"),
             () = self.authentication_timeout(&pass) => {
-                self.part.count_rejection();
-                tracing::debug!(%peer, "closing a connection that did not authenticate within the message timeout");
+                self.refuse(PortLimit::AuthenticationMs(self.settings.message_timeout_ms), peer);
             }
         }
         if let Ok(stream) = returned.await {

@@ -19,7 +19,14 @@ impl RequestQuota {
     pub(crate) fn count_request(&self, host: &Host, caller: &Caller) -> Result<Option<StreamPermit>, Error> {
         let (Caller::Holder(_), Some(settings)) = (caller, host.listener_settings()) else { return Ok(None) };
         let quota = self.0.get_or_init(|| {
-            StreamQuota::named(host.name(), settings.connections_max, REQUESTS_PER_FREE_CONNECTION)
+            let remedy = format!("raise services.{}.connections_max", host.name());
+            StreamQuota::with_refusals(
+                host.name(),
+                settings.connections_max,
+                REQUESTS_PER_FREE_CONNECTION,
+                host.refusals(),
+                &remedy,
+            )
         });
         quota.acquire_stream(StreamQuotaKey::new(caller, None, false)).map(Some)
     }

@@ -26,7 +26,8 @@ proto::settings! {
         /// Address to listen on, as host:port. A service with several ports also takes name=host:port for each, with commas
         /// between them; ports that are not named stay closed.
         pub listen: String = String::new(),
-        /// Most connections, or datagrams in progress, per port. More are refused.
+        /// Most connections, or datagrams in progress, per port. More are refused. Unless it is set, it follows the
+        /// node's memory limit and open files.
         pub connections_max: usize = 1_024; range = 1..=1 << 20,
         /// Longest line, command or datagram, in bytes. It does not apply to HTTP.
         pub message_bytes_max: usize = 4_096; range = 1..=16 << 20,

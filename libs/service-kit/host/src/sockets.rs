@@ -68,7 +68,12 @@ pub(crate) struct SystemSockets;
 
 impl Sockets for SystemSockets {
     fn listen_tcp<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn StreamListener>>> {
-        Box::pin(async move { Ok(Box::new(TcpListener::bind(address).await?) as Box<dyn StreamListener>) })
+        Box::pin(async move {
+            let listener = TcpListener::bind(address).await?;
+            // The default backlog of 128 drops clients that reconnect together. The system caps this at net.core.somaxconn.
+            socket2::SockRef::from(&listener).listen(i32::MAX)?;
+            Ok(Box::new(listener) as Box<dyn StreamListener>)
+        })
     }
 
     fn bind_udp<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn DatagramSocket>>> {
@@ -88,7 +93,7 @@ impl StreamListener for TcpListener {
         Box::pin(async move {
             loop {
                 let (stream, peer) = TcpListener::accept(self).await?;
-                ConnectionKind::ServiceClient.admit()?;
+                ConnectionKind::ServiceClient.admit_peer(&peer)?;
                 // Nagle's algorithm would delay some responses by 40 ms.
                 match stream.set_nodelay(true) {
                     Ok(()) => {
@@ -140,5 +145,21 @@ impl DatagramSocket for UdpSocket {
 
     fn local_address(&self) -> io::Result<SocketAddr> {
         self.local_addr()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Clients that connect together wait in the backlog of a busy port, up to the system's limit.
+    #[tokio::test]
+    async fn a_burst_fits_the_backlog() {
+        let Ok(system_max) = std::fs::read_to_string("/proc/sys/net/core/somaxconn") else { return };
+        let listener = SystemSockets.listen_tcp("127.0.0.1:0").await.unwrap();
+        let mut clients = Vec::new();
+        while clients.len() < system_max.trim().parse::<usize>().unwrap().min(300) {
+            clients.push(TcpStream::connect(listener.local_address().unwrap()).await.unwrap());
+        }
     }
 }

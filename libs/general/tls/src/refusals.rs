@@ -1,0 +1,132 @@
+//! Records failed handshakes as refusals, each with what the operator can do about it.
+
+use common::error::find_cause;
+use common::refusals::{Refusal, RefusalKind, RefusalLog};
+use rustls::{AlertDescription as Alert, CertificateError, Error};
+use std::io;
+
+/// A reason, and its remedy.
+type Explanation = (&'static str, &'static str);
+
+/// Records the failure of one accepted connection's handshake.
+pub(crate) struct HandshakeRecorder {
+    pub(crate) refusals: RefusalLog,
+    pub(crate) source: &'static str,
+    pub(crate) peer: String,
+}
+
+/// Records why a handshake between `source` and `peer` failed. A connection that just ends, as a port probe does, is no refusal.
+pub fn record_handshake_error(refusals: &RefusalLog, source: &'static str, peer: &str, error: &io::Error) {
+    let Some(error) = find_cause::<Error>(error) else { return };
+    let (kind, (reason, remedy)) = match explain_certificate_refusal(error) {
+        Some(explanation) => (RefusalKind::Certificate, explanation),
+        None => (
+            RefusalKind::Connection,
+            (
+                "the TLS handshake failed",
+                "check that the peer uses TLS 1.2 or 1.3 and trusts this node, and see tls.mode",
+            ),
+        ),
+    };
+    refusals.record(Refusal { kind, source, reason, remedy }, &format_args!("{peer}: {error}"));
+}
+
+impl HandshakeRecorder {
+    pub(crate) fn record_error(&self, error: &io::Error) {
+        record_handshake_error(&self.refusals, self.source, &self.peer, error);
+    }
+
+    pub(crate) fn record_plaintext(&self) {
+        let (reason, remedy) = (
+            "a peer does not encrypt, and this port requires TLS",
+            "enable TLS at the peer, or change tls.mode",
+        );
+        let refusal = Refusal { kind: RefusalKind::Connection, source: self.source, reason, remedy };
+        self.refusals.record(refusal, &self.peer);
+    }
+}
+
+fn explain_certificate_refusal(error: &Error) -> Option<Explanation> {
+    Some(match error {
+        Error::InvalidCertificate(error) => explain_invalid_certificate(error),
+        Error::NoCertificatesPresented => (
+            "a peer presents no certificate",
+            "give a node its tls.certificate; clients belong at http_listen",
+        ),
+        // Only the check of a node's names fails in this way.
+        Error::General(_) => {
+            ("a peer's certificate has no allowed name", "list its name in tls.peer_allowed_hostnames")
+        }
+        Error::AlertReceived(Alert::DecryptError | Alert::UnknownCA) => (
+            "a peer does not trust the issuer of this node's certificate",
+            "give the peer the CA of tls.certificate",
+        ),
+        Error::AlertReceived(Alert::CertificateExpired) => (
+            "a peer finds this node's certificate expired or not valid yet",
+            "renew tls.certificate, and compare the clocks",
+        ),
+        Error::AlertReceived(
+            Alert::BadCertificate | Alert::CertificateUnknown | Alert::UnsupportedCertificate,
+        ) => (
+            "a peer rejects this node's certificate",
+            "check that tls.certificate lists the host name that the peer uses, and that the peer has its CA",
+        ),
+        _ => return None,
+    })
+}
+
+fn explain_invalid_certificate(error: &CertificateError) -> Explanation {
+    use CertificateError as Of;
+    match error {
+        Of::Expired | Of::ExpiredContext { .. } => ("a peer's certificate has expired", "renew it"),
+        Of::NotValidYet | Of::NotValidYetContext { .. } => {
+            ("a peer's certificate is not valid yet", "compare the clocks of this node and the issuer")
+        }
+        Of::UnknownIssuer | Of::BadSignature => (
+            "a peer's certificate is not signed by a trusted CA",
+            "add the CA: to tls.authority for nodes, to the service's client_authority for clients, to the system's for origins",
+        ),
+        Of::NotValidForName | Of::NotValidForNameContext { .. } => (
+            "a peer's certificate is for another host name",
+            "issue it for the name or address at which the peer is reached",
+        ),
+        Of::InvalidPurpose | Of::InvalidPurposeContext { .. } => (
+            "a peer's certificate is for another purpose",
+            "issue it with extendedKeyUsage=clientAuth, and for a node also serverAuth",
+        ),
+        Of::Other(other)
+            if matches!(find_cause::<webpki::Error>(other), Some(webpki::Error::UnsupportedCertVersion)) =>
+        {
+            (
+                "a peer's certificate is of X.509 version 1",
+                "issue it with an extension, such as extendedKeyUsage=clientAuth, which makes it version 3",
+            )
+        }
+        Of::Other(other)
+            if matches!(find_cause::<webpki::Error>(other), Some(webpki::Error::CaUsedAsEndEntity)) =>
+        {
+            ("a peer's certificate is that of a CA (CA:TRUE)", "issue it with basicConstraints=CA:FALSE")
+        }
+        _ => ("a peer's certificate is malformed or unsupported", "issue a new one"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustls::OtherError;
+    use std::sync::Arc;
+
+    /// The two mistakes of a plain `openssl` command have their own words, although rustls has no variant for them.
+    #[test]
+    fn openssl_defaults_are_named() {
+        for (error, words) in [
+            (webpki::Error::UnsupportedCertVersion, "version 1"),
+            (webpki::Error::CaUsedAsEndEntity, "CA:TRUE"),
+        ] {
+            let (reason, _) =
+                explain_invalid_certificate(&CertificateError::Other(OtherError(Arc::new(error))));
+            assert!(reason.contains(words), "{reason}");
+        }
+    }
+}
