@@ -164,6 +164,14 @@ groups:
           summary: Node {{ $labels.instance }} is close to its limit of open files and connections
           description: Raise the hard limit (LimitNOFILE= of its unit, ulimit -Hn), and restart the node.
 
+      - alert: FlotillaRefusesClients
+        expr: increase(flotilla_refusals_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.instance }} keeps turning clients away: {{ $labels.kind }}"
+          description: "`flotilla doctor` names the cause and the setting to change, and the node's log the clients."
+
       # The minimum, because a node that is cut off does not learn of new backups.
       - alert: FlotillaBackupOverdue
         expr: min by (job) (flotilla_backup_age_seconds >= 0) > max by (job) (flotilla_backup_age_limit_seconds)

@@ -103,6 +103,17 @@ tests:
           - { labels: '{alertname="FlotillaReleasesDiffer"}', value: 1 }
           - { labels: '{alertname="FlotillaServiceFails",instance="n1"}', value: 1 }
 
+  - name: refusals alert only while they go on
+    interval: 1m
+    input_series:
+      - { series: 'flotilla_refusals_total{instance="n1",kind="connection"}', values: 0+1x20 }
+      - { series: 'flotilla_refusals_total{instance="n2",kind="connection"}', values: 0+0x15 9+0x4 }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="FlotillaRefusesClients",alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{instance="n1"}', value: 1 }
+
   - name: a backup is overdue only if no node knows of a recent one
     interval: 1m
     input_series:

@@ -6,12 +6,13 @@ use crate::drain::{DRAINED, DrainedUpstreams, parse_drain};
 use crate::limit::RetryBudget;
 use crate::route_traffic::SLICE;
 use crate::store::{ActiveConfig, CONFIG};
-use crate::table::RoutingTable;
+use crate::table::{BackendPool, RoutingTable};
 use client::Error;
-use service_host::{Failure, Host, OperationMetrics};
+use service_host::{Failure, Host, OperationMetrics, Refusal, RefusalKind};
 use service_recipes::Mirror;
 use service_registry_engine::{HealthProber, RegistryCache};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -53,6 +54,16 @@ impl BalancerState {
             connections: AtomicU64::new(0),
             http_metrics: host.operation_metrics("http"),
         })
+    }
+
+    /// Records that no backend of `pool` takes the client at `peer`, if the pool's limit is among the causes.
+    pub(crate) fn record_if_full(&self, pool: &BackendPool, peer: SocketAddr) {
+        if pool.has_full_backend() {
+            let (reason, remedy) =
+                ("a pool's backends are at their limit", "raise the pool's connections_max, or add backends");
+            let refusal = Refusal { kind: RefusalKind::Connection, source: self.host.name(), reason, remedy };
+            self.host.refusals().record(refusal, &format_args!("{peer}, pool {}", pool.name));
+        }
     }
 
     pub(crate) fn routing_table(&self) -> Arc<RoutingTable> {

@@ -82,7 +82,10 @@ async fn try_backends(
     loop {
         let (member, work) = match pool.choose_backend(plan.key, &failed) {
             Ok(chosen) => chosen,
-            Err(why) => return Ok(ForwardOutcome::Refused(503, why)),
+            Err(why) => {
+                balancer.record_if_full(pool, plan.caller.peer);
+                return Ok(ForwardOutcome::Refused(503, why));
+            }
         };
         let backend = &pool.members[member].backend;
         let ended = match pool.config.http2 {
@@ -109,6 +112,7 @@ async fn try_backends(
         tracing::debug!(pool = pool.name, backend = backend.address, %error, ?delivery, "a request failed");
         // The node's own shortage says nothing about the backend.
         if error.kind() == io::ErrorKind::QuotaExceeded {
+            balancer.host.refusals().record_socket_error(balancer.host.name(), &error);
             return Ok(ForwardOutcome::Refused(503, "the balancer has too many connections".to_owned()));
         }
         let symptom = BackendFailureKind::from_error(&error);

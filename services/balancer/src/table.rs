@@ -274,6 +274,12 @@ impl BackendPool {
         Ok((member, self.members[member].backend.begin_request()))
     }
 
+    /// Whether a backend is at the pool's `connections_max`.
+    pub(crate) fn has_full_backend(&self) -> bool {
+        let most = self.config.connections_max;
+        most != 0 && self.members.iter().any(|member| member.backend.in_flight() >= most)
+    }
+
     /// Explains to a client why no backend takes its request.
     fn unavailable_reason(&self) -> String {
         let (name, most, count) =

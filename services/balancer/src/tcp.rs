@@ -5,7 +5,7 @@ use crate::balancer::BalancerState;
 use crate::client_info::ClientInfo;
 use crate::failure_kind::BackendFailureKind;
 use crate::table::BackendPool;
-use service_host::{Connection, Failure};
+use service_host::{Connection, Failure, Refusal, RefusalKind};
 use std::io;
 use std::net::SocketAddr;
 use tokio::io::copy_bidirectional;
@@ -38,22 +38,29 @@ async fn connect_to_backend(
 ) -> Result<(TcpStream, InflightGuard), Failure> {
     let table = balancer.routing_table();
     let Some((pool, traffic)) = table.ports.get(port) else {
+        let (reason, remedy) =
+            ("a TCP port has no pool", "give the port a pool in the balancer's configuration");
+        let refusal = Refusal { kind: RefusalKind::Connection, source: balancer.host.name(), reason, remedy };
+        balancer.host.refusals().record(refusal, &format_args!("{peer}, port {port}"));
         return Err(format!("no pool is configured for {port}").into());
     };
     let began = Instant::now();
-    let connected = try_backends(pool, &ClientInfo::new(peer, local, &table.trusts)).await;
+    let connected = try_backends(balancer, pool, &ClientInfo::new(peer, local, &table.trusts)).await;
     traffic.record(connected.is_err(), began.elapsed());
     connected
 }
 
 /// Tries the pool's backends until one accepts.
 async fn try_backends(
+    balancer: &BalancerState,
     pool: &BackendPool,
     caller: &ClientInfo,
 ) -> Result<(TcpStream, InflightGuard), Failure> {
     let mut tried = Vec::new();
     loop {
-        let (member, work) = pool.choose_backend(caller.key, &tried)?;
+        let (member, work) = pool
+            .choose_backend(caller.key, &tried)
+            .inspect_err(|_| balancer.record_if_full(pool, caller.peer))?;
         let backend = &pool.members[member].backend;
         match backend.connect(&pool.config, (caller.peer, caller.local)).await {
             Ok(stream) => {
@@ -61,7 +68,10 @@ async fn try_backends(
                 return Ok((stream, work));
             }
             // The node's own shortage says nothing about the backend.
-            Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => return Err(error.into()),
+            Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => {
+                balancer.host.refusals().record_socket_error(balancer.host.name(), &error);
+                return Err(error.into());
+            }
             // No bytes were forwarded yet, so a retry is safe.
             Err(error) => {
                 tracing::debug!(backend = backend.address, %error, "cannot connect to a backend");

@@ -15,6 +15,13 @@ pub(crate) struct ConnectionTrust {
     pub(crate) allows_anonymous: bool,
 }
 
+const NO_CERTIFICATE: Refusal = Refusal {
+    kind: RefusalKind::Certificate,
+    source: "etcd",
+    reason: "a client presents neither a certificate nor a token",
+    remedy: "give it a certificate from a CA in services.etcd.client_authority",
+};
+
 impl ConnectionTrust {
     pub(crate) fn needs_token(self, endpoint: &EtcdEndpoint) -> bool {
         !self.has_certificate && (!self.allows_anonymous || endpoint.client_authority.is_some())
@@ -31,7 +38,12 @@ impl ConnectionTrust {
                 let token = token.to_str().map_err(|_| Status::INVALID_TOKEN)?;
                 Ok(endpoint.host.identify(token.strip_prefix("Bearer ").unwrap_or(token))?)
             }
-            None if self.needs_token(endpoint) => Err(Status::USER_EMPTY),
+            None if self.needs_token(endpoint) => {
+                if endpoint.client_authority.is_some() {
+                    endpoint.host.refusals().record(NO_CERTIFICATE, &"it gets `user name is empty`");
+                }
+                Err(Status::USER_EMPTY)
+            }
             None => Ok(Caller::Anybody),
         }
     }

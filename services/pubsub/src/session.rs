@@ -9,7 +9,7 @@ use crate::request::SubscribeRequest;
 use crate::subscription::Subscription;
 use crate::topics::TopicBroker;
 use service_bus_engine::{BufferMemory, SubscriptionPermit};
-use service_host::{BudgetHolder, Caller, MemoryClass, Problem};
+use service_host::{BudgetHolder, Caller, MemoryClass, Problem, Refusal, RefusalKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -17,6 +17,13 @@ use tokio::task::AbortHandle;
 
 /// The most subscriptions of a connection.
 const SUBSCRIPTIONS_MAX: usize = 10_000;
+
+const TOO_MANY_SUBSCRIPTIONS: Refusal = Refusal {
+    kind: RefusalKind::Watch,
+    source: "pubsub",
+    reason: "a connection has reached its limit of subscriptions",
+    remedy: "subscribe to patterns, or use more connections",
+};
 
 /// What a subscription takes besides its task's future: the task itself, its queue, its watches and its entry here.
 const SUBSCRIPTION_STATE_BYTES: usize = 2_560;
@@ -41,6 +48,7 @@ impl PubSubSession {
     pub(crate) async fn subscribe(&mut self, wanted: SubscribeRequest) -> Result<(), Problem> {
         let (name, address) = (wanted.name.clone(), wanted.validate(&self.caller)?);
         if self.subscriptions.len() >= SUBSCRIPTIONS_MAX && !self.subscriptions.contains_key(&name) {
+            self.topics.host.refusals().record(TOO_MANY_SUBSCRIPTIONS, &self.caller.name());
             return Err(Problem::bad_request(format!(
                 "a connection has at most {SUBSCRIPTIONS_MAX} subscriptions"
             )));

@@ -30,7 +30,13 @@ impl TftpServer {
     pub(crate) fn new(host: &Host) -> Self {
         let (BucketName(bucket), Switch(is_writable)) =
             (host.custom_setting(&BUCKET), host.custom_setting(&WRITABLE));
-        let writes = StreamQuota::named("tftp writes", WRITES_MAX, WRITES_PER_FREE_WRITE);
+        let writes = StreamQuota::with_refusals(
+            "tftp writes",
+            WRITES_MAX,
+            WRITES_PER_FREE_WRITE,
+            host.refusals(),
+            "spread the uploads over more nodes",
+        );
         Self { bucket, is_writable, transfers: TransferTable::default(), writes }
     }
 

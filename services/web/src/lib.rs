@@ -132,10 +132,10 @@ impl Service for WebService {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let proxy = Arc::new(Proxy::new(EgressPolicy::new(
-            host.custom_setting(&PROXY_ALLOW),
-            Some(host.client().clone()),
-        )));
+        let proxy = Arc::new(Proxy::new(
+            EgressPolicy::new(host.custom_setting(&PROXY_ALLOW), Some(host.client().clone())),
+            host.refusals().clone(),
+        ));
         let sites = Arc::new(SiteCache::new(host));
         let answered = host.operation_metrics("request");
         let loading = sites.clone();

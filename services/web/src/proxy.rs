@@ -10,7 +10,7 @@ use crate::site_request::{SiteRequest, VaryHeaders};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use reqwest::Url;
-use service_host::{Caller, ConnectionKind, StreamQuota, StreamQuotaKey};
+use service_host::{Caller, ConnectionKind, RefusalLog, StreamQuota, StreamQuotaKey};
 use service_http1::proxy::{
     BodySource, ClientCapabilities, ExchangeError, Http1BodyReader, Http1Responder, LastUploadActivity,
     ProxyExchange, ProxyRequest, Responder,
@@ -49,6 +49,7 @@ pub(crate) struct Proxy {
     egress: EgressPolicy,
     requests: Arc<StreamQuota>,
     tls: TlsConnector,
+    refusals: RefusalLog,
 }
 
 /// A request's head on its way to an origin.
@@ -87,10 +88,17 @@ impl OriginRequestHead {
 }
 
 impl Proxy {
-    pub(crate) fn new(egress: EgressPolicy) -> Self {
+    pub(crate) fn new(egress: EgressPolicy, refusals: RefusalLog) -> Self {
         Self {
             egress,
-            requests: StreamQuota::named("web proxy requests", REQUESTS_MAX, REQUESTS_PER_FREE_REQUEST),
+            requests: StreamQuota::with_refusals(
+                "web proxy requests",
+                REQUESTS_MAX,
+                REQUESTS_PER_FREE_REQUEST,
+                &refusals,
+                "spread the visitors over more nodes",
+            ),
+            refusals,
             tls: Arc::new(tls::system_roots_client_config()).into(),
         }
     }
@@ -127,7 +135,10 @@ impl Proxy {
         responder: &mut impl Responder,
     ) -> io::Result<Result<(), HttpRejection>> {
         let permit = self.requests.acquire_stream(StreamQuotaKey::new(&Caller::Nobody, Some(*peer), false));
-        let (Ok(_permit), Ok(())) = (permit, ConnectionKind::Upstream.admit()) else {
+        let descriptor = ConnectionKind::Upstream
+            .admit_peer(peer)
+            .map_err(|error| self.refusals.record_socket_error("web", &error));
+        let (Ok(_permit), Ok(())) = (permit, descriptor) else {
             return Ok(Err(OVERLOADED));
         };
         let (reader, writer) = match self.connect(url).await {
@@ -175,7 +186,9 @@ impl Proxy {
         };
         let connected = timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| TIMED_OUT)?;
         let why = "the origin refused the connection, or its certificate is not trusted";
-        connected.map_err(|error| origin_failure_response(url, &error, why))
+        connected
+            .inspect_err(|error| tls::record_handshake_error(&self.refusals, "web origins", host, error))
+            .map_err(|error| origin_failure_response(url, &error, why))
     }
 }
 

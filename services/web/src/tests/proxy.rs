@@ -24,7 +24,10 @@ async fn connect(host: &str, is_allowed: bool) -> (DuplexStream, TcpListener) {
         FolderSite::open(folder.path(), &mut BoundedWarnings::default()).expect("a site"),
     ));
     let allow = if is_allowed { address.to_string() } else { String::new() };
-    let proxy = Proxy::new(EgressPolicy::new(allow.parse().expect("a setting"), None));
+    let proxy = Proxy::new(
+        EgressPolicy::new(allow.parse().expect("a setting"), None),
+        service_host::RefusalLog::default(),
+    );
     let (browser, server) = duplex(64 << 10);
     common::task::spawn(async move {
         let (peer, _folder) =

@@ -7,7 +7,7 @@ use crate::message::Message;
 use crate::pool::{MemoryPool, PoolCharge};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use service_host::RequestMemory;
+use service_host::{RefusalLog, RequestMemory};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
@@ -32,6 +32,7 @@ const SMALL_PAYLOAD_BYTES_MAX: usize = 4 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     pub(crate) pool: Arc<MemoryPool>,
+    pub(crate) refusals: RefusalLog,
     next_sequence: AtomicU64,
     next_transfer: AtomicU64,
     /// The large payloads that connections are sending.
@@ -72,6 +73,7 @@ enum PayloadSource {
 
 impl Backlog {
     pub(crate) fn attach(&self, memory: &RequestMemory) {
+        self.refusals.forward_to(memory.refusals());
         self.pool.attach(memory, "bus messages", 2 * memory.cache_bytes(CACHE_BYTES_MAX));
     }
 

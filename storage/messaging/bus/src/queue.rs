@@ -6,6 +6,7 @@ use crate::pool::PoolCharge;
 use crate::topic_filter::TopicFilter;
 use parking_lot::Mutex;
 use service_host::TopicScope;
+use service_host::{Refusal, RefusalKind, RefusalLog};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -79,8 +80,16 @@ impl QueuedMessage {
     }
 }
 
+const SLOW_SUBSCRIBER: Refusal = Refusal {
+    kind: RefusalKind::Eviction,
+    source: "bus messages",
+    reason: "a subscriber that fell too far behind is disconnected",
+    remedy: "make it read faster, or raise the node's memory limit (memory_bytes_max)",
+};
+
 #[derive(Debug)]
 pub(crate) struct SubscriberQueue {
+    refusals: RefusalLog,
     bounds: QueueLimits,
     budget: Arc<SharedQueueByteBudget>,
     waiting: Mutex<QueuedMessages>,
@@ -106,7 +115,14 @@ impl SubscriberQueue {
     pub(crate) fn new(bounds: QueueLimits, budget: Arc<SharedQueueByteBudget>, backlog: &Backlog) -> Self {
         let (messages, slots) = (VecDeque::new(), backlog.pool.charge(0));
         let waiting = Mutex::new(QueuedMessages { slots, messages, bytes: 0, lost: 0, is_closed: false });
-        Self { bounds, budget, waiting, ready: Notify::new(), scope: Mutex::default() }
+        Self {
+            refusals: backlog.refusals.clone(),
+            bounds,
+            budget,
+            waiting,
+            ready: Notify::new(),
+            scope: Mutex::default(),
+        }
     }
 
     pub(crate) fn push(&self, interest: &TopicFilter, message: &Arc<Message>, charge: &Arc<MessageCharge>) {
@@ -189,6 +205,7 @@ impl SubscriberQueue {
         match self.bounds.policy {
             OverflowPolicy::DropOldest => waiting.lost += u64::from(self.take_oldest(waiting).is_some()),
             OverflowPolicy::Disconnect => {
+                self.refusals.record(SLOW_SUBSCRIBER, &format_args!("{} bytes waited", waiting.bytes));
                 self.budget.bytes.fetch_sub(waiting.bytes, Relaxed);
                 (waiting.messages, waiting.bytes, waiting.is_closed) = (VecDeque::new(), 0, true);
                 waiting.count_slots();
@@ -263,6 +280,7 @@ mod tests {
         );
         ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload), &charge()));
         assert_eq!(queue.pop(), Err(()));
+        assert_eq!(queue.refusals.summaries()[0].count, 1);
     }
 
     /// A batch keeps the order, ends at its limit, returns its bytes to the budget, and never hides a loss.

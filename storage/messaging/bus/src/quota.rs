@@ -2,7 +2,7 @@
 
 use crate::pool::{MemoryPool, PoolCharge};
 use proto::{Code, Error};
-use service_host::{Problem, RequestMemory, Right};
+use service_host::{Problem, Refusal, RefusalKind, RefusalLog, RequestMemory, Right};
 use std::sync::Arc;
 
 /// The most bytes in the list of all topics, patterns and groups that one node subscribes to.
@@ -18,12 +18,20 @@ const NAME_COPIES: usize = 4;
 /// What subscriptions may use on a large node while other requests hold all memory.
 const GUARANTEED_BYTES_MAX: usize = 16 << 20;
 
+const NO_ROOM: Refusal = Refusal {
+    kind: RefusalKind::Watch,
+    source: "bus subscriptions",
+    reason: "the node has no room for more subscriptions",
+    remedy: "raise the node's memory limit (memory_bytes_max), or spread the subscribers over more nodes",
+};
+
 /// A node's room for subscriptions.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct SubscriptionQuota {
     memory: Arc<MemoryPool>,
     interest: Arc<MemoryPool>,
+    refusals: RefusalLog,
 }
 
 /// The room for one subscription; keep it until that ends.
@@ -35,6 +43,7 @@ pub struct SubscriptionPermit {
 
 impl SubscriptionQuota {
     pub(crate) fn attach(&self, memory: &RequestMemory) {
+        self.refusals.forward_to(memory.refusals());
         self.memory.attach(memory, "bus subscriptions", memory.cache_bytes(GUARANTEED_BYTES_MAX));
     }
 
@@ -57,6 +66,9 @@ impl SubscriptionQuota {
         let fits = self.interest.used_bytes() <= INTEREST_BYTES_MAX / divisor
             && self.memory.used_bytes() <= self.memory.bytes_max() / divisor
             && self.memory.try_cover().is_ok();
+        if !fits {
+            self.refusals.record(NO_ROOM, &format_args!("they take {} bytes", self.memory.used_bytes()));
+        }
         let why = "this node has no memory free for more subscriptions: try again, or use another node";
         fits.then_some(SubscriptionPermit { _charges: charges })
             .ok_or_else(|| Error::new(Code::Overloaded, why).into())
@@ -78,6 +90,7 @@ mod tests {
         assert!(
             quota.admit(Right::Write, 9, 100_000).unwrap_err().retryable && memory.held_bytes() > 2 << 20
         );
+        assert!(memory.refusals().summaries().iter().any(|it| it.reason == NO_ROOM.reason && it.count == 3));
         drop(permits);
         assert_eq!(memory.held_bytes(), 0);
     }

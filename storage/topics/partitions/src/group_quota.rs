@@ -10,7 +10,7 @@ use crate::store::{LogStore, decode};
 use bytes::Bytes;
 use client::{Transaction, Value, WritePrecondition};
 use serde::{Deserialize, Serialize};
-use service_host::{Caller, ExhaustionLog};
+use service_host::{Caller, Refusal, RefusalKind};
 use service_recipes::{missing_space_as_empty, stable_hash, to_json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -33,7 +33,6 @@ pub struct GroupQuota {
     bytes_max: u64,
     /// By a hash of the token, so that groups which start together take turns instead of conflicting.
     turns: [Mutex<()>; 32],
-    refusals: ExhaustionLog,
 }
 
 /// The key of a charge, as it was read.
@@ -110,8 +109,7 @@ impl GroupCharge {
 impl GroupQuota {
     pub(crate) fn new(store: Arc<LogStore>, space: &'static str) -> Self {
         let bytes_max = 2 * store.memory.cache_bytes(QUOTA_BYTES_MAX / 2);
-        let refusals = ExhaustionLog::new("consumer groups", bytes_max);
-        Self { store, space, bytes_max: bytes_max as u64, turns: Default::default(), refusals }
+        Self { store, space, bytes_max: bytes_max as u64, turns: Default::default() }
     }
 
     /// Reads the charge at `key`.
@@ -232,7 +230,12 @@ impl GroupQuota {
             "the consumer groups of {payer} would take {total} bytes, and their quota is {bytes_max}; reuse a group, or \
              delete unused ones"
         );
-        self.refusals.warn(&why);
+        let (reason, remedy) = (
+            "a quota of consumer groups is used up",
+            "delete unused groups, or raise the node's memory limit",
+        );
+        let refusal = Refusal { kind: RefusalKind::Request, source: "consumer groups", reason, remedy };
+        self.store.memory.refusals().record(refusal, &why);
         Err(Error::GroupQuotaExceeded(why))
     }
 }
