@@ -137,7 +137,7 @@ impl Node {
     }
 
     /// The status of its replica of `group`, if it answers and has one.
-    pub(crate) async fn replica(&self, group: u64) -> Option<Value> {
+    pub async fn replica(&self, group: u64) -> Option<Value> {
         let status = self.get_json("/v1/status").await?;
         status["groups"].as_array()?.iter().find(|replica| replica["id"] == group).cloned()
     }

@@ -86,13 +86,17 @@ impl Writer {
     }
 }
 
+fn earlier_release() -> Program {
+    let path = std::env::var_os("FLOTILLA_OLD").map(PathBuf::from);
+    Program { path: Some(path.expect("FLOTILLA_OLD names a program")), ..Program::default() }
+}
+
 /// Nodes of an earlier release are upgraded, rolled back (one after a kill) and upgraded again; at each step all replicas
 /// hold the same data, and each build accepts the other's tags.
 #[tokio::test]
 #[ignore = "takes an earlier release's program, which FLOTILLA_OLD names"]
 async fn there_and_back() {
-    let old = std::env::var_os("FLOTILLA_OLD").map(PathBuf::from);
-    let old = Program { path: Some(old.expect("FLOTILLA_OLD names a program")), ..Program::default() };
+    let old = earlier_release();
     let mut cluster = Cluster::start(Shape { groups: 2, program: old.clone(), ..Shape::default() }).await;
     let mut writer = Writer { dice: Dice::roll("there_and_back"), known: BTreeMap::new() };
     writer.write(&cluster, 200).await;
@@ -113,4 +117,59 @@ async fn there_and_back() {
     cluster.flotilla(0, "upgrade finish").await;
     writer.write(&cluster, 200).await;
     writer.check(&cluster).await;
+}
+
+/// Transfers the leadership of g1 to node `id` as soon as that has caught up, and returns its term.
+async fn make_leader(cluster: &Cluster, id: u64) -> u64 {
+    let (node, seeds) = (format!("n{id}"), cluster.seeds().join(","));
+    until_some(&format!("{node} leads"), async || {
+        (run(["group", "lead", "g1", &node, "--nodes", &seeds]).await.code() == Some(0)).then_some(())
+    })
+    .await;
+    leader_term(cluster).await
+}
+
+async fn leader_term(cluster: &Cluster) -> u64 {
+    let leader = &cluster.nodes()[cluster.leader(1).await as usize - 1];
+    until_some("the leader's term", async || leader.replica(1).await?["term"].as_u64()).await
+}
+
+/// With either build in the majority, a leader of either build transfers its group, is replaced after a crash, and steps down. A
+/// voter that took the other build's transfer for an ordinary election would refuse it, which costs a second term.
+#[tokio::test]
+#[ignore = "takes the program of ed8ea489, which FLOTILLA_OLD names"]
+async fn leadership_moves_between_builds() {
+    let mut cluster =
+        Cluster::start(Shape { groups: 1, program: earlier_release(), ..Shape::default() }).await;
+    let mut writer = Writer { dice: Dice::roll("leadership_moves_between_builds"), known: BTreeMap::new() };
+    for upgraded in [1, 2] {
+        let node = cluster.node(upgraded);
+        assert!(node.stop().await.success());
+        node.exchange(Program::default());
+        node.start_and_wait().await;
+        for (former, leader) in [(1, 3), (3, 1)] {
+            let term = make_leader(&cluster, former).await;
+            assert_eq!(make_leader(&cluster, leader).await, term + 1, "a transfer to n{leader}");
+            writer.write(&cluster, 20).await;
+
+            cluster.node(leader).kill().await;
+            assert_eq!(leader_term(&cluster).await, term + 2, "the crash of n{leader}");
+            cluster.node(leader).start_and_wait().await;
+
+            make_leader(&cluster, leader).await;
+            [former, 2].into_iter().for_each(|id| cluster.node(id).signal("STOP"));
+            let lonely = &cluster.nodes()[leader as usize - 1];
+            until_some("the leader steps down", async || {
+                (lonely.replica(1).await?["role"] != "leader").then_some(())
+            })
+            .await;
+            [former, 2].into_iter().for_each(|id| cluster.node(id).signal("CONT"));
+            cluster.leader(1).await;
+            for id in 1..=3 {
+                cluster.node(id).ready().await;
+            }
+            writer.write(&cluster, 20).await;
+            writer.check(&cluster).await;
+        }
+    }
 }
