@@ -78,11 +78,12 @@ async fn hold_until_evicted(account: &MemoryAccount, bytes: usize) -> io::Error 
     let holder = BudgetHolder::default();
     holder.download().allow_pauses();
     holder.download().record_blocked();
-    if let Ok(_memory) = account.with_holder(&holder).reserve(bytes).await {
-        holder.evicted().await;
-    } else {
+    let account = account.with_holder(&holder);
+    tokio::select! {
+        biased;
+        Ok(_memory) = account.reserve(bytes) => holder.evicted().await,
         // The buffers exist already, and only a client that has stalled loses its response for them.
-        holder.stalled().await;
+        () = holder.stalled() => {}
     }
     io::Error::other("the client does not read, and others need the memory of its response")
 }

@@ -1,20 +1,22 @@
 //! Shares a node-wide number of bytes or slots among connections, so that slow clients delay only themselves.
 //!
 //! - A request that can do with less gets a fraction of what is free, so each further holder gets less, and room is left.
-//! - Requests that find no room wait in a fair queue: each connection advances by the same number of units, so a small request
-//!   passes large ones and none starves. A request that grows passes all others, which may be waiting for it to end.
+//! - Requests that find no room wait in a fair queue, in which neither small nor large ones starve. A request that grows passes
+//!   all others, which may be waiting for it to end, and one of those that grow can always finish.
 //! - Only closing its connection takes memory back from a client. When a request finds no room, the budget therefore evicts
 //!   holders whose client has stalled, and slow ones that hold more than twice their share. While there is room it evicts nobody.
 //!
 //! It must never evict a holder that waits for the node rather than for its client.
 //!
-//! `ledger` decides, this file waits, and `memory` makes the node's [`RequestMemory`](memory::RequestMemory) of both.
+//! `queue` orders, `ledger` decides, this file waits, and `memory` makes the node's [`RequestMemory`](memory::RequestMemory) of both.
 
 mod charge;
+mod claim;
 mod error;
 mod holder;
 mod ledger;
 pub(crate) mod memory;
+mod queue;
 #[cfg(test)]
 mod tests;
 
@@ -23,18 +25,21 @@ pub use error::MemoryError;
 pub use holder::{BudgetHolder, TransferPace};
 pub use ledger::{AccountUsage, MemoryClass};
 
+use claim::{AccountId, Claim, ClaimKind};
 use common::refusals::{Refusal, RefusalKind, RefusalLog};
-use ledger::{AccountId, Claim, Ledger, QueuePosition, Turn};
+use ledger::Ledger;
+use queue::Ticket;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
-/// How often the first waiter of an account looks for a holder to evict.
-const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a write waits for memory: long enough to evict stalled senders, and shorter than most clients' timeouts.
+const WRITE_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// How long a request waits for memory: long enough to evict stalled holders, and shorter than most clients' timeouts.
-const WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long a read waits in a queue that does not move. It outlasts an election, and the eviction of stalled readers.
+const STANDSTILL_MAX: Duration = Duration::from_secs(30);
 
 /// A named number of units, such as bytes or requests, that connections reserve before they use them.
 #[derive(Debug)]
@@ -55,10 +60,17 @@ pub struct Reservation {
     account: AccountId,
     holder: BudgetHolder,
     units: usize,
+    is_scan: bool,
+    /// The part of `units` that counts as an unfinished scan.
+    scanned: usize,
 }
 
-/// A place in the queue, which is given up when it is dropped.
-struct WaiterGuard<'a>(&'a FairBudget, AccountId, QueuePosition);
+/// A place in the queue. Dropping it gives up the place, or a grant that the reservation has not taken.
+struct WaiterGuard<'a> {
+    reservation: &'a mut Reservation,
+    claim: Claim,
+    ticket: Ticket,
+}
 
 /// Data that keeps a guard, such as a reservation.
 struct GuardedData<T, G> {
@@ -91,7 +103,7 @@ impl FairBudget {
     /// Reserves `units` without waiting; `None` if not even evictions make room, or others come first. The units of an evicted
     /// holder are given away while its connection is still closing.
     pub fn try_reserve(self: &Arc<Self>, holder: &BudgetHolder, units: usize) -> Option<Reservation> {
-        let mut reservation = self.empty(AccountId::FIRST, holder);
+        let mut reservation = self.empty(AccountId::FIRST, holder.clone());
         reservation.try_grow(units).is_ok().then_some(reservation)
     }
 
@@ -103,8 +115,8 @@ impl FairBudget {
         units: RangeInclusive<usize>,
     ) -> Reservation {
         let (mut reservation, least) =
-            (self.empty(AccountId::FIRST, holder), self.units_max.min(*units.start()));
-        reservation.add_when_free(least, least..=*units.end()).await;
+            (self.empty(AccountId::FIRST, holder.clone()), self.units_max.min(*units.start()));
+        reservation.add_when_free(reservation.claim(least), *units.end(), false).await;
         reservation
     }
 
@@ -123,18 +135,22 @@ impl FairBudget {
             .record(refusal, &format_args!("{}: {units} needed, at most {}", self.name, self.units_max));
     }
 
-    fn empty(self: &Arc<Self>, account: AccountId, holder: &BudgetHolder) -> Reservation {
-        Reservation { budget: Arc::clone(self), account, holder: holder.clone(), units: 0 }
+    fn empty(self: &Arc<Self>, account: AccountId, holder: BudgetHolder) -> Reservation {
+        Reservation { budget: Arc::clone(self), account, holder, units: 0, is_scan: false, scanned: 0 }
     }
 
     /// Whether `claim` fits once the evicted holders have closed. It evicts more only if that achieves it.
     fn make_room(&self, ledger: &mut Ledger, claim: Claim) -> bool {
-        let evicted = ledger.evict_for(claim);
-        for _ in 0..evicted.unwrap_or(0) {
+        let evicted = ledger.evict_for(claim, None);
+        self.record_evictions(evicted.unwrap_or(0), claim);
+        evicted.is_some()
+    }
+
+    fn record_evictions(&self, count: usize, claim: Claim) {
+        for _ in 0..count {
             let reason = "a budget is exhausted, so slow clients are disconnected";
             self.record_refusal(RefusalKind::Eviction, self.name, reason, claim.units);
         }
-        evicted.is_some()
     }
 
     fn lock_ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -148,12 +164,20 @@ impl Reservation {
         self.units
     }
 
-    /// Adds `more` units, and waits up to 3 s for them. Unless it is empty, it passes the queue.
+    /// Adds `more` units, and waits for them as [`reserve`](memory::MemoryAccount::reserve) does. Unless it is empty, it passes the
+    /// queue.
     ///
     /// # Errors
     /// [`MemoryError`]; it keeps what it had.
     pub async fn grow(&mut self, more: usize) -> Result<(), MemoryError> {
-        self.add_in_time(more..=more).await
+        self.add_in_time(self.claim(more), more).await
+    }
+
+    /// Adds `more` units if [`grow`](Self::grow) would not wait. A failure is no refusal: the caller drops its data, and then waits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn grow_if_free(&mut self, more: usize) -> bool {
+        self.add_at_once(self.claim(more), more)
     }
 
     /// As [`grow`](Self::grow), without waiting.
@@ -171,8 +195,9 @@ impl Reservation {
             drop(ledger);
             return Err(self.refuse(more));
         }
-        ledger.grant(self.account, &self.holder, more);
-        self.units += more;
+        ledger.grant_at_once(claim, &self.holder);
+        drop(ledger);
+        self.take_grant(claim);
         Ok(())
     }
 
@@ -191,16 +216,22 @@ impl Reservation {
     /// Releases what it holds beyond `units`.
     pub fn shrink_to(&mut self, units: usize) {
         if units < self.units {
-            self.budget.lock_ledger().release(self.account, &self.holder, self.units - units);
-            self.units = units;
+            let scanned = self.scanned.min(units);
+            self.budget.lock_ledger().release(
+                self.account,
+                &self.holder,
+                self.units - units,
+                self.scanned - scanned,
+            );
+            (self.units, self.scanned) = (units, scanned);
         }
     }
 
     /// Moves `units`, or all if it has fewer, to a reservation of their own.
     pub fn split(&mut self, units: usize) -> Self {
-        let mut part = self.budget.empty(self.account, &self.holder);
+        let mut part = self.budget.empty(self.account, self.holder.clone());
         part.units = units.min(self.units);
-        self.units -= part.units;
+        self.give_away(part.units);
         part
     }
 
@@ -210,11 +241,14 @@ impl Reservation {
     /// If that is of another budget.
     pub fn merge(&mut self, mut other: Self) {
         assert!(Arc::ptr_eq(&self.budget, &other.budget), "only reservations of one budget are merged");
-        let units = std::mem::take(&mut other.units);
+        let units = other.units;
+        other.give_away(units);
         if units > 0 && (self.account, self.holder.id()) != (other.account, other.holder.id()) {
-            let mut ledger = self.budget.lock_ledger();
-            ledger.release(other.account, &other.holder, units);
-            ledger.grant(self.account, &self.holder, units);
+            self.budget.lock_ledger().transfer(
+                (other.account, &other.holder),
+                (self.account, &self.holder),
+                units,
+            );
         }
         self.units += units;
     }
@@ -224,67 +258,78 @@ impl Reservation {
         attach_guard(data, self)
     }
 
-    async fn add_in_time(&mut self, units: RangeInclusive<usize>) -> Result<(), MemoryError> {
-        let least = *units.start();
-        if self.add_at_once(least, &units) {
-            return Ok(());
+    /// Leaves `units` to another reservation, where they are no part of a scan.
+    fn give_away(&mut self, units: usize) {
+        self.units -= units;
+        if self.scanned > self.units {
+            self.budget.lock_ledger().release(self.account, &self.holder, 0, self.scanned - self.units);
+            self.scanned = self.units;
         }
-        let may_fit = self.budget.lock_ledger().may_fit(self.claim(least));
-        // Boxed, so that the futures of requests that never wait stay small.
-        if may_fit && Box::pin(timeout(WAIT_MAX, self.add_when_free(least, units))).await.is_ok() {
-            return Ok(());
-        }
-        Err(self.refuse(least))
     }
 
-    /// Adds the least of `units`, or more if there is plenty, provided that `needed` are free and nobody comes first.
-    fn add_at_once(&mut self, needed: usize, units: &RangeInclusive<usize>) -> bool {
-        let (claim, mut ledger) = (self.claim(needed), self.budget.lock_ledger());
-        let Some(offer) = ledger.offer(claim) else { return *units.start() == 0 };
-        let more = offer.min(*units.end()).max(*units.start());
-        ledger.grant(self.account, &self.holder, more);
-        self.units += more;
+    async fn add_in_time(&mut self, claim: Claim, most: usize) -> Result<(), MemoryError> {
+        if self.add_when_free(claim, most, true).await { Ok(()) } else { Err(self.refuse(claim.units)) }
+    }
+
+    /// False if it was refused.
+    async fn add_when_free(&mut self, claim: Claim, most: usize, may_refuse: bool) -> bool {
+        // Boxed, so that the futures of requests that never wait stay small.
+        self.add_at_once(claim, most) || Box::pin(self.wait_in_queue(claim, may_refuse)).await
+    }
+
+    /// Adds the units of `claim`, or up to `most` if there is plenty, provided that they are free and nobody comes first.
+    fn add_at_once(&mut self, mut claim: Claim, most: usize) -> bool {
+        if claim.units == 0 && most == 0 {
+            return true;
+        }
+        let mut ledger = self.budget.lock_ledger();
+        let Some(offer) = ledger.offer(claim) else { return claim.units == 0 };
+        claim.units = offer.min(most).max(claim.units);
+        ledger.grant_at_once(claim, &self.holder);
+        drop(ledger);
+        self.take_grant(claim);
         true
     }
 
-    async fn add_when_free(&mut self, needed: usize, units: RangeInclusive<usize>) {
-        if self.add_at_once(needed, &units) {
-            return;
-        }
-        let (claim, budget) = (self.claim(needed), &*self.budget);
-        let (position, wake) = budget.lock_ledger().enqueue(claim);
-        let _waiter = WaiterGuard(budget, self.account, position);
-        let mut next_eviction = Instant::now();
+    async fn wait_in_queue(&mut self, claim: Claim, may_refuse: bool) -> bool {
+        let (budget, wake, began) = (self.budget.clone(), Arc::new(Notify::new()), Instant::now());
+        let ticket = budget.lock_ledger().enqueue(claim, &self.holder, &wake);
+        self.holder.begin_wait();
+        let waiter = WaiterGuard { reservation: self, claim, ticket };
         loop {
-            let turn = {
+            let wake_at = {
                 let mut ledger = budget.lock_ledger();
-                let turn = ledger.take_turn(claim, position);
-                match turn {
-                    Turn::Served => ledger.grant(self.account, &self.holder, *units.start()),
-                    // Every release wakes this waiter, and the search visits all holders.
-                    Turn::Evict if Instant::now() >= next_eviction => {
-                        budget.make_room(&mut ledger, claim);
-                        next_eviction = Instant::now() + EVICTION_INTERVAL;
-                    }
-                    Turn::Evict | Turn::Poll | Turn::Later => {}
+                let review = ledger.review(claim, ticket);
+                budget.record_evictions(review.map_or(0, |(evicted, _)| evicted), claim);
+                if !ledger.is_waiting(claim, ticket) {
+                    waiter.reservation.take_grant(claim);
+                    return true;
                 }
-                turn
+                let deadline = match ledger.is_read(claim) {
+                    true => ledger.moved_at(claim.account).map_or(began, |at| at.max(began)) + STANDSTILL_MAX,
+                    false => began + WRITE_WAIT_MAX,
+                };
+                if may_refuse && (claim.total() > ledger.request_max() || Instant::now() >= deadline) {
+                    return false;
+                }
+                review.map(|(_, next)| next).into_iter().chain(may_refuse.then_some(deadline)).min()
             };
-            match turn {
-                Turn::Served => break,
-                Turn::Evict => {
-                    // A release and the time both lead to another look.
-                    drop(timeout_at(next_eviction, wake.notified()).await);
-                }
-                Turn::Poll => drop(timeout(EVICTION_INTERVAL, wake.notified()).await),
-                Turn::Later => wake.notified().await,
+            match wake_at {
+                Some(at) => drop(timeout_at(at, wake.notified()).await),
+                None => wake.notified().await,
             }
         }
-        self.units += units.start();
+    }
+
+    fn take_grant(&mut self, claim: Claim) {
+        (self.units, self.scanned) = (claim.total(), claim.scanned_after());
     }
 
     fn claim(&self, units: usize) -> Claim {
-        Claim { account: self.account, holder_id: self.holder.id(), units, held: self.units }
+        let Self { account, units: held, scanned, .. } = *self;
+        let claim =
+            Claim { account, holder_id: self.holder.id(), kind: ClaimKind::Plain, units, held, scanned };
+        if self.is_scan { claim.for_scan() } else { claim }
     }
 
     fn refuse(&self, more: usize) -> MemoryError {
@@ -304,7 +349,14 @@ impl Drop for Reservation {
 
 impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        self.0.lock_ledger().dequeue(self.1, self.2);
+        let (reservation, claim) = (&mut *self.reservation, self.claim);
+        reservation.holder.end_wait();
+        let has_untaken_grant =
+            reservation.units == claim.held && !reservation.budget.lock_ledger().cancel(claim, self.ticket);
+        if has_untaken_grant {
+            reservation.take_grant(claim);
+            reservation.shrink_to(claim.held);
+        }
     }
 }
 

@@ -19,7 +19,7 @@ const RATE_MIN: u64 = 16 << 10;
 /// The longest pause that a transfer can earn by being faster than [`RATE_MIN`].
 const LEAD_MAX: Duration = Duration::from_secs(10);
 
-/// How long a response that advances may keep more than its share. Those who wait can be refused with a reason; it cannot.
+/// How long a response that advances may keep more than its share. Others only wait for it, whereas it would fail.
 pub(super) const RESPONSE_GRACE: Duration = Duration::from_secs(120);
 
 static NEXT_ID: AtomicU64 = AtomicU64::new(0);
@@ -38,6 +38,9 @@ struct HolderState {
     download: TransferPace,
     is_evicted: AtomicBool,
     eviction: Notify,
+    /// How many of its requests have entered a queue, and how many have left it.
+    waits_begun: AtomicU64,
+    waits_ended: AtomicU64,
 }
 
 /// Measures how long a transfer waits for the client. Time in which the node does not read or write is not the client's fault.
@@ -111,6 +114,38 @@ impl BudgetHolder {
         }
     }
 
+    /// Whether one of its requests waits in a budget's queue.
+    #[doc(hidden)]
+    pub fn is_queued(&self) -> bool {
+        self.0.waits_ended.load(Ordering::SeqCst) != self.0.waits_begun.load(Ordering::SeqCst)
+    }
+
+    /// Sleeps until a whole `duration` has passed in which none of its requests was queued: a timeout that the queue cannot use up.
+    #[doc(hidden)]
+    pub async fn sleep_outside_queue(&self, duration: Duration) {
+        loop {
+            let ended = self.0.waits_ended.load(Ordering::SeqCst);
+            tokio::time::sleep(duration).await;
+            if self.0.waits_begun.load(Ordering::SeqCst) == ended {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn begin_wait(&self) {
+        self.0.waits_begun.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(super) fn end_wait(&self) {
+        self.0.waits_ended.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Whether a response waits for a client that is taking it.
+    pub(super) fn is_reading(&self, now: Instant) -> bool {
+        let is_blocked = self.download().lock_waits().blocked_at.is_some();
+        is_blocked && self.download().pace(now) != ClientPace::Stalled
+    }
+
     pub(super) fn id(&self) -> u64 {
         self.0.id
     }
@@ -163,7 +198,9 @@ impl TransferPace {
             let waited = waits.blocked_at.take().map_or(Duration::ZERO, |at| at.elapsed());
             let earned = time_at_minimum_rate(bytes as u64);
             waits.total += waited;
-            let (debit, credit) = (waits.behind + waited, waits.lead + earned);
+            // A long pause may have been the node's own, so a reader that resumes need not make up for all of it.
+            let debit_max = if self.is_download { waits.lead + 2 * GRACE } else { Duration::MAX };
+            let (debit, credit) = ((waits.behind + waited).min(debit_max), waits.lead + earned);
             waits.behind = debit.saturating_sub(credit).min(GRACE);
             let lead_max = if waits.allows_pauses { LEAD_MAX } else { waits.total.min(LEAD_MAX) };
             waits.lead = credit.saturating_sub(debit).min(lead_max);

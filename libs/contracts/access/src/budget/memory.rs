@@ -1,12 +1,12 @@
 //! The node's one budget for the memory of requests in progress. Services reserve from it before they allocate.
 
-use super::ledger::{AccountId, Ledger};
-use super::{AccountUsage, BudgetHolder, FairBudget, MemoryClass, MemoryError, Reservation, WAIT_MAX};
+use super::claim::{AccountId, Claim, ClaimKind};
+use super::ledger::Ledger;
+use super::{AccountUsage, BudgetHolder, FairBudget, MemoryClass, MemoryError, Reservation};
 use common::refusals::RefusalLog;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use tokio::time::timeout;
 
 /// Requests may take this fraction of the node's memory limit.
 const LIMIT_DIVISOR: usize = 3;
@@ -142,8 +142,16 @@ impl MemoryAccount {
 
     /// A reservation of nothing, to [grow](Reservation::grow).
     pub fn empty(&self) -> Reservation {
-        let holder = self.holder.clone().unwrap_or_default();
-        Reservation { budget: self.budget.clone(), account: self.id, holder, units: 0 }
+        self.budget.empty(self.id, self.holder.clone().unwrap_or_default())
+    }
+
+    /// As [`empty`](Self::empty), for a read that grows page by page. Only so many of these begin that one can always finish within
+    /// the budget. The scan ends when its bytes are [split](Reservation::split) off, and must not wait for a client before.
+    #[doc(hidden)]
+    pub fn empty_scan(&self) -> Reservation {
+        let mut reservation = self.empty();
+        reservation.is_scan = true;
+        reservation
     }
 
     /// Reserves `bytes` without waiting.
@@ -155,8 +163,8 @@ impl MemoryAccount {
         reservation.try_grow(bytes).map(|()| reservation)
     }
 
-    /// Reserves `bytes`, and waits up to 3 s for them in the fair queue. If memory is short, the holder's earlier reservations in
-    /// this account must end first; a request that needs both [grows](Reservation::grow) instead.
+    /// Reserves `bytes` in the fair queue. A read waits as long as the queue moves, and a write for 3 s. Dropping the future leaves
+    /// the queue. A request that has a reservation should [grow](Reservation::grow) that instead.
     ///
     /// # Errors
     /// If there is no room by then; at once if waiting cannot help.
@@ -170,23 +178,20 @@ impl MemoryAccount {
     /// As [`reserve`](Self::reserve).
     pub async fn reserve_range(&self, bytes: RangeInclusive<usize>) -> Result<Reservation, MemoryError> {
         let mut reservation = self.empty();
-        reservation.add_in_time(bytes).await.map(|()| reservation)
+        reservation.add_in_time(reservation.claim(*bytes.start()), *bytes.end()).await.map(|()| reservation)
     }
 
     /// As [`reserve_range`](Self::reserve_range) for work that cannot be refused, such as a response that has begun. It gets at
     /// most [`bytes_max`](Self::bytes_max). The caller must hold no other reservation that only ends after this one.
     pub async fn reserve_without_deadline(&self, bytes: RangeInclusive<usize>) -> Reservation {
         let (mut reservation, least) = (self.empty(), self.bytes_max().min(*bytes.start()));
-        loop {
-            // It overdraws rather than wait for a class that is never empty, or for memory that only this work would free.
-            let needed = least.min(self.budget.lock_ledger().class_max() / 4 * 3);
-            // It queues anew from time to time, so that it does not block smaller requests for as long as it waits.
-            if timeout(WAIT_MAX / 2, reservation.add_when_free(needed, least..=*bytes.end())).await.is_ok() {
-                return reservation;
-            }
-        }
+        let claim = Claim { kind: ClaimKind::Mandatory, ..reservation.claim(least) };
+        reservation.add_when_free(claim, *bytes.end(), false).await;
+        reservation
     }
 }
 
+#[cfg(test)]
+mod crowd_tests;
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@ use super::*;
 use futures_util::FutureExt;
 use std::pin::pin;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{advance, sleep, timeout};
 
 const MIB: usize = 1 << 20;
 const SECOND: Duration = Duration::from_secs(1);
@@ -119,4 +119,20 @@ async fn only_stalled_holders_are_displaced() {
     let _displacing = budget.try_reserve(&holders[3], 1).unwrap();
     assert_eq!(holders.each_ref().map(BudgetHolder::is_evicted), [false, true, false, false]);
     assert!(budget.try_reserve(&holders[3], 1).is_none(), "the overdraft is bounded");
+}
+
+/// A node that has not run for 20 s does not blame a reader that goes on as soon as the node writes again.
+#[tokio::test(start_paused = true)]
+async fn a_pause_of_the_node_evicts_nobody() {
+    let (budget, [reader, other]) = (FairBudget::new("test", 1), [(); 2].map(|()| BudgetHolder::default()));
+    let _held = budget.try_reserve(&reader, 1).unwrap();
+    reader.download().record_blocked();
+    let mut waiting = pin!(budget.reserve(&other, 1..=1));
+    assert!((&mut waiting).now_or_never().is_none());
+    advance(20 * SECOND).await;
+    assert!((&mut waiting).now_or_never().is_none());
+    reader.download().record_progress(64 << 10);
+    reader.download().record_blocked();
+    assert!(timeout(SECOND, &mut waiting).await.is_err() && !reader.is_evicted());
+    assert!(timeout(5 * SECOND, &mut waiting).await.is_err() && reader.is_evicted());
 }

@@ -2,6 +2,7 @@
 
 use super::MemoryClass::{Keys, Read, Write};
 use super::*;
+use crate::budget::{STANDSTILL_MAX, WRITE_WAIT_MAX};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use std::pin::pin;
@@ -29,16 +30,30 @@ async fn readers_leave_room_for_writers() {
     assert_eq!(usage, [("bodies", 200, 0), ("downloads", 0, 1), ("queries", 600, 0)]);
 }
 
-/// A request waits briefly and may then be retried; one that can never fit is refused at once and for good.
+/// A request in a queue that stands still may be retried; one that can never fit is refused at once and for good.
 #[tokio::test(start_paused = true)]
 async fn refusals_say_whether_to_retry() {
-    let memory = RequestMemory::with_capacity(800);
-    let (account, began) = (memory.account("queries", Read), Instant::now());
-    let _held = account.try_reserve(400).unwrap();
-    assert!(!account.reserve(601).await.unwrap_err().is_retryable());
-    assert!(!account.try_reserve(usize::MAX).unwrap_err().is_retryable());
-    assert!(account.reserve(201).await.unwrap_err().is_retryable());
-    assert_eq!((began.elapsed(), memory.usage()[0].refusals, memory.usage()[0].waiting), (WAIT_MAX, 3, 0));
+    for (class, wait) in [(Read, STANDSTILL_MAX), (Write, WRITE_WAIT_MAX)] {
+        let memory = RequestMemory::with_capacity(800);
+        let (account, began) = (memory.account("queries", class), Instant::now());
+        let _held = account.try_reserve(400).unwrap();
+        assert!(!account.reserve(601).await.unwrap_err().is_retryable());
+        assert!(!account.try_reserve(usize::MAX).unwrap_err().is_retryable());
+        assert!(account.reserve(201).await.unwrap_err().is_retryable());
+        assert_eq!((began.elapsed(), memory.usage()[0].refusals, memory.usage()[0].waiting), (wait, 3, 0));
+    }
+}
+
+/// A request that is dropped between its grant and its next poll keeps only what it had.
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_request_returns_its_grant() {
+    let account = RequestMemory::with_capacity(800).account("queries", Read);
+    let [mut own, other] = [100, 500].map(|bytes| account.try_reserve(bytes).unwrap());
+    let mut growing = Box::pin(own.grow(50));
+    assert!((&mut growing).now_or_never().is_none());
+    drop(other);
+    drop(growing);
+    assert_eq!((own.units(), account.held_bytes()), (100, 100));
 }
 
 /// However many clients one service has, another is served at once.
@@ -63,30 +78,31 @@ async fn stalled_holders_are_evicted_for_any_account() {
     }
 }
 
-/// Of two requests that each need the other's memory to go on, one is refused at once and the other finishes.
+/// Of two requests that each need the other's memory to go on, one overdraws, and both finish.
 #[tokio::test(start_paused = true)]
 async fn growing_requests_do_not_deadlock() {
     let (account, began) = (RequestMemory::with_capacity(800).account("queries", Read), Instant::now());
     let halves = [(); 2].map(|()| account.try_reserve(300).unwrap());
     let grown = join_all(halves.map(|mut half| async move { half.grow(200).await.is_ok() })).await;
-    assert_eq!((grown, began.elapsed(), account.held_bytes()), (vec![true, false], Duration::ZERO, 0));
+    assert_eq!((grown, began.elapsed(), account.held_bytes()), (vec![true, true], Duration::ZERO, 0));
 }
 
-/// Of many requests that grow in steps beyond the budget, some end, and none waits for its deadline.
+/// Many requests that grow in steps without having said so all end, and exceed the budget by at most one of them.
 #[tokio::test(start_paused = true)]
-async fn some_of_a_growing_crowd_end() {
+async fn all_of_a_growing_crowd_end() {
     let (account, began) = (RequestMemory::with_capacity(800).account("listings", Read), Instant::now());
     let _bystander = account.try_reserve(50).unwrap();
     let listing = async |_| {
         let mut memory = account.empty();
         for _ in 0..10 {
             memory.grow(20).await.ok()?;
+            assert!(account.held_bytes() <= 600 + 200);
             sleep(Duration::from_millis(1)).await;
         }
         Some(())
     };
     let complete = join_all((0..12).map(listing)).await.into_iter().flatten().count();
-    assert!(complete >= 2 && began.elapsed() < WAIT_MAX, "{complete} after {:?}", began.elapsed());
+    assert!(complete == 12 && began.elapsed() < WRITE_WAIT_MAX, "{complete} after {:?}", began.elapsed());
 }
 
 /// Work without a deadline outlasts a long shortage, lets small requests pass meanwhile, and needs no empty budget.
@@ -116,7 +132,7 @@ async fn the_budget_follows_the_free_memory() {
         (256 * MIB, 192 * MIB, 12 * MIB)
     );
     let held = account.with_holder(&holder).try_reserve(192 * MIB).unwrap();
-    sleep(WAIT_MAX).await;
+    sleep(WRITE_WAIT_MAX).await;
     memory.fit_into(u64::MAX);
     assert!(memory.capacity() == 256 * MIB && !holder.is_evicted());
     memory.fit_into(0);
@@ -157,7 +173,7 @@ async fn a_full_node_serves_one_large_request() {
     assert!(account.reserve(49 * MIB).await.unwrap_err().to_string().contains("delete data"));
 }
 
-/// A growing request that is too far back to search for holders to evict still passes those that need more.
+/// A growing request passes earlier ones that need more.
 #[tokio::test(start_paused = true)]
 async fn late_growth_passes_earlier_growth() {
     let account = RequestMemory::with_capacity(800).account("uploads", Write);
