@@ -6,6 +6,7 @@ use crate::status::Status;
 use access::{Caller, TokenMode};
 use axum::http::HeaderMap;
 use proto::ErrorClass;
+use service_host::{Refusal, RefusalKind};
 
 /// What a client is known to have before its request is read.
 #[derive(Clone, Copy)]

@@ -63,7 +63,11 @@ impl<'a> FramedSocket<'a> {
         if self.input.first_chunk().is_some_and(|length| u32::from_be_bytes(*length) < HEADER_BYTES) {
             return Err(MalformedMessage);
         }
-        let frame = take_frame(&mut self.input, bytes_max)?;
+        let frame = take_frame(&mut self.input, bytes_max).inspect_err(|_| {
+            if is_admitted {
+                self.connection.record_oversized_message();
+            }
+        })?;
         if frame.is_some() {
             self.statistics.count_received();
         }

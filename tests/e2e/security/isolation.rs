@@ -4,7 +4,7 @@
 //! group is never prompt.
 
 use crate::support::kafka::{EncodedFields, RawClient, batch, fetch_request, fetch_result};
-use crate::support::{ClusterExt, NodeExt, RedisConnection, ShapeExt, one_node, start_redis, until};
+use crate::support::{ClusterExt, NodeExt, RedisConnection, RunExt, ShapeExt, one_node, start_redis, until};
 use bytes::{Buf, Bytes};
 use client::{Client, ClusterTopology, GroupId};
 use futures_util::future::{BoxFuture, join_all, pending};
@@ -142,6 +142,7 @@ async fn busy_consumers_give_way() {
 #[tokio::test]
 async fn a_full_listener_is_logged() {
     let (mut cluster, ports) = start_redis(one_node().with(&["services.redis.connections_max=1"])).await;
+    let peer = cluster.peer(1).to_owned();
     let _first = RedisConnection::open(&ports.address(0)).await;
     let node = &*cluster.node(1);
     eventually("the node names the budget", async || {
@@ -152,7 +153,7 @@ async fn a_full_listener_is_logged() {
             .then_some(())
     })
     .await;
-    for address in [node.http(), node.peer()] {
+    for address in [node.http(), peer.as_str()] {
         let mut stream = TcpStream::connect(address).await.expect("the node listens");
         stream
             .write_all(b"GET /v1/status HTTP/1.1\r\nHost: rebound.example\r\n\r\n")

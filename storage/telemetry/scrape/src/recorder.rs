@@ -29,7 +29,15 @@ pub(crate) struct RecorderMemory {
 impl RecorderMemory {
     pub(crate) fn new(memory: &RequestMemory) -> Self {
         let bytes_max = STATE_CACHES * memory.cache_bytes(usize::MAX);
-        Self { budget: FairBudget::new("metrics scraped series", bytes_max), bytes_max }
+        Self {
+            budget: FairBudget::with_refusals(
+                "metrics scraped series",
+                bytes_max,
+                memory.refusals(),
+                "raise the node's memory limit (memory_bytes_max)",
+            ),
+            bytes_max,
+        }
     }
 }
 
