@@ -4,6 +4,7 @@ mod cluster;
 mod gateway;
 mod grpc;
 mod histories;
+mod large_lists;
 mod procedures;
 mod requests;
 mod robustness;

@@ -24,7 +24,19 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Takes encoded responses, and waits while the client does not.
 pub(crate) trait ResponseSink: Sync {
-    fn send(&self, message: Bytes) -> BoxFuture<'_, Result<(), Status>>;
+    fn send(&self, piece: ResponsePiece) -> BoxFuture<'_, Result<(), Status>>;
+
+    /// What precedes and what follows each message in JSON.
+    fn json_envelope(&self) -> [&'static str; 2] {
+        ["", ""]
+    }
+}
+
+/// An encoded message, or a part of one.
+pub(crate) struct ResponsePiece {
+    pub(crate) bytes: Bytes,
+    pub(crate) is_first: bool,
+    pub(crate) is_last: bool,
 }
 
 pub(crate) struct Requests {
@@ -100,9 +112,7 @@ impl Responses<'_> {
         &self,
         reading: F,
     ) -> impl Future<Output = (F::Output, Reservation)> {
-        // JSON is longer by a third, and is built in two steps.
-        let copies = if self.encoding == Encoding::Json { 4 } else { 2 };
-        count_scans_times(copies, self.account, reading)
+        count_scans_times(self.encoding.copies(), self.account, reading)
     }
 
     /// Sends a small message.
@@ -118,16 +128,18 @@ impl Responses<'_> {
     ) -> Result<(), Status> {
         let encoded = match self.encoding {
             Encoding::Protobuf => grpc_frame(&message)?,
-            Encoding::Json => message.to_json(&[]).to_string().into_bytes(),
+            Encoding::Json => {
+                let [before, after] = self.sink.json_envelope();
+                let mut encoded = Vec::from(before);
+                self.encoding.append(&message, &mut encoded);
+                encoded.extend_from_slice(after.as_bytes());
+                encoded
+            }
         };
         drop(message);
         memory.shrink_to(encoded.len());
-        self.sink
-            .send(if memory.units() == 0 {
-                encoded.into()
-            } else {
-                Bytes::from_owner(memory.attach_to(encoded))
-            })
-            .await
+        let bytes =
+            if memory.units() == 0 { encoded.into() } else { Bytes::from_owner(memory.attach_to(encoded)) };
+        self.sink.send(ResponsePiece { bytes, is_first: true, is_last: true }).await
     }
 }

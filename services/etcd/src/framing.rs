@@ -2,7 +2,7 @@
 
 use crate::messages::Message;
 use crate::status::{GrpcCode, Status};
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use protobuf_wire::{WireValue, take_field};
 use trees::INSTRUCTIONS_MAX;
 
@@ -108,6 +108,18 @@ impl JsonScanner {
 }
 
 impl Encoding {
+    /// How many times its size a response takes while it is built. JSON is longer by a third, and is built in two steps.
+    pub(crate) fn copies(self) -> usize {
+        if self == Self::Json { 4 } else { 2 }
+    }
+
+    pub(crate) fn append(self, message: &impl Message, output: &mut Vec<u8>) {
+        match self {
+            Self::Protobuf => message.encode(output).expect("a vector grows"),
+            Self::Json => serde_json::to_writer(output, &message.to_json(&[])).expect("a vector grows"),
+        }
+    }
+
     pub(crate) fn decode<M: Message>(self, message: Bytes) -> Result<M, Status> {
         match self {
             Self::Protobuf => M::decode(message).map_err(|error| {
@@ -125,12 +137,19 @@ impl Encoding {
 /// A message with gRPC's prefix.
 pub(crate) fn grpc_frame(message: &impl Message) -> Result<Vec<u8>, Status> {
     let length = message.encoded_len();
-    check_length(length, i32::MAX as usize)?;
+    let prefix = grpc_prefix(length)?;
     let mut frame = Vec::with_capacity(PREFIX_BYTES + length);
-    frame.put_u8(0);
-    frame.put_u32(length as u32);
+    frame.extend_from_slice(&prefix);
     message.encode(&mut frame).expect("a vector grows");
     Ok(frame)
+}
+
+/// What precedes a message of `length` bytes.
+pub(crate) fn grpc_prefix(length: usize) -> Result<[u8; PREFIX_BYTES], Status> {
+    check_length(length, i32::MAX as usize)?;
+    let mut prefix = [0; PREFIX_BYTES];
+    prefix[1..].copy_from_slice(&(length as u32).to_be_bytes());
+    Ok(prefix)
 }
 
 /// Refuses an encoded `TxnRequest` with too many parts, each of which may grow from two bytes to hundreds when it is decoded.

@@ -3,11 +3,11 @@
 use crate::auth::ConnectionTrust;
 use crate::cluster::{CLUSTER_VERSION, SERVER_VERSION};
 use crate::endpoint::{Call, EtcdEndpoint};
-use crate::exchange::{Requests, ResponseSink, Responses};
+use crate::exchange::{Requests, ResponsePiece, ResponseSink, Responses};
 use crate::framing::Encoding;
 use crate::methods::{METHODS, Method, MethodKind, unknown_method};
 use crate::status::Status;
-use access::{BudgetHolder, Caller, attach_guard};
+use access::{BudgetHolder, Caller};
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::header::CONTENT_TYPE;
@@ -19,15 +19,18 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use serde_json::json;
 use service_host::{ListenerRoutes, LongPoll, RequestAuthorizer, ReservedBody, VerifiedCertificate};
-use std::convert::Infallible;
 use std::future::ready;
+use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
 const REFERENCE: &str = "https://etcd.io/docs/v3.5/dev-guide/api_grpc_gateway/";
 
 /// The responses of a call, and then its error if it has one.
-struct ResponseChannel(mpsc::Sender<Result<Bytes, Status>>);
+struct ResponseChannel {
+    sender: mpsc::Sender<Result<ResponsePiece, Status>>,
+    is_stream: bool,
+}
 
 pub(crate) fn routes(endpoint: &Arc<EtcdEndpoint>) -> ListenerRoutes<()> {
     let mut routes = ListenerRoutes::new(REFERENCE)
@@ -81,10 +84,11 @@ async fn serve_call(
     }
     let mut responses = run_call(method, endpoint, (caller, authorizer), request).boxed();
     let body = match responses.next().await.transpose()? {
-        Some(first) if method.kind == MethodKind::Stream => {
-            Body::from_stream(stream::once(ready(Ok(first))).chain(responses).map(to_line))
+        Some(first) if method.kind == MethodKind::Stream || !first.is_last => {
+            let (pieces, mut is_in_message) = (stream::once(ready(Ok(first))).chain(responses), false);
+            Body::from_stream(pieces.map(move |piece| to_chunk(piece, &mut is_in_message)))
         }
-        only => only.unwrap_or_default().into(),
+        only => only.map(|only| only.bytes).unwrap_or_default().into(),
     };
     let waits =
         matches!(method.kind, MethodKind::Blocking | MethodKind::Stream).then_some(Extension(LongPoll));
@@ -97,7 +101,7 @@ fn run_call(
     endpoint: Arc<EtcdEndpoint>,
     (caller, authorizer): (Caller, RequestAuthorizer),
     request: Request,
-) -> impl Stream<Item = Result<Bytes, Status>> {
+) -> impl Stream<Item = Result<ResponsePiece, Status>> {
     let (sender, mut receiver) = mpsc::channel(1);
     let serving = async move {
         let requires_leader = request.headers().get("grpc-metadata-hasleader").is_some_and(|it| it == "true");
@@ -105,14 +109,20 @@ fn run_call(
             .response_memory
             .with_holder(&request.extensions().get::<BudgetHolder>().cloned().unwrap_or_default());
         let body = request.into_body().into_data_stream().map_err(|_| Status::CANCELLED).fuse().boxed();
-        let (call, channel) =
-            (Call { endpoint: &endpoint, caller: &caller, requires_leader }, ResponseChannel(sender));
+        let (call, channel) = (
+            Call { endpoint: &endpoint, caller: &caller, requires_leader },
+            ResponseChannel { sender, is_stream: method.kind == MethodKind::Stream },
+        );
         let requests = Requests::new(body, Encoding::Json, &endpoint.request_memory);
         let responses = Responses { sink: &channel, encoding: Encoding::Json, account: &account };
         if let Err(status) =
             method.serve(&call, (requests, responses), authorizer.revoked(caller.clone())).await
         {
-            channel.0.send(Err(status)).await.expect("the receiver is dropped together with this future");
+            channel
+                .sender
+                .send(Err(status))
+                .await
+                .expect("the receiver is dropped together with this future");
         }
     };
     stream::select(
@@ -121,12 +131,15 @@ fn run_call(
     )
 }
 
-/// Some clients take each chunk of the body for one message.
-fn to_line(response: Result<Bytes, Status>) -> Result<Bytes, Infallible> {
-    Ok(match response {
-        Ok(message) => {
-            Bytes::from_owner(attach_guard([b"{\"result\":", &message[..], b"}\n"].concat(), message))
+/// Some clients take each chunk of the body for one message, so only a streamed one has several. An error within it breaks the
+/// connection.
+fn to_chunk(piece: Result<ResponsePiece, Status>, is_in_message: &mut bool) -> io::Result<Bytes> {
+    Ok(match piece {
+        Ok(piece) => {
+            *is_in_message = !piece.is_last;
+            piece.bytes
         }
+        Err(status) if *is_in_message => return Err(io::Error::other(status.message.into_owned())),
         Err(status) => {
             let http = status.http_status();
             let error = json!({"grpc_code": status.code as u16, "http_code": http.as_u16(), "message": status.message, "http_status": http.canonical_reason()});
@@ -136,8 +149,21 @@ fn to_line(response: Result<Bytes, Status>) -> Result<Bytes, Infallible> {
 }
 
 impl ResponseSink for ResponseChannel {
-    fn send(&self, message: Bytes) -> BoxFuture<'_, Result<(), Status>> {
-        Box::pin(async { self.0.send(Ok(message)).await.map_err(|_| Status::CANCELLED) })
+    fn send(&self, piece: ResponsePiece) -> BoxFuture<'_, Result<(), Status>> {
+        Box::pin(async move {
+            let is_end = piece.is_last && !self.is_stream;
+            self.sender.send(Ok(piece)).await.map_err(|_| Status::CANCELLED)?;
+            if !is_end {
+                // The server stops polling the call when a piece fills its buffer. The call must wait here then: other calls
+                // may depend on its next read.
+                self.sender.reserve().await.map(drop).map_err(|_| Status::CANCELLED)?;
+            }
+            Ok(())
+        })
+    }
+
+    fn json_envelope(&self) -> [&'static str; 2] {
+        if self.is_stream { ["{\"result\":", "}\n"] } else { ["", ""] }
     }
 }
 

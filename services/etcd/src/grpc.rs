@@ -3,7 +3,7 @@
 use crate::auth::ConnectionTrust;
 use crate::authority::AuthorityMendingStream;
 use crate::endpoint::{Call, EtcdEndpoint};
-use crate::exchange::{Requests, ResponseSink, Responses};
+use crate::exchange::{Requests, ResponsePiece, ResponseSink, Responses};
 use crate::framing::Encoding;
 use crate::methods::{METHODS, Method, MethodKind, unknown_method};
 use crate::status::{GrpcCode, Status};
@@ -52,7 +52,7 @@ struct GrpcConnection {
     trust: ConnectionTrust,
     is_authenticated: AtomicBool,
     holder: BudgetHolder,
-    /// The calls that are sending. They share the holder's pace, which starts anew when a call finds no other.
+    /// The calls that are sending. They share the holder's pace, which starts anew when a message finds no other.
     sending_calls: AtomicUsize,
     response_memory: MemoryAccount,
     /// For each of [`METHODS`].
@@ -84,7 +84,7 @@ pub(crate) async fn serve(endpoint: Arc<EtcdEndpoint>, mut socket: Connection) -
         tokio::select! {
             biased;
             Some(()) = calls.next() => {}
-            accepted = connection.accept() => {
+            accepted = poll_fn(|context| shared.record_closed_windows(connection.poll_accept(context))) => {
                 let Some((request, response)) = accepted.transpose()? else { return Ok(()) };
                 calls.push(shared.serve_call(request, response));
             }
@@ -125,6 +125,14 @@ impl GrpcConnection {
             holder,
             sending_calls: AtomicUsize::new(0),
         }
+    }
+
+    /// Follows each `poll` of the connection. That flushes the socket, which counts as progress even if a call still waits.
+    fn record_closed_windows<T>(&self, poll: Poll<T>) -> Poll<T> {
+        if self.sending_calls.load(Ordering::Relaxed) > 0 {
+            self.holder.download().record_blocked();
+        }
+        poll
     }
 
     async fn check_liveness(&self, mut pings: PingPong) -> Result<(), Failure> {
@@ -238,10 +246,13 @@ impl GrpcResponse<'_> {
 }
 
 impl ResponseSink for GrpcResponse<'_> {
-    fn send(&self, mut message: Bytes) -> BoxFuture<'_, Result<(), Status>> {
+    fn send(
+        &self,
+        ResponsePiece { bytes: mut message, is_first, .. }: ResponsePiece,
+    ) -> BoxFuture<'_, Result<(), Status>> {
         Box::pin(async move {
             let sending_calls = &self.connection.sending_calls;
-            if sending_calls.fetch_add(1, Ordering::Relaxed) == 0 {
+            if sending_calls.fetch_add(1, Ordering::Relaxed) == 0 && is_first {
                 self.connection.holder.download().restart();
             }
             scopeguard::defer! { sending_calls.fetch_sub(1, Ordering::Relaxed); }

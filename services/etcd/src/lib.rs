@@ -26,8 +26,10 @@ mod lease;
 mod messages;
 mod methods;
 mod page;
+mod pages;
 mod settings;
 mod status;
+mod streamed_message;
 mod watch;
 
 use endpoint::EtcdEndpoint;

@@ -40,6 +40,20 @@ macro_rules! method {
             handler: |call, requests, responses| Box::pin($handler(call, requests, responses)),
         }
     };
+    // A unary method that sends its response itself, because that can have any size.
+    (Unbounded, $grpc:literal, $gateway:expr, $handler:path) => {
+        Method {
+            grpc_path: $grpc,
+            gateway_paths: &$gateway,
+            kind: MethodKind::Unary,
+            handler: |call, requests, responses| {
+                Box::pin(async move {
+                    let request = read_request($grpc, requests, responses.encoding).await?;
+                    $handler(call, request, responses).await
+                })
+            },
+        }
+    };
     ($kind:ident, $grpc:literal, $gateway:expr, $handler:path) => {
         Method {
             grpc_path: $grpc,
@@ -56,10 +70,10 @@ macro_rules! method {
 }
 
 pub(crate) static METHODS: &[Method] = &[
-    method!(Unary, "/etcdserverpb.KV/Range", ["kv/range"], kv::range),
+    method!(Unbounded, "/etcdserverpb.KV/Range", ["kv/range"], kv::range),
     method!(Unary, "/etcdserverpb.KV/Put", ["kv/put"], kv::put),
-    method!(Unary, "/etcdserverpb.KV/Txn", ["kv/txn"], kv::txn),
-    method!(Unary, "/etcdserverpb.KV/DeleteRange", ["kv/deleterange"], kv::delete_range),
+    method!(Unbounded, "/etcdserverpb.KV/Txn", ["kv/txn"], kv::txn),
+    method!(Unbounded, "/etcdserverpb.KV/DeleteRange", ["kv/deleterange"], kv::delete_range),
     method!(Unary, "/etcdserverpb.KV/Compact", ["kv/compaction"], kv::compact),
     method!(Stream, "/etcdserverpb.Watch/Watch", ["watch"], watch::serve),
     method!(Unary, "/etcdserverpb.Lease/LeaseGrant", ["lease/grant"], lease::grant),

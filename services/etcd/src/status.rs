@@ -127,7 +127,11 @@ impl From<proto::Error> for Status {
             ErrorClass::TooLarge => own(GrpcCode::InvalidArgument),
             ErrorClass::Invalid => own(GrpcCode::FailedPrecondition),
             ErrorClass::StorageFull => Self::NO_SPACE,
-            ErrorClass::Overloaded => Self::TOO_MANY_REQUESTS,
+            ErrorClass::Overloaded if proto::rate_limit_delay(&error.message).is_some() => {
+                Self::TOO_MANY_REQUESTS
+            }
+            // Go's client retries only this code, and not with a text that it knows by another.
+            ErrorClass::Overloaded => own(GrpcCode::Unavailable),
             ErrorClass::Unauthenticated => Self::INVALID_TOKEN,
             ErrorClass::PermissionDenied => Self::PERMISSION_DENIED,
             ErrorClass::NotFound
@@ -180,7 +184,7 @@ mod tests {
             ("key_too_large batch_too_large", Status::new(GrpcCode::InvalidArgument, "flotilla: why")),
             ("bad_request", Status::new(GrpcCode::FailedPrecondition, "flotilla: why")),
             ("insufficient_storage", Status::NO_SPACE),
-            ("overloaded", Status::TOO_MANY_REQUESTS),
+            ("overloaded", Status::new(GrpcCode::Unavailable, "flotilla: why")),
             ("unauthorized", Status::INVALID_TOKEN),
             ("forbidden", Status::PERMISSION_DENIED),
         ];

@@ -1,25 +1,28 @@
 //! The service `Watch`: one stream, with any number of watchers.
 
+mod events;
+
 use crate::endpoint::Call;
 use crate::exchange::{Requests, Responses};
 use crate::messages::{Event, WatchCreateRequest, WatchRequest, WatchResponse, if_positive, key_range};
 use crate::status::{GrpcCode, Status};
+use crate::streamed_message::{LIST_CHANGED, RowSource};
 use access::Reservation;
-use client::tree::{ChangeDetail, KeyRange, TreeChange, TreeState};
+use client::tree::{KeyRange, TreeChange, TreeState};
+use events::{EventFormat, EventList, send_events};
 use futures_util::FutureExt;
 use http_routes::UNCOUNTED_BYTES_MAX;
 use prost::Message;
+use service_host::{Refusal, RefusalKind};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
-use tree_watches::{Delivery, Subscription, WatcherMemory};
+use tree_watches::{BoundedDelivery, Delivery, Subscription, WatcherMemory};
 
 /// The id of a response that concerns no watcher, or all.
 const NO_WATCH_ID: i64 = -1;
-
-/// The size of a fragment, unless it has only one event.
-const FRAGMENT_BYTES_MAX: usize = 1 << 20;
 
 /// How many waiting requests share one read of the tree's state.
 const REQUEST_BATCH_MAX: usize = 256;
@@ -45,10 +48,7 @@ struct WatchStream<'a> {
 
 #[derive(Clone, Copy)]
 struct WatchOptions {
-    /// By the events' kind.
-    is_filtered: [bool; 2],
-    has_previous: bool,
-    is_fragmented: bool,
+    format: EventFormat,
     wants_progress: bool,
     /// Since the last notifications.
     has_had_events: bool,
@@ -151,7 +151,7 @@ impl WatchStream<'_> {
         if from < state.compacted {
             return self.cancel(watch_id, state.compacted).await;
         }
-        let detail = if request.prev_kv { ChangeDetail::PreviousValue } else { ChangeDetail::Value };
+        let detail = self.watchers[&watch_id].format.detail();
         self.subscription.add(watch_id, range, from, detail, state);
         if request.progress_notify {
             self.notify_at.get_or_insert_with(|| Instant::now() + self.call.progress_interval);
@@ -181,14 +181,24 @@ impl WatchStream<'_> {
             return Err("mvcc: duplicate watch ID provided on the WatchStream");
         }
         let options = WatchOptions {
-            is_filtered: [0, 1].map(|kind| request.filters.contains(&kind)),
-            has_previous: request.prev_kv,
-            is_fragmented: request.fragment,
+            format: EventFormat {
+                is_filtered: [0, 1].map(|kind| request.filters.contains(&kind)),
+                has_previous: request.prev_kv,
+                is_fragmented: request.fragment,
+            },
             wants_progress: request.progress_notify,
             has_had_events: false,
             memory_bytes: WATCHER_BYTES + request.key.len() + request.range_end.len(),
         };
-        self.watcher_memory.try_grow(options.memory_bytes).map_err(|_| "etcdserver: too many requests")?;
+        if let Err(reason) = self.watcher_memory.try_grow(options.memory_bytes) {
+            let remedy = "raise memory_bytes_max, or cancel unused watches";
+            let refusal = Refusal { kind: RefusalKind::Watch, source: "etcd", reason, remedy };
+            self.call
+                .host
+                .refusals()
+                .record(refusal, &format_args!("its stream has {} watchers", self.watchers.len()));
+            return Err("etcdserver: too many requests");
+        }
         self.watchers.insert(id, options);
         Ok(id)
     }
@@ -206,20 +216,25 @@ impl WatchStream<'_> {
 
     async fn run_round(&mut self) -> Result<(), Status> {
         self.subscription.begin_round(self.call.requires_leader)?;
-        loop {
-            let (next, memory) = self.responses.count_reads(self.subscription.next_delivery()).await;
-            match next? {
-                Some((id, Delivery::Changes { changes, through })) => {
-                    self.send_events(id, changes, through, memory).await?
+        while let Some((id, delivery)) =
+            self.subscription.next_bounded_delivery(self.responses.account).await?
+        {
+            match delivery {
+                BoundedDelivery::Whole(Delivery::Changes { changes, through }, memory) => {
+                    self.send_changes(id, changes, through, memory).await?
                 }
-                Some((id, Delivery::Compacted(revision))) => self.cancel(id, revision).await?,
-                None => return self.send_progress().await,
+                BoundedDelivery::Whole(Delivery::Compacted(revision), _) => self.cancel(id, revision).await?,
+                BoundedDelivery::LargeRevision(revision) => {
+                    let events = Box::pin(self.send_revisions(id, revision..=revision)).await?;
+                    self.call.watch_metrics.events.inc_by(events);
+                }
             }
         }
+        self.send_progress().await
     }
 
-    /// `memory` covers the changes if they come from the tree, and is empty for the hub's.
-    async fn send_events(
+    /// `memory` is empty for the hub's recent changes.
+    async fn send_changes(
         &mut self,
         id: i64,
         changes: Vec<Arc<TreeChange>>,
@@ -227,26 +242,44 @@ impl WatchStream<'_> {
         mut memory: Reservation,
     ) -> Result<(), Status> {
         let options = self.watchers.get_mut(&id).expect("the subscription has the same watchers");
-        let events = Vec::from_iter(changes.into_iter().filter_map(|change| options.to_event(&change)));
-        options.has_had_events |= !events.is_empty();
-        let bytes_max = if options.is_fragmented { FRAGMENT_BYTES_MAX } else { usize::MAX };
-        let mut rest = events.into_iter().peekable();
-        while let Some(first) = rest.next() {
-            let (mut bytes, mut events) = (first.encoded_len(), vec![first]);
-            while let Some(event) = rest.next_if(|event| bytes + event.encoded_len() <= bytes_max) {
-                bytes += event.encoded_len();
-                events.push(event);
-            }
-            if memory.units() == 0 && bytes > UNCOUNTED_BYTES_MAX {
-                memory = self.responses.account.reserve_without_deadline(bytes..=bytes).await;
-            }
-            let response =
-                WatchResponse { events, fragment: rest.peek().is_some(), ..self.response(id, through) };
-            self.responses
-                .send_reserved(response, memory.split(if rest.peek().is_some() { bytes } else { usize::MAX }))
-                .await?;
+        let from = changes.first().map_or(through, |change| change.revision());
+        let events =
+            Vec::from_iter(changes.into_iter().filter_map(|change| options.format.to_event(&change)));
+        if events.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        options.has_had_events = true;
+        let bytes: usize = events.iter().map(Event::encoded_len).sum();
+        let lacking = (self.responses.encoding.copies() * bytes).saturating_sub(memory.units());
+        if bytes > UNCOUNTED_BYTES_MAX && lacking > 0 && !memory.grow_if_free(lacking) {
+            drop((events, memory));
+            return Box::pin(self.send_revisions(id, from..=through)).await.map(drop);
+        }
+        send_events(self.responses, WatchResponse { events, ..self.response(id, through) }, memory).await
+    }
+
+    /// Reads the events from the history, and returns their number.
+    async fn send_revisions(&mut self, id: i64, revisions: RangeInclusive<u64>) -> Result<u64, Status> {
+        let head = self.response(id, *revisions.end());
+        let options = self.watchers.get_mut(&id).expect("the subscription has the same watchers");
+        let list =
+            match EventList::measure(&self.subscription, self.responses, (id, options.format), revisions)
+                .await
+            {
+                Err(status) if status == Status::COMPACTED => None,
+                list => Some(list?),
+            };
+        let Some(list) = list else {
+            let compacted = self.call.tree.state().await?.compacted.max(1);
+            return self.cancel(id, compacted).await.map(|()| 0);
+        };
+        let events = list.size().rows;
+        options.has_had_events |= events > 0;
+        match list.send(head).await {
+            // A part may have been sent. Clients resume after this error, and learn of the compaction then.
+            Err(status) if status == Status::COMPACTED => Err(LIST_CHANGED),
+            sent => sent.map(|()| events),
+        }
     }
 
     async fn send_progress(&mut self) -> Result<(), Status> {
@@ -274,17 +307,5 @@ impl WatchStream<'_> {
 
     fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {
         WatchResponse { header: self.call.header(revision), watch_id, ..Default::default() }
-    }
-}
-
-impl WatchOptions {
-    fn to_event(self, change: &TreeChange) -> Option<Event> {
-        let (is_deletion, previous) =
-            (change.entry.is_deletion(), change.previous.as_ref().filter(|_| self.has_previous));
-        (!self.is_filtered[usize::from(is_deletion)]).then(|| Event {
-            kind: is_deletion.into(),
-            kv: Some(change.entry.clone().into()),
-            prev_kv: previous.cloned().map(Into::into),
-        })
     }
 }

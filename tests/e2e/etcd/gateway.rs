@@ -27,7 +27,8 @@ pub struct Event {
     pub previous: Option<String>,
 }
 
-pub struct WatchStream(Lines<BufReader<TcpStream>>);
+/// With the chunks of the message that has begun.
+pub struct WatchStream(Lines<BufReader<TcpStream>>, String);
 
 impl Gateway {
     /// The response, or the error's body; that is `null` if there is none in time.
@@ -127,7 +128,7 @@ impl Gateway {
             "POST /v3/watch HTTP/1.1\r\nhost: 127.0.0.1\r\n{token}transfer-encoding: chunked\r\n\r\n"
         );
         socket.write_all(head.as_bytes()).await.ok()?;
-        Some(WatchStream(BufReader::new(socket).lines()))
+        Some(WatchStream(BufReader::new(socket).lines(), String::new()))
     }
 }
 
@@ -148,9 +149,11 @@ impl WatchStream {
             if line.starts_with("HTTP/1.1") && !line.contains("200") {
                 return None;
             }
-            // Each message is a chunk of its own, and one that is cut off does not parse.
-            if line.starts_with('{') {
-                return serde_json::from_str(&line).ok().map(decode);
+            // A chunk starts at a message or a row. A message ends in a line break, and so does its last chunk.
+            if line.starts_with(['{', ',', ']']) {
+                self.1.push_str(&line);
+            } else if line.is_empty() && !self.1.is_empty() {
+                return serde_json::from_str(&std::mem::take(&mut self.1)).ok().map(decode);
             }
         }
     }

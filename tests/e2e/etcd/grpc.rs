@@ -3,19 +3,24 @@
 use super::cluster::EtcdCluster;
 use crate::support::in_time;
 use bytes::Bytes;
-use h2::client::SendRequest;
+use h2::client::{ResponseFuture, SendRequest};
 use hyper::Request;
 use tokio::net::TcpStream;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
-/// Returns the status and its message.
-async fn call(sender: &SendRequest<Bytes>, path: &str, body: Vec<u8>) -> (u8, String) {
+pub async fn start_call(sender: &SendRequest<Bytes>, path: &str, body: Vec<u8>) -> ResponseFuture {
     let head = Request::post(format!("http://127.0.0.1{path}")).header("content-type", "application/grpc");
     let mut sender = sender.clone().ready().await.expect("the connection is open");
     let (response, mut request) =
         sender.send_request(head.body(()).expect("it is valid"), false).expect("it is open");
     request.send_data(body.into(), true).expect("it is open");
+    response
+}
+
+/// Returns the status and its message.
+pub async fn call(sender: &SendRequest<Bytes>, path: &str, body: Vec<u8>) -> (u8, String) {
+    let response = start_call(sender, path, body).await;
     let (head, mut body) = in_time(response).await.expect("a response").into_parts();
     let mut trailers = head.headers;
     if !trailers.contains_key("grpc-status") {
@@ -26,7 +31,7 @@ async fn call(sender: &SendRequest<Bytes>, path: &str, body: Vec<u8>) -> (u8, St
     (text("grpc-status").parse().expect("a number"), text("grpc-message"))
 }
 
-fn frame(message: &[u8]) -> Vec<u8> {
+pub fn frame(message: &[u8]) -> Vec<u8> {
     [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat()
 }
 

@@ -87,8 +87,7 @@ async fn a_lease_takes_thousands_of_watched_keys_at_once() {
     }
 }
 
-/// With little memory for requests, a list that cannot fit is refused with the reason. Its pages, its first key and its fragments
-/// fit. A watcher for which one revision is too large is cancelled alone.
+/// With little memory for requests, a node lists, watches and deletes more than fits into that as JSON.
 #[tokio::test(flavor = "multi_thread")]
 async fn responses_stay_within_the_memory_for_requests() {
     let etcd = EtcdCluster::start(one_node().with(&["memory_bytes_max=268435456"])).await;
@@ -97,7 +96,8 @@ async fn responses_stay_within_the_memory_for_requests() {
     for key in 0..20 {
         tree.put(format!("k{key:02}"), &value).await.expect("it is written");
     }
-    assert!(node.refusal("kv/range", all_keys()).await.1.contains("raise the node's memory limit"));
+    let all = node.call("kv/range", all_keys()).await["kvs"].take();
+    assert!(list(&all).len() == 20 && list(&all).iter().all(|kv| kv["value"] == value));
     let last =
         json!({"key": "k", "range_end": "l", "sort_order": "DESCEND", "sort_target": "CREATE", "limit": 1});
     let read = node.call("kv/range", last).await;
@@ -109,11 +109,21 @@ async fn responses_stay_within_the_memory_for_requests() {
         let response = fragmented.response().await;
         assert_eq!((response["fragment"] == true, list(&response["events"]).len()), (is_fragment, 1));
     }
-    fragmented.send(json!({"create_request": {"key": "k19"}})).await.expect("it is open");
-    assert_eq!(fragmented.response().await["created"], true);
-    let deleted = revision(&node.call("kv/deleterange", all_keys()).await);
-    assert_eq!(fragmented.response().await["compact_revision"], deleted + 1);
-    assert_eq!(fragmented.revisions_through(deleted).await, [deleted]);
+    drop(fragmented);
+
+    let put = json!({"request_put": {"key": "k02", "prev_kv": true}});
+    let nested = json!({"request_txn": {"success": [{"request_range": all_keys()}]}});
+    let results = node.call("kv/txn", json!({"success": [put, nested]})).await["responses"].take();
+    let kept = &results[1]["response_txn"]["responses"][0]["response_range"]["kvs"];
+    assert!(results[0]["response_put"]["prev_kv"] == all[2]);
+    assert!(kept[0]["version"] == 2 && list(kept)[1..] == list(&all)[3..]);
+
+    let mut watch = node.watch(0).await;
+    let deleted = node.call("kv/deleterange", json!({"key": "k", "range_end": "l", "prev_kv": true})).await;
+    assert!(deleted["deleted"] == 18 && deleted["prev_kvs"] == *kept);
+    let response = watch.response().await;
+    assert_eq!(revision(&response), revision(&deleted));
+    assert!(list(&response["events"]).iter().map(|event| &event["prev_kv"]).eq(list(kept)));
 }
 
 /// A node that is cut off closes its port and its streams, so that clients resume at another without listing again.

@@ -2,7 +2,7 @@
 
 use crate::messages::{KeyValue, RangeRequest, RangeResponse, if_positive, key_range};
 use crate::status::Status;
-use client::tree::{HistoryPosition, KeyRange, RangeOptions, Tree};
+use client::tree::{HistoryPosition, KeyCounters, KeyRange, RangeOptions, Tree};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::cmp::Ordering;
 
@@ -12,9 +12,11 @@ const CONCURRENT_READS_MAX: usize = 16;
 /// Up to this limit, a sorted or filtered range reads only the values that it returns.
 const DEFERRED_VALUES_MAX: u64 = 128;
 
-const DESCEND: i32 = 2;
-const BY_KEY: i32 = 0;
-const BY_VALUE: i32 = 4;
+pub(super) const DESCEND: i32 = 2;
+pub(super) const BY_KEY: i32 = 0;
+pub(super) const BY_VERSION: i32 = 1;
+pub(super) const BY_CREATION: i32 = 2;
+pub(super) const BY_VALUE: i32 = 4;
 
 /// By `sort_target`.
 const ORDERS: [fn(&KeyValue, &KeyValue) -> Ordering; 5] = [
@@ -33,6 +35,26 @@ pub(super) fn check(request: &RangeRequest) -> Result<(), Status> {
     }
 }
 
+/// Whether its order differs from the tree's.
+pub(super) fn is_sorted(request: &RangeRequest) -> bool {
+    request.sort_target != BY_KEY || request.sort_order == DESCEND
+}
+
+pub(super) fn is_filtered(request: &RangeRequest) -> bool {
+    [
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    ] != [0; 4]
+}
+
+pub(super) fn passes_filters(request: &RangeRequest, key: KeyCounters) -> bool {
+    let is_within = |revision, min, max| revision >= min && (max == 0 || revision <= max);
+    is_within(key.modified.cast_signed(), request.min_mod_revision, request.max_mod_revision)
+        && is_within(key.created.cast_signed(), request.min_create_revision, request.max_create_revision)
+}
+
 /// Answers a checked request without a header, and returns the tree's revision. `at` replaces the request's revision.
 pub(super) async fn read(
     tree: &Tree,
@@ -45,13 +67,7 @@ pub(super) async fn read(
         (None, Some(revision)) => options.at_revision(revision),
         (None, None) => options,
     };
-    let filters = [
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    ];
-    let needs_all = request.sort_target != BY_KEY || request.sort_order == DESCEND || filters != [0; 4];
+    let needs_all = is_sorted(request) || is_filtered(request);
     let limit = if_positive(request.limit).unwrap_or(u64::MAX);
     let has_values = !request.keys_only || request.sort_target == BY_VALUE;
     // Locks and queues take the first of many keys.
@@ -93,12 +109,8 @@ async fn add_values(tree: &Tree, kvs: &mut [KeyValue], at: HistoryPosition) -> R
     Ok(())
 }
 
-fn filter_and_sort(kvs: &mut Vec<KeyValue>, request: &RangeRequest) {
-    let is_within = |revision, min, max| revision >= min && (max == 0 || revision <= max);
-    kvs.retain(|kv| {
-        is_within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
-            && is_within(kv.create_revision, request.min_create_revision, request.max_create_revision)
-    });
+pub(super) fn filter_and_sort(kvs: &mut Vec<KeyValue>, request: &RangeRequest) {
+    kvs.retain(|kv| passes_filters(request, kv.counters()));
     let order = ORDERS[request.sort_target as usize];
     #[expect(clippy::disallowed_methods, reason = "a hot path")]
     kvs.sort_by(

@@ -4,21 +4,23 @@
 use super::range::read_all;
 use super::transaction::{Condition, Operation, Step, Transaction};
 use crate::messages::{
-    DeleteRangeResponse, KeyValue, PutResponse, ResponseHeader, ResponseOp, TxnResponse, if_positive,
+    DeleteRangeResponse, KeyValue, PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse,
     key_range,
 };
 use crate::status::Status;
 use client::tree::{HistoryPosition, KeyRange, RangeOptions, Tree, TreeOutcome, TreeState};
 use futures_util::future::BoxFuture;
 
+#[derive(Clone, Copy)]
 pub(super) struct ResultReader<'a> {
-    tree: &'a Tree,
+    pub(super) tree: &'a Tree,
     /// The revision before the transaction.
     base: u64,
     /// How many versions it wrote.
     changes: u64,
     /// Judges the revisions that ranges name, unless the state machine has.
-    state: Option<TreeState>,
+    pub(super) state: Option<TreeState>,
+    has_keys: bool,
 }
 
 impl<'a> ResultReader<'a> {
@@ -28,11 +30,38 @@ impl<'a> ResultReader<'a> {
             base: outcome.revision - u64::from(outcome.amount > 0),
             changes: outcome.amount,
             state: None,
+            has_keys: true,
         }
     }
 
     pub(super) fn at_state(tree: &'a Tree, state: TreeState) -> Self {
-        Self { tree, base: state.revision, changes: 0, state: Some(state) }
+        Self { tree, base: state.revision, changes: 0, state: Some(state), has_keys: true }
+    }
+
+    /// A reader that leaves out previous values, and all but the headers of ranges.
+    pub(super) fn without_keys(self) -> Self {
+        Self { has_keys: false, ..self }
+    }
+
+    /// The tree's revision after the transaction.
+    pub(super) fn revision(&self) -> u64 {
+        self.base + u64::from(self.changes > 0)
+    }
+
+    /// What the client is told of a failure. After a change, any other error would say that nothing was written.
+    pub(super) fn reported(&self, status: Status) -> Status {
+        if self.changes > 0 && status != Status::CANCELLED { Status::TIMEOUT } else { status }
+    }
+
+    /// Where `step` reads.
+    pub(super) fn position_of(&self, step: &Step<'_>) -> HistoryPosition {
+        match step.operation {
+            Operation::Range(request) if request.revision > 0 => {
+                HistoryPosition::end_of(request.revision.cast_unsigned())
+            }
+            _ if self.changes == 0 => HistoryPosition::end_of(self.base),
+            _ => HistoryPosition { revision: self.base + 1, step: step.offset as u16 },
+        }
     }
 
     /// Evaluates the conditions unless it is known whether the transaction `has_succeeded`.
@@ -89,35 +118,37 @@ impl<'a> ResultReader<'a> {
         let options = RangeOptions::default()
             .at_position(HistoryPosition::end_of(self.base))
             .with_values(matches!(condition, Condition::Value { .. }));
-        Ok(condition.holds_for(&self.tree.range(condition.range(), options).await?.entries))
+        let mut holds = None;
+        let visit = |entry| {
+            holds = Some(holds != Some(false) && condition.holds_for(&[entry]));
+            0
+        };
+        self.tree.visit_range(condition.range(), options, visit).await?;
+        Ok(holds.unwrap_or_else(|| condition.holds_for(&[])))
     }
 
     async fn read_step(&self, step: &Step<'_>) -> Result<ResponseOp, Status> {
-        let at = match self.changes {
-            0 => HistoryPosition::end_of(self.base),
-            _ => HistoryPosition { revision: self.base + 1, step: step.offset as u16 },
-        };
+        let at = self.position_of(step);
         let (before, mut response) = (RangeOptions::default().at_position(at), ResponseOp::default());
         match &step.operation {
             Operation::Range(request) => {
-                let named = if_positive(request.revision);
                 self.state
                     .zip(request.required_revision())
                     .map_or(Ok(()), |(state, revision)| state.check_revision(revision))?;
-                response.response_range = Some(
-                    super::range::read(self.tree, request, Some(named.map_or(at, HistoryPosition::end_of)))
-                        .await?
-                        .0,
-                );
+                response.response_range = Some(match self.has_keys {
+                    true => super::range::read(self.tree, request, Some(at)).await?.0,
+                    false => RangeResponse::default(),
+                });
             }
-            Operation::Put(put) if put.prev_kv => {
+            Operation::Put(put) if put.prev_kv && self.has_keys => {
                 let previous = self.tree.range(KeyRange::Key(&put.key), before).await?.entries.pop();
                 response.response_put =
                     Some(PutResponse { header: None, prev_kv: previous.map(KeyValue::from) });
             }
             Operation::Put(_) => response.response_put = Some(PutResponse::default()),
             Operation::Delete(delete) => {
-                let options = if delete.prev_kv { before } else { before.limit(0).count_all() };
+                let options =
+                    if delete.prev_kv && self.has_keys { before } else { before.limit(0).count_all() };
                 let read = self.tree.range(key_range(&delete.key, &delete.range_end), options).await?;
                 let prev_kvs = read.entries.into_iter().map(KeyValue::from).collect();
                 response.response_delete_range =
@@ -155,6 +186,6 @@ impl<'a> ResultReader<'a> {
     }
 }
 
-fn branch<'t, 'a>(transaction: &'t Transaction<'a>, has_succeeded: bool) -> &'t [Step<'a>] {
+pub(super) fn branch<'t, 'a>(transaction: &'t Transaction<'a>, has_succeeded: bool) -> &'t [Step<'a>] {
     if has_succeeded { &transaction.success } else { &transaction.failure }
 }
