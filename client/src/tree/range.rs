@@ -137,9 +137,12 @@ impl Tree {
         Err(TreeRefusal::Compacted.into())
     }
 
-    /// Reads one page. A stale replica may lack a revision that is not in the future at all, so that is asked again.
-    #[doc(hidden)]
-    pub async fn query_past(&self, query: &TreeQuery<'_>, bytes_max: u32) -> Result<TreePage, TreeError> {
+    /// A stale replica may lack a revision that is not in the future at all.
+    pub(super) async fn query_past(
+        &self,
+        query: &TreeQuery<'_>,
+        bytes_max: u32,
+    ) -> Result<TreePage, TreeError> {
         match self.query(query, bytes_max).await {
             Err(TreeError::Refused(TreeRefusal::FutureRevision)) => {
                 Box::pin(self.monotonic().query(query, bytes_max)).await
