@@ -1,9 +1,11 @@
 //! Decodes and applies the commands of the log, and implements the rest of [`Machine`].
 
+use super::allocation::btree_bytes;
 use super::author::{self, WriteAuthor};
 use super::bounds::{self, SHARDS_MAX};
 use super::chunk;
 use super::copy::MachineMetadata;
+use super::shard::Shard;
 use super::state::KvMachine;
 use super::write::AdmittedWrite;
 use bytes::Bytes;
@@ -57,8 +59,17 @@ impl Machine for KvMachine {
 
     /// With the reserve for its trees. So a follower takes a tree only if that fits too, and no deletion counts as growth.
     fn memory_bytes(&self) -> u64 {
-        (self.total.estimated_memory_bytes(self.values) + self.receipt_bytes)
+        (self.total.estimated_memory_bytes(self.values) + self.receipt_bytes + self.timer_bytes as u64)
             .saturating_add(self.tree_deletion_bytes())
+    }
+
+    /// Dropped data that waits to be freed does not count.
+    fn allocated_bytes(&self) -> u64 {
+        let bytes = btree_bytes::<(ShardId, Shard)>(self.shards.len())
+            + self.shards.values().map(Shard::allocated_bytes).sum::<usize>()
+            + self.copies.allocated_bytes();
+        (bytes as u64 + self.values.memory_bytes + self.values.extent_list_bytes)
+            .saturating_add(self.tree_reserve_bytes())
     }
 
     fn copy_begin(&mut self) -> MachineCopyId {

@@ -19,6 +19,7 @@
 //! destination has a different clock. It ends when its shard is cleared. A backup copy covers all shards, without sessions
 //! and events.
 
+use super::allocation::{block_bytes, btree_bytes};
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::chunk::{
     ChunkWriter, MachineStateRecord, RECORD_OVERHEAD_BYTES, SYSTEM_RECORDS_VERSION, whole_chunk,
@@ -69,6 +70,11 @@ pub(super) enum CopyPositionInShard<'a> {
 }
 
 impl CopyPositionInShard<'_> {
+    /// Once it is owned.
+    fn allocated_bytes(&self) -> usize {
+        if let Self::Key(_, key) = self { block_bytes(key.len()) } else { 0 }
+    }
+
     fn into_owned(self) -> CopyPositionInShard<'static> {
         match self {
             CopyPositionInShard::State => CopyPositionInShard::State,
@@ -90,6 +96,10 @@ struct CopyPosition<'a> {
 
 /// The dirty parts of one shard, never empty. `true` if the loader has a record there; `false` only if the record exists.
 pub(super) type DirtyPositions = BTreeMap<CopyPositionInShard<'static>, bool>;
+
+fn allocated_key_bytes(positions: &DirtyPositions) -> usize {
+    positions.keys().map(CopyPositionInShard::allocated_bytes).sum()
+}
 
 /// The running copies. The caller that begins them bounds their number.
 #[derive(Debug, Default)]
@@ -132,6 +142,18 @@ impl CopyTracker {
 
     pub(super) fn end_snapshot_copy(&mut self, id: MachineCopyId) {
         self.running.remove(&id);
+    }
+
+    /// What the changed positions have allocated.
+    pub(super) fn allocated_bytes(&self) -> usize {
+        let exports = self.exports.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut bytes: usize = exports.values().map(|export| export.bytes).sum();
+        drop(exports);
+        for copy in self.running.values().chain(self.lock_shard_copies().values()) {
+            let positions = copy.dirty.values().map(BTreeMap::len).sum();
+            bytes += copy.dirty_key_bytes + btree_bytes::<CopyPositionInShard<'_>>(positions);
+        }
+        bytes
     }
 
     pub(super) fn has_no_copies(&mut self) -> bool {
@@ -234,6 +256,7 @@ impl CopyTracker {
             let places: DirtyPositions =
                 export.positions.range(..=last.clone()).map(|(part, held)| (part.clone(), *held)).collect();
             if !places.is_empty() {
+                resumed.dirty_key_bytes = allocated_key_bytes(&places);
                 resumed.dirty.insert(shard, places);
             }
             resumed.reach = FirstPassProgress::UpTo(CopyPosition { shard, part: last });
@@ -306,6 +329,8 @@ pub(super) struct IncrementalCopyState {
     cleared: BTreeSet<ShardId>,
     /// Positions that changed since they were emitted; none is ahead of `reach`.
     dirty: BTreeMap<ShardId, DirtyPositions>,
+    /// What their keys have allocated.
+    dirty_key_bytes: usize,
     /// The current sweep's position, so that a hot record is not emitted again before the others.
     swept: Option<CopyPosition<'static>>,
     /// The last emitted revision of each shard's events.
@@ -363,6 +388,7 @@ impl IncrementalCopyState {
             // Behind the first pass and clean: the loader has exactly the record from before the change.
             None => {
                 if existed || exists {
+                    self.dirty_key_bytes += part.allocated_bytes();
                     self.dirty.entry(shard).or_default().insert(part.clone().into_owned(), existed);
                 }
             }
@@ -380,7 +406,7 @@ impl IncrementalCopyState {
     /// Marks a position clean.
     fn mark_clean(&mut self, shard: ShardId, part: &CopyPositionInShard<'static>) {
         if let Some(dirty) = self.dirty.get_mut(&shard) {
-            dirty.remove(part);
+            self.dirty_key_bytes -= dirty.remove(part).map_or(0, |_| part.allocated_bytes());
             if dirty.is_empty() {
                 self.dirty.remove(&shard);
             }
@@ -396,6 +422,7 @@ impl IncrementalCopyState {
             self.reached_bytes = 0;
         }
         let places = self.dirty.remove(&shard);
+        self.dirty_key_bytes -= places.as_ref().map_or(0, allocated_key_bytes);
         let is_new =
             places.as_ref().is_some_and(|places| places.get(&CopyPositionInShard::State) == Some(&false));
         if !is_new {

@@ -7,6 +7,7 @@
 //! Events that leave the window stay a while longer as *history*, for disconnected or slow watchers. The history is not
 //! replicated and is not part of any copy. A node with 256 busy shards holds a million such events, so they are front-coded.
 
+use super::allocation::block_bytes;
 use super::bounds::{COUNTER_MAX, EVENT_BYTES_MAX, EVENTS_MAX, HISTORY_BYTES_MAX, HISTORY_MAX};
 use super::front_coding::FrontCodedBlock;
 use bincode::{Decode, Encode};
@@ -68,6 +69,8 @@ pub(super) struct RecentEventBuffer {
     blocks: VecDeque<FrontCodedBlock<(KeyEventKind, SpaceId)>>,
     /// The bytes of the blocks' keys before encoding.
     block_key_bytes: usize,
+    /// What the blocks have allocated.
+    encoded_bytes: usize,
 }
 
 /// An event without its key.
@@ -131,6 +134,13 @@ impl RecentEventBuffer {
         Revision(self.floor)
     }
 
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.kept.capacity() * size_of::<EventWithoutKey>()
+            + block_bytes(self.keys.bytes.capacity())
+            + self.blocks.capacity() * size_of::<FrontCodedBlock<()>>()
+            + self.encoded_bytes
+    }
+
     /// Appends the event of the next revision.
     pub(super) fn push_event(&mut self, change: KeyEventKind, space: SpaceId, key: &[u8]) {
         self.keys.push_key(key);
@@ -163,6 +173,7 @@ impl RecentEventBuffer {
         self.keys.evict_leading_bytes(block.key_bytes());
         self.history -= BLOCK_EVENTS;
         self.block_key_bytes += block.key_bytes();
+        self.encoded_bytes += block.allocated_bytes();
         self.blocks.push_back(block);
     }
 
@@ -173,6 +184,7 @@ impl RecentEventBuffer {
             && let Some(block) = self.blocks.pop_front()
         {
             self.block_key_bytes -= block.key_bytes();
+            self.encoded_bytes -= block.allocated_bytes();
         }
         while self.history > 0 && self.keys.retained_key_bytes().len() > bytes_max {
             self.evict_oldest();

@@ -2,6 +2,7 @@
 //!
 //! Blocks stay in memory and are never sent or saved, so their layout is not part of any format.
 
+use super::allocation::block_bytes;
 use bincode::config::{Configuration, standard};
 use bincode::{Decode, Encode};
 use std::marker::PhantomData;
@@ -36,6 +37,10 @@ impl<T: Encode + Decode<()>> FrontCodedBlock<T> {
     /// The total length of the keys before encoding.
     pub(super) fn key_bytes(&self) -> usize {
         self.key_bytes
+    }
+
+    pub(super) fn allocated_bytes(&self) -> usize {
+        block_bytes(self.encoded.len())
     }
 
     /// The items, in their order.

@@ -27,6 +27,8 @@ const LEAF_SWEEP_COST: u64 = 64;
 pub(super) struct KeyIndex {
     root: InnerNode<InnerNode<Leaf>>,
     len: usize,
+    /// Of the root, the branches and the leaves; 0 without keys.
+    allocated_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -71,6 +73,11 @@ impl<T> InnerNode<T> {
         Self { separators: PackedKeys::default(), children: vec![child] }
     }
 
+    /// Without the children's own allocations.
+    fn allocated_bytes(&self) -> usize {
+        self.separators.allocated_bytes() + self.children.capacity() * size_of::<T>()
+    }
+
     fn insert_after(&mut self, at: usize, separator: &[u8], child: T) {
         self.separators.insert(at, separator);
         packed_keys::insert(&mut self.children, at + 1, child);
@@ -95,6 +102,11 @@ impl<T> InnerNode<T> {
 impl KeyIndex {
     pub(super) fn len(&self) -> usize {
         self.len
+    }
+
+    /// Without the values' own allocations.
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.allocated_bytes
     }
 
     /// The key's position, or else where it belongs.
@@ -162,14 +174,18 @@ impl KeyIndex {
     pub(super) fn insert(&mut self, at: IndexPosition, key: &[u8], entry: VersionedValue) {
         if self.len == 0 {
             self.root = InnerNode::with_child(InnerNode::with_child(Leaf::default()));
+            self.allocated_bytes = self.root.allocated_bytes() + self.root.children[0].allocated_bytes();
         }
         self.len += 1;
         let is_last_branch = at.branch + 1 == self.root.children.len();
         let branch = &mut self.root.children[at.branch];
         let is_last_leaf = is_last_branch && at.leaf + 1 == branch.children.len();
         let left = &mut branch.children[at.leaf];
+        self.allocated_bytes -= left.allocated_bytes();
         if !left.is_full() {
-            return left.insert(at.slot, key, entry);
+            left.insert(at.slot, key, entry);
+            self.allocated_bytes += left.allocated_bytes();
+            return;
         }
         let is_at_end = is_last_leaf && at.slot == left.len();
         let mut right = if is_at_end { Leaf::sized_like(left) } else { left.split() };
@@ -178,33 +194,61 @@ impl KeyIndex {
             None => left.insert(at.slot, key, entry),
         }
         let separator = shortest_separator(left.keys.get(left.len() - 1), right.keys.get(0)).to_vec();
+        self.allocated_bytes += left.allocated_bytes() + right.allocated_bytes();
+        self.allocated_bytes -= branch.allocated_bytes();
         branch.insert_after(at.leaf, &separator, right);
-        if branch.children.len() > LEAVES_MAX {
-            let (separator, right) = branch.split_off(if is_at_end { LEAVES_MAX } else { LEAVES_MAX / 2 });
+        let kept = if is_at_end { LEAVES_MAX } else { LEAVES_MAX / 2 };
+        let split = (branch.children.len() > LEAVES_MAX).then(|| branch.split_off(kept));
+        self.allocated_bytes += branch.allocated_bytes();
+        if let Some((separator, right)) = split {
+            self.allocated_bytes += right.allocated_bytes();
+            self.allocated_bytes -= self.root.allocated_bytes();
             self.root.insert_after(at.branch, &separator, right);
+            self.allocated_bytes += self.root.allocated_bytes();
         }
     }
 
     pub(super) fn remove(&mut self, at: IndexPosition) -> VersionedValue {
         self.len -= 1;
-        let branch = &mut self.root.children[at.branch];
-        let entry = branch.children[at.leaf].remove(at.slot);
-        match branch.children[at.leaf].len() {
-            0 if branch.children.len() == 1 => drop(self.root.remove(at.branch)),
-            0 => drop(branch.remove(at.leaf)),
-            1..LEAF_KEYS_MIN => {
-                let leaves = &branch.children;
-                let fits = |right: &usize| {
-                    (1..leaves.len()).contains(right) && leaves[right - 1].fits_with(&leaves[*right])
-                };
-                if let Some(right) = [at.leaf, at.leaf + 1].into_iter().find(fits) {
-                    let merged = branch.remove(right);
-                    branch.children[right - 1].append(merged);
-                }
-            }
+        let leaf = &mut self.root.children[at.branch].children[at.leaf];
+        self.allocated_bytes -= leaf.allocated_bytes();
+        let entry = leaf.remove(at.slot);
+        self.allocated_bytes += leaf.allocated_bytes();
+        match leaf.len() {
+            0 if self.len == 0 => *self = Self::default(),
+            0 => drop(self.remove_leaf(at)),
+            1..LEAF_KEYS_MIN => self.merge_leaf(at),
             _ => {}
         }
         entry
+    }
+
+    /// Removes its branch too, if that has no other.
+    fn remove_leaf(&mut self, at: IndexPosition) -> Leaf {
+        let branch = &mut self.root.children[at.branch];
+        self.allocated_bytes -= branch.allocated_bytes() + branch.children[at.leaf].allocated_bytes();
+        let leaf = branch.remove(at.leaf);
+        if branch.children.is_empty() {
+            self.allocated_bytes -= self.root.allocated_bytes();
+            self.root.remove(at.branch);
+            self.allocated_bytes += self.root.allocated_bytes();
+        } else {
+            self.allocated_bytes += branch.allocated_bytes();
+        }
+        leaf
+    }
+
+    /// Joins a leaf with a neighbour, if one has room.
+    fn merge_leaf(&mut self, at: IndexPosition) {
+        let leaves = &self.root.children[at.branch].children;
+        let fits =
+            |right: &usize| (1..leaves.len()).contains(right) && leaves[right - 1].fits_with(&leaves[*right]);
+        let Some(right) = [at.leaf, at.leaf + 1].into_iter().find(fits) else { return };
+        let merged = self.remove_leaf(IndexPosition { leaf: right, ..at });
+        let left = &mut self.root.children[at.branch].children[right - 1];
+        self.allocated_bytes -= left.allocated_bytes();
+        left.append(merged);
+        self.allocated_bytes += left.allocated_bytes();
     }
 
     /// Moves the clock's hand on from the key `from`. `evict` gets each evictable entry that was not used since the hand last passed,

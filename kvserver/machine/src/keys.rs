@@ -49,6 +49,10 @@ impl SpaceShardKeyMap {
         SpaceUsage { keys: self.index.len() as u64, bytes: self.bytes }
     }
 
+    pub(super) fn index_bytes(&self) -> usize {
+        self.index.allocated_bytes()
+    }
+
     pub(super) fn value_usage(&self) -> ValueUsage {
         self.values
     }

@@ -18,6 +18,7 @@
 //! so applying never waits for a disk.
 
 mod absence;
+mod allocation;
 mod apply;
 mod audit;
 mod author;

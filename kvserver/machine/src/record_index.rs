@@ -1,11 +1,13 @@
 //! Indexes over a shard's [system records](super::records), updated as the records change: locked keys, timers, and the
 //! spaces that the records refer to.
 
+use super::allocation::{block_bytes, btree_bytes};
 use super::locks::TransactionLockTable;
 use super::records::{
     CrossShardWork, DueExpiration, EXPIRY, LAST_CHANGE, ScheduledAction, TREE_STATE, scheduled_action,
     space_freeing_record,
 };
+use super::value::INLINE_BYTES_MAX;
 use proto::request::LastWriterRecord;
 use proto::{Revision, SpaceId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +31,10 @@ pub(super) struct SystemRecordIndex {
     deletions: BTreeSet<(Revision, Box<[u8]>)>,
     /// The sum of the trees' [`TreeState::deletion_bytes`]. No records can make it overflow.
     pub(super) tree_deletion_bytes: u128,
+    /// What `due_expirations` has allocated.
+    pub(super) timer_bytes: usize,
+    /// What the records' values and the keys in `deletions` have allocated.
+    record_bytes: usize,
 }
 
 impl SystemRecordIndex {
@@ -36,18 +42,23 @@ impl SystemRecordIndex {
     pub(super) fn add_record(&mut self, key: &[u8], record: &[u8]) {
         self.locks.add_record_locks(key, record);
         match scheduled_action(key, record) {
-            Some((at_ms, ScheduledAction::Due(due))) => drop(self.due_expirations.insert((at_ms, due))),
+            Some((at_ms, ScheduledAction::Due(due))) => {
+                self.timer_bytes += timer_bytes(&due);
+                self.due_expirations.insert((at_ms, due));
+            }
             Some((at_ms, ScheduledAction::Open(open))) => drop(self.pending_work.insert((at_ms, open))),
             None => {}
         }
         if let Some(space) = space_freeing_record(key) {
             *self.spaces.entry(space).or_default() += 1;
         }
+        self.record_bytes += value_bytes(record);
         self.tree_deletion_bytes += tree_deletion_bytes(key, record);
         self.expiring_keys += u64::from(key.first() == Some(&EXPIRY));
         if let Some((space, change)) = decode_last_change(key, record) {
             *self.last_changes.entry(space).or_default() += 1;
             if change.version.is_none() {
+                self.record_bytes += block_bytes(key.len());
                 self.deletions.insert((change.revision, key.into()));
             }
         }
@@ -57,7 +68,10 @@ impl SystemRecordIndex {
     pub(super) fn remove_record(&mut self, key: &[u8], record: &[u8]) {
         self.locks.release_record_locks(key, record);
         match scheduled_action(key, record) {
-            Some((at_ms, ScheduledAction::Due(due))) => drop(self.due_expirations.remove(&(at_ms, due))),
+            Some((at_ms, ScheduledAction::Due(due))) => {
+                self.timer_bytes -= timer_bytes(&due);
+                self.due_expirations.remove(&(at_ms, due));
+            }
             Some((at_ms, ScheduledAction::Open(open))) => drop(self.pending_work.remove(&(at_ms, open))),
             None => {}
         }
@@ -69,15 +83,25 @@ impl SystemRecordIndex {
                 self.spaces.remove(&space);
             }
         }
+        self.record_bytes -= value_bytes(record);
         self.tree_deletion_bytes -= tree_deletion_bytes(key, record);
         self.expiring_keys -= u64::from(key.first() == Some(&EXPIRY));
         if let Some((space, change)) = decode_last_change(key, record) {
             self.last_changes.entry(space).and_modify(|count| *count -= 1);
             self.last_changes.retain(|_, count| *count > 0);
             if change.version.is_none() {
+                self.record_bytes -= block_bytes(key.len());
                 self.deletions.remove(&(change.revision, key.into()));
             }
         }
+    }
+
+    /// With the records' values, and without the locks, which last only as long as their requests.
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.timer_bytes
+            + self.record_bytes
+            + btree_bytes::<(u64, CrossShardWork)>(self.pending_work.len())
+            + btree_bytes::<(Revision, Box<[u8]>)>(self.deletions.len())
     }
 
     /// Whether any key of `space` has a record of its last change.
@@ -131,6 +155,19 @@ fn decode_last_change(key: &[u8], record: &[u8]) -> Option<(SpaceId, LastWriterR
     } else {
         None
     }
+}
+
+/// Timers are mostly added in order, which leaves the nodes of their B-tree half full.
+fn timer_bytes(due: &DueExpiration) -> usize {
+    let key_bytes = match due {
+        DueExpiration::Key(_, key) | DueExpiration::TreeTimer(_, key) => key.len(),
+        DueExpiration::Lease(_) | DueExpiration::AbortedTransaction(_) => 0,
+    };
+    2 * size_of::<(u64, DueExpiration)>() + block_bytes(key_bytes)
+}
+
+fn value_bytes(record: &[u8]) -> usize {
+    if record.len() > INLINE_BYTES_MAX { block_bytes(record.len()) } else { 0 }
 }
 
 fn tree_deletion_bytes(key: &[u8], record: &[u8]) -> u128 {

@@ -3,6 +3,7 @@
 //! Owns the effect of a write. It knows nothing of stamps, time or copies: the machine admits a write, passes it here, and
 //! marks the change in the copies. Every write that takes effect raises the revision by one, in any space.
 
+use super::allocation::{block_bytes, btree_bytes};
 use super::author::WriteAuthor;
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::events::{KeyEventKind, RecentEventBuffer};
@@ -16,7 +17,7 @@ use super::shard_hash::{ShardHash, TermSign};
 use super::usage::StoreUsage;
 use super::value::StoredValue;
 use operations::KeyWrite;
-use proto::{ClientSessionId, Revision, ShardState, SpaceId, WritePrecondition};
+use proto::{ClientSessionId, Revision, Sequence, ShardState, SpaceId, WritePrecondition};
 use raftstore_machine::ValueUsage;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -43,6 +44,8 @@ pub(super) struct Shard {
     pub(super) receipt_bytes: u64,
     /// Where this replica has the values; not part of the state.
     pub(super) values: ValueUsage,
+    /// What the indexes of `data` and `spaces` have allocated; not part of the state.
+    index_bytes: usize,
     /// The author of the write being applied; `None` between commands, so not part of the state.
     pub(super) author: Option<Box<WriteAuthor>>,
     /// Set while a hash has yet to pass the shard; not part of the state.
@@ -58,6 +61,19 @@ impl Shard {
     /// Moves the contents out in constant time; the state stays.
     pub(super) fn take_contents(&mut self) -> Self {
         std::mem::replace(self, Self::new(self.state))
+    }
+
+    /// What it has allocated, apart from the values of clients' keys.
+    pub(super) fn allocated_bytes(&self) -> usize {
+        let sessions = self.sessions.len();
+        self.index_bytes
+            + btree_bytes::<(SpaceId, SpaceShardKeyMap)>(self.spaces.len())
+            + btree_bytes::<(ClientSessionId, ClientSession)>(sessions)
+            + btree_bytes::<(u64, ClientSessionId)>(sessions)
+            + sessions.max(self.usage.answers as usize) * block_bytes(size_of::<(Sequence, WriteOutcome)>())
+            + self.receipt_bytes as usize
+            + self.events.allocated_bytes()
+            + self.derived.allocated_bytes()
     }
 
     /// When its longest-idle evictable sessions were last active. A frozen shard has none, because it must not change.
@@ -158,9 +174,11 @@ impl Shard {
         };
         let before = keys.usage();
         self.values -= keys.value_usage();
+        self.index_bytes -= keys.index_bytes();
         let changed = change(keys);
         let after = keys.usage();
         self.values += keys.value_usage();
+        self.index_bytes += keys.index_bytes();
         self.usage.apply_key_delta(before, after);
         if after.keys == 0 && space != SpaceId::DEFAULT {
             self.spaces.remove(&space);

@@ -45,6 +45,8 @@ pub struct KvMachine {
     pub(super) tree_deletion_bytes: u128,
     /// Also a sum over `shards`.
     pub(super) receipt_bytes: u64,
+    /// Also a sum over `shards`.
+    pub(super) timer_bytes: usize,
     /// Where the values of `shards` are; not replicated.
     pub(super) values: ValueUsage,
     pub(super) hand: ClockHand,
@@ -99,6 +101,7 @@ impl KvMachine {
             total: StoreUsage::default(),
             tree_deletion_bytes: 0,
             receipt_bytes: 0,
+            timer_bytes: 0,
             values: ValueUsage::default(),
             hand: ClockHand::default(),
             uses_extents: false,
@@ -183,6 +186,7 @@ impl KvMachine {
         let (usage, idlest) = (shard.usage, shard.oldest_activity());
         self.values -= shard.values;
         self.receipt_bytes -= shard.receipt_bytes;
+        self.timer_bytes -= shard.derived.timer_bytes;
         self.tree_deletion_bytes -= shard.derived.tree_deletion_bytes;
         let is_hashed = shard.hash.is_some();
         if is_hashed {
@@ -194,6 +198,7 @@ impl KvMachine {
         }
         self.values += shard.values;
         self.receipt_bytes += shard.receipt_bytes;
+        self.timer_bytes += shard.derived.timer_bytes;
         self.tree_deletion_bytes += shard.derived.tree_deletion_bytes;
         shard.events.trim_history(self.history_bytes_max);
         self.total.replace_part_usage(usage, shard.usage);

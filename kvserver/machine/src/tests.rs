@@ -1,6 +1,7 @@
 //! Unit tests of the machine's rules. This file has the shared harness; property tests over random histories are in the
 //! crate's `tests/` folder.
 
+mod allocation;
 mod audit;
 mod copies;
 mod format;

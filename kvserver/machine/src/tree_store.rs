@@ -42,6 +42,12 @@ impl KvMachine {
         u64::try_from(self.tree_deletion_bytes).unwrap_or(u64::MAX)
     }
 
+    /// The same as allocations, which the index rounds up by about an eighth.
+    #[doc(hidden)]
+    pub fn tree_reserve_bytes(&self) -> u64 {
+        self.tree_deletion_bytes().saturating_add(self.tree_deletion_bytes() / 8)
+    }
+
     /// Whether a tree of a served shard has work that is due.
     #[doc(hidden)]
     pub fn has_due_tree_timer(&self, now_ms: u64) -> bool {

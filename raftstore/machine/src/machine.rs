@@ -78,6 +78,13 @@ pub trait Machine: Any + Send + Sync {
         self.copy_bytes()
     }
 
+    /// The bytes that this replica's machine has allocated, with its values in memory and what deleting its data would add. A node
+    /// admits data by this figure. Unlike [`memory_bytes`](Self::memory_bytes), it may differ between replicas and grow with a delete.
+    /// Called up to twenty times a second.
+    fn allocated_bytes(&self) -> u64 {
+        self.memory_bytes()
+    }
+
     /// Starts a copy.
     fn copy_begin(&mut self) -> MachineCopyId;
 

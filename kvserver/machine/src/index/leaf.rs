@@ -33,6 +33,11 @@ impl Leaf {
         self.entries.len()
     }
 
+    /// Without the values' own allocations.
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.keys.allocated_bytes() + self.entries.capacity() * size_of::<VersionedValue>()
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.len() == KEYS_MAX || self.len() >= LONG_KEYS_MIN && self.keys.key_bytes() >= KEY_BYTES_MAX
     }

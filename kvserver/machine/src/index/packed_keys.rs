@@ -1,5 +1,10 @@
 //! Sorted keys in one allocation, and vectors that grow in the steps of an allocator.
 
+use crate::allocation::block_bytes;
+
+/// A smaller vector is not worth moving for one step.
+const TRIM_BYTES_MIN: usize = 512;
+
 /// Keys back to back.
 #[derive(Debug, Default)]
 pub(super) struct PackedKeys {
@@ -12,6 +17,10 @@ impl PackedKeys {
     /// Room for as many keys as `other` has.
     pub(super) fn sized_like(other: &Self) -> Self {
         Self { bytes: with_size_class(other.bytes.len()), ends: with_size_class(other.ends.len()) }
+    }
+
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.bytes.capacity() + self.ends.capacity() * size_of::<u32>()
     }
 
     pub(super) fn key_bytes(&self) -> usize {
@@ -86,8 +95,7 @@ impl PackedKeys {
 /// The most items that fit into the allocation for `items`. Allocators round up to four sizes per power of two, so growing in those
 /// steps wastes nothing more, where doubling would waste a third.
 fn size_class<T>(items: usize) -> usize {
-    let bytes = items * size_of::<T>();
-    bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(16)) / size_of::<T>()
+    block_bytes(items * size_of::<T>()) / size_of::<T>()
 }
 
 pub(super) fn with_size_class<T>(items: usize) -> Vec<T> {
@@ -100,9 +108,14 @@ fn reserve<T>(items: &mut Vec<T>, more: usize) {
     }
 }
 
-/// Moves to a new allocation once a third is unused: an allocator may shrink in place and keep the rest.
+/// Moves to a smaller allocation once that leaves a sixteenth to grow into, so that deletes make room on a full node; a small vector
+/// once a third is unused. An allocator may shrink in place and keep the rest.
 fn trim<T>(items: &mut Vec<T>) {
-    if size_class::<T>(items.len()) * 3 <= items.capacity() * 2 {
+    let is_oversized = match size_of_val(&items[..]) < TRIM_BYTES_MIN {
+        true => size_class::<T>(items.len()) * 3 <= items.capacity() * 2,
+        false => size_class::<T>(items.len() + items.len().div_ceil(16)) < items.capacity(),
+    };
+    if is_oversized {
         let mut smaller = with_size_class(items.len());
         smaller.append(items);
         *items = smaller;

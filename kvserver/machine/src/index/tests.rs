@@ -102,3 +102,31 @@ fn a_key_takes_at_most_64_bytes() {
         assert!(left <= (16 + 64) * 5 / 4, "{left}");
     }
 }
+
+/// The index counts what it has allocated to the byte, and deleting two sevenths of the keys anywhere gives some of it back.
+#[test]
+fn the_index_counts_its_allocations() {
+    const KEYS: u64 = 20_000;
+    for factor in [1, 0x9E37_79B9_7F4A_7C15_u64] {
+        let (mut index, key) =
+            (KeyIndex::default(), |number: u64| format!("{:036x}", number.wrapping_mul(factor)));
+        let mut bytes = allocation_counter::measure(|| {
+            for key in (0..KEYS).map(key) {
+                index.insert(index.locate(key.as_bytes()).unwrap_err(), key.as_bytes(), entry(1, 8));
+            }
+        })
+        .bytes_current;
+        let full_bytes = bytes;
+        for round in 0..7 {
+            assert_eq!(index.allocated_bytes() as i64, bytes);
+            bytes += allocation_counter::measure(|| {
+                for key in (round..KEYS).step_by(7).map(key) {
+                    index.remove(index.locate(key.as_bytes()).unwrap());
+                }
+            })
+            .bytes_current;
+            assert!(round == 0 || bytes < full_bytes * 9 / 10, "{bytes} of {full_bytes}");
+        }
+        assert_eq!((index.allocated_bytes(), bytes), (0, 0));
+    }
+}
