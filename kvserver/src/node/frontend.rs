@@ -1,5 +1,6 @@
 //! The node's [`NodeApi`]: its status, readiness and administration. Requests go to [`dispatch_request`](NodeService::dispatch_request).
 
+use super::memory::MemoryGauges;
 use super::{process, telemetry};
 use crate::config::NodeConfig;
 use crate::controller_rebuild::ControllerRebuilder;
@@ -95,6 +96,7 @@ pub(crate) struct NodeService {
     pub(super) stamps: SessionStampAllocator,
     pub(super) coordinator: TransactionCoordinator,
     pub(super) request_memory: RequestMemory,
+    pub(super) memory_gauges: MemoryGauges,
     pub(super) cluster: String,
     pub(super) members: BTreeMap<NodeId, RaftMemberAddresses>,
     /// The maximum timeout of a batch, whatever timeout it requests.
@@ -141,6 +143,7 @@ impl NodeService {
             voter_readiness,
             stamps: SessionStampAllocator::default(),
             request_memory: RequestMemory::default(),
+            memory_gauges: MemoryGauges::default(),
             cluster: config.cluster.clone(),
             members: config.members.clone(),
             batch_time_max: http_time_max.saturating_sub(BATCH_GRACE).max(http_time_max / 2),
@@ -544,6 +547,7 @@ impl NodeApi for NodeService {
         let help = "The time of day by the node's clock, in seconds since 1970.";
         into.single("flotilla_clock_seconds", MetricKind::Gauge, help, clock);
         process::write_metrics(into);
+        self.memory_gauges.write_metrics(into);
         super::memory::write_request_metrics(&self.request_memory, into);
         telemetry::write_node_metrics(&self.router, self.controller.group(), into);
         monitor::write_latency_metrics(&self.leadership, into);

@@ -1,39 +1,34 @@
 //! The node's memory limit: the container's, the machine's or the configured one. Near that limit the kernel kills a process
 //! without warning, so the node moves values to disk first, and stops accepting new data once only keys are left.
 //!
-//! This module tracks the limit, the usage and the reserve. It does not decide where writes are rejected, or that deletes
-//! and reads continue.
+//! This module samples the limit and the usage, and applies the [`rule`]. It does not decide where writes are rejected, or that
+//! deletes and reads continue.
 
 mod cgroup;
-mod pressure;
-mod requests;
-mod value_budget;
+mod limit;
+mod metrics;
+mod rule;
 
-pub(super) use requests::write_request_metrics;
+pub(super) use metrics::{MemoryGauges, write_request_metrics};
 
 use crate::config::NodeConfig;
 use crate::replica::local::LocalReplicas;
 use access::RequestMemory;
 use cgroup::Cgroup;
 use kvserver_http::json_bytes_max;
-use pressure::{LimitSource, MemoryHeadroom, MemoryLimitUsage, MemoryPressureTracker};
+use limit::{LimitSource, MemoryLimitUsage};
 use raftstore::{Host, ScarceResourceKind, sleep_aligned};
-use requests::RequestUsageEstimator;
+use rule::MemorySample;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, mem};
-use tokio::time::Instant;
-use value_budget::{RecentEvictionTracker, ValueMemoryBudget};
 
 /// Each queue and cache may use the memory limit divided by this.
 const SHARES: u64 = 32;
 
-/// Smaller parts of a snapshot save no memory worth a file of their own.
-const SNAPSHOT_PART_BYTES_MIN: usize = 4 << 20;
-
-/// Smaller log segments would roll over too often.
-const SEGMENT_BYTES_MIN: u64 = 4 << 20;
+/// Smaller log segments and parts of snapshots save no memory worth a table of their own.
+const TABLE_BYTES_MIN: usize = 4 << 20;
 
 /// An upper bound on the ingest rate, in bytes per second; it sets the poll interval.
 const GROWTH_BYTES_PER_SECOND: u64 = 512 << 20;
@@ -74,10 +69,13 @@ impl MemoryMonitor {
         Self { configured_limit: configured, groups: Cgroup::find_for_process(root), root: root.to_owned() }
     }
 
-    /// The limit with the least headroom; `None` if the system reports no limit.
-    fn least_headroom_limit(&self) -> Option<MemoryLimitUsage> {
-        self.read_limits()
-            .min_by_key(|bound| i128::from(bound.free_bytes()) - i128::from(bound.headroom_bytes()))
+    /// The smallest limit, and the one that is nearest to the brake; `None` if the system reports no limit.
+    fn smallest_and_nearest_limit(&self) -> Option<(u64, MemoryLimitUsage)> {
+        let limits = Vec::from_iter(self.read_limits());
+        let nearest = limits
+            .iter()
+            .min_by_key(|it| i128::from(it.free_bytes()) - i128::from(rule::step_bytes(it.limit)));
+        limits.iter().map(|it| it.limit).min().zip(nearest.copied())
     }
 
     fn read_limits(&self) -> impl Iterator<Item = MemoryLimitUsage> {
@@ -107,104 +105,51 @@ impl MemoryMonitor {
         for (bytes, least) in [
             (&mut storage.tail_bytes_max, 0),
             (&mut storage.queue_bytes_max, storage.record_bytes_max),
-            (&mut storage.snapshot_part_bytes, SNAPSHOT_PART_BYTES_MIN),
+            (&mut storage.snapshot_part_bytes, TABLE_BYTES_MIN),
             (&mut transport.queue_bytes_max, transport.request_frame_bytes_max),
             (&mut http.body_bytes_in_flight_max, body_bytes_max),
         ] {
             *bytes = (*bytes).min(share.max(least));
         }
         // sled keeps the contents of an open segment in memory.
-        let share = (limit / SHARES).max(SEGMENT_BYTES_MIN);
+        let share = (limit / SHARES).max(TABLE_BYTES_MIN as u64);
         storage.segment_bytes = storage.segment_bytes.min(share);
         config
     }
 
-    /// Polls memory, pauses or resumes the intake of new data, and tells values, followers and requests how much they may take.
-    pub(crate) async fn run(self, host: Arc<Host>, replicas: Arc<LocalReplicas>, requests: RequestMemory) {
-        let (mut estimator, mut evicted) =
-            (RequestUsageEstimator::default(), RecentEvictionTracker::default());
-        let (measured, of_values, intake) = (replicas.clone(), host.clone(), host.intake());
-        let looking = Arc::new(move || {
-            let deletion_bytes = measured.tree_deletion_bytes();
-            let data = measured.data_memory_bytes().saturating_sub(deletion_bytes);
-            (self.least_headroom_limit(), data, deletion_bytes, of_values.value_stats())
-        });
-        let (mut value_budget, mut sampled_at) = (ValueMemoryBudget::default(), Instant::now());
-        let (mut stand, mut room) = (MemoryPressureTracker::default(), MemoryHeadroom::default());
-        loop {
-            let (look, are_opened) = (looking.clone(), replicas.are_opened());
-            let is_recovering =
-                !are_opened || replicas.all().iter().any(|replica| !replica.group.has_recovered());
-            // Summing a cgroup's pages can be slow. An error means that the node is stopping.
-            let Ok((bound, data, deletion_bytes, values)) =
-                common::task::spawn_blocking(move || look()).await
-            else {
-                return;
-            };
-            let Some(bound) = bound else {
-                sleep_aligned(POLL_INTERVAL_RANGE.1).await;
-                continue;
-            };
-            intake.set_free_memory(bound.free_bytes());
-            let reserved = requests.take_peak_bytes() as u64;
-            stand.request_bytes =
-                estimator.update(Instant::now(), bound.taken.saturating_sub(data), reserved);
-            // Snapshots in transfer count as if they were loaded; raftstore deducts them from what is spare itself.
-            let promised = intake.promised_memory();
-            let (bound, data) =
-                (MemoryLimitUsage { taken: bound.taken + promised, ..bound }, data + promised);
-            let value_bytes = if values.is_enabled { values.memory_bytes } else { 0 };
-            let (key_bytes, elapsed) =
-                (data.saturating_sub(value_bytes), mem::replace(&mut sampled_at, Instant::now()).elapsed());
-            stand.deletion_bytes = deletion_bytes;
-            let after_deletions =
-                MemoryLimitUsage { taken: bound.taken.saturating_add(deletion_bytes), ..bound };
-            host.set_value_memory_budget(value_budget.update(
-                &after_deletions,
-                key_bytes,
-                value_bytes,
-                elapsed,
-            ));
-            stand.evictable_bytes = value_bytes.saturating_sub(value_budget::least_bytes(&bound));
-            stand.evicted_bytes = evicted.update(key_bytes, value_bytes, elapsed);
-            let before = mem::replace(&mut room, stand.update_headroom(&bound, data, is_recovering));
-            requests.fit_into(stand.usable_bytes(&bound, data));
-            // A replica that catches up must not take the memory of one that is still on disk.
-            intake.set_spare_memory(if are_opened {
-                stand.follower_spare_bytes(&bound, data) + promised
-            } else {
-                0
-            });
-            match room {
-                MemoryHeadroom::None => intake.refuse(
-                    ScarceResourceKind::Memory,
-                    describe_shortage(&bound, key_bytes, deletion_bytes, values.is_enabled),
-                ),
-                MemoryHeadroom::Scarce | MemoryHeadroom::Plenty => intake.resume(ScarceResourceKind::Memory),
-            }
-            if (before, room) == (MemoryHeadroom::Plenty, MemoryHeadroom::Scarce) {
-                tracing::warn!(%bound, deletion_bytes, "memory is running low: new data will be refused once a quarter is left");
-            }
-            match poll_interval(&after_deletions) {
-                _ if !are_opened => tokio::time::sleep(POLL_INTERVAL_RANGE.0).await,
-                pause if pause == POLL_INTERVAL_RANGE.1 => sleep_aligned(pause).await,
-                pause => tokio::time::sleep(pause).await,
+    /// Applies the rule until the node stops.
+    pub(crate) async fn run(
+        self,
+        host: Arc<Host>,
+        replicas: Arc<LocalReplicas>,
+        requests: RequestMemory,
+        gauges: MemoryGauges,
+    ) {
+        let mut driver =
+            MemoryDriver { monitor: self, host, replicas, requests, gauges, is_low: false, is_full: false };
+        while let Ok((pause, returned)) = common::task::spawn_blocking(move || (driver.poll(), driver)).await
+        {
+            driver = returned;
+            match pause == POLL_INTERVAL_RANGE.1 {
+                true => sleep_aligned(pause).await,
+                false => tokio::time::sleep(pause).await,
             }
         }
     }
 
+    /// Pages that were swapped out count as used.
     fn configured_limit_usage(&self) -> Option<MemoryLimitUsage> {
         let page = (self.configured_limit > 0).then(|| self.read_proc_file("proc/self/status"))??;
-        let taken = parse_proc_bytes(&page, "RssAnon")?;
+        let taken = parse_proc_bytes(&page, "RssAnon")? + parse_proc_bytes(&page, "VmSwap").unwrap_or(0);
         Some(MemoryLimitUsage { source: LimitSource::Setting, limit: self.configured_limit, taken })
     }
 
-    /// The machine's memory, including swap.
+    /// The machine's memory, without swap.
     fn machine_memory_usage(&self) -> Option<MemoryLimitUsage> {
         let page = self.read_proc_file("proc/meminfo")?;
         let bytes = |name| parse_proc_bytes(&page, name);
-        let limit = bytes("MemTotal")? + bytes("SwapTotal")?;
-        let left = bytes("MemAvailable")? + bytes("SwapFree")?;
+        let limit = bytes("MemTotal")?;
+        let left = bytes("MemAvailable")?;
         Some(MemoryLimitUsage { source: LimitSource::Machine, limit, taken: limit.saturating_sub(left) })
     }
 
@@ -213,20 +158,68 @@ impl MemoryMonitor {
     }
 }
 
-/// Why new data is refused, and what would help.
-fn describe_shortage(
-    bound: &MemoryLimitUsage,
-    key_bytes: u64,
-    deletion_bytes: u64,
-    has_value_files: bool,
-) -> String {
-    let reserved = match deletion_bytes >> 20 {
+/// Tells writers, followers, values and requests how much they may take.
+struct MemoryDriver {
+    monitor: MemoryMonitor,
+    host: Arc<Host>,
+    replicas: Arc<LocalReplicas>,
+    requests: RequestMemory,
+    gauges: MemoryGauges,
+    is_low: bool,
+    is_full: bool,
+}
+
+impl MemoryDriver {
+    /// Returns the time until the next poll. Blocks while a replica is busy, and while the kernel sums a cgroup's pages.
+    fn poll(&mut self) -> Duration {
+        let (intake, are_opened) = (self.host.intake(), self.replicas.are_opened());
+        let (promised, deletion_bytes) = (intake.promised_memory(), self.replicas.tree_reserve_bytes());
+        let (unevictable_bytes, value_bytes) = self.host.allocated_memory();
+        let Some((limit, kernel)) = self.monitor.smallest_and_nearest_limit() else {
+            return POLL_INTERVAL_RANGE.1;
+        };
+        let sample = MemorySample {
+            limit,
+            kernel,
+            unevictable_bytes: unevictable_bytes.saturating_add(promised),
+            deletion_bytes,
+            value_bytes: value_bytes.unwrap_or(0),
+            request_bytes: self.requests.take_peak_bytes() as u64,
+        };
+        self.gauges.record(sample);
+        self.host.set_value_memory_budget(sample.value_bytes_max());
+        self.requests.fit_into(sample.request_room_bytes());
+        intake.set_free_memory(kernel.free_bytes());
+        // raftstore deducts the snapshots in transfer itself.
+        let spare_bytes = MemorySample { unevictable_bytes, ..sample }.follower_room_bytes();
+        // A replica that catches up must not take the memory of one that is still on disk.
+        intake.set_spare_memory(if are_opened { spare_bytes } else { 0 });
+
+        let (was_low, usage) = (self.is_low, || describe_usage(&sample, value_bytes.is_some()));
+        (self.is_low, self.is_full) = (sample.is_low(was_low), sample.is_full(self.is_full));
+        if self.is_low && !was_low && !self.is_full {
+            tracing::warn!(usage = %usage(), "memory is running low: delete keys or raise the limit before new data is refused");
+        }
+        match self.is_full {
+            true => intake.refuse(ScarceResourceKind::Memory, usage()),
+            false => intake.resume(ScarceResourceKind::Memory),
+        }
+        poll_interval(if are_opened { sample.room_bytes() } else { 0 })
+    }
+}
+
+/// Why new data is refused, or soon will be.
+fn describe_usage(sample: &MemorySample, has_value_files: bool) -> String {
+    let (kernel, keys, share) = (sample.kernel, sample.key_bytes() >> 20, sample.share_bytes() >> 20);
+    let reserved = match sample.deletion_bytes >> 20 {
         0 => String::new(),
         mebibytes => format!("; {mebibytes} MiB more are reserved for deleting the keys of trees"),
     };
     match has_value_files {
-        true => format!("{bound}, {} MiB by keys, which cannot move to disk{reserved}", key_bytes >> 20),
-        false => format!("{bound}, and values move to disk only after `flotilla upgrade finish`"),
+        true => format!(
+            "{kernel}, {keys} MiB by keys, which cannot move to disk{reserved}; their share is {share} MiB"
+        ),
+        false => format!("{kernel}, and values move to disk only after `flotilla upgrade finish`"),
     }
 }
 
@@ -236,10 +229,9 @@ fn parse_proc_bytes(page: &str, name: &str) -> Option<u64> {
     Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
 }
 
-/// The time until the next poll: less than new data needs to fill the headroom.
-fn poll_interval(bound: &MemoryLimitUsage) -> Duration {
-    let free = bound.free_bytes().saturating_sub(bound.headroom_bytes());
-    Duration::from_millis(free.saturating_mul(1_000) / GROWTH_BYTES_PER_SECOND)
+/// The time until the next poll: less than new data needs to fill `room_bytes`.
+fn poll_interval(room_bytes: u64) -> Duration {
+    Duration::from_millis(room_bytes.saturating_mul(1_000) / GROWTH_BYTES_PER_SECOND)
         .clamp(POLL_INTERVAL_RANGE.0, POLL_INTERVAL_RANGE.1)
 }
 
@@ -255,31 +247,29 @@ mod tests {
     /// The less headroom is left, the more often a node polls.
     #[test]
     fn memory_is_looked_at_in_time() {
-        let at = |limit: u64, taken: u64| {
-            poll_interval(&MemoryLimitUsage {
-                source: LimitSource::Setting,
-                limit: limit * MIB,
-                taken: taken * MIB,
-            })
-        };
         assert_eq!(
-            [at(64 << 10, 0), at(256, 0), at(256, 250)],
+            [64 << 30, 192 * MIB, 0].map(poll_interval),
             [POLL_INTERVAL_RANGE.1, Duration::from_millis(375), POLL_INTERVAL_RANGE.0]
         );
     }
 
-    /// The machine's memory includes swap, and a smaller limit takes precedence.
+    /// Swap is no memory, and a smaller limit takes precedence.
     #[test]
     fn the_nearest_bound_counts() {
         let root = tempfile::tempdir().unwrap();
         let page = "MemTotal: 8192 kB\nMemFree: 9 kB\nMemAvailable: 4096 kB\nSwapTotal: 2048 kB\nSwapFree: 1024 kB\n";
         fs::create_dir_all(root.path().join("proc/self")).unwrap();
-        fs::write(root.path().join("proc/self/status"), "VmRSS:\t 9000 kB\nRssAnon:\t   2048 kB\n").unwrap();
+        fs::write(
+            root.path().join("proc/self/status"),
+            "VmRSS:\t 9000 kB\nRssAnon:\t 1024 kB\nVmSwap:\t 1024 kB\n",
+        )
+        .unwrap();
         fs::write(root.path().join("proc/meminfo"), page).unwrap();
-        let machine = MemoryMonitor::with_filesystem_root(root.path(), 0).least_headroom_limit().unwrap();
-        assert_eq!((machine.source.name(), machine.limit, machine.taken), ("machine", 10 * MIB, 5 * MIB));
+        let machine =
+            MemoryMonitor::with_filesystem_root(root.path(), 0).smallest_and_nearest_limit().unwrap().1;
+        assert_eq!((machine.source.name(), machine.limit, machine.taken), ("machine", 8 * MIB, 4 * MIB));
         let configured =
-            MemoryMonitor::with_filesystem_root(root.path(), MIB).least_headroom_limit().unwrap();
+            MemoryMonitor::with_filesystem_root(root.path(), MIB).smallest_and_nearest_limit().unwrap().1;
         assert_eq!(
             (configured.source.name(), configured.limit, configured.taken),
             ("memory_bytes_max", MIB, 2 * MIB)
@@ -288,7 +278,7 @@ mod tests {
             |configured| MemoryMonitor::with_filesystem_root(root.path(), configured).smallest_limit();
         assert_eq!(
             (smallest(0), smallest(MIB)),
-            (Some((10 * MIB, LimitSource::Machine)), Some((MIB, LimitSource::Setting)))
+            (Some((8 * MIB, LimitSource::Machine)), Some((MIB, LimitSource::Setting)))
         );
     }
 

@@ -128,7 +128,7 @@ impl Node {
             };
             node.directory = Some(directory);
             let (host, replicas) = (node.router.host.clone(), node.router.replicas.clone());
-            node.tasks.spawn_boxed(memory.run(host, replicas, requests));
+            node.tasks.spawn_boxed(memory.run(host, replicas, requests, node.frontend.memory_gauges.clone()));
             Ok(node)
         })
     }

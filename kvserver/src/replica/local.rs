@@ -32,14 +32,9 @@ impl LocalReplicas {
         self.all().into_iter().filter(|replica| replica.group.leads() && !replica.group.is_loading_snapshot())
     }
 
-    /// The approximate memory use of all keys and values, with the reserve for trees. Blocks while a replica is busy.
-    pub(crate) fn data_memory_bytes(&self) -> u64 {
-        self.all().iter().map(|replica| replica.group.memory_bytes()).sum()
-    }
-
-    /// That reserve: what deleting all keys of their trees would add. Blocks likewise.
-    pub(crate) fn tree_deletion_bytes(&self) -> u64 {
-        let bytes = |replica: &Arc<Replica>| replica.group.read_stale(KvMachine::tree_deletion_bytes);
+    /// What deleting all keys of their trees would add to their memory. Blocks while a replica is busy.
+    pub(crate) fn tree_reserve_bytes(&self) -> u64 {
+        let bytes = |replica: &Arc<Replica>| replica.group.read_stale(KvMachine::tree_reserve_bytes);
         self.all().iter().map(bytes).fold(0, u64::saturating_add)
     }
 

@@ -34,11 +34,6 @@ const PACE_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// How far they may be ahead of that pace.
 const PACE_BURST: Duration = Duration::from_millis(50);
 
-/// An allocator rounds sizes up, by about this fraction of the data. The cap is below what any node has left when it stops
-/// taking new data, so that a node fits whatever another with the same limit holds.
-const ROUNDING_SHARE: u64 = 8;
-const ROUNDING_BYTES_MAX: u64 = 128 << 20;
-
 /// The memory that all followers on a node may take until the next measurement.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryBudget {
@@ -109,7 +104,7 @@ impl MemoryBudget {
 
     /// Whether a machine may grow by `bytes`.
     pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
-        with_rounding(bytes) <= lock_mutex(&self.state).available_bytes()
+        bytes <= lock_mutex(&self.state).available_bytes()
     }
 
     /// The memory that is set aside for snapshots in transfer, of which no measurement sees anything.
@@ -137,8 +132,7 @@ impl MemoryReservation {
 
     /// Extends this so that a machine may grow by `bytes` in all; `false` if there is not as much.
     pub(crate) fn try_extend_to(&mut self, bytes: u64) -> bool {
-        let (mut state, more) =
-            (lock_mutex(&self.budget.state), with_rounding(bytes).saturating_sub(self.bytes));
+        let (mut state, more) = (lock_mutex(&self.budget.state), bytes.saturating_sub(self.bytes));
         let fits = more <= state.available_bytes();
         if fits {
             state.reserved_bytes += more;
@@ -165,10 +159,6 @@ impl Drop for MemoryReservation {
             state.charge(self.bytes);
         }
     }
-}
-
-fn with_rounding(bytes: u64) -> u64 {
-    bytes.saturating_add((bytes / ROUNDING_SHARE).min(ROUNDING_BYTES_MAX))
 }
 
 /// The size up to which one machine takes entries during a shortage. It follows the machine down and never up, so that
@@ -219,10 +209,10 @@ mod tests {
         assert!(budget.try_charge_entries(u64::MAX, 0), "nothing is measured");
         budget.set_spare_bytes(100);
         assert!(!budget.try_charge_entries(30, 10), "what is not applied yet may take much more");
-        assert!(budget.try_charge_entries(20, 10) && !budget.has_room_for(80));
+        assert!(budget.try_charge_entries(20, 10) && !budget.has_room_for(81));
         let (mut first, mut second) =
             (MemoryReservation::new(budget.clone()), MemoryReservation::new(budget.clone()));
-        assert!(first.try_extend_to(32) && first.try_extend_to(64));
+        assert!(first.try_extend_to(32) && first.try_extend_to(72));
         budget.set_spare_bytes(100);
         assert!(!second.try_extend_to(64) && !budget.try_charge_entries(30, 0));
         assert_eq!(budget.promised_bytes(), 72);

@@ -12,6 +12,9 @@ use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
 use std::io;
 use std::pin::pin;
 
+/// Other tasks run after so much log, among them those that count memory and evict values.
+const YIELD_BYTES: u64 = 64 << 10;
+
 /// Loads the current snapshot into the empty machine, applies the committed entries after it, and checks its value files.
 pub(crate) async fn restore_machine(
     machine: &mut OpenraftStateMachine,
@@ -28,9 +31,14 @@ pub(crate) async fn restore_machine(
         return Ok(());
     }
     let mut entries = pin!(log.entries_stream(start..end).await);
+    let mut yielded_at = machine.shared.applied_bytes();
     while let Some(entry) = entries.next().await.transpose()? {
         machine.shared.values.store.memory.wait_for_room().await;
         machine.shared.apply_entry(entry.log_id, entry.payload, false)?;
+        if machine.shared.applied_bytes() - yielded_at >= YIELD_BYTES {
+            yielded_at = machine.shared.applied_bytes();
+            tokio::task::yield_now().await;
+        }
     }
     if let Some(snapshot) = machine.snapshots.current_snapshot() {
         check_value_files(&machine.shared, &snapshot).await;

@@ -208,6 +208,15 @@ impl SharedStateMachine {
         if self.is_loading() { self.snapshot_size().memory_bytes } else { state.machine.memory_bytes() }
     }
 
+    /// What the machine has allocated and eviction cannot free; while a snapshot is loaded, at least what that has taken so far.
+    pub(crate) fn unevictable_bytes(&self) -> u64 {
+        let state = self.lock_read();
+        if self.is_loading() {
+            return self.snapshot_size().memory_bytes;
+        }
+        state.machine.allocated_bytes().saturating_sub(self.evictable_bytes(&*state.machine))
+    }
+
     pub(crate) fn is_tiered(&self) -> bool {
         self.splitter.is_some()
     }
@@ -244,8 +253,11 @@ impl SharedStateMachine {
 
     /// The memory of `machine` that eviction cannot free.
     fn fixed_memory_bytes(&self, machine: &dyn Machine) -> u64 {
-        let evictable_bytes = if self.uses_value_files() { value_usage_of(machine).memory_bytes } else { 0 };
-        machine.memory_bytes() - evictable_bytes
+        machine.memory_bytes() - self.evictable_bytes(machine)
+    }
+
+    fn evictable_bytes(&self, machine: &dyn Machine) -> u64 {
+        if self.uses_value_files() { value_usage_of(machine).memory_bytes } else { 0 }
     }
 
     /// The size of the machine, or of the snapshot that is being loaded in its place.
@@ -355,6 +367,9 @@ impl SharedStateMachine {
                 false => snapshot.report_damage(error.to_string()).into(),
             })?;
             chunks = next?;
+            self.record_snapshot(snapshot, self.snapshot_size().memory_bytes.max(machine.allocated_bytes()));
+            // The values of other groups give way.
+            self.values.store.memory.wait_for_room().await;
         }
         let mut state = self.lock_write();
         self.time.resync_to(machine.time_ms());

@@ -37,6 +37,13 @@ impl Host {
         self.storage.value_store().disk_reads().latency()
     }
 
+    /// The bytes that all machines have [allocated](crate::Machine::allocated_bytes), also those that are still loading or replaying:
+    /// what cannot be evicted, and what can, which is `None` until values may move to files. Blocks while a machine is busy.
+    #[doc(hidden)]
+    pub fn allocated_memory(&self) -> (u64, Option<u64>) {
+        self.evictor.allocated_memory()
+    }
+
     /// Where this node's values are. Blocks while a machine is busy.
     pub fn value_stats(&self) -> ValueStats {
         self.evictor.stats()

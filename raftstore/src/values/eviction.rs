@@ -85,6 +85,14 @@ impl ValueEvictor {
         stats
     }
 
+    /// See [`Host::allocated_memory`](crate::Host::allocated_memory).
+    pub(crate) fn allocated_memory(&self) -> (u64, Option<u64>) {
+        let machines = Vec::from_iter(lock_mutex(&self.machines).iter().filter_map(Weak::upgrade));
+        let unevictable =
+            machines.iter().map(|machine| machine.unevictable_bytes()).fold(0, u64::saturating_add);
+        (unevictable, self.store.memory.is_enabled().then(|| self.store.memory.used_bytes()))
+    }
+
     /// Returns whether the values fit again.
     async fn evict_excess(&self) -> bool {
         let (mut futile_visits, mut can_write) = (0, true);

@@ -283,6 +283,28 @@ async fn a_snapshot_replaces_the_machine_without_a_second_copy() {
     bench.end().await;
 }
 
+/// A replica's memory counts while it replays its log, before anybody has its group.
+#[tokio::test(start_paused = true)]
+async fn a_replay_is_counted_as_it_goes() {
+    let mut bench = Bench::new(911).await;
+    bench.write(FIRST, PUT, 4).await;
+    bench.catches_up(FIRST).await;
+    bench.cluster.isolate(SMALL);
+    bench.groups.retain(|(of, _), _| *of != SMALL);
+    bench.cluster.restart(SMALL).await;
+    let (host, mut counted) = (&bench.cluster.node(SMALL).host, Vec::new());
+    let machine = || Heap { memory: Arc::default(), bytes: 0, is_loaded: false, copied: 0 };
+    let mut opening = Box::pin(host.open_group(FIRST, machine));
+    let observed = std::future::poll_fn(|context| {
+        counted.push(host.allocated_memory().0 / COMMAND_BYTES);
+        opening.as_mut().poll(context)
+    });
+    observed.await.unwrap();
+    drop(opening);
+    assert!((1..16).all(|commands| counted.contains(&commands)), "{counted:?}");
+    bench.end().await;
+}
+
 /// A load that fails halfway stops the node and answers no read; the next start has all the data.
 #[tokio::test(start_paused = true)]
 async fn a_failed_load_shows_nothing_and_loses_nothing() {

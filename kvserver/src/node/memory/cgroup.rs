@@ -3,7 +3,7 @@
 //!
 //! Cgroups count the page cache as used, but the kernel reclaims it before killing a process, so it is subtracted here.
 
-use super::pressure::{LimitSource, MemoryLimitUsage};
+use super::limit::{LimitSource, MemoryLimitUsage};
 use std::fs;
 use std::path::{Path, PathBuf};
 

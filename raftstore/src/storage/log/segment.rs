@@ -219,8 +219,11 @@ impl OpenSegmentCache {
             open.push_back(OpenSegment { used, ..found });
             return Ok(table);
         }
-        // Opening is slow, so release the lock meanwhile.
+        // An open segment is in memory, and readers go forward. A second reader of the previous one reopens it once.
+        let passed = open.iter().position(|open| open.number + 1 == segment).and_then(|at| open.remove(at));
+        // Opening and closing are slow, so release the lock meanwhile.
         drop(open);
+        drop(passed);
         let table = self.disk.open(&segment_name(segment))?;
         let mut open = lock_mutex(&self.open);
         open.push_back(OpenSegment { number: segment, table: Arc::clone(&table), used });
@@ -264,25 +267,40 @@ mod tests {
     use super::*;
     use crate::disk::{ExpectedSyncFrequency, SimulatedDisk};
 
+    /// A replay holds one segment in memory, and two readers of neighbouring segments keep both.
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_closes_the_segment_that_it_has_passed() {
+        let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
+        for segment in 1..=3 {
+            drop(disk.create(&segment_name(segment), ExpectedSyncFrequency::Often).unwrap());
+        }
+        let cache = OpenSegmentCache::new(disk);
+        let counts = [1, 2, 3, 2, 3].map(|segment| {
+            cache.get_or_open(segment).unwrap();
+            lock_mutex(&cache.open).len()
+        });
+        assert_eq!(counts, [1, 1, 1, 2, 2]);
+    }
+
     /// Segments that no reader needs are handed to the caller of `evict_unused`, which may drop them where that may block;
     /// the others stay open.
     #[tokio::test(start_paused = true)]
     async fn tidying_closes_nothing_itself() {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
-        for segment in 1..=3 {
+        for segment in 1..=4 {
             drop(disk.create(&segment_name(segment), ExpectedSyncFrequency::Often).unwrap());
         }
         let open_segments = OpenSegmentCache::new(Arc::clone(&disk));
-        let (first, second) = (open_segments.get_or_open(1).unwrap(), open_segments.get_or_open(2).unwrap());
+        let (second, first) = (open_segments.get_or_open(2).unwrap(), open_segments.get_or_open(1).unwrap());
         assert!(open_segments.evict_old_and_idle(1).is_empty());
         let taken = open_segments.evict_old_and_idle(2);
         assert!(taken.len() == 1 && Arc::ptr_eq(&taken[0], &first));
         assert!(Arc::ptr_eq(&open_segments.get_or_open(2).unwrap(), &second));
         tokio::time::advance(IDLE_TIMEOUT).await;
-        let third = open_segments.get_or_open(3).unwrap();
+        let fourth = open_segments.get_or_open(4).unwrap();
         tokio::time::advance(Duration::from_millis(1)).await;
         let taken = open_segments.evict_old_and_idle(2);
         assert!(taken.len() == 1 && Arc::ptr_eq(&taken[0], &second));
-        assert!(Arc::ptr_eq(&open_segments.get_or_open(3).unwrap(), &third));
+        assert!(Arc::ptr_eq(&open_segments.get_or_open(4).unwrap(), &fourth));
     }
 }
