@@ -1,8 +1,8 @@
-//! A node with a memory limit that comes back after its data was overwritten.
+//! A node with a memory limit that comes back full, or after its data was overwritten.
 
-use crate::support::ClusterExt;
+use crate::support::{ClusterExt, ShapeExt, one_node, until};
 use client::{Client, Operation, WritePrecondition};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::ops::Range;
 use tests::{Cluster, Node, Shape, eventually, http};
 
@@ -82,4 +82,42 @@ async fn a_follower_rejoins_within_its_memory_limit() {
     }
     cluster.node(SMALL).start();
     catches_up(&mut cluster, "by snapshot").await;
+}
+
+/// Writes long keys with a TTL until the node refuses them.
+async fn fill_with_keys(cluster: &Cluster, prefix: &str) {
+    for batch in 0..2_000 {
+        let key = |number| format!("{prefix}/{}/{batch}/{number:01000}", batch % 2);
+        let puts = (0..100)
+            .map(|number: u32| json!({"op": "put", "key": key(number), "value": "1", "ttl": 3_600_000}));
+        let reply =
+            cluster.api(1).send("POST /v1/txn?timeout=50000", json!({"then": Vec::from_iter(puts)})).await;
+        if reply.status == 507 {
+            return;
+        }
+        reply.expect(200);
+    }
+    panic!("the limit does not hold");
+}
+
+/// A node that keys have filled after values starts within its limit, and deletes make room on it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_node_starts_within_its_memory_limit() {
+    let limit_bytes: u64 = 256 << 20;
+    let mut cluster = Cluster::start(one_node().with(&[&format!("memory_bytes_max={limit_bytes}")])).await;
+    put(&cluster.patient_client().await, 0..VALUES).await;
+    fill_with_keys(&cluster, "before").await;
+    cluster.node(1).kill().await;
+    cluster.start_all().await;
+    cluster.api(1).retry("GET /v1/kv/big/0", "").await;
+    fill_with_keys(&cluster, "after").await;
+    let counted = cluster.api(1).get("/metrics").await.sample("flotilla_memory_unevictable_bytes ");
+    assert!((limit_bytes / 3..limit_bytes / 8 * 5).contains(&counted), "{} MiB are counted", counted >> 20);
+    while cluster.api(1).retry("DELETE /v1/kv?prefix=before/0/&limit=500", "").await.json()["complete"]
+        != true
+    {}
+    until("it takes data again", async || cluster.api(1).send("PUT /v1/kv/new", "1").await.is_success())
+        .await;
+    let peak = cluster.node(1).peak_memory_bytes();
+    assert!(peak <= limit_bytes, "it took {} MiB", peak >> 20);
 }

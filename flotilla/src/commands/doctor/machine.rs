@@ -211,7 +211,7 @@ fn check_memory(config: &Config) -> Option<DoctorFinding> {
         true => DoctorFinding::warning(
             "memory",
             saw,
-            "a node holds its data in memory and refuses more when a quarter of it is left: give it 1 GiB or more",
+            "a node holds its keys in memory and refuses more when they take about half of it: give it 1 GiB or more",
         ),
         false => DoctorFinding::ok("memory", saw),
     })

@@ -12,8 +12,8 @@ use tests::{SmallDisks, rounds};
 const FILLER_KEYS: usize = 125;
 const FILLER_BYTES: usize = 4_000;
 
-/// The limit of the nodes that run out of memory. Writes resume at eleven sixteenths of it, which must exceed the 120 MiB that a
-/// busy node may take without any keys.
+/// The limit of the nodes that run out of memory. It must leave room for keys beside the 120 MiB that a busy node may take
+/// without any.
 pub fn memory_bytes() -> usize {
     rounds(256 << 20, 192 << 20)
 }
