@@ -191,6 +191,17 @@ impl NodeStorage {
         self.handle.shared.counters.to_stats(self.handle.shared.tail_bytes())
     }
 
+    /// The duration of the log's last sync, or the age of the pending one if that is longer.
+    pub(crate) fn sync_latency(&self) -> std::time::Duration {
+        self.handle.shared.counters.sync_latency()
+    }
+
+    /// The age of the pending sync, if a write waits for it. A probe's own sync does not count: it would cause the next probe.
+    pub(crate) fn write_wait(&self) -> std::time::Duration {
+        let SharedStorage { counters, queue, .. } = &*self.handle.shared;
+        counters.pending_sync_age().filter(|_| queue.has_pending_writes()).unwrap_or_default()
+    }
+
     /// The number of the last record that is known to be durable; it rises for as long as the disk lives.
     pub(crate) fn durable_sequence(&self) -> u64 {
         self.handle.shared.counters.sequence.load(Ordering::Relaxed)

@@ -156,27 +156,54 @@ impl Host {
         }
     }
 
-    /// Whether the link to `peer` carries 1.3 MiB there and back within `timeout`; never for a peer of an earlier release. The
-    /// probe takes the lane of snapshots, where it delays no call.
+    /// Whether the link to `peer` carries 1.3 MiB there and back within `timeout`; never for a peer of an earlier release.
     pub async fn has_spare_bandwidth(&self, peer: NodeId, timeout: Duration) -> bool {
         let until = Instant::now() + timeout;
-        let transport = &self.config.transport;
-        let bytes_max = transport.frame_bytes_max.min(transport.request_frame_bytes_max) / 2;
-        for bytes in BANDWIDTH_PROBE_BYTES {
-            let (body, left) =
-                (vec![0; bytes.min(bytes_max)], until.saturating_duration_since(Instant::now()));
-            let reply = self.transport.call_on_lane(
-                LaneKind::Bulk,
-                peer,
-                services::BANDWIDTH_PROBE,
-                body.into(),
-                left,
-            );
-            if reply.await.is_err() {
+        for bytes in self.bandwidth_probe_sizes() {
+            if !self.echo_bytes(peer, bytes, until).await {
                 return false;
             }
         }
         true
+    }
+
+    /// Estimates within `timeout` how much longer than an empty message 1 MiB takes to `peer` and back. `None` if not even the
+    /// smallest message returns.
+    #[doc(hidden)]
+    pub async fn measure_transfer_time(&self, peer: NodeId, timeout: Duration) -> Option<Duration> {
+        let (until, mut round_trip, mut estimate) = (Instant::now() + timeout, Duration::ZERO, None);
+        // The first may have to connect.
+        for _ in 0..2 {
+            let sent = Instant::now();
+            round_trip = self.echo_bytes(peer, 0, until).await.then(|| sent.elapsed())?;
+        }
+        for bytes in self.bandwidth_probe_sizes() {
+            let sent = Instant::now();
+            let has_returned = self.echo_bytes(peer, bytes, until).await;
+            let took = sent.elapsed().saturating_sub(round_trip);
+            let per_mib = took * (1 << 20) / bytes as u32;
+            if !has_returned {
+                return estimate.map(|earlier| per_mib.max(earlier));
+            }
+            estimate = Some(per_mib);
+            // The next message is four times as large, and would be in the way of the next probe.
+            if Instant::now() + took * 4 > until {
+                break;
+            }
+        }
+        estimate
+    }
+
+    fn bandwidth_probe_sizes(&self) -> [usize; 4] {
+        let transport = &self.config.transport;
+        let bytes_max = transport.frame_bytes_max.min(transport.request_frame_bytes_max) / 2;
+        BANDWIDTH_PROBE_BYTES.map(|bytes| bytes.min(bytes_max))
+    }
+
+    /// Whether `peer` returns so many bytes in time. They take the lane of snapshots, where they delay no call.
+    async fn echo_bytes(&self, peer: NodeId, bytes: usize, until: Instant) -> bool {
+        let (body, left) = (Bytes::from(vec![0; bytes]), until.saturating_duration_since(Instant::now()));
+        self.transport.call_on_lane(LaneKind::Bulk, peer, services::BANDWIDTH_PROBE, body, left).await.is_ok()
     }
 
     /// Whether `peer` answers a message behind the traffic of `lane` in time.

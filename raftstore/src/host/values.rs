@@ -44,6 +44,18 @@ impl Host {
         self.evictor.allocated_memory()
     }
 
+    /// The longest of the disk's last and pending syncs and reads.
+    #[doc(hidden)]
+    pub fn disk_latency(&self) -> std::time::Duration {
+        self.storage.sync_latency().max(self.disk_read_latency())
+    }
+
+    /// For how long a write or read has waited for the disk; zero on an idle node.
+    #[doc(hidden)]
+    pub fn disk_wait(&self) -> std::time::Duration {
+        self.storage.write_wait().max(self.disk_read_latency())
+    }
+
     /// Where this node's values are. Blocks while a machine is busy.
     pub fn value_stats(&self) -> ValueStats {
         self.evictor.stats()

@@ -1,7 +1,10 @@
 //! Storage statistics.
 
+use crate::locks::lock_mutex;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Buckets of the sync latencies: bucket `i` counts syncs below `2^i` microseconds that the one before does not.
 pub const LATENCY_BUCKETS: usize = 26;
@@ -49,6 +52,9 @@ pub(crate) struct StorageCounters {
     pub(crate) disk_reads: AtomicU64,
     sync_micros: [AtomicU64; LATENCY_BUCKETS],
     sync_micros_sum: AtomicU64,
+    last_sync_micros: AtomicU64,
+    /// When the writer began the record that is not durable yet.
+    sync_began: Mutex<Option<Instant>>,
     pub(crate) segments: AtomicU64,
     pub(crate) segment_bytes: AtomicU64,
     pub(crate) live_bytes: AtomicU64,
@@ -61,11 +67,27 @@ pub(crate) fn increment_by(counter: &AtomicU64, more: u64) {
 }
 
 impl StorageCounters {
+    pub(crate) fn begin_sync(&self) {
+        *lock_mutex(&self.sync_began) = Some(Instant::now());
+    }
+
+    pub(crate) fn pending_sync_age(&self) -> Option<Duration> {
+        lock_mutex(&self.sync_began).map(|began| began.elapsed())
+    }
+
+    /// The duration of the last sync, or the age of the pending one if that is longer.
+    pub(crate) fn sync_latency(&self) -> Duration {
+        let pending = self.pending_sync_age().unwrap_or_default();
+        pending.max(Duration::from_micros(self.last_sync_micros.load(Ordering::Relaxed)))
+    }
+
     pub(crate) fn record_sync(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = (u64::BITS - micros.leading_zeros()) as usize;
         increment_by(&self.sync_micros[bucket.min(LATENCY_BUCKETS - 1)], 1);
         increment_by(&self.sync_micros_sum, micros);
+        self.last_sync_micros.store(micros, Ordering::Relaxed);
+        *lock_mutex(&self.sync_began) = None;
         increment_by(&self.syncs, 1);
     }
 

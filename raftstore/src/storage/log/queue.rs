@@ -178,6 +178,11 @@ impl LogWriteQueue {
         self.acquire_capacity.is_closed()
     }
 
+    /// Whether anything but commit marks is queued or in flight.
+    pub(crate) fn has_pending_writes(&self) -> bool {
+        self.acquire_capacity.available_permits() < self.bytes_max as usize
+    }
+
     /// Adds an item.
     ///
     /// # Errors

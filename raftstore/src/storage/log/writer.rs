@@ -294,6 +294,7 @@ impl LogWriter {
 
     async fn write_record(&mut self, items: &[QueuedWrite]) -> Result<(), StorageError> {
         let mut record = RecordEncoder::with_capacity(items.iter().map(|item| item.bytes).sum());
+        self.shared.counters.begin_sync();
         let table = self.ensure_active_table(&mut record).await?;
         items.iter().for_each(|item| record.push_operation(item.group.id, &item.operation));
         let sequence = self.log.sequence + 1;
