@@ -1,17 +1,16 @@
 //! Moves leadership away from a slow or badly connected node, or to the node that an operator names.
 //!
 //! ```text
-//!  monitor ── probes the voters of its groups once a second ──▶ latency ──▶ policy ──▶ transfer: a slow leader steps down
-//!          ├──▶ distance ──▶ the controller, which prefers leaders near their quorum
-//!          └──▶ links ──▶ watchdog: a leader that its followers cannot write through steps down at once
-//!  stall_monitor, at a node whose forwarded requests wait ── ReportCongestion ──▶ the leader ──▶ transfer
+//!  monitor ── calls the voters of its groups once a second ──▶ latency, links ──▶ policy: who has long been faster?
+//!          └──▶ distance ──▶ the controller, which prefers leaders near their quorum
+//!  watchdog: do this leader's clients wait? ──▶ probe: the voters measure ──▶ rule ──▶ transfer
+//!  stall_monitor, at a node whose forwarded requests wait ── ReportCongestion ──▶ the leader's watchdog
 //!  operator ──▶ any node ── Acquire ──▶ the named node ── Release ──▶ the leader ─────▶ transfer
 //!  membership driver ── may the preferred node have its group back? ──▶ policy
 //! ```
 //!
 //! All state is in memory and only decides when a leader gives way. Safety depends on none
-//! of it: a transfer is an election, and a quorum confirms every read. Nodes of an earlier build refuse the service,
-//! and a slow leader never chooses them as successors.
+//! of it: a transfer is an election, and a quorum confirms every read.
 
 mod distance;
 mod latency;
@@ -19,6 +18,8 @@ mod links;
 mod message;
 pub(crate) mod monitor;
 mod policy;
+mod probe;
+mod rule;
 pub(crate) mod stall_monitor;
 pub(crate) mod transfer;
 pub(crate) mod watchdog;

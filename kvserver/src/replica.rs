@@ -10,7 +10,6 @@ mod backup_copies;
 mod cold_reads;
 pub(crate) mod local;
 pub(crate) mod lost_values;
-mod stall;
 mod waiting_writers;
 mod write_pause;
 
@@ -35,7 +34,6 @@ use proto::{
 };
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{DiskWritePermit, Group, Machine, ProposalStageDurations, RaftRole, ReadError};
-use stall::StalledLeaderHandover;
 use std::collections::BTreeSet;
 use std::mem;
 use std::pin::pin;
@@ -81,7 +79,6 @@ pub(crate) struct Replica {
     gate: WritePauseGate,
     waiting: LockWaiterTracker,
     copies: BackupCopyRegistry,
-    stalls: StalledLeaderHandover,
     reported_usage: Mutex<StoreUsage>,
 }
 
@@ -97,7 +94,6 @@ impl Replica {
             gate,
             waiting: LockWaiterTracker::default(),
             copies,
-            stalls: StalledLeaderHandover::default(),
             reported_usage: Mutex::default(),
         }
     }
@@ -504,7 +500,7 @@ impl Replica {
                 answers[*at] = Some(answer);
             }
         };
-        if !self.stalls.wait_for_proposals(&self.group, all, terms.deadline).await {
+        if timeout_at(terms.deadline, all).await.is_err() {
             tracing::debug!(group = %self.group.id(), "writes were not confirmed in time");
         }
         let late =

@@ -18,6 +18,7 @@ pub(crate) mod shared;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_tables;
 mod stats;
+mod sync_probe;
 
 #[cfg(test)]
 mod tests;
@@ -189,17 +190,6 @@ impl NodeStorage {
     /// The storage's counters so far.
     pub(crate) fn stats(&self) -> StorageStats {
         self.handle.shared.counters.to_stats(self.handle.shared.tail_bytes())
-    }
-
-    /// The duration of the log's last sync, or the age of the pending one if that is longer.
-    pub(crate) fn sync_latency(&self) -> std::time::Duration {
-        self.handle.shared.counters.sync_latency()
-    }
-
-    /// The age of the pending sync, if a write waits for it. A probe's own sync does not count: it would cause the next probe.
-    pub(crate) fn write_wait(&self) -> std::time::Duration {
-        let SharedStorage { counters, queue, .. } = &*self.handle.shared;
-        counters.pending_sync_age().filter(|_| queue.has_pending_writes()).unwrap_or_default()
     }
 
     /// The number of the last record that is known to be durable; it rises for as long as the disk lives.

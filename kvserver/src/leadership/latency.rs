@@ -12,18 +12,17 @@ use tokio::time::Instant;
 /// The number of samples behind each median.
 const WINDOW_SAMPLES: usize = 5;
 
-/// The disk's latency is unknown with fewer samples than this.
-const DISK_SAMPLES_MIN: usize = 3;
-
 /// An idle disk yields no samples, so old ones expire. This is shorter than a leader must be slow to step down.
 const DISK_SAMPLE_AGE_MAX: Duration = Duration::from_secs(8);
 
-/// A node is much slower than another at this multiple of its latency, and at least [`EXCESS_US_MIN`] above it.
+/// A node is much slower than another at this multiple of its latency. Disks whose syncs all take 1 to 3 s stay below it.
 const SLOW_FACTOR: u64 = 4;
-const EXCESS_US_MIN: u64 = 40_000;
+
+/// A smaller difference between two nodes is not worth an election, however long it lasts.
+pub(super) const EXCESS_MIN: Duration = Duration::from_millis(40);
 
 /// See the [module](self). All times are in microseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct NodeWriteLatency {
     /// The duration of one log sync; `None` while the node writes too little to measure it.
     pub(super) disk_us: Option<u32>,
@@ -42,13 +41,14 @@ pub(super) enum Bottleneck {
 }
 
 impl NodeWriteLatency {
-    /// Why this node is much slower than `other`, if it is. Disks count only if both nodes have measured theirs.
-    pub(super) fn why_slower_than(self, other: Self) -> Option<Bottleneck> {
+    /// Why this node is much slower than `other`, and by at least `margin`, if it is.
+    /// Disks count only if both nodes have measured theirs.
+    pub(super) fn why_slower_than(self, other: Self, margin: Duration) -> Option<Bottleneck> {
         let disks = self.disk_us.zip(other.disk_us).unwrap_or_default();
         let parts = [disks, (self.cpu_us, other.cpu_us), (self.network_us, other.network_us)];
         let own: u64 = parts.iter().map(|(own, _)| u64::from(*own)).sum();
         let theirs: u64 = parts.iter().map(|(_, theirs)| u64::from(*theirs)).sum();
-        if own < theirs * SLOW_FACTOR || own < theirs + EXCESS_US_MIN {
+        if own < theirs * SLOW_FACTOR || own < theirs + u64::from(to_micros(margin)) {
             return None;
         }
         // A starved CPU also delays the end of syncs and round trips, so those must stand out clearly.
@@ -67,9 +67,9 @@ impl fmt::Display for NodeWriteLatency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = |us: u32| Duration::from_micros(us.into());
         if let Some(disk_us) = self.disk_us {
-            write!(f, "log sync {:.1?}, ", time(disk_us))?;
+            write!(f, "disk {:.1?}, ", time(disk_us))?;
         }
-        write!(f, "scheduling delay {:.1?}, round trip {:.1?}", time(self.cpu_us), time(self.network_us))
+        write!(f, "scheduling delay {:.1?}, network {:.1?}", time(self.cpu_us), time(self.network_us))
     }
 }
 
@@ -78,7 +78,7 @@ impl fmt::Display for Bottleneck {
         f.write_str(match self {
             Self::Disk => "its disk is slow",
             Self::Cpu => "it is short of CPU time",
-            Self::Network => "its network link is slow",
+            Self::Network => "its network link is slow, narrow or blocked",
         })
     }
 }
@@ -118,7 +118,7 @@ impl LatencyWindow {
         push_sample(&mut self.network, lower_median(sample.round_trips));
         let disk = self.disk.iter().map(|(_, sync)| *sync);
         (self.cpu.len() == WINDOW_SAMPLES).then(|| NodeWriteLatency {
-            disk_us: (disk.len() >= DISK_SAMPLES_MIN).then(|| to_micros(lower_median(disk))),
+            disk_us: (disk.len() > WINDOW_SAMPLES / 2).then(|| to_micros(lower_median(disk))),
             cpu_us: to_micros(lower_median(self.cpu.iter().copied())),
             network_us: to_micros(lower_median(self.network.iter().copied())),
         })
@@ -133,13 +133,13 @@ fn push_sample<T>(window: &mut VecDeque<T>, sample: T) {
 }
 
 /// Zero if there are no times.
-fn lower_median(times: impl IntoIterator<Item = Duration>) -> Duration {
+pub(super) fn lower_median(times: impl IntoIterator<Item = Duration>) -> Duration {
     let mut times: Vec<Duration> = times.into_iter().collect();
     times.sort_unstable();
     times.get(times.len().saturating_sub(1) / 2).copied().unwrap_or_default()
 }
 
-fn to_micros(time: Duration) -> u32 {
+pub(super) fn to_micros(time: Duration) -> u32 {
     u32::try_from(time.as_micros()).unwrap_or(u32::MAX)
 }
 
@@ -163,7 +163,7 @@ mod tests {
             (ms(Some(900), 1, 1), ms(Some(300), 1, 1), None),
             (ms(Some(900), 1, 1), ms(None, 1, 1), None),
         ] {
-            assert_eq!(own.why_slower_than(other), expected, "{own} against {other}");
+            assert_eq!(own.why_slower_than(other, EXCESS_MIN), expected, "{own} against {other}");
         }
     }
 

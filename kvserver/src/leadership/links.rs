@@ -62,15 +62,14 @@ impl PeerLinks {
         self.0.entry(peer).and_modify(|link| link.probed_at = now);
     }
 
-    /// Whether a probe of `peer` has arrived since `since`.
-    pub(super) fn was_probed_by(&self, peer: NodeId, since: Instant) -> bool {
-        self.0.get(&peer).is_some_and(|link| link.probed_at >= since)
+    /// For how long no probe of `peer` has arrived; zero if none is expected.
+    pub(super) fn silence_of(&self, peer: NodeId, now: Instant) -> Duration {
+        self.0.get(&peer).map_or(Duration::ZERO, |link| now - link.probed_at)
     }
 
-    /// The peers that answer this node, but whose own probes have not arrived since `since`.
-    pub(super) fn one_way_peers(&self, since: Instant) -> Vec<NodeId> {
-        let one_way = self.0.iter().filter(|(_, link)| link.direct_failures == 0 && link.probed_at < since);
-        one_way.map(|(peer, _)| *peer).collect()
+    /// Whether a peer answers this node, although none of its own probes has arrived for `silence`.
+    pub(super) fn has_one_way_peer(&self, now: Instant, silence: Duration) -> bool {
+        self.0.values().any(|link| link.direct_failures == 0 && now - link.probed_at >= silence)
     }
 
     /// Whether `peer` answers neither directly nor through another node.

@@ -2,13 +2,13 @@
 
 use super::latency::NodeWriteLatency;
 use bincode::{Decode, Encode};
-use proto::GroupId;
+use proto::{GroupId, NodeId};
 
 /// The service's number on the transport's request lane.
 pub(crate) const LEADERSHIP_SERVICE: u8 = 25;
 
 /// A request from one node to another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) enum Request {
     /// Answered with a [`LeaderFitnessReport`]. The sender also measures the round trip.
     Probe,
@@ -21,6 +21,28 @@ pub(super) enum Request {
     /// The sender's calls to the receiver take seconds, although its link to another voter has bandwidth to spare. Answered with
     /// a `bool`: whether the receiver has handed over any group.
     ReportCongestion,
+    /// Asks the receiver to probe its disk and its links to `peers` now. Answered with a [`VoterProbe`]. Builds below level 5
+    /// refuse it, and are asked [`ListReachable`](Self::ListReachable) instead.
+    Measure { peers: Vec<NodeId>, kind: LinkProbeKind },
+}
+
+/// What a probe of a link measures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) enum LinkProbeKind {
+    RoundTrip,
+    /// The time that 1 MiB adds to a round trip.
+    Bandwidth,
+}
+
+/// What a voter has just measured, in microseconds.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) struct VoterProbe {
+    pub(super) disk_us: u32,
+    pub(super) cpu_us: u32,
+    /// Without the peers that it cannot call.
+    pub(super) links_us: Vec<(NodeId, u32)>,
+    /// False while it is short of disk or memory.
+    pub(super) has_room: bool,
 }
 
 /// How fit a node is to lead.
@@ -28,9 +50,9 @@ pub(super) enum Request {
 pub(super) struct LeaderFitnessReport {
     /// `None` in the first seconds after a start.
     pub(super) latency: Option<NodeWriteLatency>,
-    /// False while the node is short of disk or memory, and during the cooldown after it stepped down as too slow.
+    /// False while the node is short of disk or memory, while its disk hangs, and during the cooldown after it stepped down.
     pub(super) accepts_leadership: bool,
-    /// Whether it did so in the last few seconds.
+    /// Whether it did so in the last few seconds. Only builds below level 5 read it.
     pub(super) just_stepped_down: bool,
 }
 
@@ -48,6 +70,10 @@ mod tests {
         assert_eq!(proto::encode(&Request::Release { group, term: 7 }), [1, 2, 3, 7]);
         assert_eq!(proto::encode(&Request::ListReachable), [1, 3]);
         assert_eq!(proto::encode(&Request::ReportCongestion), [1, 4]);
+        let measure = Request::Measure { peers: vec![NodeId(2)], kind: LinkProbeKind::Bandwidth };
+        assert_eq!(proto::encode(&measure), [1, 5, 1, 2, 1]);
+        let probe = VoterProbe { disk_us: 4, cpu_us: 5, links_us: vec![(NodeId(2), 6)], has_room: true };
+        assert_eq!(proto::encode(&probe), [1, 4, 5, 1, 2, 6, 1]);
         let latency = Some(NodeWriteLatency { disk_us: Some(4), cpu_us: 5, network_us: 6 });
         let report = LeaderFitnessReport { latency, accepts_leadership: true, just_stepped_down: false };
         assert_eq!(proto::encode(&report), [1, 1, 1, 4, 5, 6, 1, 0]);

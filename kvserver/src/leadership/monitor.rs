@@ -1,50 +1,49 @@
-//! The task that measures this node's latency, compares it with its peers', and steps down where the policy says so.
+//! The task that measures this node's latency and links once a second, and fetches its peers' latencies.
 
 use super::distance::DistanceWindow;
-use super::latency::{LatencyRoundMeasurements, LatencyWindow};
+use super::latency::{EXCESS_MIN, LatencyRoundMeasurements, LatencyWindow};
 use super::links::LinkProbeResult;
 use super::message::{LEADERSHIP_SERVICE, Request};
 use super::policy::LeaderFitnessProbeResult;
-use super::transfer::{LeaderTransferHandler, spread_by_group, voters_sharing_any_group};
+use super::transfer::{LeaderTransferHandler, PROBE_INTERVAL, voters_sharing_any_group};
 use crate::service::{MetricKind, MetricsText};
 use bytes::Bytes;
-use common::sort::SortIndirect;
 use common::task::SpawnBoxed;
 use futures_util::future::{join, join_all};
-use proto::{ClusterMap, FormatLevel, GroupView, NodeId, NodeState, NodeView};
-use raftstore::{CallError, CallRejection, RaftRole, StorageStats, sleep_aligned};
+use proto::{ClusterMap, FormatLevel, NodeView};
+use raftstore::{CallError, CallRejection, StorageStats, sleep_aligned};
 use shardctrler::ClusterChange;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-/// A round consists of this many timers. Their interval is no multiple of the 100 ms in which the kernel hands out CPU
+/// A round consists of such timers. Their interval is no multiple of the 100 ms in which the kernel hands out CPU
 /// quotas, so they fall into throttled periods, too.
-const TIMERS_PER_ROUND: u32 = 4;
 const TIMER_INTERVAL: Duration = Duration::from_millis(230);
-
-/// How often a round starts on a node whose timers are on time.
-const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the controller may take to store this node's distances.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs until it is dropped.
-pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>) {
-    let mut window = LatencyWindow::default();
+/// Runs until it is dropped. `cpu_seconds` returns the CPU time that the process has used.
+pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>, cpu_seconds: fn() -> Option<f64>) {
+    let (mut window, mut last_usage) = (LatencyWindow::default(), None);
     let (mut distances, mut reports) = (DistanceWindow::default(), JoinSet::new());
     loop {
         let Some(map) = leadership.cluster_map() else {
             sleep(TIMER_INTERVAL).await;
             continue;
         };
-        measure_latency_round(&leadership, &map, &mut window).await;
+        let delay = measure_latency_round(&leadership, &map, &mut window).await;
+        // A write passes several tasks, so a part of the excess is enough to explain all of it.
+        let usage = (delay >= EXCESS_MIN / 4).then(cpu_seconds).flatten().map(|used| (Instant::now(), used));
+        let before = std::mem::replace(&mut last_usage, usage);
+        leadership.lock_policy().is_saturated =
+            before.zip(usage).is_some_and(|(before, after)| is_saturated(before, after));
         report_distances(&leadership, &mut distances, &mut reports);
         leadership.lock_policy().retain_pins(|group| map.groups.iter().any(|view| view.group == group));
-        join_all(map.groups.iter().map(|view| step_down_if_slow(&leadership, &map, view))).await;
         // Probes are cheaper when the node is awake anyway. A late round does not wait: this node may be slow.
-        let pause = sleep_aligned(ROUND_INTERVAL);
+        let pause = sleep_aligned(PROBE_INTERVAL);
         if pause.deadline() < Instant::now() + TIMER_INTERVAL / 2 {
             pause.await;
         }
@@ -55,13 +54,14 @@ pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>) {
 pub(crate) fn write_latency_metrics(leadership: &LeaderTransferHandler, into: &mut MetricsText) {
     let name = "flotilla_node_latency_seconds";
     let help = "Median of the last seconds: a sync of the log (disk), a task's scheduling delay (cpu), a round trip to \
-                peers (network); 0 while it is not measured.";
+                peers (network); and the slowest current read (disk_read). 0 while it is not measured.";
     into.family(name, MetricKind::Gauge, help);
     let latency = leadership.lock_policy().latency();
     let parts = latency.map(|latency| [latency.disk_us.unwrap_or(0), latency.cpu_us, latency.network_us]);
     for (resource, us) in ["disk", "cpu", "network"].into_iter().zip(parts.unwrap_or_default()) {
         into.sample(name, &[("resource", resource)], f64::from(us) / 1e6);
     }
+    into.sample(name, &[("resource", "disk_read")], leadership.host.disk_read_latency().as_secs_f64());
     let name = "flotilla_peer_round_trip_seconds";
     let help =
         "The latest call to each node that votes in a group with this one; +Inf after two without an answer.";
@@ -98,19 +98,18 @@ fn report_distances(
     }
 }
 
-/// The nodes of the zone that leaders prefer.
-fn preferred_zone_nodes(leadership: &LeaderTransferHandler, map: &ClusterMap) -> Vec<NodeId> {
-    let attributes = leadership.controller.attributes().borrow().clone();
-    let in_zone = map.nodes.iter().filter(|view| Some(&view.spec.zone) == attributes.leaders.zone.as_ref());
-    in_zone.map(|view| view.node).collect()
+/// Whether the process got most of the CPU time that its workers can use, between two readings. A starved one gets little.
+fn is_saturated((began, used_before): (Instant, f64), (ended, used): (Instant, f64)) -> bool {
+    let workers = tokio::runtime::Handle::current().metrics().num_workers();
+    2.0 * (used - used_before) > (ended - began).as_secs_f64() * workers as f64
 }
 
-/// Measures for one round, and passes the result to the policy.
+/// Measures for one round, and passes the result to the policy. Returns the round's scheduling delay.
 async fn measure_latency_round(
     leadership: &LeaderTransferHandler,
     map: &ClusterMap,
     window: &mut LatencyWindow,
-) {
+) -> Duration {
     let before = leadership.host.storage_stats();
     let peers = voters_sharing_any_group(map, leadership.host.node());
     let probes = join_all(peers.iter().map(|peer| probe_peer(leadership, peer, &peers)));
@@ -127,7 +126,7 @@ async fn measure_latency_round(
     leadership
         .lock_links()
         .record_round(now, peers.iter().zip(&probes).map(|(peer, (_, link))| (peer.node, *link)));
-    let zone = preferred_zone_nodes(leadership, map);
+    let zone = leadership.preferred_zone_nodes(map);
     let results = peers.iter().zip(probes).map(|(peer, (mut result, _))| {
         // The operator has accepted the zone's distance, so only disks and CPUs count against its nodes.
         if let LeaderFitnessProbeResult::Report(report) = &mut result
@@ -142,6 +141,7 @@ async fn measure_latency_round(
         (peer.node, result)
     });
     leadership.lock_policy().record_round(now, latency, results);
+    scheduling_delay
 }
 
 async fn probe_peer(
@@ -154,6 +154,8 @@ async fn probe_peer(
     match join(direct, is_reached_through_relay(leadership, peer, peers)).await {
         ((Ok(report), time), _) => (LeaderFitnessProbeResult::Report(report), LinkProbeResult::Direct(time)),
         ((Err(CallError::Refused(CallRejection::Unsupported(_))), time), _) => {
+            // It sends no probes, so none is overdue.
+            leadership.lock_links().record_probe_from(peer.node, Instant::now());
             (LeaderFitnessProbeResult::Unsupported, LinkProbeResult::Direct(time))
         }
         ((Err(error), _), is_relayed) => {
@@ -186,44 +188,14 @@ async fn is_reached_through_relay(
 
 /// How late this task runs after a timer, on average.
 async fn scheduling_delay() -> Duration {
-    let start = Instant::now();
-    for _ in 0..TIMERS_PER_ROUND {
+    let (start, timers) = (Instant::now(), PROBE_INTERVAL.div_duration_f32(TIMER_INTERVAL) as u32);
+    for _ in 0..timers {
         sleep(TIMER_INTERVAL).await;
     }
-    (start.elapsed() / TIMERS_PER_ROUND).saturating_sub(TIMER_INTERVAL)
+    (start.elapsed() / timers).saturating_sub(TIMER_INTERVAL)
 }
 
 fn mean_sync_latency(before: &StorageStats, after: &StorageStats) -> Option<Duration> {
     let total_us = after.sync_micros_sum - before.sync_micros_sum;
     total_us.checked_div(after.syncs - before.syncs).map(Duration::from_micros)
-}
-
-async fn step_down_if_slow(leadership: &LeaderTransferHandler, map: &ClusterMap, view: &GroupView) {
-    let group = view.group;
-    if !leadership.lock_policy().has_faster_peer() {
-        return;
-    }
-    let Some(status) =
-        leadership.local_replica_status(group).filter(|status| status.role == RaftRole::Leader)
-    else {
-        return;
-    };
-    let mut successors = leadership.lock_policy().step_down_candidates(Instant::now(), group, status.term);
-    let is_up = |node| map.nodes.iter().any(|view| view.node == node && view.state == NodeState::Up);
-    successors.retain(|successor| status.voters.contains(&successor.node) && is_up(successor.node));
-    let Some(own) = leadership.lock_policy().latency().filter(|_| !successors.is_empty()) else { return };
-    spread_by_group(group, &mut successors);
-    let zone = preferred_zone_nodes(leadership, map);
-    successors.sort_indirect_by_key(|successor| {
-        (Some(successor.node) != view.preferred, !zone.contains(&successor.node))
-    });
-    let candidates: Vec<NodeId> = successors.iter().map(|successor| successor.node).collect();
-    let to = match leadership.step_down(group, status.term, &candidates).await {
-        Ok(to) => to,
-        Err(error) => return tracing::debug!(%group, %error, "a slow leader has no successor"),
-    };
-    if let Some(successor) = successors.iter().find(|successor| successor.node == to) {
-        let reason = format!("{} ({own}; on {to}: {})", successor.bottleneck, successor.latency);
-        tracing::warn!(%group, %to, "this leader cannot keep up and stepped down: {reason}");
-    }
 }

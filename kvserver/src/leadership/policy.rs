@@ -1,10 +1,7 @@
-//! Decides when a slow leader steps down, and when balancing may move a leader.
-//!
-//! A pure state machine: the monitor feeds it measurements, and time is an argument. Three rules prevent flapping: a
-//! node must be slow for [`SLOW_TIME_MIN`]; it takes no leadership for a cooldown after it stepped down; and slowness
-//! that follows leadership to the successor counts as overload, which no transfer cures.
+//! What a node remembers between probes: which voters have long been faster, its cooldown, and an operator's choices. Decides when
+//! a group may return to its preferred leader. Pure: time is an argument.
 
-use super::latency::{Bottleneck, NodeWriteLatency};
+use super::latency::{Bottleneck, EXCESS_MIN, NodeWriteLatency};
 use super::message::LeaderFitnessReport;
 use proto::{GroupId, NodeId};
 use std::collections::BTreeMap;
@@ -18,15 +15,6 @@ const SLOW_TIME_MIN: Duration = Duration::from_secs(10);
 const COOLDOWN_MIN: Duration = Duration::from_secs(60);
 const COOLDOWN_MAX: Duration = Duration::from_secs(3_600);
 
-/// If a node recovers within this time after it stepped down while another becomes slow, the load is the cause.
-const OVERLOAD_DETECTION_TIME: Duration = Duration::from_secs(15);
-
-/// How long leaders then stay in place, unless a disk is slow: all replicas write the same.
-const OVERLOAD_HOLD_TIME: Duration = Duration::from_secs(900);
-
-/// How long a congested leader passes over a voter that failed to take a group.
-const FAILED_SUCCESSOR_BACKOFF: Duration = Duration::from_secs(60);
-
 /// The result of probing one peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LeaderFitnessProbeResult {
@@ -36,13 +24,12 @@ pub(super) enum LeaderFitnessProbeResult {
     Failed,
 }
 
-/// A voter that this node may step down for.
+/// A fault that the medians of an idle node do not show, so that only a probe shows its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct SuccessorCandidate {
-    pub(super) node: NodeId,
-    pub(super) latency: NodeWriteLatency,
-    /// What makes this node slower than the successor.
+pub(super) struct LatentFault {
     pub(super) bottleneck: Bottleneck,
+    /// The latency of a healthy node.
+    pub(super) reference: NodeWriteLatency,
 }
 
 struct PeerLatencyState {
@@ -50,7 +37,6 @@ struct PeerLatencyState {
     report: LeaderFitnessReport,
     /// Since when every round found this node much slower than the peer.
     faster_since: Option<Instant>,
-    transfer_failed_at: Option<Instant>,
 }
 
 /// An operator's choice of this node as a group's leader. It ends with the term.
@@ -76,7 +62,10 @@ pub(super) struct StepDownPolicy {
     /// At most one for each group on the map.
     pins: BTreeMap<GroupId, LeaderPin>,
     last_step_down: Option<StepDownCooldown>,
-    overloaded_until: Option<Instant>,
+    /// Why this node stepped down, and when to probe for that next. It prolongs the cooldown.
+    fault: Option<(LatentFault, Instant)>,
+    /// Whether this node's own work kept its threads busy in the last round.
+    pub(super) is_saturated: bool,
 }
 
 impl StepDownPolicy {
@@ -84,20 +73,8 @@ impl StepDownPolicy {
         self.latency
     }
 
-    /// Whether the last round found this node much slower than one of its peers.
-    pub(super) fn has_faster_peer(&self) -> bool {
-        self.peers.values().any(|peer| peer.faster_since.is_some())
-    }
-
-    /// Whether `peer` has last reported that it would lead.
-    pub(super) fn accepts_leadership(&self, peer: NodeId) -> bool {
-        self.peers.get(&peer).is_some_and(|peer| peer.report.accepts_leadership)
-    }
-
-    /// Whether `peer` would lead, and has not failed to do so lately.
-    pub(super) fn is_fit_successor(&self, now: Instant, peer: NodeId) -> bool {
-        let failed_at = self.peers.get(&peer).and_then(|peer| peer.transfer_failed_at);
-        self.accepts_leadership(peer) && failed_at.is_none_or(|at| now >= at + FAILED_SUCCESSOR_BACKOFF)
+    pub(super) fn last_report(&self, peer: NodeId) -> Option<LeaderFitnessReport> {
+        self.peers.get(&peer).map(|peer| peer.report)
     }
 
     /// This node's report, as far as latency decides it.
@@ -105,8 +82,9 @@ impl StepDownPolicy {
         let last = self.last_step_down;
         LeaderFitnessReport {
             latency: self.latency,
-            accepts_leadership: last.is_none_or(|last| now >= last.at + last.cooldown),
-            just_stepped_down: last.is_some_and(|last| now < last.at + OVERLOAD_DETECTION_TIME),
+            accepts_leadership: self.fault.is_none()
+                && last.is_none_or(|last| now >= last.at + last.cooldown),
+            just_stepped_down: last.is_some_and(|last| now < last.at + SLOW_TIME_MIN),
         }
     }
 
@@ -126,7 +104,6 @@ impl StepDownPolicy {
                     PeerLatencyState {
                         report,
                         faster_since: bottleneck_between_nodes(latency, report.latency).map(|_| since),
-                        transfer_failed_at: known.and_then(|known| known.transfer_failed_at),
                     }
                 }
                 (LeaderFitnessProbeResult::Failed, Some(known)) => {
@@ -138,56 +115,46 @@ impl StepDownPolicy {
             };
             self.peers.insert(node, peer);
         }
-        if self.slowness_followed_leadership(now) {
-            self.overloaded_until = Some(now + OVERLOAD_HOLD_TIME);
-        }
     }
 
-    fn slowness_followed_leadership(&self, now: Instant) -> bool {
-        let reports =
-            || self.peers.values().map(|peer| peer.report).chain([self.latency_fitness_report(now)]);
-        reports().filter(|former| former.just_stepped_down).any(|former| {
-            let mut causes =
-                reports().filter_map(|other| bottleneck_between_nodes(other.latency, former.latency));
-            causes.any(|cause| cause != Bottleneck::Disk)
-        })
+    /// The peers that have been much faster for [`SLOW_TIME_MIN`]. A failed transfer pauses writes, so their time starts over.
+    pub(super) fn take_faster_peers(&mut self, now: Instant) -> Vec<NodeId> {
+        let due = self.peers.iter_mut().filter_map(|(node, peer)| {
+            peer.faster_since.take_if(|since| now - *since >= SLOW_TIME_MIN).map(|_| *node)
+        });
+        due.collect()
     }
 
-    /// The peers that this node, which leads `group` in `term`, should step down for; empty if it should stay.
-    pub(super) fn step_down_candidates(
-        &self,
-        now: Instant,
-        group: GroupId,
-        term: u64,
-    ) -> Vec<SuccessorCandidate> {
-        if self.pin_of(group, term).is_some_and(|pin| pin.tolerates_slowness) {
-            return Vec::new();
-        }
-        let is_overloaded = self.overloaded_until.is_some_and(|until| now < until);
-        let successor = |(node, peer): (&NodeId, &PeerLatencyState)| {
-            let (since, latency) = (peer.faster_since?, peer.report.latency?);
-            let bottleneck = self.latency?.why_slower_than(latency)?;
-            let helps = !is_overloaded || bottleneck == Bottleneck::Disk;
-            let is_due = helps && peer.report.accepts_leadership && now - since >= SLOW_TIME_MIN;
-            is_due.then_some(SuccessorCandidate { node: *node, latency, bottleneck })
-        };
-        self.peers.iter().filter_map(successor).collect()
+    /// Whether an operator chose this node to lead `group` in `term` although it was slow.
+    pub(super) fn tolerates_slowness(&self, group: GroupId, term: u64) -> bool {
+        self.pin_of(group, term).is_some_and(|pin| pin.tolerates_slowness)
     }
 
     /// Starts the cooldown, or renews it if it still runs.
-    pub(super) fn record_step_down(&mut self, now: Instant) {
+    pub(super) fn record_step_down(&mut self, now: Instant, fault: Option<LatentFault>) {
         let cooldown = match self.last_step_down {
             Some(last) if now < last.at + last.cooldown => last.cooldown,
             Some(last) if now < last.at + last.cooldown + COOLDOWN_MAX => COOLDOWN_MAX.min(2 * last.cooldown),
             _ => COOLDOWN_MIN,
         };
         self.last_step_down = Some(StepDownCooldown { at: now, cooldown });
+        self.fault = fault.map(|fault| (fault, now + cooldown)).or(self.fault);
     }
 
-    /// A failed transfer pauses writes, so `node` must prove faster for the full time again before the next attempt.
-    pub(super) fn record_failed_transfer(&mut self, now: Instant, node: NodeId) {
-        if let Some(peer) = self.peers.get_mut(&node) {
-            (peer.faster_since, peer.transfer_failed_at) = (None, Some(now));
+    /// The fault to probe for, if that is due.
+    pub(super) fn begin_recovery_probe(&mut self, now: Instant) -> Option<LatentFault> {
+        let (fault, due) = self.fault.as_mut().filter(|(_, due)| now >= *due)?;
+        *due = now + SLOW_TIME_MIN / 2;
+        // All disks may have become slower since.
+        let fastest = self.peers.values().filter_map(|peer| peer.report.latency?.disk_us).min();
+        let reference = NodeWriteLatency { disk_us: fault.reference.disk_us.max(fastest), ..fault.reference };
+        Some(LatentFault { reference, ..*fault })
+    }
+
+    /// Records that a probe which began at `probed_at` found this node healthy.
+    pub(super) fn record_recovery(&mut self, probed_at: Instant) {
+        if self.last_step_down.is_none_or(|last| last.at < probed_at) {
+            self.fault = None;
         }
     }
 
@@ -203,7 +170,10 @@ impl StepDownPolicy {
 
     /// Records that an operator chose this node to lead `group` in `term`.
     pub(super) fn pin_leader(&mut self, group: GroupId, term: u64, blocks_rebalance: bool) {
-        let tolerates_slowness = self.has_faster_peer();
+        let tolerates_slowness = self
+            .peers
+            .values()
+            .any(|peer| bottleneck_between_nodes(self.latency, peer.report.latency).is_some());
         self.pins.insert(group, LeaderPin { term, blocks_rebalance, tolerates_slowness });
     }
 
@@ -221,7 +191,7 @@ fn bottleneck_between_nodes(
     slower: Option<NodeWriteLatency>,
     faster: Option<NodeWriteLatency>,
 ) -> Option<Bottleneck> {
-    slower?.why_slower_than(faster?)
+    slower?.why_slower_than(faster?, EXCESS_MIN)
 }
 
 #[cfg(test)]
@@ -262,10 +232,11 @@ mod tests {
                 policy.record_round(self.now, Some(latency(node, node == self.leader)), probes);
             }
             let policy = &mut self.policies[self.leader];
-            let successor = policy.step_down_candidates(self.now, GROUP, 1).first().copied();
+            let faster = policy.take_faster_peers(self.now);
+            let successor = faster.first().filter(|_| !policy.tolerates_slowness(GROUP, 1));
             if let Some(successor) = successor {
-                policy.record_step_down(self.now);
-                self.leader = successor.node.0 as usize;
+                policy.record_step_down(self.now, None);
+                self.leader = successor.0 as usize;
             } else if policy.allows_rebalance(GROUP, 1, NodeId(0)) {
                 self.leader = 0;
             }
@@ -297,12 +268,6 @@ mod tests {
         }
     }
 
-    /// If load makes every leader slow, leadership does not travel from node to node.
-    #[test]
-    fn overload_does_not_rotate_leaders() {
-        assert_eq!(Model::new().run(900, |_, leads| if leads { STARVED } else { FAST }), [11]);
-    }
-
     /// A node that is slow only while it leads gets its group back at doubling intervals.
     #[test]
     fn the_cooldown_doubles() {
@@ -310,18 +275,17 @@ mod tests {
         assert_eq!(steps, [11, 82, 213, 464]);
     }
 
-    /// A voter that failed to take a group is passed over for a minute, whatever it reports meanwhile.
+    /// A node accepts no group until both its cooldown and its fault have ended.
     #[test]
-    fn a_failed_successor_is_passed_over() {
-        let mut model = Model::new();
-        let fit =
-            |model: &Model| [1, 2].map(|peer| model.policies[0].is_fit_successor(model.now, NodeId(peer)));
-        model.run(1, |_, _| FAST);
-        model.policies[0].record_failed_transfer(model.now, NodeId(1));
-        model.run(59, |_, _| FAST);
-        assert_eq!(fit(&model), [false, true]);
-        model.run(1, |_, _| FAST);
-        assert_eq!(fit(&model), [true, true]);
+    fn a_fault_prolongs_the_cooldown() {
+        let (mut policy, began) = (StepDownPolicy::default(), Instant::now());
+        let (fault, later) =
+            (Some(LatentFault { bottleneck: Bottleneck::Disk, reference: FAST }), began + COOLDOWN_MIN);
+        policy.record_step_down(began, fault);
+        assert_eq!([began, later, later].map(|now| policy.begin_recovery_probe(now)), [None, fault, None]);
+        assert!(!policy.latency_fitness_report(later).accepts_leadership);
+        policy.record_recovery(later);
+        assert!(policy.latency_fitness_report(later).accepts_leadership);
     }
 
     /// A pin lasts for its term, and keeps a slow leader only if that was slow when the operator chose it.

@@ -4,34 +4,23 @@
 //! - Its link may be **congested** by large requests or replies. It cannot notice that, because its entries still flow. So this
 //!   node tells it, after measuring that another voter is much faster to reach.
 
+use super::latency::{NodeWriteLatency, to_micros};
 use super::message::{LEADERSHIP_SERVICE, Request};
+use super::rule::WAIT_MAX;
 use super::transfer::{LeaderTransferHandler, voters_sharing_any_group};
 use crate::routing::router::GroupRequestRouter;
 use crate::routing::routes::RoutingTable;
 use common::sort::SortIndirect;
+use common::task::join_all;
 use futures_util::StreamExt;
+use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use proto::{GroupId, NodeId};
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
-
-/// How long a congested leader may take to hand its groups over.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The pause after bandwidth probes that led to nothing: each one adds to the congestion.
-const PROBE_BACKOFF: Duration = Duration::from_secs(10);
-
-/// On a slow link, a bandwidth probe takes as many round trips as so many calls: to connect, and for TCP's slow start.
-const CALLS_PER_BANDWIDTH_PROBE: u32 = 5;
-
-/// A leader's probe must take twice as long as another voter's, and this much more, which covers a retransmission.
-const BANDWIDTH_PROBE_MARGIN: Duration = Duration::from_millis(400);
-
-/// How many other voters' links a leader's is compared with.
-const BANDWIDTH_PROBES_MAX: usize = 4;
+use tokio::time::Instant;
 
 /// Each runs at most once at a time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +31,7 @@ enum StallCheck {
 
 /// Runs until it is dropped.
 pub(crate) async fn run(router: Arc<GroupRequestRouter>, leadership: Arc<LeaderTransferHandler>) {
-    let monitor = StallMonitor { router, probe_timeout: leadership.probe_timeout() };
+    let monitor = StallMonitor { router, probe_timeout: leadership.probe_timeout(), leadership };
     let (mut running, mut checks) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
         tokio::select! {
@@ -61,6 +50,7 @@ pub(crate) async fn run(router: Arc<GroupRequestRouter>, leadership: Arc<LeaderT
 
 struct StallMonitor {
     router: Arc<GroupRequestRouter>,
+    leadership: Arc<LeaderTransferHandler>,
     probe_timeout: Duration,
 }
 
@@ -88,29 +78,26 @@ impl StallMonitor {
 
     async fn report_if_congested(&self, group: GroupId, leader: NodeId) {
         let host = &self.router.host;
-        if !host.are_calls_congested(leader, self.probe_timeout).await {
-            return;
-        }
-        if !self.is_narrower_than_other_voter(group, leader).await {
-            return sleep(PROBE_BACKOFF).await;
-        }
-        let report = proto::encode(&Request::ReportCongestion).into();
-        let reply = host.call_on_heartbeat_lane(leader, LEADERSHIP_SERVICE, report, HAND_OVER_TIMEOUT).await;
-        if !matches!(reply.as_deref().map(proto::decode), Ok(Ok(true))) {
-            tracing::debug!(%leader, ?reply, "a congested leader has handed over no group");
-            sleep(PROBE_BACKOFF).await;
+        if host.are_calls_congested(leader, self.probe_timeout).await
+            && self.is_narrower_than_other_voter(group, leader).await
+        {
+            // The leader probes its voters before it hands over.
+            let (report, timeout) =
+                (proto::encode(&Request::ReportCongestion).into(), self.probe_timeout * 4);
+            let reply = host.call_on_heartbeat_lane(leader, LEADERSHIP_SERVICE, report, timeout).await;
+            tracing::debug!(%leader, ?reply, "reported that requests wait on a leader's narrow link");
         }
     }
 
     /// Not if this node's own link is the narrow one, or all links are: another leader would be no better.
     async fn is_narrower_than_other_voter(&self, group: GroupId, leader: NodeId) -> bool {
-        let (host, began) = (&self.router.host, Instant::now());
-        let is_wide = |voter| {
-            let allowance = CALLS_PER_BANDWIDTH_PROBE * host.link_allowance(Some(voter));
-            host.has_spare_bandwidth(voter, self.probe_timeout + allowance)
+        let measure = |node: NodeId| async move {
+            let network_us = to_micros(self.leadership.measure_transfer_time(node).await);
+            NodeWriteLatency { network_us, ..NodeWriteLatency::default() }
         };
-        find_first(self.possible_successors(group, leader), is_wide).await.is_some()
-            && !host.has_spare_bandwidth(leader, 2 * began.elapsed() + BANDWIDTH_PROBE_MARGIN).await
+        let others = join_all(self.possible_successors(group, leader).into_iter().map(measure));
+        let (own, others) = join(measure(leader), others).await;
+        others.into_iter().any(|other| own.why_slower_than(other, WAIT_MAX).is_some())
     }
 
     /// The other voters of `group`, then those of the leader's other groups: their requests wait on the same link, and this
@@ -121,7 +108,7 @@ impl StallMonitor {
         let voters = voters_sharing_any_group(&map, leader).into_iter().map(|view| view.node);
         let mut voters = Vec::from_iter(voters.filter(|voter| *voter != host.node()));
         voters.sort_indirect_by_key(|voter| (host.is_unreachable(*voter), !nearest.contains(voter)));
-        voters.truncate(BANDWIDTH_PROBES_MAX);
+        voters.truncate(self.router.routes.voters_of(group).len());
         voters
     }
 

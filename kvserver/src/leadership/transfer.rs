@@ -7,12 +7,12 @@
 use super::links::PeerLinks;
 use super::message::{LEADERSHIP_SERVICE, LeaderFitnessReport, Request};
 use super::policy::StepDownPolicy;
+use super::rule::WAIT_MAX;
 use crate::replica::local::LocalReplicas;
 use crate::service::LeaderTransferError;
 use bincode::BorrowDecode;
 use bytes::Bytes;
 use common::btree::CollectBTree;
-use common::sort::SortIndirect;
 use common::task::join_all;
 use proto::{ClusterMap, ControllerError, Epoch, GroupId, NodeId, NodeState, NodeView};
 use raftstore::{CallError, CallRejection, Group, GroupStatus, Host, Machine, RaftRole};
@@ -20,10 +20,10 @@ use shardctrler::ControllerHandle;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-/// How long a node may take to answer a probe, unless the election timeouts were raised for slow links.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a node probes its peers. A probe may take as long, unless the election timeouts were raised for slow links.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the election after a transfer may take.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -80,7 +80,7 @@ impl LeaderTransferHandler {
             return self.acquire_leadership(group, deadline).await;
         }
         // A frozen node would leave the outcome of the request itself unknown.
-        self.call_peer::<LeaderFitnessReport>(node, address, Request::Probe, PROBE_TIMEOUT).await.map_err(
+        self.call_peer::<LeaderFitnessReport>(node, address, Request::Probe, PROBE_INTERVAL).await.map_err(
             |error| {
                 LeaderTransferError::Refused(match error {
                     CallError::Refused(CallRejection::Unsupported(_)) => upgrade_required_message(node),
@@ -109,7 +109,8 @@ impl LeaderTransferHandler {
                 proto::encode(&self.leader_fitness_report())
             }
             Request::ListReachable => proto::encode(&self.list_reachable_peers().await),
-            Request::ReportCongestion => proto::encode(&self.hand_over_all_congested(from).await),
+            Request::ReportCongestion => proto::encode(&self.handle_congestion_report(from).await),
+            Request::Measure { peers, kind } => proto::encode(&self.measure(peers, kind).await),
             // The reply must leave before the caller gives up.
             Request::Acquire { group } => {
                 proto::encode(&self.acquire_leadership(group, Instant::now() + time * 9 / 10).await)
@@ -126,7 +127,7 @@ impl LeaderTransferHandler {
     }
 
     pub(super) fn probe_timeout(&self) -> Duration {
-        PROBE_TIMEOUT.max(self.host.round_trip_max() * 3 / 2)
+        PROBE_INTERVAL.max(self.host.round_trip_max() * 3 / 2)
     }
 
     /// Probes `peer` over the direct link.
@@ -145,8 +146,20 @@ impl LeaderTransferHandler {
 
     fn leader_fitness_report(&self) -> LeaderFitnessReport {
         let mut report = self.lock_policy().latency_fitness_report(Instant::now());
-        report.accepts_leadership &= self.host.intake().refusal().is_none();
+        report.accepts_leadership &= self.has_room() && self.host.disk_wait() < self.probe_timeout();
         report
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.host.intake().refusal().is_none()
+    }
+
+    /// The nodes of the zone that leaders prefer.
+    pub(super) fn preferred_zone_nodes(&self, map: &ClusterMap) -> Vec<NodeId> {
+        let attributes = self.controller.attributes().borrow().clone();
+        let in_zone =
+            map.nodes.iter().filter(|view| Some(&view.spec.zone) == attributes.leaders.zone.as_ref());
+        in_zone.map(|view| view.node).collect()
     }
 
     /// Makes this node the leader of `group`, and returns its term.
@@ -246,65 +259,31 @@ impl LeaderTransferHandler {
         term: u64,
         successor: NodeId,
     ) -> Result<(), LeaderTransferError> {
-        self.await_caught_up_voter(group, term, &[successor]).await?;
+        self.await_caught_up_voter(group, term, successor).await?;
         self.transfer_leadership_to(group, successor).await?;
         tracing::info!(%group, to = %successor, "leadership was transferred on an operator's request");
         Ok(())
     }
 
-    /// Whether any group has moved.
-    async fn hand_over_all_congested(&self, reporter: NodeId) -> bool {
-        let Some(map) = self.cluster_map() else { return false };
-        let moves = map.groups.iter().map(|view| self.hand_over_congested(&map, view.group, reporter));
-        join_all(moves).await.contains(&true)
-    }
-
-    /// Hands `group` to any voter that would lead, if this node leads it, and starts the cooldown. Whether the group has moved.
-    async fn hand_over_congested(&self, map: &ClusterMap, group: GroupId, reporter: NodeId) -> bool {
-        let Some(status) = self.local_replica_status(group).filter(|status| status.role == RaftRole::Leader)
-        else {
-            return false;
-        };
-        let mut candidates = Vec::from_iter(status.voters.iter().copied());
-        candidates.retain(|voter| {
-            eligible_node(map, group, *voter).is_ok()
-                && self.lock_policy().is_fit_successor(Instant::now(), *voter)
-        });
-        spread_by_group(group, &mut candidates);
-        // If only the link to the reporter is narrow, a third node serves both of its ends.
-        candidates.sort_indirect_by_key(|voter| *voter == reporter);
-        let successor = self.step_down(group, status.term, &candidates).await;
-        match &successor {
-            Ok(to) => tracing::warn!(
-                %group, %to, "this leader stepped down: requests of {reporter} take seconds to pass; check its link's bandwidth"
-            ),
-            Err(error) => tracing::debug!(%group, %error, "a congested leader has no successor"),
+    /// Ends this node's `term` in favour of `to`, even if no entry commits and no reply arrives.
+    pub(super) async fn force_transfer(&self, group: GroupId, term: u64, to: NodeId, has_caught_up: bool) {
+        let grace = has_caught_up.then(|| WAIT_MAX + self.usual_round_trip());
+        if group != GroupId::CONTROLLER {
+            if let Some(replica) = self.replicas.get(group) {
+                end_term(&replica.group, term, to, grace).await;
+            }
+        } else if let Some(controller) = self.controller.group() {
+            end_term(&controller, term, to, grace).await;
         }
-        successor.is_ok()
     }
 
-    /// Hands `group` to the first of `candidates` that has caught up, and returns that node.
-    pub(super) async fn step_down(
-        &self,
-        group: GroupId,
-        term: u64,
-        candidates: &[NodeId],
-    ) -> Result<NodeId, LeaderTransferError> {
-        let to = self.await_caught_up_voter(group, term, candidates).await?;
-        self.lock_policy().record_step_down(Instant::now());
-        self.transfer_leadership_to(group, to).await.map(|()| to).inspect_err(|error| {
-            self.lock_policy().record_failed_transfer(Instant::now(), to);
-            tracing::warn!(%group, %to, %error, "this leader cannot keep up and failed to step down");
-        })
-    }
-
-    /// Waits for the first of `candidates` to store this leader's log as it is now.
+    /// Waits for `node` to store this leader's log as it is now.
     pub(super) async fn await_caught_up_voter(
         &self,
         group: GroupId,
         term: u64,
-        candidates: &[NodeId],
-    ) -> Result<NodeId, LeaderTransferError> {
+        node: NodeId,
+    ) -> Result<(), LeaderTransferError> {
         let (deadline, mut required_index) = (Instant::now() + CATCH_UP_TIMEOUT, None);
         loop {
             let status = self
@@ -314,15 +293,11 @@ impl LeaderTransferHandler {
                 LeaderTransferError::Unavailable(format!("the leader of {group} has changed"))
             })?;
             let required_index = *required_index.get_or_insert(status.last_index);
-            let mut obstacles = Vec::new();
-            for &node in candidates {
-                match successor_rejection_reason(&status, node, required_index) {
-                    Some(obstacle) => obstacles.push(obstacle),
-                    None => return Ok(node),
-                }
-            }
+            let Some(obstacle) = successor_rejection_reason(&status, node, required_index) else {
+                return Ok(());
+            };
             if Instant::now() >= deadline {
-                return Err(LeaderTransferError::Refused(obstacles.join("; ")));
+                return Err(LeaderTransferError::Refused(obstacle));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -351,7 +326,7 @@ impl LeaderTransferHandler {
         }
     }
 
-    pub(super) async fn call_peer<Reply: for<'a> BorrowDecode<'a, ()>>(
+    async fn call_peer<Reply: for<'a> BorrowDecode<'a, ()>>(
         &self,
         node: NodeId,
         address: &str,
@@ -399,8 +374,24 @@ async fn hand_over_leadership<M: Machine>(
     }
 }
 
+/// Tries a transfer for `grace` first: a leader that steps down sends no more entries, and its successor may lack the last.
+async fn end_term<M: Machine>(group: &Group<M>, term: u64, to: NodeId, grace: Option<Duration>) {
+    // A replica whose disk hangs may finish neither.
+    if let Some(grace) = grace {
+        let result = timeout(grace * 2, group.hand_over(Some(to), grace)).await;
+        tracing::debug!(group = %group.id(), ?result, "a stalled leader's transfer has ended");
+    }
+    if timeout(WAIT_MAX, group.step_down(term, Some(to))).await.is_err() {
+        tracing::debug!(group = %group.id(), "the vote for the successor is not stored yet");
+    }
+}
+
 /// The map's entry for `node`, if the map allows it to lead `group`.
-fn eligible_node(map: &ClusterMap, group: GroupId, node: NodeId) -> Result<&NodeView, LeaderTransferError> {
+pub(super) fn eligible_node(
+    map: &ClusterMap,
+    group: GroupId,
+    node: NodeId,
+) -> Result<&NodeView, LeaderTransferError> {
     let members = map.groups.iter().find(|view| view.group == group);
     let members = members.ok_or(ControllerError::UnknownGroup { group })?;
     let view =
@@ -448,11 +439,6 @@ fn call_failure(node: NodeId, error: &CallError) -> LeaderTransferError {
         }
         _ => LeaderTransferError::Unavailable(format!("{node} is not reachable: {error}")),
     }
-}
-
-/// Rotates `successors` by the group's id, which spreads one node's groups over its peers.
-pub(super) fn spread_by_group<T>(group: GroupId, successors: &mut [T]) {
-    successors.rotate_left(group.0.checked_rem(successors.len() as u64).unwrap_or(0) as usize);
 }
 
 fn not_a_voter_message<'a>(

@@ -52,6 +52,11 @@ pub(super) fn resident_bytes() -> io::Result<u64> {
     parse_resident_bytes(&status).ok_or_else(|| io::Error::other("the process's status has no VmRSS in kB"))
 }
 
+/// The CPU time that the process has used.
+pub(super) fn cpu_seconds() -> Option<f64> {
+    parse_cpu_seconds(&std::fs::read_to_string("/proc/self/stat").ok()?)
+}
+
 /// Parses a numeric field of `/proc/self/stat`. The program name before the fields may contain parentheses and spaces.
 fn parse_stat_field(stat: &str, place: usize) -> Option<u64> {
     stat.rsplit_once(") ")?.1.split_whitespace().nth(place)?.parse().ok()

@@ -154,7 +154,8 @@ impl TaskSpawner<'_> {
     /// Moves leaders away from slow nodes. Returns the handle of the latency monitor.
     pub(super) fn spawn_leadership_monitors(&mut self) -> AbortHandle {
         let NodeService { router, leadership, .. } = self.frontend;
-        let latency_monitor = self.tasks.spawn_boxed(monitor::run(leadership.clone()));
+        let latency_monitor =
+            self.tasks.spawn_boxed(monitor::run(leadership.clone(), super::process::cpu_seconds));
         self.tasks.spawn_boxed(watchdog::run(leadership.clone()));
         self.tasks.spawn_boxed(stall_monitor::run(router.clone(), leadership.clone()));
         latency_monitor

@@ -148,13 +148,6 @@ impl<M: Machine + ?Sized> Group<M> {
         self.inner.flow.should_block_writers()
     }
 
-    /// Brings the node's disk latency up to date by a sync of its log, for which it waits at most `timeout`. Wakes no group.
-    #[doc(hidden)]
-    pub async fn probe_disk(&self, timeout: Duration) {
-        let synced = tokio::time::timeout(timeout, self.inner.log.wait_for_sync(timeout / 50)).await;
-        tracing::trace!(?synced, "probed the disk");
-    }
-
     /// How old the data of a stale read may be: the [`lag`](Self::lag), and the time that the leader's last report was under way.
     pub fn staleness(&self) -> Option<Duration> {
         if self.leads() {

@@ -50,6 +50,12 @@ impl Host {
         self.storage.sync_latency().max(self.disk_read_latency())
     }
 
+    /// Brings that figure up to date by a sync of the log, for which it waits about `timeout` at most. Wakes no group.
+    #[doc(hidden)]
+    pub async fn probe_disk(&self, timeout: std::time::Duration) {
+        self.storage.probe_sync(timeout).await;
+    }
+
     /// For how long a write or read has waited for the disk; zero on an idle node.
     #[doc(hidden)]
     pub fn disk_wait(&self) -> std::time::Duration {

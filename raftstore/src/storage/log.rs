@@ -184,21 +184,6 @@ impl GroupLog {
         rx.await.unwrap_or(Err(StorageError::Closed))
     }
 
-    /// Waits for a sync of the node's log. Causes one only if none is pending, so that probes add little to a slow disk's work, and
-    /// only if the disk has room.
-    pub(crate) async fn wait_for_sync(&self, poll_interval: std::time::Duration) -> Result<(), StorageError> {
-        let shared = self.shared_storage();
-        let syncs = || shared.counters.syncs.load(std::sync::atomic::Ordering::Relaxed);
-        let before = syncs();
-        if shared.counters.pending_sync_age().is_none() {
-            return if shared.reserve.is_refusing() { Ok(()) } else { self.sync_committed().await };
-        }
-        while syncs() == before {
-            tokio::time::sleep(poll_interval).await;
-        }
-        Ok(())
-    }
-
     /// The damage that is still in the node's log, whichever group has found it.
     pub(crate) fn damage(&self) -> Option<StorageError> {
         self.shared_storage().damaged_segments.cause()

@@ -1,0 +1,185 @@
+//! The rule: a leader whose clients wait hands over to a voter whose probe of disk, CPU and quorum is much faster. Pure.
+//!
+//! The wait shows that something is wrong, and the comparison that another leader would cure it. Neither is enough alone.
+
+use super::latency::{Bottleneck, EXCESS_MIN, NodeWriteLatency, to_micros};
+use super::message::{LeaderFitnessReport, VoterProbe};
+use common::sort::SortIndirect;
+use proto::NodeId;
+use std::time::Duration;
+
+/// A leader probes once a request has waited this long. Single probes must also differ by this much, which covers a retransmission.
+pub(super) const WAIT_MAX: Duration = Duration::from_millis(400);
+
+/// A bandwidth probe reports at most this. Links near it are too narrow to compare: a probe mostly measures the other traffic.
+pub(super) const TRANSFER_TIME_MAX: Duration = Duration::from_secs(16);
+
+/// How a leader's clients wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ClientWait {
+    /// A request has outlasted the probes.
+    Stalled,
+    /// The same at this forwarding node, which has found the leader's link narrow.
+    Forwarded(NodeId),
+    /// Each waits a little. Only medians show so small a difference.
+    Lasting,
+}
+
+/// What a leader knows of itself.
+#[derive(Clone, Copy)]
+pub(super) struct LeaderEvidence {
+    pub(super) node: NodeId,
+    pub(super) wait: ClientWait,
+    pub(super) median: NodeWriteLatency,
+    /// Its disk's latency when the probes ended.
+    pub(super) disk_us: u32,
+    pub(super) has_room: bool,
+    /// Whether its own work keeps its threads busy. That work would follow leadership.
+    pub(super) is_saturated: bool,
+}
+
+/// What it knows of a voter that has answered.
+pub(super) struct VoterEvidence {
+    pub(super) node: NodeId,
+    pub(super) probe: VoterProbe,
+    /// Its last report, if its medians have long been much faster than the leader's.
+    pub(super) lasting: Option<LeaderFitnessReport>,
+}
+
+/// A voter to hand over to, and why.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Successor {
+    pub(super) node: NodeId,
+    pub(super) latency: NodeWriteLatency,
+    pub(super) leader_latency: NodeWriteLatency,
+    pub(super) bottleneck: Bottleneck,
+}
+
+/// Those of a group's `voters` that its leader should hand over to; none if it should stay.
+pub(super) fn successors(
+    leader: &LeaderEvidence,
+    voters: &[NodeId],
+    answers: &[VoterEvidence],
+) -> Vec<Successor> {
+    let answers = Vec::from_iter(answers.iter().filter(|voter| voters.contains(&voter.node)));
+    // Requests come from the voters, so their view of the leader's link counts.
+    let inbound = answers.iter().flat_map(|voter| &voter.probe.links_us).filter(|(to, _)| *to == leader.node);
+    let inbound_us = match leader.wait {
+        ClientWait::Forwarded(_) => Some(to_micros(TRANSFER_TIME_MAX)),
+        _ => quorum_time(voters, inbound.map(|(_, us)| *us).collect()),
+    };
+    let network_us = inbound_us.unwrap_or(to_micros(TRANSFER_TIME_MAX));
+    let probed = NodeWriteLatency { disk_us: Some(leader.disk_us), network_us, ..leader.median };
+    let judge = |voter: &VoterEvidence| {
+        let mut may_be_load = leader.is_saturated && inbound_us.is_some();
+        let (leader_latency, latency, margin) = if leader.wait == ClientWait::Lasting {
+            // A voter that gave way itself may be fast only because it has no load.
+            may_be_load |= !voter.lasting?.accepts_leadership;
+            (leader.median, voter.lasting?.latency?, EXCESS_MIN)
+        } else {
+            (probed, latency_without(leader.node, voters, &voter.probe)?, WAIT_MAX)
+        };
+        let bottleneck = leader_latency.why_slower_than(latency, margin)?;
+        // Load does not explain a slow disk: all replicas write the same.
+        let helps =
+            (bottleneck == Bottleneck::Disk || !may_be_load) && (voter.probe.has_room || !leader.has_room);
+        helps.then_some(Successor { node: voter.node, latency, leader_latency, bottleneck })
+    };
+    answers.into_iter().filter_map(judge).collect()
+}
+
+/// The time within which a voter has a quorum, given the `times` of the others; `None` if they are too few, or it needs none.
+pub(super) fn quorum_time<T: Copy + Ord>(voters: &[NodeId], mut times: Vec<T>) -> Option<T> {
+    times.sort_indirect_by(T::cmp);
+    times.get((voters.len() / 2).checked_sub(1)?).copied()
+}
+
+/// A voter's latency with a quorum that does not need `leader`, which may be unable even to vote.
+fn latency_without(leader: NodeId, voters: &[NodeId], probe: &VoterProbe) -> Option<NodeWriteLatency> {
+    let links = probe.links_us.iter().filter(|(to, _)| *to != leader && voters.contains(to));
+    let network_us = quorum_time(voters, links.map(|(_, us)| *us).collect())?;
+    Some(NodeWriteLatency { disk_us: Some(probe.disk_us), cpu_us: probe.cpu_us, network_us })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FAST: NodeWriteLatency =
+        NodeWriteLatency { disk_us: Some(1_000), cpu_us: 1_000, network_us: 1_000 };
+    const LEADER: LeaderEvidence = LeaderEvidence {
+        node: NodeId(1),
+        wait: ClientWait::Stalled,
+        median: FAST,
+        disk_us: 1_000,
+        has_room: true,
+        is_saturated: false,
+    };
+
+    /// n2 and n3, with these times of their disks, to the leader and to each other; 0 for a broken link.
+    fn voters(disk_ms: u32, leader_ms: [u32; 2], mutual_ms: u32) -> [VoterEvidence; 2] {
+        [(2, leader_ms[0]), (3, leader_ms[1])].map(|(node, leader_ms)| {
+            let mut links_us = vec![(NodeId(1), leader_ms * 1_000), (NodeId(5 - node), mutual_ms * 1_000)];
+            links_us.retain(|(_, us)| *us > 0);
+            let probe = VoterProbe { disk_us: disk_ms * 1_000, cpu_us: 1_000, links_us, has_room: true };
+            VoterEvidence { node: NodeId(node), probe, lasting: None }
+        })
+    }
+
+    fn verdict(leader: LeaderEvidence, answers: &[VoterEvidence]) -> Option<Bottleneck> {
+        successors(&leader, &[1, 2, 3].map(NodeId), answers).first().map(|successor| successor.bottleneck)
+    }
+
+    /// A stalled leader gives way exactly if a majority without it is much faster.
+    #[test]
+    fn only_a_faster_majority_takes_over() {
+        for (what, disk_ms, answers, expected) in [
+            ("its disk hangs", 1_400, voters(5, [1, 1], 1), Some(Bottleneck::Disk)),
+            ("its link is narrow", 1, voters(1, [9_000, 9_000], 30), Some(Bottleneck::Network)),
+            ("it cannot be called", 1, voters(1, [0, 0], 1), Some(Bottleneck::Network)),
+            ("all disks are slow", 3_000, voters(1_000, [1, 1], 1), None),
+            ("all links are narrow", 1, voters(1, [16_000, 16_000], 5_000), None),
+            ("one voter cannot call it", 1, voters(1, [0, 1], 1), None),
+            ("packets were lost", 1, voters(1, [250, 250], 1), None),
+            ("the others have no quorum", 9_000, voters(1, [1, 1], 0), None),
+        ] {
+            assert_eq!(
+                verdict(LeaderEvidence { disk_us: disk_ms * 1_000, ..LEADER }, &answers),
+                expected,
+                "{what}"
+            );
+        }
+    }
+
+    /// A starved leader gives way. One that is busy with its own work does so only for a fault that load cannot cause.
+    #[test]
+    fn a_saturated_leader_stays() {
+        let starved = LeaderEvidence { median: NodeWriteLatency { cpu_us: 300_000, ..FAST }, ..LEADER };
+        let (saturated, answers) =
+            (LeaderEvidence { is_saturated: true, ..starved }, voters(1, [600, 600], 1));
+        assert_eq!((verdict(starved, &answers), verdict(saturated, &answers)), (Some(Bottleneck::Cpu), None));
+        assert!(verdict(LeaderEvidence { disk_us: 1_400_000, ..saturated }, &answers).is_some());
+        assert!(verdict(saturated, &voters(1, [0, 0], 1)).is_some());
+    }
+
+    /// A voter that has just given way takes a group whose requests stall or whose disk is slow, but load does not travel back to it.
+    #[test]
+    fn a_cooldown_keeps_no_faulty_leader() {
+        let report =
+            LeaderFitnessReport { latency: Some(FAST), accepts_leadership: false, just_stepped_down: true };
+        let answers = voters(1, [1, 1], 1).map(|voter| VoterEvidence { lasting: Some(report), ..voter });
+        let moves = |wait, median| verdict(LeaderEvidence { wait, median, ..LEADER }, &answers).is_some();
+        assert!(moves(ClientWait::Forwarded(NodeId(4)), FAST));
+        assert!(moves(ClientWait::Lasting, NodeWriteLatency { disk_us: Some(80_000), ..FAST }));
+        assert!(!moves(ClientWait::Lasting, NodeWriteLatency { cpu_us: 80_000, ..FAST }));
+    }
+
+    /// A full voter would hand the group back, unless the leader is full too.
+    #[test]
+    fn a_full_voter_succeeds_only_a_full_leader() {
+        let mut answers = voters(1, [0, 0], 1);
+        answers.iter_mut().for_each(|voter| voter.probe.has_room = false);
+        assert_eq!(verdict(LEADER, &answers), None);
+        assert!(verdict(LeaderEvidence { has_room: false, ..LEADER }, &answers).is_some());
+    }
+}
