@@ -68,12 +68,14 @@ pub(crate) fn check_latency_and_idleness<'a>(
     metrics: impl Iterator<Item = (u64, &'a ScrapedMetrics)>,
     map: Option<&ControllerMapJson>,
 ) -> Vec<DoctorFinding> {
+    let metrics = Vec::from_iter(metrics);
+    let mut findings =
+        Vec::from_iter(metrics.iter().filter_map(|(node, metrics)| check_disk_reads(*node, metrics)));
     // A node that is cut off measures no round trip, and would pass for the fastest.
-    let metrics = metrics.filter(|(_, metrics)| !metrics.is_cut_off());
+    let metrics = metrics.into_iter().filter(|(_, metrics)| !metrics.is_cut_off());
     let latencies: BTreeMap<u64, NodeLatency> =
         metrics.filter_map(|(node, metrics)| Some((node, NodeLatency::from_metrics(metrics)?))).collect_map();
-    let mut findings: Vec<DoctorFinding> =
-        latencies.keys().filter_map(|node| check_slow_node(*node, &latencies, map)).collect();
+    findings.extend(latencies.keys().filter_map(|node| check_slow_node(*node, &latencies, map)));
     if findings.is_empty() && latencies.len() > 1 {
         let totals = || latencies.values().map(|latency| latency.total_ms());
         let (least, most) = (totals().fold(f64::MAX, f64::min), totals().fold(0.0, f64::max));
@@ -84,6 +86,15 @@ pub(crate) fn check_latency_and_idleness<'a>(
     findings
         .extend(idle.map(|node| DoctorFinding::warning("placement", format!("n{node} {IDLE}"), IDLE_ADVICE)));
     findings
+}
+
+/// A warning if a read of `node` takes a second. There is nothing to compare with: followers rarely read.
+fn check_disk_reads(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
+    let mut samples = metrics.samples_named("flotilla_node_latency_seconds");
+    let seconds = samples.find(|sample| sample.label("resource") == "disk_read")?.value;
+    let saw = format!("n{node} has waited {seconds:.0} s for a read from its disk");
+    let advice = format!("check n{node}'s disk; `flotilla node drain n{node}` moves its replicas away");
+    (seconds >= 1.0).then(|| DoctorFinding::warning("latency", saw, advice))
 }
 
 /// A warning if `node` is far above at least half of the other nodes.
@@ -160,6 +171,17 @@ mod tests {
         ] {
             assert_eq!(warnings(nodes, "dead"), []);
         }
+    }
+
+    /// A node whose reads hang is named, although no node writes.
+    #[test]
+    fn hanging_reads_are_named() {
+        let pages = [0.01, 25.0].map(|seconds| {
+            let text = format!("flotilla_node_latency_seconds{{resource=\"disk_read\"}} {seconds}\n");
+            ScrapedMetrics::parse_prometheus_text(&text)
+        });
+        let found = check_latency_and_idleness((1..).zip(&pages), None);
+        assert!(found.len() == 1 && found[0].saw.starts_with("n2 has waited 25 s"), "{found:?}");
     }
 
     /// A node without a replica is named if it is up.

@@ -60,6 +60,40 @@ async fn a_leader_without_a_better_voter_stays() {
     assert_eq!(write_for(&cluster, 20).await, (Some(1), 0));
 }
 
+/// Three leaders in a row give way within seconds when their syncs hang.
+#[tokio::test(start_paused = true)]
+async fn stalled_leaders_give_way_in_a_row() {
+    let cluster = Cluster::settled().await;
+    for leader in 1..=3 {
+        let other = leader % 3 + 1;
+        assert_eq!(cluster.lead(1, leader).await.0, 200);
+        sleep(Duration::from_secs(1)).await;
+        cluster.disk(leader).set_syncs_stalled(true);
+        tokio::join!(cluster.exchange(other, Method::PUT, "/v1/kv/k", "v"), sleep(Duration::from_secs(3)));
+        assert!(cluster.leader(other).await.0.is_some_and(|successor| successor != leader), "n{leader}");
+        cluster.disk(leader).set_syncs_stalled(false);
+        sleep(Duration::from_secs(3)).await;
+    }
+}
+
+/// With syncs of 1 to 3 s everywhere the leader stays, even while it is the slowest.
+#[tokio::test(start_paused = true)]
+async fn equally_slow_disks_move_no_leader() {
+    let cluster = Cluster::settled().await;
+    for seconds in [[3, 1, 1], [1, 3, 2], [3, 2, 1]] {
+        (1..)
+            .zip(seconds)
+            .for_each(|(node, delay)| cluster.disk(node).set_sync_delay(Duration::from_secs(delay)));
+        let before = cluster.leader(1).await;
+        for _ in 0..6 {
+            assert!(
+                cluster.exchange(2, Method::PUT, "/v1/kv/k?timeout=30000", "v").await.status.is_success()
+            );
+        }
+        assert_eq!(cluster.leader(1).await, before, "{seconds:?}");
+    }
+}
+
 /// Balancing leaves an operator's leader in place, and a node that cannot lead is refused with the reason.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_lasts_or_is_refused() {
@@ -89,7 +123,7 @@ async fn a_transfer_lasts_or_is_refused() {
     cluster.set_links(3, LinkConfig::default());
     cluster.disk(3).set_sync_delay(TEST_TIMEOUT);
     write_for(&cluster, 2).await;
-    is_refused(&cluster, 1, 3, 409, "n3 does not acknowledge heartbeats").await;
+    is_refused(&cluster, 1, 3, 409, "n3 lags behind").await;
     cluster.freeze(3);
     is_refused(&cluster, 1, 3, 409, "n3 does not answer").await;
 }

@@ -158,7 +158,7 @@ async fn a_third_node_relays() {
 }
 
 /// A leader whose entries crawl gives way although its heartbeats pass, and does not win the election with its longer log. If
-/// all links are that narrow, only one leader gives way.
+/// all links are that narrow, the leader stays.
 #[tokio::test(start_paused = true)]
 async fn a_congested_leader_gives_way() {
     // Stepping down takes one term, and electing a follower that lacks the last entry another.
@@ -188,7 +188,36 @@ async fn a_congested_leader_gives_way() {
         sleep(Duration::from_secs(10)).await;
     }
     assert_eq!(status / 100, 2);
-    assert!(cluster.leader(1).await.1 <= term + TERMS_PER_CHANGE);
+    assert_eq!(cluster.leader(1).await.1, term);
+}
+
+/// Each of three leaders within a minute gives way, although the last has only successors that gave way themselves.
+#[tokio::test(start_paused = true)]
+async fn congested_leaders_give_way_in_a_row() {
+    let cluster = Cluster::settled().await;
+    for (leader, others) in [(1, [2, 3]), (2, [1, 3]), (3, [1, 2])] {
+        assert_eq!(cluster.lead(1, leader).await.0, 200);
+        cluster.set_links(leader, narrow_link());
+        tokio::join!(
+            cluster.exchange(leader, Method::PUT, "/v1/kv/large", large_value()),
+            assert_serving(&cluster, &others, 5, "the leader is narrow")
+        );
+        cluster.set_links(leader, LinkConfig::default());
+        sleep(Duration::from_secs(12)).await;
+    }
+}
+
+/// An idle group returns to its preferred leader only once that node's link is wide again.
+#[tokio::test(start_paused = true)]
+async fn no_group_returns_to_a_narrow_link() {
+    let cluster = Cluster::settled().await;
+    cluster.set_links(1, narrow_link());
+    cluster.exchange(1, Method::PUT, "/v1/kv/large", large_value()).await;
+    sleep(Duration::from_secs(80)).await;
+    assert!(matches!(cluster.leader(2).await.0, Some(2 | 3)));
+    cluster.set_links(1, LinkConfig::default());
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(cluster.leader(2).await.0, Some(1));
 }
 
 /// A congested leader gives way also just after another has, which could not be called.
