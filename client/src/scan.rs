@@ -106,14 +106,17 @@ impl Client {
     ) -> SyncBoxFuture<'_, Result<Page, Error>> {
         let size = |record: &Record| record.key.len() + record.value.len() + size_of::<Record>();
         let kept_bytes = move |page: &Page| if is_kept { page.records.iter().map(size).sum() } else { 0 };
-        Box::pin(metered(bytes_max, kept_bytes, async move {
-            let AnyOperationReply::Page { records, more } =
-                self.core.call_with_retries(Operation(kind), &self.options).await?
-            else {
-                unreachable!("an answer of another kind is a fault of its attempt")
-            };
-            let cursor = records.last().filter(|_| more).map(|record| record.key.clone());
-            Ok(Page { records, cursor })
+        Box::pin(metered(bytes_max, kept_bytes, move || {
+            let kind = kind.clone();
+            async move {
+                let AnyOperationReply::Page { records, more } =
+                    self.core.call_with_retries(Operation(kind), &self.options).await?
+                else {
+                    unreachable!("an answer of another kind is a fault of its attempt")
+                };
+                let cursor = records.last().filter(|_| more).map(|record| record.key.clone());
+                Ok(Page { records, cursor })
+            }
         }))
     }
 }

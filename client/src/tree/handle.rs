@@ -211,8 +211,8 @@ impl Tree {
     }
 
     async fn read_page(&self, read: AnyBatchOperation, bytes_max: u32) -> Result<TreePage, TreeError> {
-        let reading = async {
-            match self.call(read).await? {
+        let reading = || async {
+            match self.call(read.clone()).await? {
                 AnyOperationReply::TreePage(page) => Ok(*page),
                 other => panic_on_unexpected_reply(&other),
             }

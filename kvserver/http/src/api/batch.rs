@@ -217,21 +217,21 @@ async fn handle_json_batch(mut context: RequestContext<'_>) -> Result<Response, 
     if operations.is_empty() {
         return Ok(json::json_response(&BatchResultsJson { answers: Vec::new() }));
     }
-    let (deadline, after) =
-        (server.request_deadline(&query)?, parameters::parse_write_tokens(&context.head.headers, &query)?);
+    let after = parameters::parse_write_tokens(&context.head.headers, &query)?;
     let answer_bytes_max = server.config.answer_bytes_max;
     let values = operations.iter().filter(|operation| operation.is_read()).count();
     let bound = ReplyBound { values, page_bytes: 0, has_writes: values < operations.len() };
     let consistency = if after.is_empty() { consistency } else { parameters::stale_consistency(&query)? };
     let items = SessionlessBatch { operations, consistency, after, idempotency_key, answer_bytes_max };
-    context.counted_response(|| bound, || execute_json_batch(&context, deadline, &items)).await
+    context.counted_response(|| bound, || execute_json_batch(&context, &query, &items)).await
 }
 
 async fn execute_json_batch(
     context: &RequestContext<'_>,
-    deadline: Instant,
+    query: &QueryParams<'_>,
     items: &SessionlessBatch,
 ) -> Result<Response, Problem> {
+    let deadline = context.server.request_deadline(query)?;
     let (answers, consistency) = match items.after.is_empty() {
         true => (context.execute_items(deadline, items.clone()).await?, items.consistency),
         false => context.execute_after_writes(deadline, items.clone()).await?,

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{iter, try_unfold};
 use http_routes::RoutePermission::Keys;
-use http_routes::{ParameterDoc, Problem, RouteDoc, UNCOUNTED_BYTES_MAX, fit_reservation};
+use http_routes::{ParameterDoc, Problem, RouteDoc, UNCOUNTED_BYTES_MAX};
 use hyper::HeaderMap;
 use hyper::header::HeaderName;
 use proto::{Error, FailureOutcome, Right};
@@ -170,7 +170,8 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<ResponseWithPermit,
     let changes = wait_for_changes(watch, began, wait, token.is_some());
     let mut answer = Box::pin(async move {
         let proto::request::WatchLongPollResult { changes, compacted, token } = changes.await?;
-        let encode = |changes| json::to_json_bytes(&WatchPollResponse { changes, compacted, token });
+        let encode =
+            |changes| json::to_json_bytes(&WatchPollResponse { changes, compacted, token: token.clone() });
         encode_changes(&changes, values, &memory, encode).await
     });
     let early = async {
@@ -263,19 +264,26 @@ async fn encode_changes<'a>(
     changes: &'a [Arc<KeyChange>],
     values: bool,
     memory: &MemoryAccount,
-    encode: impl FnOnce(Vec<KeyChangeJson<'a>>) -> Vec<u8>,
+    encode: impl Fn(Vec<KeyChangeJson<'a>>) -> Vec<u8>,
 ) -> Result<Bytes, Error> {
     const CHANGE_OVERHEAD_BYTES: usize = 96;
     let stored = |change: &KeyChange| {
         change.key.len() + change.value.as_ref().filter(|_| values).map_or(0, Bytes::len)
     };
-    let estimate = changes.iter().map(|change| stored(change) * 4 / 3 + CHANGE_OVERHEAD_BYTES).sum();
-    let reserved = if estimate > UNCOUNTED_BYTES_MAX { Some(memory.reserve(estimate).await?) } else { None };
-    let text = encode(KeyChangeJson::from_changes(changes, values));
-    Ok(match reserved {
-        Some(reserved) => Bytes::from_owner(fit_reservation(reserved, text.len())?.attach_to(text)),
-        None => text.into(),
-    })
+    let mut bytes: usize = changes.iter().map(|change| stored(change) * 4 / 3 + CHANGE_OVERHEAD_BYTES).sum();
+    if bytes <= UNCOUNTED_BYTES_MAX {
+        return Ok(encode(KeyChangeJson::from_changes(changes, values)).into());
+    }
+    // Escapes can exceed the estimate. A second round knows the size.
+    loop {
+        let mut reserved = memory.reserve(bytes).await?;
+        let text = encode(KeyChangeJson::from_changes(changes, values));
+        bytes = text.len();
+        reserved.shrink_to(bytes);
+        if reserved.grow_if_free(bytes - reserved.units()) {
+            return Ok(Bytes::from_owner(reserved.attach_to(text)));
+        }
+    }
 }
 
 /// An event as it is sent; its data has no line breaks. Browsers keep the last id that is not empty.

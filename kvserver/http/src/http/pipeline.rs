@@ -21,6 +21,7 @@ use http_routes::{LongPoll, Problem, RoutePermission, sign_in_redirect};
 use hyper::header::{CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, StatusCode};
 use proto::{Code, DEFAULT_SPACE, Error, FailureOutcome};
+use std::future::poll_fn;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -138,7 +139,7 @@ async fn admit_and_handle<T: HandlerOutput>(
     context.admit_service_request(permission)?;
     context.body.require_valid_token(&server.authenticator, &context.caller);
     let full = || Error::new(Code::Overloaded, "requests in flight have reached their limit");
-    let _permit = match limit {
+    let mut permit = match limit {
         InflightLimitKind::None => None,
         InflightLimitKind::Node => Some(server.requests.try_reserve(context.holder(), 1).ok_or_else(full)?),
         InflightLimitKind::Services => {
@@ -156,7 +157,16 @@ async fn admit_and_handle<T: HandlerOutput>(
         Box::pin(context.check_unread_body()).await?;
     }
     let reader = head.method.is_safe().then(|| context.caller.clone());
-    let output = WriterIdentity::run_as_writer(Some(context.writer()), handler(context)).await?;
+    let (writer, mut handling) = (context.writer(), handler(context));
+    let handling = poll_fn(|cx| {
+        let poll = handling.as_mut().poll(cx);
+        // Memory limits a read that has queued for it. If it kept its place, a long queue would turn all others away.
+        if poll.is_pending() && connection.activity.holder.is_queued() {
+            drop(permit.take());
+        }
+        poll
+    });
+    let output = WriterIdentity::run_as_writer(Some(writer), handling).await?;
     reader.map_or(Ok(()), |reader| server.check_not_revoked(&reader))?;
     Ok(output.into_response(&connection.activity))
 }

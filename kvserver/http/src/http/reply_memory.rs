@@ -6,13 +6,16 @@
 
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
-use access::Reservation;
+use crate::http::stalled_replies::STALL_TIMEOUT;
+use access::{MemoryAccount, Reservation};
 use bytes::Bytes;
 use http_body_util::Full;
 use http_routes::{Problem, UNCOUNTED_BYTES_MAX};
 use hyper::body::Body;
 use proto::{Error, FailureOutcome};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// A page exists as the groups' shares, merged, and encoded.
 const PAGE_COPIES: usize = 3;
@@ -41,7 +44,7 @@ impl RequestContext<'_> {
     /// connection's replies are small.
     ///
     /// # Errors
-    /// `overloaded` if there is no room, with an unknown outcome if the request has written by then.
+    /// `overloaded` if there is no room by the request's `timeout`, with an unknown outcome if the request has written by then.
     pub(crate) async fn counted_response<F: Future<Output = Result<Response, Problem>>>(
         &self,
         bound: impl Fn() -> ReplyBound,
@@ -54,22 +57,29 @@ impl RequestContext<'_> {
             1..=UNCOUNTED_BYTES_MAX => 0,
             _ => self.gathered_bytes_max(bound()).min(PAGE_COPIES * recent_bytes),
         };
-        let mut is_repeated = false;
+        let (mut memory, mut stall_timeout, mut queued_at) =
+            (&self.server.gathered_answers, STALL_TIMEOUT, None);
         loop {
             let (response, reserved) = if needed > UNCOUNTED_BYTES_MAX {
-                let memory = if is_repeated { answers } else { &self.server.gathered_answers };
                 let (holder, bound) = (self.holder(), bound());
                 let (outcome, bytes_max) = (bound.outcome(), self.gathered_bytes_max(bound));
-                let mut estimate =
-                    memory.account(holder, outcome).reserve(needed).await.map_err(Error::from)?;
+                let since = *queued_at.get_or_insert_with(Instant::now);
                 // Boxed, so that the futures of small reads stay small.
-                let work = Box::pin(build());
-                let response = self
-                    .server
-                    .stalled_answers
-                    .run(holder, outcome, &mut estimate, bytes_max, work)
-                    .await??;
-                (response, Some(estimate))
+                let mut estimate =
+                    Box::pin(self.reserve_in_time(memory.account(holder, outcome), needed, since)).await?;
+                let (stalled, work) = (&self.server.stalled_answers, Box::pin(build()));
+                match stalled.run(holder, outcome, &mut estimate, bytes_max, stall_timeout, work).await {
+                    Ok(response) => (response?, Some(estimate)),
+                    Err(error) => {
+                        stall_timeout *= 4;
+                        if bound.has_writes
+                            || stall_timeout > Duration::from_millis(self.server.config.timeout_ms_default)
+                        {
+                            return Err(error.into());
+                        }
+                        continue;
+                    }
+                }
             } else {
                 (build().await?, None)
             };
@@ -78,17 +88,34 @@ impl RequestContext<'_> {
             if needed <= UNCOUNTED_BYTES_MAX {
                 return Ok(response);
             }
-            match answers.try_reserve(self.holder(), reserved, needed, bound().outcome()) {
-                Ok(memory) => {
-                    let attach = |body: Full<Bytes>| memory.attach_to(body.into_inner().unwrap_or_default());
-                    return Ok(response.map(|body| Full::new(Bytes::from_owner(attach(body)))));
-                }
-                Err(error) if is_repeated || error.outcome == FailureOutcome::Unknown => {
-                    return Err(error.into());
-                }
-                Err(_) => is_repeated = true,
+            let fitted = match bound().outcome() {
+                FailureOutcome::None => answers.reserve_if_free(self.holder(), reserved, needed),
+                outcome => Some(answers.try_reserve(self.holder(), reserved, needed, outcome)?),
+            };
+            if let Some(fitted) = fitted {
+                let attach = |body: Full<Bytes>| fitted.attach_to(body.into_inner().unwrap_or_default());
+                return Ok(response.map(|body| Full::new(Bytes::from_owner(attach(body)))));
             }
+            // With some slack, or a value that keeps growing would never fit.
+            needed = (needed + needed / 8).min(self.server.config.answer_bytes_max.max(needed));
+            memory = answers;
         }
+    }
+
+    /// Waits until the request's own `timeout`, or without one as long as the queue moves.
+    async fn reserve_in_time(
+        &self,
+        account: MemoryAccount,
+        bytes: usize,
+        since: Instant,
+    ) -> Result<Reservation, Error> {
+        // The handler reports a malformed query.
+        let timeout_ms = self
+            .parse_query()
+            .and_then(|query| query.number("timeout", 1, self.server.config.timeout_ms_max));
+        let Ok(Some(timeout_ms)) = timeout_ms else { return Ok(account.reserve(bytes).await?) };
+        let reserved = timeout_at(since + Duration::from_millis(timeout_ms), account.reserve(bytes)).await;
+        Ok(reserved.unwrap_or_else(|_| account.try_reserve(bytes))?)
     }
 
     /// Runs `scan`, whose page the handler uses itself, with room for a page of `page_bytes`.
@@ -99,8 +126,11 @@ impl RequestContext<'_> {
     ) -> Result<(T, Reservation), Error> {
         let (holder, outcome, bytes) =
             (self.holder(), FailureOutcome::None, self.gathered_bytes_max(ReplyBound::page(page_bytes)));
-        let mut memory = self.server.gathered_answers.account(holder, outcome).reserve(bytes).await?;
-        let page = self.server.stalled_answers.run(holder, outcome, &mut memory, bytes, scan).await?;
+        let mut memory = self
+            .reserve_in_time(self.server.gathered_answers.account(holder, outcome), bytes, Instant::now())
+            .await?;
+        let page =
+            self.server.stalled_answers.run(holder, outcome, &mut memory, bytes, STALL_TIMEOUT, scan).await?;
         Ok((page, memory))
     }
 

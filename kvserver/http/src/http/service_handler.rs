@@ -20,7 +20,6 @@ use hyper::{Method, StatusCode};
 use proto::{Code, Error, FailureOutcome};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
 use tower_service::Service;
 
 /// The most bytes of a body that an extractor buffers, unless its route sets another limit.
@@ -124,12 +123,14 @@ async fn call_service_router(
         let Ok(response) = responding.await;
         return Ok(response);
     }
-    let Ok(Ok(response)) = timeout(Duration::from_millis(server.config.timeout_ms_max), responding).await
-    else {
-        let message = "the service did not begin to answer in time".into();
-        return Err(Error { code: Code::Timeout, outcome, message }.into());
-    };
-    Ok(response)
+    tokio::select! {
+        biased;
+        response = responding => response.map_err(|never| match never {}),
+        () = context.holder().sleep_outside_queue(Duration::from_millis(server.config.timeout_ms_max)) => {
+            let message = "the service did not begin to answer in time".into();
+            Err(Error { code: Code::Timeout, outcome, message }.into())
+        }
+    }
 }
 
 fn is_long_running(context: &RequestContext<'_>) -> bool {

@@ -92,7 +92,7 @@ impl ActivityTrackingSocket {
         }
     }
 
-    /// Fails if a stream's client has disconnected. hyper does not check: it reads nothing until the response is complete. A
+    /// Fails if the client of a stream or a queued read has disconnected. hyper reads nothing until the response is complete. A
     /// half-close counts as a disconnect, because the two look alike until something is sent.
     fn check_disconnect(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let mut scratch = [0; 1 << 10];
@@ -176,6 +176,8 @@ impl AsyncWrite for ActivityTrackingSocket {
         self.activity.record_flush();
         if self.activity.is_stream() && !self.activity.is_upgraded() {
             self.activity.resume_stream(cx);
+            self.check_disconnect(cx)?;
+        } else if self.activity.holder.is_queued() && !self.activity.is_upgraded() {
             self.check_disconnect(cx)?;
         }
         Pin::new(&mut self.stream).poll_flush(cx)

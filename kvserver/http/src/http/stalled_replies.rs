@@ -1,7 +1,8 @@
 //! Keeps requests that wait for a failed group from taking the memory of those for healthy groups.
 //!
 //! A request that stalls gives up its estimate. From then on it holds only what other groups have answered, in an account that
-//! may take a small part of the budget. If that is full, the stalled request fails, and no other.
+//! may take a small part of the budget. If that is full, the stalled request fails, and no other. A read then
+//! queues again and gets more time, because its node may only be slow.
 
 use crate::gathering;
 use access::{BudgetHolder, RequestMemory, Reservation};
@@ -12,7 +13,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// After this time a request counts as stalled, although the router has not noticed a failure yet.
-const STALL_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Stalled requests get no more once they hold this fraction of the budget.
 const CAPACITY_DIVISOR: usize = 4;
@@ -42,6 +43,7 @@ impl StalledReplyMemory {
         outcome: FailureOutcome,
         estimate: &mut Reservation,
         bytes_max: usize,
+        stall_timeout: Duration,
         work: impl Future<Output = T>,
     ) -> Result<T, Error> {
         let (work, mut progress) = gathering::observe(work);
@@ -50,7 +52,7 @@ impl StalledReplyMemory {
         tokio::select! {
             biased;
             done = &mut work => return Ok(done),
-            _ = timeout(STALL_TIMEOUT, stall) => {}
+            _ = timeout(stall_timeout, stall) => {}
         }
         let mut held = self.accounts.account(holder, outcome).empty();
         loop {
@@ -100,7 +102,9 @@ mod tests {
 
     async fn request(memory: &StalledReplyMemory, work: impl Future<Output = ()>) -> Result<(), Error> {
         let mut estimate = memory.budget.account("batches", MemoryClass::Read).try_reserve(ESTIMATE).unwrap();
-        memory.run(&BudgetHolder::default(), FailureOutcome::None, &mut estimate, ESTIMATE, work).await
+        memory
+            .run(&BudgetHolder::default(), FailureOutcome::None, &mut estimate, ESTIMATE, STALL_TIMEOUT, work)
+            .await
     }
 
     /// However many requests wait for a group, others find room. Only those with large partial replies are refused.

@@ -192,7 +192,7 @@ async fn until(condition: impl AsyncFn() -> bool) {
     patiently(polling).await;
 }
 
-/// Without memory, a large read waits and then gets 429, or its answer if room is made in time. Small reads and puts go on, and a
+/// Without memory, a large read waits for its answer, and gets 429 if the queue stands still. Small reads and puts go on, and a
 /// write whose large answer finds no room has an unknown outcome.
 #[tokio::test]
 async fn readers_wait_for_memory() {
@@ -223,7 +223,7 @@ async fn readers_wait_for_memory() {
     let readers = exhaust(&stand, MemoryClass::Read);
     let waiting = begin_reads().await;
     assert_eq!(stand.ask("GET /v1/kv/small", &[], b"").await.status, 200);
-    advance(Duration::from_secs(4)).await;
+    advance(Duration::from_secs(31)).await;
     for (line, mut wire) in waiting {
         let refused = wire.answer(false).await;
         assert_eq!((refused.status, &refused.code()[..]), (429, "overloaded"), "{line}");
@@ -235,10 +235,30 @@ async fn readers_wait_for_memory() {
     let refused = stand.ask("POST /v1/batch", json, written).await;
     assert_eq!((refused.status, &refused.json()["outcome"]), (429, &"unknown".into()));
     let waiting = begin_reads().await;
+    advance(Duration::from_secs(20)).await;
     drop(readers);
     for (line, mut wire) in waiting {
         assert_eq!(wire.answer(false).await.status, 200, "{line}");
     }
+}
+
+/// A read leaves the queue at its own timeout, or with its client. Meanwhile it takes no place among the requests in flight.
+#[tokio::test]
+async fn readers_leave_the_queue() {
+    let stand = Stand::with(HttpConfig { requests_in_flight_max: 1, ..HttpConfig::default() }).await;
+    let (_clock, _readers, mut wires) = (stop_clock(), exhaust(&stand, MemoryClass::Read), Vec::new());
+    let waiting = || stand.fake.memory.usage().iter().map(|account| account.waiting).sum::<usize>();
+    for line in ["GET /v1/kv?timeout=5000", "GET /v1/kv"] {
+        let mut wire = Wire::connect(stand.address).await;
+        wire.send(Wire::request(line, &[], b"")).await;
+        wires.push(wire);
+        until(async || waiting() == wires.len()).await;
+    }
+    assert_eq!(stand.ask("PUT /v1/kv/k", &[], b"x").await.status, 201);
+    advance(Duration::from_secs(6)).await;
+    assert_eq!((wires[0].answer(false).await.status, waiting()), (429, 1));
+    drop(wires);
+    until(async || waiting() == 0).await;
 }
 
 /// Small requests never ask the budget, not even JSON with the line ends of Windows.

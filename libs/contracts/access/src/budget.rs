@@ -70,6 +70,7 @@ struct WaiterGuard<'a> {
     reservation: &'a mut Reservation,
     claim: Claim,
     ticket: Ticket,
+    is_read: bool,
 }
 
 /// Data that keeps a guard, such as a reservation.
@@ -294,8 +295,11 @@ impl Reservation {
     async fn wait_in_queue(&mut self, claim: Claim, may_refuse: bool) -> bool {
         let (budget, wake, began) = (self.budget.clone(), Arc::new(Notify::new()), Instant::now());
         let ticket = budget.lock_ledger().enqueue(claim, &self.holder, &wake);
-        self.holder.begin_wait();
-        let waiter = WaiterGuard { reservation: self, claim, ticket };
+        let is_read = budget.lock_ledger().is_read(claim);
+        if is_read {
+            self.holder.begin_wait();
+        }
+        let waiter = WaiterGuard { reservation: self, claim, ticket, is_read };
         loop {
             let wake_at = {
                 let mut ledger = budget.lock_ledger();
@@ -305,7 +309,7 @@ impl Reservation {
                     waiter.reservation.take_grant(claim);
                     return true;
                 }
-                let deadline = match ledger.is_read(claim) {
+                let deadline = match is_read {
                     true => ledger.moved_at(claim.account).map_or(began, |at| at.max(began)) + STANDSTILL_MAX,
                     false => began + WRITE_WAIT_MAX,
                 };
@@ -350,7 +354,9 @@ impl Drop for Reservation {
 impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         let (reservation, claim) = (&mut *self.reservation, self.claim);
-        reservation.holder.end_wait();
+        if self.is_read {
+            reservation.holder.end_wait();
+        }
         let has_untaken_grant =
             reservation.units == claim.held && !reservation.budget.lock_ledger().cancel(claim, self.ticket);
         if has_untaken_grant {

@@ -1,6 +1,6 @@
 //! Counts whole responses in the node's budget until their last byte is sent.
 //!
-//! A response that is already built never waits for memory. If there is none, the response to a read is dropped, the request waits
+//! A whole response that is built does not wait for memory. If there is none, the response to a read is dropped, the request waits
 //! for that many bytes, and the read runs again. A write cannot run again, so its response competes only with writers.
 
 use access::{BudgetHolder, MemoryAccount, MemoryClass, MemoryError, RequestMemory, Reservation};
@@ -32,13 +32,13 @@ pub struct ResponseMemory {
 impl ReservedBody {
     /// Makes a whole response hold `memory` until it is sent. If `memory` cannot be fitted to it, the server counts it.
     pub fn attach(response: Response, memory: Reservation) -> Response {
-        match uncounted_bytes(&response).map(|bytes| fit_reservation(memory, bytes)) {
-            Some(Ok(memory)) => {
+        match uncounted_bytes(&response).and_then(|bytes| fit_if_free(memory, bytes)) {
+            Some(memory) => {
                 let mut response = response.map(|body| Body::new(CountedBody { body, memory }));
                 response.extensions_mut().insert(Self);
                 response
             }
-            None | Some(Err(_)) => response,
+            None => response,
         }
     }
 }
@@ -81,6 +81,20 @@ impl ResponseMemory {
         fitted.map_err(|error| Error { outcome, ..error.into() })
     }
 
+    /// As [`try_reserve`](Self::try_reserve) for a read that can wait and run again, so that a failure is no refusal.
+    #[doc(hidden)]
+    pub fn reserve_if_free(
+        &self,
+        holder: &BudgetHolder,
+        reserved: Option<Reservation>,
+        bytes: usize,
+    ) -> Option<Reservation> {
+        match fit_if_free(reserved.unwrap_or_else(|| self.reads.with_holder(holder).empty()), bytes) {
+            None if bytes <= SMALL_BYTES_MAX => fit_if_free(self.writes.with_holder(holder).empty(), bytes),
+            fitted => fitted,
+        }
+    }
+
     /// Counts `response` if it is whole. `repeat` builds it again, for a request that changes nothing.
     ///
     /// # Errors
@@ -97,27 +111,42 @@ impl ResponseMemory {
             response if response.body().peeked_bytes() < bytes => return Ok(response.map(Body::new)),
             response => response.map(Body::new),
         };
-        let repeat = match self.try_reserve(holder, None, bytes, outcome) {
-            Ok(memory) => return Ok(ReservedBody::attach(response, memory)),
-            Err(error) => repeat.ok_or(error)?,
+        let Some(repeat) = repeat else {
+            return Ok(ReservedBody::attach(response, self.try_reserve(holder, None, bytes, outcome)?));
         };
+        if let Some(memory) = self.reserve_if_free(holder, None, bytes) {
+            return Ok(ReservedBody::attach(response, memory));
+        }
         drop(response);
-        let reserved = self.account(holder, outcome).reserve(bytes).await.map_err(Error::from)?;
+        let mut memory = self.account(holder, outcome).reserve(bytes).await.map_err(Error::from)?;
         let response = repeat.await?;
-        let bytes = uncounted_bytes(&response).unwrap_or(0);
-        Ok(ReservedBody::attach(response, self.try_reserve(holder, Some(reserved), bytes, outcome)?))
+        let growth = uncounted_bytes(&response).unwrap_or(0).saturating_sub(bytes);
+        memory.grow(growth).await.map_err(Error::from)?;
+        Ok(ReservedBody::attach(response, memory))
     }
 
-    /// Counts each large frame of a stream, which fails when one finds no room.
+    /// Counts each large frame of a stream. A frame that finds no room waits, so streams should share their large frames.
     pub fn count_frames(&self, holder: &BudgetHolder, body: Body) -> Body {
         let (memory, holder) = (self.clone(), holder.clone());
-        Body::from_stream(body.into_data_stream().map(move |data| match data? {
-            data if data.len() <= UNCOUNTED_BYTES_MAX => Ok(data),
-            data => match memory.try_reserve(&holder, None, data.len(), FailureOutcome::None) {
-                Ok(reserved) => Ok(Bytes::from_owner(reserved.attach_to(data))),
-                Err(error) => Err(axum::Error::new(error)),
-            },
-        }))
+        Body::from_stream(
+            body.into_data_stream().then(move |data| memory.clone().count_frame(holder.clone(), data)),
+        )
+    }
+
+    async fn count_frame(
+        self,
+        holder: BudgetHolder,
+        data: Result<Bytes, axum::Error>,
+    ) -> Result<Bytes, axum::Error> {
+        let data = data?;
+        if data.len() <= UNCOUNTED_BYTES_MAX {
+            return Ok(data);
+        }
+        let memory = match self.reserve_if_free(&holder, None, data.len()) {
+            Some(memory) => memory,
+            None => self.reads.with_holder(&holder).reserve(data.len()).await.map_err(axum::Error::new)?,
+        };
+        Ok(Bytes::from_owner(memory.attach_to(data)))
     }
 }
 
@@ -128,6 +157,11 @@ impl ResponseMemory {
 pub fn fit_reservation(mut memory: Reservation, bytes: usize) -> Result<Reservation, MemoryError> {
     memory.shrink_to(bytes);
     memory.try_grow(bytes - memory.units()).map(|()| memory)
+}
+
+fn fit_if_free(mut memory: Reservation, bytes: usize) -> Option<Reservation> {
+    memory.shrink_to(bytes);
+    memory.grow_if_free(bytes - memory.units()).then_some(memory)
 }
 
 /// The length of a whole response that still needs a reservation.
@@ -253,16 +287,19 @@ mod tests {
         assert_eq!(axum::body::to_bytes(body, 2 * MIB).await.unwrap().len(), MIB + 1);
     }
 
-    /// Large readers leave room for small ones and for writers, a refused write has an unknown outcome, and a stream fails.
+    /// Large readers leave room for small ones and for writers, a refused write has an unknown outcome, and a stream waits.
     #[tokio::test(start_paused = true)]
     async fn readers_exclude_only_large_readers() {
-        let (memory, holder, _others) = exhausted();
+        let (memory, holder, others) = exhausted();
         let refusal = |bytes, outcome| {
             memory.try_reserve(&holder, None, bytes, outcome).err().map(|error| error.outcome)
         };
         assert_eq!(refusal(SMALL_BYTES_MAX, FailureOutcome::None), None);
         assert_eq!(refusal(MIB, FailureOutcome::Unknown), None);
         assert_eq!(refusal(4 * MIB, FailureOutcome::Unknown), Some(FailureOutcome::Unknown));
-        assert!(axum::body::to_bytes(memory.count_frames(&holder, vec![7; MIB].into()), MIB).await.is_err());
+        let mut stream = pin!(axum::body::to_bytes(memory.count_frames(&holder, vec![7; MIB].into()), MIB));
+        assert!((&mut stream).now_or_never().is_none());
+        drop(others);
+        assert!(stream.await.is_ok());
     }
 }

@@ -38,7 +38,7 @@ struct HolderState {
     download: TransferPace,
     is_evicted: AtomicBool,
     eviction: Notify,
-    /// How many of its requests have entered a queue, and how many have left it.
+    /// How many of its reads have entered a queue, and how many have left it.
     waits_begun: AtomicU64,
     waits_ended: AtomicU64,
 }
@@ -114,13 +114,13 @@ impl BudgetHolder {
         }
     }
 
-    /// Whether one of its requests waits in a budget's queue.
+    /// Whether one of its reads waits for memory.
     #[doc(hidden)]
     pub fn is_queued(&self) -> bool {
         self.0.waits_ended.load(Ordering::SeqCst) != self.0.waits_begun.load(Ordering::SeqCst)
     }
 
-    /// Sleeps until a whole `duration` has passed in which none of its requests was queued: a timeout that the queue cannot use up.
+    /// Sleeps until a whole `duration` has passed in which none of its reads was queued: a timeout that the queue cannot use up.
     #[doc(hidden)]
     pub async fn sleep_outside_queue(&self, duration: Duration) {
         loop {

@@ -162,7 +162,7 @@ impl Ledger {
     }
 
     pub(super) fn is_read(&self, claim: Claim) -> bool {
-        self.class_of(claim) == MemoryClass::Read as usize
+        self.has_classes && self.class_of(claim) == MemoryClass::Read as usize
     }
 
     pub(super) fn moved_at(&self, account: AccountId) -> Option<Instant> {

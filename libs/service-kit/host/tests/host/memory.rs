@@ -62,3 +62,20 @@ async fn scans_reserve_what_they_keep() {
     let refused = Problem::from(count_scans(&account, scan().collect(9)).await.0.expect_err("no room"));
     assert_eq!((refused.status.as_u16(), refused.retryable), (429, true));
 }
+
+/// A crowd of scans that together need far more than the budget is served within it, also if each encloses another scan.
+#[tokio::test(start_paused = true)]
+async fn crowds_of_scans_take_turns() {
+    let memory = RequestMemory::with_capacity(32 << 20);
+    let account = memory.account("test", MemoryClass::Read);
+    let list = async || {
+        for _ in 0..10 {
+            client::meter_kept_bytes(100_000).await?;
+            tokio::task::yield_now().await;
+        }
+        count_scans(&account, client::meter_kept_bytes(100_000)).await.0
+    };
+    let lists = (0..100).map(|_| async { count_scans(&account, list()).await.0 });
+    futures_util::future::try_join_all(lists).await.expect("none is refused");
+    assert!(memory.take_peak_bytes() <= account.bytes_max());
+}
