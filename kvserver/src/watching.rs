@@ -15,6 +15,7 @@
 //!   [`filter`](mod@filter): the union of their keys, which limits what replicas send.
 //! - [`dispatcher`](mod@dispatcher): polls replicas for changes; [`watcher`](mod@watcher): one watch.
 
+mod catch_up;
 pub(crate) mod dispatcher;
 pub(crate) mod filter;
 pub(crate) mod poll;

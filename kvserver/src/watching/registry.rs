@@ -8,6 +8,7 @@
 //! delivering a change twice is safe; skipping one is not.
 
 use crate::service::{KeyChange, WatchTarget};
+use crate::watching::catch_up::{CatchUpResults, ChangeInterner, SharedChange, to_key_change};
 use crate::watching::filter::{NodeWatchKeyFilter, WatchKeyPattern};
 use crate::watching::poll::{PolledKeyChange, ShardWatchCursor, ShardWatchPollResult};
 use crate::watching::selection::WatchSelection;
@@ -15,7 +16,6 @@ use crate::watching::token::WatchPositions;
 use bytes::Bytes;
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
-use kvserver_machine::KeyEventKind;
 use proto::{GroupId, Revision, ShardId, SpaceId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -109,6 +109,7 @@ pub(crate) struct WatcherRegistry {
     members: BTreeMap<WatcherId, RegisteredWatcher>,
     fronts: BTreeMap<ShardId, ShardDeliveryState>,
     joining: BTreeMap<(ShardId, WatcherId), WatcherCatchUpState>,
+    past_changes: ChangeInterner,
     /// The last assigned position.
     turn: ShardQueryRank,
     spaces: HashMap<SpaceId, WatcherKeyIndex>,
@@ -341,6 +342,10 @@ impl WatcherRegistry {
         self.move_answered_to_back(&answered);
         // Shared changes come before a watcher joins, which would otherwise get them twice.
         answered.sort_indirect_by_key(|((watcher_id, cursor), _)| (cursor.shard, *watcher_id));
+        let mut shared = CatchUpResults::new();
+        for ((_, cursor), found) in answered.iter_mut().filter(|((watcher_id, _), _)| watcher_id.is_some()) {
+            self.past_changes.share(*cursor, found, &mut shared);
+        }
         let mut astray = BTreeMap::new();
         let mut news = BTreeMap::new();
         let mut lost = BTreeSet::new();
@@ -363,7 +368,11 @@ impl WatcherRegistry {
                     });
                     lost.extend(of_shard.map(|(id, _)| *id));
                 }
-                (ShardWatchPollResult::Changes { revision, changes }, Some(id)) => {
+                (ShardWatchPollResult::Changes { revision, .. }, Some(id)) => {
+                    let (revision, changes) = match shared.get(&(shard, after)) {
+                        Some((reached, changes)) => (*reached, changes.as_slice()),
+                        None => (revision, &[][..]),
+                    };
                     let front = *front.delivered.get_or_insert(revision);
                     // The watcher may have left since the query.
                     let Some(joining) = self.joining.get_mut(&(shard, id)) else { continue };
@@ -447,13 +456,13 @@ impl WatcherRegistry {
         id: WatcherId,
         shard: ShardId,
         revision: Revision,
-        changes: Vec<PolledKeyChange>,
+        changes: &[SharedChange],
         news: &mut BTreeMap<WatcherId, WatcherChangeBatch>,
     ) {
         let Some(member) = self.members.get(&id) else { return };
         let news = news.entry(id).or_default();
-        let wanted = changes.into_iter().filter(|change| member.selection.matches_change(change));
-        news.changes.extend(wanted.map(|change| Arc::new(to_key_change(shard, change))));
+        let wanted = changes.iter().filter(|(space, change)| member.selection.matches_change(*space, change));
+        news.changes.extend(wanted.map(|(_, change)| change.clone()));
         news.reached.push((shard, revision));
     }
 
@@ -490,25 +499,12 @@ impl WatcherRegistry {
 }
 
 impl WatchSelection {
-    fn matches_change(&self, change: &PolledKeyChange) -> bool {
+    fn matches_change(&self, space: SpaceId, change: &KeyChange) -> bool {
         let is_watched = match &self.watched {
             WatchTarget::Key(key) => change.key == key[..],
             WatchTarget::Prefix(prefix) => change.key.starts_with(prefix),
         };
-        is_watched && change.space == self.space
-    }
-}
-
-fn to_key_change(shard: ShardId, change: PolledKeyChange) -> KeyChange {
-    let PolledKeyChange { revision, change, key, now, .. } = change;
-    let (version, value) = now.map_or((None, None), |(version, value)| (Some(version), value));
-    KeyChange {
-        shard,
-        revision,
-        key: key.into(),
-        deleted: change == KeyEventKind::Deleted,
-        version,
-        value: value.map(Bytes::from),
+        is_watched && space == self.space
     }
 }
 

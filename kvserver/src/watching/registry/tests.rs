@@ -1,7 +1,7 @@
 use super::*;
 use crate::watching::poll::collect_changes;
 use crate::watching::poll::tests::{apply_put, test_machine};
-use kvserver_machine::KvMachine;
+use kvserver_machine::{KeyEventKind, KvMachine};
 use proto::{Version, shard_of};
 
 const GROUP: GroupId = GroupId(1);
@@ -316,4 +316,26 @@ fn unchanged_shards_are_not_queried() {
     assert_eq!(audience.pending_queries(GROUP, &unchanged), Some(Vec::new()));
     let _second = audience.register(prefix(""), vec![(ShardId(1), None)], |_| GROUP);
     assert_eq!(audience.pending_queries(GROUP, &unchanged).unwrap().len(), 5);
+}
+
+/// Watchers at one position all get a change that the reply had room for once. They share it, also with those that come later.
+#[test]
+fn a_crowd_catches_up_on_one_copy() {
+    let (mut registry, mut queues) = (WatcherRegistry::default(), Vec::new());
+    for _ in 0..2 {
+        queues.extend(
+            (0..500)
+                .map(|_| registry.register(prefix(""), vec![(ShardId(3), Some(Revision(0)))], |_| GROUP).1),
+        );
+        let mut unsent = Some(change(1, "a"));
+        let results = registry.pending_queries(GROUP, &[]).unwrap().into_iter().map(|query| {
+            let is_behind = query.1.after == Some(Revision(0));
+            let changes = Vec::from_iter(unsent.take_if(|_| is_behind));
+            let revision = Revision(u64::from(!is_behind || !changes.is_empty()));
+            (query, ShardWatchPollResult::Changes { revision, changes })
+        });
+        assert!(registry.dispatch_results(GROUP, results).is_empty());
+    }
+    let Ok(WatcherMessage::Changes(batch)) = queues[0].try_recv() else { panic!("no changes") };
+    assert_eq!(Arc::strong_count(&batch.changes[0]), 1_000);
 }
