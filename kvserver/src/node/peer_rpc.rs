@@ -11,6 +11,7 @@ use crate::moves::{MOVE_SERVICE, MoveSourceServer};
 use crate::replica::backup::BACKUP_SERVICE;
 use crate::replica::local::LocalReplicas;
 use crate::replica::lost_values::LOST_VALUE_SERVICE;
+use crate::routing::router::reply_window::has_only_reads;
 use crate::routing::router::{
     AUTHORED_BATCH_SERVICE, BATCH_SERVICE, GroupRequestRouter, KEYS_ONLY_SCAN_SERVICE, RESTORE_BATCH_SERVICE,
     SPACE_BATCH_SERVICE, TRACED_SERVICE,
@@ -94,7 +95,10 @@ impl PeerRequestHandler for PeerRpcHandler {
                 | KEYS_ONLY_SCAN_SERVICE
                 | AUTHORED_BATCH_SERVICE
                 | RESTORE_BATCH_SERVICE
-                | TRACED_SERVICE => router.serve_forwarded_batch(service, &body, deadline).await,
+                | TRACED_SERVICE => {
+                    let serve = || router.serve_forwarded_batch(service, &body, deadline);
+                    router.reply_windows.count(from, || has_only_reads(service, &body), serve).await
+                }
                 SPACE_USAGE_SERVICE => Ok(Bytes::from(proto::encode(&local_space_reports(&router.replicas)))),
                 CONTROLLER_SERVICE => {
                     let members = |group| confirmed_group_members(&router.replicas, &controller, group);

@@ -130,6 +130,7 @@ impl NodeStartup {
             traffic: ShardTrafficCounters::new(cluster.shape.shards),
             slow_log: SlowLogRateLimiter::new(Duration::from_millis(config.http.slow_ms)),
             tracer: tracer.clone(),
+            reply_windows: Default::default(),
             traceless: NodesWithoutTracing::default(),
             authenticator: authenticator.clone(),
             limits: config.limits,

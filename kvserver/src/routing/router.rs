@@ -10,6 +10,7 @@
 mod envelope;
 mod forward;
 mod partial_scan;
+pub(crate) mod reply_window;
 mod scan;
 mod space_admission;
 #[cfg(test)]
@@ -107,6 +108,7 @@ pub(crate) struct GroupRequestRouter {
     pub(crate) traffic: ShardTrafficCounters,
     pub(crate) slow_log: SlowLogRateLimiter,
     pub(crate) tracer: Tracer,
+    pub(crate) reply_windows: reply_window::PeerReplyWindows,
     pub(crate) traceless: NodesWithoutTracing,
     /// Provides the audited spaces, and the wall-clock time for their records.
     pub(crate) authenticator: Arc<Authenticator>,

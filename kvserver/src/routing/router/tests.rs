@@ -105,6 +105,7 @@ async fn node(
         traffic: ShardTrafficCounters::new(SHARDS),
         slow_log: SlowLogRateLimiter::new(Duration::ZERO),
         tracer,
+        reply_windows: Default::default(),
         traceless: NodesWithoutTracing::default(),
         authenticator: Arc::default(),
         limits: Limits { key_bytes_max: KEY_BYTES_MAX, value_bytes_max: 100, batch_bytes_max: 1_000 },
