@@ -5,19 +5,23 @@
 
 mod read_kinds;
 mod reads;
+mod set_watches;
 mod writes;
 
 use crate::credentials::authenticate;
 use crate::endpoint::ZooKeeperEndpoint;
 use crate::four_letter_words;
+use crate::link::SessionLink;
 use crate::operations::is_write;
+use crate::refusals::{FRAME_LENGTH, NO_TOKEN, refuse};
 use crate::session::Session;
 use crate::socket::FramedSocket;
-use crate::watches::{EventRecipient, WatchSet};
+use crate::watches::WatchSet;
 use access::MemoryAccount;
 use futures_util::FutureExt;
 use read_kinds::is_read;
 use service_host::{Connection, ConnectionAuth, Failure};
+use set_watches::WatchRestorer;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -36,10 +40,9 @@ const QUEUED_MAX: usize = 1 << 10;
 
 struct ClientConnection<'a> {
     endpoint: &'a ZooKeeperEndpoint,
-    socket: FramedSocket<'a>,
+    link: SessionLink<'a>,
     auth: ConnectionAuth,
     credentials: Credentials,
-    session: Session,
     watches: WatchSet<'a>,
     response_memory: MemoryAccount,
     /// The most writes in the next command.
@@ -76,11 +79,10 @@ pub(crate) async fn serve(
     };
     let mut client = ClientConnection {
         endpoint: &endpoint,
-        socket,
         auth,
         credentials: Credentials::default(),
-        watches: WatchSet::new(&endpoint),
-        session,
+        watches: WatchSet::new(&endpoint, peer, session.incarnation),
+        link: SessionLink::new(socket, session, &endpoint.tree),
         response_memory,
         write_batch_max: BATCH_REQUESTS_MAX,
         peer,
@@ -103,7 +105,7 @@ async fn shake_hands(
             None => return Ok(None),
         }
     };
-    let mut session = Session::negotiate(endpoint, &request).await?;
+    let mut session = Session::negotiate(endpoint, &request, socket.statistics.peer).await?;
     // A client that has given up on this node may hold its session elsewhere by now.
     if request.session != 0 && socket.fill().now_or_never().transpose()? == Some(false) {
         return Ok(None);
@@ -149,48 +151,50 @@ impl ClientConnection<'_> {
 
     /// Sends the events up to a revision, or all that are known.
     async fn deliver_events(&mut self, through: Option<u64>) -> Result<(), Failure> {
-        let mut recipient = EventRecipient {
-            socket: &mut self.socket,
-            session: &mut self.session,
-            credentials: &self.credentials,
-        };
-        let delivered = self.watches.deliver(through, &mut recipient).await?;
-        self.session.floor = self.session.floor.max(delivered);
-        Ok(())
+        self.watches.deliver(through, &mut self.link, &self.credentials).await
     }
 
     async fn run(&mut self) -> Result<(), Failure> {
         // The first `permitted` requests of the queue have passed the rate limits.
         let (mut queue, mut permitted, mut heard) = (VecDeque::new(), 0, Instant::now());
-        let mut silence = pin!(sleep_until(heard + self.session.timeout()));
+        let mut silence = pin!(sleep_until(heard + self.link.session.timeout()));
         loop {
             self.decode_requests(&mut queue)?;
-            self.socket.statistics.set_levels(queue.len(), self.watches.len());
+            self.link.socket.statistics.set_levels(queue.len(), self.watches.len());
             if queue.is_empty() {
+                if let Some(reserving) = self.link.socket.fit_memory() {
+                    let began = self.link.begin_step();
+                    self.link.socket.memory = self.link.wait(reserving).await?;
+                    heard += began.elapsed();
+                }
                 tokio::select! {
                     biased;
-                    is_open = self.socket.fill() => if !is_open? { return Ok(()) },
+                    is_open = self.link.socket.fill() => if !is_open? { return Ok(()) },
                     // Events would let the client believe in a session that nothing renews.
-                    () = &mut silence => match heard + self.session.timeout() {
+                    () = &mut silence => match heard + self.link.session.timeout() {
                         deadline if deadline > Instant::now() => silence.as_mut().reset(deadline),
                         _ => return Err("the client was silent for its session's timeout".into()),
                     },
-                    () = self.watches.wait() => self.deliver_events(None).await?,
+                    () = self.watches.wait() => {
+                        self.link.begin_step();
+                        self.deliver_events(None).await?;
+                    }
                 }
             } else {
-                heard = Instant::now();
+                let began = self.link.begin_step();
                 let requests = queue.make_contiguous();
                 permitted += pass_rate_limit(&self.auth, &requests[permitted..], permitted == 0).await?;
                 let is_open = self.answer_next(&requests[..permitted]).await?;
                 permitted -= self.answered.len();
-                self.endpoint.statistics.record(&self.answered, heard.elapsed());
+                heard = Instant::now();
+                self.endpoint.statistics.record(&self.answered, heard - began);
                 queue.drain(..self.answered.len());
                 self.answered.clear();
                 if !is_open {
-                    return Ok(self.socket.flush().await?);
+                    return Ok(self.link.socket.flush().await?);
                 }
             }
-            self.socket.flush().await?;
+            self.link.socket.flush().await?;
         }
     }
 
@@ -198,10 +202,14 @@ impl ClientConnection<'_> {
     fn decode_requests(&mut self, queue: &mut VecDeque<QueuedRequest>) -> Result<(), Failure> {
         let is_admitted = self.auth.is_good();
         while queue.len() < QUEUED_MAX {
-            let frame = match self.socket.take_frame(is_admitted) {
+            let frame = match self.link.socket.take_frame(is_admitted) {
                 Ok(Some(frame)) => frame,
                 Err(_) if queue.is_empty() => {
-                    return Err("a frame has no header, or is longer than message_bytes_max".into());
+                    return Err(refuse(
+                        &self.endpoint.host,
+                        if is_admitted { FRAME_LENGTH } else { NO_TOKEN },
+                        self.peer,
+                    ));
                 }
                 Ok(None) | Err(_) => break,
             };
@@ -215,18 +223,41 @@ impl ClientConnection<'_> {
     async fn answer_next(&mut self, queue: &[QueuedRequest]) -> Result<bool, Failure> {
         let (first, is_admitted) = (&queue[0], self.auth.is_good());
         if is_admitted {
-            self.session.keep_alive(&self.endpoint.tree, &mut self.socket).await?;
+            self.link.keep_alive().await?;
         }
         let result = match &first.request {
             Some(Request::Auth { scheme, credential, .. }) => {
                 return self.authenticate(first, scheme, credential.as_deref().unwrap_or_default()).await;
             }
             Some(Request::CloseSession {}) => {
-                Box::pin(self.session.close(&self.endpoint.tree)).await?;
-                return self.send_reply(first, self.session.floor, Ok(Response::Empty)).await.map(|()| false);
+                Box::pin(self.link.session.close(&self.endpoint.tree)).await?;
+                return self
+                    .send_reply(first, self.link.session.floor, Ok(Response::Empty))
+                    .await
+                    .map(|()| false);
             }
-            Some(Request::Ping {}) if !self.session.is_only_claimed() => Ok(Response::Empty),
-            _ if !is_admitted => Err(ErrorCode::AUTH_REQUIRED),
+            Some(Request::Ping {}) if !self.link.session.is_only_claimed() => Ok(Response::Empty),
+            _ if !is_admitted => {
+                self.endpoint.host.refusals().record(NO_TOKEN, &self.peer);
+                Err(ErrorCode::AUTH_REQUIRED)
+            }
+            Some(
+                request @ (Request::SetWatches { relative_zxid, .. }
+                | Request::SetWatches2 { relative_zxid, .. }),
+            ) => {
+                let restorer = WatchRestorer {
+                    endpoint: self.endpoint,
+                    link: &mut self.link,
+                    watches: &mut self.watches,
+                    credentials: &self.credentials,
+                };
+                Box::pin(restorer.restore(request)).await?;
+                // A client sends its watches in several requests. If it loses this connection between two, it must name the same zxid.
+                return self
+                    .send_reply(first, relative_zxid.cast_unsigned(), Ok(Response::Empty))
+                    .await
+                    .map(|()| true);
+            }
             Some(request) if is_write(request) => return self.answer_writes(queue).await.map(|()| true),
             Some(request) if is_read(request) => return self.answer_reads(queue).await.map(|()| true),
             Some(Request::WhoAmI {}) => Ok(self.identities()),
@@ -237,7 +268,7 @@ impl ClientConnection<'_> {
             Some(_) => Err(ErrorCode::UNIMPLEMENTED),
         };
         let is_open = !matches!(result, Err(ErrorCode::AUTH_REQUIRED | ErrorCode::UNIMPLEMENTED));
-        self.reply(first, self.session.floor, result).await.map(|()| is_open)
+        self.reply(first, self.link.session.floor, result).await.map(|()| is_open)
     }
 
     async fn authenticate(
@@ -250,7 +281,7 @@ impl ClientConnection<'_> {
         let is_accepted =
             authenticate((&self.auth, &mut self.credentials), scheme, credential, super_digest)?;
         if self.auth.is_good() {
-            self.session.keep_alive(&self.endpoint.tree, &mut self.socket).await?;
+            self.link.keep_alive().await?;
         }
         let result = if is_accepted { Ok(Response::Empty) } else { Err(ErrorCode::AUTH_FAILED) };
         self.send_reply(queued, 0, result).await.map(|()| is_accepted)
@@ -276,6 +307,7 @@ impl ClientConnection<'_> {
         // The response is dropped once it is encoded, since the client may be slow to take it.
         let xid = queued.xid;
         Ok(self
+            .link
             .socket
             .send(move |output| Response::encode(xid, revision.cast_signed(), &result, output))
             .await?)

@@ -1,17 +1,23 @@
 //! What the connections of a node share.
 
+use crate::event_hub::{EventHub, HubState};
+use crate::listing::Listings;
+use crate::refusals::{BEHIND_HISTORY, refuse};
 use crate::renewal_budget::RenewalBudgets;
 use crate::settings::{
     SESSION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN, SUPER_DIGEST, SessionTimeout, SuperDigest,
+    WATCH_BYTES_MAX, default_watch_bytes,
 };
 use crate::statistics::NodeStatistics;
+use crate::znode_reader::{ReadFloor, ZnodeBatch, ZnodeLookup, read_znodes};
 use access::{MemoryAccount, MemoryClass};
 use client::Consistency;
-use client::tree::{ChangeDetail, Tree, TreeCommand, TreeError, TreeRefusal, TreeState};
+use client::tree::{Tree, TreeCommand, TreeError, TreeRefusal, TreeState};
 use parking_lot::Mutex;
-use service_host::Host;
+use service_host::{Failure, Host};
+use std::net::SocketAddr;
 use std::time::Duration;
-use tree_watches::{WatchHub, WatchMetrics};
+use tree_watches::{SharedReads, WatchMetrics};
 
 pub(crate) const TREE: &str = "zookeeper";
 
@@ -22,13 +28,22 @@ pub(crate) const RETENTION_MS: u64 = 10_000;
 /// The time for one call to the cluster. After that the connection closes, and its client tries another node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The size of each cache on a large node: events, listings and znodes.
+const CACHE_BYTES_MAX: usize = 16 << 20;
+
+/// What a shared read of znodes takes if all have the longest ACL.
+const ZNODE_READ_BYTES: usize = 1 << 20;
+
 pub(crate) struct ZooKeeperEndpoint {
     pub(crate) host: Host,
     /// Its reads are linearizable, and come from this node's replica if it has one.
     pub(crate) tree: Tree,
     /// Its reads ask no other node, and may be behind.
     pub(crate) stale_tree: Tree,
-    pub(crate) hub: WatchHub,
+    pub(crate) hub: EventHub,
+    pub(crate) listings: Listings,
+    /// The znodes of events and of restored watches, without their data.
+    pub(crate) znode_reads: SharedReads<ZnodeBatch>,
     pub(crate) statistics: NodeStatistics,
     pub(crate) renewal_budgets: Mutex<RenewalBudgets>,
     pub(crate) super_digest: Option<String>,
@@ -42,11 +57,22 @@ impl ZooKeeperEndpoint {
     pub(crate) fn new(host: &Host) -> Self {
         let tree = host.space().with_deadline(CALL_TIMEOUT).and_then(|client| client.tree(TREE));
         let tree = tree.expect("the timeout and the name are valid").with_consistency(Consistency::Follower);
-        let feed_memory = (host.memory(), "zookeeper watches");
+        let stale_tree = tree.with_consistency(Consistency::Stale { lag_ms_max: None });
+        let cache_bytes = host.memory().cache_bytes(CACHE_BYTES_MAX);
+        let watch_bytes = match host.custom_setting::<usize>(&WATCH_BYTES_MAX) {
+            0 => default_watch_bytes(host.memory()),
+            bytes => bytes,
+        };
         Self {
             host: host.clone(),
-            stale_tree: tree.with_consistency(Consistency::Stale { lag_ms_max: None }),
-            hub: WatchHub::new(tree.clone(), ChangeDetail::Key, feed_memory, WatchMetrics::register(host)),
+            hub: EventHub::new(
+                tree.clone(),
+                HubState::new(watch_bytes, cache_bytes),
+                WatchMetrics::register(host),
+            ),
+            listings: Listings::new(stale_tree.clone(), cache_bytes),
+            znode_reads: SharedReads::new(cache_bytes, ZNODE_READ_BYTES),
+            stale_tree,
             tree,
             statistics: NodeStatistics::new(host),
             renewal_budgets: Mutex::default(),
@@ -71,6 +97,32 @@ impl ZooKeeperEndpoint {
             state => state?,
         };
         Ok(state.check_serving().map(|()| state)?)
+    }
+
+    /// A replica that is behind `floor` first catches up with the leader. The caller must still [check](ReadFloor::check) the result.
+    pub(crate) async fn read_current(
+        &self,
+        floor: ReadFloor,
+        lookups: &[ZnodeLookup<'_>],
+        required: usize,
+        is_linearizable: bool,
+    ) -> Result<ZnodeBatch, TreeError> {
+        if !is_linearizable {
+            match read_znodes(&self.stale_tree, lookups, required).await {
+                Ok(read) if floor.admits(&read.0) => return Ok(read),
+                Ok(_) | Err(TreeError::Refused(TreeRefusal::NoTree | TreeRefusal::NotServing)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Box::pin(read_znodes(&self.tree, lookups, required)).await
+    }
+
+    /// Why the connection of `peer` closes after a failed read of the past.
+    pub(crate) fn history_failure(&self, error: TreeError, peer: SocketAddr) -> Failure {
+        match error {
+            TreeError::Refused(TreeRefusal::Compacted) => refuse(&self.host, BEHIND_HISTORY, peer),
+            error => error.into(),
+        }
     }
 
     pub(crate) fn negotiate_timeout_ms(&self, requested: i32) -> u32 {

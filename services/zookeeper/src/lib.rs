@@ -4,7 +4,7 @@
 //!   FramedSocket ─▶ connection ─┬─▶ writes ─▶ one command for a run of writes ─▶ tree
 //!        ▲                      ├─▶ reads ──▶ one query for a run of reads ────▶ this node's replica
 //!        │                      └─▶ session, credentials
-//!        └── events up to a reply's zxid, then the reply ◀── WatchSet ◀── the node's WatchHub
+//!        └── events up to a reply's zxid, then the reply ◀── WatchSet ◀── the node's EventHub
 //! ```
 //!
 //! A connection does one of these at a time, so its requests take effect in order, and its zxids never go back. A node keeps nothing
@@ -13,17 +13,23 @@
 mod connection;
 mod credentials;
 mod endpoint;
+mod event_hub;
+mod event_log;
 mod four_letter_words;
 #[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod import;
+mod link;
+mod listing;
 mod operations;
 mod page;
+mod refusals;
 mod renewal_budget;
 mod session;
 mod settings;
 mod socket;
 mod statistics;
+mod watch_table;
 mod watches;
 mod znode_reader;
 

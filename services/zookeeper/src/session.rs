@@ -4,11 +4,14 @@
 //! lease lasts longer by the *slack*, and no request is answered unless a renewal was sent within the slack before it.
 
 use crate::endpoint::ZooKeeperEndpoint;
+use crate::refusals::{FUTURE_ZXID, NO_TOKEN, refuse};
 use crate::socket::FramedSocket;
+use crate::znode_reader::ReadFloor;
 use bytes::Bytes;
 use client::tree::{Tree, TreeCommand, TreeError};
 use service_host::Failure;
 use sha1::{Digest, Sha1};
+use std::net::SocketAddr;
 use std::time::Duration;
 use subtle::ConstantTimeEq;
 use tokio::time::Instant;
@@ -47,6 +50,7 @@ impl Session {
     pub(crate) async fn negotiate(
         endpoint: &ZooKeeperEndpoint,
         request: &ConnectRequest,
+        peer: SocketAddr,
     ) -> Result<Option<Self>, Failure> {
         let state = endpoint.open_tree().await?;
         let mut session = Self {
@@ -62,10 +66,9 @@ impl Session {
         }
         if request.last_zxid > state.revision.cast_signed() {
             let (seen, revision) = (request.last_zxid, state.revision);
-            return Err(format!(
-                "the client has seen zxid {seen:#x}, but the tree is at {revision:#x}; restart the client"
-            )
-            .into());
+            let detail = format!("{peer} has seen {seen:#x}, the tree is at {revision:#x}");
+            endpoint.host.refusals().record(FUTURE_ZXID, &detail);
+            return Err(detail.into());
         }
         // ZooKeeper's clients take a negative owner for that of a container or a TTL node.
         session.id = rand::random_range(1..i64::MAX);
@@ -85,6 +88,14 @@ impl Session {
 
     pub(crate) fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms.into())
+    }
+
+    pub(crate) fn read_floor(&self) -> ReadFloor {
+        ReadFloor { incarnation: self.incarnation, revision: self.floor }
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        matches!(self.ownership, SessionOwnership::Held { .. })
     }
 
     /// Whether the session runs out without this connection renewing it.
@@ -138,7 +149,7 @@ impl Session {
         let SessionOwnership::Claimed { epoch } = self.ownership else { return Ok(()) };
         let ticket = SessionTicket { session: self.id, epoch };
         if endpoint.renewal_budgets.lock().is_spent(ticket) {
-            return Err("the client has reconnected without a valid token for its session's timeout".into());
+            return Err(refuse(&endpoint.host, NO_TOKEN, socket.statistics.peer));
         }
         socket.send_deadline = Some(Instant::now() + self.timeout());
         endpoint.tree.execute(&TreeCommand::Znodes(ZnodeCommand::RenewSession(ticket))).await?;
@@ -147,7 +158,7 @@ impl Session {
     }
 
     pub(crate) async fn close(&mut self, tree: &Tree) -> Result<(), TreeError> {
-        if matches!(self.ownership, SessionOwnership::Held { .. }) {
+        if self.is_held() {
             self.floor =
                 tree.execute(&TreeCommand::Znodes(ZnodeCommand::CloseSession(self.ticket()))).await?.revision;
         }
@@ -169,7 +180,7 @@ impl Session {
     }
 
     /// An idle client pings after a third of its timeout, so each ping renews.
-    pub(crate) fn slack(&self) -> Duration {
+    fn slack(&self) -> Duration {
         SLACK_MAX.min(self.timeout() / 4)
     }
 }

@@ -1,13 +1,15 @@
 //! The service's settings.
 
 use crate::credentials::is_digest_id;
+use access::RequestMemory;
 use service_host::CustomSetting;
 use std::str::FromStr;
 
 /// The longest session timeout that can be set: a day.
 const TIMEOUT_MS_MAX: u32 = 24 * 3_600_000;
 
-pub(crate) const ALL: [CustomSetting; 3] = [SESSION_TIMEOUT_MS_MIN, SESSION_TIMEOUT_MS_MAX, SUPER_DIGEST];
+pub(crate) const ALL: [CustomSetting; 4] =
+    [SESSION_TIMEOUT_MS_MIN, SESSION_TIMEOUT_MS_MAX, SUPER_DIGEST, WATCH_BYTES_MAX];
 
 pub(crate) const SESSION_TIMEOUT_MS_MIN: CustomSetting = CustomSetting::new::<SessionTimeout>(
     "session_timeout_ms_min",
@@ -26,6 +28,17 @@ pub(crate) const SUPER_DIGEST: CustomSetting = CustomSetting::new::<SuperDigest>
     "",
     "The digest id, USER:BASE64, of a user to whom no ACL applies. Those who may read settings see it, so use a long random password.",
 );
+
+pub(crate) const WATCH_BYTES_MAX: CustomSetting = CustomSetting::new::<usize>(
+    "watch_bytes_max",
+    "0",
+    "The memory for a node's watches, of which one connection may take three quarters. 0 is a sixth of the node's limit, up to 2 GiB.",
+);
+
+/// A sixth of the node's memory, of which a cache takes a 64th.
+pub(crate) fn default_watch_bytes(memory: &RequestMemory) -> usize {
+    memory.cache_bytes(192 << 20) / 6 * 64
+}
 
 pub(crate) struct SessionTimeout(pub(crate) u32);
 

@@ -2,7 +2,8 @@
 
 use crate::statistics::ConnectionStatistics;
 use access::{MemoryAccount, Reservation};
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use http_routes::UNCOUNTED_BYTES_MAX;
 use service_host::{Connection, Failure};
 use std::io;
@@ -29,7 +30,8 @@ pub(crate) struct FramedSocket<'a> {
     output: BytesMut,
     read_bytes: usize,
     /// Covers the input, and the frames taken from it, until the next read.
-    memory: Reservation,
+    pub(crate) memory: Reservation,
+    account: MemoryAccount,
     /// Nothing is sent after this: any frame would make the client believe in a session that may have ended.
     pub(crate) send_deadline: Option<Instant>,
     pub(crate) statistics: &'a ConnectionStatistics,
@@ -41,13 +43,14 @@ impl<'a> FramedSocket<'a> {
         account: &MemoryAccount,
         statistics: &'a ConnectionStatistics,
     ) -> Self {
-        let memory = account.with_holder(connection.holder()).empty();
+        let account = account.with_holder(connection.holder());
         Self {
             connection,
             input: BytesMut::new(),
             output: BytesMut::new(),
             read_bytes: READ_BYTES_MIN,
-            memory,
+            memory: account.empty(),
+            account,
             send_deadline: None,
             statistics,
         }
@@ -74,22 +77,43 @@ impl<'a> FramedSocket<'a> {
         Ok(frame)
     }
 
-    /// Reads more; false at the end. Cancel-safe.
+    /// Releases the memory of answered requests. If the next read needs more, this returns the wait for a new [`memory`](Self::memory).
+    /// It holds none meanwhile, so connections with half a frame never wait for each other.
+    pub(crate) fn fit_memory(&mut self) -> Option<BoxFuture<'static, Reservation>> {
+        let size = self.next_input_bytes();
+        let bytes = if size > UNCOUNTED_BYTES_MAX { REQUEST_COPIES * size } else { 0 };
+        if self.memory.units() > 0 && (bytes == 0 || bytes > self.memory.units()) {
+            self.input = BytesMut::from(&self.input[..]);
+            self.memory.shrink_to(0);
+        }
+        if bytes <= self.memory.units() {
+            return None;
+        }
+        let account = self.account.clone();
+        Some(Box::pin(async move { account.reserve_without_deadline(bytes..=bytes).await }))
+    }
+
+    /// How long the next read may make the input. That stays the same throughout a large frame.
+    fn next_input_bytes(&self) -> usize {
+        match self.input.first_chunk().map(|length| u32::from_be_bytes(*length) as usize) {
+            // An idle connection holds no reservation, so the first read of a burst is small.
+            _ if self.input.is_empty() => self.read_bytes.min(UNCOUNTED_BYTES_MAX),
+            Some(length) if length > UNCOUNTED_BYTES_MAX => {
+                size_of::<u32>() + length.clamp(READ_BYTES_MAX, REQUEST_BYTES_MAX)
+            }
+            _ => self.input.len() + self.read_bytes,
+        }
+    }
+
+    /// Reads more, as far as its memory covers that; false at the end. Cancel-safe.
     pub(crate) async fn fill(&mut self) -> Result<bool, Failure> {
         let (holder, is_within_frame) = (self.connection.holder().clone(), !self.input.is_empty());
-        if !is_within_frame && self.memory.units() > 0 {
-            self.input = BytesMut::new();
-        }
-        // An idle connection holds no reservation, so the first read of a burst is small.
-        let wanted = if is_within_frame { self.read_bytes } else { self.read_bytes.min(UNCOUNTED_BYTES_MAX) };
-        let size = self.input.len() + wanted;
-        let bytes = if size > UNCOUNTED_BYTES_MAX { REQUEST_COPIES * size } else { 0 };
-        self.memory.shrink_to(bytes);
-        if bytes > self.memory.units() {
-            self.memory.grow(bytes - self.memory.units()).await?;
-        }
-        self.input.reserve(wanted);
-        let reading = self.connection.read_buf(&mut self.input);
+        let covered = UNCOUNTED_BYTES_MAX.max(self.memory.units() / REQUEST_COPIES);
+        let size = self.next_input_bytes();
+        let room = size.clamp(UNCOUNTED_BYTES_MAX, covered).saturating_sub(self.input.len()).max(1);
+        self.input.reserve(room.min(size.saturating_sub(self.input.len())));
+        let mut input = (&mut self.input).limit(room);
+        let reading = self.connection.read_buf(&mut input);
         let read = if is_within_frame {
             holder.upload().measure(reading).await?
         } else {
@@ -104,6 +128,17 @@ impl<'a> FramedSocket<'a> {
         encode(&mut self.output);
         self.statistics.count_sent();
         if self.output.len() > UNCOUNTED_BYTES_MAX { self.flush().await } else { Ok(()) }
+    }
+
+    /// The same for a part of a frame, which the caller counts.
+    pub(crate) async fn send_part(&mut self, part: &[u8]) -> io::Result<()> {
+        for piece in part.chunks(UNCOUNTED_BYTES_MAX) {
+            self.output.extend_from_slice(piece);
+            if self.output.len() >= UNCOUNTED_BYTES_MAX {
+                self.flush().await?;
+            }
+        }
+        Ok(())
     }
 
     pub(crate) async fn flush(&mut self) -> io::Result<()> {

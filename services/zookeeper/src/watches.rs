@@ -1,289 +1,207 @@
-//! A connection's watches. The node's hub reports the changes of their keys, in rounds and watcher by watcher; this puts those in
-//! the tree's order, and holds each back until the connection's replies have reached its revision.
+//! A connection's watches. It reads the node's events in the tree's order, and holds each back until its replies have reached the
+//! event's revision.
 //!
 //! Watches are only set and removed at the revision up to which events were sent. So the table is always that of the next event,
 //! and an event neither follows a reply that shows its change, nor precedes the reply that set its watch.
 
 use crate::endpoint::ZooKeeperEndpoint;
-use crate::session::Session;
-use crate::socket::FramedSocket;
-use crate::znode_reader::{ZnodeLookup, lineage, read_znodes};
-use client::tree::{ChangeDetail, HistoryPosition, KeyRange, TreeEntry, TreeState};
-use service_host::{Failure, count_scans_times};
-use std::collections::{BTreeSet, HashMap};
-use tokio::time::Instant;
-use tree_watches::{Delivery, Subscription, WatcherMemory};
-use trees::znodes::{
-    Credentials, Permissions, ZnodeDirectory, ZnodeKey, data_key, descendants_prefix, directory_key,
-};
-use zookeeper_wire::{EventKind, WatchEvent};
-
-/// The memory of a watched path beside its copies, of which the table has one, and the hub two for each key.
-const PATH_OVERHEAD_BYTES: usize = 512;
-const PATH_COPIES: usize = 5;
-
-/// The most events whose ACLs are read together.
-const EVENTS_PER_READ_MAX: usize = 256;
-
-/// A set of the kinds of watches.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct WatchKinds(u8);
+use crate::event_hub::{Backlog, HubState};
+use crate::event_log::{EventPage, ZnodeEvent};
+use crate::link::SessionLink;
+use crate::refusals::refuse;
+use crate::watch_table::{ConnectionSlot, FiredWatch, WatchKinds};
+use crate::znode_reader::{ZnodeLookup, read_znodes, with_size};
+use client::tree::{ChangeCursor, TreeError};
+use futures_util::TryFutureExt;
+use service_host::Failure;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::sync::Notify;
+use tree_watches::FeedPosition;
+use trees::znodes::{Credentials, Permissions};
+use zookeeper_wire::EventKind;
 
 pub(crate) struct WatchSet<'a> {
     endpoint: &'a ZooKeeperEndpoint,
+    peer: SocketAddr,
     /// From the first watch on. Without one, a connection does not make its node follow the tree.
-    subscription: Option<Subscription<'a>>,
-    /// With the first of the ids of its watchers at the hub, one for each of [`WatchKinds::SOURCES`].
-    paths: HashMap<String, (WatchKinds, i64)>,
-    next_id: i64,
-    /// Changes that may fire a watch. Within one position, that of a znode precedes that of its parent.
-    pending: BTreeSet<(HistoryPosition, WatchEvent)>,
-    /// The events up to this revision were sent.
-    delivered: u64,
-    /// Those up to this one were sent or are pending.
-    complete: u64,
-    memory: WatcherMemory,
-}
-
-/// The connection that gets the events.
-pub(crate) struct EventRecipient<'r, 's> {
-    pub(crate) socket: &'r mut FramedSocket<'s>,
-    pub(crate) session: &'r mut Session,
-    pub(crate) credentials: &'r Credentials,
-}
-
-impl WatchKinds {
-    pub(crate) const DATA: Self = Self(1);
-    pub(crate) const CHILDREN: Self = Self(2);
-    pub(crate) const PERSISTENT: Self = Self(4);
-    pub(crate) const RECURSIVE: Self = Self(8);
-    const ANY: Self = Self(15);
-
-    /// The kinds that need the changes of a znode's data, of its directory, and of its descendants.
-    const SOURCES: [Self; 3] = [Self::ANY, Self(Self::CHILDREN.0 | Self::PERSISTENT.0), Self::RECURSIVE];
-
-    /// From the mode of `addWatch`.
-    pub(crate) fn of_mode(mode: i32) -> Option<Self> {
-        [Self::PERSISTENT, Self::RECURSIVE].get(usize::try_from(mode).ok()?).copied()
-    }
-
-    /// From the type of `checkWatches` and `removeWatches`.
-    pub(crate) fn of_type(kind: i32) -> Option<Self> {
-        let types = [Self::CHILDREN, Self::DATA, Self::ANY, Self::PERSISTENT, Self::RECURSIVE];
-        types.get(usize::try_from(kind).ok()?.checked_sub(1)?).copied()
-    }
-
-    /// The one-shot watches that an event uses up.
-    pub(crate) fn fired_by(kind: EventKind) -> Self {
-        match kind {
-            EventKind::Created | EventKind::DataChanged => Self::DATA,
-            EventKind::ChildrenChanged => Self::CHILDREN,
-            EventKind::Deleted => Self(Self::DATA.0 | Self::CHILDREN.0),
-        }
-    }
-
-    fn intersects(self, other: Self) -> bool {
-        self.0 & other.0 != 0
-    }
+    slot: Option<ConnectionSlot>,
+    wakeup: Arc<Notify>,
+    /// The table's count, so that a connection without watches takes no lock.
+    paths: usize,
+    /// The events before this were sent. Between deliveries it is the start of a revision.
+    sent: FeedPosition,
 }
 
 impl<'a> WatchSet<'a> {
-    pub(crate) fn new(endpoint: &'a ZooKeeperEndpoint) -> Self {
-        Self {
-            endpoint,
-            subscription: None,
-            paths: HashMap::new(),
-            next_id: 0,
-            pending: BTreeSet::new(),
-            delivered: 0,
-            complete: 0,
-            memory: endpoint.hub.watcher_memory(),
-        }
+    pub(crate) fn new(endpoint: &'a ZooKeeperEndpoint, peer: SocketAddr, incarnation: u64) -> Self {
+        let sent = FeedPosition { incarnation, next: ChangeCursor::start_of(1) };
+        Self { endpoint, peer, slot: None, wakeup: Arc::default(), paths: 0, sent }
     }
 
     /// The number of watched paths.
     pub(crate) fn len(&self) -> usize {
-        self.paths.len()
+        self.paths
     }
 
     pub(crate) fn contains(&self, path: &str, kinds: WatchKinds) -> bool {
-        self.paths.get(path).is_some_and(|(set, _)| set.intersects(kinds))
+        self.slot.is_some_and(|slot| self.endpoint.hub.state.lock().table.contains(slot, path, kinds))
     }
 
-    /// Watches for changes after `state`, up to which the events have just been sent.
-    pub(crate) fn add(&mut self, path: &str, kinds: WatchKinds, state: &TreeState) -> Result<(), Failure> {
-        assert_eq!(state.revision, self.delivered, "a watch is set where the events are");
-        if self.paths.is_empty() {
-            // The old one may remember an outage that cost it nothing. It ends after the new one begins, so the feed goes on.
-            self.subscription = Some(Subscription::new(&self.endpoint.hub));
+    /// Watches for changes after the revision up to which the events have just been sent.
+    pub(crate) fn add(&mut self, path: &str, kinds: WatchKinds) -> Result<(), Failure> {
+        let (sent, wakeup, is_first) = (self.sent.clone(), self.wakeup.clone(), self.slot.is_none());
+        let added = self.update(|state, slot| {
+            state.subscribe(slot, &sent, &wakeup);
+            state.table.add(slot, path, kinds)
+        });
+        if is_first {
+            self.endpoint.hub.activated.notify_one();
         }
-        if !self.paths.contains_key(path) {
-            self.memory.try_grow(path_memory_bytes(path))?;
-            self.paths.insert(path.to_owned(), (WatchKinds::default(), self.next_id));
-            self.next_id += WatchKinds::SOURCES.len() as i64;
-        }
-        let (set, first_id) = self.paths.get_mut(path).expect("it was just added");
-        let subscription = self.subscription.as_mut().expect("it came with the first path");
-        let keys = [data_key(path), directory_key(path), descendants_prefix(path)];
-        let ranges = [KeyRange::Key(&keys[0][..]), KeyRange::Key(&keys[1]), KeyRange::Prefix(&keys[2])];
-        for ((source, range), id) in WatchKinds::SOURCES.into_iter().zip(ranges).zip(*first_id..) {
-            if kinds.intersects(source) && !set.intersects(source) {
-                subscription.add(id, range, state.revision + 1, ChangeDetail::Key, state);
-                self.complete = state.revision;
-            }
-        }
-        set.0 |= kinds.0;
-        Ok(())
+        added.map_err(|refusal| refuse(&self.endpoint.host, refusal, self.peer))
     }
 
     pub(crate) fn remove(&mut self, path: &str, kinds: WatchKinds) {
-        let Some(((set, first_id), subscription)) = self.paths.get_mut(path).zip(self.subscription.as_mut())
-        else {
-            return;
-        };
-        set.0 &= !kinds.0;
-        for (_, id) in WatchKinds::SOURCES.into_iter().zip(*first_id..).filter(|(it, _)| !set.intersects(*it))
-        {
-            subscription.remove(id);
-        }
-        if !set.intersects(WatchKinds::ANY) {
-            self.paths.remove(path);
-            self.memory.release(path_memory_bytes(path));
-        }
-        if self.paths.is_empty() {
-            self.pending.clear();
-        }
+        self.update(|state, slot| state.table.remove(slot, path, kinds));
     }
 
     /// Waits until there may be events to [`deliver`](Self::deliver). Cancel-safe.
     pub(crate) async fn wait(&self) {
-        match &self.subscription {
-            _ if self.pending.first().is_some_and(|(at, _)| at.revision <= self.complete) => {}
-            Some(subscription) if !self.paths.is_empty() => subscription.wait().await,
-            _ => std::future::pending().await,
-        }
+        self.wakeup.notified().await;
     }
 
     /// Sends the events up to the revision `target`, and waits for the feed if it must; without a target, those that it has.
-    /// Returns how far they are sent.
+    /// No later read of the session is older than they are.
     pub(crate) async fn deliver(
         &mut self,
         target: Option<u64>,
-        to: &mut EventRecipient<'_, '_>,
-    ) -> Result<u64, Failure> {
-        if !self.paths.is_empty() && target.is_none_or(|target| target > self.delivered) {
-            Box::pin(self.follow(target, to)).await?;
+        link: &mut SessionLink<'_>,
+        credentials: &Credentials,
+    ) -> Result<(), Failure> {
+        let through = match target {
+            Some(target) => target,
+            None => self.backlog(0)?.map_or(0, |it| it.head),
+        };
+        if through >= self.sent.next.revision() {
+            if self.paths > 0 {
+                Box::pin(self.follow(through, link, credentials)).await?;
+            }
+            self.sent.next = ChangeCursor::start_of(through + 1);
+            link.session.floor = link.session.floor.max(through);
         }
-        self.delivered = self.delivered.max(target.unwrap_or(0));
-        Ok(self.delivered)
+        Ok(())
     }
 
-    async fn follow(&mut self, target: Option<u64>, to: &mut EventRecipient<'_, '_>) -> Result<(), Failure> {
-        let began = Instant::now();
-        loop {
-            if target.is_none_or(|target| target > self.complete) {
-                self.collect_round().await?;
-            }
-            let through = self.complete.min(target.unwrap_or(u64::MAX));
-            while self.pending.first().is_some_and(|(at, _)| at.revision <= through) {
-                self.send_next_events(through, to).await?;
-                // The client's pings wait behind a backlog. That it takes the events shows that it lives.
-                if began.elapsed() >= to.session.slack() {
-                    to.session.keep_alive(&self.endpoint.tree, to.socket).await?;
-                }
-            }
-            self.delivered = self.delivered.max(through);
-            let is_done = self.paths.is_empty() || target.is_none_or(|target| target <= through);
-            let Some(subscription) = self.subscription.as_ref().filter(|_| !is_done) else { return Ok(()) };
-            subscription.wake_at_next_head();
-            subscription.wait().await;
-        }
+    /// `None` without watches. A client that is closed here reconnects, and learns from `setWatches` what it has missed.
+    fn backlog(&self, target: u64) -> Result<Option<Backlog>, &'static str> {
+        let slot = self.slot.filter(|_| self.paths > 0);
+        slot.map(|slot| self.endpoint.hub.state.lock().backlog(slot, &self.sent, target)).transpose()
     }
 
-    /// A client that is closed here reconnects, and learns from `setWatches` what it has missed.
-    async fn collect_round(&mut self) -> Result<(), Failure> {
-        let Some(subscription) = &mut self.subscription else { return Ok(()) };
-        subscription.begin_round(true).map_err(|_| "this node cannot follow the tree")?;
-        let mut complete = subscription.revision();
-        loop {
-            let (next, _memory) =
-                count_scans_times(1, &self.endpoint.response_memory, subscription.next_delivery()).await;
-            match next? {
-                Some((_, Delivery::Changes { changes, through })) => {
-                    self.pending.extend(changes.iter().filter_map(|change| to_event(&change.entry)));
-                    complete = complete.min(through);
+    async fn follow(
+        &mut self,
+        through: u64,
+        link: &mut SessionLink<'_>,
+        credentials: &Credentials,
+    ) -> Result<(), Failure> {
+        let mut has_sent = false;
+        while let Some(Backlog { first, head }) = self.backlog(through)? {
+            match first {
+                Some(first) if first.revision() <= through => {
+                    // Shared pages are ready at once, and a thousand connections may have the same backlog.
+                    if std::mem::replace(&mut has_sent, true) {
+                        tokio::task::yield_now().await;
+                    }
+                    self.sent.next = first;
+                    self.send_page(through, link, credentials).await?;
                 }
-                Some((_, Delivery::Compacted(_))) => {
-                    return Err("a watch has fallen behind the tree's history".into());
+                _ if head < through => link.wait(Box::pin(self.wait())).await?,
+                Some(_) => {
+                    // The wait above may have used up the wakeup for these later events.
+                    self.wakeup.notify_one();
+                    break;
                 }
                 None => break,
             }
         }
-        self.complete = self.complete.max(complete);
+        Ok(())
+    }
+
+    async fn send_page(
+        &mut self,
+        through: u64,
+        link: &mut SessionLink<'_>,
+        credentials: &Credentials,
+    ) -> Result<(), Failure> {
+        let (endpoint, peer) = (self.endpoint, self.peer);
+        let selecting = async {
+            let page = endpoint.hub.page(&self.sent).await?;
+            let indexes = page.indexes(&self.sent.next, through);
+            let mut fired = self.update(|state, slot| state.table.fire(slot, &page.events, indexes));
+            self.retain_readable(&mut fired, &page, credentials).await?;
+            Ok::<_, TreeError>((page, fired))
+        };
+        let selected = link.wait(Box::pin(selecting)).await?;
+        let (page, fired) = selected.map_err(|error| endpoint.history_failure(error, peer))?;
+        endpoint.hub.metrics.events.inc_by(fired.len() as u64);
+        for FiredWatch { index, .. } in fired {
+            link.socket.send(|output| page.events[index].event.encode(output)).await?;
+        }
+        self.sent.next = page.span.end.clone().min(ChangeCursor::start_of(through + 1));
         Ok(())
     }
 
     /// A one-shot watch was authorised when it was set. The others report only znodes that the client may read.
-    async fn send_next_events(
-        &mut self,
-        through: u64,
-        to: &mut EventRecipient<'_, '_>,
-    ) -> Result<(), Failure> {
-        let mut events = Vec::new();
-        while events.len() < EVENTS_PER_READ_MAX
-            && self.pending.first().is_some_and(|(at, _)| at.revision <= through)
-        {
-            let Some((at, event)) = self.pending.pop_first() else { break };
-            let one_shot = WatchKinds::fired_by(event.kind);
-            if self.contains(&event.path, one_shot) {
-                self.remove(&event.path, one_shot);
-                events.push((event, None));
-            } else if self.has_persistent_watch(&event) {
-                let check_at = if event.kind == EventKind::Deleted { at.previous() } else { at };
-                events.push((event, Some(check_at)));
-            }
+    async fn retain_readable(
+        &self,
+        fired: &mut Vec<FiredWatch>,
+        page: &EventPage,
+        credentials: &Credentials,
+    ) -> Result<(), TreeError> {
+        let checked = Vec::from_iter(fired.iter().filter(|it| it.is_persistent).map(|it| it.index));
+        if checked.is_empty() {
+            return Ok(());
         }
-        let checks = events.iter().filter(|(_, at)| at.is_some());
-        let lookups =
-            Vec::from_iter(checks.map(|(it, at)| ZnodeLookup { path: &it.path, at: *at, has_data: false }));
-        let mut znodes = match lookups.len() {
-            0 => Vec::new().into_iter(),
-            all => read_znodes(&self.endpoint.stale_tree, &lookups, all).await?.1.into_iter(),
-        };
-        for (event, at) in &events {
-            if at.is_none()
-                || znodes
-                    .next()
-                    .flatten()
-                    .is_some_and(|it| it.znode.permits(to.credentials, Permissions::READ))
-            {
-                to.socket.send(|output| event.encode(output)).await?;
-            }
-        }
+        let lookups = Vec::from_iter(checked.iter().map(|index| acl_lookup(&page.events[*index])));
+        let start = &page.span.start;
+        let key = proto::encode(&("events", self.sent.incarnation, start.position, &start.key[..], checked));
+        let read = || read_znodes(&self.endpoint.stale_tree, &lookups, lookups.len()).map_ok(with_size);
+        let found = self.endpoint.znode_reads.get(&key, &|_| true, &|| Box::pin(read())).await?;
+        let mut znodes = found.1.iter();
+        fired.retain(|watch| {
+            !watch.is_persistent
+                || matches!(znodes.next(), Some(Some(it)) if it.znode.permits(credentials, Permissions::READ))
+        });
         Ok(())
     }
 
-    fn has_persistent_watch(&self, event: &WatchEvent) -> bool {
-        self.contains(&event.path, WatchKinds::PERSISTENT)
-            || event.kind != EventKind::ChildrenChanged
-                && lineage(&event.path).any(|path| self.contains(path, WatchKinds::RECURSIVE))
+    /// Changes this connection's watches, and brings the counts up to date.
+    fn update<T>(&mut self, change: impl FnOnce(&mut HubState, ConnectionSlot) -> T) -> T {
+        let (mut state, metrics) = (self.endpoint.hub.state.lock(), &self.endpoint.hub.metrics);
+        let slot = *self.slot.get_or_insert_with(|| {
+            metrics.streams.inc();
+            state.table.open_slot()
+        });
+        let output = change(&mut state, slot);
+        let before = std::mem::replace(&mut self.paths, state.table.count_paths(slot));
+        metrics.watchers.inc_by(self.paths as i64 - before as i64);
+        metrics.watcher_bytes.set(state.table.bytes() as i64);
+        output
     }
 }
 
-fn to_event(entry: &TreeEntry) -> Option<(HistoryPosition, WatchEvent)> {
-    let (kind, path) = match ZnodeKey::parse(&entry.key)? {
-        ZnodeKey::Data(path) if entry.is_deletion() => (EventKind::Deleted, path),
-        ZnodeKey::Data(path) if entry.counters.version == 1 => (EventKind::Created, path),
-        ZnodeKey::Data(path) => (EventKind::DataChanged, path),
-        ZnodeKey::Directory(path) => {
-            let directory: ZnodeDirectory = proto::decode(&entry.attributes).ok()?;
-            (directory.children_revision == entry.counters.modified)
-                .then_some((EventKind::ChildrenChanged, path))?
+impl Drop for WatchSet<'_> {
+    fn drop(&mut self) {
+        if self.slot.is_some() {
+            self.update(HubState::unsubscribe);
+            // Other connections get the lock in between.
+            while !self.update(|state, slot| state.table.drain_slot(slot)) {}
+            self.endpoint.hub.metrics.streams.dec();
         }
-    };
-    Some((entry.position(), WatchEvent { kind, path }))
+    }
 }
 
-fn path_memory_bytes(path: &str) -> usize {
-    PATH_OVERHEAD_BYTES + PATH_COPIES * path.len()
+fn acl_lookup(ZnodeEvent { position, event }: &ZnodeEvent) -> ZnodeLookup<'_> {
+    let at = if event.kind == EventKind::Deleted { position.previous() } else { *position };
+    ZnodeLookup { path: &event.path, at: Some(at), has_data: false }
 }

@@ -4,11 +4,25 @@ use bytes::Bytes;
 use client::tree::{
     HistoryPosition, KeyLookup, KeyRange, RangeOptions, Tree, TreeEntry, TreeError, TreeState,
 };
+use client::{Code, Error};
+use std::time::Duration;
 use trees::znodes::{
-    BUILT_IN_PATHS, PATH_BYTES_MAX, Znode, ZnodeKind, built_in_children, children_prefix, data_key,
+    AclEntry, BUILT_IN_PATHS, PATH_BYTES_MAX, Znode, ZnodeKind, built_in_children, children_prefix, data_key,
     descendants_prefix, directory_key, parent_path,
 };
 use zookeeper_wire::Stat;
+
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(200);
+
+/// The tree at the time of a read, and each znode that was looked up.
+pub(crate) type ZnodeBatch = (TreeState, Vec<Option<StoredZnode>>);
+
+/// The oldest state of the tree that a session may read.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadFloor {
+    pub(crate) incarnation: u64,
+    pub(crate) revision: u64,
+}
 
 #[derive(Clone, Copy)]
 pub(crate) struct ZnodeLookup<'a> {
@@ -30,7 +44,7 @@ pub(crate) async fn read_znodes(
     tree: &Tree,
     lookups: &[ZnodeLookup<'_>],
     required: usize,
-) -> Result<(TreeState, Vec<Option<StoredZnode>>), TreeError> {
+) -> Result<ZnodeBatch, TreeError> {
     // No znode has a longer path, nor the empty one.
     let paths = lookups.iter().map(|it| if it.path.len() <= PATH_BYTES_MAX { it.path } else { "" });
     let keys = Vec::from_iter(paths.map(|path| [data_key(path), directory_key(path)]));
@@ -50,6 +64,21 @@ pub(crate) async fn read_znodes(
         .zip(lookups)
         .map(|(entries, it)| StoredZnode::decode(it.path, entries));
     Ok((read.state, znodes.collect()))
+}
+
+/// Adds the bytes that a batch without data takes.
+pub(crate) fn with_size(batch: ZnodeBatch) -> (ZnodeBatch, usize) {
+    let acls = batch.1.iter().flatten().map(|it| &it.znode.directory.acl[..]);
+    let acl_bytes: usize = acls.map(|acl| size_of_val(acl) + AclEntry::size_bytes(acl)).sum();
+    let bytes = size_of_val(&batch.1[..]) + acl_bytes;
+    (batch, bytes)
+}
+
+/// Succeeds if the read is to be repeated. No error makes ZooKeeper's clients do that, and a closed connection costs them their locks.
+pub(crate) async fn pause_if_overloaded(error: TreeError) -> Result<(), TreeError> {
+    let TreeError::Call(Error::Rejected { code: Code::Overloaded, .. }) = error else { return Err(error) };
+    tokio::time::sleep(OVERLOAD_PAUSE).await;
+    Ok(())
 }
 
 /// Up to `limit` names of a znode's children, in byte order from `first` on.
@@ -97,6 +126,17 @@ pub(crate) fn child_path(parent: &str, name: &str) -> String {
 /// `path`, and then its ancestors up to the root.
 pub(crate) fn lineage(path: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(path), |path| parent_path(path).filter(|_| *path != "/"))
+}
+
+impl ReadFloor {
+    pub(crate) fn admits(self, state: &TreeState) -> bool {
+        state.incarnation == self.incarnation && state.revision >= self.revision
+    }
+
+    /// For the state of a replica that has caught up.
+    pub(crate) fn check(self, state: &TreeState) -> Result<(), &'static str> {
+        if self.admits(state) { Ok(()) } else { Err("the tree was restored or imported") }
+    }
 }
 
 impl StoredZnode {

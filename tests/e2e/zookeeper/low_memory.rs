@@ -2,7 +2,7 @@
 
 use super::cluster::ZooKeeperCluster;
 use crate::support::zookeeper::*;
-use crate::support::{ShapeExt, in_time, one_node};
+use crate::support::{ClusterExt, ShapeExt, in_time, one_node};
 use zookeeper_wire::create_mode::{PERSISTENT, PERSISTENT_SEQUENTIAL};
 use zookeeper_wire::{ErrorCode, Request, Response};
 
@@ -10,14 +10,16 @@ async fn start_small_node() -> ZooKeeperCluster {
     ZooKeeperCluster::start(one_node().with(&["memory_bytes_max=536870912"])).await
 }
 
-/// A watch beyond the node's share closes only its own connection, and all others can still read.
+/// A watch beyond the node's limit is counted and closes only its own connection, and all others can still read.
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_leave_room_for_reads() {
-    let (nodes, mut watchers) = (start_small_node().await, Vec::new());
+    let shape =
+        one_node().with(&["memory_bytes_max=536870912", "services.zookeeper.watch_bytes_max=6500000"]);
+    let (nodes, mut watchers) = (ZooKeeperCluster::start(shape).await, Vec::new());
     'filling: loop {
         let mut watcher = nodes.open(1).await;
-        // 2 MiB in all.
-        (0..100).for_each(|number| {
+        // 420 kB in all. Only the first path is shared.
+        [0].into_iter().chain((1..100).map(|own| 100 * watchers.len() + own)).for_each(|number| {
             watcher.send(&Request::Exists { path: format!("/{number:04091}"), watch: true });
         });
         for _ in 0..100 {
@@ -26,7 +28,9 @@ async fn watches_leave_room_for_reads() {
         }
         watchers.push(watcher);
     }
-    assert!((15..=16).contains(&watchers.len()), "{}", watchers.len());
+    assert_eq!(watchers.len(), 15);
+    let metrics = nodes.cluster.api(1).get("/metrics").await.text();
+    assert!(metrics.contains("memory for watches is used up"), "{metrics}");
     nodes.open(1).await.succeed(create(&format!("/{:04091}", 0), "", PERSISTENT)).await;
     for watcher in &mut watchers {
         watcher.succeed(children("/", false)).await;
@@ -77,4 +81,19 @@ async fn a_full_node_has_room_to_delete_all_znodes() {
     let peak = nodes.cluster.node(1).peak_memory_bytes();
     println!("{batches} batches took at most {} MiB", peak >> 20);
     assert!(peak < LIMIT_BYTES);
+}
+
+/// A reply may be larger than the 64 MiB that this node gives to one request.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listing_may_exceed_the_memory_for_requests() {
+    let nodes = ZooKeeperCluster::start(one_node().with(&["memory_bytes_max=268435456"])).await;
+    let (mut client, names) =
+        (nodes.open(1).await, Vec::from_iter((0..200).map(|number| format!("{number:04000}"))));
+    client.succeed(create("/q", "", PERSISTENT)).await;
+    client
+        .succeed(multi(names.iter().map(|name| create(&format!("/q/{name}"), "", PERSISTENT)).collect()))
+        .await;
+    let listing = Request::GetChildren { path: "/q".into(), watch: false };
+    let expected = Response::Multi(vec![Ok((listing.opcode(), Response::Names(names))); 100]);
+    assert!(client.succeed(multi_read(vec![listing; 100])).await == expected);
 }

@@ -24,11 +24,7 @@ pub(super) fn is_read(request: &Request) -> bool {
         Request::MultiRead { operations } => {
             operations.0.iter().all(|it| matches!(it, Request::GetData { .. } | Request::GetChildren { .. }))
         }
-        Request::SetWatches { .. }
-        | Request::SetWatches2 { .. }
-        | Request::AddWatch { .. }
-        | Request::CheckWatches { .. }
-        | Request::RemoveWatches { .. } => true,
+        Request::AddWatch { .. } | Request::CheckWatches { .. } | Request::RemoveWatches { .. } => true,
         _ => is_linearizable(request) || read_path(request).is_some(),
     }
 }

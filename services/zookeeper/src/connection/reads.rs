@@ -4,13 +4,14 @@ use super::read_kinds::{is_linearizable, is_read, read_path};
 use super::{ClientConnection, QueuedRequest};
 use crate::credentials::display_acl;
 use crate::endpoint::ZooKeeperEndpoint;
-use crate::session::Session;
-use crate::watches::WatchKinds;
-use crate::znode_reader::{StoredZnode, ZnodeLookup, count_descendants, read_children, read_znodes};
-use client::tree::{TreeError, TreeRefusal, TreeState};
+use crate::listing::{Listing, ListingCursor, frame_around};
+use crate::watch_table::WatchKinds;
+use crate::znode_reader::{ReadFloor, StoredZnode, ZnodeLookup, count_descendants, pause_if_overloaded};
+use access::{MemoryAccount, Reservation};
+use client::tree::{TreeError, TreeState};
 use service_host::{Failure, count_scans_times};
 use trees::znodes::{Credentials, Permissions, ZnodeKey};
-use zookeeper_wire::{ErrorCode, EventKind, Request, Response, WatchEvent};
+use zookeeper_wire::{ErrorCode, Request, Response};
 
 const BATCH_REQUESTS_MAX: usize = 128;
 
@@ -25,14 +26,15 @@ type ReadResult = Result<Response, ErrorCode>;
 /// What a connection's reads depend on.
 struct SessionReader<'a> {
     endpoint: &'a ZooKeeperEndpoint,
-    session: &'a Session,
+    session: i64,
+    floor: ReadFloor,
     credentials: &'a Credentials,
 }
 
 struct ReadBatch {
     state: TreeState,
     znodes: Vec<Option<StoredZnode>>,
-    /// Those of the first requests, each with the number of its znodes.
+    /// Those of the first requests, each with the number of its znodes. The lists of children are left empty.
     results: Vec<(ReadResult, usize)>,
 }
 
@@ -43,34 +45,72 @@ impl ClientConnection<'_> {
         // A linearizable read may lead a run, whose other reads gain from it.
         let run = reads.enumerate().take_while(|(index, it)| *index == 0 || !is_linearizable(it));
         let requests = Vec::from_iter(run.map(|(_, request)| request).take(BATCH_REQUESTS_MAX));
+        let (session, floor) = (self.link.session.id, self.link.session.read_floor());
         let reader =
-            SessionReader { endpoint: self.endpoint, session: &self.session, credentials: &self.credentials };
-        let (read, _memory) =
-            count_scans_times(RESPONSE_COPIES, &self.response_memory, reader.read(&requests)).await;
-        let ReadBatch { state, znodes, results } = read?;
-        let mut znodes = &znodes[..];
+            SessionReader { endpoint: self.endpoint, session, floor, credentials: &self.credentials };
+        let reading = Box::pin(reader.read_within(&self.response_memory, &requests));
+        let (ReadBatch { state, znodes, results }, _memory) = self.link.wait(reading).await??;
+        floor.check(&state)?;
+        let (mut znodes, mut names) = (&znodes[..], 0);
         self.deliver_events(Some(state.revision)).await?;
         for ((queued, request), (result, count)) in queue.iter().zip(requests).zip(results) {
             let own = znodes.split_off(..count).expect("each result has its znodes");
-            let result = self.update_watches(request, own, &state, result).await?;
-            // A client sends its watches in several requests. If it loses this connection between two, it must name the same zxid.
-            let zxid = match *request {
-                Request::SetWatches { relative_zxid, .. } | Request::SetWatches2 { relative_zxid, .. } => {
-                    relative_zxid.cast_unsigned()
+            let result = self.update_watches(request, own, result)?;
+            let listings = requested_listings(request, own, &state, &self.credentials);
+            match listings.iter().map(|it| it.children as usize).sum::<usize>() {
+                0 => self.send_reply(queued, state.revision, result).await?,
+                children => {
+                    Box::pin(self.send_listings(queued, state.revision, result, &listings)).await?;
+                    names += children;
                 }
-                _ => state.revision,
-            };
-            self.send_reply(queued, zxid, result).await?;
+            }
+            if names > BATCH_NAMES_MAX {
+                break;
+            }
         }
         Ok(())
     }
 
-    /// Does what `request` asks of the watches. All events up to the revision of `state` have been sent.
-    async fn update_watches(
+    /// Sends `result` with the names of `listings` in its empty lists.
+    async fn send_listings(
+        &mut self,
+        queued: &QueuedRequest,
+        revision: u64,
+        result: ReadResult,
+        listings: &[Listing<'_>],
+    ) -> Result<(), Failure> {
+        let (endpoint, peer, mut sizes) = (self.endpoint, self.peer, Vec::new());
+        let failure = |error: TreeError| endpoint.history_failure(error, peer);
+        for listing in listings {
+            sizes.push(self.link.wait(Box::pin(endpoint.listings.measure(listing))).await?.map_err(failure)?);
+        }
+        let Some(parts) = frame_around(queued.xid, revision.cast_signed(), &result, &sizes) else {
+            return self.send_reply(queued, revision, Err(ErrorCode::MARSHALLING_ERROR)).await;
+        };
+        self.link.is_within_frame = true;
+        self.link.socket.send_part(&parts[0]).await?;
+        for ((listing, size), part) in listings.iter().zip(sizes).zip(&parts[1..]) {
+            let (mut cursor, mut left) = (ListingCursor::default(), size.bytes);
+            while left > 0 {
+                let reading = Box::pin(endpoint.listings.next_piece(listing, &mut cursor));
+                let piece = self.link.wait(reading).await?.map_err(failure)?;
+                let piece = piece.filter(|it| it.len() <= left).ok_or("a listing has changed its size")?;
+                left -= piece.len();
+                self.link.socket.send_part(&piece).await?;
+            }
+            self.link.socket.send_part(part).await?;
+        }
+        self.link.is_within_frame = false;
+        self.link.socket.statistics.count_sent();
+        self.answered.push((queued.request.as_ref().map_or(0, Request::opcode), None));
+        Ok(())
+    }
+
+    /// Does what `request` asks of the watches. All events up to the revision of `znodes` have been sent.
+    fn update_watches(
         &mut self,
         request: &Request,
         znodes: &[Option<StoredZnode>],
-        state: &TreeState,
         result: ReadResult,
     ) -> Result<ReadResult, Failure> {
         match request {
@@ -78,7 +118,7 @@ impl ClientConnection<'_> {
                 let Some(kinds) = WatchKinds::of_mode(*mode) else {
                     return Ok(Err(ErrorCode::MARSHALLING_ERROR));
                 };
-                return self.watches.add(path, kinds, state).map(|()| Ok(Response::Number(0)));
+                return self.watches.add(path, kinds).map(|()| Ok(Response::Number(0)));
             }
             Request::CheckWatches { path, kind } | Request::RemoveWatches { path, kind } => {
                 let Some(kinds) = WatchKinds::of_type(*kind) else {
@@ -91,16 +131,6 @@ impl ClientConnection<'_> {
                     self.watches.remove(path, kinds);
                 }
             }
-            Request::SetWatches { relative_zxid, data, exist, child } => {
-                self.restore_watches(*relative_zxid, [data, exist, child], znodes, state).await?;
-            }
-            Request::SetWatches2 { relative_zxid, data, exist, child, persistent, recursive } => {
-                self.restore_watches(*relative_zxid, [data, exist, child], znodes, state).await?;
-                persistent
-                    .iter()
-                    .try_for_each(|path| self.watches.add(path, WatchKinds::PERSISTENT, state))?;
-                recursive.iter().try_for_each(|path| self.watches.add(path, WatchKinds::RECURSIVE, state))?;
-            }
             _ => {
                 for (operation, found) in request.operations().iter().zip(znodes) {
                     let is_readable =
@@ -108,49 +138,35 @@ impl ClientConnection<'_> {
                     if let Some((path, kinds)) =
                         read_path(operation).zip(requested_watch(operation, is_readable))
                     {
-                        self.watches.add(path, kinds, state)?;
+                        self.watches.add(path, kinds)?;
                     }
                 }
             }
         }
         Ok(result)
     }
-
-    /// Fires those one-shot watches of an earlier connection whose znodes have changed since `seen`, and sets the others.
-    async fn restore_watches(
-        &mut self,
-        seen: i64,
-        [data, exist, child]: [&Vec<String>; 3],
-        znodes: &[Option<StoredZnode>],
-        state: &TreeState,
-    ) -> Result<(), Failure> {
-        let lists = [
-            (data, EventKind::DataChanged),
-            (exist, EventKind::Created),
-            (child, EventKind::ChildrenChanged),
-        ];
-        let watches = lists.map(|(paths, awaited)| paths.iter().zip(std::iter::repeat(awaited)));
-        for ((path, awaited), found) in watches.into_iter().flatten().zip(znodes) {
-            if found.as_ref().is_some_and(|it| !it.znode.permits(&self.credentials, Permissions::READ)) {
-                continue;
-            }
-            let missed = match (awaited, found.as_ref().map(StoredZnode::stat)) {
-                (EventKind::Created, stat) => stat.map(|_| awaited),
-                (_, None) => Some(EventKind::Deleted),
-                (EventKind::ChildrenChanged, Some(stat)) => (stat.pzxid > seen).then_some(awaited),
-                (_, Some(stat)) => (stat.mzxid > seen).then_some(awaited),
-            };
-            match missed.map(|kind| WatchEvent { kind, path: path.clone() }) {
-                Some(event) => self.socket.send(|output| event.encode(output)).await?,
-                None => self.watches.add(path, WatchKinds::fired_by(awaited), state)?,
-            }
-        }
-        Ok(())
-    }
 }
 
 impl SessionReader<'_> {
-    async fn read(&self, requests: &[&Request]) -> Result<ReadBatch, Failure> {
+    /// Waits for `memory` for as long as the client stays.
+    async fn read_within(
+        &self,
+        memory: &MemoryAccount,
+        requests: &[&Request],
+    ) -> Result<(ReadBatch, Reservation), TreeError> {
+        loop {
+            let (read, reservation) = count_scans_times(RESPONSE_COPIES, memory, self.read(requests)).await;
+            match read {
+                Ok(batch) => return Ok((batch, reservation)),
+                Err(error) => {
+                    drop(reservation);
+                    pause_if_overloaded(error).await?;
+                }
+            }
+        }
+    }
+
+    async fn read(&self, requests: &[&Request]) -> Result<ReadBatch, TreeError> {
         // These come first, so that the reply's zxid covers them.
         let mut ephemerals = match requests[0] {
             Request::GetEphemerals { prefix } => Some(Box::pin(self.read_ephemerals(prefix)).await?),
@@ -162,47 +178,22 @@ impl SessionReader<'_> {
             add_lookups(request, &mut lookups);
             counts.push(lookups.len() - before);
         }
-        let (state, znodes) = self.read_current(&lookups, counts[0], is_linearizable(requests[0])).await?;
+        let (state, znodes) =
+            self.endpoint.read_current(self.floor, &lookups, counts[0], is_linearizable(requests[0])).await?;
         let (mut rest, mut results) = (&znodes[..], Vec::new());
-        let mut names = 0;
         for (request, count) in requests.iter().zip(counts) {
             let Some(own) = rest.split_off(..count) else { break };
             let result = match ephemerals.take() {
                 Some(paths) => Ok(Response::Names(paths)),
                 None => self.answer_read(request, own, state.revision).await?,
             };
-            names += result.as_ref().map_or(0, count_names);
             results.push((result, count));
-            if names > BATCH_NAMES_MAX {
-                break;
-            }
         }
         Ok(ReadBatch { state, znodes, results })
     }
 
-    /// Reads nothing older than the client has seen. A replica that is behind must first catch up with the leader.
-    async fn read_current(
-        &self,
-        lookups: &[ZnodeLookup<'_>],
-        required: usize,
-        is_linearizable: bool,
-    ) -> Result<(TreeState, Vec<Option<StoredZnode>>), Failure> {
-        let is_current = |state: &TreeState| {
-            state.incarnation == self.session.incarnation && state.revision >= self.session.floor
-        };
-        if !is_linearizable {
-            match read_znodes(&self.endpoint.stale_tree, lookups, required).await {
-                Ok(read) if is_current(&read.0) => return Ok(read),
-                Ok(_) | Err(TreeError::Refused(TreeRefusal::NoTree | TreeRefusal::NotServing)) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        let read = Box::pin(read_znodes(&self.endpoint.tree, lookups, required)).await?;
-        if is_current(&read.0) { Ok(read) } else { Err("the tree was restored or imported".into()) }
-    }
-
     async fn read_ephemerals(&self, prefix: &str) -> Result<Vec<String>, TreeError> {
-        let keys = self.endpoint.tree.lease_keys(self.session.id).await?;
+        let keys = self.endpoint.tree.lease_keys(self.session).await?;
         let paths = keys.iter().filter_map(|key| match ZnodeKey::parse(key)? {
             ZnodeKey::Data(path) => {
                 Some(path).filter(|path| prefix.trim().is_empty() || path.starts_with(prefix))
@@ -243,10 +234,6 @@ impl SessionReader<'_> {
         let Some(found) = found else { return Ok(Err(ErrorCode::NO_NODE)) };
         let (znode, stat, tree) = (&found.znode, found.stat(), &self.endpoint.stale_tree);
         let may = |permissions| znode.permits(self.credentials, permissions);
-        let children = async || match znode.directory.children {
-            0 => Ok(Vec::new()),
-            count => Box::pin(read_children(tree, (path, revision), "", count as usize)).await,
-        };
         Ok(Ok(match request {
             Request::GetAcl { .. } if may(Permissions::READ | Permissions::ADMIN) => {
                 Response::Acl(display_acl(&znode.directory.acl, may(Permissions::ADMIN)), stat)
@@ -256,8 +243,8 @@ impl SessionReader<'_> {
                 let is_null = znode.attributes.is_null && found.data.is_empty();
                 Response::Data((!is_null).then(|| found.data.clone()), stat)
             }
-            Request::GetChildren { .. } => Response::Names(children().await?),
-            Request::GetChildren2 { .. } => Response::Children(children().await?, stat),
+            Request::GetChildren { .. } => Response::Names(Vec::new()),
+            Request::GetChildren2 { .. } => Response::Children(Vec::new(), stat),
             Request::GetAllChildrenNumber { .. } => {
                 Response::Number(Box::pin(count_descendants(tree, path, revision)).await? as i32)
             }
@@ -266,21 +253,32 @@ impl SessionReader<'_> {
     }
 }
 
-fn count_names(response: &Response) -> usize {
-    match response {
-        Response::Names(names) | Response::Children(names, _) => names.len(),
-        Response::Multi(results) => results.iter().flatten().map(|(_, response)| count_names(response)).sum(),
-        _ => 0,
+/// One for each list of children in the reply to `request`.
+fn requested_listings<'a>(
+    request: &'a Request,
+    znodes: &[Option<StoredZnode>],
+    state: &TreeState,
+    credentials: &Credentials,
+) -> Vec<Listing<'a>> {
+    let mut listings = Vec::new();
+    for (operation, found) in request.operations().iter().zip(znodes) {
+        if matches!(operation, Request::GetChildren { .. } | Request::GetChildren2 { .. })
+            && let Some((path, StoredZnode { znode, .. })) = read_path(operation).zip(found.as_ref())
+            && znode.permits(credentials, Permissions::READ)
+        {
+            listings.push(Listing {
+                path,
+                incarnation: state.incarnation,
+                revision: state.revision,
+                children_revision: znode.children_revision(),
+                children: znode.directory.children,
+            });
+        }
     }
+    listings
 }
 
 fn add_lookups<'a>(request: &'a Request, lookups: &mut Vec<ZnodeLookup<'a>>) {
-    if let Request::SetWatches { data, exist, child, .. } | Request::SetWatches2 { data, exist, child, .. } =
-        request
-    {
-        let paths = data.iter().chain(exist).chain(child);
-        lookups.extend(paths.map(|path| ZnodeLookup { path, at: None, has_data: false }));
-    }
     lookups.extend(request.operations().iter().filter_map(|operation| {
         let has_data = matches!(operation, Request::GetData { .. });
         Some(ZnodeLookup { path: read_path(operation)?, at: None, has_data })

@@ -35,7 +35,7 @@ impl ClientConnection<'_> {
     pub(super) async fn answer_writes(&mut self, queue: &[QueuedRequest]) -> Result<(), Failure> {
         let now_ms = self.endpoint.host.cluster_time().await?.agreed_unix_ms().cast_signed();
         let (ticket, credentials, requests) =
-            (self.session.ticket(), self.credentials.clone(), self.compile(queue));
+            (self.link.session.ticket(), self.credentials.clone(), self.compile(queue));
         let count = requests.len();
         let command = TreeCommand::Znodes(ZnodeCommand::Write { ticket, credentials, now_ms, requests });
         let outcome = match self.endpoint.tree.execute(&command).await {
@@ -45,7 +45,7 @@ impl ClientConnection<'_> {
                 return Ok(());
             }
             Err(error) if is_out_of_room(&error) => {
-                return self.reply(&queue[0], self.session.floor, Err(ErrorCode::QUOTA_EXCEEDED)).await;
+                return self.reply(&queue[0], self.link.session.floor, Err(ErrorCode::QUOTA_EXCEEDED)).await;
             }
             outcome => ZnodeBatchOutcome::decode(outcome?),
         };
@@ -108,7 +108,7 @@ impl ClientConnection<'_> {
         }
         let (state, znodes) =
             Box::pin(read_znodes(&self.endpoint.stale_tree, &lookups, lookups.len())).await?;
-        if state.incarnation == self.session.incarnation {
+        if state.incarnation == self.link.session.incarnation {
             Ok(znodes)
         } else {
             Err("the tree was restored or imported".into())
