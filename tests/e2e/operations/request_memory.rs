@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tests::{Cluster, rounds};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use workloads::Workloads;
 
 const LIMIT_BYTES: u64 = 512 << 20;
@@ -18,6 +18,9 @@ const LIMIT_BYTES: u64 = 512 << 20;
 /// The least number of puts beside each crowd, and the pause after each.
 const PUTS_MIN: usize = 20;
 const PUT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Prompt clients queue behind slow ones, so those speed up after this time. Stalled ones have been evicted by then.
+const SLOW_PHASE_MAX: Duration = Duration::from_secs(15);
 
 /// Prompt, slow and stalled clients of every service keep a node within its memory limit, and so do ten times as many. Puts
 /// succeed meanwhile, and each request completes or is refused with a reason.
@@ -44,7 +47,7 @@ async fn readers_stay_within_the_memory_limit() {
     assert!(cluster.cli().text("status").await.contains("REQUEST MEMORY"));
 }
 
-/// Slow and stalled clients stay until the prompt ones are done. Returns a line of counts for each reader.
+/// Slow and stalled clients stay until the prompt ones are done, or for [`SLOW_PHASE_MAX`]. Returns counts for each reader.
 async fn run_crowd(cluster: &Cluster, workloads: &Workloads, clients_per_pace: usize) -> String {
     let (end, is_over) = watch::channel(false);
     let evictions_before = evictions(cluster).await;
@@ -55,12 +58,15 @@ async fn run_crowd(cluster: &Cluster, workloads: &Workloads, clients_per_pace: u
             common::task::spawn(async move { (reader.name, pace, reader.run(pace, is_over).await) })
         }))
     });
-    let mut puts = 0;
+    let (mut puts, began) = (0, Instant::now());
     while puts < PUTS_MIN || !prompt.iter().all(|client| client.is_finished()) {
         // A long timeout, because the readers also take the CPUs.
         cluster.api(1).call("PUT /v1/kv/probe?timeout=50000", "p".repeat(256 << 10)).await;
         workloads.publish().await;
         puts += 1;
+        if began.elapsed() >= SLOW_PHASE_MAX {
+            end.send_replace(true);
+        }
         sleep(PUT_INTERVAL).await;
     }
     end.send_replace(true);

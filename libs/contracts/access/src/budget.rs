@@ -202,6 +202,23 @@ impl Reservation {
         Ok(())
     }
 
+    /// Counts data that exists already and cannot be read again. It takes no turn and needs no room, so others wait in its place.
+    ///
+    /// # Errors
+    /// [`MemoryError`] if the whole budget is overdrawn.
+    #[doc(hidden)]
+    pub fn charge(&mut self, more: usize) -> Result<(), MemoryError> {
+        let (claim, mut ledger) = (self.claim(more), self.budget.lock_ledger());
+        if !ledger.may_overdraw() {
+            drop(ledger);
+            return self.try_grow(more);
+        }
+        ledger.grant_at_once(claim, &self.holder);
+        drop(ledger);
+        self.take_grant(claim);
+        Ok(())
+    }
+
     /// Makes it at least `units` without waiting. It grows to a multiple of `step`, so that most calls take no lock.
     ///
     /// # Errors

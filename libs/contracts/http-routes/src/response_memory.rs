@@ -125,28 +125,19 @@ impl ResponseMemory {
         Ok(ReservedBody::attach(response, memory))
     }
 
-    /// Counts each large frame of a stream. A frame that finds no room waits, so streams should share their large frames.
+    /// Counts each large frame of a stream at once, which holds back the reads for further frames. The stream fails only if the
+    /// whole budget is overdrawn.
     pub fn count_frames(&self, holder: &BudgetHolder, body: Body) -> Body {
-        let (memory, holder) = (self.clone(), holder.clone());
-        Body::from_stream(
-            body.into_data_stream().then(move |data| memory.clone().count_frame(holder.clone(), data)),
-        )
-    }
-
-    async fn count_frame(
-        self,
-        holder: BudgetHolder,
-        data: Result<Bytes, axum::Error>,
-    ) -> Result<Bytes, axum::Error> {
-        let data = data?;
-        if data.len() <= UNCOUNTED_BYTES_MAX {
-            return Ok(data);
-        }
-        let memory = match self.reserve_if_free(&holder, None, data.len()) {
-            Some(memory) => memory,
-            None => self.reads.with_holder(&holder).reserve(data.len()).await.map_err(axum::Error::new)?,
-        };
-        Ok(Bytes::from_owner(memory.attach_to(data)))
+        let account = self.reads.with_holder(holder);
+        Body::from_stream(body.into_data_stream().map(move |data| -> Result<Bytes, axum::Error> {
+            let data = data?;
+            if data.len() <= UNCOUNTED_BYTES_MAX {
+                return Ok(data);
+            }
+            let mut memory = account.empty();
+            memory.charge(data.len()).map_err(axum::Error::new)?;
+            Ok(Bytes::from_owner(memory.attach_to(data)))
+        }))
     }
 }
 
@@ -287,19 +278,25 @@ mod tests {
         assert_eq!(axum::body::to_bytes(body, 2 * MIB).await.unwrap().len(), MIB + 1);
     }
 
-    /// Large readers leave room for small ones and for writers, a refused write has an unknown outcome, and a stream waits.
+    /// Large readers leave room for small ones and for writers, a refused write has an unknown outcome, and streams overdraw
+    /// within a bound.
     #[tokio::test(start_paused = true)]
     async fn readers_exclude_only_large_readers() {
-        let (memory, holder, others) = exhausted();
+        let (memory, holder, _others) = exhausted();
         let refusal = |bytes, outcome| {
             memory.try_reserve(&holder, None, bytes, outcome).err().map(|error| error.outcome)
         };
         assert_eq!(refusal(SMALL_BYTES_MAX, FailureOutcome::None), None);
         assert_eq!(refusal(MIB, FailureOutcome::Unknown), None);
         assert_eq!(refusal(4 * MIB, FailureOutcome::Unknown), Some(FailureOutcome::Unknown));
-        let mut stream = pin!(axum::body::to_bytes(memory.count_frames(&holder, vec![7; MIB].into()), MIB));
-        assert!((&mut stream).now_or_never().is_none());
-        drop(others);
-        assert!(stream.await.is_ok());
+        let frames = [(); 3].map(|()| {
+            memory
+                .count_frames(&holder, vec![7; 4 * MIB].into())
+                .into_data_stream()
+                .next()
+                .now_or_never()
+                .flatten()
+        });
+        assert!(matches!(frames, [Some(Ok(_)), Some(Ok(_)), Some(Err(_))]));
     }
 }

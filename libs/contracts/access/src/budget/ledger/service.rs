@@ -93,7 +93,7 @@ impl Ledger {
             return self.dequeue(class, ticket);
         }
         if let Some((finish_time, ticket, claim)) = self.first_in_turn(class)
-            && self.has_room(claim, &self.held)
+            && self.has_room_for_waiter(claim, &self.held)
         {
             self.queues[class].advance_to(finish_time);
             return self.dequeue(class, ticket);
