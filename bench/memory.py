@@ -57,13 +57,8 @@ def compare(what: str, ours: Callable[[], float], baseline: Callable[[], float])
     print(f"{what}: {first:,.1f} against {second:,.1f}, {median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
 
 
-def metric(cluster: harness.Cluster, node: int, name: str) -> float:
-    lines = harness.fetch("GET", cluster.url("/metrics", node)).decode().splitlines()
-    return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
-
-
 def total(cluster: harness.Cluster, name: str) -> float:
-    return sum(metric(cluster, node, name) for node in cluster.ids)
+    return sum(cluster.metric(node, name) for node in cluster.ids)
 
 
 def drop_page_cache(cluster: harness.Cluster, nodes: list[int]) -> None:
@@ -176,7 +171,7 @@ def measure_keys(cluster: harness.Cluster, small: harness.Cluster, options: argp
             cluster.nodes[node].stop()
             seconds = start_until_ready(cluster, node)
             mib = cluster.nodes[node].memory_bytes("RssAnon") // MIB
-            values = metric(cluster, node, "flotilla_value_memory_bytes") / MIB
+            values = cluster.metric(node, "flotilla_value_memory_bytes") / MIB
             print(f"node {node} is ready {seconds:.1f} s after its start, in {mib} MiB, {values:.0f} of them values")
 
 

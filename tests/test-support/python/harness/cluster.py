@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from .network import is_ok
+from .network import fetch, is_ok
 from .processes import Process, Sandbox
 
 
@@ -86,6 +86,10 @@ class Cluster(Sandbox):
         if not all(is_ok(self.url("/readyz", node)) for node in self.ids):
             return False
         return not self.token_file.exists() or self.try_command("token", "list").returncode == 0
+
+    def metric(self, node: int, name: str) -> float:
+        lines = fetch("GET", self.url("/metrics", node)).decode().splitlines()
+        return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
 
     def try_command(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Runs a command of flotilla against the first node, with the first token if there is one."""
