@@ -16,7 +16,7 @@ pub(crate) struct ConnectionTrust {
     pub(crate) allows_anonymous: bool,
 }
 
-const NO_CERTIFICATE: Refusal = Refusal {
+const NO_CERTIFICATE: Refusal<'_> = Refusal {
     kind: RefusalKind::Certificate,
     source: "etcd",
     reason: "a client presents neither a certificate nor a token",

@@ -20,7 +20,6 @@ struct WholeReadMeter {
 
 struct MeterState {
     memory: Reservation,
-    has_begun: bool,
     has_given_up: bool,
 }
 
@@ -32,7 +31,7 @@ pub(super) async fn read_whole<T>(
     reading: Pin<&mut (dyn Future<Output = Result<T, Status>> + Send + '_)>,
 ) -> Result<Option<(T, Reservation)>, Status> {
     let (account, copies) = (responses.account.clone(), responses.encoding.copies());
-    let state = Mutex::new(MeterState { memory: account.empty(), has_begun: false, has_given_up: false });
+    let state = Mutex::new(MeterState { memory: account.empty(), has_given_up: false });
     let meter = Arc::new(WholeReadMeter { account, copies, bytes_max: copies * bytes_max, state });
     let result = with_scan_meter(meter.clone(), reading).await;
     let mut state = meter.state.lock().await;
@@ -43,25 +42,30 @@ pub(super) async fn read_whole<T>(
 }
 
 impl WholeReadMeter {
-    /// The first page is reported before it is read, and may wait. So may a small key. All else would hold memory meanwhile.
-    async fn grow(&self, memory: &mut Reservation, more: usize, is_first: bool) -> Option<()> {
-        if memory.units() + more > self.bytes_max {
-            return None;
+    /// Only a read that holds nothing waits.
+    async fn grow(&self, memory: &mut Reservation, more: usize) -> bool {
+        if self.grow_at_once(memory, more) {
+            return true;
         }
-        let is_small = more <= self.copies * UNCOUNTED_BYTES_MAX;
-        if is_small && memory.grow_if_free(more) {
-            return Some(());
+        if memory.units() > 0 {
+            return false;
+        }
+        memory.merge(Box::pin(self.account.reserve_without_deadline(more..=more)).await);
+        true
+    }
+
+    fn grow_at_once(&self, memory: &mut Reservation, more: usize) -> bool {
+        if memory.units() + more > self.bytes_max {
+            return false;
+        }
+        if more <= self.copies * UNCOUNTED_BYTES_MAX {
+            return memory.grow_if_free(more);
         }
         // Unlike growth, a new reservation does not pass the queue.
         let mut added = self.account.empty();
-        if !added.grow_if_free(more) {
-            if memory.units() > 0 || !(is_first || is_small) {
-                return None;
-            }
-            added = Box::pin(self.account.reserve_without_deadline(more..=more)).await;
-        }
+        let is_granted = added.grow_if_free(more);
         memory.merge(added);
-        Some(())
+        is_granted
     }
 }
 
@@ -73,10 +77,8 @@ impl ScanMeter for WholeReadMeter {
     ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + Sync + '_>> {
         Box::pin(async move {
             let mut state = self.state.lock().await;
-            let is_first = !std::mem::replace(&mut state.has_begun, true);
             drop(state.memory.split(self.copies * from.saturating_sub(to)));
-            if to > from && self.grow(&mut state.memory, self.copies * (to - from), is_first).await.is_none()
-            {
+            if to > from && !self.grow(&mut state.memory, self.copies * (to - from)).await {
                 state.has_given_up = true;
                 return Err(client_rejection(proto::Error::new(
                     Code::Overloaded,
@@ -85,5 +87,9 @@ impl ScanMeter for WholeReadMeter {
             }
             Ok(())
         })
+    }
+
+    fn grow_if_free(&self, bytes: usize) -> bool {
+        self.state.try_lock().is_ok_and(|mut state| self.grow_at_once(&mut state.memory, self.copies * bytes))
     }
 }
