@@ -3,6 +3,7 @@
 //! The tests share one binary, which compiles the harness once. Timed tests run alone, in `tests/leader_failure.rs`.
 
 mod cluster;
+mod crowds;
 mod docs;
 mod edge;
 mod etcd;

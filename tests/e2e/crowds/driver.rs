@@ -1,0 +1,112 @@
+//! Starts the nodes, takes all clients through each step together, and checks the nodes' memory.
+
+use crate::support::{Api, ClusterExt, Connection, ShapeExt};
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, join_all};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::cell::Cell;
+use std::time::Duration;
+use tests::{Cluster, Shape};
+use tokio::io::BufReader;
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::task::coop::unconstrained;
+use tokio::time::timeout;
+
+const CLIENTS: usize = 1_000;
+const LIMIT_BYTES: u64 = 512 << 20;
+
+/// Enough for the old and the new connections, and for a node's reserves.
+const DESCRIPTORS_MIN: u64 = 4_096;
+
+/// Ends a step that hangs. All clients share the CPUs with unoptimised nodes.
+const STEP_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// `cargo test` runs all tests in one process, whose descriptors may suffice for only one crowd.
+static CROWD_LOCK: Mutex<()> = Mutex::const_new(());
+
+/// The node to which the clients connect.
+#[derive(Clone, Copy)]
+pub enum TargetNode {
+    Single,
+    /// Of the only data group, on three nodes.
+    Follower,
+}
+
+pub struct CrowdCluster {
+    pub cluster: Cluster,
+    /// The target node's HTTP API.
+    pub api: Api,
+    pub api_address: String,
+    /// The target node's port for the service, or else that of its HTTP API.
+    pub address: String,
+    _lock: MutexGuard<'static, ()>,
+}
+
+impl CrowdCluster {
+    /// `service` names a service with a port of its own.
+    pub async fn start(target: TargetNode, service: Option<&str>) -> Self {
+        let lock = CROWD_LOCK.lock().await;
+        raise_descriptor_limit();
+        let nodes = match target {
+            TargetNode::Single => 1,
+            TargetNode::Follower => 3,
+        };
+        let shape = Shape { nodes, ..Shape::default() }.with(&[&format!("memory_bytes_max={LIMIT_BYTES}")]);
+        let mut cluster = Cluster::prepare(&shape);
+        let ports = service.map(|service| cluster.enable(service));
+        cluster.start_all().await;
+        let id = cluster.leader(1).await % u64::from(nodes) + 1;
+        let api_address = cluster.node(id).http().to_owned();
+        let address = ports.map_or_else(|| api_address.clone(), |ports| ports.address(id as u16 - 1));
+        Self { api: cluster.api(id), cluster, api_address, address, _lock: lock }
+    }
+
+    /// Runs `read` on all connections at once. Panics if a node has ever exceeded its limit.
+    pub async fn serve<C>(&self, step: &str, connections: Vec<C>, read: impl AsyncFn(C)) {
+        run_step(step, connections.into_iter().map(|connection| read(connection).boxed_local()).collect())
+            .await;
+        for node in self.cluster.nodes() {
+            let peak = node.peak_memory_bytes();
+            eprintln!("{step:.60}: n{} has a peak of {} MiB", node.id(), peak >> 20);
+            assert!(peak <= LIMIT_BYTES, "n{} took {} MiB", node.id(), peak >> 20);
+        }
+    }
+}
+
+/// Opens all clients' connections at once. `open` gets the client's number.
+pub async fn connect_all<C>(open: impl AsyncFn(usize) -> C) -> Vec<C> {
+    run_step("connect", (0..CLIENTS).map(|client| open(client).boxed_local()).collect()).await
+}
+
+/// Opens all connections, drops them, and opens them again.
+pub async fn reconnect_all<C>(open: impl AsyncFn(usize) -> C) -> Vec<C> {
+    drop(connect_all(&open).await);
+    connect_all(&open).await
+}
+
+/// Makes one attempt.
+pub async fn open_socket(address: &str) -> TcpStream {
+    let socket = TcpStream::connect(address).await.expect("the node accepts the connection");
+    socket.set_nodelay(true).expect("an open socket");
+    socket
+}
+
+/// [`open_socket`] for a protocol of long lines.
+pub async fn open_lines(address: &str) -> Connection {
+    Connection(BufReader::with_capacity(64 << 10, open_socket(address).await))
+}
+
+async fn run_step<T>(step: &str, clients: Vec<LocalBoxFuture<'_, T>>) -> Vec<T> {
+    let finished = Cell::new(0);
+    let clients = clients.into_iter().map(|client| client.inspect(|_| finished.set(finished.get() + 1)));
+    // The clients share one task. With tokio's budget for a task, most of their polls would do nothing.
+    let outputs = timeout(STEP_TIMEOUT, unconstrained(join_all(clients))).await;
+    outputs.unwrap_or_else(|_| panic!("{step}: only {} of {CLIENTS} clients finished", finished.get()))
+}
+
+fn raise_descriptor_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    assert!(maximum.is_none_or(|limit| limit >= DESCRIPTORS_MIN), "raise `ulimit -Hn` to {DESCRIPTORS_MIN}");
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("the hard limit allows it");
+}

@@ -1,0 +1,81 @@
+//! Consul's keys, the registry and DNS.
+
+use super::driver::{CrowdCluster, TargetNode, open_socket, reconnect_all};
+use super::http_clients::{HttpConnection, PendingResponse, get_all, read_to_end};
+use super::payload::{ITEM_BYTES, ITEMS, PAYLOAD_BYTES, PayloadCounter, filler};
+use crate::support::{Api, until};
+use serde_json::json;
+use std::ops::Range;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+/// Consul sends values in base64, where these bytes are `++++`.
+const CONSUL_FILLER: [u8; 3] = [0xfb, 0xef, 0xbe];
+const CONSUL_COUNTER: PayloadCounter = PayloadCounter::WHOLE.with_byte(b'+');
+
+async fn put_consul_keys(nodes: &CrowdCluster, items: Range<usize>) {
+    let (consul, value) = (Api::new(&nodes.address), CONSUL_FILLER.repeat(ITEM_BYTES / 4));
+    for item in items {
+        consul.call(&format!("PUT /v1/kv/big/{item}"), &value).await;
+    }
+}
+
+/// Every Consul client gets all keys of a prefix.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_list_consul_keys() {
+    let nodes = CrowdCluster::start(TargetNode::Single, Some("consul")).await;
+    put_consul_keys(&nodes, 0..ITEMS).await;
+    get_all(&nodes, "/v1/kv/big/?recurse", CONSUL_COUNTER).await;
+}
+
+/// One write ends all blocking queries, and each gets all keys of its prefix.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_block_on_consul_keys() {
+    let nodes = CrowdCluster::start(TargetNode::Single, Some("consul")).await;
+    put_consul_keys(&nodes, 1..ITEMS).await;
+    let listing = Api::new(&nodes.address).call("GET /v1/kv/big/?recurse", "").await;
+    let path = format!("/v1/kv/big/?recurse&wait=10m&index={}", listing.header("x-consul-index"));
+    let queries = reconnect_all(async |_| HttpConnection::open(&nodes.address).await.get(&path)).await;
+    let read = async |query: PendingResponse| read_to_end(query.body().await, CONSUL_COUNTER).await;
+    tokio::join!(nodes.serve(&path, queries, read), put_consul_keys(&nodes, 0..1));
+}
+
+/// Every client gets all instances of a service.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_list_the_registry() {
+    const INSTANCES: usize = 16;
+    let nodes = CrowdCluster::start(TargetNode::Single, None).await;
+    let meta = json!({"notes": filler(PAYLOAD_BYTES / INSTANCES)});
+    for id in 0..INSTANCES {
+        let instance = json!({"address": "127.0.0.1", "port": 80, "ttl_ms": 0, "meta": meta});
+        nodes.api.retry(&format!("PUT /v1/registry/big/{id}"), instance).await;
+    }
+    get_all(&nodes, "/v1/registry/big", PayloadCounter::WHOLE).await;
+}
+
+/// Every resolver gets all SRV records over TCP. DNS limits a response to 64 KiB, so together these stay below the memory limit.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_resolve_a_service() {
+    const INSTANCES: u16 = 200;
+    let nodes = CrowdCluster::start(TargetNode::Single, Some("dns")).await;
+    for id in 0..INSTANCES {
+        let instance =
+            json!({"address": format!("a{id:060}.b{id:060}.c{id:060}.test"), "port": 80, "ttl_ms": 0});
+        nodes.api.retry(&format!("PUT /v1/registry/big/{id}"), instance).await;
+    }
+    until("DNS has all instances", async || {
+        count_srv_records(open_socket(&nodes.address).await).await == INSTANCES
+    })
+    .await;
+    let sockets = reconnect_all(async |_| open_socket(&nodes.address).await).await;
+    nodes.serve("SRV", sockets, async |socket| assert_eq!(count_srv_records(socket).await, INSTANCES)).await;
+}
+
+async fn count_srv_records(mut socket: TcpStream) -> u16 {
+    const QUERY: &[u8] = b"\0\x07\0\0\0\x01\0\0\0\0\0\0\x03big\x07service\x06consul\0\0\x21\0\x01";
+    let frame = [&(QUERY.len() as u16).to_be_bytes()[..], QUERY].concat();
+    socket.write_all(&frame).await.expect("the connection is open");
+    let mut response = vec![0; socket.read_u16().await.expect("a response").into()];
+    socket.read_exact(&mut response).await.expect("a whole response");
+    u16::from_be_bytes([response[6], response[7]])
+}

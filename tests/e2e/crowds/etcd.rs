@@ -1,0 +1,138 @@
+//! Lists and watches over etcd's gRPC, and lists of its tree over HTTP.
+
+use super::driver::{CrowdCluster, TargetNode, open_socket, reconnect_all};
+use super::http_clients::get_all;
+use super::payload::{ITEM_BYTES, ITEMS, PayloadCounter, filler};
+use crate::support::{ClusterExt, until_some};
+use bytes::Bytes;
+use client::tree::Tree;
+use h2::client::SendRequest;
+use h2::{RecvStream, SendStream};
+use hyper::Request;
+
+const RANGE: &str = "/etcdserverpb.KV/Range";
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+/// Requests for the keys from `k` to `l`.
+const LIST_PREFIX: &[u8] = b"\x0a\x01k\x12\x01l";
+const WATCH_FROM_NOW: &[u8] = b"\x0a\x06\x0a\x01k\x12\x01l";
+const WATCH_FROM_REVISION_2: &[u8] = b"\x0a\x08\x0a\x01k\x12\x01l\x18\x02";
+
+const WINDOW_BYTES: u32 = 256 << 10;
+
+/// A gRPC call that counts the payload in its responses.
+struct GrpcCall {
+    _requests: SendStream<Bytes>,
+    responses: RecvStream,
+    counter: PayloadCounter,
+    last_piece: Bytes,
+}
+
+impl GrpcCall {
+    async fn start(sender: SendRequest<Bytes>, path: &str, message: &[u8]) -> Self {
+        let head =
+            Request::post(format!("http://127.0.0.1{path}")).header("content-type", "application/grpc");
+        let mut sender = sender.ready().await.expect("the connection is open");
+        let (response, mut requests) =
+            sender.send_request(head.body(()).expect("it is valid"), false).expect("it is open");
+        let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
+        requests.send_data(frame.into(), path != WATCH).expect("it is open");
+        let (head, responses) = response.await.expect("a response").into_parts();
+        assert!(!head.headers.contains_key("grpc-status"), "{head:?}");
+        Self { _requests: requests, responses, counter: PayloadCounter::WHOLE, last_piece: Bytes::new() }
+    }
+
+    /// Returns false at the end of a successful call.
+    async fn read_piece(&mut self) -> bool {
+        let Some(piece) = self.responses.data().await else {
+            let trailers = self.responses.trailers().await.expect("it ends well").expect("a status");
+            assert_eq!(trailers["grpc-status"], "0", "{trailers:?}");
+            return false;
+        };
+        self.last_piece = piece.expect("the stream is open");
+        self.responses.flow_control().release_capacity(self.last_piece.len()).expect("it was received");
+        self.counter.count(&self.last_piece);
+        true
+    }
+
+    async fn read_to_end(mut self) {
+        while self.read_piece().await {}
+        self.counter.assert_complete(&self.last_piece);
+    }
+
+    async fn read_events(mut self) {
+        while !self.counter.is_complete() && self.read_piece().await {}
+        self.counter.assert_complete(&self.last_piece);
+    }
+}
+
+async fn connect(address: &str) -> SendRequest<Bytes> {
+    let mut builder = h2::client::Builder::new();
+    builder
+        .initial_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .max_frame_size(WINDOW_BYTES);
+    let (sender, connection) = builder.handshake(open_socket(address).await).await.expect("it speaks HTTP/2");
+    common::task::spawn(connection);
+    sender
+}
+
+async fn open_tree(nodes: &CrowdCluster) -> Tree {
+    let tree = nodes.cluster.patient_client().await.tree("etcd").expect("a valid name");
+    until_some("the cluster has trees", async || tree.put("a", "").await.ok()).await;
+    tree
+}
+
+async fn put_keys(tree: &Tree) {
+    for item in 0..ITEMS {
+        let (key, value) = (format!("k{item}"), filler(ITEM_BYTES));
+        tree.put(&key, &value).await.expect("the write succeeds");
+    }
+}
+
+async fn list_at(target: TargetNode) {
+    let nodes = CrowdCluster::start(target, Some("etcd")).await;
+    put_keys(&open_tree(&nodes).await).await;
+    let senders = reconnect_all(async |_| connect(&nodes.address).await).await;
+    let list = async |sender| GrpcCall::start(sender, RANGE, LIST_PREFIX).await.read_to_end().await;
+    nodes.serve("list", senders, list).await;
+}
+
+/// Every client gets all keys of a range.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_list_a_range() {
+    list_at(TargetNode::Single).await;
+}
+
+/// Every client of a follower gets all keys of a range.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_list_a_range_at_a_follower() {
+    list_at(TargetNode::Follower).await;
+}
+
+/// Every watcher gets all events as they happen, and again when it resumes before them.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_watch_a_range_at_a_follower() {
+    let nodes = CrowdCluster::start(TargetNode::Follower, Some("etcd")).await;
+    let tree = open_tree(&nodes).await;
+    let watches = reconnect_all(async |_| {
+        let mut watch = GrpcCall::start(connect(&nodes.address).await, WATCH, WATCH_FROM_NOW).await;
+        assert!(watch.read_piece().await, "the node confirms the watch");
+        watch
+    })
+    .await;
+    tokio::join!(nodes.serve("live watch", watches, GrpcCall::read_events), put_keys(&tree));
+
+    let senders = reconnect_all(async |_| connect(&nodes.address).await).await;
+    let resume =
+        async |sender| GrpcCall::start(sender, WATCH, WATCH_FROM_REVISION_2).await.read_events().await;
+    nodes.serve("resumed watch", senders, resume).await;
+}
+
+/// Every client of the HTTP API gets all keys of a tree's prefix.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_list_a_tree_over_http() {
+    let nodes = CrowdCluster::start(TargetNode::Single, None).await;
+    put_keys(&open_tree(&nodes).await).await;
+    get_all(&nodes, "/v1/trees/etcd/keys?prefix=k", PayloadCounter::WHOLE).await;
+}
