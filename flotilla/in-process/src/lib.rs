@@ -21,7 +21,7 @@ use traces::Tracer;
 /// Timeout for creating a space.
 const CREATE_SPACE_TIMEOUT: Duration = Duration::from_secs(5);
 
-const TOO_MANY_WATCHES: Refusal = Refusal {
+const TOO_MANY_WATCHES: Refusal<'static> = Refusal {
     kind: RefusalKind::Watch,
     source: "watches",
     reason: "the services of this node hold too many watches",

@@ -74,7 +74,7 @@ const LISTED_SHARDS_PER_QUERY: usize = 8;
 /// The most watchers per node.
 const WATCHERS_MAX: usize = 100_000;
 
-const TOO_MANY_WATCHERS: Refusal = Refusal {
+const TOO_MANY_WATCHERS: Refusal<'static> = Refusal {
     kind: RefusalKind::Watch,
     source: "watches",
     reason: "the node's limit of watchers is reached",

@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 pub(crate) struct RoutedRequest<'a> {
     pub(crate) route: Arc<CompiledRoute>,
     pub(crate) request: ProxyRequest,
-    caller: &'a ClientInfo,
+    pub(crate) caller: &'a ClientInfo,
     /// The client's address, also behind a trusted proxy.
     pub(crate) address: IpAddr,
     /// Requests with the same key go to the same backend, if the pool hashes.

@@ -18,7 +18,7 @@ use tokio::task::AbortHandle;
 /// The most subscriptions of a connection.
 const SUBSCRIPTIONS_MAX: usize = 10_000;
 
-const TOO_MANY_SUBSCRIPTIONS: Refusal = Refusal {
+const TOO_MANY_SUBSCRIPTIONS: Refusal<'static> = Refusal {
     kind: RefusalKind::Watch,
     source: "pubsub",
     reason: "a connection has reached its limit of subscriptions",

@@ -21,7 +21,7 @@ pub(crate) struct BodyMemory {
     refusals: RefusalLog,
 }
 
-const NO_SHARE: Refusal = Refusal {
+const NO_SHARE: Refusal<'static> = Refusal {
     kind: RefusalKind::Request,
     source: "http bodies",
     reason: "bodies in flight take up all memory set aside for them",

@@ -38,13 +38,13 @@ pub const WAITING_MAX: usize = 64;
 /// How long to wait after the system has refused to accept, for example because file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-const NO_SLOT: Refusal = Refusal {
+const NO_SLOT: Refusal<'static> = Refusal {
     kind: RefusalKind::Connection,
     source: "http",
     reason: "the limit of connections is reached",
     remedy: "raise http.connections_max, and if needed the hard limit of open files",
 };
-const IDLE_EVICTED: Refusal = Refusal {
+const IDLE_EVICTED: Refusal<'static> = Refusal {
     kind: RefusalKind::Eviction,
     reason: "the limit of connections is reached, so idle ones are closed",
     ..NO_SLOT

@@ -185,7 +185,7 @@ fn printable(detail: &dyn Display) -> String {
 mod tests {
     use super::*;
 
-    const FULL: Refusal =
+    const FULL: Refusal<'static> =
         Refusal { kind: RefusalKind::Connection, source: "a", reason: "full", remedy: "raise it" };
 
     /// Every refusal counts. Each cause is logged at once and then at a bounded rate, so a flood of one hides no other.

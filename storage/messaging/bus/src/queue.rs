@@ -79,7 +79,7 @@ impl QueuedMessage {
     }
 }
 
-const SLOW_SUBSCRIBER: Refusal = Refusal {
+const SLOW_SUBSCRIBER: Refusal<'static> = Refusal {
     kind: RefusalKind::Eviction,
     source: "bus messages",
     reason: "a subscriber that fell too far behind is disconnected",

@@ -18,7 +18,7 @@ const NAME_COPIES: usize = 4;
 /// What subscriptions may use on a large node while other requests hold all memory.
 const GUARANTEED_BYTES_MAX: usize = 16 << 20;
 
-const NO_ROOM: Refusal = Refusal {
+const NO_ROOM: Refusal<'static> = Refusal {
     kind: RefusalKind::Watch,
     source: "bus subscriptions",
     reason: "the node has no room for more subscriptions",
