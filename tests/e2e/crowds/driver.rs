@@ -63,6 +63,7 @@ impl CrowdCluster {
     }
 
     /// Runs `read` on all connections at once. Panics if a node has ever exceeded its limit.
+    #[allow(clippy::print_stderr, reason = "the peak is part of the test's output")]
     pub async fn serve<C>(&self, step: &str, connections: Vec<C>, read: impl AsyncFn(C)) {
         run_step(step, connections.into_iter().map(|connection| read(connection).boxed_local()).collect())
             .await;
