@@ -32,6 +32,11 @@ impl ConnectionMemory {
     pub(crate) async fn reserve_output(&mut self, bytes: usize) -> Result<(), MemoryError> {
         self.output.grow_to(bytes.saturating_sub(self.engine_replies.held_bytes())).await
     }
+
+    /// The same without waiting; returns whether there is room.
+    pub(crate) fn reserve_output_if_free(&mut self, bytes: usize) -> bool {
+        self.output.try_grow_to(bytes.saturating_sub(self.engine_replies.held_bytes()))
+    }
 }
 
 /// The reply to a command that had no effect, for lack of memory.

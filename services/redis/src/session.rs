@@ -286,12 +286,7 @@ impl RedisSession {
                     self.execute_batch(validated, commands, out).await;
                     return None;
                 }
-                Err(Ok(command)) => {
-                    // Those with a long reply only read, so they can still be refused.
-                    let reply = self.execute_session_command(command).await;
-                    let reserved = self.memory.reserve_output(reply.approximate_bytes()).await;
-                    reserved.map_or_else(memory_error_reply, |()| reply)
-                }
+                Err(Ok(command)) => self.execute_within_memory(&command).await,
                 Err(Err(refusal)) => refusal,
             }
         };
@@ -600,6 +595,21 @@ impl RedisSession {
     async fn watch(&mut self, keys: &[Bytes]) -> CommandResult {
         let watching = self.watched.execute_watch(&self.caller.node.engine, self.caller.db, keys);
         Ok(AuditPrincipal::run_as_principal(self.caller.audit_principal(), watching).await)
+    }
+
+    /// Executes a session command and reserves its reply. Those with a long reply only read, so they wait without it and run again.
+    async fn execute_within_memory(&mut self, command: &[Bytes]) -> Reply {
+        loop {
+            let reply = self.try_execute_session_command(command).await.unwrap_or_else(Reply::from);
+            let bytes = reply.approximate_bytes();
+            if self.memory.reserve_output_if_free(bytes) {
+                return reply;
+            }
+            drop(reply);
+            if let Err(error) = self.memory.reserve_output(bytes).await {
+                return memory_error_reply(error);
+            }
+        }
     }
 
     /// Executes a command about the connection, the node, or all keys.

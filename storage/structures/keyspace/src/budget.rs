@@ -6,7 +6,7 @@
 //! refused afterwards.
 
 use crate::error::CommandError;
-use client::{Code, Error};
+use client::{Code, Error, Range};
 use parking_lot::Mutex;
 use service_host::{
     BudgetHolder, MemoryAccount, MemoryClass, Meter, MeterCharge, RequestMemory, Reservation,
@@ -16,6 +16,12 @@ use std::sync::Arc;
 
 /// A request of up to this size reserves nothing, and works however short memory is. A larger one reserves multiples of it.
 const UNRESERVED_BYTES_MAX: usize = 64 << 10;
+
+/// A read may always fetch this much at a time.
+const FETCH_BYTES_MIN: usize = 16 << 10;
+
+/// What even the shortest record of a page takes once it is decoded.
+const RECORD_BYTES_MIN: u32 = 256;
 
 /// A reply is held once as values and once encoded.
 const REPLY_COPIES: usize = 2;
@@ -123,11 +129,39 @@ impl MemoryMeter {
         is_required: bool,
     ) -> Result<Option<MemoryCharge>, MemoryShortage> {
         let (charge, bytes) = (self.new_charge(), REPLY_COPIES * bytes);
-        let is_busy = |node: &RequestMemory| node.held_bytes() + bytes > node.capacity() / 4;
-        if !is_required && self.0.as_ref().is_some_and(|state| is_busy(&state.lock().caller.0.node)) {
+        if !is_required && self.0.as_ref().is_some_and(|state| state.lock().is_node_busy(bytes)) {
             return Ok(None);
         }
         charge.add(bytes).map(|()| Some(charge))
+    }
+
+    /// Reserves for a read's next fetch before that arrives, and returns how many of the `wanted` bytes it may take. It never
+    /// fails: on a busy node a read fetches little, so a small one ends, and a large one meets a shortage early.
+    pub(crate) fn reserve_fetch(&self, wanted: usize) -> usize {
+        let Some(state) = self.0.as_ref().filter(|_| wanted > FETCH_BYTES_MIN) else { return wanted };
+        let mut state = state.lock();
+        let (held, total) = (state.held_bytes(), state.used_bytes + wanted);
+        if state.is_write
+            || total <= held
+            || ((held > 0 || !state.is_node_busy(total)) && state.grow_if_free(total))
+        {
+            return wanted;
+        }
+        held.saturating_sub(state.used_bytes).max(FETCH_BYTES_MIN)
+    }
+
+    /// Shortens the next page of `range` to what it can [reserve](Self::reserve_fetch).
+    pub(crate) fn fit_page(&self, mut range: Range) -> Range {
+        let bytes = self.reserve_fetch(range.page_bytes as usize) as u32;
+        if bytes < range.page_bytes {
+            (range.page_bytes, range.page_records) =
+                (bytes, range.page_records.min(bytes / RECORD_BYTES_MIN));
+        }
+        range
+    }
+
+    pub(crate) fn is_read(&self) -> bool {
+        self.0.as_ref().is_some_and(|state| !state.lock().is_write)
     }
 
     /// Fails if the request has met a shortage.
@@ -192,14 +226,34 @@ impl MeterState {
         if self.is_write { &self.caller.0.writes } else { &self.caller.0.reads }
     }
 
+    fn held_bytes(&self) -> usize {
+        self.reservation.as_ref().map_or(0, Reservation::units)
+    }
+
+    /// Whether the node has no `bytes` to spare for a request that can do without them.
+    fn is_node_busy(&self, bytes: usize) -> bool {
+        let node = &self.caller.0.node;
+        node.held_bytes() + bytes > node.capacity() / 4
+    }
+
+    /// Grows the reservation to `bytes`. A failure counts as no refusal, because the request goes on to wait.
+    fn grow_if_free(&mut self, bytes: usize) -> bool {
+        let bytes_max = self.account().bytes_max();
+        if bytes > bytes_max {
+            return false;
+        }
+        let more = bytes.next_multiple_of(UNRESERVED_BYTES_MAX).min(bytes_max) - self.held_bytes();
+        let reservation = self.reservation.take().unwrap_or_else(|| self.account().empty());
+        self.reservation.insert(reservation).grow_if_free(more)
+    }
+
     /// Makes the reservation at least `bytes`.
     fn cover(&mut self, bytes: usize) -> Result<(), MemoryShortage> {
-        let held = self.reservation.as_ref().map_or(0, Reservation::units);
-        if self.refused_bytes.is_none() && bytes > held.max(UNRESERVED_BYTES_MAX) {
-            let mut reservation = self.reservation.take().unwrap_or_else(|| self.account().empty());
-            let is_granted = bytes <= self.account().bytes_max()
-                && reservation.try_cover(bytes, UNRESERVED_BYTES_MAX).is_ok();
-            (self.reservation, self.refused_bytes) = (Some(reservation), (!is_granted).then_some(bytes));
+        if self.refused_bytes.is_none()
+            && bytes > self.held_bytes().max(UNRESERVED_BYTES_MAX)
+            && !self.grow_if_free(bytes)
+        {
+            self.refused_bytes = Some(bytes);
         }
         self.refused_bytes.map_or(Ok(()), |_| Err(MemoryShortage))
     }
@@ -298,5 +352,33 @@ mod tests {
         assert!(meter.reserve_replies(17 * MIB).is_err());
         drop(other);
         assert!(meter.wait_for_memory().await.is_ok() && meter.reserve_replies(17 * MIB).is_ok());
+    }
+
+    /// A thousand large reads are all served, none counts as refused, and no large page is in flight without a reservation.
+    #[tokio::test(start_paused = true)]
+    async fn a_crowd_of_reads_waits() {
+        let memory = RequestMemory::for_limit(512 << 20);
+        let fetch_all = async |meter: &MemoryMeter| {
+            let (charge, mut fetched) = (meter.new_charge(), 0);
+            while fetched < 10 * MIB {
+                let bytes =
+                    meter.fit_page(Range { page_bytes: 1 << 20, ..Range::default() }).page_bytes as usize;
+                let held = meter.0.as_ref().unwrap().lock().held_bytes();
+                assert!(bytes == FETCH_BYTES_MIN || fetched + bytes <= held);
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+                charge.add(bytes)?;
+                fetched += bytes;
+            }
+            meter.reserve_replies(fetched)
+        };
+        let read = async || {
+            let meter = MemoryMeter::for_read();
+            while fetch_all(&meter).await.is_err() {
+                meter.wait_for_memory().await.unwrap();
+            }
+        };
+        let reads = (0..1_000).map(|_| ReplyMemory::new(&memory, &BudgetHolder::default()).scope(read()));
+        futures_util::future::join_all(reads).await;
+        assert!(memory.refusals().summaries().is_empty() && memory.take_peak_bytes() <= memory.capacity());
     }
 }

@@ -249,7 +249,12 @@ impl CommandEngine {
             if let Some(error) = Box::pin(self.remove_obstacles(&mut commands)).await? {
                 return Ok(Some(vec![error; count]));
             }
+            let queued_at = Instant::now();
             Box::pin(commands.meter.wait_for_memory()).await?;
+            if commands.meter.is_read() {
+                // The queue for memory must not make a read overdue.
+                commands.arrived_at += queued_at.elapsed();
+            }
             commands.meter.restart();
             commands.script_time_left = BATCHED_SCRIPT_TIME_MAX;
         }

@@ -31,13 +31,16 @@ pub(crate) struct KeyIterator<'a> {
     /// The length of the next page. It doubles up to [`PAGE_RECORDS`].
     page_records: u32,
     is_over: bool,
+    /// Reserves each page.
+    meter: MemoryMeter,
     /// Read when the first deadline is met, so before all later pages.
     pub(crate) time: Option<ClusterTime>,
 }
 
 impl<'a> KeyIterator<'a> {
     pub(crate) fn starting_at(keys: &'a Client, from: Vec<u8>) -> Self {
-        Self { keys, starting_at: from, page_records: PAGE_RECORDS, is_over: false, time: None }
+        let meter = MemoryMeter::for_read();
+        Self { keys, starting_at: from, page_records: PAGE_RECORDS, is_over: false, meter, time: None }
     }
 
     /// Limits the first page to little more than `count` keys.
@@ -64,7 +67,9 @@ impl<'a> KeyIterator<'a> {
             ..Range::default()
         };
         self.page_records = (2 * self.page_records).min(PAGE_RECORDS);
-        let Some(page) = self.keys.scan(range).next_page().await? else { return Ok(None) };
+        let Some(page) = self.keys.scan(self.meter.fit_page(range)).next_page().await? else {
+            return Ok(None);
+        };
         if self.time.is_none() && page.records.iter().any(|record| deadline_of(record).is_some()) {
             let time = *self.time.insert(self.keys.time().await?);
             // The key may have been renewed since the page was read.
@@ -182,6 +187,7 @@ async fn try_scan_keys(
         KeyIterator::starting_at(client, format_hash_prefix(scan.cursor)).with_expected_count(scan.count),
         Vec::new(),
     );
+    walk.meter = meter.clone();
     let (mut seen, mut last, mut bytes) = (0, 0, 0);
     while let Some(keys) = walk.next_page().await? {
         for (key, head, place) in keys {

@@ -27,6 +27,12 @@ const TTL_MS_MAX: u64 = 300 * 24 * 3_600 * 1_000;
 /// The most reads of one command in flight. All services of a node share the client's request slots.
 const CONCURRENT_READS_MAX: usize = 1_024;
 
+/// An estimate of what one of those reads takes while it is in flight.
+const INFLIGHT_READ_BYTES: usize = 2 << 10;
+
+/// A range of up to this many records is a lookup. These are frequent and mostly small, so they are counted only on arrival.
+const LOOKUP_RECORDS_MAX: usize = 32;
+
 /// The page size in bytes if more than [`PAGE_RECORDS`] records are needed.
 const LARGE_PAGE_BYTES: u32 = 1 << 20;
 
@@ -133,7 +139,8 @@ impl RedisStore {
         let (mut readings, mut needs) = (Vec::with_capacity(needs.len()), needs.into_iter());
         while needs.len() > 0 {
             let (mut reads, mut keys) = (Vec::new(), BTreeMap::<u16, Vec<Vec<u8>>>::new());
-            for need in needs.by_ref().take(CONCURRENT_READS_MAX) {
+            let wanted = needs.len().min(CONCURRENT_READS_MAX) * INFLIGHT_READ_BYTES;
+            for need in needs.by_ref().take(memory.meter().reserve_fetch(wanted) / INFLIGHT_READ_BYTES) {
                 match need {
                     ReadRequest::Key((db, key)) if self.key_reads != KeyReadMode::Separate => {
                         keys.entry(db).or_default().push(key)
@@ -184,6 +191,9 @@ impl RedisStore {
     /// such a range is speculative read-ahead, and a command that needs more reads again.
     async fn fetch_one(&self, need: ReadRequest, memory: &MemoryCharge) -> Result<ReadResult, Error> {
         let limit = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let fit_page = |range, count: usize| {
+            if count > LOOKUP_RECORDS_MAX { memory.meter().fit_page(range) } else { range }
+        };
         let mut records = Vec::new();
         let is_cut = match &need {
             ReadRequest::Key(at) => {
@@ -197,7 +207,8 @@ impl RedisStore {
                 let mut range = Range { start: from.clone().into(), page_bytes, ..Range::prefix(prefix) };
                 loop {
                     range.page_records = limit(*count - records.len());
-                    let Some(page) = self.database_client(*db).scan(range.clone()).next_page().await? else {
+                    let next = fit_page(range.clone(), *count);
+                    let Some(page) = self.database_client(*db).scan(next).next_page().await? else {
                         break false;
                     };
                     append_page(&mut records, page.records, memory)?;
@@ -210,7 +221,8 @@ impl RedisStore {
             ReadRequest::Before { db, prefix, before, count } => {
                 let mut cursor = before.clone();
                 loop {
-                    let left = limit(*count - records.len());
+                    let rest = Range { page_records: limit(*count - records.len()), ..Range::default() };
+                    let left = fit_page(rest, *count).page_records;
                     let page = self.database_client(*db).last(prefix, cursor.as_deref(), left).await?;
                     append_page(&mut records, page.records, memory)?;
                     cursor = page.cursor.map(|cursor| cursor.to_vec());
