@@ -4,7 +4,7 @@ use crate::event::RoomEvent;
 use parking_lot::Mutex;
 use service_bus_engine::{SubscriptionPermit, SubscriptionQuota};
 use service_host::Right;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -21,6 +21,8 @@ pub(crate) struct RoomEventCache {
     events: Mutex<VecDeque<Arc<RoomEvent>>>,
     /// The number of the last event; `None` until it is known.
     watch_last_number: watch::Sender<Option<u64>>,
+    /// The members, and the count of presence changes that they include.
+    members: Mutex<(Option<u64>, Arc<BTreeSet<String>>)>,
     _permit: SubscriptionPermit,
     /// Covers the events beyond [`CACHED_BYTES_MIN`].
     growth: Mutex<Option<SubscriptionPermit>>,
@@ -32,6 +34,7 @@ impl RoomEventCache {
             room: room.to_owned(),
             events: Mutex::default(),
             watch_last_number: watch::Sender::new(None),
+            members: Mutex::default(),
             _permit: permit,
             growth: Mutex::default(),
         }
@@ -39,6 +42,23 @@ impl RoomEventCache {
 
     pub(crate) fn watch_last_number(&self) -> watch::Receiver<Option<u64>> {
         self.watch_last_number.subscribe()
+    }
+
+    /// The members after so many `changes` of presence. Only the first session that asks calls `list`, and all share the result.
+    pub(crate) fn members_after(
+        &self,
+        changes: u64,
+        list: impl FnOnce() -> BTreeSet<String>,
+    ) -> Arc<BTreeSet<String>> {
+        let mut members = self.members.lock();
+        if members.0 < Some(changes) {
+            let people = list();
+            members.0 = Some(changes);
+            if *members.1 != people {
+                members.1 = Arc::new(people);
+            }
+        }
+        members.1.clone()
     }
 
     /// The event after a number, if it is cached.
@@ -85,5 +105,15 @@ mod tests {
         let _others = quota.admit(Right::Write, 9 << 20, 0).unwrap();
         cache.append_events(vec![event(51)], 51, &quota);
         assert!(cache.event_after(49).is_none() && cache.event_after(50).is_some());
+    }
+
+    /// Sessions share one list of members until it changes.
+    #[test]
+    fn members_are_shared() {
+        let cache = RoomEventCache::new("a", SubscriptionQuota::default().admit(Right::Write, 0, 0).unwrap());
+        let members = |changes, nick: &str| cache.members_after(changes, || [nick.to_owned()].into());
+        let first = members(1, "ann");
+        assert!(Arc::ptr_eq(&first, &members(1, "bob")) && Arc::ptr_eq(&first, &members(2, "ann")));
+        assert!(members(3, "bob").contains("bob"));
     }
 }

@@ -58,7 +58,7 @@ pub(crate) enum ChatNotification {
     /// A room's current members.
     Members {
         room: String,
-        people: BTreeSet<String>,
+        people: Arc<BTreeSet<String>>,
     },
     Typing {
         room: String,
@@ -322,7 +322,8 @@ async fn forward_room_updates(
                     continue;
                 }
             }
-            let people = rooms.presence.room_members(&room);
+            let count = *changes.borrow();
+            let people = feed.members_after(count, || rooms.presence.room_members(&room));
             if known.as_ref() != Some(&people) {
                 known = Some(people.clone());
                 if notifier.send(ChatNotification::Members { room: room.clone(), people }).await.is_err() {

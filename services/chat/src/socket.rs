@@ -126,7 +126,7 @@ fn problem_to_json(problem: &Problem) -> Value {
 fn notification_to_json(notification: &ChatNotification) -> Value {
     match notification {
         ChatNotification::Event(event) => json!(**event),
-        ChatNotification::Members { room, people } => json!({"here": room, "people": people}),
+        ChatNotification::Members { room, people } => json!({"here": room, "people": **people}),
         ChatNotification::Typing { room, nick } => json!({"typing": room, "who": nick}),
         ChatNotification::Private { room, nick } => json!({"private": room, "who": nick}),
         ChatNotification::Banned { room } => json!({"banned": room}),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use client::ClusterTime;
-use service_host::{MemoryAccount, Reservation};
+use service_host::{MemoryAccount, Problem, Reservation};
 use std::time::Duration;
 
 /// Messages with the same stamp within this time are published once.
@@ -105,6 +105,25 @@ pub(crate) fn hold_payloads(
     Ok(())
 }
 
+/// Reads one message, whose payload then holds its memory. If none is free, it waits without the payload and reads again.
+pub(crate) async fn read_within_memory<F: Future<Output = Result<Option<Bytes>, Problem>>>(
+    account: &MemoryAccount,
+    read: impl Fn() -> F,
+) -> Result<Option<TopicLogEntry>, Problem> {
+    let mut memory = account.empty();
+    loop {
+        let Some(payload) = read().await? else { return Ok(None) };
+        let missing = payload.len().saturating_sub(memory.units());
+        if payload.len() <= SMALL_PAGE_BYTES_MAX || memory.grow_if_free(missing) {
+            let mut entry = TopicLogEntry { payload, ..TopicLogEntry::default() };
+            hold_payloads(std::slice::from_mut(&mut entry), account, Some(memory))?;
+            return Ok(Some(entry));
+        }
+        drop(payload);
+        memory.grow(missing).await.map_err(proto::Error::from)?;
+    }
+}
+
 /// Parses a decimal number.
 pub(crate) fn parse_integer(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
@@ -127,5 +146,15 @@ mod tests {
         );
         page.pop();
         assert_eq!(account.held_bytes(), 20_000);
+    }
+
+    /// A retained message waits for its memory.
+    #[tokio::test]
+    async fn a_single_message_waits() {
+        let account = RequestMemory::with_capacity(100_000).account("test", MemoryClass::Read);
+        let others = account.try_reserve(70_000).unwrap();
+        let read = read_within_memory(&account, || async { Ok(Some(vec![0; 20_000].into())) });
+        let (entry, ()) = tokio::join!(read, async { drop(others) });
+        assert_eq!((account.held_bytes(), entry.unwrap().unwrap().payload.len()), (20_000, 20_000));
     }
 }

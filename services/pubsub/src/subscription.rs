@@ -6,7 +6,7 @@
 use crate::address::TopicAddress;
 use crate::delivery::SubscriptionEvent;
 use crate::group::ConsumerGroupMember;
-use crate::message::{TopicLogEntry, hold_payloads};
+use crate::message::read_within_memory;
 use crate::outbox::SubscriberOutbox;
 use crate::permission::service_right;
 use crate::request::SubscribeRequest;
@@ -207,10 +207,10 @@ impl Subscription {
     }
 
     async fn retained_event(&self) -> Result<Option<SubscriptionEvent>, Problem> {
-        let Some(payload) = self.topics.retained_message(&self.wanted.name).await? else { return Ok(None) };
-        let mut entry = TopicLogEntry { payload, ..TopicLogEntry::default() };
-        hold_payloads(std::slice::from_mut(&mut entry), &self.outbox.memory, None)?;
-        Ok(Some(SubscriptionEvent::from_entry(&self.wanted.name, entry)))
+        let entry =
+            read_within_memory(&self.outbox.memory, || self.topics.retained_message(&self.wanted.name))
+                .await?;
+        Ok(entry.map(|entry| SubscriptionEvent::from_entry(&self.wanted.name, entry)))
     }
 
     /// Takes what has made `subscriber` readable.

@@ -230,4 +230,14 @@ mod tests {
         publish(&bus, 20);
         assert!(payload.bytes().is_err());
     }
+
+    /// A burst of small messages fits although a thousand subscribers queue each of them.
+    #[tokio::test]
+    async fn a_crowd_queues_a_burst() {
+        let (_, bus, subscribers) = small_bus(1_000).await;
+        for _ in 0..200 {
+            bus.say(Message { topic: "a".into(), ..Message::default() });
+        }
+        assert!(subscribers.iter().all(|subscriber| drain(subscriber) == (200, 0)));
+    }
 }

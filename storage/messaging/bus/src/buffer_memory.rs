@@ -22,7 +22,7 @@ impl BufferMemory {
         Self { reservation: account.empty() }
     }
 
-    /// Makes room for `bytes` in all, and waits briefly for that.
+    /// Makes room for `bytes` in all, and waits for that.
     ///
     /// # Errors
     /// If the node has no room.
@@ -35,7 +35,7 @@ impl BufferMemory {
 
     /// As [`grow_to`](Self::grow_to), without waiting; returns whether there is room.
     pub fn try_grow_to(&mut self, bytes: usize) -> bool {
-        self.reservation.try_grow(self.missing_bytes(bytes)).is_ok()
+        self.reservation.grow_if_free(self.missing_bytes(bytes))
     }
 
     /// Releases what a buffer of `bytes` does not need.

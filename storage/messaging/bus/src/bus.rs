@@ -3,7 +3,7 @@
 use crate::backlog::{Backlog, EvictableMessageQueue, OutgoingPayload};
 use crate::feed::{OutboundPeerFeed, RemoteSubscription};
 use crate::message::{ForwardedMessage, Message, encode_part};
-use crate::queue::{QueuedMessage, SubscriberQueue};
+use crate::queue::{MessageFanOut, QueuedMessage, SubscriberQueue};
 use crate::quota::SubscriptionQuota;
 use crate::topic_filter::TopicFilter;
 use bytes::Bytes;
@@ -94,11 +94,11 @@ impl Bus {
     pub fn say(&self, message: Message) -> usize {
         let message = message.into_shared();
         let state = self.state.lock();
-        let charge = self.backlog.charge(&message);
+        let mut fan_out = MessageFanOut::new(&self.backlog, &message);
         let (mut count, mut groups) = (0, BTreeMap::<Bytes, Vec<ConsumerGroupTarget>>::new());
         state.for_each_subscription(&message.topic, |wish, queue| match &wish.group {
             None => {
-                queue.push(&wish.interest, &message, &charge);
+                queue.push(fan_out.entry(&wish.interest));
                 count += 1;
             }
             Some(group) => {
@@ -133,7 +133,7 @@ impl Bus {
                 members.retain(|member| !state.is_silent(member));
             }
             match members.swap_remove(rand::random_range(0..members.len())) {
-                ConsumerGroupTarget::Local(queue, interest) => queue.push(&interest, &message, &charge),
+                ConsumerGroupTarget::Local(queue, interest) => queue.push(fan_out.entry(&interest)),
                 ConsumerGroupTarget::Feed(id) => sent
                     .entry(id)
                     .or_insert_with(|| ForwardedMessage::from_message(&message))
@@ -143,10 +143,10 @@ impl Bus {
         }
         for (id, sent) in sent {
             if let Some(feed) = state.feeds.get(&id) {
-                feed.push(sent, &charge);
+                feed.push(sent, &fan_out.charge);
             }
         }
-        drop(charge);
+        drop(fan_out);
         self.backlog.shed(state.queues());
         count
     }
@@ -177,10 +177,10 @@ impl Bus {
     ) {
         let message = message.into_shared();
         let state = self.state.lock();
-        let charge = self.backlog.charge(&message);
+        let mut fan_out = MessageFanOut::new(&self.backlog, &message);
         let mut members = BTreeMap::<Bytes, Vec<(Arc<SubscriberQueue>, TopicFilter)>>::new();
         state.for_each_subscription(&message.topic, |wish, queue| match &wish.group {
-            None if is_for_all => queue.push(&wish.interest, &message, &charge),
+            None if is_for_all => queue.push(fan_out.entry(&wish.interest)),
             Some(group) if groups.contains(group) => {
                 members.entry(group.clone()).or_default().push((queue.clone(), wish.interest.clone()));
             }
@@ -188,9 +188,9 @@ impl Bus {
         });
         for mut members in members.into_values() {
             let (queue, interest) = members.swap_remove(rand::random_range(0..members.len()));
-            queue.push(&interest, &message, &charge);
+            queue.push(fan_out.entry(&interest));
         }
-        drop(charge);
+        drop(fan_out);
         self.backlog.shed(state.queues());
     }
 

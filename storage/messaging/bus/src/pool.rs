@@ -66,10 +66,12 @@ impl MemoryPool {
         let used = self.used_bytes();
         let wanted = used.next_multiple_of(STEP_BYTES).min(share.bytes_max);
         let missing = wanted.saturating_sub(STEP_BYTES + reservation.units());
-        let covered = match reservation.try_grow(missing) {
-            Ok(()) => wanted,
-            Err(_) => wanted.min(share.guaranteed_bytes),
+        // Within the guarantee nobody is turned away, so a shortage counts as no refusal.
+        let is_reserved = match wanted <= share.guaranteed_bytes {
+            true => reservation.grow_if_free(missing),
+            false => reservation.try_grow(missing).is_ok(),
         };
+        let covered = if is_reserved { wanted } else { wanted.min(share.guaranteed_bytes) };
         let covered = self.covered.fetch_max(covered, Relaxed).max(covered);
         if used <= covered { Ok(()) } else { Err(covered) }
     }

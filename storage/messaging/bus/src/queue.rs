@@ -79,6 +79,49 @@ impl QueuedMessage {
     }
 }
 
+/// What queues point to, so that a message costs each further subscriber one pointer.
+#[derive(Debug)]
+pub(crate) struct QueueEntry {
+    queued: QueuedMessage,
+    _bytes: PoolCharge,
+}
+
+impl QueueEntry {
+    fn to_message(&self) -> QueuedMessage {
+        let QueuedMessage { pattern, message, charge } = &self.queued;
+        QueuedMessage { pattern: pattern.clone(), message: message.clone(), charge: charge.clone() }
+    }
+}
+
+/// One message on its way into the queues. Consecutive subscribers with the same filter share an entry.
+pub(crate) struct MessageFanOut<'a> {
+    backlog: &'a Backlog,
+    message: &'a Arc<Message>,
+    pub(crate) charge: Arc<MessageCharge>,
+    last: Option<Arc<QueueEntry>>,
+}
+
+impl<'a> MessageFanOut<'a> {
+    /// Call it under the lock that orders the queues.
+    pub(crate) fn new(backlog: &'a Backlog, message: &'a Arc<Message>) -> Self {
+        Self { backlog, message, charge: backlog.charge(message), last: None }
+    }
+
+    pub(crate) fn entry(&mut self, interest: &TopicFilter) -> Arc<QueueEntry> {
+        let pattern = (!matches!(interest, TopicFilter::Topic(_))).then_some(interest);
+        self.last.take_if(|last| last.queued.pattern.as_ref() != pattern);
+        let new_entry = || {
+            let queued = QueuedMessage {
+                pattern: pattern.cloned(),
+                message: self.message.clone(),
+                charge: self.charge.clone(),
+            };
+            Arc::new(QueueEntry { queued, _bytes: self.backlog.pool.charge(size_of::<QueueEntry>()) })
+        };
+        self.last.get_or_insert_with(new_entry).clone()
+    }
+}
+
 const SLOW_SUBSCRIBER: Refusal<'static> = Refusal {
     kind: RefusalKind::Eviction,
     source: "bus messages",
@@ -100,7 +143,7 @@ pub(crate) struct SubscriberQueue {
 #[derive(Debug)]
 struct QueuedMessages {
     slots: PoolCharge,
-    messages: VecDeque<QueuedMessage>,
+    messages: VecDeque<Arc<QueueEntry>>,
     bytes: usize,
     lost: u64,
     is_closed: bool,
@@ -124,19 +167,15 @@ impl SubscriberQueue {
         }
     }
 
-    pub(crate) fn push(&self, interest: &TopicFilter, message: &Arc<Message>, charge: &Arc<MessageCharge>) {
+    pub(crate) fn push(&self, entry: Arc<QueueEntry>) {
         let mut waiting = self.waiting.lock();
         if waiting.is_closed {
             return;
         }
-        waiting.bytes += message_size(message);
-        self.budget.bytes.fetch_add(message_size(message), Relaxed);
-        let pattern = (!matches!(interest, TopicFilter::Topic(_))).then(|| interest.clone());
-        waiting.messages.push_back(QueuedMessage {
-            pattern,
-            message: message.clone(),
-            charge: charge.clone(),
-        });
+        let bytes = message_size(&entry.queued.message);
+        waiting.bytes += bytes;
+        self.budget.bytes.fetch_add(bytes, Relaxed);
+        waiting.messages.push_back(entry);
         waiting.count_slots();
         while self.is_overfull(&waiting) {
             self.overflow(&mut waiting);
@@ -171,14 +210,14 @@ impl SubscriberQueue {
         // A subscriber may repeat the pattern with each message.
         let (mut count, mut bytes, mut pattern_bytes) = (0, 0, 0);
         while bytes + pattern_bytes < bytes_max
-            && let Some(next) = waiting.messages.get(count)
+            && let Some(next) = waiting.messages.get(count).map(|entry| &entry.queued)
         {
             (count, bytes) = (count + 1, bytes + message_size(&next.message));
             pattern_bytes += next.pattern.as_ref().map_or(0, |pattern| pattern.text().len());
         }
         waiting.bytes -= bytes;
         self.budget.bytes.fetch_sub(bytes, Relaxed);
-        let batch = waiting.messages.drain(..count).collect();
+        let batch = waiting.messages.drain(..count).map(|entry| entry.to_message()).collect();
         waiting.count_slots();
         Some(batch)
     }
@@ -213,7 +252,7 @@ impl SubscriberQueue {
     }
 
     fn take_oldest(&self, waiting: &mut QueuedMessages) -> Option<QueuedMessage> {
-        let oldest = waiting.messages.pop_front()?;
+        let oldest = waiting.messages.pop_front()?.to_message();
         waiting.count_slots();
         waiting.bytes -= message_size(&oldest.message);
         self.budget.bytes.fetch_sub(message_size(&oldest.message), Relaxed);
@@ -229,13 +268,13 @@ impl QueuedMessages {
 
 impl EvictableMessageQueue for SubscriberQueue {
     fn oldest_sequence(&self) -> Option<u64> {
-        self.waiting.lock().messages.front().map(|oldest| oldest.charge.sequence)
+        self.waiting.lock().messages.front().map(|oldest| oldest.queued.charge.sequence)
     }
 
     /// The messages have already woken the subscriber.
     fn drop_before(&self, sequence: u64) {
         let mut waiting = self.waiting.lock();
-        while waiting.messages.front().is_some_and(|oldest| oldest.charge.sequence < sequence) {
+        while waiting.messages.front().is_some_and(|oldest| oldest.queued.charge.sequence < sequence) {
             self.overflow(&mut waiting);
         }
     }
@@ -260,8 +299,8 @@ mod tests {
         SubscriberQueue::new(bounds, budget, &Backlog::default())
     }
 
-    fn charge() -> Arc<MessageCharge> {
-        Backlog::default().charge(&Message::default())
+    fn entry(interest: &TopicFilter, message: &Arc<Message>) -> Arc<QueueEntry> {
+        MessageFanOut::new(&Backlog::default(), message).entry(interest)
     }
 
     /// A full queue drops its oldest messages and reports that, or closes.
@@ -270,14 +309,14 @@ mod tests {
         let interest = TopicFilter::Topic(Bytes::new());
         let bounds = QueueLimits { messages: 2, ..QueueLimits::default() };
         let queue = new_queue(bounds, Arc::new(SharedQueueByteBudget::new(usize::MAX)));
-        ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload), &charge()));
+        ["a", "b", "c"].iter().for_each(|payload| queue.push(entry(&interest, &message(payload))));
         assert_eq!(queue.pop(), Ok(Some(SubscriberEvent::Lost(1))));
         assert_eq!(queue.pop(), Ok(Some(SubscriberEvent::Message(interest.clone(), message("b")))));
         let queue = new_queue(
             QueueLimits { policy: OverflowPolicy::Disconnect, ..bounds },
             Arc::new(SharedQueueByteBudget::new(usize::MAX)),
         );
-        ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload), &charge()));
+        ["a", "b", "c"].iter().for_each(|payload| queue.push(entry(&interest, &message(payload))));
         assert_eq!(queue.pop(), Err(()));
         assert_eq!(queue.refusals.summaries()[0].count, 1);
     }
@@ -288,7 +327,7 @@ mod tests {
         let (interest, budget) =
             (TopicFilter::Glob("*".into()), Arc::new(SharedQueueByteBudget::new(usize::MAX)));
         let queue = new_queue(QueueLimits::default(), budget.clone());
-        ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload), &charge()));
+        ["a", "b", "c"].iter().for_each(|payload| queue.push(entry(&interest, &message(payload))));
         let events = |bytes_max| -> Vec<_> {
             queue.pop_batch(bytes_max).unwrap().into_iter().map(QueuedMessage::into_event).collect()
         };
@@ -307,10 +346,10 @@ mod tests {
         let budget = Arc::new(SharedQueueByteBudget::new(2 * message_size(&message)));
         let queues: Vec<SubscriberQueue> =
             (0..3).map(|_| new_queue(QueueLimits::default(), budget.clone())).collect();
-        queues.iter().for_each(|queue| queue.push(&interest, &message, &charge()));
+        queues.iter().for_each(|queue| queue.push(entry(&interest, &message)));
         assert_eq!((queues[2].pop(), queues[2].pop()), (Ok(Some(SubscriberEvent::Lost(1))), Ok(None)));
         assert!(matches!(queues[0].pop(), Ok(Some(SubscriberEvent::Message(..)))));
-        queues[2].push(&interest, &message, &charge());
+        queues[2].push(entry(&interest, &message));
         assert!(matches!(queues[2].pop(), Ok(Some(SubscriberEvent::Message(..)))));
         drop(queues);
         assert_eq!(budget.bytes.load(Relaxed), 0);
