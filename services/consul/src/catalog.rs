@@ -52,7 +52,7 @@ async fn list_nodes(
             names.into_iter().map(|name| node_row(name, known, visitor.local.ip()))
         )?))
     };
-    state.query_registry(&params, RegistryQueryScope::All, build_response).await
+    state.query_registry(&params, RegistryQueryScope::All, near_node(&params, &caller), &build_response).await
 }
 
 /// Lists every service with its tags, including the `consul` service of Consul's own servers.
@@ -78,7 +78,7 @@ async fn list_services(
         }
         Ok(json!(services))
     };
-    state.query_registry(&params, RegistryQueryScope::All, build_response).await
+    state.query_registry(&params, RegistryQueryScope::All, None, &build_response).await
 }
 
 async fn list_service_instances(
@@ -120,7 +120,7 @@ async fn get_node(
             |(node, services)| json!({"Node": node, "Services": index_rows_by("ID", services)}),
         ))
     };
-    state.query_registry(&params, RegistryQueryScope::All, build_response).await
+    state.query_registry(&params, RegistryQueryScope::All, None, &build_response).await
 }
 
 async fn list_node_services(
@@ -134,5 +134,5 @@ async fn list_node_services(
         let (node, services) = shown.unzip();
         Ok(json!({"Node": node, "Services": services}))
     };
-    state.query_registry(&params, RegistryQueryScope::All, build_response).await
+    state.query_registry(&params, RegistryQueryScope::All, None, &build_response).await
 }

@@ -36,7 +36,10 @@ pub(crate) async fn apply_common_params(
     let is_blocking = matches!(params.blocking_query(), Ok(Some(_))) || params.get("hash").is_some();
     // A blocking query counts each of its reads itself.
     let mut response = match request.method().is_safe() && !is_blocking {
-        true => count_scans(&state.reads, next.run(request)).await.0,
+        true => {
+            let (response, memory) = count_scans(&state.reads, next.run(request)).await;
+            ReservedBody::attach(response, memory)
+        }
         false => next.run(request).await,
     };
     if is_blocking {
@@ -46,7 +49,7 @@ pub(crate) async fn apply_common_params(
         // There is no cache, so every answer also meets the request's `Cache-Control`.
         response.headers_mut().insert("x-cache", HeaderValue::from_static("MISS"));
     }
-    if params.is_flag_set("pretty") { pretty_print_response(response).await } else { Ok(response) }
+    if params.is_flag_set("pretty") { pretty_print_response(response, &state).await } else { Ok(response) }
 }
 
 /// Takes `Namespace` and `Partition` from a body, and refuses any but the default.
@@ -87,9 +90,12 @@ fn is_default_tenant(name: &[u8]) -> bool {
     matches!(name, b"" | b"default")
 }
 
-async fn pretty_print_response(response: Response) -> Result<Response, ConsulApiError> {
+async fn pretty_print_response(
+    response: Response,
+    state: &ConsulApiState,
+) -> Result<Response, ConsulApiError> {
     if response.headers().get(CONTENT_TYPE).is_none_or(|kind| kind != "application/json")
-        || response.body().size_hint().lower() > PRETTY_BYTES_MAX
+        || response.body().size_hint().exact().is_none_or(|bytes| bytes > PRETTY_BYTES_MAX)
     {
         return Ok(response);
     }
@@ -99,7 +105,12 @@ async fn pretty_print_response(response: Response) -> Result<Response, ConsulApi
         to_bytes(body, usize::MAX).await.map_err(|error| ConsulApiError::internal(error.to_string()))?;
     let value: Value =
         serde_json::from_slice(&bytes).map_err(|error| ConsulApiError::internal(error.to_string()))?;
+    let (indented, mut memory) = (format!("{value:#}\n"), state.reads.empty());
+    // The server would wait for memory and repeat the request, and a blocking query would block again.
+    if !memory.grow_if_free(indented.len()) {
+        return Ok(Response::from_parts(head, bytes.into()));
+    }
     head.extensions.remove::<ReservedBody>();
     head.headers.remove(CONTENT_LENGTH);
-    Ok(Response::from_parts(head, Body::from(format!("{value:#}\n"))))
+    Ok(ReservedBody::attach(Response::from_parts(head, Body::from(indented)), memory))
 }

@@ -12,9 +12,9 @@ use axum::http::header::CONNECTION;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use service_host::Host;
+use service_host::{BudgetHolder, Host};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 const NO_LEADER: &str = "No cluster leader: this node is cut off from the cluster";
 
@@ -63,9 +63,14 @@ async fn read_local_copy(mut head: Parts, wait: Duration, next: Next) -> Result<
     let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
     let target = format!("{path}?wait={}ms&{query}", wait.as_millis().max(1));
     head.uri = target.parse().map_err(|_| ConsulApiError::bad_request("the URL is too long"))?;
-    let response = timeout(STALE_READ_TIMEOUT, next.run(Request::from_parts(head, Body::empty()))).await;
-    let response = response.map_err(|_| ConsulApiError::internal(NO_LEADER))?;
-    Ok((read_response_headers(false), response).into_response())
+    let holder = head.extensions.get_or_insert_default::<BudgetHolder>().clone();
+    tokio::select! {
+        biased;
+        response = next.run(Request::from_parts(head, Body::empty())) => {
+            Ok((read_response_headers(false), response).into_response())
+        }
+        () = holder.sleep_outside_queue(STALE_READ_TIMEOUT) => Err(ConsulApiError::internal(NO_LEADER)),
+    }
 }
 
 fn close_after(response: impl IntoResponse) -> Response {

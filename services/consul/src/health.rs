@@ -30,7 +30,7 @@ pub(crate) async fn empty_mesh_list(
     params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     params.filter_expression()?;
-    state.query_registry(&params, RegistryQueryScope::Service("connect"), |_| Ok(json!([]))).await
+    state.query_registry(&params, RegistryQueryScope::Service("connect"), None, &|_| Ok(json!([]))).await
 }
 
 /// The rows that match the request's filter.
@@ -74,7 +74,7 @@ pub(crate) async fn query_service_instances(
     state: &ConsulApiState,
     (params, caller): (&ConsulQueryParams, &CallerMachine),
     service: &str,
-    rows_of: impl Fn(&InstanceWithHealth, &RegistrySnapshot) -> Vec<Value>,
+    rows_of: impl Fn(&InstanceWithHealth, &RegistrySnapshot) -> Vec<Value> + Sync,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     let has_other_spelling = state.catalogue.service_spellings(service).iter().any(|name| name != service);
     let (of, name) = (
@@ -92,7 +92,7 @@ pub(crate) async fn query_service_instances(
         }
         Ok(json!(filter_rows(params, programs.into_iter().flat_map(|program| rows_of(program, known)))?))
     };
-    state.query_registry(params, of, build_response).await
+    state.query_registry(params, of, near_node(params, caller), &build_response).await
 }
 
 /// Whether an instance has all requested tags and node metadata, and the request is for this cluster.
@@ -181,7 +181,7 @@ async fn list_checks_in_state(
         }
         Ok(json!(filter_rows(&params, rows.into_iter())?))
     };
-    state.query_registry(&params, RegistryQueryScope::All, build_response).await
+    state.query_registry(&params, RegistryQueryScope::All, near_node(&params, &caller), &build_response).await
 }
 
 async fn list_node_checks(
@@ -199,5 +199,5 @@ async fn list_node_checks(
         }
         Ok(json!(filter_rows(&params, rows.into_iter())?))
     };
-    state.query_registry(&params, RegistryQueryScope::All, build_response).await
+    state.query_registry(&params, RegistryQueryScope::All, Some(&caller.node), &build_response).await
 }

@@ -6,7 +6,6 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::{
     Client, Error, Range, Record, Revision, Transaction, TransactionCommitResult, Version, WritePrecondition,
-    meter_kept_bytes,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -122,24 +121,7 @@ pub(crate) async fn list_entries(
     records.into_iter().map(decode_record).collect()
 }
 
-/// All keys that start with `prefix`, without their values, which may not fit into memory.
-pub(crate) async fn list_names(
-    keys: &Client,
-    prefix: &str,
-) -> Result<Vec<(String, ConsulKvEntry)>, ConsulApiError> {
-    let (mut names, mut pages) = (Vec::new(), keys.scan(Range::prefix(storage_key(prefix))));
-    while let Some(page) = pages.next_page().await? {
-        meter_kept_bytes(page.records.iter().map(|record| record.key.len() + size_of::<Record>()).sum())
-            .await?;
-        for record in page.records {
-            let (name, entry) = decode_record(record)?;
-            names.push((name, ConsulKvEntry { value: Bytes::new(), ..entry }));
-        }
-    }
-    Ok(names)
-}
-
-fn decode_record(
+pub(crate) fn decode_record(
     Record { key, value, version, revision }: Record,
 ) -> Result<(String, ConsulKvEntry), ConsulApiError> {
     let name = String::from_utf8_lossy(&key[KEYS.len()..]).into_owned();

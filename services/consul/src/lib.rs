@@ -26,6 +26,7 @@ mod kv;
 mod kv_draft;
 mod kv_entry;
 mod kv_ops;
+mod kv_read;
 mod locks;
 mod query;
 mod response;

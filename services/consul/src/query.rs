@@ -50,6 +50,11 @@ impl ConsulQueryParams {
         self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
+    /// The parameters on which a response's body may depend.
+    pub(crate) fn selectors(&self) -> Vec<&(String, String)> {
+        self.0.iter().filter(|(name, _)| !matches!(name.as_str(), "index" | "wait" | "token")).collect()
+    }
+
     /// Whether a flag parameter is set.
     pub(crate) fn is_flag_set(&self, name: &str) -> bool {
         self.get(name).is_some_and(|value| !matches!(value, "false" | "0"))
@@ -125,16 +130,16 @@ pub(crate) struct BlockingQuery {
 }
 
 impl BlockingQuery {
-    /// Whether the caller's index, made by [`compute_index`] at any node, matches this value.
-    pub(crate) fn has_seen(&self, value: &Value) -> bool {
-        self.index & ((1 << HASH_BITS) - 1) == content_hash(value)
+    /// Whether the caller's index, made by [`compute_index`] at any node, matches a response with this hash.
+    pub(crate) fn has_seen(&self, hash: u64) -> bool {
+        self.index & ((1 << HASH_BITS) - 1) == hash
     }
 }
 
 /// The index of a response without a cluster-wide order. Its low bits hash the response, so any node can tell whether the
 /// caller has seen it; its high bits rise with the number of changes.
-pub(crate) fn compute_index(value: &Value, changes: u64) -> u64 {
-    ((changes & COUNT_MASK) << HASH_BITS) | content_hash(value)
+pub(crate) fn compute_index(hash: u64, changes: u64) -> u64 {
+    ((changes & COUNT_MASK) << HASH_BITS) | hash
 }
 
 /// The change count for a blocking query's response. It must exceed the count in the caller's index: each node counts
@@ -143,10 +148,11 @@ pub(crate) fn next_change_count(waiting: Option<BlockingQuery>, changes: u64) ->
     waiting.map_or(changes, |waiting| changes.max((waiting.index >> HASH_BITS) + 1))
 }
 
-fn content_hash(value: &Value) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.to_string().hash(&mut hasher);
-    (hasher.finish() >> (u64::BITS - HASH_BITS)).max(1)
+/// The hash for [`compute_index`], and the JSON.
+pub(crate) fn hash_and_encode(value: &Value) -> (u64, Vec<u8>) {
+    let (mut hasher, json) = (DefaultHasher::new(), value.to_string());
+    json.hash(&mut hasher);
+    ((hasher.finish() >> (u64::BITS - HASH_BITS)).max(1), json.into_bytes())
 }
 
 #[cfg(test)]
@@ -164,19 +170,19 @@ mod tests {
     /// floating-point numbers.
     #[tokio::test(start_paused = true)]
     async fn callers_are_known_by_their_index() {
-        let (old, new) = (json!(["a"]), json!(["b"]));
-        let index = compute_index(&old, 7);
-        assert!(index < compute_index(&new, 8) && compute_index(&new, u64::MAX) < 1 << 53);
+        let (old, new) = (hash_and_encode(&json!(["a"])).0, hash_and_encode(&json!(["b"])).0);
+        let index = compute_index(old, 7);
+        assert!(index < compute_index(new, 8) && compute_index(new, u64::MAX) < 1 << 53);
         let waiting =
             asked(&[("index", &index.to_string()), ("wait", "3s")]).blocking_query().unwrap().unwrap();
-        assert!(waiting.has_seen(&old) && !waiting.has_seen(&new));
+        assert!(waiting.has_seen(old) && !waiting.has_seen(new));
         assert_eq!(waiting.deadline, Instant::now() + Duration::from_secs(3));
-        assert!(compute_index(&new, next_change_count(Some(waiting), 2)) > index);
-        let long = asked(&[("index", &compute_index(&old, 1).to_string()), ("wait", "2h")])
+        assert!(compute_index(new, next_change_count(Some(waiting), 2)) > index);
+        let long = asked(&[("index", &compute_index(old, 1).to_string()), ("wait", "2h")])
             .blocking_query()
             .unwrap()
             .unwrap();
-        assert!(long.has_seen(&old) && long.deadline == Instant::now() + WAIT_MAX);
+        assert!(long.has_seen(old) && long.deadline == Instant::now() + WAIT_MAX);
         assert_eq!(asked(&[("index", "0")]).blocking_query(), Ok(None));
         assert!(
             asked(&[("index", "x")]).blocking_query().is_err()

@@ -1,10 +1,12 @@
 //! Responses in Consul's format: JSON with an index for blocking queries, and plain-text errors.
 
-use axum::Json;
+use axum::Extension;
+use axum::body::Bytes;
+use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
 use client::{Error, ErrorClass};
-use serde_json::Value;
+use service_host::ReservedBody;
 use std::fmt;
 
 /// The index that clients pass to their next blocking query.
@@ -14,16 +16,19 @@ const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 
+pub(crate) const JSON_HEADERS: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "application/json")];
+
 /// A response that supports blocking queries.
 #[derive(Debug)]
 pub(crate) struct BlockingQueryResponse {
     pub(crate) index: u64,
-    pub(crate) value: Value,
+    /// Holds its own memory.
+    pub(crate) json: Bytes,
 }
 
 impl IntoResponse for BlockingQueryResponse {
     fn into_response(self) -> Response {
-        (index_headers(self.index, true), Json(self.value)).into_response()
+        (index_headers(self.index, true), JSON_HEADERS, Extension(ReservedBody), self.json).into_response()
     }
 }
 
@@ -40,7 +45,7 @@ pub(crate) fn read_response_headers(has_leader: bool) -> [(HeaderName, String); 
 }
 
 /// An error response in Consul's format: a status and a plain-text message.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ConsulApiError {
     status: StatusCode,
     message: String,

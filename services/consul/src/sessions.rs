@@ -3,7 +3,7 @@
 use crate::agent_lookup::find_check;
 use crate::caller::CallerMachine;
 use crate::locks::EndedSessionLockReleaser;
-use crate::query::{ConsulQueryParams, compute_index, next_change_count};
+use crate::query::{ConsulQueryParams, compute_index, hash_and_encode, next_change_count};
 use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::rows::{NODE, SERF_CHECK_ID, format_uuid};
 use crate::session_record::{SESSIONS, SessionRecord, get_session, list_session_records, session_key};
@@ -14,7 +14,7 @@ use axum::body::Bytes;
 use axum::extract::Path;
 use client::{Client, Error, LeaseId};
 use serde_json::{Value, json};
-use service_host::{ListenerRoutes, count_scans};
+use service_host::ListenerRoutes;
 use service_registry_engine::HealthStatus;
 use tokio::time::timeout_at;
 
@@ -103,7 +103,7 @@ async fn query_sessions(
     state: &ConsulApiState,
     params: &ConsulQueryParams,
     id: Option<&str>,
-    is_meant: impl Fn(&SessionRecord) -> bool,
+    is_meant: impl Fn(&SessionRecord) -> bool + Sync,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     params.reject_unsupported(&["filter", "peer"])?;
     let (keys, waits) = (state.kv_client(), params.blocking_query()?);
@@ -111,29 +111,29 @@ async fn query_sessions(
         Some(id) => state.waiters.subscribe(session_key(id).as_bytes()),
         None => state.waiters.subscribe_to_prefix(SESSIONS.as_bytes()),
     };
-    let mut is_over = false;
-    loop {
+    let read = || async {
         let found = match id {
             Some(id) => Vec::from_iter(
                 get_session(&keys, id).await?.map(|(session, revision)| (id.to_owned(), session, revision)),
             ),
-            None => count_scans(&state.reads, list_session_records(&keys)).await.0?,
+            None => list_session_records(&keys).await?,
         };
         let meant = found.iter().filter(|(_, session, _)| is_meant(session));
-        let value = json!(
-            meant.map(|(id, session, revision)| session.to_json_row(id, *revision)).collect::<Vec<_>>()
-        );
-        let Some(waiting) = waits.filter(|waiting| waiting.has_seen(&value)) else {
+        let rows: Value = meant.map(|(id, session, revision)| session.to_json_row(id, *revision)).collect();
+        Ok::<_, ConsulApiError>(hash_and_encode(&rows))
+    };
+    let (key, mut is_over) = (state.listing_key(params), false);
+    loop {
+        let listing = state.listings.get(&key, &state.reads, &|| Box::pin(read())).await?;
+        let Some(waiting) = waits.filter(|waiting| waiting.has_seen(listing.summary)) else {
             let count = *state.catalogue.changes().borrow();
-            return Ok(BlockingQueryResponse {
-                index: compute_index(&value, next_change_count(waits, count)),
-                value,
-            });
+            let index = compute_index(listing.summary, next_change_count(waits, count));
+            return Ok(state.respond_with(index, listing).await);
         };
         if is_over {
-            return Ok(BlockingQueryResponse { index: waiting.index, value });
+            return Ok(state.respond_with(waiting.index, listing).await);
         }
-        drop((found, value));
+        drop(listing);
         is_over = timeout_at(waiting.deadline, subscription.changed()).await.is_err();
     }
 }

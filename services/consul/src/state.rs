@@ -1,19 +1,23 @@
 //! State shared by all request handlers: the registry, its local cache, the keys and the blocking queries.
 
 use crate::check_owner::CheckOwner;
-use crate::query::{ConsulQueryParams, compute_index, next_change_count};
+use crate::kv_read::KvReadSummary;
+use crate::query::{ConsulQueryParams, compute_index, hash_and_encode, next_change_count};
 use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::retry_queues::ConflictRetryLocks;
 use axum::extract::FromRequestParts;
+use axum::http::Uri;
 use axum::http::request::Parts;
 use client::{Client, Error, WatchTarget};
 use serde_json::Value;
-use service_host::{BudgetHolder, Host, MemoryAccount, MemoryClass, count_scans};
+use service_host::{BudgetHolder, Host, HttpPeer, MemoryAccount, MemoryClass};
 use service_registry_engine::{
-    InstanceWithHealth, MirrorCursor, Registry, RegistryCache, RegistrySnapshot, SPACE,
+    InstanceWithHealth, Listing, ListingRead, MirrorCursor, Registry, RegistryCache, RegistrySnapshot, SPACE,
+    SharedListings,
 };
 use service_wakeups::{ChangeFeed, Waiters};
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -33,6 +37,12 @@ pub(crate) struct ConsulApiState {
     pub(crate) retries: Arc<ConflictRetryLocks>,
     /// The memory of listings; a request's state ties it to the request's connection.
     pub(crate) reads: MemoryAccount,
+    /// The reads of the registry and of sessions that are in progress, each with its hash.
+    pub(crate) listings: Arc<SharedListings<u64, ConsulApiError>>,
+    pub(crate) kv_listings: Arc<SharedListings<KvReadSummary, ConsulApiError>>,
+    /// In a request's state: its target, and the address at which it arrived.
+    uri: Uri,
+    local_ip: Option<IpAddr>,
 }
 
 /// How long a lookup waits for the catalogue to show a new registration before it lists the whole registry.
@@ -50,7 +60,8 @@ impl FromRequestParts<Self> for ConsulApiState {
 
     async fn from_request_parts(head: &mut Parts, state: &Self) -> Result<Self, Infallible> {
         let reads = state.reads.with_holder(head.extensions.get_or_insert_default::<BudgetHolder>());
-        Ok(Self { reads, ..state.clone() })
+        let local_ip = head.extensions.get::<HttpPeer>().map(|peer| peer.local.ip());
+        Ok(Self { reads, uri: head.uri.clone(), local_ip, ..state.clone() })
     }
 }
 
@@ -64,6 +75,10 @@ impl ConsulApiState {
             waiters: Waiters::default(),
             retries: Arc::default(),
             reads: host.memory().account("consul reads", MemoryClass::Read),
+            listings: Arc::default(),
+            kv_listings: Arc::default(),
+            uri: Uri::default(),
+            local_ip: None,
         }
     }
 
@@ -130,42 +145,59 @@ impl ConsulApiState {
         RegistrySnapshot { programs, machines: self.catalogue.machines(), ..RegistrySnapshot::default() }
     }
 
-    /// Runs a possibly blocking query: responds with `tell`'s rendering of the registry once it differs from the caller's
-    /// last response. It holds no response while it waits.
+    /// Requests with the same key may share a response.
+    pub(crate) fn listing_key(&self, params: &ConsulQueryParams) -> String {
+        format!("{:?}", (self.uri.path(), self.local_ip, params.selectors()))
+    }
+
+    pub(crate) async fn respond_with(&self, index: u64, listing: Listing<u64>) -> BlockingQueryResponse {
+        BlockingQueryResponse { index, json: listing.into_body(&self.reads).await }
+    }
+
+    /// Runs a possibly blocking query: responds with a rendering of the registry once that differs from the caller's last
+    /// response. It holds no response while it waits. Equal requests share their responses, so `viewpoint` must name the
+    /// caller's node if `build_response` depends on it.
     pub(crate) async fn query_registry(
         &self,
         params: &ConsulQueryParams,
         of: RegistryQueryScope<'_>,
-        build_response: impl Fn(&RegistrySnapshot) -> Result<Value, ConsulApiError>,
+        viewpoint: Option<&str>,
+        build_response: &(dyn Fn(&RegistrySnapshot) -> Result<Value, ConsulApiError> + Sync),
     ) -> Result<BlockingQueryResponse, ConsulApiError> {
         let waits = params.blocking_query()?;
         // The catalogue does not know its lag, so a query that bounds the lag must read from the cluster.
         let is_stale =
             params.is_flag_set("stale") && params.max_stale()?.is_none() && self.catalogue.is_known();
         let (mut changes, mut cursor) = (self.catalogue.changes(), MirrorCursor::default());
+        let read = |is_cached: bool| async move {
+            let key = format!("{}{:?}", self.listing_key(params), (of, viewpoint, is_cached));
+            let encode = || -> ListingRead<'_, u64, ConsulApiError> {
+                Box::pin(async move {
+                    let known =
+                        if is_cached { self.cached_registry(of)? } else { self.read_registry(of).await? };
+                    Ok(hash_and_encode(&build_response(&known)?))
+                })
+            };
+            self.listings.get(&key, &self.reads, &encode).await
+        };
         loop {
             let count = *changes.borrow_and_update();
-            let known = if is_stale {
-                self.cached_registry(of)?
-            } else {
-                count_scans(&self.reads, self.read_registry(of)).await.0?
-            };
-            let value = build_response(&known)?;
-            let Some(waiting) = waits.filter(|waiting| waiting.has_seen(&value)) else {
-                return Ok(BlockingQueryResponse {
-                    index: compute_index(&value, next_change_count(waits, count)),
-                    value,
-                });
+            let listing = read(is_stale).await?;
+            let Some(waiting) = waits.filter(|waiting| waiting.has_seen(listing.summary)) else {
+                let index = compute_index(listing.summary, next_change_count(waits, count));
+                return Ok(self.respond_with(index, listing).await);
             };
             if Instant::now() >= waiting.deadline {
-                return Ok(BlockingQueryResponse { index: waiting.index, value });
+                return Ok(self.respond_with(waiting.index, listing).await);
             }
-            drop((known, value));
+            drop(listing);
             loop {
-                let Ok(changed) = timeout_at(waiting.deadline, changes.changed()).await else {
-                    let value = build_response(&self.cached_registry(of)?)?;
-                    if waiting.has_seen(&value) {
-                        return Ok(BlockingQueryResponse { index: waiting.index, value });
+                let change = timeout_at(waiting.deadline, changes.changed()).await;
+                // A change that is pending hides the timeout.
+                let Some(changed) = change.ok().filter(|_| Instant::now() < waiting.deadline) else {
+                    let listing = read(true).await?;
+                    if waiting.has_seen(listing.summary) {
+                        return Ok(self.respond_with(waiting.index, listing).await);
                     }
                     break;
                 };
@@ -175,7 +207,7 @@ impl ConsulApiState {
                     continue;
                 }
                 // Read from the cluster only if the cache suggests a different response.
-                if !waiting.has_seen(&build_response(&self.cached_registry(of)?)?) {
+                if !waiting.has_seen(read(true).await?.summary) {
                     break;
                 }
             }

@@ -8,6 +8,7 @@ mod command;
 mod compat;
 mod history;
 mod history_recorder;
+mod listing;
 mod page;
 mod routes;
 mod timeline;
@@ -69,13 +70,13 @@ impl Service for RegistryService {
             history_recorder::record_history(&host, &catalogue, &history).await
         });
         Parts::new()
-            .routes(routes::routes(&catalogue, &history).count_scans(routes::READS))
+            .routes(routes::routes(&catalogue, &history).count_scans(listing::READS))
             .task(Task::on_every_node("follow", follow))
             .task(
                 Task::on_every_node("checks", move |host| run_checker(host, catalogue.clone()))
                     .for_automation(HEALTH_CHECKS),
             )
             .task(Task::on_every_node("history", record))
-            .page(page::console_page(&history).count_scans(routes::READS))
+            .page(page::console_page(&history).count_scans(listing::READS))
     }
 }

@@ -2,39 +2,26 @@
 
 use crate::history::{HealthHistory, SharedHealthHistory};
 use crate::history_recorder::HISTORY_PATH;
+use crate::listing::InstanceLister;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
-use axum::response::sse::{Event, KeepAlive, Sse};
-use axum::response::{IntoResponse, NoContent, Response};
+use axum::response::{NoContent, Response};
 use axum::{Extension, Json};
 use client::Error;
-use futures_util::{Stream, stream};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use service_host::Right::{Read, Write};
-use service_host::{
-    BodyContentDoc, Host, JsonBody, MemoryAccount, MemoryClass, Problem, Routes, count_scans,
-};
-use service_recipes::MirrorCursor;
+use service_host::{BodyContentDoc, BudgetHolder, Host, JsonBody, Problem, Routes};
 use service_registry_engine::{
     Check, CheckOptions, CheckResult, CheckSubject, HealthStatus, Instance, InstanceWithHealth, Registration,
     Registry, RegistryCache, validate_printable,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::sleep;
-
-/// The account of listings in the node's budget.
-pub(crate) const READS: &str = "registry reads";
 
 /// The maximum size of a request body, in bytes.
 const BODY_BYTES_MAX: usize = 64 << 10;
-
-/// The delay before the cluster is read again while this node's cache lags behind it.
-const REREAD_DELAY: Duration = Duration::from_millis(50);
 
 const CHECK: &str = "/{service}/{instance}/checks/{check}";
 
@@ -146,68 +133,11 @@ async fn list_instances(
     State(host): State<Host>,
     Path(service): Path<String>,
     Query(query): Query<ListInstancesQuery>,
+    Extension(holder): Extension<BudgetHolder>,
 ) -> Result<Response, Problem> {
-    let registry = registry_client(&host);
-    if !query.watch {
-        return Ok(Json(query.filter_instances(registry.programs(&service).await?)).into_response());
-    }
-    let reads = host.memory().account(READS, MemoryClass::Read);
-    Ok(Sse::new(watch_instances(registry, reads, catalogue, service, query))
-        .keep_alive(KeepAlive::default())
-        .into_response())
-}
-
-/// Streams the instance list, and again after each change. It keeps only a hash of the list while it waits.
-fn watch_instances(
-    registry: Registry,
-    reads: MemoryAccount,
-    catalogue: Arc<RegistryCache>,
-    service: String,
-    query: ListInstancesQuery,
-) -> impl Stream<Item = Result<Event, Error>> {
-    let changes = catalogue.changes();
-    stream::try_unfold((changes, None), move |(mut changes, last_sent)| {
-        let (registry, catalogue) = (registry.clone(), catalogue.clone());
-        let (service, query, reads) = (service.clone(), query.clone(), reads.clone());
-        async move {
-            let to_json = |all| {
-                serde_json::to_string(&query.filter_instances(all))
-                    .expect("strings and numbers are always JSON")
-            };
-            let hash = |json: &str| Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(json));
-            loop {
-                changes.borrow_and_update();
-                let json = to_json(count_scans(&reads, registry.programs(&service)).await.0?);
-                if last_sent != hash(&json) {
-                    return Ok(Some((Event::default().data(&json), (changes, hash(&json)))));
-                }
-                drop(json);
-                // The cache may be older than the read; read again only if the two differ.
-                let mut cursor = MirrorCursor::default();
-                while last_sent == hash(&to_json(catalogue.programs(&service)?)) {
-                    while !catalogue.has_changed(&service, &mut cursor) {
-                        if changes.changed().await.is_err() {
-                            return Ok(None);
-                        }
-                    }
-                }
-                if !changes.has_changed().unwrap_or(false) {
-                    sleep(REREAD_DELAY).await;
-                }
-            }
-        }
-    })
-}
-
-impl ListInstancesQuery {
-    fn filter_instances(&self, mut list: Vec<InstanceWithHealth>) -> Vec<InstanceWithHealth> {
-        list.retain(|program| {
-            let tags = &program.instance.registration.tags;
-            let is_tagged = self.tag.as_ref().is_none_or(|tag| tags.contains(tag));
-            is_tagged && (!self.passing || program.health == HealthStatus::Passing)
-        });
-        list
-    }
+    let ListInstancesQuery { tag, passing, watch } = query;
+    let lister = InstanceLister { host, holder, catalogue, service, tag, only_passing: passing };
+    Ok(if watch { lister.watch() } else { lister.list().await? })
 }
 
 async fn get_instance(

@@ -22,6 +22,7 @@ mod probe_failure;
 mod probe_tls;
 mod registration;
 mod registry;
+mod shared_listings;
 mod snapshot;
 
 pub use catalogue::RegistryCache;
@@ -38,4 +39,5 @@ pub use probe::HealthProber;
 pub use probe_failure::ProbeFailure;
 pub use registry::{Registry, is_owner_conflict};
 pub use service_recipes::MirrorCursor;
+pub use shared_listings::{Listing, ListingRead, SharedListings};
 pub use snapshot::{InstanceWithHealth, RegisteredMachine, RegistrySnapshot};
