@@ -19,6 +19,7 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tls::{ClientAuthority, MaybeTlsStream};
@@ -32,6 +33,9 @@ const CHUNK_BYTES: usize = 1 << 10;
 /// The longest authentication line, longer than any token. Otherwise each unauthenticated connection could buffer a
 /// service's full line limit.
 const AUTH_LINE_BYTES_MAX: usize = 1 << 10;
+
+/// The most input that is buffered to find its end. Beyond that, only a write detects a disconnect.
+const AHEAD_BYTES_MAX: usize = 16 << 10;
 
 /// No request of HTTP/1.1 begins like this.
 const HTTP2_PREFACE_START: &[u8] = b"PRI ";
@@ -54,6 +58,14 @@ pub struct Connection {
     is_new: bool,
     /// `None` during the line with the token, whose limit is no setting.
     pub(crate) refusals: Option<PortRefusals>,
+    disconnect_check: Option<DisconnectCheck>,
+}
+
+/// See [`Connection::detect_disconnects`].
+struct DisconnectCheck {
+    /// Runs while nobody tries to read or write.
+    silence: IdleTimer,
+    guard: Weak<()>,
 }
 
 impl Connection {
@@ -81,6 +93,7 @@ impl Connection {
             line_timeout,
             is_new: true,
             refusals: None,
+            disconnect_check: None,
         }
     }
 
@@ -93,6 +106,46 @@ impl Connection {
     /// Keeps each read within `share`.
     pub(crate) fn limit_reads(&mut self, share: ReadBufferShare) {
         self.wire.read_buffer = Some(share);
+    }
+
+    /// Makes a flush fail if the input has ended and nobody has tried to read or write for the message timeout. hyper only flushes
+    /// while a response waits, so a silent stream would outlive its client for ever. The delay lets a client that has only
+    /// half-closed get its response: the two look alike until something is sent.
+    ///
+    /// It lasts until the result is dropped: after an upgrade, the check would take the wake-up of a reader in another task.
+    pub(crate) fn detect_disconnects(&mut self) -> Arc<()> {
+        let guard = Arc::new(());
+        self.disconnect_check =
+            Some(DisconnectCheck { silence: IdleTimer::new(), guard: Arc::downgrade(&guard) });
+        guard
+    }
+
+    fn postpone_disconnect_check(&mut self) {
+        if let Some(check) = &mut self.disconnect_check {
+            check.silence.reset();
+        }
+    }
+
+    fn check_disconnect(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        let Some(check) = &mut self.disconnect_check else { return Ok(()) };
+        if check.guard.strong_count() == 0
+            || check.silence.poll_expired(self.line_timeout, context).is_pending()
+        {
+            return Ok(());
+        }
+        let mut scratch = [0; CHUNK_BYTES];
+        while self.arrived.len() < AHEAD_BYTES_MAX {
+            let mut into = ReadBuf::new(&mut scratch);
+            // From the socket itself: neither a shutdown nor the idle timeout ends a response.
+            if Pin::new(self.wire.stream()).poll_read(context, &mut into)?.is_pending() {
+                break;
+            }
+            if into.filled().is_empty() {
+                return Err(io::ErrorKind::ConnectionAborted.into());
+            }
+            self.arrived.extend_from_slice(into.filled());
+        }
+        Ok(())
     }
 
     /// The remote address.
@@ -259,6 +312,7 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.postpone_disconnect_check();
         if self.arrived.is_empty() {
             return self.wire.poll_read(context, into);
         }
@@ -274,6 +328,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         from: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.postpone_disconnect_check();
         self.wire.poll_write_with_timeout(context, |stream, context| stream.poll_write(context, from))
     }
 
@@ -282,6 +337,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         from: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.postpone_disconnect_check();
         self.wire
             .poll_write_with_timeout(context, |stream, context| stream.poll_write_vectored(context, from))
     }
@@ -299,7 +355,11 @@ impl AsyncWrite for Connection {
             Poll::Ready(_) => self.holder().download().record_progress(0),
             Poll::Pending => self.holder().download().record_blocked(),
         }
-        flushed
+        if flushed?.is_pending() {
+            self.postpone_disconnect_check();
+            return Poll::Pending;
+        }
+        Poll::Ready(self.check_disconnect(context))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

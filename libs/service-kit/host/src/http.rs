@@ -259,6 +259,7 @@ async fn serve_http_connection(
     state: Arc<HttpListenerState>,
 ) -> Result<(), Failure> {
     connection.limit_reads(state.memory(&host).read_buffers.share());
+    let _detecting = connection.detect_disconnects();
     let (pass, holder) = (connection.pass(), connection.holder().clone());
     let visitor =
         HttpPeer { peer: connection.peer(), local: connection.local()?, caller: connection.caller() };

@@ -2,6 +2,9 @@
 
 use crate::network::Network;
 use crate::rig::{Node, connect_and_send, listening, read_to_end};
+use axum::body::Body;
+use axum::routing::get;
+use futures_util::stream;
 use service_host::{Connection, Failure, Host, Listener, ListenerSettings, Parts, Right};
 use std::time::Duration;
 use test_support::eventually;
@@ -124,4 +127,57 @@ async fn stalled_bodies_may_be_retried() {
     let request = b"PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nhalf";
     let answer = read_to_end(connect_and_send(&node.address("http").await, request).await).await;
     assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
+}
+
+const SILENCE_MS: u64 = 300;
+
+/// An HTTP listener whose responses keep their clients waiting.
+async fn slow_http_node(message_timeout_ms: u64) -> (Node, String) {
+    let router = || {
+        axum::Router::new()
+            .route("/never", get(std::future::pending::<()>))
+            .route("/silent", get(async || Body::from_stream(stream::pending::<std::io::Result<String>>())))
+            .route("/late", get(async || tokio::time::sleep(Duration::from_millis(2 * SILENCE_MS)).await))
+    };
+    let parts = move |_: &Host| Parts::new().listener(Listener::http("http", Right::Write, router()));
+    let settings = listening("127.0.0.1:0", |bounds| bounds.message_timeout_ms = message_timeout_ms);
+    let node = Node::new(&Network::calm(), 1, settings, parts).await;
+    node.services.start().await;
+    let address = node.address("http").await;
+    (node, address)
+}
+
+/// A request that waits and a stream that sends nothing both end after their client has left.
+#[tokio::test]
+async fn silent_responses_end_with_their_clients() {
+    let (node, address) = slow_http_node(SILENCE_MS).await;
+    for path in ["/never", "/silent"] {
+        let request = format!("GET {path} HTTP/1.1\r\nhost: a\r\n\r\n");
+        let mut client = connect_and_send(&address, request.as_bytes()).await;
+        eventually("it has its place", async || (node.part("http").connections == 1).then_some(())).await;
+        client.shutdown().await.expect("done");
+        eventually("its place is free", async || (node.part("http").connections == 0).then_some(())).await;
+    }
+}
+
+/// A client that stays gets its late response, and the request that it has sent ahead is not lost.
+#[tokio::test]
+async fn late_responses_keep_pipelined_requests() {
+    let (_node, address) = slow_http_node(SILENCE_MS).await;
+    // More than the server's first read takes.
+    let padding = "x".repeat(12 << 10);
+    let head = "GET /late HTTP/1.1\r\nhost: a\r\n";
+    let requests = format!("{head}\r\n{head}padding: {padding}\r\nconnection: close\r\n\r\n");
+    let answers = read_to_end(connect_and_send(&address, requests.as_bytes()).await).await;
+    assert_eq!(answers.matches("HTTP/1.1 200").count(), 2, "{answers}");
+}
+
+/// A client that half-closes gets a response that begins within the message timeout.
+#[tokio::test]
+async fn half_closed_clients_are_answered() {
+    let (_node, address) = slow_http_node(60_000).await;
+    let mut client = connect_and_send(&address, b"GET /late HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    client.shutdown().await.expect("done");
+    let answer = read_to_end(client).await;
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
 }
