@@ -2,7 +2,7 @@
 
 use crate::event::RoomEvent;
 use crate::rooms::{NewChatMessage, RoomStore};
-use crate::session::{ChatNotification, ChatSession};
+use crate::session::{ChatNotification, ChatSession, reserve_page};
 use common::escape::escape_controls;
 use service_host::{Connection, Failure, Host, Problem};
 use std::collections::BTreeMap;
@@ -138,6 +138,7 @@ async fn handle_line(
             return Ok(rooms.map(|(room, people)| format!("{room} ({people})")).collect());
         }
         "search" => {
+            let _page = reserve_page(&person.memory).await?;
             let found = person.search(room, rest, 10).await?;
             return Ok(found.iter().rev().map(|event| format_event(event, names.get(room))).collect());
         }

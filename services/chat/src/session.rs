@@ -222,7 +222,7 @@ impl ChatSession {
         self.rooms.bus.say(Message { topic: Self::typing_topic(room), payload, ..Message::default() });
     }
 
-    /// Finds the latest messages of a room that contain a text.
+    /// Finds the latest messages of a room that contain a text. The caller reserves a page.
     pub(crate) async fn search(
         &self,
         room: &str,
@@ -230,7 +230,6 @@ impl ChatSession {
         count: usize,
     ) -> Result<Vec<RoomEvent>, Problem> {
         self.require_membership(room)?;
-        let _page = reserve_page(&self.memory).await?;
         self.rooms.search_messages(room, text, count).await
     }
 
@@ -392,6 +391,6 @@ async fn read_page(
     Ok((events, page))
 }
 
-async fn reserve_page(memory: &MemoryAccount) -> Result<Reservation, proto::Error> {
+pub(crate) async fn reserve_page(memory: &MemoryAccount) -> Result<Reservation, proto::Error> {
     Ok(memory.reserve(PAGE_BYTES_MAX).await?)
 }

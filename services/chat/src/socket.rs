@@ -1,6 +1,6 @@
 //! `GET /v1/chat/socket`: a WebSocket with one JSON object per command or event.
 
-use crate::rooms::{NewChatMessage, RoomStore};
+use crate::rooms::{NewChatMessage, PAGE_BYTES_MAX, RoomStore};
 use crate::session::{ChatNotification, ChatSession};
 use axum::extract::ws::close_code;
 use axum::extract::{Extension, State};
@@ -160,10 +160,14 @@ async fn handle_request(
         answer.to_string()
     };
     let answer = async {
-        let answer = encode(execute_request(person, &request).await?);
-        if matches!(request.r#do.as_str(), "history" | "search") {
-            memory.grow_to(answer.capacity()).await.map_err(proto::Error::from)?;
+        if !matches!(request.r#do.as_str(), "history" | "search") {
+            return execute_request(person, &request).await.map(encode);
         }
+        // Before the read, so that no answer waits for memory uncounted.
+        memory.grow_to(PAGE_BYTES_MAX).await.map_err(proto::Error::from)?;
+        let answer = encode(execute_request(person, &request).await?);
+        memory.shrink_to(answer.capacity());
+        memory.grow_to(answer.capacity()).await.map_err(proto::Error::from)?;
         Ok(answer)
     };
     answer.await.unwrap_or_else(|problem: Problem| {
