@@ -336,6 +336,13 @@ mod tests {
         assert!(from.is_empty());
     }
 
+    /// A configuration without voters is refused.
+    #[test]
+    fn an_empty_configuration_is_refused() {
+        let error = decode_membership(&mut Bytes::from_static(&[1, 0, 0, 0, 0, 0])).unwrap_err();
+        assert_eq!(error.why, "a configuration has no voter");
+    }
+
     proptest! {
         /// Hostile bytes give an error, or a value that is written as it was read; never a panic.
         #[test]

@@ -45,7 +45,9 @@ impl ReplicaQuiescence {
     /// Rejects a vote or pre-vote during a lease that node heartbeats have renewed, as openraft does during its own.
     pub(crate) fn reject_during_lease(&self, request: &VoteRequest) -> Option<VoteResponse> {
         let (vote, last_log_id) = self.follower.leased_vote().or_else(|| self.leader.leased_vote())?;
-        let is_transfer = request.leadership_transfer_from == Some(vote);
+        // By term, as on the wire. A leader that steps down has voted for its successor before its lease here ends.
+        let is_transfer =
+            request.leadership_transfer_from.is_some_and(|from| from.leader_id.term == vote.leader_id.term);
         (!is_transfer).then(|| VoteResponse::new(vote, Some(last_log_id), false))
     }
 }

@@ -168,7 +168,10 @@ impl RaftMessageHandler for SharedReplicaState {
         &self,
         mut request: VoteRequest,
     ) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>> {
-        let (raft, quiescence) = (self.raft.clone(), self.quiescence.clone());
+        if let Some(rejection) = self.quiescence.reject_during_lease(&request) {
+            return ready(Ok(rejection)).boxed();
+        }
+        let raft = self.raft.clone();
         async move {
             if let Some(from) = request.leadership_transfer_from {
                 // The wire gives only the term of the leader that transfers. The metrics lack a vote until it is durable.
@@ -176,10 +179,7 @@ impl RaftMessageHandler for SharedReplicaState {
                 request.leadership_transfer_from =
                     (own.leader_id().term == from.leader_id().term).then_some(own);
             }
-            match quiescence.reject_during_lease(&request) {
-                Some(rejection) => Ok(rejection),
-                None => raft.vote(request).await.map_err(stopped_error::<RaftError<TypeConfig>>),
-            }
+            raft.vote(request).await.map_err(stopped_error::<RaftError<TypeConfig>>)
         }
         .boxed()
     }

@@ -34,11 +34,15 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 /// How often a disk read is attempted if its entries are moved or purged meanwhile.
 const READ_ATTEMPTS: usize = 8;
+
+/// How often a read for a follower checks, while it waits for the disk, whether the leader's term has ended.
+const TERM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The tails of all groups together keep `tail_bytes_max` divided by this even if nobody needs them: after an election,
 /// the new leader sends its last entries to the followers that lack them.
@@ -197,6 +201,14 @@ impl GroupLog {
         runs.filter(|run| run.segment <= segment).map(|run| run.last.max(1)).max()
     }
 
+    async fn wait_for_next_term(&self) {
+        let term = || self.group.lock_state().view.vote.map(|vote| vote.leader_id.term);
+        let first = term();
+        while term() == first {
+            tokio::time::sleep(TERM_CHECK_INTERVAL).await;
+        }
+    }
+
     async fn read_runs(&self, runs: Vec<LogEntryRun>) -> Result<Vec<Entry>, StorageError> {
         let (shared, group) = (Arc::clone(self.shared_storage()), self.group.id);
         let thread = shared.values.disk_reads().reserve(DiskReadKind::Log, 1).await;
@@ -299,8 +311,15 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         Ok(self.read_entries(start, end, usize::MAX).await?)
     }
 
+    /// openraft calls this only to replicate. It discards what a former leader reads, but holds a purge and all commands behind it
+    /// until the read ends. So its read ends with the term, even if the disk hangs.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.read_entries(start, end, self.shared_storage().config.read_bytes_max).await?)
+        let bytes_max = self.shared_storage().config.read_bytes_max;
+        tokio::select! {
+            biased;
+            entries = self.read_entries(start, end, bytes_max) => Ok(entries?),
+            () = self.wait_for_next_term(), if self.serves_openraft => Ok(Vec::new()),
+        }
     }
 
     /// Reads in chunks, so that a replica with much to apply does not hold it all in memory.

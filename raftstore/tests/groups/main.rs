@@ -24,6 +24,7 @@ mod flow_control;
 mod formation;
 mod full_disks;
 mod giving_way;
+mod hanging_reads;
 mod hazards;
 mod incarnations;
 mod journal;

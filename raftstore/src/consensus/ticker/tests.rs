@@ -2,6 +2,7 @@
 
 use crate::disk::SimulatedDisk;
 use crate::network::SimulatedNetwork;
+use crate::types::{Vote, VoteRequest};
 use crate::{
     ApplyContext, Group, Host, HostConfig, LoadError, Machine, MachineCopyId, RaftConfig,
     RaftMemberAddresses, RaftRole, SimulatedClock, SnapshotChunk, StorageConfig, TransportConfig,
@@ -205,5 +206,19 @@ async fn heartbeats_change_no_role() {
         let mut role = crate::consensus::role::watch_role(&replica.inner.raft);
         assert!(role.borrow_and_update().current_leader.is_some());
         assert!(timeout(SECOND, role.changed()).await.is_err());
+    }
+}
+
+/// A lease from a node heartbeat yields to a transfer from its own term, which names no node, and to no earlier one.
+#[tokio::test(start_paused = true)]
+async fn a_sleeping_lease_yields_to_a_transfer_from_its_term() {
+    let nodes = TestCluster::start().await;
+    let follower = nodes.groups[0].iter().find(|replica| !replica.leads()).unwrap();
+    let (status, quiescence) = (follower.status(), &follower.inner.quiescence);
+    let last = quiescence.follower.confirm(status.leader.unwrap(), status.term, status.last_index.unwrap());
+    for (term, is_rejected) in [(None, true), (Some(status.term - 1), true), (Some(status.term), false)] {
+        let mut request = VoteRequest::new(Vote::new(status.term + 1, 9), last);
+        request.leadership_transfer_from = term.map(|term| Vote::new_committed(term, 0));
+        assert_eq!(quiescence.reject_during_lease(&request).is_some(), is_rejected, "{term:?}");
     }
 }
