@@ -17,6 +17,7 @@ mod prefix_deletion;
 mod rate_limits;
 mod retries;
 mod session;
+mod slow_transactions;
 mod time;
 mod trees;
 mod value_files;
