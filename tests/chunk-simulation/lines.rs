@@ -472,6 +472,23 @@ async fn lost_hashes_stop_neither_searches_nor_sealing() {
     assert_eq!(nodes.texts(2).await, ["a", "b", "c"]);
 }
 
+/// Searches wait for as long as the clients ahead of them take.
+#[test]
+fn a_long_queue_of_searches_is_served() {
+    run(async {
+        let (nodes, all) = (LineNodes::new(1), LineQuery::default());
+        let store = LineStore::new(nodes.engine(1).0.with_memory(RequestMemory::with_capacity(16 << 20)));
+        nodes.append(1, "app", &["line"]).await;
+        // A scan takes all of the readers' memory, so it waits for the previous page.
+        let search = async || {
+            let page = store.search(&all, None, Direction::Forward, 10).await.unwrap();
+            sleep(Duration::from_secs(5)).await;
+            assert_eq!(page.lines.len(), 1);
+        };
+        join_all((0..12).map(|_| search())).await;
+    });
+}
+
 /// On a small node, pages are shorter and hold their memory until their text is sent. Without memory, a search is refused.
 #[test]
 fn searches_stay_within_the_budget() {

@@ -17,7 +17,11 @@ use serde::Deserialize;
 use service_host::{BudgetHolder, Caller, Host, MemoryClass, Problem, Reservation, Right};
 use service_objects::{ByteStream, Error, ListRequest, ObjectInfo, ObjectPath, Objects};
 use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::Semaphore;
 use zip::{CentralDirectory, ZipEntry};
+
+/// One permit for each archive that lists its files. A crowd's entries would take the memory that its listings wait for.
+static SELECTION_SLOTS: Semaphore = Semaphore::const_new(2);
 
 const NAMES_MAX: usize = 100;
 const FILES_MAX: usize = 10_000;
@@ -75,6 +79,8 @@ pub(crate) async fn download(
         directory: Some(CentralDirectory::default()),
         memory: host.memory().account("file archives", MemoryClass::Read).with_holder(&holder).empty(),
     };
+    let _slot =
+        BudgetHolder::wait_for_turn(SELECTION_SLOTS.acquire()).await.expect("the semaphore is never closed");
     for name in &names {
         archive.select(name).await?;
     }

@@ -23,12 +23,15 @@ use service_lines::{
 use service_segments::run_blocking;
 use std::str::FromStr;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const PAGE_LINES_DEFAULT: usize = 1_000;
 pub(crate) const PAGE_LINES_MAX: usize = 10_000;
 
 const EXPORT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// How long a page with lines waits to be filled up. The searches ahead of it may be waiting for its memory.
+const FILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 filter_query! {
     pub(crate) struct SearchQuery {
@@ -236,7 +239,12 @@ impl LineSearch {
     ) -> Result<SortedPage, Error> {
         let mut page = self.page(Some(rest), end, Direction::Forward, lines_max).await?;
         if page.is_complete && page.lines.len() < lines_max {
-            let later = self.page(page.cursor, end, Direction::Forward, lines_max - page.lines.len()).await?;
+            let later = self.page(page.cursor, end, Direction::Forward, lines_max - page.lines.len());
+            let wait = if page.lines.is_empty() { Duration::MAX } else { FILL_TIMEOUT };
+            let Some(later) = timeout(wait, later).await.ok().transpose()? else {
+                page.is_complete = false;
+                return Ok(page);
+            };
             page.lines.extend(later.lines);
             page.memory.merge(later.memory);
             (page.cursor, page.is_complete) = (later.cursor, later.is_complete);

@@ -22,7 +22,7 @@ use response::success;
 use serde_json::json;
 use service_host::{BodyContentDoc, BodyFormats, BudgetHolder, Host, MemoryClass, Right, RouteDoc, Routes};
 use service_metrics_definitions::BlockingWorkPermit;
-use service_promql::QueryError;
+use service_promql::{QUERY_TIMEOUT, QueryError};
 use service_series::MemoryMeter;
 use tokio::sync::Semaphore;
 
@@ -143,12 +143,14 @@ impl Endpoint {
             let in_slot = async {
                 let slots =
                     if matches!(self, Self::Query | Self::QueryRange) { &QUERY_SLOTS } else { &SEARCH_SLOTS };
-                let (slot, parameters) = (BlockingWorkPermit::acquire(slots).await, parse()?);
+                let (slot, parameters) =
+                    (BudgetHolder::wait_for_turn(BlockingWorkPermit::acquire(slots)).await, parse()?);
                 let account =
                     host.memory().account("metrics queries", MemoryClass::Read).with_holder(&holder);
                 MemoryMeter::run(&account, |meter| self.execute(&host, &parameters, &slot, meter)).await
             };
-            tokio::time::timeout(timeout, in_slot).await.map_err(|_| QueryError::Timeout)?
+            let running = holder.limit_run_time(QUERY_TIMEOUT, Box::pin(in_slot));
+            tokio::time::timeout(timeout, running).await.ok().flatten().ok_or(QueryError::Timeout)?
         };
         responding.await.into_response()
     }

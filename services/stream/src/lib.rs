@@ -59,6 +59,7 @@ mod map;
 mod page;
 mod plan;
 mod position;
+mod read_memory;
 mod restore;
 mod result;
 mod routes;
@@ -156,7 +157,7 @@ impl Service for StreamService {
         let keep =
             |host: Host| async move { StreamJobClient::new(host.client()).reopen_exhausted_tasks().await };
         Parts::new()
-            .routes(routes::routes())
+            .routes(routes::routes().count_scans(read_memory::ACCOUNT))
             .task(Task::on_every_node("keep", keep).for_automation(restore::STREAM_JOBS))
             .page(page::page())
     }

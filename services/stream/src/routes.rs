@@ -6,6 +6,7 @@ use crate::jobs::{
     ProcessingMode, RESULTS_LIMIT_DEFAULT, StartJobResponse, StreamJobClient, StreamJobError,
     StreamJobResults, StreamJobSummary,
 };
+use crate::read_memory::count_cells;
 use axum::extract::{Path, Query, State};
 use axum::response::NoContent;
 use axum::{Extension, Json};
@@ -128,7 +129,8 @@ async fn get_job(
         return Err(Problem::bad_request(format!("limit must be 1 to {SHOWN_MAX}, not {limit}")));
     }
     let group = query.group.map(|group| serde_json::from_str(&group).unwrap_or_else(|_| vec![group]));
-    Ok(Json(StreamJobClient::new(host.client()).show(&job, &group.unwrap_or_default(), limit).await?))
+    let (jobs, group) = (StreamJobClient::new(host.client()), group.unwrap_or_default());
+    Ok(Json(count_cells(&host, jobs.show(&job, &group, limit)).await?))
 }
 
 async fn list_late_records(

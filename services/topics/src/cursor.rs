@@ -201,36 +201,45 @@ impl TopicCursor {
         if let Some(at) = behind.iter().copied().find(is_decoded) {
             behind = vec![at];
         } else if self.memory.held_bytes() > self.memory.capacity() / 2 {
-            // One partition's records would keep their memory while the others wait for theirs.
+            // The others would probably be read in vain.
             behind.truncate(1);
         }
-        self.read_partitions(&behind, records_max).await.map(Some)
+        loop {
+            match self.read_partitions(&behind, records_max).await {
+                Err(problem) if is_overload(&problem) && behind.len() > 1 => behind.truncate(1),
+                page => return page.map(Some),
+            }
+        }
     }
 
-    /// Reads the partitions at these positions, a few at a time, until the page is full.
+    /// Reads the partitions at these positions, a few at a time, until the page is full. Only a single one waits for memory, or
+    /// readers would hold some partitions' records and wait for each other. The first is never left out.
     async fn read_partitions(
         &mut self,
         mut behind: &[usize],
         records_max: usize,
     ) -> Result<TopicRecordPage, Problem> {
         let (mut page, mut bytes, mut offsets) = (self.empty_page(), 0, self.offsets.clone());
-        let mut refusal = None;
-        while refusal.is_none()
-            && !behind.is_empty()
-            && page.records.len() < records_max
-            && bytes < self.page_bytes
-        {
+        let (first, may_wait, mut is_short) = (behind[0], behind.len() == 1, false);
+        while !is_short && !behind.is_empty() && page.records.len() < records_max && bytes < self.page_bytes {
             let room = records_max - page.records.len();
             let (now, later) = behind.split_at(behind.len().min(CONCURRENT_READS_MAX).min(room));
             let share = (room / now.len(), self.page_bytes / now.len());
             let read_at = |at: &usize| {
-                read_partition(&self.log, &self.partitions[*at], offsets[*at], share, self.skips_damaged)
+                read_partition(
+                    &self.log,
+                    &self.partitions[*at],
+                    offsets[*at],
+                    share,
+                    self.skips_damaged,
+                    may_wait,
+                )
             };
             let reads: Vec<_> = now.iter().map(read_at).collect();
             for (at, read) in now.iter().zip(join_all(reads).await) {
                 let read = match read {
-                    Err(problem) if is_overload(&problem) => {
-                        refusal = Some(problem);
+                    Err(problem) if is_overload(&problem) && *at != first => {
+                        is_short = true;
                         continue;
                     }
                     read => read?,
@@ -248,9 +257,6 @@ impl TopicCursor {
                 offsets[*at] = read.next_offset;
             }
             behind = later;
-        }
-        if let Some(refusal) = refusal.filter(|_| page.records.is_empty()) {
-            return Err(refusal);
         }
         self.offsets = offsets;
         Ok(page)
@@ -315,10 +321,15 @@ async fn read_partition(
     offset: u64,
     (records_max, bytes_max): (usize, usize),
     skips_damaged: bool,
+    may_wait: bool,
 ) -> Result<PartitionRead, Problem> {
     let mut from = offset;
     loop {
-        match log.read(partition, from, records_max, bytes_max).await {
+        let read = match may_wait {
+            true => log.read(partition, from, records_max, bytes_max).await,
+            false => log.read_if_free(partition, from, records_max, bytes_max).await,
+        };
+        match read {
             Ok(mut page) => {
                 return Ok(PartitionRead {
                     memory: page.take_memory(),

@@ -17,6 +17,7 @@ mod holder;
 mod ledger;
 pub(crate) mod memory;
 mod queue;
+mod request_waits;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ use claim::{AccountId, Claim, ClaimKind};
 use common::refusals::{Refusal, RefusalKind, RefusalLog};
 use ledger::Ledger;
 use queue::Ticket;
+use request_waits::RequestWaitGuard;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -316,6 +318,7 @@ impl Reservation {
         if is_read {
             self.holder.begin_wait();
         }
+        let _request = is_read.then(RequestWaitGuard::begin);
         let waiter = WaiterGuard { reservation: self, claim, ticket, is_read };
         loop {
             let wake_at = {
@@ -330,7 +333,8 @@ impl Reservation {
                     true => ledger.moved_at(claim.account).map_or(began, |at| at.max(began)) + STANDSTILL_MAX,
                     false => began + WRITE_WAIT_MAX,
                 };
-                if may_refuse && (claim.total() > ledger.request_max() || Instant::now() >= deadline) {
+                let is_too_large = claim.kind != ClaimKind::Mandatory && claim.total() > ledger.request_max();
+                if may_refuse && (is_too_large || Instant::now() >= deadline) {
                     return false;
                 }
                 review.map(|(_, next)| next).into_iter().chain(may_refuse.then_some(deadline)).min()

@@ -107,7 +107,9 @@ impl MountedHandler {
             }
             Err(problem) => return problem.into_response(),
         };
-        let responding = next.run(Request::from_parts(head, body));
+        // The server may drop a queued request, which must not happen to a write.
+        let requester = if head.method.is_safe() { holder.clone() } else { BudgetHolder::default() };
+        let responding = requester.track_waits(next.run(Request::from_parts(head, body)));
         let response = match &self.scans {
             Some(account) => {
                 let (response, memory) = count_scans(&account.with_holder(&holder), responding).await;

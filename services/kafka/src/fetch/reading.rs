@@ -103,8 +103,12 @@ pub(super) async fn read_partitions(
     let wanted: usize = ready.iter().map(|cursor| cursor.read_bytes_max()).sum();
     // One reservation for the whole response, so that no two requests wait for each other's.
     let most = wanted.min(max_bytes).min(RESPONSE_BYTES_MAX).max(largest);
-    let Ok(mut memory) = reserve_for_batches(account, READ_COPIES * largest..=READ_COPIES * most).await
-    else {
+    let reserved = tokio::select! {
+        biased;
+        reserved = reserve_for_batches(account, READ_COPIES * largest..=READ_COPIES * most) => reserved.ok(),
+        () = context.closed() => None,
+    };
+    let Some(mut memory) = reserved else {
         ready.into_iter().for_each(|cursor| cursor.bounds = Err(ErrorCode::NotLeaderOrFollower));
         return (0, account.empty());
     };

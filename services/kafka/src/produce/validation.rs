@@ -3,7 +3,7 @@
 use crate::error_code::ErrorCode;
 use bytes::Bytes;
 use common::task::spawn_blocking;
-use futures_util::future::select_ok;
+use futures_util::future::select_all;
 use service_host::{Failure, Host, MemoryClass, RequestMemory, Reservation};
 use service_partitions::{
     BatchError, Compression, DecodedBatch, Error, ExpansionLimit, Partition, RecordBatch, reserve_for_batches,
@@ -104,7 +104,8 @@ pub(super) async fn validate_batches(
     validation.finish(host.memory(), &host.shared::<ValidationThreads>()).await
 }
 
-/// Requests that wait for their validation may fill the writers' memory, so the readers' serves too.
+/// Requests that wait for their validation may fill the writers' memory, so the readers' serves too. The wait is
+/// that of a write.
 async fn reserve(memory: &RequestMemory, bytes: usize) -> Result<Option<Reservation>, Error> {
     if bytes == 0 {
         return Ok(None);
@@ -113,7 +114,7 @@ async fn reserve(memory: &RequestMemory, bytes: usize) -> Result<Option<Reservat
         let account = memory.account("kafka validation", class);
         Box::pin(async move { reserve_for_batches(&account, bytes..=bytes).await })
     };
-    Ok(Some(select_ok([MemoryClass::Write, MemoryClass::Read].map(reserve_in)).await?.0))
+    Ok(Some(select_all([MemoryClass::Write, MemoryClass::Read].map(reserve_in)).await.0?))
 }
 
 /// The batches of one request, in order: `checked`, then `unchecked`.

@@ -2,6 +2,7 @@
 
 use super::response::ApiError;
 use service_host::{BudgetHolder, Host, MemoryAccount, MemoryClass};
+use service_lines::LineStore;
 use service_promql::{QUERY_TIMEOUT, QueryError};
 use service_series::MemoryMeter;
 use tokio::sync::Semaphore;
@@ -16,10 +17,12 @@ pub(super) async fn run_request<T, F: Future<Output = Result<T, ApiError>>>(
     work: impl Fn(MemoryMeter) -> F,
 ) -> Result<T, ApiError> {
     let in_slot = async {
-        let _slot = REQUEST_SLOTS.acquire().await.expect("the semaphore is never closed");
-        MemoryMeter::run(&query_memory(host, holder), work).await
+        let _slot = BudgetHolder::wait_for_turn(REQUEST_SLOTS.acquire())
+            .await
+            .expect("the semaphore is never closed");
+        MemoryMeter::run_with_spare(&query_memory(host, holder), LineStore::READ_BYTES_MIN, work).await
     };
-    tokio::time::timeout(QUERY_TIMEOUT, in_slot).await.map_err(|_| QueryError::Timeout)?
+    holder.limit_run_time(QUERY_TIMEOUT, Box::pin(in_slot)).await.ok_or(QueryError::Timeout)?
 }
 
 pub(super) fn query_memory(host: &Host, holder: &BudgetHolder) -> MemoryAccount {

@@ -73,6 +73,10 @@ pub(super) struct JsonWriter {
 }
 
 impl JsonWriter {
+    pub(super) fn written_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Runs `write` on a blocking thread.
     pub(super) async fn fill(
         meter: &MemoryMeter,

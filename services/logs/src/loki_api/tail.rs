@@ -19,9 +19,11 @@ use service_host::{
 use service_lines::{Direction, LinePosition, LineStore};
 use service_logql::{EntryRange, EntryStreams, LogQuery, LogqlQuery};
 use service_promql::QueryError;
-use service_series::MemoryMeter;
+use service_series::{Labels, MemoryMeter};
+use std::io;
 use std::pin::pin;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::time::{interval, sleep};
 
 /// How often the client is pinged, so that both sides notice a disconnect.
@@ -29,8 +31,16 @@ const HEARTBEAT: Duration = Duration::from_secs(20);
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Messages are small, because a socket's buffer keeps the size of its largest.
-const MESSAGE_LINES_MAX: usize = 500;
+/// The pause after a read without a match, so that a busy log is not scanned for each append.
+const NO_MATCH_DELAY: Duration = Duration::from_millis(50);
+
+const READ_LINES_MAX: usize = 500;
+
+/// A message ends with the entry that reaches this size. A socket's buffer keeps the size of its largest, outside the budget.
+const MESSAGE_BYTES: usize = 16 << 10;
+
+/// One permit for each follower that reads. The rest wait, without memory.
+static READ_SLOTS: Semaphore = Semaphore::const_new(4);
 
 /// The client has only control frames to send.
 const INPUT_BYTES_MAX: usize = 4 << 10;
@@ -95,6 +105,8 @@ pub(super) async fn upgrade(
     }))
 }
 
+type StreamEntries<'a> = (&'a Labels, &'a [(i64, String)]);
+
 struct QueryFollower {
     store: LineStore,
     memory: MemoryAccount,
@@ -106,15 +118,18 @@ impl QueryFollower {
     /// Returns what the client sent last, if that ended the connection.
     async fn send_entries(
         mut self,
-        mut message: Option<Bytes>,
+        mut messages: Option<Bytes>,
         socket: &mut WebSocket,
     ) -> Option<Result<Message, axum::Error>> {
         let mut heartbeats = interval(HEARTBEAT);
         loop {
-            if let Some(json) = message {
-                socket.send(Message::Text(json.try_into().expect("JSON is UTF-8"))).await.ok()?;
+            if let Some(all) = messages {
+                for json in all.split(|byte| *byte == b'\n') {
+                    let text = all.slice_ref(json).try_into().expect("JSON is UTF-8");
+                    socket.send(Message::Text(text)).await.ok()?;
+                }
             }
-            let mut next = pin!(self.next_message());
+            let mut next = pin!(self.next_messages());
             let read = loop {
                 tokio::select! {
                     read = &mut next => break read,
@@ -128,24 +143,33 @@ impl QueryFollower {
                     _ = heartbeats.tick() => socket.send(Message::Ping(Bytes::new())).await.ok()?,
                 }
             };
-            message = match read {
-                Ok(message) => message,
+            messages = match read {
+                Ok(messages) => messages,
                 Err(error) => return send_close(socket, close_code::ERROR, &error.to_string()).await,
             };
         }
     }
 
     /// Outlasts an election or a shortage of memory, since a client that connects again could not say where it was.
-    async fn next_message(&mut self) -> Result<Option<Bytes>, QueryError> {
-        let Self { store, query, cursor, .. } = &*self;
+    async fn next_messages(&mut self) -> Result<Option<Bytes>, QueryError> {
+        let Self { store, memory, query, cursor } = &*self;
         let read = |meter: MemoryMeter| async move {
-            let (found, cursor) = query.follow(store, &meter, *cursor, MESSAGE_LINES_MAX).await?;
-            Ok((encode(found, &meter).await?, cursor))
+            let (found, cursor) = query.entries_after(store, &meter, *cursor, READ_LINES_MAX).await?;
+            Ok::<_, QueryError>((encode(found, &meter).await?, cursor))
         };
-        match MemoryMeter::run(&self.memory, read).await {
-            Ok((message, cursor)) => {
+        let reading = async {
+            store.wait_for_lines(*cursor).await?;
+            let _slot = READ_SLOTS.acquire().await.expect("the semaphore is never closed");
+            MemoryMeter::run_with_spare(memory, LineStore::READ_BYTES_MIN, read).await
+        };
+        let result = reading.await;
+        match result {
+            Ok((messages, cursor)) => {
                 self.cursor = cursor;
-                Ok(message)
+                if messages.is_none() {
+                    sleep(NO_MATCH_DELAY).await;
+                }
+                Ok(messages)
             }
             Err(QueryError::Store(error)) if error.retryable() => {
                 sleep(RETRY_DELAY).await;
@@ -168,14 +192,50 @@ async fn encode(found: EntryStreams, meter: &MemoryMeter) -> Result<Option<Bytes
             .flat_map(|(labels, entries)| entries.chunks(1).map(move |entry| (labels, entry)));
         let mut entries = Vec::from_iter(entries);
         entries.sort_indirect_by_key(|(_, entry)| entry[0].0);
-        out.raw(r#"{"streams":"#)?;
-        out.array(entries, |out, (labels, entry)| out.stream(labels, entry))?;
-        out.raw("}")
+        write_messages(out, &entries)
     };
     Ok(Some(JsonWriter::fill(meter, write).await?))
+}
+
+/// Writes one message per line.
+fn write_messages(out: &mut JsonWriter, streams: &[StreamEntries<'_>]) -> io::Result<()> {
+    let mut message_start = 0;
+    out.raw(r#"{"streams":["#)?;
+    for (index, (labels, entries)) in streams.iter().enumerate() {
+        if out.written_bytes() - message_start >= MESSAGE_BYTES {
+            message_start = out.written_bytes();
+            out.raw("]}\n{\"streams\":[")?;
+        } else if index > 0 {
+            out.raw(",")?;
+        }
+        out.stream(labels, entries)?;
+    }
+    out.raw("]}")
 }
 
 async fn send_close(socket: &mut WebSocket, code: u16, reason: &str) -> Option<Result<Message, axum::Error>> {
     let reason = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].into();
     socket.send(Message::Close(Some(CloseFrame { code, reason }))).await.ok().and(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use service_host::{MemoryClass, RequestMemory};
+
+    /// A large page becomes small messages that together have every entry.
+    #[tokio::test]
+    async fn messages_are_small() {
+        let meter = MemoryMeter::new(&RequestMemory::default().account("test", MemoryClass::Read));
+        let write = |out: &mut JsonWriter| {
+            let (labels, entry) = (Labels::default(), [(1, "line\n".repeat(400))]);
+            write_messages(out, &[(&labels, &entry[..]); 100])
+        };
+        let all = JsonWriter::fill(&meter, write).await.unwrap();
+        let counts = all.split(|byte| *byte == b'\n').map(|json| {
+            assert!(json.len() < 2 * MESSAGE_BYTES);
+            serde_json::from_slice::<serde_json::Value>(json).unwrap()["streams"].as_array().unwrap().len()
+        });
+        assert_eq!(counts.sum::<usize>(), 100);
+    }
 }

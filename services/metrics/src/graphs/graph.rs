@@ -9,7 +9,7 @@ use common::btree::CollectBTree;
 use common::sort::SortIndirect;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Host, MemoryClass, Problem};
+use service_host::{BudgetHolder, Host, MemoryClass, Problem};
 use service_metrics_definitions::BlockingWorkPermit;
 use service_promql::{Matrix, QUERY_TIMEOUT, QueryError};
 use service_series::{
@@ -89,9 +89,7 @@ pub(super) async fn compute_graph(host: &Host, parameters: GraphParams) -> Resul
     let limit = check_count("limit", limit.unwrap_or(LIMIT_DEFAULT), LIMIT_MAX)?;
     let compare_ms = compare_ms.map(|ms| check_duration("compare_ms", ms)).transpose()?;
 
-    let slot = timeout(QUERY_TIMEOUT, BlockingWorkPermit::acquire(&GRAPH_SLOTS))
-        .await
-        .map_err(|_| QueryError::Timeout)?;
+    let slot = BudgetHolder::wait_for_turn(BlockingWorkPermit::acquire(&GRAPH_SLOTS)).await;
     let reader = SeriesStore::of(host).reader().await?;
     // After the reader was opened, so that the range includes its newest samples.
     let now_ms = host.cluster_time().await?.agreed_unix_ms();

@@ -4,7 +4,7 @@ use super::error::ApiError;
 use serde_json::json;
 use service_host::ParameterDoc;
 use service_metrics_definitions::BlockingWorkPermit;
-use service_promql::{QUERY_TIMEOUT, Query, parse_duration_ms};
+use service_promql::{Query, parse_duration_ms};
 use std::time::Duration;
 
 /// Each `match[]` is a search of its own.
@@ -115,9 +115,10 @@ impl Parameters {
         if end_ms < start_ms { Err(END.invalid("it is before the start")) } else { Ok((start_ms, end_ms)) }
     }
 
+    /// The client's limit for waiting and running together; `Duration::MAX` if there is none.
     pub(super) fn timeout(&self) -> Result<Duration, ApiError> {
         let timeout = self.duration_ms(TIMEOUT)?.map(|ms| Duration::from_millis(ms.unsigned_abs()));
-        Ok(timeout.unwrap_or(QUERY_TIMEOUT).min(QUERY_TIMEOUT))
+        Ok(timeout.unwrap_or(Duration::MAX))
     }
 
     /// `usize::MAX` if there is none.
@@ -169,7 +170,10 @@ mod tests {
         let parameters = parse("match%5B%5D=a&limit=&start=1", "match[]=b+c&start=1&timeout=2m").unwrap();
         assert_eq!(Vec::from_iter(parameters.all(MATCH)), ["a", "b c"]);
         assert_eq!(parameters.optional_range_ms().unwrap(), (1000, i64::MAX));
-        assert_eq!((parameters.limit().unwrap(), parameters.timeout().unwrap()), (usize::MAX, QUERY_TIMEOUT));
+        assert_eq!(
+            (parameters.limit().unwrap(), parameters.timeout().unwrap()),
+            (usize::MAX, Duration::from_secs(120))
+        );
         assert!(parse("start=1", "start=2").err().unwrap().contains("two different values"));
         assert!(parse("", "stats=all").err().unwrap().starts_with(r#"invalid parameter "stats""#));
         let many: String = (0..=PARAMETERS_MAX).map(|number| format!("match[]=a{number}&")).collect();

@@ -19,8 +19,8 @@ use crate::scan::{LineVisitor, ScanRequest};
 use crate::visitors::{HistogramCounter, PageCollector, SourceCollector};
 use futures_util::TryFutureExt;
 use parking_lot::Mutex;
-use proto::{Code, Error, NodeId};
-use service_host::{Host, MemoryAccount, MemoryClass};
+use proto::{Error, NodeId};
+use service_host::{BudgetHolder, Host, MemoryAccount, MemoryClass};
 use service_segments::{SegmentData, SegmentStore, SenderCounters, Snapshot};
 use std::convert::Infallible;
 use std::fmt;
@@ -40,15 +40,13 @@ const SCANS_MAX: usize = 4;
 /// A scan that waits longer takes a new view, because an old one keeps sealed entries in memory.
 const VIEW_AGE_MAX: Duration = Duration::from_millis(500);
 
-const SCAN_QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
-
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(5);
 const FOLLOW_LINES_MAX: usize = 10_000;
 
 /// A node's access to the cluster's log lines. Cheap to clone.
 ///
 /// Reads see every line that was acknowledged before they began. They fail as the client does, with `Overloaded` if the
-/// node has no thread or memory for them, and with `BadRequest` if a query's text is too long or
+/// queue for memory stands still, and with `BadRequest` if a query's text is too long or
 /// in another language.
 #[derive(Clone)]
 pub struct LineStore {
@@ -67,6 +65,10 @@ struct SharedState {
 }
 
 impl LineStore {
+    /// The memory that must be free for a read to begin.
+    #[doc(hidden)]
+    pub const READ_BYTES_MIN: usize = SCAN_BYTES + *PAGE_WEIGHT.start();
+
     /// The store that all services of this node share.
     pub fn of(host: &Host) -> Self {
         host.shared::<OnceLock<Self>>()
@@ -190,6 +192,18 @@ impl LineStore {
                 return Ok(page);
             }
             cursor = page.cursor;
+        }
+    }
+
+    /// Waits until the log goes on after `cursor`. It holds neither a thread nor memory of the budget.
+    #[doc(hidden)]
+    pub async fn wait_for_lines(&self, cursor: LinePosition) -> Result<(), Error> {
+        loop {
+            let view = self.shared.reader.view().await?;
+            if view.end() > cursor {
+                return Ok(());
+            }
+            self.segments().wait_for_append(&view.snapshot).await;
         }
     }
 
@@ -323,14 +337,10 @@ impl LineStore {
     ) -> Result<(Arc<LogView>, ScanSlot), Error> {
         let SharedState { reader, scans, scan_memory, .. } = &*self.shared;
         let mut admission = Box::pin(async {
-            let Ok(Ok(thread)) = timeout(SCAN_QUEUE_TIMEOUT, scans.clone().acquire_owned()).await else {
-                return Err(Error::new(
-                    Code::Overloaded,
-                    "too many searches of the log are waiting at this node",
-                ));
-            };
+            let thread = BudgetHolder::wait_for_turn(scans.clone().acquire_owned()).await;
+            let thread = thread.expect("the semaphore is never closed");
             let bytes = SCAN_BYTES + result_bytes.start()..=SCAN_BYTES + result_bytes.end();
-            Ok(ScanSlot { memory: scan_memory.reserve_range(bytes).await?, _thread: thread })
+            Ok::<_, Error>(ScanSlot { memory: scan_memory.reserve_range(bytes).await?, _thread: thread })
         });
         let view = reader.view().await?;
         if let Ok(slot) = timeout(VIEW_AGE_MAX, &mut admission).await {

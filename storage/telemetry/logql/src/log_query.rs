@@ -4,7 +4,9 @@ use crate::entry::StoredLine;
 use crate::pipeline::Pipeline;
 use crate::selector::StreamCache;
 use proto::Error;
-use service_lines::{Direction, Line, LineCursor, LineGroup, LinePosition, LineSelection, LineStore};
+use service_lines::{
+    Direction, Line, LineCursor, LineGroup, LinePage, LinePosition, LineSelection, LineStore,
+};
 use service_promql::QueryError;
 use service_segments::run_blocking;
 use service_series::{Labels, MemoryCharge, MemoryMeter};
@@ -96,6 +98,32 @@ impl LogQuery {
     ) -> Result<(EntryStreams, LinePosition), QueryError> {
         let _query = meter.charge(self.memory_bytes)?;
         let page = store.follow_selection(&self.selection(0..i64::MAX), cursor, lines_max).await?;
+        self.entries_of(page, meter, cursor).await
+    }
+
+    /// As [`follow`](Self::follow), but it waits for no line.
+    ///
+    /// # Errors
+    /// As for [`entries`](Self::entries).
+    #[doc(hidden)]
+    pub async fn entries_after(
+        &self,
+        store: &LineStore,
+        meter: &MemoryMeter,
+        cursor: LinePosition,
+        lines_max: usize,
+    ) -> Result<(EntryStreams, LinePosition), QueryError> {
+        let _query = meter.charge(self.memory_bytes)?;
+        let page = store.select_after(&self.selection(0..i64::MAX), cursor, lines_max).await?;
+        self.entries_of(page, meter, cursor).await
+    }
+
+    async fn entries_of(
+        &self,
+        page: LinePage,
+        meter: &MemoryMeter,
+        cursor: LinePosition,
+    ) -> Result<(EntryStreams, LinePosition), QueryError> {
         let (pipeline, mut found) = (self.pipeline.clone(), EntryStreams::new(meter));
         let found = run_blocking(move || found.add(&pipeline, &page.lines, (usize::MAX, 0)).map(|()| found))
             .await??;

@@ -32,17 +32,29 @@ struct MeterState {
     bytes_max: usize,
     /// What the work needed when the node had no more.
     refused_bytes: Option<usize>,
+    /// What growth must leave free. `None` if the work will not start again, so that a failure to grow is a refusal.
+    spare_bytes: Option<usize>,
 }
 
 impl MemoryMeter {
     /// A meter that has reserved nothing yet.
     pub fn new(account: &MemoryAccount) -> Self {
-        Self::with_reservation(account, account.empty())
+        Self::with_reservation(account, account.empty(), None)
     }
 
-    fn with_reservation(account: &MemoryAccount, reservation: Reservation) -> Self {
+    fn with_reservation(
+        account: &MemoryAccount,
+        reservation: Reservation,
+        spare_bytes: Option<usize>,
+    ) -> Self {
         let bytes_max = account.bytes_max().min(BYTES_MAX);
-        Self(Arc::new(Mutex::new(MeterState { reservation, used_bytes: 0, bytes_max, refused_bytes: None })))
+        Self(Arc::new(Mutex::new(MeterState {
+            reservation,
+            used_bytes: 0,
+            bytes_max,
+            refused_bytes: None,
+            spare_bytes,
+        })))
     }
 
     /// Runs `work`, and repeats it with more memory whenever it fails after finding none. A failure must have no effect.
@@ -53,20 +65,38 @@ impl MemoryMeter {
         account: &MemoryAccount,
         work: impl Fn(Self) -> F,
     ) -> Result<T, E> {
-        let mut reserved = account.reserve(STEP_BYTES.min(account.bytes_max())).await;
+        Self::run_with_spare(account, 0, work).await
+    }
+
+    /// As [`run`](Self::run) for work that waits for up to `spare_bytes` in another account. Its meter grows only while that much
+    /// stays free, so such meters together never take what one of them needs to finish.
+    ///
+    /// # Errors
+    /// As [`run`](Self::run).
+    #[doc(hidden)]
+    pub async fn run_with_spare<T, E: From<Error>, F: Future<Output = Result<T, E>>>(
+        account: &MemoryAccount,
+        spare_bytes: usize,
+        work: impl Fn(Self) -> F,
+    ) -> Result<T, E> {
+        let with_spare = |bytes: usize| (bytes + spare_bytes).min(account.bytes_max());
+        let mut reserved = account.reserve(with_spare(STEP_BYTES)).await;
         let mut is_last = false;
         loop {
-            let meter = Self::with_reservation(account, reserved.map_err(Error::from)?);
+            let mut reservation = reserved.map_err(Error::from)?;
+            is_last |= reservation.units() == account.bytes_max();
+            reservation.shrink_to(reservation.units().saturating_sub(spare_bytes));
+            let meter = Self::with_reservation(account, reservation, (!is_last).then_some(spare_bytes));
             let result = work(meter.clone()).await;
             let refused_bytes = meter.0.lock().refused_bytes;
             let Some(bytes) = refused_bytes.filter(|_| result.is_err() && !is_last) else { return result };
             drop((meter, result));
-            let least = (bytes + bytes / 2 + RETRY_HEADROOM_BYTES).min(account.bytes_max());
-            reserved = account.reserve_range(least..=4 * bytes + RETRY_HEADROOM_BYTES).await;
+            let least = with_spare(bytes + bytes / 2 + RETRY_HEADROOM_BYTES);
+            reserved = account.reserve_range(least..=with_spare(4 * bytes + RETRY_HEADROOM_BYTES)).await;
             is_last = reserved.is_err();
             if is_last {
                 // The headroom may exceed a shrunk budget, or the share that other classes leave, although the work fits.
-                reserved = account.reserve(bytes).await;
+                reserved = account.reserve(with_spare(bytes)).await;
             }
         }
     }
@@ -99,6 +129,25 @@ impl MemoryMeter {
     }
 }
 
+impl MeterState {
+    fn cover(&mut self, total: usize) -> Result<(), Error> {
+        let held = self.reservation.units();
+        let Some(spare_bytes) = self.spare_bytes.filter(|_| total > held) else {
+            return Ok(self.reservation.try_cover(total, STEP_BYTES)?);
+        };
+        let rounded = total.next_multiple_of(STEP_BYTES);
+        if !self.reservation.grow_if_free((rounded + spare_bytes).min(self.bytes_max) - held) {
+            self.refused_bytes = self.refused_bytes.max(Some(total));
+            return Err(Error::new(
+                Code::Overloaded,
+                "the node has no memory free for this request, try again",
+            ));
+        }
+        self.reservation.shrink_to(rounded);
+        Ok(())
+    }
+}
+
 impl Meter for MemoryMeter {
     type Error = Error;
 
@@ -112,9 +161,7 @@ impl Meter for MemoryMeter {
             );
             return Err(Error::new(Code::BatchTooLarge, why));
         }
-        state.reservation.try_cover(total, STEP_BYTES).inspect_err(|error| {
-            state.refused_bytes = state.refused_bytes.max(error.is_retryable().then_some(total));
-        })?;
+        state.cover(total)?;
         state.used_bytes = total;
         Ok(())
     }
@@ -161,5 +208,20 @@ mod tests {
             Ok::<_, Error>(())
         };
         try_join_all((0..4).map(|_| MemoryMeter::run(&account, work))).await.unwrap();
+    }
+
+    /// Queries that would fill the readers' memory leave room for their own scans, and a restart counts as no refusal.
+    #[tokio::test(start_paused = true)]
+    async fn queries_leave_room_for_their_scans() {
+        const SCAN_BYTES: usize = 12 << 20;
+        let memory = RequestMemory::for_limit(512 << 20);
+        let [queries, scans] = &["queries", "scans"].map(|name| memory.account(name, MemoryClass::Read));
+        let work = |meter: MemoryMeter| async move {
+            let _entries = meter.charge(40 << 20)?;
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            scans.reserve(SCAN_BYTES).await.map(drop).map_err(Error::from)
+        };
+        try_join_all((0..8).map(|_| MemoryMeter::run_with_spare(queries, SCAN_BYTES, work))).await.unwrap();
+        assert!(memory.refusals().summaries().is_empty());
     }
 }

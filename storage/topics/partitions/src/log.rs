@@ -408,7 +408,22 @@ impl Log {
         records_max: usize,
         bytes_max: usize,
     ) -> Result<RecordPage, Error> {
-        record_reader::read_records(&self.store, partition, offset, records_max, bytes_max).await
+        record_reader::read_records(&self.store, partition, offset, records_max, bytes_max, true).await
+    }
+
+    /// As [`read`](Self::read) for a caller that holds other pages, and so must not wait for memory.
+    ///
+    /// # Errors
+    /// Also [`Error::Store`] with `Overloaded` if no memory is free.
+    #[doc(hidden)]
+    pub async fn read_if_free(
+        &self,
+        partition: &Partition,
+        offset: u64,
+        records_max: usize,
+        bytes_max: usize,
+    ) -> Result<RecordPage, Error> {
+        record_reader::read_records(&self.store, partition, offset, records_max, bytes_max, false).await
     }
 
     /// Whether a read from `offset` continues within a large batch that this node has decoded. A reader of several partitions

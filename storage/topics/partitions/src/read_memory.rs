@@ -4,20 +4,16 @@
 //! releases everything, waits for the total, and starts again.
 
 use crate::error::Error;
+use proto::Code;
 use record_batch::{DecodedBatch, ExpansionLimit, RecordBatch};
 use service_host::{MemoryAccount, Reservation};
 use std::ops::RangeInclusive;
-use std::time::Duration;
-use tokio::time::timeout;
 
 /// The least that is asked of the budget at a time.
 const STEP_BYTES: usize = 64 << 10;
 
 /// A read that starts again asks for up to this much more, for its later steps.
 const SLACK_BYTES_MAX: usize = 2 << 20;
-
-/// The budget's own limit for a wait.
-const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Reserves memory to read or decode batches, or as much as the node can ever give: what it has accepted must stay readable.
 ///
@@ -27,11 +23,7 @@ pub async fn reserve_for_batches(
     account: &MemoryAccount,
     bytes: RangeInclusive<usize>,
 ) -> Result<Reservation, Error> {
-    let least = account.bytes_max().min(*bytes.start());
-    match timeout(WAIT_MAX, account.reserve_without_deadline(bytes)).await {
-        Ok(reservation) => Ok(reservation),
-        Err(_) => Ok(account.try_reserve(least)?),
-    }
+    Ok(account.reserve_capped(bytes).await?)
 }
 
 pub(crate) struct ReadMemory {
@@ -59,9 +51,9 @@ impl ReadMemory {
     /// Call it before allocating `bytes`.
     pub(crate) fn take(&mut self, bytes: usize) -> Result<(), Error> {
         let (total, held, most) = (self.used + bytes, self.reservation.units(), self.account.bytes_max());
-        if total.min(most) > held {
-            let grown = self.reservation.try_grow((total + STEP_BYTES).min(most) - held);
-            grown.inspect_err(|_| self.wanted = Some(total))?;
+        if total.min(most) > held && !self.reservation.grow_if_free((total + STEP_BYTES).min(most) - held) {
+            self.wanted = Some(total);
+            return Err(Error::Store(proto::Error::new(Code::Overloaded, "the read must wait for memory")));
         }
         self.used = total;
         Ok(())
@@ -154,5 +146,24 @@ mod tests {
         let mut memory = ReadMemory::new(&account);
         memory.decode(&batch_of(600_000)).await.unwrap();
         assert_eq!(account.held_bytes(), account.bytes_max());
+    }
+
+    /// Readers are served however long their queue is, and their waits count as no refusals.
+    #[tokio::test(start_paused = true)]
+    async fn a_crowd_of_readers_is_served() {
+        let budget = RequestMemory::for_limit(512 << 20);
+        let account = budget.account("test", MemoryClass::Read);
+        let read = async |bytes: usize| {
+            let mut memory = ReadMemory::new(&account);
+            while memory.take(bytes).is_err() {
+                memory.wait_for_restart().await.unwrap();
+            }
+            assert!(account.held_bytes() <= account.bytes_max());
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        };
+        for bytes in [1 << 20, 10 << 20] {
+            futures_util::future::join_all((0..1_000).map(|_| read(bytes))).await;
+        }
+        assert!(budget.refusals().summaries().is_empty());
     }
 }

@@ -63,6 +63,7 @@ pub(crate) async fn read_records(
     offset: u64,
     records_max: usize,
     bytes_max: usize,
+    may_wait: bool,
 ) -> Result<RecordPage, Error> {
     let bounds = store.state(partition).await?.bounds();
     let mut memory = ReadMemory::new(&store.read_account);
@@ -79,7 +80,7 @@ pub(crate) async fn read_records(
         let (was_cached, filled, records) =
             (is_cached(), page.fill(store, partition, bounds).await, page.records);
         let next_offset = match (filled, records.last()) {
-            (Err(_), None) if memory.is_short() => {
+            (Err(_), None) if may_wait && memory.is_short() => {
                 wait_for_memory(store, &mut memory, || !was_cached && is_cached()).await?;
                 continue;
             }

@@ -25,7 +25,7 @@ pub(super) enum ClaimKind {
     /// A page of a read whose size shows only at its end.
     Scan,
     SmallScan,
-    /// It cannot be refused, so it overdraws rather than wait for a class that is never empty.
+    /// It cannot be refused for its size, so it overdraws rather than wait for a class that is never empty.
     Mandatory,
 }
 

@@ -181,6 +181,18 @@ impl MemoryAccount {
         reservation.add_in_time(reservation.claim(*bytes.start()), *bytes.end()).await.map(|()| reservation)
     }
 
+    /// As [`reserve_range`](Self::reserve_range) for stored data, which must stay readable whatever its size. It gets at most
+    /// [`bytes_max`](Self::bytes_max).
+    ///
+    /// # Errors
+    /// If there is no room in time.
+    #[doc(hidden)]
+    pub async fn reserve_capped(&self, bytes: RangeInclusive<usize>) -> Result<Reservation, MemoryError> {
+        let (mut reservation, least) = (self.empty(), self.bytes_max().min(*bytes.start()));
+        let claim = Claim { kind: ClaimKind::Mandatory, ..reservation.claim(least) };
+        reservation.add_in_time(claim, *bytes.end()).await.map(|()| reservation)
+    }
+
     /// As [`reserve_range`](Self::reserve_range) for work that cannot be refused, such as a response that has begun. It gets at
     /// most [`bytes_max`](Self::bytes_max). The caller must hold no other reservation that only ends after this one.
     pub async fn reserve_without_deadline(&self, bytes: RangeInclusive<usize>) -> Reservation {

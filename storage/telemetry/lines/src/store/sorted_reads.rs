@@ -48,6 +48,19 @@ impl LineStore {
         self.follow_matches(|| Ok(LineMatcher::of_selection(selection)), Some(cursor), lines_max).await
     }
 
+    /// As [`follow_selection`](Self::follow_selection), but it waits for no line.
+    #[doc(hidden)]
+    pub async fn select_after(
+        &self,
+        selection: &LineSelection,
+        cursor: LinePosition,
+        lines_max: usize,
+    ) -> Result<LinePage, Error> {
+        let matcher = LineMatcher::of_selection(selection);
+        let request = ScanRequest { matcher, cursor: Some(cursor), direction: Direction::Forward };
+        Ok(self.read_page(request, lines_max).await?.0)
+    }
+
     /// Shows each selected line once to `consumer`, the latest arrivals first, until it has enough. This has no limit of work:
     /// drop the future to end it. Other reads get their turn every few seconds.
     pub async fn consume<C: LineConsumer>(&self, selection: &LineSelection, consumer: C) -> Result<C, Error> {
