@@ -76,8 +76,8 @@ pub(crate) struct InternalShardClient {
     stamps: SessionStampAllocator,
     /// One key of each shard, because operations are routed by key.
     keys: Arc<OnceLock<Vec<Bytes>>>,
-    /// For programs' transactions, and for internal ones.
-    relief_budgets: Arc<Mutex<[ReliefBudget; 2]>>,
+    /// One for each [`relief::ReliefClass`].
+    relief_budgets: Arc<Mutex<[ReliefBudget; 3]>>,
 }
 
 impl InternalShardClient {
@@ -90,7 +90,7 @@ impl InternalShardClient {
         }
     }
 
-    fn lock_relief_budgets(&self) -> MutexGuard<'_, [ReliefBudget; 2]> {
+    fn lock_relief_budgets(&self) -> MutexGuard<'_, [ReliefBudget; 3]> {
         self.relief_budgets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

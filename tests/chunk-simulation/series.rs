@@ -2,6 +2,7 @@
 
 mod add_only;
 mod deletion;
+mod overflow;
 mod rollups;
 
 use crate::nodes::{Engine, EngineNodes, NODES};

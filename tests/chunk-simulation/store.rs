@@ -44,6 +44,8 @@ pub(crate) struct Store {
     pub(crate) applies_late: bool,
     /// Reads of keys with this prefix fail, as if their group had no quorum.
     pub(crate) unavailable_prefix: Option<&'static str>,
+    /// Whether entries of journals are refused, as if the nodes were full.
+    pub(crate) refuses_journals: bool,
     /// Whether scans fail, as if some group had no quorum.
     pub(crate) fails_scans: bool,
     /// Whether reads take time, so that other nodes can write between two of them.
@@ -326,6 +328,10 @@ impl LocalTransport for StoreConnection {
                 }
                 request::Operation::Transaction(transaction) => {
                     self.process.step().await;
+                    let is_entry = |action: &KeyAction| matches!(action, KeyAction::Put(key, ..) if String::from_utf8_lossy(&key.key).contains("/journal/"));
+                    if self.store.lock().refuses_journals && transaction.then.iter().any(is_entry) {
+                        return Err(Error::new(Code::InsufficientStorage, "the nodes are full"));
+                    }
                     let reply = self.transact(request.space, transaction).map(request::Reply::Transaction);
                     (reply.ok_or_else(|| Error::unknown(Code::Timeout, "the reply was lost")), true)
                 }

@@ -5,7 +5,10 @@
 //! to reject writes to dropped spaces.
 
 use crate::replica::local::LocalReplicas;
-use access::{consumer_state_prefixes, display_key, is_protected_space, is_task_claim};
+use access::{
+    alert_state_prefixes, consumer_state_prefixes, display_key, is_protected_space, is_task_claim,
+    overflow_prefixes,
+};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use common::btree::CollectBTree;
@@ -56,6 +59,8 @@ pub(crate) struct SpaceAdmissionRules {
     holds_trees: bool,
     /// The prefixes of its keys that belong to the consumers of topics.
     pub(crate) consumer_state_prefixes: &'static [&'static str],
+    pub(crate) alert_state_prefixes: &'static [&'static str],
+    overflow_prefixes: &'static [&'static str],
 }
 
 /// What a write means to a node that refuses new data.
@@ -65,14 +70,23 @@ pub(crate) enum WriteKind {
     ConsumerState,
     /// Names the node that runs a service's task. Such tasks free space, and stop unless they can renew their claim.
     TaskClaim,
+    /// An alert, its notifications, or a silence.
+    AlertState,
+    /// The ring buffer in which a full cluster keeps its newest samples. It is never refused.
+    Overflow,
     Data,
 }
 
 impl SpaceAdmissionRules {
     /// `value` is `None` for a deletion.
     pub(crate) fn classify_write(&self, key: &[u8], value: Option<&[u8]>) -> WriteKind {
-        if self.consumer_state_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
+        let is_under = |prefixes: &[&str]| prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+        if is_under(self.consumer_state_prefixes) {
             WriteKind::ConsumerState
+        } else if is_under(self.alert_state_prefixes) {
+            WriteKind::AlertState
+        } else if is_under(self.overflow_prefixes) {
+            WriteKind::Overflow
         } else if value.is_some_and(|value| is_task_claim(key, value)) {
             WriteKind::TaskClaim
         } else {
@@ -205,6 +219,8 @@ impl SpaceDirectory {
                 is_protected,
                 holds_trees: known.name == trees::SPACE,
                 consumer_state_prefixes: consumer_state_prefixes(&known.name),
+                alert_state_prefixes: alert_state_prefixes(&known.name),
+                overflow_prefixes: overflow_prefixes(&known.name),
             });
         }
         match list.standing(space) {

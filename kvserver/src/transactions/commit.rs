@@ -7,10 +7,11 @@ use super::execution::{
     unchanged_precondition,
 };
 use super::plan::ConditionalWritePlan;
-use super::relief::{ReliefBudget, ReliefCost, ReliefRefusal};
+use super::relief::{ReliefBudget, ReliefClass, ReliefCost, ReliefRefusal};
 use super::writes::{PlannedWrite, SpaceKey};
 use super::{decode_transaction_status, random_transaction_id, would_delay_batch};
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
+use crate::routing::spaces::WriteKind;
 use crate::service::{Operation, Transaction};
 use common::btree::CollectBTree;
 use futures_util::future::join;
@@ -35,6 +36,12 @@ impl TransactionExecution {
         plan: &ConditionalWritePlan,
         decider: Option<ShardId>,
     ) -> Result<CommitOutcome, TransactionAttemptFailure> {
+        if !plan.adds_data()
+            && self.changes_alerts(&plan.changes)
+            && !self.shards.lock_relief_budgets()[ReliefClass::Alerts as usize].is_unused()
+        {
+            return Box::pin(self.commit_alert_deletions(plan, decider)).await;
+        }
         match self.commit_plan(plan, decider).await {
             Err(TransactionAttemptFailure::Final(refusal))
                 if refusal.code == Code::InsufficientStorage
@@ -52,6 +59,39 @@ impl TransactionExecution {
             }
             outcome => outcome,
         }
+    }
+
+    pub(super) fn classify_write(&self, (place, value, _): &PlannedWrite) -> WriteKind {
+        let rules = self.shards.router.space_rules(place.space).ok().flatten();
+        rules.unwrap_or_default().classify_write(&place.key, value.as_deref())
+    }
+
+    pub(super) fn changes_alerts(&self, changes: &[PlannedWrite]) -> bool {
+        changes.iter().any(|change| self.classify_write(change) == WriteKind::AlertState)
+    }
+
+    /// Commits deletions, which no node refuses, and refunds them. Delivered notifications would otherwise use up the budget.
+    async fn commit_alert_deletions(
+        &self,
+        plan: &ConditionalWritePlan,
+        decider: Option<ShardId>,
+    ) -> Result<CommitOutcome, TransactionAttemptFailure> {
+        let cost = self.relief_cost(plan, &self.read_replaced_values(&plan.changes).await?);
+        let outcome = self.commit_plan(plan, decider).await?;
+        if let (Some(cost), CommitOutcome::Committed(..)) = (cost, &outcome) {
+            self.shards.lock_relief_budgets()[cost.class() as usize].refund(
+                &BTreeSet::new(),
+                cost,
+                -cost.growth_bytes,
+            );
+        }
+        Ok(outcome)
+    }
+
+    fn relief_cost(&self, plan: &ConditionalWritePlan, seen: &ReadSet) -> Option<ReliefCost> {
+        let stored = |place: &SpaceKey| seen.get(place)?.as_ref().map(|found| &found.value[..]);
+        let rules = |space| self.shards.router.space_rules(space).ok().flatten().unwrap_or_default();
+        ReliefCost::of(&plan.changes, stored, rules)
     }
 
     /// Reads what `changes` replace, but only as many deleted values as one answer holds. The others earn no credit.
@@ -82,10 +122,8 @@ impl TransactionExecution {
     ) -> Result<CommitOutcome, TransactionAttemptFailure> {
         let seen = self.read_replaced_values(&plan.changes).await?;
         let keys = seen.keys().cloned().collect();
-        let stored = |place: &SpaceKey| seen.get(place)?.as_ref().map(|found| &found.value[..]);
-        let rules = |space| self.shards.router.space_rules(space).ok().flatten().unwrap_or_default();
-        let Some(cost) = ReliefCost::of(&plan.changes, stored, rules) else { return Err(refusal.into()) };
-        let (groups, budget) = (self.groups_with_puts(plan), usize::from(cost.is_internal));
+        let Some(cost) = self.relief_cost(plan, &seen) else { return Err(refusal.into()) };
+        let (groups, budget) = (self.groups_with_puts(plan), cost.class() as usize);
         let charged = self.shards.lock_relief_budgets()[budget].charge(&groups, cost, Instant::now());
         match charged {
             Ok(()) => {}
@@ -105,7 +143,7 @@ impl TransactionExecution {
             Err(TransactionAttemptFailure::Final(error)) if error.outcome != FailureOutcome::None => 0,
             _ => cost.growth_bytes,
         };
-        self.shards.lock_relief_budgets()[budget].refund(&groups, refund.max(0));
+        self.shards.lock_relief_budgets()[budget].refund(&groups, cost, refund);
         // A guard that was added here says nothing about the caller's conditions.
         if matches!(outcome, Ok(CommitOutcome::GuardFailed)) && self.read_keys(&keys).await? != seen {
             return Err(TransactionAttemptFailure::read_conflict());

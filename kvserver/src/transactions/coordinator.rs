@@ -16,7 +16,7 @@ use super::sequence_cache::LastSequenceNumberCache;
 use super::stored_reply::StoredReply;
 use super::writes::{PlannedWrite, SpaceKey, planned_writes};
 use crate::rejection::check_size_limits;
-use crate::routing::spaces::UsageRefreshAwaitedNodes;
+use crate::routing::spaces::{UsageRefreshAwaitedNodes, WriteKind};
 use crate::service::{
     BULK_ACTIONS_MAX, BULK_BYTES_MAX, KeyAction, KeyCondition, TRANSACTION_ACTIONS_MAX, Transaction,
     TransactionResult,
@@ -339,6 +339,13 @@ impl TransactionExecution {
         let (changes, leases) = (planned_writes(actions), self.transaction.leases.clone());
         let rules = |space| self.shards.router.space_rules(space).ok().flatten();
         let is_cleanup = is_cleanup(&changes, |space| rules(space).is_some_and(|rules| rules.is_protected));
+        // Alerts stay within their budget, also where they delete a key.
+        let is_cleanup = if is_cleanup {
+            !self.changes_alerts(&changes)
+        } else {
+            changes.iter().all(|change| self.classify_write(change) == WriteKind::Overflow)
+                && !changes.is_empty()
+        };
         ConditionalWritePlan { guards, changes, leases, is_cleanup, ..ConditionalWritePlan::default() }
     }
 
@@ -387,7 +394,10 @@ impl TransactionExecution {
     pub(super) async fn check_quota(&self, changes: &[PlannedWrite], seen: &ReadSet) -> Result<(), Error> {
         let router = &self.shards.router;
         let mut usage = BTreeMap::<SpaceId, (SpaceUsage, SpaceUsage)>::new();
-        for (place, value, _) in changes.iter().filter(|(place, ..)| self.has_space_limits(place)) {
+        for change @ (place, value, _) in changes.iter().filter(|(place, ..)| self.has_space_limits(place)) {
+            if matches!(self.classify_write(change), WriteKind::AlertState | WriteKind::Overflow) {
+                continue;
+            }
             let size = |length: usize| SpaceUsage { keys: 1, bytes: (place.key.len() + length) as u64 };
             let (before, after) = usage.entry(place.space).or_default();
             // A key in a space that has gained limits meanwhile was not read, and counts as new.

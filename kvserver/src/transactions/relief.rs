@@ -7,6 +7,7 @@
 //! | deletes a key | [`DELETION_GROWTH_BYTES_MAX`] |
 //! | changes a key and lets it expire | [`UPDATE_GROWTH_BYTES_MAX`] |
 //! | writes to protected spaces, and creates no key | likewise |
+//! | changes alerts or silences, and only protected spaces | what their budget has left |
 //!
 //! Consumer groups, their offsets and the claims of tasks do not count for these limits. All growth counts against the coordinator's
 //! [`ReliefBudget`], which also paces the writes, because each takes room in the log.
@@ -27,19 +28,27 @@ const DELETION_GROWTH_BYTES_MAX: i64 = 64 << 10;
 /// Room for longer numbers, or for some settings of a topic.
 const UPDATE_GROWTH_BYTES_MAX: i64 = 1 << 10;
 
-/// What each of a node's two budgets may add during a shortage. The last quarter is for [urgent](ReliefCost::is_urgent) transactions.
+/// What each of a node's budgets may add during a shortage. The last quarter is for [urgent](ReliefCost::is_urgent) transactions.
 const BUDGET_BYTES: i64 = 2 << 20;
 
 /// The pace of a budget's writes, and how far they may run ahead of it.
 const WRITTEN_BYTES_PER_SECOND: u64 = 256 << 10;
 const BURST: Duration = Duration::from_secs(4);
 
+/// Each has its own budget, so that none can starve another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReliefClass {
+    Programs,
+    Internal,
+    Alerts,
+}
+
 /// What a transaction that may pass costs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ReliefCost {
-    /// Whether it stores only the cluster's own records and consumers' state. These have their own budget, so that programs
-    /// which keep writing cannot starve them.
-    pub(super) is_internal: bool,
+    /// Whether it stores only the cluster's own records and consumers' state.
+    is_internal: bool,
+    changes_alerts: bool,
     /// Whether it may free space, unlike the writes of consumers and of programs that only update keys.
     is_urgent: bool,
     /// Negative if it frees space.
@@ -54,7 +63,13 @@ impl ReliefCost {
         stored: impl Fn(&SpaceKey) -> Option<&'a [u8]>,
         rules: impl Fn(SpaceId) -> SpaceAdmissionRules,
     ) -> Option<Self> {
-        let mut cost = Self { is_internal: true, is_urgent: false, growth_bytes: 0, written_bytes: 0 };
+        let mut cost = Self {
+            is_internal: true,
+            changes_alerts: false,
+            is_urgent: false,
+            growth_bytes: 0,
+            written_bytes: 0,
+        };
         let (mut limited_bytes, mut creates, mut expires, mut deletes, mut consumes) =
             (0, false, false, false, false);
         for (place, value, expiry) in changes {
@@ -75,7 +90,11 @@ impl ReliefCost {
                     cost.is_urgent = true;
                     continue;
                 }
-                WriteKind::Data => {}
+                WriteKind::AlertState => {
+                    cost.changes_alerts = true;
+                    continue;
+                }
+                WriteKind::Data | WriteKind::Overflow => {}
             }
             limited_bytes += size(after) - size(before);
             cost.is_internal &= after.is_none() || rules.is_protected;
@@ -86,6 +105,10 @@ impl ReliefCost {
                 (None, None) => {}
             }
         }
+        if cost.class() == ReliefClass::Alerts {
+            // Notifications stay in their topics, so they must leave room for those to other receivers.
+            return Some(Self { is_urgent: limited_bytes <= 0, ..cost });
+        }
         cost.is_urgent |= deletes || (cost.is_internal && !consumes);
         let bytes_max = match deletes {
             true => DELETION_GROWTH_BYTES_MAX,
@@ -93,6 +116,14 @@ impl ReliefCost {
             false => 0,
         };
         (limited_bytes <= bytes_max).then_some(cost)
+    }
+
+    pub(super) fn class(self) -> ReliefClass {
+        match (self.is_internal, self.changes_alerts) {
+            (false, _) => ReliefClass::Programs,
+            (true, false) => ReliefClass::Internal,
+            (true, true) => ReliefClass::Alerts,
+        }
     }
 }
 
@@ -138,9 +169,13 @@ impl ReliefBudget {
     }
 
     /// Takes back bytes that were freed, or charged but not added. It never leaves a credit.
-    pub(super) fn refund(&mut self, groups: &BTreeSet<GroupId>, bytes: i64) {
-        if let Some(added) = self.added_bytes.get_mut(groups) {
-            *added = (*added - bytes).max(0);
+    pub(super) fn refund(&mut self, groups: &BTreeSet<GroupId>, cost: ReliefCost, mut bytes: i64) {
+        // A notification is added together with its alert, which may be in another group, and is removed alone.
+        let spans_groups = cost.class() == ReliefClass::Alerts;
+        for (_, added) in self.added_bytes.iter_mut().filter(|(short, _)| spans_groups || *short == groups) {
+            let refunded = bytes.clamp(0, *added);
+            *added -= refunded;
+            bytes -= refunded;
         }
     }
 
@@ -174,6 +209,7 @@ mod tests {
         let rules = |space| {
             let mut rules = SpaceAdmissionRules::default();
             (rules.is_protected, rules.consumer_state_prefixes) = (space == PROTECTED, &["@"][..]);
+            rules.alert_state_prefixes = &["alerts/"];
             rules
         };
         let stored = |place: &SpaceKey| place.key.starts_with(b"old").then_some(&[0; 100][..]);
@@ -198,6 +234,28 @@ mod tests {
         ] {
             assert_eq!(cost(changes).map(|cost| cost.is_internal), is_internal, "{changes:?}");
         }
+    }
+
+    /// Alerts pass within their own budget, carry no program's data, and regain what is delivered.
+    #[test]
+    fn alerts_have_a_bounded_budget() {
+        let outbox = (PROTECTED, "alerts/outbox", Some(100_000));
+        assert_eq!(cost(&[outbox, (OPEN, "new", Some(1))]), None);
+        let (alert, record) =
+            (cost(&[outbox]).unwrap(), cost(&[outbox, (PROTECTED, "new", Some(1))]).unwrap());
+        assert_eq!([alert.class(), record.class()], [ReliefClass::Alerts; 2]);
+        let (mut budget, mut now, groups) =
+            (ReliefBudget::default(), Instant::now(), BTreeSet::from([GroupId(1)]));
+        let mut admitted = |budget: &mut ReliefBudget, cost| {
+            let mut charge = || {
+                now += BURST;
+                budget.charge(&groups, cost, now)
+            };
+            (0..100).take_while(|_| charge().is_ok()).count()
+        };
+        assert_eq!([admitted(&mut budget, record), admitted(&mut budget, alert)], [15, 5]);
+        budget.refund(&BTreeSet::new(), alert, alert.growth_bytes);
+        assert_eq!(admitted(&mut budget, alert), 1);
     }
 
     /// However long a shortage lasts, growth ends at the budget, and room elsewhere does not renew it.

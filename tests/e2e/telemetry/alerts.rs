@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tests::{ProxiedPeerNetwork, Shape};
+use tests::{ProxiedPeerNetwork, Shape, SmallDisks};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
@@ -92,6 +92,42 @@ async fn deleted_rules_resolve_at_the_alertmanager() {
     let delete = async |number| cluster.command(&format!("alert delete r{number}"), 0).await;
     join_all((0..RULES).map(delete)).await;
     until("all alerts are resolved", async || ends().values().all(|ends| ends.last() < ends.first())).await;
+}
+
+/// With all disks full, an alert on the nodes' own metrics fires and is delivered, outlasts its evaluator, and can be silenced. It
+/// resolves once there is room.
+#[tokio::test(flavor = "multi_thread")]
+async fn alerts_fire_on_full_disks() {
+    let Some(disks) = SmallDisks::mount(&["n1", "n2", "n3"], 160) else {
+        return println!("skipped: a small disk cannot be mounted here");
+    };
+    let settings = vec!["services.metrics.scrape_interval_ms=2000".to_owned()];
+    let shape = Shape { program: disks.program(), settings, ..Shape::default() }.with_few_shards();
+    let mut cluster = AlertCluster::with_receiver(SecuredCluster::start(shape).await).await;
+    let rules = json!([
+        {"record": "nodes:full", "expr": "count(max by (instance) (flotilla_refuses_data) == 1)"},
+        {"alert": "Full", "expr": "nodes:full == 3", "for": "2s"},
+    ]);
+    let webhook = format!("{}/secret", cluster.receiver_url);
+    let file = json!({"groups": [{"name": "nodes", "interval": "2s", "rules": rules}], "topic": "pages", "webhook": webhook});
+    cluster.send("PUT /v1/metrics/rule-files/nodes", &file.to_string()).await;
+    cluster.import("load 1").await;
+
+    let fillers = [1, 2, 3].map(|node| disks.fill(&format!("n{node}/filler")));
+    cluster.until_topic_has("pages", &["firing "]).await;
+    until("the webhook is tried", async || !cluster.receiver.refused.lock().unwrap().is_empty()).await;
+    let killed = cluster.evaluator().await;
+    cluster.nodes.cluster.node(killed).kill().await;
+    cluster.node = killed % 3 + 1;
+    cluster.receiver.is_open.store(true, Ordering::SeqCst);
+    until("the webhook is retried", async || !cluster.receiver.accepted.lock().unwrap().is_empty()).await;
+    assert_eq!(cluster.get("/api/v1/alerts").await["data"]["alerts"][0]["state"], "firing");
+    cluster.command("silence create alertname=Full --duration 1h --comment disks", 0).await;
+
+    fillers.iter().for_each(|file| std::fs::remove_file(file).unwrap());
+    // Senders get a minute to return.
+    let resolved = async || (cluster.events("pages").await == ["firing ", "resolved "]).then_some(());
+    test_support::eventually_within(Duration::from_secs(180), "the alert resolves", resolved).await;
 }
 
 async fn bad_rules_are_refused(cluster: &AlertCluster) {

@@ -65,6 +65,8 @@ pub use grant::{Grant, KeyScope, Role};
 pub use http_token::{COOKIE, token_from_headers};
 pub use login::{LoginProtocol, SealedLogin};
 pub use protected_spaces::{SPACE, SPACES_NAMING_CHUNKS, consumer_state_prefixes, is_protected_space};
+#[doc(hidden)]
+pub use protected_spaces::{alert_state_prefixes, overflow_prefixes};
 pub use proto::SIGNING_KEY_NAME;
 pub use quota::{StreamPermit, StreamQuota, StreamQuotaKey};
 pub use rate_limiter::{ClusterRateLimiter, RateLimitCounters, RateLimitUsage};

@@ -31,6 +31,19 @@ pub fn consumer_state_prefixes(space: &str) -> &'static [&'static str] {
     }
 }
 
+/// The prefixes of the keys in `space` that hold alerts, their notifications, and silences.
+pub fn alert_state_prefixes(space: &str) -> &'static [&'static str] {
+    if space == METRICS_SPACE { &["alerts/", "silences/"] } else { &[] }
+}
+
+/// The prefixes of the keys in `space` that the telemetry stores write when their data is refused. The stores bound their size and pace.
+pub fn overflow_prefixes(space: &str) -> &'static [&'static str] {
+    match space {
+        "flotilla-telemetry" => &["{metrics}/overflow/", "{metrics}/state/overflow", "{logs}/state/overflow"],
+        _ => &[],
+    }
+}
+
 /// Whether a write to `space` needs an admin and leaves an audit entry: it holds tokens, files or the partitioned log, or
 /// configures the cluster.
 ///

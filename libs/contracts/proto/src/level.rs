@@ -89,6 +89,9 @@ impl FormatLevel {
     /// The log entry at which all replicas of a group hash their state.
     pub const VERIFICATION: Self = Self(5);
 
+    /// The keys in which a full cluster keeps its newest samples, and the time of its last refusal.
+    pub const TELEMETRY_OVERFLOW: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }

@@ -94,6 +94,7 @@ async fn store_silence(
         let key = format!("{SILENCES}{}", old.id);
         space.transaction().when_value(&key, to_json(&old.silence)).delete(&key).commit().await?;
     }
-    space.put(format!("{SILENCES}{id}"), to_json(&silence)).await?;
+    // A full cluster refuses every plain put.
+    space.transaction().put(format!("{SILENCES}{id}"), to_json(&silence)).commit().await?;
     Ok(NamedSilence { id, state: silence.phase(unix_ms), silence })
 }

@@ -43,9 +43,9 @@ pub async fn evaluate_draft(host: &Host, name: &str, rule: Rule) -> Result<RuleD
     let time = host.cluster_time().await?;
     let (mut state, mut count) = (RuleState::new(rule, 0, 0), 0);
     match run_query(host, &state.rule, time.agreed_unix_ms()).await {
-        Ok(RuleQueryResult { series, has_lookback: covers_absent_for, .. }) => {
+        Ok(RuleQueryResult { series, has_lookback: covers_absent_for, lacks_data, .. }) => {
             count = series.len();
-            state.observe(&Observation { series, covers_absent_for, time, available_ms: 0 });
+            state.observe(&Observation { series, covers_absent_for, time, available_ms: 0, lacks_data });
         }
         Err(error) => state.fail(&error.to_string(), time),
     }

@@ -92,9 +92,10 @@ impl<'a> EvaluationRound<'a> {
     async fn evaluate(&self, mut state: RuleState) -> Result<(), Failure> {
         let (time, available_ms) = (self.time, self.context.availability.available_ms());
         let events = match run_query(&self.context.host, &state.rule, time.agreed_unix_ms()).await {
-            Ok(RuleQueryResult { series, has_lookback, .. }) => {
+            Ok(RuleQueryResult { series, has_lookback, lacks_data, .. }) => {
                 let (silences, rule) = (self.context.silences(time.agreed_unix_ms()), state.rule.clone());
-                let seen = Observation { series, covers_absent_for: has_lookback, time, available_ms };
+                let seen =
+                    Observation { series, covers_absent_for: has_lookback, time, available_ms, lacks_data };
                 state.observe_with_silences(&seen, |series| {
                     silences.covers(&alert_labels(self.name, &rule, series))
                 })

@@ -83,6 +83,9 @@ impl<'a> AlertEvaluationStep<'a> {
                 Some(_) => Err(ResolveReason::Recovered),
                 None => before.without_value(policy),
             };
+            let resolves =
+                before.firing().is_some() && !after.as_ref().is_ok_and(|after| after.firing().is_some());
+            let after = if resolves && policy.lacks_data { Ok(before.clone()) } else { after };
             step.changes.extend(before.change_to(&after));
             match after {
                 Ok(after) => step.series.push(after),
@@ -262,8 +265,9 @@ impl TrackedSeries {
         if is_notified && !is_whole_rule && policy.now_ms >= due_ms + ABSENCE_FIRING_MS {
             return Err(ResolveReason::Forgotten);
         }
-        let is_due =
-            policy.now_ms >= due_ms && !awaits_senders(policy, absence.wait_ms.min(ABSENCE_GRACE_MS_MAX));
+        let is_due = policy.now_ms >= due_ms
+            && !policy.lacks_data
+            && !awaits_senders(policy, absence.wait_ms.min(ABSENCE_GRACE_MS_MAX));
         Ok(match self.firing() {
             Some(alert) if !is_due => alert.clone(),
             _ => next_alert(policy, self.alert.as_ref(), AlertCause::Absent, None, is_due),

@@ -18,6 +18,9 @@ pub(crate) struct AlertPolicy {
     /// Whether an alert has the latest value, rather than that of its last transition.
     pub(crate) refreshes_values: bool,
     pub(crate) outage: OutagePolicy,
+    /// Whether the result may be incomplete, because the cluster has had no room for samples or lines.
+    /// Alerts then begin, except by absence, but none resolves.
+    pub(crate) lacks_data: bool,
     pub(crate) limits: StateLimits,
 }
 

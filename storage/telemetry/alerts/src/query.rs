@@ -39,6 +39,8 @@ pub(crate) struct RuleQueryResult {
     pub(crate) series: Vec<(Labels, f64)>,
     /// Whether [`RuleQuery::lookback_ms`] was applied.
     pub(crate) has_lookback: bool,
+    /// Whether the result may be incomplete, because the cluster has had no room for samples or lines.
+    pub(crate) lacks_data: bool,
     /// Covers the query's peak, and so its result.
     _meter: MemoryMeter,
 }
@@ -90,6 +92,11 @@ impl RuleQuery {
     pub(crate) async fn run(self, host: &Host, reader: &SeriesReader) -> Result<RuleQueryResult, Failure> {
         let acquiring = timeout(QUERY_TIMEOUT, BlockingWorkPermit::acquire(&RULE_SLOTS));
         let slot = acquiring.await.map_err(|_| "the queries of other rules take too long")?;
+        let incomplete_until_ms = match self.language {
+            QueryLanguage::Promql => reader.incomplete_until_ms(),
+            QueryLanguage::Logql => LineStore::of(host).incomplete_until_ms().await?,
+        };
+        let lacks_data = self.unix_ms < incomplete_until_ms;
         let time_ms = self.unix_ms.cast_signed();
         let (query, has_lookback) = &slot.run_blocking(move || self.compile()).await??;
         let run = |meter: MemoryMeter| async move {
@@ -107,7 +114,7 @@ impl RuleQuery {
             QueryResult::Scalar(value) => vec![(Labels::default(), value)],
             _ => return Err("the query gives neither an instant vector nor a scalar".into()),
         };
-        Ok(RuleQueryResult { series, has_lookback: *has_lookback, _meter: meter })
+        Ok(RuleQueryResult { series, has_lookback: *has_lookback, lacks_data, _meter: meter })
     }
 
     fn compile(&self) -> Result<(CompiledQuery, bool), QueryError> {

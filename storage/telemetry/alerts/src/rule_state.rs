@@ -55,6 +55,8 @@ pub(crate) struct Observation {
     pub(crate) time: ClusterTime,
     /// For how long the series store is known to have been available.
     pub(crate) available_ms: u64,
+    /// See [`AlertPolicy::lacks_data`].
+    pub(crate) lacks_data: bool,
 }
 
 impl RuleState {
@@ -152,6 +154,7 @@ impl RuleState {
             keep_firing_ms: None,
             refreshes_values: false,
             outage: OutagePolicy::Probed { available_ms: seen.available_ms },
+            lacks_data: seen.lacks_data,
             limits: StateLimits {
                 series_max: SERIES_MAX,
                 bytes_max: LABELS_BYTES_MAX,

@@ -122,6 +122,12 @@ impl LineStore {
         self.segments().check_supported()
     }
 
+    /// Until this Unix time, lines may be missing because the cluster had no room for them.
+    #[doc(hidden)]
+    pub async fn incomplete_until_ms(&self) -> Result<u64, Error> {
+        Ok(self.segments().snapshot().await?.incomplete_until_ms())
+    }
+
     /// Charges `batch` to the rates of its sender and programs, or refuses all of it. Counts nothing in [`Self::senders`].
     pub fn admit(&self, sender: &str, batch: &LineBatch) -> Result<(), RateLimited> {
         let lines_per_second = self.shared.config.lock().sender_lines_per_second_max;

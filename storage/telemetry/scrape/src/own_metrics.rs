@@ -12,7 +12,7 @@ use service_lines::LineStore;
 use service_metrics_definitions::has_level_4;
 use service_segments::SenderReport;
 use service_series::intake::SampleQueue;
-use service_series::{Labels, SeriesStore};
+use service_series::{Labels, OverflowLane, SeriesStore};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -38,7 +38,8 @@ pub async fn record_own_metrics(queue: SampleQueue, host: Host, interval_ms: u64
         if let Some(error) = scrape.error {
             tracing::debug!(node = %host.node(), error, "cannot read this node's metrics");
         }
-        queue.push_within(Duration::from_millis(interval_ms / 2), &sender, time_ms, scrape.batch).await;
+        let batch = scrape.batch.with_overflow(OverflowLane::Nodes);
+        queue.push_within(Duration::from_millis(interval_ms / 2), &sender, time_ms, batch).await;
     }
 }
 

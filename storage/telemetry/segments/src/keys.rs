@@ -8,6 +8,8 @@
 //! | `{NAME}/state/sealed` | how far each writer's entries are sealed |
 //! | `{NAME}/state/generation` | a random number that changes with the set of segments |
 //! | `{NAME}/state/pause/START` | the Unix times of a backup and its restore: the time between them ages no data |
+//! | `{NAME}/state/overflow` | when the journal last lacked room, and the list of the overflow entries |
+//! | `{NAME}/overflow/TIME` | an entry that the journal had no room for |
 //! | `{NAME}/clock` | the time of day that retention trusts |
 //! | `{NAME}/origin/ID` | empty: the store has all data of the store that chose this random id, up to some time |
 //! | `{NAME}/restore-steps/BACKUP` | how many steps of a backup's restore are finished |
@@ -75,6 +77,22 @@ impl StoreKeys {
 
     pub(crate) fn pauses(&self) -> String {
         format!("{}state/pause/", self.root)
+    }
+
+    pub(crate) fn overflow_index(&self) -> String {
+        format!("{}state/overflow", self.root)
+    }
+
+    pub(crate) fn overflow_entries(&self) -> String {
+        format!("{}overflow/", self.root)
+    }
+
+    pub(crate) fn overflow_entry(&self, time_ms: u64) -> String {
+        format!("{}{time_ms:016x}", self.overflow_entries())
+    }
+
+    pub(crate) fn parse_overflow_entry(&self, key: &[u8]) -> Option<u64> {
+        u64::from_str_radix(str::from_utf8(key).ok()?.strip_prefix(&self.overflow_entries())?, 16).ok()
     }
 
     pub(crate) fn clock(&self) -> String {

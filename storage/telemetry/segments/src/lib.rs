@@ -31,6 +31,7 @@ mod compat;
 mod data_kind;
 mod entry;
 mod keys;
+mod overflow;
 mod restore;
 mod retention_clock;
 mod segment;
@@ -47,6 +48,8 @@ pub use commit::SegmentChange;
 pub use data_kind::{SegmentData, SummaryDescriber};
 pub use entry::{JournalEntry, PAYLOAD_BYTES_MAX};
 pub use keys::SPACE;
+#[doc(hidden)]
+pub use overflow::OverflowLane;
 pub use restore::StoreBackup;
 pub use segment::{Segment, SegmentWriter, StagedSegment};
 pub use senders::{ClusterSenders, SenderCounters, SenderReport, cluster_senders, sender_name};

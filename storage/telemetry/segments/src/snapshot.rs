@@ -3,6 +3,7 @@
 use crate::access::StoreContext;
 use crate::entry::JournalEntry;
 use crate::keys::WriterId;
+use crate::overflow::OverflowCache;
 use crate::segment::Segment;
 use crate::state::{SealProgress, StoreState};
 use client::Range;
@@ -27,6 +28,9 @@ const TIME_ADJUSTMENT_MS_MAX: u64 = 60_000;
 /// The sequences leap by at least this when the store's shard is recreated.
 const SEQUENCE_LEAP_MIN: u64 = 1 << 32;
 
+/// After the last refusal, senders get this long to return.
+const REFUSAL_GRACE_MS: u64 = 60_000;
+
 const PAGE_BYTES: u32 = 2 << 20;
 
 /// How often a snapshot is tried while the maintainer overtakes it.
@@ -41,6 +45,9 @@ pub struct Snapshot {
     pub entries: Vec<JournalEntry>,
     /// The sequence of the next entry; 0 if there has never been one.
     pub next_sequence: u64,
+    /// The newest entries that the journal had no room for, in order. They have no sequences.
+    #[doc(hidden)]
+    pub overflow: Vec<JournalEntry>,
     /// The writer and number of each entry.
     pub(crate) entry_keys: Vec<(WriterId, u64)>,
     pub(crate) state: Arc<StoreState>,
@@ -50,6 +57,14 @@ impl Snapshot {
     /// Whether it has neither segments nor entries.
     pub fn is_empty(&self) -> bool {
         self.segments.is_empty() && self.entries.is_empty()
+    }
+
+    /// Until this Unix time, data may be missing because the cluster had no room for it; 0 if it has refused none lately.
+    #[doc(hidden)]
+    pub fn incomplete_until_ms(&self) -> u64 {
+        let Some(index) = &self.state.overflow else { return 0 };
+        let has_resumed = self.state.heads.values().any(|(head, _)| head.time_ms > index.refused_ms);
+        if has_resumed { index.refused_ms.saturating_add(REFUSAL_GRACE_MS) } else { u64::MAX }
     }
 
     /// The time by which to judge whether data has reached `age`: `now_ms`, less what such data has spent in backups.
@@ -96,6 +111,7 @@ struct SnapshotCache {
     segments: Arc<[Arc<Segment>]>,
     /// By writer and number. The numbers of a writer have no gaps.
     entries: BTreeMap<(WriterId, u64), (Revision, JournalEntry)>,
+    overflow: OverflowCache,
 }
 
 impl SnapshotReader {
@@ -125,6 +141,7 @@ impl SnapshotCache {
                 (self.generation, self.segments) = (state.generation, segments);
             }
             if self.read_entries(access, &state).await? {
+                self.overflow.refresh(access, state.overflow.as_ref()).await?;
                 return Ok(self.assemble(state));
             }
             state = StoreState::read(access).await?;
@@ -190,6 +207,7 @@ impl SnapshotCache {
             segments: self.segments.clone(),
             entries,
             next_sequence,
+            overflow: self.overflow.entries(),
             entry_keys,
             state: Arc::new(state),
         }

@@ -2,6 +2,7 @@
 
 use crate::access::{StoreContext, decode};
 use crate::keys::WriterId;
+use crate::overflow::OverflowIndex;
 use bincode::{Decode, Encode};
 use client::{Range, Record, WritePrecondition};
 use proto::{Error, IntoError};
@@ -39,6 +40,7 @@ pub(crate) struct StoreState {
     pub(crate) generation: Option<u64>,
     /// The Unix times that age no data.
     pub(crate) pauses: Vec<std::ops::Range<u64>>,
+    pub(crate) overflow: Option<OverflowIndex>,
 }
 
 impl SealProgress {
@@ -50,7 +52,14 @@ impl SealProgress {
 impl Default for StoreState {
     fn default() -> Self {
         let (heads, sealed, pauses) = Default::default();
-        Self { heads, sealed, pauses, sealed_unchanged: WritePrecondition::Absent, generation: None }
+        Self {
+            heads,
+            sealed,
+            pauses,
+            sealed_unchanged: WritePrecondition::Absent,
+            generation: None,
+            overflow: None,
+        }
     }
 }
 
@@ -69,6 +78,8 @@ impl StoreState {
                 (state.sealed, state.sealed_unchanged) = (decode(&key, &value)?, unchanged);
             } else if key == keys.generation() {
                 state.generation = Some(decode(&key, &value)?);
+            } else if key == keys.overflow_index() {
+                state.overflow = Some(decode(&key, &value)?);
             } else if key.starts_with(keys.pauses().as_bytes()) {
                 state.pauses.push(decode(&key, &value)?);
             }

@@ -2,6 +2,7 @@
 
 use crate::access::StoreContext;
 use crate::commit::{self, SegmentChange};
+use crate::overflow::OverflowLane;
 use crate::retention_clock::RetentionClock;
 use crate::segment::{Segment, SegmentWriter, StagedSegment};
 use crate::snapshot::{Snapshot, SnapshotReader};
@@ -132,7 +133,18 @@ impl SegmentStore {
     /// As [`append`](Self::append) for the payloads of one request. The queue takes all of them or none, and each one that is
     /// stored gives the next another 10 s. If a commit fails nevertheless, no later payload is written.
     pub fn append_all(&self, payloads: Vec<Bytes>) -> Vec<PendingAppend> {
-        self.queue.enqueue(payloads)
+        self.append_with_overflow(payloads, None)
+    }
+
+    /// As [`append_all`](Self::append_all). Payloads that the cluster has no room for fail too, but snapshots show the newest of
+    /// each `lane` for some minutes.
+    #[doc(hidden)]
+    pub fn append_with_overflow(
+        &self,
+        payloads: Vec<Bytes>,
+        lane: Option<OverflowLane>,
+    ) -> Vec<PendingAppend> {
+        self.queue.enqueue(payloads, lane)
     }
 
     /// All that was acknowledged before this call. It costs one small scan if nothing has changed.

@@ -7,6 +7,8 @@ use crate::access::{StoreContext, decode};
 use crate::blocking::run_blocking;
 use crate::entry::{JournalEntry, PAYLOAD_BYTES_MAX};
 use crate::keys::WriterId;
+use crate::overflow::{OverflowLane, record_refusal};
+use crate::segment::SegmentWriter;
 use crate::state::{StoreState, WriterHead};
 use bytes::Bytes;
 use client::{Transaction, WritePrecondition};
@@ -58,6 +60,7 @@ impl Future for PendingAppend {
 
 struct QueuedPayload {
     payload: Bytes,
+    lane: Option<OverflowLane>,
     /// Whether it belongs to the same request as the payload before it.
     is_continuation: bool,
     deadline: Instant,
@@ -86,9 +89,13 @@ impl AppendQueue {
         Self { access, state: Mutex::new(AppendQueueState { idle_writer, ..AppendQueueState::default() }) }
     }
 
-    pub(crate) fn enqueue(self: &Arc<Self>, payloads: Vec<Bytes>) -> Vec<PendingAppend> {
+    pub(crate) fn enqueue(
+        self: &Arc<Self>,
+        payloads: Vec<Bytes>,
+        lane: Option<OverflowLane>,
+    ) -> Vec<PendingAppend> {
         let mut state = self.state.lock();
-        let results = state.push_request(self.access.name, payloads);
+        let results = state.push_request(self.access.name, payloads, lane);
         if let Some(writer) = state.idle_writer.take() {
             common::task::spawn(self.clone().write_until_empty(writer));
         }
@@ -106,18 +113,34 @@ impl AppendQueue {
                 state.take_group()
             };
             let deadline = group[0].deadline.max(group[group.len() - 1].deadline);
-            let (payloads, replies): (Vec<_>, Vec<_>) =
-                group.into_iter().map(|queued| (queued.payload, queued.reply)).unzip();
+            let payloads = group.iter().map(|queued| queued.payload.clone()).collect();
             let result = writer.append(payloads, deadline).await;
+            let shortage = writer.find_shortage(&result).await;
+            if shortage.is_some() {
+                let kept =
+                    group.iter().filter_map(|queued| Some((queued.lane?, queued.payload.clone()))).collect();
+                if let Err(error) = record_refusal(&self.access, kept).await {
+                    tracing::debug!(%error, "cannot write the overflow buffer of the {}", self.access.name);
+                }
+            }
             self.state.lock().continue_request(&result);
-            // A caller that has gone needs no reply.
-            replies.into_iter().for_each(|reply| drop(reply.send(result.clone())));
+            for queued in group {
+                // The error of a shortage is final, so that retries do not crowd newer payloads out of a lane.
+                let reply = queued.lane.and(shortage.clone()).map_or_else(|| result.clone(), Err);
+                // A caller that has gone needs no reply.
+                drop(queued.reply.send(reply));
+            }
         }
     }
 }
 
 impl AppendQueueState {
-    fn push_request(&mut self, store: &str, payloads: Vec<Bytes>) -> Vec<PendingAppend> {
+    fn push_request(
+        &mut self,
+        store: &str,
+        payloads: Vec<Bytes>,
+        lane: Option<OverflowLane>,
+    ) -> Vec<PendingAppend> {
         let (admission, deadline) = (self.check_admission(store, &payloads), Instant::now() + APPEND_TIMEOUT);
         let push = |(index, payload): (usize, Bytes)| {
             let (reply, result) = oneshot::channel();
@@ -125,6 +148,7 @@ impl AppendQueueState {
                 self.waiting_bytes += payload.len() + QUEUED_PAYLOAD_OVERHEAD_BYTES;
                 self.waiting.push_back(QueuedPayload {
                     payload,
+                    lane,
                     is_continuation: index > 0,
                     deadline,
                     reply,
@@ -233,6 +257,14 @@ impl JournalWriter {
         Ok(())
     }
 
+    /// The lack of room that an append has failed for, if any. Disks refuse segments before they refuse keys, which shows as a backlog.
+    async fn find_shortage(&self, result: &Result<(), Error>) -> Option<Error> {
+        let error = result.clone().err()?;
+        let cause =
+            if self.is_backlog_full() { SegmentWriter::create(&self.access).await.err()? } else { error };
+        (cause.code == Code::InsufficientStorage).then_some(cause)
+    }
+
     /// Sends the next entry once. It also succeeds if an earlier copy has taken effect.
     async fn commit(&mut self, value: &[u8], time_ms: u64) -> Result<(), Error> {
         let head = WriterHead { number: self.last_number + 1, time_ms };
@@ -330,7 +362,7 @@ mod tests {
     use futures_util::FutureExt;
 
     fn push(queue: &mut AppendQueueState, payloads: usize) -> Vec<PendingAppend> {
-        queue.push_request("logs", vec![vec![0; PAYLOAD_BYTES_MAX].into(); payloads])
+        queue.push_request("logs", vec![vec![0; PAYLOAD_BYTES_MAX].into(); payloads], None)
     }
 
     fn is_unwritten(append: PendingAppend) -> bool {

@@ -8,7 +8,7 @@ use crate::labels::{Labels, write_key};
 use crate::sample::Sample;
 use bytes::Bytes;
 use proto::{Code, Error, FormatLevel};
-use service_segments::PAYLOAD_BYTES_MAX;
+use service_segments::{OverflowLane, PAYLOAD_BYTES_MAX};
 use std::ops::Range;
 
 const KEY_BYTES_MAX: usize = 4_096;
@@ -29,6 +29,7 @@ pub struct SampleBatch {
     /// Adjacent samples of one series share their range of `keys`.
     samples: Vec<(Range<usize>, Sample)>,
     pub(crate) is_add_only: bool,
+    pub(crate) overflow_lane: Option<OverflowLane>,
 }
 
 impl SampleBatch {
@@ -40,6 +41,13 @@ impl SampleBatch {
     /// Sets whether each of its samples yields to a stored one of the same series and time. It has no effect below format level 5.
     pub fn set_add_only(&mut self, is_add_only: bool) {
         self.is_add_only = is_add_only;
+    }
+
+    /// Lets queries see its samples for some minutes if the cluster has no room to store them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_overflow(self, lane: OverflowLane) -> Self {
+        Self { overflow_lane: Some(lane), ..self }
     }
 
     /// Adds a sample.

@@ -67,4 +67,6 @@ pub use reader::scan::{ReducedSeries, SeriesScan};
 pub use reader::{Selection, SeriesReader};
 pub use rollup::{DetailedRollup, RollupAccuracy};
 pub use sample::{LOOKBACK_MS, Rollup, STALE_MARKER_BITS, Sample, Series};
+#[doc(hidden)]
+pub use service_segments::OverflowLane;
 pub use store::{AppendReport, STORE_NAME, SeriesStore};

@@ -123,6 +123,8 @@ pub struct SeriesReader {
     cache: Arc<ReaderCache>,
     blocks: Arc<[Block]>,
     entries: Arc<[JournalEntry]>,
+    overflow: Arc<[JournalEntry]>,
+    incomplete_until_ms: u64,
     /// The first of `entries`, or all and newer ones too. Only the cache keeps it alive, so slow queries hold no outdated heads.
     head: Weak<RwLock<UnsealedSeries>>,
     meter: MemoryMeter,
@@ -157,7 +159,9 @@ impl SeriesReader {
                 segments,
                 cache,
                 blocks,
+                incomplete_until_ms: snapshot.incomplete_until_ms(),
                 entries: snapshot.entries.into(),
+                overflow: snapshot.overflow.into(),
                 head: Arc::downgrade(&head),
                 meter,
             })
@@ -176,6 +180,12 @@ impl SeriesReader {
         &self.meter
     }
 
+    /// Until this Unix time, samples may be missing because the cluster had no room for them.
+    #[doc(hidden)]
+    pub fn incomplete_until_ms(&self) -> u64 {
+        self.incomplete_until_ms
+    }
+
     /// Visits the unsealed series that match, in pieces that are in the order of their appends. A piece may have samples outside
     /// `times`. Blocks the thread.
     fn visit_unsealed(
@@ -191,7 +201,7 @@ impl SeriesReader {
             head.series.iter().filter(|series| is_match(series.labels.key())).try_for_each(&mut visit)?;
             entries = head.missing_entries(entries);
         }
-        for entry in entries {
+        for entry in entries.iter().chain(self.overflow.iter()) {
             let (mut decoded, mut charge) =
                 (UnsealedSeries::default(), self.meter.charge(2 * entry.payload_bytes)?);
             decoded.add_entry(entry, is_match, |time_ms| times.contains(&time_ms))?;

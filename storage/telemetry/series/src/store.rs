@@ -164,7 +164,7 @@ impl SeriesStore {
             && self.segments.format_level().is_ok_and(|level| level >= FormatLevel::ADD_ONLY_SAMPLES);
         let (payloads, refusals) = self.admit(sender, now_ms, &batch);
         let (payloads, counts): (Vec<_>, Vec<_>) = payloads.into_iter().unzip();
-        let appends = join_all(self.segments.append_all(payloads));
+        let appends = join_all(self.segments.append_with_overflow(payloads, batch.overflow_lane));
         let refused = refusals.by_reason.iter().map(|(.., samples)| samples).sum();
         for (reason, key, samples) in refusals.by_reason {
             let name = if reason == RefusalReason::SeriesLimit {

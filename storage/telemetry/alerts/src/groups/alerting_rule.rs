@@ -96,6 +96,7 @@ impl AlertingRule {
         scope: &RoundScope<'_>,
         rule: &GroupRule,
         series: Vec<(Labels, f64)>,
+        lacks_data: bool,
         reader: &SeriesReader,
     ) -> Result<(), Failure> {
         let (limit, returned) = (scope.group.limit, series.len());
@@ -105,7 +106,7 @@ impl AlertingRule {
                 series,
                 external_labels: to_labels(&scope.context.alerting().config.external_labels),
                 external_url: scope.external_url.clone(),
-                time: scope.time,
+                time: RoundTime { lacks_data, ..scope.time },
                 answers: Default::default(),
                 steps: 0,
             };

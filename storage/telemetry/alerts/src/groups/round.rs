@@ -228,7 +228,7 @@ impl GroupRound<'_> {
         let observing = async {
             let reader = self.writer.reader().await?;
             let mut result = scope.query(&rule.expr).run(&scope.context.host, &reader).await?;
-            alerts.observe(scope, rule, std::mem::take(&mut result.series), &reader).await
+            alerts.observe(scope, rule, std::mem::take(&mut result.series), result.lacks_data, &reader).await
         };
         let result = observing.await;
         self.store_alerts(alerts).await;

@@ -205,6 +205,7 @@ fn group_policy(rule: &GroupRule, time: RoundTime) -> AlertPolicy {
         keep_firing_ms: Some(rule.keep_firing_for.unwrap_or_default().ms),
         refreshes_values: true,
         outage: OutagePolicy::Skipped { grace_end_ms: time.grace_end_ms },
+        lacks_data: time.lacks_data,
         limits: StateLimits {
             series_max: usize::MAX,
             bytes_max: STATE_BYTES_MAX,

@@ -5,7 +5,7 @@ use crate::alert_series::SENDER;
 use crate::rule_file::GroupRule;
 use proto::Error;
 use service_host::Host;
-use service_series::{NAME_LABEL, SampleBatch, SeriesReader, SeriesStore};
+use service_series::{NAME_LABEL, OverflowLane, SampleBatch, SeriesReader, SeriesStore};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -69,7 +69,8 @@ impl SampleWriter {
         }
         self.reader = None;
         let mut writers = std::mem::take(&mut self.writers);
-        let why = match self.store.append(SENDER, self.unix_ms, std::mem::take(&mut self.batch)).await {
+        let batch = std::mem::take(&mut self.batch).with_overflow(OverflowLane::Rules);
+        let why = match self.store.append(SENDER, self.unix_ms, batch).await {
             Ok(report) => {
                 let Some(refusal) = report.refusal else { return };
                 if writers.iter().any(|writer| refusal.contains(&writer.metric)) {

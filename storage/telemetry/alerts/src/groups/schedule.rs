@@ -26,6 +26,8 @@ pub(super) struct RoundTime {
     /// The time of the last finished round, from which `skipped_ms` counts.
     pub(super) last_ms: u64,
     pub(super) grace_end_ms: u64,
+    /// Whether this time is in a shortage, as a rule's query has found.
+    pub(super) lacks_data: bool,
 }
 
 impl EvaluationGrid {
@@ -65,7 +67,7 @@ impl EvaluationGrid {
             }
             _ => (0, last.grace_end_ms),
         };
-        Some(RoundTime { unix_ms, skipped_ms, last_ms: last.evaluated_ms, grace_end_ms })
+        Some(RoundTime { unix_ms, skipped_ms, last_ms: last.evaluated_ms, grace_end_ms, lacks_data: false })
     }
 
     fn latest(self, unix_ms: u64) -> u64 {

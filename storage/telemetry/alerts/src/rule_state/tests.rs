@@ -17,7 +17,13 @@ fn observation(second: u64, result: &str) -> Observation {
     let series = result.split_whitespace().map(|series| series.split_once('=').unwrap());
     let series = series.map(|(host, value)| (Labels::from_pairs([("host", host)]), value.parse().unwrap()));
     let time = ClusterTime::from_exact_ms(second * 1_000);
-    Observation { series: series.collect(), covers_absent_for: true, time, available_ms: second * 1_000 }
+    Observation {
+        series: series.collect(),
+        covers_absent_for: true,
+        time,
+        available_ms: second * 1_000,
+        lacks_data: false,
+    }
 }
 
 /// Events as `+HOST:CAUSE` and `-HOST:REASON`, then pending alerts as `HOST?` and firing ones as `HOST!`.
@@ -49,6 +55,17 @@ fn check_with(rule: Value, adjust: impl Fn(&mut Observation), rows: &[Row<'_>]) 
 #[track_caller]
 fn check(rule: Value, rows: &[Row<'_>]) {
     check_with(rule, |_| {}, rows);
+}
+
+/// While data is refused, alerts begin, but neither a missing series nor a lower count resolves one, and no sender counts as absent.
+#[test]
+fn refused_data_resolves_nothing() {
+    let is_full = |seen: &mut Observation| seen.lacks_data = seen.time.earliest_ms() < 900_000;
+    let rows =
+        [(100, "a=5", "+a:AboveMax a!"), (200, "a=1", "a!"), (800, "", "a!"), (900, "a=1", "-a:Recovered")];
+    check_with(json!({"query": "load", "max": 4}), is_full, &rows);
+    let rows = [(100, "a=1", ""), (800, "", "a?"), (900, "", "+a:Absent a!")];
+    check_with(json!({"query": "load", "absent_for": "1m"}), is_full, &rows);
 }
 
 /// A series fires after it has been out of range for `for` without a break; the bounds and NaN are in range.

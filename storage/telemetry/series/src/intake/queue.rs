@@ -6,7 +6,7 @@ use crate::batch::SampleBatch;
 use crate::store::{AppendReport, SeriesStore};
 use proto::Error;
 use service_host::Host;
-use service_segments::SenderCounters;
+use service_segments::{OverflowLane, SenderCounters};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -102,9 +102,10 @@ impl SampleQueue {
         &self,
         sender: &str,
         now_ms: u64,
-        batch: SampleBatch,
+        mut batch: SampleBatch,
         room: OwnedSemaphorePermit,
     ) -> QueuedBatch {
+        batch.overflow_lane.get_or_insert(OverflowLane::Collected);
         // The first attempt starts here, so that batches reach the journal in the order of the calls. The clone is what
         // stays in memory, because it has no spare capacity.
         let (batch, first) = (batch.clone(), batch);
