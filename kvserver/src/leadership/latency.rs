@@ -4,19 +4,16 @@
 //! several rounds, which a single pause does not move.
 
 use bincode::{Decode, Encode};
+use common::sort::SortIndirect;
 use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// The number of samples behind each median.
 const WINDOW_SAMPLES: usize = 5;
 
-/// An idle disk yields no samples, so old ones expire. This is shorter than a leader must be slow to step down.
-const DISK_SAMPLE_AGE_MAX: Duration = Duration::from_secs(8);
-
 /// A node is much slower than another at this multiple of its latency. Disks whose syncs all take 1 to 3 s stay below it.
-const SLOW_FACTOR: u64 = 4;
+pub(super) const SLOW_FACTOR: u64 = 4;
 
 /// A smaller difference between two nodes is not worth an election, however long it lasts.
 pub(super) const EXCESS_MIN: Duration = Duration::from_millis(40);
@@ -95,7 +92,7 @@ pub(super) struct LatencyRoundMeasurements {
 /// The latest samples, at most [`WINDOW_SAMPLES`] of each kind.
 #[derive(Default)]
 pub(super) struct LatencyWindow {
-    disk: VecDeque<(Instant, Duration)>,
+    disk: VecDeque<Option<Duration>>,
     cpu: VecDeque<Duration>,
     network: VecDeque<Duration>,
 }
@@ -104,21 +101,16 @@ impl LatencyWindow {
     /// Adds a round, and returns the latency once the window is full.
     pub(super) fn record_and_measure(
         &mut self,
-        now: Instant,
         sample: LatencyRoundMeasurements,
     ) -> Option<NodeWriteLatency> {
-        self.disk.retain(|(at, _)| now - *at < DISK_SAMPLE_AGE_MAX);
-        if let Some(sync) = sample.sync {
-            // A sync that spans several rounds counts for each of them.
-            for _ in 0..=sync.as_secs().min(WINDOW_SAMPLES as u64) {
-                push_sample(&mut self.disk, (now, sync));
-            }
+        // A sync that spans several rounds counts for each of them.
+        for _ in 0..=sample.sync.unwrap_or_default().as_secs().min(WINDOW_SAMPLES as u64) {
+            push_sample(&mut self.disk, sample.sync);
         }
         push_sample(&mut self.cpu, sample.scheduling_delay);
         push_sample(&mut self.network, lower_median(sample.round_trips));
-        let disk = self.disk.iter().map(|(_, sync)| *sync);
         (self.cpu.len() == WINDOW_SAMPLES).then(|| NodeWriteLatency {
-            disk_us: (disk.len() > WINDOW_SAMPLES / 2).then(|| to_micros(lower_median(disk))),
+            disk_us: lower_median(self.disk.iter().copied()).map(to_micros),
             cpu_us: to_micros(lower_median(self.cpu.iter().copied())),
             network_us: to_micros(lower_median(self.network.iter().copied())),
         })
@@ -132,10 +124,10 @@ fn push_sample<T>(window: &mut VecDeque<T>, sample: T) {
     window.push_back(sample);
 }
 
-/// Zero if there are no times.
-pub(super) fn lower_median(times: impl IntoIterator<Item = Duration>) -> Duration {
-    let mut times: Vec<Duration> = times.into_iter().collect();
-    times.sort_unstable();
+/// The default if there are no times.
+fn lower_median<T: Copy + Default + Ord>(times: impl IntoIterator<Item = T>) -> T {
+    let mut times = Vec::from_iter(times);
+    times.sort_indirect_by(T::cmp);
     times.get(times.len().saturating_sub(1) / 2).copied().unwrap_or_default()
 }
 
@@ -170,15 +162,16 @@ mod tests {
     /// One long pause and one slow peer leave the latency as it is, and the samples of an idle disk expire.
     #[test]
     fn outliers_are_ignored() {
-        let (start, mut window, ms) = (Instant::now(), LatencyWindow::default(), Duration::from_millis);
-        let mut round = |second: u64, sync: Option<u64>, delay: u64| {
+        let (mut window, ms) = (LatencyWindow::default(), Duration::from_millis);
+        let mut round = |sync: Option<u64>, delay: u64| {
             let (sync, round_trips) = (sync.map(ms), vec![ms(500), ms(2)]);
             let sample = LatencyRoundMeasurements { sync, scheduling_delay: ms(delay), round_trips };
-            window.record_and_measure(start + Duration::from_secs(second), sample)
+            window.record_and_measure(sample)
         };
-        assert!((0..4).all(|second| round(second, Some(3), 1).is_none()));
+        assert!((0..4).all(|_| round(Some(3), 1).is_none()));
         let usual = NodeWriteLatency { disk_us: Some(3_000), cpu_us: 1_000, network_us: 2_000 };
-        assert_eq!(round(4, Some(900), 20_000), Some(usual));
-        assert_eq!(round(12, None, 1), Some(NodeWriteLatency { disk_us: None, ..usual }));
+        assert_eq!(round(Some(900), 20_000), Some(usual));
+        assert!((0..2).all(|_| round(None, 1) == Some(usual)));
+        assert_eq!(round(None, 1), Some(NodeWriteLatency { disk_us: None, ..usual }));
     }
 }

@@ -35,7 +35,7 @@ pub(super) enum LinkProbeKind {
 }
 
 /// What a voter has just measured, in microseconds.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Encode, Decode)]
 pub(super) struct VoterProbe {
     pub(super) disk_us: u32,
     pub(super) cpu_us: u32,
@@ -43,6 +43,8 @@ pub(super) struct VoterProbe {
     pub(super) links_us: Vec<(NodeId, u32)>,
     /// False while it is short of disk or memory.
     pub(super) has_room: bool,
+    /// How many cores its workers and its CPU quota let it use.
+    pub(super) cores: f32,
 }
 
 /// How fit a node is to lead.
@@ -72,8 +74,9 @@ mod tests {
         assert_eq!(proto::encode(&Request::ReportCongestion), [1, 4]);
         let measure = Request::Measure { peers: vec![NodeId(2)], kind: LinkProbeKind::Bandwidth };
         assert_eq!(proto::encode(&measure), [1, 5, 1, 2, 1]);
-        let probe = VoterProbe { disk_us: 4, cpu_us: 5, links_us: vec![(NodeId(2), 6)], has_room: true };
-        assert_eq!(proto::encode(&probe), [1, 4, 5, 1, 2, 6, 1]);
+        let probe =
+            VoterProbe { disk_us: 4, cpu_us: 5, links_us: vec![(NodeId(2), 6)], has_room: true, cores: 2.0 };
+        assert_eq!(proto::encode(&probe), [1, 4, 5, 1, 2, 6, 1, 0, 0, 0, 64]);
         let latency = Some(NodeWriteLatency { disk_us: Some(4), cpu_us: 5, network_us: 6 });
         let report = LeaderFitnessReport { latency, accepts_leadership: true, just_stepped_down: false };
         assert_eq!(proto::encode(&report), [1, 1, 1, 4, 5, 6, 1, 0]);

@@ -1,7 +1,7 @@
 //! The task that measures this node's latency and links once a second, and fetches its peers' latencies.
 
 use super::distance::DistanceWindow;
-use super::latency::{EXCESS_MIN, LatencyRoundMeasurements, LatencyWindow};
+use super::latency::{LatencyRoundMeasurements, LatencyWindow};
 use super::links::LinkProbeResult;
 use super::message::{LEADERSHIP_SERVICE, Request};
 use super::policy::LeaderFitnessProbeResult;
@@ -35,11 +35,12 @@ pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>, cpu_seconds: fn(
             continue;
         };
         let delay = measure_latency_round(&leadership, &map, &mut window).await;
-        // A write passes several tasks, so a part of the excess is enough to explain all of it.
-        let usage = (delay >= EXCESS_MIN / 4).then(cpu_seconds).flatten().map(|used| (Instant::now(), used));
-        let before = std::mem::replace(&mut last_usage, usage);
-        leadership.lock_policy().is_saturated =
-            before.zip(usage).is_some_and(|(before, after)| is_saturated(before, after));
+        let is_late = leadership.lock_policy().runs_late(delay);
+        let usage = is_late.then(cpu_seconds).flatten().map(|used| (Instant::now(), used));
+        let readings = std::mem::replace(&mut last_usage, usage).zip(usage);
+        leadership.lock_policy().busy_cores = readings.map_or(0.0, |((began, before), (ended, used))| {
+            (used - before) as f32 / (ended - began).as_secs_f32()
+        });
         report_distances(&leadership, &mut distances, &mut reports);
         leadership.lock_policy().retain_pins(|group| map.groups.iter().any(|view| view.group == group));
         // Probes are cheaper when the node is awake anyway. A late round does not wait: this node may be slow.
@@ -98,12 +99,6 @@ fn report_distances(
     }
 }
 
-/// Whether the process got most of the CPU time that its workers can use, between two readings. A starved one gets little.
-fn is_saturated((began, used_before): (Instant, f64), (ended, used): (Instant, f64)) -> bool {
-    let workers = tokio::runtime::Handle::current().metrics().num_workers();
-    2.0 * (used - used_before) > (ended - began).as_secs_f64() * workers as f64
-}
-
 /// Measures for one round, and passes the result to the policy. Returns the round's scheduling delay.
 async fn measure_latency_round(
     leadership: &LeaderTransferHandler,
@@ -121,8 +116,7 @@ async fn measure_latency_round(
     let round_trips = round_trips.collect();
     let sync = mean_sync_latency(&before, &leadership.host.storage_stats());
     let now = Instant::now();
-    let latency =
-        window.record_and_measure(now, LatencyRoundMeasurements { sync, scheduling_delay, round_trips });
+    let latency = window.record_and_measure(LatencyRoundMeasurements { sync, scheduling_delay, round_trips });
     leadership
         .lock_links()
         .record_round(now, peers.iter().zip(&probes).map(|(peer, (_, link))| (peer.node, *link)));

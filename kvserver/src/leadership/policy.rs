@@ -1,7 +1,7 @@
 //! What a node remembers between probes: which voters have long been faster, its cooldown, and an operator's choices. Decides when
 //! a group may return to its preferred leader. Pure: time is an argument.
 
-use super::latency::{Bottleneck, EXCESS_MIN, NodeWriteLatency};
+use super::latency::{Bottleneck, EXCESS_MIN, NodeWriteLatency, SLOW_FACTOR};
 use super::message::LeaderFitnessReport;
 use proto::{GroupId, NodeId};
 use std::collections::BTreeMap;
@@ -22,14 +22,6 @@ pub(super) enum LeaderFitnessProbeResult {
     /// The peer runs a build without the service.
     Unsupported,
     Failed,
-}
-
-/// A fault that the medians of an idle node do not show, so that only a probe shows its end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LatentFault {
-    pub(super) bottleneck: Bottleneck,
-    /// The latency of a healthy node.
-    pub(super) reference: NodeWriteLatency,
 }
 
 struct PeerLatencyState {
@@ -62,10 +54,8 @@ pub(super) struct StepDownPolicy {
     /// At most one for each group on the map.
     pins: BTreeMap<GroupId, LeaderPin>,
     last_step_down: Option<StepDownCooldown>,
-    /// Why this node stepped down, and when to probe for that next. It prolongs the cooldown.
-    fault: Option<(LatentFault, Instant)>,
-    /// Whether this node's own work kept its threads busy in the last round.
-    pub(super) is_saturated: bool,
+    /// The cores that this process used in the last round, if its tasks [run late](Self::runs_late); otherwise zero.
+    pub(super) busy_cores: f32,
 }
 
 impl StepDownPolicy {
@@ -82,8 +72,7 @@ impl StepDownPolicy {
         let last = self.last_step_down;
         LeaderFitnessReport {
             latency: self.latency,
-            accepts_leadership: self.fault.is_none()
-                && last.is_none_or(|last| now >= last.at + last.cooldown),
+            accepts_leadership: last.is_none_or(|last| now >= last.at + last.cooldown),
             just_stepped_down: last.is_some_and(|last| now < last.at + SLOW_TIME_MIN),
         }
     }
@@ -117,12 +106,20 @@ impl StepDownPolicy {
         }
     }
 
-    /// The peers that have been much faster for [`SLOW_TIME_MIN`]. A failed transfer pauses writes, so their time starts over.
-    pub(super) fn take_faster_peers(&mut self, now: Instant) -> Vec<NodeId> {
-        let due = self.peers.iter_mut().filter_map(|(node, peer)| {
-            peer.faster_since.take_if(|since| now - *since >= SLOW_TIME_MIN).map(|_| *node)
-        });
-        due.collect()
+    /// The peers that have been much faster for [`SLOW_TIME_MIN`].
+    pub(super) fn faster_peers(&self, now: Instant) -> Vec<NodeId> {
+        let is_due = |since: Instant| now - since >= SLOW_TIME_MIN;
+        self.peers
+            .iter()
+            .filter(|(_, peer)| peer.faster_since.is_some_and(is_due))
+            .map(|(node, _)| *node)
+            .collect()
+    }
+
+    /// Whether a scheduling `delay` of this node is much longer than a peer's.
+    pub(super) fn runs_late(&self, delay: Duration) -> bool {
+        let mut peers = self.peers.values().filter_map(|peer| peer.report.latency);
+        peers.any(|peer| delay > Duration::from_micros(u64::from(peer.cpu_us) * SLOW_FACTOR))
     }
 
     /// Whether an operator chose this node to lead `group` in `term` although it was slow.
@@ -131,31 +128,15 @@ impl StepDownPolicy {
     }
 
     /// Starts the cooldown, or renews it if it still runs.
-    pub(super) fn record_step_down(&mut self, now: Instant, fault: Option<LatentFault>) {
+    pub(super) fn record_step_down(&mut self, now: Instant) {
         let cooldown = match self.last_step_down {
             Some(last) if now < last.at + last.cooldown => last.cooldown,
             Some(last) if now < last.at + last.cooldown + COOLDOWN_MAX => COOLDOWN_MAX.min(2 * last.cooldown),
             _ => COOLDOWN_MIN,
         };
         self.last_step_down = Some(StepDownCooldown { at: now, cooldown });
-        self.fault = fault.map(|fault| (fault, now + cooldown)).or(self.fault);
-    }
-
-    /// The fault to probe for, if that is due.
-    pub(super) fn begin_recovery_probe(&mut self, now: Instant) -> Option<LatentFault> {
-        let (fault, due) = self.fault.as_mut().filter(|(_, due)| now >= *due)?;
-        *due = now + SLOW_TIME_MIN / 2;
-        // All disks may have become slower since.
-        let fastest = self.peers.values().filter_map(|peer| peer.report.latency?.disk_us).min();
-        let reference = NodeWriteLatency { disk_us: fault.reference.disk_us.max(fastest), ..fault.reference };
-        Some(LatentFault { reference, ..*fault })
-    }
-
-    /// Records that a probe which began at `probed_at` found this node healthy.
-    pub(super) fn record_recovery(&mut self, probed_at: Instant) {
-        if self.last_step_down.is_none_or(|last| last.at < probed_at) {
-            self.fault = None;
-        }
+        // A transfer pauses writes, so one that fails must not be repeated at once.
+        self.peers.values_mut().for_each(|peer| peer.faster_since = None);
     }
 
     /// Whether this node, which leads `group` in `term`, may hand it to the node that the map prefers.
@@ -232,10 +213,10 @@ mod tests {
                 policy.record_round(self.now, Some(latency(node, node == self.leader)), probes);
             }
             let policy = &mut self.policies[self.leader];
-            let faster = policy.take_faster_peers(self.now);
+            let faster = policy.faster_peers(self.now);
             let successor = faster.first().filter(|_| !policy.tolerates_slowness(GROUP, 1));
             if let Some(successor) = successor {
-                policy.record_step_down(self.now, None);
+                policy.record_step_down(self.now);
                 self.leader = successor.0 as usize;
             } else if policy.allows_rebalance(GROUP, 1, NodeId(0)) {
                 self.leader = 0;
@@ -273,19 +254,6 @@ mod tests {
     fn the_cooldown_doubles() {
         let steps = Model::new().run(600, |node, leads| if node == 0 && leads { STARVED } else { FAST });
         assert_eq!(steps, [11, 82, 213, 464]);
-    }
-
-    /// A node accepts no group until both its cooldown and its fault have ended.
-    #[test]
-    fn a_fault_prolongs_the_cooldown() {
-        let (mut policy, began) = (StepDownPolicy::default(), Instant::now());
-        let (fault, later) =
-            (Some(LatentFault { bottleneck: Bottleneck::Disk, reference: FAST }), began + COOLDOWN_MIN);
-        policy.record_step_down(began, fault);
-        assert_eq!([began, later, later].map(|now| policy.begin_recovery_probe(now)), [None, fault, None]);
-        assert!(!policy.latency_fitness_report(later).accepts_leadership);
-        policy.record_recovery(later);
-        assert!(policy.latency_fitness_report(later).accepts_leadership);
     }
 
     /// A pin lasts for its term, and keeps a slow leader only if that was slow when the operator chose it.

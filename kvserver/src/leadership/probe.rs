@@ -1,15 +1,15 @@
 //! Measures disks and links on demand, here and at other voters. No probe wakes a group.
 
-use super::latency::{Bottleneck, EXCESS_MIN, NodeWriteLatency, lower_median, to_micros};
+use super::latency::{NodeWriteLatency, to_micros};
 use super::message::{LEADERSHIP_SERVICE, LinkProbeKind, Request, VoterProbe};
-use super::policy::LatentFault;
-use super::rule::{ClientWait, TRANSFER_TIME_MAX};
-use super::transfer::{LeaderTransferHandler, voters_sharing_any_group};
+use super::rule::{TRANSFER_TIME_MAX, probe_from_report};
+use super::transfer::LeaderTransferHandler;
 use bytes::Bytes;
 use common::task::join_all;
 use futures_util::future::join;
 use proto::NodeId;
 use raftstore::{CallError, CallRejection};
+use std::fs::read_to_string;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,10 +25,11 @@ impl LeaderTransferHandler {
         }));
         let (links, ()) = join(links, self.host.probe_disk(self.probe_timeout())).await;
         VoterProbe {
-            disk_us: to_micros(self.host.disk_latency()),
+            disk_us: self.disk_latency_us(),
             cpu_us: self.median_latency().cpu_us,
             links_us: links.into_iter().flatten().collect(),
             has_room: self.has_room(),
+            cores: usable_cores(),
         }
     }
 
@@ -38,39 +39,28 @@ impl LeaderTransferHandler {
         voter: NodeId,
         peers: Vec<NodeId>,
         kind: LinkProbeKind,
-        wait: ClientWait,
     ) -> Option<VoterProbe> {
         match self.call_past_queues(voter, Request::Measure { peers, kind }).await {
-            Err(CallError::Refused(CallRejection::Unsupported(_))) => {
-                self.estimate_probe(voter, kind, wait).await
-            }
+            Err(CallError::Refused(CallRejection::Unsupported(_))) => self.estimate_probe(voter, kind).await,
             reply => proto::decode(&reply.ok()?).ok(),
         }
     }
 
     pub(super) async fn measure_transfer_time(&self, peer: NodeId) -> Duration {
-        let time = self.host.measure_transfer_time(peer, self.bandwidth_probe_timeout()).await;
+        let time = self.host.measure_transfer_time(peer, self.probe_timeout()).await;
         time.map_or(TRANSFER_TIME_MAX, |time| time.min(TRANSFER_TIME_MAX))
     }
 
-    /// Whether this node still has the fault for which it stepped down.
-    pub(super) async fn has_fault(&self, LatentFault { bottleneck, reference }: LatentFault) -> bool {
-        let (own, margin) = if bottleneck == Bottleneck::Disk {
-            self.host.probe_disk(self.probe_timeout()).await;
-            (NodeWriteLatency { disk_us: Some(to_micros(self.host.disk_latency())), ..reference }, EXCESS_MIN)
-        } else {
-            let Some(map) = self.cluster_map() else { return true };
-            // One after another, so that they do not share the link.
-            let mut times = Vec::new();
-            for peer in voters_sharing_any_group(&map, self.host.node()) {
-                times.push(self.measure_transfer_time(peer.node).await);
-            }
-            (
-                NodeWriteLatency { network_us: to_micros(lower_median(times)), ..reference },
-                self.probe_timeout(),
-            )
-        };
-        own.why_slower_than(reference, margin).is_some()
+    /// For how long a sync, a read or a snapshot has held up a request.
+    pub(super) fn disk_wait(&self) -> Duration {
+        let data = self.replicas.all().into_iter().map(|replica| replica.group.snapshot_wait());
+        let controller = self.controller.group().map(|group| group.snapshot_wait());
+        data.chain(controller).fold(self.host.disk_wait(), Duration::max)
+    }
+
+    /// That wait, or the duration of the last sync if it is longer.
+    pub(super) fn disk_latency_us(&self) -> u32 {
+        to_micros(self.disk_wait().max(self.host.disk_latency()))
     }
 
     /// All zero in the first seconds after a start.
@@ -82,46 +72,63 @@ impl LeaderTransferHandler {
         Duration::from_micros(self.median_latency().network_us.into())
     }
 
-    /// On distant links, two round trips to connect and one for each of the probe's six messages.
-    fn bandwidth_probe_timeout(&self) -> Duration {
-        self.probe_timeout().max(self.usual_round_trip() * 8)
-    }
-
-    /// Passes the calls that are queued for `peer`, since only a leader has any.
+    /// `None` if calls do not reach `peer`. The time leaves out the calls that are queued for it, since only a leader has any.
     async fn measure_round_trip(&self, peer: NodeId) -> Option<Duration> {
         let (sent, body) = (Instant::now(), Bytes::from(proto::encode(&Request::Probe)));
-        let reply =
-            self.host.call_urgently((peer, ""), Vec::new, LEADERSHIP_SERVICE, body, self.probe_timeout());
-        matches!(reply.await, Ok(_) | Err(CallError::Refused(_))).then(|| sent.elapsed())
+        let timed = |reply: Result<Bytes, CallError>| {
+            matches!(reply, Ok(_) | Err(CallError::Refused(_))).then(|| sent.elapsed())
+        };
+        let (host, timeout) = (&self.host, self.probe_timeout());
+        let call = host.call_urgently((peer, ""), Vec::new, LEADERSHIP_SERVICE, body.clone(), timeout);
+        let passing = host.call_on_heartbeat_lane(peer, LEADERSHIP_SERVICE, body, timeout);
+        let (call, passing) = join(async { timed(call.await) }, async { timed(passing.await) }).await;
+        call.map(|time| time.min(passing.unwrap_or(time)))
     }
 
     /// The probe of a voter of an earlier release, from its medians and the peers that it reaches.
-    async fn estimate_probe(
-        &self,
-        voter: NodeId,
-        kind: LinkProbeKind,
-        wait: ClientWait,
-    ) -> Option<VoterProbe> {
+    async fn estimate_probe(&self, voter: NodeId, kind: LinkProbeKind) -> Option<VoterProbe> {
         let is_congested = async {
             kind == LinkProbeKind::Bandwidth
                 && self.host.is_replication_congested(voter, self.probe_timeout()).await
         };
         let (reply, is_congested) =
             join(self.call_past_queues(voter, Request::ListReachable), is_congested).await;
-        let mut reached: Vec<NodeId> = proto::decode(&reply.ok()?).ok()?;
-        reached.retain(|peer| !is_congested || *peer != self.host.node());
+        let reached: Vec<NodeId> = proto::decode(&reply.ok()?).ok()?;
         let report = self.lock_policy().last_report(voter)?;
-        let NodeWriteLatency { disk_us, cpu_us, network_us } = report.latency.unwrap_or_default();
-        // Its report does not tell a cooldown from a full disk, and only its cooldown ends the handovers if all links are narrow.
-        let has_room = report.accepts_leadership || (wait != ClientWait::Lasting && !is_congested);
-        let links_us = reached.into_iter().map(|peer| (peer, network_us)).collect();
-        Some(VoterProbe { disk_us: disk_us.unwrap_or(0), cpu_us, links_us, has_room })
+        let leader_us = (!is_congested).then(|| self.median_latency().network_us);
+        Some(probe_from_report(report, &reached, self.host.node(), leader_us))
     }
 
     async fn call_past_queues(&self, voter: NodeId, request: Request) -> Result<Bytes, CallError> {
-        let timeout = self.probe_timeout() + self.bandwidth_probe_timeout();
+        // For this call, and for the voter's own.
+        let timeout = 2 * self.probe_timeout();
         self.host
             .call_on_heartbeat_lane(voter, LEADERSHIP_SERVICE, proto::encode(&request).into(), timeout)
             .await
+    }
+}
+
+/// The number of workers, or the quota of the process's cgroup if that is less.
+fn usable_cores() -> f32 {
+    let workers = tokio::runtime::Handle::current().metrics().num_workers() as f32;
+    let cgroups = read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let path = cgroups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();
+    let quota = read_to_string(format!("/sys/fs/cgroup{path}/cpu.max")).unwrap_or_default();
+    parse_cpu_quota(&quota).map_or(workers, |cores| cores.min(workers))
+}
+
+fn parse_cpu_quota(text: &str) -> Option<f32> {
+    let (quota, period) = text.trim().split_once(' ')?;
+    Some(quota.parse::<f32>().ok()? / period.parse::<f32>().ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A CPU quota is read in cores, if there is one.
+    #[test]
+    fn quotas_are_cores() {
+        assert_eq!(["25000 100000\n", "max 100000\n", ""].map(parse_cpu_quota), [Some(0.25), None, None]);
     }
 }

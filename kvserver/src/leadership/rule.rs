@@ -2,7 +2,7 @@
 //!
 //! The wait shows that something is wrong, and the comparison that another leader would cure it. Neither is enough alone.
 
-use super::latency::{Bottleneck, EXCESS_MIN, NodeWriteLatency, to_micros};
+use super::latency::{Bottleneck, EXCESS_MIN, NodeWriteLatency, SLOW_FACTOR, to_micros};
 use super::message::{LeaderFitnessReport, VoterProbe};
 use common::sort::SortIndirect;
 use proto::NodeId;
@@ -21,7 +21,7 @@ pub(super) enum ClientWait {
     Stalled,
     /// The same at this forwarding node, which has found the leader's link narrow.
     Forwarded(NodeId),
-    /// Each waits a little. Only medians show so small a difference.
+    /// Each waits a little, as the medians have long shown.
     Lasting,
 }
 
@@ -30,20 +30,18 @@ pub(super) enum ClientWait {
 pub(super) struct LeaderEvidence {
     pub(super) node: NodeId,
     pub(super) wait: ClientWait,
-    pub(super) median: NodeWriteLatency,
+    pub(super) cpu_us: u32,
     /// Its disk's latency when the probes ended.
     pub(super) disk_us: u32,
     pub(super) has_room: bool,
-    /// Whether its own work keeps its threads busy. That work would follow leadership.
-    pub(super) is_saturated: bool,
+    /// The cores that it uses while its tasks run late. That work would follow leadership.
+    pub(super) busy_cores: f32,
 }
 
 /// What it knows of a voter that has answered.
 pub(super) struct VoterEvidence {
     pub(super) node: NodeId,
     pub(super) probe: VoterProbe,
-    /// Its last report, if its medians have long been much faster than the leader's.
-    pub(super) lasting: Option<LeaderFitnessReport>,
 }
 
 /// A voter to hand over to, and why.
@@ -69,20 +67,19 @@ pub(super) fn successors(
         _ => quorum_time(voters, inbound.map(|(_, us)| *us).collect()),
     };
     let network_us = inbound_us.unwrap_or(to_micros(TRANSFER_TIME_MAX));
-    let probed = NodeWriteLatency { disk_us: Some(leader.disk_us), network_us, ..leader.median };
+    let leader_latency =
+        NodeWriteLatency { disk_us: Some(leader.disk_us), cpu_us: leader.cpu_us, network_us };
+    // A stalled leader may be unable even to vote.
+    let (margin, excluded) =
+        if leader.wait == ClientWait::Lasting { (EXCESS_MIN, None) } else { (WAIT_MAX, Some(leader.node)) };
     let judge = |voter: &VoterEvidence| {
-        let mut may_be_load = leader.is_saturated && inbound_us.is_some();
-        let (leader_latency, latency, margin) = if leader.wait == ClientWait::Lasting {
-            // A voter that gave way itself may be fast only because it has no load.
-            may_be_load |= !voter.lasting?.accepts_leadership;
-            (leader.median, voter.lasting?.latency?, EXCESS_MIN)
-        } else {
-            (probed, latency_without(leader.node, voters, &voter.probe)?, WAIT_MAX)
-        };
+        let latency = latency_without(excluded, voters, &voter.probe)?;
         let bottleneck = leader_latency.why_slower_than(latency, margin)?;
-        // Load does not explain a slow disk: all replicas write the same.
-        let helps =
-            (bottleneck == Bottleneck::Disk || !may_be_load) && (voter.probe.has_room || !leader.has_room);
+        // Load explains neither a blocked link nor a slow disk: all replicas write the same.
+        let is_load = leader.busy_cores * SLOW_FACTOR as f32 > voter.probe.cores
+            && inbound_us.is_some()
+            && bottleneck != Bottleneck::Disk;
+        let helps = !is_load && (voter.probe.has_room || !leader.has_room);
         helps.then_some(Successor { node: voter.node, latency, leader_latency, bottleneck })
     };
     answers.into_iter().filter_map(judge).collect()
@@ -94,9 +91,34 @@ pub(super) fn quorum_time<T: Copy + Ord>(voters: &[NodeId], mut times: Vec<T>) -
     times.get((voters.len() / 2).checked_sub(1)?).copied()
 }
 
-/// A voter's latency with a quorum that does not need `leader`, which may be unable even to vote.
-fn latency_without(leader: NodeId, voters: &[NodeId], probe: &VoterProbe) -> Option<NodeWriteLatency> {
-    let links = probe.links_us.iter().filter(|(to, _)| *to != leader && voters.contains(to));
+/// Stands in for the probe of a voter of an earlier release.
+/// `leader_us` is the round trip to `leader`; `None` if its entries queue on that link.
+pub(super) fn probe_from_report(
+    report: LeaderFitnessReport,
+    reached: &[NodeId],
+    leader: NodeId,
+    leader_us: Option<u32>,
+) -> VoterProbe {
+    let NodeWriteLatency { disk_us, cpu_us, network_us } = report.latency.unwrap_or_default();
+    let link = |&peer: &NodeId| Some((peer, if peer == leader { leader_us? } else { network_us }));
+    VoterProbe {
+        disk_us: disk_us.unwrap_or(0),
+        cpu_us,
+        links_us: reached.iter().filter_map(link).collect(),
+        // It cannot show that its own links are wider, so only its cooldown ends the handovers if all are narrow.
+        has_room: report.accepts_leadership || leader_us.is_some(),
+        // Unknown, but it has at least one worker.
+        cores: 1.0,
+    }
+}
+
+/// A voter's latency with a quorum that does not need `excluded`.
+fn latency_without(
+    excluded: Option<NodeId>,
+    voters: &[NodeId],
+    probe: &VoterProbe,
+) -> Option<NodeWriteLatency> {
+    let links = probe.links_us.iter().filter(|(to, _)| Some(*to) != excluded && voters.contains(to));
     let network_us = quorum_time(voters, links.map(|(_, us)| *us).collect())?;
     Some(NodeWriteLatency { disk_us: Some(probe.disk_us), cpu_us: probe.cpu_us, network_us })
 }
@@ -110,10 +132,10 @@ mod tests {
     const LEADER: LeaderEvidence = LeaderEvidence {
         node: NodeId(1),
         wait: ClientWait::Stalled,
-        median: FAST,
+        cpu_us: 1_000,
         disk_us: 1_000,
         has_room: true,
-        is_saturated: false,
+        busy_cores: 0.0,
     };
 
     /// n2 and n3, with these times of their disks, to the leader and to each other; 0 for a broken link.
@@ -121,8 +143,9 @@ mod tests {
         [(2, leader_ms[0]), (3, leader_ms[1])].map(|(node, leader_ms)| {
             let mut links_us = vec![(NodeId(1), leader_ms * 1_000), (NodeId(5 - node), mutual_ms * 1_000)];
             links_us.retain(|(_, us)| *us > 0);
-            let probe = VoterProbe { disk_us: disk_ms * 1_000, cpu_us: 1_000, links_us, has_room: true };
-            VoterEvidence { node: NodeId(node), probe, lasting: None }
+            let probe =
+                VoterProbe { disk_us: disk_ms * 1_000, cpu_us: 1_000, links_us, has_room: true, cores: 2.0 };
+            VoterEvidence { node: NodeId(node), probe }
         })
     }
 
@@ -154,24 +177,54 @@ mod tests {
     /// A starved leader gives way. One that is busy with its own work does so only for a fault that load cannot cause.
     #[test]
     fn a_saturated_leader_stays() {
-        let starved = LeaderEvidence { median: NodeWriteLatency { cpu_us: 300_000, ..FAST }, ..LEADER };
-        let (saturated, answers) =
-            (LeaderEvidence { is_saturated: true, ..starved }, voters(1, [600, 600], 1));
+        let starved = LeaderEvidence { cpu_us: 300_000, busy_cores: 0.1, ..LEADER };
+        let (saturated, answers) = (LeaderEvidence { busy_cores: 1.5, ..starved }, voters(1, [600, 600], 1));
         assert_eq!((verdict(starved, &answers), verdict(saturated, &answers)), (Some(Bottleneck::Cpu), None));
         assert!(verdict(LeaderEvidence { disk_us: 1_400_000, ..saturated }, &answers).is_some());
         assert!(verdict(saturated, &voters(1, [0, 0], 1)).is_some());
     }
 
-    /// A voter that has just given way takes a group whose requests stall or whose disk is slow, but load does not travel back to it.
+    /// Load does not travel between nodes with the same small CPU quota, although the idle ones are faster.
     #[test]
-    fn a_cooldown_keeps_no_faulty_leader() {
-        let report =
-            LeaderFitnessReport { latency: Some(FAST), accepts_leadership: false, just_stepped_down: true };
-        let answers = voters(1, [1, 1], 1).map(|voter| VoterEvidence { lasting: Some(report), ..voter });
-        let moves = |wait, median| verdict(LeaderEvidence { wait, median, ..LEADER }, &answers).is_some();
-        assert!(moves(ClientWait::Forwarded(NodeId(4)), FAST));
-        assert!(moves(ClientWait::Lasting, NodeWriteLatency { disk_us: Some(80_000), ..FAST }));
-        assert!(!moves(ClientWait::Lasting, NodeWriteLatency { cpu_us: 80_000, ..FAST }));
+    fn overload_does_not_rotate_leaders() {
+        for wait in [ClientWait::Lasting, ClientWait::Stalled, ClientWait::Forwarded(NodeId(4))] {
+            let leader = LeaderEvidence { wait, cpu_us: 500_000, busy_cores: 0.1, ..LEADER };
+            let mut answers = voters(1, [90, 90], 1);
+            assert!(verdict(leader, &answers).is_some());
+            answers.iter_mut().for_each(|voter| voter.probe.cores = 0.1);
+            assert_eq!(verdict(leader, &answers), None);
+        }
+    }
+
+    /// Voters of an earlier release succeed a faulty leader; in their cooldown too, unless their links may be just as narrow.
+    #[test]
+    fn voters_of_an_earlier_release_take_over() {
+        let (hanging, lasting) = (
+            LeaderEvidence { disk_us: 1_400_000, ..LEADER },
+            LeaderEvidence { wait: ClientWait::Lasting, ..LEADER },
+        );
+        for (what, leader, is_callable, leader_us, expected) in [
+            ("healthy", LEADER, true, Some(1_000), [false, false]),
+            ("its disk hangs", hanging, true, Some(1_000), [true, true]),
+            ("it cannot be called", LEADER, false, Some(1_000), [true, true]),
+            ("its link is slow", lasting, true, Some(80_000), [true, true]),
+            ("its link is narrow", LEADER, true, None, [true, false]),
+        ] {
+            let moves = [true, false].map(|accepts_leadership| {
+                let report =
+                    LeaderFitnessReport { latency: Some(FAST), accepts_leadership, just_stepped_down: false };
+                let answers = [2, 3].map(|node| {
+                    let mut reached = vec![NodeId(5 - node)];
+                    reached.extend(is_callable.then_some(leader.node));
+                    VoterEvidence {
+                        node: NodeId(node),
+                        probe: probe_from_report(report, &reached, leader.node, leader_us),
+                    }
+                });
+                verdict(leader, &answers).is_some()
+            });
+            assert_eq!(moves, expected, "{what}");
+        }
     }
 
     /// A full voter would hand the group back, unless the leader is full too.

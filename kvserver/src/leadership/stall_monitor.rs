@@ -7,7 +7,7 @@
 use super::latency::{NodeWriteLatency, to_micros};
 use super::message::{LEADERSHIP_SERVICE, Request};
 use super::rule::WAIT_MAX;
-use super::transfer::{LeaderTransferHandler, voters_sharing_any_group};
+use super::transfer::{LeaderTransferHandler, TRANSFER_TIMEOUT, voters_sharing_any_group};
 use crate::routing::router::GroupRequestRouter;
 use crate::routing::routes::RoutingTable;
 use common::sort::SortIndirect;
@@ -83,7 +83,7 @@ impl StallMonitor {
         {
             // The leader probes its voters before it hands over.
             let (report, timeout) =
-                (proto::encode(&Request::ReportCongestion).into(), self.probe_timeout * 4);
+                (proto::encode(&Request::ReportCongestion).into(), self.probe_timeout + TRANSFER_TIMEOUT);
             let reply = host.call_on_heartbeat_lane(leader, LEADERSHIP_SERVICE, report, timeout).await;
             tracing::debug!(%leader, ?reply, "reported that requests wait on a leader's narrow link");
         }

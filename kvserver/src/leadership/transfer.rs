@@ -25,11 +25,8 @@ use tokio::time::{Instant, sleep, timeout};
 /// How often a node probes its peers. A probe may take as long, unless the election timeouts were raised for slow links.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the election after a transfer may take.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long a successor may take to store what the leader's log held when the transfer was requested.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long each step of a transfer may take: the successor's catching up, and its election.
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How often a transfer checks the state of its group while it waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -146,7 +143,7 @@ impl LeaderTransferHandler {
 
     fn leader_fitness_report(&self) -> LeaderFitnessReport {
         let mut report = self.lock_policy().latency_fitness_report(Instant::now());
-        report.accepts_leadership &= self.has_room() && self.host.disk_wait() < self.probe_timeout();
+        report.accepts_leadership &= self.has_room() && self.disk_wait() < self.probe_timeout();
         report
     }
 
@@ -278,13 +275,13 @@ impl LeaderTransferHandler {
     }
 
     /// Waits for `node` to store this leader's log as it is now.
-    pub(super) async fn await_caught_up_voter(
+    async fn await_caught_up_voter(
         &self,
         group: GroupId,
         term: u64,
         node: NodeId,
     ) -> Result<(), LeaderTransferError> {
-        let (deadline, mut required_index) = (Instant::now() + CATCH_UP_TIMEOUT, None);
+        let (deadline, mut required_index) = (Instant::now() + TRANSFER_TIMEOUT, None);
         loop {
             let status = self
                 .local_replica_status(group)
@@ -304,7 +301,7 @@ impl LeaderTransferHandler {
     }
 
     /// Hands `group` to `successor` and waits for the election.
-    pub(super) async fn transfer_leadership_to(
+    async fn transfer_leadership_to(
         &self,
         group: GroupId,
         successor: NodeId,
@@ -363,7 +360,7 @@ async fn hand_over_leadership<M: Machine>(
     group: &Group<M>,
     successor: NodeId,
 ) -> Result<(), LeaderTransferError> {
-    let result = group.hand_over(Some(successor), ELECTION_TIMEOUT).await;
+    let result = group.hand_over(Some(successor), TRANSFER_TIMEOUT).await;
     result.map_err(|error| {
         LeaderTransferError::Unknown(format!("the transfer to {successor} failed: {error}"))
     })?;
@@ -378,7 +375,7 @@ async fn hand_over_leadership<M: Machine>(
 async fn end_term<M: Machine>(group: &Group<M>, term: u64, to: NodeId, grace: Option<Duration>) {
     // A replica whose disk hangs may finish neither.
     if let Some(grace) = grace {
-        let result = timeout(grace * 2, group.hand_over(Some(to), grace)).await;
+        let result = timeout(grace, group.hand_over(Some(to), grace)).await;
         tracing::debug!(group = %group.id(), ?result, "a stalled leader's transfer has ended");
     }
     if timeout(WAIT_MAX, group.step_down(term, Some(to))).await.is_err() {

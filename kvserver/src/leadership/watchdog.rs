@@ -3,15 +3,14 @@
 //! Requests are not timed. Instead it samples the places where a fault holds them up: the disk, the log and the way from the other
 //! voters. That costs a request nothing, and one that waits for a lock, an event or memory is in none of them.
 
-use super::latency::{Bottleneck, to_micros};
+use super::latency::EXCESS_MIN;
 use super::message::LinkProbeKind;
-use super::policy::LatentFault;
 use super::rule::{ClientWait, LeaderEvidence, Successor, VoterEvidence, WAIT_MAX, quorum_time, successors};
-use super::transfer::{LeaderTransferHandler, PROBE_INTERVAL, eligible_node};
+use super::transfer::{LeaderTransferHandler, eligible_node};
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
 use common::task::join_all;
-use futures_util::future::{join, join3};
+use futures_util::future::join3;
 use proto::{GroupId, NodeId};
 use raftstore::{GroupStatus, RaftRole, sleep_aligned};
 use std::collections::BTreeMap;
@@ -21,45 +20,35 @@ use tokio::time::{Instant, sleep};
 
 /// Runs until it is dropped.
 pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>) {
-    join(watch_requests(&leadership), watch_medians(&leadership)).await;
-}
-
-async fn watch_requests(leadership: &LeaderTransferHandler) {
-    let mut waits = RequestWaits::default();
+    let (mut waits, timeout) = (RequestWaits::default(), leadership.probe_timeout());
     loop {
         sleep_aligned(WAIT_MAX).await;
-        if waits.sample_longest(leadership) < WAIT_MAX {
+        let is_waiting = waits.sample_longest(&leadership) >= WAIT_MAX;
+        let faster = leadership.lock_policy().faster_peers(Instant::now());
+        if !is_waiting && faster.is_empty() {
             continue;
         }
-        let (groups, timeout) = (leadership.movable_groups(), leadership.probe_timeout());
+        let may_move = |status: &GroupStatus| {
+            status.voters.iter().any(|voter| faster.contains(voter))
+                && !leadership.lock_policy().tolerates_slowness(status.group, status.term)
+        };
+        let mut groups = leadership.movable_groups();
+        groups.retain(|status| is_waiting || may_move(status));
         if groups.is_empty() {
             continue;
         }
-        let probes = leadership.probe_voters(groups, ClientWait::Stalled, &[]);
-        let (probes, (), ()) = join3(probes, leadership.host.probe_disk(timeout), sleep(timeout)).await;
-        if waits.sample_longest(leadership) >= timeout {
-            leadership.apply_rule(&probes).await;
-        }
-    }
-}
-
-async fn watch_medians(leadership: &LeaderTransferHandler) {
-    loop {
-        sleep_aligned(PROBE_INTERVAL).await;
-        let faster = leadership.lock_policy().take_faster_peers(Instant::now());
-        if !faster.is_empty() {
-            let mut groups = leadership.movable_groups();
-            groups.retain(|status| !leadership.lock_policy().tolerates_slowness(status.group, status.term));
-            let probes = leadership.probe_voters(groups, ClientWait::Lasting, &faster).await;
-            leadership.apply_rule(&probes).await;
-        }
-        let now = Instant::now();
-        let fault = leadership.lock_policy().begin_recovery_probe(now);
-        if let Some(fault) = fault
-            && !leadership.has_fault(fault).await
-        {
-            leadership.lock_policy().record_recovery(now);
-        }
+        let probes = async {
+            let is_congested = is_waiting && leadership.are_entries_queued(&groups).await;
+            let kind = if is_congested { LinkProbeKind::Bandwidth } else { LinkProbeKind::RoundTrip };
+            leadership.probe_voters(&groups, kind).await
+        };
+        // A request has that long to end by itself.
+        let grace = sleep(if is_waiting { timeout } else { Duration::ZERO });
+        let (answers, (), ()) = join3(probes, leadership.host.probe_disk(timeout), grace).await;
+        let is_stalled = is_waiting && waits.sample_longest(&leadership) >= timeout;
+        groups.retain(|status| is_stalled || may_move(status));
+        let wait = if is_stalled { ClientWait::Stalled } else { ClientWait::Lasting };
+        leadership.apply_rule(&groups, wait, &answers).await;
     }
 }
 
@@ -77,39 +66,29 @@ struct RequestWaits(BTreeMap<GroupId, PendingEntry>);
 impl RequestWaits {
     fn sample_longest(&mut self, leadership: &LeaderTransferHandler) -> Duration {
         let (now, mut previous) = (Instant::now(), std::mem::take(&mut self.0));
-        let mut longest = leadership.host.disk_wait().max(leadership.inbound_wait(now));
-        for (status, is_blocked) in leadership.led_groups(true) {
-            let GroupStatus { group, term, committed_index, .. } = status;
-            // The entry that flow control holds back waits too.
-            let index = status.last_index.map(|last| last + u64::from(is_blocked));
+        let mut longest = leadership.disk_wait().max(leadership.inbound_wait(now));
+        for GroupStatus { group, term, committed_index, last_index: index, .. } in leadership.led_groups(true)
+        {
             if committed_index < index {
                 let known = previous
                     .remove(&group)
                     .filter(|entry| entry.term == term && committed_index < entry.index);
-                let entry = known.unwrap_or(PendingEntry { term, index, since: now });
-                // It arrived between two samples.
-                longest = longest.max(now - entry.since + WAIT_MAX / 2);
-                self.0.insert(group, entry);
+                // Two ticks may be a little less than their interval apart.
+                longest =
+                    known.as_ref().map_or(longest, |entry| longest.max(now - entry.since).max(WAIT_MAX));
+                self.0.insert(group, known.unwrap_or(PendingEntry { term, index, since: now }));
             }
         }
         longest
     }
 }
 
-/// The answers of the voters of some groups.
-struct ProbeRound {
-    /// As they were before the probes.
-    groups: Vec<GroupStatus>,
-    wait: ClientWait,
-    kind: LinkProbeKind,
-    answers: Vec<VoterEvidence>,
-}
-
 impl LeaderTransferHandler {
     /// Applies the rule for requests that wait at `reporter`. Whether any group has moved.
     pub(super) async fn handle_congestion_report(&self, reporter: NodeId) -> bool {
-        let probes = self.probe_voters(self.movable_groups(), ClientWait::Forwarded(reporter), &[]).await;
-        self.apply_rule(&probes).await
+        let groups = self.movable_groups();
+        let answers = self.probe_voters(&groups, LinkProbeKind::RoundTrip).await;
+        self.apply_rule(&groups, ClientWait::Forwarded(reporter), &answers).await
     }
 
     /// For how long the regular calls of a quorum are overdue. They take the same way as forwarded requests.
@@ -126,53 +105,37 @@ impl LeaderTransferHandler {
         silences.max().unwrap_or_default().saturating_sub(interval)
     }
 
-    /// The groups that this node leads, if `only_busy` without those that sleep, and whether flow control blocks their logs.
-    fn led_groups(&self, only_busy: bool) -> Vec<(GroupStatus, bool)> {
-        let counts = |sleeps: bool, is_blocked: bool| !only_busy || !sleeps || is_blocked;
+    /// The groups that this node leads, if `only_awake` without those that sleep.
+    fn led_groups(&self, only_awake: bool) -> Vec<GroupStatus> {
         let controller =
-            self.controller.group().filter(|it| it.leads() && counts(it.is_quiescent(), it.is_log_blocked()));
-        let data = self
-            .replicas
-            .leading_replicas()
-            .filter(|it| counts(it.group.is_quiescent(), it.group.is_log_blocked()));
-        let mut groups = Vec::from_iter(data.map(|it| (it.group.status(), it.group.is_log_blocked())));
-        groups.extend(controller.map(|it| (it.status(), it.is_log_blocked())));
-        groups.retain(|(status, _)| status.role == RaftRole::Leader);
-        groups
+            self.controller.group().filter(|it| it.leads() && !(only_awake && it.is_quiescent()));
+        let data = self.replicas.leading_replicas().filter(|it| !(only_awake && it.group.is_quiescent()));
+        let groups = data.map(|it| it.group.status()).chain(controller.map(|it| it.status()));
+        groups.filter(|status| status.role == RaftRole::Leader).collect()
     }
 
     /// They share this node's disk and links, so one group's wait counts for all.
     fn movable_groups(&self) -> Vec<GroupStatus> {
-        let groups = self.led_groups(false).into_iter().map(|(status, _)| status);
+        let groups = self.led_groups(false).into_iter();
         groups.filter(|status| !responsive_voters(std::slice::from_ref(status)).is_empty()).collect()
     }
 
-    /// `faster` are the peers whose medians have long been much faster.
-    async fn probe_voters(
-        &self,
-        groups: Vec<GroupStatus>,
-        wait: ClientWait,
-        faster: &[NodeId],
-    ) -> ProbeRound {
-        let is_congested = wait == ClientWait::Stalled && self.are_entries_queued(&groups).await;
-        let kind = if is_congested { LinkProbeKind::Bandwidth } else { LinkProbeKind::RoundTrip };
-        let answers = join_all(responsive_voters(&groups).into_iter().map(|node| {
+    async fn probe_voters(&self, groups: &[GroupStatus], kind: LinkProbeKind) -> Vec<VoterEvidence> {
+        let answers = join_all(responsive_voters(groups).into_iter().map(|node| {
             let shared = groups.iter().filter(|status| status.voters.contains(&node));
             let mut peers = shared.flat_map(|status| status.voters.iter().copied()).collect_set();
             peers.remove(&node);
             async move {
-                let probe = self.request_probe(node, Vec::from_iter(peers), kind, wait).await?;
-                let lasting = self.lock_policy().last_report(node).filter(|_| faster.contains(&node));
-                Some(VoterEvidence { node, probe, lasting })
+                let probe = self.request_probe(node, Vec::from_iter(peers), kind).await?;
+                Some(VoterEvidence { node, probe })
             }
         }));
-        let answers = answers.await.into_iter().flatten().collect();
-        ProbeRound { groups, wait, kind, answers }
+        answers.await.into_iter().flatten().collect()
     }
 
     /// Whether a group's entries wait on the links to its quorum. Only then is a probe of bandwidth worth its bytes.
     async fn are_entries_queued(&self, groups: &[GroupStatus]) -> bool {
-        let timeout = WAIT_MAX / 2 + self.usual_round_trip() * 2;
+        let timeout = self.usual_round_trip() + EXCESS_MIN;
         let mut waiting = groups.to_vec();
         waiting.retain(|status| status.committed_index < status.last_index);
         let echoes = join_all(responsive_voters(&waiting).into_iter().map(|voter| async move {
@@ -186,31 +149,32 @@ impl LeaderTransferHandler {
     }
 
     /// Whether any group has moved.
-    async fn apply_rule(&self, round: &ProbeRound) -> bool {
-        let is_saturated = self.lock_policy().is_saturated;
+    async fn apply_rule(&self, groups: &[GroupStatus], wait: ClientWait, answers: &[VoterEvidence]) -> bool {
+        let busy_cores = self.lock_policy().busy_cores;
         let leader = LeaderEvidence {
             node: self.host.node(),
-            wait: round.wait,
-            median: self.median_latency(),
-            disk_us: to_micros(self.host.disk_latency()),
+            wait,
+            cpu_us: self.median_latency().cpu_us,
+            disk_us: self.disk_latency_us(),
             has_room: self.has_room(),
-            is_saturated,
+            busy_cores,
         };
-        let moves =
-            join_all(round.groups.iter().map(|status| {
-                self.give_way(round, status, successors(&leader, &status.voters, &round.answers))
-            }));
+        let moves = join_all(
+            groups
+                .iter()
+                .map(|status| self.give_way(wait, status, successors(&leader, &status.voters, answers))),
+        );
         moves.await.iter().any(Option::is_some)
     }
 
     /// Hands a group to the best of `successors`, and returns that. `before` is its status before the probes.
     async fn give_way(
         &self,
-        round: &ProbeRound,
+        wait: ClientWait,
         before: &GroupStatus,
         mut successors: Vec<Successor>,
     ) -> Option<NodeId> {
-        let (group, term, wait, map) = (before.group, before.term, round.wait, self.cluster_map()?);
+        let (group, term, map) = (before.group, before.term, self.cluster_map()?);
         // This spreads one node's groups over its peers.
         let first = group.0.checked_rem(successors.len() as u64)?;
         successors.rotate_left(first as usize);
@@ -219,9 +183,11 @@ impl LeaderTransferHandler {
             .filter(|now| now.role == RaftRole::Leader && now.term == term)?;
         let matched = |node: NodeId| status.matched.get(&node).copied().flatten();
         let is_up = |node: NodeId| eligible_node(&map, group, node).is_ok();
-        // One that waits for a snapshot would have to begin again.
-        successors.retain(|it| {
-            matched(it.node) >= status.purged_index && (is_up(it.node) || wait != ClientWait::Lasting)
+        successors.retain(|it| match wait {
+            // Writes go on, so the transfer must not stop them for long.
+            ClientWait::Lasting => is_up(it.node) && matched(it.node) >= before.committed_index,
+            // One that waits for a snapshot would have to begin again.
+            _ => matched(it.node) >= status.purged_index,
         });
         let preferred = map.groups.iter().find(|view| view.group == group).and_then(|view| view.preferred);
         let zone = self.preferred_zone_nodes(&map);
@@ -229,7 +195,7 @@ impl LeaderTransferHandler {
             let lag = before.last_index.unwrap_or(0).saturating_sub(matched(node).unwrap_or(0));
             // If only the link to a forwarding node is narrow, a third node serves both of its ends.
             (
-                lag,
+                (wait != ClientWait::Lasting).then_some(lag),
                 !is_up(node),
                 wait == ClientWait::Forwarded(node),
                 Some(node) != preferred,
@@ -237,20 +203,10 @@ impl LeaderTransferHandler {
             )
         });
         let Successor { node: to, latency, leader_latency, bottleneck } = *successors.first()?;
-        if wait == ClientWait::Lasting {
-            self.await_caught_up_voter(group, term, to).await.ok()?;
-        }
-        let is_narrow = round.kind == LinkProbeKind::Bandwidth || matches!(wait, ClientWait::Forwarded(_));
-        let fault = (is_narrow || bottleneck == Bottleneck::Disk)
-            .then_some(LatentFault { bottleneck, reference: latency });
-        self.lock_policy().record_step_down(Instant::now(), fault);
+        self.lock_policy().record_step_down(Instant::now());
         tracing::warn!(%group, term, %to, "this leader steps down: {bottleneck} ({leader_latency}; on {to}: {latency})");
-        if wait != ClientWait::Lasting {
-            self.force_transfer(group, term, to, matched(to) >= before.last_index).await;
-        } else if let Err(error) = self.transfer_leadership_to(group, to).await {
-            tracing::warn!(%group, %to, %error, "this leader cannot keep up and failed to step down");
-            return None;
-        }
+        let keeps_up = wait == ClientWait::Lasting || matched(to) >= before.last_index;
+        self.force_transfer(group, term, to, keeps_up).await;
         Some(to)
     }
 }

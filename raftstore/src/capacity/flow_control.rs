@@ -12,7 +12,9 @@
 //! its group.
 
 use crate::config::RaftConfig;
+use crate::locks::lock_mutex;
 use std::fmt;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant};
@@ -99,6 +101,8 @@ pub(crate) struct LogFlowControl {
     log_bytes_max: watch::Sender<u64>,
     /// Total time that writers have waited since this replica started.
     waited_micros: AtomicU64,
+    /// When the first of the blocked writers arrived, even if it has given up since.
+    blocked_since: Mutex<Option<Instant>>,
     /// Has a receiver for each write that overdraws the queue of the node's log writer.
     queue_overdrafts: watch::Sender<()>,
 }
@@ -111,6 +115,7 @@ impl LogFlowControl {
             log_bytes,
             log_bytes_max,
             waited_micros: AtomicU64::new(0),
+            blocked_since: Mutex::default(),
             queue_overdrafts: watch::Sender::new(()),
         }
     }
@@ -129,11 +134,13 @@ impl LogFlowControl {
             return;
         }
         let started = Instant::now();
+        lock_mutex(&self.blocked_since).get_or_insert(started);
         let mut log_bytes_max = self.log_bytes_max.subscribe();
         // An error means that no copy is in progress, because `self` owns the sender.
         while (self.log_bytes)() >= *log_bytes_max.borrow_and_update()
             && log_bytes_max.changed().await.is_ok()
         {}
+        *lock_mutex(&self.blocked_since) = None;
         let waited_micros = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.waited_micros.fetch_add(waited_micros, Ordering::Relaxed);
     }
@@ -142,6 +149,12 @@ impl LogFlowControl {
     pub(crate) fn should_block_writers(&self) -> bool {
         let log_bytes_max = *self.log_bytes_max.borrow();
         log_bytes_max < u64::MAX && (self.log_bytes)() >= log_bytes_max
+    }
+
+    /// For how long a copy has let no waiting writer in.
+    pub(crate) fn blocked_time(&self) -> Duration {
+        let since = *lock_mutex(&self.blocked_since);
+        since.filter(|_| self.should_block_writers()).map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     pub(crate) fn log_bytes(&self) -> u64 {
@@ -191,6 +204,9 @@ impl LogGrowthLimitGuard<'_> {
 
     /// Records that `bytes` more were copied and about `remaining` are left.
     pub(crate) fn record_copied(&mut self, bytes: u64, remaining: u64) {
+        if !self.control.should_block_writers() {
+            *lock_mutex(&self.control.blocked_since) = None;
+        }
         let log_bytes = (self.control.log_bytes)();
         self.allowance.record_copied_bytes(bytes, remaining, log_bytes);
         if remaining == 0 {
@@ -298,8 +314,14 @@ mod tests {
         assert!(waited > Duration::ZERO);
         log.store(2_000 * KIB, Ordering::Relaxed);
         assert!(control.should_block_writers());
-        let ends = async { drop(copy) };
+        assert_eq!(control.blocked_time(), Duration::ZERO, "no writer waits yet");
+        let ends = async {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            assert_eq!(control.blocked_time().as_secs(), 2);
+            drop(copy);
+        };
         tokio::join!(control.wait_for_log_capacity(), ends);
+        assert_eq!(control.blocked_time(), Duration::ZERO);
     }
 
     /// Data that grows while it is copied raises the bound: a writer that fills an empty machine need not wait for

@@ -142,10 +142,10 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// Whether flow control holds new entries back until a snapshot advances.
+    /// For how long new entries have waited for a snapshot to advance.
     #[doc(hidden)]
-    pub fn is_log_blocked(&self) -> bool {
-        self.inner.flow.should_block_writers()
+    pub fn snapshot_wait(&self) -> Duration {
+        self.inner.flow.blocked_time()
     }
 
     /// How old the data of a stale read may be: the [`lag`](Self::lag), and the time that the leader's last report was under way.

@@ -171,13 +171,16 @@ impl Host {
     /// smallest message returns.
     #[doc(hidden)]
     pub async fn measure_transfer_time(&self, peer: NodeId, timeout: Duration) -> Option<Duration> {
-        let (until, mut round_trip, mut estimate) = (Instant::now() + timeout, Duration::ZERO, None);
-        // The first may have to connect.
-        for _ in 0..2 {
-            let sent = Instant::now();
-            round_trip = self.echo_bytes(peer, 0, until).await.then(|| sent.elapsed())?;
-        }
+        let began = Instant::now();
+        let (until, mut estimate) = (began + timeout, None::<Duration>);
+        // This one may have to connect, and the recorded one may have waited behind calls.
+        let round_trip = self.echo_bytes(peer, 0, until).await.then(|| began.elapsed())?;
+        let round_trip = round_trip.min(self.transport.round_trips().to_peer(peer));
         for bytes in self.bandwidth_probe_sizes() {
+            // A message that cannot return in time would be in the way of the next probe.
+            if estimate.is_some_and(|per_mib| Instant::now() + per_mib * bytes as u32 / (1 << 20) > until) {
+                break;
+            }
             let sent = Instant::now();
             let has_returned = self.echo_bytes(peer, bytes, until).await;
             let took = sent.elapsed().saturating_sub(round_trip);
@@ -186,10 +189,6 @@ impl Host {
                 return estimate.map(|earlier| per_mib.max(earlier));
             }
             estimate = Some(per_mib);
-            // The next message is four times as large, and would be in the way of the next probe.
-            if Instant::now() + took * 4 > until {
-                break;
-            }
         }
         estimate
     }

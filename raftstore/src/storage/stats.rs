@@ -4,6 +4,7 @@ use crate::locks::lock_mutex;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// Buckets of the sync latencies: bucket `i` counts syncs below `2^i` microseconds that the one before does not.
@@ -55,6 +56,7 @@ pub(crate) struct StorageCounters {
     last_sync_micros: AtomicU64,
     /// When the writer began the record that is not durable yet.
     sync_began: Mutex<Option<Instant>>,
+    pub(crate) sync_ended: Notify,
     pub(crate) segments: AtomicU64,
     pub(crate) segment_bytes: AtomicU64,
     pub(crate) live_bytes: AtomicU64,
@@ -89,6 +91,7 @@ impl StorageCounters {
         self.last_sync_micros.store(micros, Ordering::Relaxed);
         *lock_mutex(&self.sync_began) = None;
         increment_by(&self.syncs, 1);
+        self.sync_ended.notify_waiters();
     }
 
     pub(crate) fn to_stats(&self, tail_bytes: u64) -> StorageStats {

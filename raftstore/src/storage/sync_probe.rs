@@ -4,9 +4,7 @@ use super::NodeStorage;
 use super::log::queue::{QueuedWrite, WriteCompletionCallback};
 use super::log::record::LogWriteOperation;
 use super::shared::SharedStorage;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 impl NodeStorage {
     /// The duration of the log's last sync, or the age of the pending one if that is longer.
@@ -23,13 +21,10 @@ impl NodeStorage {
     /// Waits up to `timeout` for a sync to end. Causes one only if none is pending, so that it adds little to a slow disk's work.
     pub(crate) async fn probe_sync(&self, timeout: Duration) {
         let shared = &*self.handle.shared;
-        let syncs = || shared.counters.syncs.load(Ordering::Relaxed);
-        let (before, until) = (syncs(), Instant::now() + timeout);
-        if shared.counters.pending_sync_age().is_some() || try_repeat_commit_mark(shared) {
-            // Polling spares the writer a notification for each record.
-            while syncs() == before && Instant::now() < until {
-                sleep(timeout / 50).await;
-            }
+        let ended = shared.counters.sync_ended.notified();
+        let is_pending = shared.counters.pending_sync_age().is_some() || try_repeat_commit_mark(shared);
+        if is_pending && tokio::time::timeout(timeout, ended).await.is_err() {
+            tracing::debug!(?timeout, "a sync of the log outlasts its probe");
         }
     }
 }

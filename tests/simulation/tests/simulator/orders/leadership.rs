@@ -76,6 +76,20 @@ async fn stalled_leaders_give_way_in_a_row() {
     }
 }
 
+/// A leader behind a slow link gives way, although both other voters did so within the last minute.
+#[tokio::test(start_paused = true)]
+async fn a_cooldown_bars_no_successor() {
+    let cluster = Cluster::settled().await;
+    for leader in 1..=3 {
+        assert_eq!(cluster.lead(1, leader).await.0, 200);
+        cluster.set_links(leader, LinkConfig { delay_min: SLOW, ..LinkConfig::default() });
+        sleep(Duration::from_secs(18)).await;
+        assert!(cluster.leader(leader).await.0.is_some_and(|successor| successor != leader), "n{leader}");
+        cluster.set_links(leader, LinkConfig::default());
+        sleep(Duration::from_secs(5)).await;
+    }
+}
+
 /// With syncs of 1 to 3 s everywhere the leader stays, even while it is the slowest.
 #[tokio::test(start_paused = true)]
 async fn equally_slow_disks_move_no_leader() {

@@ -207,17 +207,17 @@ async fn congested_leaders_give_way_in_a_row() {
     }
 }
 
-/// An idle group returns to its preferred leader only once that node's link is wide again.
+/// A congested leader gives way in time among distant voters, too.
 #[tokio::test(start_paused = true)]
-async fn no_group_returns_to_a_narrow_link() {
-    let cluster = Cluster::settled().await;
-    cluster.set_links(1, narrow_link());
-    cluster.exchange(1, Method::PUT, "/v1/kv/large", large_value()).await;
-    sleep(Duration::from_secs(80)).await;
-    assert!(matches!(cluster.leader(2).await.0, Some(2 | 3)));
-    cluster.set_links(1, LinkConfig::default());
+async fn a_congested_leader_gives_way_to_distant_voters() {
+    let (cluster, distant) = (Cluster::settled().await, round_trip(200));
+    (1..=3).for_each(|node| cluster.set_links(node, distant));
     sleep(Duration::from_secs(10)).await;
-    assert_eq!(cluster.leader(2).await.0, Some(1));
+    cluster.set_links(1, LinkConfig { delay_min: distant.delay_min, ..narrow_link() });
+    tokio::join!(
+        cluster.exchange(1, Method::PUT, "/v1/kv/large", large_value()),
+        assert_serving(&cluster, &[2, 3], 5, "n1 is narrow")
+    );
 }
 
 /// A congested leader gives way also just after another has, which could not be called.
