@@ -241,6 +241,11 @@ impl SimulatedCluster {
         }
     }
 
+    /// Sets whether entries of journals are refused, as if the nodes were full.
+    pub fn refuse_journals(&self, refuses: bool) {
+        self.store.lock().refuses_journals = refuses;
+    }
+
     /// Stops everything that a node does, for a while.
     pub fn pause(&self, node: u64, duration: Duration) {
         self.nodes.lock()[&node].process.pause(duration);

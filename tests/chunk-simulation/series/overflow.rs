@@ -12,7 +12,7 @@ async fn a_full_cluster_shows_its_newest_samples() {
     let mut nodes = SeriesNodes::new(1, SeriesStoreConfig::default());
     let incomplete_until_ms =
         async |nodes: &SeriesNodes| nodes.engine(3).reader().await.unwrap().incomplete_until_ms();
-    nodes.cluster.store.lock().refuses_journals = true;
+    nodes.cluster.refuse_journals(true);
     for second in 0..150_u32 {
         let sample = Sample { time_ms: START_MS + 1_000 * i64::from(second), value: second.into() };
         let mut batch = SampleBatch::new().with_overflow(OverflowLane::Nodes);
@@ -24,7 +24,7 @@ async fn a_full_cluster_shows_its_newest_samples() {
     }
     assert_eq!((nodes.count_keys("/overflow/"), incomplete_until_ms(&nodes).await), (128, u64::MAX));
 
-    nodes.cluster.store.lock().refuses_journals = false;
+    nodes.cluster.refuse_journals(false);
     nodes.append(vec![(labels(1), Sample { time_ms: START_MS, value: 1.0 })]).await;
     assert!((1..u64::MAX).contains(&incomplete_until_ms(&nodes).await));
     sleep(11 * MINUTE).await;

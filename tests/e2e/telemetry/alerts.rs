@@ -101,7 +101,8 @@ async fn alerts_fire_on_full_disks() {
     let Some(disks) = SmallDisks::mount(&["n1", "n2", "n3"], 160) else {
         return println!("skipped: a small disk cannot be mounted here");
     };
-    let settings = vec!["services.metrics.scrape_interval_ms=2000".to_owned()];
+    let settings =
+        ["record_own=true", "scrape_interval_ms=2000"].map(|it| format!("services.metrics.{it}")).into();
     let shape = Shape { program: disks.program(), settings, ..Shape::default() }.with_few_shards();
     let mut cluster = AlertCluster::with_receiver(SecuredCluster::start(shape).await).await;
     let rules = json!([
