@@ -11,7 +11,7 @@ use crate::locks::lock_mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 /// How far a machine may grow above its smallest size during a shortage: sessions and values come and go.
 const GROWTH_SLACK_BYTES: u64 = 1 << 20;
@@ -20,19 +20,8 @@ const GROWTH_SLACK_BYTES: u64 = 1 << 20;
 /// follower that fell behind over it would be missing when the group needs it for a delete.
 const GROUP_SHORTAGE_SLACK_BYTES: u64 = 4 << 20;
 
-/// During a shortage, the most bytes that may wait to be applied when further entries are admitted.
-const UNAPPLIED_BYTES_MAX: u64 = 256 << 10;
-
-/// The most memory that a byte of log takes once it is applied: a short key takes several times its command.
+/// The most memory that a byte of log takes, in buffers or once it is applied: a short key takes several times its command.
 const MEMORY_PER_LOG_BYTE: u64 = 8;
-
-/// With nothing to spare, followers take at most this fraction of the free memory per second, but no less than the minimum:
-/// an entry passes through several buffers, which the allocator keeps for about a second.
-const PACE_SHARE: u64 = 8;
-const PACE_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
-
-/// How far they may be ahead of that pace.
-const PACE_BURST: Duration = Duration::from_millis(50);
 
 /// The memory that all followers on a node may take until the next measurement.
 #[derive(Debug, Default)]
@@ -73,17 +62,24 @@ impl MemoryBudget {
 
     /// Waits for the turn of `bytes` of entries that are taken although nothing is spare. They are charged only as they
     /// pass, so a request that is given up delays no other.
+    ///
+    /// The allocator keeps their buffers for about a second, so a second's entries must fit into the free memory. The slack always passes.
     pub(crate) async fn pace_entries(&self, bytes: u64) {
         let Some(free_bytes) = lock_mutex(&self.state).free_bytes else { return };
-        let rate = (free_bytes / PACE_SHARE).max(PACE_BYTES_PER_SECOND_MIN);
+        let rate = (free_bytes / MEMORY_PER_LOG_BYTE).max(GROWTH_SLACK_BYTES);
         let mut paced_until = self.paced_until.lock().await;
         let now = Instant::now();
         let turn = paced_until.map_or(now, |until| until.max(now));
-        let pause = (turn - now).saturating_sub(PACE_BURST);
-        if !pause.is_zero() {
-            sleep(pause).await;
+        if now < turn {
+            sleep_until(turn).await;
         }
         *paced_until = Some(turn + Duration::from_micros(bytes.saturating_mul(1_000_000) / rate));
+    }
+
+    /// The size of an open part for each of `writers` snapshots. Together they take half of the free memory, or as much as one alone.
+    pub(crate) fn snapshot_part_bytes(&self, bytes_max: usize, writers: usize) -> usize {
+        let room = lock_mutex(&self.state).free_bytes.and_then(|free| usize::try_from(free / 2).ok());
+        room.map_or(bytes_max, |room| (room.max(bytes_max) / writers).min(bytes_max))
     }
 
     /// Whether memory was ever measured; until then everything fits.
@@ -186,7 +182,8 @@ impl GrowthCeiling {
 
     /// Whether a machine of `held_bytes` may take further entries, while `unapplied_bytes` wait before them.
     pub(crate) fn admits_entries(&self, held_bytes: u64, unapplied_bytes: u64) -> bool {
-        unapplied_bytes <= UNAPPLIED_BYTES_MAX && held_bytes <= self.bytes_max(held_bytes)
+        unapplied_bytes.saturating_mul(MEMORY_PER_LOG_BYTE) <= GROWTH_SLACK_BYTES
+            && held_bytes <= self.bytes_max(held_bytes)
     }
 
     /// The same while too few of the group's voters have room for new data.
@@ -224,6 +221,17 @@ mod tests {
         assert!(budget.has_room_for(64));
     }
 
+    /// Parts get smaller only if several snapshots at once lack the memory.
+    #[test]
+    fn snapshots_share_the_free_memory() {
+        let budget = MemoryBudget::default();
+        assert_eq!(budget.snapshot_part_bytes(16, 100), 16);
+        for (free_bytes, wanted) in [(1_000, [16, 16]), (64, [16, 4]), (0, [16, 2])] {
+            budget.set_free_bytes(free_bytes);
+            assert_eq!([1, 8].map(|writers| budget.snapshot_part_bytes(16, writers)), wanted);
+        }
+    }
+
     /// The less memory is free, the slower entries pass, but they never stop.
     #[tokio::test(start_paused = true)]
     async fn entries_slow_down_near_the_limit() {
@@ -233,7 +241,7 @@ mod tests {
             budget.pace_entries(MIB).await;
             assert_eq!(start.elapsed(), Duration::ZERO);
             budget.pace_entries(MIB).await;
-            assert!((pause - PACE_BURST..pause).contains(&start.elapsed()), "{:?}", start.elapsed());
+            assert_eq!(start.elapsed(), pause);
         }
     }
 

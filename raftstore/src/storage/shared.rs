@@ -61,6 +61,8 @@ pub(crate) struct SharedStorage {
     groups: Mutex<BTreeMap<GroupId, Arc<GroupStorage>>>,
     /// Above every number in use.
     next_snapshot: AtomicU64,
+    /// Each snapshot that is being written holds a clone.
+    pub(super) snapshot_writers: Arc<()>,
     /// The first error, for good.
     pub(super) failure: watch::Sender<Option<StorageError>>,
     /// Whether the log writer has ended and released the disk.
@@ -109,6 +111,7 @@ impl SharedStorage {
                 counters: StorageCounters::default(),
                 groups: Mutex::new(groups),
                 next_snapshot: AtomicU64::new(next_snapshot),
+                snapshot_writers: Arc::default(),
                 failure: watch::Sender::new(None),
                 ended: watch::Sender::new(false),
             }

@@ -1,13 +1,10 @@
 //! The memory that a node's values take, and its limit. Eviction begins at the limit; new data waits only if it outruns eviction.
 
+use super::file_set::FLUSH_BYTES;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Notify;
 
-/// Eviction frees this much below the limit, or a quarter of a smaller one, so that one sync covers many values.
-const BATCH_BYTES: u64 = 1 << 20;
-
-/// New data waits once the limit is exceeded by this fraction, and by this many bytes.
-const SLACK_SHARE: u64 = 8;
+/// New data waits once the limit is exceeded by this much.
 const SLACK_BYTES: u64 = 16 << 20;
 
 /// The same under a limit that is smaller than those bytes.
@@ -90,14 +87,12 @@ impl ValueMemoryTracker {
 
     /// How much eviction should still free, once it has begun.
     pub(super) fn excess_bytes(&self) -> u64 {
-        let limit = self.limit_bytes();
-        self.used_bytes().saturating_sub(limit - BATCH_BYTES.min(limit / 4))
+        self.used_bytes().saturating_sub(self.target_bytes())
     }
 
     /// Whether values can return without making others leave.
     pub(super) fn has_spare_room(&self) -> bool {
-        let limit = self.limit_bytes();
-        self.used_bytes() < limit - limit / SLACK_SHARE
+        self.used_bytes() < self.target_bytes()
     }
 
     /// Whether values can return without making new data wait.
@@ -131,9 +126,14 @@ impl ValueMemoryTracker {
         self.used_bytes() > self.limit_bytes()
     }
 
-    fn slack_bytes(&self) -> u64 {
+    /// Eviction stops one flush below the limit, or a quarter below a small one, so that one sync covers many values.
+    fn target_bytes(&self) -> u64 {
         let limit = self.limit_bytes();
-        limit.saturating_mul(2).clamp(SLACK_BYTES_MIN, SLACK_BYTES).max(limit / SLACK_SHARE)
+        limit - FLUSH_BYTES.min(limit / 4)
+    }
+
+    fn slack_bytes(&self) -> u64 {
+        self.limit_bytes().saturating_mul(2).clamp(SLACK_BYTES_MIN, SLACK_BYTES)
     }
 
     fn wake_waiters(&self) {

@@ -31,6 +31,8 @@ pub(crate) struct SnapshotWriter {
     part: Option<OpenSnapshotPart>,
     reservation: Arc<SnapshotSpaceGuard>,
     references: ValueReferences,
+    /// Shared by the storage and all its writers, which it counts.
+    writers: Arc<()>,
 }
 
 #[derive(Debug, Default)]
@@ -74,6 +76,7 @@ impl SnapshotWriter {
         let packer =
             SnapshotChunkPacker::new(group, number, if has_id { random().next_u32().max(1) } else { 0 });
         Self {
+            writers: Arc::clone(&shared.snapshot_writers),
             store,
             tables: Arc::new(tables),
             packer,
@@ -144,6 +147,14 @@ impl SnapshotWriter {
         Ok(SnapshotHandle::new(manifest, self.tables, files))
     }
 
+    /// An open part stays in memory. Waiting for other groups' snapshots instead would hold up this group's writers.
+    fn part_bytes_max(&self) -> usize {
+        let shared = &self.store.handle.shared;
+        let (configured, writers) = (shared.config.snapshot_part_bytes, Arc::strong_count(&self.writers) - 1);
+        let bytes = shared.reserve.write_admission().memory_budget().snapshot_part_bytes(configured, writers);
+        bytes.max(BUFFER_BYTES).min(configured)
+    }
+
     /// Writes the buffered values; at the `end`, all of them, and syncs.
     async fn flush_values(&mut self, end: bool) -> Result<(), StorageError> {
         self.store.check_writable()?;
@@ -152,7 +163,7 @@ impl SnapshotWriter {
         let mut part = self.part.take().ok_or_else(broken)?;
         let values = self.packer.take_full_values(end);
         // The work owns the tables, so that they outlive it even if this call is cancelled.
-        let (tables, part_bytes_max) = (Arc::clone(&self.tables), shared.config.snapshot_part_bytes);
+        let (tables, part_bytes_max) = (Arc::clone(&self.tables), self.part_bytes_max());
         let loan = Arc::clone(&self.reservation);
         let work = async move {
             loan.ensure_space(values.iter().map(|(_, value)| value.len() as u64).sum())?;
