@@ -59,14 +59,22 @@ impl Machine for KvMachine {
 
     /// With the reserve for its trees. So a follower takes a tree only if that fits too, and no deletion counts as growth.
     fn memory_bytes(&self) -> u64 {
-        (self.total.estimated_memory_bytes(self.values) + self.receipt_bytes + self.timer_bytes as u64)
+        (self.total.estimated_memory_bytes(self.values) + self.receipt_bytes)
             .saturating_add(self.tree_deletion_bytes())
     }
 
-    /// Dropped data that waits to be freed does not count.
+    fn timer_memory_bytes(&self) -> u64 {
+        self.timer_bytes as u64
+    }
+
     fn allocated_bytes(&self) -> u64 {
         let bytes = btree_bytes::<(ShardId, Shard)>(self.shards.len())
             + self.shards.values().map(Shard::allocated_bytes).sum::<usize>()
+            + self
+                .dropped_shard_bytes
+                .iter()
+                .filter_map(|bytes| bytes.upgrade().as_deref().copied())
+                .sum::<usize>()
             + self.copies.allocated_bytes();
         (bytes as u64 + self.values.memory_bytes + self.values.extent_list_bytes)
             .saturating_add(self.tree_reserve_bytes())

@@ -25,7 +25,7 @@ use proto::{
     ShardLifecycleResult, ShardSet, ShardState,
 };
 use raftstore_machine::mutation::{Mutation, is_on};
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 
 /// The effect of a move step on a shard.
 #[derive(Debug, PartialEq, Eq)]
@@ -205,7 +205,10 @@ impl KvMachine {
         let (shard, places) =
             self.update_shard(id, |shard, copies| (shard.take_contents(), copies.record_shard_cleared(id)));
         let garbage = self.garbage.get_mut().unwrap_or_else(PoisonError::into_inner);
-        garbage.shards.push(shard);
+        let bytes = Arc::new(shard.allocated_bytes());
+        self.dropped_shard_bytes.retain(|bytes| bytes.strong_count() > 0);
+        self.dropped_shard_bytes.push(Arc::downgrade(&bytes));
+        garbage.shards.push((shard, bytes));
         garbage.places.extend(places);
     }
 
@@ -396,10 +399,10 @@ mod tests {
         assert!(!machine.is_swept());
         let mut garbage = machine.take_garbage();
         assert!(machine.is_swept() && !garbage.is_empty());
-        let mut rounds = 0;
+        let (mut rounds, with_garbage) = (0, machine.allocated_bytes());
         while !garbage.is_empty() {
             let left = |garbage: &DeferredFreeQueue| {
-                garbage.shards.first().map_or(0, |shard| shard.data.usage().keys)
+                garbage.shards.first().map_or(0, |(shard, _)| shard.data.usage().keys)
             };
             let before = left(&garbage);
             garbage.free(10);
@@ -407,5 +410,6 @@ mod tests {
             rounds += 1;
         }
         assert!((KEYS / 10..=KEYS / 10 + 2).contains(&rounds), "{rounds}");
+        assert!(machine.allocated_bytes() < with_garbage, "it counts until it is freed");
     }
 }

@@ -4,6 +4,7 @@
 //! has a shared lock; a key that it changes has an exclusive lock until it ends. A [range](super::ranges) that it relies on
 //! is a shared lock on all its keys, including absent ones.
 
+use super::allocation::{block_bytes, btree_bytes};
 use super::ranges::{GuardTarget, RANGE};
 use super::records::{
     ATTACHED, decode_prepared_part, lease_lock_key, lease_record_key, sequence_counter_key,
@@ -27,6 +28,8 @@ pub(super) struct TransactionLockTable {
     /// Only locked keys have an entry.
     keys: BTreeMap<SpaceId, BTreeMap<Box<[u8]>, KeyLockHolderCounts>>,
     count: u64,
+    /// What the locked keys have allocated.
+    key_bytes: usize,
 }
 
 /// A space, a key, and whether the lock is exclusive.
@@ -59,6 +62,10 @@ impl TransactionLockTable {
     /// The number of locked keys.
     pub(super) fn locked_key_count(&self) -> u64 {
         self.count
+    }
+
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.key_bytes + btree_bytes::<(Box<[u8]>, KeyLockHolderCounts)>(self.count as usize)
     }
 
     /// The locks on a key, including range locks.
@@ -139,7 +146,7 @@ impl TransactionLockTable {
     pub(super) fn add_record_locks(&mut self, key: &[u8], record: &[u8]) {
         for (space, key, writes) in locks_of_record(key, record) {
             let keys = self.keys.entry(space).or_default();
-            let before = keys.len();
+            let (before, key_bytes) = (keys.len(), block_bytes(key.len()));
             let hold = keys.entry(key).or_default();
             if writes {
                 hold.writers += 1;
@@ -147,6 +154,7 @@ impl TransactionLockTable {
                 hold.readers += 1;
             }
             self.count += (keys.len() - before) as u64;
+            self.key_bytes += (keys.len() - before) * key_bytes;
         }
     }
 
@@ -163,6 +171,7 @@ impl TransactionLockTable {
             if *hold == KeyLockHolderCounts::default() {
                 keys.remove(&key);
                 self.count -= 1;
+                self.key_bytes -= block_bytes(key.len());
             }
             if keys.is_empty() {
                 self.keys.remove(&space);

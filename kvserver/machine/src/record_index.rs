@@ -96,9 +96,10 @@ impl SystemRecordIndex {
         }
     }
 
-    /// With the records' values, and without the locks, which last only as long as their requests.
+    /// With the records' values.
     pub(super) fn allocated_bytes(&self) -> usize {
         self.timer_bytes
+            + self.locks.allocated_bytes()
             + self.record_bytes
             + btree_bytes::<(u64, CrossShardWork)>(self.pending_work.len())
             + btree_bytes::<(Revision, Box<[u8]>)>(self.deletions.len())

@@ -11,7 +11,7 @@ use super::usage::StoreUsage;
 use proto::{GroupKnownSpaces, Revision, SessionStamp, ShardId, ShardState};
 use raftstore_machine::ValueUsage;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Mutex, Weak};
 
 /// A summary of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +62,8 @@ pub struct KvMachine {
     pub(super) history_bytes_max: usize,
     /// Dropped data that waits to be freed; not replicated.
     pub(super) garbage: Mutex<DeferredFreeQueue>,
+    /// What dropped shards take until they are freed, apart from their values; not replicated.
+    pub(super) dropped_shard_bytes: Vec<Weak<usize>>,
     /// The buffer for encoding replies; not replicated.
     pub(super) answer: Vec<u8>,
 }
@@ -111,6 +113,7 @@ impl KvMachine {
             hash: None,
             history_bytes_max: HISTORY_BYTES_MAX,
             garbage: Mutex::default(),
+            dropped_shard_bytes: Vec::new(),
             answer: Vec::new(),
         }
     }

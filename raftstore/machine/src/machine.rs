@@ -78,6 +78,13 @@ pub trait Machine: Any + Send + Sync {
         self.copy_bytes()
     }
 
+    /// The memory of timers, which [`memory_bytes`](Self::memory_bytes) leaves out. Replicas must measure alike, so they add it only
+    /// once all of them know it.
+    #[doc(hidden)]
+    fn timer_memory_bytes(&self) -> u64 {
+        0
+    }
+
     /// The bytes that this replica's machine has allocated, with its values in memory and what deleting its data would add. A node
     /// admits data by this figure. Unlike [`memory_bytes`](Self::memory_bytes), it may differ between replicas and grow with a delete.
     /// Called up to twenty times a second.

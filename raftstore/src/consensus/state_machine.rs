@@ -21,7 +21,7 @@ use crate::values::replica::ReplicaValues;
 use crate::verification::state::VerificationState;
 use bytes::Bytes;
 use futures_util::future::join;
-use proto::GroupId;
+use proto::{FormatLevel, GroupId};
 use raftstore_machine::{ApplyContext, ChunkSplitter, LoadError, Machine, TieredMachine, ValueUsage};
 use std::any::Any;
 use std::io;
@@ -253,7 +253,9 @@ impl SharedStateMachine {
 
     /// The memory of `machine` that eviction cannot free.
     fn fixed_memory_bytes(&self, machine: &dyn Machine) -> u64 {
-        machine.memory_bytes() - self.evictable_bytes(machine)
+        let counts_timers = self.values.store.format_level() >= FormatLevel::TIMER_MEMORY;
+        let timer_bytes = if counts_timers { machine.timer_memory_bytes() } else { 0 };
+        (machine.memory_bytes() - self.evictable_bytes(machine)).saturating_add(timer_bytes)
     }
 
     fn evictable_bytes(&self, machine: &dyn Machine) -> u64 {

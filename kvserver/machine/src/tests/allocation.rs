@@ -46,7 +46,13 @@ fn system_records_and_timers_are_counted() {
             set_key_expiry(S0, shard, (SpaceId::DEFAULT, key), KeyExpiryRule::Until(number << 20), copies);
         });
     });
-    assert!(harness.machine.memory_bytes() > (harness.machine.allocated_bytes() - empty_bytes) / 10 * 9);
+    assert_eq!(
+        harness.machine.memory_bytes(),
+        harness.machine.total.estimated_memory_bytes(harness.machine.values),
+        "as at level 4"
+    );
+    let announced_bytes = harness.machine.memory_bytes() + harness.machine.timer_memory_bytes();
+    assert!(announced_bytes > (harness.machine.allocated_bytes() - empty_bytes) / 10 * 9);
     assert_counted(&mut harness, &|harness, _, key| {
         let key = [&[u8::MAX][..], key].concat();
         harness

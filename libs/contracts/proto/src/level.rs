@@ -86,6 +86,10 @@ impl FormatLevel {
     /// Snapshot transfers that resume after a lost connection.
     pub const SNAPSHOT_RESUMPTION: Self = Self(5);
 
+    /// The size that a leader announces to its followers includes the memory of timers.
+    #[doc(hidden)]
+    pub const TIMER_MEMORY: Self = Self(5);
+
     /// The log entry at which all replicas of a group hash their state.
     pub const VERIFICATION: Self = Self(5);
 
