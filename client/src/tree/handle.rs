@@ -2,7 +2,7 @@
 
 use super::error::TreeError;
 use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation, panic_on_unexpected_reply};
-use crate::scan_meter::metered;
+use crate::scan_meter::{metered, resize_metered};
 use crate::{Client, Error, Range};
 use bytes::Bytes;
 use common::sort::SortIndirect;
@@ -15,6 +15,9 @@ use trees::{
 
 /// The size of a page that may have many versions.
 pub(super) const PAGE_BYTES: u32 = 512 << 10;
+
+/// So many of the longest keys fit the memory for one request on a small node.
+const FEW_KEYS_MAX: usize = 1 << 10;
 
 /// A handle to one tree; cheap to clone. Its calls fail with a [`TreeError`], and reads have the client's consistency.
 #[derive(Clone, Debug)]
@@ -151,12 +154,15 @@ impl Tree {
     /// The ids of its leases.
     pub async fn leases(&self) -> Result<Vec<i64>, TreeError> {
         let root = self.root();
-        let records = self.client.scan(Range::prefix(root.lease_prefix())).collect(usize::MAX).await?;
-        Ok(records
-            .iter()
-            .filter_map(|it| root.parse_lease(&it.key, &it.value))
-            .map(|(lease, _)| lease)
-            .collect())
+        let (mut scan, mut leases) = (self.client.scan(Range::prefix(root.lease_prefix())), Vec::new());
+        while let Some(page) = scan.next_page().await? {
+            let count = page.records.len();
+            leases.extend(
+                page.records.into_iter().filter_map(|it| Some(root.parse_lease(&it.key, &it.value)?.0)),
+            );
+            resize_metered(0, count * size_of::<i64>()).await?;
+        }
+        Ok(leases)
     }
 
     /// The TTL that a lease was granted with.
@@ -169,8 +175,19 @@ impl Tree {
 
     /// The keys of a lease. A long list is not that of one moment.
     pub async fn lease_keys(&self, lease: i64) -> Result<Vec<Bytes>, TreeError> {
+        self.first_lease_keys(lease, usize::MAX).await
+    }
+
+    /// The keys of a lease, unless they may be too many to hold.
+    #[doc(hidden)]
+    pub async fn few_lease_keys(&self, lease: i64) -> Result<Option<Vec<Bytes>>, TreeError> {
+        let keys = self.first_lease_keys(lease, FEW_KEYS_MAX + 1).await?;
+        Ok((keys.len() <= FEW_KEYS_MAX).then_some(keys))
+    }
+
+    async fn first_lease_keys(&self, lease: i64, limit: usize) -> Result<Vec<Bytes>, TreeError> {
         let prefix = self.root().attachment_key(lease, &[]);
-        let records = self.client.scan(Range::prefix(&prefix)).collect(usize::MAX).await?;
+        let records = self.client.scan(Range::prefix(&prefix)).collect(limit).await?;
         Ok(records.iter().map(|record| record.key.slice(prefix.len()..)).collect())
     }
 

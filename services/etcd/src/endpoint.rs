@@ -1,7 +1,9 @@
 //! What the calls at one port of a node share.
 
 use crate::messages::{HeaderResponse, ResponseHeader};
-use crate::settings::{AuthorityFile, CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, TXN_OPS_MAX, TreePort};
+use crate::settings::{
+    AuthorityFile, CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, TXN_OPS_MAX, TreePort, WATCH_BYTES_MAX,
+};
 use crate::status::Status;
 use access::{Caller, MemoryAccount, MemoryClass, PermissionTarget};
 use client::tree::{ChangeDetail, Tree, TreeState};
@@ -69,7 +71,8 @@ impl EtcdEndpoint {
                 ChangeDetail::PreviousValue,
                 (host.memory(), "etcd watches"),
                 metrics.clone(),
-            ),
+            )
+            .with_watcher_bytes_max(host.custom_setting(&WATCH_BYTES_MAX)),
             watch_metrics: metrics,
             tree,
             client_authority: host.custom_setting::<AuthorityFile>(&CLIENT_AUTHORITY).0,

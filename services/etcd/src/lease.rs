@@ -1,15 +1,21 @@
 //! The service `Lease`. etcd counts in seconds, and a tree in milliseconds.
 
+mod lists;
+
 use crate::endpoint::Call;
 use crate::exchange::{Requests, Responses};
 use crate::messages::{
     Empty, HeaderResponse, LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse,
     LeaseTimeToLiveRequest,
 };
+use crate::pages::PageReader;
 use crate::status::Status;
+use crate::streamed_message::{Field, StreamedMessage};
 use client::tree::{TreeCommand, TreeError, TreeRefusal};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
+use lists::{LeaseIdList, LeaseKeyList};
+use service_host::count_scans_times;
 
 /// etcd's bounds at its default election timeout. A shorter TTL is raised.
 const TTL_S_MIN: i64 = 2;
@@ -58,31 +64,41 @@ pub(crate) async fn keep_alive(
 pub(crate) async fn time_to_live(
     call: &Call<'_>,
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
-) -> Result<LeaseResponse, Status> {
+    responses: &Responses<'_>,
+) -> Result<(), Status> {
     let inspecting = async {
         let granted_ttl = to_seconds(call.tree.lease_ttl_ms(id).await?);
-        let keys = if keys { call.tree.lease_keys(id).await? } else { Vec::new() };
-        let outcome = call.tree.execute(&TreeCommand::InspectLease(id)).await?;
-        Ok(LeaseResponse {
-            header: call.header(outcome.revision),
-            id,
-            ttl: to_seconds(outcome.amount),
-            granted_ttl,
-            keys,
-        })
+        let keys = if keys { call.tree.few_lease_keys(id).await? } else { Some(Vec::new()) };
+        Ok::<_, TreeError>((granted_ttl, keys, call.tree.execute(&TreeCommand::InspectLease(id)).await?))
     };
-    match inspecting.await {
-        Err(TreeError::Refused(TreeRefusal::LeaseNotFound)) => ended_lease(call, id, -1).await,
-        response => Ok(response?),
+    let (inspected, memory) = responses.count_reads(inspecting).await;
+    let (granted_ttl, keys, outcome) = match inspected {
+        Err(TreeError::Refused(TreeRefusal::LeaseNotFound)) => {
+            return responses.send(ended_lease(call, id, -1).await?).await;
+        }
+        inspected => inspected?,
+    };
+    let (header, ttl) = (call.header(outcome.revision), to_seconds(outcome.amount));
+    let head = LeaseResponse { header, id, ttl, granted_ttl, keys: Vec::new() };
+    if let Some(keys) = keys {
+        return responses.send_reserved(LeaseResponse { keys, ..head }, memory).await;
     }
+    drop(memory);
+    let pages = PageReader::new(&call.tree, responses.account, None);
+    let keys = LeaseKeyList::measure(&pages, id, outcome.revision).await?;
+    let message =
+        StreamedMessage::new(responses.encoding, &head).with_rows(Field::repeated(5, "keys"), Box::new(keys));
+    message.send(responses.sink, responses.account.empty()).await
 }
 
-pub(crate) async fn list(call: &Call<'_>, _: Empty) -> Result<LeaseLeasesResponse, Status> {
+pub(crate) async fn list(call: &Call<'_>, _: Empty, responses: &Responses<'_>) -> Result<(), Status> {
     let header = call.header(call.serving_state(false).await?.revision);
-    Ok(LeaseLeasesResponse {
-        header,
-        leases: call.tree.leases().await?.into_iter().map(|id| LeaseId { id }).collect(),
-    })
+    // The list may have twice the room that it needs.
+    let (ids, memory) = count_scans_times(2, responses.account, call.tree.leases()).await;
+    let message =
+        StreamedMessage::new(responses.encoding, &LeaseLeasesResponse { header, leases: Vec::new() })
+            .with_rows(Field::repeated(2, "leases"), Box::new(LeaseIdList::new(ids?, memory)));
+    message.send(responses.sink, responses.account.empty()).await
 }
 
 async fn renew(call: &Call<'_>, id: i64) -> Result<LeaseResponse, Status> {

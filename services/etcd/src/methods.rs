@@ -80,12 +80,12 @@ pub(crate) static METHODS: &[Method] = &[
     method!(Unary, "/etcdserverpb.Lease/LeaseRevoke", ["lease/revoke", "kv/lease/revoke"], lease::revoke),
     method!(Stream, "/etcdserverpb.Lease/LeaseKeepAlive", ["lease/keepalive"], lease::keep_alive),
     method!(
-        Unary,
+        Unbounded,
         "/etcdserverpb.Lease/LeaseTimeToLive",
         ["lease/timetolive", "kv/lease/timetolive"],
         lease::time_to_live
     ),
-    method!(Unary, "/etcdserverpb.Lease/LeaseLeases", ["lease/leases", "kv/lease/leases"], lease::list),
+    method!(Unbounded, "/etcdserverpb.Lease/LeaseLeases", ["lease/leases", "kv/lease/leases"], lease::list),
     method!(Unary, "/etcdserverpb.Cluster/MemberList", ["cluster/member/list"], cluster::list_members),
     method!(Unary, "/etcdserverpb.Maintenance/Status", ["maintenance/status"], cluster::status),
     method!(Unary, "/etcdserverpb.Maintenance/Alarm", ["maintenance/alarm"], cluster::alarm),

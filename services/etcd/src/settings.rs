@@ -15,7 +15,8 @@ pub(crate) struct TreePort {
 pub(crate) const MAIN_PORT: TreePort = TreePort { listener: "clients", tree: "etcd" };
 pub(crate) const EVENTS_PORT: TreePort = TreePort { listener: "events", tree: "etcd-events" };
 
-pub(crate) const ALL: [CustomSetting; 4] = [ADVERTISE, CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, TXN_OPS_MAX];
+pub(crate) const ALL: [CustomSetting; 5] =
+    [ADVERTISE, CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, TXN_OPS_MAX, WATCH_BYTES_MAX];
 
 pub(crate) const ADVERTISE: CustomSetting = CustomSetting::new::<AdvertisedAddress>(
     "advertise",
@@ -39,6 +40,12 @@ pub(crate) const TXN_OPS_MAX: CustomSetting = CustomSetting::new::<NonZeroU16>(
     "txn_ops_max",
     "128",
     "Most comparisons, or operations of a branch, in a transaction.",
+);
+
+pub(crate) const WATCH_BYTES_MAX: CustomSetting = CustomSetting::new::<usize>(
+    "watch_bytes_max",
+    "0",
+    "The memory for a node's watchers of each tree, of which one stream may take half. 0 is a sixteenth of the node's limit, up to 2 GiB.",
 );
 
 pub(crate) struct AdvertisedAddress(pub(crate) Option<String>);

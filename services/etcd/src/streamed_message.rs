@@ -5,6 +5,7 @@
 
 use crate::exchange::{ResponsePiece, ResponseSink};
 use crate::framing::{Encoding, grpc_prefix};
+use crate::json::ProtoJson;
 use crate::messages::Message;
 use crate::status::{GrpcCode, Status};
 use access::{Reservation, attach_guard};
@@ -221,6 +222,15 @@ impl RowEncoder {
         self.field.begin_item(self.encoding, bytes, self.size.rows == 0, &mut self.page);
         self.encoding.append(row, &mut self.page);
         self.size.add_row(bytes);
+    }
+
+    pub(crate) fn push_bytes(&mut self, row: &Bytes) {
+        self.field.begin_item(self.encoding, row.len(), self.size.rows == 0, &mut self.page);
+        match self.encoding {
+            Encoding::Protobuf => self.page.extend_from_slice(row),
+            Encoding::Json => self.page.extend_from_slice(row.to_json(&[]).to_string().as_bytes()),
+        }
+        self.size.add_row(row.len());
     }
 
     async fn send_rows(

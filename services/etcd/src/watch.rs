@@ -146,6 +146,7 @@ impl WatchStream<'_> {
                     .await;
             }
         };
+        self.reserve_watcher(watch_id)?;
         self.responses.send(WatchResponse { watch_id, ..created }).await?;
         let from = if_positive(request.start_revision).unwrap_or(state.revision + 1);
         if from < state.compacted {
@@ -190,17 +191,22 @@ impl WatchStream<'_> {
             has_had_events: false,
             memory_bytes: WATCHER_BYTES + request.key.len() + request.range_end.len(),
         };
-        if let Err(reason) = self.watcher_memory.try_grow(options.memory_bytes) {
-            let remedy = "raise memory_bytes_max, or cancel unused watches";
-            let refusal = Refusal { kind: RefusalKind::Watch, source: "etcd", reason, remedy };
-            self.call
-                .host
-                .refusals()
-                .record(refusal, &format_args!("its stream has {} watchers", self.watchers.len()));
-            return Err("etcdserver: too many requests");
-        }
         self.watchers.insert(id, options);
         Ok(id)
+    }
+
+    /// A refusal ends the stream. Clients resume their watchers after that, but give up one that is cancelled.
+    fn reserve_watcher(&mut self, id: i64) -> Result<(), Status> {
+        let Err(reason) = self.watcher_memory.try_grow(self.watchers[&id].memory_bytes) else {
+            return Ok(());
+        };
+        let remedy = "raise services.etcd.watch_bytes_max, or cancel unused watches";
+        let refusal = Refusal { kind: RefusalKind::Watch, source: "etcd", reason, remedy };
+        self.call
+            .host
+            .refusals()
+            .record(refusal, &format_args!("its stream has {} watchers", self.watchers.len()));
+        Err(Status::new(GrpcCode::Unavailable, format_args!("flotilla: {reason}; {remedy}")))
     }
 
     /// `compacted` is 0 if the client asked for it.

@@ -161,17 +161,22 @@ impl ClientConnection<'_> {
         loop {
             self.decode_requests(&mut queue)?;
             self.link.socket.statistics.set_levels(queue.len(), self.watches.len());
+            self.link.has_queued_ping = queue.iter().any(|it| matches!(it.request, Some(Request::Ping {})));
             if queue.is_empty() {
                 if let Some(reserving) = self.link.socket.fit_memory() {
                     let began = self.link.begin_step();
                     self.link.socket.memory = self.link.wait(reserving).await?;
                     heard += began.elapsed();
+                    // A heartbeat may have read the rest.
+                    if self.link.socket.has_frame() {
+                        continue;
+                    }
                 }
                 tokio::select! {
                     biased;
                     is_open = self.link.socket.fill() => if !is_open? { return Ok(()) },
                     // Events would let the client believe in a session that nothing renews.
-                    () = &mut silence => match heard + self.link.session.timeout() {
+                    () = &mut silence => match heard.max(self.link.pinged_at) + self.link.session.timeout() {
                         deadline if deadline > Instant::now() => silence.as_mut().reset(deadline),
                         _ => return Err("the client was silent for its session's timeout".into()),
                     },

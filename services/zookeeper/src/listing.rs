@@ -9,8 +9,8 @@ use http_routes::UNCOUNTED_BYTES_MAX;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tree_watches::SharedReads;
-use trees::znodes::{built_in_children, children_prefix};
-use trees::{QueryKind, TreeQuery};
+use trees::znodes::{ZnodeKey, built_in_children, children_prefix, descendants_prefix};
+use trees::{QueryKind, TreeChange, TreeQuery};
 use zookeeper_wire::{ErrorCode, Response};
 
 /// The size of a page of keys. It takes up to four times that while it is decoded.
@@ -34,6 +34,8 @@ pub(crate) struct Listing<'a> {
     pub(crate) revision: u64,
     pub(crate) children_revision: u64,
     pub(crate) children: u32,
+    /// Lists this session's ephemerals that start with `path` instead. Their index has no history, so that passes all znodes.
+    pub(crate) owner: Option<i64>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -54,6 +56,13 @@ struct NamePage {
     names: usize,
     /// The least name of the next page.
     next: Option<Vec<u8>>,
+}
+
+impl ListingSize {
+    /// Data is encoded as a list of bytes.
+    pub(crate) fn of_data(bytes: usize) -> Self {
+        Self { names: bytes, bytes }
+    }
 }
 
 impl Listings {
@@ -94,7 +103,13 @@ impl Listings {
     }
 
     async fn page(&self, listing: &Listing<'_>, first: &[u8]) -> Result<Arc<NamePage>, TreeError> {
-        let key = proto::encode(&(listing.incarnation, listing.children_revision, listing.path, first));
+        let key = proto::encode(&(
+            listing.incarnation,
+            listing.children_revision,
+            listing.owner,
+            listing.path,
+            first,
+        ));
         let read = || self.read_page(listing, first);
         match self.pages.get(&key, &|_| true, &|| Box::pin(read())).await {
             // The read may have been that of a slower client, at an older revision.
@@ -107,7 +122,8 @@ impl Listings {
     }
 
     async fn read_page(&self, listing: &Listing<'_>, first: &[u8]) -> Result<(NamePage, usize), TreeError> {
-        let prefix = children_prefix(listing.path);
+        let prefix =
+            if listing.owner.is_some() { descendants_prefix("/") } else { children_prefix(listing.path) };
         // No UTF-8 has this byte.
         let [start, end] = [first, &[u8::MAX]].map(|name| [&prefix, name].concat());
         let (range, at) =
@@ -125,7 +141,13 @@ impl Listings {
             // A page may pass nothing but deletions.
             if cursor.is_none() || !page.rows.is_empty() {
                 let names = Vec::from_iter(page.rows.iter().map(|row| &row.entry.key[prefix.len()..]));
-                let names = NamePage::new(listing.path, first, &names, cursor.is_some());
+                let names = match listing.owner {
+                    None => NamePage::new(listing.path, first, &names, cursor.is_some()),
+                    Some(owner) => {
+                        let last = names.last().copied().filter(|_| cursor.is_some());
+                        NamePage::of_ephemerals(owner, listing.path, &page.rows, last)
+                    }
+                };
                 let bytes = names.encoded.capacity();
                 return Ok((names, bytes));
             }
@@ -141,12 +163,33 @@ impl NamePage {
         let mut names = BTreeSet::<&[u8]>::new();
         names.extend(stored.iter().copied());
         names.extend(built_in.filter(|name| *name >= first && last.is_none_or(|last| *name <= last)));
+        Self::encode(&Vec::from_iter(names), last)
+    }
+
+    fn of_ephemerals(owner: i64, prefix: &str, rows: &[TreeChange], last: Option<&[u8]>) -> Self {
+        let owned = rows.iter().filter(|row| row.entry.counters.lease == owner);
+        let paths = Vec::from_iter(owned.filter_map(|row| ephemeral_path(&row.entry.key, prefix)));
+        Self::encode(&Vec::from_iter(paths.iter().map(String::as_bytes)), last)
+    }
+
+    /// The next page, if there is one, follows `last`.
+    fn encode(names: &[&[u8]], last: Option<&[u8]>) -> Self {
         let mut encoded = Vec::with_capacity(names.iter().map(|name| LENGTH_BYTES + name.len()).sum());
-        for name in &names {
+        for name in names {
             encoded.put_u32(name.len() as u32);
             encoded.put_slice(name);
         }
         Self { encoded, names: names.len(), next: last.map(|last| [last, &[0]].concat()) }
+    }
+}
+
+/// What `getEphemerals` lists for a key of its session.
+pub(crate) fn ephemeral_path(key: &[u8], prefix: &str) -> Option<String> {
+    match ZnodeKey::parse(key)? {
+        ZnodeKey::Data(path) => {
+            Some(path).filter(|path| prefix.trim().is_empty() || path.starts_with(prefix))
+        }
+        ZnodeKey::Directory(_) => None,
     }
 }
 
@@ -160,7 +203,7 @@ pub(crate) fn frame_around(
 ) -> Option<Vec<BytesMut>> {
     let (mut frame, mut offsets, mut parts) = (BytesMut::new(), Vec::new(), Vec::new());
     Response::encode_marking_names(xid, zxid, result, &mut frame, &mut |offset| offsets.push(offset));
-    assert_eq!(offsets.len(), sizes.len(), "each list of names is a listing");
+    assert_eq!(offsets.len(), sizes.len(), "each empty field has a size");
     let length = frame.len() - LENGTH_BYTES + sizes.iter().map(|size| size.bytes).sum::<usize>();
     frame[..LENGTH_BYTES].copy_from_slice(&i32::try_from(length).ok()?.to_be_bytes());
     for (offset, size) in offsets.into_iter().zip(sizes).rev() {

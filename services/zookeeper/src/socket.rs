@@ -3,19 +3,23 @@
 use crate::statistics::ConnectionStatistics;
 use access::{MemoryAccount, Reservation};
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_routes::UNCOUNTED_BYTES_MAX;
 use service_host::{Connection, Failure};
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
-use zookeeper_wire::{MalformedMessage, REQUEST_BYTES_MAX, take_frame};
+use zookeeper_wire::{MalformedMessage, REQUEST_BYTES_MAX, Response, take_frame};
 
 /// The longest frame of a client that has shown no token yet.
 const ANONYMOUS_FRAME_BYTES_MAX: usize = 4 << 10;
 
 /// The xid and the opcode.
 const HEADER_BYTES: u32 = 8;
+
+const PING_XID: i32 = -2;
+const PING_FRAME: [u8; 12] = [0, 0, 0, 8, 0xff, 0xff, 0xff, 0xfe, 0, 0, 0, 11];
 
 /// A read takes more while the client keeps it full, so that idle connections stay small and pipelines form large batches.
 const READ_BYTES_MIN: usize = 512;
@@ -34,6 +38,9 @@ pub(crate) struct FramedSocket<'a> {
     account: MemoryAccount,
     /// Nothing is sent after this: any frame would make the client believe in a session that may have ended.
     pub(crate) send_deadline: Option<Instant>,
+    pub(crate) sent_at: Instant,
+    /// When the client last showed life during a step: it sent bytes, or took so many that no buffer would for long.
+    pub(crate) alive_at: Instant,
     pub(crate) statistics: &'a ConnectionStatistics,
 }
 
@@ -52,6 +59,8 @@ impl<'a> FramedSocket<'a> {
             memory: account.empty(),
             account,
             send_deadline: None,
+            sent_at: Instant::now(),
+            alive_at: Instant::now(),
             statistics,
         }
     }
@@ -123,6 +132,33 @@ impl<'a> FramedSocket<'a> {
         Ok(read > 0)
     }
 
+    /// Reads what has arrived, without waiting or reserving; false if there is no room for all of it.
+    pub(crate) fn read_ahead(&mut self) -> io::Result<bool> {
+        let mut buffer = [0; READ_BYTES_MIN];
+        while self.input.len() + buffer.len() <= UNCOUNTED_BYTES_MAX {
+            let Some(read @ 1..) = self.connection.read(&mut buffer).now_or_never().transpose()? else {
+                return Ok(true);
+            };
+            self.input.extend_from_slice(&buffer[..read]);
+            self.alive_at = Instant::now();
+        }
+        Ok(false)
+    }
+
+    pub(crate) fn has_frame(&self) -> bool {
+        first_frame(&self.input).is_some()
+    }
+
+    /// Answers the pings of the input ahead of their turn; false if it has none. A zxid would overtake events, so they have none.
+    pub(crate) async fn answer_pings(&mut self) -> io::Result<bool> {
+        let pings = remove_pings(&mut self.input);
+        for _ in 0..pings {
+            self.statistics.count_received();
+            self.send(|output| Response::encode(PING_XID, 0, &Ok(Response::Empty), output)).await?;
+        }
+        Ok(pings > 0)
+    }
+
     /// Queues the frame that `encode` appends, and sends the queue if that is long.
     pub(crate) async fn send(&mut self, encode: impl FnOnce(&mut BytesMut)) -> io::Result<()> {
         encode(&mut self.output);
@@ -152,11 +188,51 @@ impl<'a> FramedSocket<'a> {
                 Some(deadline) => timeout_at(deadline, writing).await??,
                 None => writing.await?,
             }
+            self.sent_at = Instant::now();
+            if self.output.len() >= UNCOUNTED_BYTES_MAX {
+                self.alive_at = self.sent_at;
+            }
             self.output.clear();
         }
         if self.output.capacity() > 2 * UNCOUNTED_BYTES_MAX {
             self.output = BytesMut::new();
         }
         Ok(())
+    }
+}
+
+/// With its length, if it is whole.
+fn first_frame(input: &[u8]) -> Option<&[u8]> {
+    input.get(..size_of::<u32>() + u32::from_be_bytes(*input.first_chunk()?) as usize)
+}
+
+/// Returns their number.
+fn remove_pings(input: &mut BytesMut) -> usize {
+    let (mut read, mut kept) = (0, 0);
+    while let Some(frame) = first_frame(&input[read..]) {
+        let length = frame.len();
+        if frame != PING_FRAME {
+            input.copy_within(read..read + length, kept);
+            kept += length;
+        }
+        read += length;
+    }
+    input.copy_within(read.., kept);
+    input.truncate(input.len() - (read - kept));
+    (read - kept) / PING_FRAME.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Other frames stay, also one that contains a ping's bytes and one that is incomplete.
+    #[test]
+    fn only_pings_leave_the_input() {
+        let other = [&[0, 0, 0, 12][..], &PING_FRAME].concat();
+        let mut input =
+            BytesMut::from(&[&PING_FRAME[..], &other, &PING_FRAME, &PING_FRAME[..9]].concat()[..]);
+        assert_eq!(remove_pings(&mut input), 2);
+        assert_eq!(input, [&other[..], &PING_FRAME[..9]].concat());
     }
 }

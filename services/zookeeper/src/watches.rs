@@ -11,7 +11,7 @@ use crate::link::SessionLink;
 use crate::refusals::refuse;
 use crate::watch_table::{ConnectionSlot, FiredWatch, WatchKinds};
 use crate::znode_reader::{ZnodeLookup, read_znodes, with_size};
-use client::tree::{ChangeCursor, TreeError};
+use client::tree::{ChangeCursor, TreeError, TreeRefusal};
 use futures_util::TryFutureExt;
 use service_host::Failure;
 use std::net::SocketAddr;
@@ -167,6 +167,10 @@ impl<'a> WatchSet<'a> {
         let key = proto::encode(&("events", self.sent.incarnation, start.position, &start.key[..], checked));
         let read = || read_znodes(&self.endpoint.stale_tree, &lookups, lookups.len()).map_ok(with_size);
         let found = self.endpoint.znode_reads.get(&key, &|_| true, &|| Box::pin(read())).await?;
+        // A restored tree has other ACLs at the same positions.
+        if found.0.incarnation != self.sent.incarnation {
+            return Err(TreeRefusal::Compacted.into());
+        }
         let mut znodes = found.1.iter();
         fired.retain(|watch| {
             !watch.is_persistent

@@ -36,7 +36,7 @@ pub(crate) struct StoredZnode {
     pub(crate) znode: Znode,
     /// Empty unless it was asked for.
     pub(crate) data: Bytes,
-    data_bytes: usize,
+    pub(crate) data_bytes: usize,
 }
 
 /// Each of the first znodes, or `None` for an absent one: `required` of them, or more.
@@ -157,6 +157,10 @@ impl StoredZnode {
             num_children,
             pzxid: self.znode.children_revision().cast_signed(),
         }
+    }
+
+    pub(crate) fn has_null_data(&self) -> bool {
+        self.znode.attributes.is_null && self.data_bytes == 0
     }
 
     fn decode(path: &str, entries: &[TreeEntry; 2]) -> Option<Self> {

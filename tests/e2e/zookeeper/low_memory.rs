@@ -3,7 +3,7 @@
 use super::cluster::ZooKeeperCluster;
 use crate::support::zookeeper::*;
 use crate::support::{ClusterExt, ShapeExt, in_time, one_node};
-use zookeeper_wire::create_mode::{PERSISTENT, PERSISTENT_SEQUENTIAL};
+use zookeeper_wire::create_mode::{EPHEMERAL, PERSISTENT, PERSISTENT_SEQUENTIAL};
 use zookeeper_wire::{ErrorCode, Request, Response};
 
 async fn start_small_node() -> ZooKeeperCluster {
@@ -96,4 +96,31 @@ async fn a_listing_may_exceed_the_memory_for_requests() {
     let listing = Request::GetChildren { path: "/q".into(), watch: false };
     let expected = Response::Multi(vec![Ok((listing.opcode(), Response::Names(names))); 100]);
     assert!(client.succeed(multi_read(vec![listing; 100])).await == expected);
+}
+
+/// A `multiRead` may have more data than the memory for requests, between results of other kinds. A long list of ephemerals has
+/// only those of its session and prefix.
+#[tokio::test(flavor = "multi_thread")]
+async fn data_and_ephemerals_are_streamed() {
+    let nodes = ZooKeeperCluster::start(one_node().with(&["memory_bytes_max=268435456"])).await;
+    let (mut client, mut other) = (nodes.open(1).await, nodes.open(1).await);
+    let data = "x".repeat(1_000_000);
+    client.succeed(create("/large", &data, PERSISTENT)).await;
+    client.succeed(create("/empty", "", EPHEMERAL)).await;
+    let mut reads = Vec::from(
+        ["/empty", "/absent", "/large"].map(|path| Request::GetData { path: path.into(), watch: false }),
+    );
+    reads.push(Request::GetChildren { path: "/".into(), watch: false });
+    let Response::Multi(whole) = client.succeed(multi_read(reads.clone())).await else {
+        panic!("it has results")
+    };
+    let streamed = client.succeed(multi_read(vec![reads; 60].concat())).await;
+    assert!(streamed == Response::Multi(vec![whole; 60].concat()));
+
+    let paths = Vec::from_iter((0..1_100).map(|number| format!("/large/{number:0200}")));
+    client.succeed(multi(paths.iter().map(|path| create(path, "", EPHEMERAL)).collect())).await;
+    other.succeed(create("/large/other", "", EPHEMERAL)).await;
+    assert!(
+        client.succeed(Request::GetEphemerals { prefix: "/large".into() }).await == Response::Names(paths)
+    );
 }

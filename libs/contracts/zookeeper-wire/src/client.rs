@@ -21,6 +21,8 @@ pub struct ZooKeeperClient<S> {
     /// The xid and opcode of each request that awaits its reply.
     inflight: VecDeque<(i32, i32)>,
     last_xid: i32,
+    /// The zxids of ping replies that came ahead of their turn.
+    early_pings: VecDeque<i64>,
     /// What the server granted.
     pub session: ConnectResponse,
     /// The events that have arrived, for the caller to take.
@@ -52,7 +54,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ZooKeeperClient<S> {
         let mut frames = FrameStream { stream, input: BytesMut::new(), output: BytesMut::new() };
         request.encode(&mut frames.output);
         let session = ConnectResponse::decode(frames.next().await?)?;
-        Ok(Self { frames, inflight: VecDeque::new(), last_xid: 0, session, events: Vec::new() })
+        Ok(Self {
+            frames,
+            inflight: VecDeque::new(),
+            last_xid: 0,
+            early_pings: VecDeque::new(),
+            session,
+            events: Vec::new(),
+        })
     }
 
     /// Queues a request, which the next [`receive`](Self::receive) sends.
@@ -81,10 +90,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ZooKeeperClient<S> {
     /// As [`receive`](Self::receive).
     pub async fn receive_any(&mut self) -> io::Result<Option<Reply>> {
         let (xid, zxid, code, mut body) = loop {
+            if self.inflight.front().is_some_and(|(xid, _)| *xid == PING_XID)
+                && let Some(zxid) = self.early_pings.pop_front()
+            {
+                break (PING_XID, zxid, 0, Bytes::new());
+            }
             let mut frame = self.frames.next().await?;
             let (xid, (zxid, code)) = <(i32, (i64, i32))>::read(&mut frame)?;
-            if (xid, zxid) != (PING_XID, HEARTBEAT_ZXID) {
-                break (xid, zxid, code, frame);
+            match (xid, zxid, code) {
+                (PING_XID, HEARTBEAT_ZXID, _) => {}
+                (PING_XID, _, 0) if !self.inflight.is_empty() => self.early_pings.push_back(zxid),
+                _ => break (xid, zxid, code, frame),
             }
         };
         let frame = &mut body;

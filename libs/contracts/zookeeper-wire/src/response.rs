@@ -138,7 +138,7 @@ impl Response {
         Self::encode(PING_XID, HEARTBEAT_ZXID, &Ok(Self::Empty), output);
     }
 
-    /// As [`encode`](Self::encode), and passes to `mark` the offset in `output` of each list of names.
+    /// As [`encode`](Self::encode), and passes to `mark` the offset in `output` of each list of names and of empty data.
     #[doc(hidden)]
     pub fn encode_marking_names(
         xid: i32,
@@ -187,7 +187,12 @@ impl Response {
         match self {
             Self::Empty | Self::Stat(_) => {}
             Self::Path(path) | Self::Created(path, _) => path.write(output),
-            Self::Data(data, _) => data.write(output),
+            Self::Data(data, _) => {
+                if data.as_ref().is_some_and(Bytes::is_empty) {
+                    mark(output.len());
+                }
+                data.write(output);
+            }
             Self::Acl(acl, _) => acl.write(output),
             Self::Names(names) | Self::Children(names, _) => {
                 mark(output.len());

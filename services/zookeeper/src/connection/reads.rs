@@ -4,13 +4,15 @@ use super::read_kinds::{is_linearizable, is_read, read_path};
 use super::{ClientConnection, QueuedRequest};
 use crate::credentials::display_acl;
 use crate::endpoint::ZooKeeperEndpoint;
-use crate::listing::{Listing, ListingCursor, frame_around};
+use crate::listing::{Listing, ListingCursor, ListingSize, ephemeral_path, frame_around};
 use crate::watch_table::WatchKinds;
-use crate::znode_reader::{ReadFloor, StoredZnode, ZnodeLookup, count_descendants, pause_if_overloaded};
+use crate::znode_reader::{
+    ReadFloor, StoredZnode, ZnodeLookup, count_descendants, pause_if_overloaded, read_znodes,
+};
 use access::{MemoryAccount, Reservation};
-use client::tree::{TreeError, TreeState};
+use client::tree::{HistoryPosition, TreeError, TreeRefusal, TreeState};
 use service_host::{Failure, count_scans_times};
-use trees::znodes::{Credentials, Permissions, ZnodeKey};
+use trees::znodes::{Credentials, Permissions};
 use zookeeper_wire::{ErrorCode, Request, Response};
 
 const BATCH_REQUESTS_MAX: usize = 128;
@@ -20,6 +22,19 @@ const BATCH_NAMES_MAX: usize = 1_024;
 
 /// Data exists as read, and in the socket's buffer.
 const RESPONSE_COPIES: usize = 2;
+
+/// A longer `multiRead` reads its data while it sends it, in pages of this size or of one znode.
+const WHOLE_OPERATIONS_MAX: usize = 8;
+const DATA_PAGE_BYTES: usize = 256 << 10;
+
+/// What a znode takes in such a page beside its data, with a long path and ACL.
+const ZNODE_BYTES: usize = 8 << 10;
+
+/// A field that is empty in a result, and is read while the reply is sent.
+enum StreamedField<'a> {
+    Names(Listing<'a>),
+    Data { path: &'a str, bytes: usize },
+}
 
 type ReadResult = Result<Response, ErrorCode>;
 
@@ -36,6 +51,8 @@ struct ReadBatch {
     znodes: Vec<Option<StoredZnode>>,
     /// Those of the first requests, each with the number of its znodes. The lists of children are left empty.
     results: Vec<(ReadResult, usize)>,
+    /// Whether a `getEphemerals` is left empty too.
+    has_many_ephemerals: bool,
 }
 
 impl ClientConnection<'_> {
@@ -49,19 +66,33 @@ impl ClientConnection<'_> {
         let reader =
             SessionReader { endpoint: self.endpoint, session, floor, credentials: &self.credentials };
         let reading = Box::pin(reader.read_within(&self.response_memory, &requests));
-        let (ReadBatch { state, znodes, results }, _memory) = self.link.wait(reading).await??;
+        let (ReadBatch { state, znodes, results, has_many_ephemerals }, _memory) =
+            self.link.wait(reading).await??;
         floor.check(&state)?;
         let (mut znodes, mut names) = (&znodes[..], 0);
         self.deliver_events(Some(state.revision)).await?;
         for ((queued, request), (result, count)) in queue.iter().zip(requests).zip(results) {
             let own = znodes.split_off(..count).expect("each result has its znodes");
             let result = self.update_watches(request, own, result)?;
-            let listings = requested_listings(request, own, &state, &self.credentials);
-            match listings.iter().map(|it| it.children as usize).sum::<usize>() {
+            let fields = match request {
+                Request::GetEphemerals { prefix } if has_many_ephemerals => {
+                    let all = Listing {
+                        path: prefix,
+                        incarnation: state.incarnation,
+                        revision: state.revision,
+                        children_revision: state.revision,
+                        children: u32::MAX,
+                        owner: Some(session),
+                    };
+                    vec![StreamedField::Names(all)]
+                }
+                _ => streamed_fields(request, own, &state, &self.credentials),
+            };
+            match fields.iter().map(StreamedField::count_znodes).sum::<usize>() {
                 0 => self.send_reply(queued, state.revision, result).await?,
-                children => {
-                    Box::pin(self.send_listings(queued, state.revision, result, &listings)).await?;
-                    names += children;
+                count => {
+                    Box::pin(self.stream_reply(queued, &state, result, &fields)).await?;
+                    names += count;
                 }
             }
             if names > BATCH_NAMES_MAX {
@@ -71,26 +102,46 @@ impl ClientConnection<'_> {
         Ok(())
     }
 
-    /// Sends `result` with the names of `listings` in its empty lists.
-    async fn send_listings(
+    /// Sends `result` with its empty `fields` filled in.
+    async fn stream_reply(
         &mut self,
         queued: &QueuedRequest,
-        revision: u64,
+        state: &TreeState,
         result: ReadResult,
-        listings: &[Listing<'_>],
+        fields: &[StreamedField<'_>],
     ) -> Result<(), Failure> {
-        let (endpoint, peer, mut sizes) = (self.endpoint, self.peer, Vec::new());
+        let (endpoint, peer, revision, mut sizes) = (self.endpoint, self.peer, state.revision, Vec::new());
         let failure = |error: TreeError| endpoint.history_failure(error, peer);
-        for listing in listings {
-            sizes.push(self.link.wait(Box::pin(endpoint.listings.measure(listing))).await?.map_err(failure)?);
+        for field in fields {
+            sizes.push(match field {
+                StreamedField::Names(listing) => {
+                    self.link.wait(Box::pin(endpoint.listings.measure(listing))).await?.map_err(failure)?
+                }
+                StreamedField::Data { bytes, .. } => ListingSize::of_data(*bytes),
+            });
         }
         let Some(parts) = frame_around(queued.xid, revision.cast_signed(), &result, &sizes) else {
             return self.send_reply(queued, revision, Err(ErrorCode::MARSHALLING_ERROR)).await;
         };
         self.link.is_within_frame = true;
         self.link.socket.send_part(&parts[0]).await?;
-        for ((listing, size), part) in listings.iter().zip(sizes).zip(&parts[1..]) {
-            let (mut cursor, mut left) = (ListingCursor::default(), size.bytes);
+        let mut sent = 0;
+        while let Some(field) = fields.get(sent) {
+            let StreamedField::Names(listing) = field else {
+                let reading =
+                    Box::pin(read_data_page(endpoint, &self.response_memory, state, &fields[sent..]));
+                let (znodes, _memory) = self.link.wait(reading).await?.map_err(failure)?;
+                for znode in znodes {
+                    let znode = znode
+                        .filter(|it| it.data.len() == sizes[sent].bytes)
+                        .ok_or("data has changed its size")?;
+                    sent += 1;
+                    self.link.socket.send_part(&znode.data).await?;
+                    self.link.socket.send_part(&parts[sent]).await?;
+                }
+                continue;
+            };
+            let (mut cursor, mut left) = (ListingCursor::default(), sizes[sent].bytes);
             while left > 0 {
                 let reading = Box::pin(endpoint.listings.next_piece(listing, &mut cursor));
                 let piece = self.link.wait(reading).await?.map_err(failure)?;
@@ -98,7 +149,8 @@ impl ClientConnection<'_> {
                 left -= piece.len();
                 self.link.socket.send_part(&piece).await?;
             }
-            self.link.socket.send_part(part).await?;
+            sent += 1;
+            self.link.socket.send_part(&parts[sent]).await?;
         }
         self.link.is_within_frame = false;
         self.link.socket.statistics.count_sent();
@@ -172,6 +224,7 @@ impl SessionReader<'_> {
             Request::GetEphemerals { prefix } => Some(Box::pin(self.read_ephemerals(prefix)).await?),
             _ => None,
         };
+        let has_many_ephemerals = matches!(ephemerals, Some(None));
         let (mut lookups, mut counts) = (Vec::new(), Vec::new());
         for request in requests {
             let before = lookups.len();
@@ -184,23 +237,18 @@ impl SessionReader<'_> {
         for (request, count) in requests.iter().zip(counts) {
             let Some(own) = rest.split_off(..count) else { break };
             let result = match ephemerals.take() {
-                Some(paths) => Ok(Response::Names(paths)),
+                Some(paths) => Ok(Response::Names(paths.unwrap_or_default())),
                 None => self.answer_read(request, own, state.revision).await?,
             };
             results.push((result, count));
         }
-        Ok(ReadBatch { state, znodes, results })
+        Ok(ReadBatch { state, znodes, results, has_many_ephemerals })
     }
 
-    async fn read_ephemerals(&self, prefix: &str) -> Result<Vec<String>, TreeError> {
-        let keys = self.endpoint.tree.lease_keys(self.session).await?;
-        let paths = keys.iter().filter_map(|key| match ZnodeKey::parse(key)? {
-            ZnodeKey::Data(path) => {
-                Some(path).filter(|path| prefix.trim().is_empty() || path.starts_with(prefix))
-            }
-            ZnodeKey::Directory(_) => None,
-        });
-        Ok(paths.collect())
+    /// `None` if they have to be streamed.
+    async fn read_ephemerals(&self, prefix: &str) -> Result<Option<Vec<String>>, TreeError> {
+        let keys = self.endpoint.tree.few_lease_keys(self.session).await?;
+        Ok(keys.map(|keys| keys.iter().filter_map(|key| ephemeral_path(key, prefix)).collect()))
     }
 
     async fn answer_read(
@@ -240,8 +288,7 @@ impl SessionReader<'_> {
             }
             _ if !may(Permissions::READ) => return Ok(Err(ErrorCode::NO_AUTH)),
             Request::GetData { .. } => {
-                let is_null = znode.attributes.is_null && found.data.is_empty();
-                Response::Data((!is_null).then(|| found.data.clone()), stat)
+                Response::Data((!found.has_null_data()).then(|| found.data.clone()), stat)
             }
             Request::GetChildren { .. } => Response::Names(Vec::new()),
             Request::GetChildren2 { .. } => Response::Children(Vec::new(), stat),
@@ -253,34 +300,74 @@ impl SessionReader<'_> {
     }
 }
 
-/// One for each list of children in the reply to `request`.
-fn requested_listings<'a>(
+impl StreamedField<'_> {
+    fn count_znodes(&self) -> usize {
+        match self {
+            Self::Names(listing) => listing.children as usize,
+            Self::Data { bytes, .. } => usize::from(*bytes > 0),
+        }
+    }
+}
+
+/// The znodes of the first `fields`, which start with data, and the memory for them.
+async fn read_data_page(
+    endpoint: &ZooKeeperEndpoint,
+    account: &MemoryAccount,
+    state: &TreeState,
+    fields: &[StreamedField<'_>],
+) -> Result<(Vec<Option<StoredZnode>>, Reservation), TreeError> {
+    let (mut lookups, mut page_bytes) = (Vec::new(), 0);
+    while page_bytes < DATA_PAGE_BYTES
+        && let Some(&StreamedField::Data { path, bytes }) = fields.get(lookups.len())
+    {
+        page_bytes += ZNODE_BYTES + bytes;
+        lookups.push(ZnodeLookup { path, at: Some(HistoryPosition::end_of(state.revision)), has_data: true });
+    }
+    let memory = account.reserve_without_deadline(page_bytes..=page_bytes).await;
+    loop {
+        match read_znodes(&endpoint.stale_tree, &lookups, lookups.len()).await {
+            Ok((read, znodes)) if read.incarnation == state.incarnation => return Ok((znodes, memory)),
+            Ok(_) => return Err(TreeRefusal::Compacted.into()),
+            Err(error) => pause_if_overloaded(error).await?,
+        }
+    }
+}
+
+/// Each list of children in the reply to `request`, and all empty data.
+fn streamed_fields<'a>(
     request: &'a Request,
     znodes: &[Option<StoredZnode>],
     state: &TreeState,
     credentials: &Credentials,
-) -> Vec<Listing<'a>> {
-    let mut listings = Vec::new();
+) -> Vec<StreamedField<'a>> {
+    let mut fields = Vec::new();
     for (operation, found) in request.operations().iter().zip(znodes) {
-        if matches!(operation, Request::GetChildren { .. } | Request::GetChildren2 { .. })
-            && let Some((path, StoredZnode { znode, .. })) = read_path(operation).zip(found.as_ref())
-            && znode.permits(credentials, Permissions::READ)
-        {
-            listings.push(Listing {
+        let Some((path, found)) = read_path(operation).zip(found.as_ref()) else { continue };
+        let field = match operation {
+            Request::GetChildren { .. } | Request::GetChildren2 { .. } => StreamedField::Names(Listing {
                 path,
                 incarnation: state.incarnation,
                 revision: state.revision,
-                children_revision: znode.children_revision(),
-                children: znode.directory.children,
-            });
+                children_revision: found.znode.children_revision(),
+                children: found.znode.directory.children,
+                owner: None,
+            }),
+            Request::GetData { .. } if found.data.is_empty() && !found.has_null_data() => {
+                StreamedField::Data { path, bytes: found.data_bytes }
+            }
+            _ => continue,
+        };
+        if found.znode.permits(credentials, Permissions::READ) {
+            fields.push(field);
         }
     }
-    listings
+    fields
 }
 
 fn add_lookups<'a>(request: &'a Request, lookups: &mut Vec<ZnodeLookup<'a>>) {
     lookups.extend(request.operations().iter().filter_map(|operation| {
-        let has_data = matches!(operation, Request::GetData { .. });
+        let has_data = matches!(operation, Request::GetData { .. })
+            && request.operations().len() <= WHOLE_OPERATIONS_MAX;
         Some(ZnodeLookup { path: read_path(operation)?, at: None, has_data })
     }));
 }
