@@ -70,12 +70,11 @@ impl MemoryMonitor {
     }
 
     /// The smallest limit, and the one that is nearest to the brake; `None` if the system reports no limit.
-    fn smallest_and_nearest_limit(&self) -> Option<(u64, MemoryLimitUsage)> {
+    fn smallest_and_nearest_limit(&self) -> Option<(MemoryLimitUsage, MemoryLimitUsage)> {
         let limits = Vec::from_iter(self.read_limits());
-        let nearest = limits
-            .iter()
-            .min_by_key(|it| i128::from(it.free_bytes()) - i128::from(rule::step_bytes(it.limit)));
-        limits.iter().map(|it| it.limit).min().zip(nearest.copied())
+        let nearest =
+            limits.iter().min_by_key(|it| i128::from(it.free_bytes()) - i128::from(rule::step_bytes(it)));
+        limits.iter().copied().min_by_key(|it| it.limit).zip(nearest.copied())
     }
 
     fn read_limits(&self) -> impl Iterator<Item = MemoryLimitUsage> {
@@ -158,7 +157,7 @@ impl MemoryMonitor {
     }
 }
 
-/// Tells writers, followers, values and requests how much they may take.
+/// Tells writers, followers, values, requests and ports how much they may take.
 struct MemoryDriver {
     monitor: MemoryMonitor,
     host: Arc<Host>,
@@ -175,11 +174,11 @@ impl MemoryDriver {
         let (intake, are_opened) = (self.host.intake(), self.replicas.are_opened());
         let (promised, deletion_bytes) = (intake.promised_memory(), self.replicas.tree_reserve_bytes());
         let (unevictable_bytes, value_bytes) = self.host.allocated_memory();
-        let Some((limit, kernel)) = self.monitor.smallest_and_nearest_limit() else {
+        let Some((smallest, kernel)) = self.monitor.smallest_and_nearest_limit() else {
             return POLL_INTERVAL_RANGE.1;
         };
         let sample = MemorySample {
-            limit,
+            smallest,
             kernel,
             unevictable_bytes: unevictable_bytes.saturating_add(promised),
             deletion_bytes,
@@ -189,6 +188,7 @@ impl MemoryDriver {
         self.gauges.record(sample);
         self.host.set_value_memory_budget(sample.value_bytes_max());
         self.requests.fit_into(sample.request_room_bytes());
+        self.requests.set_refuses_clients(sample.refuses_clients());
         intake.set_free_memory(kernel.free_bytes());
         // raftstore deducts the snapshots in transfer itself.
         let spare_bytes = MemorySample { unevictable_bytes, ..sample }.follower_room_bytes();

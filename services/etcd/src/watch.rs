@@ -197,6 +197,15 @@ impl WatchStream<'_> {
 
     /// A refusal ends the stream. Clients resume their watchers after that, but give up one that is cancelled.
     fn reserve_watcher(&mut self, id: i64) -> Result<(), Status> {
+        let (memory, held_bytes) = (self.call.host.memory(), self.watcher_memory.total_bytes());
+        if memory.refuses_watches(held_bytes) {
+            let reason = memory.record_refused_client(
+                RefusalKind::Watch,
+                "etcd",
+                &format_args!("watchers take {held_bytes} bytes"),
+            );
+            return Err(Status::new(GrpcCode::Unavailable, format_args!("flotilla: {reason}")));
+        }
         let Err(reason) = self.watcher_memory.try_grow(self.watchers[&id].memory_bytes) else {
             return Ok(());
         };

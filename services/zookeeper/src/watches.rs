@@ -13,7 +13,7 @@ use crate::watch_table::{ConnectionSlot, FiredWatch, WatchKinds};
 use crate::znode_reader::{ZnodeLookup, read_znodes, with_size};
 use client::tree::{ChangeCursor, TreeError, TreeRefusal};
 use futures_util::TryFutureExt;
-use service_host::Failure;
+use service_host::{Failure, RefusalKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -50,6 +50,11 @@ impl<'a> WatchSet<'a> {
 
     /// Watches for changes after the revision up to which the events have just been sent.
     pub(crate) fn add(&mut self, path: &str, kinds: WatchKinds) -> Result<(), Failure> {
+        let (memory, held_bytes) =
+            (self.endpoint.host.memory(), self.endpoint.hub.state.lock().table.bytes());
+        if memory.refuses_watches(held_bytes) && !self.contains(path, kinds) {
+            return Err(memory.record_refused_client(RefusalKind::Watch, "zookeeper", &self.peer).into());
+        }
         let (sent, wakeup, is_first) = (self.sent.clone(), self.wakeup.clone(), self.slot.is_none());
         let added = self.update(|state, slot| {
             state.subscribe(slot, &sent, &wakeup);

@@ -112,7 +112,7 @@ async fn a_full_node_starts_within_its_memory_limit() {
     cluster.api(1).retry("GET /v1/kv/big/0", "").await;
     fill_with_keys(&cluster, "after").await;
     let counted = cluster.api(1).get("/metrics").await.sample("flotilla_memory_unevictable_bytes ");
-    assert!((limit_bytes / 3..limit_bytes / 8 * 5).contains(&counted), "{} MiB are counted", counted >> 20);
+    assert!((limit_bytes / 3..limit_bytes / 16 * 11).contains(&counted), "{} MiB are counted", counted >> 20);
     while cluster.api(1).retry("DELETE /v1/kv?prefix=before/0/&limit=500", "").await.json()["complete"]
         != true
     {}

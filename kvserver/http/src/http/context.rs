@@ -8,8 +8,11 @@ use crate::http::response_body::{DetachedBodySlot, ResponseBody};
 use crate::http::state::HttpServerState;
 use crate::http::target::QueryParams;
 use crate::writer_identity::WriterIdentity;
-use access::{AuditGuard, BudgetHolder, Caller, PermissionTarget, StreamPermit, StreamQuotaKey};
+use access::{
+    AuditGuard, BudgetHolder, Caller, PermissionTarget, RequestMemory, StreamPermit, StreamQuotaKey,
+};
 use bytes::Bytes;
+use common::refusals::RefusalKind;
 use common::text::is_clean;
 use futures_util::future::BoxFuture;
 use http_routes::{
@@ -147,6 +150,14 @@ impl<'a> RequestContext<'a> {
     /// `overloaded` with `outcome`, if there are too many streams in all or of this caller.
     pub(crate) fn acquire_stream_permit(&self, outcome: FailureOutcome) -> Result<StreamPermit, Problem> {
         let owner = StreamQuotaKey::new(&self.caller, self.connection.peer, self.claims_to_be_node());
+        // Streams must leave some of the reserved connections to operators.
+        if self.server.memory.refuses_clients()
+            && !owner.is_node()
+            && self.server.streams.total_open_streams() >= RequestMemory::RESERVED_CONNECTIONS / 2
+        {
+            let reason = self.server.memory.record_refused_client(RefusalKind::Watch, "http streams", &owner);
+            return Err(Error { outcome, ..Error::new(Code::Overloaded, reason) }.into());
+        }
         Ok(self.server.streams.acquire_stream(owner).map_err(|error| Error { outcome, ..error })?)
     }
 

@@ -13,7 +13,7 @@ use crate::http::state::HttpServerState;
 use crate::http::suspension;
 use crate::http::traffic::{HttpCounterKind, HttpMetrics};
 use crate::service::NodeApi;
-use access::Authenticator;
+use access::{Authenticator, RequestMemory};
 use axum::Router;
 use common::refusals::{Refusal, RefusalKind};
 use common::task::SpawnBoxed;
@@ -260,6 +260,7 @@ async fn accept_loop(
 ) -> JoinSet<()> {
     let visit = AcceptedConnectionContext {
         slots: ConnectionLimiter::new(server.config.connections_max),
+        reserved_slots: ConnectionLimiter::new(RequestMemory::RESERVED_CONNECTIONS),
         server,
         routes,
         stop: stop.clone(),
@@ -274,24 +275,25 @@ async fn accept_loop(
             (listener.accept().await, room)
         };
         let (accepted, room) = tokio::select! {
-            biased;
-            () = wait_for_shutdown(&mut stop) => {
-                visit.server.suspension.disable_detection();
-                return connections;
-            }
-            _ = pace.tick() => {
-                if visit.server.suspension.tick_and_detect() {
-                    tracing::warn!("the process was paused: closing connections opened before the pause");
-                    visit.slots.evict_all();
-                }
-                continue;
-            }
-            Some(ended) = connections.join_next() => {
-                reap_ended_task(Some(ended));
-                continue;
-            }
-            arrival = arrival => arrival,
-        };
+                    biased;
+                    () = wait_for_shutdown(&mut stop) => {
+                        visit.server.suspension.disable_detection();
+                        return connections;
+                    }
+                    _ = pace.tick() => {
+                        if visit.server.suspension.tick_and_detect() {
+                            tracing::warn!("the process was paused: closing connections opened before the pause");
+                            visit.slots.evict_all();
+        visit.reserved_slots.evict_all();
+                        }
+                        continue;
+                    }
+                    Some(ended) = connections.join_next() => {
+                        reap_ended_task(Some(ended));
+                        continue;
+                    }
+                    arrival = arrival => arrival,
+                };
         match accepted {
             Ok((stream, peer)) => {
                 tracing::trace!("accepted {peer}");
@@ -313,6 +315,8 @@ async fn accept_loop(
 #[derive(Clone)]
 struct AcceptedConnectionContext {
     slots: Arc<ConnectionLimiter>,
+    /// For connections that arrive while the node is at its memory limit.
+    reserved_slots: Arc<ConnectionLimiter>,
     server: Arc<HttpServerState>,
     routes: Arc<RouteTable<Handler>>,
     stop: watch::Receiver<bool>,
@@ -326,15 +330,25 @@ impl AcceptedConnectionContext {
         peer: Option<IpAddr>,
         room: OwnedSemaphorePermit,
     ) {
-        let Self { slots: places, server, routes, stop } = self;
+        let Self { slots, reserved_slots, server, routes, stop } = self;
+        let lacks_memory = server.memory.refuses_clients() && !slots.is_full();
+        let (places, connections_max) = match lacks_memory {
+            true => (reserved_slots, RequestMemory::RESERVED_CONNECTIONS),
+            false => (slots, server.config.connections_max),
+        };
         let (was_full, place) = (places.is_full(), places.acquire().await);
         if was_full || place.is_none() {
             let refusal = if place.is_some() { IDLE_EVICTED } else { NO_SLOT };
-            server.record_refusal(refusal, peer, &format_args!("{} are open", server.config.connections_max));
+            if lacks_memory {
+                let peer = peer.map_or_else(String::new, |peer| peer.to_string());
+                server.memory.record_refused_client(refusal.kind, refusal.source, &peer);
+            } else {
+                server.record_refusal(refusal, peer, &format_args!("{connections_max} are open"));
+            }
         }
         let Some(place) = place else {
             server.traffic.increment_counter(HttpCounterKind::ConnectionRefused, 1);
-            return reject_connection(stream, server.config.connections_max).await;
+            return reject_connection(stream, connections_max).await;
         };
         drop(room);
         let activity = Arc::clone(&place.activity);

@@ -14,7 +14,7 @@ use crate::permission::CallerScopedService;
 use crate::service::NodeApi;
 use crate::stages::SlowLogRateLimiter;
 use crate::tokens::{LeaseOwnerKeyBuilder, TokenStore};
-use access::{Authenticator, Caller, FairBudget, StreamQuota};
+use access::{Authenticator, Caller, FairBudget, RequestMemory, StreamQuota};
 use axum::body::Body;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -69,6 +69,7 @@ pub(crate) struct HttpServerState {
     pub(crate) read_buffers: ReadBufferPool,
     /// Streams hold their connections indefinitely, so they may use only some of them.
     pub(crate) streams: Arc<StreamQuota>,
+    pub(crate) memory: RequestMemory,
     pub(crate) refusals: RefusalLog,
 }
 
@@ -118,6 +119,7 @@ impl HttpServerState {
                 &refusals,
                 "raise http.connections_max",
             ),
+            memory,
             refusals,
             config,
             service,

@@ -124,6 +124,19 @@ async fn body_bytes_in_flight() {
     assert_eq!(stand.ask("PUT /v1/kv/more", &[], &megabyte).await.status, 201);
 }
 
+/// At the memory limit only the reserved connections are added, and an idle one makes room for an operator.
+#[tokio::test]
+async fn connections_at_the_memory_limit() {
+    let (stand, mut wires) = (Stand::new().await, Vec::new());
+    stand.fake.memory.set_refuses_clients(true);
+    while wires.len() <= access::RequestMemory::RESERVED_CONNECTIONS {
+        let mut wire = Wire::connect(stand.address).await;
+        assert_eq!(wire.ask("GET /healthz", &[], b"").await.status, 200);
+        wires.push(wire);
+    }
+    assert_eq!(stand.fake.memory.refusals().summaries()[0].reason, "the node is at its memory limit");
+}
+
 /// Beyond the limit of connections, while all are in use, the answer is 503, and one that ends makes room.
 #[tokio::test]
 async fn connections() {

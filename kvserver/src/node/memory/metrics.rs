@@ -17,7 +17,7 @@ impl MemoryGauges {
     pub(crate) fn write_metrics(&self, page: &mut MetricsText) {
         let Some(sample) = *self.0.lock().unwrap_or_else(PoisonError::into_inner) else { return };
         let mut write = |name, help, bytes: u64| page.single(name, MetricKind::Gauge, help, bytes);
-        write("flotilla_memory_limit_bytes", "The node's memory limit.", sample.limit);
+        write("flotilla_memory_limit_bytes", "The node's memory limit.", sample.smallest.limit);
         let help = "The kernel's figure of the memory in use under the nearest limit.";
         write("flotilla_memory_used_bytes", help, sample.kernel.taken);
         let help = "Memory that the replicas have allocated, with their values.";

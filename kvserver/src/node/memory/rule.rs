@@ -2,14 +2,14 @@
 //! what that leaves.
 //!
 //! ```text
-//!  |<------------ the share: 9 steps ------------>|<------ the reserve: 6 steps ------>|<- 1/16 ->|
-//!  | unevictable |   values: 2/3 of the rest  |   requests   | queues, tables, caches  | allocator |
+//!  |<----------- the share ----------->|<---- the reserve: 4 steps ---->|<- overhead ->|
+//!  | unevictable |  values  | requests | requests, connections, watches |              |
 //! ```
 //!
-//! The kernel's figure is only a brake, for what is not counted: other processes, connections, and pages that the allocator keeps.
+//! The kernel's figure is only a brake, for what is not counted: other processes, connections, watches, and pages that the allocator keeps.
 //! It can lower each allowance and never raises one. Everything here is a function of one sample, so no past peak outlasts its cause.
 
-use super::limit::MemoryLimitUsage;
+use super::limit::{LimitSource, MemoryLimitUsage};
 
 /// Thresholds are in steps of this fraction of the limit.
 const STEPS: u64 = 16;
@@ -17,20 +17,17 @@ const STEPS: u64 = 16;
 /// Buffers stop growing with the limit, and so does a step.
 const STEP_BYTES_MAX: u64 = 96 << 20;
 
-/// What data leaves to requests, queues, caches, and the open tables of the log, of snapshots and of verification.
-const RESERVE_STEPS: u64 = 6;
+/// What data leaves to clients, queues, caches, and the open tables of the log, of snapshots and of verification.
+const RESERVE_STEPS: u64 = 4;
 
-/// Those have least sizes.
-const RESERVE_BYTES_MIN: u64 = 64 << 20;
-
-/// The part of the reserve that requests may take, and that the brake keeps values out of.
-const REQUEST_STEPS: u64 = 4;
+/// What a process takes without data or clients.
+const OVERHEAD_BYTES_MIN: u64 = 32 << 20;
 
 /// A node's memory at one moment, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MemorySample {
     /// The smallest limit.
-    pub(super) limit: u64,
+    pub(super) smallest: MemoryLimitUsage,
     /// The limit that is nearest by the kernel's figure.
     pub(super) kernel: MemoryLimitUsage,
     /// What the replicas cannot evict, with the snapshots in transfer and `deletion_bytes`.
@@ -43,15 +40,18 @@ pub(super) struct MemorySample {
     pub(super) request_bytes: u64,
 }
 
-pub(super) fn step_bytes(limit: u64) -> u64 {
-    (limit / STEPS).min(STEP_BYTES_MAX)
+/// A machine's steps are half as large: its figure of available memory already leaves out the kernel's own reserve.
+pub(super) fn step_bytes(usage: &MemoryLimitUsage) -> u64 {
+    let step = (usage.limit / STEPS).min(STEP_BYTES_MAX);
+    if usage.source == LimitSource::Machine { step / 2 } else { step }
 }
 
 impl MemorySample {
     /// The most that may be unevictable. The allocator's partly used pages grow with the data, so their part has no cap.
     pub(super) fn share_bytes(&self) -> u64 {
-        let reserve = (RESERVE_STEPS * self.step()).max(RESERVE_BYTES_MIN);
-        (self.limit - self.limit / STEPS).saturating_sub(reserve).max(self.limit / 4)
+        let limit = self.smallest.limit;
+        let overhead = (limit / STEPS / 2).max(OVERHEAD_BYTES_MIN);
+        limit.saturating_sub(RESERVE_STEPS * self.step() + overhead).max(limit / 4)
     }
 
     pub(super) fn key_bytes(&self) -> u64 {
@@ -77,19 +77,26 @@ impl MemorySample {
         self.room_bytes() < self.step() * if was_low { 3 } else { 2 }
     }
 
-    /// The most that values may take. A third of the unused share stays with requests and the page cache.
+    /// The most that values may take. They have left when the node warns, and a third of their room stays with requests and the page cache.
     pub(super) fn value_bytes_max(&self) -> u64 {
-        let braked = self.kernel_allowance(self.value_bytes, REQUEST_STEPS * self.kernel_step());
+        let braked = self.kernel_allowance(self.value_bytes, RESERVE_STEPS * self.kernel_step());
         // Without a floor every write would wait for eviction. But a few values can keep many of the allocator's pages.
         let floor = if self.bytes_until_brake() > self.margin() { self.margin() } else { 0 };
-        (self.unused_share_bytes() / 3 * 2).min(braked).max(floor)
+        (self.unused_share_bytes().saturating_sub(2 * self.step()) / 3 * 2).min(braked).max(floor)
     }
 
     /// The memory that requests must fit into.
     pub(super) fn request_room_bytes(&self) -> u64 {
         let counted =
-            (self.share_bytes() + REQUEST_STEPS * self.step()).saturating_sub(self.allocated_bytes());
+            (self.share_bytes() + RESERVE_STEPS * self.step()).saturating_sub(self.allocated_bytes());
         counted.min(self.kernel_allowance(self.request_bytes, self.kernel_step()))
+    }
+
+    /// Whether further connections and watches are refused. Values and requests give way first, unless hardly anything is free.
+    /// The threshold lies between those for data: clients do not stop writers while the share is half empty, and a full node takes clients.
+    pub(super) fn refuses_clients(&self) -> bool {
+        let (step, yielding) = (self.kernel_step(), self.value_bytes.saturating_add(self.request_bytes));
+        self.kernel_allowance(yielding.min(step), step + step / 2) == 0
     }
 
     /// How much followers may still take: they stop later than a leader with the same limit, so that they keep up with it.
@@ -104,9 +111,11 @@ impl MemorySample {
     }
 
     /// The brake keeps a step free, and up to another as the share fills: that data must be copied, loaded and deleted.
+    /// Requests may borrow the second, so that readers do not stop writers.
     fn bytes_until_brake(&self) -> u64 {
         let filled = (self.unevictable_bytes as f64 / self.share_bytes() as f64).min(1.0);
-        self.kernel_allowance(0, (self.kernel_step() as f64 * (1.0 + filled)) as u64)
+        let for_data = ((self.kernel_step() as f64 * filled) as u64).saturating_sub(self.request_bytes);
+        self.kernel_allowance(0, self.kernel_step() + for_data)
     }
 
     /// The size of something that takes `held_bytes` at which the kernel would report `free_bytes`.
@@ -115,11 +124,11 @@ impl MemorySample {
     }
 
     fn step(&self) -> u64 {
-        step_bytes(self.limit)
+        step_bytes(&self.smallest)
     }
 
     fn kernel_step(&self) -> u64 {
-        step_bytes(self.kernel.limit)
+        step_bytes(&self.kernel)
     }
 
     fn margin(&self) -> u64 {
@@ -130,13 +139,14 @@ impl MemorySample {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::memory::limit::LimitSource;
 
     /// All in MiB.
     fn sample(limit: u64, taken: u64, unevictable: u64, values: u64) -> MemorySample {
+        let kernel =
+            MemoryLimitUsage { source: LimitSource::Setting, limit: limit << 20, taken: taken << 20 };
         MemorySample {
-            limit: limit << 20,
-            kernel: MemoryLimitUsage { source: LimitSource::Setting, limit: limit << 20, taken: taken << 20 },
+            smallest: kernel,
+            kernel,
             unevictable_bytes: unevictable << 20,
             deletion_bytes: 0,
             value_bytes: values << 20,
@@ -144,19 +154,19 @@ mod tests {
         }
     }
 
-    /// The share is nine sixteenths, less on a tiny node and more on a large one.
+    /// The share is three quarters less the overhead, and more on a large one.
     #[test]
     fn the_share_follows_the_limit() {
         let shares =
             [64, 128, 192, 512, 2_048, 65_536].map(|limit| sample(limit, 0, 0, 0).share_bytes() >> 20);
-        assert_eq!(shares, [16, 56, 108, 288, 1_344, 60_864]);
+        assert_eq!(shares, [16, 64, 112, 352, 1_600, 63_104]);
     }
 
     /// A node warns and then refuses, and deletes make room although the allocator keeps their pages.
     #[test]
     fn the_count_decides() {
         let (mut is_low, mut is_full) = (false, false);
-        let states = [100, 120, 144, 142, 139, 90].map(|keys| {
+        let states = [100, 136, 160, 158, 155, 90].map(|keys| {
             let sample = sample(256, 175, keys, 0);
             (is_low, is_full) = (sample.is_low(is_low), sample.is_full(is_full));
             u8::from(is_low) + u8::from(is_full)
@@ -168,7 +178,37 @@ mod tests {
     #[test]
     fn the_kernel_only_brakes() {
         assert!(!sample(256, 210, 39, 0).is_full(true) && !sample(256, 235, 39, 0).is_full(false));
-        assert!(sample(256, 240, 0, 0).is_full(false) && sample(256, 226, 140, 0).is_full(false));
+        assert!(sample(256, 240, 0, 0).is_full(false) && sample(256, 226, 156, 0).is_full(false));
+    }
+
+    /// Readers that take all their room stop neither writers nor new clients.
+    #[test]
+    fn readers_stop_nobody() {
+        let busy = MemorySample { request_bytes: 90 << 20, ..sample(512, 470, 320, 0) };
+        assert!(!busy.is_full(true) && !busy.refuses_clients());
+    }
+
+    /// A full node takes clients, but not up to its limit, and values give way to them.
+    #[test]
+    fn clients_stop_before_the_limit() {
+        let refusals = [(450, 352, 0), (464, 352, 0), (470, 0, 99), (496, 0, 99)]
+            .map(|(taken, keys, values)| sample(512, taken, keys, values).refuses_clients());
+        assert_eq!(refusals, [false, true, false, true]);
+        assert!(!sample(512, 464, 150, 0).is_full(false));
+    }
+
+    /// Builds of level 4 fill a node until a quarter is free, or a sixteenth of a machine. Such a node takes writes after its upgrade.
+    #[test]
+    fn the_data_of_level_4_fits() {
+        for limit in [192_u64, 512, 1_024, 2_048, 8_192, 65_536] {
+            for (source, divisor) in [(LimitSource::Container, 1), (LimitSource::Machine, 4)] {
+                let taken = limit - (limit / 4).min(512) / divisor - 1;
+                let system = if source == LimitSource::Machine { 64 } else { 0 };
+                let mut filled = sample(limit, taken, taken - system - 32 - limit / 32, 0);
+                (filled.smallest.source, filled.kernel.source) = (source, source);
+                assert!(!filled.is_full(false) && filled.follower_room_bytes() > 0, "{filled:?}");
+            }
+        }
     }
 
     /// Values give way to keys, and before the brake refuses anything.
@@ -184,18 +224,18 @@ mod tests {
     fn requests_have_their_share() {
         let samples = [
             sample(512, 240, 0, 192),
-            sample(512, 340, 288, 0),
-            MemorySample { deletion_bytes: 100 << 20, ..sample(512, 240, 288, 0) },
+            sample(512, 400, 352, 0),
+            MemorySample { deletion_bytes: 100 << 20, ..sample(512, 240, 352, 0) },
             MemorySample { request_bytes: 50 << 20, ..sample(512, 470, 0, 0) },
         ];
-        assert_eq!(samples.map(|sample| sample.request_room_bytes() >> 20), [224, 128, 228, 60]);
+        assert_eq!(samples.map(|sample| sample.request_room_bytes() >> 20), [240, 80, 228, 60]);
     }
 
     /// A follower has room for all that a full leader holds, and stops short of its limit.
     #[test]
     fn followers_stop_a_step_later() {
-        let rooms = [(150, 0, 96), (200, 144, 4), (210, 160, 4), (241, 10, 50)]
+        let rooms = [(150, 0, 96), (200, 160, 4), (210, 176, 4), (241, 10, 50)]
             .map(|(taken, keys, values)| sample(256, taken, keys, values).follower_room_bytes() >> 20);
-        assert_eq!(rooms, [160, 16, 0, 0]);
+        assert_eq!(rooms, [176, 16, 0, 0]);
     }
 }

@@ -69,6 +69,12 @@ impl StreamQuotaKey {
             Caller::Nobody => Self { identity: address, is_node: false },
         }
     }
+
+    /// Whether the caller is a node of the cluster.
+    #[doc(hidden)]
+    pub fn is_node(&self) -> bool {
+        self.is_node
+    }
 }
 
 impl fmt::Display for StreamQuotaKey {

@@ -9,8 +9,9 @@ use crate::settings::ListenerSettings;
 use crate::sockets::{DatagramSocket, StreamListener, StreamSocket};
 use crate::status::{PartState, PartStatusTracker};
 use crate::supervisor::catch_panic;
-use access::{BudgetHolder, Caller, MemoryAccount, MemoryClass};
+use access::{BudgetHolder, Caller, MemoryAccount, MemoryClass, RequestMemory};
 use bytes::Bytes;
+use common::refusals::RefusalKind;
 use common::task::SpawnBoxed;
 use futures_util::future::BoxFuture;
 use http_routes::RoutePermission;
@@ -439,6 +440,13 @@ impl ListenerContext {
 
     /// Acquires a connection slot, or counts a rejection.
     fn try_acquire_slot(&self, peer: SocketAddr) -> Option<OwnedSemaphorePermit> {
+        let (memory, open) =
+            (self.host.memory(), self.settings.connections_max - self.slots.available_permits());
+        if memory.refuses_clients() && open >= RequestMemory::RESERVED_CONNECTIONS {
+            memory.record_refused_client(RefusalKind::Connection, self.host.name(), &peer);
+            self.part.count_rejection();
+            return None;
+        }
         let place = self.slots.clone().try_acquire_owned().ok();
         if place.is_none() {
             self.refuse(PortLimit::Connections(self.settings.connections_max), peer);

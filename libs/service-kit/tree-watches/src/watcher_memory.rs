@@ -54,6 +54,12 @@ impl WatcherMemory {
         Ok(())
     }
 
+    /// What the watchers of all clients take.
+    #[doc(hidden)]
+    pub fn total_bytes(&self) -> usize {
+        self.gauge.get() as usize
+    }
+
     /// Releases that of a watcher that has ended.
     pub fn release(&mut self, bytes: usize) {
         self.gauge.dec_by(self.reservation.split(bytes).units() as i64);

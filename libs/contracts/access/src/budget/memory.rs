@@ -3,10 +3,12 @@
 use super::claim::{AccountId, Claim, ClaimKind};
 use super::ledger::Ledger;
 use super::{AccountUsage, BudgetHolder, FairBudget, MemoryClass, MemoryError, Reservation};
-use common::refusals::RefusalLog;
+use common::refusals::{Refusal, RefusalKind, RefusalLog};
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Requests may take this fraction of the node's memory limit.
 const LIMIT_DIVISOR: usize = 3;
@@ -29,6 +31,7 @@ pub struct RequestMemory {
     budget: Arc<FairBudget>,
     capacity_max: usize,
     cache_bytes_max: usize,
+    refuses_clients: Arc<AtomicBool>,
 }
 
 /// One holder's access to [`RequestMemory`] for one purpose.
@@ -47,6 +50,10 @@ impl Default for RequestMemory {
 }
 
 impl RequestMemory {
+    /// The connections that each port serves however short memory is, so that operators can inspect the node and delete data.
+    #[doc(hidden)]
+    pub const RESERVED_CONNECTIONS: usize = 64;
+
     /// The budget of a node that may use `limit_bytes` in all.
     pub fn for_limit(limit_bytes: u64) -> Self {
         let limit = usize::try_from(limit_bytes).unwrap_or(usize::MAX);
@@ -64,6 +71,7 @@ impl RequestMemory {
                 "raise the node's memory limit (memory_bytes_max)",
             ),
             capacity_max: bytes,
+            refuses_clients: Arc::default(),
             cache_bytes_max: bytes / CACHE_DIVISOR * LIMIT_DIVISOR,
         }
     }
@@ -78,6 +86,38 @@ impl RequestMemory {
     #[doc(hidden)]
     pub fn refusals(&self) -> &RefusalLog {
         &self.budget.refusals
+    }
+
+    /// Whether the node lacks the memory for further connections and watches, which it cannot evict.
+    #[doc(hidden)]
+    pub fn refuses_clients(&self) -> bool {
+        self.refuses_clients.load(Ordering::Relaxed)
+    }
+
+    /// Called after each measurement of the node's memory.
+    #[doc(hidden)]
+    pub fn set_refuses_clients(&self, refuses: bool) {
+        self.refuses_clients.store(refuses, Ordering::Relaxed);
+    }
+
+    /// Whether a service whose watches take `held_bytes` must refuse another. They may always take as much as a cache.
+    #[doc(hidden)]
+    pub fn refuses_watches(&self, held_bytes: usize) -> bool {
+        self.refuses_clients() && held_bytes >= self.cache_bytes_max
+    }
+
+    /// Records that `source` has refused a connection or a watch for lack of memory, and returns the reason.
+    #[doc(hidden)]
+    pub fn record_refused_client(
+        &self,
+        kind: RefusalKind,
+        source: &'static str,
+        detail: &dyn Display,
+    ) -> &'static str {
+        let reason = "the node is at its memory limit";
+        let remedy = "raise memory_bytes_max, delete keys, or spread the clients over more nodes";
+        self.refusals().record(Refusal { kind, source, reason, remedy }, detail);
+        reason
     }
 
     /// The size of a cache or a background buffer that would take `bytes_max` on a large node. It is not part of the budget.

@@ -30,6 +30,25 @@ async fn stall_until_evicted(listener: Listener, request: &[u8], class: MemoryCl
     assert_eq!(memory.usage().iter().map(|account| account.evictions).sum::<u64>(), 1);
 }
 
+/// At the memory limit a port serves only its reserved connections.
+#[tokio::test]
+async fn connections_stop_at_the_memory_limit() {
+    let parts = |host: &Host| {
+        host.memory().set_refuses_clients(true);
+        Parts::new().listener(Listener::tcp("port", Right::Read, async |_, mut connection| {
+            Ok(connection.line().await.map(drop)?)
+        }))
+    };
+    let node = Node::new(&Network::calm(), 1, listening("127.0.0.1:0", |_| {}), parts).await;
+    node.services.start().await;
+    let (address, mut clients) = (node.address("port").await, Vec::new());
+    while clients.len() <= RequestMemory::RESERVED_CONNECTIONS {
+        clients.push(connect_and_send(&address, b"").await);
+    }
+    let counts = || (node.part("port").connections, node.part("port").refused);
+    eventually("the last is refused", async || (counts() == (64, 1)).then_some(())).await;
+}
+
 /// An unread response, an unfinished body and an unfinished line are counted, and their connections close when others need room.
 #[tokio::test]
 async fn stalled_clients_give_way() {
