@@ -253,9 +253,22 @@ impl SharedStateMachine {
 
     /// The memory of `machine` that eviction cannot free.
     fn fixed_memory_bytes(&self, machine: &dyn Machine) -> u64 {
-        let counts_timers = self.values.store.format_level() >= FormatLevel::TIMER_MEMORY;
-        let timer_bytes = if counts_timers { machine.timer_memory_bytes() } else { 0 };
+        let timer_bytes = if self.announces_counted_memory() { machine.timer_memory_bytes() } else { 0 };
         (machine.memory_bytes() - self.evictable_bytes(machine)).saturating_add(timer_bytes)
+    }
+
+    /// What loading a snapshot of `machine` takes. The estimate alone is up to a third too high for short keys and values, so no
+    /// replica of a full node could be rebuilt by it.
+    fn snapshot_memory_bytes(&self, machine: &dyn Machine) -> u64 {
+        let estimate = self.fixed_memory_bytes(machine);
+        match self.announces_counted_memory() {
+            true => estimate.min(machine.allocated_bytes().saturating_sub(self.evictable_bytes(machine))),
+            false => estimate,
+        }
+    }
+
+    pub(crate) fn announces_counted_memory(&self) -> bool {
+        self.values.store.format_level() >= FormatLevel::COUNTED_MEMORY
     }
 
     fn evictable_bytes(&self, machine: &dyn Machine) -> u64 {
@@ -375,7 +388,7 @@ impl SharedStateMachine {
         }
         let mut state = self.lock_write();
         self.time.resync_to(machine.time_ms());
-        self.record_snapshot(snapshot, self.fixed_memory_bytes(&*machine));
+        self.record_snapshot(snapshot, self.snapshot_memory_bytes(&*machine));
         self.replace_value_files(&*machine, snapshot.value_files());
         assert!(
             state.applied <= meta.last_log_id,
@@ -399,7 +412,7 @@ impl SharedStateMachine {
     fn free_machine_for(&self, snapshot: &SnapshotHandle) {
         let mut state = self.lock_write();
         let freed = std::mem::replace(&mut state.machine, (self.factory)());
-        self.record_snapshot(snapshot, self.fixed_memory_bytes(&*freed).max(snapshot.bytes));
+        self.record_snapshot(snapshot, self.snapshot_memory_bytes(&*freed).max(snapshot.bytes));
         self.replace_value_files(&*state.machine, ValueFiles::new());
         self.is_loading.store(true, Ordering::Release);
         drop(state);

@@ -291,7 +291,6 @@ impl FollowerAdmission {
             false => StateSize { memory_bytes: size.memory_bytes.max(size.disk_bytes), ..size },
         };
         let (held, announced) = (self.shared.size(), sizes.map(|sizes| as_held_here(sizes.snapshot)));
-        let held_bytes = held.memory_bytes;
         let mut admitted = AdmittedSnapshot {
             announced,
             received_bytes: 0,
@@ -301,11 +300,22 @@ impl FollowerAdmission {
                 self.shared.snapshot_size(),
             ])
             .max(if uses_value_files { 1 } else { 100 }),
-            replaced_bytes: self.memory_ceiling.bytes_max(held_bytes).max(held_bytes),
+            replaced_bytes: self.replaced_bytes(held.memory_bytes, sizes),
             reservation: MemoryReservation::new(self.memory().clone()),
         };
         self.admit_snapshot_chunk(&mut admitted, 0)?;
         Ok(admitted)
+    }
+
+    /// The memory that a snapshot may take in place of a machine that is estimated at `held_bytes`. Estimates show whether the data
+    /// has grown. If it has, only what the machine has allocated makes room.
+    fn replaced_bytes(&self, held_bytes: u64, leader: Option<LeaderSizes>) -> u64 {
+        let ceiling = self.memory_ceiling.bytes_max(held_bytes).max(held_bytes);
+        let has_grown = leader.is_some_and(|sizes| sizes.machine.memory_bytes > ceiling);
+        match has_grown && self.shared.announces_counted_memory() {
+            true => ceiling - held_bytes.saturating_sub(self.shared.unevictable_bytes()),
+            false => ceiling,
+        }
     }
 
     /// The sizes that `leader` reports; `None` if its snapshot must be estimated.

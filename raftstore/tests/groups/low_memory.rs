@@ -4,7 +4,7 @@
 use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, eventually, wait_until};
 use bytes::{Buf, Bytes};
 use common::task::SpawnBoxed;
-use proto::{GroupId, NodeId};
+use proto::{FormatLevel, GroupId, NodeId};
 use raftstore::{
     ApplyContext, Group, LoadError, Machine, MachineCopyId, ReadError, ScarceResourceKind, SnapshotChunk,
 };
@@ -47,6 +47,8 @@ struct Memory {
     fails_loads: AtomicBool,
     /// The further bytes of memory that its machines report for each byte of data.
     overhead: AtomicU64,
+    /// Whether they only estimate those, and do not allocate them.
+    overestimates: AtomicBool,
     /// Runs between two chunks of a load.
     on_load: Mutex<Option<Box<dyn Fn() + Send>>>,
 }
@@ -95,6 +97,10 @@ impl Machine for Heap {
 
     fn memory_bytes(&self) -> u64 {
         self.bytes * (1 + self.memory.overhead.load(Relaxed))
+    }
+
+    fn allocated_bytes(&self) -> u64 {
+        if self.memory.overestimates.load(Relaxed) { self.bytes } else { self.memory_bytes() }
     }
 
     fn copy_begin(&mut self) -> MachineCopyId {
@@ -404,6 +410,24 @@ async fn a_snapshot_that_does_not_fit_is_refused() {
     bench.delete_all(FIRST).await;
     bench.catches_up(FIRST).await;
     assert_eq!(bench.loads(), 1);
+    bench.end().await;
+}
+
+/// A follower takes a snapshot that fits, although the estimate of its data does not.
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_counts_as_what_was_allocated() {
+    let bench = Bench::with_short_log(912).await;
+    for (node, memory) in &bench.memories {
+        bench.cluster.node(*node).host.raise_format_level(FormatLevel::COUNTED_MEMORY);
+        memory.overhead.store(1, Relaxed);
+        memory.overestimates.store(true, Relaxed);
+    }
+    bench.cluster.isolate(SMALL);
+    bench.write(FIRST, PUT, 5).await;
+    bench.write(FIRST, OVERWRITE, 12).await;
+    bench.outrun_small_node().await;
+    bench.cluster.connect(SMALL);
+    bench.catches_up(FIRST).await;
     bench.end().await;
 }
 

@@ -86,9 +86,9 @@ impl FormatLevel {
     /// Snapshot transfers that resume after a lost connection.
     pub const SNAPSHOT_RESUMPTION: Self = Self(5);
 
-    /// The size that a leader announces to its followers includes the memory of timers.
+    /// The size that a leader announces to its followers includes timers, and a snapshot's is at most what was allocated.
     #[doc(hidden)]
-    pub const TIMER_MEMORY: Self = Self(5);
+    pub const COUNTED_MEMORY: Self = Self(5);
 
     /// The log entry at which all replicas of a group hash their state.
     pub const VERIFICATION: Self = Self(5);

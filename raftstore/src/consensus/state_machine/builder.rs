@@ -106,7 +106,7 @@ impl SnapshotBuilder {
             if step.remaining == 0 {
                 let end =
                     SnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() };
-                batch.end = Some((end, self.shared.fixed_memory_bytes(&*state.machine)));
+                batch.end = Some((end, self.shared.snapshot_memory_bytes(&*state.machine)));
                 return Some(batch);
             }
             if step.remaining > COPY_LAST_BYTES && !finish {
