@@ -6,6 +6,14 @@ and ZooKeeper. Half of the rounds leave them to expire. Large values, files and 
 
 Prints each node's median memory for each sixth of the run. The first two sixths fill caches. Exits with 1 if a median of the last
 sixth exceeds that of the third by over 5% or 4 MiB, whichever is more, if a node passed its limit, or if 1% of a client's rounds failed.
+At the end it prints the medians of the series that would explain growth, each for the node where it is largest.
+
+The defaults let these reach their bounds within the first two sixths. In a shorter or slower run they look like leaks:
+  the large values                               500 rounds
+  the recent changes for etcd's watches          a 64th of the limit, about 1,000 rounds
+  each shard's history for watches               4,096 events, about 1,000 rounds
+  the log's open segment, and the log's index    a cycle of about 300 rounds
+  records of replaced files, unsealed metrics    ten minutes
 """
 
 from __future__ import annotations
@@ -18,7 +26,7 @@ import socket
 import struct
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from statistics import median
@@ -35,6 +43,29 @@ FAILED_SHARE_MAX = 0.01
 SAMPLE_INTERVAL_S = 5
 TTL_S = 10
 LISTENERS = ("http", "peer", "redis", "etcd", "consul", "zookeeper")
+ETCD_VALUE = base64.b64encode(bytes(4 << 10)).decode()
+# The histories of 256 shards would fill for hours, and a leak per snapshot shows only after many.
+SETTINGS = ("shards=8", f"raft.snapshot_log_bytes_min={16 * MIB}")
+ALLOCATED = "flotilla_memory_allocated_bytes"
+RESIDENT = "RssAnon"
+EXPLAINING_PREFIXES = (
+    "flotilla_memory_unevictable_bytes",
+    "flotilla_value_memory_bytes",
+    "flotilla_value_cold_bytes",
+    "flotilla_request_memory_bytes",
+    "flotilla_log_live_bytes",
+    "flotilla_log_tail_bytes",
+    "flotilla_group_sessions",
+    "flotilla_group_receipt_bytes",
+    "flotilla_space_keys",
+    "flotilla_space_bytes",
+    "flotilla_chunks_stored",
+    "flotilla_watchers",
+    "process_open_fds",
+)
+
+# One node's values by series.
+Sample = dict[str, float]
 
 
 @dataclass
@@ -112,7 +143,7 @@ def churn_etcd(visit: ChurnRound) -> None:
     with visit.connect("etcd") as watcher:
         exchange(watcher, request.encode(), b"created")
         lease = visit.json("etcd", "POST /v3/lease/grant", TTL=TTL_S)["ID"]
-        visit.json("etcd", "POST /v3/kv/put", key=key, value=key, lease=lease)
+        visit.json("etcd", "POST /v3/kv/put", key=key, value=ETCD_VALUE, lease=lease)
         exchange(watcher, b"", key.encode())
     visit.json("etcd", "POST /v3/kv/range", key="AA==", range_end="AA==")
     if visit.cleans_up:
@@ -162,29 +193,50 @@ def run_client(client: Callable[[ChurnRound], None], cluster: harness.Cluster, r
     return failures < rounds * FAILED_SHARE_MAX
 
 
-def measure_period(cluster: harness.Cluster, end: float) -> list[float]:
-    """The medians in MiB: what each node has allocated, and then what the kernel counts for each."""
+def sample_node(cluster: harness.Cluster, node: int) -> Sample:
+    lines = harness.fetch("GET", cluster.url("/metrics", node)).decode().splitlines()
+    pairs = (line.rsplit(" ", 1) for line in lines if line.startswith((ALLOCATED, *EXPLAINING_PREFIXES)))
+    sample = {series: float(value) for series, value in pairs}
+    return {**sample, RESIDENT: cluster.nodes[node].memory_bytes(RESIDENT), "lines of /metrics": len(lines)}
+
+
+def median_sample(samples: Sequence[Sample]) -> Sample:
+    return {series: median(sample.get(series, 0) for sample in samples) for series in samples[-1]}
+
+
+def mebibytes(nodes: list[Sample], *names: str) -> list[float]:
+    return [round(node[series] / MIB, 1) for series in names for node in nodes]
+
+
+def measure_period(cluster: harness.Cluster, end: float) -> list[Sample]:
+    """Each node's medians."""
     samples = []
     while time.monotonic() < end:
-        allocated = [cluster.metric(node, "flotilla_memory_allocated_bytes") for node in cluster.ids]
-        samples.append([*allocated, *cluster.memory_bytes("RssAnon")])
+        samples.append([sample_node(cluster, node) for node in cluster.ids])
         time.sleep(SAMPLE_INTERVAL_S)
-    medians = [round(median(column) / MIB, 1) for column in zip(*samples, strict=True)]
-    print(f"MiB allocated: {medians[: len(cluster.ids)]}, resident: {medians[len(cluster.ids) :]}", flush=True)
+    medians = [median_sample(column) for column in zip(*samples, strict=True)]
+    print(f"MiB allocated: {mebibytes(medians, ALLOCATED)}, resident: {mebibytes(medians, RESIDENT)}", flush=True)
     return medians
+
+
+def print_series(periods: list[list[Sample]]) -> None:
+    for series in sorted({series for node in periods[-1] for series in node}):
+        values = [max(node.get(series, 0) for node in period) for period in periods]
+        if any(values):
+            print(*(f"{value:12,.0f}" for value in values), series)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", help="flotilla")
     parser.add_argument("--minutes", type=float, default=60)
-    parser.add_argument("--rate", type=float, default=3, help="the most rounds per second of each client")
+    parser.add_argument("--rate", type=float, default=2, help="the most rounds per second of each client")
     parser.add_argument("--limit-mib", type=int, default=512, help="each node's memory limit")
     parser.add_argument("--port", type=int, default=17600, help="the first of eighteen ports")
     options = parser.parse_args()
     ports = {listener: options.port + 3 * index for index, listener in enumerate(LISTENERS)}
     with harness.Cluster(options.binary, ports) as cluster, ThreadPoolExecutor(len(CLIENTS)) as pool:
-        cluster.start_nodes([f"memory_bytes_max={options.limit_mib * MIB}"])
+        cluster.start_nodes([f"memory_bytes_max={options.limit_mib * MIB}", *SETTINGS])
         cluster.command("topic", "create", "churn", "retention.ms=60000")
         cluster.command("tree", "set", "etcd", "--retention", "1m")
         began, seconds = time.monotonic(), options.minutes * 60
@@ -192,7 +244,8 @@ def main() -> int:
         periods = [measure_period(cluster, began + seconds * (index + 1) / PERIODS) for index in range(PERIODS)]
         were_served = all(client.result() for client in clients)
         peak_mib = max(cluster.memory_bytes("VmHWM")) / MIB
-    pairs = zip(periods[WARM_UP_PERIODS], periods[-1], strict=True)
+    print_series(periods)
+    pairs = zip(*(mebibytes(periods[index], ALLOCATED, RESIDENT) for index in (WARM_UP_PERIODS, -1)), strict=True)
     is_flat = all(last - first <= max(NOISE_MIB, first * GROWTH_SHARE_MAX) for first, last in pairs)
     print(f"memory {'is flat' if is_flat else 'grows'}; the peak was {peak_mib:.0f} MiB")
     return 0 if were_served and is_flat and peak_mib <= options.limit_mib else 1
