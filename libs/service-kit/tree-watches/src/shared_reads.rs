@@ -10,11 +10,15 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{OnceCell, Semaphore};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// What an entry takes beside its key and its value.
 const ENTRY_OVERHEAD_BYTES: usize = 384;
+
+/// A new read evicts the entries of this age. Most keys name a revision, for which nobody asks again.
+const ENTRY_TTL: Duration = Duration::from_secs(300);
 
 /// So many reads may be in flight on the smallest node, so that a slow one does not stop the others.
 const READS_MIN: usize = 4;
@@ -35,8 +39,8 @@ pub struct SharedReads<V> {
 struct ReadCache<V> {
     /// Each with its bytes.
     cells: BTreeMap<Arc<[u8]>, (ResultCell<V>, usize)>,
-    /// The keys of `cells`, the oldest first.
-    order: VecDeque<Arc<[u8]>>,
+    /// The keys of `cells` and when they expire, the oldest first.
+    order: VecDeque<(Arc<[u8]>, Instant)>,
     bytes: usize,
     bytes_max: usize,
 }
@@ -96,7 +100,7 @@ impl<V> ReadCache<V> {
         let (key, cell) = (Arc::<[u8]>::from(key), ResultCell::<V>::default());
         self.bytes += ENTRY_OVERHEAD_BYTES + key.len();
         self.cells.insert(key.clone(), (cell.clone(), 0));
-        self.order.push_back(key);
+        self.order.push_back((key, Instant::now() + ENTRY_TTL));
         self.evict();
         cell
     }
@@ -111,8 +115,9 @@ impl<V> ReadCache<V> {
     }
 
     fn evict(&mut self) {
-        while self.bytes > self.bytes_max
-            && let Some(key) = self.order.pop_front()
+        let now = Instant::now();
+        while self.order.front().is_some_and(|(_, expiry)| self.bytes > self.bytes_max || *expiry <= now)
+            && let Some((key, _)) = self.order.pop_front()
         {
             self.bytes -=
                 ENTRY_OVERHEAD_BYTES + key.len() + self.cells.remove(&key).map_or(0, |entry| entry.1);
@@ -173,6 +178,16 @@ mod tests {
             fixture.get(key, 0).await.unwrap();
         }
         assert_eq!(fixture.shared.cache.lock().cells.len(), 3);
+    }
+
+    /// Old results go although the cache has room.
+    #[tokio::test(start_paused = true)]
+    async fn old_results_are_evicted() {
+        let fixture = Fixture::new(Vec::new());
+        fixture.get(0, 0).await.unwrap();
+        sleep(ENTRY_TTL).await;
+        fixture.get(1, 0).await.unwrap();
+        assert_eq!(fixture.shared.cache.lock().cells.len(), 1);
     }
 
     /// Overload is waited out. Another error reaches all who waited, and no later caller.
