@@ -20,7 +20,7 @@ const STEP_BYTES_MAX: u64 = 96 << 20;
 /// What data leaves to clients, queues, caches, and the open tables of the log, of snapshots and of verification.
 const RESERVE_STEPS: u64 = 4;
 
-/// What a process takes without data or clients.
+/// The least overhead of a full node: its open tables, the tail of its log, and the allocator's partly used pages.
 const OVERHEAD_BYTES_MIN: u64 = 32 << 20;
 
 /// A node's memory at one moment, in bytes.
@@ -50,7 +50,7 @@ impl MemorySample {
     /// The most that may be unevictable. The allocator's partly used pages grow with the data, so their part has no cap.
     pub(super) fn share_bytes(&self) -> u64 {
         let limit = self.smallest.limit;
-        let overhead = (limit / STEPS / 2).max(OVERHEAD_BYTES_MIN);
+        let overhead = (limit / STEPS + self.step()).max(OVERHEAD_BYTES_MIN);
         limit.saturating_sub(RESERVE_STEPS * self.step() + overhead).max(limit / 4)
     }
 
@@ -77,12 +77,12 @@ impl MemorySample {
         self.room_bytes() < self.step() * if was_low { 3 } else { 2 }
     }
 
-    /// The most that values may take. They have left when the node warns, and a third of their room stays with requests and the page cache.
+    /// The most that values may take. They have left a step before the node is full, and a third of their room stays with requests and the page cache.
     pub(super) fn value_bytes_max(&self) -> u64 {
         let braked = self.kernel_allowance(self.value_bytes, RESERVE_STEPS * self.kernel_step());
         // Without a floor every write would wait for eviction. But a few values can keep many of the allocator's pages.
         let floor = if self.bytes_until_brake() > self.margin() { self.margin() } else { 0 };
-        (self.unused_share_bytes().saturating_sub(2 * self.step()) / 3 * 2).min(braked).max(floor)
+        (self.unused_share_bytes().saturating_sub(self.step()) / 3 * 2).min(braked).max(floor)
     }
 
     /// The memory that requests must fit into.
@@ -159,7 +159,7 @@ mod tests {
     fn the_share_follows_the_limit() {
         let shares =
             [64, 128, 192, 512, 2_048, 65_536].map(|limit| sample(limit, 0, 0, 0).share_bytes() >> 20);
-        assert_eq!(shares, [16, 64, 112, 352, 1_600, 63_104]);
+        assert_eq!(shares, [16, 64, 112, 320, 1_440, 60_960]);
     }
 
     /// A node warns and then refuses, and deletes make room although the allocator keeps their pages.
@@ -184,14 +184,14 @@ mod tests {
     /// Readers that take all their room stop neither writers nor new clients.
     #[test]
     fn readers_stop_nobody() {
-        let busy = MemorySample { request_bytes: 90 << 20, ..sample(512, 470, 320, 0) };
+        let busy = MemorySample { request_bytes: 90 << 20, ..sample(512, 470, 300, 0) };
         assert!(!busy.is_full(true) && !busy.refuses_clients());
     }
 
     /// A full node takes clients, but not up to its limit, and values give way to them.
     #[test]
     fn clients_stop_before_the_limit() {
-        let refusals = [(450, 352, 0), (464, 352, 0), (470, 0, 99), (496, 0, 99)]
+        let refusals = [(450, 320, 0), (464, 320, 0), (470, 0, 99), (496, 0, 99)]
             .map(|(taken, keys, values)| sample(512, taken, keys, values).refuses_clients());
         assert_eq!(refusals, [false, true, false, true]);
         assert!(!sample(512, 464, 150, 0).is_full(false));
@@ -204,7 +204,8 @@ mod tests {
             for (source, divisor) in [(LimitSource::Container, 1), (LimitSource::Machine, 4)] {
                 let taken = limit - (limit / 4).min(512) / divisor - 1;
                 let system = if source == LimitSource::Machine { 64 } else { 0 };
-                let mut filled = sample(limit, taken, taken - system - 32 - limit / 32, 0);
+                // With short keys, the kernel's figure grows a fifth faster than the count.
+                let mut filled = sample(limit, taken, (taken - system - 16) * 5 / 6, 0);
                 (filled.smallest.source, filled.kernel.source) = (source, source);
                 assert!(!filled.is_full(false) && filled.follower_room_bytes() > 0, "{filled:?}");
             }
@@ -224,8 +225,8 @@ mod tests {
     fn requests_have_their_share() {
         let samples = [
             sample(512, 240, 0, 192),
-            sample(512, 400, 352, 0),
-            MemorySample { deletion_bytes: 100 << 20, ..sample(512, 240, 352, 0) },
+            sample(512, 400, 320, 0),
+            MemorySample { deletion_bytes: 100 << 20, ..sample(512, 240, 320, 0) },
             MemorySample { request_bytes: 50 << 20, ..sample(512, 470, 0, 0) },
         ];
         assert_eq!(samples.map(|sample| sample.request_room_bytes() >> 20), [240, 80, 228, 60]);
