@@ -79,8 +79,9 @@ impl LeaderTransferHandler {
             matches!(reply, Ok(_) | Err(CallError::Refused(_))).then(|| sent.elapsed())
         };
         let (host, timeout) = (&self.host, self.probe_timeout());
-        let call = host.call_urgently((peer, ""), Vec::new, LEADERSHIP_SERVICE, body.clone(), timeout);
-        let passing = host.call_on_heartbeat_lane(peer, LEADERSHIP_SERVICE, body, timeout);
+        let call = host.call_urgently((peer, ""), Vec::new, LEADERSHIP_SERVICE, body, timeout);
+        // A refusal will do. A valid probe would tell `peer` that calls reach it.
+        let passing = host.call_on_heartbeat_lane(peer, LEADERSHIP_SERVICE, Bytes::new(), timeout);
         let (call, passing) = join(async { timed(call.await) }, async { timed(passing.await) }).await;
         call.map(|time| time.min(passing.unwrap_or(time)))
     }
