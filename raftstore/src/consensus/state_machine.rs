@@ -43,6 +43,23 @@ pub(crate) struct StateSize {
     pub(crate) disk_bytes: u64,
 }
 
+/// What a snapshot takes once it is loaded, by both measures: the level may rise after it was made.
+#[derive(Clone, Copy, Debug, Default)]
+struct SnapshotMemory {
+    estimated_bytes: u64,
+    /// See [`FormatLevel::COUNTED_MEMORY`].
+    counted_bytes: u64,
+}
+
+impl SnapshotMemory {
+    fn at_least(self, bytes: u64) -> Self {
+        Self {
+            estimated_bytes: self.estimated_bytes.max(bytes),
+            counted_bytes: self.counted_bytes.max(bytes),
+        }
+    }
+}
+
 struct StateMachineState {
     /// Empty while a snapshot is loaded.
     machine: Box<dyn Machine>,
@@ -64,8 +81,8 @@ pub(crate) struct SharedStateMachine {
     splitter: Option<ChunkSplitter>,
     /// Whether the machine was freed for a snapshot. Changes only under the write lock; stays set if the load fails.
     is_loading: AtomicBool,
-    /// The size of the current snapshot; an estimate while that is loaded.
-    snapshot_size: Mutex<StateSize>,
+    /// The memory and the disk space of the current snapshot; an estimate while that is loaded.
+    snapshot_size: Mutex<(SnapshotMemory, u64)>,
     /// The part of that which is in its own tables.
     snapshot_table_bytes: AtomicU64,
     /// The index up to which the machine may be read; 0 before the first entry. Follows `state.applied`.
@@ -259,11 +276,12 @@ impl SharedStateMachine {
 
     /// What loading a snapshot of `machine` takes. The estimate alone is up to a third too high for short keys and values, so no
     /// replica of a full node could be rebuilt by it.
-    fn snapshot_memory_bytes(&self, machine: &dyn Machine) -> u64 {
-        let estimate = self.fixed_memory_bytes(machine);
-        match self.announces_counted_memory() {
-            true => estimate.min(machine.allocated_bytes().saturating_sub(self.evictable_bytes(machine))),
-            false => estimate,
+    fn snapshot_memory(&self, machine: &dyn Machine) -> SnapshotMemory {
+        let (estimated, evictable) = (machine.memory_bytes(), self.evictable_bytes(machine));
+        let counted = estimated.saturating_add(machine.timer_memory_bytes()).min(machine.allocated_bytes());
+        SnapshotMemory {
+            estimated_bytes: estimated - evictable,
+            counted_bytes: counted.saturating_sub(evictable),
         }
     }
 
@@ -287,12 +305,15 @@ impl SharedStateMachine {
 
     /// The size of the current snapshot.
     pub(crate) fn snapshot_size(&self) -> StateSize {
-        *lock_mutex(&self.snapshot_size)
+        let (memory, disk_bytes) = *lock_mutex(&self.snapshot_size);
+        let memory_bytes =
+            if self.announces_counted_memory() { memory.counted_bytes } else { memory.estimated_bytes };
+        StateSize { memory_bytes, disk_bytes }
     }
 
-    fn record_snapshot(&self, snapshot: &SnapshotHandle, memory_bytes: u64) {
+    fn record_snapshot(&self, snapshot: &SnapshotHandle, memory: SnapshotMemory) {
         let disk_bytes = snapshot.bytes + snapshot.manifest().value_file_bytes;
-        *lock_mutex(&self.snapshot_size) = StateSize { memory_bytes, disk_bytes };
+        *lock_mutex(&self.snapshot_size) = (memory, disk_bytes);
         self.snapshot_table_bytes.store(snapshot.bytes, Ordering::Relaxed);
     }
 
@@ -382,13 +403,14 @@ impl SharedStateMachine {
                 false => snapshot.report_damage(error.to_string()).into(),
             })?;
             chunks = next?;
-            self.record_snapshot(snapshot, self.snapshot_size().memory_bytes.max(machine.allocated_bytes()));
+            let (expected, _) = *lock_mutex(&self.snapshot_size);
+            self.record_snapshot(snapshot, expected.at_least(machine.allocated_bytes()));
             // The values of other groups give way.
             self.values.store.memory.wait_for_room().await;
         }
         let mut state = self.lock_write();
         self.time.resync_to(machine.time_ms());
-        self.record_snapshot(snapshot, self.snapshot_memory_bytes(&*machine));
+        self.record_snapshot(snapshot, self.snapshot_memory(&*machine));
         self.replace_value_files(&*machine, snapshot.value_files());
         assert!(
             state.applied <= meta.last_log_id,
@@ -412,7 +434,7 @@ impl SharedStateMachine {
     fn free_machine_for(&self, snapshot: &SnapshotHandle) {
         let mut state = self.lock_write();
         let freed = std::mem::replace(&mut state.machine, (self.factory)());
-        self.record_snapshot(snapshot, self.snapshot_memory_bytes(&*freed).max(snapshot.bytes));
+        self.record_snapshot(snapshot, self.snapshot_memory(&*freed).at_least(snapshot.bytes));
         self.replace_value_files(&*state.machine, ValueFiles::new());
         self.is_loading.store(true, Ordering::Release);
         drop(state);

@@ -1,6 +1,6 @@
 //! Copies a running machine into a snapshot. A tiered machine's values go to its files, unless they are there already.
 
-use super::SharedStateMachine;
+use super::{SharedStateMachine, SnapshotMemory};
 use crate::capacity::flow_control::LogFlowControl;
 use crate::consensus::snapshot_rate_limit::SnapshotRateLimiter;
 use crate::error::StorageError;
@@ -61,7 +61,7 @@ struct SnapshotCopyBatch {
     /// About how much is still to be copied.
     remaining: u64,
     /// The log position at which the copy is exact and the machine's memory there, once nothing remains.
-    end: Option<(SnapshotMeta, u64)>,
+    end: Option<(SnapshotMeta, SnapshotMemory)>,
     /// The bytes that this replica had applied by then.
     applied_bytes: u64,
 }
@@ -106,7 +106,7 @@ impl SnapshotBuilder {
             if step.remaining == 0 {
                 let end =
                     SnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() };
-                batch.end = Some((end, self.shared.snapshot_memory_bytes(&*state.machine)));
+                batch.end = Some((end, self.shared.snapshot_memory(&*state.machine)));
                 return Some(batch);
             }
             if step.remaining > COPY_LAST_BYTES && !finish {
@@ -219,7 +219,7 @@ impl SnapshotBuilder {
             0,
         );
         let (applied_before, waited_before) = (self.shared.applied_bytes(), self.flow.total_wait_time());
-        let (meta, memory_bytes, covered_bytes) = loop {
+        let (meta, memory, covered_bytes) = loop {
             let outrun = began_with.is_some_and(|bytes: u64| copied > bytes.saturating_mul(COPY_ROUNDS_MAX));
             let Some(step) = self.copy_next_batch(&copy, outrun) else { return Ok(None) };
             if only_at.is_some_and(|only_at| self.shared.lock_read().applied != Some(only_at)) {
@@ -235,8 +235,8 @@ impl SnapshotBuilder {
                 flow.update_data_size(self.shared.data_bytes());
             }
             flow.record_copied(copied - before, step.remaining);
-            if let Some((meta, memory_bytes)) = step.end {
-                break (meta, memory_bytes, step.applied_bytes);
+            if let Some((meta, memory)) = step.end {
+                break (meta, memory, step.applied_bytes);
             }
             let log_bytes = self.shared.applied_bytes() - applied_before;
             let (now, awaited) = (Instant::now(), self.flow.should_block_writers());
@@ -254,7 +254,7 @@ impl SnapshotBuilder {
         if let Some(kept_from) = kept_from {
             self.shared.values.lock_files().release_unreferenced(&snapshot.value_files(), kept_from);
         }
-        self.shared.record_snapshot(&snapshot, memory_bytes);
+        self.shared.record_snapshot(&snapshot, memory);
         drop(flow);
         self.shared.covered_bytes.fetch_max(covered_bytes, Ordering::Relaxed);
         let took_ms = started.elapsed().as_millis();
