@@ -275,25 +275,25 @@ async fn accept_loop(
             (listener.accept().await, room)
         };
         let (accepted, room) = tokio::select! {
-                    biased;
-                    () = wait_for_shutdown(&mut stop) => {
-                        visit.server.suspension.disable_detection();
-                        return connections;
-                    }
-                    _ = pace.tick() => {
-                        if visit.server.suspension.tick_and_detect() {
-                            tracing::warn!("the process was paused: closing connections opened before the pause");
-                            visit.slots.evict_all();
-        visit.reserved_slots.evict_all();
-                        }
-                        continue;
-                    }
-                    Some(ended) = connections.join_next() => {
-                        reap_ended_task(Some(ended));
-                        continue;
-                    }
-                    arrival = arrival => arrival,
-                };
+            biased;
+            () = wait_for_shutdown(&mut stop) => {
+                visit.server.suspension.disable_detection();
+                return connections;
+            }
+            _ = pace.tick() => {
+                if visit.server.suspension.tick_and_detect() {
+                    tracing::warn!("the process was paused: closing connections opened before the pause");
+                    visit.slots.evict_all();
+                    visit.reserved_slots.evict_all();
+                }
+                continue;
+            }
+            Some(ended) = connections.join_next() => {
+                reap_ended_task(Some(ended));
+                continue;
+            }
+            arrival = arrival => arrival,
+        };
         match accepted {
             Ok((stream, peer)) => {
                 tracing::trace!("accepted {peer}");
