@@ -7,7 +7,7 @@ use proto::{Code, Error};
 use service_host::{Caller, Host, MemoryClass, Problem};
 use service_metrics_definitions::BlockingWorkPermit;
 use service_metrics_scrape::DecodeError;
-use service_series::{AppendReport, MemoryMeter, SeriesStore};
+use service_series::{AppendReport, MemoryMeter, OverflowLane, SeriesStore};
 use tokio::sync::Semaphore;
 
 /// One permit for each request that is decoded at once.
@@ -44,7 +44,7 @@ pub(crate) async fn decode_request<T: Send + 'static>(
     Ok((now_ms, decoded))
 }
 
-/// Completes once the valid samples are durable.
+/// Completes once the valid samples are durable. A full cluster fails it, although alert rules may see them for some minutes.
 pub(crate) async fn append_pushed(
     host: &Host,
     (caller, sender): (&Caller, &str),
@@ -53,7 +53,7 @@ pub(crate) async fn append_pushed(
 ) -> Result<AppendReport, Problem> {
     let store = SeriesStore::of(host);
     pushed.batch.set_add_only(caller.is_add_only());
-    let appending = store.append(sender, now_ms, pushed.batch);
+    let appending = store.append(sender, now_ms, pushed.batch.with_overflow(OverflowLane::Pushed));
     // Only the payloads are left.
     let mut reservation = MemoryMeter::detach(pushed.charge);
     reservation.shrink_to(reservation.units() / 2);

@@ -1,6 +1,6 @@
 //! Alert rules and `flotilla metrics` on three nodes that require tokens, with a webhook receiver of the test's own.
 
-use crate::support::{Reply, RunExt, SecuredCluster, TcpServer, until, until_some};
+use crate::support::{Reply, RunExt, SecuredCluster, TcpServer, one_node, until, until_some};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -129,6 +129,29 @@ async fn alerts_fire_on_full_disks() {
     // Senders get a minute to return.
     let resolved = async || (cluster.events("pages").await == ["firing ", "resolved "]).then_some(());
     test_support::eventually_within(Duration::from_secs(180), "the alert resolves", resolved).await;
+}
+
+/// With its memory full, a node refuses a push, and yet the alert on its sample begins and is delivered.
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_pushes_raise_alerts_with_full_memory() {
+    let mut cluster = AlertCluster::with_receiver(SecuredCluster::start(one_node()).await).await;
+    cluster.receiver.is_open.store(true, Ordering::SeqCst);
+    let rule = format!("load --max 4 --interval 1s --topic pages --webhook {}/secret", cluster.receiver_url);
+    cluster.command(&format!("alert add busy {rule}"), 0).await;
+    cluster.import("load 1").await;
+
+    let node = cluster.nodes.cluster.node(1);
+    node.kill().await;
+    node.set("memory_bytes_max=4194304");
+    node.start();
+    for (line, body) in [("PUT /v1/kv/new", "data"), ("POST /v1/metrics/import", "load{host=\"a\"} 7\n")] {
+        until_some("the node refuses new data", async || {
+            (cluster.nodes.api(1).try_send(line, body).await?.status == 507).then_some(())
+        })
+        .await;
+    }
+    until("the webhook is called", async || !cluster.receiver.accepted.lock().unwrap().is_empty()).await;
+    cluster.until_topic_has("pages", &["firing a"]).await;
 }
 
 async fn bad_rules_are_refused(cluster: &AlertCluster) {

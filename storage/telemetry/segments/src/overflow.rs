@@ -47,6 +47,8 @@ pub enum OverflowLane {
     Rules,
     /// Scrapes, and other senders that cannot resend.
     Collected,
+    /// Senders that get the error, and may resend.
+    Pushed,
 }
 
 /// The value of the key `state/overflow`.

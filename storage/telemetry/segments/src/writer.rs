@@ -125,8 +125,10 @@ impl AppendQueue {
             }
             self.state.lock().continue_request(&result);
             for queued in group {
-                // The error of a shortage is final, so that retries do not crowd newer payloads out of a lane.
-                let reply = queued.lane.and(shortage.clone()).map_or_else(|| result.clone(), Err);
+                // The error of a shortage is final, so that retries do not crowd newer payloads out of a lane. But a
+                // sender that keeps its own data must go on trying.
+                let lane = queued.lane.filter(|lane| *lane != OverflowLane::Pushed);
+                let reply = lane.and(shortage.clone()).map_or_else(|| result.clone(), Err);
                 // A caller that has gone needs no reply.
                 drop(queued.reply.send(reply));
             }

@@ -201,12 +201,16 @@ impl SeriesReader {
             head.series.iter().filter(|series| is_match(series.labels.key())).try_for_each(&mut visit)?;
             entries = head.missing_entries(entries);
         }
-        for entry in entries.iter().chain(self.overflow.iter()) {
+        for (index, entry) in entries.iter().chain(self.overflow.iter()).enumerate() {
             let (mut decoded, mut charge) =
                 (UnsealedSeries::default(), self.meter.charge(2 * entry.payload_bytes)?);
             decoded.add_entry(entry, is_match, |time_ms| times.contains(&time_ms))?;
             charge.resize(decoded.memory_bytes)?;
-            decoded.series.iter().try_for_each(&mut visit)?;
+            for row in &mut decoded.series {
+                // A refused sample must not hide an acknowledged one with the same time.
+                row.is_add_only |= index >= entries.len();
+                visit(row)?;
+            }
         }
         Ok(())
     }
