@@ -38,13 +38,12 @@ impl NodeResources {
         }
     }
 
-    /// A port gets a quarter of the memory, and three quarters of the clients' descriptors. It keeps a larger `declared` limit as far
-    /// as that fits into two thirds of the memory.
+    /// A port gets a quarter of the memory, and three quarters of the clients' descriptors. It keeps a larger `declared` limit:
+    /// connections may take less than assumed, and a node that is short of memory refuses clients anyway.
     fn connections_max(self, declared: usize, connection_bytes: u64) -> usize {
-        let fitting = |bytes: u64| (bytes / connection_bytes).clamp(1, DEFAULT_MAX) as usize;
+        let fitting = (self.memory_bytes / 4 / connection_bytes).min(DEFAULT_MAX) as usize;
         let descriptors = (self.files - descriptor_reserve(self.files)) / 4 * 3;
-        let share = fitting(self.memory_bytes / 4).min(descriptors);
-        share.max(declared.min(fitting(self.memory_bytes / 3 * 2)))
+        fitting.min(descriptors).max(declared)
     }
 }
 
@@ -52,14 +51,14 @@ impl NodeResources {
 mod tests {
     use super::*;
 
-    /// Defaults grow with memory and open files, and fall below the declared ones only where those exceed the memory.
+    /// Defaults grow with memory and open files, and never fall below the declared ones.
     #[test]
     fn defaults_follow_the_machine() {
         for (memory_mib, files, wanted) in [
             (512_u64, 1 << 20, [4_096, 10_000]),
             (512, 8_192, [3_072, 10_000]),
             (512, 1_024, [1_024, 10_000]),
-            (192, 1 << 20, [1_536, 4_096]),
+            (192, 1 << 20, [1_536, 10_000]),
             (1 << 20, usize::MAX, [65_536, 65_536]),
         ] {
             let node = NodeResources { memory_bytes: memory_mib << 20, files };
