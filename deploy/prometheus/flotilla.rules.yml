@@ -164,8 +164,9 @@ groups:
           summary: Node {{ $labels.instance }} is close to its limit of open files and connections
           description: Raise the hard limit (LimitNOFILE= of its unit, ulimit -Hn), and restart the node.
 
+      # Scanners try host names at any public port.
       - alert: FlotillaRefusesClients
-        expr: increase(flotilla_refusals_total[5m]) > 0
+        expr: increase(flotilla_refusals_total{kind!="host name"}[5m]) > 0
         for: 10m
         labels: { severity: warning }
         annotations:

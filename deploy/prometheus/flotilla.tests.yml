@@ -108,6 +108,7 @@ tests:
     input_series:
       - { series: 'flotilla_refusals_total{instance="n1",kind="connection"}', values: 0+1x20 }
       - { series: 'flotilla_refusals_total{instance="n2",kind="connection"}', values: 0+0x15 9+0x4 }
+      - { series: 'flotilla_refusals_total{instance="n3",kind="host name"}', values: 0+1x20 }
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertname="FlotillaRefusesClients",alertstate="firing"})
         eval_time: 18m

@@ -37,11 +37,16 @@ pub(crate) async fn serve_connection(
             },
             Err(refusal) => break (refusal.status, refusal.why.to_owned(), false),
         };
-        let plan =
-            match RoutedRequest::new(&balancer.routing_table(), caller, &request, &mut responder.traffic) {
-                Ok(plan) => plan,
-                Err(refusal) => break (refusal.status, refusal.why.to_owned(), request.method == "HEAD"),
-            };
+        let plan = match RoutedRequest::new(
+            &balancer.routing_table(),
+            balancer.host.refusals(),
+            caller,
+            &request,
+            &mut responder.traffic,
+        ) {
+            Ok(plan) => plan,
+            Err(refusal) => break (refusal.status, refusal.why.to_owned(), request.method == "HEAD"),
+        };
         (responder.inner.client, since) = ((&request).into(), None);
         reader.take(end);
         let mut source = Http1BodyReader::new(&mut reader, plan.request.framing);

@@ -133,7 +133,7 @@ fn route_request<'a>(
     let (text, mut headers) = (http2_head::to_http1(head, has_ended)?, Vec::new());
     let read = service_http1::Request::read_as_proxy(&text, &mut headers)?;
     let (request, _) = read.expect("the head was written to its end");
-    RoutedRequest::new(&balancer.routing_table(), caller, &request, traffic)
+    RoutedRequest::new(&balancer.routing_table(), balancer.host.refusals(), caller, &request, traffic)
 }
 
 struct Http2Responder {

@@ -5,6 +5,7 @@ use crate::client_info::ClientInfo;
 use crate::config::AffinityKey;
 use crate::route_traffic::RouteTraffic;
 use crate::table::{CompiledRoute, RoutingTable};
+use service_host::{Refusal, RefusalKind, RefusalLog};
 use service_http1::proxy::{ExchangeError, ProxyOptions, ProxyRequest, Responder, ResponseForwarder};
 use service_http1::{FORWARDED_FOR, Framing, HttpRejection, Request, split_header_list};
 use service_recipes::stable_hash;
@@ -12,6 +13,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+
+const NO_ROUTE: Refusal<'static> = Refusal {
+    kind: RefusalKind::HostName,
+    source: "balancer",
+    reason: "no route matches a request's host and path",
+    remedy: "if the name is yours, add a route for it",
+};
 
 /// A routed request.
 pub(crate) struct RoutedRequest<'a> {
@@ -35,6 +43,7 @@ impl<'a> RoutedRequest<'a> {
     /// route's counters, also if the limit rejects the request.
     pub(crate) fn new(
         table: &RoutingTable,
+        refusals: &RefusalLog,
         caller: &'a ClientInfo,
         request: &Request<'_, '_>,
         traffic: &mut Option<Arc<RouteTraffic>>,
@@ -45,7 +54,10 @@ impl<'a> RoutedRequest<'a> {
         }
         let target = request.origin_form();
         let route = table.find_route(request.host, &target).cloned();
-        let route = route.ok_or(HttpRejection { status: 404, why: "no route matches this host and path" })?;
+        let Some(route) = route else {
+            refusals.record(NO_ROUTE, &format_args!("{}: {}", caller.peer, request.host));
+            return Err(HttpRejection { status: 404, why: "no route matches this host and path" });
+        };
         *traffic = Some(route.traffic.clone());
         let behind = caller.forwarded_client(request.headers_of(FORWARDED_FOR));
         let address = behind.unwrap_or(caller.address);

@@ -57,11 +57,13 @@ pub(crate) async fn serve_connection(
     let holder = connection.holder().clone();
     let response_account =
         broker.host.memory().account("kafka responses", MemoryClass::Read).with_holder(&holder);
+    let oversized = connection.oversized_message_recorder();
     let (input, output) = tokio::io::split(connection);
     let (frame_sender, frames) = mpsc::channel(READ_AHEAD_MAX);
     let (responses, response_receiver) = mpsc::channel(PIPELINE_DEPTH_MAX);
     let (close_input, input_open) = watch::channel(());
-    let reader = FrameReader::new(input, (budget, holder.clone()), frame_bytes_max);
+    let mut reader = FrameReader::new(input, (budget, holder.clone()), frame_bytes_max);
+    reader.oversized = oversized;
     let (sasl, pipeline) = Default::default();
     let pause_count = broker.host.pause_count();
     let session = ClientSession {

@@ -147,7 +147,12 @@ impl RedisConnection {
             match self.reader.next_command(is_known) {
                 Ok(Some(command)) => self.commands.push_back(command),
                 Ok(None) => break,
-                Err(error) => self.protocol_error = Some(error),
+                Err(error) => {
+                    if self.reader.is_oversized() {
+                        self.socket.record_oversized_message();
+                    }
+                    self.protocol_error = Some(error);
+                }
             }
         }
     }

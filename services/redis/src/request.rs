@@ -108,6 +108,11 @@ impl CommandParser {
         &mut self.received
     }
 
+    /// Whether the current command has exceeded `message_bytes_max`.
+    pub(crate) fn is_oversized(&self) -> bool {
+        self.bytes > self.bytes_max
+    }
+
     /// Parses the next command, name first; `None` if it is incomplete. `is_known` selects the higher limits of an
     /// authenticated client.
     pub(crate) fn next_command(&mut self, is_known: bool) -> Result<Option<Vec<Bytes>>, RespProtocolError> {

@@ -122,7 +122,7 @@ pub(crate) async fn run_builtin_worker(host: Host, shared: Arc<SchedulerNodeStat
     let config =
         WorkerConfig { name: format!("{}-schedule", host.node()), slots: SLOTS, folder: PathBuf::new() };
     let hands: Vec<Arc<dyn TaskExecutor>> = vec![
-        Arc::new(HttpRequestExecutor::new()?),
+        Arc::new(HttpRequestExecutor::new(host.refusals())?),
         Arc::new(PublishExecutor),
         Arc::new(MapReduceJobExecutor),
     ];

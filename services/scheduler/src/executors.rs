@@ -6,7 +6,7 @@ use crate::schedule::{HttpTarget, MessageTarget};
 use futures_util::future::BoxFuture;
 use reqwest::Method;
 use serde_json::{Value, json};
-use service_host::{Failure, root_cause};
+use service_host::{Failure, RefusalLog, record_server_certificate_error, root_cause};
 use service_mapreduce_engine::{Job, JobStatus, MapReduceClient, PhaseProgress};
 use service_recipes::stable_hash;
 use service_work_engine::{
@@ -23,7 +23,10 @@ const RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 /// Sends HTTP requests.
 #[derive(Clone, Debug)]
-pub(crate) struct HttpRequestExecutor(reqwest::Client);
+pub(crate) struct HttpRequestExecutor {
+    http: reqwest::Client,
+    refusals: RefusalLog,
+}
 
 /// Publishes messages.
 #[derive(Clone, Copy, Debug)]
@@ -38,8 +41,8 @@ pub(crate) const WAITERS_MAX: u32 = 100;
 pub(crate) struct MapReduceJobExecutor;
 
 impl HttpRequestExecutor {
-    pub(crate) fn new() -> Result<Self, Failure> {
-        Ok(Self(service_host::external_http_client().build()?))
+    pub(crate) fn new(refusals: &RefusalLog) -> Result<Self, Failure> {
+        Ok(Self { http: service_host::external_http_client().build()?, refusals: refusals.clone() })
     }
 }
 
@@ -57,13 +60,13 @@ impl TaskExecutor for HttpRequestExecutor {
     }
 
     fn work(&self, turn: AttemptContext) -> BoxFuture<'static, Result<Value, AttemptError>> {
-        let http = self.0.clone();
+        let executor = self.clone();
         Box::pin(async move {
             let request: HttpTarget = parse_task_params(&turn)?;
             let time_limit = turn.order().time_max_ms.map_or(REQUEST_TIMEOUT, Duration::from_millis);
             tokio::select! {
                 biased;
-                answered = send_request(&http, &request, &turn) => answered,
+                answered = send_request(&executor, &request, &turn) => answered,
                 () = wait_for_time_limit(time_limit) => {
                     Err(AttemptError::Again(FailureCause::timeout_reason(&format!("no answer in {time_limit:?}"))))
                 }
@@ -74,7 +77,7 @@ impl TaskExecutor for HttpRequestExecutor {
 }
 
 async fn send_request(
-    http: &reqwest::Client,
+    HttpRequestExecutor { http, refusals }: &HttpRequestExecutor,
     request: &HttpTarget,
     turn: &AttemptContext,
 ) -> Result<Value, AttemptError> {
@@ -92,7 +95,11 @@ async fn send_request(
     }
     let failed =
         |error: reqwest::Error| AttemptError::Again(format!("{method} {url}: {}", root_cause(&error)));
-    let mut answer = builder.send().await.map_err(failed)?;
+    let record = |error: &reqwest::Error| {
+        let server = error.url().and_then(reqwest::Url::host_str).unwrap_or_default();
+        record_server_certificate_error(refusals, "scheduled requests", server, error);
+    };
+    let mut answer = builder.send().await.inspect_err(record).map_err(failed)?;
     let status = answer.status();
     let mut response_body = Vec::new();
     while response_body.len() <= RESPONSE_BYTES_MAX

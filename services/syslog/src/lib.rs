@@ -108,8 +108,11 @@ async fn serve_connection(host: Host, mut connection: Connection) -> Result<(), 
     let (store, sender) =
         (LineStore::of(&host), sender_name(&connection.caller(), Some(connection.peer().ip())));
     let message_bytes_max = connection.message_bytes_max().min(LINE_BYTES_MAX);
-    let metrics =
-        SessionMetrics { plain: host.operation_metrics("line"), relp: host.operation_metrics("relp") };
+    let metrics = SessionMetrics {
+        plain: host.operation_metrics("line"),
+        relp: host.operation_metrics("relp"),
+        oversized: connection.oversized_message_recorder(),
+    };
     let memory = SessionMemory::new(host.memory(), connection.holder());
     TcpSession::new(connection, &store, &sender, message_bytes_max, metrics, memory)
         .serve(host.stopping(), host.cut_off())

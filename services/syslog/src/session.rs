@@ -15,7 +15,7 @@ use crate::relp::SERVER_CLOSE;
 use crate::sink::LineSink;
 use futures_util::FutureExt;
 use futures_util::future::{Fuse, FusedFuture};
-use service_host::{BatchCounts, Failure, OperationMetrics};
+use service_host::{BatchCounts, Failure, OperationMetrics, OversizedMessageRecorder};
 use std::pin::pin;
 use std::time::Duration;
 use std::{io, mem};
@@ -40,6 +40,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) struct SessionMetrics {
     pub(crate) plain: OperationMetrics,
     pub(crate) relp: OperationMetrics,
+    pub(crate) oversized: OversizedMessageRecorder,
 }
 
 pub(crate) struct TcpSession<'a, S, K: LineSink> {
@@ -144,6 +145,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
         self.decoder.decode(&mut self.input, self.state, &mut self.pending, |reason| {
             self.sink.count_dropped(self.sender, reason, 1);
             dropped += 1;
+            if reason == "too_long" {
+                self.metrics.oversized.record();
+            }
         });
         self.record_lines(dropped, true, None);
     }

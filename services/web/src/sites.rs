@@ -15,7 +15,7 @@ use client::{Client, Error, Record};
 use common::btree::CollectBTree;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use service_host::{Failure, Host, PermissionTarget};
+use service_host::{Failure, Host, PermissionTarget, Refusal, RefusalKind, RefusalLog};
 use service_http1::strip_port;
 use service_recipes::Mirror;
 use std::collections::{BTreeMap, HashMap};
@@ -101,7 +101,15 @@ pub(crate) struct SiteCache {
     sites: RwLock<Arc<HashMap<String, ServedHost>>>,
     /// Why the current version of each of these hosts is not served.
     load_failures: RwLock<BTreeMap<String, String>>,
+    refusals: RefusalLog,
 }
+
+const NO_SITE: Refusal<'static> = Refusal {
+    kind: RefusalKind::HostName,
+    source: "web",
+    reason: "a request's host has no site",
+    remedy: "if the name is yours, publish a site for it",
+};
 
 /// Decodes a host's record and its version.
 pub(crate) fn decode_site_record(record: &Record) -> Option<(u64, SiteRecord)> {
@@ -118,6 +126,7 @@ impl SiteCache {
             published: Mirror::new(decode_site_record),
             sites: RwLock::default(),
             load_failures: RwLock::default(),
+            refusals: host.refusals().clone(),
         }
     }
 
@@ -244,6 +253,7 @@ impl SiteCache {
         let sites = self.sites.read().clone();
         let named = sites.get(strip_port(visitor.request.host)).or_else(|| sites.get(&*visitor.host));
         let Some(ServedHost { site, traffic, .. }) = named.or_else(|| sites.get(ANY)) else {
+            self.refusals.record(NO_SITE, &visitor.request.host);
             return SiteResolution::Decided(ResponseSource::StatusOnly(404).into());
         };
         match &site.content {

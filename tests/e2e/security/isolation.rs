@@ -173,6 +173,21 @@ async fn a_full_listener_is_logged() {
     .await;
 }
 
+/// An oversized command is shown with its setting, and does not make `doctor` fail.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_oversized_command_is_a_warning() {
+    let (cluster, ports) = start_redis(one_node()).await;
+    let _listening = RedisConnection::open(&ports.address(0)).await;
+    let mut stream = TcpStream::connect(ports.address(0)).await.expect("the node listens");
+    stream.write_all(b"*1\r\n$99999999\r\n").await.expect("it reads");
+    until("doctor warns", async || {
+        let text = cluster.cli().run("doctor").await.text();
+        text.lines().any(|it| it.starts_with("warning") && it.contains("redis: a message is too long"))
+            && text.contains("services.redis.message_bytes_max")
+    })
+    .await;
+}
+
 /// Two nodes whose loss ends some groups, but not those of the cluster's clock and the topics' records.
 struct Outage {
     topology: ClusterTopology,

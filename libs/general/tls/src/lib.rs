@@ -34,7 +34,7 @@ pub use grpc::{ClientAuthority, client_config_with_certificate};
 pub use mode::TlsMode;
 pub use peers::is_peer_hostname;
 #[doc(hidden)]
-pub use refusals::record_handshake_error;
+pub use refusals::{record_handshake_error, record_server_certificate_error};
 pub use server_stream::MaybeTlsStream;
 pub use verifier::{plaintext_client_config, system_roots_client_config};
 

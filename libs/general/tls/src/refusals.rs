@@ -31,6 +31,19 @@ pub fn record_handshake_error(refusals: &RefusalLog, source: &'static str, peer:
     refusals.record(Refusal { kind, source, reason, remedy }, &format_args!("{peer}: {error}"));
 }
 
+/// Records `error` if it means that the client `source` has refused the certificate of `server`, a name without secrets.
+pub fn record_server_certificate_error(
+    refusals: &RefusalLog,
+    source: &'static str,
+    server: &str,
+    error: &(dyn std::error::Error + 'static),
+) {
+    let Some(error @ Error::InvalidCertificate(cause)) = find_cause::<Error>(error) else { return };
+    let (reason, remedy) = explain_invalid_certificate(cause);
+    let refusal = Refusal { kind: RefusalKind::Certificate, source, reason, remedy };
+    refusals.record(refusal, &format_args!("{server}: {error}"));
+}
+
 impl HandshakeRecorder {
     pub(crate) fn record_error(&self, error: &io::Error) {
         record_handshake_error(&self.refusals, self.source, &self.peer, error);
@@ -84,7 +97,7 @@ fn explain_invalid_certificate(error: &CertificateError) -> Explanation {
         }
         Of::UnknownIssuer | Of::BadSignature => (
             "a peer's certificate is not signed by a trusted CA",
-            "add the CA: to tls.authority for nodes, to the service's client_authority for clients, to the system's for origins",
+            "add the CA: to tls.authority for nodes, to the service's client_authority for clients, to the system's for other servers",
         ),
         Of::NotValidForName | Of::NotValidForNameContext { .. } => (
             "a peer's certificate is for another host name",
@@ -92,7 +105,7 @@ fn explain_invalid_certificate(error: &CertificateError) -> Explanation {
         ),
         Of::InvalidPurpose | Of::InvalidPurposeContext { .. } => (
             "a peer's certificate is for another purpose",
-            "issue it with extendedKeyUsage=clientAuth, and for a node also serverAuth",
+            "issue it with extendedKeyUsage=clientAuth for a client, serverAuth for a server, and both for a node",
         ),
         Of::Other(other)
             if matches!(find_cause::<webpki::Error>(other), Some(webpki::Error::UnsupportedCertVersion)) =>
@@ -116,6 +129,17 @@ mod tests {
     use super::*;
     use rustls::OtherError;
     use std::sync::Arc;
+
+    /// A refused certificate is found inside a client's error. A server that is down is no refusal.
+    #[test]
+    fn only_certificates_of_servers_are_recorded() {
+        let log = RefusalLog::default();
+        let expired = io::Error::other(Error::InvalidCertificate(CertificateError::Expired));
+        for error in [io::Error::other(expired), io::ErrorKind::ConnectionRefused.into()] {
+            record_server_certificate_error(&log, "webhooks", "pager.test", &error);
+        }
+        assert!(matches!(&log.summaries()[..], [one] if one.count == 1 && one.reason.contains("expired")));
+    }
 
     /// The two mistakes of a plain `openssl` command have their own words, although rustls has no variant for them.
     #[test]

@@ -7,7 +7,7 @@
 
 use crate::auth::ConnectionAuth;
 use crate::buffered_body::grow_to;
-use crate::port_refusals::{PortLimit, PortRefusals};
+use crate::port_refusals::{OversizedMessageRecorder, PortLimit, PortRefusals};
 use crate::settings::ListenerSettings;
 use crate::sockets::StreamSocket;
 use access::{BudgetHolder, Caller, MemoryAccount, Reservation};
@@ -190,9 +190,14 @@ impl Connection {
     /// Records that the service refuses a message above [`message_bytes_max`](Self::message_bytes_max).
     #[doc(hidden)]
     pub fn record_oversized_message(&self) {
-        if let Some(refusals) = &self.refusals {
-            refusals.record(PortLimit::MessageBytes(self.line_bytes_max), self.peer);
-        }
+        self.oversized_message_recorder().record();
+    }
+
+    /// Records such refusals after the connection has been split or wrapped.
+    #[doc(hidden)]
+    pub fn oversized_message_recorder(&self) -> OversizedMessageRecorder {
+        let limit = PortLimit::MessageBytes(self.line_bytes_max);
+        OversizedMessageRecorder(self.refusals.clone().map(|refusals| (refusals, limit, self.peer)))
     }
 
     /// Pushes `bytes` back to the front of the input.

@@ -154,6 +154,8 @@ pub use offset_keys::{LoweredOffset, OffsetKeys, PartitionEnds, PartitionHeads};
 pub use page_request::ConsolePageRequest;
 pub use pause::{PausedError, WallClock};
 pub use playground::{Action, NodeState, Playground, PlaygroundNode};
+#[doc(hidden)]
+pub use port_refusals::OversizedMessageRecorder;
 pub use private_topics::{CHAT_TOPIC_PREFIX, PEER_TOPIC_PREFIX, is_private_topic};
 pub use prometheus_client;
 pub use proto::{NodeId, PROGRAM_HEADER, Right};
@@ -175,6 +177,8 @@ pub use status::PartStatus;
 pub use stored_data::damage::{DamagePage, DamagedItem};
 pub use stored_data::{DataReport, KindFinding, StoredData};
 pub use task::{Task, with_state};
+#[doc(hidden)]
+pub use tls::record_server_certificate_error;
 pub use websocket_close::{close_for_cut_off, close_for_shutdown, close_websocket};
 
 #[doc(hidden)]

@@ -18,6 +18,19 @@ pub(crate) struct PortRefusals {
     pub(crate) service: &'static str,
 }
 
+/// Records one connection's oversized messages, for a reader that has only its bytes. The default records nothing.
+#[derive(Clone, Debug, Default)]
+pub struct OversizedMessageRecorder(pub(crate) Option<(PortRefusals, PortLimit, SocketAddr)>);
+
+impl OversizedMessageRecorder {
+    /// Records that the service refuses a message for its length.
+    pub fn record(&self) {
+        if let Some((refusals, limit, peer)) = &self.0 {
+            refusals.record(*limit, *peer);
+        }
+    }
+}
+
 impl PortRefusals {
     pub(crate) fn record(&self, limit: PortLimit, peer: SocketAddr) {
         let (kind, reason, action, setting, value) = match limit {
@@ -28,9 +41,13 @@ impl PortRefusals {
                 "connections_max",
                 most as u64,
             ),
-            PortLimit::MessageBytes(most) => {
-                (RefusalKind::Request, "a message is too long", "raise", "message_bytes_max", most as u64)
-            }
+            PortLimit::MessageBytes(most) => (
+                RefusalKind::Request,
+                "a message is too long",
+                "send less or, if the service allows more, raise",
+                "message_bytes_max",
+                most as u64,
+            ),
             PortLimit::AuthenticationMs(most) => (
                 RefusalKind::Connection,
                 "a client did not authenticate in time",

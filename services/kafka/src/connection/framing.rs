@@ -6,7 +6,8 @@ use crate::oversized_produce::{FIELD_BYTES_MAX, FrameInput, read_trimmed};
 use crate::request::{FrameError, RequestError};
 use bytes::{BufMut, Bytes};
 use service_host::{
-    BudgetHolder, Failure, MemoryAccount, MemoryClass, RequestMemory, Reservation, TransferPace,
+    BudgetHolder, Failure, MemoryAccount, MemoryClass, OversizedMessageRecorder, RequestMemory, Reservation,
+    TransferPace,
 };
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -73,6 +74,7 @@ pub(super) type FrameMemory = (OwnedSemaphorePermit, Option<Reservation>);
 pub(super) struct FrameReader<R> {
     input: BufReader<R>,
     frame_bytes_max: usize,
+    pub(super) oversized: OversizedMessageRecorder,
     node_budget: RequestBudget,
     holder: BudgetHolder,
     connection_budget: Arc<Semaphore>,
@@ -88,6 +90,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self {
             input: BufReader::new(input),
             frame_bytes_max,
+            oversized: OversizedMessageRecorder::default(),
             node_budget,
             holder,
             connection_budget: Arc::new(Semaphore::new(CONNECTION_BYTES_MAX)),
@@ -110,6 +113,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let (memory, key) =
             self.reserve(kept_bytes_max, is_authenticated).await.map_err(FrameError::NotAdmitted)?;
         let (is_trimmed, too_long) = (length > limit, RequestError::TooLong { length, limit });
+        if is_trimmed {
+            self.oversized.record();
+        }
         if is_trimmed && key != Some(PRODUCE_KEY) {
             return Err(too_long.into());
         }

@@ -52,7 +52,7 @@ pub async fn run_checker(host: Host, catalogue: Arc<RegistryCache>) -> Result<()
     let context = CheckRunnerContext {
         registry: Registry::new(client.clone()),
         catalogue,
-        prober: HealthProber::new()?,
+        prober: HealthProber::new()?.with_refusals(host.refusals()),
         lease,
     };
     tokio::select! {

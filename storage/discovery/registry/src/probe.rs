@@ -12,7 +12,7 @@ use reqwest::header::{CONNECTION, HOST, HeaderMap, HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
 use reqwest::{ClientBuilder, Method, StatusCode, Url};
 use rustls::pki_types::ServerName;
-use service_host::{Failure, root_cause};
+use service_host::{Failure, RefusalLog, record_server_certificate_error, root_cause};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
@@ -32,7 +32,10 @@ const STALLS_MAX: u32 = 20;
 
 /// Runs health probes. Clones are cheap and share one HTTP client.
 #[derive(Clone, Debug)]
-pub struct HealthProber(reqwest::Client);
+pub struct HealthProber {
+    http: reqwest::Client,
+    refusals: RefusalLog,
+}
 
 impl HealthProber {
     /// Creates a prober that uses no proxies.
@@ -40,7 +43,14 @@ impl HealthProber {
     /// # Errors
     /// If the HTTP client cannot be created.
     pub fn new() -> Result<Self, Failure> {
-        Ok(Self(client_builder().build()?))
+        Ok(Self { http: client_builder().build()?, refusals: RefusalLog::default() })
+    }
+
+    /// Records the certificates that it refuses in `refusals`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_refusals(self, refusals: &RefusalLog) -> Self {
+        Self { refusals: refusals.clone(), ..self }
     }
 
     /// Probes once; `None` for a TTL check. Time in which this process does not run does not count towards the check's
@@ -75,7 +85,13 @@ impl HealthProber {
         };
         let (status, detail) = match outcome {
             Some(Ok(result)) => result,
-            Some(Err(error)) => (HealthStatus::Critical, root_cause(&*error)),
+            Some(Err(error)) => {
+                let url = check.http.as_deref().and_then(|url| Url::parse(url).ok());
+                let server =
+                    check.tcp.as_deref().or(url.as_ref().and_then(Url::host_str)).unwrap_or_default();
+                record_server_certificate_error(&self.refusals, "health checks", server, &*error);
+                (HealthStatus::Critical, root_cause(&*error))
+            }
             None => (HealthStatus::Critical, ProbeFailure::timeout_detail(limit)),
         };
         Some(CheckResult::new(status, format!("{what}: {detail}")))
@@ -92,7 +108,7 @@ impl HealthProber {
         let client =
             match options.tls_skip_verify || options.disable_redirects || options.tls_server_name.is_some() {
                 true => custom_client(options, &mut url, &mut headers).await?,
-                false => self.0.clone(),
+                false => self.http.clone(),
             };
         let mut request = client.request(Method::from_bytes(method.as_bytes())?, url).headers(headers);
         if let Some(body) = &options.body {

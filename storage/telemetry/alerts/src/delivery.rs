@@ -9,7 +9,7 @@ use client::log::partition_for_key;
 use client::{Client, Transaction};
 use reqwest::StatusCode;
 use reqwest::header::CONTENT_TYPE;
-use service_host::{Host, external_http_client, root_cause};
+use service_host::{Host, external_http_client, record_server_certificate_error, root_cause};
 use service_partitions::{Error as LogError, Log, Partition, Record, RecordBatch, Topic, TopicConfig};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -73,7 +73,11 @@ pub(crate) async fn post_json(
             ),
         }),
         Err(error) if error.is_timeout() => Err(failed("the receiver did not answer in time".to_owned())),
-        Err(error) => Err(failed(root_cause(&error.without_url()))),
+        Err(error) => {
+            let server = error.url().and_then(reqwest::Url::host_str).unwrap_or_default();
+            record_server_certificate_error(host.refusals(), "alert receivers", server, &error);
+            Err(failed(root_cause(&error.without_url())))
+        }
     }
 }
 

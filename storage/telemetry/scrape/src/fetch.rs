@@ -11,7 +11,8 @@ use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, L
 use reqwest::redirect::Policy;
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use service_host::{
-    BudgetHolder, Failure, MemoryAccount, MemoryClass, RequestMemory, external_http_client, root_cause,
+    BudgetHolder, Failure, MemoryAccount, MemoryClass, RefusalLog, RequestMemory, external_http_client,
+    record_server_certificate_error, root_cause,
 };
 use service_series::MemoryCharge;
 use tokio::time::timeout;
@@ -72,6 +73,7 @@ impl FetchedPage {
 #[derive(Clone)]
 pub(crate) struct PageFetcher {
     http: reqwest::Client,
+    refusals: RefusalLog,
     pub(crate) account: MemoryAccount,
 }
 
@@ -79,7 +81,11 @@ impl PageFetcher {
     pub(crate) fn new(memory: &RequestMemory) -> Result<Self, Failure> {
         // A server may close an idle connection just as the next request arrives, which would look like an outage.
         let http = external_http_client().redirect(Policy::none()).pool_max_idle_per_host(0).build()?;
-        Ok(Self { http, account: memory.account("metrics scrapes", MemoryClass::Write) })
+        Ok(Self {
+            http,
+            refusals: memory.refusals().clone(),
+            account: memory.account("metrics scrapes", MemoryClass::Write),
+        })
     }
 
     /// The page, or why there is none.
@@ -141,7 +147,11 @@ impl PageFetcher {
     async fn follow_redirects(&self, endpoint: &ScrapeEndpoint) -> Result<Response, Failure> {
         let (mut url, mut is_own_server) = (endpoint.url.clone(), true);
         for _ in 0..=REDIRECTS_MAX {
-            let response = self.build_request(endpoint, url.clone(), is_own_server).send().await?;
+            let response = self.build_request(endpoint, url.clone(), is_own_server).send().await;
+            let response = response.inspect_err(|error| {
+                let server = url.host_str().unwrap_or_default();
+                record_server_certificate_error(&self.refusals, "metrics scrapes", server, error);
+            })?;
             let status = response.status();
             if status == StatusCode::OK {
                 return Ok(response);

@@ -1,7 +1,7 @@
 //! Reads a TCP connection in blocks of whole lines. It skips a line that is too long, and refuses other protocols by name.
 
 use super::line_block::{DropReason, LineBlock};
-use service_host::{Connection, ListenerSettings, Settings};
+use service_host::{Connection, ListenerSettings, OversizedMessageRecorder, Settings};
 use service_segments::{SenderCounters, sender_name};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -37,6 +37,7 @@ pub struct LineReader<R = Connection> {
     /// Whether the input is within a line that is too long.
     is_skipping: bool,
     preamble: Vec<u8>,
+    oversized: OversizedMessageRecorder,
 }
 
 impl LineReader {
@@ -44,14 +45,24 @@ impl LineReader {
     pub fn new(connection: Connection) -> Self {
         let sender = sender_name(&connection.caller(), Some(connection.peer().ip()));
         let line_bytes_max = connection.message_bytes_max();
-        Self::from_stream(connection, sender, line_bytes_max)
+        let oversized = connection.oversized_message_recorder();
+        Self { oversized, ..Self::from_stream(connection, sender, line_bytes_max) }
     }
 }
 
 impl<R: AsyncRead + Unpin> LineReader<R> {
     fn from_stream(input: R, sender: String, line_bytes_max: usize) -> Self {
-        let (buffer, preamble) = (Vec::new(), Vec::new());
-        Self { input, sender, line_bytes_max, buffer, returned_bytes: 0, is_skipping: false, preamble }
+        let (buffer, preamble, oversized) = Default::default();
+        Self {
+            input,
+            sender,
+            line_bytes_max,
+            buffer,
+            returned_bytes: 0,
+            is_skipping: false,
+            preamble,
+            oversized,
+        }
     }
 
     /// The name of the connection's token, or else its address.
@@ -68,6 +79,7 @@ impl<R: AsyncRead + Unpin> LineReader<R> {
         loop {
             if self.buffer.len() > self.line_bytes_max {
                 senders.count_dropped(&self.sender, "too_long", 1);
+                self.oversized.record();
                 self.buffer.clear();
                 self.is_skipping = true;
             }
