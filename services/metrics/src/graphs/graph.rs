@@ -18,7 +18,7 @@ use service_series::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::Instant;
 
 const POINTS_DEFAULT: usize = 300;
 const POINTS_MAX: usize = 2000;
@@ -162,8 +162,10 @@ async fn evaluate(
                     meter.charge(GraphTrace::working_bytes(series.samples.len() + series.rollups.len()))?;
                 GraphTrace::from_stored(&series, step_ms).map(|trace| keep(series.labels, trace)).transpose()
             };
-            let traces = timeout(QUERY_TIMEOUT, reader.reduce(&selection, to_trace)).await;
-            Ok(traces.map_err(|_| QueryError::Timeout)??.results.into_iter().collect())
+            let mut deadline = Instant::now() + QUERY_TIMEOUT;
+            let traces =
+                BudgetHolder::run_until(&mut deadline, Box::pin(reader.reduce(&selection, to_trace))).await;
+            Ok(traces.ok_or(QueryError::Timeout)??.results.into_iter().collect())
         }
         PanelQuery::Expression(query) => {
             let found =

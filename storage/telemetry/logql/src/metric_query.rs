@@ -6,9 +6,9 @@ use crate::windows::StepWindows;
 use service_lines::LineStore;
 use service_promql::{Matrix, QUERY_TIMEOUT, Query, QueryError, QueryResult};
 use service_segments::run_blocking;
-use service_series::{MemoryCharge, MemoryMeter, Series};
+use service_series::{BudgetHolder, MemoryCharge, MemoryMeter, Series};
 use std::sync::Arc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 /// The year 2191. With the longest range and offset, nanoseconds then still fit into 64 bits.
 const TIME_MS_MAX: i64 = 7_000_000_000_000;
@@ -76,15 +76,16 @@ impl MetricQuery {
     ) -> Result<(Vec<Series>, MemoryCharge), QueryError> {
         let steps = count_steps(start_ms, end_ms, step_ms)?;
         let (mut series, mut memory) = (Vec::new(), meter.charge(self.memory_bytes)?);
-        let deadline = Instant::now() + QUERY_TIMEOUT;
+        let mut deadline = Instant::now() + QUERY_TIMEOUT;
         for (index, range) in self.ranges.iter().enumerate() {
             let (first_end_ns, step_ns) =
                 (start_ms * MILLISECOND_NS - range.offset_ns, step_ms * MILLISECOND_NS);
             let windows = StepWindows { first_end_ns, step_ns, steps, range_ns: range.range_ns };
             let collector = SampleCollector::new(range.clone(), series_name(index), windows, meter.empty());
             let selection = range.pipeline.selection(windows.time_ns());
-            let collector = timeout_at(deadline, store.consume(&selection, collector)).await;
-            let collector = collector.map_err(|_| QueryError::Timeout)??;
+            let collector =
+                BudgetHolder::run_until(&mut deadline, Box::pin(store.consume(&selection, collector))).await;
+            let collector = collector.ok_or(QueryError::Timeout)??;
             let time_ms = move |step| start_ms + i64::from(step) * step_ms;
             let found;
             (found, memory) =

@@ -11,7 +11,7 @@ use crate::grid::{StepGrid, TIME_MS_MAX};
 use crate::parser::{ParsedQuery, parse};
 use crate::source::SeriesSource;
 use service_segments::run_blocking;
-use service_series::{Labels, Matcher, MemoryMeter, Series, SeriesReader};
+use service_series::{BudgetHolder, Labels, Matcher, MemoryMeter, Series, SeriesReader};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -215,7 +215,9 @@ impl Query {
         let running = async {
             let copies = 1 + usize::from(self.parametric_text.is_some());
             let _trees = source.meter().charge(copies * self.expression.memory_bytes())?;
-            let slot = self.slots.acquire().await.expect("the semaphore is never closed");
+            let slot = BudgetHolder::wait_for_turn(self.slots.acquire())
+                .await
+                .expect("the semaphore is never closed");
             let expression = match self.parametric_text.clone() {
                 Some(text) => Arc::new(
                     run_blocking(move || parse(&text, Some(grid.query_durations()))).await??.expression,
@@ -231,7 +233,8 @@ impl Query {
             };
             run_blocking(work).await?
         };
-        tokio::time::timeout(QUERY_TIMEOUT, running).await.unwrap_or(Err(QueryError::Timeout))
+        let mut deadline = tokio::time::Instant::now() + QUERY_TIMEOUT;
+        BudgetHolder::run_until(&mut deadline, Box::pin(running)).await.unwrap_or(Err(QueryError::Timeout))
     }
 }
 

@@ -68,5 +68,7 @@ pub use reader::{Selection, SeriesReader};
 pub use rollup::{DetailedRollup, RollupAccuracy};
 pub use sample::{LOOKBACK_MS, Rollup, STALE_MARKER_BITS, Sample, Series};
 #[doc(hidden)]
+pub use service_host::BudgetHolder;
+#[doc(hidden)]
 pub use service_segments::OverflowLane;
 pub use store::{AppendReport, STORE_NAME, SeriesStore};

@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 tokio::task_local! {
     static REQUESTER: BudgetHolder;
@@ -39,17 +39,24 @@ impl BudgetHolder {
     /// As [`track_waits`](Self::track_waits), but `None` once `read` has spent `limit` outside of queues.
     #[doc(hidden)]
     pub async fn limit_run_time<F: Future>(&self, limit: Duration, read: F) -> Option<F::Output> {
-        let (mut read, mut timer) = (pin!(self.track_waits(read)), pin!(sleep(limit)));
+        let mut deadline = Instant::now() + limit;
+        self.track_waits(Self::run_until(&mut deadline, read)).await
+    }
+
+    /// `None` if `read` has not ended by `deadline`, which is postponed for as long as this task's request is queued.
+    #[doc(hidden)]
+    pub async fn run_until<F: Future>(deadline: &mut Instant, read: F) -> Option<F::Output> {
+        let (mut read, mut timer) = (pin!(read), pin!(sleep_until(*deadline)));
         let mut queued_at = None::<Instant>;
         poll_fn(|context| {
             if let Some(queued_at) = queued_at {
-                let deadline = timer.deadline() + queued_at.elapsed();
-                timer.as_mut().reset(deadline);
+                *deadline += queued_at.elapsed();
+                timer.as_mut().reset(*deadline);
             }
             if let Poll::Ready(output) = read.as_mut().poll(context) {
                 return Poll::Ready(Some(output));
             }
-            queued_at = self.is_queued().then(Instant::now);
+            queued_at = REQUESTER.try_with(Self::is_queued).unwrap_or(false).then(Instant::now);
             timer.as_mut().poll(context).map(|()| None)
         })
         .await
@@ -75,6 +82,7 @@ impl Drop for RequestWaitGuard {
 mod tests {
     use super::*;
     use crate::{MemoryClass, RequestMemory};
+    use tokio::time::sleep;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -98,5 +106,17 @@ mod tests {
             assert_eq!(tokio::join!(holder.limit_run_time(5 * SECOND, read), release).0, expected);
             assert!(!holder.is_queued());
         }
+    }
+
+    /// A deadline inside a request moves by its waits. That of background work, which no client cancels, stays.
+    #[tokio::test(start_paused = true)]
+    async fn inner_deadlines_move_with_the_queue() {
+        let read = async || {
+            let (mut deadline, turn) =
+                (Instant::now() + SECOND, BudgetHolder::wait_for_turn(sleep(60 * SECOND)));
+            BudgetHolder::run_until(&mut deadline, turn).await.map(|()| deadline - Instant::now())
+        };
+        assert_eq!(BudgetHolder::default().limit_run_time(SECOND, read()).await, Some(Some(SECOND)));
+        assert_eq!(read().await, None);
     }
 }
