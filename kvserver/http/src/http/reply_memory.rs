@@ -75,6 +75,7 @@ impl RequestContext<'_> {
                         if bound.has_writes
                             || stall_timeout > Duration::from_millis(self.server.config.timeout_ms_default)
                         {
+                            stalled.record_refusal();
                             return Err(error.into());
                         }
                         continue;
@@ -130,8 +131,8 @@ impl RequestContext<'_> {
             .reserve_in_time(self.server.gathered_answers.account(holder, outcome), bytes, Instant::now())
             .await?;
         let page =
-            self.server.stalled_answers.run(holder, outcome, &mut memory, bytes, STALL_TIMEOUT, scan).await?;
-        Ok((page, memory))
+            self.server.stalled_answers.run(holder, outcome, &mut memory, bytes, STALL_TIMEOUT, scan).await;
+        Ok((page.inspect_err(|_| self.server.stalled_answers.record_refusal())?, memory))
     }
 
     /// The most that a request holds before its reply is complete. A lone value completes it.

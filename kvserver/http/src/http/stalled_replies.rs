@@ -6,6 +6,7 @@
 
 use crate::gathering;
 use access::{BudgetHolder, RequestMemory, Reservation};
+use common::refusals::{Refusal, RefusalKind};
 use http_routes::{ResponseMemory, UNCOUNTED_BYTES_MAX};
 use proto::{Code, Error, FailureOutcome};
 use std::pin::pin;
@@ -17,6 +18,13 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Stalled requests get no more once they hold this fraction of the budget.
 const CAPACITY_DIVISOR: usize = 4;
+
+const NO_ROOM: Refusal<'static> = Refusal {
+    kind: RefusalKind::Request,
+    source: "http",
+    reason: "requests that wait for a group have reached their memory limit",
+    remedy: "restore the group's quorum, or raise memory_bytes_max",
+};
 
 /// The memory of the partial replies of stalled requests.
 pub(crate) struct StalledReplyMemory {
@@ -69,19 +77,22 @@ impl StalledReplyMemory {
         }
     }
 
+    /// Records that an error of [`run`](Self::run) goes to the client.
+    pub(crate) fn record_refusal(&self) {
+        self.budget.refusals().record(NO_ROOM, &format_args!("they hold {} bytes", self.held_bytes()));
+    }
+
     /// Makes `held` cover `bytes`, out of `estimate` as far as possible, and releases the rest of that.
     fn resize(&self, held: &mut Reservation, estimate: &mut Reservation, bytes: usize) -> Result<(), Error> {
         let bytes = if bytes > UNCOUNTED_BYTES_MAX { bytes } else { 0 };
+        let full = || Error::new(Code::Overloaded, NO_ROOM.reason);
         if bytes > held.units() && self.held_bytes() >= self.budget.capacity() / CAPACITY_DIVISOR {
-            return Err(Error::new(
-                Code::Overloaded,
-                "requests that wait for a group have reached their memory limit",
-            ));
+            return Err(full());
         }
         held.merge(estimate.split(bytes));
         estimate.shrink_to(0);
         held.shrink_to(bytes);
-        Ok(held.try_grow(bytes - held.units())?)
+        if held.grow_or_evict(bytes - held.units()) { Ok(()) } else { Err(full()) }
     }
 }
 

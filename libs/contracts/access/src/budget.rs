@@ -188,20 +188,25 @@ impl Reservation {
     /// # Errors
     /// [`MemoryError`]; it keeps what it had.
     pub fn try_grow(&mut self, more: usize) -> Result<(), MemoryError> {
+        if self.grow_or_evict(more) { Ok(()) } else { Err(self.refuse(more)) }
+    }
+
+    /// As [`try_grow`](Self::try_grow) for a caller with a fallback, so that a failure is no refusal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn grow_or_evict(&mut self, more: usize) -> bool {
         if more == 0 {
-            return Ok(());
+            return true;
         }
         let (claim, mut ledger) = (self.claim(more), self.budget.lock_ledger());
         let is_granted = ledger.would_be_first(claim)
             && (ledger.fits(claim) || (ledger.may_overdraw() && self.budget.make_room(&mut ledger, claim)));
-        if !is_granted {
+        if is_granted {
+            ledger.grant_at_once(claim, &self.holder);
             drop(ledger);
-            return Err(self.refuse(more));
+            self.take_grant(claim);
         }
-        ledger.grant_at_once(claim, &self.holder);
-        drop(ledger);
-        self.take_grant(claim);
-        Ok(())
+        is_granted
     }
 
     /// Counts data that exists already and cannot be read again. It takes no turn and needs no room, so others wait in its place.

@@ -73,12 +73,11 @@ impl ResponseMemory {
         bytes: usize,
         outcome: FailureOutcome,
     ) -> Result<Reservation, Error> {
-        let reserved = reserved.unwrap_or_else(|| self.account(holder, outcome).empty());
-        let fitted = match fit_reservation(reserved, bytes) {
-            Err(_) if bytes <= SMALL_BYTES_MAX => self.writes.with_holder(holder).try_reserve(bytes),
-            fitted => fitted,
-        };
-        fitted.map_err(|error| Error { outcome, ..error.into() })
+        let mut reserved = reserved.unwrap_or_else(|| self.account(holder, outcome).empty());
+        if bytes <= SMALL_BYTES_MAX && !reserved.grow_or_evict(bytes.saturating_sub(reserved.units())) {
+            reserved = self.writes.with_holder(holder).empty();
+        }
+        fit_reservation(reserved, bytes).map_err(|error| Error { outcome, ..error.into() })
     }
 
     /// As [`try_reserve`](Self::try_reserve) for a read that can wait and run again, so that a failure is no refusal.
@@ -298,5 +297,18 @@ mod tests {
                 .flatten()
         });
         assert!(matches!(frames, [Some(Ok(_)), Some(Ok(_)), Some(Err(_))]));
+    }
+
+    /// A small response that finds room among the writers has not been refused.
+    #[tokio::test]
+    async fn a_fallback_is_no_refusal() {
+        let budget = RequestMemory::with_capacity(64 * MIB);
+        let (memory, others) =
+            (ResponseMemory::new(&budget, "test"), budget.account("others", MemoryClass::Read));
+        let _others = others.try_reserve(others.bytes_max()).unwrap();
+        assert!(
+            memory.try_reserve(&BudgetHolder::default(), None, SMALL_BYTES_MAX, FailureOutcome::None).is_ok()
+        );
+        assert!(budget.refusals().summaries().is_empty());
     }
 }

@@ -66,8 +66,8 @@ impl ChunkMemory {
 
     /// Counts a peer's request if there is room. A refusal would come too late; the lane and the store bound these bytes.
     pub(crate) fn count_received(&self, request: Bytes) -> Bytes {
-        let reservation = self.writes.try_reserve(request.len()).ok();
-        attach(request, reservation)
+        let mut reservation = self.writes.empty();
+        if reservation.grow_or_evict(request.len()) { attach(request, reservation) } else { request }
     }
 
     /// Memory to read up to a chunk for a peer, and to copy it into the reply.

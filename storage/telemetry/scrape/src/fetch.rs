@@ -132,7 +132,7 @@ impl PageFetcher {
             }
             if bytes > reservation.units() {
                 let more = bytes.next_power_of_two() - reservation.units();
-                if reservation.try_grow(more).is_err() {
+                if !reservation.grow_or_evict(more) {
                     *has_waited = true;
                     reservation.grow(more).await.map_err(|_| ScrapeError::NoMemory)?;
                 }
