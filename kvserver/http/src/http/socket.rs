@@ -25,6 +25,9 @@ const LINGER_BYTES_MAX: usize = 16 << 20;
 /// The most bytes of later requests that are read during a stream. Beyond that, only a write detects a disconnect.
 const AHEAD_BYTES_MAX: usize = 16 << 10;
 
+/// How long a read stays queued for a client that may only have half-closed, as `nc` does.
+const HALF_CLOSE_GRACE: Duration = Duration::from_secs(10);
+
 /// See the [module](self).
 pub(crate) struct ActivityTrackingSocket {
     pub(crate) stream: Box<dyn Stream>,
@@ -33,6 +36,8 @@ pub(crate) struct ActivityTrackingSocket {
     read_buffer: ReadBufferShare,
     /// What the client of a stream sent meanwhile: the beginning of its next request.
     ahead: Vec<u8>,
+    /// Runs from a request's first wait in a queue until its response.
+    half_close_grace: Option<Pin<Box<Sleep>>>,
     /// Set once this side has shut down and only drains incoming bytes.
     closing: Option<LingeringCloseState>,
 }
@@ -55,6 +60,7 @@ impl ActivityTrackingSocket {
             read_buffer,
             activity: SocketDropNotifier(activity),
             ahead: Vec::new(),
+            half_close_grace: None,
             closing: None,
         }
     }
@@ -81,6 +87,7 @@ impl ActivityTrackingSocket {
         }
         match write(Pin::new(&mut self.stream), cx) {
             Poll::Ready(Ok(written)) => {
+                self.half_close_grace = None;
                 self.record_write(written, offered);
                 Poll::Ready(Ok(written))
             }
@@ -178,7 +185,10 @@ impl AsyncWrite for ActivityTrackingSocket {
             self.activity.resume_stream(cx);
             self.check_disconnect(cx)?;
         } else if self.activity.holder.is_queued() && !self.activity.is_upgraded() {
-            self.check_disconnect(cx)?;
+            let timer = || Box::pin(sleep_until(Instant::now() + HALF_CLOSE_GRACE));
+            if self.half_close_grace.get_or_insert_with(timer).as_mut().poll(cx).is_ready() {
+                self.check_disconnect(cx)?;
+            }
         }
         Pin::new(&mut self.stream).poll_flush(cx)
     }

@@ -6,6 +6,7 @@ use access::{MemoryClass, Reservation};
 use kvserver_http::http::Config as HttpConfig;
 use std::sync::mpsc;
 use std::time::Duration;
+use tokio::io::AsyncWriteExt;
 use tokio::time::advance;
 
 const TOO_LARGE: usize = (1 << 20) + 1;
@@ -271,7 +272,23 @@ async fn readers_leave_the_queue() {
     advance(Duration::from_secs(6)).await;
     assert_eq!((wires[0].answer(false).await.status, waiting()), (429, 1));
     drop(wires);
+    advance(Duration::from_secs(5)).await;
     until(async || waiting() == 0).await;
+}
+
+/// A client that half-closes after its request gets the answer to a read that has to wait.
+#[tokio::test]
+async fn half_closed_readers_are_answered() {
+    let stand = Stand::new().await;
+    let (_clock, readers) = (stop_clock(), exhaust(&stand, MemoryClass::Read));
+    let mut wire = Wire::connect(stand.address).await;
+    wire.send(Wire::request("GET /v1/kv", &[], b"")).await;
+    wire.stream.shutdown().await.unwrap();
+    until(async || stand.fake.memory.usage().iter().any(|account| account.waiting > 0)).await;
+    advance(Duration::from_secs(5)).await;
+    assert_eq!(stand.ask("PUT /v1/kv/k", &[], b"x").await.status, 201);
+    drop(readers);
+    assert_eq!(wire.answer(false).await.status, 200);
 }
 
 /// Small requests never ask the budget, not even JSON with the line ends of Windows.

@@ -98,3 +98,21 @@ async fn crowds_of_scans_take_turns() {
     futures_util::future::try_join_all(lists).await.expect("none is refused");
     assert!(memory.take_peak_bytes() <= account.bytes_max());
 }
+
+/// A read that waits for memory at a service's port leaves the queue after its client has gone.
+#[tokio::test]
+async fn queued_reads_end_with_their_clients() {
+    let memory = RequestMemory::with_capacity(8 << 20);
+    let account = memory.account("test", MemoryClass::Read);
+    let _others = account.try_reserve(account.bytes_max()).expect("all is free");
+    let read = move || async move { drop(account.reserve_without_deadline(1..=1).await) };
+    let listener = Listener::http("port", Right::Read, Router::new().route("/", get(read)));
+    let settings = listening("127.0.0.1:0", |bounds| bounds.message_timeout_ms = 300);
+    let parts = move |_: &Host| Parts::new().listener(listener.clone());
+    let node = Node::new(&Network::calm(), 1, settings, parts).await;
+    node.services.start().await;
+    let client = connect_and_send(&node.address("port").await, b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    eventually("it waits", async || (memory.usage()[0].waiting == 1).then_some(())).await;
+    drop(client);
+    eventually("it has left", async || (memory.usage()[0].waiting == 0).then_some(())).await;
+}
