@@ -27,7 +27,7 @@ pub(crate) fn page() -> ConsolePage {
         .in_group(NavGroup::Jobs)
         .with_search(search)
         .with_problems(find_problems)
-        .count_scans("mapreduce reads")
+        .count_unpaged_scans("mapreduce reads")
 }
 
 async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {

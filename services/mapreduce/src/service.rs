@@ -57,7 +57,7 @@ impl Service for MapReduceService {
 
     fn parts(&self, _host: &Host) -> Parts {
         Parts::new()
-            .routes(routes::routes().count_scans("mapreduce reads"))
+            .routes(routes::routes().count_unpaged_scans("mapreduce reads"))
             .task(Task::on_every_node("coordinator", run_coordinator).for_automation(RUNNING_JOBS))
             .page(page::page())
     }

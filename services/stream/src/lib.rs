@@ -59,7 +59,6 @@ mod map;
 mod page;
 mod plan;
 mod position;
-mod read_memory;
 mod restore;
 mod result;
 mod routes;
@@ -157,7 +156,7 @@ impl Service for StreamService {
         let keep =
             |host: Host| async move { StreamJobClient::new(host.client()).reopen_exhausted_tasks().await };
         Parts::new()
-            .routes(routes::routes().count_scans(read_memory::ACCOUNT))
+            .routes(routes::routes().count_unpaged_scans("stream reads"))
             .task(Task::on_every_node("keep", keep).for_automation(restore::STREAM_JOBS))
             .page(page::page())
     }

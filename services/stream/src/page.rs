@@ -6,7 +6,6 @@ use crate::fields::value_text;
 use crate::job_state::JobState;
 use crate::jobs::{JobPartProgress, StreamJobClient, StreamJobError, StreamJobResults, StreamJobSummary};
 use crate::keys::SPACE;
-use crate::read_memory::{ACCOUNT, count_cells};
 use crate::skipped::format_count_with_noun;
 use maud::html;
 use serde_json::Value;
@@ -33,13 +32,13 @@ pub(crate) fn page() -> ConsolePage {
         .in_group(NavGroup::Jobs)
         .with_search(search)
         .with_problems(find_problems)
-        .count_scans(ACCOUNT)
+        .count_unpaged_scans("stream reads")
 }
 
 /// `/stream` in the console, and one job with `?job=…`; `&task=…` selects the part whose log it shows.
 async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
     let Some(name) = request.query.get("job") else { return render_job_list(&host, &request).await };
-    match count_cells(&host, render_job_page(&host, &request, name)).await {
+    match render_job_page(&host, &request, name).await {
         Err(StreamJobError::Unknown(_)) => {
             Err(PageNotFound::new(format!("stream job {name} does not exist")).into())
         }

@@ -6,7 +6,6 @@ use crate::jobs::{
     ProcessingMode, RESULTS_LIMIT_DEFAULT, StartJobResponse, StreamJobClient, StreamJobError,
     StreamJobResults, StreamJobSummary,
 };
-use crate::read_memory::count_cells;
 use axum::extract::{Path, Query, State};
 use axum::response::NoContent;
 use axum::{Extension, Json};
@@ -130,7 +129,7 @@ async fn get_job(
     }
     let group = query.group.map(|group| serde_json::from_str(&group).unwrap_or_else(|_| vec![group]));
     let (jobs, group) = (StreamJobClient::new(host.client()), group.unwrap_or_default());
-    Ok(Json(count_cells(&host, jobs.show(&job, &group, limit)).await?))
+    Ok(Json(jobs.show(&job, &group, limit).await?))
 }
 
 async fn list_late_records(

@@ -3,7 +3,7 @@
 use crate::buffered_body::buffer_body;
 use crate::cut_off::names_events;
 use crate::host::Host;
-use crate::scan_memory::count_scans;
+use crate::scan_memory::OversizedScans;
 use crate::supervisor::catch_panic;
 use crate::unread_input::{BufferedInput, RouteInputSpec};
 use access::{BudgetHolder, Caller, MemoryAccount, MemoryClass};
@@ -61,7 +61,7 @@ pub(crate) struct RouteHandlerSettings {
     pub(crate) formats: Option<BodyFormats>,
     pub(crate) retries_with_503: bool,
     pub(crate) counts_stream_frames: bool,
-    pub(crate) scan_account: Option<&'static str>,
+    pub(crate) scan_account: Option<(&'static str, OversizedScans)>,
 }
 
 /// What the requests of one route share.
@@ -69,7 +69,7 @@ struct MountedHandler {
     host: Host,
     settings: RouteHandlerSettings,
     bodies: MemoryAccount,
-    scans: Option<MemoryAccount>,
+    scans: Option<(MemoryAccount, OversizedScans)>,
     events: ResponseMemory,
 }
 
@@ -79,7 +79,9 @@ impl RouteHandlerSettings {
             host: host.clone(),
             settings: self,
             bodies: host.memory().account("http service bodies", MemoryClass::Write),
-            scans: self.scan_account.map(|name| host.memory().account(name, MemoryClass::Read)),
+            scans: self
+                .scan_account
+                .map(|(name, oversized)| (host.memory().account(name, MemoryClass::Read), oversized)),
             events: ResponseMemory::new(host.memory(), "http events"),
         });
         handler.route_layer(from_fn_with_state(mounted, run_handler)).with_state(host.clone())
@@ -111,8 +113,9 @@ impl MountedHandler {
         let requester = if head.method.is_safe() { holder.clone() } else { BudgetHolder::default() };
         let responding = requester.track_waits(next.run(Request::from_parts(head, body)));
         let response = match &self.scans {
-            Some(account) => {
-                let (response, memory) = count_scans(&account.with_holder(&holder), responding).await;
+            Some((account, oversized)) => {
+                let (response, memory) =
+                    oversized.count(self.host.memory(), &account.with_holder(&holder), responding).await;
                 ReservedBody::attach(response, memory)
             }
             None => responding.await,

@@ -5,6 +5,7 @@ use crate::auth::OWN_NAME;
 use crate::boxed_handler::BoxedHandler;
 use crate::host::Host;
 use crate::methods::{accepted_methods, method_filter};
+use crate::scan_memory::OversizedScans;
 use crate::unread_input::{BufferedInput, RouteInputSpec};
 use axum::handler::Handler;
 use axum::http::{Method, StatusCode};
@@ -187,9 +188,20 @@ impl Routes {
 
     /// Runs the `GET` routes so far under [`count_scans`](crate::count_scans), with the account of this name.
     #[must_use]
-    pub fn count_scans(mut self, account: &'static str) -> Self {
+    pub fn count_scans(self, account: &'static str) -> Self {
+        self.with_scan_account(account, OversizedScans::Refuse)
+    }
+
+    /// As [`count_scans`](Self::count_scans) for lists that a client cannot ask for in parts. One that exceeds the budget runs alone.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn count_unpaged_scans(self, account: &'static str) -> Self {
+        self.with_scan_account(account, OversizedScans::RunAlone)
+    }
+
+    fn with_scan_account(mut self, account: &'static str, oversized: OversizedScans) -> Self {
         let reads = self.0.iter_mut().filter(|route| route.methods.contains(&Method::GET));
-        reads.for_each(|route| route.adapter.scan_account = Some(account));
+        reads.for_each(|route| route.adapter.scan_account = Some((account, oversized)));
         self
     }
 

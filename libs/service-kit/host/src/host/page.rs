@@ -4,7 +4,7 @@ use super::page_reports::{HealthProblem, NavGroup, SearchRequest, SearchResults}
 use super::{Callback, ConsolePage, Host, ServiceConsolePage};
 use crate::error::Failure;
 use crate::page_request::ConsolePageRequest;
-use crate::scan_memory::count_scans;
+use crate::scan_memory::OversizedScans;
 use access::{Caller, MemoryClass, PermissionTarget};
 use maud::Markup;
 use proto::Right;
@@ -68,13 +68,25 @@ impl ConsolePage {
         Self { name: Some(name), ..self }
     }
 
-    /// Renders the page under [`count_scans`], with the account of this name.
+    /// Renders the page under [`count_scans`](crate::count_scans), with the account of this name.
     #[must_use]
     pub fn count_scans(self, account: &'static str) -> Self {
+        self.with_scan_account(account, OversizedScans::Refuse)
+    }
+
+    /// As [`count_scans`](Self::count_scans), but a page that exceeds the budget is rendered alone.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn count_unpaged_scans(self, account: &'static str) -> Self {
+        self.with_scan_account(account, OversizedScans::RunAlone)
+    }
+
+    fn with_scan_account(self, account: &'static str, oversized: OversizedScans) -> Self {
         let render = self.render;
         let counted = move |host: Host, request| {
-            let (account, page) = (host.memory().account(account, MemoryClass::Read), render(host, request));
-            async move { count_scans(&account, page).await.0 }
+            let memory = host.memory().clone();
+            let (account, page) = (memory.account(account, MemoryClass::Read), render(host, request));
+            async move { oversized.count(&memory, &account, page).await.0 }
         };
         Self { render: into_callback(counted), ..self }
     }
