@@ -85,16 +85,17 @@ impl Download {
         {
             self.reads.push_back(read);
         }
-        let piece = if let Some(read) = self.reads.pop_front() {
-            read.await.map_err(|_| Error::new(Code::Unavailable, "the node is stopping"))??
+        let read = if let Some(read) = self.reads.pop_front() {
+            read
         } else if let Some((blob, range)) = self.take_range(BLOCK) {
             let began = Instant::now();
             let block = self.own_block.clone().lock_owned().await;
             self.rate.waited += began.elapsed();
-            attach(read_piece(self.node.clone(), blob, range).await?, block)
+            self.spawn_read(blob, range, Box::new(block))
         } else {
             return Ok(None);
         };
+        let piece = read.await.map_err(|_| Error::new(Code::Unavailable, "the node is stopping"))??;
         self.rate.record(piece.len() as u64);
         self.yielded_at = Some(Instant::now());
         Ok(Some(piece))
@@ -107,8 +108,21 @@ impl Download {
         let permit = self.node.memory.try_reserve_read_ahead(2 * BLOCK_BYTES..=in_memory as usize)?;
         let (blob, range) = self.take_range(permit.bytes() as u64)?;
         // The own block stays reserved after the last piece, so that a client that stalls on it can be evicted.
-        let (node, guard) = (self.node.clone(), (permit, self.own_block.clone()));
-        Some(common::task::spawn(async move { Ok(attach(read_piece(node, blob, range).await?, guard)) }))
+        Some(self.spawn_read(blob, range, Box::new((permit, self.own_block.clone()))))
+    }
+
+    fn spawn_read(
+        &self,
+        blob: Blob,
+        range: Range<u64>,
+        memory: Box<dyn Send>,
+    ) -> JoinHandle<Result<Bytes, Error>> {
+        let (node, bytes) = (self.node.clone(), range.end - range.start);
+        common::task::spawn(async move {
+            let piece =
+                node.download_window.run(bytes, Box::pin(read_piece(node.clone(), blob, range))).await?;
+            Ok(attach(piece, memory))
+        })
     }
 
     fn take_range(&mut self, memory_bytes: u64) -> Option<(Blob, Range<u64>)> {

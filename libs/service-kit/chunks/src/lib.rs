@@ -67,6 +67,7 @@ mod ownerless;
 mod pacing;
 mod pins;
 mod placement;
+mod read_window;
 mod reader;
 mod readiness;
 mod records;

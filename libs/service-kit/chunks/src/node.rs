@@ -20,6 +20,7 @@ use crate::message::{self, ChunkError, Reply, Request};
 use crate::pacing::WritePacer;
 use crate::pins::PinnedBlobs;
 use crate::placement::Placement;
+use crate::read_window::ReadWindow;
 use crate::records::{Records, SPACE, without_effect};
 use crate::schedule::RepairSchedule;
 use crate::status::{ChunkCensus, ChunkStatus};
@@ -80,6 +81,7 @@ pub(crate) struct ChunkNode {
     pub(crate) memory: ChunkMemory,
     /// One permit per byte that writers may have in flight.
     pub(crate) upload_window: Arc<Semaphore>,
+    pub(crate) download_window: ReadWindow,
     pub(crate) repair_limiter: ByteThrottle,
     pub(crate) pinned: PinnedBlobs,
     pub(crate) verifications: VerificationRuns,
@@ -129,6 +131,7 @@ impl ChunkNode {
             records: Records::new(client),
             schedule: Mutex::new(RepairSchedule::new()),
             peers: Peers::default(),
+            download_window: ReadWindow::default(),
             counters: Mutex::default(),
             upload_window: Arc::new(Semaphore::new(memory.upload_bytes_max())),
             memory,
