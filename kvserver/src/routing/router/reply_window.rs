@@ -12,6 +12,7 @@ use raftstore::CallRejection;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
 
 /// The most bytes of large replies that wait for one peer, unless there is only one reply.
 const WINDOW_BYTES: usize = 16 << 20;
@@ -24,11 +25,12 @@ const UNCOUNTED_BYTES_MAX: usize = 4 << 10;
 pub(crate) struct PeerReplyWindows(Mutex<BTreeMap<NodeId, Arc<Semaphore>>>);
 
 impl PeerReplyWindows {
-    /// The reply of `serve`, counted until it is sent. Without room a repeatable call drops it, waits, and runs again. The transport
-    /// ends the wait at the call's deadline.
+    /// The reply of `serve`, counted until it is sent. Without room a repeatable call drops it, waits, and runs again. It gives up
+    /// before `deadline`, because a peer that gets no answer suspects this node.
     pub(crate) async fn count<F: Future<Output = Result<Bytes, CallRejection>>>(
         &self,
         peer: NodeId,
+        deadline: Instant,
         is_repeatable: impl FnOnce() -> bool,
         serve: impl Fn() -> F,
     ) -> Result<Bytes, CallRejection> {
@@ -44,7 +46,12 @@ impl PeerReplyWindows {
             return Ok(reply);
         }
         drop(reply);
-        let permit = window.acquire_many_owned(bytes).await.expect("the semaphore is never closed");
+        let wait = deadline.saturating_duration_since(Instant::now()) / 8 * 7;
+        let Ok(Ok(permit)) = timeout(wait, window.acquire_many_owned(bytes)).await else {
+            return Err(CallRejection::Overloaded(
+                "earlier replies to this node are still being sent".into(),
+            ));
+        };
         Ok(Bytes::from_owner(attach_guard(serve().await?, permit)))
     }
 
@@ -68,16 +75,20 @@ mod tests {
     use std::pin::pin;
 
     /// A read waits without its reply until earlier replies to its node are sent. Writes and other nodes do not wait.
-    #[tokio::test]
+    /// If the peer reads nothing, the wait ends in time for an answer.
+    #[tokio::test(start_paused = true)]
     async fn forwarded_reads_wait_for_their_peer() {
         let (windows, value) = (PeerReplyWindows::default(), Arc::<[u8]>::from(vec![0; WINDOW_BYTES]));
         let serve = || std::future::ready(Ok(Bytes::from_owner(value.clone())));
-        let unsent = windows.count(NodeId(1), || true, serve).await;
-        let mut waiting = pin!(windows.count(NodeId(1), || true, serve));
+        let deadline = Instant::now() + std::time::Duration::from_secs(10);
+        let unsent = windows.count(NodeId(1), deadline, || true, serve).await;
+        let mut waiting = pin!(windows.count(NodeId(1), deadline, || true, serve));
         assert!((&mut waiting).now_or_never().is_none() && Arc::strong_count(&value) == 2);
-        assert!(windows.count(NodeId(1), || false, serve).now_or_never().is_some());
-        assert!(windows.count(NodeId(2), || true, serve).now_or_never().is_some());
+        assert!(windows.count(NodeId(1), deadline, || false, serve).now_or_never().is_some());
+        assert!(windows.count(NodeId(2), deadline, || true, serve).now_or_never().is_some());
         drop(unsent);
-        assert!(waiting.await.is_ok());
+        let _unsent = waiting.await.unwrap();
+        let late = windows.count(NodeId(1), deadline, || true, serve).await;
+        assert!(matches!(late, Err(CallRejection::Overloaded(_))) && Instant::now() < deadline);
     }
 }
