@@ -134,7 +134,7 @@ impl Service for WebService {
     fn parts(&self, host: &Host) -> Parts {
         let proxy = Arc::new(Proxy::new(
             EgressPolicy::new(host.custom_setting(&PROXY_ALLOW), Some(host.client().clone())),
-            host.refusals().clone(),
+            host.memory(),
         ));
         let sites = Arc::new(SiteCache::new(host));
         let answered = host.operation_metrics("request");

@@ -10,7 +10,7 @@ use crate::site_request::{SiteRequest, VaryHeaders};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use reqwest::Url;
-use service_host::{Caller, ConnectionKind, RefusalLog, StreamQuota, StreamQuotaKey};
+use service_host::{Caller, ConnectionKind, RefusalLog, RequestMemory, StreamQuota, StreamQuotaKey};
 use service_http1::proxy::{
     BodySource, ClientCapabilities, ExchangeError, Http1BodyReader, Http1Responder, LastUploadActivity,
     ProxyExchange, ProxyRequest, Responder,
@@ -27,8 +27,12 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-/// The most requests that a node proxies at once.
-const REQUESTS_MAX: usize = 512;
+/// The most requests that a small node proxies at once, and a large one.
+const SMALL_NODE_REQUESTS_MAX: usize = 512;
+const LARGE_NODE_REQUESTS_MAX: usize = 1 << 16;
+
+/// In between, it proxies one for this much of a cache's size: two per MiB of the memory limit.
+const CACHE_BYTES_PER_REQUEST: usize = 8 << 10;
 
 /// An address may have this many requests per free one: seven eighths of all, since it may be that of another proxy.
 const REQUESTS_PER_FREE_REQUEST: usize = 7;
@@ -87,16 +91,23 @@ impl OriginRequestHead {
     }
 }
 
+/// The most requests that a node with this `memory` proxies at once.
+pub(crate) fn requests_max(memory: &RequestMemory) -> usize {
+    (memory.cache_bytes(usize::MAX) / CACHE_BYTES_PER_REQUEST)
+        .clamp(SMALL_NODE_REQUESTS_MAX, LARGE_NODE_REQUESTS_MAX)
+}
+
 impl Proxy {
-    pub(crate) fn new(egress: EgressPolicy, refusals: RefusalLog) -> Self {
+    pub(crate) fn new(egress: EgressPolicy, memory: &RequestMemory) -> Self {
+        let refusals = memory.refusals().clone();
         Self {
             egress,
             requests: StreamQuota::with_refusals(
                 "web proxy requests",
-                REQUESTS_MAX,
+                requests_max(memory),
                 REQUESTS_PER_FREE_REQUEST,
                 &refusals,
-                "spread the visitors over more nodes",
+                "raise memory_bytes_max, or spread the visitors over more nodes",
             ),
             refusals,
             tls: Arc::new(tls::system_roots_client_config()).into(),

@@ -28,12 +28,14 @@ impl NodeResources {
                 self.connections_max(config.http.connections_max, API_CONNECTION_BYTES);
         }
         for (name, settings) in &mut config.services.0 {
-            // A service that declares fewer than usual has sessions that are never idle.
             if let Some(port) = &mut settings.doors
-                && port.connections_max >= ListenerSettings::default().connections_max
                 && layer_of(&format!("services.{name}.connections_max")) == SettingLayer::Default
             {
-                port.connections_max = self.connections_max(port.connections_max, SERVICE_CONNECTION_BYTES);
+                // A service that declares fewer than usual has sessions that take more.
+                let weight =
+                    ListenerSettings::default().connections_max.div_ceil(port.connections_max.max(1));
+                port.connections_max =
+                    self.connections_max(port.connections_max, weight as u64 * SERVICE_CONNECTION_BYTES);
             }
         }
     }
@@ -80,5 +82,14 @@ mod tests {
             let port = config.services.0["sample"].doors.as_ref().unwrap();
             assert_eq!((config.http.connections_max, port.connections_max), wanted);
         }
+    }
+
+    /// The limit of TFTP's transfers grows too, at four times the memory for each.
+    #[test]
+    fn transfers_follow_the_machine() {
+        let mut config = Config::default();
+        NodeResources { memory_bytes: 512 << 20, files: 1 << 20 }
+            .fit_defaults(&mut config, &|_| SettingLayer::Default);
+        assert_eq!(config.services.0["tftp"].doors.as_ref().unwrap().connections_max, 1_024);
     }
 }

@@ -41,7 +41,7 @@ pub(super) async fn serve(
     } else {
         PrivateOriginAllowlist::default()
     };
-    let proxy = Arc::new(Proxy::new(EgressPolicy::new(allow, None), service_host::RefusalLog::default()));
+    let proxy = Arc::new(Proxy::new(EgressPolicy::new(allow, None), &service_host::RequestMemory::default()));
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let place = places.clone().acquire_owned().await?;

@@ -26,7 +26,7 @@ async fn connect(host: &str, is_allowed: bool) -> (DuplexStream, TcpListener) {
     let allow = if is_allowed { address.to_string() } else { String::new() };
     let proxy = Proxy::new(
         EgressPolicy::new(allow.parse().expect("a setting"), None),
-        service_host::RefusalLog::default(),
+        &service_host::RequestMemory::default(),
     );
     let (browser, server) = duplex(64 << 10);
     common::task::spawn(async move {
@@ -200,4 +200,11 @@ async fn closed_addresses_and_loops_are_refused() {
         };
         assert!(response.contains(words), "{host}: {response}");
     }
+}
+
+/// The number of proxied requests grows with the memory limit.
+#[test]
+fn requests_follow_the_machine() {
+    let nodes = [128 << 20, 512 << 20, u64::MAX].map(service_host::RequestMemory::for_limit);
+    assert_eq!(nodes.each_ref().map(crate::proxy::requests_max), [512, 1_024, 65_536]);
 }
