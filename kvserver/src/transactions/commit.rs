@@ -247,8 +247,8 @@ impl TransactionExecution {
                 return Ok(CommitOutcome::SequenceMismatch(last));
             }
             if let Some(refused) = refused {
-                let is_conflict = matches!(refused.code, Code::Contended | Code::VersionMismatch { .. });
-                self.has_timed_out.store(!is_conflict, Ordering::Relaxed);
+                self.has_timed_out.store(!is_conflict(&refused), Ordering::Relaxed);
+                self.has_missed_leader.store(has_missed_leader(&refused), Ordering::Relaxed);
                 return classify_rejection(Error { outcome: FailureOutcome::None, ..refused });
             }
             debug_assert_eq!(contacted.len(), others.len(), "every other shard prepares before the commit");
@@ -258,11 +258,12 @@ impl TransactionExecution {
         let called_off = || Error::new(Code::Contended, "the transaction took too long and was called off");
         let decided = self.commit_at_decider(commit, began_ms, (transaction, &others, decider)).await?;
         self.has_timed_out.store(decided.is_none(), Ordering::Relaxed);
+        self.has_missed_leader.store(false, Ordering::Relaxed);
         decided.ok_or_else(|| TransactionAttemptFailure::Retryable(called_off()))
     }
 
     /// After a timeout, waits until all groups answer, so that one without a quorum does not keep the others' keys locked
-    /// by one attempt after another. Returns whether there was a timeout: their disks may be slow, which no read shows.
+    /// by one attempt after another. Returns whether their disks may be slow, which no read shows.
     async fn wait_for_groups_after_timeout(
         &self,
         others: &[ShardId],
@@ -273,7 +274,7 @@ impl TransactionExecution {
         }
         let all = [others, &[decider]].concat();
         self.shards.probe_groups(&all, self.transaction.deadline, self.transaction.request_id).await?;
-        Ok(true)
+        Ok(!self.has_missed_leader.load(Ordering::Relaxed))
     }
 
     /// Asks the last shard to decide; the others have prepared since `began_ms`. `None` if it has aborted the transaction.
@@ -284,9 +285,17 @@ impl TransactionExecution {
         (transaction, others, decider): (TransactionId, &[ShardId], ShardId),
     ) -> Result<Option<CommitOutcome>, TransactionAttemptFailure> {
         let (shards, Transaction { deadline, request_id, .. }) = (&self.shards, &self.transaction);
-        let decided = match decode_transaction_status(
-            shards.send_commit(commit, began_ms, *deadline, *request_id, self.is_batched).await,
-        ) {
+        let awaited = (!others.is_empty()).then(|| shards.group_of(decider));
+        if let Some(group) = awaited {
+            shards.lock_awaited_deciders().entry(group).or_insert_with(Instant::now);
+        }
+        let answer = shards.send_commit(commit, began_ms, *deadline, *request_id, self.is_batched).await;
+        if let Some(group) = awaited
+            && answer.as_ref().err().is_none_or(is_conflict)
+        {
+            shards.lock_awaited_deciders().remove(&group);
+        }
+        let decided = match decode_transaction_status(answer) {
             Ok((ShardTransactionStatus::Committed, revision)) => {
                 let rest = (!others.is_empty()).then(|| (transaction, others.to_vec(), decider));
                 if rest.is_some() {
@@ -308,6 +317,16 @@ impl TransactionExecution {
         shards.broadcast_decision(transaction, others, None).await;
         decided
     }
+}
+
+fn is_conflict(error: &Error) -> bool {
+    matches!(error.code, Code::Contended | Code::VersionMismatch { .. })
+}
+
+/// Whether no leader has taken the request, so that its failure says nothing about disks.
+fn has_missed_leader(error: &Error) -> bool {
+    error.outcome == FailureOutcome::None
+        && matches!(error.code, Code::NoLeader | Code::NotLeader { .. } | Code::WrongGroup { .. })
 }
 
 /// Classifies a shard's rejection of a transaction that had no effect.

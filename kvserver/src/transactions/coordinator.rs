@@ -82,7 +82,15 @@ impl TransactionCoordinator {
     ) -> Result<TransactionExecution, Error> {
         validate_transaction(&transaction, class)?;
         let (shards, has_timed_out) = (self.shards.clone(), AtomicBool::new(false));
-        let execution = TransactionExecution { shards, transaction, class, is_batched, has_timed_out, stamp };
+        let execution = TransactionExecution {
+            shards,
+            transaction,
+            class,
+            is_batched,
+            has_timed_out,
+            has_missed_leader: AtomicBool::new(false),
+            stamp,
+        };
         execution.check_limits().map(|()| execution)
     }
 
@@ -110,6 +118,7 @@ impl TransactionCoordinator {
             class: TransactionSizeClass::Ordinary,
             is_batched: false,
             has_timed_out: AtomicBool::new(false),
+            has_missed_leader: AtomicBool::new(false),
             stamp,
         }
     }

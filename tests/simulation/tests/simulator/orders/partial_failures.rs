@@ -354,6 +354,32 @@ async fn a_silent_decider_gets_no_commit() {
     timeout(OUTAGE_MAX, client.put(&first, "c")).await.unwrap().unwrap();
 }
 
+/// A deciding group whose disks hang answers reads. Once a commit has stalled there, no further key of a healthy group stays locked.
+#[tokio::test(start_paused = true)]
+async fn a_stalled_decider_gets_no_second_commit() {
+    let cluster = five_nodes_with_two_groups().await;
+    let groups = cluster.groups().await;
+    let mut stalled = Vec::from_iter(groups[1].voters.iter().copied());
+    stalled.sort_indirect_by_key(|node| groups[0].voters.contains(node));
+    let survivor = stalled.pop().unwrap();
+    lead_both_groups(&cluster, survivor).await;
+    let key = |last: bool, round: u32| format!("{}{round}", cluster.name_in(last));
+    let commit = async |round: u32| {
+        let puts =
+            [false, true].map(|last| serde_json::json!({"op": "put", "key": key(last, round), "value": "v"}));
+        let body = serde_json::json!({"then": puts}).to_string();
+        cluster.ask_node(survivor, Method::POST, "/v1/txn?timeout=3000", &body).await
+    };
+    let client = cluster.connect(1).await;
+    assert_eq!(commit(0).await.0, 200);
+
+    stalled.into_iter().for_each(|node| cluster.disk(node).set_sync_delay(Duration::from_secs(60)));
+    assert_ne!(commit(1).await.0, 200);
+    let (_, problem) = commit(2).await;
+    assert_eq!(problem["outcome"], "none", "{problem}");
+    timeout(OUTAGE_MAX, client.put(key(false, 2), "c")).await.unwrap().unwrap();
+}
+
 /// With a round trip of 500 ms between all nodes, a cluster forms, stays ready without elections, runs transactions, survives
 /// its leader, and takes a new node.
 #[tokio::test(start_paused = true)]
