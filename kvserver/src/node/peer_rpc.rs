@@ -97,7 +97,8 @@ impl PeerRequestHandler for PeerRpcHandler {
                 | RESTORE_BATCH_SERVICE
                 | TRACED_SERVICE => {
                     let serve = || router.serve_forwarded_batch(service, &body, deadline);
-                    router.reply_windows.count(from, deadline, || has_only_reads(service, &body), serve).await
+                    let until = tokio::time::Instant::now() + deadline;
+                    router.reply_windows.count(from, until, || has_only_reads(service, &body), serve).await
                 }
                 SPACE_USAGE_SERVICE => Ok(Bytes::from(proto::encode(&local_space_reports(&router.replicas)))),
                 CONTROLLER_SERVICE => {
