@@ -22,6 +22,7 @@ pub(crate) mod hedge;
 pub(crate) mod location;
 pub(crate) mod memory;
 pub(crate) mod read;
+mod read_window;
 pub(crate) mod reclamation;
 pub(crate) mod release;
 pub(crate) mod repair;

@@ -72,7 +72,7 @@ async fn read_values(
     cold: &[PinnedValue],
     deadline: Instant,
 ) -> Result<Vec<Result<Bytes, ValueReadError>>, Error> {
-    let (was_leader, mut read) = (group.leads(), group.read_values(cold));
+    let (was_leader, mut read) = (group.leads(), group.read_values_in_turn(cold));
     loop {
         let until = deadline.min(Instant::now() + LEADERSHIP_CHECK_INTERVAL);
         if let Ok(values) = timeout_at(until, &mut read).await {

@@ -37,6 +37,20 @@ impl<M: Machine + ?Sized> Group<M> {
         read_hedged(&self.inner.value_reader, values)
     }
 
+    /// As [`read_values`](Self::read_values) for a client's request, which first waits while many bytes are being read for others.
+    #[doc(hidden)]
+    pub fn read_values_in_turn<'a>(
+        &'a self,
+        values: &'a [PinnedValue],
+    ) -> BoxFuture<'a, Vec<Result<Bytes, ValueReadError>>> {
+        let bytes: usize = values.iter().map(|pinned| pinned.value.length()).sum();
+        let (window, read) = (&self.inner.shared.values.store.client_reads, self.read_values(values));
+        Box::pin(async move {
+            let _turn = window.reserve(bytes).await;
+            read.await
+        })
+    }
+
     /// One step of a pass through the values in files that are known to be damaged; `cursor` is empty at first. Returns those that
     /// no running replica sends, and the next cursor unless the pass is complete.
     pub fn find_unreadable_values<'a>(

@@ -25,7 +25,7 @@ const GAP_BYTES_MAX: u64 = 4 << 10;
 pub struct PinnedValue {
     /// The file of each extent.
     files: Vec<Arc<ValueFile>>,
-    pub(super) value: ColdValue,
+    pub(crate) value: ColdValue,
 }
 
 /// Why a value could not be read. The node keeps running, and a retry may succeed.

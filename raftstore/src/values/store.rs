@@ -2,6 +2,7 @@
 
 use super::file::{SharedValueFileState, SpaceCheck, ValueFile};
 use super::memory::ValueMemoryTracker;
+use super::read_window::ValueReadWindow;
 use super::stats::ValueCounters;
 use crate::capacity::reserve::DiskReserve;
 use crate::capacity::reserve::loan::SnapshotSpaceGuard;
@@ -27,6 +28,7 @@ pub(crate) struct NodeValueState {
     pub(crate) counters: ValueCounters,
     /// The memory of replies that wait for values, in bytes.
     pub(crate) waiting_replies: Arc<Semaphore>,
+    pub(crate) client_reads: ValueReadWindow,
     /// Bounds the hedged reads that are in flight to each peer.
     pub(super) hedged_reads: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
     /// Held while a replica copies values to reclaim space, so that the room which it has measured stays its own.
@@ -52,6 +54,7 @@ impl NodeValueState {
             memory,
             counters,
             waiting_replies: Arc::new(Semaphore::new(WAITING_REPLY_BYTES_MAX)),
+            client_reads: ValueReadWindow::default(),
             hedged_reads: Mutex::default(),
             reclaiming: Default::default(),
             verifying_values: Semaphore::new(VERIFYING_REPLICAS_MAX),
