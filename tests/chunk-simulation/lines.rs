@@ -489,6 +489,21 @@ fn a_long_queue_of_searches_is_served() {
     });
 }
 
+/// A follower waits for lines without memory, and wakes for the next one.
+#[test]
+fn idle_followers_hold_no_memory() {
+    run(async {
+        let (nodes, memory) = (LineNodes::new(1), RequestMemory::with_capacity(24 << 20));
+        let store = LineStore::new(nodes.engine(1).0.with_memory(memory.clone()));
+        nodes.append(1, "app", &["first"]).await;
+        let mut waiting = Box::pin(store.wait_for_lines(store.end_position().await.unwrap()));
+        assert!(timeout(REQUEST_TIMEOUT, &mut waiting).await.is_err());
+        assert_eq!(memory.held_bytes(), 0);
+        nodes.append(1, "app", &["second"]).await;
+        timeout(REQUEST_TIMEOUT, waiting).await.unwrap().unwrap();
+    });
+}
+
 /// On a small node, pages are shorter and hold their memory until their text is sent. Without memory, a search is refused.
 #[test]
 fn searches_stay_within_the_budget() {
