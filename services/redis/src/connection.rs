@@ -13,7 +13,7 @@ use futures_util::future::OptionFuture;
 use service_bus_engine::BufferMemory;
 use service_host::Connection;
 use service_keyspace::ValidatedCommand;
-use service_keyspace::resp::Reply;
+use service_keyspace::resp::{Reply, StreamedRead, StreamedReply};
 use std::collections::VecDeque;
 use std::io;
 use std::pin::{Pin, pin};
@@ -203,6 +203,7 @@ impl RedisConnection {
                 ConnectionNextStep::Done => return Ok(true),
                 ConnectionNextStep::Flush => self.flush().await?,
                 ConnectionNextStep::InsertMessages(offset) => self.insert_messages(offset).await?,
+                ConnectionNextStep::Stream(name, read) => Box::pin(self.stream_reply(name, &read)).await?,
                 ConnectionNextStep::Close => return Ok(false),
                 ConnectionNextStep::Block(command, ms) => {
                     if !Box::pin(self.execute_blocking(command, ms)).await? {
@@ -211,6 +212,31 @@ impl RedisConnection {
                 }
             }
         }
+    }
+
+    /// Sends a reply in pages. RESP cannot take back a part of a reply, so a failure after its header closes the connection.
+    async fn stream_reply(&mut self, name: &'static str, read: &StreamedRead) -> io::Result<()> {
+        self.flush().await?;
+        let (node, memory) = (self.session.caller.node.clone(), self.session.memory.engine_replies.clone());
+        let mut reply = StreamedReply::new(&node.engine, read, memory, self.session.caller.is_resp3);
+        let header = tokio::select! {
+            header = reply.begin() => header,
+            () = self.client.kill.notified() => return Err(io::ErrorKind::ConnectionAborted.into()),
+        };
+        match &header {
+            Ok(header) => self.out.extend_from_slice(header),
+            Err(error) => self.session.write_reply(error, &mut self.out),
+        }
+        self.session.record_reply(name, &self.out, None);
+        self.flush().await?;
+        let broken = |error: Reply| io::Error::other(format!("cannot finish the reply to {name}: {error:?}"));
+        while header.is_ok()
+            && let Some(page) = reply.next_page().await.map_err(broken)?
+        {
+            self.out = page;
+            self.flush().await?;
+        }
+        Ok(())
     }
 
     /// Executes a command that waits for data. Returns whether the connection stays open.

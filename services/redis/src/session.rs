@@ -18,8 +18,8 @@ use common::sort::SortIndirect;
 use service_bus_engine::BufferMemory;
 use service_host::{ConnectionAuth, OperationMetrics};
 use service_keyspace::resp::{
-    CommandResult, NOT_EXECUTED, Reply, channel_access_error, cluster_error_reply, execute_read_batch,
-    execute_write_batch, random_key, scan_page,
+    CommandResult, NOT_EXECUTED, Reply, StreamedRead, channel_access_error, cluster_error_reply,
+    execute_read_batch, execute_write_batch, is_streamable, needs_streaming, random_key, scan_page,
 };
 use service_keyspace::{
     AtomicCommandBatch, CommandEffect, CommandEngine, CommandSpec, NO_SCRIPT, PipelineBatchTally,
@@ -86,6 +86,8 @@ pub(crate) enum ConnectionNextStep {
     InsertMessages(usize),
     /// This command blocks until it has data, at most for this many ms; 0 waits forever.
     Block(ValidatedCommand, u64),
+    /// The reply of the read with this name has to be sent in pages.
+    Stream(&'static str, Box<StreamedRead>),
     Close,
 }
 
@@ -206,7 +208,9 @@ impl RedisSession {
             match is_plain.then(|| find_batchable_command(&command)).flatten() {
                 Some(spec) => {
                     let first = self.caller.command(spec, command);
-                    self.execute_batch(first, commands, out).await;
+                    if let Some(step) = self.execute_batch(first, commands, out).await {
+                        return step;
+                    }
                 }
                 // Boxed, because this future is large, and would otherwise be moved for every `GET`.
                 None => {
@@ -282,9 +286,16 @@ impl RedisSession {
                         Err(error) => Reply::from(error),
                     }
                 }
-                Ok(validated) => {
-                    self.execute_batch(validated, commands, out).await;
-                    return None;
+                Ok(validated) => return self.execute_batch(validated, commands, out).await,
+                Err(Ok(command)) if name == "keys" && self.caller.reply_mode == ReplyMode::On => {
+                    self.memory.engine_replies.allow_streaming(true);
+                    let reply = self.execute_within_memory(&command).await;
+                    self.memory.engine_replies.allow_streaming(false);
+                    if needs_streaming(&reply) || reply.approximate_bytes() > REPLY_BYTES_MAX {
+                        let read = StreamedRead::Keys(self.caller.db, command[1].clone());
+                        return Some(ConnectionNextStep::Stream(name, Box::new(read)));
+                    }
+                    reply
                 }
                 Err(Ok(command)) => self.execute_within_memory(&command).await,
                 Err(Err(refusal)) => refusal,
@@ -308,7 +319,7 @@ impl RedisSession {
         first: ValidatedCommand,
         commands: &mut VecDeque<Vec<Bytes>>,
         out: &mut Vec<u8>,
-    ) {
+    ) -> Option<ConnectionNextStep> {
         let (mut batch, before) = (self.collect_batch(first, commands), out.len());
         let (name, host) = (batch[0].spec.name, &self.caller.node.host);
         let (names, began) = (Vec::from_iter(batch.iter().map(|command| command.spec.name)), Instant::now());
@@ -316,14 +327,28 @@ impl RedisSession {
         // Writes consume their commands. Reads need an excerpt only if they turn out slow.
         let excerpt = (!is_read_only).then(|| CommandExcerpt::new(name, &batch[0].words));
         let replies = if is_read_only {
-            host.traced(name, pin!(execute_read_batch(self.engine(), &batch))).await
+            // Only the first read of a batch waits for memory.
+            self.memory.engine_replies.allow_streaming(is_streamable(name));
+            let replies = host.traced(name, pin!(execute_read_batch(self.engine(), &batch))).await;
+            self.memory.engine_replies.allow_streaming(false);
+            replies
         } else {
             host.traced(name, pin!(self.execute_writes(std::mem::take(&mut batch)))).await
         };
         let (mut written, latency) = (0, began.elapsed());
         let excerpt = || excerpt.unwrap_or_else(|| CommandExcerpt::new(name, &batch[0].words));
         self.caller.node.slow_log.record(&self.caller.registered.client, latency, names.len(), excerpt);
+        let mut step = None;
         for reply in replies {
+            if needs_streaming(&reply)
+                && is_streamable(names[written])
+                && self.caller.reply_mode == ReplyMode::On
+            {
+                let read = StreamedRead::Command(batch[written].clone());
+                step = Some(ConnectionNextStep::Stream(names[written], Box::new(read)));
+                written += 1;
+                break;
+            }
             let start = out.len();
             self.write_reply(&reply, out);
             self.record_reply(names[written], &out[start..], Some(latency));
@@ -336,6 +361,7 @@ impl RedisSession {
         batch.into_iter().skip(written).rev().for_each(|validated| commands.push_front(validated.words));
         let fitting = written * FLUSH_BYTES / (out.len() - before).max(1);
         self.batch_commands = fitting.min(2 * self.batch_commands).clamp(1, BATCH_COMMANDS_MAX);
+        step
     }
 
     /// Counts a command by its encoded reply. Each command of a batch has the batch's latency.

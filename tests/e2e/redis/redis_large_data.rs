@@ -3,6 +3,7 @@
 use crate::support::{ClusterExt, NodeExt, RedisConnection, ShapeExt, in_time, one_node, start_redis, until};
 use client::{Client, Range, WatchTarget};
 use tests::Cluster;
+use tokio::io::AsyncReadExt;
 
 /// Sends a command in RESP, because an inline one cannot be long.
 async fn send(redis: &mut RedisConnection, words: &[&str]) {
@@ -200,4 +201,23 @@ async fn a_restore_replaces_whole_collections() {
         assert_eq!(&redis.call(read).await, before, "{read}");
     }
     assert_eq!([redis.call("HTTL hash FIELDS 1 f").await, redis.call("SMEMBERS other").await], [":-1", "a"]);
+}
+
+/// A reply that exceeds the memory for requests arrives whole and in its turn, and never mixes two states.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_reply_is_streamed() {
+    let (_cluster, ports) = start_redis(one_node().with(&["memory_bytes_max=536870912"])).await;
+    let open = async || RedisConnection::open(&ports.address(0)).await;
+    let (mut redis, mut writer) = (open().await, open().await);
+    assert_eq!(redis.call("SETRANGE k 999999 x").await, ":1000000");
+    let (mget, value) = (format!("MGET{}", " k".repeat(80)), redis.call("GET k").await);
+    let reply = redis.call(&format!("{mget}\r\nSTRLEN k")).await;
+    assert!(reply == [value.as_str(); 80].join(" "), "{reply:.200}");
+    assert_eq!(redis.reply().await, ":1000000");
+
+    assert_eq!(redis.0.ask(&mget).await.trim_end(), "*80");
+    assert_eq!(writer.call("SETRANGE k 0 y").await, ":1000000");
+    let mut rest = Vec::new();
+    in_time(redis.0.0.read_to_end(&mut rest)).await.expect("the node closes the connection");
+    assert!(rest.len() < reply.len() && !rest.contains(&b'y'));
 }

@@ -178,7 +178,10 @@ async fn one_client_does_not_hold_up_the_others() {
     silent.send(&format!("{}SET reached 1", "GET large\r\n".repeat(500))).await;
     silent.0.0.read_exact(&mut [0; 1_000]).await.expect("the first reply begins");
     assert_eq!(redis.call("EXISTS reached").await, ":0");
-    assert!(redis.call(&format!("MGET{}", " large".repeat(300))).await.contains("exceeds the limit"));
+    // A transaction's reply is not streamed.
+    assert_eq!(redis.call("MULTI").await, "+OK");
+    assert_eq!(redis.call(&format!("MGET{}", " large".repeat(300))).await, "+QUEUED");
+    assert!(redis.call("EXEC").await.contains("exceeds the limit"));
 
     let keys: String = (0..1_001).map(|index| format!(" k{index}")).collect();
     assert!(redis.call(&format!("WATCH{keys}")).await.starts_with("-ERR too many watched keys"));

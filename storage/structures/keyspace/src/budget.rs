@@ -13,6 +13,11 @@ use service_host::{
     client_rejection,
 };
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// The error of a read that its caller can [stream](ReplyMemory::allow_streaming) instead.
+pub(crate) const EXCEEDS_MEMORY: &str =
+    "the reply exceeds this node's memory for requests: raise its memory limit";
 
 /// A request of up to this size reserves nothing, and works however short memory is. A larger one reserves multiples of it.
 const UNRESERVED_BYTES_MAX: usize = 64 << 10;
@@ -41,6 +46,7 @@ struct ConnectionMemoryAccounts {
     reads: MemoryAccount,
     writes: MemoryAccount,
     replies: Mutex<Reservation>,
+    may_stream: AtomicBool,
 }
 
 /// Counts and reserves the memory of one request. Clones share their state; the default counts nothing.
@@ -76,12 +82,19 @@ impl ReplyMemory {
             reads: account("redis reads", MemoryClass::Read),
             writes: account("redis writes", MemoryClass::Write),
             replies: Mutex::new(account("redis replies", MemoryClass::Read).empty()),
+            may_stream: AtomicBool::new(false),
         }))
     }
 
     /// Runs `work`, whose commands reserve from this.
     pub fn scope<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         CALLER_MEMORY.scope(self.clone(), work)
+    }
+
+    /// While this is set, a read that does not fit fails with an error that [`needs_streaming`](crate::resp::needs_streaming) accepts.
+    #[doc(hidden)]
+    pub fn allow_streaming(&self, is_allowed: bool) {
+        self.0.may_stream.store(is_allowed, Relaxed);
     }
 
     /// How many bytes are reserved for the replies so far.
@@ -214,7 +227,16 @@ impl MemoryMeter {
         };
         let extra = needed.min((capacity / 2).saturating_sub(needed)).max(needed / 8);
         let wanted = needed.saturating_add(extra).min(account.bytes_max()).max(needed);
-        let reservation = account.reserve(wanted).await.map_err(client_rejection)?;
+        let may_stream = state.lock().caller.0.may_stream.load(Relaxed);
+        let exceeds_memory = |code| Error::Rejected { code, message: EXCEEDS_MEMORY.to_owned() };
+        if may_stream && needed > account.bytes_max() {
+            return Err(exceeds_memory(Code::BatchTooLarge));
+        }
+        let reservation = match account.reserve(wanted).await {
+            // A node that is full of data gives less than its budget.
+            Err(_) if may_stream => return Err(exceeds_memory(Code::Overloaded)),
+            reserved => reserved.map_err(client_rejection)?,
+        };
         let mut state = state.lock();
         (state.reservation, state.awaited_bytes) = (Some(reservation), wanted);
         Ok(())

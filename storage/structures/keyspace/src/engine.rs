@@ -15,6 +15,7 @@ mod count_cache;
 mod gets;
 mod obstacles;
 pub(crate) mod shared_batch;
+pub(crate) mod streamed_reply;
 
 use crate::budget::{MemoryCharge, MemoryMeter, ReplyMemory};
 use crate::error::NOT_EXECUTED;

@@ -30,7 +30,11 @@ pub(crate) struct ExecutionResult {
 }
 
 impl FakeStore {
-    fn serve_reads(&self, needs: BTreeSet<ReadRequest>, cost: &Mutex<CommandStoreCost>) -> Vec<ReadResult> {
+    pub(crate) fn serve_reads(
+        &self,
+        needs: BTreeSet<ReadRequest>,
+        cost: &Mutex<CommandStoreCost>,
+    ) -> Vec<ReadResult> {
         let (version, revision) = (Version(1), Revision(1));
         let row = |records: &mut dyn Iterator<Item = (&StoreKey, &Bytes)>, prefix: &[u8], count: usize| {
             let mut records = records.take_while(|((_, key), _)| key.starts_with(prefix));

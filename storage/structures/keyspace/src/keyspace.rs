@@ -164,7 +164,7 @@ pub async fn scan_page(client: &Client, scan: &ScanRequest) -> Result<Reply, Err
 }
 
 /// The next cursor and the keys of a scan, whose memory it leaves reserved for the caller.
-async fn scan_keys(client: &Client, scan: &ScanRequest) -> Result<(u64, Vec<Vec<u8>>), Error> {
+pub(crate) async fn scan_keys(client: &Client, scan: &ScanRequest) -> Result<(u64, Vec<Vec<u8>>), Error> {
     let meter = MemoryMeter::for_read();
     loop {
         match try_scan_keys(client, scan, &meter).await {

@@ -60,6 +60,7 @@ mod head;
 mod head_scan;
 mod help;
 mod hyperloglog;
+mod item_cursor;
 mod key_census;
 mod key_layout;
 mod key_monitor;
@@ -87,6 +88,7 @@ mod read_cache;
 mod receipts;
 mod reply;
 mod reply_adapters;
+mod reply_pages;
 mod reservation;
 #[doc(hidden)]
 pub mod resp;

@@ -39,7 +39,7 @@ impl ListEnd {
     }
 }
 
-fn list_item_key(list: &CollectionHandle, at: usize) -> [u8; 8] {
+pub(crate) fn list_item_key(list: &CollectionHandle, at: usize) -> [u8; 8] {
     list.meta.extra[0].wrapping_add(at as u64).to_be_bytes()
 }
 
@@ -76,7 +76,7 @@ fn release_elements(
 }
 
 /// The elements that items hold or refer to.
-fn load_elements(
+pub(crate) fn load_elements(
     view: &mut TxnView<'_>,
     list: &CollectionHandle,
     mut items: Vec<Bytes>,

@@ -4,9 +4,11 @@
 
 pub use crate::blocking::execute_blocking;
 pub use crate::channels::channel_access_error;
+pub use crate::engine::streamed_reply::{StreamedRead, StreamedReply, needs_streaming};
 pub use crate::error::{CommandResult, NOT_EXECUTED, invalid_subcommand_error, unknown_subcommand_error};
 pub use crate::help::help_reply;
 pub use crate::keyspace::{random_key, scan_page};
 pub use crate::pipeline::{execute_read_batch, execute_write_batch};
 pub use crate::reply::Reply;
+pub use crate::reply_pages::is_streamable;
 pub use crate::store::cluster_error_reply;

@@ -3,6 +3,7 @@
 use crate::arguments::{is_keyword, parse_integer};
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::head::CollectionType;
+use crate::item_cursor::ItemCursor;
 use crate::reply::Reply;
 use crate::view::{CollectionHandle, NamedItems, ScanDirection, TxnView};
 use bytes::{Buf, Bytes};
@@ -367,6 +368,30 @@ pub(crate) fn xrange(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
         return Ok(Reply::NoArray);
     }
     Ok(entries_reply(read_entries(view, &stream, range, count, ScanDirection::Ascending)?))
+}
+
+/// The range of `XRANGE` or `XREVRANGE`, whose `arguments` follow the key.
+pub(crate) fn range_cursor(
+    stream: &CollectionHandle,
+    arguments: &[Bytes],
+    is_backwards: bool,
+) -> Result<ItemCursor, CommandError> {
+    let (low, high, direction) =
+        if is_backwards { (1, 0, ScanDirection::Descending) } else { (0, 1, ScanDirection::Ascending) };
+    let from = parse_id_bound(&arguments[low], true)?.to_key().to_vec();
+    let to =
+        parse_id_bound(&arguments[high], false)?.min(stream.last_id()).next().map(|id| id.to_key().to_vec());
+    let all = ItemCursor::new(ENTRIES, |view, stream, mut entries| {
+        view.load_values(stream, entries.iter_mut().map(|(_, stored)| stored))?;
+        Ok(entries_reply(entries))
+    });
+    Ok(ItemCursor {
+        from,
+        to,
+        direction,
+        limit: parse_count_option(&arguments[2..])?.min(stream.item_count()),
+        ..all
+    })
 }
 
 pub(crate) fn xrevrange(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {

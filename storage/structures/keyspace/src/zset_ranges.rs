@@ -3,6 +3,7 @@
 use crate::arguments::{is_keyword, parse_float, parse_integer};
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::head::CollectionType;
+use crate::item_cursor::ItemCursor;
 use crate::reply::Reply;
 use crate::strings::resolve_index_range;
 use crate::view::{CollectionHandle, NamedItems, ScanDirection, TxnView};
@@ -263,6 +264,50 @@ fn parse_zrange_arguments(
 pub(crate) fn zrange(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (range, has_scores) = parse_zrange_arguments(&arguments[1..], true)?;
     Ok(members_reply(read_range(view, &arguments[0], &range)?, has_scores))
+}
+
+/// The range of `ZRANGE` or of its older form `name`, whose `arguments` follow the key.
+pub(crate) fn range_cursor(
+    view: &mut TxnView<'_>,
+    set: &CollectionHandle,
+    name: &str,
+    arguments: &[Bytes],
+) -> Result<ItemCursor, CommandError> {
+    let mut arguments = arguments.to_vec();
+    arguments.extend(
+        ["rev", "byscore", "bylex"].into_iter().filter(|option| name.contains(*option)).map(Bytes::from),
+    );
+    let (range, has_scores) = parse_zrange_arguments(&arguments, true)?;
+    let all = match has_scores {
+        true => ItemCursor::new(SCORES, |view, set, items| {
+            Ok(members_reply(load_indexed_members(view, set, &items)?, true))
+        }),
+        false => ItemCursor::new(SCORES, |view, set, items| {
+            Ok(members_reply(load_indexed_members(view, set, &items)?, false))
+        }),
+    };
+    let direction = if range.is_backwards { ScanDirection::Descending } else { ScanDirection::Ascending };
+    let (from, to) = match range.by {
+        RangeSelector::Rank(from, to) => {
+            let (start, end) =
+                resolve_index_range(from, to, set.item_count()).map_or((0, 0), |(from, to)| (from, to + 1));
+            let offset = start.saturating_add(range.offset);
+            return Ok(ItemCursor { direction, offset, limit: end.saturating_sub(offset), ..all });
+        }
+        RangeSelector::Score(from, to) => {
+            (score_bound_key(from.at, from.is_open), score_bound_key(to.at, !to.is_open))
+        }
+        RangeSelector::Lex(from, to) => {
+            let Some(score) = common_score(view, set)? else {
+                return reject_command("ERR a lexicographic range of so large a set needs equal scores");
+            };
+            (
+                lex_bound_key(view, set, score, &from.at, from.is_open)?,
+                lex_bound_key(view, set, score, &to.at, !to.is_open)?,
+            )
+        }
+    };
+    Ok(ItemCursor { from, to: Some(to), direction, offset: range.offset, limit: range.limit, ..all })
 }
 
 pub(crate) fn zrangestore(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
