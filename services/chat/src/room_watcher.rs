@@ -12,14 +12,19 @@ const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 impl RoomStore {
     /// Returns the feed that a room's local members share, starting it if necessary.
-    pub(crate) fn room_feed(self: &Arc<Self>, room: &str) -> Result<Arc<RoomEventCache>, Problem> {
+    pub(crate) async fn room_feed(self: &Arc<Self>, room: &str) -> Result<Arc<RoomEventCache>, Problem> {
+        let running = self.feeds.lock().get(room).and_then(Weak::upgrade);
+        if let Some(feed) = running {
+            return Ok(feed);
+        }
+        let task_bytes = size_of_val(&watch_room(Weak::new(), Weak::new()));
+        let permit = self.bus.quota().admit_when_free(Right::Write, 0, CACHED_BYTES_MIN + task_bytes).await?;
+        // Another member may have started it meanwhile.
         let mut feeds = self.feeds.lock();
         if let Some(feed) = feeds.get(room).and_then(Weak::upgrade) {
             return Ok(feed);
         }
         feeds.retain(|_, feed| feed.strong_count() > 0);
-        let task_bytes = size_of_val(&watch_room(Weak::new(), Weak::new()));
-        let permit = self.bus.quota().admit(Right::Write, 0, CACHED_BYTES_MIN + task_bytes)?;
         let feed = Arc::new(RoomEventCache::new(room, permit));
         feeds.insert(room.to_owned(), Arc::downgrade(&feed));
         common::task::spawn(watch_room(Arc::downgrade(self), Arc::downgrade(&feed)));

@@ -87,8 +87,11 @@ impl ChatSession {
     ) -> Result<Self, Problem> {
         validate_name("person", nick)?;
         let speaker = ChatUser { nick: nick.to_owned(), identity: derive_identity(secret) };
-        let permit =
-            rooms.bus.quota().admit(Right::Write, Self::private_topic(&speaker).len(), size_of::<Self>())?;
+        let permit = rooms
+            .bus
+            .quota()
+            .admit_when_free(Right::Write, Self::private_topic(&speaker).len(), size_of::<Self>())
+            .await?;
         let memory = rooms.host.memory().account("chat history", MemoryClass::Read).with_holder(holder);
         let attendance = rooms.presence.register_connection(speaker.clone());
         let ear = rooms.bus.listen(QueueLimits { messages: 1_000, ..QueueLimits::default() });
@@ -128,17 +131,14 @@ impl ChatSession {
         }
         let following = forward_room_updates(
             self.rooms.clone(),
-            self.rooms.room_feed(room)?,
+            self.rooms.room_feed(room).await?,
             after,
             self.speaker.clone(),
             self.notifier.clone(),
             self.memory.clone(),
         );
-        let permit = self.rooms.bus.quota().admit(
-            Right::Write,
-            Self::typing_topic(room).len(),
-            size_of_val(&following),
-        )?;
+        let (name_bytes, task_bytes) = (Self::typing_topic(room).len(), size_of_val(&following));
+        let permit = self.rooms.bus.quota().admit_when_free(Right::Write, name_bytes, task_bytes).await?;
         self.leave_room(room);
         self.joined.insert(room.to_owned(), (common::task::spawn(following).abort_handle(), permit));
         self.presence.enter_room(room);

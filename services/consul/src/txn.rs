@@ -14,7 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::Revision;
 use serde_json::{Value, json};
-use service_host::{ListenerRoutes, MemoryClass, count_scans};
+use service_host::{ListenerRoutes, MemoryClass, ReservedBody, client_rejection, count_scans};
 
 /// Consul's limits for one transaction.
 const OPERATIONS_MAX: usize = 128;
@@ -31,9 +31,14 @@ pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
 
 async fn execute_txn(state: ConsulApiState, body: Bytes) -> Result<Response, ConsulApiError> {
     let (operations, keys) = (parse_operations(&body)?, state.kv_client());
-    let account = state.host.memory().account("consul transactions", MemoryClass::Write);
+    let is_read = is_read_only(&operations);
+    let account = if is_read {
+        state.reads.clone()
+    } else {
+        state.host.memory().account("consul transactions", MemoryClass::Write)
+    };
     // Before the commit, so that a shortage refuses the transaction and not its results.
-    let reserved = account.reserve(operations.len() * ROW_BYTES).await;
+    let reserved = account.reserve(if is_read { 0 } else { operations.len() * ROW_BYTES }).await;
     let mut memory =
         reserved.map_err(|error| ConsulApiError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()))?;
     let (outcome, values) =
@@ -50,8 +55,11 @@ async fn execute_txn(state: ConsulApiState, body: Bytes) -> Result<Response, Con
     // Several operations may return the same keys.
     let bytes: usize = results.iter().map(|result| ROW_BYTES + 4 * result.entry.value.len()).sum();
     let grown = memory.grow(bytes.saturating_sub(memory.units())).await;
-    grown.map_err(|error| {
-        ConsulApiError::internal(format!("the transaction took effect, but its results are lost: {error}"))
+    grown.map_err(|error| match is_read {
+        true => ConsulApiError::from(client_rejection(error)),
+        false => ConsulApiError::internal(format!(
+            "the transaction took effect, but its results are lost: {error}"
+        )),
     })?;
     let mut rows = Vec::with_capacity(results.len());
     for KvOpResult { key, mut entry } in results {
@@ -60,7 +68,16 @@ async fn execute_txn(state: ConsulApiState, body: Bytes) -> Result<Response, Con
         }
         rows.push(json!({"KV": entry.to_json_row(&key)}));
     }
-    Ok((read_response_headers(true), Json(json!({"Results": rows, "Errors": null}))).into_response())
+    let response =
+        (read_response_headers(true), Json(json!({"Results": rows, "Errors": null}))).into_response();
+    Ok(if is_read { ReservedBody::attach(response, memory) } else { response })
+}
+
+fn is_read_only(operations: &[KvOperation]) -> bool {
+    use KvVerb::{CheckIndex, CheckNotExists, CheckSession, Get, GetOrEmpty, GetTree};
+    operations
+        .iter()
+        .all(|it| matches!(it.verb, Get | GetOrEmpty | GetTree | CheckIndex | CheckSession | CheckNotExists))
 }
 
 fn parse_operations(body: &[u8]) -> Result<Vec<KvOperation>, ConsulApiError> {

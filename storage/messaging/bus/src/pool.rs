@@ -1,7 +1,7 @@
 //! Counts many small allocations against the node's memory for requests, without taking its lock for each.
 
 use parking_lot::Mutex;
-use service_host::{MemoryClass, RequestMemory, Reservation};
+use service_host::{MemoryAccount, MemoryClass, RequestMemory, Reservation};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
@@ -23,6 +23,8 @@ pub(crate) struct MemoryPool {
 #[derive(Debug)]
 struct BudgetShare {
     reservation: Mutex<Reservation>,
+    /// Locked by the one caller that waits in its queue for all.
+    account: tokio::sync::Mutex<MemoryAccount>,
     guaranteed_bytes: usize,
     bytes_max: usize,
 }
@@ -40,7 +42,12 @@ impl MemoryPool {
         self.share.get_or_init(|| {
             let account = memory.account(name, MemoryClass::Read);
             let bytes_max = guaranteed_bytes.max(account.bytes_max() / SHARE_DIVISOR);
-            BudgetShare { reservation: Mutex::new(account.empty()), guaranteed_bytes, bytes_max }
+            BudgetShare {
+                reservation: Mutex::new(account.empty()),
+                account: account.into(),
+                guaranteed_bytes,
+                bytes_max,
+            }
         });
     }
 
@@ -74,6 +81,29 @@ impl MemoryPool {
         let covered = if is_reserved { wanted } else { wanted.min(share.guaranteed_bytes) };
         let covered = self.covered.fetch_max(covered, Relaxed).max(covered);
         if used <= covered { Ok(()) } else { Err(covered) }
+    }
+
+    /// Waits until [`try_cover`](Self::try_cover) can succeed, unless the pool is beyond its share or the budget refuses.
+    pub(crate) async fn wait_for_cover(&self) {
+        let Some(share) = self.share.get().filter(|share| self.missing_bytes(share) > 0) else { return };
+        let account = share.account.lock().await;
+        while let missing @ 1.. = self.missing_bytes(share) {
+            let Ok(granted) = account.reserve(missing).await else { return };
+            let mut reservation = share.reservation.lock();
+            reservation.merge(granted);
+            self.covered.fetch_max(share.bytes_max.min(STEP_BYTES + reservation.units()), Relaxed);
+        }
+    }
+
+    /// What is worth waiting for.
+    fn missing_bytes(&self, share: &BudgetShare) -> usize {
+        let used = self.used_bytes();
+        if used <= share.guaranteed_bytes || used > share.bytes_max {
+            return 0;
+        }
+        used.next_multiple_of(STEP_BYTES)
+            .min(share.bytes_max)
+            .saturating_sub(STEP_BYTES + share.reservation.lock().units())
     }
 
     fn release(&self, bytes: usize) {

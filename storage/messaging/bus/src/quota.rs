@@ -58,10 +58,32 @@ impl SubscriptionQuota {
         name_bytes: usize,
         state_bytes: usize,
     ) -> Result<SubscriptionPermit, Problem> {
-        let charges = [
+        self.try_admit(right, self.charge(name_bytes, state_bytes))
+    }
+
+    /// As [`admit`](Self::admit), but waits for memory that other requests hold.
+    ///
+    /// # Errors
+    /// 429 if subscriptions have used up their own share, which no wait is sure to free.
+    pub async fn admit_when_free(
+        &self,
+        right: Right,
+        name_bytes: usize,
+        state_bytes: usize,
+    ) -> Result<SubscriptionPermit, Problem> {
+        let charges = self.charge(name_bytes, state_bytes);
+        self.memory.wait_for_cover().await;
+        self.try_admit(right, charges)
+    }
+
+    fn charge(&self, name_bytes: usize, state_bytes: usize) -> [PoolCharge; 2] {
+        [
             self.memory.charge(ENTRY_BYTES + NAME_COPIES * name_bytes + state_bytes),
             self.interest.charge(ENCODING_BYTES + name_bytes),
-        ];
+        ]
+    }
+
+    fn try_admit(&self, right: Right, charges: [PoolCharge; 2]) -> Result<SubscriptionPermit, Problem> {
         let divisor = if right == Right::Read { 2 } else { 1 };
         let fits = self.interest.used_bytes() <= INTEREST_BYTES_MAX / divisor
             && self.memory.used_bytes() <= self.memory.bytes_max() / divisor
@@ -92,6 +114,19 @@ mod tests {
         );
         assert!(memory.refusals().summaries().iter().any(|it| it.reason == NO_ROOM.reason && it.count == 3));
         drop(permits);
+        assert_eq!(memory.held_bytes(), 0);
+    }
+
+    /// A subscription beyond the guarantee waits for the memory of other requests.
+    #[tokio::test(start_paused = true)]
+    async fn a_subscription_waits_for_memory() {
+        let (quota, memory) = (SubscriptionQuota::default(), RequestMemory::with_capacity(16 << 20));
+        quota.memory.attach(&memory, "subscriptions", 0);
+        let others = memory.account("others", service_host::MemoryClass::Read).try_reserve(11 << 20).unwrap();
+        let (permit, ()) =
+            tokio::join!(quota.admit_when_free(Right::Write, 9, 2 << 20), async { drop(others) });
+        assert!(permit.is_ok() && memory.refusals().summaries().is_empty());
+        drop(permit);
         assert_eq!(memory.held_bytes(), 0);
     }
 
