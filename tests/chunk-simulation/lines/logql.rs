@@ -1,10 +1,11 @@
 //! LogQL against the store, before and after a seal.
 
 use super::{LineNodes, lose_segments};
-use service_host::{MemoryClass, RequestMemory};
-use service_lines::{Direction, NewLine, Severity};
+use futures_util::future::join_all;
+use service_host::{BudgetHolder, MemoryClass, RequestMemory};
+use service_lines::{Direction, LineQuery, LineStore, NewLine, Severity};
 use service_logql::{EntryRange, LogqlQuery, MetricQuery, StreamListing, StreamSelector};
-use service_promql::{QueryError, QueryResult};
+use service_promql::{QUERY_TIMEOUT, QueryError, QueryResult};
 use service_series::MemoryMeter;
 use std::time::Duration;
 
@@ -209,4 +210,25 @@ async fn log_queries_give_entries_and_streams() {
         assert!(list(Duration::ZERO).await.is_partial);
         nodes.seal().await;
     }
+}
+
+/// A request's query is answered although it has waited behind searches for longer than its timeout.
+#[tokio::test(start_paused = true)]
+async fn queueing_uses_up_no_query_time() {
+    let (nodes, all, meter) = (LineNodes::new(1), LineQuery::default(), meter());
+    let store = LineStore::new(nodes.engine(1).0.with_memory(RequestMemory::with_capacity(16 << 20)));
+    let end_ms = store_requests(&nodes).await / 1_000_000;
+    // A search takes all of the readers' memory, so it waits for the previous page.
+    let search = async || {
+        let _page = store.search(&all, None, Direction::Forward, 10).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(5)).await;
+    };
+    let query = MetricQuery::parse(r#"sum(count_over_time({app="shop"}[10s]))"#).unwrap();
+    let request = async {
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        let running = Box::pin(query.instant(&store, &meter, end_ms));
+        BudgetHolder::default().limit_run_time(QUERY_TIMEOUT, running).await
+    };
+    let (_, answer) = tokio::join!(join_all((0..20).map(|_| search())), request);
+    assert!(matches!(answer, Some(Ok(_))));
 }
