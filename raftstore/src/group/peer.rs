@@ -171,7 +171,7 @@ impl RaftMessageHandler for SharedReplicaState {
         if let Some(rejection) = self.quiescence.reject_during_lease(&request) {
             return ready(Ok(rejection)).boxed();
         }
-        let raft = self.raft.clone();
+        let (raft, quiescence) = (self.raft.clone(), self.quiescence.clone());
         async move {
             if let Some(from) = request.leadership_transfer_from {
                 // The wire gives only the term of the leader that transfers. The metrics lack a vote until it is durable.
@@ -179,6 +179,7 @@ impl RaftMessageHandler for SharedReplicaState {
                 request.leadership_transfer_from =
                     (own.leader_id().term == from.leader_id().term).then_some(own);
             }
+            quiescence.follower.is_vote_requested.store(true, Ordering::Relaxed);
             raft.vote(request).await.map_err(stopped_error::<RaftError<TypeConfig>>)
         }
         .boxed()

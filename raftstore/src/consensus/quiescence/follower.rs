@@ -11,6 +11,7 @@ use crate::types::{LogId, MetricsReceiver, Vote};
 use openraft::async_runtime::WatchReceiver;
 use proto::NodeId;
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -23,6 +24,8 @@ pub(crate) struct FollowerQuiescence {
     election_delay: Duration,
     contact: Mutex<Option<LeaderContact>>,
     revoked: Notify,
+    /// Whether a vote request went to openraft since the election timer last asked for its state.
+    pub(crate) is_vote_requested: AtomicBool,
 }
 
 /// What this replica has heard from the leader of one term.
@@ -45,6 +48,7 @@ impl FollowerQuiescence {
             election_delay: config.election_timeout_max(),
             contact: Mutex::default(),
             revoked: Notify::new(),
+            is_vote_requested: AtomicBool::new(false),
         }
     }
 

@@ -26,6 +26,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, ServerState};
 use proto::NodeId;
 use rand::RngExt;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -59,8 +60,13 @@ impl ElectionTimer<'_> {
         let mut connecting = Vec::new();
         loop {
             self.hold_election_while_quiescent().await;
+            self.quiescence.is_vote_requested.store(false, Ordering::Relaxed);
             let vote = self.raft.with_raft_state(|state| (state.vote_last_modified(), *state.vote_ref()));
             let Ok((contact, vote)) = vote.await else { return };
+            // This replica may have voted since that answer, and its campaign would depose the winner.
+            if self.quiescence.is_vote_requested.load(Ordering::Relaxed) {
+                continue;
+            }
             let now = Instant::now();
             if let Some(contact) = contact.filter(|contact| known_contact != Some(*contact)) {
                 (known_contact, timeout) = (Some(contact), self.draw_timeout());
