@@ -56,7 +56,10 @@ impl LeaderTransferHandler {
     pub(crate) fn may_transfer_to_preferred(&self, group: GroupId, term: u64, preferred: NodeId) -> bool {
         // The policy has only the last report of a node that answers no probe, which may predate its step-down.
         let is_answering = !self.lock_links().is_cut_off_from(preferred);
-        is_answering && self.lock_policy().allows_rebalance(group, term, preferred)
+        // One that cannot call this node would lose the election.
+        let is_calling =
+            self.lock_links().silence_of(preferred, Instant::now()) < self.probe_timeout() + WAIT_MAX;
+        is_answering && is_calling && self.lock_policy().allows_rebalance(group, term, preferred)
     }
 
     /// Makes `node` the leader of `group`, if the map is at the epoch `expect`, and returns its term.

@@ -136,6 +136,17 @@ async fn a_leader_that_cannot_be_called_gives_way() {
     }
 }
 
+/// A group does not return to a preferred leader that answers calls, but cannot make any.
+#[tokio::test(start_paused = true)]
+async fn no_group_returns_to_a_node_that_cannot_call() {
+    let cluster = Cluster::settled().await;
+    [2, 3].into_iter().for_each(|node| cluster.block_connections(1, node, false));
+    sleep(Duration::from_secs(4)).await;
+    let elected = cluster.leader(2).await;
+    assert_serving(&cluster, &[2, 3], 12, "n1 makes no connection").await;
+    assert_eq!(cluster.leader(2).await, elected);
+}
+
 /// A node that alone cannot call the leader writes through the third node, without an election. If it can call nobody, it is
 /// not ready.
 #[tokio::test(start_paused = true)]
