@@ -88,7 +88,7 @@ async fn list_service_instances(
     Path(service): Path<String>,
     params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    let row = |program: &InstanceWithHealth, known: &RegistrySnapshot| {
+    let row = move |program: &InstanceWithHealth, known: &RegistrySnapshot| {
         vec![catalog_service_row(program, known, visitor.local.ip())]
     };
     query_service_instances(&state, (&params, &caller), &service, row).await

@@ -1,6 +1,7 @@
 //! `/v1/health`: the health of service instances and nodes.
 
 use crate::caller::CallerMachine;
+use crate::kv_read::WHOLE_LISTING_DIVISOR;
 use crate::query::ConsulQueryParams;
 use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::rows::{
@@ -9,6 +10,8 @@ use crate::rows::{
 };
 use crate::state::{ConsulApiState, RegistryQueryScope};
 use axum::extract::Path;
+use axum::http::StatusCode;
+use client::{Code, Error};
 use common::sort::SortIndirect;
 use serde_json::{Value, json};
 use service_host::{HttpPeer, ListenerRoutes};
@@ -74,25 +77,61 @@ pub(crate) async fn query_service_instances(
     state: &ConsulApiState,
     (params, caller): (&ConsulQueryParams, &CallerMachine),
     service: &str,
-    rows_of: impl Fn(&InstanceWithHealth, &RegistrySnapshot) -> Vec<Value> + Sync,
+    rows_of: impl Fn(&InstanceWithHealth, &RegistrySnapshot) -> Vec<Value> + Send + Sync + 'static,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     let has_other_spelling = state.catalogue.service_spellings(service).iter().any(|name| name != service);
     let (of, name) = (
         if has_other_spelling { RegistryQueryScope::All } else { RegistryQueryScope::Service(service) },
         service.to_lowercase(),
     );
-    let build_response = |known: &RegistrySnapshot| {
+    let (waits, near) = (params.blocking_query()?, near_node(params, caller));
+    let (own_params, own_near) = (params.clone(), near.map(str::to_owned));
+    let encode = move |known: &RegistrySnapshot, bytes_max: usize| {
+        let params = &own_params;
         let named = known.programs.iter().filter(|program| program.instance.service.to_lowercase() == name);
         let mut programs: Vec<&InstanceWithHealth> =
             named.filter(|program| matches_query(params, program, known)).collect();
-        if let Some(near) = near_node(params, caller) {
+        if let Some(near) = own_near.as_deref() {
             programs.sort_by_cached_key(|program| {
                 (program.machine_name() != near, consul_node_name(program) != near)
             });
         }
-        Ok(json!(filter_rows(params, programs.into_iter().flat_map(|program| rows_of(program, known)))?))
+        encode_rows(params, &mut programs.into_iter().flat_map(|program| rows_of(program, known)), bytes_max)
     };
-    state.query_registry(params, of, near_node(params, caller), &build_response).await
+    let bytes_max = state.host.memory().capacity() / WHOLE_LISTING_DIVISOR;
+    match state.query_encoded(params, of, near, &|known| encode(known, bytes_max)).await {
+        Err(error) if error.is_too_large() => {}
+        whole => return whole,
+    }
+    params.filter_expression()?;
+    let encode_page = move |page: RegistrySnapshot| {
+        encode(&page, usize::MAX)
+            .map_err(|error| Error::Rejected { code: Code::BadRequest, message: error.to_string() })
+    };
+    Ok(state.query_streamed(waits, (!has_other_spelling).then_some(service), Box::new(encode_page)).await)
+}
+
+/// The rows that match the request's filter, as an array of up to `bytes_max`. Only one at a time exists as a tree.
+fn encode_rows(
+    params: &ConsulQueryParams,
+    rows: &mut dyn Iterator<Item = Value>,
+    bytes_max: usize,
+) -> Result<String, ConsulApiError> {
+    let (filter, mut json) = (params.filter_expression()?, String::from("["));
+    for row in rows {
+        let is_wanted = filter.as_ref().map_or(Ok(true), |filter| filter.evaluate(&row));
+        if is_wanted.map_err(ConsulApiError::bad_request)? {
+            if json.len() > 1 {
+                json.push(',');
+            }
+            json.push_str(&row.to_string());
+        }
+        if json.len() > bytes_max {
+            return Err(ConsulApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "the listing must be streamed"));
+        }
+    }
+    json.push(']');
+    Ok(json)
 }
 
 /// Whether an instance has all requested tags and node metadata, and the request is for this cluster.
@@ -125,7 +164,7 @@ async fn service_health(
     params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     let only_passing = parse_bool_param(&params, "passing")?;
-    let entry = |program: &InstanceWithHealth, known: &RegistrySnapshot| {
+    let entry = move |program: &InstanceWithHealth, known: &RegistrySnapshot| {
         if only_passing && program.health != HealthStatus::Passing {
             return Vec::new();
         }

@@ -22,7 +22,7 @@ use std::time::Duration;
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A listing is streamed if it exceeds this fraction of the node's memory for requests.
-const WHOLE_LISTING_DIVISOR: usize = 8;
+pub(crate) const WHOLE_LISTING_DIVISOR: usize = 8;
 
 /// The memory of a streamed page while it is read and encoded.
 const STREAMED_PAGE_BYTES: usize = 4 * PAGE_BYTES as usize;

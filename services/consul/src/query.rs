@@ -150,7 +150,12 @@ pub(crate) fn next_change_count(waiting: Option<BlockingQuery>, changes: u64) ->
 
 /// The hash for [`compute_index`], and the JSON.
 pub(crate) fn hash_and_encode(value: &Value) -> (u64, Vec<u8>) {
-    let (mut hasher, json) = (DefaultHasher::new(), value.to_string());
+    hash_json(value.to_string())
+}
+
+/// The same for JSON that is already encoded.
+pub(crate) fn hash_json(json: String) -> (u64, Vec<u8>) {
+    let mut hasher = DefaultHasher::new();
     json.hash(&mut hasher);
     ((hasher.finish() >> (u64::BITS - HASH_BITS)).max(1), json.into_bytes())
 }

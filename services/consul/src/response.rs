@@ -1,7 +1,7 @@
 //! Responses in Consul's format: JSON with an index for blocking queries, and plain-text errors.
 
 use axum::Extension;
-use axum::body::Bytes;
+use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -23,7 +23,7 @@ pub(crate) const JSON_HEADERS: [(HeaderName, &str); 1] = [(CONTENT_TYPE, "applic
 pub(crate) struct BlockingQueryResponse {
     pub(crate) index: u64,
     /// Holds its own memory.
-    pub(crate) json: Bytes,
+    pub(crate) json: Body,
 }
 
 impl IntoResponse for BlockingQueryResponse {
@@ -52,6 +52,10 @@ pub(crate) struct ConsulApiError {
 }
 
 impl ConsulApiError {
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.status == StatusCode::PAYLOAD_TOO_LARGE
+    }
+
     pub(crate) fn new(status: StatusCode, why: impl Into<String>) -> Self {
         Self { status, message: why.into() }
     }

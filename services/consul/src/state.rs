@@ -2,9 +2,10 @@
 
 use crate::check_owner::CheckOwner;
 use crate::kv_read::KvReadSummary;
-use crate::query::{ConsulQueryParams, compute_index, hash_and_encode, next_change_count};
+use crate::query::{BlockingQuery, ConsulQueryParams, compute_index, hash_json, next_change_count};
 use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::retry_queues::ConflictRetryLocks;
+use axum::body::Body;
 use axum::extract::FromRequestParts;
 use axum::http::Uri;
 use axum::http::request::Parts;
@@ -12,8 +13,8 @@ use client::{Client, Error, WatchTarget};
 use serde_json::Value;
 use service_host::{BudgetHolder, Host, HttpPeer, MemoryAccount, MemoryClass};
 use service_registry_engine::{
-    InstanceWithHealth, Listing, ListingRead, MirrorCursor, Registry, RegistryCache, RegistrySnapshot, SPACE,
-    SharedListings,
+    InstanceEncoder, InstanceWithHealth, Listing, ListingRead, MirrorCursor, Registry, RegistryCache,
+    RegistrySnapshot, SPACE, SharedListings, stream_instances,
 };
 use service_wakeups::{ChangeFeed, Waiters};
 use std::convert::Infallible;
@@ -40,6 +41,8 @@ pub(crate) struct ConsulApiState {
     /// The reads of the registry and of sessions that are in progress, each with its hash.
     pub(crate) listings: Arc<SharedListings<u64, ConsulApiError>>,
     pub(crate) kv_listings: Arc<SharedListings<KvReadSummary, ConsulApiError>>,
+    /// Tells the catalogue's count of changes from those of other nodes and earlier runs.
+    catalogue_id: u64,
     /// In a request's state: its target, and the address at which it arrived.
     uri: Uri,
     local_ip: Option<IpAddr>,
@@ -77,6 +80,7 @@ impl ConsulApiState {
             reads: host.memory().account("consul reads", MemoryClass::Read),
             listings: Arc::default(),
             kv_listings: Arc::default(),
+            catalogue_id: rand::random(),
             uri: Uri::default(),
             local_ip: None,
         }
@@ -151,7 +155,7 @@ impl ConsulApiState {
     }
 
     pub(crate) async fn respond_with(&self, index: u64, listing: Listing<u64>) -> BlockingQueryResponse {
-        BlockingQueryResponse { index, json: listing.into_body(&self.reads).await }
+        BlockingQueryResponse { index, json: listing.into_body(&self.reads).await.into() }
     }
 
     /// Runs a possibly blocking query: responds with a rendering of the registry once that differs from the caller's last
@@ -164,6 +168,40 @@ impl ConsulApiState {
         viewpoint: Option<&str>,
         build_response: &(dyn Fn(&RegistrySnapshot) -> Result<Value, ConsulApiError> + Sync),
     ) -> Result<BlockingQueryResponse, ConsulApiError> {
+        self.query_encoded(params, of, viewpoint, &|known| Ok(build_response(known)?.to_string())).await
+    }
+
+    /// Streams rows for instances that are too many for one response in memory. The index precedes them, so it stands for this node's
+    /// count of changes instead of their hash, and any change of the registry ends a blocking query.
+    pub(crate) async fn query_streamed(
+        &self,
+        waits: Option<BlockingQuery>,
+        service: Option<&str>,
+        encode: InstanceEncoder,
+    ) -> BlockingQueryResponse {
+        let mut changes = self.catalogue.changes();
+        let index = loop {
+            let count = *changes.borrow_and_update();
+            let (hash, _) = hash_json(format!("[{},{count}]", self.catalogue_id));
+            let Some(waiting) = waits.filter(|waiting| waiting.has_seen(hash)) else {
+                break compute_index(hash, next_change_count(waits, count));
+            };
+            if !matches!(timeout_at(waiting.deadline, changes.changed()).await, Ok(Ok(()))) {
+                break waiting.index;
+            }
+        };
+        let frames = stream_instances(self.host.client().space(SPACE), service, self.reads.clone(), encode);
+        BlockingQueryResponse { index, json: Body::from_stream(frames) }
+    }
+
+    /// As [`query_registry`](Self::query_registry), for a response that is encoded row by row.
+    pub(crate) async fn query_encoded(
+        &self,
+        params: &ConsulQueryParams,
+        of: RegistryQueryScope<'_>,
+        viewpoint: Option<&str>,
+        encode_response: &(dyn Fn(&RegistrySnapshot) -> Result<String, ConsulApiError> + Sync),
+    ) -> Result<BlockingQueryResponse, ConsulApiError> {
         let waits = params.blocking_query()?;
         // The catalogue does not know its lag, so a query that bounds the lag must read from the cluster.
         let is_stale =
@@ -175,7 +213,7 @@ impl ConsulApiState {
                 Box::pin(async move {
                     let known =
                         if is_cached { self.cached_registry(of)? } else { self.read_registry(of).await? };
-                    Ok(hash_and_encode(&build_response(&known)?))
+                    Ok(hash_json(encode_response(&known)?))
                 })
             };
             self.listings.get(&key, &self.reads, &encode).await

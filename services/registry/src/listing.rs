@@ -4,12 +4,16 @@ use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
-use client::Error;
+use client::{Code, Error};
 use common::task::SpawnBoxed;
+use futures_util::stream::BoxStream;
 use futures_util::{TryStreamExt, stream};
 use service_host::{BudgetHolder, Host, MemoryAccount, MemoryClass, ReservedBody};
 use service_recipes::MirrorCursor;
-use service_registry_engine::{HealthStatus, Listing, Registry, RegistryCache, SharedListings};
+use service_registry_engine::{
+    HealthStatus, InstanceWithHealth, Listing, Registry, RegistryCache, RegistrySnapshot, SharedListings,
+    stream_instances,
+};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +37,7 @@ const EVENT_START: &[u8] = b"data: ";
 const EVENT_END: &[u8] = b"\n\n";
 
 /// One client's query.
+#[derive(Clone)]
 pub(crate) struct InstanceLister {
     pub(crate) host: Host,
     pub(crate) holder: BudgetHolder,
@@ -54,23 +59,34 @@ enum ListSource {
 
 impl InstanceLister {
     pub(crate) async fn list(self) -> Result<Response, Error> {
-        let event = self.read_shared(ListSource::Cluster).await?.into_body(&self.account()).await;
-        let json = event.slice(EVENT_START.len()..event.len() - EVENT_END.len());
+        let json = match self.read_shared(ListSource::Cluster).await? {
+            Some(listing) => {
+                let event = listing.into_body(&self.account()).await;
+                Body::from(event.slice(EVENT_START.len()..event.len() - EVENT_END.len()))
+            }
+            None => Body::from_stream(self.stream_list()),
+        };
         Ok(([(CONTENT_TYPE, "application/json")], Extension(ReservedBody), json).into_response())
     }
 
     /// Streams the list, and again after each change. A task reads, because other watchers must not wait for this one's client.
     pub(crate) fn watch(self) -> Response {
-        let ((sender, receiver), mut task) = (mpsc::channel(1), JoinSet::new());
+        let ((sender, receiver), mut task) = (mpsc::channel::<Result<Bytes, Error>>(1), JoinSet::new());
         task.spawn_boxed(async move {
             if let Err(error) = self.send_lists(&sender).await {
                 drop(sender.send(Err(error)).await);
             }
         });
-        let frames = stream::unfold((receiver, task), async |(mut receiver, task)| {
-            let frame = timeout(KEEP_ALIVE_INTERVAL, receiver.recv()).await;
-            Some((frame.unwrap_or(Some(Ok(Bytes::from_static(b":\n\n"))))?, (receiver, task)))
-        });
+        let frames =
+            stream::unfold((receiver, task, true), async |(mut receiver, task, is_between_events)| {
+                let frame = match timeout(KEEP_ALIVE_INTERVAL, receiver.recv()).await {
+                    Ok(frame) => frame?,
+                    Err(_) if is_between_events => Ok(Bytes::from_static(b":\n\n")),
+                    Err(_) => Ok(Bytes::new()),
+                };
+                let ends_event = frame.as_ref().is_ok_and(|frame| frame.ends_with(EVENT_END));
+                Some((frame, (receiver, task, ends_event)))
+            });
         let frames =
             frames.map_ok(|event| stream::iter(split_into_frames(event).map(Ok::<_, Error>))).try_flatten();
         ([(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")], Body::from_stream(frames))
@@ -82,7 +98,27 @@ impl InstanceLister {
         let (mut changes, mut last_sent) = (self.catalogue.changes(), None);
         while let Ok(slot) = sender.reserve().await {
             changes.borrow_and_update();
-            let listing = self.read_shared(ListSource::Cluster).await?;
+            let Some(listing) = self.read_shared(ListSource::Cluster).await? else {
+                // A streamed list has no hash, so any change of the service from here on repeats it.
+                let mut cursor = MirrorCursor::default();
+                self.catalogue.has_changed(&self.service, &mut cursor);
+                last_sent = None;
+                slot.send(Ok(Bytes::from_static(EVENT_START)));
+                let mut frames = self.stream_list();
+                while let Ok(slot) = sender.reserve().await {
+                    let Some(frame) = frames.try_next().await? else {
+                        slot.send(Ok(Bytes::from_static(EVENT_END)));
+                        break;
+                    };
+                    slot.send(Ok(frame));
+                }
+                while !self.catalogue.has_changed(&self.service, &mut cursor) {
+                    if changes.changed().await.is_err() {
+                        return Ok(());
+                    }
+                }
+                continue;
+            };
             if last_sent.replace(listing.summary) != Some(listing.summary) {
                 slot.send(Ok(listing.into_body(&self.account()).await));
                 continue;
@@ -90,7 +126,7 @@ impl InstanceLister {
             drop(listing);
             // The cache may be older than the read; read again only if the two differ.
             let mut cursor = MirrorCursor::default();
-            while last_sent == Some(self.read_shared(ListSource::Cache).await?.summary) {
+            while last_sent == self.read_shared(ListSource::Cache).await?.map(|listing| listing.summary) {
                 while !self.catalogue.has_changed(&self.service, &mut cursor) {
                     if changes.changed().await.is_err() {
                         return Ok(());
@@ -104,10 +140,28 @@ impl InstanceLister {
         Ok(())
     }
 
-    async fn read_shared(&self, source: ListSource) -> Result<Listing<u64>, Error> {
+    /// `None` if the list can never fit into memory.
+    async fn read_shared(&self, source: ListSource) -> Result<Option<Listing<u64>>, Error> {
         let key = format!("{:?}", (source, &self.service, &self.tag, self.only_passing));
         let listings = self.host.shared::<InstanceListings>();
-        listings.0.get(&key, &self.account(), &|| Box::pin(self.read_event(source))).await
+        match listings.0.get(&key, &self.account(), &|| Box::pin(self.read_event(source))).await {
+            Err(Error::Rejected { code: Code::BatchTooLarge, .. }) => Ok(None),
+            listing => listing.map(Some),
+        }
+    }
+
+    fn stream_list(&self) -> BoxStream<'static, Result<Bytes, Error>> {
+        let lister = self.clone();
+        let encode = move |mut page: RegistrySnapshot| {
+            page.programs.retain(|program| lister.selects(program));
+            Ok(serde_json::to_string(&page.programs).expect("strings and numbers are always JSON"))
+        };
+        stream_instances(self.host.space(), Some(&self.service), self.account(), Box::new(encode))
+    }
+
+    fn selects(&self, program: &InstanceWithHealth) -> bool {
+        let is_tagged = self.tag.as_ref().is_none_or(|tag| program.instance.registration.tags.contains(tag));
+        is_tagged && (!self.only_passing || program.health == HealthStatus::Passing)
     }
 
     async fn read_event(&self, source: ListSource) -> Result<(u64, Vec<u8>), Error> {
@@ -115,11 +169,7 @@ impl InstanceLister {
             ListSource::Cluster => Registry::new(self.host.space()).programs(&self.service).await?,
             ListSource::Cache => self.catalogue.programs(&self.service)?,
         };
-        list.retain(|program| {
-            let is_tagged =
-                self.tag.as_ref().is_none_or(|tag| program.instance.registration.tags.contains(tag));
-            is_tagged && (!self.only_passing || program.health == HealthStatus::Passing)
-        });
+        list.retain(|program| self.selects(program));
         let mut event = EVENT_START.to_vec();
         serde_json::to_writer(&mut event, &list).expect("strings and numbers are always JSON");
         event.extend_from_slice(EVENT_END);

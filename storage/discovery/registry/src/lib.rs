@@ -24,6 +24,7 @@ mod registration;
 mod registry;
 mod shared_listings;
 mod snapshot;
+mod streamed_listing;
 
 pub use catalogue::RegistryCache;
 pub use check::{Check, CheckResult, CheckWithResult, HealthStatus};
@@ -41,3 +42,5 @@ pub use registry::{Registry, is_owner_conflict};
 pub use service_recipes::MirrorCursor;
 pub use shared_listings::{Listing, ListingRead, SharedListings};
 pub use snapshot::{InstanceWithHealth, RegisteredMachine, RegistrySnapshot};
+#[doc(hidden)]
+pub use streamed_listing::{InstanceEncoder, stream_instances};
