@@ -71,7 +71,13 @@ async fn list_services(
         {
             services.insert("consul".to_owned(), BTreeSet::new());
         }
-        for row in filter_rows(&params, rows)? {
+        let filter = params.filter_expression()?;
+        for row in rows {
+            if let Some(filter) = &filter
+                && !filter.evaluate(&row).map_err(ConsulApiError::bad_request)?
+            {
+                continue;
+            }
             let name = row["ServiceName"].as_str().unwrap_or_default().to_owned();
             let tags = row["ServiceTags"].as_array().into_iter().flatten();
             services.entry(name).or_default().extend(tags.filter_map(Value::as_str).map(str::to_owned));

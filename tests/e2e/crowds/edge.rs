@@ -53,6 +53,27 @@ async fn all_list_the_registry() {
     get_all(&nodes, "/v1/registry/big", PayloadCounter::WHOLE).await;
 }
 
+/// A service that exceeds the memory for one listing arrives whole through both APIs, each instance with its own health.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_service_is_streamed() {
+    const INSTANCES: usize = 600;
+    let nodes = CrowdCluster::start(TargetNode::Single, Some("consul")).await;
+    let instance =
+        json!({"address": "127.0.0.1", "port": 80, "ttl_ms": 0, "meta": {"notes": filler(60_000)}});
+    for id in 0..INSTANCES {
+        nodes.api.retry(&format!("PUT /v1/registry/big/{id}"), instance.clone()).await;
+    }
+    let consul = Api::new(&nodes.address);
+    let failing = json!({"Name": "big", "ID": "3x", "Port": 80, "Check": {"TTL": "1h"}});
+    consul.call("PUT /v1/agent/service/register", failing).await;
+    for (api, line, count) in [
+        (&nodes.api, "GET /v1/registry/big", INSTANCES + 1),
+        (&consul, "GET /v1/health/service/big?passing", INSTANCES),
+    ] {
+        assert_eq!(api.call(line, "").await.json().as_array().map(Vec::len), Some(count), "{line}");
+    }
+}
+
 /// Every resolver gets all SRV records over TCP. DNS limits a response to 64 KiB, so together these stay below the memory limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_resolve_a_service() {
