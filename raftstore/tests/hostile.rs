@@ -79,18 +79,29 @@ fn the_whole_disk_starts() {
     assert_eq!(bounded(&[], disk::start), Outcome::Serves(40 * 60));
 }
 
+/// The kind of change that replaces a byte and updates the checksum.
+const REPLACE_AND_SEAL: u8 = 0xff;
+
+/// Moves the last entry to term 2. Only the record with its commit mark follows it.
+fn raise_last_term() -> [u8; 5] {
+    const TERM_OFFSET: u8 = 60;
+    [disk::last_record_place() - 1, REPLACE_AND_SEAL, TERM_OFFSET, 0, 2]
+}
+
 /// An entry that was committed and is of another term now, under a checksum that fits, is refused: found by the
 /// fuzzer.
 #[test]
 fn committed_entries_of_another_term_are_refused() {
-    let outcome = bounded(&[0xe4, 0xff, 0xbd, 0x02, 0x86], disk::start);
+    let outcome = bounded(&raise_last_term(), disk::start);
     assert!(matches!(&outcome, Outcome::Refuses(why) if why.contains("in the log")), "{outcome:?}");
 }
 
 /// A last entry of a later term than the vote, under a checksum that fits, is refused.
 #[test]
 fn entries_beyond_the_vote_are_refused() {
-    let outcome = bounded(&[0x88, 0xb7, 0x99, 0xb5, 0xb7, 0xb7, 0xb7, 0xb7, 0xff, 0x01], disk::start);
+    const COMMIT_INDEX_OFFSET: u8 = 39;
+    let lower_commit_mark = [disk::last_record_place(), REPLACE_AND_SEAL, COMMIT_INDEX_OFFSET, 0, 1];
+    let outcome = bounded(&[raise_last_term(), lower_commit_mark].concat(), disk::start);
     assert!(matches!(&outcome, Outcome::Refuses(why) if why.contains("the vote of")), "{outcome:?}");
 }
 

@@ -165,6 +165,13 @@ async fn lived() -> SimulatedDisk {
     disk
 }
 
+/// The byte by which an input of [`start`] selects the last record of the log.
+pub fn last_record_place() -> u8 {
+    let all = WHOLE.with(|whole| places(whole));
+    let last = all.iter().rposition(|place| place.table.starts_with("log-"));
+    u8::try_from(last.expect("the node has a log")).expect("the log is short")
+}
+
 /// Starts a node on the disk that `input` makes: five bytes each for a change, of which place, how and where.
 ///
 /// Nothing may panic or hang, and a node that serves must have all acknowledged data, unless it cannot distinguish the
