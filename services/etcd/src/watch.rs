@@ -285,7 +285,7 @@ impl WatchStream<'_> {
                 list => Some(list?),
             };
         let Some(list) = list else {
-            let compacted = self.call.tree.state().await?.compacted.max(1);
+            let compacted = self.call.hub.compacted_revision().await?;
             return self.cancel(id, compacted).await.map(|()| 0);
         };
         let events = list.size().rows;

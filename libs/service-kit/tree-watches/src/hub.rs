@@ -5,7 +5,9 @@ use crate::registry::WatchRegistry;
 use crate::shared_reads::SharedReads;
 use crate::watcher_memory::{WatcherBudget, WatcherMemory};
 use access::{MemoryAccount, MemoryClass, RequestMemory};
-use client::tree::{ChangeCursor, ChangeDetail, KeyRange, Tree, TreeChange, TreeError, TreeRefusal};
+use client::tree::{
+    ChangeCursor, ChangeDetail, KeyRange, Tree, TreeChange, TreeError, TreeRefusal, TreeState,
+};
 use parking_lot::Mutex;
 use service_host::Host;
 use service_host::prometheus_client::metrics::counter::Counter;
@@ -108,6 +110,15 @@ impl WatchHub {
         Box::pin(run_feed(&self.tree, self.detail, &self.registry, &self.activated)).await;
     }
 
+    /// The revision to report to a watcher whose history is gone.
+    ///
+    /// # Errors
+    /// [`TreeRefusal::NotServing`] during a restore or an import, which sets that revision only when it ends.
+    #[doc(hidden)]
+    pub async fn compacted_revision(&self) -> Result<u64, TreeError> {
+        compacted_revision(&self.tree.state().await?)
+    }
+
     /// The feed must have passed `from`, or a shared page could end there.
     pub(crate) async fn read_history(
         &self,
@@ -140,5 +151,25 @@ impl WatchHub {
             HistoryPage { changes: page.changes.into_iter().map(Arc::new).collect(), next: page.next },
             bytes,
         ))
+    }
+}
+
+fn compacted_revision(state: &TreeState) -> Result<u64, TreeError> {
+    state.check_serving()?;
+    Ok(state.compacted.max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use client::tree::TreePhase;
+
+    /// A watcher is not told to resume at revision 1 of a tree that is being replaced.
+    #[test]
+    fn a_loading_tree_has_no_compacted_revision() {
+        let mut state = TreeState::default();
+        assert_eq!(compacted_revision(&state), Ok(1));
+        state.phase = TreePhase::Loading;
+        assert_eq!(compacted_revision(&state), Err(TreeRefusal::NotServing.into()));
     }
 }

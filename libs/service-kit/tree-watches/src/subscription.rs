@@ -298,7 +298,7 @@ impl Watcher {
 async fn as_compacted(hub: &WatchHub, error: TreeError) -> Result<Delivery, TreeError> {
     match error {
         TreeError::Refused(TreeRefusal::Compacted) => {
-            Ok(Delivery::Compacted(hub.tree.state().await?.compacted.max(1)))
+            Ok(Delivery::Compacted(hub.compacted_revision().await?))
         }
         error => Err(error),
     }
