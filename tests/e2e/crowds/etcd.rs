@@ -3,12 +3,13 @@
 use super::driver::{CrowdCluster, TargetNode, open_socket, reconnect_all};
 use super::http_clients::get_all;
 use super::payload::{ITEM_BYTES, ITEMS, PayloadCounter, filler};
-use crate::support::{ClusterExt, until_some};
+use crate::support::{Api, ClusterExt};
 use bytes::Bytes;
 use client::tree::Tree;
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
 use hyper::Request;
+use serde_json::json;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -78,9 +79,9 @@ async fn connect(address: &str) -> SendRequest<Bytes> {
 }
 
 async fn open_tree(nodes: &CrowdCluster) -> Tree {
-    let tree = nodes.cluster.patient_client().await.tree("etcd").expect("a valid name");
-    until_some("the cluster has trees", async || tree.put("a", "").await.ok()).await;
-    tree
+    // The endpoint's first request creates the space of trees. The key is `a`.
+    Api::new(&nodes.address).retry("POST /v3/kv/put", json!({"key": "YQ=="})).await;
+    nodes.cluster.patient_client().await.tree("etcd").expect("a valid name")
 }
 
 async fn put_keys(tree: &Tree) {
@@ -132,7 +133,8 @@ async fn all_watch_a_range_at_a_follower() {
 /// Every client of the HTTP API gets all keys of a tree's prefix.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_list_a_tree_over_http() {
-    let nodes = CrowdCluster::start(TargetNode::Single, None).await;
+    let mut nodes = CrowdCluster::start(TargetNode::Single, Some("etcd")).await;
     put_keys(&open_tree(&nodes).await).await;
+    nodes.address.clone_from(&nodes.api_address);
     get_all(&nodes, "/v1/trees/etcd/keys?prefix=k", PayloadCounter::WHOLE).await;
 }

@@ -6,9 +6,9 @@ use crate::support::zookeeper::{
     SESSION_TIMEOUT_MS, ZooKeeperConnection, children, create, multi, new_session,
 };
 use std::time::Duration;
-use tokio::time::interval;
+use tokio::time::{Interval, interval};
 use zookeeper_wire::create_mode::PERSISTENT;
-use zookeeper_wire::{Request, Response};
+use zookeeper_wire::{Reply, Request, Response};
 
 const PING_INTERVAL: Duration = Duration::from_millis(SESSION_TIMEOUT_MS as u64 / 3);
 
@@ -39,11 +39,23 @@ async fn resume_sessions(nodes: &CrowdCluster, request: Request) -> Vec<ZooKeepe
     connect_all(async |client| open(sessions[client].clone()).await).await
 }
 
+/// The next reply, or `None` for an event. Pings while it waits, as stock clients do.
+async fn receive_pinging(client: &mut ZooKeeperConnection, pings: &mut Interval) -> Option<Reply> {
+    loop {
+        tokio::select! {
+            _ = pings.tick() => client.send(&Request::Ping {}),
+            reply = client.receive_any() => return reply.expect("the connection is open"),
+        }
+    }
+}
+
 async fn list_at(target: TargetNode) {
     let (nodes, names) = start(target).await;
     create_children(&nodes, &names).await;
     let list = async |mut client: ZooKeeperConnection| {
-        let reply = client.call(&children("/q", true)).await.expect("the connection is open");
+        client.send(&children("/q", true));
+        let reply =
+            receive_pinging(&mut client, &mut interval(PING_INTERVAL)).await.expect("no child changes");
         assert!(matches!(reply.result.expect("a listing"), Response::Children(listed, _) if listed == names));
     };
     nodes.serve("getChildren", resume_sessions(&nodes, Request::Ping {}).await, list).await;
@@ -70,10 +82,7 @@ async fn all_watch_a_subtree_at_a_follower() {
     let watch = async |mut client: ZooKeeperConnection| {
         let (mut pings, mut received) = (interval(PING_INTERVAL), 0);
         while received < names.len() {
-            tokio::select! {
-                _ = pings.tick() => client.send(&Request::Ping {}),
-                reply = client.receive_any() => drop(reply.expect("the connection is open")),
-            }
+            receive_pinging(&mut client, &mut pings).await;
             if let Some(event) = client.events.pop() {
                 let is_next = event.path.strip_prefix("/q/") == Some(names[received].as_str());
                 assert!(is_next, "event {received} is for {:.10}", event.path);
