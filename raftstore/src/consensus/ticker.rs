@@ -99,7 +99,7 @@ impl ReplicaTickerTask {
                 if unanswered > unanswered_max && !hides_mutation() {
                     let silence_ms = silence.as_millis();
                     tracing::warn!(group = %self.group, term, silence_ms, "no quorum answers this leader: stepping down");
-                    step_down(&self.raft, term, None).await;
+                    step_down(&self.raft, term, None, None).await;
                     continue;
                 }
             }

@@ -52,6 +52,10 @@ struct ReadTimings {
     pending: BTreeMap<u64, ReadStopwatch>,
     /// When the last read ended, and how long it took.
     last: Option<(Instant, Duration)>,
+    /// Runs since the oldest pending read became the oldest.
+    head: Option<ReadStopwatch>,
+    /// Its longest recent reading, and when that was taken.
+    slowest_head: Option<(Instant, Duration)>,
 }
 
 /// Leaves out the time during which the process was suspended.
@@ -88,6 +92,36 @@ impl DiskReadPool {
         let last = timings.last.filter(|(ended, _)| ended.elapsed() < SAMPLE_TTL).map(|(_, took)| took);
         oldest.max(last).unwrap_or_default()
     }
+
+    /// That latency without the wait for earlier reads: load lengthens a disk's queue, but only a fault stops it.
+    pub(crate) fn service_time(&self) -> Duration {
+        let timings = lock_mutex(&self.timings);
+        timings
+            .head
+            .as_ref()
+            .map(ReadStopwatch::elapsed)
+            .max(timings.recent_service_time())
+            .unwrap_or_default()
+    }
+}
+
+impl ReadTimings {
+    fn recent_service_time(&self) -> Option<Duration> {
+        self.slowest_head.filter(|(ended, _)| ended.elapsed() < SAMPLE_TTL).map(|(_, took)| took)
+    }
+
+    fn finish(&mut self, id: u64) {
+        let was_oldest = self.pending.keys().next() == Some(&id);
+        let Some(stopwatch) = self.pending.remove(&id) else { return };
+        self.last = Some((Instant::now(), stopwatch.elapsed()));
+        if was_oldest {
+            let took = self.head.as_ref().map(ReadStopwatch::elapsed);
+            if took >= self.recent_service_time() {
+                self.slowest_head = took.map(|took| (Instant::now(), took));
+            }
+            self.head = (!self.pending.is_empty()).then(ReadStopwatch::start);
+        }
+    }
 }
 
 impl ReservedReadThreads {
@@ -109,6 +143,10 @@ impl ReservedReadThreads {
 }
 
 impl ReadStopwatch {
+    fn start() -> Self {
+        Self(Instant::now(), ProcessPauseStopwatch::start())
+    }
+
     fn elapsed(&self) -> Duration {
         self.0.elapsed().saturating_sub(self.1.total_paused_time())
     }
@@ -120,7 +158,8 @@ impl PendingReadGuard {
         let id = timings.next_id;
         timings.next_id += 1;
         if threads.kind != DiskReadKind::Verification {
-            timings.pending.insert(id, ReadStopwatch(Instant::now(), ProcessPauseStopwatch::start()));
+            timings.pending.insert(id, ReadStopwatch::start());
+            timings.head.get_or_insert_with(ReadStopwatch::start);
         }
         drop(timings);
         Self { threads, id }
@@ -129,10 +168,7 @@ impl PendingReadGuard {
 
 impl Drop for PendingReadGuard {
     fn drop(&mut self) {
-        let mut timings = lock_mutex(&self.threads.pool.timings);
-        if let Some(stopwatch) = timings.pending.remove(&self.id) {
-            timings.last = Some((Instant::now(), stopwatch.elapsed()));
-        }
+        lock_mutex(&self.threads.pool.timings).finish(self.id);
     }
 }
 
@@ -161,5 +197,20 @@ mod tests {
         assert!(pool.latency() > step);
         sleep(SAMPLE_TTL).await;
         assert_eq!(pool.latency(), Duration::ZERO);
+    }
+
+    /// A long queue that moves is no slow disk. One read that hangs while the others pass it is.
+    #[tokio::test(start_paused = true)]
+    async fn service_time_leaves_out_the_queue() {
+        let (pool, step) = (DiskReadPool::new(Arc::new(SimulatedDisk::new())), Duration::from_millis(50));
+        let threads = pool.reserve(DiskReadKind::Values, 41).await;
+        for (hangs, expected) in [(false, step), (true, 40 * step)] {
+            let _hanging = hangs.then(|| PendingReadGuard::new(threads.clone()));
+            for read in [(); 40].map(|()| PendingReadGuard::new(threads.clone())) {
+                sleep(step).await;
+                drop(read);
+            }
+            assert_eq!((pool.latency(), pool.service_time()), (40 * step, expected));
+        }
     }
 }

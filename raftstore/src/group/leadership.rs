@@ -73,7 +73,7 @@ impl<M: Machine + ?Sized> Group<M> {
     /// leadership to `to`, or else to the most up-to-date voter. Does nothing if this replica does not lead that term.
     pub async fn step_down(&self, term: u64, to: Option<NodeId>) {
         self.inner.quiescence.leader.wake();
-        step_down(&self.inner.raft, term, to).await;
+        step_down(&self.inner.raft, term, to, Some((&*self.inner.transport, self.inner.id))).await;
     }
 
     /// Waits until another replica is known to lead; `None` if this one stops first.

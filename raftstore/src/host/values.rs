@@ -44,10 +44,10 @@ impl Host {
         self.evictor.allocated_memory()
     }
 
-    /// The longest of the disk's last and pending syncs and reads.
+    /// The longest of the disk's last and pending syncs and reads. A read's wait for earlier ones does not count.
     #[doc(hidden)]
     pub fn disk_latency(&self) -> std::time::Duration {
-        self.storage.sync_latency().max(self.disk_read_latency())
+        self.storage.sync_latency().max(self.storage.value_store().disk_reads().service_time())
     }
 
     /// Brings that figure up to date by a sync of the log, for which it waits about `timeout` at most. Wakes no group.
@@ -59,7 +59,7 @@ impl Host {
     /// For how long a write or read has waited for the disk; zero on an idle node.
     #[doc(hidden)]
     pub fn disk_wait(&self) -> std::time::Duration {
-        self.storage.write_wait().max(self.disk_read_latency())
+        self.storage.write_wait().max(self.storage.value_store().disk_reads().service_time())
     }
 
     /// Where this node's values are. Blocks while a machine is busy.

@@ -87,6 +87,36 @@ impl PeerTransport {
         }
     }
 
+    /// Announces the `election` for which the leader with vote `from` has stepped down, past its queued entries. The candidate is
+    /// told to campaign with the log that it has, and any other voter to vote for it. Waits for no reply.
+    pub(crate) fn announce_step_down(
+        &self,
+        group: GroupId,
+        (voter, node): (u64, &Node),
+        from: Vote,
+        election: &VoteRequest,
+    ) {
+        let MembershipNodeRecord { address, replica } = &**node;
+        let queue = self
+            .get_or_create_peer(NodeId(voter), &address.peer)
+            .lane_queue(&self.local, LaneKind::Heartbeat);
+        let (mailbox, mut body) = (replica.frame_group_address(group), Vec::new());
+        let kind = if voter == election.vote.leader_id().voted_for {
+            message::encode_transfer_request(&mut body, &TransferLeaderRequest::new(from, voter, None));
+            FrameKind::TransferLeader
+        } else {
+            message::encode_vote_request(&mut body, election);
+            FrameKind::Vote
+        };
+        common::task::spawn(async move {
+            let put = |into: &mut Vec<u8>| into.extend_from_slice(&body);
+            let Ok(call) = queue.start_call(kind, mailbox, body.len(), put) else { return };
+            if call.wait_for_reply(VOTE_SYNC_TIMEOUT).await.is_err() {
+                tracing::debug!(%group, voter, "a voter has not confirmed that its leader stepped down");
+            }
+        });
+    }
+
     /// One group's client for one peer. Connects only when used.
     pub(crate) fn raft_client<D: SnapshotChunkSource>(
         &self,

@@ -1,7 +1,9 @@
 //! Three nodes with a few idle groups that never go to sleep, on a simulated network, watched as they wake.
 
+use super::election_timer::ElectionTimer;
 use crate::disk::SimulatedDisk;
-use crate::network::SimulatedNetwork;
+use crate::network::{LinkConfig, SimulatedNetwork};
+use crate::transport::RaftMessageHandler;
 use crate::types::{Vote, VoteRequest};
 use crate::{
     ApplyContext, Group, Host, HostConfig, LoadError, Machine, MachineCopyId, RaftConfig,
@@ -9,6 +11,7 @@ use crate::{
 };
 use bytes::Bytes;
 use common::btree::CollectBTree;
+use futures_util::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 use proto::{GroupId, NodeId};
 use std::collections::BTreeMap;
@@ -221,4 +224,52 @@ async fn a_sleeping_lease_yields_to_a_transfer_from_its_term() {
         request.leadership_transfer_from = term.map(|term| Vote::new_committed(term, 0));
         assert_eq!(quiescence.reject_during_lease(&request).is_some(), is_rejected, "{term:?}");
     }
+}
+
+/// A vote that is granted between the timer's reading of the state and its decision prevents the campaign.
+#[tokio::test(start_paused = true)]
+async fn no_campaign_follows_a_vote_that_the_timer_has_not_seen() {
+    let (nodes, config) = (TestCluster::start().await, RaftConfig::default());
+    let followers = Vec::from_iter(nodes.groups[0].iter().filter(|replica| !replica.leads()));
+    let (voter, term) = (&followers[0].inner, followers[0].status().term);
+    let timer = ElectionTimer {
+        raft: &voter.raft,
+        config: &config,
+        quiescence: &voter.quiescence.follower,
+        transport: &voter.transport,
+        log: &voter.log,
+        led_until: None,
+        leaderless_terms: 0,
+    };
+    // It asks for the state, and finds the answer only after its timeout.
+    let mut running = std::pin::pin!(timer.run());
+    assert!(running.as_mut().now_or_never().is_none());
+    sleep(config.election_timeout_max()).await;
+
+    let last = voter.raft.with_raft_state(|state| state.log_ids.last().copied()).await.unwrap();
+    let mut request = VoteRequest::new(Vote::new(term + 1, followers[1].inner.node.0), last);
+    request.leadership_transfer_from = Some(Vote::new_committed(term, 0));
+    // The replica's own timer must not take the notice of the vote.
+    voter.may_campaign.send_replace(false);
+    assert!(voter.handle_vote(request).await.unwrap().vote_granted);
+    let pre_votes = voter.transport.stats().sent.pre_votes;
+    assert!(timeout(SECOND / 10, running).await.is_err());
+    assert_eq!(voter.transport.stats().sent.pre_votes, pre_votes);
+}
+
+/// The successor of a leader whose entries are stuck on its links waits neither for them nor for an election timeout.
+#[tokio::test(start_paused = true)]
+async fn a_step_down_overtakes_queued_entries() {
+    let nodes = TestCluster::start().await;
+    let leader = nodes.groups[0].iter().find(|replica| replica.leads()).unwrap();
+    let successor = nodes.groups[0].iter().find(|replica| !replica.leads()).unwrap();
+    for node in 1..=3 {
+        let narrow = LinkConfig { bytes_per_second: Some(50_000), ..LinkConfig::default() };
+        nodes.network.set_link(&name(leader.inner.node.0), &name(node), narrow);
+    }
+    assert!(timeout(SECOND / 10, leader.propose(Bytes::from(vec![0; 500_000]))).await.is_err());
+    let term = leader.status().term;
+    leader.step_down(term, Some(successor.inner.node)).await;
+    sleep(SECOND / 5).await;
+    assert_eq!((successor.status().role, successor.status().term), (RaftRole::Leader, term + 1));
 }
