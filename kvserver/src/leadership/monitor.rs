@@ -34,7 +34,9 @@ pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>, cpu_seconds: fn(
             sleep(TIMER_INTERVAL).await;
             continue;
         };
+        let send_rates = leadership.start_send_meter();
         let delay = measure_latency_round(&leadership, &map, &mut window).await;
+        leadership.lock_policy().send_rates = send_rates();
         let is_late = leadership.lock_policy().runs_late(delay);
         let usage = is_late.then(cpu_seconds).flatten().map(|used| (Instant::now(), used));
         let readings = std::mem::replace(&mut last_usage, usage).zip(usage);

@@ -3,6 +3,7 @@
 
 use super::latency::{Bottleneck, EXCESS_MIN, NodeWriteLatency, SLOW_FACTOR};
 use super::message::LeaderFitnessReport;
+use super::rule::SendRates;
 use proto::{GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -56,6 +57,8 @@ pub(super) struct StepDownPolicy {
     last_step_down: Option<StepDownCooldown>,
     /// The cores that this process used in the last round, if its tasks [run late](Self::runs_late); otherwise zero.
     pub(super) busy_cores: f32,
+    /// Of the last round.
+    pub(super) send_rates: SendRates,
 }
 
 impl StepDownPolicy {
@@ -114,6 +117,11 @@ impl StepDownPolicy {
             .filter(|(_, peer)| peer.faster_since.is_some_and(is_due))
             .map(|(node, _)| *node)
             .collect()
+    }
+
+    /// Starts that time again for a peer that has turned out to be only less busy.
+    pub(super) fn reset_faster_peer(&mut self, peer: NodeId) {
+        self.peers.entry(peer).and_modify(|peer| peer.faster_since = None);
     }
 
     /// Whether a scheduling `delay` of this node is much longer than a peer's.

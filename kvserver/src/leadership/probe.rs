@@ -2,7 +2,7 @@
 
 use super::latency::{NodeWriteLatency, to_micros};
 use super::message::{LEADERSHIP_SERVICE, LinkProbeKind, Request, VoterProbe};
-use super::rule::{TRANSFER_TIME_MAX, probe_from_report};
+use super::rule::{SendRates, TRANSFER_TIME_MAX, probe_from_report};
 use super::transfer::LeaderTransferHandler;
 use bytes::Bytes;
 use common::task::join_all;
@@ -19,7 +19,11 @@ impl LeaderTransferHandler {
         let links = join_all(peers.into_iter().map(|peer| async move {
             let time = match kind {
                 LinkProbeKind::RoundTrip => self.measure_round_trip(peer).await?,
-                LinkProbeKind::Bandwidth => self.measure_transfer_time(peer).await,
+                LinkProbeKind::Bandwidth => {
+                    // The echo connects the lane of votes, which saves an election two round trips.
+                    let connect = self.host.is_replication_congested(peer, self.probe_timeout());
+                    join(self.measure_transfer_time(peer), connect).await.0
+                }
             };
             Some((peer, to_micros(time)))
         }));
@@ -49,6 +53,23 @@ impl LeaderTransferHandler {
     pub(super) async fn measure_transfer_time(&self, peer: NodeId) -> Duration {
         let time = self.host.measure_transfer_time(peer, self.probe_timeout()).await;
         time.map_or(TRANSFER_TIME_MAX, |time| time.min(TRANSFER_TIME_MAX))
+    }
+
+    /// Returns a function that gives the rates since this call. Probes and snapshots do not count.
+    pub(super) fn start_send_meter(&self) -> impl Fn() -> SendRates {
+        let totals = move || {
+            let lanes = self.host.transport_stats();
+            [
+                lanes.entries.bytes_sent + lanes.request.bytes_sent,
+                self.client_bytes.get().map_or(0, |read| read()),
+            ]
+        };
+        let (began, before) = (Instant::now(), totals());
+        move || {
+            let (after, seconds) = (totals(), began.elapsed().as_secs_f32());
+            let rate = |at: usize| after[at].saturating_sub(before[at]) as f32 / seconds;
+            SendRates { peers: rate(0), clients: rate(1) }
+        }
     }
 
     /// For how long a sync, a read or a snapshot has held up a request.

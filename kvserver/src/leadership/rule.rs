@@ -42,6 +42,30 @@ pub(super) struct LeaderEvidence {
 pub(super) struct VoterEvidence {
     pub(super) node: NodeId,
     pub(super) probe: VoterProbe,
+    /// Whether the leader's traffic [would fill](SendRates::would_fill) this voter's links too.
+    pub(super) lacks_bandwidth: bool,
+}
+
+/// The bytes per second that a node sends.
+#[derive(Clone, Copy, Default)]
+pub(super) struct SendRates {
+    pub(super) peers: f32,
+    pub(super) clients: f32,
+}
+
+impl SendRates {
+    /// Whether they amount to a bandwidth probe's 1 MiB there and back within `time`. Clients may use another interface than
+    /// peers, so their traffic explains no stall.
+    pub(super) fn match_probe(self, wait: ClientWait, time: Duration) -> bool {
+        let rate = self.peers + if wait == ClientWait::Lasting { self.clients } else { 0.0 };
+        rate * time.as_secs_f32() >= (2 << 20) as f32
+    }
+
+    /// Whether the best link of a voter's `bandwidth` probe carries not much more.
+    pub(super) fn would_fill(self, wait: ClientWait, bandwidth: &VoterProbe) -> bool {
+        let best = bandwidth.links_us.iter().map(|(_, us)| u64::from(*us)).min();
+        best.is_some_and(|us| self.match_probe(wait, Duration::from_micros(us * SLOW_FACTOR)))
+    }
 }
 
 /// A voter to hand over to, and why.
@@ -76,9 +100,13 @@ pub(super) fn successors(
         let latency = latency_without(excluded, voters, &voter.probe)?;
         let bottleneck = leader_latency.why_slower_than(latency, margin)?;
         // Load explains neither a blocked link nor a slow disk: all replicas write the same.
-        let is_load = leader.busy_cores * SLOW_FACTOR as f32 > voter.probe.cores
-            && inbound_us.is_some()
-            && bottleneck != Bottleneck::Disk;
+        let lacks_cores = leader.busy_cores * SLOW_FACTOR as f32 > voter.probe.cores;
+        let is_load = match bottleneck {
+            _ if inbound_us.is_none() => false,
+            Bottleneck::Disk => false,
+            Bottleneck::Cpu => lacks_cores,
+            Bottleneck::Network => lacks_cores || voter.lacks_bandwidth,
+        };
         let helps = !is_load && (voter.probe.has_room || !leader.has_room);
         helps.then_some(Successor { node: voter.node, latency, leader_latency, bottleneck })
     };
@@ -145,7 +173,7 @@ mod tests {
             links_us.retain(|(_, us)| *us > 0);
             let probe =
                 VoterProbe { disk_us: disk_ms * 1_000, cpu_us: 1_000, links_us, has_room: true, cores: 2.0 };
-            VoterEvidence { node: NodeId(node), probe }
+            VoterEvidence { node: NodeId(node), probe, lacks_bandwidth: false }
         })
     }
 
@@ -219,6 +247,7 @@ mod tests {
                     VoterEvidence {
                         node: NodeId(node),
                         probe: probe_from_report(report, &reached, leader.node, leader_us),
+                        lacks_bandwidth: false,
                     }
                 });
                 verdict(leader, &answers).is_some()
@@ -234,5 +263,29 @@ mod tests {
         answers.iter_mut().for_each(|voter| voter.probe.has_room = false);
         assert_eq!(verdict(LEADER, &answers), None);
         assert!(verdict(LeaderEvidence { has_room: false, ..LEADER }, &answers).is_some());
+    }
+
+    /// A leader behind a queue stays if its link carries about as much as the voters' 100 MB/s, unless it cannot be called.
+    #[test]
+    fn a_saturated_link_does_not_rotate_leaders() {
+        let [bandwidth, _] = voters(1, [0, 0], 20);
+        for (wait, peers, clients, leader_ms, moves) in [
+            (ClientWait::Stalled, 9e7, 0.0, 900, false),
+            (ClientWait::Forwarded(NodeId(4)), 9e7, 0.0, 1, false),
+            (ClientWait::Lasting, 0.0, 9e7, 80, false),
+            (ClientWait::Stalled, 5e4, 9e7, 900, true),
+            (ClientWait::Stalled, 9e6, 0.0, 900, true),
+            (ClientWait::Stalled, 9e7, 0.0, 0, true),
+        ] {
+            let (rates, mut answers) = (SendRates { peers, clients }, voters(1, [leader_ms; 2], 1));
+            answers
+                .iter_mut()
+                .for_each(|voter| voter.lacks_bandwidth = rates.would_fill(wait, &bandwidth.probe));
+            assert_eq!(
+                verdict(LeaderEvidence { wait, ..LEADER }, &answers).is_some(),
+                moves,
+                "{wait:?} {peers}"
+            );
+        }
     }
 }

@@ -18,7 +18,7 @@ use proto::{ClusterMap, ControllerError, Epoch, GroupId, NodeId, NodeState, Node
 use raftstore::{CallError, CallRejection, Group, GroupStatus, Host, Machine, RaftRole};
 use shardctrler::ControllerHandle;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -39,6 +39,8 @@ pub(crate) struct LeaderTransferHandler {
     pub(super) host: Arc<Host>,
     pub(super) controller: Arc<ControllerHandle>,
     pub(super) replicas: Arc<LocalReplicas>,
+    /// Reads the bytes sent to HTTP clients, which follow leaders.
+    pub(crate) client_bytes: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     policy: Mutex<StepDownPolicy>,
     links: Mutex<PeerLinks>,
 }
@@ -49,7 +51,14 @@ impl LeaderTransferHandler {
         controller: Arc<ControllerHandle>,
         replicas: Arc<LocalReplicas>,
     ) -> Arc<Self> {
-        Arc::new(Self { host, controller, replicas, policy: Mutex::default(), links: Mutex::default() })
+        Arc::new(Self {
+            host,
+            controller,
+            replicas,
+            client_bytes: OnceLock::new(),
+            policy: Mutex::default(),
+            links: Mutex::default(),
+        })
     }
 
     /// Whether this node, which leads `group` in `term`, may hand it to the node that the map prefers.

@@ -3,9 +3,11 @@
 //! Requests are not timed. Instead it samples the places where a fault holds them up: the disk, the log and the way from the other
 //! voters. That costs a request nothing, and one that waits for a lock, an event or memory is in none of them.
 
-use super::latency::EXCESS_MIN;
+use super::latency::{Bottleneck, EXCESS_MIN};
 use super::message::LinkProbeKind;
-use super::rule::{ClientWait, LeaderEvidence, Successor, VoterEvidence, WAIT_MAX, quorum_time, successors};
+use super::rule::{
+    ClientWait, LeaderEvidence, SendRates, Successor, VoterEvidence, WAIT_MAX, quorum_time, successors,
+};
 use super::transfer::{LeaderTransferHandler, eligible_node};
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
@@ -37,6 +39,7 @@ pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>) {
         if groups.is_empty() {
             continue;
         }
+        let send_rates = leadership.start_send_meter();
         let probes = async {
             let is_congested = is_waiting && leadership.are_entries_queued(&groups).await;
             let kind = if is_congested { LinkProbeKind::Bandwidth } else { LinkProbeKind::RoundTrip };
@@ -48,7 +51,9 @@ pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>) {
         let is_stalled = is_waiting && waits.sample_longest(&leadership) >= timeout;
         groups.retain(|status| is_stalled || may_move(status));
         let wait = if is_stalled { ClientWait::Stalled } else { ClientWait::Lasting };
-        leadership.apply_rule(&groups, wait, &answers).await;
+        // The last round may predate a stall.
+        let rates = if is_stalled { send_rates() } else { leadership.lock_policy().send_rates };
+        leadership.apply_rule(&groups, wait, rates, answers).await;
     }
 }
 
@@ -88,7 +93,8 @@ impl LeaderTransferHandler {
     pub(super) async fn handle_congestion_report(&self, reporter: NodeId) -> bool {
         let groups = self.movable_groups();
         let answers = self.probe_voters(&groups, LinkProbeKind::RoundTrip).await;
-        self.apply_rule(&groups, ClientWait::Forwarded(reporter), &answers).await
+        let rates = self.lock_policy().send_rates;
+        self.apply_rule(&groups, ClientWait::Forwarded(reporter), rates, answers).await
     }
 
     /// For how long the regular calls of a quorum are overdue. They take the same way as forwarded requests.
@@ -127,7 +133,7 @@ impl LeaderTransferHandler {
             peers.remove(&node);
             async move {
                 let probe = self.request_probe(node, Vec::from_iter(peers), kind).await?;
-                Some(VoterEvidence { node, probe })
+                Some(VoterEvidence { node, probe, lacks_bandwidth: false })
             }
         }));
         answers.await.into_iter().flatten().collect()
@@ -149,7 +155,13 @@ impl LeaderTransferHandler {
     }
 
     /// Whether any group has moved.
-    async fn apply_rule(&self, groups: &[GroupStatus], wait: ClientWait, answers: &[VoterEvidence]) -> bool {
+    async fn apply_rule(
+        &self,
+        groups: &[GroupStatus],
+        wait: ClientWait,
+        rates: SendRates,
+        mut answers: Vec<VoterEvidence>,
+    ) -> bool {
         let busy_cores = self.lock_policy().busy_cores;
         let leader = LeaderEvidence {
             node: self.host.node(),
@@ -159,10 +171,27 @@ impl LeaderTransferHandler {
             has_room: self.has_room(),
             busy_cores,
         };
+        let blames_link = |status: &GroupStatus| {
+            successors(&leader, &status.voters, &answers)
+                .iter()
+                .any(|it| it.bottleneck == Bottleneck::Network)
+        };
+        // A link that carries next to nothing is not worth the delay of another probe.
+        if rates.match_probe(wait, self.probe_timeout()) && groups.iter().any(blames_link) {
+            let mut others = groups.to_vec();
+            others.iter_mut().for_each(|status| status.voters.retain(|voter| *voter != leader.node));
+            let bandwidths = self.probe_voters(&others, LinkProbeKind::Bandwidth).await;
+            for voter in &mut answers {
+                if bandwidths.iter().any(|it| it.node == voter.node && rates.would_fill(wait, &it.probe)) {
+                    voter.lacks_bandwidth = true;
+                    self.lock_policy().reset_faster_peer(voter.node);
+                }
+            }
+        }
         let moves = join_all(
             groups
                 .iter()
-                .map(|status| self.give_way(wait, status, successors(&leader, &status.voters, answers))),
+                .map(|status| self.give_way(wait, status, successors(&leader, &status.voters, &answers))),
         );
         moves.await.iter().any(Option::is_some)
     }

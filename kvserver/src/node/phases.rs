@@ -207,6 +207,7 @@ impl NodeStartup {
         let extras = (extras, routes(frontend.clone()));
         let server =
             http::Server::bind_with_services(&*clients, address, http, frontend.clone(), extras).await?;
+        frontend.leadership.client_bytes.get_or_init(|| server.sent_bytes_reader());
         if authenticator.mode() != TokenMode::Off {
             let (controller, loaded) = (frontend.controller.clone(), frontend.loaded_tokens.clone());
             tasks.spawn_boxed(

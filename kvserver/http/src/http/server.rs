@@ -23,7 +23,7 @@ use proto::{Code, Error};
 use raftstore::{Listener, Network, Stream, SystemClock, TcpNetwork, WallClockSource, sleep_aligned};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -105,6 +105,7 @@ pub struct Server {
     address: SocketAddr,
     stop: watch::Sender<bool>,
     accepting: JoinHandle<JoinSet<()>>,
+    state: Weak<HttpServerState>,
 }
 
 impl Server {
@@ -215,9 +216,17 @@ impl Server {
             (authenticator, clock, tracer),
             HttpMetrics::new(&routes),
         ));
+        let state = Arc::downgrade(&server);
         let accepting = common::task::spawn(accept_loop(listener, server, routes, stopped));
         tracing::info!("http listens on {local}");
-        Self { address: local, stop, accepting }
+        Self { address: local, stop, accepting, state }
+    }
+
+    /// Reads how many bytes the server has sent; zero once it has stopped.
+    #[doc(hidden)]
+    pub fn sent_bytes_reader(&self) -> Box<dyn Fn() -> u64 + Send + Sync> {
+        let state = self.state.clone();
+        Box::new(move || state.upgrade().map_or(0, |state| state.traffic.sent_bytes()))
     }
 
     /// The address that the server listens on.

@@ -170,6 +170,10 @@ impl HttpMetrics {
         self.events[event as usize].fetch_add(times as u64, Ordering::Relaxed);
     }
 
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        self.events[HttpCounterKind::ByteSent as usize].load(Ordering::Relaxed)
+    }
+
     /// Counts a connection as open for as long as the guard lives.
     pub(crate) fn track_connection(&self) -> impl Drop + use<'_> {
         self.connections.fetch_add(1, Ordering::Relaxed);
