@@ -5,12 +5,15 @@
 //! the decoder skips them and the encoder writes none.
 
 mod decoder;
+mod deferred;
 mod encoder;
 
 pub(crate) use decoder::{DecodeError, Decoder};
 pub(crate) use encoder::Encoder;
 
 use bytes::Bytes;
+use deferred::DeferredBytes;
+use std::sync::Arc;
 
 /// A type that can be a field of a message. `Option` is the nullable form of a string, bytes or an array.
 pub(crate) trait WireField: Sized {
@@ -95,6 +98,48 @@ impl WireField for bool {
     }
 }
 
+/// A field that a large response need not hold in memory.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum LazyField<T> {
+    Ready(T),
+    Deferred(DeferredBytes),
+}
+
+impl<T: WireField + 'static> LazyField<T> {
+    /// `build` runs now and when the field is sent, and must return the same value.
+    pub(crate) fn defer(
+        version: i16,
+        is_flexible: bool,
+        build: impl Fn() -> T + Send + Sync + 'static,
+    ) -> Self {
+        let encode = move || {
+            let mut encoder = Encoder::new(version, is_flexible);
+            build().encode(&mut encoder);
+            encoder
+        };
+        let measured = encode();
+        let encode = Arc::new(move || encode().into_segments());
+        Self::Deferred(DeferredBytes {
+            length: measured.encoded_bytes(),
+            has_error: measured.has_error,
+            encode,
+        })
+    }
+}
+
+impl<T: WireField> WireField for LazyField<T> {
+    fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
+        T::decode(decoder).map(Self::Ready)
+    }
+
+    fn encode(&self, encoder: &mut Encoder) {
+        match self {
+            Self::Ready(value) => value.encode(encoder),
+            Self::Deferred(bytes) => encoder.put_deferred(bytes.clone()),
+        }
+    }
+}
+
 macro_rules! length_prefixed {
     ($([$($generics:tt)*] $type:ty: $take:ident $(($decode:expr))?, $put:ident $(($encode:expr))?;)+) => {$(
         impl<$($generics)*> WireField for Option<$type> {
@@ -146,6 +191,24 @@ mod tests {
 
     fn decode<T: WireField>(bytes: &[u8], version: i16) -> Result<T, DecodeError> {
         T::decode(&mut Decoder::new(Bytes::copy_from_slice(bytes), version, version >= 2))
+    }
+
+    /// Deferred fields give the same bytes, and only one at a time takes memory.
+    #[test]
+    fn deferred_fields_are_not_held() {
+        let numbers = |first: i32| Vec::from_iter(first..first + 5_000);
+        for version in [0, 2] {
+            let field = |first: i32| match first % 50 {
+                49 => LazyField::Ready(numbers(first)),
+                _ => LazyField::defer(version, version >= 2, move || numbers(first)),
+            };
+            let mut encoder = Encoder::new(version, version >= 2);
+            Vec::from_iter((0..100).map(field)).encode(&mut encoder);
+            let whole = encode(&Vec::from_iter((0..100).map(numbers)), version).concat();
+            assert_eq!(encoder.encoded_bytes(), whole.len());
+            assert!(encoder.held_bytes() < whole.len() / 10);
+            assert!(encoder.into_segments().concat() == whole);
+        }
     }
 
     /// Each version has its own fields and length prefixes, and absent fields decode as their defaults.

@@ -115,7 +115,7 @@ async fn write_responses(
     while let Some(response) = responses.recv().await {
         if let Some(mut response) = response.await? {
             let _memory = response.memory.take();
-            write_frame(&mut output, response.into_segments(), pace).await?;
+            write_frame(&mut output, response.encoded_bytes(), response.into_batches(), pace).await?;
         }
     }
     Ok(())

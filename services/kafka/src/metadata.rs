@@ -1,7 +1,7 @@
 //! Metadata and DescribeCluster: the brokers, the topics, and the leader of each partition.
 
 use crate::broker::BrokerClusterView;
-use crate::codec::message;
+use crate::codec::{LazyField, message};
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{CONCURRENT_READS_MAX, LEADER_EPOCH};
@@ -21,6 +21,11 @@ const TOPIC_ID_VERSION: i16 = 12;
 
 /// The memory for describing and encoding one partition. A topic takes twice as much.
 const PARTITION_BYTES: usize = 256;
+
+/// A response holds so many partitions. It describes those of further topics as it is sent.
+const HELD_PARTITIONS_MAX: usize = 4_096;
+
+const FIRST_FLEXIBLE_VERSION: i16 = 9;
 
 /// The authorized operations of a request that did not ask for them.
 const NOT_REQUESTED: i32 = i32::MIN;
@@ -59,7 +64,7 @@ message! {
         /// Tells clients that a topic was created anew. librdkafka accepts fewer partitions only then.
         topic_id: u128 [10..],
         is_internal: bool [1..],
-        partitions: Vec<PartitionMetadata>,
+        partitions: LazyField<Vec<PartitionMetadata>> = LazyField::Ready(Vec::new()),
         topic_authorized_operations: i32 [8..] = NOT_REQUESTED,
     }
     struct PartitionMetadata {
@@ -98,24 +103,14 @@ pub(crate) async fn metadata(
             None => (visible_topics(context).await?, Vec::new()),
         };
     context.broker.wait_for_settled_view().await;
-    let entries =
-        topics.iter().map(|(_, topic)| topic.as_ref().map_or(1, |topic| 2 + topic.partitions as usize));
-    let bytes = (entries.sum::<usize>() + refused_ids.len()) * PARTITION_BYTES;
-    context.memory.reserve(bytes).await?;
+    let partitions: usize =
+        topics.iter().map(|(_, topic)| topic.as_ref().map_or(0, |topic| topic.partitions as usize)).sum();
+    let entries = 2 * topics.len() + refused_ids.len() + partitions.min(HELD_PARTITIONS_MAX);
+    context.memory.reserve(entries * PARTITION_BYTES).await?;
     let view = connected_view(context)?;
-    let describe = |(name, topic): FoundTopic| match topic {
-        Ok(topic) => TopicMetadata {
-            topic_id: topic_uuid(&topic),
-            partitions: describe_partitions(&view, &topic),
-            topic_authorized_operations: match request.include_topic_authorized_operations {
-                true => topic_operations(context, &name),
-                false => NOT_REQUESTED,
-            },
-            name: Some(name),
-            ..Default::default()
-        },
-        Err(error_code) => TopicMetadata { error_code, name: Some(name), ..Default::default() },
-    };
+    let mut topics =
+        describe_topics(context, &view, topics, request.include_topic_authorized_operations).await;
+    topics.extend(refused_ids);
     let brokers = view.recent_brokers.iter().map(|broker| {
         let (host, port) = context.address_of(broker);
         BrokerMetadata { node_id: broker.id, host, port, rack: None }
@@ -125,7 +120,7 @@ pub(crate) async fn metadata(
         brokers: brokers.collect(),
         cluster_id: Some(view.cluster_id.clone()),
         controller_id: controller_id(&view),
-        topics: topics.into_iter().map(describe).chain(refused_ids).collect(),
+        topics,
         cluster_authorized_operations: cluster_operations(
             context,
             request.include_cluster_authorized_operations,
@@ -265,6 +260,37 @@ async fn create_topic(context: &RequestContext, name: &str) -> Result<Arc<Topic>
         tracing::warn!(node = %host.node(), topic = name, %error, "cannot create a topic for a Kafka client");
         ErrorCode::LeaderNotAvailable
     })
+}
+
+async fn describe_topics(
+    context: &RequestContext,
+    view: &Arc<BrokerClusterView>,
+    topics: Vec<FoundTopic>,
+    has_operations: bool,
+) -> Vec<TopicMetadata> {
+    let (mut described, mut partition_count) = (Vec::with_capacity(topics.len()), 0);
+    for (name, topic) in topics {
+        let mut entry = TopicMetadata::default();
+        match topic {
+            Ok(topic) => {
+                entry.topic_id = topic_uuid(&topic);
+                if has_operations {
+                    entry.topic_authorized_operations = topic_operations(context, &name);
+                }
+                partition_count += topic.partitions as usize;
+                entry.partitions = if partition_count <= HELD_PARTITIONS_MAX {
+                    LazyField::Ready(describe_partitions(view, &topic))
+                } else {
+                    tokio::task::yield_now().await;
+                    let (view, is_flexible) = (view.clone(), context.version >= FIRST_FLEXIBLE_VERSION);
+                    LazyField::defer(context.version, is_flexible, move || describe_partitions(&view, &topic))
+                };
+            }
+            Err(error_code) => entry.error_code = error_code,
+        }
+        described.push(TopicMetadata { name: Some(name), ..entry });
+    }
+    described
 }
 
 fn describe_partitions(view: &BrokerClusterView, topic: &Arc<Topic>) -> Vec<PartitionMetadata> {

@@ -42,8 +42,8 @@ impl ResponseMemory {
     /// Gives the finished response a reservation of its size.
     pub(crate) async fn attach_to(self, response: &mut Encoder) -> Result<(), MemoryError> {
         let mut reservation = self.reserved.into_inner().reservation;
-        grow_to(&mut reservation, response.encoded_bytes()).await?;
-        reservation.shrink_to(response.encoded_bytes());
+        grow_to(&mut reservation, response.held_bytes()).await?;
+        reservation.shrink_to(response.held_bytes());
         response.memory = Some(reservation);
         Ok(())
     }

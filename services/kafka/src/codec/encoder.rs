@@ -1,5 +1,6 @@
 //! Writes a response as a list of segments, so that record batches reach the socket without a copy.
 
+use super::deferred::DeferredBytes;
 use bytes::{BufMut, Bytes, BytesMut};
 use common::varint;
 use service_host::Reservation;
@@ -7,8 +8,13 @@ use service_host::Reservation;
 /// Bytes of this length or more become a segment of their own.
 const SHARED_BYTES_MIN: usize = 4 << 10;
 
+/// What a deferred part keeps alive until it is sent.
+const DEFERRED_OVERHEAD_BYTES: usize = 512;
+
 /// A message of one version, as far as it has been written.
 pub(crate) struct Encoder {
+    /// What precedes `segments`: each deferred part, with the segments before it.
+    deferred: Vec<(Vec<Bytes>, DeferredBytes)>,
     segments: Vec<Bytes>,
     /// What follows `segments`.
     tail: BytesMut,
@@ -23,6 +29,7 @@ pub(crate) struct Encoder {
 impl Encoder {
     pub(crate) fn new(version: i16, is_flexible: bool) -> Self {
         Self {
+            deferred: Vec::new(),
             segments: Vec::new(),
             tail: BytesMut::new(),
             version,
@@ -37,12 +44,35 @@ impl Encoder {
     }
 
     pub(crate) fn encoded_bytes(&self) -> usize {
-        self.segments.iter().map(Bytes::len).sum::<usize>() + self.tail.len()
+        self.ready_bytes() + self.deferred.iter().map(|(_, part)| part.length).sum::<usize>()
     }
 
-    pub(crate) fn into_segments(mut self) -> Vec<Bytes> {
+    /// The most memory that the message takes while it is sent.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let largest = self.deferred.iter().map(|(_, part)| part.length).max().unwrap_or(0);
+        self.ready_bytes() + self.deferred.len() * DEFERRED_OVERHEAD_BYTES + largest
+    }
+
+    fn ready_bytes(&self) -> usize {
+        let segments = self.deferred.iter().flat_map(|(before, _)| before).chain(&self.segments);
+        segments.map(Bytes::len).sum::<usize>() + self.tail.len()
+    }
+
+    pub(crate) fn into_segments(self) -> Vec<Bytes> {
+        self.into_batches().flatten().collect()
+    }
+
+    /// The segments, with at most one deferred part in each batch.
+    pub(crate) fn into_batches(mut self) -> Box<dyn Iterator<Item = Vec<Bytes>> + Send> {
         self.segments.push(self.tail.freeze());
-        self.segments
+        let batches = self.deferred.into_iter().map(|(before, part)| [before, (part.encode)()].concat());
+        Box::new(batches.chain([self.segments]))
+    }
+
+    pub(super) fn put_deferred(&mut self, part: DeferredBytes) {
+        self.has_error |= part.has_error;
+        self.segments.push(self.tail.split().freeze());
+        self.deferred.push((std::mem::take(&mut self.segments), part));
     }
 
     pub(crate) fn put_no_tagged_fields(&mut self) {

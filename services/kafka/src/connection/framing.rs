@@ -189,22 +189,28 @@ impl<R: AsyncRead + Unpin> FrameInput for FrameReader<R> {
     }
 }
 
-/// Writes the concatenation of `segments` as one frame.
+/// Writes the concatenation of `batches`, which has `length` bytes, as one frame.
 pub(super) async fn write_frame(
     output: &mut (impl AsyncWrite + Unpin),
-    segments: Vec<Bytes>,
+    length: usize,
+    batches: Box<dyn Iterator<Item = Vec<Bytes>> + Send>,
     pace: &TransferPace,
 ) -> Result<(), Failure> {
     pace.restart();
-    let length = i32::try_from(segments.iter().map(Bytes::len).sum::<usize>())?.to_be_bytes();
-    let mut slices = vec![IoSlice::new(&length)];
-    slices.extend(segments.iter().map(|segment| IoSlice::new(segment)));
-    let mut unwritten = &mut slices[..];
+    let length = i32::try_from(length)?.to_be_bytes();
     let write = async {
-        while !unwritten.is_empty() {
-            match output.write_vectored(unwritten).await? {
-                0 => return Err(io::ErrorKind::WriteZero.into()),
-                written => IoSlice::advance_slices(&mut unwritten, written),
+        let mut prefix = Some(IoSlice::new(&length));
+        for segments in batches {
+            let mut slices = Vec::from_iter(prefix.take());
+            slices.extend(
+                segments.iter().filter(|segment| !segment.is_empty()).map(|segment| IoSlice::new(segment)),
+            );
+            let mut unwritten = &mut slices[..];
+            while !unwritten.is_empty() {
+                match output.write_vectored(unwritten).await? {
+                    0 => return Err(io::ErrorKind::WriteZero.into()),
+                    written => IoSlice::advance_slices(&mut unwritten, written),
+                }
             }
         }
         output.flush().await
@@ -259,8 +265,15 @@ mod tests {
             100,
         );
         let pace = TransferPace::default();
-        let (written, read) =
-            tokio::join!(write_frame(&mut output, segments, &pace), reader.read_frame(|| true));
+        let (written, read) = tokio::join!(
+            write_frame(
+                &mut output,
+                segments.concat().len(),
+                Box::new([segments, vec![Bytes::new()]].into_iter()),
+                &pace
+            ),
+            reader.read_frame(|| true)
+        );
         written.unwrap();
         assert_eq!(read.unwrap().unwrap().bytes, "abcdefg");
     }
