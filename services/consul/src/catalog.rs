@@ -2,8 +2,8 @@
 
 use crate::caller::CallerMachine;
 use crate::health::{
-    empty_mesh_list, filter_rows, is_for_peer, matches_node_meta, matches_query, near_node,
-    query_service_instances,
+    empty_mesh_list, filter_rows, group_by_node, instance_on_node, is_for_peer, matches_node_meta,
+    matches_query, near_node, query_service_instances,
 };
 use crate::query::ConsulQueryParams;
 use crate::response::{BlockingQueryResponse, ConsulApiError};
@@ -52,7 +52,15 @@ async fn list_nodes(
             names.into_iter().map(|name| node_row(name, known, visitor.local.ip()))
         )?))
     };
-    state.query_registry(&params, RegistryQueryScope::All, near_node(&params, &caller), &build_response).await
+    state
+        .query_registry(
+            &params,
+            RegistryQueryScope::All,
+            near_node(&params, &caller),
+            &group_by_node,
+            &build_response,
+        )
+        .await
 }
 
 /// Lists every service with its tags, including the `consul` service of Consul's own servers.
@@ -84,7 +92,17 @@ async fn list_services(
         }
         Ok(json!(services))
     };
-    state.query_registry(&params, RegistryQueryScope::All, None, &build_response).await
+    let group_by_tag = |program: &InstanceWithHealth, known: &RegistrySnapshot| {
+        let row = catalog_service_row(program, known, visitor.local.ip());
+        if !matches_query(&params, program, known)
+            || filter_rows(&params, [row].into_iter()).is_ok_and(|rows| rows.is_empty())
+        {
+            return Vec::new();
+        }
+        let tags = program.instance.registration.tags.iter().map(Some).chain([None]);
+        tags.map(|tag| format!("{:?}", (&program.instance.service, tag))).collect()
+    };
+    state.query_registry(&params, RegistryQueryScope::All, None, &group_by_tag, &build_response).await
 }
 
 async fn list_service_instances(
@@ -126,7 +144,15 @@ async fn get_node(
             |(node, services)| json!({"Node": node, "Services": index_rows_by("ID", services)}),
         ))
     };
-    state.query_registry(&params, RegistryQueryScope::All, None, &build_response).await
+    state
+        .query_registry(
+            &params,
+            RegistryQueryScope::All,
+            None,
+            &|program, _| instance_on_node(program, &name),
+            &build_response,
+        )
+        .await
 }
 
 async fn list_node_services(
@@ -140,5 +166,13 @@ async fn list_node_services(
         let (node, services) = shown.unzip();
         Ok(json!({"Node": node, "Services": services}))
     };
-    state.query_registry(&params, RegistryQueryScope::All, None, &build_response).await
+    state
+        .query_registry(
+            &params,
+            RegistryQueryScope::All,
+            None,
+            &|program, _| instance_on_node(program, &name),
+            &build_response,
+        )
+        .await
 }

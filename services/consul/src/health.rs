@@ -14,8 +14,9 @@ use axum::http::StatusCode;
 use client::{Code, Error};
 use common::sort::SortIndirect;
 use serde_json::{Value, json};
-use service_host::{HttpPeer, ListenerRoutes};
+use service_host::{HttpPeer, ListenerRoutes, count_scans};
 use service_registry_engine::{HealthStatus, InstanceWithHealth, RegistrySnapshot};
+use std::sync::{Mutex, PoisonError};
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/health")
@@ -33,7 +34,11 @@ pub(crate) async fn empty_mesh_list(
     params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     params.filter_expression()?;
-    state.query_registry(&params, RegistryQueryScope::Service("connect"), None, &|_| Ok(json!([]))).await
+    state
+        .query_registry(&params, RegistryQueryScope::Service("connect"), None, &|_, _| Vec::new(), &|_| {
+            Ok(json!([]))
+        })
+        .await
 }
 
 /// The rows that match the request's filter.
@@ -99,16 +104,30 @@ pub(crate) async fn query_service_instances(
         encode_rows(params, &mut programs.into_iter().flat_map(|program| rows_of(program, known)), bytes_max)
     };
     let bytes_max = state.host.memory().capacity() / WHOLE_LISTING_DIVISOR;
-    match state.query_encoded(params, of, near, &|known| encode(known, bytes_max)).await {
+    match state.query_encoded(params, of, near, None, &|known| encode(known, bytes_max)).await {
         Err(error) if error.is_too_large() => {}
         whole => return whole,
     }
     params.filter_expression()?;
-    let encode_page = move |page: RegistrySnapshot| {
-        encode(&page, usize::MAX)
-            .map_err(|error| Error::Rejected { code: Code::BadRequest, message: error.to_string() })
-    };
-    Ok(state.query_streamed(waits, (!has_other_spelling).then_some(service), Box::new(encode_page)).await)
+    let encode_page =
+        move |page: RegistrySnapshot| encode(&page, usize::MAX).map_err(|error| page_error(&error));
+    let index = state.wait_for_stream_index(waits).await;
+    Ok(state.stream_rows(index, (!has_other_spelling).then_some(service), Box::new(encode_page)))
+}
+
+fn page_error(error: &ConsulApiError) -> Error {
+    Error::Rejected { code: Code::BadRequest, message: error.to_string() }
+}
+
+/// One instance is enough to show that its node exists.
+pub(crate) fn group_by_node(program: &InstanceWithHealth, _: &RegistrySnapshot) -> Vec<String> {
+    vec![consul_node_name(program).to_owned()]
+}
+
+/// A group of its own for each instance on `node`, and none for others.
+pub(crate) fn instance_on_node(program: &InstanceWithHealth, node: &str) -> Vec<String> {
+    let name = || format!("{:?}", (&program.instance.service, &program.instance.instance));
+    Vec::from_iter(consul_node_name(program).eq_ignore_ascii_case(node).then(name))
 }
 
 /// The rows that match the request's filter, as an array of up to `bytes_max`. Only one at a time exists as a tree.
@@ -218,9 +237,44 @@ async fn list_checks_in_state(
         if let Some(near) = near_node(&params, &caller) {
             rows.sort_indirect_by_key(|check| check["Node"] != near);
         }
-        Ok(json!(filter_rows(&params, rows.into_iter())?))
+        encode_rows(&params, &mut rows.into_iter(), usize::MAX)
     };
-    state.query_registry(&params, RegistryQueryScope::All, near_node(&params, &caller), &build_response).await
+    match state
+        .query_encoded(&params, RegistryQueryScope::All, near_node(&params, &caller), None, &build_response)
+        .await
+    {
+        Err(error) if error.is_too_large() => {}
+        whole => return whole,
+    }
+    stream_checks_in_state(&state, params, status).await
+}
+
+/// The nodes' own checks go with the first page.
+async fn stream_checks_in_state(
+    state: &ConsulApiState,
+    params: ConsulQueryParams,
+    status: String,
+) -> Result<BlockingQueryResponse, ConsulApiError> {
+    params.filter_expression()?;
+    let waits = params.blocking_query()?;
+    let index = state.wait_for_stream_index(waits).await;
+    let (nodes, memory) = count_scans(&state.reads, state.read_representatives(&group_by_node)).await;
+    let unsent_nodes = Mutex::new(Some((nodes?, memory)));
+    let encode_page = move |page: RegistrySnapshot| {
+        let is_meant = |node: &str, known: &RegistrySnapshot| {
+            matches_node_meta(&params, node, known) && !is_for_peer(&params)
+        };
+        let mut rows = Vec::new();
+        if let Some((nodes, _memory)) = unsent_nodes.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            let names = node_names(&nodes).filter(|node| is_meant(node, &nodes));
+            rows.extend(names.flat_map(|node| node_check_rows(node, node, &nodes)));
+        }
+        let programs = page.programs.iter().filter(|program| is_meant(consul_node_name(program), &page));
+        rows.extend(programs.flat_map(instance_check_rows));
+        rows.retain(|check| status == "any" || check["Status"] == status.as_str());
+        encode_rows(&params, &mut rows.into_iter(), usize::MAX).map_err(|error| page_error(&error))
+    };
+    Ok(state.stream_rows(index, None, Box::new(encode_page)))
 }
 
 async fn list_node_checks(
@@ -238,5 +292,12 @@ async fn list_node_checks(
         }
         Ok(json!(filter_rows(&params, rows.into_iter())?))
     };
-    state.query_registry(&params, RegistryQueryScope::All, Some(&caller.node), &build_response).await
+    let groups_of =
+        |program: &InstanceWithHealth, known: &RegistrySnapshot| match instance_check_rows(program).count() {
+            0 => group_by_node(program, known),
+            _ => instance_on_node(program, &name),
+        };
+    state
+        .query_registry(&params, RegistryQueryScope::All, Some(&caller.node), &groups_of, &build_response)
+        .await
 }

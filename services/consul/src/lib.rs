@@ -36,6 +36,7 @@ mod service_definition;
 mod session_checks;
 mod session_record;
 mod session_request;
+mod session_stream;
 mod sessions;
 mod state;
 mod status;

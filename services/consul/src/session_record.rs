@@ -89,11 +89,15 @@ pub(crate) async fn list_session_records(
     keys: &Client,
 ) -> Result<Vec<(String, SessionRecord, u64)>, ConsulApiError> {
     let records = keys.scan(Range::prefix(SESSIONS)).collect(usize::MAX).await?;
-    let session = |Record { key, value, revision, .. }: Record| {
-        let id = String::from_utf8_lossy(&key[SESSIONS.len()..]).into_owned();
-        Some((id, serde_json::from_slice(&value).ok()?, revision.0))
-    };
-    Ok(records.into_iter().filter_map(session).collect())
+    Ok(records.into_iter().filter_map(decode_session).collect())
+}
+
+/// A session with its id and revision.
+pub(crate) fn decode_session(
+    Record { key, value, revision, .. }: Record,
+) -> Option<(String, SessionRecord, u64)> {
+    let id = String::from_utf8_lossy(&key[SESSIONS.len()..]).into_owned();
+    Some((id, serde_json::from_slice(&value).ok()?, revision.0))
 }
 
 #[cfg(test)]

@@ -3,14 +3,15 @@
 use crate::agent_lookup::find_check;
 use crate::caller::CallerMachine;
 use crate::locks::EndedSessionLockReleaser;
-use crate::query::{ConsulQueryParams, compute_index, hash_and_encode, next_change_count};
+use crate::query::{ConsulQueryParams, compute_index, hash_json, next_change_count};
 use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::rows::{NODE, SERF_CHECK_ID, format_uuid};
-use crate::session_record::{SESSIONS, SessionRecord, get_session, list_session_records, session_key};
+use crate::session_record::{SESSIONS, get_session, list_session_records, session_key};
 use crate::session_request::CreateSessionRequest;
+use crate::session_stream::SessionListing;
 use crate::state::ConsulApiState;
 use axum::Json;
-use axum::body::Bytes;
+use axum::body::{Body, Bytes};
 use axum::extract::Path;
 use client::{Client, Error, LeaseId};
 use serde_json::{Value, json};
@@ -103,7 +104,7 @@ async fn query_sessions(
     state: &ConsulApiState,
     params: &ConsulQueryParams,
     id: Option<&str>,
-    is_meant: impl Fn(&SessionRecord) -> bool + Sync,
+    node: Option<String>,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     params.reject_unsupported(&["filter", "peer"])?;
     let (keys, waits) = (state.kv_client(), params.blocking_query()?);
@@ -111,6 +112,7 @@ async fn query_sessions(
         Some(id) => state.waiters.subscribe(session_key(id).as_bytes()),
         None => state.waiters.subscribe_to_prefix(SESSIONS.as_bytes()),
     };
+    let sessions = SessionListing { keys: keys.clone(), account: state.reads.clone(), node };
     let read = || async {
         let found = match id {
             Some(id) => Vec::from_iter(
@@ -118,24 +120,32 @@ async fn query_sessions(
             ),
             None => list_session_records(&keys).await?,
         };
-        let meant = found.iter().filter(|(_, session, _)| is_meant(session));
-        let rows: Value = meant.map(|(id, session, revision)| session.to_json_row(id, *revision)).collect();
-        Ok::<_, ConsulApiError>(hash_and_encode(&rows))
+        Ok::<_, ConsulApiError>(hash_json(sessions.encode(&found)))
     };
     let (key, mut is_over) = (state.listing_key(params), false);
-    loop {
-        let listing = state.listings.get(&key, &state.reads, &|| Box::pin(read())).await?;
-        let Some(waiting) = waits.filter(|waiting| waiting.has_seen(listing.summary)) else {
+    let (index, listing) = loop {
+        let listing = match state.listings.get(&key, &state.reads, &|| Box::pin(read())).await {
+            Err(error) if error.is_too_large() && id.is_none() => None,
+            whole => Some(whole?),
+        };
+        let hash = match &listing {
+            Some(listing) => listing.summary,
+            None => sessions.read_hash().await?,
+        };
+        let Some(waiting) = waits.filter(|waiting| waiting.has_seen(hash)) else {
             let count = *state.catalogue.changes().borrow();
-            let index = compute_index(listing.summary, next_change_count(waits, count));
-            return Ok(state.respond_with(index, listing).await);
+            break (compute_index(hash, next_change_count(waits, count)), listing);
         };
         if is_over {
-            return Ok(state.respond_with(waiting.index, listing).await);
+            break (waiting.index, listing);
         }
         drop(listing);
         is_over = timeout_at(waiting.deadline, subscription.changed()).await.is_err();
-    }
+    };
+    Ok(match listing {
+        Some(listing) => state.respond_with(index, listing).await,
+        None => BlockingQueryResponse { index, json: Body::from_stream(sessions.frames()) },
+    })
 }
 
 async fn session_info(
@@ -143,7 +153,7 @@ async fn session_info(
     Path(id): Path<String>,
     params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    query_sessions(&state, &params, Some(&id), |_| true).await
+    query_sessions(&state, &params, Some(&id), None).await
 }
 
 async fn list_node_sessions(
@@ -151,14 +161,14 @@ async fn list_node_sessions(
     Path(node): Path<String>,
     params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    query_sessions(&state, &params, None, |session| session.node.eq_ignore_ascii_case(&node)).await
+    query_sessions(&state, &params, None, Some(node)).await
 }
 
 async fn list_sessions(
     state: ConsulApiState,
     params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
-    query_sessions(&state, &params, None, |_| true).await
+    query_sessions(&state, &params, None, None).await
 }
 
 /// Ends a session and releases its keys.

@@ -13,8 +13,8 @@ use client::{Client, Error, WatchTarget};
 use serde_json::Value;
 use service_host::{BudgetHolder, Host, HttpPeer, MemoryAccount, MemoryClass};
 use service_registry_engine::{
-    InstanceEncoder, InstanceWithHealth, Listing, ListingRead, MirrorCursor, Registry, RegistryCache,
-    RegistrySnapshot, SPACE, SharedListings, stream_instances,
+    InstanceEncoder, InstanceGrouping, InstanceWithHealth, Listing, ListingRead, MirrorCursor, Registry,
+    RegistryCache, RegistrySnapshot, SPACE, SharedListings, read_representatives, stream_instances,
 };
 use service_wakeups::{ChangeFeed, Waiters};
 use std::convert::Infallible;
@@ -160,27 +160,37 @@ impl ConsulApiState {
 
     /// Runs a possibly blocking query: responds with a rendering of the registry once that differs from the caller's last
     /// response. It holds no response while it waits. Equal requests share their responses, so `viewpoint` must name the
-    /// caller's node if `build_response` depends on it.
+    /// caller's node if `build_response` depends on it. Of a registry that does not fit into memory, `build_response` gets only the
+    /// first instance of each group.
     pub(crate) async fn query_registry(
         &self,
         params: &ConsulQueryParams,
         of: RegistryQueryScope<'_>,
         viewpoint: Option<&str>,
+        groups_of: InstanceGrouping<'_>,
         build_response: &(dyn Fn(&RegistrySnapshot) -> Result<Value, ConsulApiError> + Sync),
     ) -> Result<BlockingQueryResponse, ConsulApiError> {
-        self.query_encoded(params, of, viewpoint, &|known| Ok(build_response(known)?.to_string())).await
+        let encode = |known: &RegistrySnapshot| build_response(known).map(|json| json.to_string());
+        match self.query_encoded(params, of, viewpoint, None, &encode).await {
+            Err(error) if error.is_too_large() => {}
+            whole => return whole,
+        }
+        self.query_encoded(params, of, viewpoint, Some(groups_of), &encode).await
     }
 
-    /// Streams rows for instances that are too many for one response in memory. The index precedes them, so it stands for this node's
-    /// count of changes instead of their hash, and any change of the registry ends a blocking query.
-    pub(crate) async fn query_streamed(
+    /// Reads all machines, and the first instance of each group.
+    pub(crate) async fn read_representatives(
         &self,
-        waits: Option<BlockingQuery>,
-        service: Option<&str>,
-        encode: InstanceEncoder,
-    ) -> BlockingQueryResponse {
+        groups_of: InstanceGrouping<'_>,
+    ) -> Result<RegistrySnapshot, Error> {
+        read_representatives(&self.host.client().space(SPACE), &self.reads, groups_of).await
+    }
+
+    /// Blocks a query whose rows will be streamed, and returns its index. That precedes the rows, so it stands for this node's
+    /// count of changes instead of their hash, and any change of the registry ends a blocking query.
+    pub(crate) async fn wait_for_stream_index(&self, waits: Option<BlockingQuery>) -> u64 {
         let mut changes = self.catalogue.changes();
-        let index = loop {
+        loop {
             let count = *changes.borrow_and_update();
             let (hash, _) = hash_json(format!("[{},{count}]", self.catalogue_id));
             let Some(waiting) = waits.filter(|waiting| waiting.has_seen(hash)) else {
@@ -189,7 +199,16 @@ impl ConsulApiState {
             if !matches!(timeout_at(waiting.deadline, changes.changed()).await, Ok(Ok(()))) {
                 break waiting.index;
             }
-        };
+        }
+    }
+
+    /// Streams rows for instances that are too many for one response in memory.
+    pub(crate) fn stream_rows(
+        &self,
+        index: u64,
+        service: Option<&str>,
+        encode: InstanceEncoder,
+    ) -> BlockingQueryResponse {
         let frames = stream_instances(self.host.client().space(SPACE), service, self.reads.clone(), encode);
         BlockingQueryResponse { index, json: Body::from_stream(frames) }
     }
@@ -200,6 +219,7 @@ impl ConsulApiState {
         params: &ConsulQueryParams,
         of: RegistryQueryScope<'_>,
         viewpoint: Option<&str>,
+        groups_of: Option<InstanceGrouping<'_>>,
         encode_response: &(dyn Fn(&RegistrySnapshot) -> Result<String, ConsulApiError> + Sync),
     ) -> Result<BlockingQueryResponse, ConsulApiError> {
         let waits = params.blocking_query()?;
@@ -208,11 +228,15 @@ impl ConsulApiState {
             params.is_flag_set("stale") && params.max_stale()?.is_none() && self.catalogue.is_known();
         let (mut changes, mut cursor) = (self.catalogue.changes(), MirrorCursor::default());
         let read = |is_cached: bool| async move {
-            let key = format!("{}{:?}", self.listing_key(params), (of, viewpoint, is_cached));
+            let key =
+                format!("{}{:?}", self.listing_key(params), (of, viewpoint, is_cached, groups_of.is_some()));
             let encode = || -> ListingRead<'_, u64, ConsulApiError> {
                 Box::pin(async move {
-                    let known =
-                        if is_cached { self.cached_registry(of)? } else { self.read_registry(of).await? };
+                    let known = match groups_of {
+                        Some(groups_of) => self.read_representatives(groups_of).await?,
+                        None if is_cached => self.cached_registry(of)?,
+                        None => self.read_registry(of).await?,
+                    };
                     Ok(hash_json(encode_response(&known)?))
                 })
             };

@@ -69,8 +69,27 @@ async fn a_large_service_is_streamed() {
     for (api, line, count) in [
         (&nodes.api, "GET /v1/registry/big", INSTANCES + 1),
         (&consul, "GET /v1/health/service/big?passing", INSTANCES),
+        (&consul, "GET /v1/health/state/critical", 1),
+        (&consul, "GET /v1/health/node/flotilla", 2),
+        (&consul, "GET /v1/catalog/nodes", 1),
     ] {
         assert_eq!(api.call(line, "").await.json().as_array().map(Vec::len), Some(count), "{line}");
+    }
+    assert_eq!(consul.call("GET /v1/catalog/services", "").await.json(), json!({"big": [], "consul": []}));
+}
+
+/// Sessions that exceed the memory of one request are listed whole.
+#[tokio::test(flavor = "multi_thread")]
+async fn many_sessions_are_streamed() {
+    const SESSIONS: usize = 600;
+    let nodes = CrowdCluster::start(TargetNode::Single, Some("consul")).await;
+    let consul = Api::new(&nodes.address);
+    consul.retry("GET /v1/session/list", "").await;
+    for _ in 0..SESSIONS {
+        consul.call("PUT /v1/session/create", json!({"Name": filler(60_000)})).await;
+    }
+    for (line, count) in [("GET /v1/session/list", SESSIONS), ("GET /v1/session/node/other", 0)] {
+        assert_eq!(consul.call(line, "").await.json().as_array().map(Vec::len), Some(count), "{line}");
     }
 }
 

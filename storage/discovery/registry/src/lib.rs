@@ -43,4 +43,6 @@ pub use service_recipes::MirrorCursor;
 pub use shared_listings::{Listing, ListingRead, SharedListings};
 pub use snapshot::{InstanceWithHealth, RegisteredMachine, RegistrySnapshot};
 #[doc(hidden)]
-pub use streamed_listing::{InstanceEncoder, stream_instances};
+pub use streamed_listing::{
+    InstanceEncoder, InstanceGrouping, read_representatives, splice_array, stream_instances,
+};

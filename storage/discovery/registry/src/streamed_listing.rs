@@ -4,7 +4,7 @@
 
 use crate::check_id::CheckSubject;
 use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, parse_instance_key, section_prefix};
-use crate::snapshot::{DecodedRegistryValue, RegistrySnapshot, RegistrySnapshotBuilder};
+use crate::snapshot::{DecodedRegistryValue, InstanceWithHealth, RegistrySnapshot, RegistrySnapshotBuilder};
 use bytes::Bytes;
 use client::{Client, Error, Range, Record, meter_kept_bytes};
 use futures_util::StreamExt;
@@ -16,6 +16,9 @@ const PAGE_INSTANCES_MAX: u32 = 256;
 
 /// Encodes some instances as a compact JSON array.
 pub type InstanceEncoder = Box<dyn Fn(RegistrySnapshot) -> Result<String, Error> + Send + Sync>;
+
+/// Names the groups of an instance, given a snapshot with its machines.
+pub type InstanceGrouping<'a> = &'a (dyn Fn(&InstanceWithHealth, &RegistrySnapshot) -> Vec<String> + Sync);
 
 struct ListingState {
     client: Client,
@@ -38,6 +41,44 @@ pub fn stream_instances(
     try_unfold(ListingState { client, account, encode, rest, has_rows: false }, next_frame).boxed()
 }
 
+/// All machines, and the first instance of each group. Only these count in the caller's scan; each page waits for `account`.
+///
+/// # Errors
+/// That of a scan.
+pub async fn read_representatives(
+    client: &Client,
+    account: &MemoryAccount,
+    groups_of: InstanceGrouping<'_>,
+) -> Result<RegistrySnapshot, Error> {
+    let mut builder = RegistrySnapshotBuilder::default();
+    for section in [MACHINES, CHECKS, REPORTS] {
+        let mut pages = client.scan(Range::prefix(section_prefix(section, None)));
+        while let Some(page) = pages.next_page().await? {
+            add_records(&page.records, &mut builder).await?;
+        }
+    }
+    let (mut kept, mut groups) = (builder.build_snapshot(), BTreeSet::new());
+    let mut range = Range { page_records: PAGE_INSTANCES_MAX, ..Range::prefix(PREFIX) };
+    loop {
+        let (page, _memory) = count_scans(account, read_page(client, range.clone())).await;
+        let (page, after) = page?;
+        for instance in page.programs {
+            let known_groups = groups.len();
+            groups.extend(groups_of(&instance, &kept));
+            if groups.len() > known_groups {
+                let bytes =
+                    serde_json::to_vec(&(&instance, &instance.more)).expect("an instance is JSON").len();
+                meter_kept_bytes(bytes).await?;
+                kept.programs.push(instance);
+            }
+        }
+        if after.is_none() {
+            return Ok(kept);
+        }
+        range.after = after;
+    }
+}
+
 async fn next_frame(mut state: ListingState) -> Result<Option<(Bytes, ListingState)>, Error> {
     let Some(range) = state.rest.take() else { return Ok(None) };
     let (page, mut memory) = count_scans(&state.account, read_page(&state.client, range.clone())).await;
@@ -50,7 +91,7 @@ async fn next_frame(mut state: ListingState) -> Result<Option<(Bytes, ListingSta
 }
 
 /// What the array `page` adds to the whole array.
-fn splice_array(page: &str, has_rows: &mut bool, is_last: bool) -> String {
+pub fn splice_array(page: &str, has_rows: &mut bool, is_last: bool) -> String {
     let rows = &page[1..page.len() - 1];
     let start = match (*has_rows, rows.is_empty()) {
         (true, false) => ",",
@@ -63,7 +104,7 @@ fn splice_array(page: &str, has_rows: &mut bool, is_last: bool) -> String {
 
 /// The first instances of `range` with their checks and machines, and the cursor.
 async fn read_page(client: &Client, range: Range) -> Result<(RegistrySnapshot, Option<Bytes>), Error> {
-    let Some(page) = client.scan(range).next_page().await? else { return Ok(Default::default()) };
+    let Some(page) = client.scan(range.clone()).next_page().await? else { return Ok(Default::default()) };
     let (mut builder, mut prefixes) = (RegistrySnapshotBuilder::default(), BTreeSet::new());
     add_records(&page.records, &mut builder).await?;
     for record in &page.records {
@@ -80,7 +121,31 @@ async fn read_page(client: &Client, range: Range) -> Result<(RegistrySnapshot, O
         add_selected(client, section, &prefixes, &mut builder).await?;
         add_selected(client, section, &machines, &mut builder).await?;
     }
-    Ok((builder.build_snapshot(), page.cursor))
+    let mut snapshot = builder.build_snapshot();
+    if let Some(last) = page.records.last() {
+        // An instance that was removed meanwhile has lost its checks, and would seem to pass.
+        let names = read_names(client, range, &last.key).await?;
+        snapshot
+            .programs
+            .retain(|it| names.contains(&(it.instance.service.clone(), it.instance.instance.clone())));
+    }
+    Ok((snapshot, page.cursor))
+}
+
+/// The services and names of the instances in `range`, at least up to the key `last`.
+async fn read_names(
+    client: &Client,
+    range: Range,
+    last: &Bytes,
+) -> Result<BTreeSet<(String, String)>, Error> {
+    let (mut pages, mut names) = (client.scan(range), BTreeSet::new());
+    while let Some(page) = pages.next_page().await? {
+        names.extend(page.records.iter().filter_map(|record| parse_instance_key(&record.key)));
+        if page.records.last().is_some_and(|end| end.key >= *last) {
+            break;
+        }
+    }
+    Ok(names)
 }
 
 /// Adds the keys of `section` that begin with one of `prefixes`, in one scan from the first of them to the last.
