@@ -6,6 +6,7 @@
 mod driver;
 mod edge;
 mod etcd;
+mod full_node;
 mod http_clients;
 mod keys;
 mod messages;

@@ -11,7 +11,7 @@ mod full_disk;
 mod golden;
 mod late_restore;
 mod logs;
-mod low_memory;
+pub mod low_memory;
 mod manifests;
 mod offline;
 mod procedures;

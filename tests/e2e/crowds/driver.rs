@@ -46,8 +46,7 @@ pub struct CrowdCluster {
 impl CrowdCluster {
     /// `service` names a service with a port of its own.
     pub async fn start(target: TargetNode, service: Option<&str>) -> Self {
-        let lock = CROWD_LOCK.lock().await;
-        raise_descriptor_limit();
+        let lock = reserve_descriptors().await;
         let nodes = match target {
             TargetNode::Single => 1,
             TargetNode::Follower => 3,
@@ -106,8 +105,10 @@ async fn run_step<T>(step: &str, clients: Vec<LocalBoxFuture<'_, T>>) -> Vec<T> 
     outputs.unwrap_or_else(|_| panic!("{step}: only {} of {CLIENTS} clients finished", finished.get()))
 }
 
-fn raise_descriptor_limit() {
+/// Raises the limit of descriptors, and waits until no other crowd uses them.
+pub async fn reserve_descriptors() -> MutexGuard<'static, ()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     assert!(maximum.is_none_or(|limit| limit >= DESCRIPTORS_MIN), "raise `ulimit -Hn` to {DESCRIPTORS_MIN}");
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("the hard limit allows it");
+    CROWD_LOCK.lock().await
 }

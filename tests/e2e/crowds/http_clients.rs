@@ -56,9 +56,14 @@ impl HttpConnection {
 }
 
 impl PendingResponse {
+    /// Whatever its status.
+    pub async fn response(self) -> Response<Incoming> {
+        self.response.await.expect("a response")
+    }
+
     /// Panics unless the status is 200.
     pub async fn body(self) -> Incoming {
-        let (head, body) = self.response.await.expect("a response").into_parts();
+        let (head, body) = self.response().await.into_parts();
         assert_eq!(head.status, 200, "{:?}", body.collect().await.map(|body| body.to_bytes()));
         body
     }

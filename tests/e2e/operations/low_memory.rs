@@ -85,7 +85,7 @@ async fn a_follower_rejoins_within_its_memory_limit() {
 }
 
 /// Writes long keys with a TTL until the node refuses them.
-async fn fill_with_keys(cluster: &Cluster, prefix: &str) {
+pub async fn fill_with_keys(cluster: &Cluster, prefix: &str) {
     for batch in 0..2_000 {
         let key = |number| format!("{prefix}/{}/{batch}/{number:01000}", batch % 2);
         let puts = (0..100)
