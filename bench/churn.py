@@ -29,6 +29,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from http.client import HTTPException
 from statistics import median
 from typing import Any
 
@@ -42,6 +43,8 @@ NOISE_MIB = 4
 FAILED_SHARE_MAX = 0.01
 SAMPLE_INTERVAL_S = 5
 TTL_S = 10
+# A response that is cut short is no OSError.
+REQUEST_ERRORS = (OSError, HTTPException)
 LISTENERS = ("http", "peer", "redis", "etcd", "consul", "zookeeper")
 ETCD_VALUE = base64.b64encode(bytes(4 << 10)).decode()
 # The histories of 256 shards would fill for hours, and a leak per snapshot shows only after many.
@@ -63,6 +66,9 @@ EXPLAINING_PREFIXES = (
     "flotilla_watchers",
     "process_open_fds",
 )
+
+# The path and hash of each write that failed, and so may still take effect after a later one.
+UNCERTAIN_WRITES: set[tuple[str, int]] = set()
 
 # One node's values by series.
 Sample = dict[str, float]
@@ -118,8 +124,13 @@ def churn_keys(visit: ChurnRound) -> None:
 def churn_bulk_data(visit: ChurnRound) -> None:
     content = os.urandom(1 + visit.number * 7919 % 100_000)
     for path in (f"/v1/kv/large/{visit.number % 500}", f"/v1/files/churn/{visit.number % 50}"):
-        visit.fetch("http", f"PUT {path}", content)
-        assert visit.fetch("http", f"GET {path}") == content, path
+        try:
+            visit.fetch("http", f"PUT {path}", content)
+        except REQUEST_ERRORS:
+            UNCERTAIN_WRITES.add((path, hash(content)))
+            raise
+        stored = visit.fetch("http", f"GET {path}")
+        assert stored == content or (path, hash(stored)) in UNCERTAIN_WRITES, path
     visit.fetch("http", f"POST /v1/topics/churn/records?key={visit.number}", b"record")
 
 
@@ -184,7 +195,7 @@ def run_client(client: Callable[[ChurnRound], None], cluster: harness.Cluster, r
     while (began := time.monotonic()) < end:
         try:
             client(ChurnRound(cluster, rounds))
-        except OSError as error:
+        except REQUEST_ERRORS as error:
             failures += 1
             print(f"{client.__name__}: {error}", file=sys.stderr)
         rounds += 1
@@ -209,10 +220,15 @@ def mebibytes(nodes: list[Sample], *names: str) -> list[float]:
 
 
 def measure_period(cluster: harness.Cluster, end: float) -> list[Sample]:
-    """Each node's medians."""
-    samples = []
-    while time.monotonic() < end:
-        samples.append([sample_node(cluster, node) for node in cluster.ids])
+    """Each node's medians. Fails only if no sample succeeds."""
+    samples: list[list[Sample]] = []
+    while not samples or time.monotonic() < end:
+        try:
+            samples.append([sample_node(cluster, node) for node in cluster.ids])
+        except REQUEST_ERRORS as error:
+            if not samples and time.monotonic() >= end:
+                raise
+            print(f"skipped a sample: {error}", file=sys.stderr)
         time.sleep(SAMPLE_INTERVAL_S)
     medians = [median_sample(column) for column in zip(*samples, strict=True)]
     print(f"MiB allocated: {mebibytes(medians, ALLOCATED)}, resident: {mebibytes(medians, RESIDENT)}", flush=True)
@@ -242,9 +258,9 @@ def main() -> int:
         began, seconds = time.monotonic(), options.minutes * 60
         clients = [pool.submit(run_client, client, cluster, options.rate, began + seconds) for client in CLIENTS]
         periods = [measure_period(cluster, began + seconds * (index + 1) / PERIODS) for index in range(PERIODS)]
+        print_series(periods)
         were_served = all(client.result() for client in clients)
         peak_mib = max(cluster.memory_bytes("VmHWM")) / MIB
-    print_series(periods)
     pairs = zip(*(mebibytes(periods[index], ALLOCATED, RESIDENT) for index in (WARM_UP_PERIODS, -1)), strict=True)
     is_flat = all(last - first <= max(NOISE_MIB, first * GROWTH_SHARE_MAX) for first, last in pairs)
     print(f"memory {'is flat' if is_flat else 'grows'}; the peak was {peak_mib:.0f} MiB")
