@@ -14,6 +14,8 @@ The defaults let these reach their bounds within the first two sixths. In a shor
   each shard's history for watches               4,096 events, about 1,000 rounds
   the log's open segment, and the log's index    a cycle of about 300 rounds
   records of replaced files, unsealed metrics    ten minutes
+Overwritten values of mixed sizes leave the allocator's pages partly used, which raises resident memory for thousands of rounds. So
+their client runs its first rounds without pauses, for at most the first sixth.
 """
 
 from __future__ import annotations
@@ -38,6 +40,7 @@ import harness
 MIB = 1 << 20
 PERIODS = 6
 WARM_UP_PERIODS = 2
+UNPACED_BULK_ROUNDS = 6000
 GROWTH_SHARE_MAX = 0.05
 NOISE_MIB = 4
 FAILED_SHARE_MAX = 0.01
@@ -192,6 +195,7 @@ CLIENTS = (churn_keys, churn_bulk_data, churn_redis, churn_etcd, churn_consul, c
 def run_client(client: Callable[[ChurnRound], None], cluster: harness.Cluster, rate: float, end: float) -> bool:
     """Returns whether few enough rounds failed."""
     rounds = failures = 0
+    unpaced_end = time.monotonic() + (end - time.monotonic()) / PERIODS
     while (began := time.monotonic()) < end:
         try:
             client(ChurnRound(cluster, rounds))
@@ -199,6 +203,8 @@ def run_client(client: Callable[[ChurnRound], None], cluster: harness.Cluster, r
             failures += 1
             print(f"{client.__name__}: {error}", file=sys.stderr)
         rounds += 1
+        if client is churn_bulk_data and rounds < UNPACED_BULK_ROUNDS and began < unpaced_end:
+            continue
         time.sleep(max(0, began + 1 / rate - time.monotonic()))
     print(f"{client.__name__}: {rounds:,} rounds, {failures} failed")
     return failures < rounds * FAILED_SHARE_MAX
