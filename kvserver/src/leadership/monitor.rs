@@ -118,6 +118,7 @@ async fn measure_latency_round(
     let round_trips = round_trips.collect();
     let sync = mean_sync_latency(&before, &leadership.host.storage_stats());
     let now = Instant::now();
+    leadership.lock_policy().record_sync(now, sync);
     let latency = window.record_and_measure(LatencyRoundMeasurements { sync, scheduling_delay, round_trips });
     leadership
         .lock_links()

@@ -3,7 +3,7 @@
 
 use super::latency::{Bottleneck, EXCESS_MIN, NodeWriteLatency, SLOW_FACTOR};
 use super::message::LeaderFitnessReport;
-use super::rule::SendRates;
+use super::rule::{SendRates, WAIT_MAX};
 use proto::{GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,6 +55,8 @@ pub(super) struct StepDownPolicy {
     /// At most one for each group on the map.
     pins: BTreeMap<GroupId, LeaderPin>,
     last_step_down: Option<StepDownCooldown>,
+    /// The end of the last round whose syncs took [`WAIT_MAX`].
+    last_slow_sync: Option<Instant>,
     /// The cores that this process used in the last round, if its tasks [run late](Self::runs_late); otherwise zero.
     pub(super) busy_cores: f32,
     /// Of the last round.
@@ -107,6 +109,18 @@ impl StepDownPolicy {
             };
             self.peers.insert(node, peer);
         }
+    }
+
+    /// Takes in the mean of a round's syncs.
+    pub(super) fn record_sync(&mut self, now: Instant, sync: Option<Duration>) {
+        if sync >= Some(WAIT_MAX) {
+            self.last_slow_sync = Some(now);
+        }
+    }
+
+    /// Whether syncs were slow within [`SLOW_TIME_MIN`]. The median would miss their first seconds.
+    pub(super) fn had_slow_syncs(&self, now: Instant) -> bool {
+        self.last_slow_sync.is_some_and(|at| now < at + SLOW_TIME_MIN)
     }
 
     /// The peers that have been much faster for [`SLOW_TIME_MIN`].

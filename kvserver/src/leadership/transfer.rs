@@ -63,6 +63,13 @@ impl LeaderTransferHandler {
 
     /// Whether this node, which leads `group` in `term`, may hand it to the node that the map prefers.
     pub(crate) fn may_transfer_to_preferred(&self, group: GroupId, term: u64, preferred: NodeId) -> bool {
+        // An election stops reads and writes for several syncs in a row. Balance is not worth that, but draining is.
+        let is_slow = self.host.disk_wait() >= WAIT_MAX || self.lock_policy().had_slow_syncs(Instant::now());
+        if is_slow
+            && self.cluster_map().is_some_and(|map| eligible_node(&map, group, self.host.node()).is_ok())
+        {
+            return false;
+        }
         // The policy has only the last report of a node that answers no probe, which may predate its step-down.
         let is_answering = !self.lock_links().is_cut_off_from(preferred);
         // One that cannot call this node would lose the election.

@@ -108,6 +108,19 @@ async fn equally_slow_disks_move_no_leader() {
     }
 }
 
+/// A group returns to its preferred leader only once syncs are fast enough for a short election.
+#[tokio::test(start_paused = true)]
+async fn balancing_waits_for_fast_syncs() {
+    let cluster = Cluster::settled().await;
+    cluster.disk(1).set_sync_delay(SLOW);
+    let (successor, _) = write_for(&cluster, 20).await;
+    assert!(matches!(successor, Some(2 | 3)), "{successor:?}");
+    (1..=3).for_each(|node| cluster.disk(node).set_sync_delay(Duration::from_secs(1)));
+    assert_eq!(write_for(&cluster, 75).await, (successor, 0));
+    (1..=3).for_each(|node| cluster.disk(node).set_sync_delay(Duration::ZERO));
+    assert_eq!(write_for(&cluster, 20).await, (Some(1), 1));
+}
+
 /// Balancing leaves an operator's leader in place, and a node that cannot lead is refused with the reason.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_lasts_or_is_refused() {
