@@ -116,6 +116,13 @@ impl MemoryMonitor {
         config
     }
 
+    /// Caps values like a queue until the first poll, which a replay may outrun.
+    pub(crate) fn set_initial_value_budget(&self, host: &Host) {
+        if let Some((limit, _)) = self.smallest_limit() {
+            host.set_value_memory_budget(limit / SHARES);
+        }
+    }
+
     /// Applies the rule until the node stops.
     pub(crate) async fn run(
         self,

@@ -128,6 +128,7 @@ impl Node {
             };
             node.directory = Some(directory);
             let (host, replicas) = (node.router.host.clone(), node.router.replicas.clone());
+            memory.set_initial_value_budget(&host);
             node.tasks.spawn_boxed(memory.run(host, replicas, requests, node.frontend.memory_gauges.clone()));
             Ok(node)
         })

@@ -30,18 +30,34 @@ pub(crate) async fn restore_machine(
     if start < index_after(log.get_log_state().await?.last_purged_log_id.as_ref()) {
         return Ok(());
     }
+    replay_entries(machine, log, start, end).await?;
+    // The machine is at its largest, and openraft's check opens the log's first segment.
+    log.close_replayed_segments(machine.shared.unevictable_bytes()).await?;
+    if let Some(snapshot) = machine.snapshots.current_snapshot() {
+        check_value_files(&machine.shared, &snapshot).await;
+    }
+    Ok(())
+}
+
+async fn replay_entries(
+    machine: &OpenraftStateMachine,
+    log: &mut GroupLog,
+    start: u64,
+    end: u64,
+) -> io::Result<()> {
     let mut entries = pin!(log.entries_stream(start..end).await);
+    let mut counted_bytes = machine.shared.unevictable_bytes();
     let mut yielded_at = machine.shared.applied_bytes();
     while let Some(entry) = entries.next().await.transpose()? {
         machine.shared.values.store.memory.wait_for_room().await;
         machine.shared.apply_entry(entry.log_id, entry.payload, false)?;
         if machine.shared.applied_bytes() - yielded_at >= YIELD_BYTES {
             yielded_at = machine.shared.applied_bytes();
+            let grown_bytes = machine.shared.unevictable_bytes().saturating_sub(counted_bytes);
+            counted_bytes += grown_bytes;
+            machine.shared.values.store.memory.reduce_budget(grown_bytes);
             tokio::task::yield_now().await;
         }
-    }
-    if let Some(snapshot) = machine.snapshots.current_snapshot() {
-        check_value_files(&machine.shared, &snapshot).await;
     }
     Ok(())
 }

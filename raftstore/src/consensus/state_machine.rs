@@ -406,6 +406,10 @@ impl SharedStateMachine {
             let (expected, _) = *lock_mutex(&self.snapshot_size);
             self.record_snapshot(snapshot, expected.at_least(machine.allocated_bytes()));
             // The values of other groups give way.
+            self.values
+                .store
+                .memory
+                .reduce_budget(machine.allocated_bytes().saturating_sub(expected.counted_bytes));
             self.values.store.memory.wait_for_room().await;
         }
         let mut state = self.lock_write();

@@ -19,7 +19,7 @@ mod tail;
 mod verification;
 pub(crate) mod writer;
 
-use crate::disk::DiskReadKind;
+use crate::disk::{DiskReadKind, run_blocking_io};
 use crate::error::StorageError;
 use crate::storage::increment_by;
 use crate::storage::shared::{SharedStorage, StorageCloseGuard};
@@ -199,6 +199,16 @@ impl GroupLog {
         let state = self.group.lock_state();
         let runs = state.durable.index.runs_in_range(0, u64::MAX);
         runs.filter(|run| run.segment <= segment).map(|run| run.last.max(1)).max()
+    }
+
+    /// Frees the old segments that a replay has opened. A machine smaller than a segment leaves them to the next group, or many
+    /// small groups would each open them again.
+    pub(crate) async fn close_replayed_segments(&self, machine_bytes: u64) -> Result<(), StorageError> {
+        let shared = Arc::clone(self.shared_storage());
+        if machine_bytes >= shared.config.segment_bytes {
+            run_blocking_io(&self.shared_storage().disk, async move { shared.open_segments.clear() }).await?;
+        }
+        Ok(())
     }
 
     async fn wait_for_next_term(&self) {

@@ -54,6 +54,15 @@ impl ValueMemoryTracker {
         self.wake_waiters();
     }
 
+    /// Lowers the budget, if there is one, until it is next set: a machine that loads can grow faster than memory is measured.
+    pub(crate) fn reduce_budget(&self, bytes: u64) {
+        let budget = self.budget_bytes.load(Ordering::Relaxed);
+        if budget < u64::MAX {
+            self.budget_bytes.fetch_min(budget.saturating_sub(bytes), Ordering::Relaxed);
+            self.wake_waiters();
+        }
+    }
+
     pub(crate) fn set_configured_limit(&self, bytes: u64) {
         self.configured_bytes.store(bytes, Ordering::Relaxed);
         self.wake_waiters();

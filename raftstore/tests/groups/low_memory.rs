@@ -289,7 +289,7 @@ async fn a_snapshot_replaces_the_machine_without_a_second_copy() {
     bench.end().await;
 }
 
-/// A replica's memory counts while it replays its log, before anybody has its group.
+/// A replica's memory counts while it replays its log, before anybody has its group. Values give way without a measurement.
 #[tokio::test(start_paused = true)]
 async fn a_replay_is_counted_as_it_goes() {
     let mut bench = Bench::new(911).await;
@@ -300,6 +300,8 @@ async fn a_replay_is_counted_as_it_goes() {
     bench.cluster.restart(SMALL).await;
     let (host, mut counted) = (&bench.cluster.node(SMALL).host, Vec::new());
     let machine = || Heap { memory: Arc::default(), bytes: 0, is_loaded: false, copied: 0 };
+    host.enable_value_files();
+    host.set_value_memory_budget(LIMIT_BYTES);
     let mut opening = Box::pin(host.open_group(FIRST, machine));
     let observed = std::future::poll_fn(|context| {
         counted.push(host.allocated_memory().0 / COMMAND_BYTES);
@@ -308,6 +310,7 @@ async fn a_replay_is_counted_as_it_goes() {
     observed.await.unwrap();
     drop(opening);
     assert!((1..16).all(|commands| counted.contains(&commands)), "{counted:?}");
+    assert!(host.value_stats().memory_bytes_max.unwrap() <= LIMIT_BYTES - 15 * COMMAND_BYTES);
     bench.end().await;
 }
 

@@ -186,6 +186,8 @@ struct OpenSegment {
     number: u64,
     table: Arc<dyn NumberKeyedTable>,
     used: Instant,
+    /// Whether nobody has read it since another segment was opened.
+    is_abandoned: bool,
 }
 
 impl OpenSegmentCache {
@@ -216,17 +218,24 @@ impl OpenSegmentCache {
             && let Some(found) = open.remove(at)
         {
             let table = Arc::clone(&found.table);
-            open.push_back(OpenSegment { used, ..found });
+            open.push_back(OpenSegment { used, is_abandoned: false, ..found });
             return Ok(table);
         }
         // An open segment is in memory, and readers go forward. A second reader of the previous one reopens it once.
-        let passed = open.iter().position(|open| open.number + 1 == segment).and_then(|at| open.remove(at));
+        let mut passed = Vec::new();
+        for old in std::mem::take(&mut *open).into_iter().rev() {
+            if old.number + 1 == segment || old.is_abandoned || open.len() + 1 >= OPEN_MAX {
+                passed.push(old.table);
+            } else {
+                open.push_front(OpenSegment { is_abandoned: true, ..old });
+            }
+        }
         // Opening and closing are slow, so release the lock meanwhile.
         drop(open);
         drop(passed);
         let table = self.disk.open(&segment_name(segment))?;
         let mut open = lock_mutex(&self.open);
-        open.push_back(OpenSegment { number: segment, table: Arc::clone(&table), used });
+        open.push_back(OpenSegment { number: segment, table: Arc::clone(&table), used, is_abandoned: false });
         let closed = if open.len() > OPEN_MAX { open.pop_front() } else { None };
         drop(open);
         drop(closed);
@@ -280,6 +289,21 @@ mod tests {
             lock_mutex(&cache.open).len()
         });
         assert_eq!(counts, [1, 1, 1, 2, 2]);
+    }
+
+    /// However fast a replay is, another reader's segment stays open beside it only while that reader goes on.
+    #[tokio::test(start_paused = true)]
+    async fn a_replay_closes_an_abandoned_segment() {
+        let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
+        for segment in 1..=5 {
+            drop(disk.create(&segment_name(segment), ExpectedSyncFrequency::Often).unwrap());
+        }
+        let cache = OpenSegmentCache::new(disk);
+        let counts = [1, 3, 1, 4, 5].map(|segment| {
+            cache.get_or_open(segment).unwrap();
+            lock_mutex(&cache.open).len()
+        });
+        assert_eq!(counts, [1, 2, 2, 2, 1]);
     }
 
     /// Segments that no reader needs are handed to the caller of `evict_unused`, which may drop them where that may block;
