@@ -3,7 +3,7 @@
 use super::driver::{open_socket, reserve_descriptors};
 use super::http_clients::HttpConnection;
 use crate::operations::low_memory::fill_with_keys;
-use crate::support::{ClusterExt, ShapeExt, in_time, one_node, start_redis, until};
+use crate::support::{ClusterExt, RunExt, ShapeExt, in_time, one_node, start_redis, until};
 use http_body_util::BodyExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
