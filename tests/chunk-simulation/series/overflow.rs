@@ -38,12 +38,12 @@ async fn refused_samples_replace_nothing() {
     let mut nodes = SeriesNodes::new(1, SeriesStoreConfig::default());
     let sample = |offset_ms: i64, value: f64| Sample { time_ms: START_MS + offset_ms, value };
     nodes.append(vec![(labels(0), sample(0, 1.0))]).await;
-    nodes.cluster.store.lock().refuses_journals = true;
+    nodes.cluster.refuse_journals(true);
     let mut batch = SampleBatch::new().with_overflow(OverflowLane::Pushed);
     (0..3).for_each(|offset_ms| batch.push(&labels(0), sample(offset_ms, 9.0)));
     let result = nodes.engine(1).append("test", START_MS as u64, batch).await;
     assert_eq!(result.unwrap_err().code, Code::InsufficientStorage);
-    nodes.cluster.store.lock().refuses_journals = false;
+    nodes.cluster.refuse_journals(false);
     nodes.append(vec![(labels(0), sample(1, 2.0))]).await;
     assert_eq!(
         nodes.select(Selection::default()).await[0].samples,
