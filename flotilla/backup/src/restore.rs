@@ -15,6 +15,7 @@ mod rate_limits;
 mod revisions;
 mod selection;
 mod sequences;
+mod shortage;
 mod signing_key;
 mod spaces;
 mod stages;
@@ -40,13 +41,14 @@ use client::{Client, WritePrecondition};
 use common::btree::CollectBTree;
 use contents::{RestoreContents, SpaceHandling};
 use futures_util::future::LocalBoxFuture;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryFutureExt, stream};
 use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use kvserver::RecoveryKey;
 use kvserver::service::SpaceJson;
 use puts::RestoreWriter;
 use selection::SpaceSelection;
 use service_host::{PauseReason, RestoreGap};
+use shortage::{add_shortage_advice, retry_while_full};
 use spaces::SpaceRuleLifter;
 use std::time::Duration;
 use tokio::task::coop::consume_budget;
@@ -110,7 +112,8 @@ impl Restore {
         options: &'a RestoreOptions,
         load_key: &'a dyn Fn() -> Result<Option<RecoveryKey>, Error>,
     ) -> LocalBoxFuture<'a, Result<RestoreReport, Error>> {
-        Box::pin(restore_until_last_step(context, options, load_key, self))
+        let writing = Box::pin(restore_until_last_step(context, options, load_key, self));
+        Box::pin(writing.map_err(add_shortage_advice))
     }
 
     /// Removes the checkpoint, after `write_data` has succeeded. From then on another run is refused, because the cluster holds keys.
@@ -261,7 +264,7 @@ async fn restore_until_last_step(
         true => spaces.create_spaces(&wanted).await?,
         false => spaces.create_spaces_without_rules(&wanted).await?,
     }
-    sequences::raise_sequences(&chain, &client, &wanted).await?;
+    retry_while_full(options.timeout, || sequences::raise_sequences(&chain, &client, &wanted)).await?;
     let selected_keys =
         write_contents(context, options, (&chain, &contents), (&client, is_new), (&mut note, &run)).await?;
     if manifest.is_partial() && wants_files && is_new && selection.is_none() {
@@ -276,7 +279,10 @@ async fn restore_until_last_step(
     }
     rate_limits::restore_rate_limits(context, &chain[0], &wanted, selection.is_none()).await?;
     spaces.apply_backup_rules(&wanted).await?;
-    let has_tokens = automations::resume_automations(&contents, (&client, &pauses), &run).await?;
+    let has_tokens = retry_while_full(options.timeout, || {
+        automations::resume_automations(&contents, (&client, &pauses), &run)
+    })
+    .await?;
     let keys = if selection.is_some() || options.without_files { selected_keys } else { manifest.keys };
     restore.token_client = has_tokens.then_some(client);
     Ok(RestoreReport { manifest: manifest.clone(), keys, has_files: wants_files })
@@ -303,7 +309,7 @@ async fn write_contents(
     (note, run): (&mut RestoreCheckpoint, &RestoreOwnershipClaim),
 ) -> Result<u64, Error> {
     if let Some(files) = &contents.files {
-        files::restore_blobs(files, (client, context), run).await?;
+        retry_while_full(options.timeout, || files::restore_blobs(files, (client, context), run)).await?;
     }
     // After the chunks, which may take hours, and before any key that holds a time.
     if let Some(moment) = contents.moment.filter(|_| options.spaces.is_empty()) {
@@ -311,12 +317,15 @@ async fn write_contents(
     }
     let mut target = run.target(client, contents.gap_until_now(client).await?);
     target.is_new = is_new && options.spaces.is_empty();
-    contents.merge(&target).await?;
+    retry_while_full(options.timeout, || contents.merge(&target)).await?;
     // Keep what clients have written to a new cluster meanwhile.
     let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
-    stages::restore_stages((chain, contents), (expect, &target.gap), run).await?;
-    tree_loads::restore_trees((chain, contents), client, run).await?;
-    put_keys((chain, contents), client, (expect, &target.gap), (note, run)).await
+    retry_while_full(options.timeout, || {
+        stages::restore_stages((chain, contents), (expect, &target.gap), run)
+    })
+    .await?;
+    retry_while_full(options.timeout, || tree_loads::restore_trees((chain, contents), client, run)).await?;
+    put_keys((chain, contents), client, (expect, &target.gap), (note, run), options.timeout).await
 }
 
 /// Audit records are numbered, and this restore's must follow the backup's.
@@ -388,13 +397,14 @@ async fn put_keys(
     client: &Client,
     (expect, gap): (WritePrecondition, &RestoreGap),
     (note, run): (&mut RestoreCheckpoint, &RestoreOwnershipClaim),
+    timeout: Duration,
 ) -> Result<u64, Error> {
     let manifest = &chain[0].manifest;
     let homes =
         contents.spaces.iter().map(|(id, space)| (*id, (space, client.space(&space.name)))).collect_map();
     let (progress, mut puts) = (
         contents.observer.begin_stage(Stage::RestoreKeys(manifest.keys)),
-        RestoreWriter::new(manifest.taken_ms),
+        RestoreWriter::new(manifest.taken_ms, timeout),
     );
     let (after, mut entries) = (note.resume_position().cloned(), merge_chain(chain)?);
     let services = service_catalog::all_services();
@@ -424,10 +434,10 @@ async fn put_keys(
         let version = if is_numbered { version } else { 1 };
         puts.start_put(home, place, ((value, stay), version), expect).await?;
         if let Some(place) = puts.flush_if_due().await? {
-            note.save_checkpoint(run, Some(place)).await?;
+            note.save_checkpoint(run, Some(place), timeout).await?;
         }
     }
     let last = puts.flush().await?;
-    note.save_checkpoint(run, last).await?;
+    note.save_checkpoint(run, last, timeout).await?;
     Ok(keys)
 }

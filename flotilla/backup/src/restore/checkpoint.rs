@@ -3,6 +3,7 @@
 //!
 //! Fences concurrent commands, as after a machine slept mid-restore: only the latest to take over may change the checkpoint.
 
+use super::shortage::retry_while_full;
 use crate::error::Error;
 use crate::random_id::random_u64;
 use bincode::{Decode, Encode};
@@ -387,9 +388,11 @@ impl RestoreCheckpoint {
         &mut self,
         run: &RestoreOwnershipClaim,
         place: Option<EntrySortKey>,
+        timeout: Duration,
     ) -> Result<(), Error> {
         self.place = place.or(self.place.take());
-        run.fenced_put(KEY, &proto::encode(self)).await
+        let encoded = proto::encode(self);
+        retry_while_full(timeout, || run.fenced_put(KEY, &encoded)).await
     }
 }
 

@@ -14,7 +14,7 @@ use crate::observer::Observer;
 use client::Client;
 use common::btree::CollectBTree;
 use kvserver::service::SpaceJson;
-use proto::FormatLevel;
+use proto::{Code, FormatLevel};
 use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget, SETTINGS_RETENTION, chunks};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -173,7 +173,12 @@ impl RestoreContents {
 
     pub(super) async fn merge(&self, target: &RestoreTarget) -> Result<(), Error> {
         for plan in &self.plans {
-            plan.merge(target).await.map_err(Error::from_error)?;
+            plan.merge(target).await.map_err(|error| match error.code {
+                Code::InsufficientStorage => {
+                    Error::Client(client::Error::Rejected { code: error.code, message: error.message })
+                }
+                _ => Error::from_error(error),
+            })?;
         }
         Ok(())
     }

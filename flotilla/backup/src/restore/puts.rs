@@ -1,5 +1,6 @@
 //! Writes a backup's keys to a cluster concurrently.
 
+use super::shortage::retry_while_full;
 use crate::error::Error;
 use client::{Client, WritePrecondition};
 use futures_util::StreamExt;
@@ -20,8 +21,10 @@ pub(super) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct RestoreWriter {
     /// The time of the backup.
     taken_ms: u64,
+    /// How long a put waits for room.
+    timeout: Duration,
     /// Each yields its size in bytes.
-    in_flight: FuturesUnordered<BoxFuture<'static, Result<usize, client::Error>>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, Result<usize, Error>>>,
     bytes: usize,
     last: Option<EntrySortKey>,
     noted: Instant,
@@ -31,9 +34,9 @@ pub(super) struct RestoreWriter {
 pub(super) type ValueWithExpiry = (Vec<u8>, BackupKeyExpiry);
 
 impl RestoreWriter {
-    pub(super) fn new(taken_ms: u64) -> Self {
+    pub(super) fn new(taken_ms: u64, timeout: Duration) -> Self {
         let (on_the_way, noted) = (FuturesUnordered::new(), Instant::now());
-        Self { taken_ms, in_flight: on_the_way, bytes: 0, last: None, noted }
+        Self { taken_ms, timeout, in_flight: on_the_way, bytes: 0, last: None, noted }
     }
 
     /// Starts writing a key to `client`'s space, subject to `expect`, and bringing it to at least `version`.
@@ -52,10 +55,11 @@ impl RestoreWriter {
             self.await_one_put().await?;
         }
         self.bytes += bytes;
-        let (client, key, taken_ms) = (client.clone(), place.key.clone(), self.taken_ms);
+        let (client, key, taken_ms, timeout) =
+            (client.clone(), place.key.clone(), self.taken_ms, self.timeout);
         self.in_flight.push(Box::pin(async move {
-            restore_key(&client, &key, held, expect, taken_ms).await?;
-            raise_version(&client, &key, version).await.map(|()| bytes)
+            retry_while_full(timeout, || restore_key(&client, &key, &held, expect, taken_ms)).await?;
+            retry_while_full(timeout, || raise_version(&client, &key, version)).await.map(|()| bytes)
         }));
         self.last = Some(place);
         Ok(())
@@ -94,7 +98,7 @@ impl RestoreWriter {
 }
 
 /// Appends nothing to a key until it has `version`.
-async fn raise_version(client: &Client, key: &[u8], version: u64) -> Result<(), client::Error> {
+async fn raise_version(client: &Client, key: &[u8], version: u64) -> Result<(), Error> {
     if version > 1
         && let Some(found) = client.get(key).await?
     {
@@ -108,13 +112,13 @@ async fn raise_version(client: &Client, key: &[u8], version: u64) -> Result<(), 
 async fn restore_key(
     client: &Client,
     key: &[u8],
-    (value, stay): ValueWithExpiry,
+    (value, stay): &ValueWithExpiry,
     expect: WritePrecondition,
     taken_ms: u64,
-) -> Result<(), client::Error> {
-    let for_ms = |ms| client.transaction().put_for(key, &value, Duration::from_millis(ms));
-    match stay {
-        BackupKeyExpiry::Forever => match client.put_if(key, &value, expect).await {
+) -> Result<(), Error> {
+    let for_ms = |ms| client.transaction().put_for(key, value, Duration::from_millis(ms));
+    let written = match *stay {
+        BackupKeyExpiry::Forever => match client.put_if(key, value, expect).await {
             // With `WritePrecondition::Absent`, an existing key stays.
             Ok(_) | Err(client::Error::VersionMismatch { .. }) => Ok(()),
             Err(error) => Err(error),
@@ -127,5 +131,6 @@ async fn restore_key(
         BackupKeyExpiry::Lease(ttl_ms) => {
             for_ms(ttl_ms).when(key, WritePrecondition::Absent).commit().await.map(drop)
         }
-    }
+    };
+    written.map_err(Error::Client)
 }
