@@ -3,13 +3,16 @@
 //! The log's tail remembers what is stored, so neither a restart of this task nor the other nodes of `flotilla dev` repeat a
 //! line. A failed append is silent, because a warning about it would be one more line to store; its lines wait in the tail.
 
-use proto::Error;
+use proto::{Code, Error};
 use service_host::{Failure, Host, LogLine, LogTail, sleep_aligned};
 use service_lines::{LineBatch, LineStore, NewLine, Severity};
 use std::time::Duration;
 use tracing::Level;
 
 const RECORD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest interval while the cluster is full. Each refused append costs the store's leader several operations.
+const REFUSED_INTERVAL_MAX: Duration = Duration::from_secs(16);
 
 /// The host of a line that names no node, where several nodes share the process.
 const SHARED_HOST: &str = "dev";
@@ -18,17 +21,27 @@ pub(crate) async fn record(host: Host) -> Result<(), Failure> {
     let (store, tail) = (LineStore::of(&host), host.log());
     let node = host.playground().is_none().then(|| host.node().to_string());
     let sender = node.as_deref().map_or(SHARED_HOST.to_owned(), host_of_node);
+    let mut interval = RECORD_INTERVAL;
     loop {
         let is_stopping = tokio::select! {
-            () = sleep_aligned(RECORD_INTERVAL) => false,
+            () = sleep_aligned(interval) => false,
             () = host.stopping() => true,
         };
-        if let Err(error) = record_new_lines(&store, &tail, &sender, node.as_deref()).await {
+        let result = record_new_lines(&store, &tail, &sender, node.as_deref()).await;
+        interval = next_interval(interval, &result);
+        if let Err(error) = result {
             tracing::debug!(%error, "the node's own log is not stored yet");
         }
         if is_stopping {
             return Ok(());
         }
+    }
+}
+
+fn next_interval(interval: Duration, result: &Result<(), Error>) -> Duration {
+    match result {
+        Err(error) if error.code == Code::InsufficientStorage => REFUSED_INTERVAL_MAX.min(interval * 2),
+        _ => RECORD_INTERVAL,
     }
 }
 
@@ -125,5 +138,16 @@ mod tests {
         }
         in_flight.mark_recorded();
         assert_eq!(pending().await, (1, 0));
+    }
+
+    /// Appends back off while the cluster is full, and only then.
+    #[test]
+    fn refused_appends_back_off() {
+        let mut interval = RECORD_INTERVAL;
+        for seconds in [2, 4, 8, 16, 16] {
+            interval = next_interval(interval, &Err(Error::new(Code::InsufficientStorage, "full")));
+            assert_eq!(interval.as_secs(), seconds);
+        }
+        assert_eq!(next_interval(interval, &Ok(())), RECORD_INTERVAL);
     }
 }
