@@ -215,13 +215,13 @@ impl TokenSyncTask {
     }
 
     /// Stores this node's token and the first token; returns whether this node's was stored. A cluster that rejects new data
-    /// stores neither, but its tokens must still be read.
+    /// only replaces a token, but its tokens must still be read.
     async fn try_register_tokens(&self) -> Result<bool, Error> {
         match self.write_tokens_to_cluster().await {
             Ok(is_written) => Ok(is_written),
             Err(error) if error.retryable() => Err(error),
             Err(error) => {
-                tracing::warn!(%error, "the token of this node's services is not written yet");
+                tracing::warn!(%error, "the token of this node's services is not written yet: until it is, other nodes refuse their HTTP requests");
                 Ok(false)
             }
         }

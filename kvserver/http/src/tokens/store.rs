@@ -6,8 +6,8 @@ use access::{
     StoredToken, Token, TokenRecord, is_last_admin,
 };
 use bytes::Bytes;
-use proto::request::{self, Request};
-use proto::{Code, ControllerChange, Error, Space, Version, WritePrecondition};
+use proto::request::{self, KeyAction, QualifiedKey, Request, Transaction, TransactionResult};
+use proto::{Code, ControllerChange, Error, KeyExpiry, Space, Version, WritePrecondition};
 use raftstore::WallClockSource;
 use rand::Rng;
 use serde::{Deserialize, Serialize};
@@ -214,7 +214,22 @@ impl TokenStore {
         deadline: Instant,
     ) -> Result<(), Error> {
         let (name, record) = self.local_token_record(token, grant);
-        self.put_token_record(&name, &record.into(), &[], WritePrecondition::Any, deadline).await
+        let record: StoredToken = record.into();
+        let refusal = match self.put_token_record(&name, &record, &[], WritePrecondition::Any, deadline).await
+        {
+            Err(error) if error.code == Code::InsufficientStorage => error,
+            result => return result,
+        };
+        // Unlike a put, a transaction that replaces a record passes a full node.
+        let key: QualifiedKey = QualifiedKey { space: None, key: prefixed_key(TOKENS, &name) };
+        let value = Bytes::from(serde_json::to_vec(&record).expect("a record is JSON"));
+        let write = request::Operation::Transaction(Transaction {
+            then: vec![KeyAction::Put(key, value, KeyExpiry::Forever)],
+            ..Transaction::default()
+        });
+        let result: Result<TransactionResult, Error> =
+            self.service.send_typed(Request::new(SPACE, deadline, random_request_id(), write)).await;
+        result.map(drop).map_err(|_| refusal)
     }
 
     /// Builds a token's name and record without storing them.

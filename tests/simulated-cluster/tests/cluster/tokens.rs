@@ -50,18 +50,31 @@ async fn ask(node: &Node, method: Method, path: &str, token: &Token, body: &'sta
     (status, serde_json::from_slice(&body).unwrap_or_default())
 }
 
-/// A node of a cluster that takes no new data reads the tokens all the same when it starts, although it cannot write its own.
+/// Waits until the cluster has the token of this run of n1.
+async fn wait_for_own_record(node: &Node, authenticator: &Authenticator, admin: &Token) {
+    let digest = serde_json::to_value(authenticator.own().unwrap().digest()).unwrap();
+    eventually("the node's token is written", async || {
+        let (_, record) =
+            ask(node, Method::GET, "/v1/spaces/access/kv/%7Btokens%7D%2Fnode-1", admin, "").await;
+        (record["secrets"][0]["sha256"] == digest).then_some(())
+    })
+    .await;
+}
+
+/// A node of a cluster that takes no new data reads the tokens all the same when it starts, and replaces its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_cluster_knows_its_tokens() {
     let (fleet, first) = (single_node(), fresh_token("first"));
     fleet.disk(1).set_capacity(DISK_BYTES);
     let full = StatusCode::INSUFFICIENT_STORAGE.as_u16();
     let put = async |node: &Node| ask(node, Method::PUT, "/v1/kv/k", &first, "v").await.0;
-    let (node, _) = start(&fleet, &first, &first).await;
+    let (node, authenticator) = start(&fleet, &first, &first).await;
+    wait_for_own_record(&node, &authenticator, &first).await;
     fleet.disk(1).fill(u64::MAX);
     eventually("the node takes no new data", async || (put(&node).await == full).then_some(())).await;
     node.shutdown(Duration::from_secs(5)).await.unwrap();
-    let (node, _) = start(&fleet, &first, &first).await;
+    let (node, authenticator) = start(&fleet, &first, &first).await;
+    wait_for_own_record(&node, &authenticator, &first).await;
     assert_eq!(put(&node).await, full);
     node.shutdown(Duration::from_secs(5)).await.unwrap();
 }
