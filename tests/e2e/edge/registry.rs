@@ -2,7 +2,8 @@
 
 use super::consul_client;
 use crate::support::{ChildExt, ClusterExt, in_time, one_node, start_with_service, until, until_some};
-use client::Client;
+use client::{Client, Config, Http, Request, Response, Transport, TransportError};
+use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use service_registry::{
     Check, CheckResult, CheckSubject, HealthStatus, Instance, Registration, Registry, SPACE,
@@ -10,8 +11,9 @@ use service_registry::{
 };
 use service_work::{WorkClient, Worker, WorkerConfig};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
-use tests::{Cluster, Shape};
+use tests::{Cluster, Shape, TEST_TIMEOUT};
 use tokio::net::TcpListener;
 use tokio::process::Child;
 
@@ -286,4 +288,39 @@ async fn a_worker_outlives_its_namesake(cluster: &Cluster, client: &Client) {
         is_listed().await;
     };
     Worker::new(client, config, Vec::new()).run(scenario).await.expect("the worker runs");
+}
+
+/// Removes the instance `a` of `web` before each read of checks.
+#[derive(Debug)]
+struct InstanceRemover(Http, Registry);
+
+impl Transport for InstanceRemover {
+    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>> {
+        let reads_checks =
+            request.body.as_ref().is_some_and(|body| String::from_utf8_lossy(body).contains("checks/"));
+        Box::pin(async move {
+            if reads_checks {
+                self.1.force_deregister("web", "a").await.expect("removed");
+            }
+            self.0.send(request).await
+        })
+    }
+}
+
+/// An instance that is removed before its checks are read is left out. Without them, even a critical one would seem to pass.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_instance_removed_during_a_read_is_left_out() {
+    let cluster = Cluster::start(one_node()).await;
+    let writer = Registry::new(cluster.client().await.space(SPACE));
+    let transport = Arc::new(InstanceRemover(Http::new(&Config::default()).unwrap(), writer.clone()));
+    let builder = Client::builder().seeds(cluster.seeds()).deadline(TEST_TIMEOUT).transport(transport);
+    let reader = Registry::new(builder.connect().await.unwrap().space(SPACE));
+    let registration = at(8081, Duration::from_secs(60));
+    for name in ["a", "b"] {
+        writer.register("web", name, &registration).await.unwrap();
+    }
+    let listed = reader.programs("web").await.unwrap();
+    assert!(matches!(&listed[..], [only] if only.instance.instance == "b"), "{listed:?}");
+    writer.register("web", "a", &registration).await.unwrap();
+    assert_eq!(reader.instance_with_health("web", "a").await.unwrap(), None);
 }

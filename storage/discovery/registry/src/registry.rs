@@ -4,7 +4,8 @@ use crate::check_id::CheckSubject;
 use crate::instance::{Instance, StoredInstance};
 use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, instance_key, section_prefix, service_prefixes};
 use crate::snapshot::{DecodedRegistryValue, InstanceWithHealth, RegistrySnapshot, RegistrySnapshotBuilder};
-use client::{Client, Code, Error, LeaseId, Record, Transaction, Value, Watch, WatchTarget};
+use crate::streamed_listing::drop_removed_instances;
+use client::{Client, Code, Error, LeaseId, Range, Record, Transaction, Value, Watch, WatchTarget};
 use futures_util::future::select_all;
 use service_recipes::{bad_request, missing_space_as_empty, scan_prefix};
 use std::time::Duration;
@@ -147,6 +148,10 @@ impl Registry {
             self.scan_into(&prefix, &mut gathering).await?;
         }
         self.gather_machine_checks(&mut gathering).await?;
+        if gathering.has_instances() {
+            let range = Range::prefix(section_prefix(PREFIX, Some(service)));
+            drop_removed_instances(&self.client, range, None, &mut gathering).await?;
+        }
         Ok(gathering)
     }
 
@@ -182,6 +187,10 @@ impl Registry {
             self.scan_into(&prefix, &mut gathering).await?;
         }
         self.gather_machine_checks(&mut gathering).await?;
+        // An instance that was removed meanwhile has lost its checks, and would seem to pass.
+        if self.get_key_value(&key).await?.is_none() {
+            return Ok(None);
+        }
         Ok(gathering.build_snapshot().programs.pop())
     }
 

@@ -136,6 +136,15 @@ impl RegistrySnapshotBuilder {
         }
     }
 
+    pub(crate) fn has_instances(&self) -> bool {
+        !self.programs.is_empty()
+    }
+
+    /// Keeps the instances whose service and name are among `names`.
+    pub(crate) fn retain_instances(&mut self, names: &BTreeSet<(String, String)>) {
+        self.programs.retain(|name, _| names.contains(name));
+    }
+
     /// The machines that the gathered instances run on.
     pub(crate) fn machines_in_use(&self) -> BTreeSet<String> {
         self.programs.values().map(InstanceWithHealth::machine_name).collect_set()

@@ -121,31 +121,29 @@ async fn read_page(client: &Client, range: Range) -> Result<(RegistrySnapshot, O
         add_selected(client, section, &prefixes, &mut builder).await?;
         add_selected(client, section, &machines, &mut builder).await?;
     }
-    let mut snapshot = builder.build_snapshot();
     if let Some(last) = page.records.last() {
-        // An instance that was removed meanwhile has lost its checks, and would seem to pass.
-        let names = read_names(client, range, &last.key).await?;
-        snapshot
-            .programs
-            .retain(|it| names.contains(&(it.instance.service.clone(), it.instance.instance.clone())));
+        drop_removed_instances(client, range, Some(&last.key), &mut builder).await?;
     }
-    Ok((snapshot, page.cursor))
+    Ok((builder.build_snapshot(), page.cursor))
 }
 
-/// The services and names of the instances in `range`, at least up to the key `last`.
-async fn read_names(
+/// Reads the instances in `range` again, at least up to the key `last`. It must follow the reads of their checks: an instance that
+/// was removed meanwhile has lost those, and would seem to pass.
+pub(crate) async fn drop_removed_instances(
     client: &Client,
     range: Range,
-    last: &Bytes,
-) -> Result<BTreeSet<(String, String)>, Error> {
+    last: Option<&Bytes>,
+    builder: &mut RegistrySnapshotBuilder,
+) -> Result<(), Error> {
     let (mut pages, mut names) = (client.scan(range), BTreeSet::new());
     while let Some(page) = pages.next_page().await? {
         names.extend(page.records.iter().filter_map(|record| parse_instance_key(&record.key)));
-        if page.records.last().is_some_and(|end| end.key >= *last) {
+        if page.records.last().zip(last).is_some_and(|(end, last)| end.key >= *last) {
             break;
         }
     }
-    Ok(names)
+    builder.retain_instances(&names);
+    Ok(())
 }
 
 /// Adds the keys of `section` that begin with one of `prefixes`, in one scan from the first of them to the last.
