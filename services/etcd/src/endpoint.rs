@@ -11,6 +11,7 @@ use client::{Client, Consistency};
 use futures_util::TryFutureExt;
 use service_host::{Host, Right};
 use service_recipes::stable_hash;
+use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -46,6 +47,8 @@ pub(crate) struct EtcdEndpoint {
 pub(crate) struct Call<'a> {
     pub(crate) endpoint: &'a EtcdEndpoint,
     pub(crate) caller: &'a Caller,
+    /// The client's address.
+    pub(crate) peer: SocketAddr,
     /// Whether its streams must end when the node loses touch with the tree's leader.
     pub(crate) requires_leader: bool,
 }

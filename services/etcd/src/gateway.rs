@@ -18,9 +18,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use serde_json::json;
-use service_host::{ListenerRoutes, LongPoll, RequestAuthorizer, ReservedBody, VerifiedCertificate};
+use service_host::{
+    HttpPeer, ListenerRoutes, LongPoll, RequestAuthorizer, ReservedBody, VerifiedCertificate,
+};
 use std::future::ready;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -44,8 +47,9 @@ pub(crate) fn routes(endpoint: &Arc<EtcdEndpoint>) -> ListenerRoutes<()> {
         .route("GET /livez", async || "ok\n", "Whether the node runs");
     for method in METHODS {
         for path in method.gateway_paths {
-            let handler =
-                move |State(endpoint), authorizer, request| serve_call(method, endpoint, authorizer, request);
+            let handler = move |State(endpoint), client: HttpPeer, authorizer, request| {
+                serve_call(method, endpoint, client.peer, authorizer, request)
+            };
             routes = routes.route(&format!("POST /v3/{path}"), handler, method.name());
         }
     }
@@ -72,6 +76,7 @@ async fn report_health(
 async fn serve_call(
     method: &'static Method,
     endpoint: Arc<EtcdEndpoint>,
+    peer: SocketAddr,
     authorizer: RequestAuthorizer,
     request: Request,
 ) -> Result<Response, Status> {
@@ -82,7 +87,7 @@ async fn serve_call(
         caller = trust.identify(&endpoint, request.headers())?;
         authorizer.authorize(&caller)?;
     }
-    let mut responses = run_call(method, endpoint, (caller, authorizer), request).boxed();
+    let mut responses = run_call(method, endpoint, peer, (caller, authorizer), request).boxed();
     let body = match responses.next().await.transpose()? {
         Some(first) if method.kind == MethodKind::Stream || !first.is_last => {
             let (pieces, mut is_in_message) = (stream::once(ready(Ok(first))).chain(responses), false);
@@ -99,6 +104,7 @@ async fn serve_call(
 fn run_call(
     method: &'static Method,
     endpoint: Arc<EtcdEndpoint>,
+    peer: SocketAddr,
     (caller, authorizer): (Caller, RequestAuthorizer),
     request: Request,
 ) -> impl Stream<Item = Result<ResponsePiece, Status>> {
@@ -110,7 +116,7 @@ fn run_call(
             .with_holder(&request.extensions().get::<BudgetHolder>().cloned().unwrap_or_default());
         let body = request.into_body().into_data_stream().map_err(|_| Status::CANCELLED).fuse().boxed();
         let (call, channel) = (
-            Call { endpoint: &endpoint, caller: &caller, requires_leader },
+            Call { endpoint: &endpoint, caller: &caller, peer, requires_leader },
             ResponseChannel { sender, is_stream: method.kind == MethodKind::Stream },
         );
         let requests = Requests::new(body, Encoding::Json, &endpoint.request_memory);

@@ -21,6 +21,7 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use service_host::{Connection, ConnectionAuth, Failure, OperationMetrics};
 use std::future::poll_fn;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -48,6 +49,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(60);
 /// What the calls of a connection share.
 struct GrpcConnection {
     endpoint: Arc<EtcdEndpoint>,
+    peer: SocketAddr,
     auth: ConnectionAuth,
     trust: ConnectionTrust,
     is_authenticated: AtomicBool,
@@ -120,6 +122,7 @@ impl GrpcConnection {
             response_memory: endpoint.response_memory.with_holder(&holder),
             metrics: METHODS.iter().map(|_| OnceLock::new()).collect(),
             endpoint,
+            peer: socket.peer(),
             auth,
             trust,
             holder,
@@ -167,7 +170,7 @@ impl GrpcConnection {
             (self.admit(method, &head.headers), head.headers.get("hasleader").is_some_and(|it| it == "true"));
         drop(head);
         let serving = async {
-            let call = Call { endpoint: &self.endpoint, caller: &caller?, requires_leader };
+            let call = Call { endpoint: &self.endpoint, caller: &caller?, peer: self.peer, requires_leader };
             let requests = Requests::new(pieces(body), Encoding::Protobuf, &call.request_memory);
             let responses =
                 Responses { sink: &response, encoding: Encoding::Protobuf, account: &self.response_memory };

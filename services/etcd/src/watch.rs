@@ -202,7 +202,7 @@ impl WatchStream<'_> {
             let reason = memory.record_refused_client(
                 RefusalKind::Watch,
                 "etcd",
-                &format_args!("watchers take {held_bytes} bytes"),
+                &format_args!("{}: all watchers take {held_bytes} bytes", self.call.peer),
             );
             return Err(Status::new(GrpcCode::Unavailable, format_args!("flotilla: {reason}")));
         }
@@ -211,10 +211,10 @@ impl WatchStream<'_> {
         };
         let remedy = "raise services.etcd.watch_bytes_max, or cancel unused watches";
         let refusal = Refusal { kind: RefusalKind::Watch, source: "etcd", reason, remedy };
-        self.call
-            .host
-            .refusals()
-            .record(refusal, &format_args!("its stream has {} watchers", self.watchers.len()));
+        let (peer, count, bytes_max) =
+            (self.call.peer, self.watchers.len(), self.watcher_memory.total_bytes_max());
+        let detail = format!("watcher {count} of a stream from {peer}, and watch_bytes_max is {bytes_max}");
+        self.call.host.refusals().record(refusal, &detail);
         Err(Status::new(GrpcCode::Unavailable, format_args!("flotilla: {reason}; {remedy}")))
     }
 

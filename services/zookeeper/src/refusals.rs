@@ -7,7 +7,7 @@ pub(crate) const NODE_WATCHES: Refusal<'static> = Refusal {
     kind: RefusalKind::Watch,
     source: "zookeeper",
     reason: "the node's memory for watches is used up",
-    remedy: "raise services.zookeeper.watch_bytes_max or memory_bytes_max",
+    remedy: "raise services.zookeeper.watch_bytes_max, or remove unused watches",
 };
 
 pub(crate) const CONNECTION_WATCHES: Refusal<'static> = Refusal {

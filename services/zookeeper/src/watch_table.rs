@@ -106,6 +106,10 @@ impl WatchTable {
         self.bytes
     }
 
+    pub(crate) fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
     pub(crate) fn count_paths(&self, slot: ConnectionSlot) -> usize {
         self.connections[slot.0].paths
     }

@@ -8,7 +8,6 @@ use crate::endpoint::ZooKeeperEndpoint;
 use crate::event_hub::{Backlog, HubState};
 use crate::event_log::{EventPage, ZnodeEvent};
 use crate::link::SessionLink;
-use crate::refusals::refuse;
 use crate::watch_table::{ConnectionSlot, FiredWatch, WatchKinds};
 use crate::znode_reader::{ZnodeLookup, read_znodes, with_size};
 use client::tree::{ChangeCursor, TreeError, TreeRefusal};
@@ -63,7 +62,12 @@ impl<'a> WatchSet<'a> {
         if is_first {
             self.endpoint.hub.activated.notify_one();
         }
-        added.map_err(|refusal| refuse(&self.endpoint.host, refusal, self.peer))
+        let Err(refusal) = added else { return Ok(()) };
+        let bytes_max = self.endpoint.hub.state.lock().table.bytes_max();
+        let detail =
+            format!("{} watches {} paths, and watch_bytes_max is {bytes_max}", self.peer, self.paths);
+        self.endpoint.host.refusals().record(refusal, &detail);
+        Err(refusal.reason.into())
     }
 
     pub(crate) fn remove(&mut self, path: &str, kinds: WatchKinds) {

@@ -3,7 +3,7 @@
 use super::cluster::EtcdCluster;
 use super::gateway::{Gateway, list, text};
 use super::grpc::{call, frame, start_call};
-use crate::support::{ClusterExt, ShapeExt, in_time, one_node, until_some};
+use crate::support::{ClusterExt, ShapeExt, in_time, one_node, until, until_some};
 use bytes::Bytes;
 use client::tree::{Instruction, TreeCommand};
 use futures_util::future::join_all;
@@ -152,4 +152,9 @@ async fn a_refused_watcher_may_retry() {
     let sender = connect(&etcd.node(1), 64 << 10).await;
     let (code, message) = call(&sender, "/etcdserverpb.Watch/Watch", frame(b"\x0a\x03\x0a\x01k")).await;
     assert!(code == 14 && message.contains("watch_bytes_max"), "{code} {message}");
+    until("the log names the client and the limit", async || {
+        let log = etcd.cluster.nodes()[0].log();
+        log.contains("of a stream from 127.") && log.contains("watch_bytes_max is 100")
+    })
+    .await;
 }

@@ -34,7 +34,7 @@ impl WatcherBudget {
     pub(crate) fn empty_reservation(&self) -> WatcherMemory {
         WatcherMemory {
             reservation: self.budget.try_reserve(&BudgetHolder::default(), 0).expect("nothing always fits"),
-            bytes_max: self.bytes_max / 2,
+            bytes_max: self.bytes_max,
             gauge: self.gauge.clone(),
         }
     }
@@ -46,7 +46,7 @@ impl WatcherMemory {
     /// # Errors
     /// Which limit that would exceed.
     pub fn try_grow(&mut self, bytes: usize) -> Result<(), &'static str> {
-        if self.reservation.units() + bytes > self.bytes_max {
+        if self.reservation.units() + bytes > self.bytes_max / 2 {
             return Err("this client's watches take half of the node's memory for watches");
         }
         self.reservation.try_grow(bytes).map_err(|_| "the node's memory for watches is used up")?;
@@ -58,6 +58,12 @@ impl WatcherMemory {
     #[doc(hidden)]
     pub fn total_bytes(&self) -> usize {
         self.gauge.get() as usize
+    }
+
+    /// What the watchers of all clients may take.
+    #[doc(hidden)]
+    pub fn total_bytes_max(&self) -> usize {
+        self.bytes_max
     }
 
     /// Releases that of a watcher that has ended.
