@@ -2,7 +2,7 @@
 
 use super::cluster::ZooKeeperCluster;
 use crate::support::zookeeper::*;
-use crate::support::{ClusterExt, ShapeExt, in_time, one_node};
+use crate::support::{ClusterExt, ShapeExt, in_time, one_node, until};
 use zookeeper_wire::create_mode::{EPHEMERAL, PERSISTENT, PERSISTENT_SEQUENTIAL};
 use zookeeper_wire::{ErrorCode, Request, Response};
 
@@ -31,6 +31,10 @@ async fn watches_leave_room_for_reads() {
     assert_eq!(watchers.len(), 15);
     let metrics = nodes.cluster.api(1).get("/metrics").await.text();
     assert!(metrics.contains("memory for watches is used up"), "{metrics}");
+    until("the log names the limit", async || {
+        nodes.cluster.nodes()[0].log().contains("watch_bytes_max is 6500000")
+    })
+    .await;
     nodes.open(1).await.succeed(create(&format!("/{:04091}", 0), "", PERSISTENT)).await;
     for watcher in &mut watchers {
         watcher.succeed(children("/", false)).await;
