@@ -163,6 +163,7 @@ async fn a_full_listener_is_logged() {
         drop(stream.read_u8().await);
     }
     until("the log has the name", async || node.log().contains("rebound.example")).await;
+    assert!(!node.log().contains("if it is one of"), "the advice appears once");
     until("doctor names the settings", async || {
         let text = cluster.cli().run("doctor").await.text();
         assert!(!text.contains("rebound.example"), "{text}");

@@ -126,7 +126,9 @@ async fn admit_and_handle<T: HandlerOutput>(
 ) -> Result<hyper::Response<ResponseBody>, Problem> {
     let (server, head, connection) = (context.server, context.head, context.connection);
     server.guard.check_host_and_origin(head).await.inspect_err(|problem| {
-        server.record_refusal(http_routes::host_refusal("http"), connection.peer, &problem.detail);
+        // The refusal has its own advice.
+        let cause = problem.detail.split("; if ").next().unwrap_or_default();
+        server.record_refusal(http_routes::host_refusal("http"), connection.peer, &cause);
     })?;
     let permission = connection.routes.required_permission(context.lookup);
     if permission != RoutePermission::Public {

@@ -143,23 +143,30 @@ fn census_findings(census: &ChunkCensus) -> Vec<DataFinding> {
     let mut findings = Vec::new();
     if lost > 0 {
         findings.push(DataFinding::loss(
-            format!("{} chunks are lost: no running node has an intact copy", lost.max(unfound)),
+            format!(
+                "{} lost: no running node has an intact copy",
+                chunks_with_verb(lost.max(unfound), "is", "are")
+            ),
             "`flotilla damage list` names the data; if a node is down, start it, and empty no disk",
         ));
     } else if unfound > 0 && census.is_partial {
         findings.push(DataFinding::warning(
-            format!("{unfound} chunks have no copy on the nodes that answer"),
+            format!("{} no copy on the nodes that answer", chunks_with_verb(unfound, "has", "have")),
             "start the nodes that are down with the directories that they had",
         ));
     }
     if let short @ 1.. = census.under_replicated_chunks() {
-        let wanted = census.copies_wanted;
+        let (short, wanted) = (chunks_with_verb(short, "had", "had"), census.copies_wanted);
         findings.push(DataFinding::warning(
-            format!("at the last count, {short} chunks had fewer than {wanted} copies, and {single} of them only one"),
+            format!("at the last count, {short} fewer than {wanted} copies, and {single} had only one"),
             "the cluster counts again after its repairs; while a node is down, full or has chunks to fetch, take no other down",
         ));
     }
     findings
+}
+
+fn chunks_with_verb(count: u64, singular: &str, plural: &str) -> String {
+    if count == 1 { format!("1 chunk {singular}") } else { format!("{count} chunks {plural}") }
 }
 
 #[cfg(test)]
@@ -178,5 +185,11 @@ mod tests {
                 [pause_finding(pause(PauseReason::Restore))]
             );
         }
+    }
+
+    /// One chunk is named in the singular.
+    #[test]
+    fn one_chunk_is_singular() {
+        assert_eq!([1, 2].map(|count| chunks_with_verb(count, "is", "are")), ["1 chunk is", "2 chunks are"]);
     }
 }

@@ -337,8 +337,10 @@ async fn handle_request(
         && let Some(guard) = host.request_guard()
         && let Err(why) = guard(&head).await
     {
+        // The refusal has its own advice.
+        let cause = why.split("; if ").next().unwrap_or_default();
         host.refusals()
-            .record(http_routes::host_refusal(host.name()), &format_args!("{}: {why}", visitor.peer));
+            .record(http_routes::host_refusal(host.name()), &format_args!("{}: {cause}", visitor.peer));
         return reject_and_close((StatusCode::FORBIDDEN, why));
     }
     if state.is_self_authenticating() {
