@@ -309,12 +309,14 @@ impl JournalWriter {
             Code::Unavailable,
             format!("the cluster did not store the {} in time", self.access.name),
         );
+        let began_at = Instant::now();
         while Instant::now() < deadline {
             match self.check_room().await {
                 Ok(time_ms) => return Ok(time_ms),
                 Err(newer) => error = newer,
             }
-            sleep(RETRY_DELAY).await;
+            sleep(room_poll_delay(began_at.elapsed(), deadline.saturating_duration_since(Instant::now())))
+                .await;
         }
         Err(error)
     }
@@ -358,6 +360,11 @@ pub(crate) fn after_writes(count: u64) -> WritePrecondition {
     if count == 0 { WritePrecondition::Absent } else { WritePrecondition::Version(Version(count)) }
 }
 
+/// A backlog may last as long as disks are full, and each poll is a read. So polls slow down, and prolong a wait by a tenth.
+fn room_poll_delay(waited: Duration, remaining: Duration) -> Duration {
+    RETRY_DELAY.max(remaining.min(waited / 10))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -394,5 +401,17 @@ mod tests {
         queue.continue_request(&Err(Error::unknown(Code::Unavailable, "no quorum")));
         assert!(first.into_iter().skip(2).all(is_unwritten));
         assert_eq!(queue.waiting.len(), 2);
+    }
+
+    /// Polls for room slow down as a wait lasts, but keep to its deadline.
+    #[test]
+    fn polls_for_room_back_off() {
+        for (waited_ms, remaining_ms, expected_ms) in
+            [(0, 10_000, 50), (5_000, 5_000, 500), (9_900, 100, 100)]
+        {
+            let delay =
+                room_poll_delay(Duration::from_millis(waited_ms), Duration::from_millis(remaining_ms));
+            assert_eq!(delay.as_millis(), expected_ms);
+        }
     }
 }
