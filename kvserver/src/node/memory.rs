@@ -202,7 +202,7 @@ impl MemoryDriver {
         // A replica that catches up must not take the memory of one that is still on disk.
         intake.set_spare_memory(if are_opened { spare_bytes } else { 0 });
 
-        let (was_low, usage) = (self.is_low, || describe_usage(&sample, value_bytes.is_some()));
+        let (was_low, usage) = (self.is_low, || describe_usage(&sample, value_bytes.is_some(), are_opened));
         (self.is_low, self.is_full) = (sample.is_low(was_low), sample.is_full(self.is_full));
         if self.is_low && !was_low && !self.is_full {
             tracing::warn!(usage = %usage(), "memory is running low: delete keys or raise the limit before new data is refused");
@@ -216,16 +216,20 @@ impl MemoryDriver {
 }
 
 /// Why new data is refused, or soon will be.
-fn describe_usage(sample: &MemorySample, has_value_files: bool) -> String {
-    let (kernel, keys, share) = (sample.kernel, sample.key_bytes() >> 20, sample.share_bytes() >> 20);
+fn describe_usage(sample: &MemorySample, has_value_files: bool, are_opened: bool) -> String {
+    let (kernel, keys, threshold) = (sample.kernel, sample.key_bytes() >> 20, sample.describe_threshold());
+    if has_value_files && !are_opened {
+        // A replica reports its reserve apart from its keys only once it is open.
+        return format!(
+            "{kernel}; replicas are opening, with their keys and any reserve for deleting those of trees; {threshold}"
+        );
+    }
     let reserved = match sample.deletion_bytes >> 20 {
         0 => String::new(),
         mebibytes => format!("; {mebibytes} MiB more are reserved for deleting the keys of trees"),
     };
     match has_value_files {
-        true => format!(
-            "{kernel}, {keys} MiB by keys, which cannot move to disk{reserved}; their share is {share} MiB"
-        ),
+        true => format!("{kernel}, {keys} MiB by keys, which cannot move to disk{reserved}; {threshold}"),
         false => format!("{kernel}, and values move to disk only after `flotilla upgrade finish`"),
     }
 }

@@ -7,10 +7,14 @@
 //! free bytes to bytes still to copy. So writers slow to a rate the copy can sustain instead of stopping when space runs
 //! out; and no clock is involved: a stalled disk grants nothing.
 //!
+//! The machine also remembers each key that changes behind the copy, so even a delete takes memory. Once the node is short of
+//! that, the rest of the copy grants only its least share.
+//!
 //! Everything that appends entries asks first: a leader's proposer, and a follower's append stream. A waiting follower does
 //! not reply, and its leader continues with the others: a slow disk slows only its own replica and, if that is the leader,
 //! its group.
 
+use super::memory::GROWTH_SLACK_BYTES;
 use crate::config::RaftConfig;
 use crate::locks::lock_mutex;
 use std::fmt;
@@ -176,7 +180,13 @@ impl LogFlowControl {
     ) -> LogGrowthLimitGuard<'_> {
         let bytes_max = disk_bytes_max(&self.config, data_bytes).saturating_sub(last_bytes) + held_bytes;
         let allowance = LogGrowthAllowance::new(bytes_max, data_bytes, (self.log_bytes)());
-        LogGrowthLimitGuard { control: self, last_bytes, held_bytes, allowance }
+        LogGrowthLimitGuard {
+            control: self,
+            last_bytes,
+            held_bytes,
+            allowance,
+            shortage_log_bytes_max: u64::MAX,
+        }
     }
 }
 
@@ -193,6 +203,8 @@ pub(crate) struct LogGrowthLimitGuard<'a> {
     last_bytes: u64,
     held_bytes: u64,
     allowance: LogGrowthAllowance,
+    /// The log's bound for the sake of memory; `u64::MAX` unless the node was short of it during this copy.
+    shortage_log_bytes_max: u64,
 }
 
 impl LogGrowthLimitGuard<'_> {
@@ -202,6 +214,13 @@ impl LogGrowthLimitGuard<'_> {
         self.allowance.bytes_max = bytes_max + self.held_bytes;
     }
 
+    /// Withdraws the unused allowance, but for some slack. The shortage's end restores nothing: the changed keys are still held.
+    pub(crate) fn record_memory_shortage(&mut self) {
+        if self.shortage_log_bytes_max == u64::MAX {
+            self.shortage_log_bytes_max = self.control.log_bytes().saturating_add(GROWTH_SLACK_BYTES);
+        }
+    }
+
     /// Records that `bytes` more were copied and about `remaining` are left.
     pub(crate) fn record_copied(&mut self, bytes: u64, remaining: u64) {
         if !self.control.should_block_writers() {
@@ -209,10 +228,14 @@ impl LogGrowthLimitGuard<'_> {
         }
         let log_bytes = (self.control.log_bytes)();
         self.allowance.record_copied_bytes(bytes, remaining, log_bytes);
+        self.shortage_log_bytes_max = self.shortage_log_bytes_max.saturating_add(bytes / LEAST_SHARE);
         if remaining == 0 {
             self.allowance.finish_copy(log_bytes);
+            self.shortage_log_bytes_max = u64::MAX;
         }
-        self.control.log_bytes_max.send_replace(self.allowance.log_bytes_max());
+        self.control
+            .log_bytes_max
+            .send_replace(self.allowance.log_bytes_max().min(self.shortage_log_bytes_max));
     }
 }
 
@@ -322,6 +345,23 @@ mod tests {
         };
         tokio::join!(control.wait_for_log_capacity(), ends);
         assert_eq!(control.blocked_time(), Duration::ZERO);
+    }
+
+    /// However much disk is left, a shortage of memory leaves writers an eighth of what is copied, until the copy ends.
+    #[test]
+    fn a_memory_shortage_slows_writers() {
+        let control = LogFlowControl::new(&config(), Box::new(|| 0));
+        let granted_mib = || *control.log_bytes_max.borrow() >> 20;
+        let mut copy = control.limit_log_during_snapshot(0, 160 << 20, 0);
+        copy.record_copied(80 << 20, 80 << 20);
+        assert!(granted_mib() > 20);
+        for (remaining, expected) in [(64 << 20, 3), (48 << 20, 5)] {
+            copy.record_memory_shortage();
+            copy.record_copied(16 << 20, remaining);
+            assert_eq!(granted_mib(), expected);
+        }
+        copy.record_copied(48 << 20, 0);
+        assert!(granted_mib() > 20);
     }
 
     /// Data that grows while it is copied raises the bound: a writer that fills an empty machine need not wait for

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// How far a machine may grow above its smallest size during a shortage: sessions and values come and go.
-const GROWTH_SLACK_BYTES: u64 = 1 << 20;
+pub(super) const GROWTH_SLACK_BYTES: u64 = 1 << 20;
 
 /// How much further it may grow while its whole group refuses new data. What the leader still admits then is little, and a
 /// follower that fell behind over it would be missing when the group needs it for a delete.

@@ -58,16 +58,27 @@ async fn a_listing_keeps_only_names() {
 }
 
 /// A node that znodes have filled stays within its limit while all are deleted, although each deletion first adds to the history.
+/// Watches take 68 MB beside them, which only the kernel's figure shows.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_node_has_room_to_delete_all_znodes() {
     const LIMIT_BYTES: u64 = 256 << 20;
-    let mut nodes =
-        ZooKeeperCluster::start(one_node().with(&[&format!("memory_bytes_max={LIMIT_BYTES}")])).await;
+    let limit = format!("memory_bytes_max={LIMIT_BYTES}");
+    let shape = one_node().with(&[limit.as_str(), "services.zookeeper.watch_bytes_max=100000000"]);
+    let mut nodes = ZooKeeperCluster::start(shape).await;
     let (mut client, parent) = (nodes.open(1).await, format!("/{:03000}", 0));
     let batch = |number: u64, request: fn(&str) -> Request| {
         multi((0..50).map(|child| request(&format!("{parent}/{number}-{child}"))).collect())
     };
     client.succeed(create(&parent, "", PERSISTENT)).await;
+    for round in 0..160 {
+        for number in 0..100 {
+            client.send(&Request::Exists { path: format!("/{round:03}{number:04088}"), watch: true });
+        }
+        for _ in 0..100 {
+            let Ok(reply) = in_time(client.receive()).await else { panic!("a watch was refused") };
+            assert_eq!(reply.result, Err(ErrorCode::NO_NODE));
+        }
+    }
     let mut batches = 0;
     let refusal = loop {
         match client.result(batch(batches, |path| create(path, "", PERSISTENT))).await {

@@ -32,7 +32,7 @@ pub(super) struct MemorySample {
     pub(super) kernel: MemoryLimitUsage,
     /// What the replicas cannot evict, with the snapshots in transfer and `deletion_bytes`.
     pub(super) unevictable_bytes: u64,
-    /// What deleting the keys of all trees would add. Requests may use it meanwhile.
+    /// What deleting the keys of all trees would add. The kernel does not see it yet, and requests may use it meanwhile.
     pub(super) deletion_bytes: u64,
     /// The values that can be evicted.
     pub(super) value_bytes: u64,
@@ -79,7 +79,8 @@ impl MemorySample {
 
     /// The most that values may take. They have left a step before the node is full, and a third of their room stays with requests and the page cache.
     pub(super) fn value_bytes_max(&self) -> u64 {
-        let braked = self.kernel_allowance(self.value_bytes, RESERVE_STEPS * self.kernel_step());
+        let kept_free = (RESERVE_STEPS * self.kernel_step()).saturating_add(self.deletion_bytes);
+        let braked = self.kernel_allowance(self.value_bytes, kept_free);
         // Without a floor every write would wait for eviction. But a few values can keep many of the allocator's pages.
         let floor = if self.bytes_until_brake() > self.margin() { self.margin() } else { 0 };
         (self.unused_share_bytes().saturating_sub(self.step()) / 3 * 2).min(braked).max(floor)
@@ -103,19 +104,41 @@ impl MemorySample {
     pub(super) fn follower_room_bytes(&self) -> u64 {
         let counted = (self.share_bytes() + self.step()).saturating_sub(self.unevictable_bytes);
         let free = self.kernel.free_bytes().checked_sub(self.kernel_step());
-        counted.min(free.map_or(0, |free| free.saturating_add(self.value_bytes)))
+        let for_deletions = self.deletion_bytes.saturating_sub(self.request_bytes);
+        counted
+            .min(free.map_or(0, |free| free.saturating_add(self.value_bytes).saturating_sub(for_deletions)))
+    }
+
+    /// What ends a refusal, by the share or by the brake, whichever is nearer.
+    pub(super) fn describe_threshold(&self) -> String {
+        if self.bytes_until_brake() < self.unused_share_bytes() {
+            let free = self.brake_free_bytes().saturating_add(self.margin()) >> 20;
+            return format!("a full node takes data again once more than {free} MiB are free");
+        }
+        let (total, share) = (self.unevictable_bytes >> 20, self.share_bytes() >> 20);
+        let resume = self.share_bytes().saturating_sub(self.margin()) >> 20;
+        format!(
+            "that is {total} of the {share} MiB for keys, and a full node takes data again below {resume} MiB"
+        )
     }
 
     fn unused_share_bytes(&self) -> u64 {
         self.share_bytes().saturating_sub(self.unevictable_bytes)
     }
 
-    /// The brake keeps a step free, and up to another as the share fills: that data must be copied, loaded and deleted.
-    /// Requests may borrow the second, so that readers do not stop writers.
     fn bytes_until_brake(&self) -> u64 {
+        self.kernel_allowance(0, self.brake_free_bytes())
+    }
+
+    /// The brake keeps a step free, and up to another as the share fills: that data must be copied, loaded and deleted.
+    /// It also keeps what deleting trees adds, and a part of that again for a snapshot's pending changes.
+    /// Requests may borrow all but the first step, so that readers do not stop writers.
+    fn brake_free_bytes(&self) -> u64 {
         let filled = (self.unevictable_bytes as f64 / self.share_bytes() as f64).min(1.0);
-        let for_data = ((self.kernel_step() as f64 * filled) as u64).saturating_sub(self.request_bytes);
-        self.kernel_allowance(0, self.kernel_step() + for_data)
+        let step = self.kernel_step();
+        let for_copies = (step as f64 * filled) as u64 + (self.deletion_bytes / 4).min(step);
+        let for_data = for_copies.saturating_add(self.deletion_bytes);
+        step.saturating_add(for_data.saturating_sub(self.request_bytes))
     }
 
     /// The size of something that takes `held_bytes` at which the kernel would report `free_bytes`.
@@ -179,6 +202,25 @@ mod tests {
     fn the_kernel_only_brakes() {
         assert!(!sample(256, 210, 39, 0).is_full(true) && !sample(256, 235, 39, 0).is_full(false));
         assert!(sample(256, 240, 0, 0).is_full(false) && sample(256, 226, 156, 0).is_full(false));
+    }
+
+    /// Where much memory is not counted, the reserve for deletions still stays free of keys, values and a leader's data.
+    #[test]
+    fn the_brake_keeps_the_reserve_for_deletions() {
+        let plain = sample(256, 180, 120, 0);
+        let trees = MemorySample { deletion_bytes: 52 << 20, ..plain };
+        assert_eq!([plain, trees].map(|it| it.is_full(false)), [false, true]);
+        assert_eq!([plain, trees].map(|it| it.value_bytes_max() >> 20), [12, 0]);
+        assert_eq!([plain, trees].map(|it| it.follower_room_bytes() >> 20), [56, 8]);
+        let borrowed = MemorySample { request_bytes: 40 << 20, ..trees };
+        assert!(!borrowed.is_full(true));
+    }
+
+    /// A refusal names the threshold that ends it.
+    #[test]
+    fn a_refusal_says_what_ends_it() {
+        assert!(sample(256, 166, 159, 0).describe_threshold().ends_with("below 156 MiB"));
+        assert!(sample(256, 249, 80, 0).describe_threshold().ends_with("28 MiB are free"));
     }
 
     /// Readers that take all their room stop neither writers nor new clients.

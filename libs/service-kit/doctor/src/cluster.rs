@@ -198,7 +198,7 @@ fn check_memory_and_disk(status: &NodeStatus) -> DoctorFinding {
     }
     match ResourceShortage::worst_in_status(status) {
         Some(ResourceShortage::RefusesData(reasons)) => {
-            let advice = "delete keys, or give the node more: it resumes accepting writes automatically";
+            let advice = "delete keys, or give the node more memory or disk: it resumes accepting writes automatically";
             DoctorFinding::bad("room", format!("n{node} takes no new data: {}", reasons.join("; ")), advice)
         }
         Some(ResourceShortage::DiskLow(_)) => {

@@ -1,6 +1,7 @@
 //! Copies a running machine into a snapshot. A tiered machine's values go to its files, unless they are there already.
 
 use super::{SharedStateMachine, SnapshotMemory};
+use crate::capacity::admission::ScarceResourceKind;
 use crate::capacity::flow_control::LogFlowControl;
 use crate::consensus::snapshot_rate_limit::SnapshotRateLimiter;
 use crate::error::StorageError;
@@ -233,6 +234,9 @@ impl SnapshotBuilder {
             if copied - sized >= RESIZE_CHECK_BYTES {
                 sized = copied;
                 flow.update_data_size(self.shared.data_bytes());
+            }
+            if self.snapshots.disk_reserve().write_admission().is_short_of(ScarceResourceKind::Memory) {
+                flow.record_memory_shortage();
             }
             flow.record_copied(copied - before, step.remaining);
             if let Some((meta, memory)) = step.end {
