@@ -121,7 +121,7 @@ fn main() -> ExitCode {
             failure.exit_code()
         }
     };
-    logging::flush_stderr();
+    logging::flush_stderr_queue();
     code
 }
 
@@ -172,7 +172,7 @@ fn should_use_colours() -> bool {
 }
 
 fn run_dev(args: dev::DevArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
-    logging::queue_stderr()?;
+    logging::start_stderr_queue()?;
     let log = start_logging(&invocation, logging::DEV_FILTER)?;
     node_lifecycle::restrict_umask();
     // Dropped after the runtime, when nothing writes there any more.
@@ -200,7 +200,7 @@ fn run_doctor(args: doctor::DoctorArgs, invocation: GlobalFlagsAndEnv) -> Result
 
 /// Runs a node. Its log filter is a reloadable setting.
 fn run_server(args: server::ServerArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
-    logging::queue_stderr()?;
+    logging::start_stderr_queue()?;
     let GlobalFlagsAndEnv { log, token_file, ca_file, environment, .. } = invocation;
     let Some(origin) = server::config_sources(&args, log, environment)? else { return Ok(ExitCode::SUCCESS) };
     let can_begin_anew = !origin.is_read_once();

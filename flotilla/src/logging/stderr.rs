@@ -34,8 +34,8 @@ impl Write for LogWriter {
     }
 }
 
-/// From here on, nothing waits for stderr. Call [`flush_stderr`] before the process ends or is replaced.
-pub(crate) fn queue_stderr() -> Result<(), Failure> {
+/// From here on, nothing waits for stderr. Call [`flush_stderr_queue`] before the process ends or is replaced.
+pub(crate) fn start_stderr_queue() -> Result<(), Failure> {
     let started = LogQueue::start(Box::new(io::stderr()), describe_gap)
         .map_err(|error| Failure::Failed(format!("cannot start the log: {error}")))?;
     let queue = QUEUE.get_or_init(|| started);
@@ -56,7 +56,7 @@ pub(crate) fn print_failure(failure: &Failure) {
 }
 
 /// Waits a bounded time until the queued lines are written.
-pub(crate) fn flush_stderr() {
+pub(crate) fn flush_stderr_queue() {
     if let Some(queue) = QUEUE.get() {
         queue.flush(EXIT_FLUSH_TIMEOUT);
     }

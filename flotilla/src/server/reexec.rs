@@ -14,7 +14,7 @@ const PURGE_DELAY_MS_WITHIN_LIMIT: &str = "10";
 
 /// Starts anew. Returns only on failure, with `why` in the error.
 pub(crate) fn restart(why: &str) -> Failure {
-    crate::logging::flush_stderr();
+    crate::logging::flush_stderr_queue();
     let error = own_command().exec();
     Failure::Failed(format!("{why}; nor can it start again by itself: {error}"))
 }
