@@ -165,7 +165,7 @@ fn a_minority_commits_nothing() {
 /// A write that a majority has stored may still commit after the majority is gone.
 #[test]
 fn losing_the_majority_rules_out_only_new_writes() {
-    let timeline = run("raft", 1, &[("faults", "write and isolate 2 and isolate 3")]);
+    let timeline = run("raft", 1, &[("faults", "write and isolate follower and isolate follower")]);
     assert!(says(&timeline, "no new write can be committed") && says(&timeline, "commits entry 2"));
 }
 

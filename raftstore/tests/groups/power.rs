@@ -9,7 +9,7 @@ use common::btree::CollectBTree;
 use futures_util::future::BoxFuture;
 use raftstore::{
     Disk, DiskError, DiskSpace, ExpectedSyncFrequency, InterruptedOperationOutcome, LinkConfig, LinkCounters,
-    Listener, Network, NumberKeyedTable, SimulatedDisk, SimulatedNetwork, Stream,
+    Listener, Network, NumberKeyedTable, SimulatedDisk, SimulatedNetwork, Stream, ValueFolder,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -348,12 +348,21 @@ impl Disk for PoweredDisk {
         self.disk.set_ballast(bytes)
     }
 
+    /// Its syncs blow no fuse.
+    fn value_folder(&self) -> Option<Arc<dyn ValueFolder>> {
+        self.disk.value_folder()
+    }
+
     fn drive(&self, name: &str, task: BoxFuture<'static, ()>) -> Result<(), DiskError> {
         self.disk.drive(name, task)
     }
 
     fn offload(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         self.disk.offload(work)
+    }
+
+    fn offload_read(&self, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        self.disk.offload_read(work)
     }
 }
 
