@@ -97,8 +97,10 @@ async fn blocking_queries_share_one_watch() {
     let agent = Agent::start().await;
     agent.consul.put("kv/leader", json!(1)).await;
     let index = agent.consul.get("kv/leader").await[0]["ModifyIndex"].as_u64().expect("an index");
-    let (path, reads) = (format!("kv/leader?index={index}&wait=50s"), agent.reads().await);
-    let (answers, ()) = tokio::join!(join_all((0..QUERIES).map(|_| agent.consul.get(&path))), async {
+    // Equal queries would share their reads. With an unknown parameter of its own, each shows in the count.
+    let paths = Vec::from_iter((0..QUERIES).map(|n| format!("kv/leader?index={index}&wait=50s&client={n}")));
+    let reads = agent.reads().await;
+    let (answers, ()) = tokio::join!(join_all(paths.iter().map(|path| agent.consul.get(path))), async {
         until("the queries wait", async || agent.reads().await >= reads + QUERIES).await;
         let watches = agent.metric("flotilla_watchers", "").await;
         assert!(watches < QUERIES / 2, "{watches} watches");

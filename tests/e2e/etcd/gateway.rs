@@ -9,7 +9,7 @@ use tests::TEST_TIMEOUT;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 
-const BYTES_FIELDS: [&str; 4] = ["key", "value", "range_end", "name"];
+const BYTES_FIELDS: [&str; 5] = ["key", "keys", "value", "range_end", "name"];
 
 /// One node's endpoint.
 #[derive(Clone)]

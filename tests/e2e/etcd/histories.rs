@@ -39,7 +39,21 @@ struct Workload {
     anchor: Cell<u64>,
     /// How many keys it has seen go with their leases.
     expired_keys: Cell<usize>,
+    /// The revision of the last acknowledged compaction.
+    compacted: Cell<u64>,
+    /// Whether a watcher has been told of one.
+    has_met_compaction: Cell<bool>,
     is_over: Cell<bool>,
+}
+
+/// How long a watcher stays away between its streams.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pace {
+    /// Briefly, and compaction waits for it.
+    Anchor,
+    Random,
+    /// Until its next revision is compacted.
+    Late,
 }
 
 /// What one watcher got without being told of a compaction: all events after the first revision, up to the second.
@@ -57,9 +71,11 @@ async fn writes_are_linearizable_and_watches_complete() {
     let load = Workload { nodes: etcd.gateways.clone(), ..Workload::default() };
     let mut roll = || Dice::from_seed(dice.draw());
     let (clients, background) = (join_all((0..5).map(|_| load.run_client(roll()))), load.run_upkeep(roll()));
-    let watchers = join_all((0..4).map(|watcher| load.run_watcher(watcher == 0, roll())));
+    let paces = [Pace::Anchor, Pace::Random, Pace::Random, Pace::Random, Pace::Late];
+    let watchers = join_all(paces.into_iter().map(|pace| load.run_watcher(pace, roll())));
     let faults = async {
         inject_faults(&mut etcd, &load, &mut dice).await;
+        until("a watcher meets a compaction", async || load.has_met_compaction.get()).await;
         load.is_over.set(true);
     };
     let writing = async {
@@ -177,12 +193,16 @@ impl Workload {
                     .borrow_mut()
                     .push((if at == 0 { revision(&response) } else { at }, keys.collect()));
             }
-            self.call(&mut dice, "kv/compaction", json!({"revision": self.anchor.get()})).await;
+            let anchor = self.anchor.get();
+            if self.call(&mut dice, "kv/compaction", json!({"revision": anchor})).await.is_some() {
+                self.compacted.set(anchor);
+            }
         }
     }
 
     /// Changes nodes all the time, and resumes where its last event or notification left it. All but the anchor also dawdle.
-    async fn run_watcher(&self, is_anchor: bool, mut dice: Dice) -> Vec<WatchSpan> {
+    async fn run_watcher(&self, pace: Pace, mut dice: Dice) -> Vec<WatchSpan> {
+        let is_anchor = pace == Pace::Anchor;
         let mut spans = vec![WatchSpan { after: 1, through: 1, events: Vec::new() }];
         loop {
             let span = spans.last_mut().expect("there is one");
@@ -190,6 +210,9 @@ impl Workload {
                 return spans;
             }
             sleep(Duration::from_millis(if is_anchor { 20 } else { dice.within(0..4).pow(3) * 30 })).await;
+            if pace == Pace::Late && self.compacted.get() <= span.through + 1 {
+                continue;
+            }
             let (node, responses) = (&self.nodes[dice.within(0..3) as usize], dice.within(1..40));
             let opening = node.try_watch(span.through + 1, json!({"progress_notify": true}));
             let Ok(Some(mut stream)) = timeout(CALL_TIMEOUT, opening).await else { continue };
@@ -200,6 +223,7 @@ impl Workload {
             }
             if let Some(first) = compacted {
                 assert!(first > span.through + 1, "{first} is compacted, but not {}", span.through + 1);
+                self.has_met_compaction.set(true);
                 spans.push(WatchSpan { after: first - 1, through: first - 1, events: Vec::new() });
             }
         }
