@@ -97,7 +97,8 @@ impl MemorySample {
     /// The threshold lies between those for data: clients do not stop writers while the share is half empty, and a full node takes clients.
     pub(super) fn refuses_clients(&self) -> bool {
         let (step, yielding) = (self.kernel_step(), self.value_bytes.saturating_add(self.request_bytes));
-        self.kernel_allowance(yielding.min(step), step + step / 2) == 0
+        let reserved = step.saturating_add(self.deletion_bytes);
+        self.kernel_allowance(yielding.min(reserved), reserved.saturating_add(step / 2)) == 0
     }
 
     /// How much followers may still take: they stop later than a leader with the same limit, so that they keep up with it.
@@ -214,6 +215,7 @@ mod tests {
         assert_eq!([plain, trees].map(|it| it.follower_room_bytes() >> 20), [56, 8]);
         let borrowed = MemorySample { request_bytes: 40 << 20, ..trees };
         assert!(!borrowed.is_full(true));
+        assert_eq!([plain, trees, borrowed].map(|it| it.refuses_clients()), [false, true, false]);
     }
 
     /// A refusal names the threshold that ends it.
