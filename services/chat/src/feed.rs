@@ -2,17 +2,24 @@
 
 use crate::event::RoomEvent;
 use parking_lot::Mutex;
+use serde_json::json;
 use service_bus_engine::{SubscriptionPermit, SubscriptionQuota};
 use service_host::Right;
-use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
-use tokio::sync::watch;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
+use tokio::sync::{OnceCell, watch};
 
 /// The most bytes of cached events. A client that is further behind reads from the cluster.
 const CACHED_BYTES_MAX: usize = 48 << 10;
 
 /// What a room's own permit covers of that: enough for the longest event.
 pub(crate) const CACHED_BYTES_MIN: usize = 6 << 10;
+
+/// Older events, which the first session that needs them reads from the cluster.
+type HistoryPage = OnceCell<Vec<Arc<RoomEvent>>>;
+
+/// The number before a page's first event, and that of the room's last event.
+type PageKey = (u64, Option<u64>);
 
 /// A room's recent events.
 #[derive(Debug)]
@@ -21,8 +28,10 @@ pub(crate) struct RoomEventCache {
     events: Mutex<VecDeque<Arc<RoomEvent>>>,
     /// The number of the last event; `None` until it is known.
     watch_last_number: watch::Sender<Option<u64>>,
-    /// The members, and the count of presence changes that they include.
-    members: Mutex<(Option<u64>, Arc<BTreeSet<String>>)>,
+    /// The pages that sessions are reading or sending.
+    pages: Mutex<BTreeMap<PageKey, Weak<HistoryPage>>>,
+    /// The members as a JSON array, and the count of presence changes that they include.
+    members: Mutex<(Option<u64>, Arc<str>)>,
     _permit: SubscriptionPermit,
     /// Covers the events beyond [`CACHED_BYTES_MIN`].
     growth: Mutex<Option<SubscriptionPermit>>,
@@ -34,6 +43,7 @@ impl RoomEventCache {
             room: room.to_owned(),
             events: Mutex::default(),
             watch_last_number: watch::Sender::new(None),
+            pages: Mutex::default(),
             members: Mutex::default(),
             _permit: permit,
             growth: Mutex::default(),
@@ -44,18 +54,15 @@ impl RoomEventCache {
         self.watch_last_number.subscribe()
     }
 
-    /// The members after so many `changes` of presence. Only the first session that asks calls `list`, and all share the result.
-    pub(crate) fn members_after(
-        &self,
-        changes: u64,
-        list: impl FnOnce() -> BTreeSet<String>,
-    ) -> Arc<BTreeSet<String>> {
+    /// The members after so many `changes` of presence, as a JSON array. Only the first session that asks calls `list`, and all
+    /// share the result.
+    pub(crate) fn members_after(&self, changes: u64, list: impl FnOnce() -> BTreeSet<String>) -> Arc<str> {
         let mut members = self.members.lock();
         if members.0 < Some(changes) {
-            let people = list();
+            let people = json!(list()).to_string();
             members.0 = Some(changes);
-            if *members.1 != people {
-                members.1 = Arc::new(people);
+            if *members.1 != *people {
+                members.1 = people.into();
             }
         }
         members.1.clone()
@@ -66,6 +73,19 @@ impl RoomEventCache {
         let events = self.events.lock();
         let index = number.checked_add(1)?.checked_sub(events.front()?.number)?;
         events.get(usize::try_from(index).ok()?).cloned()
+    }
+
+    /// The page after a number. Sessions share it while one holds it, but not across a new event, which may change its texts.
+    pub(crate) fn page_after(&self, number: u64) -> Arc<HistoryPage> {
+        let key = (number, *self.watch_last_number.borrow());
+        let mut pages = self.pages.lock();
+        if let Some(page) = pages.get(&key).and_then(Weak::upgrade) {
+            return page;
+        }
+        pages.retain(|_, page| page.strong_count() > 0);
+        let page = Arc::new(HistoryPage::new());
+        pages.insert(key, Arc::downgrade(&page));
+        page
     }
 
     /// Appends new events. `last` is the number of the room's last event, even if there are no new ones.
@@ -107,6 +127,18 @@ mod tests {
         assert!(cache.event_after(49).is_none() && cache.event_after(50).is_some());
     }
 
+    /// Sessions at the same position share a page until the room changes, and the cache keeps no page alive.
+    #[test]
+    fn pages_are_shared() {
+        let quota = SubscriptionQuota::default();
+        let cache = RoomEventCache::new("a", quota.admit(Right::Write, 0, 0).unwrap());
+        let first = cache.page_after(0);
+        assert!(!Arc::ptr_eq(&first, &cache.page_after(1)) && Arc::ptr_eq(&first, &cache.page_after(0)));
+        cache.append_events(Vec::new(), 1, &quota);
+        assert!(!Arc::ptr_eq(&first, &cache.page_after(0)));
+        assert_eq!(Arc::strong_count(&first), 1);
+    }
+
     /// Sessions share one list of members until it changes.
     #[test]
     fn members_are_shared() {
@@ -114,6 +146,6 @@ mod tests {
         let members = |changes, nick: &str| cache.members_after(changes, || [nick.to_owned()].into());
         let first = members(1, "ann");
         assert!(Arc::ptr_eq(&first, &members(1, "bob")) && Arc::ptr_eq(&first, &members(2, "ann")));
-        assert!(members(3, "bob").contains("bob"));
+        assert_eq!(&*members(3, "bob"), r#"["bob"]"#);
     }
 }

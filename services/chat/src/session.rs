@@ -11,7 +11,7 @@ use service_bus_engine::{
     Message, QueueLimits, Subscriber, SubscriberEvent, SubscriptionPermit, TopicFilter,
 };
 use service_host::{BudgetHolder, MemoryAccount, MemoryClass, Problem, Reservation, Right};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -55,10 +55,10 @@ pub(crate) struct ChatSession {
 #[derive(Clone, Debug)]
 pub(crate) enum ChatNotification {
     Event(Arc<RoomEvent>),
-    /// A room's current members.
+    /// A room's current members, as a JSON array.
     Members {
         room: String,
-        people: Arc<BTreeSet<String>>,
+        people: Arc<str>,
     },
     Typing {
         room: String,
@@ -358,37 +358,46 @@ async fn forward_events(
         None => last.borrow().unwrap_or_default().saturating_sub(SHOWN as u64),
     };
     while last.wait_for(|last| *last > Some(known)).await.is_ok() {
-        let (new, _page) = match feed.event_after(known) {
-            Some(event) => (vec![event], None),
-            None => match Box::pin(read_page(rooms, &feed.room, known, memory)).await {
-                Ok((new, page)) if !new.is_empty() => (new.into_iter().map(Arc::new).collect(), Some(page)),
-                read => {
-                    tracing::debug!(room = feed.room, problem = ?read.err(), "a room's events cannot be read; retrying");
-                    sleep(PRESENCE_INTERVAL).await;
-                    continue;
-                }
-            },
+        let sent = match feed.event_after(known) {
+            Some(event) => Ok(send_events(&[event], notifier).await),
+            None => Box::pin(send_page(rooms, feed, known, notifier, memory)).await,
         };
-        for event in new {
-            known = event.number;
-            if notifier.send(ChatNotification::Event(event)).await.is_err() {
-                return;
+        match sent {
+            Ok(Some(number)) => known = number,
+            _ if notifier.is_closed() => return,
+            failed => {
+                tracing::debug!(room = feed.room, problem = ?failed.err(), "a room's events cannot be read; retrying");
+                sleep(PRESENCE_INTERVAL).await;
             }
         }
     }
 }
 
-/// Reads the events after a number from the cluster, with the reservation for them.
-async fn read_page(
+/// Returns the last event's number; `None` if there is no event or the session has ended.
+async fn send_events(events: &[Arc<RoomEvent>], notifier: &mpsc::Sender<ChatNotification>) -> Option<u64> {
+    for event in events {
+        notifier.send(ChatNotification::Event(event.clone())).await.ok()?;
+    }
+    events.last().map(|event| event.number)
+}
+
+/// [`send_events`] for the page after a number. Each session reserves all of a shared page, since it alone may keep that alive.
+async fn send_page(
     rooms: &RoomStore,
-    room: &str,
+    feed: &RoomEventCache,
     after: u64,
+    notifier: &mpsc::Sender<ChatNotification>,
     memory: &MemoryAccount,
-) -> Result<(Vec<RoomEvent>, Reservation), Problem> {
-    let mut page = reserve_page(memory).await?;
-    let events = rooms.events_after(room, after).await?;
-    page.shrink_to(events.iter().map(RoomEvent::memory_bytes).sum());
-    Ok((events, page))
+) -> Result<Option<u64>, Problem> {
+    let mut reservation = reserve_page(memory).await?;
+    let page = feed.page_after(after);
+    let read = || async move {
+        let events = rooms.events_after(&feed.room, after).await?;
+        Ok::<Vec<_>, Problem>(events.into_iter().map(Arc::new).collect())
+    };
+    let events = page.get_or_try_init(read).await?;
+    reservation.shrink_to(events.iter().map(|event| event.memory_bytes()).sum());
+    Ok(send_events(events, notifier).await)
 }
 
 pub(crate) async fn reserve_page(memory: &MemoryAccount) -> Result<Reservation, proto::Error> {

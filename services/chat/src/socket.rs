@@ -66,7 +66,7 @@ async fn run_session(
                 socket.send_text(&answer).await?;
             }
             notification = person.next_notification() => {
-                socket.send_text(&notification_to_json(&notification).to_string()).await?;
+                socket.send_text(&encode_notification(&notification)).await?;
                 if matches!(notification, ChatNotification::Evicted(_)) {
                     return Err(WebSocketEnd::Close(close_code::STATUS, ""));
                 }
@@ -123,15 +123,18 @@ fn problem_to_json(problem: &Problem) -> Value {
     json!({"error": problem.to_string(), "retryable": problem.retryable})
 }
 
-fn notification_to_json(notification: &ChatNotification) -> Value {
-    match notification {
+fn encode_notification(notification: &ChatNotification) -> String {
+    let object = match notification {
         ChatNotification::Event(event) => json!(**event),
-        ChatNotification::Members { room, people } => json!({"here": room, "people": **people}),
+        ChatNotification::Members { room, people } => {
+            return format!(r#"{{"here":{},"people":{people}}}"#, json!(room));
+        }
         ChatNotification::Typing { room, nick } => json!({"typing": room, "who": nick}),
         ChatNotification::Private { room, nick } => json!({"private": room, "who": nick}),
         ChatNotification::Banned { room } => json!({"banned": room}),
         ChatNotification::Evicted(problem) => json!({"error": problem.to_string()}),
-    }
+    };
+    object.to_string()
 }
 
 fn parse_request(message: &ClientMessage) -> Result<ChatRequest, Value> {

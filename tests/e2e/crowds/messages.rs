@@ -8,7 +8,7 @@ use super::payload::{
 use crate::support::kafka::{fetch_request, fetch_result};
 use crate::support::{Connection, WebSocket};
 use bytes::Bytes;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -76,6 +76,23 @@ async fn all_subscribe_to_a_live_topic() {
     tokio::join!(nodes.serve("SUB", subscribers, read), publish);
 }
 
+/// The next object that has `field`; panics at a refusal. Only the step has a timeout, since a user may queue behind all others.
+async fn next_chat_object(socket: &mut WebSocket, field: &str) -> Value {
+    loop {
+        let (_, payload) = socket.frame().await;
+        // Pings, and the many long lists of members.
+        if payload.is_empty() || payload.starts_with(br#"{"here":"#) {
+            continue;
+        }
+        let object: Value = serde_json::from_slice(&payload)
+            .unwrap_or_else(|_| panic!("not JSON: {}", payload.escape_ascii()));
+        assert!(object.get("error").is_none(), "{object}");
+        if object.get(field).is_some() {
+            return object;
+        }
+    }
+}
+
 /// Every user who rejoins a chat room gets its whole history.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_rejoin_a_chat_room() {
@@ -94,14 +111,14 @@ async fn all_rejoin_a_chat_room() {
     let users = reconnect_all(async |user| {
         let mut socket = WebSocket::open(&nodes.api_address, "/v1/chat/socket").await;
         socket.send_json(json!({"do": "hello", "nick": format!("user{user}"), "secret": "s"})).await;
-        socket.json_with("welcome").await;
+        next_chat_object(&mut socket, "welcome").await;
         socket
     })
     .await;
     let rejoin = async |mut socket: WebSocket| {
         socket.send_json(json!({"do": "join", "room": "lobby", "after": 0})).await;
         for number in 1..=SMALL_ITEMS {
-            let event = socket.json_with("text").await;
+            let event = next_chat_object(&mut socket, "text").await;
             assert!(event["number"] == number && event["text"] == text, "{:.200}", event.to_string());
         }
     };

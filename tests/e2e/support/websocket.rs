@@ -49,14 +49,14 @@ impl WebSocket {
     pub async fn close_code(&mut self) -> u16 {
         const CLOSE: u8 = 8;
         loop {
-            if let (CLOSE, payload) = self.frame().await {
+            if let (CLOSE, payload) = in_time(self.frame()).await {
                 return u16::from_be_bytes(*payload.first_chunk().expect("a status code"));
             }
         }
     }
 
-    /// The next frame's opcode and payload.
-    async fn frame(&mut self) -> (u8, Vec<u8>) {
+    /// The next frame's opcode and payload. Waits without a timeout.
+    pub async fn frame(&mut self) -> (u8, Vec<u8>) {
         let Connection(stream) = &mut self.0;
         let read = async {
             let [first, second] = stream.read_u16().await?.to_be_bytes();
@@ -68,6 +68,6 @@ impl WebSocket {
             stream.read_exact(&mut payload).await?;
             std::io::Result::Ok((first & 0x0f, payload))
         };
-        in_time(read).await.expect("the connection is open")
+        read.await.expect("the connection is open")
     }
 }
