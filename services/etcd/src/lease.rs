@@ -10,7 +10,7 @@ use crate::messages::{
 };
 use crate::pages::PageReader;
 use crate::status::Status;
-use crate::streamed_message::{Field, StreamedMessage};
+use crate::streamed_message::{ProtobufField, StreamedMessage};
 use client::tree::{TreeCommand, TreeError, TreeRefusal};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
@@ -86,8 +86,8 @@ pub(crate) async fn time_to_live(
     drop(memory);
     let pages = PageReader::new(&call.tree, responses.account, None);
     let keys = LeaseKeyList::measure(&pages, id, outcome.revision).await?;
-    let message =
-        StreamedMessage::new(responses.encoding, &head).with_rows(Field::repeated(5, "keys"), Box::new(keys));
+    let message = StreamedMessage::new(responses.encoding, &head)
+        .with_rows(ProtobufField::repeated(5, "keys"), Box::new(keys));
     message.send(responses.sink, responses.account.empty()).await
 }
 
@@ -97,7 +97,7 @@ pub(crate) async fn list(call: &Call<'_>, _: Empty, responses: &Responses<'_>) -
     let (ids, memory) = count_scans_times(2, responses.account, call.tree.leases()).await;
     let message =
         StreamedMessage::new(responses.encoding, &LeaseLeasesResponse { header, leases: Vec::new() })
-            .with_rows(Field::repeated(2, "leases"), Box::new(LeaseIdList::new(ids?, memory)));
+            .with_rows(ProtobufField::repeated(2, "leases"), Box::new(LeaseIdList::new(ids?, memory)));
     message.send(responses.sink, responses.account.empty()).await
 }
 

@@ -22,13 +22,13 @@ pub(crate) const LIST_CHANGED: Status =
 pub(crate) struct StreamedMessage<'a> {
     encoding: Encoding,
     /// In JSON, without the closing brace.
-    parts: Vec<Part<'a>>,
+    parts: Vec<MessagePart<'a>>,
     has_fields: bool,
 }
 
 /// A field of bytes or messages.
 #[derive(Clone, Copy)]
-pub(crate) struct Field {
+pub(crate) struct ProtobufField {
     /// Below 16, so that its tag is one byte.
     number: u8,
     name: &'static str,
@@ -55,16 +55,16 @@ pub(crate) trait RowSource: Send {
 
 pub(crate) struct RowEncoder {
     encoding: Encoding,
-    field: Field,
+    field: ProtobufField,
     /// Of all pages so far.
     size: ListSize,
     page: Vec<u8>,
 }
 
-enum Part<'a> {
+enum MessagePart<'a> {
     Encoded(Vec<u8>),
     Shared(Bytes),
-    Rows(Field, Box<dyn RowSource + 'a>),
+    Rows(ProtobufField, Box<dyn RowSource + 'a>),
 }
 
 /// The length in protobuf of a field whose content has `bytes`.
@@ -80,19 +80,19 @@ impl<'a> StreamedMessage<'a> {
         if encoding == Encoding::Json {
             encoded.pop();
         }
-        Self { encoding, has_fields: encoded.len() > 1, parts: vec![Part::Encoded(encoded)] }
+        Self { encoding, has_fields: encoded.len() > 1, parts: vec![MessagePart::Encoded(encoded)] }
     }
 
-    pub(crate) fn with_rows(mut self, field: Field, rows: Box<dyn RowSource + 'a>) -> Self {
+    pub(crate) fn with_rows(mut self, field: ProtobufField, rows: Box<dyn RowSource + 'a>) -> Self {
         if rows.size().rows > 0 {
             self.open_field(field);
-            self.parts.push(Part::Rows(field, rows));
+            self.parts.push(MessagePart::Rows(field, rows));
             self.close_field(field);
         }
         self
     }
 
-    pub(crate) fn with_messages(mut self, field: Field, messages: Vec<Self>) -> Self {
+    pub(crate) fn with_messages(mut self, field: ProtobufField, messages: Vec<Self>) -> Self {
         if !messages.is_empty() {
             self.open_field(field);
             for (at, message) in messages.into_iter().enumerate() {
@@ -106,12 +106,12 @@ impl<'a> StreamedMessage<'a> {
     }
 
     /// Adds `bytes` without copying them.
-    pub(crate) fn with_shared_bytes(mut self, field: Field, bytes: Bytes) -> Self {
+    pub(crate) fn with_shared_bytes(mut self, field: ProtobufField, bytes: Bytes) -> Self {
         assert_eq!(self.encoding, Encoding::Protobuf, "JSON has to encode bytes");
         let mut prefix = Vec::new();
         field.begin_item(self.encoding, bytes.len(), true, &mut prefix);
-        self.push(Part::Encoded(prefix));
-        self.push(Part::Shared(bytes));
+        self.push(MessagePart::Encoded(prefix));
+        self.push(MessagePart::Shared(bytes));
         self
     }
 
@@ -128,9 +128,9 @@ impl<'a> StreamedMessage<'a> {
         let last = framed.parts.len() - 1;
         for (at, part) in framed.parts.into_iter().enumerate() {
             let bytes = match part {
-                Part::Encoded(bytes) => Bytes::from(bytes),
-                Part::Shared(bytes) => bytes,
-                Part::Rows(field, rows) => {
+                MessagePart::Encoded(bytes) => Bytes::from(bytes),
+                MessagePart::Shared(bytes) => bytes,
+                MessagePart::Rows(field, rows) => {
                     let encoder = RowEncoder { encoding, field, size: ListSize::default(), page: Vec::new() };
                     encoder.send_rows(rows, sink, at == last).await?;
                     continue;
@@ -143,29 +143,29 @@ impl<'a> StreamedMessage<'a> {
     }
 
     fn protobuf_bytes(&self) -> usize {
-        let bytes = |part: &Part<'_>| match part {
-            Part::Encoded(bytes) => bytes.len(),
-            Part::Shared(bytes) => bytes.len(),
-            Part::Rows(_, rows) => rows.size().bytes,
+        let bytes = |part: &MessagePart<'_>| match part {
+            MessagePart::Encoded(bytes) => bytes.len(),
+            MessagePart::Shared(bytes) => bytes.len(),
+            MessagePart::Rows(_, rows) => rows.size().bytes,
         };
         self.parts.iter().map(bytes).sum()
     }
 
-    fn open_field(&mut self, field: Field) {
+    fn open_field(&mut self, field: ProtobufField) {
         let comma = if std::mem::replace(&mut self.has_fields, true) { "," } else { "" };
         for text in [comma, "\"", field.name, "\":", if field.is_repeated { "[" } else { "" }] {
             self.push_json(text);
         }
     }
 
-    fn close_field(&mut self, field: Field) {
+    fn close_field(&mut self, field: ProtobufField) {
         if field.is_repeated {
             self.push_json("]");
         }
     }
 
     fn push_message(&mut self, prefix: Vec<u8>, message: Self) {
-        self.push(Part::Encoded(prefix));
+        self.push(MessagePart::Encoded(prefix));
         for part in message.parts {
             self.push(part);
         }
@@ -175,19 +175,19 @@ impl<'a> StreamedMessage<'a> {
     /// Does nothing in protobuf.
     fn push_json(&mut self, text: &str) {
         if self.encoding == Encoding::Json {
-            self.push(Part::Encoded(text.into()));
+            self.push(MessagePart::Encoded(text.into()));
         }
     }
 
-    fn push(&mut self, part: Part<'a>) {
+    fn push(&mut self, part: MessagePart<'a>) {
         match (self.parts.last_mut(), part) {
-            (Some(Part::Encoded(last)), Part::Encoded(bytes)) => last.extend_from_slice(&bytes),
+            (Some(MessagePart::Encoded(last)), MessagePart::Encoded(bytes)) => last.extend_from_slice(&bytes),
             (_, part) => self.parts.push(part),
         }
     }
 }
 
-impl Field {
+impl ProtobufField {
     pub(crate) const fn single(number: u8, name: &'static str) -> Self {
         Self { number, name, is_repeated: false }
     }

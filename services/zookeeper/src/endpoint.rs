@@ -1,7 +1,7 @@
 //! What the connections of a node share.
 
-use crate::event_hub::{EventHub, HubState};
-use crate::listing::Listings;
+use crate::event_hub::{EventHub, EventHubState};
+use crate::listing::ChildLister;
 use crate::refusals::{BEHIND_HISTORY, refuse};
 use crate::renewal_budget::RenewalBudgets;
 use crate::settings::{
@@ -41,7 +41,7 @@ pub(crate) struct ZooKeeperEndpoint {
     /// Its reads ask no other node, and may be behind.
     pub(crate) stale_tree: Tree,
     pub(crate) hub: EventHub,
-    pub(crate) listings: Listings,
+    pub(crate) listings: ChildLister,
     /// The znodes of events and of restored watches, without their data.
     pub(crate) znode_reads: SharedReads<ZnodeBatch>,
     pub(crate) statistics: NodeStatistics,
@@ -67,10 +67,10 @@ impl ZooKeeperEndpoint {
             host: host.clone(),
             hub: EventHub::new(
                 tree.clone(),
-                HubState::new(watch_bytes, cache_bytes),
+                EventHubState::new(watch_bytes, cache_bytes),
                 WatchMetrics::register(host),
             ),
-            listings: Listings::new(stale_tree.clone(), cache_bytes),
+            listings: ChildLister::new(stale_tree.clone(), cache_bytes),
             znode_reads: SharedReads::new(cache_bytes, ZNODE_READ_BYTES),
             stale_tree,
             tree,

@@ -18,7 +18,7 @@ use tree_watches::{FeedPosition, FeedSink, WatchMetrics, run_feed};
 const HISTORY_READ_BYTES: u32 = 128 << 10;
 
 pub(crate) struct EventHub {
-    pub(crate) state: Mutex<HubState>,
+    pub(crate) state: Mutex<EventHubState>,
     pub(crate) metrics: WatchMetrics,
     pub(crate) activated: Notify,
     tree: Tree,
@@ -26,33 +26,33 @@ pub(crate) struct EventHub {
     history_turn: tokio::sync::Mutex<()>,
 }
 
-pub(crate) struct HubState {
+pub(crate) struct EventHubState {
     pub(crate) table: WatchTable,
     /// `None` while there is no inbox.
     position: Option<FeedPosition>,
     log: EventLog,
-    inboxes: BTreeMap<ConnectionSlot, Inbox>,
+    inboxes: BTreeMap<ConnectionSlot, ConnectionInbox>,
     /// The connections to wake when the feed moves.
     awaiting_feed: BTreeSet<ConnectionSlot>,
 }
 
 /// What a connection has to do.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Backlog {
+pub(crate) struct WatchBacklog {
     /// Where the next event for it may be.
     pub(crate) first: Option<ChangeCursor>,
     /// The last revision that the feed has read whole.
     pub(crate) head: u64,
 }
 
-struct Inbox {
+struct ConnectionInbox {
     mark: Option<Range<ChangeCursor>>,
     has_outage: bool,
     wakeup: Arc<Notify>,
 }
 
 impl EventHub {
-    pub(crate) fn new(tree: Tree, state: HubState, metrics: WatchMetrics) -> Self {
+    pub(crate) fn new(tree: Tree, state: EventHubState, metrics: WatchMetrics) -> Self {
         Self {
             state: Mutex::new(state),
             metrics,
@@ -120,7 +120,7 @@ impl FeedSink for EventHub {
     }
 }
 
-impl HubState {
+impl EventHubState {
     pub(crate) fn new(watch_bytes_max: usize, log_bytes_max: usize) -> Self {
         let (table, log) = (WatchTable::new(watch_bytes_max), EventLog::new(log_bytes_max));
         Self { table, position: None, log, inboxes: BTreeMap::new(), awaiting_feed: BTreeSet::new() }
@@ -133,7 +133,8 @@ impl HubState {
         }
         // Whatever happened while it had no watch cost it nothing.
         if self.table.count_paths(slot) == 0 {
-            self.inboxes.insert(slot, Inbox { mark: None, has_outage: false, wakeup: wakeup.clone() });
+            self.inboxes
+                .insert(slot, ConnectionInbox { mark: None, has_outage: false, wakeup: wakeup.clone() });
         }
         if let Some((inbox, feed)) = self.inboxes.get_mut(&slot).zip(self.position.as_ref())
             && from < feed
@@ -158,7 +159,7 @@ impl HubState {
         slot: ConnectionSlot,
         sent: &FeedPosition,
         target: u64,
-    ) -> Result<Backlog, &'static str> {
+    ) -> Result<WatchBacklog, &'static str> {
         let (inbox, feed) =
             self.inboxes.get_mut(&slot).zip(self.position.as_ref()).expect("a watch has an inbox");
         if feed.incarnation != sent.incarnation {
@@ -173,7 +174,7 @@ impl HubState {
         if head < target.max(first.as_ref().map_or(0, ChangeCursor::revision)) {
             self.awaiting_feed.insert(slot);
         }
-        Ok(Backlog { first, head })
+        Ok(WatchBacklog { first, head })
     }
 
     fn log_of(&mut self, incarnation: u64) -> Option<&mut EventLog> {
@@ -209,7 +210,7 @@ impl HubState {
     }
 }
 
-impl Inbox {
+impl ConnectionInbox {
     /// `span` ends at the feed's position.
     fn mark(&mut self, span: Range<ChangeCursor>) {
         let start = match self.mark.take() {
@@ -234,7 +235,7 @@ mod tests {
         FeedPosition { incarnation: 1, next: ChangeCursor::start_of(revision) }
     }
 
-    fn watch(state: &mut HubState, path: &str) -> (ConnectionSlot, Arc<Notify>) {
+    fn watch(state: &mut EventHubState, path: &str) -> (ConnectionSlot, Arc<Notify>) {
         let (slot, wakeup) = (state.table.open_slot(), Arc::default());
         state.subscribe(slot, &at(5), &wakeup);
         state.table.add(slot, path, WatchKinds::DATA).unwrap();
@@ -244,7 +245,7 @@ mod tests {
     /// A revision's first page marks its watchers and those that come later, and no others. Its last page wakes them.
     #[test]
     fn a_mark_outlasts_an_incomplete_revision() {
-        let (mut state, position) = (HubState::new(1 << 20, 1 << 20), HistoryPosition::start_of(5));
+        let (mut state, position) = (EventHubState::new(1 << 20, 1 << 20), HistoryPosition::start_of(5));
         let [early, other] = ["/a", "/b"].map(|path| watch(&mut state, path));
         let event =
             ZnodeEvent { position, event: WatchEvent { kind: EventKind::Deleted, path: "/a".into() } };
@@ -253,12 +254,15 @@ mod tests {
         let marked = [early, watch(&mut state, "/a")];
         for (slot, wakeup) in &marked {
             assert!(wakeup.notified().now_or_never().is_some());
-            assert_eq!(state.backlog(*slot, &at(5), 0), Ok(Backlog { first: Some(at(5).next), head: 4 }));
+            assert_eq!(
+                state.backlog(*slot, &at(5), 0),
+                Ok(WatchBacklog { first: Some(at(5).next), head: 4 })
+            );
         }
         state.publish(1, EventPage::split(within..at(6).next, Vec::new()).remove(0));
         for (slot, wakeup) in &marked {
             assert!(wakeup.notified().now_or_never().is_some());
-            assert_eq!(state.backlog(*slot, &at(6), 0), Ok(Backlog { first: None, head: 5 }));
+            assert_eq!(state.backlog(*slot, &at(6), 0), Ok(WatchBacklog { first: None, head: 5 }));
         }
         assert!(other.1.notified().now_or_never().is_none());
     }
@@ -266,10 +270,10 @@ mod tests {
     /// Every connection reads what the feed has skipped, unless the tree was replaced.
     #[test]
     fn a_skip_marks_every_connection() {
-        let mut state = HubState::new(1 << 20, 1 << 20);
+        let mut state = EventHubState::new(1 << 20, 1 << 20);
         let (slot, _) = watch(&mut state, "/a");
         state.skip_to(at(9));
-        assert_eq!(state.backlog(slot, &at(7), 0), Ok(Backlog { first: Some(at(7).next), head: 8 }));
+        assert_eq!(state.backlog(slot, &at(7), 0), Ok(WatchBacklog { first: Some(at(7).next), head: 8 }));
         state.skip_to(FeedPosition { incarnation: 2, ..at(3) });
         assert!(state.backlog(slot, &at(7), 0).is_err());
     }

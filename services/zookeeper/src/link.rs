@@ -52,7 +52,7 @@ impl LinkSilence {
     }
 }
 
-trait Heartbeats: Send {
+trait HeartbeatSender: Send {
     fn due_at(&self) -> Instant;
 
     fn send(&mut self) -> BoxFuture<'_, Result<(), Failure>>;
@@ -89,7 +89,7 @@ impl<'a> SessionLink<'a> {
     }
 }
 
-impl Heartbeats for SessionLink<'_> {
+impl HeartbeatSender for SessionLink<'_> {
     fn due_at(&self) -> Instant {
         self.beat_at + self.session.timeout() / HEARTBEATS_PER_TIMEOUT
     }
@@ -122,7 +122,7 @@ impl Heartbeats for SessionLink<'_> {
 
 /// `work` goes on while a heartbeat waits for the client, because other connections may share it.
 async fn with_heartbeats<T>(
-    heartbeats: &mut dyn Heartbeats,
+    heartbeats: &mut dyn HeartbeatSender,
     mut work: BoxFuture<'_, T>,
 ) -> Result<T, Failure> {
     loop {
@@ -155,7 +155,7 @@ mod tests {
         received: usize,
     }
 
-    impl Heartbeats for SlowClient {
+    impl HeartbeatSender for SlowClient {
         fn due_at(&self) -> Instant {
             self.last + SECOND
         }

@@ -22,13 +22,13 @@ const EXPECTED_CHILD_BYTES: u32 = 8 << 10;
 /// The length of a frame or a list.
 const LENGTH_BYTES: usize = 4;
 
-pub(crate) struct Listings {
+pub(crate) struct ChildLister {
     tree: Tree,
     pages: SharedReads<NamePage>,
 }
 
 /// A directory at one revision.
-pub(crate) struct Listing<'a> {
+pub(crate) struct ChildListing<'a> {
     pub(crate) path: &'a str,
     pub(crate) incarnation: u64,
     pub(crate) revision: u64,
@@ -65,12 +65,12 @@ impl ListingSize {
     }
 }
 
-impl Listings {
+impl ChildLister {
     pub(crate) fn new(tree: Tree, cache_bytes: usize) -> Self {
         Self { tree, pages: SharedReads::new(cache_bytes, 4 * PAGE_BYTES as usize) }
     }
 
-    pub(crate) async fn measure(&self, listing: &Listing<'_>) -> Result<ListingSize, TreeError> {
+    pub(crate) async fn measure(&self, listing: &ChildListing<'_>) -> Result<ListingSize, TreeError> {
         let (mut size, mut next) = (ListingSize::default(), (listing.children > 0).then(Vec::new));
         while let Some(first) = next {
             let page = self.page(listing, &first).await?;
@@ -83,7 +83,7 @@ impl Listings {
     /// A copy of the next bytes; `None` at the end.
     pub(crate) async fn next_piece(
         &self,
-        listing: &Listing<'_>,
+        listing: &ChildListing<'_>,
         cursor: &mut ListingCursor,
     ) -> Result<Option<Vec<u8>>, TreeError> {
         loop {
@@ -102,7 +102,7 @@ impl Listings {
         }
     }
 
-    async fn page(&self, listing: &Listing<'_>, first: &[u8]) -> Result<Arc<NamePage>, TreeError> {
+    async fn page(&self, listing: &ChildListing<'_>, first: &[u8]) -> Result<Arc<NamePage>, TreeError> {
         let key = proto::encode(&(
             listing.incarnation,
             listing.children_revision,
@@ -121,7 +121,11 @@ impl Listings {
         }
     }
 
-    async fn read_page(&self, listing: &Listing<'_>, first: &[u8]) -> Result<(NamePage, usize), TreeError> {
+    async fn read_page(
+        &self,
+        listing: &ChildListing<'_>,
+        first: &[u8],
+    ) -> Result<(NamePage, usize), TreeError> {
         let prefix =
             if listing.owner.is_some() { descendants_prefix("/") } else { children_prefix(listing.path) };
         // No UTF-8 has this byte.

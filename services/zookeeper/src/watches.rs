@@ -5,7 +5,7 @@
 //! and an event neither follows a reply that shows its change, nor precedes the reply that set its watch.
 
 use crate::endpoint::ZooKeeperEndpoint;
-use crate::event_hub::{Backlog, HubState};
+use crate::event_hub::{EventHubState, WatchBacklog};
 use crate::event_log::{EventPage, ZnodeEvent};
 use crate::link::SessionLink;
 use crate::watch_table::{ConnectionSlot, FiredWatch, WatchKinds};
@@ -102,7 +102,7 @@ impl<'a> WatchSet<'a> {
     }
 
     /// `None` without watches. A client that is closed here reconnects, and learns from `setWatches` what it has missed.
-    fn backlog(&self, target: u64) -> Result<Option<Backlog>, &'static str> {
+    fn backlog(&self, target: u64) -> Result<Option<WatchBacklog>, &'static str> {
         let slot = self.slot.filter(|_| self.paths > 0);
         slot.map(|slot| self.endpoint.hub.state.lock().backlog(slot, &self.sent, target)).transpose()
     }
@@ -114,7 +114,7 @@ impl<'a> WatchSet<'a> {
         credentials: &Credentials,
     ) -> Result<(), Failure> {
         let mut has_sent = false;
-        while let Some(Backlog { first, head }) = self.backlog(through)? {
+        while let Some(WatchBacklog { first, head }) = self.backlog(through)? {
             match first {
                 Some(first) if first.revision() <= through => {
                     // Shared pages are ready at once, and a thousand connections may have the same backlog.
@@ -189,7 +189,7 @@ impl<'a> WatchSet<'a> {
     }
 
     /// Changes this connection's watches, and brings the counts up to date.
-    fn update<T>(&mut self, change: impl FnOnce(&mut HubState, ConnectionSlot) -> T) -> T {
+    fn update<T>(&mut self, change: impl FnOnce(&mut EventHubState, ConnectionSlot) -> T) -> T {
         let (mut state, metrics) = (self.endpoint.hub.state.lock(), &self.endpoint.hub.metrics);
         let slot = *self.slot.get_or_insert_with(|| {
             metrics.streams.inc();
@@ -206,7 +206,7 @@ impl<'a> WatchSet<'a> {
 impl Drop for WatchSet<'_> {
     fn drop(&mut self) {
         if self.slot.is_some() {
-            self.update(HubState::unsubscribe);
+            self.update(EventHubState::unsubscribe);
             // Other connections get the lock in between.
             while !self.update(|state, slot| state.table.drain_slot(slot)) {}
             self.endpoint.hub.metrics.streams.dec();

@@ -48,7 +48,7 @@ struct Workload {
 
 /// How long a watcher stays away between its streams.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Pace {
+enum WatcherPace {
     /// Briefly, and compaction waits for it.
     Anchor,
     Random,
@@ -71,7 +71,13 @@ async fn writes_are_linearizable_and_watches_complete() {
     let load = Workload { nodes: etcd.gateways.clone(), ..Workload::default() };
     let mut roll = || Dice::from_seed(dice.draw());
     let (clients, background) = (join_all((0..5).map(|_| load.run_client(roll()))), load.run_upkeep(roll()));
-    let paces = [Pace::Anchor, Pace::Random, Pace::Random, Pace::Random, Pace::Late];
+    let paces = [
+        WatcherPace::Anchor,
+        WatcherPace::Random,
+        WatcherPace::Random,
+        WatcherPace::Random,
+        WatcherPace::Late,
+    ];
     let watchers = join_all(paces.into_iter().map(|pace| load.run_watcher(pace, roll())));
     let faults = async {
         inject_faults(&mut etcd, &load, &mut dice).await;
@@ -201,8 +207,8 @@ impl Workload {
     }
 
     /// Changes nodes all the time, and resumes where its last event or notification left it. All but the anchor also dawdle.
-    async fn run_watcher(&self, pace: Pace, mut dice: Dice) -> Vec<WatchSpan> {
-        let is_anchor = pace == Pace::Anchor;
+    async fn run_watcher(&self, pace: WatcherPace, mut dice: Dice) -> Vec<WatchSpan> {
+        let is_anchor = pace == WatcherPace::Anchor;
         let mut spans = vec![WatchSpan { after: 1, through: 1, events: Vec::new() }];
         loop {
             let span = spans.last_mut().expect("there is one");
@@ -210,7 +216,7 @@ impl Workload {
                 return spans;
             }
             sleep(Duration::from_millis(if is_anchor { 20 } else { dice.within(0..4).pow(3) * 30 })).await;
-            if pace == Pace::Late && self.compacted.get() <= span.through + 1 {
+            if pace == WatcherPace::Late && self.compacted.get() <= span.through + 1 {
                 continue;
             }
             let (node, responses) = (&self.nodes[dice.within(0..3) as usize], dice.within(1..40));

@@ -19,7 +19,7 @@ use crate::report::{Check, Report};
 use crate::run::on_own_thread;
 use crate::trace::Trace;
 use fault::NodeFault;
-use journal::{Journal, term_and_leader};
+use journal::{LivenessJournal, term_and_leader};
 use raftstore::{LinkConfig, RaftConfig, StorageConfig};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -74,7 +74,7 @@ async fn simulate(seed: u64, prints: bool) -> Report {
     raftstore::seed(seed_of(seed, Stream::Product, 0));
     let trace = Trace::new(prints);
     let fleet = Fleet::new(plan(seed), &trace);
-    let (journal, requests) = (Journal::new(&trace), TimedRequests::new(&fleet));
+    let (journal, requests) = (LivenessJournal::new(&trace), TimedRequests::new(&fleet));
     let sequence = FaultSequence { fleet: &fleet, journal: &journal, requests: &requests };
     let result = tokio::select! {
         biased;
@@ -103,7 +103,7 @@ async fn simulate(seed: u64, prints: bool) -> Report {
 
 struct FaultSequence<'a> {
     fleet: &'a Fleet,
-    journal: &'a Journal,
+    journal: &'a LivenessJournal,
     requests: &'a TimedRequests,
 }
 

@@ -6,7 +6,9 @@ use crate::framing::Encoding;
 use crate::messages::{KeyValue, RangeRequest, RangeResponse, ResponseHeader, if_positive, key_range};
 use crate::pages::{PageCursor, PageReader, key_value_bytes, page_memory_bytes};
 use crate::status::Status;
-use crate::streamed_message::{Field, LIST_CHANGED, ListSize, RowEncoder, RowSource, StreamedMessage};
+use crate::streamed_message::{
+    LIST_CHANGED, ListSize, ProtobufField, RowEncoder, RowSource, StreamedMessage,
+};
 use access::Reservation;
 use client::tree::{HistoryPosition, KeyLookup, TreeEntry};
 use futures_util::future::BoxFuture;
@@ -14,7 +16,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use trees::{QueryKind, TreePage};
 
-const KVS: Field = Field::repeated(2, "kvs");
+const KVS: ProtobufField = ProtobufField::repeated(2, "kvs");
 
 /// A sort takes at most this fraction of the memory for reads.
 const SORT_MEMORY_DIVISOR: usize = 8;

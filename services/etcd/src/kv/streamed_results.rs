@@ -7,13 +7,13 @@ use crate::framing::Encoding;
 use crate::messages::{Empty, RangeRequest, ResponseOp, TxnResponse};
 use crate::pages::PageReader;
 use crate::status::Status;
-use crate::streamed_message::{Field, StreamedMessage};
+use crate::streamed_message::{ProtobufField, StreamedMessage};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-const RESPONSES: Field = Field::repeated(3, "responses");
-const PREV_KV: Field = Field::single(2, "prev_kv");
-const PREV_KVS: Field = Field::repeated(3, "prev_kvs");
+const RESPONSES: ProtobufField = ProtobufField::repeated(3, "responses");
+const PREV_KV: ProtobufField = ProtobufField::single(2, "prev_kv");
+const PREV_KVS: ProtobufField = ProtobufField::repeated(3, "prev_kvs");
 
 pub(super) struct StreamedResults<'a> {
     pub(super) results: &'a ResultReader<'a>,
@@ -32,10 +32,10 @@ impl<'a> StreamedResults<'a> {
             let (steps, mut responses) = (branch(transaction, head.succeeded), Vec::new());
             for (step, response) in steps.iter().zip(std::mem::take(&mut head.responses)) {
                 let field = match step.operation {
-                    Operation::Range(_) => Field::single(1, "response_range"),
-                    Operation::Put(_) => Field::single(2, "response_put"),
-                    Operation::Delete(_) => Field::single(3, "response_delete_range"),
-                    Operation::Nested(_) => Field::single(4, "response_txn"),
+                    Operation::Range(_) => ProtobufField::single(1, "response_range"),
+                    Operation::Put(_) => ProtobufField::single(2, "response_put"),
+                    Operation::Delete(_) => ProtobufField::single(3, "response_delete_range"),
+                    Operation::Nested(_) => ProtobufField::single(4, "response_txn"),
                 };
                 let response = self.measure_step(step, response).await?;
                 responses.push(

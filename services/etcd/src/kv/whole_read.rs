@@ -15,10 +15,10 @@ struct WholeReadMeter {
     account: MemoryAccount,
     copies: usize,
     bytes_max: usize,
-    state: Mutex<MeterState>,
+    state: Mutex<WholeReadState>,
 }
 
-struct MeterState {
+struct WholeReadState {
     memory: Reservation,
     has_given_up: bool,
 }
@@ -31,7 +31,7 @@ pub(super) async fn read_whole<T>(
     reading: Pin<&mut (dyn Future<Output = Result<T, Status>> + Send + '_)>,
 ) -> Result<Option<(T, Reservation)>, Status> {
     let (account, copies) = (responses.account.clone(), responses.encoding.copies());
-    let state = Mutex::new(MeterState { memory: account.empty(), has_given_up: false });
+    let state = Mutex::new(WholeReadState { memory: account.empty(), has_given_up: false });
     let meter = Arc::new(WholeReadMeter { account, copies, bytes_max: copies * bytes_max, state });
     let result = with_scan_meter(meter.clone(), reading).await;
     let mut state = meter.state.lock().await;

@@ -6,7 +6,9 @@ use crate::exchange::Responses;
 use crate::framing::Encoding;
 use crate::messages::{Event, KeyValue, WatchResponse};
 use crate::status::Status;
-use crate::streamed_message::{Field, LIST_CHANGED, ListSize, RowEncoder, RowSource, StreamedMessage};
+use crate::streamed_message::{
+    LIST_CHANGED, ListSize, ProtobufField, RowEncoder, RowSource, StreamedMessage,
+};
 use access::Reservation;
 use client::tree::{ChangeCursor, ChangeDetail, TreeChange};
 use futures_util::future::BoxFuture;
@@ -15,7 +17,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use tree_watches::Subscription;
 
-const EVENTS: Field = Field::repeated(11, "events");
+const EVENTS: ProtobufField = ProtobufField::repeated(11, "events");
 
 /// Larger responses come in fragments of one page, if the watcher allows that.
 const UNFRAGMENTED_BYTES_MAX: usize = 1 << 20;
@@ -189,11 +191,12 @@ fn share_values(Event { kind, kv, prev_kv }: Event) -> StreamedMessage<'static> 
             return StreamedMessage::new(Encoding::Protobuf, &kv);
         }
         let value = std::mem::take(&mut kv.value);
-        StreamedMessage::new(Encoding::Protobuf, &kv).with_shared_bytes(Field::single(5, "value"), value)
+        StreamedMessage::new(Encoding::Protobuf, &kv)
+            .with_shared_bytes(ProtobufField::single(5, "value"), value)
     };
     StreamedMessage::new(Encoding::Protobuf, &Event { kind, kv: None, prev_kv: None })
-        .with_messages(Field::single(2, "kv"), Vec::from_iter(kv.map(share)))
-        .with_messages(Field::single(3, "prev_kv"), Vec::from_iter(prev_kv.map(share)))
+        .with_messages(ProtobufField::single(2, "kv"), Vec::from_iter(kv.map(share)))
+        .with_messages(ProtobufField::single(3, "prev_kv"), Vec::from_iter(prev_kv.map(share)))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use super::read_kinds::{is_linearizable, is_read, read_path};
 use super::{ClientConnection, QueuedRequest};
 use crate::credentials::display_acl;
 use crate::endpoint::ZooKeeperEndpoint;
-use crate::listing::{Listing, ListingCursor, ListingSize, ephemeral_path, frame_around};
+use crate::listing::{ChildListing, ListingCursor, ListingSize, ephemeral_path, frame_around};
 use crate::watch_table::WatchKinds;
 use crate::znode_reader::{
     ReadFloor, StoredZnode, ZnodeLookup, count_descendants, pause_if_overloaded, read_znodes,
@@ -32,7 +32,7 @@ const ZNODE_BYTES: usize = 8 << 10;
 
 /// A field that is empty in a result, and is read while the reply is sent.
 enum StreamedField<'a> {
-    Names(Listing<'a>),
+    Names(ChildListing<'a>),
     Data { path: &'a str, bytes: usize },
 }
 
@@ -76,7 +76,7 @@ impl ClientConnection<'_> {
             let result = self.update_watches(request, own, result)?;
             let fields = match request {
                 Request::GetEphemerals { prefix } if has_many_ephemerals => {
-                    let all = Listing {
+                    let all = ChildListing {
                         path: prefix,
                         incarnation: state.incarnation,
                         revision: state.revision,
@@ -344,14 +344,16 @@ fn streamed_fields<'a>(
     for (operation, found) in request.operations().iter().zip(znodes) {
         let Some((path, found)) = read_path(operation).zip(found.as_ref()) else { continue };
         let field = match operation {
-            Request::GetChildren { .. } | Request::GetChildren2 { .. } => StreamedField::Names(Listing {
-                path,
-                incarnation: state.incarnation,
-                revision: state.revision,
-                children_revision: found.znode.children_revision(),
-                children: found.znode.directory.children,
-                owner: None,
-            }),
+            Request::GetChildren { .. } | Request::GetChildren2 { .. } => {
+                StreamedField::Names(ChildListing {
+                    path,
+                    incarnation: state.incarnation,
+                    revision: state.revision,
+                    children_revision: found.znode.children_revision(),
+                    children: found.znode.directory.children,
+                    owner: None,
+                })
+            }
             Request::GetData { .. } if found.data.is_empty() && !found.has_null_data() => {
                 StreamedField::Data { path, bytes: found.data_bytes }
             }

@@ -11,13 +11,13 @@ pub(super) fn term_and_leader(fleet: &Fleet) -> (u64, Option<u64>) {
     statuses.map(|status| (status.term, status.leader.map(|node| node.0))).max().unwrap_or_default()
 }
 
-pub(super) struct Journal {
+pub(super) struct LivenessJournal {
     trace: Trace,
     lines: RefCell<Vec<String>>,
     term_and_leader: Cell<(u64, Option<u64>)>,
 }
 
-impl Journal {
+impl LivenessJournal {
     pub(super) fn new(trace: &Trace) -> Self {
         Self { trace: trace.clone(), lines: RefCell::default(), term_and_leader: Cell::default() }
     }
