@@ -49,7 +49,7 @@ pub(crate) fn init_logging(filter: &str, default: &str, in_colours: bool) -> Res
     let builder = tracing_subscriber::fmt()
         .fmt_fields(EscapingFieldFormatter)
         .with_env_filter(parse_filter(filter, default)?)
-        .with_writer(|| stderr::LogWriter)
+        .with_writer(|| stderr::StderrWriter)
         // Internal errors use `eprintln!`, which panics if stderr is closed.
         .log_internal_errors(false)
         .with_ansi(in_colours)

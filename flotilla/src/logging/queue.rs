@@ -11,13 +11,13 @@ use std::{mem, thread};
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Default)]
-pub(super) struct LogQueue {
-    backlog: Mutex<LogBacklog>,
+pub(super) struct StderrQueue {
+    backlog: Mutex<StderrBacklog>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct LogBacklog {
+struct StderrBacklog {
     lines: Vec<Vec<u8>>,
     bytes: usize,
     /// They came after all of `lines`.
@@ -25,7 +25,7 @@ struct LogBacklog {
     is_writing: bool,
 }
 
-impl LogQueue {
+impl StderrQueue {
     /// Starts a thread that writes to `destination` until the process ends. It writes `describe_gap` in place of lost lines.
     pub(super) fn start(
         destination: Box<dyn Write + Send>,
@@ -72,7 +72,7 @@ impl LogQueue {
         }
     }
 
-    fn take_backlog(&self) -> LogBacklog {
+    fn take_backlog(&self) -> StderrBacklog {
         let mut backlog = self.lock();
         backlog.is_writing = false;
         self.changed.notify_all();
@@ -80,10 +80,10 @@ impl LogQueue {
             .changed
             .wait_while(backlog, |it| it.lines.is_empty())
             .unwrap_or_else(PoisonError::into_inner);
-        mem::replace(&mut backlog, LogBacklog { is_writing: true, ..LogBacklog::default() })
+        mem::replace(&mut backlog, StderrBacklog { is_writing: true, ..StderrBacklog::default() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, LogBacklog> {
+    fn lock(&self) -> MutexGuard<'_, StderrBacklog> {
         self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn a_blocked_destination_loses_only_counted_lines() {
         let (reader, writer) = io::pipe().unwrap();
-        let queue = LogQueue::start(Box::new(writer), |lines| format!("lost {lines}\n")).unwrap();
+        let queue = StderrQueue::start(Box::new(writer), |lines| format!("lost {lines}\n")).unwrap();
         let logged = 5 * WAITING_BYTES_MAX / LINE_BYTES;
         (0..logged).for_each(|number| queue.push(format!("{number:0LINE_BYTES$}\n").as_bytes()));
         queue.flush(Duration::from_millis(1));
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn a_flush_waits_for_all_lines() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let queue = LogQueue::start(Box::new(file.reopen().unwrap()), |lines| lines.to_string()).unwrap();
+        let queue = StderrQueue::start(Box::new(file.reopen().unwrap()), |lines| lines.to_string()).unwrap();
         (0..1_000).for_each(|_| queue.push(b"line\n"));
         queue.flush(Duration::from_secs(600));
         assert_eq!(std::fs::read_to_string(file.path()).unwrap(), "line\n".repeat(1_000));

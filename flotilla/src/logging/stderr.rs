@@ -1,7 +1,7 @@
 //! The way to stderr. A command writes directly, so that its log stays in order with its output. A node queues its log, its
 //! panics and its last error, so that a stalled reader keeps it neither from serving nor from ending.
 
-use super::queue::LogQueue;
+use super::queue::StderrQueue;
 use service_cli::{Failure, escape, terminal};
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
@@ -15,12 +15,12 @@ const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// A panic may abort the process, but more often its thread goes on to serve.
 const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
-static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
+static QUEUE: OnceLock<Arc<StderrQueue>> = OnceLock::new();
 
 /// Takes one whole event per write.
-pub(super) struct LogWriter;
+pub(super) struct StderrWriter;
 
-impl Write for LogWriter {
+impl Write for StderrWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         match QUEUE.get() {
             Some(queue) => queue.push(event),
@@ -36,7 +36,7 @@ impl Write for LogWriter {
 
 /// From here on, nothing waits for stderr. Call [`flush_stderr_queue`] before the process ends or is replaced.
 pub(crate) fn start_stderr_queue() -> Result<(), Failure> {
-    let started = LogQueue::start(Box::new(io::stderr()), describe_gap)
+    let started = StderrQueue::start(Box::new(io::stderr()), describe_gap)
         .map_err(|error| Failure::Failed(format!("cannot start the log: {error}")))?;
     let queue = QUEUE.get_or_init(|| started);
     std::panic::set_hook(Box::new(move |panic| {

@@ -26,7 +26,7 @@ pub use error::MemoryError;
 pub use holder::{BudgetHolder, TransferPace};
 pub use ledger::{AccountUsage, MemoryClass};
 
-use claim::{AccountId, Claim, ClaimKind};
+use claim::{AccountId, BudgetClaim, ClaimKind};
 use common::refusals::{Refusal, RefusalKind, RefusalLog};
 use ledger::Ledger;
 use queue::Ticket;
@@ -70,7 +70,7 @@ pub struct Reservation {
 /// A place in the queue. Dropping it gives up the place, or a grant that the reservation has not taken.
 struct WaiterGuard<'a> {
     reservation: &'a mut Reservation,
-    claim: Claim,
+    claim: BudgetClaim,
     ticket: Ticket,
     is_read: bool,
 }
@@ -143,13 +143,13 @@ impl FairBudget {
     }
 
     /// Whether `claim` fits once the evicted holders have closed. It evicts more only if that achieves it.
-    fn make_room(&self, ledger: &mut Ledger, claim: Claim) -> bool {
+    fn make_room(&self, ledger: &mut Ledger, claim: BudgetClaim) -> bool {
         let evicted = ledger.evict_for(claim, None);
         self.record_evictions(evicted.unwrap_or(0), claim);
         evicted.is_some()
     }
 
-    fn record_evictions(&self, count: usize, claim: Claim) {
+    fn record_evictions(&self, count: usize, claim: BudgetClaim) {
         for _ in 0..count {
             let reason = "a budget is exhausted, so slow clients are disconnected";
             self.record_refusal(RefusalKind::Eviction, self.name, reason, claim.units);
@@ -292,18 +292,18 @@ impl Reservation {
         }
     }
 
-    async fn add_in_time(&mut self, claim: Claim, most: usize) -> Result<(), MemoryError> {
+    async fn add_in_time(&mut self, claim: BudgetClaim, most: usize) -> Result<(), MemoryError> {
         if self.add_when_free(claim, most, true).await { Ok(()) } else { Err(self.refuse(claim.units)) }
     }
 
     /// False if it was refused.
-    async fn add_when_free(&mut self, claim: Claim, most: usize, may_refuse: bool) -> bool {
+    async fn add_when_free(&mut self, claim: BudgetClaim, most: usize, may_refuse: bool) -> bool {
         // Boxed, so that the futures of requests that never wait stay small.
         self.add_at_once(claim, most) || Box::pin(self.wait_in_queue(claim, may_refuse)).await
     }
 
     /// Adds the units of `claim`, or up to `most` if there is plenty, provided that they are free and nobody comes first.
-    fn add_at_once(&mut self, mut claim: Claim, most: usize) -> bool {
+    fn add_at_once(&mut self, mut claim: BudgetClaim, most: usize) -> bool {
         if claim.units == 0 && most == 0 {
             return true;
         }
@@ -316,7 +316,7 @@ impl Reservation {
         true
     }
 
-    async fn wait_in_queue(&mut self, claim: Claim, may_refuse: bool) -> bool {
+    async fn wait_in_queue(&mut self, claim: BudgetClaim, may_refuse: bool) -> bool {
         let (budget, wake, began) = (self.budget.clone(), Arc::new(Notify::new()), Instant::now());
         let ticket = budget.lock_ledger().enqueue(claim, &self.holder, &wake);
         let is_read = budget.lock_ledger().is_read(claim);
@@ -351,14 +351,20 @@ impl Reservation {
         }
     }
 
-    fn take_grant(&mut self, claim: Claim) {
+    fn take_grant(&mut self, claim: BudgetClaim) {
         (self.units, self.scanned) = (claim.total(), claim.scanned_after());
     }
 
-    fn claim(&self, units: usize) -> Claim {
+    fn claim(&self, units: usize) -> BudgetClaim {
         let Self { account, units: held, scanned, .. } = *self;
-        let claim =
-            Claim { account, holder_id: self.holder.id(), kind: ClaimKind::Plain, units, held, scanned };
+        let claim = BudgetClaim {
+            account,
+            holder_id: self.holder.id(),
+            kind: ClaimKind::Plain,
+            units,
+            held,
+            scanned,
+        };
         if self.is_scan { claim.for_scan() } else { claim }
     }
 

@@ -70,17 +70,17 @@ pub struct RefusalSummary {
 
 /// The refusals of one node. Clones are the same log.
 #[derive(Clone, Debug, Default)]
-pub struct RefusalLog(Arc<LogState>);
+pub struct RefusalLog(Arc<RefusalCounters>);
 
 #[derive(Debug, Default)]
-struct LogState {
+struct RefusalCounters {
     node: OnceLock<String>,
     forwarded_to: OnceLock<RefusalLog>,
-    causes: Mutex<Vec<CauseState>>,
+    causes: Mutex<Vec<RefusalCounter>>,
 }
 
 #[derive(Debug)]
-struct CauseState {
+struct RefusalCounter {
     summary: RefusalSummary,
     refused_at: Instant,
     logged_at: Instant,
@@ -105,17 +105,17 @@ impl RefusalKind {
 }
 
 impl RefusalLog {
-    /// Counts a refusal, and logs it unless its cause was logged in the last 10 s. `detail` names the peer and the figures.
+    /// Counts a refusal, and logs it unless its cause was logged in the last 10 s. `detail` names the client and the figures.
     pub fn record(&self, refusal: Refusal<'_>, detail: &dyn Display) {
         let Some(total) = self.count(refusal) else { return };
         let Refusal { kind, source, reason, remedy } = refusal;
-        let node = self.state().node.get().map(tracing::field::display);
+        let node = self.counters().node.get().map(tracing::field::display);
         let (kind, detail) = (kind.name(), printable(detail));
         tracing::warn!(node, source, kind, total, "refused: {reason} ({detail}); {remedy}");
     }
 
     /// Records that `source` could not accept or open a socket for a client. [`io::ErrorKind::QuotaExceeded`] means that the
-    /// remaining descriptors are reserved. A peer that has left, as a port probe does, is no refusal.
+    /// remaining descriptors are reserved. A client that has left, as a port probe does, is no refusal.
     pub fn record_socket_error(&self, source: &'static str, error: &io::Error) {
         let (reason, remedy) = match error.kind() {
             io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset => return,
@@ -134,7 +134,7 @@ impl RefusalLog {
 
     /// Every cause that has occurred, the oldest first.
     pub fn summaries(&self) -> Vec<RefusalSummary> {
-        let causes = self.state().causes.lock();
+        let causes = self.counters().causes.lock();
         causes
             .iter()
             .map(|it| RefusalSummary { age: it.refused_at.elapsed(), ..it.summary.clone() })
@@ -143,28 +143,28 @@ impl RefusalLog {
 
     /// Names the node in the warnings. Only the first call has an effect.
     pub fn set_node(&self, node: &dyn Display) {
-        self.state().node.get_or_init(|| node.to_string());
+        self.counters().node.get_or_init(|| node.to_string());
     }
 
     /// Makes this log and its clones stand for `other`, for a part that is built before its node. Call it before the first refusal.
     pub fn forward_to(&self, other: &Self) {
-        if !std::ptr::eq(self.state(), other.state()) {
-            self.state().forwarded_to.get_or_init(|| other.clone());
+        if !std::ptr::eq(self.counters(), other.counters()) {
+            self.counters().forwarded_to.get_or_init(|| other.clone());
         }
     }
 
-    fn state(&self) -> &LogState {
-        self.0.forwarded_to.get().map_or(&*self.0, Self::state)
+    fn counters(&self) -> &RefusalCounters {
+        self.0.forwarded_to.get().map_or(&*self.0, Self::counters)
     }
 
     /// Returns the cause's total if a warning is due.
     fn count(&self, Refusal { kind, source, reason, remedy }: Refusal<'_>) -> Option<u64> {
-        let (mut causes, now) = (self.state().causes.lock(), Instant::now());
+        let (mut causes, now) = (self.counters().causes.lock(), Instant::now());
         let is_same = |it: &RefusalSummary| (it.kind, it.source, it.reason) == (kind, source, reason);
         let Some(cause) = causes.iter_mut().find(|it| is_same(&it.summary)) else {
             let remedy = remedy.to_owned();
             let summary = RefusalSummary { kind, source, reason, remedy, count: 1, age: Duration::ZERO };
-            causes.push(CauseState { summary, refused_at: now, logged_at: now });
+            causes.push(RefusalCounter { summary, refused_at: now, logged_at: now });
             return Some(1);
         };
         cause.summary.count += 1;
@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(printable(&"é".repeat(9_000)).chars().count(), DETAIL_CHARS_MAX);
     }
 
-    /// A lack of descriptors names their limit, and a peer that has left is not counted.
+    /// A lack of descriptors names their limit, and a client that has left is not counted.
     #[test]
     fn socket_errors_are_classified() {
         let log = RefusalLog::default();

@@ -8,7 +8,7 @@ pub(super) struct AccountId(pub(super) usize);
 
 /// A holder's request for more units.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Claim {
+pub(super) struct BudgetClaim {
     pub(super) account: AccountId,
     pub(super) holder_id: u64,
     pub(super) kind: ClaimKind,
@@ -33,7 +33,7 @@ impl AccountId {
     pub(super) const FIRST: Self = Self(0);
 }
 
-impl Claim {
+impl BudgetClaim {
     pub(super) fn total(self) -> usize {
         self.held.saturating_add(self.units)
     }

@@ -9,7 +9,7 @@
 mod eviction;
 mod service;
 
-use super::claim::{AccountId, Claim, ClaimKind};
+use super::claim::{AccountId, BudgetClaim, ClaimKind};
 use super::holder::BudgetHolder;
 use super::queue::FairQueue;
 use std::collections::BTreeMap;
@@ -75,7 +75,7 @@ struct Account {
     class: usize,
     usage: AccountUsage,
     /// By holder; none is empty.
-    holdings: BTreeMap<u64, Holding>,
+    holdings: BTreeMap<u64, HolderBalance>,
     /// What unfinished scans hold.
     scanned: usize,
     /// What the other scans held at the last grant to one. That scan can go on even if the capacity has shrunk since.
@@ -86,7 +86,7 @@ struct Account {
 
 /// What one holder has in one account.
 #[derive(Clone, Debug)]
-pub(super) struct Holding {
+pub(super) struct HolderBalance {
     holder: BudgetHolder,
     units: usize,
     scanned: usize,
@@ -161,7 +161,7 @@ impl Ledger {
         usage.name
     }
 
-    pub(super) fn is_read(&self, claim: Claim) -> bool {
+    pub(super) fn is_read(&self, claim: BudgetClaim) -> bool {
         self.has_classes && self.class_of(claim) == MemoryClass::Read as usize
     }
 
@@ -192,7 +192,7 @@ impl Ledger {
         self.serve();
     }
 
-    pub(super) fn fits(&self, claim: Claim) -> bool {
+    pub(super) fn fits(&self, claim: BudgetClaim) -> bool {
         self.has_room(claim, &self.held) && self.admits(claim, self.load_of(claim.account))
     }
 
@@ -200,14 +200,14 @@ impl Ledger {
         self.held() <= self.capacity.saturating_add(self.capacity / GUARANTEE_DIVISOR)
     }
 
-    pub(super) fn holdings(&self) -> impl Iterator<Item = (AccountId, &Holding)> {
+    pub(super) fn holdings(&self) -> impl Iterator<Item = (AccountId, &HolderBalance)> {
         let accounts = self.accounts.iter().enumerate();
         accounts.flat_map(|(index, account)| {
             account.holdings.values().map(move |holding| (AccountId(index), holding))
         })
     }
 
-    fn grant(&mut self, claim: Claim, holder: &BudgetHolder, is_overdraft: bool) {
+    fn grant(&mut self, claim: BudgetClaim, holder: &BudgetHolder, is_overdraft: bool) {
         if claim.units == 0 {
             return;
         }
@@ -225,7 +225,7 @@ impl Ledger {
     fn add(&mut self, account: AccountId, holder: &BudgetHolder, units: usize, scanned: usize) {
         let account = &mut self.accounts[account.0];
         let (class, since_arrival) = (account.class, self.queues[account.class].arrivals());
-        let empty = || Holding { holder: holder.clone(), units: 0, scanned: 0, since_arrival };
+        let empty = || HolderBalance { holder: holder.clone(), units: 0, scanned: 0, since_arrival };
         let holding = account.holdings.entry(holder.id()).or_insert_with(empty);
         holding.units += units;
         holding.scanned += scanned;
@@ -251,24 +251,24 @@ impl Ledger {
 
     /// Whether `claim` continues a request that was admitted. A scan is admitted with its first large page, unless such waiters
     /// hold so much that their account might never admit another.
-    fn is_growth(&self, claim: Claim) -> bool {
+    fn is_growth(&self, claim: BudgetClaim) -> bool {
         claim.held > 0
             && (claim.kind != ClaimKind::Scan
                 || claim.scanned > 0
                 || self.queues[self.class_of(claim)].pinned() > self.class_max() / 2)
     }
 
-    fn has_room(&self, claim: Claim, held: &[usize; CLASSES]) -> bool {
+    fn has_room(&self, claim: BudgetClaim, held: &[usize; CLASSES]) -> bool {
         let needed = if claim.kind == ClaimKind::Mandatory {
             claim.units.min(self.most_of_class())
         } else {
             claim.units
         };
-        needed <= self.free(Claim { units: needed, ..claim }, held)
+        needed <= self.free(BudgetClaim { units: needed, ..claim }, held)
     }
 
     /// If waiters hold the room that one of them needs, it may overdraw by what they hold, while the others have not overdrawn.
-    fn has_room_for_waiter(&self, claim: Claim, held: &[usize; CLASSES]) -> bool {
+    fn has_room_for_waiter(&self, claim: BudgetClaim, held: &[usize; CLASSES]) -> bool {
         let (class, mut running) = (self.class_of(claim), *held);
         let pinned = self.queues[class].pinned();
         running[class] = held[class].saturating_sub(pinned) + claim.held;
@@ -288,24 +288,24 @@ impl Ledger {
     }
 
     /// By how much `claim` may exceed a capacity that has shrunk. Only a request that needs most of its class may.
-    fn allowance(&self, claim: Claim) -> usize {
+    fn allowance(&self, claim: BudgetClaim) -> usize {
         let is_large = claim.total() > self.most_of_class();
         if is_large { self.request_max() - self.class_max() } else { 0 }
     }
 
     /// What the class of `claim` could add to `held`. Its guarantee holds even after the capacity has shrunk.
-    fn free(&self, claim: Claim, held: &[usize; CLASSES]) -> usize {
+    fn free(&self, claim: BudgetClaim, held: &[usize; CLASSES]) -> usize {
         let (own, guarantee) = (held[self.class_of(claim)], self.guarantee());
         let others = held.iter().map(|held| guarantee.max(*held)).sum::<usize>() - guarantee.max(own);
         (self.capacity + self.allowance(claim)).saturating_sub(others).max(guarantee).saturating_sub(own)
     }
 
-    fn admits(&self, claim: Claim, load: AccountLoad) -> bool {
+    fn admits(&self, claim: BudgetClaim, load: AccountLoad) -> bool {
         self.admits_request(claim, load.held) && self.admits_scan(claim, load.scanned)
     }
 
     /// Whether an account that has `held` leaves enough for the others to take `claim`.
-    fn admits_request(&self, claim: Claim, held: usize) -> bool {
+    fn admits_request(&self, claim: BudgetClaim, held: usize) -> bool {
         !self.has_classes
             || held <= self.class_max() / 3 * 2
             || self.is_growth(claim)
@@ -313,7 +313,7 @@ impl Ledger {
     }
 
     /// A scan gets a page only while its account's other unfinished scans leave it two thirds of the class.
-    fn admits_scan(&self, claim: Claim, scanned: usize) -> bool {
+    fn admits_scan(&self, claim: BudgetClaim, scanned: usize) -> bool {
         let others = scanned.saturating_sub(claim.scanned);
         claim.kind != ClaimKind::Scan
             || others <= self.class_max() / 3
@@ -325,11 +325,11 @@ impl Ledger {
         AccountLoad { held: account.usage.held, scanned: account.scanned }
     }
 
-    fn class_of(&self, claim: Claim) -> usize {
+    fn class_of(&self, claim: BudgetClaim) -> usize {
         self.accounts[claim.account.0].class
     }
 
-    fn units_of(&self, claim: Claim) -> usize {
+    fn units_of(&self, claim: BudgetClaim) -> usize {
         self.accounts[claim.account.0].holdings.get(&claim.holder_id).map_or(0, |holding| holding.units)
     }
 }

@@ -1,6 +1,6 @@
 //! The node's one budget for the memory of requests in progress. Services reserve from it before they allocate.
 
-use super::claim::{AccountId, Claim, ClaimKind};
+use super::claim::{AccountId, BudgetClaim, ClaimKind};
 use super::ledger::Ledger;
 use super::{AccountUsage, BudgetHolder, FairBudget, MemoryClass, MemoryError, Reservation};
 use common::refusals::{Refusal, RefusalKind, RefusalLog};
@@ -229,7 +229,7 @@ impl MemoryAccount {
     #[doc(hidden)]
     pub async fn reserve_capped(&self, bytes: RangeInclusive<usize>) -> Result<Reservation, MemoryError> {
         let (mut reservation, least) = (self.empty(), self.bytes_max().min(*bytes.start()));
-        let claim = Claim { kind: ClaimKind::Mandatory, ..reservation.claim(least) };
+        let claim = BudgetClaim { kind: ClaimKind::Mandatory, ..reservation.claim(least) };
         reservation.add_in_time(claim, *bytes.end()).await.map(|()| reservation)
     }
 
@@ -237,7 +237,7 @@ impl MemoryAccount {
     /// most [`bytes_max`](Self::bytes_max). The caller must hold no other reservation that only ends after this one.
     pub async fn reserve_without_deadline(&self, bytes: RangeInclusive<usize>) -> Reservation {
         let (mut reservation, least) = (self.empty(), self.bytes_max().min(*bytes.start()));
-        let claim = Claim { kind: ClaimKind::Mandatory, ..reservation.claim(least) };
+        let claim = BudgetClaim { kind: ClaimKind::Mandatory, ..reservation.claim(least) };
         reservation.add_when_free(claim, *bytes.end(), false).await;
         reservation
     }

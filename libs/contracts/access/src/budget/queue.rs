@@ -4,7 +4,7 @@
 //! So a small request waits for at most one large one of each lane, and a large one for its own size of each. Only the heads of
 //! the lanes are ever examined, so the number of waiters adds no more than a logarithm to any step.
 
-use super::claim::{AccountId, Claim, ClaimKind};
+use super::claim::{AccountId, BudgetClaim, ClaimKind};
 use super::holder::BudgetHolder;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +22,8 @@ type LanePosition = (Reverse<usize>, u64, Ticket);
 pub(super) struct FairQueue {
     waiters: BTreeMap<Ticket, Waiter>,
     /// None is empty.
-    lanes: BTreeMap<LaneKey, Lane>,
-    /// The sum of the waiters' [`Claim::held`].
+    lanes: BTreeMap<LaneKey, WaiterLane>,
+    /// The sum of the waiters' [`BudgetClaim::held`].
     pinned: usize,
     /// The finish time of the last request that was served in its turn.
     virtual_time: u128,
@@ -32,7 +32,7 @@ pub(super) struct FairQueue {
 
 #[derive(Debug)]
 pub(super) struct Waiter {
-    pub(super) claim: Claim,
+    pub(super) claim: BudgetClaim,
     pub(super) holder: BudgetHolder,
     /// Notified when it is served, and when it becomes the head of its lane.
     pub(super) wake: Arc<Notify>,
@@ -51,7 +51,7 @@ struct LaneKey {
 }
 
 #[derive(Debug)]
-pub(super) struct Lane {
+pub(super) struct WaiterLane {
     positions: BTreeSet<LanePosition>,
     /// The virtual time at which it is the head's turn.
     finish_time: u128,
@@ -80,7 +80,7 @@ impl FairQueue {
     }
 
     /// The waiter of a holder that has exactly one.
-    pub(super) fn only_waiter_of(&self, holder_id: u64) -> Option<(Ticket, Claim)> {
+    pub(super) fn only_waiter_of(&self, holder_id: u64) -> Option<(Ticket, BudgetClaim)> {
         let mut waiters = self.waiters.range((holder_id, 0)..=(holder_id, u64::MAX));
         let (ticket, waiter) = waiters.next()?;
         waiters.next().is_none().then_some((*ticket, waiter.claim))
@@ -93,12 +93,12 @@ impl FairQueue {
             .filter_map(|lane| lane.head().map(|head| (lane.finish_time, head, &self.waiters[&head])))
     }
 
-    pub(super) fn lane_headed_by(&mut self, ticket: Ticket) -> Option<&mut Lane> {
+    pub(super) fn lane_headed_by(&mut self, ticket: Ticket) -> Option<&mut WaiterLane> {
         self.lanes.get_mut(&self.waiters.get(&ticket)?.lane_key()).filter(|lane| lane.head() == Some(ticket))
     }
 
     /// That of a request that arrives at an empty lane.
-    pub(super) fn finish_time(&self, claim: Claim) -> u128 {
+    pub(super) fn finish_time(&self, claim: BudgetClaim) -> u128 {
         self.virtual_time + claim.units as u128
     }
 
@@ -118,7 +118,7 @@ impl FairQueue {
         self.arrivals += 1;
         self.pinned += waiter.claim.held;
         let (ticket, finish_time) = ((waiter.claim.holder_id, self.arrivals), self.finish_time(waiter.claim));
-        let new_lane = || Lane {
+        let new_lane = || WaiterLane {
             positions: BTreeSet::new(),
             finish_time,
             review_at: Instant::now(),
@@ -152,7 +152,7 @@ impl FairQueue {
     }
 }
 
-impl Lane {
+impl WaiterLane {
     fn head(&self) -> Option<Ticket> {
         self.positions.first().map(|(.., ticket)| *ticket)
     }
@@ -160,7 +160,7 @@ impl Lane {
 
 impl Waiter {
     fn lane_key(&self) -> LaneKey {
-        let Claim { account, holder_id, kind, units, held, scanned } = self.claim;
+        let BudgetClaim { account, holder_id, kind, units, held, scanned } = self.claim;
         let (size_log2, pipeline) = (units.max(1).ilog2(), self.is_pipelined.then_some(holder_id));
         LaneKey { account, kind, holds_units: held > 0, has_scanned: scanned > 0, size_log2, pipeline }
     }

@@ -1,7 +1,7 @@
 //! What the ledger does for a request that finds no room: it evicts stalled clients, and keeps the request from blocking others.
 
-use super::{AccountLoad, Holding, Ledger};
-use crate::budget::claim::{AccountId, Claim};
+use super::{AccountLoad, HolderBalance, Ledger};
+use crate::budget::claim::{AccountId, BudgetClaim};
 use crate::budget::holder::{BudgetHolder, ClientPace};
 use crate::budget::queue::Ticket;
 use common::sort::SortIndirect;
@@ -30,7 +30,11 @@ impl Ledger {
     }
 
     /// For the head of a lane: how many holders it has evicted, and when to call again.
-    pub(in crate::budget) fn review(&mut self, claim: Claim, ticket: Ticket) -> Option<(usize, Instant)> {
+    pub(in crate::budget) fn review(
+        &mut self,
+        claim: BudgetClaim,
+        ticket: Ticket,
+    ) -> Option<(usize, Instant)> {
         let (class, now) = (self.class_of(claim), Instant::now());
         let due = self.queues[class].lane_headed_by(ticket)?.review_at;
         if now < due {
@@ -51,7 +55,7 @@ impl Ledger {
         // After a success the next head searches at once, since stalled clients come in crowds.
         lane.review_at = if evicted > 0 { due } else { now + REVIEW_INTERVAL };
         lane.blocked_reviews += u64::from(waits_for_later);
-        // Holding others back is useless while earlier holders leave no room. Later holders may need a second reservation to end,
+        // HolderBalance others back is useless while earlier holders leave no room. Later holders may need a second reservation to end,
         // so the head gives way to them too, but ever more rarely.
         if !waits_for_later || lane.blocked_reviews.is_power_of_two() {
             self.queues[class].postpone(ticket);
@@ -64,7 +68,7 @@ impl Ledger {
     /// nobody, if that cannot be achieved. Only a claim in the queue has a `review_time`.
     pub(in crate::budget) fn evict_for(
         &mut self,
-        claim: Claim,
+        claim: BudgetClaim,
         review_time: Option<Instant>,
     ) -> Option<usize> {
         // Waiters count as one, so that a long queue does not make every holder's share look unfair.
@@ -74,7 +78,7 @@ impl Ledger {
             Some(_) => self.has_room_for_waiter(claim, held),
             None => self.has_room(claim, held),
         };
-        let without = |load: AccountLoad, account: AccountId, holding: &Holding| match account
+        let without = |load: AccountLoad, account: AccountId, holding: &HolderBalance| match account
             == claim.account
         {
             true => AccountLoad { held: load.held - holding.units, scanned: load.scanned - holding.scanned },
@@ -112,7 +116,7 @@ impl Ledger {
     }
 
     /// Stalled holders, and then slow ones with more than twice `share`; the largest first.
-    fn eviction_candidates(&self, share: usize, time: Instant) -> Vec<(AccountId, Holding)> {
+    fn eviction_candidates(&self, share: usize, time: Instant) -> Vec<(AccountId, HolderBalance)> {
         let mut candidates: Vec<_> = (self.holdings().filter(|(_, holding)| !holding.holder.is_evicted()))
             .map(|(account, holding)| (holding.holder.pace(time), account, holding))
             .filter(|(pace, _, holding)| {
@@ -123,7 +127,7 @@ impl Ledger {
         candidates.into_iter().map(|(_, account, holding)| (account, holding.clone())).collect()
     }
 
-    fn evicted_holdings(&self) -> impl Iterator<Item = (AccountId, &Holding)> {
+    fn evicted_holdings(&self) -> impl Iterator<Item = (AccountId, &HolderBalance)> {
         self.holdings().filter(|(_, holding)| holding.holder.is_evicted())
     }
 }

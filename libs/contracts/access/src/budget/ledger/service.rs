@@ -1,7 +1,7 @@
 //! Whom the ledger serves next. It grants units to waiters itself, so none of them polls for room.
 
 use super::{Account, CLASSES, FREE_DIVISOR, Ledger};
-use crate::budget::claim::{AccountId, Claim, ClaimKind};
+use crate::budget::claim::{AccountId, BudgetClaim, ClaimKind};
 use crate::budget::holder::BudgetHolder;
 use crate::budget::queue::{Ticket, Waiter};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 impl Ledger {
     /// If `claim` need not queue, the most that it should take beyond its minimum.
-    pub(in crate::budget) fn offer(&self, claim: Claim) -> Option<usize> {
+    pub(in crate::budget) fn offer(&self, claim: BudgetClaim) -> Option<usize> {
         let is_next = self.fits(claim) && !self.is_pipelined(claim) && self.would_be_first(claim);
         is_next.then(|| match self.first_in_turn(self.class_of(claim)) {
             None => self.free(claim, &self.held) / FREE_DIVISOR,
@@ -18,7 +18,7 @@ impl Ledger {
         })
     }
 
-    pub(in crate::budget) fn would_be_first(&self, claim: Claim) -> bool {
+    pub(in crate::budget) fn would_be_first(&self, claim: BudgetClaim) -> bool {
         let class = self.class_of(claim);
         self.is_growth(claim)
             || self
@@ -27,7 +27,7 @@ impl Ledger {
     }
 
     /// Grants a claim that has not queued. It takes a turn all the same, so that it cannot starve those that it passes.
-    pub(in crate::budget) fn grant_at_once(&mut self, claim: Claim, holder: &BudgetHolder) {
+    pub(in crate::budget) fn grant_at_once(&mut self, claim: BudgetClaim, holder: &BudgetHolder) {
         if !self.is_growth(claim) {
             let queue = &mut self.queues[self.accounts[claim.account.0].class];
             queue.advance_to(queue.finish_time(claim));
@@ -39,7 +39,7 @@ impl Ledger {
 
     pub(in crate::budget) fn enqueue(
         &mut self,
-        claim: Claim,
+        claim: BudgetClaim,
         holder: &BudgetHolder,
         wake: &Arc<Notify>,
     ) -> Ticket {
@@ -56,12 +56,12 @@ impl Ledger {
         ticket
     }
 
-    pub(in crate::budget) fn is_waiting(&self, claim: Claim, ticket: Ticket) -> bool {
+    pub(in crate::budget) fn is_waiting(&self, claim: BudgetClaim, ticket: Ticket) -> bool {
         self.queues[self.class_of(claim)].get(ticket).is_some()
     }
 
     /// False if the waiter has been served.
-    pub(in crate::budget) fn cancel(&mut self, claim: Claim, ticket: Ticket) -> bool {
+    pub(in crate::budget) fn cancel(&mut self, claim: BudgetClaim, ticket: Ticket) -> bool {
         let was_waiting = self.dequeue(self.class_of(claim), ticket).is_some();
         if was_waiting {
             self.serve();
@@ -109,12 +109,12 @@ impl Ledger {
         Some(waiter)
     }
 
-    fn first_in_turn(&self, class: usize) -> Option<(u128, Ticket, Claim)> {
+    fn first_in_turn(&self, class: usize) -> Option<(u128, Ticket, BudgetClaim)> {
         self.admitted_heads(class).min_by_key(|(finish_time, (_, arrival), _)| (*finish_time, *arrival))
     }
 
     /// The heads that lack only room. Those that wait for their own account or holder block nobody else.
-    fn admitted_heads(&self, class: usize) -> impl Iterator<Item = (u128, Ticket, Claim)> {
+    fn admitted_heads(&self, class: usize) -> impl Iterator<Item = (u128, Ticket, BudgetClaim)> {
         self.queues[class].heads().filter_map(|(finish_time, ticket, waiter)| {
             let (claim, is_held_back) =
                 (waiter.claim, waiter.is_pipelined && self.is_pipelined(waiter.claim));
@@ -146,7 +146,7 @@ impl Ledger {
     }
 
     /// A holder with half of the class adds no reservation, so that pipelines leave room for single requests.
-    fn is_pipelined(&self, claim: Claim) -> bool {
+    fn is_pipelined(&self, claim: BudgetClaim) -> bool {
         claim.held == 0
             && claim.kind != ClaimKind::SmallScan
             && self.units_of(claim) >= (self.class_max() / 2).max(1)
