@@ -145,14 +145,14 @@ impl FairBudget {
     /// Whether `claim` fits once the evicted holders have closed. It evicts more only if that achieves it.
     fn make_room(&self, ledger: &mut Ledger, claim: BudgetClaim) -> bool {
         let evicted = ledger.evict_for(claim, None);
-        self.record_evictions(evicted.unwrap_or(0), claim);
+        self.record_evictions(evicted.unwrap_or(0), claim.units);
         evicted.is_some()
     }
 
-    fn record_evictions(&self, count: usize, claim: BudgetClaim) {
+    fn record_evictions(&self, count: usize, needed_units: usize) {
         for _ in 0..count {
             let reason = "a budget is exhausted, so slow clients are disconnected";
-            self.record_refusal(RefusalKind::Eviction, self.name, reason, claim.units);
+            self.record_refusal(RefusalKind::Eviction, self.name, reason, needed_units);
         }
     }
 
@@ -329,7 +329,7 @@ impl Reservation {
             let wake_at = {
                 let mut ledger = budget.lock_ledger();
                 let review = ledger.review(claim, ticket);
-                budget.record_evictions(review.map_or(0, |(evicted, _)| evicted), claim);
+                budget.record_evictions(review.map_or(0, |(evicted, _)| evicted), claim.units);
                 if !ledger.is_waiting(claim, ticket) {
                     waiter.reservation.take_grant(claim);
                     return true;

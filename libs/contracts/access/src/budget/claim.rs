@@ -40,7 +40,7 @@ impl BudgetClaim {
 
     /// The value of `scanned` once it is granted.
     pub(super) fn scanned_after(self) -> usize {
-        if self.kind == ClaimKind::Scan { self.total() } else { self.scanned }
+        if self.kind == ClaimKind::Scan && self.units > 0 { self.total() } else { self.scanned }
     }
 
     pub(super) fn for_scan(self) -> Self {

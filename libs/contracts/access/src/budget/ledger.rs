@@ -75,7 +75,7 @@ struct Account {
     class: usize,
     usage: AccountUsage,
     /// By holder; none is empty.
-    holdings: BTreeMap<u64, HolderBalance>,
+    balances: BTreeMap<u64, HolderBalance>,
     /// What unfinished scans hold.
     scanned: usize,
     /// What the other scans held at the last grant to one. That scan can go on even if the capacity has shrunk since.
@@ -200,10 +200,10 @@ impl Ledger {
         self.held() <= self.capacity.saturating_add(self.capacity / GUARANTEE_DIVISOR)
     }
 
-    pub(super) fn holdings(&self) -> impl Iterator<Item = (AccountId, &HolderBalance)> {
+    pub(super) fn balances(&self) -> impl Iterator<Item = (AccountId, &HolderBalance)> {
         let accounts = self.accounts.iter().enumerate();
         accounts.flat_map(|(index, account)| {
-            account.holdings.values().map(move |holding| (AccountId(index), holding))
+            account.balances.values().map(move |balance| (AccountId(index), balance))
         })
     }
 
@@ -226,9 +226,9 @@ impl Ledger {
         let account = &mut self.accounts[account.0];
         let (class, since_arrival) = (account.class, self.queues[account.class].arrivals());
         let empty = || HolderBalance { holder: holder.clone(), units: 0, scanned: 0, since_arrival };
-        let holding = account.holdings.entry(holder.id()).or_insert_with(empty);
-        holding.units += units;
-        holding.scanned += scanned;
+        let balance = account.balances.entry(holder.id()).or_insert_with(empty);
+        balance.units += units;
+        balance.scanned += scanned;
         account.usage.held += units;
         account.scanned += scanned;
         self.held[class] += units;
@@ -240,12 +240,12 @@ impl Ledger {
         account.usage.held -= units;
         account.scanned -= scanned;
         self.held[account.class] -= units;
-        match account.holdings.get_mut(&holder.id()) {
-            Some(holding) if holding.units > units => {
-                holding.units -= units;
-                holding.scanned -= scanned;
+        match account.balances.get_mut(&holder.id()) {
+            Some(balance) if balance.units > units => {
+                balance.units -= units;
+                balance.scanned -= scanned;
             }
-            _ => drop(account.holdings.remove(&holder.id())),
+            _ => drop(account.balances.remove(&holder.id())),
         }
     }
 
@@ -330,6 +330,6 @@ impl Ledger {
     }
 
     fn units_of(&self, claim: BudgetClaim) -> usize {
-        self.accounts[claim.account.0].holdings.get(&claim.holder_id).map_or(0, |holding| holding.units)
+        self.accounts[claim.account.0].balances.get(&claim.holder_id).map_or(0, |balance| balance.units)
     }
 }

@@ -153,7 +153,11 @@ impl RequestMemory {
     /// because reservations are estimates.
     pub fn fit_into(&self, free_bytes: u64) {
         let usable = usize::try_from(free_bytes - free_bytes / 4).unwrap_or(usize::MAX);
-        self.budget.lock_ledger().set_capacity(usable.max(SHRUNK_CAPACITY_MIN).min(self.capacity_max));
+        let capacity = usable.max(SHRUNK_CAPACITY_MIN).min(self.capacity_max);
+        let mut ledger = self.budget.lock_ledger();
+        let (evicted, excess) = (ledger.set_capacity(capacity), ledger.held().saturating_sub(capacity));
+        drop(ledger);
+        self.budget.record_evictions(evicted, excess);
     }
 
     /// The most that was reserved since the last call, without [`MemoryClass::Keys`], which is about to become data.

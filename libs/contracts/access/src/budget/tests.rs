@@ -76,7 +76,7 @@ async fn a_saturated_link_evicts_nobody() {
     for reader in Vec::from_iter((0..50).map(|_| spawn_reader(&budget, MIB..=MIB, 200 << 10))) {
         assert!(!reader.await.unwrap());
     }
-    assert_eq!((budget.held_units(), budget.lock_ledger().holdings().count()), (0, 0));
+    assert_eq!((budget.held_units(), budget.lock_ledger().balances().count()), (0, 0));
 }
 
 /// A small request passes a queue of large ones, and a stream of small ones does not starve a large one.

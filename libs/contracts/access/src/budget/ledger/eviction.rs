@@ -13,20 +13,21 @@ use tokio::time::Instant;
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Ledger {
-    /// If more than that is held, it evicts stalled holders: nobody may come to ask for their units.
-    pub(in crate::budget) fn set_capacity(&mut self, capacity: usize) {
+    /// If more than that is held, it evicts stalled holders: nobody may come to ask for their units. Returns how many.
+    pub(in crate::budget) fn set_capacity(&mut self, capacity: usize) -> usize {
         self.capacity = capacity;
-        let mut excess = self.held().saturating_sub(capacity);
+        let (mut excess, mut evicted) = (self.held().saturating_sub(capacity), 0);
         if excess > 0 {
-            excess = excess.saturating_sub(self.evicted_holdings().map(|(_, holding)| holding.units).sum());
-            for (account, holding) in self.eviction_candidates(usize::MAX, Instant::now()) {
+            excess = excess.saturating_sub(self.evicted_balances().map(|(_, balance)| balance.units).sum());
+            for (account, balance) in self.eviction_candidates(usize::MAX, Instant::now()) {
                 if excess > 0 {
-                    excess = excess.saturating_sub(holding.units);
-                    self.evict(account, &holding.holder);
+                    excess = excess.saturating_sub(balance.units);
+                    evicted += usize::from(self.evict(account, &balance.holder));
                 }
             }
         }
         self.serve();
+        evicted
     }
 
     /// For the head of a lane: how many holders it has evicted, and when to call again.
@@ -43,9 +44,9 @@ impl Ledger {
         // Clients are judged as of `due`: if this task ran late, so did those that write to them.
         let evicted = self.evict_for(claim, Some(due)).unwrap_or(0);
         let (mut earlier, mut is_moving) = (self.held, false);
-        for (_, holding) in self.holdings().filter(|(account, _)| self.accounts[account.0].class == class) {
-            earlier[class] -= if holding.since_arrival >= ticket.1 { holding.units } else { 0 };
-            is_moving = is_moving || holding.holder.is_reading(due);
+        for (_, balance) in self.balances().filter(|(account, _)| self.accounts[account.0].class == class) {
+            earlier[class] -= if balance.since_arrival >= ticket.1 { balance.units } else { 0 };
+            is_moving = is_moving || balance.holder.is_reading(due);
         }
         if is_moving {
             self.accounts[claim.account.0].moved_at = Some(now);
@@ -55,7 +56,7 @@ impl Ledger {
         // After a success the next head searches at once, since stalled clients come in crowds.
         lane.review_at = if evicted > 0 { due } else { now + REVIEW_INTERVAL };
         lane.blocked_reviews += u64::from(waits_for_later);
-        // HolderBalance others back is useless while earlier holders leave no room. Later holders may need a second reservation to end,
+        // Holding others back is useless while earlier holders leave no room. Later holders may need a second reservation to end,
         // so the head gives way to them too, but ever more rarely.
         if !waits_for_later || lane.blocked_reviews.is_power_of_two() {
             self.queues[class].postpone(ticket);
@@ -72,62 +73,64 @@ impl Ledger {
         review_time: Option<Instant>,
     ) -> Option<usize> {
         // Waiters count as one, so that a long queue does not make every holder's share look unfair.
-        let members = 1 + self.accounts.iter().map(|it| it.holdings.len()).sum::<usize>();
+        let members = 1 + self.accounts.iter().map(|it| it.balances.len()).sum::<usize>();
         let share = (self.capacity / members).max(self.units_of(claim).saturating_add(claim.units));
         let has_room = |held: &_| match review_time {
             Some(_) => self.has_room_for_waiter(claim, held),
             None => self.has_room(claim, held),
         };
-        let without = |load: AccountLoad, account: AccountId, holding: &HolderBalance| match account
+        let without = |load: AccountLoad, account: AccountId, balance: &HolderBalance| match account
             == claim.account
         {
-            true => AccountLoad { held: load.held - holding.units, scanned: load.scanned - holding.scanned },
+            true => AccountLoad { held: load.held - balance.units, scanned: load.scanned - balance.scanned },
             false => load,
         };
         let (mut held, mut load) = (self.held, self.load_of(claim.account));
-        for (account, holding) in self.evicted_holdings() {
-            held[self.accounts[account.0].class] -= holding.units;
-            load = without(load, account, holding);
+        for (account, balance) in self.evicted_balances() {
+            held[self.accounts[account.0].class] -= balance.units;
+            load = without(load, account, balance);
         }
         let mut victims = Vec::new();
-        for (account, holding) in self.eviction_candidates(share, review_time.unwrap_or_else(Instant::now)) {
+        for (account, balance) in self.eviction_candidates(share, review_time.unwrap_or_else(Instant::now)) {
             let class = self.accounts[account.0].class;
             let frees_units =
                 !has_room(&held) && (class == self.class_of(claim) || held[class] > self.guarantee());
             let opens_account = account == claim.account
                 && (!self.admits_request(claim, load.held)
-                    || (holding.scanned > 0 && !self.admits_scan(claim, load.scanned)));
-            if holding.holder.id() != claim.holder_id && (frees_units || opens_account) {
-                held[class] -= holding.units;
-                load = without(load, account, &holding);
-                victims.push((account, holding.holder));
+                    || (balance.scanned > 0 && !self.admits_scan(claim, load.scanned)));
+            if balance.holder.id() != claim.holder_id && (frees_units || opens_account) {
+                held[class] -= balance.units;
+                load = without(load, account, &balance);
+                victims.push((account, balance.holder));
             }
         }
         if !has_room(&held) || !self.admits(claim, load) {
             return None;
         }
-        victims.iter().for_each(|(account, holder)| self.evict(*account, holder));
-        Some(victims.len())
+        Some(victims.iter().map(|(account, holder)| usize::from(self.evict(*account, holder))).sum())
     }
 
-    fn evict(&mut self, account: AccountId, holder: &BudgetHolder) {
-        self.accounts[account.0].usage.evictions += u64::from(!holder.is_evicted());
+    /// False if it was evicted already, as for its balance in another account.
+    fn evict(&mut self, account: AccountId, holder: &BudgetHolder) -> bool {
+        let is_new = !holder.is_evicted();
+        self.accounts[account.0].usage.evictions += u64::from(is_new);
         holder.evict();
+        is_new
     }
 
     /// Stalled holders, and then slow ones with more than twice `share`; the largest first.
     fn eviction_candidates(&self, share: usize, time: Instant) -> Vec<(AccountId, HolderBalance)> {
-        let mut candidates: Vec<_> = (self.holdings().filter(|(_, holding)| !holding.holder.is_evicted()))
-            .map(|(account, holding)| (holding.holder.pace(time), account, holding))
-            .filter(|(pace, _, holding)| {
-                *pace == ClientPace::Stalled || (*pace == ClientPace::Slow && holding.units / 2 > share)
+        let mut candidates: Vec<_> = (self.balances().filter(|(_, balance)| !balance.holder.is_evicted()))
+            .map(|(account, balance)| (balance.holder.pace(time), account, balance))
+            .filter(|(pace, _, balance)| {
+                *pace == ClientPace::Stalled || (*pace == ClientPace::Slow && balance.units / 2 > share)
             })
             .collect();
-        candidates.sort_indirect_by_key(|(pace, _, holding)| Reverse((*pace, holding.units)));
-        candidates.into_iter().map(|(_, account, holding)| (account, holding.clone())).collect()
+        candidates.sort_indirect_by_key(|(pace, _, balance)| Reverse((*pace, balance.units)));
+        candidates.into_iter().map(|(_, account, balance)| (account, balance.clone())).collect()
     }
 
-    fn evicted_holdings(&self) -> impl Iterator<Item = (AccountId, &HolderBalance)> {
-        self.holdings().filter(|(_, holding)| holding.holder.is_evicted())
+    fn evicted_balances(&self) -> impl Iterator<Item = (AccountId, &HolderBalance)> {
+        self.balances().filter(|(_, balance)| balance.holder.is_evicted())
     }
 }

@@ -129,9 +129,9 @@ impl Ledger {
     /// If each holder of an account waits for a further reservation, none will release anything. The largest then gets the room
     /// that the account leaves to others.
     fn deadlocked_waiter(&self, account: AccountId) -> Option<Ticket> {
-        let Account { class, holdings, scanned, .. } = &self.accounts[account.0];
+        let Account { class, balances, scanned, .. } = &self.accounts[account.0];
         let mut largest = None;
-        for (holder_id, holding) in holdings.iter().rev() {
+        for (holder_id, balance) in balances.iter().rev() {
             let (ticket, claim) = self.queues[*class]
                 .only_waiter_of(*holder_id)
                 .filter(|(_, claim)| claim.account == account)?;
@@ -139,7 +139,7 @@ impl Ledger {
                 && self.admits_scan(claim, *scanned)
                 && self.has_room(claim, &self.held)
             {
-                largest = largest.max(Some((holding.units, ticket)));
+                largest = largest.max(Some((balance.units, ticket)));
             }
         }
         largest.map(|(_, ticket)| ticket)

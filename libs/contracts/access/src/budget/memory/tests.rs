@@ -142,6 +142,29 @@ async fn the_budget_follows_the_free_memory() {
     assert_eq!([memory.take_peak_bytes(), memory.take_peak_bytes()], [192 * MIB, 0]);
 }
 
+/// A client that a shrinking budget disconnects is recorded, and once for all its accounts.
+#[tokio::test(start_paused = true)]
+async fn shrinking_records_its_evictions() {
+    let (memory, holder) = (RequestMemory::for_limit(768 << 20), stalled_holder());
+    let _held = ["queries", "responses"]
+        .map(|name| memory.account(name, Read).with_holder(&holder).try_reserve(64 * MIB).unwrap());
+    sleep(WRITE_WAIT_MAX).await;
+    memory.fit_into(0);
+    let recorded = Vec::from_iter(memory.refusals().summaries().iter().map(|it| (it.kind.name(), it.count)));
+    assert_eq!(recorded, [("eviction", 1)]);
+}
+
+/// A scan that is charged nothing releases only what the ledger has counted.
+#[test]
+fn an_empty_charge_changes_no_scan() {
+    let account = RequestMemory::with_capacity(64 * MIB).account("queries", Read);
+    let mut scan = account.empty_scan();
+    scan.merge(account.try_reserve(MIB).unwrap());
+    scan.charge(0).unwrap();
+    drop(scan);
+    assert_eq!(account.held_bytes(), 0);
+}
+
 /// A reservation changes its account without a moment in which another request could take its memory.
 #[test]
 fn merging_moves_bytes_between_accounts() {
