@@ -20,7 +20,6 @@ use crate::node_fetcher::ReqwestNodeFetcher;
 use crate::ownership;
 use backup_runner::BackupLauncher;
 use cluster_health::NodeHttpFetcher;
-use common::refusals::RefusalLog;
 use config::Config;
 use dev::is_dev_directory;
 use kvserver::{NodeConfig, NodeDependencies};
@@ -185,7 +184,7 @@ async fn serve_until_stopped(
     let config::ServicesConfig(settings, custom_settings) = config.services.clone();
     let access = build_access(&config, audited_spaces);
     let first_token = read_first_token(&config)?;
-    let refusals = Some(RefusalLog::default());
+    let refusals = Some(tls.refusals().clone());
     let secured = |audience| {
         Arc::new(TlsNetwork {
             tcp: Arc::new(TcpNetwork::default()),

@@ -96,7 +96,7 @@ impl HandshakeRejection {
                 "raise transport.connections_max, and if needed the hard limit of open files",
             ),
             Self::Malformed(_) => (
-                "a peer does not speak the nodes' protocol",
+                "the other side does not speak the nodes' protocol",
                 "send clients to http_listen, and compare the nodes' tls.mode",
             ),
             Self::NumberInUse(_) => ("another node has this node's id", "give each its own setting node"),

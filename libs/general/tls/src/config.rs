@@ -7,6 +7,7 @@ use crate::provider::{client_config_builder, crypto_provider};
 use crate::self_check::{CertificateProblem, CertificateSelfChecker};
 use crate::validity::{ValidityPeriod, parse_validity};
 use crate::verifier::{self, ServerVerifier};
+use common::refusals::RefusalLog;
 use rustls::client::WebPkiServerVerifier;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ServerConfig};
@@ -42,7 +43,10 @@ impl From<CertificateFiles> for TlsSettings {
 
 /// A process's reloadable TLS configuration. The default encrypts nothing.
 #[derive(Default)]
-pub struct Tls(RwLock<LoadedTlsState>);
+pub struct Tls {
+    state: RwLock<LoadedTlsState>,
+    refusals: RefusalLog,
+}
 
 /// The configuration for new connections.
 #[derive(Default)]
@@ -74,7 +78,8 @@ impl Tls {
     /// # Errors
     /// Names the invalid file.
     pub fn new(mode: TlsMode, settings: impl Into<TlsSettings>) -> Result<Self, Error> {
-        Ok(Self(RwLock::new(LoadedTlsState::default().reloaded_with(mode, settings.into())?)))
+        let state = RwLock::new(LoadedTlsState::default().reloaded_with(mode, settings.into())?);
+        Ok(Self { state, refusals: RefusalLog::default() })
     }
 
     /// Applies the mode, settings and current files; returns whether anything changed. On error nothing changes. It is also
@@ -84,7 +89,7 @@ impl Tls {
     /// Names the invalid file.
     pub fn reload(&self, mode: TlsMode, settings: impl Into<TlsSettings>) -> Result<bool, Error> {
         let next = self.read_state().reloaded_with(mode, settings.into())?;
-        let mut state = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         let has_changed = (state.mode, state.digest) != (next.mode, next.digest);
         if state.digest != next.digest {
             next.check_no_regression(&state)?;
@@ -164,13 +169,19 @@ impl Tls {
     /// A configuration for an HTTP client that follows reloads.
     pub fn client_config(self: &Arc<Self>) -> ClientConfig {
         let tls = self.clone();
-        verifier::client_config_with_authorities(move || {
+        verifier::client_config_with_authorities(Some(self.refusals.clone()), move || {
             Some(tls.read_state().identity.as_ref()?.trusted.clone())
         })
     }
 
+    /// Where the clients of [`client_config`](Self::client_config) record the certificates that they refuse. A node adopts it as its log.
+    #[doc(hidden)]
+    pub fn refusals(&self) -> &RefusalLog {
+        &self.refusals
+    }
+
     fn read_state(&self) -> RwLockReadGuard<'_, LoadedTlsState> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -246,7 +257,8 @@ impl LoadedRustlsConfigs {
         let nodes = Arc::new(PeerVerifier { hostnames: peer_hostnames.clone(), verifier: nodes });
         let own_authorities = trusted.clone();
         let authorities = move || Some(own_authorities.clone());
-        let to_nodes = Arc::new(ServerVerifier { authorities, hostnames: peer_hostnames.clone() });
+        let to_nodes =
+            Arc::new(ServerVerifier { authorities, hostnames: peer_hostnames.clone(), refusals: None });
         let client = client_config_builder().dangerous().with_custom_certificate_verifier(to_nodes);
         let for_clients = server().with_no_client_auth().with_single_cert(chain.clone(), own.clone_key());
         let for_nodes =

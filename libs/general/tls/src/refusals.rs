@@ -3,10 +3,10 @@
 use common::error::find_cause;
 use common::refusals::{Refusal, RefusalKind, RefusalLog};
 use rustls::{AlertDescription as Alert, CertificateError, Error};
+use std::fmt::Display;
 use std::io;
 
-/// A reason, and its remedy.
-type Explanation = (&'static str, &'static str);
+type ReasonAndRemedy = (&'static str, &'static str);
 
 /// Records the failure of one accepted connection's handshake.
 pub(crate) struct HandshakeRecorder {
@@ -24,11 +24,12 @@ pub fn record_handshake_error(refusals: &RefusalLog, source: &'static str, peer:
             RefusalKind::Connection,
             (
                 "the TLS handshake failed",
-                "check that the peer uses TLS 1.2 or 1.3 and trusts this node, and see tls.mode",
+                "check that the other side uses TLS 1.2 or 1.3 and trusts this node, and see tls.mode",
             ),
         ),
     };
-    refusals.record(Refusal { kind, source, reason, remedy }, &format_args!("{peer}: {error}"));
+    refusals
+        .record(Refusal { kind, source, reason, remedy }, &format_args!("{peer}: {}", describe_cause(error)));
 }
 
 /// Records `error` if it means that the client `source` has refused the certificate of `server`, a name without secrets.
@@ -41,7 +42,7 @@ pub fn record_server_certificate_error(
     let Some(error @ Error::InvalidCertificate(cause)) = find_cause::<Error>(error) else { return };
     let (reason, remedy) = explain_invalid_certificate(cause);
     let refusal = Refusal { kind: RefusalKind::Certificate, source, reason, remedy };
-    refusals.record(refusal, &format_args!("{server}: {error}"));
+    refusals.record(refusal, &format_args!("{server}: {}", describe_cause(error)));
 }
 
 impl HandshakeRecorder {
@@ -51,76 +52,91 @@ impl HandshakeRecorder {
 
     pub(crate) fn record_plaintext(&self) {
         let (reason, remedy) = (
-            "a peer does not encrypt, and this port requires TLS",
-            "enable TLS at the peer, or change tls.mode",
+            "a client does not encrypt, and this port requires TLS",
+            "enable TLS at the client, or change tls.mode",
         );
         let refusal = Refusal { kind: RefusalKind::Connection, source: self.source, reason, remedy };
         self.refusals.record(refusal, &self.peer);
     }
 }
 
-fn explain_certificate_refusal(error: &Error) -> Option<Explanation> {
+/// rustls's words without its wrappers, which it would print in Rust's syntax.
+fn describe_cause(error: &Error) -> &dyn Display {
+    match error {
+        Error::InvalidCertificate(CertificateError::Other(cause)) => cause,
+        Error::InvalidCertificate(cause) => cause,
+        Error::General(cause) => cause,
+        Error::NoCertificatesPresented => &"no certificate",
+        _ => error,
+    }
+}
+
+fn explain_certificate_refusal(error: &Error) -> Option<ReasonAndRemedy> {
     Some(match error {
         Error::InvalidCertificate(error) => explain_invalid_certificate(error),
         Error::NoCertificatesPresented => (
-            "a peer presents no certificate",
+            "a client presents no certificate",
             "give a node its tls.certificate; clients belong at http_listen",
         ),
         // Only the check of a node's names fails in this way.
         Error::General(_) => {
-            ("a peer's certificate has no allowed name", "list its name in tls.peer_allowed_hostnames")
+            ("a node's certificate has no allowed name", "list its name in tls.peer_allowed_hostnames")
         }
         Error::AlertReceived(Alert::DecryptError | Alert::UnknownCA) => (
-            "a peer does not trust the issuer of this node's certificate",
-            "give the peer the CA of tls.certificate",
+            "the other side does not trust the issuer of this node's certificate",
+            "give it the CA of tls.certificate",
         ),
         Error::AlertReceived(Alert::CertificateExpired) => (
-            "a peer finds this node's certificate expired or not valid yet",
+            "the other side finds this node's certificate expired or not valid yet",
             "renew tls.certificate, and compare the clocks",
         ),
         Error::AlertReceived(
             Alert::BadCertificate | Alert::CertificateUnknown | Alert::UnsupportedCertificate,
         ) => (
-            "a peer rejects this node's certificate",
-            "check that tls.certificate lists the host name that the peer uses, and that the peer has its CA",
+            "the other side rejects this node's certificate",
+            "check that tls.certificate lists the host name that the other side uses, and that the other side has its CA",
         ),
         _ => return None,
     })
 }
 
-fn explain_invalid_certificate(error: &CertificateError) -> Explanation {
+fn explain_invalid_certificate(error: &CertificateError) -> ReasonAndRemedy {
     use CertificateError as Of;
     match error {
-        Of::Expired | Of::ExpiredContext { .. } => ("a peer's certificate has expired", "renew it"),
-        Of::NotValidYet | Of::NotValidYetContext { .. } => {
-            ("a peer's certificate is not valid yet", "compare the clocks of this node and the issuer")
-        }
+        Of::Expired | Of::ExpiredContext { .. } => ("the other side's certificate has expired", "renew it"),
+        Of::NotValidYet | Of::NotValidYetContext { .. } => (
+            "the other side's certificate is not valid yet",
+            "compare the clocks of this node and the issuer",
+        ),
         Of::UnknownIssuer | Of::BadSignature => (
-            "a peer's certificate is not signed by a trusted CA",
+            "the other side's certificate is not signed by a trusted CA",
             "add the CA: to tls.authority for nodes, to the service's client_authority for clients, to the system's for other servers",
         ),
         Of::NotValidForName | Of::NotValidForNameContext { .. } => (
-            "a peer's certificate is for another host name",
-            "issue it for the name or address at which the peer is reached",
+            "the other side's certificate is for another host name",
+            "issue it for the name or address at which its holder is reached",
         ),
         Of::InvalidPurpose | Of::InvalidPurposeContext { .. } => (
-            "a peer's certificate is for another purpose",
+            "the other side's certificate is for another purpose",
             "issue it with extendedKeyUsage=clientAuth for a client, serverAuth for a server, and both for a node",
         ),
         Of::Other(other)
             if matches!(find_cause::<webpki::Error>(other), Some(webpki::Error::UnsupportedCertVersion)) =>
         {
             (
-                "a peer's certificate is of X.509 version 1",
+                "the other side's certificate is of X.509 version 1",
                 "issue it with an extension, such as extendedKeyUsage=clientAuth, which makes it version 3",
             )
         }
         Of::Other(other)
             if matches!(find_cause::<webpki::Error>(other), Some(webpki::Error::CaUsedAsEndEntity)) =>
         {
-            ("a peer's certificate is that of a CA (CA:TRUE)", "issue it with basicConstraints=CA:FALSE")
+            (
+                "the other side's certificate is that of a CA (CA:TRUE)",
+                "issue it with basicConstraints=CA:FALSE",
+            )
         }
-        _ => ("a peer's certificate is malformed or unsupported", "issue a new one"),
+        _ => ("the other side's certificate is malformed or unsupported", "issue a new one"),
     }
 }
 
@@ -148,9 +164,10 @@ mod tests {
             (webpki::Error::UnsupportedCertVersion, "version 1"),
             (webpki::Error::CaUsedAsEndEntity, "CA:TRUE"),
         ] {
-            let (reason, _) =
-                explain_invalid_certificate(&CertificateError::Other(OtherError(Arc::new(error))));
+            let (cause, error) = (error.to_string(), CertificateError::Other(OtherError(Arc::new(error))));
+            let (reason, _) = explain_invalid_certificate(&error);
             assert!(reason.contains(words), "{reason}");
+            assert_eq!(describe_cause(&Error::InvalidCertificate(error)).to_string(), cause);
         }
     }
 }

@@ -372,14 +372,35 @@ async fn refused_certificates_are_recorded() {
     let foreign = CertificateFiles { authority: ours.authority.clone(), ..theirs.clone() };
     let node = |files: &CertificateFiles| Tls::new(TlsMode::Required, files.clone()).unwrap();
     for (connector, reason) in [
-        (node(&expired).connector(), "a peer's certificate has expired"),
-        (node(&foreign).connector(), "a peer's certificate is not signed by a trusted CA"),
-        (client(&ours), "a peer presents no certificate"),
-        (client(&theirs), "a peer does not trust the issuer of this node's certificate"),
+        (node(&expired).connector(), "the other side's certificate has expired"),
+        (node(&foreign).connector(), "the other side's certificate is not signed by a trusted CA"),
+        (client(&ours), "a client presents no certificate"),
+        (client(&theirs), "the other side does not trust the issuer of this node's certificate"),
     ] {
         assert_eq!(recorded_reasons(&node(&ours), connector).await, [reason]);
     }
     assert!(recorded_reasons(&node(&ours), None).await.is_empty());
+}
+
+/// A node's HTTP client records each certificate that it refuses.
+#[tokio::test]
+async fn the_http_client_records_refused_certificates() {
+    let folder = tempfile::tempdir().unwrap();
+    let authority = create_authority(folder.path(), "ours");
+    let [ours, misnamed] = ["node", "other"].map(|name| {
+        let files = issue_certificate(folder.path(), &authority, &[name], GOOD);
+        Arc::new(Tls::new(TlsMode::Required, files).unwrap())
+    });
+    for (server, refusals) in [(&ours, 0), (&misnamed, 1), (&misnamed, 2)] {
+        let connector = Some(TlsConnector::from(Arc::new(ours.client_config())));
+        let reply = echo_round_trip(server, TlsListenerAudience::Clients, connector).await;
+        let recorded: u64 = ours.refusals().summaries().iter().map(|it| it.count).sum();
+        assert_eq!((reply.is_ok(), recorded), (refusals == 0, refusals));
+    }
+    assert_eq!(
+        ours.refusals().summaries()[0].reason,
+        "the other side's certificate is for another host name"
+    );
 }
 
 /// A connection of which nothing has come yet waits by itself, and one that breaks off in its handshake fails.

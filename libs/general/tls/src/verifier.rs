@@ -3,6 +3,8 @@
 
 use crate::peers;
 use crate::provider::{client_config_builder, crypto_provider};
+use crate::refusals::record_server_certificate_error;
+use common::refusals::RefusalLog;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -18,25 +20,28 @@ pub(crate) struct ServerVerifier<F> {
     pub(crate) authorities: F,
     /// The certificate must have one of these names, unless the list is empty.
     pub(crate) hostnames: Vec<String>,
+    /// For a node's HTTP clients, whose callers just try the next node. `None` if the caller reports the error.
+    pub(crate) refusals: Option<RefusalLog>,
 }
 
 /// For an HTTP client that calls `authorities` each time it connects.
 pub(crate) fn client_config_with_authorities(
+    refusals: Option<RefusalLog>,
     authorities: impl Fn() -> Authorities + Send + Sync + 'static,
 ) -> ClientConfig {
-    let verifier = Arc::new(ServerVerifier { authorities, hostnames: Vec::new() });
+    let verifier = Arc::new(ServerVerifier { authorities, hostnames: Vec::new(), refusals });
     client_config_builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
 }
 
 /// A configuration for an HTTP client that does not use TLS.
 pub fn plaintext_client_config() -> ClientConfig {
-    client_config_with_authorities(|| None)
+    client_config_with_authorities(None, || None)
 }
 
 /// A configuration for an HTTP client of external servers, which trusts the system's CAs.
 pub fn system_roots_client_config() -> ClientConfig {
     static LOADED: OnceLock<Authorities> = OnceLock::new();
-    client_config_with_authorities(|| LOADED.get_or_init(system_authorities).clone())
+    client_config_with_authorities(None, || LOADED.get_or_init(system_authorities).clone())
 }
 
 fn system_authorities() -> Authorities {
@@ -63,7 +68,12 @@ impl<F: Fn() -> Authorities + Send + Sync> ServerCertVerifier for ServerVerifier
     ) -> Result<ServerCertVerified, Error> {
         let untrusted = || Error::General("no trusted certificate authority is configured".to_owned());
         let authorities = (self.authorities)().ok_or_else(untrusted)?;
-        let verified = authorities.verify_server_cert(certificate, between, name, ocsp, now)?;
+        let verified =
+            authorities.verify_server_cert(certificate, between, name, ocsp, now).inspect_err(|error| {
+                if let Some(refusals) = &self.refusals {
+                    record_server_certificate_error(refusals, "requests to nodes", &name.to_str(), error);
+                }
+            })?;
         peers::check_peer_hostname(certificate, &self.hostnames).map(|()| verified)
     }
 
