@@ -504,6 +504,23 @@ fn idle_followers_hold_no_memory() {
     });
 }
 
+/// The followers of one query get one copy of a line. That hides neither a later line nor another query's result.
+#[test]
+fn followers_share_a_line() {
+    run(async {
+        let (nodes, all) = (LineNodes::new(1), LineQuery::default());
+        let store = LineStore::new(nodes.engine(1).0);
+        nodes.append(1, "app", &["first"]).await;
+        let pages = join_all((0..20).map(|_| store.follow(&all, None))).await;
+        let copies = pages.iter().map(|page| page.as_ref().unwrap().lines[0].raw.as_ptr()).collect_set();
+        assert!(copies.len() < pages.len(), "each follower has its own copy");
+        nodes.append(1, "app", &["second"]).await;
+        let second = LineQuery { text: "second".to_owned(), ..LineQuery::default() };
+        let pages = join_all([&all, &second].map(|query| store.follow(query, None))).await;
+        assert_eq!(Vec::from_iter(pages.into_iter().map(|page| page.unwrap().lines.len())), [2, 1]);
+    });
+}
+
 /// On a small node, pages are shorter and hold their memory until their text is sent. Without memory, a search is refused.
 #[test]
 fn searches_stay_within_the_budget() {

@@ -14,10 +14,10 @@ use access::{MemoryAccount, MemoryClass};
 use client::Consistency;
 use client::tree::{Tree, TreeCommand, TreeError, TreeRefusal, TreeState};
 use parking_lot::Mutex;
-use service_host::{Failure, Host};
+use service_host::{Failure, Host, SharedReads};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tree_watches::{SharedReads, WatchMetrics};
+use tree_watches::WatchMetrics;
 
 pub(crate) const TREE: &str = "zookeeper";
 

@@ -6,9 +6,9 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use client::tree::{HistoryPosition, KeyRange, Tree, TreeError, TreeRefusal};
 use http_routes::UNCOUNTED_BYTES_MAX;
+use service_host::SharedReads;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tree_watches::SharedReads;
 use trees::znodes::{ZnodeKey, built_in_children, children_prefix, descendants_prefix};
 use trees::{QueryKind, TreeChange, TreeQuery};
 use zookeeper_wire::{ErrorCode, Response};

@@ -1,9 +1,11 @@
-//! Reads that stop within a large batch.
+//! Reads that stop within a large batch, and reads that followers share.
 
 use super::nodes::LogNodes;
 use crate::{run, wait};
 use client::Transaction;
-use service_partitions::{Compression, Error, Record, RecordBatch, SPACE};
+use common::btree::CollectBTree;
+use futures_util::future::join_all;
+use service_partitions::{Compression, Error, Isolation, Record, RecordBatch, SPACE};
 
 /// Only the first page reads and decodes the stored batch. The kept batch respects the partition's start, and goes when idle.
 #[test]
@@ -42,4 +44,36 @@ fn a_batch_is_decoded_once() {
             assert!(!log.is_within_decoded_batch(&partition, bounds, 50));
         });
     }
+}
+
+/// Followers of one offset share its bytes, and see each append and each new topic of the same name and size.
+#[test]
+fn followers_share_a_page() {
+    run(async {
+        let nodes = LogNodes::new(1);
+        let log = nodes.log(1);
+        for filler in [1_u8, 2] {
+            let partition = nodes.create("followed", &[]).await;
+            let record = Record { value: Some(vec![filler; 3_000].into()), ..Record::default() };
+            let batch = RecordBatch::encode(std::slice::from_ref(&record))
+                .with_compression(Compression::Snappy)
+                .unwrap();
+            for end in 1..=2 {
+                log.append(&partition, batch.clone()).await.unwrap();
+                let bounds = log.bounds(&partition).await.unwrap();
+                let fetches =
+                    (0..50).map(|_| log.fetch(&partition, bounds, 0, 1 << 20, Isolation::ReadCommitted));
+                let fetched = Vec::from_iter(join_all(fetches).await.into_iter().map(Result::unwrap));
+                assert!(fetched.iter().all(|it| it.next_offset == end && it.batches.as_ptr() == fetched[0].batches.as_ptr()));
+
+                let reads = (0..50).map(|_| log.read(&partition, 0, 10, 1 << 20));
+                let pages = Vec::from_iter(join_all(reads).await.into_iter().map(Result::unwrap));
+                assert!(pages.iter().all(|page| page.next_offset == end && page.records[0].1 == record));
+                let copies =
+                    pages.iter().map(|page| page.records[0].1.value.as_ref().unwrap().as_ptr()).collect_set();
+                assert!(copies.len() < pages.len() / 2, "{} copies", copies.len());
+            }
+            log.delete_topic("followed").await.unwrap();
+        }
+    });
 }

@@ -94,6 +94,7 @@ mod service;
 mod service_permissions;
 mod services;
 mod settings;
+mod shared_reads;
 mod sockets;
 mod status;
 mod stored_data;
@@ -170,6 +171,8 @@ pub use scan_memory::{count_scans, count_scans_times};
 pub use service::{Parts, Service};
 pub use services::Services;
 pub use settings::{CustomSetting, ListenerSettings, Settings};
+#[doc(hidden)]
+pub use shared_reads::{SharedReads, SizedRead};
 pub use sockets::{DatagramSocket, Sockets, StreamListener, StreamSocket};
 #[doc(hidden)]
 pub use status::PartState;

@@ -13,7 +13,7 @@ pub(crate) const PAGE_BYTES: u32 = 512 << 10;
 /// How often the feed of a quiet tree checks that it still reaches the leader.
 const IDLE_READ_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Where a feed reads next. A later incarnation is ahead, whatever its revision.
 #[doc(hidden)]

@@ -2,16 +2,15 @@
 
 use crate::feed::{PAGE_BYTES, run_feed};
 use crate::registry::WatchRegistry;
-use crate::shared_reads::SharedReads;
 use crate::watcher_memory::{WatcherBudget, WatcherMemory};
 use access::{MemoryAccount, MemoryClass, RequestMemory};
 use client::tree::{
     ChangeCursor, ChangeDetail, KeyRange, Tree, TreeChange, TreeError, TreeRefusal, TreeState,
 };
 use parking_lot::Mutex;
-use service_host::Host;
 use service_host::prometheus_client::metrics::counter::Counter;
 use service_host::prometheus_client::metrics::gauge::Gauge;
+use service_host::{Host, SharedReads};
 use std::sync::Arc;
 use tokio::sync::Notify;
 

@@ -8,7 +8,6 @@ mod feed;
 mod hub;
 mod recent;
 mod registry;
-mod shared_reads;
 mod subscription;
 mod watcher_memory;
 
@@ -20,7 +19,5 @@ pub use watcher_memory::WatcherMemory;
 pub use feed::{FeedPosition, FeedSink, run_feed};
 #[doc(hidden)]
 pub use hub::HistoryPage;
-#[doc(hidden)]
-pub use shared_reads::{SharedReads, SizedRead};
 #[doc(hidden)]
 pub use subscription::BoundedDelivery;

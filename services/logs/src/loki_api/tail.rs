@@ -91,7 +91,13 @@ pub(super) async fn upgrade(
         Ok((query, first))
     })
     .await?;
-    let follower = QueryFollower { store, memory: query_memory(&host, &holder), query, cursor };
+    let follower = QueryFollower {
+        store,
+        memory: query_memory(&host, &holder),
+        query,
+        query_text: text.clone(),
+        cursor,
+    };
     let upgrade = upgrade
         .read_buffer_size(INPUT_BYTES_MAX)
         .max_message_size(INPUT_BYTES_MAX)
@@ -111,6 +117,7 @@ struct QueryFollower {
     store: LineStore,
     memory: MemoryAccount,
     query: LogQuery,
+    query_text: String,
     cursor: LinePosition,
 }
 
@@ -152,9 +159,10 @@ impl QueryFollower {
 
     /// Outlasts an election or a shortage of memory, since a client that connects again could not say where it was.
     async fn next_messages(&mut self) -> Result<Option<Bytes>, QueryError> {
-        let Self { store, memory, query, cursor } = &*self;
+        let Self { store, memory, query, query_text, cursor } = &*self;
         let read = |meter: MemoryMeter| async move {
-            let (found, cursor) = query.entries_after(store, &meter, *cursor, READ_LINES_MAX).await?;
+            let (found, cursor) =
+                query.entries_after(query_text, store, &meter, *cursor, READ_LINES_MAX).await?;
             Ok::<_, QueryError>((encode(found, &meter).await?, cursor))
         };
         let reading = async {

@@ -8,6 +8,7 @@ use crate::catalog::LogView;
 use crate::clock::{LineClock, to_ns};
 use crate::config::LineStoreConfig;
 use crate::directory::SegmentSummary;
+use crate::line::Line;
 use crate::maintenance::MaintenanceStep;
 use crate::matcher::LineMatcher;
 use crate::memory::{PAGE_WEIGHT, PageLimits, PageMemory, SCAN_BYTES, ScanSlot};
@@ -20,7 +21,7 @@ use crate::visitors::{HistogramCounter, PageCollector, SourceCollector};
 use futures_util::TryFutureExt;
 use parking_lot::Mutex;
 use proto::{Error, NodeId};
-use service_host::{BudgetHolder, Host, MemoryAccount, MemoryClass};
+use service_host::{BudgetHolder, Host, MemoryAccount, MemoryClass, SharedReads, SizedRead};
 use service_segments::{SegmentData, SegmentStore, SenderCounters, Snapshot};
 use std::convert::Infallible;
 use std::fmt;
@@ -62,6 +63,15 @@ struct SharedState {
     senders: SenderCounters,
     scans: Arc<Semaphore>,
     scan_memory: MemoryAccount,
+    followed_pages: SharedReads<ScannedLines>,
+}
+
+/// A page without its reservation. Clones share the lines' bytes.
+#[derive(Clone)]
+struct ScannedLines {
+    lines: Vec<Line>,
+    stop: Option<LinePosition>,
+    weight: usize,
 }
 
 impl LineStore {
@@ -80,6 +90,7 @@ impl LineStore {
     pub fn new(segments: SegmentStore) -> Self {
         let shared = SharedState {
             scan_memory: segments.memory().account("logs searches", MemoryClass::Read),
+            followed_pages: SharedReads::for_followers(segments.memory()),
             reader: LogReader::new(segments),
             config: Mutex::default(),
             rate_limiter: Mutex::default(),
@@ -172,25 +183,28 @@ impl LineStore {
         lines_max: usize,
     ) -> Result<LinePage, Error> {
         let request = ScanRequest { matcher: LineMatcher::new(query, self.clock)?, cursor, direction };
-        Ok(self.read_page(request, lines_max).await?.0)
+        Ok(self.read_page(request, lines_max, None).await?.0)
     }
 
     /// As a forward [`search`](Self::search), but waits up to 5 s for a matching line. Calls that pass on the cursor, at any
     /// nodes, return each line once. To see only new lines, begin at [`Self::end_position`].
     pub async fn follow(&self, query: &LineQuery, cursor: Option<LinePosition>) -> Result<LinePage, Error> {
-        self.follow_matches(|| LineMatcher::new(query, self.clock), cursor, FOLLOW_LINES_MAX).await
+        let key = format!("search {} {query:?}", self.clock as u8);
+        self.follow_matches(|| LineMatcher::new(query, self.clock), Some(&key), cursor, FOLLOW_LINES_MAX)
+            .await
     }
 
     async fn follow_matches(
         &self,
         matcher: impl Fn() -> Result<LineMatcher, Error>,
+        query_key: Option<&str>,
         mut cursor: Option<LinePosition>,
         lines_max: usize,
     ) -> Result<LinePage, Error> {
         let deadline = Instant::now() + FOLLOW_TIMEOUT;
         loop {
             let request = ScanRequest { matcher: matcher()?, cursor, direction: Direction::Forward };
-            let (page, view) = self.read_page(request, lines_max).await?;
+            let (page, view) = self.read_page(request, lines_max, query_key).await?;
             if !page.lines.is_empty()
                 || !page.is_complete
                 || timeout_at(deadline, self.segments().wait_for_append(&view.snapshot)).await.is_err()
@@ -295,20 +309,34 @@ impl LineStore {
         Ok(MaintenanceStep { reader, view: reader.view_of(snapshot)?, config })
     }
 
+    /// Followers name their matcher by `query_key`, and share a page if they have the same cursor and see the same end of the log.
     async fn read_page(
         &self,
         request: ScanRequest,
         lines_max: usize,
+        query_key: Option<&str>,
     ) -> Result<(LinePage, Arc<LogView>), Error> {
         let (view, slot) = self.begin_scan(PAGE_WEIGHT).await?;
         let end = request.cursor.max(Some(view.end())).filter(|_| request.direction == Direction::Forward);
+        // Each follower counts all of a shared page, so their slots must have about the same size.
+        let size = (lines_max, slot.memory.units() / PAGE_WEIGHT.start());
+        let key = query_key.map(|query| format!("{:?} {end:?} {size:?} {query}", request.cursor));
         let collector = PageCollector { lines: Vec::new(), limits: PageLimits::new(lines_max, &slot) };
-        let (mut slot, collector, stop) = request.run(&self.shared.reader, &view, slot, collector).await?;
-        let memory = PageMemory::new(&self.shared.scan_memory, slot.memory.split(collector.limits.weight));
-        Ok((
-            LinePage { lines: collector.lines, cursor: stop.or(end), is_complete: stop.is_none(), memory },
-            view,
-        ))
+        let mut slot = Some(slot);
+        let scan: SizedRead<'_, ScannedLines, Error> = Box::pin(async {
+            let lent = slot.take().expect("a scan runs once");
+            let (lent, collector, stop) = request.run(&self.shared.reader, &view, lent, collector).await?;
+            slot = Some(lent);
+            let weight = collector.limits.weight;
+            Ok::<_, Error>((ScannedLines { lines: collector.lines, stop, weight }, weight))
+        });
+        let ScannedLines { lines, stop, weight } = match key {
+            Some(key) => self.shared.followed_pages.follow(key.as_bytes(), scan).await?,
+            None => scan.await?.0,
+        };
+        let memory = slot.expect("a scan returns its slot").memory.split(weight);
+        let memory = PageMemory::new(&self.shared.scan_memory, memory);
+        Ok((LinePage { lines, cursor: stop.or(end), is_complete: stop.is_none(), memory }, view))
     }
 
     /// The times of the oldest and the newest line.

@@ -108,13 +108,14 @@ impl LogQuery {
     #[doc(hidden)]
     pub async fn entries_after(
         &self,
+        query_text: &str,
         store: &LineStore,
         meter: &MemoryMeter,
         cursor: LinePosition,
         lines_max: usize,
     ) -> Result<(EntryStreams, LinePosition), QueryError> {
         let _query = meter.charge(self.memory_bytes)?;
-        let page = store.select_after(&self.selection(0..i64::MAX), cursor, lines_max).await?;
+        let page = store.select_after(&self.selection(0..i64::MAX), query_text, cursor, lines_max).await?;
         self.entries_of(page, meter, cursor).await
     }
 

@@ -13,7 +13,7 @@ use crate::keys::{self, SPACE};
 use crate::maintenance::{self, MaintenanceQueue};
 use crate::producer::{self, PRODUCER_TTL, TransactionId, TransactionRegistration};
 use crate::reader::{self, FetchedBatches, Isolation};
-use crate::record_reader::{self, RecordPage};
+use crate::record_reader::{self, RecordPage, SCAN_BYTES, SharedRecords};
 use crate::state::PartitionBounds;
 use crate::store::LogStore;
 use crate::topic::{Partition, Topic, check_not_internal};
@@ -24,7 +24,7 @@ use proto::NodeId;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use record_batch::RecordBatch;
-use service_host::{Caller, Host, RequestMemory, Task};
+use service_host::{Caller, Host, RequestMemory, SharedReads, Task};
 use std::convert::Infallible;
 use std::fmt;
 use std::ops::Range;
@@ -42,6 +42,8 @@ pub struct Log {
     watchers: Arc<AppendWatchers>,
     maintenance: Arc<MaintenanceQueue>,
     groups: Arc<GroupIndex>,
+    fetches: Arc<SharedReads<FetchedBatches>>,
+    pages: Arc<SharedReads<SharedRecords>>,
     scope: DedupScope,
 }
 
@@ -80,6 +82,8 @@ impl Log {
             Arc::new(PartitionAppenders::new(store.clone(), watchers.clone(), maintenance.clone()));
         Self {
             groups: Arc::new(GroupIndex::new(store.clone())),
+            fetches: Arc::new(SharedReads::for_followers(&store.memory)),
+            pages: Arc::new(SharedReads::for_followers(&store.memory)),
             store,
             appenders,
             watchers,
@@ -393,7 +397,14 @@ impl Log {
         bytes_max: usize,
         isolation: Isolation,
     ) -> Result<FetchedBatches, Error> {
-        reader::fetch(&self.store, partition, bounds, offset, bytes_max, isolation).await
+        let key = reader::sharing_key(partition, bounds, offset, [bytes_max, isolation as usize]);
+        let read = async {
+            let fetched = reader::fetch(&self.store, partition, bounds, offset, bytes_max, isolation).await?;
+            // A batch may keep a page of entries alive.
+            let bytes = fetched.batches.len() + SCAN_BYTES;
+            Ok::<_, Error>((fetched, bytes))
+        };
+        self.fetches.follow(&key, Box::pin(read)).await
     }
 
     /// Reads committed records from `offset`. A page may be short or empty before the end, but it always advances. Only its first
@@ -408,7 +419,8 @@ impl Log {
         records_max: usize,
         bytes_max: usize,
     ) -> Result<RecordPage, Error> {
-        record_reader::read_records(&self.store, partition, offset, records_max, bytes_max, true).await
+        record_reader::read_records(&self.store, &self.pages, partition, offset, records_max, bytes_max, true)
+            .await
     }
 
     /// As [`read`](Self::read) for a caller that holds other pages, and so must not wait for memory.
@@ -423,7 +435,16 @@ impl Log {
         records_max: usize,
         bytes_max: usize,
     ) -> Result<RecordPage, Error> {
-        record_reader::read_records(&self.store, partition, offset, records_max, bytes_max, false).await
+        record_reader::read_records(
+            &self.store,
+            &self.pages,
+            partition,
+            offset,
+            records_max,
+            bytes_max,
+            false,
+        )
+        .await
     }
 
     /// Whether a read from `offset` continues within a large batch that this node has decoded. A reader of several partitions

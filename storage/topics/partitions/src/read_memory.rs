@@ -70,6 +70,10 @@ impl ReadMemory {
         self.reservation.split(bytes)
     }
 
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.used
+    }
+
     /// Whether a step has failed for lack of room.
     pub(crate) fn is_short(&self) -> bool {
         self.wanted.is_some()

@@ -67,6 +67,27 @@ pub(crate) fn out_of_range(offset: u64, bounds: PartitionBounds) -> Error {
     Error::OffsetOutOfRange { offset, start_offset: bounds.start_offset, end_offset: bounds.end_offset }
 }
 
+/// All that the result of a read depends on. Each reader brings its own bounds, so it misses no append that preceded them, and a
+/// recreated topic has another id.
+pub(crate) fn sharing_key(
+    partition: &Partition,
+    bounds: PartitionBounds,
+    offset: u64,
+    options: [usize; 2],
+) -> Vec<u8> {
+    let PartitionBounds {
+        start_offset,
+        end_offset,
+        stable_offset,
+        bytes,
+        aborts_end_offset,
+        clean_offset,
+        abort_removals,
+    } = bounds;
+    let offsets = [offset, start_offset, end_offset, stable_offset, aborts_end_offset, clean_offset];
+    proto::encode(&(partition.id(), offsets, bytes, abort_removals.count, options))
+}
+
 /// Whether `batch` belongs to one of these transactions.
 pub(crate) fn is_aborted(batch: &RecordBatch, aborts: &[AbortedTransactionRecord]) -> bool {
     let Some(producer) = batch.producer().filter(|_| batch.is_transactional()) else { return false };

@@ -3,12 +3,12 @@
 use crate::entry::{Entry, IndexedBatchRange};
 use crate::error::Error;
 use crate::read_memory::ReadMemory;
-use crate::reader::{Isolation, is_aborted, read_page};
+use crate::reader::{Isolation, is_aborted, read_page, sharing_key};
 use crate::state::PartitionBounds;
 use crate::store::LogStore;
 use crate::topic::Partition;
 use record_batch::{DecodedBatch, ExpansionLimit, Record};
-use service_host::Reservation;
+use service_host::{Reservation, SharedReads};
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
@@ -47,6 +47,15 @@ impl RecordPage {
     }
 }
 
+/// What the readers of one page have in common. Clones share the records' bytes.
+#[derive(Clone)]
+pub(crate) struct SharedRecords {
+    records: Vec<(u64, Record)>,
+    next_offset: u64,
+    /// What each reader reserves.
+    memory_bytes: usize,
+}
+
 /// A page as it is filled.
 struct PageBuilder<'a> {
     memory: &'a mut ReadMemory,
@@ -59,6 +68,7 @@ struct PageBuilder<'a> {
 
 pub(crate) async fn read_records(
     store: &LogStore,
+    shared: &SharedReads<SharedRecords>,
     partition: &Partition,
     offset: u64,
     records_max: usize,
@@ -68,8 +78,10 @@ pub(crate) async fn read_records(
     let bounds = store.state(partition).await?.bounds();
     let mut memory = ReadMemory::new(&store.read_account);
     let is_cached = || store.batch_cache.get(partition, bounds, offset).is_some();
+    let key = sharing_key(partition, bounds, offset, [bytes_max, records_max]);
     loop {
-        let mut page = PageBuilder {
+        let was_cached = is_cached();
+        let page = PageBuilder {
             memory: &mut memory,
             offset,
             records_max,
@@ -77,17 +89,24 @@ pub(crate) async fn read_records(
             records: Vec::new(),
             bytes: 0,
         };
-        let (was_cached, filled, records) =
-            (is_cached(), page.fill(store, partition, bounds).await, page.records);
-        let next_offset = match (filled, records.last()) {
-            (Err(_), None) if may_wait && memory.is_short() => {
-                wait_for_memory(store, &mut memory, || !was_cached && is_cached()).await?;
-                continue;
+        let read = shared.follow(&key, Box::pin(page.build(store, partition, bounds))).await;
+        // Each reader counts all of a shared page, because any of them may be the last to hold it.
+        let counted =
+            read.and_then(|page| memory.take(page.memory_bytes - memory.used_bytes()).map(|()| page));
+        match counted {
+            Ok(SharedRecords { records, next_offset, .. }) => {
+                return Ok(RecordPage {
+                    records,
+                    next_offset,
+                    bounds,
+                    memory: Some(Arc::new(memory.finish())),
+                });
             }
-            (Err(_), Some((last, _))) if memory.is_short() => last + 1,
-            (filled, _) => filled?,
-        };
-        return Ok(RecordPage { records, next_offset, bounds, memory: Some(Arc::new(memory.finish())) });
+            Err(_) if may_wait && memory.is_short() => {
+                wait_for_memory(store, &mut memory, || !was_cached && is_cached()).await?
+            }
+            Err(error) => return Err(error),
+        }
     }
 }
 
@@ -108,6 +127,22 @@ pub(crate) async fn wait_for_memory(
 }
 
 impl PageBuilder<'_> {
+    /// Also returns how much memory the page may keep alive. A shortage ends the page early.
+    async fn build(
+        mut self,
+        store: &LogStore,
+        partition: &Partition,
+        bounds: PartitionBounds,
+    ) -> Result<(SharedRecords, usize), Error> {
+        let filled = self.fill(store, partition, bounds).await;
+        let next_offset = match (filled, self.records.last()) {
+            (Err(_), Some((last, _))) if self.memory.is_short() => last + 1,
+            (filled, _) => filled?,
+        };
+        let memory_bytes = self.memory.used_bytes();
+        Ok((SharedRecords { records: self.records, next_offset, memory_bytes }, memory_bytes + SCAN_BYTES))
+    }
+
     /// Returns the offset after the page.
     async fn fill(
         &mut self,

@@ -45,20 +45,23 @@ impl LineStore {
         cursor: LinePosition,
         lines_max: usize,
     ) -> Result<LinePage, Error> {
-        self.follow_matches(|| Ok(LineMatcher::of_selection(selection)), Some(cursor), lines_max).await
+        self.follow_matches(|| Ok(LineMatcher::of_selection(selection)), None, Some(cursor), lines_max).await
     }
 
-    /// As [`follow_selection`](Self::follow_selection), but it waits for no line.
+    /// As [`follow_selection`](Self::follow_selection), but it waits for no line. Followers with the same
+    /// `query_text`, which must determine the selection, share their reads.
     #[doc(hidden)]
     pub async fn select_after(
         &self,
         selection: &LineSelection,
+        query_text: &str,
         cursor: LinePosition,
         lines_max: usize,
     ) -> Result<LinePage, Error> {
         let matcher = LineMatcher::of_selection(selection);
         let request = ScanRequest { matcher, cursor: Some(cursor), direction: Direction::Forward };
-        Ok(self.read_page(request, lines_max).await?.0)
+        let key = format!("selection {query_text}");
+        Ok(self.read_page(request, lines_max, Some(&key)).await?.0)
     }
 
     /// Shows each selected line once to `consumer`, the latest arrivals first, until it has enough. This has no limit of work:

@@ -1,9 +1,9 @@
-//! Makes one read of a tree serve all clients that need it at about the same time.
+//! Makes one read of a tree or a log serve all clients that need it at about the same time.
 //!
 //! The results are a cache, and reads in flight may take as much again. Neither waits for a client, so a response that has begun can
 //! always continue. A caller that keeps a result while it waits for its client must reserve that memory itself.
 
-use crate::feed::RETRY_INTERVAL;
+use access::RequestMemory;
 use client::tree::TreeError;
 use client::{Code, Error};
 use parking_lot::Mutex;
@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OnceCell, Semaphore};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// What an entry takes beside its key and its value.
 const ENTRY_OVERHEAD_BYTES: usize = 384;
@@ -20,12 +20,20 @@ const ENTRY_OVERHEAD_BYTES: usize = 384;
 /// A new read evicts the entries of this age. Most keys name a revision, for which nobody asks again.
 const ENTRY_TTL: Duration = Duration::from_secs(300);
 
+/// How long the followers of a log share a read, and wait for one.
+const FOLLOWER_TTL: Duration = Duration::from_secs(1);
+
+/// The cache of a log's followers on a large node.
+const FOLLOWER_BYTES_MAX: usize = 16 << 20;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
 /// So many reads may be in flight on the smallest node, so that a slow one does not stop the others.
 const READS_MIN: usize = 4;
 
 /// A read, which returns its value and the bytes of that.
 #[doc(hidden)]
-pub type SizedRead<'a, V> = Pin<Box<dyn Future<Output = Result<(V, usize), TreeError>> + Send + 'a>>;
+pub type SizedRead<'a, V, E = TreeError> = Pin<Box<dyn Future<Output = Result<(V, usize), E>> + Send + 'a>>;
 
 type ResultCell<V> = Arc<OnceCell<Result<Arc<V>, TreeError>>>;
 
@@ -43,13 +51,49 @@ struct ReadCache<V> {
     order: VecDeque<(Arc<[u8]>, Instant)>,
     bytes: usize,
     bytes_max: usize,
+    ttl: Duration,
 }
 
 impl<V> SharedReads<V> {
     /// Keeps `bytes_max` of results. A read takes up to `read_bytes` while it runs.
     pub fn new(bytes_max: usize, read_bytes: usize) -> Self {
-        let cache = ReadCache { cells: BTreeMap::new(), order: VecDeque::new(), bytes: 0, bytes_max };
+        let cache =
+            ReadCache { cells: BTreeMap::new(), order: VecDeque::new(), bytes: 0, bytes_max, ttl: ENTRY_TTL };
         Self { cache: Mutex::new(cache), permits: Semaphore::new(READS_MIN.max(bytes_max / read_bytes)) }
+    }
+
+    /// For [`follow`](Self::follow).
+    pub fn for_followers(memory: &RequestMemory) -> Self {
+        let mut shared = Self::new(memory.cache_bytes(FOLLOWER_BYTES_MAX), FOLLOWER_BYTES_MAX);
+        shared.cache.get_mut().ttl = FOLLOWER_TTL;
+        shared
+    }
+
+    /// As [`get`](Self::get), for a `key` that determines the result, and a `read` that counts its own memory. Callers do not depend
+    /// on each other: if the first fails, leaves or stalls, the others read. Only a result that was shared is kept.
+    ///
+    /// # Errors
+    /// That of the caller's own `read`.
+    pub async fn follow<E>(&self, key: &[u8], mut read: SizedRead<'_, V, E>) -> Result<V, E>
+    where
+        V: Clone,
+    {
+        let (cell, mut read_bytes) = (self.cache.lock().cell(key), None);
+        let reading = async {
+            let (value, bytes) = read.as_mut().await?;
+            read_bytes = Some(bytes);
+            Ok::<_, E>(Ok(Arc::new(value)))
+        };
+        let shared = timeout(FOLLOWER_TTL, cell.get_or_try_init(|| reading)).await.ok().transpose()?.cloned();
+        let Some(Ok(value)) = shared else { return Ok(read.await?.0) };
+        if let Some(bytes) = read_bytes {
+            // The cache and this caller have a reference each.
+            let is_shared = Arc::strong_count(&cell) > 2;
+            let entry = if is_shared { (cell.clone(), bytes) } else { (Arc::default(), 0) };
+            self.cache.lock().update(key, &cell, entry);
+        }
+        drop(cell);
+        Ok(Arc::unwrap_or_clone(value))
     }
 
     /// The result of another caller's read of `key` if that `is_usable`, or else that of `read`. Reads wait in FIFO order, and are
@@ -94,14 +138,14 @@ impl<V> SharedReads<V> {
 
 impl<V> ReadCache<V> {
     fn cell(&mut self, key: &[u8]) -> ResultCell<V> {
+        self.evict();
         if let Some((cell, _)) = self.cells.get(key) {
             return cell.clone();
         }
         let (key, cell) = (Arc::<[u8]>::from(key), ResultCell::<V>::default());
         self.bytes += ENTRY_OVERHEAD_BYTES + key.len();
         self.cells.insert(key.clone(), (cell.clone(), 0));
-        self.order.push_back((key, Instant::now() + ENTRY_TTL));
-        self.evict();
+        self.order.push_back((key, Instant::now() + self.ttl));
         cell
     }
 
@@ -156,6 +200,39 @@ mod tests {
 
         async fn get(&self, key: u8, least: usize) -> Result<usize, TreeError> {
             self.shared.get(&[key], &|number| *number >= least, &|| Box::pin(self.read())).await.map(|it| *it)
+        }
+    }
+
+    fn followers(errors: Vec<TreeError>) -> Fixture {
+        Fixture { shared: SharedReads::for_followers(&RequestMemory::default()), ..Fixture::new(errors) }
+    }
+
+    async fn follow(fixture: &Fixture) -> Result<usize, TreeError> {
+        fixture.shared.follow(b"key", Box::pin(fixture.read())).await
+    }
+
+    /// A crowd's result also serves those who come just after it. A single follower's is not kept.
+    #[tokio::test(start_paused = true)]
+    async fn followers_share_a_read() {
+        let fixture = followers(Vec::new());
+        assert_eq!(follow(&fixture).await, Ok(1));
+        assert_eq!(join_all((0..1_000).map(|_| follow(&fixture))).await, vec![Ok(2); 1_000]);
+        assert_eq!(follow(&fixture).await, Ok(2));
+        sleep(FOLLOWER_TTL).await;
+        assert_eq!(follow(&fixture).await, Ok(3));
+    }
+
+    /// A follower is served although the first reader fails, leaves or stalls.
+    #[tokio::test(start_paused = true)]
+    async fn followers_outlast_the_first_reader() {
+        let fixture = followers(vec![TreeRefusal::Compacted.into()]);
+        assert!(matches!(join_all([follow(&fixture), follow(&fixture)]).await[..], [Err(_), Ok(2)]));
+        for stalls in [false, true] {
+            let fixture = followers(Vec::new());
+            let (mut first, mut second) = (Box::pin(follow(&fixture)), Box::pin(follow(&fixture)));
+            assert!(first.as_mut().now_or_never().is_none() && second.as_mut().now_or_never().is_none());
+            let _first = stalls.then_some(first);
+            assert_eq!(second.await, Ok(2));
         }
     }
 
