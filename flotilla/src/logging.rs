@@ -8,7 +8,7 @@ mod stderr;
 mod tail;
 
 pub(crate) use filter::normalize_filter;
-pub(crate) use stderr::{flush_stderr_queue, print_failure, start_stderr_queue};
+pub(crate) use stderr::{flush_stderr_queue, lost_stderr_lines, print_failure, start_stderr_queue};
 
 use fields::EscapingFieldFormatter;
 use service_cli::Failure;

@@ -9,7 +9,7 @@ use std::panic::PanicHookInfo;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How long a process that ends waits for its last lines.
+/// How long a process that ends waits for its last lines. The final quarter is for the very last.
 const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A panic may abort the process, but more often its thread goes on to serve.
@@ -58,8 +58,15 @@ pub(crate) fn print_failure(failure: &Failure) {
 /// Waits a bounded time until the queued lines are written.
 pub(crate) fn flush_stderr_queue() {
     if let Some(queue) = QUEUE.get() {
-        queue.flush(EXIT_FLUSH_TIMEOUT);
+        queue.flush(EXIT_FLUSH_TIMEOUT * 3 / 4);
+        queue.skip_to_last_line();
+        queue.flush(EXIT_FLUSH_TIMEOUT / 4);
     }
+}
+
+/// How many of this process's lines stderr has not taken.
+pub(crate) fn lost_stderr_lines() -> u64 {
+    QUEUE.get().map_or(0, |queue| queue.lost_lines_total())
 }
 
 /// Not an event, because that would queue behind the lines after the gap, or be dropped itself.

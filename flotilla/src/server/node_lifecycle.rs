@@ -1,6 +1,7 @@
 //! A node's lifecycle under `server` and `dev`: startup errors and shutdown order. The callers decide which signals stop it.
 
 use crate::descriptors::FdLimitedNetwork;
+use crate::logging::lost_stderr_lines;
 use crate::server::backup_runner::{BackupLauncher, BackupRunner};
 use crate::server::peer_check::PeerProber;
 use crate::server::readiness::{ReadinessProbeState, StartupWaitTimers};
@@ -178,6 +179,8 @@ pub(crate) async fn start_node(
     let metrics: ExtraMetricsHook = Box::new(move |into| {
         tls_network::write_certificate_metrics(&measured_tls, into);
         measured_chunks.write_metrics(into);
+        let help = "Lines of the node's log that were dropped, because stderr did not take them.";
+        into.single("flotilla_stderr_dropped_lines_total", MetricKind::Counter, help, lost_stderr_lines());
         let help = "By how much the node's clock is at least ahead of most nodes', in seconds; negative if it is behind.";
         into.single(
             "flotilla_clock_skew_seconds",
