@@ -4,15 +4,21 @@ use crate::chunk_storage::{chunk_storage_problems, fetch_chunk_storage, fetch_re
 use crate::fetcher::TimedFetcher;
 use crate::finding::DoctorFinding;
 use crate::lost_group::GivenUpGroups;
-use crate::node_probe::probe_node;
+use crate::node_probe::{NodeDiagnosticData, probe_node};
 use crate::quorum_reader::QuorumReader;
 use crate::shards::ShardList;
 use crate::survey::ClusterStatusReports;
-use crate::{cluster, foreign_nodes, identity, lost_controller, lost_group, lost_majority, shards, zones};
+use crate::{
+    cluster, foreign_nodes, identity, links, lost_controller, lost_group, lost_majority, shards, zones,
+};
 use cluster_health::{ClusterHealth, NodeHttpFetcher};
 use service_host::KindFinding;
-use std::collections::BTreeSet;
-use tokio::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Nodes probe their links once a second, so after this time they report a probe that they had not yet sent.
+const LINK_RECHECK_DELAY: Duration = Duration::from_millis(2_500);
 
 /// The result of [`examine_cluster`].
 #[derive(Clone, Debug)]
@@ -35,9 +41,7 @@ pub async fn examine_cluster(
     addresses: &BTreeSet<String>,
     lag_entries_min: u64,
 ) -> ClusterDiagnosis {
-    let origin = Instant::now();
-    let answers =
-        survey.query_each_node(|at| async move { Some(probe_node(reader, at, origin).await) }).await;
+    let answers = probe_nodes(reader, survey).await;
     let quorum = QuorumReader::new(reader, survey, answers.iter().map(|(node, it)| (*node, &it.metrics)));
     let first = &quorum.addresses[0];
     let (identities, map, given_up, shard_list, storage, data) = tokio::join!(
@@ -81,6 +85,25 @@ pub async fn examine_cluster(
     ClusterDiagnosis { findings, unchecked }
 }
 
+/// Reads the nodes' metrics again if a link seems broken or slow, as those to a node do that has just resumed or started.
+async fn probe_nodes(
+    reader: &TimedFetcher,
+    survey: &ClusterStatusReports,
+) -> BTreeMap<u64, NodeDiagnosticData> {
+    let origin = Instant::now();
+    let mut answers =
+        survey.query_each_node(|at| async move { Some(probe_node(reader, at, origin).await) }).await;
+    let links_work =
+        links::check_links(answers.iter().map(|(node, it)| (*node, &it.metrics)), None).is_empty();
+    if !links_work {
+        sleep(LINK_RECHECK_DELAY).await;
+        for (node, metrics) in survey.query_each_node(|at| reader.fetch_metrics(at)).await {
+            answers.entry(node).and_modify(|it| (it.has_metrics, it.metrics) = (true, metrics));
+        }
+    }
+    answers
+}
+
 fn without_small_lags(mut health: ClusterHealth, lag_entries_min: u64) -> ClusterHealth {
     for replica in health.groups.iter_mut().flat_map(|group| &mut group.replicas) {
         replica.lag_entries = replica.lag_entries.filter(|lag| *lag >= lag_entries_min);
@@ -100,7 +123,31 @@ mod tests {
     use super::*;
     use crate::survey::NodeStatusReport;
     use cluster_health::status::{ClusterRoutingView, NodeStatus};
-    use std::time::Duration;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    /// A link is blamed only if it stays broken: the probes that a paused node has missed say nothing about the network.
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_is_no_broken_link() {
+        for (broken_pages, is_blamed) in [(1, false), (2, true)] {
+            let pages = AtomicUsize::new(0);
+            let reader = TimedFetcher::new(Duration::from_secs(2), move |address, path| {
+                std::future::ready(if address == "a" && path == "/metrics" {
+                    let seconds =
+                        if pages.fetch_add(1, Ordering::Relaxed) < broken_pages { "+Inf" } else { "0.001" };
+                    Ok(format!("flotilla_peer_round_trip_seconds{{peer=\"n2\"}} {seconds}\n").into_bytes())
+                } else {
+                    Err("not served".to_owned())
+                })
+            });
+            let reports = [(1, "a"), (2, "b")].map(|(id, address)| {
+                NodeStatusReport::new(None, address, Ok(NodeStatus { id, ..NodeStatus::default() }))
+            });
+            let survey =
+                ClusterStatusReports { cluster: ClusterRoutingView::default(), reports: reports.into() };
+            let findings = examine_cluster(&reader, &survey, &BTreeSet::new(), 1).await.findings;
+            assert_eq!(findings.iter().any(|it| it.check == "links"), is_blamed, "{findings:?}");
+        }
+    }
 
     /// If a member's address has a node of another cluster, nothing else is blamed.
     #[tokio::test]
