@@ -78,6 +78,7 @@ mod methods;
 mod metrics;
 mod offset_keys;
 mod page_request;
+mod paged_listing;
 mod pause;
 mod playground;
 mod port_refusals;
@@ -153,6 +154,8 @@ pub use maud::Markup;
 pub use metrics::{BatchCounts, OperationMetrics, OperationName};
 pub use offset_keys::{LoweredOffset, OffsetKeys, PartitionEnds, PartitionHeads};
 pub use page_request::ConsolePageRequest;
+#[doc(hidden)]
+pub use paged_listing::{JsonListing, PageStream, scan_pages, summarize_pages};
 pub use pause::{PausedError, WallClock};
 pub use playground::{Action, NodeState, Playground, PlaygroundNode};
 #[doc(hidden)]

@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// A watched cache of the values that `read` decodes; records that it rejects are left out.
 pub struct Mirror<T> {
     read: fn(&Record) -> Option<T>,
-    items: RwLock<BTreeMap<Vec<u8>, MirrorEntry<T>>>,
+    items: RwLock<BTreeMap<Vec<u8>, SizedEntry<T>>>,
     /// Written while `items` is locked or later: a reader of the journal finds the change in `items`.
     journal: Mutex<ChangedKeyJournal>,
     /// The change count; 0 until the keys are loaded.
@@ -34,6 +34,12 @@ pub struct MirrorEntry<T> {
     pub value: T,
     /// The shard's revision at its last change.
     pub revision: Revision,
+}
+
+struct SizedEntry<T> {
+    entry: MirrorEntry<T>,
+    /// Of the key and the encoded value.
+    stored_bytes: usize,
 }
 
 impl<T> Mirror<T> {
@@ -84,11 +90,14 @@ impl<T> Mirror<T> {
         }
     }
 
+    fn decode_entry(&self, record: &Record) -> Option<SizedEntry<T>> {
+        let entry = MirrorEntry { value: (self.read)(record)?, revision: record.revision };
+        Some(SizedEntry { entry, stored_bytes: record.key.len() + record.value.len() })
+    }
+
     fn replace_all_records(&self, records: Vec<Record>) {
-        let items = records.into_iter().filter_map(|record| {
-            let value = (self.read)(&record)?;
-            Some((record.key.to_vec(), MirrorEntry { value, revision: record.revision }))
-        });
+        let items =
+            records.into_iter().filter_map(|record| Some((record.key.to_vec(), self.decode_entry(&record)?)));
         *self.items.write() = items.collect();
         self.journal.lock().mark_all_keys_changed();
         self.changes.send_modify(|changes| *changes += 1);
@@ -102,15 +111,15 @@ impl<T> Mirror<T> {
         let mut items = self.items.write();
         for Change { kind, key, revision, version, value, .. } in batch.changes {
             // The scan may be newer than this event.
-            if items.get(&*key).is_some_and(|known| known.revision >= revision) {
+            if items.get(&*key).is_some_and(|known| known.entry.revision >= revision) {
                 continue;
             }
             self.journal.lock().record_changed_key(&key);
             match (kind, version, value) {
                 (ChangeKind::Put, Some(version), Some(value)) => {
                     let record = Record { key, value, version, revision };
-                    match (self.read)(&record) {
-                        Some(value) => items.insert(record.key.to_vec(), MirrorEntry { value, revision }),
+                    match self.decode_entry(&record) {
+                        Some(entry) => items.insert(record.key.to_vec(), entry),
                         None => items.remove(&*record.key),
                     };
                 }
@@ -143,10 +152,32 @@ impl<T> Mirror<T> {
 
     /// Calls `look` for each key under `prefix`, in order, on one consistent state.
     pub fn each(&self, prefix: &str, mut look: impl FnMut(&[u8], &MirrorEntry<T>)) {
-        let items = self.items.read();
-        let prefix = prefix.as_bytes();
-        let from = items.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
-        from.take_while(|(key, _)| key.starts_with(prefix)).for_each(|(key, item)| look(key, item));
+        self.visit_while(prefix.as_bytes(), None, |key, entry, _| {
+            look(key, entry);
+            true
+        });
+    }
+
+    /// As [`each`](Self::each), from behind the key `after` and until `look` returns false. That also gets the record's stored size.
+    #[doc(hidden)]
+    pub fn visit_while(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        mut look: impl FnMut(&[u8], &MirrorEntry<T>, usize) -> bool,
+    ) {
+        let (items, start) = (self.items.read(), after.map_or(Bound::Included(prefix), Bound::Excluded));
+        for (key, item) in items.range::<[u8], _>((start, Bound::Unbounded)) {
+            if !key.starts_with(prefix) || !look(key, &item.entry, item.stored_bytes) {
+                break;
+            }
+        }
+    }
+
+    /// Whether it has `key`.
+    #[doc(hidden)]
+    pub fn contains_key(&self, key: &str) -> bool {
+        self.items.read().contains_key(key.as_bytes())
     }
 
     /// A key's value.
@@ -162,7 +193,7 @@ impl<T> Mirror<T> {
     where
         T: Clone,
     {
-        self.items.read().get(key.as_bytes()).cloned()
+        self.items.read().get(key.as_bytes()).map(|item| item.entry.clone())
     }
 }
 
