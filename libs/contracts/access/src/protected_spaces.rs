@@ -39,7 +39,9 @@ pub fn alert_state_prefixes(space: &str) -> &'static [&'static str] {
 /// The prefixes of the keys in `space` that the telemetry stores write when their data is refused. The stores bound their size and pace.
 pub fn overflow_prefixes(space: &str) -> &'static [&'static str] {
     match space {
-        "flotilla-telemetry" => &["{metrics}/overflow/", "{metrics}/state/overflow", "{logs}/state/overflow"],
+        "flotilla-telemetry" => {
+            &["{metrics}/overflow/", "{metrics}/state/overflow", "{logs}/overflow/", "{logs}/state/overflow"]
+        }
         _ => &[],
     }
 }
