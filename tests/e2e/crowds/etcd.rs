@@ -3,7 +3,7 @@
 use super::driver::{CrowdCluster, TargetNode, open_socket, reconnect_all};
 use super::http_clients::get_all;
 use super::payload::{ITEM_BYTES, ITEMS, PayloadCounter, filler};
-use crate::support::{Api, ClusterExt};
+use crate::support::{Api, ClusterExt, send_unless_reset};
 use bytes::Bytes;
 use client::tree::Tree;
 use h2::client::SendRequest;
@@ -37,7 +37,7 @@ impl GrpcCall {
         let (response, mut requests) =
             sender.send_request(head.body(()).expect("it is valid"), false).expect("it is open");
         let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
-        requests.send_data(frame.into(), path != WATCH).expect("it is open");
+        send_unless_reset(&mut requests, frame.into(), path != WATCH);
         let (head, responses) = response.await.expect("a response").into_parts();
         assert!(!head.headers.contains_key("grpc-status"), "{head:?}");
         Self { _requests: requests, responses, counter: PayloadCounter::WHOLE, last_piece: Bytes::new() }

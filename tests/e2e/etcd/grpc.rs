@@ -1,20 +1,25 @@
 //! What no gRPC library would send.
 
 use super::cluster::EtcdCluster;
-use crate::support::in_time;
+use crate::support::{in_time, send_unless_reset};
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
+use h2::{Reason, SendStream};
 use hyper::Request;
+use std::future::poll_fn;
 use tokio::net::TcpStream;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
-pub async fn start_call(sender: &SendRequest<Bytes>, path: &str, body: Vec<u8>) -> ResponseFuture {
+async fn send_head(sender: &SendRequest<Bytes>, path: &str) -> (ResponseFuture, SendStream<Bytes>) {
     let head = Request::post(format!("http://127.0.0.1{path}")).header("content-type", "application/grpc");
     let mut sender = sender.clone().ready().await.expect("the connection is open");
-    let (response, mut request) =
-        sender.send_request(head.body(()).expect("it is valid"), false).expect("it is open");
-    request.send_data(body.into(), true).expect("it is open");
+    sender.send_request(head.body(()).expect("it is valid"), false).expect("it is open")
+}
+
+pub async fn start_call(sender: &SendRequest<Bytes>, path: &str, body: Vec<u8>) -> ResponseFuture {
+    let (response, mut request) = send_head(sender, path).await;
+    send_unless_reset(&mut request, body.into(), true);
     response
 }
 
@@ -43,6 +48,14 @@ async fn malformed_calls_fail_alone() {
     let (sender, connection) = h2::client::handshake(socket).await.expect("it speaks HTTP/2");
     common::task::spawn(connection);
     let put = frame(b"\x0a\x01k\x12\x01v");
+
+    // The status also arrives if the node resets the stream before the client sends its message.
+    let (response, mut request) = send_head(&sender, "/etcdserverpb.KV/RangeStream").await;
+    let reason = in_time(poll_fn(|context| request.poll_reset(context))).await;
+    assert_eq!(reason.expect("the connection is open"), Reason::NO_ERROR);
+    send_unless_reset(&mut request, put.clone().into(), true);
+    assert_eq!(in_time(response).await.expect("a response").headers()["grpc-status"], "12");
+
     for (path, body, code, text) in [
         ("/etcdserverpb.KV/RangeStream", put.clone(), 12, "unknown method"),
         ("/etcdserverpb.Maintenance/Snapshot", frame(b""), 12, "flotilla backup"),

@@ -203,11 +203,13 @@ impl ImportSource {
             .body(())
             .map_err(unavailable)?;
         let (response, mut body) = sender.clone().ready().await?.send_request(head, false)?;
-        body.send_data(grpc_frame(request)?.into(), true)?;
+        // A server that refuses the call by its headers may have reset the stream already. Its status says why.
+        let sent = body.send_data(grpc_frame(request)?.into(), true);
         let (head, body) = response.await?.into_parts();
         match head.headers.contains_key(STATUS_HEADER) {
             true => Err(parse_status(&head.headers)),
             false => {
+                sent?;
                 Ok(ResponseStream { body, buffer: MessageBuffer::new(Encoding::Protobuf, i32::MAX as usize) })
             }
         }

@@ -1,7 +1,7 @@
 //! Which requests the balancer sends a second time.
 
 use super::peers::{OK, TestBalancer, accept_http2, expect, read_until, refusing, response, routed, write};
-use crate::support::{TcpServer, in_time, listen, until};
+use crate::support::{TcpServer, in_time, listen, send_unless_reset, until};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
@@ -50,7 +50,7 @@ async fn status(
     }
     let (response, mut stream) = front.send_http2(method, host, !body.is_empty()).await;
     if !body.is_empty() {
-        stream.send_data(Bytes::from(body), true).expect("the stream is open");
+        send_unless_reset(&mut stream, Bytes::from(body), true);
     }
     in_time(response).await.expect("a response").status().as_u16()
 }
