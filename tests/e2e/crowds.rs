@@ -3,6 +3,7 @@
 //! Nodes have 512 MiB of memory, and default settings otherwise. The responses together exceed that limit. No client retries, each
 //! checks that it has all the data, and no node may exceed its limit.
 
+mod connector;
 mod driver;
 mod edge;
 mod etcd;

@@ -1,6 +1,7 @@
 //! What the areas share, on top of the harness in `tests/src`. An area uses this module, and never another area.
 
 mod api;
+mod certificates;
 mod chunks;
 mod cli;
 mod cluster;
@@ -24,10 +25,11 @@ mod word_list;
 pub mod zookeeper;
 
 pub use api::{Api, Payload, Reply};
+pub use certificates::{certify, certify_as, configure_tls};
 pub use chunks::{MIB, assert_file, chunks_of, content, put_file};
 pub use cli::{Cli, Words, flotilla};
 pub use cluster::{ClusterExt, NodeExt, ShapeExt, one_node, start_with_service};
-pub use connection::{Connection, exchange};
+pub use connection::{Connection, Socket, exchange};
 pub use dev::DevCluster;
 pub use http2::send_unless_reset;
 pub use load::BackgroundLoad;

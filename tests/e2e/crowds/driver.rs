@@ -1,14 +1,15 @@
 //! Starts the nodes, takes all clients through each step together, and checks the nodes' memory.
 
-use crate::support::{Api, ClusterExt, Connection, ShapeExt};
+use super::connector::Connector;
+use crate::support::{Api, ClusterExt, SecuredCluster, ShapeExt, certify, configure_tls, require_tokens};
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join_all};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::json;
 use std::cell::Cell;
 use std::time::Duration;
+use tempfile::TempDir;
 use tests::{Cluster, Shape};
-use tokio::io::BufReader;
-use tokio::net::TcpStream;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::coop::unconstrained;
 use tokio::time::timeout;
@@ -29,6 +30,8 @@ static CROWD_LOCK: Mutex<()> = Mutex::const_new(());
 #[derive(Clone, Copy)]
 pub enum TargetNode {
     Single,
+    /// A single node, whose clients use TLS and a token.
+    Secure,
     /// Of the only data group, on three nodes.
     Follower,
 }
@@ -40,6 +43,8 @@ pub struct CrowdCluster {
     pub api_address: String,
     /// The target node's port for the service, or else that of its HTTP API.
     pub address: String,
+    pub connector: Connector,
+    _certificates: TempDir,
     _lock: MutexGuard<'static, ()>,
 }
 
@@ -48,17 +53,38 @@ impl CrowdCluster {
     pub async fn start(target: TargetNode, service: Option<&str>) -> Self {
         let lock = reserve_descriptors().await;
         let nodes = match target {
-            TargetNode::Single => 1,
+            TargetNode::Single | TargetNode::Secure => 1,
             TargetNode::Follower => 3,
         };
-        let shape = Shape { nodes, ..Shape::default() }.with(&[&format!("memory_bytes_max={LIMIT_BYTES}")]);
+        let mut shape =
+            Shape { nodes, ..Shape::default() }.with(&[&format!("memory_bytes_max={LIMIT_BYTES}")]);
+        let (is_secure, certificates) =
+            (matches!(target, TargetNode::Secure), TempDir::new().expect("a directory"));
+        if is_secure {
+            certify(certificates.path()).await;
+            // The harness itself connects without TLS.
+            shape.file = Some(configure_tls(certificates.path(), "prefer"));
+        }
         let mut cluster = Cluster::prepare(&shape);
         let ports = service.map(|service| cluster.enable(service));
-        cluster.start_all().await;
-        let id = cluster.leader(1).await % u64::from(nodes) + 1;
+        let (id, api, connector, mut cluster) = if is_secure {
+            let mut secured = SecuredCluster { admin: require_tokens(&mut cluster).await, cluster };
+            secured.start_all().await;
+            let token = secured.create_token(json!({"name": "crowd", "role": "write"})).await;
+            (
+                1,
+                secured.api(1),
+                Connector::secure(&certificates.path().join("authority.pem"), token),
+                secured.cluster,
+            )
+        } else {
+            cluster.start_all().await;
+            let id = cluster.leader(1).await % u64::from(nodes) + 1;
+            (id, cluster.api(id), Connector::default(), cluster)
+        };
         let api_address = cluster.node(id).http().to_owned();
         let address = ports.map_or_else(|| api_address.clone(), |ports| ports.address(id as u16 - 1));
-        Self { api: cluster.api(id), cluster, api_address, address, _lock: lock }
+        Self { cluster, api, api_address, address, connector, _certificates: certificates, _lock: lock }
     }
 
     /// Runs `read` on all connections at once. Panics if a node has ever exceeded its limit.
@@ -83,18 +109,6 @@ pub async fn connect_all<C>(open: impl AsyncFn(usize) -> C) -> Vec<C> {
 pub async fn reconnect_all<C>(open: impl AsyncFn(usize) -> C) -> Vec<C> {
     drop(connect_all(&open).await);
     connect_all(&open).await
-}
-
-/// Makes one attempt.
-pub async fn open_socket(address: &str) -> TcpStream {
-    let socket = TcpStream::connect(address).await.expect("the node accepts the connection");
-    socket.set_nodelay(true).expect("an open socket");
-    socket
-}
-
-/// [`open_socket`] for a protocol of long lines.
-pub async fn open_lines(address: &str) -> Connection {
-    Connection(BufReader::with_capacity(64 << 10, open_socket(address).await))
 }
 
 async fn run_step<T>(step: &str, clients: Vec<LocalBoxFuture<'_, T>>) -> Vec<T> {

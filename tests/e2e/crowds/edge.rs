@@ -1,6 +1,7 @@
 //! Consul's keys, the registry and DNS.
 
-use super::driver::{CrowdCluster, TargetNode, open_socket, reconnect_all};
+use super::connector::open_socket;
+use super::driver::{CrowdCluster, TargetNode, reconnect_all};
 use super::http_clients::{HttpConnection, PendingResponse, get_all, read_to_end};
 use super::payload::{ITEM_BYTES, ITEMS, PAYLOAD_BYTES, PayloadCounter, filler};
 use crate::support::{Api, until};
@@ -35,7 +36,9 @@ async fn all_block_on_consul_keys() {
     put_consul_keys(&nodes, 1..ITEMS).await;
     let listing = Api::new(&nodes.address).call("GET /v1/kv/big/?recurse", "").await;
     let path = format!("/v1/kv/big/?recurse&wait=10m&index={}", listing.header("x-consul-index"));
-    let queries = reconnect_all(async |_| HttpConnection::open(&nodes.address).await.get(&path)).await;
+    let queries =
+        reconnect_all(async |_| HttpConnection::open(&nodes.connector, &nodes.address).await.get(&path))
+            .await;
     let read = async |query: PendingResponse| read_to_end(query.body().await, CONSUL_COUNTER).await;
     tokio::join!(nodes.serve(&path, queries, read), put_consul_keys(&nodes, 0..1));
 }

@@ -1,15 +1,17 @@
 //! Lists and watches over etcd's gRPC, and lists of its tree over HTTP.
 
-use super::driver::{CrowdCluster, TargetNode, open_socket, reconnect_all};
+use super::driver::{CrowdCluster, TargetNode, reconnect_all};
 use super::http_clients::get_all;
 use super::payload::{ITEM_BYTES, ITEMS, PayloadCounter, filler};
-use crate::support::{Api, ClusterExt, send_unless_reset};
+use crate::support::{Api, send_unless_reset};
 use bytes::Bytes;
+use client::Client;
 use client::tree::Tree;
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
 use hyper::Request;
 use serde_json::json;
+use tests::TEST_TIMEOUT;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -30,9 +32,10 @@ struct GrpcCall {
 }
 
 impl GrpcCall {
-    async fn start(sender: SendRequest<Bytes>, path: &str, message: &[u8]) -> Self {
+    async fn start(nodes: &CrowdCluster, sender: SendRequest<Bytes>, path: &str, message: &[u8]) -> Self {
         let head =
             Request::post(format!("http://127.0.0.1{path}")).header("content-type", "application/grpc");
+        let head = nodes.connector.token.iter().fold(head, |head, token| head.header("token", token));
         let mut sender = sender.ready().await.expect("the connection is open");
         let (response, mut requests) =
             sender.send_request(head.body(()).expect("it is valid"), false).expect("it is open");
@@ -67,21 +70,27 @@ impl GrpcCall {
     }
 }
 
-async fn connect(address: &str) -> SendRequest<Bytes> {
+async fn connect(nodes: &CrowdCluster) -> SendRequest<Bytes> {
     let mut builder = h2::client::Builder::new();
     builder
         .initial_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .max_frame_size(WINDOW_BYTES);
-    let (sender, connection) = builder.handshake(open_socket(address).await).await.expect("it speaks HTTP/2");
+    let (sender, connection) =
+        builder.handshake(nodes.connector.open(&nodes.address).await).await.expect("it speaks HTTP/2");
     common::task::spawn(connection);
     sender
 }
 
 async fn open_tree(nodes: &CrowdCluster) -> Tree {
+    let mut gateway = Api::new(&nodes.address);
+    let mut builder = Client::builder().seeds(nodes.cluster.seeds()).deadline(TEST_TIMEOUT);
+    if let Some(token) = nodes.connector.token.as_deref() {
+        (gateway, builder) = (gateway.with_token(token), builder.token(token));
+    }
     // The endpoint's first request creates the space of trees. The key is `a`.
-    Api::new(&nodes.address).retry("POST /v3/kv/put", json!({"key": "YQ=="})).await;
-    nodes.cluster.patient_client().await.tree("etcd").expect("a valid name")
+    gateway.retry("POST /v3/kv/put", json!({"key": "YQ=="})).await;
+    builder.connect().await.expect("the cluster answers").tree("etcd").expect("a valid name")
 }
 
 async fn put_keys(tree: &Tree) {
@@ -94,8 +103,8 @@ async fn put_keys(tree: &Tree) {
 async fn list_at(target: TargetNode) {
     let nodes = CrowdCluster::start(target, Some("etcd")).await;
     put_keys(&open_tree(&nodes).await).await;
-    let senders = reconnect_all(async |_| connect(&nodes.address).await).await;
-    let list = async |sender| GrpcCall::start(sender, RANGE, LIST_PREFIX).await.read_to_end().await;
+    let senders = reconnect_all(async |_| connect(&nodes).await).await;
+    let list = async |sender| GrpcCall::start(&nodes, sender, RANGE, LIST_PREFIX).await.read_to_end().await;
     nodes.serve("list", senders, list).await;
 }
 
@@ -105,29 +114,46 @@ async fn all_list_a_range() {
     list_at(TargetNode::Single).await;
 }
 
+/// The same with TLS and tokens.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_list_a_range_with_tls() {
+    list_at(TargetNode::Secure).await;
+}
+
 /// Every client of a follower gets all keys of a range.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_list_a_range_at_a_follower() {
     list_at(TargetNode::Follower).await;
 }
 
-/// Every watcher gets all events as they happen, and again when it resumes before them.
-#[tokio::test(flavor = "multi_thread")]
-async fn all_watch_a_range_at_a_follower() {
-    let nodes = CrowdCluster::start(TargetNode::Follower, Some("etcd")).await;
+async fn watch_at(target: TargetNode) {
+    let nodes = CrowdCluster::start(target, Some("etcd")).await;
     let tree = open_tree(&nodes).await;
     let watches = reconnect_all(async |_| {
-        let mut watch = GrpcCall::start(connect(&nodes.address).await, WATCH, WATCH_FROM_NOW).await;
+        let mut watch = GrpcCall::start(&nodes, connect(&nodes).await, WATCH, WATCH_FROM_NOW).await;
         assert!(watch.read_piece().await, "the node confirms the watch");
         watch
     })
     .await;
     tokio::join!(nodes.serve("live watch", watches, GrpcCall::read_events), put_keys(&tree));
 
-    let senders = reconnect_all(async |_| connect(&nodes.address).await).await;
-    let resume =
-        async |sender| GrpcCall::start(sender, WATCH, WATCH_FROM_REVISION_2).await.read_events().await;
+    let senders = reconnect_all(async |_| connect(&nodes).await).await;
+    let resume = async |sender| {
+        GrpcCall::start(&nodes, sender, WATCH, WATCH_FROM_REVISION_2).await.read_events().await
+    };
     nodes.serve("resumed watch", senders, resume).await;
+}
+
+/// Every watcher gets all events as they happen, and again when it resumes before them.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_watch_a_range_at_a_follower() {
+    watch_at(TargetNode::Follower).await;
+}
+
+/// The same with TLS and tokens.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_watch_a_range_with_tls() {
+    watch_at(TargetNode::Secure).await;
 }
 
 /// Every client of the HTTP API gets all keys of a tree's prefix.

@@ -1,6 +1,7 @@
 //! More clients than a small node has memory for, once keys have filled it.
 
-use super::driver::{open_socket, reserve_descriptors};
+use super::connector::{Connector, open_socket};
+use super::driver::reserve_descriptors;
 use super::http_clients::HttpConnection;
 use crate::operations::low_memory::fill_with_keys;
 use crate::support::{ClusterExt, RunExt, ShapeExt, in_time, one_node, start_redis, until};
@@ -29,8 +30,13 @@ async fn a_full_node_refuses_clients_within_its_limit() {
 
     let (mut watches, mut sockets) = (Vec::new(), Vec::new());
     loop {
-        let watch =
-            in_time(HttpConnection::open(&address).await.get("/v1/watch?prefix=watched/").response()).await;
+        let watch = in_time(
+            HttpConnection::open(&Connector::default(), &address)
+                .await
+                .get("/v1/watch?prefix=watched/")
+                .response(),
+        )
+        .await;
         let socket = open_redis(&ports.address(0)).await;
         match watch.status().as_u16() {
             200 => watches.push(watch.into_body()),

@@ -1,6 +1,7 @@
 //! Crowds of HTTP clients, each with a connection of its own.
 
-use super::driver::{CrowdCluster, open_socket, reconnect_all};
+use super::connector::Connector;
+use super::driver::{CrowdCluster, reconnect_all};
 use super::payload::PayloadCounter;
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -13,7 +14,8 @@ use hyper_util::rt::TokioIo;
 
 /// All clients reconnect, and read the response to its end.
 pub async fn get_all(nodes: &CrowdCluster, path: &str, counter: PayloadCounter) {
-    let connections = reconnect_all(async |_| HttpConnection::open(&nodes.address).await).await;
+    let connections =
+        reconnect_all(async |_| HttpConnection::open(&nodes.connector, &nodes.address).await).await;
     let read =
         async |connection: HttpConnection| read_to_end(connection.get(path).body().await, counter).await;
     nodes.serve(path, connections, read).await;
@@ -21,7 +23,8 @@ pub async fn get_all(nodes: &CrowdCluster, path: &str, counter: PayloadCounter) 
 
 /// All clients reconnect to the HTTP API, and read a stream that begins with the events that they have missed.
 pub async fn resume_all(nodes: &CrowdCluster, path: &str) {
-    let connections = reconnect_all(async |_| HttpConnection::open(&nodes.api_address).await).await;
+    let connections =
+        reconnect_all(async |_| HttpConnection::open(&nodes.connector, &nodes.api_address).await).await;
     let read = async |connection: HttpConnection| read_events(connection.get(path).body().await).await;
     nodes.serve(path, connections, read).await;
 }
@@ -29,6 +32,7 @@ pub async fn resume_all(nodes: &CrowdCluster, path: &str) {
 pub struct HttpConnection {
     sender: SendRequest<Empty<Bytes>>,
     address: String,
+    token: Option<String>,
 }
 
 /// Dropping it closes the connection.
@@ -38,18 +42,22 @@ pub struct PendingResponse {
 }
 
 impl HttpConnection {
-    pub async fn open(address: &str) -> Self {
-        let socket = TokioIo::new(open_socket(address).await);
+    pub async fn open(connector: &Connector, address: &str) -> Self {
+        let socket = TokioIo::new(connector.open(address).await);
         let (sender, connection) =
             Builder::new().max_buf_size(128 << 10).handshake(socket).await.expect("an open socket");
         // The response reports its errors.
         common::task::spawn(connection);
-        Self { sender, address: address.to_owned() }
+        Self { sender, address: address.to_owned(), token: connector.token.clone() }
     }
 
     /// Sends the request in the background.
     pub fn get(mut self, path: &str) -> PendingResponse {
         let request = Request::get(path).header("host", &self.address).header("accept", "*/*");
+        let request = self
+            .token
+            .iter()
+            .fold(request, |request, token| request.header("authorization", format!("Bearer {token}")));
         let response = self.sender.send_request(request.body(Empty::new()).expect("a valid request")).boxed();
         PendingResponse { response, _connection: self }
     }

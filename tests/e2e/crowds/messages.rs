@@ -1,6 +1,7 @@
 //! Kafka, topics, pub/sub and the chat.
 
-use super::driver::{CrowdCluster, TargetNode, open_lines, open_socket, reconnect_all};
+use super::connector::{CrowdSocket, open_socket, wait_for_reply};
+use super::driver::{CrowdCluster, TargetNode, reconnect_all};
 use super::http_clients::resume_all;
 use super::payload::{
     ITEM_BYTES, ITEMS, PAYLOAD_BYTES, PayloadCounter, SMALL_ITEM_BYTES, SMALL_ITEMS, filler,
@@ -56,14 +57,15 @@ async fn all_resume_a_persistent_subscription() {
 async fn all_subscribe_to_a_live_topic() {
     let nodes = CrowdCluster::start(TargetNode::Single, Some("pubsub")).await;
     let subscribers = reconnect_all(async |_| {
-        let mut subscriber = open_lines(&nodes.address).await;
+        let mut subscriber = nodes.connector.open_lines(&nodes.address).await;
         assert_eq!(subscriber.ask("SUB big").await, "OK");
         subscriber
     })
     .await;
     let expected = format!("MSG big {}", filler(ITEM_BYTES));
-    let read = async |mut subscriber: Connection| {
+    let read = async |mut subscriber: Connection<CrowdSocket>| {
         for _ in 0..ITEMS {
+            wait_for_reply(&mut subscriber).await;
             let line = subscriber.line().await;
             assert!(line == expected, "{line:.200}");
         }

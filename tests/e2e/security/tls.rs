@@ -1,37 +1,14 @@
 //! TLS: enabling it on a running cluster, and connecting to such a cluster.
 
 use crate::support::{
-    BackgroundLoad, Cli, ClusterExt, Connection, NodeExt, RunExt, TcpServer, one_node, until,
+    BackgroundLoad, Cli, ClusterExt, Connection, NodeExt, RunExt, TcpServer, certify, certify_as,
+    configure_tls, one_node, until,
 };
 use client::{Client, Config, Credentials, Error};
 use serde_json::json;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use tests::{Cluster, Node, Ports, Run, Shape, eventually, http, rounds, run};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-/// Makes an authority and a certificate for nodes of this machine, or new certificates where the authority is there.
-async fn certify(folder: &Path) {
-    certify_as(folder, "127.0.0.1,localhost").await;
-}
-
-/// The same for nodes by those names.
-async fn certify_as(folder: &Path, names: &str) {
-    run(["cert", &folder.display().to_string(), &format!("node={names}")]).await.expect(0, &[]);
-}
-
-/// Writes a configuration file with the TLS mode `mode`.
-fn configure(folder: &Path, mode: &str) -> PathBuf {
-    let file = folder.join("tls.toml");
-    let path = |name: &str| folder.join(name).display().to_string();
-    let text = format!(
-        "[tls]\nmode = \"{mode}\"\ncertificate = \"{}\"\nkey = \"{}\"\nauthority = \"{}\"\n",
-        path("node.pem"),
-        path("node-key.pem"),
-        path("authority.pem")
-    );
-    std::fs::write(&file, text).expect("the test's directory can be written");
-    file
-}
 
 /// Writes continuously until stopped.
 fn write(client: Client, name: &'static str) -> BackgroundLoad {
@@ -47,7 +24,7 @@ async fn connect(cluster: &Cluster, credentials: Credentials) -> Result<Client, 
 
 /// Has all nodes read the file again, one after the other, and waits until `writer` has written through it all.
 async fn change(cluster: &Cluster, folder: &Path, mode: &str, writer: &BackgroundLoad) {
-    configure(folder, mode);
+    configure_tls(folder, mode);
     for node in cluster.nodes() {
         node.signal("HUP");
         let expected_log = format!("tls has changed, for new connections mode={mode}").to_lowercase();
@@ -62,7 +39,7 @@ async fn change(cluster: &Cluster, folder: &Path, mode: &str, writer: &Backgroun
 async fn a_cluster_changes_over_while_it_works() {
     let folder = tempfile::tempdir().expect("a directory");
     certify(folder.path()).await;
-    let file = Some(configure(folder.path(), "off"));
+    let file = Some(configure_tls(folder.path(), "off"));
     let mut cluster = Cluster::start(Shape { file, groups: 2, ..Shape::default() }).await;
     let plain = connect(&cluster, Credentials::default()).await.expect("a plain cluster");
     let plainly = write(plain, "plain");
@@ -132,7 +109,7 @@ async fn program(greeting: &'static [u8]) -> TcpServer {
 async fn programs_behind_the_balancer_do_not_notice() {
     let folder = tempfile::tempdir().expect("a directory");
     certify(folder.path()).await;
-    let file = Some(configure(folder.path(), "accept"));
+    let file = Some(configure_tls(folder.path(), "accept"));
     let (ports, mut cluster) = (Ports::take(2), Cluster::prepare(&Shape { file, ..one_node() }));
     cluster.node(1).enable_at("balancer", &format!("http={},tcp1={}", ports.address(0), ports.address(1)));
     cluster.start_all().await;
@@ -176,7 +153,7 @@ async fn services_find_their_own_node() {
         format!("services.balancer.listen={}", ports.address(2)),
         "log=info,flotilla_client=debug".to_owned(),
     ];
-    let mut args = vec!["--config".to_owned(), configure(folder.path(), "prefer").display().to_string()];
+    let mut args = vec!["--config".to_owned(), configure_tls(folder.path(), "prefer").display().to_string()];
     args.extend(settings.into_iter().flat_map(|setting| ["--set".to_owned(), setting]));
     let mut node = Node::new(1, args, ports.address(1), folder.path().join("log"));
     node.start_and_wait().await;
@@ -194,7 +171,7 @@ async fn plain_http_is_told_to_use_https() {
     let folder = tempfile::tempdir().expect("a directory");
     certify(folder.path()).await;
     let mut cluster =
-        Cluster::prepare(&Shape { file: Some(configure(folder.path(), "required")), ..one_node() });
+        Cluster::prepare(&Shape { file: Some(configure_tls(folder.path(), "required")), ..one_node() });
     let addresses = ["balancer", "consul", "web"].map(|service| cluster.node(1).enable(service));
     cluster.node(1).start();
     let node = cluster.seeds().remove(0);

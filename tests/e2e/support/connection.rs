@@ -3,7 +3,7 @@
 use super::in_time;
 use std::io;
 use tests::eventually;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 /// Sends `request`, closes the sending side, and reads to the end.
@@ -15,7 +15,12 @@ pub async fn exchange(address: &str, request: impl AsRef<[u8]>) -> io::Result<St
     Ok(String::from_utf8_lossy(&answer).into_owned())
 }
 
-pub struct Connection(pub BufReader<TcpStream>);
+/// A socket with or without TLS.
+pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
+
+pub struct Connection<S = TcpStream>(pub BufReader<S>);
 
 impl Connection {
     /// Waits until the port is open.
@@ -24,9 +29,12 @@ impl Connection {
         stream.set_nodelay(true).expect("an open socket");
         Self(BufReader::new(stream))
     }
+}
 
+impl<S: Socket> Connection<S> {
     pub async fn write(&mut self, bytes: impl AsRef<[u8]>) {
         self.0.write_all(bytes.as_ref()).await.expect("the connection is open");
+        self.0.flush().await.expect("the connection is open");
     }
 
     pub async fn send(&mut self, line: &str) {

@@ -1,9 +1,10 @@
 //! Nodes that serve Redis, and a RESP client.
 
-use super::{Connection, start_with_service};
+use super::{Connection, Socket, start_with_service};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tests::{Cluster, Ports, Shape, TEST_TIMEOUT};
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 /// Node N serves Redis at `ports.address(N - 1)`.
@@ -11,13 +12,15 @@ pub async fn start_redis(shape: Shape) -> (Cluster, Ports) {
     start_with_service(shape.with_fast_elections(), "redis").await
 }
 
-pub struct RedisConnection(pub Connection);
+pub struct RedisConnection<S = TcpStream>(pub Connection<S>);
 
 impl RedisConnection {
     pub async fn open(address: &str) -> Self {
         Self(Connection::open(address).await)
     }
+}
 
+impl<S: Socket> RedisConnection<S> {
     /// Sends inline commands, one a line.
     pub async fn send(&mut self, commands: &str) {
         self.0.write(format!("{commands}\r\n")).await;
